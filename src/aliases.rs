@@ -8,37 +8,37 @@ use crate::{
     adapter::PeerAdapter,
     admin::{Operator, Operators},
     auth::{
-        Authenticator, ClaimRules, GlobPatterns, Identity, Rights, ShortFingerprint, TokenKey, TokenRefusal,
-        claims::SignedClaims, rights::ClaimedRights,
+        Authenticator, ClaimRules, GlobPatterns, Identity, Rights, ShortKeyFingerprint, TokenKey, TokenRefusal,
+        claims::SignatureCheckedClaims, rights::ClaimedRights,
     },
     chat::{
-        Chat, SharedState,
+        Chat, ChatState,
         app::{
             AppHandlers, NamespaceHandlers,
             middleware::Middleware,
             socket_handlers::{ConnectPhase, OnEvent, SocketHandlers},
         },
         delivery::{
-            lost_sessions::LostSessions,
-            seat::{AckSlot, QueueChange, Seat, SeatGone},
+            lost_sessions::PendingSessionLosses,
+            seat::{AckOrderSlot, Seat, SeatGone, SeatWriteOutcome},
             seats::{PendingAttachGuard, Seats},
         },
-        external::{commit_change::ChangeError, emit::EmitRequest, post_message::ExternalMessage},
+        external::{commit_change::ExternalChangeError, emit::EmitRequest, post_message::ExternalMessage},
         request::{
-            app_event::{AppEvent, SocketEnd},
+            app_event::{AppHandlerEvent, SocketEnd},
             history_quota::HistoryQuota,
             inbox::ClientEvent,
             read_marks::PendingReadMarks,
         },
         wire::{
             refusal::ChatRefusal,
-            server_events::{EventEncoder, PlayedEvent},
+            server_events::{EventEncoder, EventEncodings},
         },
     },
     client::{Transport, TrustedProxies},
-    node::upgrade::PendingExec,
+    node::upgrade::PendingUpgradeExec,
     protocol::EventKind,
-    socketio::{Ack, EncodedEvent, SocketOutlet},
+    socketio::{AckHandle, EncodedEvent, SocketOutlet},
     workarounds::burst::BurstCache,
 };
 use http::HeaderMap;
@@ -64,15 +64,15 @@ pub mod root {
     pub use crate::{
         chat::{player, seat, seats},
         node::drain,
-        observe::{events, health, metrics, session_report as report},
+        observe::{events, health, metrics, session_attach_history as report},
     };
     pub mod handover {
-        pub use crate::node::upgrade::{PendingExec as Leaving, UpgradeContext as InPlace};
+        pub use crate::node::upgrade::{InPlaceUpgradeContext as InPlace, PendingUpgradeExec as Leaving};
     }
 }
 
 pub mod admin {
-    pub use crate::admin::{record_timeline as watch_clients, respond_to_peer as answer_peer};
+    pub use crate::admin::{record_cluster_timeline as watch_clients, respond_to_peer as answer_peer};
     pub mod description {
         pub use crate::admin::status_types::{
             ClusterStatus, DivergedStatus, DrainHolder, ListedNode, NodeList, NodeStatus,
@@ -82,33 +82,34 @@ pub mod admin {
 
 pub mod auth {
     pub use crate::auth::{
-        AuthBackend as Hook, AuthBackend as Backend, AuthMode as Mode, ClaimRules as Rules, GlobPatterns as Patterns,
-        ShortFingerprint as KeyPrint, TokenKey as Key, TokenRefusal as Refusal, TokenVerifier as Tokens,
+        AuthHookClient as Hook, AuthHookClient as Backend, AuthMode as Mode, ClaimRules as Rules,
+        GlobPatterns as Patterns, ShortKeyFingerprint as KeyPrint, TokenKey as Key, TokenRefusal as Refusal,
+        TokenVerifier as Tokens,
     };
 }
 
 pub mod auth_hook {
     pub use crate::auth::{
-        AuthBackend as Backend,
-        hook::{AdmittedClient as Admitted, HookDenial as Denied, HookRequest as HookQuestion},
+        AuthHookClient as Backend,
+        hook::{AuthHookAdmission as Admitted, AuthHookDenial as Denied, AuthHookRequest as HookQuestion},
     };
 }
 
 pub mod auth_key_file {
-    pub use crate::auth::key_file::is_pem_or_json as is_public_form;
+    pub use crate::auth::key_file::{is_pem_or_json as is_public_form, parse_key_file as read};
 }
 
 pub mod auth_token {
-    pub use crate::auth::token::{verify as open, verify_with_signer as open_with};
+    pub use crate::auth::token::{verify_token_signature as open, verify_token_with_signer as open_with};
 }
 
 pub mod chat {
     pub use crate::{
         chat::{
-            SharedState as Shared,
+            ChatState as Shared,
             external::{
-                commit_change::ChangeError as NotDone,
-                post_message::{ExternalMessage as Posted, command_from_json as said},
+                commit_change::ExternalChangeError as NotDone,
+                post_message::{ExternalMessage as Posted, post_command_from_json as said},
             },
             wire::refusal::ChatRefusal as Refused,
         },
@@ -120,17 +121,18 @@ pub mod chat {
     pub mod event {
         pub use crate::chat::wire::server_events::{
             ERROR_EVENT as ERROR, EmojiCounts as Counts, EventEncoder as Encoder, Message,
-            ReactionAck as ReactionCounts, ReadyPayload as Ready, change_event as change, drain_notice as drain, error,
-            error_body as refusal, member_count as members, message_json as message,
-            message_with_reactions as message_with, missed_event as missed, ok_ack as ok, presence, ready,
-            refusal_ack as refused, relayed_body as relayed, to_raw_json as raw, typing_body,
+            ReactionAck as ReactionCounts, ReadyPayload as Ready, drain_notice as drain, error,
+            member_count_event as members, message_change_event as change, message_json as message,
+            message_json_with_reactions as message_with, missed_changes_event as missed, ok_ack as ok, presence, ready,
+            refusal_ack as refused, refusal_json as refusal, relayed_event_body as relayed, to_raw_json as raw,
+            typing_body,
         };
     }
     pub mod growth {
         pub use crate::chat::request::history_quota::HistoryQuota as HistoryGrowth;
     }
     pub mod loss {
-        pub use crate::chat::delivery::lost_sessions::LostSessions as Losses;
+        pub use crate::chat::delivery::lost_sessions::PendingSessionLosses as Losses;
     }
     pub mod marks {
         pub use crate::chat::request::read_marks::PendingReadMarks as Marks;
@@ -140,8 +142,10 @@ pub mod chat {
     }
     pub mod seat {
         pub use crate::chat::{
-            delivery::seat::{AckSlot as CommandTurn, QueueChange as Fill, Seat, SeatBounds, SeatGone as Gone},
-            wire::server_events::PlayedEvent as Played,
+            delivery::seat::{
+                AckOrderSlot as CommandTurn, Seat, SeatBounds, SeatGone as Gone, SeatWriteOutcome as Fill,
+            },
+            wire::server_events::EventEncodings as Played,
         };
     }
     pub mod seats {
@@ -150,13 +154,13 @@ pub mod chat {
     pub mod team {
         pub use crate::chat::app::{
             AppHandlers as Team, HandlerFuture as Run, NamespaceHandlers as Of, OnConnect,
-            socket_handlers::SocketHandlers as Own, start_handler as begin,
+            socket_handlers::SocketHandlers as Own, start_handler_eagerly as begin,
         };
         pub mod arguments {
             pub use crate::workarounds::arguments::read;
         }
         pub mod call {
-            pub use crate::chat::request::app_event::{AppEvent as Call, SocketEnd};
+            pub use crate::chat::request::app_event::{AppHandlerEvent as Call, SocketEnd};
         }
         pub mod ended {
             pub use crate::{SessionEnd, chat::app::session_end::OnSessionEnd as OnEnd, handlers::EndReason};
@@ -164,7 +168,7 @@ pub mod chat {
         pub mod handshake {
             pub use crate::{
                 Handshake, Refusal,
-                chat::app::handshake::{AdmissionCheck as Admit, AdmittedData, HandshakeAuth},
+                chat::app::admission_check::{AdmissionCheck as Admit, AdmittedData, HandshakeAuth},
             };
         }
         pub mod middleware {
@@ -181,7 +185,9 @@ pub mod chat {
         }
     }
     pub mod trace {
-        pub use crate::chat::delivery::message_trace::{log_acknowledged as acknowledged, log_sent as sent};
+        pub use crate::chat::delivery::message_trace::{
+            trace_message_acked as acknowledged, trace_message_delivered as sent,
+        };
     }
     pub mod volatile {}
 }
@@ -201,7 +207,7 @@ pub mod client {
     pub use crate::{
         client::{
             TrustedProxies as Proxies,
-            accept::{admission as gate, balancer_probes as balancers, listener, origins},
+            accept::{balancer_probes as balancers, health_and_admission as gate, listener, origins},
             engineio as engine, polling_id as tag, proxy as relay, rate_limit as pace,
             transport::{connection, stream, table as transports},
         },
@@ -227,12 +233,12 @@ pub mod client_accept {
 pub mod node {
     pub use crate::server::{Ended, ExitReason, REMOVED, run, run_in_place};
     pub mod handover {
-        pub use crate::node::upgrade::{PendingExec as Leaving, UpgradeContext as InPlace};
+        pub use crate::node::upgrade::{InPlaceUpgradeContext as InPlace, PendingUpgradeExec as Leaving};
     }
 }
 
 pub mod socketio {
-    pub use crate::socketio::{QueueLimit as Bound, ServerSideHandlers as ServerSide, TargetNodes as Reach};
+    pub use crate::socketio::{SendQueueLimit as Bound, ServerSideEmitHandlers as ServerSide, TargetNodes as Reach};
     pub mod wire {
         pub use crate::peer::{
             PeerEvent, PeerNotice as News, PeerRequest as PeerQuestion, PeerResponse as PeerAnswer, SocketDescription,
@@ -261,13 +267,13 @@ impl Operators {
 
 #[rustfmt::skip]
 impl Authenticator {
-    #[doc(hidden)] pub async fn lost_key(&self) { self.key_removed().await }
+    #[doc(hidden)] pub async fn lost_key(&self) { self.wait_for_key_removal().await }
     #[doc(hidden)] pub fn without_token(&self, user: User) -> Identity { self.tokenless_identity(user) }
 }
 
 #[rustfmt::skip]
 impl ClaimRules {
-    #[doc(hidden)] pub fn check_by_two(&self, signed: &SignedClaims, value: [Duration; 2]) -> Result<Identity, TokenRefusal> { self.check_with_two_clocks(signed, value) }
+    #[doc(hidden)] pub fn check_by_two(&self, signed: &SignatureCheckedClaims, value: [Duration; 2]) -> Result<Identity, TokenRefusal> { self.check_with_two_clocks(signed, value) }
 }
 
 #[rustfmt::skip]
@@ -277,14 +283,14 @@ impl GlobPatterns {
 
 #[rustfmt::skip]
 impl Rights {
-    #[doc(hidden)] pub fn claimed(self: &Arc<Self>, value: ClaimedRights<'_>) -> Result<Arc<Self>, &'static str> { self.with_claims(value) }
-    #[doc(hidden)] pub fn may_begin_with(&self, user: &str) -> bool { self.may_start_direct(user) }
+    #[doc(hidden)] pub fn claimed(self: &Arc<Self>, value: ClaimedRights<'_>) -> Result<Arc<Self>, &'static str> { self.with_claimed_patterns(value) }
+    #[doc(hidden)] pub fn may_begin_with(&self, user: &str) -> bool { self.may_start_direct_chat(user) }
 }
 
 #[rustfmt::skip]
 impl TokenKey {
-    #[doc(hidden)] pub fn named(self, id: Option<String>) -> Self { self.with_id(id) }
-    #[doc(hidden)] pub fn print(&self) -> ShortFingerprint { self.short_fingerprint() }
+    #[doc(hidden)] pub fn named(self, id: Option<String>) -> Self { self.with_key_id(id) }
+    #[doc(hidden)] pub fn print(&self) -> ShortKeyFingerprint { self.short_fingerprint() }
     #[doc(hidden)] pub fn takes(&self, algorithm: &str) -> bool { self.accepts_algorithm(algorithm) }
 }
 
@@ -295,19 +301,19 @@ impl TokenRefusal {
 
 #[rustfmt::skip]
 impl Chat {
-    #[doc(hidden)] pub async fn change(&self, command: Command) -> Result<AppliedCommand, ChangeError> { self.commit_change(command).await }
+    #[doc(hidden)] pub async fn change(&self, command: Command) -> Result<AppliedCommand, ExternalChangeError> { self.commit_external_change(command).await }
     #[doc(hidden)] pub fn end_left(&self) { self.end_orphaned_sessions() }
     #[doc(hidden)] pub fn give_up(&self, seat: &Seat) { self.release_seat(seat) }
-    #[doc(hidden)] pub async fn post(&self, command: Command, by: &str) -> Result<(Position, Stamp), ChangeError> { self.post_message(command, by).await }
+    #[doc(hidden)] pub async fn post(&self, command: Command, by: &str) -> Result<(Position, Stamp), ExternalChangeError> { self.post_message(command, by).await }
     #[doc(hidden)] pub fn typing(&self, ns: &Namespace, room: &Room, user: &User, from: &Sid) -> Result<(), ChatRefusal> { self.send_typing(ns, room, user, from) }
-    #[doc(hidden)] pub async fn watch_keys(&self) { self.watch_removed_keys().await }
+    #[doc(hidden)] pub async fn watch_keys(&self) { self.close_clients_on_key_removal().await }
 }
 
 #[rustfmt::skip]
-impl SharedState {
-    #[doc(hidden)] pub fn room_meant(&self, ns: &Namespace, room: Room) -> Room { self.resolve_room(ns, room) }
+impl ChatState {
+    #[doc(hidden)] pub fn room_meant(&self, ns: &Namespace, room: Room) -> Room { self.canonical_room(ns, room) }
     #[doc(hidden)] pub fn time(&self) -> Duration { self.cluster_time() }
-    #[doc(hidden)] pub fn user_meant(&self, user: User) -> User { self.resolve_user(user) }
+    #[doc(hidden)] pub fn user_meant(&self, user: User) -> User { self.canonical_user(user) }
 }
 
 #[rustfmt::skip]
@@ -333,43 +339,43 @@ impl SocketHandlers {
 }
 
 #[rustfmt::skip]
-impl LostSessions {
+impl PendingSessionLosses {
     #[doc(hidden)] pub async fn settled(&self) { self.wait_until_committed().await }
 }
 
 #[rustfmt::skip]
 impl Seat {
-    #[doc(hidden)] pub fn ack(&self, ack: Ack, body: Box<RawValue>) -> Result<QueueChange, SeatGone> { self.write_ack(ack, body) }
-    #[doc(hidden)] pub fn answer(&self, slot: AckSlot, ack: Ack, body: Box<RawValue>) { self.ack_command(slot, ack, body) }
+    #[doc(hidden)] pub fn ack(&self, ack: AckHandle, body: Box<RawValue>) -> Result<SeatWriteOutcome, SeatGone> { self.write_ack(ack, body) }
+    #[doc(hidden)] pub fn answer(&self, slot: AckOrderSlot, ack: AckHandle, body: Box<RawValue>) { self.ack_command(slot, ack, body) }
     #[doc(hidden)] pub async fn eased(&self) { self.wait_for_capacity().await }
-    #[doc(hidden)] pub fn event(&self, event: &PlayedEvent) -> Result<QueueChange, SeatGone> { self.write_event(event) }
-    #[doc(hidden)] pub fn event_soon(&self, event: &PlayedEvent) -> Result<QueueChange, SeatGone> { self.batch_event(event) }
-    #[doc(hidden)] pub fn flush_like(&self, last: &mut BurstCache) -> Result<QueueChange, SeatGone> { self.flush_sharing_burst(last) }
-    #[doc(hidden)] pub fn form_of<'a>(&self, event: &'a PlayedEvent) -> &'a EncodedEvent { self.encoding_of(event) }
+    #[doc(hidden)] pub fn event(&self, event: &EventEncodings) -> Result<SeatWriteOutcome, SeatGone> { self.write_event(event) }
+    #[doc(hidden)] pub fn event_soon(&self, event: &EventEncodings) -> Result<SeatWriteOutcome, SeatGone> { self.batch_event(event) }
+    #[doc(hidden)] pub fn flush_like(&self, last: &mut BurstCache) -> Result<SeatWriteOutcome, SeatGone> { self.flush_sharing_burst(last) }
+    #[doc(hidden)] pub fn form_of<'a>(&self, event: &'a EventEncodings) -> &'a EncodedEvent { self.choose_event_encoding(event) }
     #[doc(hidden)] pub fn is_cut_off(&self) -> bool { self.is_transport_closed() }
     #[doc(hidden)] pub fn is_free(&self) -> bool { self.is_unclaimed() }
     #[doc(hidden)] pub fn is_left(&self) -> bool { self.has_left_namespace() }
-    #[doc(hidden)] pub fn is_proved(&self, expires: Option<Duration>, key: Option<ShortFingerprint>) { self.set_credentials(expires, key) }
-    #[doc(hidden)] pub fn key(&self) -> Option<ShortFingerprint> { self.signing_key() }
+    #[doc(hidden)] pub fn is_proved(&self, expires: Option<Duration>, key: Option<ShortKeyFingerprint>) { self.set_token_expiry_and_key(expires, key) }
+    #[doc(hidden)] pub fn key(&self) -> Option<ShortKeyFingerprint> { self.signing_key() }
     #[doc(hidden)] pub fn let_go(&self) { self.evict() }
-    #[doc(hidden)] pub fn live(&self, event: &EncodedEvent) -> Result<QueueChange, SeatGone> { self.write_unlogged(event) }
-    #[doc(hidden)] pub fn live_soon(&self, event: &EncodedEvent) -> Result<QueueChange, SeatGone> { self.batch_unlogged(event) }
-    #[doc(hidden)] pub fn notice(&self, event: &EncodedEvent) { self.write_notice(event) }
-    #[doc(hidden)] pub fn page(&self, ack: Ack, body: &RawValue) -> Result<(), SeatGone> { self.write_page(ack, body) }
-    #[doc(hidden)] pub async fn quiet(&self) -> OwnedSemaphorePermit { self.quiesce().await }
+    #[doc(hidden)] pub fn live(&self, event: &EncodedEvent) -> Result<SeatWriteOutcome, SeatGone> { self.write_unlogged(event) }
+    #[doc(hidden)] pub fn live_soon(&self, event: &EncodedEvent) -> Result<SeatWriteOutcome, SeatGone> { self.batch_unlogged(event) }
+    #[doc(hidden)] pub fn notice(&self, event: &EncodedEvent) { self.write_best_effort_event(event) }
+    #[doc(hidden)] pub fn page(&self, ack: AckHandle, body: &RawValue) -> Result<(), SeatGone> { self.write_large_ack(ack, body) }
+    #[doc(hidden)] pub async fn quiet(&self) -> OwnedSemaphorePermit { self.wait_until_commands_acked().await }
     #[doc(hidden)] pub fn reserve(&self, transport: &Transport, recovery: bool) { self.bind_transport(transport, recovery) }
-    #[doc(hidden)] pub async fn settled(&self) { self.replay_finished().await }
-    #[doc(hidden)] pub async fn take(&self, outlet: SocketOutlet, ready: Option<&EncodedEvent>, replay: Vec<PlayedEvent>) -> Result<(), SeatGone> { self.attach_socket(outlet, ready, replay).await }
+    #[doc(hidden)] pub async fn settled(&self) { self.wait_for_replay_end().await }
+    #[doc(hidden)] pub async fn take(&self, outlet: SocketOutlet, ready: Option<&EncodedEvent>, replay: Vec<EventEncodings>) -> Result<(), SeatGone> { self.attach_socket(outlet, ready, replay).await }
     #[doc(hidden)] pub fn volatile(&self, event: &EncodedEvent) { self.write_volatile(event) }
     #[doc(hidden)] pub async fn written(&self) -> Result<(), SeatGone> { self.wait_until_written().await }
 }
 
 #[rustfmt::skip]
 impl Seats {
-    #[doc(hidden)] pub fn expect(&self, sid: &Sid, rights: &Arc<Rights>) -> PendingAttachGuard<'_> { self.expect_attach(sid, rights) }
+    #[doc(hidden)] pub fn expect(&self, sid: &Sid, rights: &Arc<Rights>) -> PendingAttachGuard<'_> { self.register_pending_attach(sid, rights) }
     #[doc(hidden)] pub fn let_all_go(&self) { self.evict_all() }
     #[doc(hidden)] pub fn limit(&self, epoch: &SessionEpoch, rights: Arc<Rights>) { self.set_rights(epoch, rights) }
-    #[doc(hidden)] pub fn named(&self, ns: &Namespace, rooms: &[Room], users: &[User], sids: &[Sid]) -> Vec<Arc<Seat>> { self.matching(ns, rooms, users, sids) }
+    #[doc(hidden)] pub fn named(&self, ns: &Namespace, rooms: &[Room], users: &[User], sids: &[Sid]) -> Vec<Arc<Seat>> { self.by_rooms_users_or_sids(ns, rooms, users, sids) }
     #[doc(hidden)] pub fn on(&self, transport: &Transport) -> Vec<Arc<Seat>> { self.on_transport(transport) }
     #[doc(hidden)] pub fn readable(&self, epoch: &SessionEpoch) -> Vec<Room> { self.readable_rooms(epoch) }
     #[doc(hidden)] pub fn volatile(&self, ns: &Namespace, room: &Room, except: Option<&Sid>, event: &EncodedEvent) { self.send_volatile(ns, room, except, event) }
@@ -386,13 +392,13 @@ impl ExternalMessage<'_> {
 }
 
 #[rustfmt::skip]
-impl AppEvent {
+impl AppHandlerEvent {
     #[doc(hidden)] pub fn event(self) -> ClientEvent { self.into_client_event() }
 }
 
 #[rustfmt::skip]
 impl SocketEnd {
-    #[doc(hidden)] pub fn tell(self) { self.notify_handlers() }
+    #[doc(hidden)] pub fn tell(self) { self.call_disconnect_handlers() }
 }
 
 #[rustfmt::skip]
@@ -409,7 +415,7 @@ impl PendingReadMarks {
 impl ChatRefusal {
     #[doc(hidden)] pub fn arguments(event: &str, wrong: impl Display) -> Self { Self::bad_arguments(event, wrong) }
     #[doc(hidden)] pub fn auth(wrong: impl Display) -> Self { Self::bad_auth(wrong) }
-    #[doc(hidden)] pub fn by_program(why: String) -> Self { Self::by_app(why) }
+    #[doc(hidden)] pub fn by_program(why: String) -> Self { Self::by_app_middleware(why) }
     #[doc(hidden)] pub fn room_name(name: &str) -> Self { Self::bad_room_name(name) }
     #[doc(hidden)] pub fn switched_off(ability: Ability) -> Self { Self::ability_disabled(ability) }
     #[doc(hidden)] pub fn token(why: impl Display) -> Self { Self::bad_token(why) }
@@ -418,12 +424,12 @@ impl ChatRefusal {
 
 #[rustfmt::skip]
 impl EventEncoder {
-    #[doc(hidden)] pub fn broadcast(&self, position: Position, broadcast: &Broadcast) -> PlayedEvent { self.encode_broadcast(position, broadcast) }
-    #[doc(hidden)] pub fn changed(&self, room: &Room, position: Position, made: &MessageChange, with_mine: bool) -> PlayedEvent { self.encode_change(room, position, made, with_mine) }
-    #[doc(hidden)] pub fn marked(&self, room: &Room, position: Position, message: Position) -> PlayedEvent { self.encode_read_mark(room, position, message) }
+    #[doc(hidden)] pub fn broadcast(&self, position: Position, broadcast: &Broadcast) -> EventEncodings { self.encode_broadcast(position, broadcast) }
+    #[doc(hidden)] pub fn changed(&self, room: &Room, position: Position, made: &MessageChange, with_mine: bool) -> EventEncodings { self.encode_message_change(room, position, made, with_mine) }
+    #[doc(hidden)] pub fn marked(&self, room: &Room, position: Position, message: Position) -> EventEncodings { self.encode_read_mark(room, position, message) }
     #[doc(hidden)] pub fn name(&self, cluster: &str) { self.set_cluster_id(cluster) }
-    #[doc(hidden)] pub fn played(&self, room: &Room, entry: &RoomEntry) -> PlayedEvent { self.encode_entry(room, entry) }
-    #[doc(hidden)] pub fn skipped(&self, position: Position) -> PlayedEvent { self.encode_offset_only(position) }
+    #[doc(hidden)] pub fn played(&self, room: &Room, entry: &RoomEntry) -> EventEncodings { self.encode_room_entry(room, entry) }
+    #[doc(hidden)] pub fn skipped(&self, position: Position) -> EventEncodings { self.encode_offset_only(position) }
 }
 
 #[rustfmt::skip]
@@ -432,13 +438,13 @@ impl TrustedProxies {
 }
 
 #[rustfmt::skip]
-impl PendingExec {
+impl PendingUpgradeExec {
     #[doc(hidden)] pub fn replace(self) -> io::Error { self.exec_successor() }
 }
 
 impl Rights {
     #[doc(hidden)]
     pub fn may_send(&self, event: &str, room: &str) -> bool {
-        self.allows(EventKind::named(event).unwrap_or(EventKind::Relayed).spec().right, room)
+        self.allows_in_room(EventKind::named(event).unwrap_or(EventKind::Relayed).spec().right, room)
     }
 }

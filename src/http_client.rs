@@ -24,25 +24,25 @@ use crate::tls::crypto_provider;
 
 /// Time for which an idle connection is kept. Servers keep one longer (Node.js: 5 s). So this side closes it first, because a
 /// request on a connection that the server is closing is lost.
-const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(4);
+const HTTP_POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The `User-Agent` of all requests. Firewalls refuse requests without one.
 const USER_AGENT: HeaderValue = HeaderValue::from_static(concat!("moim/", env!("CARGO_PKG_VERSION")));
 
 /// An HTTP client for one address.
 pub struct HttpClient {
-    direct: PooledClient<HttpConnector>,
+    direct: PooledHttpsClient<HttpConnector>,
     /// Connections through the proxy that the variable `HTTPS_PROXY` names for this address.
-    proxied: Option<PooledClient<Tunnel<HttpConnector>>>,
+    proxied: Option<PooledHttpsClient<Tunnel<HttpConnector>>>,
 }
 
-type PooledClient<C> = Client<HttpsConnector<C>, Full<Bytes>>;
+type PooledHttpsClient<C> = Client<HttpsConnector<C>, Full<Bytes>>;
 
 impl HttpClient {
     /// Makes a client that uses no proxy. It trusts the certificates of `tls`, or else those that this machine trusts.
     ///
     /// # Errors
     /// If `uri` is an `https://` address and there are no certificates.
-    pub fn direct(uri: &Uri, tls: Option<ClientConfig>) -> Result<Self, String> {
+    pub fn without_proxy(uri: &Uri, tls: Option<ClientConfig>) -> Result<Self, String> {
         Ok(Self::with_proxy(tls.map_or_else(|| system_tls_config(uri), Ok)?, None))
     }
 
@@ -66,7 +66,7 @@ impl HttpClient {
 
     fn with_proxy(tls: ClientConfig, tunnel: Option<Tunnel<HttpConnector>>) -> Self {
         let mut builder = Client::builder(TokioExecutor::new());
-        builder.pool_timer(TokioTimer::new()).pool_idle_timeout(POOL_IDLE_TIMEOUT);
+        builder.pool_timer(TokioTimer::new()).pool_idle_timeout(HTTP_POOL_IDLE_TIMEOUT);
         let connector = || HttpsConnectorBuilder::new().with_tls_config(tls.clone()).https_or_http().enable_http1();
         Self {
             direct: builder.build(connector().build()),
@@ -75,16 +75,16 @@ impl HttpClient {
     }
 
     /// Sends a request once, and returns the response as soon as its head has arrived.
-    pub async fn send(&self, mut request: Request<Full<Bytes>>) -> Result<Response<Incoming>, RequestError> {
+    pub async fn send(&self, mut request: Request<Full<Bytes>>) -> Result<Response<Incoming>, HttpRequestError> {
         request.headers_mut().insert(header::USER_AGENT, USER_AGENT);
         if let Some(proxied) = &self.proxied {
             match proxied.request(request.clone()).await {
                 // Addresses inside the cluster are often missing in `NO_PROXY`.
                 Err(error) if error.is_connect() => {}
-                response => return response.map_err(RequestError),
+                response => return response.map_err(HttpRequestError),
             }
         }
-        self.direct.request(request).await.map_err(RequestError)
+        self.direct.request(request).await.map_err(HttpRequestError)
     }
 
     /// Sends a request, and returns the status and the body of the response. The body may have at most `bytes_max` bytes.
@@ -106,7 +106,7 @@ impl HttpClient {
                 response.status().as_u16()
             ));
         }
-        read_response(response, bytes_max).await
+        read_status_and_body(response, bytes_max).await
     }
 }
 
@@ -114,7 +114,10 @@ impl HttpClient {
 ///
 /// # Errors
 /// If the body is cut off, or has more than `bytes_max` bytes.
-pub async fn read_response(response: Response<Incoming>, bytes_max: usize) -> Result<(StatusCode, Bytes), String> {
+pub async fn read_status_and_body(
+    response: Response<Incoming>,
+    bytes_max: usize,
+) -> Result<(StatusCode, Bytes), String> {
     let (head, body) = response.into_parts();
     let body = Limited::new(body, bytes_max).collect().await.map_err(|error| root_cause(&*error))?;
     Ok((head.status, body.to_bytes()))
@@ -135,22 +138,22 @@ fn system_tls_config(uri: &Uri) -> Result<ClientConfig, String> {
 
 /// Reason why a request got no response.
 #[derive(Debug)]
-pub struct RequestError(legacy::Error);
+pub struct HttpRequestError(legacy::Error);
 
-impl RequestError {
+impl HttpRequestError {
     /// True if the TCP connection was made, and the TLS handshake has failed.
-    pub fn is_tls_handshake(&self) -> bool {
+    pub fn is_tls_handshake_failure(&self) -> bool {
         // hyper-rustls reports a handshake as an `io::Error`. hyper wraps the errors of TCP in a type of its own.
         self.0.is_connect() && self.0.source().is_some_and(|source| source.is::<io::Error>())
     }
 
     /// True if the server has sent something that is not HTTP.
-    pub fn is_not_http(&self) -> bool {
+    pub fn is_non_http_response(&self) -> bool {
         error_chain(&self.0).any(|cause| cause.downcast_ref().is_some_and(hyper::Error::is_parse))
     }
 }
 
-impl fmt::Display for RequestError {
+impl fmt::Display for HttpRequestError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&root_cause(&self.0))
     }

@@ -12,16 +12,16 @@ use serde::{
 use serde_json::value::RawValue;
 
 /// Maximum nesting depth of arrays and objects. .NET reads 64 levels, and clients get a message nested in other values.
-pub const NESTING_DEPTH_MAX: usize = 50;
-pub const TOO_DEEP_MESSAGE: &str =
+pub const JSON_DEPTH_MAX: usize = 50;
+pub const JSON_TOO_DEEP_MESSAGE: &str =
     "it has more than 50 arrays and objects inside each other, which some clients cannot read";
 /// The largest integer that every JSON library reads exactly.
 const SAFE_INTEGER_MAX: f64 = 9_007_199_254_740_991.0;
 
 /// The members of a JSON object as raw JSON, in their original order.
-pub struct RawObject<'a>(Vec<(Cow<'a, str>, &'a str)>);
+pub struct RawJsonObject<'a>(Vec<(Cow<'a, str>, &'a str)>);
 
-impl<'a> RawObject<'a> {
+impl<'a> RawJsonObject<'a> {
     /// Reads a JSON object. Returns `None` for JSON of any other type.
     pub fn read(json: &'a str) -> Option<Self> {
         serde_json::from_str(json).ok()
@@ -44,31 +44,31 @@ impl<'a> RawObject<'a> {
     }
 }
 
-impl<'de: 'a, 'a> Deserialize<'de> for RawObject<'a> {
+impl<'de: 'a, 'a> Deserialize<'de> for RawJsonObject<'a> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct RawObjectVisitor;
+        struct RawJsonObjectVisitor;
 
-        impl<'de> Visitor<'de> for RawObjectVisitor {
-            type Value = RawObject<'de>;
+        impl<'de> Visitor<'de> for RawJsonObjectVisitor {
+            type Value = RawJsonObject<'de>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("an object")
             }
 
-            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<RawObject<'de>, A::Error> {
+            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<RawJsonObject<'de>, A::Error> {
                 let mut members = Vec::new();
                 while let Some((name, json)) = map.next_entry::<&RawValue, &RawValue>()? {
                     let name = match name.get().contains('\\') {
-                        true => Cow::Owned(strip_quotes(&minify(name.get())).to_owned()),
+                        true => Cow::Owned(strip_quotes(&minify_json(name.get())).to_owned()),
                         false => Cow::Borrowed(strip_quotes(name.get())),
                     };
                     members.push((name, json.get()));
                 }
-                Ok(RawObject(members))
+                Ok(RawJsonObject(members))
             }
         }
 
-        deserializer.deserialize_map(RawObjectVisitor)
+        deserializer.deserialize_map(RawJsonObjectVisitor)
     }
 }
 
@@ -82,7 +82,7 @@ fn strip_quotes(string: &str) -> &str {
 ///
 /// # Errors
 /// Names the type of the JSON if it cannot be a name.
-pub fn parse_name(json: &str) -> Result<String, &'static str> {
+pub fn name_from_json(json: &str) -> Result<String, &'static str> {
     match json.as_bytes().first() {
         Some(b'"') => serde_json::from_str(json).map_err(|_| "a string with half of a character in it"),
         Some(b'{') => Err("an object"),
@@ -100,7 +100,7 @@ pub fn parse_name(json: &str) -> Result<String, &'static str> {
 /// Converts valid JSON to the form that `JSON.stringify` writes: without white space between values, and with only
 /// those escapes that JSON needs. Numbers stay as they are. A lone surrogate stays an escape, because UTF-8 text cannot
 /// hold it.
-pub fn minify(json: &str) -> String {
+pub fn minify_json(json: &str) -> String {
     let mut short = String::with_capacity(json.len());
     let mut rest = json;
     while let Some(quote) = rest.find('"') {
@@ -111,10 +111,10 @@ pub fn minify(json: &str) -> String {
     short
 }
 
-/// True if arrays and objects are nested deeper than [`NESTING_DEPTH_MAX`].
-pub fn is_too_deep(json: &str) -> bool {
+/// True if arrays and objects are nested deeper than [`JSON_DEPTH_MAX`].
+pub fn is_nested_too_deep(json: &str) -> bool {
     let opens = json.bytes().filter(|byte| matches!(byte, b'[' | b'{')).count();
-    let (mut depth, mut deepest, mut rest) = (0_usize, 0, if opens > NESTING_DEPTH_MAX { json } else { "" });
+    let (mut depth, mut deepest, mut rest) = (0_usize, 0, if opens > JSON_DEPTH_MAX { json } else { "" });
     while let Some(at) = rest.find(['[', '{', ']', '}', '"']) {
         match rest.as_bytes()[at] {
             b'[' | b'{' => depth += 1,
@@ -127,16 +127,16 @@ pub fn is_too_deep(json: &str) -> bool {
         deepest = deepest.max(depth);
         rest = &rest[at + 1..];
     }
-    deepest > NESTING_DEPTH_MAX
+    deepest > JSON_DEPTH_MAX
 }
 
 /// Minifies JSON and replaces each lone surrogate with U+FFFD, as browsers show it, for parsers that reject them.
 pub fn replace_lone_surrogates(json: &str) -> String {
-    let short = minify(json);
+    let short = minify_json(json);
     let (mut readable, mut rest) = (String::with_capacity(short.len()), short.as_str());
     while let Some(at) = rest.find('\\') {
         readable.push_str(&rest[..at]);
-        let is_half = escape_code_unit(&rest[at..]).is_some_and(|unit| (0xd800..=0xdfff).contains(&unit));
+        let is_half = parse_unicode_escape(&rest[at..]).is_some_and(|unit| (0xd800..=0xdfff).contains(&unit));
         let (escape, after) = rest[at..].split_at(if is_half { 6 } else { 2 });
         readable.push_str(if is_half { "\u{fffd}" } else { escape });
         rest = after;
@@ -162,13 +162,13 @@ fn push_minified_string<'a>(mut rest: &'a str, short: &mut String) -> &'a str {
 
 /// Appends the character that an escape stands for. Returns the text after the escape.
 fn push_minified_escape<'a>(escape: &'a str, short: &mut String) -> &'a str {
-    let Some(first) = escape_code_unit(escape) else {
+    let Some(first) = parse_unicode_escape(escape) else {
         let (simple, after) = escape.split_at(2);
         short.push_str(if simple == r"\/" { "/" } else { simple });
         return after;
     };
     let after = &escape[6..];
-    let second = escape_code_unit(after);
+    let second = parse_unicode_escape(after);
     let pair =
         second.and_then(|second| char::decode_utf16([first, second]).next()?.ok()).filter(|char| *char > '\u{ffff}');
     if let Some(char) = pair {
@@ -183,7 +183,7 @@ fn push_minified_escape<'a>(escape: &'a str, short: &mut String) -> &'a str {
 }
 
 /// UTF-16 code unit of an escape that has six characters, such as `\u00e9`. `None` for any other text.
-fn escape_code_unit(escape: &str) -> Option<u16> {
+fn parse_unicode_escape(escape: &str) -> Option<u16> {
     u16::from_str_radix(escape.strip_prefix(r"\u")?.get(..4)?, 16).ok()
 }
 
@@ -203,17 +203,17 @@ mod tests {
             (r#"["\\", "\"", " "]"#, r#"["\\","\""," "]"#),
             ("true", "true"),
         ] {
-            assert_eq!(minify(json), short, "{json}");
-            assert_eq!(minify(short), short, "{json}, again");
+            assert_eq!(minify_json(json), short, "{json}");
+            assert_eq!(minify_json(short), short, "{json}, again");
         }
     }
 
     #[test]
     fn nesting_beyond_the_depth_limit_is_detected() {
         let nested = |depth: usize| format!("{}{}", "[".repeat(depth), "]".repeat(depth));
-        assert!(!is_too_deep(&nested(NESTING_DEPTH_MAX)) && is_too_deep(&nested(NESTING_DEPTH_MAX + 1)));
-        assert!(!is_too_deep(&format!("{:?}", "{\"".repeat(99))), "inside of a string");
-        assert!(!is_too_deep(&format!("[{}]", "[],".repeat(99))), "beside each other");
+        assert!(!is_nested_too_deep(&nested(JSON_DEPTH_MAX)) && is_nested_too_deep(&nested(JSON_DEPTH_MAX + 1)));
+        assert!(!is_nested_too_deep(&format!("{:?}", "{\"".repeat(99))), "inside of a string");
+        assert!(!is_nested_too_deep(&format!("[{}]", "[],".repeat(99))), "beside each other");
     }
 
     #[test]
@@ -231,9 +231,9 @@ mod tests {
     }
 
     #[test]
-    fn members_keep_their_order_and_raw_json() {
+    fn object_members_keep_their_order_and_raw_json() {
         let object =
-            RawObject::read(r#" {"z": 1.0, "\u0061" : {"deep": [ ]}, "\ud83d": "\ud83d", "z": 2, "n": null} "#)
+            RawJsonObject::read(r#" {"z": 1.0, "\u0061" : {"deep": [ ]}, "\ud83d": "\ud83d", "z": 2, "n": null} "#)
                 .unwrap();
         let members: Vec<_> = object.members().collect();
         assert_eq!(
@@ -243,7 +243,7 @@ mod tests {
         assert_eq!((object.get("z"), object.get("a b"), object.get("n")), (Some("2"), None, Some("null")));
         assert_eq!(object.get_non_null("n"), None);
         for other in ["null", "[]", "\"text\"", "7", "{", ""] {
-            assert!(RawObject::read(other).is_none(), "{other}");
+            assert!(RawJsonObject::read(other).is_none(), "{other}");
         }
     }
 
@@ -257,10 +257,10 @@ mod tests {
             (r#""42""#, "42"),
             ("-0", "0"),
         ] {
-            assert_eq!(parse_name(json).as_deref(), Ok(expected));
+            assert_eq!(name_from_json(json).as_deref(), Ok(expected));
         }
         for json in ["1.5", "9007199254740993", "1e400", "null", "true", "[1]", r#"{"a":1}"#, r#""\ud83d""#] {
-            assert!(parse_name(json).is_err(), "{json}");
+            assert!(name_from_json(json).is_err(), "{json}");
         }
     }
 }

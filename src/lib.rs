@@ -217,7 +217,7 @@ pub use crate::aliases::root::*;
 /// Types of handlers under the names of the first release. New applications take them from [`moim`](crate) itself.
 pub mod adapter {
     pub use crate::{
-        handlers::{SocketRef, compat::SocketIo},
+        handlers::{SocketRef, legacy_socket_io::SocketIo},
         socketio::{AckSender, Hub, PeerAdapter, public_sid},
     };
 }

@@ -24,7 +24,7 @@ use moim_raft::{
     machine::StateMachine,
     net::SnapshotFile,
     propose::Proposals,
-    raft::{BatchPayload, LogEntry, LogId, TypeConfig},
+    raft::{EncodedBatch, LogEntry, LogId, TypeConfig},
     wire::WireLogId,
 };
 use openraft::{
@@ -38,7 +38,7 @@ const MEMBERS_PER_ROOM: u64 = 10_000;
 /// Number of users whose commands form one batch.
 const USERS_PER_BATCH: u64 = 40;
 /// Id of the proposing node. The machine belongs to another node, which only applies.
-const PROPOSER_ID: u64 = 1;
+const PROPOSER_NODE_ID: u64 = 1;
 
 /// See the reason in `Cargo.toml`.
 #[global_allocator]
@@ -48,28 +48,31 @@ fn main() -> ExitCode {
     let members = std::env::args().skip(1).find_map(|arg| arg.parse().ok()).unwrap_or(1_000_000);
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
-    runtime.block_on(run_bench(members))
+    runtime.block_on(run_members_bench(members))
 }
 
-async fn run_bench(members: u64) -> ExitCode {
+async fn run_members_bench(members: u64) -> ExitCode {
     let dir = tempfile::tempdir().expect("a folder");
-    let mut report = BenchReport { limit_missed: false };
-    let mut node = BenchMachine::open(&dir.path().join("a"));
+    let mut report = BenchLimitChecker { limit_missed: false };
+    let mut node = BenchStateMachine::open(&dir.path().join("a"));
     let mut workload = MemberWorkload::new(members);
     let began = Instant::now();
-    let spent = cpu_seconds();
-    workload.populate(&mut node).await;
+    let spent = own_cpu_seconds();
+    workload.join_all_users(&mut node).await;
     let joins = members * ROOMS_PER_USER;
     println!("{joins} joins, {members} sessions opened and closed: {:.1} s", began.elapsed().as_secs_f64());
     // CPU time is printed, because the duration says little on a machine that is shared with others.
-    println!("a join, with its part of the checkpoints: {:.1} us of CPU", (cpu_seconds() - spent) * 1e6 / joins as f64);
+    println!(
+        "a join, with its part of the checkpoints: {:.1} us of CPU",
+        (own_cpu_seconds() - spent) * 1e6 / joins as f64
+    );
     report.check_at_least("joins a second through apply", rate_per_second(joins, workload.apply_time), 60_000.0);
-    report.check_memory("filled");
+    report.check_peak_memory("filled");
 
-    let (began, spent) = (Instant::now(), cpu_seconds());
-    let snapshot = node.snapshot().await;
+    let (began, spent) = (Instant::now(), own_cpu_seconds());
+    let snapshot = node.build_snapshot().await;
     report.check_at_most("snapshot built, s", began.elapsed().as_secs_f64(), 5.0);
-    println!("  of CPU: {:.2} s", cpu_seconds() - spent);
+    println!("  of CPU: {:.2} s", own_cpu_seconds() - spent);
     let (pairs, raw) = node.machine().replica().read(|state| {
         let raw = state.pairs().fold(0, |sum, (key, value)| sum + key.len() + value.len());
         (state.kv().sum().pairs, raw)
@@ -81,12 +84,12 @@ async fn run_bench(members: u64) -> ExitCode {
         to_megabytes(file)
     );
     report.check_at_most("disk to raw bytes", folder_bytes(&dir.path().join("a/state")) as f64 / raw as f64, 4.0);
-    report.check_memory("snapshot built");
+    report.check_peak_memory("snapshot built");
 
     let (hash, position) = node.machine().replica().read(|state| (state.hash(), state.position()));
     node.close().await;
     let began = Instant::now();
-    let mut node = BenchMachine::open(&dir.path().join("a"));
+    let mut node = BenchStateMachine::open(&dir.path().join("a"));
     let same = node.machine().replica().read(|state| (state.hash(), state.position()) == (hash, position));
     report.check_at_most("node reopened, s", began.elapsed().as_secs_f64(), 1.0);
     assert!(same, "it is the state of before");
@@ -97,26 +100,26 @@ async fn run_bench(members: u64) -> ExitCode {
     }
     println!("verified in the background: {:.1} s", began.elapsed().as_secs_f64());
 
-    let spent = cpu_seconds();
+    let spent = own_cpu_seconds();
     let (scattered, applying) = workload.join_random_rooms(&mut node, members / 10).await;
-    let each = (cpu_seconds() - spent) * 1e6 / scattered as f64;
+    let each = (own_cpu_seconds() - spent) * 1e6 / scattered as f64;
     println!(
         "joins a second in random rooms by random users: {:.0}, {each:.1} us of CPU each",
         rate_per_second(scattered, applying)
     );
-    report.check_memory("after them");
+    report.check_peak_memory("after them");
     node.close().await;
 
-    let mut other = BenchMachine::open(&dir.path().join("b"));
+    let mut other = BenchStateMachine::open(&dir.path().join("b"));
     let received = dir.path().join("received");
     fs::copy(&snapshot.snapshot.path, &received).expect("a copy");
-    let (began, spent) = (Instant::now(), cpu_seconds());
+    let (began, spent) = (Instant::now(), own_cpu_seconds());
     let installed = other.machine().install_snapshot(&snapshot.meta, SnapshotFile { path: received }).await;
     installed.expect("it is whole");
     report.check_at_most("snapshot installed, s", began.elapsed().as_secs_f64(), 10.0);
-    println!("  of CPU: {:.2} s", cpu_seconds() - spent);
+    println!("  of CPU: {:.2} s", own_cpu_seconds() - spent);
     assert!(other.machine().replica().read(|state| state.hash()) == hash, "it is the same state");
-    report.check_memory("installed");
+    report.check_peak_memory("installed");
     report.check_at_most(
         "disk to raw bytes, installed",
         folder_bytes(&dir.path().join("b/state")) as f64 / raw as f64,
@@ -127,13 +130,13 @@ async fn run_bench(members: u64) -> ExitCode {
 }
 
 /// The state machine of one node, without the node's other parts.
-struct BenchMachine {
+struct BenchStateMachine {
     machine: Option<StateMachine>,
     closed: oneshot::Receiver<()>,
     index: u64,
 }
 
-impl BenchMachine {
+impl BenchStateMachine {
     fn open(dir: &Path) -> Self {
         let snapshots = Snapshots::open(&dir.join("snapshots")).expect("a folder");
         let (checkpoints, found) = Checkpoints::open(&dir.join("state"), &snapshots).expect("a usable folder");
@@ -141,7 +144,7 @@ impl BenchMachine {
         let (feed, _nobody) = mpsc::channel(1);
         let proposals = Arc::new(Proposals::default());
         let opened = StateMachine::open(
-            PROPOSER_ID + 1,
+            PROPOSER_NODE_ID + 1,
             level::KNOWN,
             checkpoints,
             found,
@@ -160,13 +163,13 @@ impl BenchMachine {
 
     async fn apply(&mut self, batch: &Batch) {
         self.index += 1;
-        let id = LogId::from(WireLogId { term: 1, node: PROPOSER_ID, index: self.index });
-        let body = codec::encode(EnvelopeKind::Batch, batch).expect("plain data");
-        let entry = LogEntry::new(id, EntryPayload::Normal(BatchPayload(body.into())));
+        let id = LogId::from(WireLogId { term: 1, node: PROPOSER_NODE_ID, index: self.index });
+        let body = codec::encode_with_envelope(EnvelopeKind::Batch, batch).expect("plain data");
+        let entry = LogEntry::new(id, EntryPayload::Normal(EncodedBatch(body.into())));
         self.machine().apply(stream::iter([Ok((entry, None))])).await.expect("applied");
     }
 
-    async fn snapshot(&mut self) -> SnapshotOf<TypeConfig, SnapshotFile> {
+    async fn build_snapshot(&mut self) -> SnapshotOf<TypeConfig, SnapshotFile> {
         let mut builder = self.machine().get_snapshot_builder().await;
         builder.build_snapshot().await.expect("built")
     }
@@ -192,17 +195,17 @@ impl MemberWorkload {
         Self { members, rooms, sequence: 0, apply_time: Duration::ZERO }
     }
 
-    async fn apply_batch(&mut self, node: &mut BenchMachine, commands: Vec<Command>) {
+    async fn apply_batch(&mut self, node: &mut BenchStateMachine, commands: Vec<Command>) {
         self.sequence += 1;
         let batch =
-            Batch { node: PROPOSER_ID, incarnation: 1, sequence: self.sequence, stamp: self.sequence, commands };
+            Batch { node: PROPOSER_NODE_ID, incarnation: 1, sequence: self.sequence, stamp: self.sequence, commands };
         let began = Instant::now();
         node.apply(&batch).await;
         self.apply_time += began.elapsed();
     }
 
     /// Opens a session for every user, joins its rooms and closes it, in the order of the names.
-    async fn populate(&mut self, node: &mut BenchMachine) {
+    async fn join_all_users(&mut self, node: &mut BenchStateMachine) {
         self.apply_batch(node, vec![Command::Started(NodeInfo::default())]).await;
         self.apply_batch(node, vec![Command::SetLimits(Limits::default())]).await;
         for first in (0..self.members).step_by(USERS_PER_BATCH as usize) {
@@ -215,7 +218,7 @@ impl MemberWorkload {
     }
 
     /// Joins users to rooms in random order. Returns the number of joins and the time they took.
-    async fn join_random_rooms(&mut self, node: &mut BenchMachine, joins: u64) -> (u64, Duration) {
+    async fn join_random_rooms(&mut self, node: &mut BenchStateMachine, joins: u64) -> (u64, Duration) {
         let before = self.apply_time;
         let users = joins / ROOMS_PER_USER;
         for first in (0..users).step_by(USERS_PER_BATCH as usize) {
@@ -243,11 +246,11 @@ impl MemberWorkload {
     }
 }
 
-struct BenchReport {
+struct BenchLimitChecker {
     limit_missed: bool,
 }
 
-impl BenchReport {
+impl BenchLimitChecker {
     fn check_at_most(&mut self, what: &str, value: f64, bound: f64) {
         self.print_figure(what, value, bound, value <= bound, "at most");
     }
@@ -263,7 +266,7 @@ impl BenchReport {
     }
 
     /// Prints the peak of the memory so far.
-    fn check_memory(&mut self, when: &str) {
+    fn check_peak_memory(&mut self, when: &str) {
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
         let field =
             |name: &str| status.lines().find(|line| line.starts_with(name))?.split_whitespace().nth(1)?.parse().ok();
@@ -274,7 +277,7 @@ impl BenchReport {
 }
 
 /// CPU seconds of all threads of this process.
-fn cpu_seconds() -> f64 {
+fn own_cpu_seconds() -> f64 {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
     // The fields count hundredths of a second.

@@ -17,14 +17,14 @@ use crate::error::{Error, Result};
 pub use crate::aliases::codec::*;
 
 /// Format that this version writes. It reads no other.
-pub const FORMAT_VERSION: u8 = 1;
+pub const ENVELOPE_FORMAT_VERSION: u8 = 1;
 /// Length of the header in front of each body.
 pub const ENVELOPE_HEADER_BYTES: usize = 10;
 /// Longest body. A longer one is refused before anything is allocated for it.
 pub const ENVELOPE_BODY_BYTES_MAX: usize = 32 << 20;
 
 /// Initial capacity of a buffer for a body. Most bodies are shorter.
-const INITIAL_BUFFER_BYTES: usize = 128;
+const ENCODE_BUFFER_INITIAL_BYTES: usize = 128;
 
 /// Kind of a body. The numbers are stored, so new ones may be added, but none changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,11 +46,11 @@ fn bincode_config() -> Configuration<BigEndian, Varint, Limit<ENVELOPE_BODY_BYTE
 
 /// Encodes a bare body, for callers that add their own length and checksum.
 pub fn body<T: Serialize>(value: &T) -> Result<Vec<u8>> {
-    append_body(Vec::with_capacity(INITIAL_BUFFER_BYTES), value)
+    append_bincode_body(Vec::with_capacity(ENCODE_BUFFER_INITIAL_BYTES), value)
 }
 
 /// Appends a body to `start`.
-pub fn append_body<T: Serialize>(mut start: Vec<u8>, value: &T) -> Result<Vec<u8>> {
+pub fn append_bincode_body<T: Serialize>(mut start: Vec<u8>, value: &T) -> Result<Vec<u8>> {
     let done = bincode::serde::encode_into_std_write(value, &mut start, bincode_config());
     done.map(|_| start).map_err(|e| Error::refused(format!("cannot encode: {e}")))
 }
@@ -65,16 +65,16 @@ pub fn from_body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
 }
 
 /// Decodes the first fields of a bare body, and leaves the rest unread.
-pub fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
+pub fn decode_leading_fields<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     let decoded = bincode::serde::decode_from_slice(bytes, bincode_config());
     decoded.map(|(value, _)| value).map_err(|e| Error::refused(format!("cannot decode: {e}")))
 }
 
 /// Encodes a value with its envelope.
-pub fn encode<T: Serialize>(kind: EnvelopeKind, value: &T) -> Result<Vec<u8>> {
-    let mut start = Vec::with_capacity(ENVELOPE_HEADER_BYTES + INITIAL_BUFFER_BYTES);
+pub fn encode_with_envelope<T: Serialize>(kind: EnvelopeKind, value: &T) -> Result<Vec<u8>> {
+    let mut start = Vec::with_capacity(ENVELOPE_HEADER_BYTES + ENCODE_BUFFER_INITIAL_BYTES);
     start.resize(ENVELOPE_HEADER_BYTES, 0);
-    let mut out = append_body(start, value)?;
+    let mut out = append_bincode_body(start, value)?;
     let (header, body) = out.split_at_mut(ENVELOPE_HEADER_BYTES);
     if body.len() > ENVELOPE_BODY_BYTES_MAX {
         return Err(Error::refused(format!(
@@ -82,7 +82,7 @@ pub fn encode<T: Serialize>(kind: EnvelopeKind, value: &T) -> Result<Vec<u8>> {
             body.len()
         )));
     }
-    header[..2].copy_from_slice(&[FORMAT_VERSION, kind as u8]);
+    header[..2].copy_from_slice(&[ENVELOPE_FORMAT_VERSION, kind as u8]);
     header[2..6].copy_from_slice(&(body.len() as u32).to_be_bytes());
     header[6..].copy_from_slice(&crc32fast::hash(body).to_be_bytes());
     Ok(out)
@@ -99,7 +99,7 @@ pub fn open(kind: EnvelopeKind, bytes: &[u8]) -> Result<&[u8]> {
     let Some((header, body)) = bytes.split_at_checked(ENVELOPE_HEADER_BYTES) else {
         return wrong("shorter than its header");
     };
-    if header[0] != FORMAT_VERSION {
+    if header[0] != ENVELOPE_FORMAT_VERSION {
         return wrong(&format!("format {} is not known here; it was written by another version", header[0]));
     }
     if header[1] != kind as u8 {
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn every_flipped_bit_of_an_envelope_is_refused() {
-        let whole = encode(EnvelopeKind::Value, &("room", 812_u64)).unwrap();
+        let whole = encode_with_envelope(EnvelopeKind::Value, &("room", 812_u64)).unwrap();
         assert_eq!(decode::<(String, u64)>(EnvelopeKind::Value, &whole).unwrap(), ("room".to_owned(), 812));
         for bit in 0..whole.len() * 8 {
             let mut damaged = whole.clone();
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn a_truncated_or_extended_envelope_is_refused() {
-        let whole = encode(EnvelopeKind::Value, &7_u8).unwrap();
+        let whole = encode_with_envelope(EnvelopeKind::Value, &7_u8).unwrap();
         assert!((0..whole.len()).all(|n| decode::<u8>(EnvelopeKind::Value, &whole[..n]).is_err()));
         assert!(decode::<u8>(EnvelopeKind::Value, &[&whole[..], &[0]].concat()).is_err());
         assert!(from_body::<u8>(&[7, 0]).is_err());

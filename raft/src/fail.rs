@@ -53,9 +53,9 @@ mod armed {
         "peer-send",
     ];
 
-    type FailAction = Box<dyn FnOnce() -> io::Result<()> + Send>;
+    type FailpointAction = Box<dyn FnOnce() -> io::Result<()> + Send>;
 
-    static ARMED_FAILPOINTS: Mutex<Option<HashMap<&str, (u64, FailAction)>>> = Mutex::new(None);
+    static ARMED_FAILPOINTS: Mutex<Option<HashMap<&str, (u64, FailpointAction)>>> = Mutex::new(None);
 
     /// Runs `act` once, when this process reaches the point `name` for the `nth` time from now on (1: the next time).
     ///

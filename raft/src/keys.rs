@@ -66,7 +66,7 @@ use crate::{
 };
 
 /// Byte that ends a text.
-const TEXT_TERMINATOR: u8 = 0;
+const KEY_TEXT_TERMINATOR: u8 = 0;
 
 /// The tables, by the first byte of their keys.
 #[derive(Clone, Copy)]
@@ -122,18 +122,18 @@ pub enum Table {
 }
 
 /// Builder of a key.
-pub struct TableKey(KeyBytes);
+pub struct TableKeyBuilder(KeyBytes);
 
-impl TableKey {
+impl TableKeyBuilder {
     pub fn new(table: Table) -> Self {
         Self(KeyBytes::from_slice(&[table as u8]))
     }
 
     fn push_text(mut self, text: &str) -> Self {
         // Names, sids and the names of meta rows contain no zero byte.
-        debug_assert!(!text.as_bytes().contains(&TEXT_TERMINATOR));
+        debug_assert!(!text.as_bytes().contains(&KEY_TEXT_TERMINATOR));
         self.0.extend_from_slice(text.as_bytes());
-        self.0.push(TEXT_TERMINATOR);
+        self.0.push(KEY_TEXT_TERMINATOR);
         self
     }
 
@@ -143,7 +143,7 @@ impl TableKey {
     }
 
     /// Adds 16 bytes that stand for a socket room, whose name may be long and contain any byte. `None` stands for all sockets.
-    fn push_digest(mut self, room: Option<&str>) -> Self {
+    fn push_room_digest(mut self, room: Option<&str>) -> Self {
         self.0.extend_from_slice(&room.map(Sha256::digest).unwrap_or_default()[..16]);
         self
     }
@@ -153,215 +153,215 @@ impl TableKey {
     }
 }
 
-pub fn meta(name: &str) -> KeyBytes {
-    TableKey::new(Table::Meta).push_text(name).finish()
+pub fn meta_row_key(name: &str) -> KeyBytes {
+    TableKeyBuilder::new(Table::Meta).push_text(name).finish()
 }
 
-pub fn node(node: NodeId) -> KeyBytes {
-    TableKey::new(Table::Nodes).push_number(node).finish()
+pub fn node_row_key(node: NodeId) -> KeyBytes {
+    TableKeyBuilder::new(Table::Nodes).push_number(node).finish()
 }
 
-pub fn session(sid: &Sid) -> KeyBytes {
-    TableKey::new(Table::Sessions).push_text(sid.as_str()).finish()
+pub fn session_row_key(sid: &Sid) -> KeyBytes {
+    TableKeyBuilder::new(Table::Sessions).push_text(sid.as_str()).finish()
 }
 
-pub fn pid(hash: &PidHash) -> KeyBytes {
-    let mut key = TableKey::new(Table::Pids);
+pub fn pid_row_key(hash: &PidHash) -> KeyBytes {
+    let mut key = TableKeyBuilder::new(Table::Pids);
     key.0.extend_from_slice(hash);
     key.finish()
 }
 
 /// Prefix of all rows of a namespace, for tables whose keys begin with the namespace.
-pub fn namespace_prefix(table: Table, ns: &Namespace) -> KeyBytes {
-    TableKey::new(table).push_text(ns.as_str()).finish()
+pub fn namespace_key_prefix(table: Table, ns: &Namespace) -> KeyBytes {
+    TableKeyBuilder::new(table).push_text(ns.as_str()).finish()
 }
 
-pub fn user_sessions(ns: &Namespace, user: &User) -> KeyBytes {
-    per_user(Table::UserSessions, ns, user)
+pub fn user_sessions_key(ns: &Namespace, user: &User) -> KeyBytes {
+    per_user_key(Table::UserSessions, ns, user)
 }
 
-pub fn node_sessions_prefix(node: NodeId, incarnation: Incarnation) -> KeyBytes {
-    TableKey::new(Table::NodeSessions).push_number(node).push_number(incarnation).finish()
+pub fn node_sessions_key_prefix(node: NodeId, incarnation: Incarnation) -> KeyBytes {
+    TableKeyBuilder::new(Table::NodeSessions).push_number(node).push_number(incarnation).finish()
 }
 
-pub fn node_session(node: NodeId, incarnation: Incarnation, sid: &Sid) -> KeyBytes {
-    TableKey(node_sessions_prefix(node, incarnation)).push_text(sid.as_str()).finish()
+pub fn node_session_key(node: NodeId, incarnation: Incarnation, sid: &Sid) -> KeyBytes {
+    TableKeyBuilder(node_sessions_key_prefix(node, incarnation)).push_text(sid.as_str()).finish()
 }
 
-pub fn lost_session(sid: &Sid) -> KeyBytes {
-    TableKey::new(Table::LostSessions).push_text(sid.as_str()).finish()
+pub fn lost_session_key(sid: &Sid) -> KeyBytes {
+    TableKeyBuilder::new(Table::LostSessions).push_text(sid.as_str()).finish()
 }
 
-pub fn takeovers(sid: &Sid) -> KeyBytes {
-    TableKey::new(Table::Takeovers).push_text(sid.as_str()).finish()
+pub fn session_takeovers_key(sid: &Sid) -> KeyBytes {
+    TableKeyBuilder::new(Table::Takeovers).push_text(sid.as_str()).finish()
 }
 
-pub fn session_note(sid: &Sid) -> KeyBytes {
-    TableKey::new(Table::SessionNotes).push_text(sid.as_str()).finish()
+pub fn session_note_key(sid: &Sid) -> KeyBytes {
+    TableKeyBuilder::new(Table::SessionNotes).push_text(sid.as_str()).finish()
 }
 
-pub fn awaited_end(sid: &Sid) -> KeyBytes {
-    TableKey::new(Table::AwaitedEnds).push_text(sid.as_str()).finish()
+pub fn awaited_session_end_key(sid: &Sid) -> KeyBytes {
+    TableKeyBuilder::new(Table::AwaitedEnds).push_text(sid.as_str()).finish()
 }
 
-pub fn ended_session(sid: &Sid) -> KeyBytes {
-    TableKey::new(Table::EndedSessions).push_text(sid.as_str()).finish()
+pub fn ended_session_key(sid: &Sid) -> KeyBytes {
+    TableKeyBuilder::new(Table::EndedSessions).push_text(sid.as_str()).finish()
 }
 
-pub fn members_prefix(ns: &Namespace, room: &Room) -> KeyBytes {
-    per_room(Table::Members, ns, room)
+pub fn room_members_key_prefix(ns: &Namespace, room: &Room) -> KeyBytes {
+    per_room_key(Table::Members, ns, room)
 }
 
-pub fn member(ns: &Namespace, room: &Room, user: &User) -> KeyBytes {
-    TableKey(members_prefix(ns, room)).push_text(user.as_str()).finish()
+pub fn room_member_key(ns: &Namespace, room: &Room, user: &User) -> KeyBytes {
+    TableKeyBuilder(room_members_key_prefix(ns, room)).push_text(user.as_str()).finish()
 }
 
-pub fn joined_rooms(ns: &Namespace, user: &User) -> KeyBytes {
-    per_user(Table::JoinedRooms, ns, user)
+pub fn joined_rooms_key(ns: &Namespace, user: &User) -> KeyBytes {
+    per_user_key(Table::JoinedRooms, ns, user)
 }
 
-pub fn former_member_prefix(ns: &Namespace, user: &User) -> KeyBytes {
-    per_user(Table::FormerMembers, ns, user)
+pub fn former_member_key_prefix(ns: &Namespace, user: &User) -> KeyBytes {
+    per_user_key(Table::FormerMembers, ns, user)
 }
 
-pub fn former_member(ns: &Namespace, user: &User, room: &Room) -> KeyBytes {
-    TableKey(former_member_prefix(ns, user)).push_text(room.as_str()).finish()
+pub fn former_member_key(ns: &Namespace, user: &User, room: &Room) -> KeyBytes {
+    TableKeyBuilder(former_member_key_prefix(ns, user)).push_text(room.as_str()).finish()
 }
 
-pub fn leave_index(ns: &Namespace, room: &Room, left: Position) -> KeyBytes {
-    TableKey(per_room(Table::LeaveIndex, ns, room)).push_number(left.0).finish()
+pub fn leave_index_key(ns: &Namespace, room: &Room, left: Position) -> KeyBytes {
+    TableKeyBuilder(per_room_key(Table::LeaveIndex, ns, room)).push_number(left.0).finish()
 }
 
-pub fn rooms_prefix(ns: &Namespace) -> KeyBytes {
-    TableKey::new(Table::Rooms).push_text(ns.as_str()).finish()
+pub fn rooms_key_prefix(ns: &Namespace) -> KeyBytes {
+    TableKeyBuilder::new(Table::Rooms).push_text(ns.as_str()).finish()
 }
 
-pub fn room(ns: &Namespace, room: &Room) -> KeyBytes {
-    per_room(Table::Rooms, ns, room)
+pub fn room_row_key(ns: &Namespace, room: &Room) -> KeyBytes {
+    per_room_key(Table::Rooms, ns, room)
 }
 
-pub fn entered_prefix(ns: &Namespace, room: &Room) -> KeyBytes {
-    per_room(Table::EnteredSessions, ns, room)
+pub fn entered_sessions_key_prefix(ns: &Namespace, room: &Room) -> KeyBytes {
+    per_room_key(Table::EnteredSessions, ns, room)
 }
 
-pub fn entered_session(ns: &Namespace, room: &Room, sid: &Sid) -> KeyBytes {
-    sid_in_room(Table::EnteredSessions, ns, room, sid)
+pub fn entered_session_key(ns: &Namespace, room: &Room, sid: &Sid) -> KeyBytes {
+    sid_in_room_key(Table::EnteredSessions, ns, room, sid)
 }
 
-pub fn session_silences(sid: &Sid) -> KeyBytes {
-    TableKey::new(Table::SessionSilences).push_text(sid.as_str()).finish()
+pub fn session_silences_key(sid: &Sid) -> KeyBytes {
+    TableKeyBuilder::new(Table::SessionSilences).push_text(sid.as_str()).finish()
 }
 
-pub fn silenced_prefix(ns: &Namespace, room: &Room) -> KeyBytes {
-    per_room(Table::SilencedSessions, ns, room)
+pub fn silenced_sessions_key_prefix(ns: &Namespace, room: &Room) -> KeyBytes {
+    per_room_key(Table::SilencedSessions, ns, room)
 }
 
-pub fn silenced_session(ns: &Namespace, room: &Room, sid: &Sid) -> KeyBytes {
-    sid_in_room(Table::SilencedSessions, ns, room, sid)
+pub fn silenced_session_key(ns: &Namespace, room: &Room, sid: &Sid) -> KeyBytes {
+    sid_in_room_key(Table::SilencedSessions, ns, room, sid)
 }
 
-pub fn dropped_spans(ns: &Namespace, user: &User) -> KeyBytes {
-    per_user(Table::DroppedSpans, ns, user)
+pub fn dropped_spans_key(ns: &Namespace, user: &User) -> KeyBytes {
+    per_user_key(Table::DroppedSpans, ns, user)
 }
 
 /// Prefix of all rows of a room, for tables whose keys continue with a position.
-pub fn entries_prefix(table: Table, ns: &Namespace, room: &Room) -> KeyBytes {
-    per_room(table, ns, room)
+pub fn room_entries_key_prefix(table: Table, ns: &Namespace, room: &Room) -> KeyBytes {
+    per_room_key(table, ns, room)
 }
 
-pub fn entry(table: Table, ns: &Namespace, room: &Room, position: Position) -> KeyBytes {
-    TableKey(per_room(table, ns, room)).push_number(position.0).finish()
+pub fn room_entry_key(table: Table, ns: &Namespace, room: &Room, position: Position) -> KeyBytes {
+    TableKeyBuilder(per_room_key(table, ns, room)).push_number(position.0).finish()
 }
 
-pub fn member_event_counts(ns: &Namespace, room: &Room) -> KeyBytes {
-    per_room(Table::MemberEventCounts, ns, room)
+pub fn member_event_counts_key(ns: &Namespace, room: &Room) -> KeyBytes {
+    per_room_key(Table::MemberEventCounts, ns, room)
 }
 
 /// The `mid` comes last and unchanged, because a client may use any characters in it.
-pub fn mid(user: &User, mid: &str) -> KeyBytes {
-    let mut key = TableKey::new(Table::Mids).push_text(user.as_str());
+pub fn mid_row_key(user: &User, mid: &str) -> KeyBytes {
+    let mut key = TableKeyBuilder::new(Table::Mids).push_text(user.as_str());
     key.0.extend_from_slice(mid.as_bytes());
     key.finish()
 }
 
-pub fn mid_order_prefix(user: &User) -> KeyBytes {
-    TableKey::new(Table::MidOrder).push_text(user.as_str()).finish()
+pub fn mid_order_key_prefix(user: &User) -> KeyBytes {
+    TableKeyBuilder::new(Table::MidOrder).push_text(user.as_str()).finish()
 }
 
-pub fn mid_order(user: &User, position: Position) -> KeyBytes {
-    TableKey(mid_order_prefix(user)).push_number(position.0).finish()
+pub fn mid_order_key(user: &User, position: Position) -> KeyBytes {
+    TableKeyBuilder(mid_order_key_prefix(user)).push_number(position.0).finish()
 }
 
-pub fn mid_summary(user: &User) -> KeyBytes {
-    TableKey::new(Table::MidSummaries).push_text(user.as_str()).finish()
+pub fn mid_summary_key(user: &User) -> KeyBytes {
+    TableKeyBuilder::new(Table::MidSummaries).push_text(user.as_str()).finish()
 }
 
-pub fn presence(ns: &Namespace, user: &User) -> KeyBytes {
-    per_user(Table::Presence, ns, user)
+pub fn presence_row_key(ns: &Namespace, user: &User) -> KeyBytes {
+    per_user_key(Table::Presence, ns, user)
 }
 
-pub fn granted_rooms(ns: &Namespace, user: &User) -> KeyBytes {
-    per_user(Table::GrantedRooms, ns, user)
+pub fn granted_rooms_key(ns: &Namespace, user: &User) -> KeyBytes {
+    per_user_key(Table::GrantedRooms, ns, user)
 }
 
-pub fn ban(user: &User) -> KeyBytes {
-    TableKey::new(Table::Bans).push_text(user.as_str()).finish()
+pub fn ban_row_key(user: &User) -> KeyBytes {
+    TableKeyBuilder::new(Table::Bans).push_text(user.as_str()).finish()
 }
 
-pub fn ban_expiry(until: Stamp, user: &User) -> KeyBytes {
-    TableKey::new(Table::BanExpiries).push_number(until).push_text(user.as_str()).finish()
+pub fn ban_expiry_key(until: Stamp, user: &User) -> KeyBytes {
+    TableKeyBuilder::new(Table::BanExpiries).push_number(until).push_text(user.as_str()).finish()
 }
 
-pub fn socket(sid: &Sid) -> KeyBytes {
-    TableKey::new(Table::Sockets).push_text(sid.as_str()).finish()
+pub fn socket_row_key(sid: &Sid) -> KeyBytes {
+    TableKeyBuilder::new(Table::Sockets).push_text(sid.as_str()).finish()
 }
 
-pub fn socket_rooms_prefix(sid: &Sid) -> KeyBytes {
-    TableKey::new(Table::SocketRooms).push_text(sid.as_str()).finish()
+pub fn socket_rooms_key_prefix(sid: &Sid) -> KeyBytes {
+    TableKeyBuilder::new(Table::SocketRooms).push_text(sid.as_str()).finish()
 }
 
-pub fn socket_room(sid: &Sid, room: &str) -> KeyBytes {
-    TableKey(socket_rooms_prefix(sid)).push_digest(Some(room)).finish()
+pub fn socket_room_key(sid: &Sid, room: &str) -> KeyBytes {
+    TableKeyBuilder(socket_rooms_key_prefix(sid)).push_room_digest(Some(room)).finish()
 }
 
-pub fn audience(ns: &Namespace, audience: Option<&str>) -> KeyBytes {
-    TableKey::new(Table::Audiences).push_text(ns.as_str()).push_digest(audience).finish()
+pub fn audience_row_key(ns: &Namespace, audience: Option<&str>) -> KeyBytes {
+    TableKeyBuilder::new(Table::Audiences).push_text(ns.as_str()).push_room_digest(audience).finish()
 }
 
-pub fn broadcast(position: Position) -> KeyBytes {
-    TableKey::new(Table::Broadcasts).push_number(position.0).finish()
+pub fn broadcast_row_key(position: Position) -> KeyBytes {
+    TableKeyBuilder::new(Table::Broadcasts).push_number(position.0).finish()
 }
 
-pub fn audience_index_prefix(ns: &Namespace, audience: Option<&str>) -> KeyBytes {
-    TableKey::new(Table::AudienceIndex).push_text(ns.as_str()).push_digest(audience).finish()
+pub fn audience_index_key_prefix(ns: &Namespace, audience: Option<&str>) -> KeyBytes {
+    TableKeyBuilder::new(Table::AudienceIndex).push_text(ns.as_str()).push_room_digest(audience).finish()
 }
 
-pub fn audience_index(ns: &Namespace, audience: Option<&str>, position: Position) -> KeyBytes {
-    TableKey(audience_index_prefix(ns, audience)).push_number(position.0).finish()
+pub fn audience_index_key(ns: &Namespace, audience: Option<&str>, position: Position) -> KeyBytes {
+    TableKeyBuilder(audience_index_key_prefix(ns, audience)).push_number(position.0).finish()
 }
 
 /// Key of a room's row, or prefix of its rows.
-pub fn per_room(table: Table, ns: &Namespace, room: &Room) -> KeyBytes {
-    TableKey::new(table).push_text(ns.as_str()).push_text(room.as_str()).finish()
+pub fn per_room_key(table: Table, ns: &Namespace, room: &Room) -> KeyBytes {
+    TableKeyBuilder::new(table).push_text(ns.as_str()).push_text(room.as_str()).finish()
 }
 
 /// Key of a user's row, or prefix of its rows.
-pub fn per_user(table: Table, ns: &Namespace, user: &User) -> KeyBytes {
-    TableKey::new(table).push_text(ns.as_str()).push_text(user.as_str()).finish()
+pub fn per_user_key(table: Table, ns: &Namespace, user: &User) -> KeyBytes {
+    TableKeyBuilder::new(table).push_text(ns.as_str()).push_text(user.as_str()).finish()
 }
 
-pub fn sid_in_room(table: Table, ns: &Namespace, room: &Room, sid: &Sid) -> KeyBytes {
-    TableKey(per_room(table, ns, room)).push_text(sid.as_str()).finish()
+pub fn sid_in_room_key(table: Table, ns: &Namespace, room: &Room, sid: &Sid) -> KeyBytes {
+    TableKeyBuilder(per_room_key(table, ns, room)).push_text(sid.as_str()).finish()
 }
 
-pub fn read_mark(ns: &Namespace, user: &User, room: &Room) -> KeyBytes {
-    TableKey(per_user(Table::ReadMarks, ns, user)).push_text(room.as_str()).finish()
+pub fn read_mark_key(ns: &Namespace, user: &User, room: &Room) -> KeyBytes {
+    TableKeyBuilder(per_user_key(Table::ReadMarks, ns, user)).push_text(room.as_str()).finish()
 }
 
-pub fn user_pair(ns: &Namespace, user: &User, other: &User) -> KeyBytes {
-    TableKey(per_user(Table::UserPairs, ns, user)).push_text(other.as_str()).finish()
+pub fn user_pair_key(ns: &Namespace, user: &User, other: &User) -> KeyBytes {
+    TableKeyBuilder(per_user_key(Table::UserPairs, ns, user)).push_text(other.as_str()).finish()
 }
 
-pub fn session_rejoins(sid: &Sid) -> KeyBytes {
-    TableKey::new(Table::SessionRejoins).push_text(sid.as_str()).finish()
+pub fn session_rejoins_key(sid: &Sid) -> KeyBytes {
+    TableKeyBuilder::new(Table::SessionRejoins).push_text(sid.as_str()).finish()
 }

@@ -16,10 +16,10 @@
 //!   change at the same position of the log.
 //!
 //! Each feature has a constant here, whose value is the level that introduced it. Code calls
-//! `supports(level::FEATURE)`: on [`State`](crate::state::State::supports) in `apply` and in reads, and on
-//! [`Store`](crate::Store::supports) everywhere else.
+//! `cluster_supports(level::FEATURE)`: on [`State`](crate::state::State::cluster_supports) in `apply` and in reads, and on
+//! [`Store`](crate::Store::cluster_supports) everywhere else.
 //!
-//! The version of the peer protocol ([`crate::net::protocol::preamble::PROTOCOL_VERSIONS`]) is independent of this. Two
+//! The version of the peer protocol ([`crate::net::protocol::preamble::PEER_PROTOCOL_VERSIONS`]) is independent of this. Two
 //! nodes agree on it for each connection.
 
 use serde::{Deserialize, Serialize};

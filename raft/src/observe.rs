@@ -26,9 +26,9 @@ pub type Observer = Box<dyn Fn(Observation) + Send + Sync>;
 
 /// Passes observations to the observer, once there is one. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct ObserverHandle(Arc<OnceLock<Observer>>);
+pub(crate) struct MetricsObserverHandle(Arc<OnceLock<Observer>>);
 
-impl ObserverHandle {
+impl MetricsObserverHandle {
     pub fn set(&self, observer: Observer) {
         if self.0.set(observer).is_err() {
             tracing::error!("a second observer was ignored (a bug)");

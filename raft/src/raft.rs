@@ -17,15 +17,15 @@ pub type NodeId = u64;
 
 /// One encoded [`crate::command::Batch`]. See [`crate::codec`] for its envelope.
 #[derive(Clone, PartialEq, Eq)]
-pub struct BatchPayload(pub Bytes);
+pub struct EncodedBatch(pub Bytes);
 
-impl fmt::Debug for BatchPayload {
+impl fmt::Debug for EncodedBatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Payload({} bytes)", self.0.len())
     }
 }
 
-impl fmt::Display for BatchPayload {
+impl fmt::Display for EncodedBatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} bytes", self.0.len())
     }
@@ -48,9 +48,9 @@ impl fmt::Display for Peer {
 
 /// openraft's response type for an applied entry: nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct EmptyResponse;
+pub struct EmptyApplyResponse;
 
-impl fmt::Display for EmptyResponse {
+impl fmt::Display for EmptyApplyResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("done")
     }
@@ -59,8 +59,8 @@ impl fmt::Display for EmptyResponse {
 openraft::declare_raft_types!(
     /// The types, chosen once.
     pub TypeConfig:
-        D = BatchPayload,
-        R = EmptyResponse,
+        D = EncodedBatch,
+        R = EmptyApplyResponse,
         NodeId = NodeId,
         Node = Peer,
         // The standard rule of Raft: at most one leader per term. openraft's default allows several, ordered by their

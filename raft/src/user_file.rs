@@ -5,20 +5,20 @@
 //!
 //! - [`text`]: lines of text, such as settings.
 //! - [`pem()`]: certificates and keys.
-//! - [`secret_value`]: a single secret or token.
+//! - [`extract_bare_secret`]: a single secret or token.
 //!
 //! A [`FileWatcher`] reloads the files that may change while a node runs.
 
 mod pem;
-mod secret;
+mod secret_extraction;
 mod watcher;
 
 use std::{fs::File, io::Read, path::Path};
 
 pub use self::{
     pem::pem,
-    secret::{secret_value, unquoted},
-    watcher::{FileContent, FileWatcher},
+    secret_extraction::{extract_bare_secret, unquoted},
+    watcher::{FileReadResult, FileWatcher},
 };
 
 #[doc(hidden)]
@@ -27,7 +27,7 @@ pub use crate::aliases::user_file::*;
 /// Largest size of a file, in bytes. A bundle with all public authorities has a quarter of it.
 const USER_FILE_BYTES_MAX: u64 = 1 << 20;
 /// Shortest text that [`redacted_path`] may hide.
-const REDACTED_LEN_MIN: usize = 32;
+const REDACTED_PATH_LEN_MIN: usize = 32;
 /// Byte-order mark that some editors put before a text.
 pub const BYTE_ORDER_MARK: &str = "\u{feff}";
 
@@ -129,7 +129,7 @@ impl Der {
 pub fn redacted_path(file: &Path) -> String {
     let text = file.to_string_lossy();
     let mut folders = file.ancestors().filter(|folder| folder.parent().is_some());
-    if text.len() < REDACTED_LEN_MIN || folders.any(Path::exists) {
+    if text.len() < REDACTED_PATH_LEN_MIN || folders.any(Path::exists) {
         return text.into_owned();
     }
     let length = text.chars().count();
@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_the_same_in_each_encoding() {
+    fn a_user_file_decodes_to_the_same_text_in_each_encoding() {
         let plain = "auth = \"open\"\r\n# é 모임 🙂\n";
         let units = |text: &str, bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
         let marked = format!("{BYTE_ORDER_MARK}{plain}");

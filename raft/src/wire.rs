@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     error::{Error, Result},
-    raft::{BatchPayload, LogEntry, LogId, NodeId, Peer, SnapshotMeta, StoredMembership, TypeConfig, Vote},
+    raft::{EncodedBatch, LogEntry, LogId, NodeId, Peer, SnapshotMeta, StoredMembership, TypeConfig, Vote},
 };
 
 type LeaderId = LeaderIdOf<TypeConfig>;
@@ -109,20 +109,20 @@ impl From<&LogEntry> for WireEntry {
     fn from(entry: &LogEntry) -> Self {
         let payload = match &entry.payload {
             EntryPayload::Blank => WirePayload::Blank,
-            EntryPayload::Normal(BatchPayload(bytes)) => WirePayload::Normal(bytes.clone()),
+            EntryPayload::Normal(EncodedBatch(bytes)) => WirePayload::Normal(bytes.clone()),
             EntryPayload::Membership(membership) => WirePayload::Membership(membership.into()),
         };
         Self { id: (&entry.log_id).into(), payload }
     }
 }
 
-impl TryFrom<WireEntry> for openraft::Entry<CommittedLeaderId, EntryPayload<BatchPayload, NodeId, Peer>> {
+impl TryFrom<WireEntry> for openraft::Entry<CommittedLeaderId, EntryPayload<EncodedBatch, NodeId, Peer>> {
     type Error = Error;
 
     fn try_from(wire: WireEntry) -> Result<Self> {
         let payload = match wire.payload {
             WirePayload::Blank => EntryPayload::Blank,
-            WirePayload::Normal(bytes) => EntryPayload::Normal(BatchPayload(bytes)),
+            WirePayload::Normal(bytes) => EntryPayload::Normal(EncodedBatch(bytes)),
             WirePayload::Membership(membership) => EntryPayload::Membership(membership.try_into()?),
         };
         Ok(Self::new(wire.id.into(), payload))
@@ -235,7 +235,7 @@ mod tests {
 
     /// These bytes are on disks. A change of them needs a new kind.
     #[test]
-    fn the_bytes_of_an_entry_stay_as_they_are() {
+    fn the_encoding_of_a_log_entry_does_not_change() {
         let id = WireLogId { node: 7, ..SAMPLE_LOG_ID };
         assert_eq!(LogId::from(id), LogId::from(SAMPLE_LOG_ID), "the leader's id is ignored");
         let wire = WireEntry { id, payload: WirePayload::Normal(Bytes::from_static(b"hi")) };

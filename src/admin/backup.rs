@@ -11,9 +11,9 @@ use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use schemars::SchemaGenerator;
 
 use super::{
+    handler_schemas::{ContentSpec, HandlerResponse},
     request_response::{AdminFailure, QueryParams},
     streaming_body,
-    typed_handler::{ContentSpec, HandlerResponse},
 };
 use crate::node::Node;
 
@@ -39,11 +39,11 @@ pub async fn download_backup(
     State(node): State<Arc<Node>>,
     params: QueryParams,
 ) -> Result<BackupResponse, AdminFailure> {
-    let taken = match params.flag("stale")? {
+    let taken = match params.is_flag_set("stale")? {
         true => node.store.stale_backup(crate::VERSION).await,
         false => node.store.backup(crate::VERSION).await,
     };
-    let taken = taken.map_err(|e| AdminFailure::unavailable(e.why()))?;
+    let taken = taken.map_err(|e| AdminFailure::service_unavailable(e.why()))?;
     let about = &taken.about;
     tracing::info!(position = %about.position, messages = about.counts.messages, "a backup is sent");
     let name = format!("attachment; filename=\"moim-{}-{}.backup\"", about.cluster, about.position);

@@ -50,14 +50,14 @@ impl AdminConnections {
                 .min_by_key(|connection| connection.last_active);
             idlest.inspect(|connection| connection.evicted.cancel());
         }
-        let (id, evicted) = (all.next_sequence(), CancellationToken::new());
+        let (id, evicted) = (all.next_activity_sequence(), CancellationToken::new());
         all.open.push(AdminConnectionEntry { id, last_active: id, evicted: evicted.clone() });
         AdminConnectionGuard { connections: self.clone(), id, evicted }
     }
 }
 
 impl AdminConnectionTable {
-    fn next_sequence(&mut self) -> u64 {
+    fn next_activity_sequence(&mut self) -> u64 {
         self.sequence += 1;
         self.sequence
     }
@@ -67,7 +67,7 @@ impl AdminConnectionGuard {
     /// Records a request on this connection.
     pub fn record_request(&self) {
         let mut all = self.connections.0.lock();
-        let now = all.next_sequence();
+        let now = all.next_activity_sequence();
         all.open
             .iter_mut()
             .filter(|connection| connection.id == self.id)

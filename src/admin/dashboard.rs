@@ -9,12 +9,12 @@ use std::sync::Arc;
 use axum::{extract::State, response::Response};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 
-use super::typed_handler::HtmlResponse;
+use super::handler_schemas::HtmlResponse;
 use crate::{node::Node, web::dashboard};
 
 /// `GET /`
 pub async fn serve_dashboard(State(node): State<Arc<Node>>) -> HtmlResponse {
-    let addresses = admin_addresses(&node);
+    let addresses = cluster_admin_addresses(&node);
     // The content security policy gets only plain addresses: other characters could end it, and browsers do not accept
     // IPv6 in it.
     let is_plain =
@@ -24,7 +24,7 @@ pub async fn serve_dashboard(State(node): State<Arc<Node>>) -> HtmlResponse {
 }
 
 /// Admin addresses of the cluster's nodes, as operators reach them.
-fn admin_addresses(node: &Node) -> Vec<String> {
+fn cluster_admin_addresses(node: &Node) -> Vec<String> {
     let nodes = node.store.read(|state| state.nodes());
     nodes.into_iter().filter(|node| !node.removed).map(|node| node.info.admin).collect()
 }
@@ -33,12 +33,12 @@ fn admin_addresses(node: &Node) -> Vec<String> {
 pub fn cluster_page_origin(node: &Node, headers: &HeaderMap) -> Option<HeaderValue> {
     let mut origins = headers.get_all(header::ORIGIN).iter();
     let origin = origins.next().filter(|_| origins.next().is_none())?;
-    let address = origin_address(origin.to_str().ok()?, node.config.admin_tls.cert.is_some())?;
-    admin_addresses(node).iter().any(|known| known.eq_ignore_ascii_case(&address)).then(|| origin.clone())
+    let address = origin_host_port(origin.to_str().ok()?, node.config.admin_tls.cert.is_some())?;
+    cluster_admin_addresses(node).iter().any(|known| known.eq_ignore_ascii_case(&address)).then(|| origin.clone())
 }
 
 /// `host:port` of an origin. `None` if the text is no HTTP origin, or if it is not encrypted and has to be.
-fn origin_address(origin: &str, must_be_secure: bool) -> Option<String> {
+fn origin_host_port(origin: &str, must_be_secure: bool) -> Option<String> {
     let (rest, port) = match origin.strip_prefix("https://") {
         Some(rest) => (rest, 443),
         None if must_be_secure => return None,
@@ -54,7 +54,7 @@ pub fn is_preflight(method: &Method, headers: &HeaderMap) -> bool {
 }
 
 /// Allows pages of `origin` to read this response.
-pub fn allow_origin(response: &mut Response, origin: HeaderValue) {
+pub fn add_cors_headers(response: &mut Response, origin: HeaderValue) {
     let headers = response.headers_mut();
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     headers.append(header::VARY, HeaderValue::from_static("origin"));
@@ -71,7 +71,7 @@ pub fn preflight_response(origin: HeaderValue) -> Response {
     ] {
         response.headers_mut().insert(name, HeaderValue::from_static(value));
     }
-    allow_origin(&mut response, origin);
+    add_cors_headers(&mut response, origin);
     response
 }
 
@@ -81,13 +81,13 @@ mod tests {
 
     #[test]
     fn origin_is_converted_to_host_and_port() {
-        let plain = |origin| origin_address(origin, false);
+        let plain = |origin| origin_host_port(origin, false);
         assert_eq!(plain("http://127.0.0.1:3101").as_deref(), Some("127.0.0.1:3101"));
         assert_eq!(plain("https://a.example").as_deref(), Some("a.example:443"));
         assert_eq!(plain("http://[::1]").as_deref(), Some("[::1]:80"));
         assert_eq!((plain("null"), plain("file://")), (None, None));
         assert_eq!(
-            origin_address("http://a.example:3100", true),
+            origin_host_port("http://a.example:3100", true),
             None,
             "anybody on the way could have written that page"
         );

@@ -36,7 +36,7 @@ struct DeployGapPercentiles {
 
 impl DeploySummary {
     pub fn of(state: &State) -> Option<Self> {
-        let deploy = state.last_deploy()?;
+        let deploy = state.last_deploy_stats()?;
         // Nodes that were removed since have no name any more, as after a recovery from a lost majority.
         let named = |drained: &state::DrainedNode| Some((state.node(drained.node)?.info.name, drained.since));
         let nodes: Vec<_> = deploy.nodes.iter().filter_map(named).collect();
@@ -49,12 +49,12 @@ impl DeploySummary {
             moved: deploy.moved,
             recovered: deploy.recovered,
             lost: deploy.lost,
-            away: deploy.away_sessions(),
-            gap_ms: gap_percentiles(&deploy),
+            away: deploy.unresumed_session_count(),
+            gap_ms: deploy_gap_percentiles(&deploy),
         })
     }
 }
 
-fn gap_percentiles(deploy: &state::Deploy) -> Option<DeployGapPercentiles> {
+fn deploy_gap_percentiles(deploy: &state::Deploy) -> Option<DeployGapPercentiles> {
     Some(DeployGapPercentiles { p50: deploy.gap_ms(50)?, p99: deploy.gap_ms(99)?, max: deploy.longest_ms? })
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::extract::State;
 
 use super::{
-    mutation::{JsonBody, MutationResponse, RequestBody},
+    mutation_helpers::{BodyWithExample, JsonBody, MutationResponse},
     request_response::{AdminFailure, require_served_namespace},
 };
 use crate::{
@@ -16,7 +16,7 @@ use crate::{
 /// Largest request body. A socket's queue would not hold more anyway.
 pub const EMIT_BODY_BYTES_MAX: usize = 1 << 20;
 
-impl RequestBody for EmitRequest {
+impl BodyWithExample for EmitRequest {
     const EXAMPLE: &'static str = r#"{ "rooms": ["lobby"], "event": "notice", "args": [{ "in": 60 }] }"#;
 }
 

@@ -11,7 +11,7 @@ use futures_util::stream::unfold;
 use http::{HeaderMap, StatusCode, header};
 use moim_raft::{
     NodeId,
-    command::{EntryBody as Entry, MessageChange, Position, RoomEntry, UnseatReason},
+    command::{MessageChange, Position, RoomEntry, RoomEntryBody as Entry, UnseatReason},
 };
 use serde_json::{Value, json};
 use tokio::{
@@ -20,31 +20,31 @@ use tokio::{
 };
 
 use super::{
-    access::Caller,
+    access_control::AdminCaller,
+    handler_schemas::SseResponse,
     request_response::{AdminFailure, QueryParams},
-    typed_handler::EventStream,
 };
 use crate::{
     chat::wire::server_events,
     node::Node,
     observe::{
         events,
-        events::{ClusterEvent, ClusterEventKind, EventCursor, EventScope},
+        events::{ClusterEvent, ClusterEventCursor, ClusterEventKind, ClusterEventScope},
     },
 };
 
 /// Number of events that are encoded at once.
 const EVENT_ENCODE_BATCH: usize = 256;
 /// Idle time after which the reader is sent its current cursor, which also keeps the connection open.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+const SSE_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const LAST_EVENT_ID_HEADER: &str = "last-event-id";
 
 /// State of one event stream, with its cursor.
-struct EventReader {
+struct ClusterEventStream {
     node: Arc<Node>,
-    caller: Caller,
+    caller: AdminCaller,
     new_events: watch::Receiver<u64>,
-    cursor: EventCursor,
+    cursor: ClusterEventCursor,
     types: Vec<String>,
     /// False if the response ends after the events that are known now.
     follow: bool,
@@ -54,15 +54,15 @@ struct EventReader {
 }
 
 /// `GET /v1/events?type=&after=&follow=`, with the header `Last-Event-ID`
-pub async fn stream_events(
+pub async fn stream_cluster_events(
     State(node): State<Arc<Node>>,
-    Extension(caller): Extension<Caller>,
+    Extension(caller): Extension<AdminCaller>,
     headers: HeaderMap,
     params: QueryParams,
-) -> Result<EventStream, AdminFailure> {
+) -> Result<SseResponse, AdminFailure> {
     let types = parse_event_types(params.get("type"))?;
-    let scope = EventScope::for_types(&types);
-    let follow = params.get("follow").is_none() || params.flag("follow")?;
+    let scope = ClusterEventScope::for_types(&types);
+    let follow = params.get("follow").is_none() || params.is_flag_set("follow")?;
     let last_id = match headers.get(LAST_EVENT_ID_HEADER) {
         Some(id) => Some(id.to_str().unwrap_or_default()),
         None => params.get("after"),
@@ -74,8 +74,10 @@ pub async fn stream_events(
             "this node has too many readers of events; use another one",
         )
     })?;
-    if !node.observers.events.has_begun() {
-        return Err(AdminFailure::unavailable("this node is starting, and knows no events yet; use another one"));
+    if !node.observers.events.has_seen_a_command() {
+        return Err(AdminFailure::service_unavailable(
+            "this node is starting, and knows no events yet; use another one",
+        ));
     }
     let new_events = node.observers.events.subscribe();
     let (cursor, missed) = match last_id {
@@ -85,35 +87,43 @@ pub async fn stream_events(
             let position = id.parse::<Position>().map_err(|()| {
                 AdminFailure::bad_request(format!("{id:?} is no id of an event; it has 11 digits and small letters"))
             })?;
-            cursor_after(&node, scope, position).await
+            event_cursor_after(&node, scope, position).await
         }
     };
     let mut preamble = format!("retry: 1000\nid: {}\n\n", cursor.after);
     if missed {
-        preamble.insert_str(0, MISSED_EVENTS_NOTICE);
+        preamble.insert_str(0, MISSED_EVENTS_SSE_FRAME);
     }
-    let reader =
-        EventReader { node, caller, new_events, cursor, types, follow, preamble: Some(preamble), _permit: permit };
-    let body = Body::from_stream(unfold(reader, EventReader::next_chunk));
+    let reader = ClusterEventStream {
+        node,
+        caller,
+        new_events,
+        cursor,
+        types,
+        follow,
+        preamble: Some(preamble),
+        _permit: permit,
+    };
+    let body = Body::from_stream(unfold(reader, ClusterEventStream::next_chunk));
     let headers = [
         (header::CONTENT_TYPE, "text/event-stream"),
         (header::CACHE_CONTROL, "no-store"),
         // nginx would buffer the events otherwise.
         (header::HeaderName::from_static("x-accel-buffering"), "no"),
     ];
-    Ok(EventStream((headers, body).into_response()))
+    Ok(SseResponse((headers, body).into_response()))
 }
 
-const MISSED_EVENTS_NOTICE: &str =
+const MISSED_EVENTS_SSE_FRAME: &str =
     "event: gap\ndata: {\"why\":\"events between the last one and the next are not kept any more\"}\n\n";
 
 fn parse_event_types(wanted: Option<&str>) -> Result<Vec<String>, AdminFailure> {
     let wanted: Vec<String> =
         wanted.unwrap_or_default().split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect();
-    match wanted.iter().find(|name| !events::EVENT_TYPES.contains(&&***name)) {
+    match wanted.iter().find(|name| !events::CLUSTER_EVENT_TYPE_NAMES.contains(&&***name)) {
         Some(other) => Err(AdminFailure::bad_request(format!(
             "there is no type {other:?}, but {}",
-            events::EVENT_TYPES.join(", ")
+            events::CLUSTER_EVENT_TYPE_NAMES.join(", ")
         ))),
         None => Ok(wanted),
     }
@@ -122,7 +132,7 @@ fn parse_event_types(wanted: Option<&str>) -> Result<Vec<String>, AdminFailure> 
 /// Returns the cursor after a position, and whether events were missed. This node may lag behind the one that the
 /// reader comes from. A position that is ahead of the whole cluster belongs to another cluster, so the reader gets only
 /// new events.
-async fn cursor_after(node: &Node, scope: EventScope, position: Position) -> (EventCursor, bool) {
+async fn event_cursor_after(node: &Node, scope: ClusterEventScope, position: Position) -> (ClusterEventCursor, bool) {
     let known = || node.store.read(|state| state.position());
     if position > known() && node.store.linearizable().await.is_ok() && position > known() {
         return (node.observers.events.cursor_at_end(scope), true);
@@ -133,7 +143,7 @@ async fn cursor_after(node: &Node, scope: EventScope, position: Position) -> (Ev
     }
 }
 
-impl EventReader {
+impl ClusterEventStream {
     /// Waits for the next events and encodes them. Ends when the node stops, or the caller's token is no longer valid.
     async fn next_chunk(mut self) -> Option<(Result<Bytes, Infallible>, Self)> {
         if let Some(preamble) = self.preamble.take() {
@@ -141,11 +151,11 @@ impl EventReader {
         }
         loop {
             self.new_events.mark_unchanged();
-            if !self.caller.is_valid(&self.node) {
+            if !self.caller.has_valid_token(&self.node) {
                 return None;
             }
             let read = self.node.observers.events.read(&mut self.cursor, EVENT_ENCODE_BATCH);
-            let text = self.encode(&read);
+            let text = self.encode_batch(&read);
             if !text.is_empty() {
                 return Some((Ok(text.into()), self));
             }
@@ -162,15 +172,15 @@ impl EventReader {
                     () = self.node.operators.changed() => {}
                 }
             };
-            match stopping.run_until_cancelled(timeout(KEEPALIVE_INTERVAL, woken)).await? {
+            match stopping.run_until_cancelled(timeout(SSE_KEEPALIVE_INTERVAL, woken)).await? {
                 Ok(()) => {}
                 Err(_) => return Some((Ok(format!("id: {}\n\n", self.cursor.after).into()), self)),
             }
         }
     }
 
-    fn encode(&self, read: &events::EventBatch) -> String {
-        let mut text = if read.missed { MISSED_EVENTS_NOTICE.to_owned() } else { String::new() };
+    fn encode_batch(&self, read: &events::ClusterEventBatch) -> String {
+        let mut text = if read.missed { MISSED_EVENTS_SSE_FRAME.to_owned() } else { String::new() };
         let is_wanted = |event: &&Arc<ClusterEvent>| {
             self.types.is_empty() || self.types.iter().any(|name| name == event.kind.name())
         };
@@ -184,7 +194,7 @@ impl EventReader {
                 writeln!(text, "id: {}", event.position).expect("a text can grow");
             }
             // Users' JSON may have line breaks between its values, and a line break would end the data.
-            let data = event_json(event, &names).replace(['\n', '\r'], " ");
+            let data = cluster_event_json(event, &names).replace(['\n', '\r'], " ");
             write!(text, "event: {}\ndata: {data}\n\n", event.kind.name()).expect("a text can grow");
         }
         text
@@ -197,7 +207,7 @@ impl EventReader {
 }
 
 /// The event's data, as JSON.
-fn event_json(event: &ClusterEvent, names: &HashMap<NodeId, String>) -> String {
+fn cluster_event_json(event: &ClusterEvent, names: &HashMap<NodeId, String>) -> String {
     let name = |node: &NodeId| names.get(node).cloned().unwrap_or_else(|| node.to_string());
     let at = event.at;
     // Messages and their changes have the form in which clients get them, with the namespace in front.
@@ -207,7 +217,7 @@ fn event_json(event: &ClusterEvent, names: &HashMap<NodeId, String>) -> String {
             in_ns(ns, server_events::message_json(room, entry).get())
         }
         ClusterEventKind::Changed { ns, room, change } => {
-            match (&**change, server_events::change_event(room, change, false).1) {
+            match (&**change, server_events::message_change_event(room, change, false).1) {
                 (MessageChange::Edited { .. }, message) => in_ns(ns, message.get()),
                 (MessageChange::Reacted { .. }, body) => in_ns(ns, &format!("\"at\":{at},{}", &body.get()[1..])),
             }

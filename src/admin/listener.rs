@@ -3,8 +3,8 @@
 //!
 //! Invariants:
 //! - Each connection belongs to a task that `serve` waits for.
-//! - A connection is closed if its caller sends no request within [`HEADER_TIMEOUT`].
-//! - A slow caller delays the node's shutdown by at most [`SHUTDOWN_TIMEOUT`].
+//! - A connection is closed if its caller sends no request within [`ADMIN_HEADER_TIMEOUT`].
+//! - A slow caller delays the node's shutdown by at most [`ADMIN_SHUTDOWN_TIMEOUT`].
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -30,25 +30,25 @@ use super::{
 use crate::{node::Node, tls::PortTls};
 
 /// Timeout from the start of a connection, or the end of a response, to the end of the next request's header.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+const ADMIN_HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time that responses in flight get to finish when the node shuts down.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+const ADMIN_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Serves until `token` is cancelled.
 pub async fn serve(listener: TcpListener, tls: Option<PortTls>, node: Arc<Node>, token: CancellationToken) {
     let routes = routes(node);
     let connections = AdminConnections::default();
     let tasks = TaskTracker::new();
-    while let Some((tcp, from)) = token.run_until_cancelled(accept_connection(&listener)).await {
+    while let Some((tcp, from)) = token.run_until_cancelled(accept_admin_connection(&listener)).await {
         // Each request carries its caller's address, for the audit log.
         let routes = routes.clone().layer(Extension(ConnectInfo(from)));
-        tasks.spawn(handshake_and_serve(tcp, tls.clone(), routes, connections.register(), token.clone()));
+        tasks.spawn(tls_handshake_and_serve(tcp, tls.clone(), routes, connections.register(), token.clone()));
     }
     tasks.close();
     tasks.wait().await;
 }
 
-async fn accept_connection(listener: &TcpListener) -> (TcpStream, SocketAddr) {
+async fn accept_admin_connection(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     loop {
         match listener.accept().await {
             Ok(accepted) => return accepted,
@@ -60,24 +60,24 @@ async fn accept_connection(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     }
 }
 
-async fn handshake_and_serve(
+async fn tls_handshake_and_serve(
     tcp: TcpStream,
     tls: Option<PortTls>,
     routes: Router,
     guard: AdminConnectionGuard,
     token: CancellationToken,
 ) {
-    let Some(tls) = tls else { return serve_connection(tcp, routes, guard, token).await };
-    let handshake = timeout(HEADER_TIMEOUT, TlsAcceptor::from(tls.config).accept(tcp));
+    let Some(tls) = tls else { return serve_admin_connection(tcp, routes, guard, token).await };
+    let handshake = timeout(ADMIN_HEADER_TIMEOUT, TlsAcceptor::from(tls.config).accept(tcp));
     let handshake = guard.evicted.run_until_cancelled(handshake);
     match token.run_until_cancelled(handshake).await.flatten() {
-        Some(Ok(Ok(stream))) => serve_connection(stream, routes, guard, token).await,
+        Some(Ok(Ok(stream))) => serve_admin_connection(stream, routes, guard, token).await,
         Some(Ok(Err(error))) => tracing::debug!(%error, "an admin connection did not get as far as TLS"),
         Some(Err(_)) | None => {}
     }
 }
 
-async fn serve_connection(
+async fn serve_admin_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     routes: Router,
     guard: AdminConnectionGuard,
@@ -89,7 +89,7 @@ async fn serve_connection(
     });
     let http = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEADER_TIMEOUT)
+        .header_read_timeout(ADMIN_HEADER_TIMEOUT)
         .serve_connection(TokioIo::new(stream), TowerToHyperService::new(service));
     let mut http = std::pin::pin!(http);
     tokio::select! {
@@ -102,7 +102,7 @@ async fn serve_connection(
         ended = &mut http => ended,
         () = token.cancelled() => {
             http.as_mut().graceful_shutdown();
-            timeout(SHUTDOWN_TIMEOUT, http).await.unwrap_or(Ok(()))
+            timeout(ADMIN_SHUTDOWN_TIMEOUT, http).await.unwrap_or(Ok(()))
         }
     };
     log_connection_error(ended);

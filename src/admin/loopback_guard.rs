@@ -10,14 +10,14 @@ use http::{HeaderMap, Uri, header};
 
 /// Refuses a request that may come from another site, and returns the reason. `is_page` is true if its origin is a node
 /// of this cluster.
-pub fn check_local_request(uri: &Uri, headers: &HeaderMap, is_page: bool) -> Result<(), &'static str> {
+pub fn refuse_cross_site_request(uri: &Uri, headers: &HeaderMap, is_page: bool) -> Result<(), &'static str> {
     let text = |name| headers.get_all(name).iter().map(|value| value.to_str().unwrap_or_default());
     let named = uri.authority().map(http::uri::Authority::as_str);
     let hosts: Vec<&str> = text(header::HOST).chain(named).collect();
-    if hosts.is_empty() || !hosts.iter().all(|host| is_loopback(host)) {
+    if hosts.is_empty() || !hosts.iter().all(|host| is_loopback_host(host)) {
         return Err("without a token the admin port needs a loopback name as Host: 127.0.0.1, [::1] or localhost");
     }
-    if is_page && text(header::ORIGIN).all(|origin| origin_authority(origin).is_some_and(is_loopback)) {
+    if is_page && text(header::ORIGIN).all(|origin| origin_authority(origin).is_some_and(is_loopback_host)) {
         return Ok(());
     }
     if !text(header::ORIGIN).all(|origin| is_same_origin(origin, &hosts)) {
@@ -40,7 +40,7 @@ fn origin_authority(origin: &str) -> Option<&str> {
 }
 
 /// True for `host` or `host:port` if the host is `localhost` or a loopback address.
-fn is_loopback(authority: &str) -> bool {
+fn is_loopback_host(authority: &str) -> bool {
     let is_port = |port: &str| !port.is_empty() && port.bytes().all(|b| b.is_ascii_digit());
     let host = match authority.rsplit_once(':') {
         Some((host, port)) if is_port(port) => host,
@@ -60,15 +60,15 @@ fn is_loopback(authority: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn passes_guard(uri: &str, headers: &[(&'static str, &str)]) -> bool {
-        passes_guard_as_page(uri, headers, false)
+    fn passes_loopback_guard(uri: &str, headers: &[(&'static str, &str)]) -> bool {
+        passes_guard_as_dashboard(uri, headers, false)
     }
 
-    fn passes_guard_as_page(uri: &str, headers: &[(&'static str, &str)], is_page: bool) -> bool {
+    fn passes_guard_as_dashboard(uri: &str, headers: &[(&'static str, &str)], is_page: bool) -> bool {
         let headers = headers.iter().map(|(name, value)| {
             (header::HeaderName::from_static(name), header::HeaderValue::from_str(value).expect("a header"))
         });
-        check_local_request(
+        refuse_cross_site_request(
             &uri.parse().expect("a URI"),
             &headers.fold(HeaderMap::new(), |mut map, (name, value)| {
                 map.append(name, value);
@@ -83,7 +83,7 @@ mod tests {
     fn only_a_loopback_host_is_admitted() {
         for good in ["localhost", "LOCALHOST:3100", "127.0.0.1", "127.0.0.1:3100", "127.9.9.9:1", "[::1]", "[::1]:3100"]
         {
-            assert!(passes_guard("/", &[("host", good)]), "{good}");
+            assert!(passes_loopback_guard("/", &[("host", good)]), "{good}");
         }
         let bad = [
             "",
@@ -104,11 +104,14 @@ mod tests {
             "é",
         ];
         for bad in bad {
-            assert!(!passes_guard("/", &[("host", bad)]), "{bad}");
+            assert!(!passes_loopback_guard("/", &[("host", bad)]), "{bad}");
         }
-        assert!(!passes_guard("/", &[]), "a request must name its host");
-        assert!(!passes_guard("/", &[("host", "localhost"), ("host", "moim.example")]), "all of them count");
-        assert!(!passes_guard("http://moim.example/", &[("host", "localhost")]), "also the one in the request line");
+        assert!(!passes_loopback_guard("/", &[]), "a request must name its host");
+        assert!(!passes_loopback_guard("/", &[("host", "localhost"), ("host", "moim.example")]), "all of them count");
+        assert!(
+            !passes_loopback_guard("http://moim.example/", &[("host", "localhost")]),
+            "also the one in the request line"
+        );
     }
 
     #[test]
@@ -119,7 +122,7 @@ mod tests {
             ("localhost", "https://LOCALHOST"),
             ("[::1]:8080", "http://[::1]:8080"),
         ] {
-            assert!(passes_guard("/", &[("host", good), ("origin", origin)]), "{origin}");
+            assert!(passes_loopback_guard("/", &[("host", good), ("origin", origin)]), "{origin}");
         }
         let bad = [
             "null",
@@ -135,16 +138,20 @@ mod tests {
             "http://localhost:3100",
         ];
         for bad in bad {
-            assert!(!passes_guard("/", &[host, ("origin", bad)]), "{bad}");
+            assert!(!passes_loopback_guard("/", &[host, ("origin", bad)]), "{bad}");
         }
         for (site, good) in [("same-origin", true), ("same-site", true), ("none", true), ("cross-site", false)] {
-            assert_eq!(passes_guard("/", &[host, ("sec-fetch-site", site)]), good, "{site}");
+            assert_eq!(passes_loopback_guard("/", &[host, ("sec-fetch-site", site)]), good, "{site}");
         }
     }
     #[test]
     fn dashboard_of_this_cluster_is_admitted_only_from_loopback() {
         let page = |host, origin| {
-            passes_guard_as_page("/", &[("host", host), ("origin", origin), ("sec-fetch-site", "cross-site")], true)
+            passes_guard_as_dashboard(
+                "/",
+                &[("host", host), ("origin", origin), ("sec-fetch-site", "cross-site")],
+                true,
+            )
         };
         assert!(page("127.0.0.1:3100", "http://127.0.0.2:3100"));
         assert!(!page("127.0.0.1:3100", "http://node1.example:3100"), "that name may lead anywhere");

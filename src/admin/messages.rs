@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use axum::extract::State;
 use moim_raft::{
-    command::{Command, EntryBody, Namespace, Position, Reactions, Room, RoomEntry, Stamp, User},
+    command::{Command, Namespace, Position, Reactions, Room, RoomEntry, RoomEntryBody, Stamp, User},
     state::{State as Replicated, read::EntryKind},
 };
 use schemars::JsonSchema;
@@ -12,10 +12,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::{
-    mutation::{JsonBody, MutationResponse, NoData, RequestBody, execute_command},
-    request_response::{AdminFailure, NameInPath, QueryParams, ReadRequest},
-    room_queries::ReadResult,
-    user_actions::{resolve_room, resolve_user},
+    mutation_helpers::{BodyWithExample, EmptyResponseData, JsonBody, MutationResponse, propose_and_await_play},
+    request_response::{AdminFailure, AdminReadRequest, PathNameExtractor, QueryParams},
+    room_queries::AdminReadResult,
+    user_actions::{parse_canonical_room, parse_canonical_user},
 };
 use crate::{
     chat::{
@@ -73,10 +73,12 @@ fn entry_with_reactions(state: &Replicated, ns: &Namespace, room: &Room, entry: 
 impl From<(RoomEntry, Reactions)> for HistoryEntry {
     fn from((entry, Reactions { counts, .. }): (RoomEntry, Reactions)) -> Self {
         let (what, deleted) = match entry.what {
-            EntryBody::Message { .. } | EntryBody::Object { .. } | EntryBody::Changed { .. } => ("message", None),
-            EntryBody::Joined => ("joined", None),
-            EntryBody::Left => ("left", None),
-            EntryBody::Deleted { message } => ("deleted", Some(message.to_string())),
+            RoomEntryBody::Message { .. } | RoomEntryBody::Object { .. } | RoomEntryBody::Changed { .. } => {
+                ("message", None)
+            }
+            RoomEntryBody::Joined => ("joined", None),
+            RoomEntryBody::Left => ("left", None),
+            RoomEntryBody::Deleted { message } => ("deleted", Some(message.to_string())),
         };
         let message_body = entry.what.message();
         let json = |text: String| RawValue::from_string(text).ok();
@@ -99,19 +101,22 @@ impl From<(RoomEntry, Reactions)> for HistoryEntry {
 }
 
 /// Expected format of a message's id, for error messages.
-const MESSAGE_ID_FORMAT: &str = "the id of a message";
+const MESSAGE_ID_FORMAT_HINT: &str = "the id of a message";
 
 /// `GET /v1/rooms/{room}/messages?ns=&before=&after=&limit=`: the room's history, oldest first, including joins and
 /// leaves.
-pub async fn list_messages(NameInPath(name): NameInPath, read: ReadRequest) -> ReadResult<HistoryResponse> {
-    let (ns, limit) = (read.ns()?, read.params.limit()?);
+pub async fn list_messages(
+    PathNameExtractor(name): PathNameExtractor,
+    read: AdminReadRequest,
+) -> AdminReadResult<HistoryResponse> {
+    let (ns, limit) = (read.ns()?, read.params.page_limit()?);
     let id = |text: &str| text.parse::<Position>().ok();
     let (after, before) = (
-        read.params.parse_value("after", MESSAGE_ID_FORMAT, id)?,
-        read.params.parse_value("before", MESSAGE_ID_FORMAT, id)?,
+        read.params.parse_value("after", MESSAGE_ID_FORMAT_HINT, id)?,
+        read.params.parse_value("before", MESSAGE_ID_FORMAT_HINT, id)?,
     );
     let entries = read.read_or_not_found("room", |state| {
-        let room = state.resolve_room(&ns, Room::new(name)?);
+        let room = state.canonical_room(&ns, Room::new(name)?);
         state.room(&ns, &room)?;
         let (entries, more) = state.history(&ns, &room, after, before, limit, EntryKind::Any);
         Some((
@@ -128,11 +133,11 @@ pub async fn list_messages(NameInPath(name): NameInPath, read: ReadRequest) -> R
 
 /// `GET /v1/rooms/{room}/messages/{id}?ns=`
 pub async fn get_message(
-    NameInPath((name, id)): NameInPath<(String, String)>,
-    read: ReadRequest,
-) -> ReadResult<HistoryEntry> {
+    PathNameExtractor((name, id)): PathNameExtractor<(String, String)>,
+    read: AdminReadRequest,
+) -> AdminReadResult<HistoryEntry> {
     let (ns, id) = (read.ns()?, parse_message_id(&id)?);
-    let room = resolve_room(&read.node, &ns, &name)?;
+    let room = parse_canonical_room(&read.node, &ns, &name)?;
     Ok(read
         .read_or_not_found("message", |state| {
             Some(entry_with_reactions(state, &ns, &room, state.message(&ns, &room, id)?))
@@ -155,7 +160,7 @@ pub struct PostMessageRequest {
     mid: Option<String>,
 }
 
-impl RequestBody for PostMessageRequest {
+impl BodyWithExample for PostMessageRequest {
     const EXAMPLE: &'static str = r#"{ "text": "We restart at noon.", "mid": "3f2a" }"#;
 }
 
@@ -170,19 +175,19 @@ pub struct PostMessageResponse {
 /// `POST /v1/rooms/{room}/messages?ns=`: a message like those of clients. The room need not exist yet.
 pub async fn post_message(
     State(node): State<Arc<Node>>,
-    NameInPath(name): NameInPath,
+    PathNameExtractor(name): PathNameExtractor,
     params: QueryParams,
     JsonBody(body): JsonBody<PostMessageRequest>,
 ) -> Result<MutationResponse<PostMessageResponse>, AdminFailure> {
-    let ns = params.served_ns(&node)?;
-    let room = resolve_room(&node, &ns, &name)?;
-    let user = body.user.map_or(Ok(User::SERVER), |UncheckedName(name)| resolve_user(&node, &name))?;
+    let ns = params.served_namespace(&node)?;
+    let room = parse_canonical_room(&node, &ns, &name)?;
+    let user = body.user.map_or(Ok(User::SERVER), |UncheckedName(name)| parse_canonical_user(&node, &name))?;
     let detail = format!("user: {}", user.name().unwrap_or("(server)"));
     let fields = body.fields.as_deref().map(RawValue::get);
     let posted = ExternalMessage { ns, room, user, text: body.text.get(), fields, mid: body.mid };
     let command = posted.into_command(node.chat.settings.text_bytes_max)?;
     let (position, at) = node.chat.post_message(command, "(admin port)").await?;
-    Ok(MutationResponse::new(PostMessageResponse { id: position.to_string(), at }).with_detail(detail))
+    Ok(MutationResponse::new(PostMessageResponse { id: position.to_string(), at }).with_audit_detail(detail))
 }
 
 impl From<ChatRefusal> for AdminFailure {
@@ -199,18 +204,18 @@ impl From<ChatRefusal> for AdminFailure {
 /// disconnected now.
 pub async fn delete_message(
     State(node): State<Arc<Node>>,
-    NameInPath((name, id)): NameInPath<(String, String)>,
+    PathNameExtractor((name, id)): PathNameExtractor<(String, String)>,
     params: QueryParams,
 ) -> Result<MutationResponse, AdminFailure> {
-    let (ns, id) = (params.served_ns(&node)?, parse_message_id(&id)?);
-    let room = resolve_room(&node, &ns, &name)?;
+    let (ns, id) = (params.served_namespace(&node)?, parse_message_id(&id)?);
+    let room = parse_canonical_room(&node, &ns, &name)?;
     // The same id may be that of a join, which this command would delete too.
-    node.store.linearizable().await.map_err(|e| AdminFailure::unavailable(e.why()))?;
+    node.store.linearizable().await.map_err(|e| AdminFailure::service_unavailable(e.why()))?;
     if node.store.read(|state| state.message(&ns, &room, id)).is_none() {
         return Err(AdminFailure::not_found("there is no such message"));
     }
-    execute_command(&node, Command::DeleteEntries { ns, room, entries: vec![id] }).await?;
-    Ok(MutationResponse::new(NoData {}))
+    propose_and_await_play(&node, Command::DeleteEntries { ns, room, entries: vec![id] }).await?;
+    Ok(MutationResponse::new(EmptyResponseData {}))
 }
 
 fn parse_message_id(id: &str) -> Result<Position, AdminFailure> {

@@ -7,25 +7,27 @@
 //! Requests and their responses:
 #![doc = include_str!("README.md")]
 
-mod access;
+mod access_control;
 mod backup;
+mod client_count_history;
+mod cluster_membership;
 mod connection_limit;
 mod dashboard;
-mod deletion;
 mod deploy_summary;
+mod dot_name_rewrite;
 mod emit;
 mod event_stream;
+mod handler_schemas;
 mod listener;
 mod loopback_guard;
 mod messages;
-mod mutation;
+mod mutation_helpers;
 mod node_actions;
-mod nodes;
 mod openapi;
-mod path_rewrite;
 mod peer_requests;
-mod query_guard;
+mod query_key_check;
 mod request_response;
+mod room_and_user_deletion;
 mod room_queries;
 mod routes;
 mod session_queries;
@@ -35,16 +37,14 @@ mod status;
 #[doc(hidden)]
 pub mod status_types;
 mod streaming_body;
-mod timeline;
-mod typed_handler;
 mod user_actions;
 
 #[doc(hidden)]
 pub use self::{
+    client_count_history::record_cluster_timeline,
     listener::serve,
     peer_requests::respond_to_peer,
     routes::{ROUTES, Route},
-    timeline::record_timeline,
 };
 #[doc(hidden)]
 pub use crate::auth::operators::{Operator, Operators, Role};

@@ -15,9 +15,9 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    mutation::{JsonBody, MutationResponse, NoData, RequestBody, refused_change},
-    peer_requests::{self, NodeReport},
-    request_response::{AdminFailure, NameInPath, QueryParams},
+    mutation_helpers::{BodyWithExample, EmptyResponseData, JsonBody, MutationResponse, change_refused_error},
+    peer_requests::{self, NodeStatusReport},
+    request_response::{AdminFailure, PathNameExtractor, QueryParams},
 };
 use crate::{
     node::{
@@ -30,10 +30,10 @@ use crate::{
 
 /// Timeout for committing a change of the drain token. After it the request gets its response, the work continues, and
 /// `/v1/cluster` shows the result.
-const DRAIN_COMMIT_TIMEOUT: Duration = Duration::from_millis(1400);
+const DRAIN_TOKEN_COMMIT_TIMEOUT: Duration = Duration::from_millis(1400);
 /// Timeout for a restarted node to release its drain token. The node does that soon after it is ready.
-const TOKEN_RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
-const TOKEN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const DRAIN_TOKEN_RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
+const DRAIN_TOKEN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// `POST /v1/drain?force=`
 pub async fn drain_this_node(
@@ -41,7 +41,7 @@ pub async fn drain_this_node(
     params: QueryParams,
 ) -> Result<MutationResponse, AdminFailure> {
     let me = node.store.node();
-    request_node_action(&node, me, PeerRequest::Drain { force: params.flag("force")? }).await
+    request_node_action(&node, me, PeerRequest::Drain { force: params.is_flag_set("force")? }).await
 }
 
 /// `POST /v1/undrain`
@@ -53,17 +53,17 @@ pub async fn undrain_this_node(State(node): State<Arc<Node>>) -> Result<Mutation
 /// `POST /v1/nodes/{name}/drain?force=`
 pub async fn drain_node(
     State(node): State<Arc<Node>>,
-    NameInPath(name): NameInPath,
+    PathNameExtractor(name): PathNameExtractor,
     params: QueryParams,
 ) -> Result<MutationResponse, AdminFailure> {
     let id = node_id_by_name(&node, &name)?;
-    request_node_action(&node, id, PeerRequest::Drain { force: params.flag("force")? }).await
+    request_node_action(&node, id, PeerRequest::Drain { force: params.is_flag_set("force")? }).await
 }
 
 /// `POST /v1/nodes/{name}/undrain`
 pub async fn undrain_node(
     State(node): State<Arc<Node>>,
-    NameInPath(name): NameInPath,
+    PathNameExtractor(name): PathNameExtractor,
 ) -> Result<MutationResponse, AdminFailure> {
     let id = node_id_by_name(&node, &name)?;
     request_node_action(&node, id, PeerRequest::Undrain).await
@@ -73,17 +73,17 @@ pub async fn undrain_node(
 /// result.
 pub async fn upgrade_node(
     State(node): State<Arc<Node>>,
-    NameInPath(name): NameInPath,
-) -> Result<MutationResponse<UpgradeResponse>, AdminFailure> {
+    PathNameExtractor(name): PathNameExtractor,
+) -> Result<MutationResponse<NodeUpgradeResponse>, AdminFailure> {
     let id = node_id_by_name(&node, &name)?;
     request_node_action(&node, id, PeerRequest::Upgrade).await?;
-    Ok(MutationResponse::new(UpgradeResponse { admin: node.upgrade.next_admin() }))
+    Ok(MutationResponse::new(NodeUpgradeResponse { admin: node.upgrade.next_admin_address() }))
 }
 
 /// `POST /v1/nodes/{name}/check`
 pub async fn check_node_settings(
     State(node): State<Arc<Node>>,
-    NameInPath(name): NameInPath,
+    PathNameExtractor(name): PathNameExtractor,
 ) -> Result<MutationResponse, AdminFailure> {
     let id = node_id_by_name(&node, &name)?;
     request_node_action(&node, id, PeerRequest::Check).await
@@ -92,7 +92,7 @@ pub async fn check_node_settings(
 /// Response when a node's process is about to be replaced.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "UpgradeBegun")]
-pub struct UpgradeResponse {
+pub struct NodeUpgradeResponse {
     /// New admin address of the responding node, if its new settings change it.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
@@ -107,7 +107,7 @@ pub struct LeaderTransferRequest {
     node: Option<String>,
 }
 
-impl RequestBody for LeaderTransferRequest {
+impl BodyWithExample for LeaderTransferRequest {
     const EXAMPLE: &'static str = r#"{ "node": "node2" }"#;
 }
 
@@ -117,7 +117,7 @@ pub async fn transfer_leadership(
     JsonBody(body): JsonBody<LeaderTransferRequest>,
 ) -> Result<MutationResponse, AdminFailure> {
     let to = body.node.map(|name| node_id_by_name(&node, &name)).transpose()?;
-    let leader = health::live_leader(&node.store.status()).ok_or_else(AdminFailure::no_leader)?;
+    let leader = health::recently_seen_leader(&node.store.status()).ok_or_else(AdminFailure::no_leader)?;
     request_node_action(&node, leader, PeerRequest::HandOver { to }).await
 }
 
@@ -132,22 +132,22 @@ async fn request_node_action(
     id: NodeId,
     request: PeerRequest,
 ) -> Result<MutationResponse, AdminFailure> {
-    let timeout = peer_requests::action_timeout(&request);
+    let timeout = peer_requests::node_action_timeout(&request);
     let unknown = match request {
         PeerRequest::Upgrade => Err(needs_restart_error("its version cannot be upgraded in place")),
         // An earlier version cannot check its settings, so it is restarted without the check.
-        PeerRequest::Check => Ok(MutationResponse::new(NoData {})),
-        _ => Err(AdminFailure::unavailable("that node does not know this request; it may run another version")),
+        PeerRequest::Check => Ok(MutationResponse::new(EmptyResponseData {})),
+        _ => Err(AdminFailure::service_unavailable("that node does not know this request; it may run another version")),
     };
-    match peer_requests::send_to_node(node, id, request, timeout).await {
-        Some(PeerResponse::Done) => Ok(MutationResponse::new(NoData {})),
-        Some(PeerResponse::Refused(why)) => Err(refused_change(why)),
+    match peer_requests::send_request_to_node(node, id, request, timeout).await {
+        Some(PeerResponse::Done) => Ok(MutationResponse::new(EmptyResponseData {})),
+        Some(PeerResponse::Refused(why)) => Err(change_refused_error(why)),
         Some(PeerResponse::NeedsRestart(why)) => Err(needs_restart_error(why)),
-        Some(PeerResponse::Unavailable(why)) => Err(AdminFailure::unavailable(why)),
+        Some(PeerResponse::Unavailable(why)) => Err(AdminFailure::service_unavailable(why)),
         Some(_) => unknown,
-        None => {
-            Err(AdminFailure::unavailable("that node does not respond; GET /v1/cluster shows whether it has done it"))
-        }
+        None => Err(AdminFailure::service_unavailable(
+            "that node does not respond; GET /v1/cluster shows whether it has done it",
+        )),
     }
 }
 
@@ -161,7 +161,7 @@ pub async fn drain_self(node: &Arc<Node>, force: bool) -> PeerResponse {
     let me = node.store.node();
     let others = node.store.status().voters.into_iter().filter(|id| *id != me);
     let others = peer_requests::fetch_node_reports(node, others).await;
-    await_token_release(node, &others).await;
+    await_drain_token_release(node, &others).await;
     let ready = others.values().filter(|about| about.ready).count();
     let drain = node.drain.clone();
     run_drain_task(node, async move { drain.start(ready, force).await }).await
@@ -169,16 +169,16 @@ pub async fn drain_self(node: &Arc<Node>, force: bool) -> PeerResponse {
 
 /// Waits briefly if the drain token belongs to a node that has restarted and is ready again. Such a node no longer
 /// needs the token, but releases it only a moment after it reports ready.
-async fn await_token_release(node: &Node, others: &BTreeMap<NodeId, NodeReport>) {
+async fn await_drain_token_release(node: &Node, others: &BTreeMap<NodeId, NodeStatusReport>) {
     let is_token_stale = || {
         let held = node.store.read(|state| state.drain_token());
         held.is_some_and(|held| {
             others.get(&held.node).is_some_and(|about| about.ready && about.incarnation > held.incarnation)
         })
     };
-    let deadline = Instant::now() + TOKEN_RELEASE_TIMEOUT;
+    let deadline = Instant::now() + DRAIN_TOKEN_RELEASE_TIMEOUT;
     while is_token_stale() && Instant::now() < deadline {
-        sleep(TOKEN_POLL_INTERVAL).await;
+        sleep(DRAIN_TOKEN_POLL_INTERVAL).await;
     }
 }
 
@@ -187,7 +187,7 @@ pub async fn upgrade_self(node: &Arc<Node>) -> PeerResponse {
     let (me, status) = (node.store.node(), node.store.status());
     let voters = || status.voters.iter().copied().filter(|id| *id != me);
     let others = peer_requests::fetch_node_reports(node, voters()).await;
-    await_token_release(node, &others).await;
+    await_drain_token_release(node, &others).await;
     let is_ready = |id: &NodeId| others.get(id).is_some_and(|about| about.ready);
     if voters().filter(is_ready).count() < majority(status.voters.len()).min(voters().count()) {
         let away = status.peers.iter().filter(|(id, _)| voters().any(|voter| voter == *id) && !is_ready(id));
@@ -202,8 +202,8 @@ pub async fn upgrade_self(node: &Arc<Node>) -> PeerResponse {
 }
 
 /// Checks the settings with which a restart would start this node.
-pub async fn check_settings_self(node: &Node) -> PeerResponse {
-    upgrade::check_settings(node)
+pub async fn check_own_restart_settings(node: &Node) -> PeerResponse {
+    upgrade::check_restart_settings(node)
         .await
         .map_or_else(|wrong| PeerResponse::Refused(wrong.to_string()), |()| PeerResponse::Done)
 }
@@ -214,14 +214,14 @@ pub async fn undrain_self(node: &Arc<Node>) -> PeerResponse {
     run_drain_task(node, async move { drain.undrain().await }).await
 }
 
-/// Runs the work as a task of the drain, and waits for it up to [`DRAIN_COMMIT_TIMEOUT`]. The task continues after
+/// Runs the work as a task of the drain, and waits for it up to [`DRAIN_TOKEN_COMMIT_TIMEOUT`]. The task continues after
 /// that, because it must not be cancelled half-way: a token taken for a drain that never starts would block every other
 /// drain.
 async fn run_drain_task(
     node: &Node,
     work: impl Future<Output = Result<(), crate::node::drain::DrainRefused>> + Send + 'static,
 ) -> PeerResponse {
-    match timeout(DRAIN_COMMIT_TIMEOUT, node.drain.spawn(work)).await {
+    match timeout(DRAIN_TOKEN_COMMIT_TIMEOUT, node.drain.spawn_tracked_task(work)).await {
         Ok(Ok(Some(Ok(())))) => PeerResponse::Done,
         Ok(Ok(Some(Err(refused)))) => PeerResponse::Refused(refused.0),
         Ok(Ok(None)) => PeerResponse::Unavailable("this node is stopping".to_owned()),
@@ -233,7 +233,7 @@ async fn run_drain_task(
 }
 
 /// Transfers leadership to the given voter, or else to the most caught-up one. Only the leader can do this.
-pub async fn transfer_leadership_self(node: &Node, to: Option<NodeId>) -> PeerResponse {
+pub async fn transfer_own_leadership(node: &Node, to: Option<NodeId>) -> PeerResponse {
     let me = node.store.node();
     if node.store.status().leader != Some(me) {
         return PeerResponse::Unavailable("the leader has changed; try again".to_owned());

@@ -17,8 +17,8 @@ use schemars::{
 use serde_json::{Map, Value, json};
 
 use super::{
+    handler_schemas::{ContentSpec, HandlerResponse},
     routes::{ROUTES, Route},
-    typed_handler::{ContentSpec, HandlerResponse},
 };
 use crate::auth::operators::Role;
 
@@ -26,7 +26,7 @@ use crate::auth::operators::Role;
 const ADMIN_MANUAL: &str = include_str!("README.md");
 
 /// Path parameters: name, example and description.
-const PATH_PARAMS: [(&str, &str, &str); 5] = [
+const OPENAPI_PATH_PARAMS: [(&str, &str, &str); 5] = [
     ("room", "lobby", "A room. Any name can be given, percent-encoded. For `.` and `..` write `-` and add `?name=..`."),
     ("user", "ada", "A user. Any name can be given, percent-encoded. For `.` and `..` write `-` and add `?name=..`."),
     ("sid", "b0HnAqZ4tKcWx1_R", "Id of a session, as `socket.id` has it."),
@@ -35,7 +35,7 @@ const PATH_PARAMS: [(&str, &str, &str); 5] = [
 ];
 
 /// Query parameters: name, type and description.
-const QUERY_PARAMS: [(&str, &str, &str); 14] = [
+const OPENAPI_QUERY_PARAMS: [(&str, &str, &str); 14] = [
     ("after", "string", "The list continues after this name, sid, id or position: `next` of the previous page."),
     ("before", "string", "Only entries before the message with this id."),
     ("consistency", "string", "`linearizable` waits until the response is as new as everything acknowledged before."),
@@ -53,33 +53,33 @@ const QUERY_PARAMS: [(&str, &str, &str); 14] = [
 ];
 
 /// An error response that several routes have in common.
-struct CommonError {
+struct OpenApiCommonError {
     status: &'static str,
     codes: &'static [&'static str],
     description: &'static str,
     applies: fn(&Route) -> bool,
 }
 
-const COMMON_ERRORS: [CommonError; 7] = [
-    CommonError {
+const OPENAPI_COMMON_ERRORS: [OpenApiCommonError; 7] = [
+    OpenApiCommonError {
         status: "400",
         codes: &["bad_request"],
         description: "The request cannot be read.",
         applies: |_| true,
     },
-    CommonError {
+    OpenApiCommonError {
         status: "401",
         codes: &["unauthorized"],
         description: "There is no token, or a wrong one.",
         applies: |_| true,
     },
-    CommonError {
+    OpenApiCommonError {
         status: "403",
         codes: &["forbidden"],
         description: "The token's role may not do this. Without tokens: the request comes from another site.",
         applies: |_| true,
     },
-    CommonError {
+    OpenApiCommonError {
         status: "404",
         codes: &["not_found"],
         description: "There is no such thing.",
@@ -89,20 +89,20 @@ const COMMON_ERRORS: [CommonError; 7] = [
             names || route.role == Some(Role::Operate)
         },
     },
-    CommonError {
+    OpenApiCommonError {
         status: "409",
         codes: &["refused", "needs_restart", "ambiguous", "mid_reused"],
         description: "It would not be safe or is not possible now, a node can be restarted but not upgraded in place, two nodes have \
                 the name, or the `mid` belongs to another message. The message says what to do.",
         applies: |route| route.role == Some(Role::Operate) || route.path.contains("{name}"),
     },
-    CommonError {
+    OpenApiCommonError {
         status: "413",
         codes: &["too_large"],
         description: "The request's body is too large.",
         applies: |route| route.role == Some(Role::Operate),
     },
-    CommonError {
+    OpenApiCommonError {
         status: "503",
         codes: &["unavailable"],
         description: "There is no quorum, or a node does not respond. A retry may succeed.",
@@ -146,17 +146,17 @@ fn build_openapi_document() -> Value {
         (settings(Contract::Deserialize, true), settings(Contract::Serialize, false));
     let mut paths: Map<String, Value> = Map::new();
     for route in ROUTES {
-        let operation = operation_object(route, &mut request_schemas, &mut response_schemas);
+        let operation = openapi_operation(route, &mut request_schemas, &mut response_schemas);
         let methods = paths.entry(route.path).or_insert_with(|| json!({}));
         methods[route.method.as_str().to_ascii_lowercase()] = operation;
     }
     let errors: Map<String, Value> =
-        COMMON_ERRORS.iter().map(|error| (error.status.to_owned(), error.response())).collect();
+        OPENAPI_COMMON_ERRORS.iter().map(|error| (error.status.to_owned(), error.response())).collect();
     let about = "Every node serves the whole cluster on its admin port. Each response to a read has `applied`, the log \
                  index that it is at least as new as, and `consistency`.";
     json!({
         "openapi": "3.1.0",
-        "info": { "title": "moim", "version": env!("CARGO_PKG_VERSION"), "description": about, "license": license_object() },
+        "info": { "title": "moim", "version": env!("CARGO_PKG_VERSION"), "description": about, "license": openapi_license() },
         "paths": paths,
         "components": {
             "schemas": response_schemas.take_definitions(true),
@@ -166,35 +166,35 @@ fn build_openapi_document() -> Value {
     })
 }
 
-fn license_object() -> Value {
+fn openapi_license() -> Value {
     json!({ "name": env!("CARGO_PKG_LICENSE"), "identifier": env!("CARGO_PKG_LICENSE") })
 }
 
-fn operation_object(
+fn openapi_operation(
     route: &Route,
     request_schemas: &mut SchemaGenerator,
     response_schemas: &mut SchemaGenerator,
 ) -> Value {
     let typed = route.handler();
     let response = (typed.response)(response_schemas);
-    let mut content = content_object(&response);
+    let mut content = openapi_content(&response);
     if response.schema.is_some()
-        && let Some(example) = manual_examples().find(|example| example.matches_route(route))
+        && let Some(example) = parse_manual_examples().find(|example| example.matches_route(route))
     {
         content[response.media_type]["example"] = example.response;
     }
     let mut responses = json!({ "200": { "description": "It is done, or found.", "content": content } });
-    for error in COMMON_ERRORS.iter().filter(|error| (error.applies)(route)) {
+    for error in OPENAPI_COMMON_ERRORS.iter().filter(|error| (error.applies)(route)) {
         responses[error.status] = json!({ "$ref": format!("#/components/responses/{}", error.status) });
     }
     if route.role.is_none() {
         responses["503"] = json!({ "description": "Not now. The text says why.", "content": content });
     }
     let mut operation = json!({
-        "operationId": operation_id(route),
+        "operationId": openapi_operation_id(route),
         "summary": route.summary,
-        "tags": [operation_tag(route)],
-        "parameters": parameter_objects(route),
+        "tags": [openapi_operation_tag(route)],
+        "parameters": openapi_parameters(route),
         "responses": responses,
     });
     if let Some(role) = route.role {
@@ -204,19 +204,19 @@ fn operation_object(
     }
     if let Some(body) = (typed.body)(request_schemas) {
         let example: Option<Value> = body.example.and_then(|example| serde_json::from_str(example).ok());
-        let mut content = self::content_object(&body);
+        let mut content = self::openapi_content(&body);
         content[body.media_type]["example"] = json!(example);
         operation["requestBody"] = json!({ "content": content });
     }
     operation
 }
 
-fn content_object(content: &ContentSpec) -> Value {
+fn openapi_content(content: &ContentSpec) -> Value {
     let schema = content.schema.clone().map_or_else(|| json!({ "type": "string" }), schemars::Schema::to_value);
     json!({ content.media_type: { "schema": schema } })
 }
 
-impl CommonError {
+impl OpenApiCommonError {
     fn response(&self) -> Value {
         let error = json!({
             "type": "object",
@@ -229,29 +229,29 @@ impl CommonError {
 }
 
 /// Segments of a route's path, without the version.
-fn path_segments(route: &Route) -> impl Iterator<Item = &str> {
+fn route_path_segments(route: &Route) -> impl Iterator<Item = &str> {
     route.path.split(['/', '.']).filter(|part| !["", "v1"].contains(part))
 }
 
 /// Name of the function in generated clients, such as `get_rooms_room_messages`.
-fn operation_id(route: &Route) -> String {
+fn openapi_operation_id(route: &Route) -> String {
     let method = route.method.as_str().to_ascii_lowercase();
-    let words = path_segments(route).map(|part| part.trim_matches(['{', '}']));
+    let words = route_path_segments(route).map(|part| part.trim_matches(['{', '}']));
     std::iter::once(&*method).chain(words).collect::<Vec<_>>().join("_")
 }
 
-fn operation_tag(route: &Route) -> &str {
-    if route.path.starts_with("/v1/") { path_segments(route).next().unwrap_or_default() } else { "node" }
+fn openapi_operation_tag(route: &Route) -> &str {
+    if route.path.starts_with("/v1/") { route_path_segments(route).next().unwrap_or_default() } else { "node" }
 }
 
-fn parameter_objects(route: &Route) -> Vec<Value> {
-    let names = path_segments(route).filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
-    let names = names.filter_map(|name| PATH_PARAMS.iter().find(|(known, ..)| *known == name));
+fn openapi_parameters(route: &Route) -> Vec<Value> {
+    let names = route_path_segments(route).filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
+    let names = names.filter_map(|name| OPENAPI_PATH_PARAMS.iter().find(|(known, ..)| *known == name));
     let in_path = names.map(|(name, example, about)| {
         let schema = json!({ "type": "string" });
         json!({ "name": name, "in": "path", "required": true, "schema": schema, "example": example, "description": about })
     });
-    let keys = route.query_keys().iter().filter_map(|key| QUERY_PARAMS.iter().find(|(known, ..)| known == key));
+    let keys = route.query_keys().iter().filter_map(|key| OPENAPI_QUERY_PARAMS.iter().find(|(known, ..)| known == key));
     let in_query = keys.map(
         |(name, kind, about)| json!({ "name": name, "in": "query", "schema": { "type": kind }, "description": about }),
     );
@@ -259,24 +259,24 @@ fn parameter_objects(route: &Route) -> Vec<Value> {
 }
 
 /// An example response from the manual.
-struct ResponseExample {
+struct ManualResponseExample {
     method: &'static str,
     path: &'static str,
     response: Value,
 }
 
 /// Reads the examples of the manual: each is a block of HTTP, followed by a block of JSON.
-fn manual_examples() -> impl Iterator<Item = ResponseExample> {
+fn parse_manual_examples() -> impl Iterator<Item = ManualResponseExample> {
     ADMIN_MANUAL.split("```http\n").skip(1).filter_map(|text| {
         let (request, rest) = text.split_once("```")?;
         let (method, target) = request.lines().next()?.split_once(' ')?;
         let json = rest.trim_start().strip_prefix("```json\n")?.split_once("```")?.0;
         let path = target.split_once('?').map_or(target, |(path, _)| path);
-        Some(ResponseExample { method, path, response: serde_json::from_str(json).ok()? })
+        Some(ManualResponseExample { method, path, response: serde_json::from_str(json).ok()? })
     })
 }
 
-impl ResponseExample {
+impl ManualResponseExample {
     fn matches_route(&self, route: &Route) -> bool {
         let (parts, pattern) = (self.path.split('/'), route.path.split('/'));
         self.method == route.method.as_str()
@@ -296,7 +296,7 @@ mod tests {
         for route in ROUTES {
             let names = route.path.matches('{').count();
             assert_eq!(
-                parameter_objects(route).len(),
+                openapi_parameters(route).len(),
                 names + route.query_keys().len(),
                 "{}: see NAMES and KEYS",
                 route.path
@@ -310,7 +310,7 @@ mod tests {
         let mut response_schemas = SchemaGenerator::default();
         for route in ROUTES.iter().filter(|route| route.path != "/openapi.json") {
             let is_json = (route.handler().response)(&mut response_schemas).schema.is_some();
-            let has_example = manual_examples().any(|example| example.matches_route(route));
+            let has_example = parse_manual_examples().any(|example| example.matches_route(route));
             // Changes of nodes are shown as commands, because they cannot be tried on a single node.
             let is_shown = has_example || route.role == Some(Role::Operate);
             assert!(!is_json || is_shown, "{} {} is not in src/admin/README.md", route.method, route.path);
@@ -319,7 +319,7 @@ mod tests {
 
     #[test]
     fn operation_ids_are_unique() {
-        let mut ids: Vec<String> = ROUTES.iter().map(operation_id).collect();
+        let mut ids: Vec<String> = ROUTES.iter().map(openapi_operation_id).collect();
         ids.sort();
         assert!(ids.windows(2).all(|pair| pair[0] != pair[1]), "{ids:?}");
         assert!(ids.contains(&"get_rooms_room_messages".to_owned()), "{ids:?}");

@@ -13,25 +13,29 @@ use serde::{Deserialize, Serialize};
 use super::node_actions;
 use crate::{
     chat::external::emit::EmitRequest,
-    node::{Node, upgrade::UpgradeOutcome},
-    observe::{metrics::PortCertificate, vitals},
+    node::{Node, upgrade::UpgradeClientImpact},
+    observe::{latency_and_disk, metrics::PortCertificateExpiry},
     peer,
-    peer::{JsonText, PeerRequest, PeerResponse, QUERY_TIMEOUT},
+    peer::{JsonText, PEER_QUERY_TIMEOUT, PeerRequest, PeerResponse},
 };
 
 /// Timeout for starting or ending a drain. It covers the node's requests to other nodes and its write to the log.
 const NODE_ACTION_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Timeout for an upgrade to begin. It covers checking the new program and pausing every client.
-const UPGRADE_TIMEOUT: Duration = Duration::from_secs(9);
+const UPGRADE_START_TIMEOUT: Duration = Duration::from_secs(9);
 
 /// Timeout of a request with which an operator acts on a node.
-pub fn action_timeout(request: &PeerRequest) -> Duration {
-    if matches!(request, PeerRequest::Upgrade | PeerRequest::Check) { UPGRADE_TIMEOUT } else { NODE_ACTION_TIMEOUT }
+pub fn node_action_timeout(request: &PeerRequest) -> Duration {
+    if matches!(request, PeerRequest::Upgrade | PeerRequest::Check) {
+        UPGRADE_START_TIMEOUT
+    } else {
+        NODE_ACTION_TIMEOUT
+    }
 }
 
 /// A node's report of the state that only it knows.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct NodeReport {
+pub struct NodeStatusReport {
     pub committed: u64,
     pub applied: u64,
     pub incarnation: Incarnation,
@@ -57,7 +61,7 @@ pub struct NodeReport {
     pub warnings: Vec<String>,
     /// Outcome of the upgrade in place that started the node's process.
     #[serde(default)]
-    pub upgraded: Option<UpgradeOutcome>,
+    pub upgraded: Option<UpgradeClientImpact>,
 }
 
 /// Numbers that show whether a node is in trouble.
@@ -79,16 +83,16 @@ impl NodeVitals {
         let metrics = &node.chat.metrics;
         let (commit, sync) = metrics.slowest_commit_and_sync();
         Self {
-            disk: vitals::disk_used_percent(&node.config.data),
+            disk: latency_and_disk::disk_used_percent(&node.config.data),
             commit_ms: commit.as_millis() as u64,
             sync_ms: sync.as_millis() as u64,
-            replays_refused: metrics.replays_refused(),
-            slow_clients: metrics.slow_consumers().get(),
+            replays_refused: metrics.refused_replay_count(),
+            slow_clients: metrics.slow_consumers_counter().get(),
         }
     }
 }
 
-impl NodeReport {
+impl NodeStatusReport {
     fn of(node: &Node) -> Self {
         let status = node.store.status();
         let why: Vec<String> = node.health.not_ready_reasons().into_iter().map(|reason| reason.why).collect();
@@ -106,14 +110,14 @@ impl NodeReport {
             warnings: node_warnings(node, &status),
             note: status.learner,
             vitals: Some(NodeVitals::of(node)),
-            upgraded: node.upgrade.outcome(),
+            upgraded: node.upgrade.client_impact(),
         }
     }
 }
 
 /// Problems that do not stop the node from working.
 fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
-    let certificates = node.certificates.iter().filter_map(|PortCertificate { port, expiry }| {
+    let certificates = node.certificates.iter().filter_map(|PortCertificateExpiry { port, expiry }| {
         expiry.warning().map(|warning| format!("{port} port: {warning}"))
     });
     let of_store = [&status.disk_low, &status.clock_leap, &status.newcomer].into_iter().flatten().cloned();
@@ -122,12 +126,12 @@ fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
 
 /// Responds to the request of another node.
 pub async fn respond_to_peer(node: Arc<Node>, request: Bytes) -> Bytes {
-    peer::respond(&request, |request| handle_peer_request(&node, request)).await
+    peer::respond_to_peer_request(&request, |request| handle_peer_request(&node, request)).await
 }
 
 async fn handle_peer_request(node: &Arc<Node>, request: PeerRequest) -> PeerResponse {
     match request {
-        PeerRequest::About => PeerResponse::About(JsonText::of(&NodeReport::of(node))),
+        PeerRequest::About => PeerResponse::About(JsonText::of(&NodeStatusReport::of(node))),
         PeerRequest::Transport(epoch) => {
             let transport = node.chat.seats.get(&epoch).and_then(|seat| seat.transport());
             let word = transport.map(|it| if it.is_websocket() { "websocket" } else { "polling" });
@@ -135,18 +139,18 @@ async fn handle_peer_request(node: &Arc<Node>, request: PeerRequest) -> PeerResp
         }
         PeerRequest::Drain { force } => node_actions::drain_self(node, force).await,
         PeerRequest::Undrain => node_actions::undrain_self(node).await,
-        PeerRequest::HandOver { to } => node_actions::transfer_leadership_self(node, to).await,
+        PeerRequest::HandOver { to } => node_actions::transfer_own_leadership(node, to).await,
         PeerRequest::Emit(emit) => emit.parse().map_or(PeerResponse::Unknown, |emit: EmitRequest| {
             PeerResponse::Emitted { sockets: emit.send_locally(&node.chat) }
         }),
         PeerRequest::Upgrade => node_actions::upgrade_self(node).await,
-        PeerRequest::Check => node_actions::check_settings_self(node).await,
-        of_adapter => node.chat.hub.respond(of_adapter).await,
+        PeerRequest::Check => node_actions::check_own_restart_settings(node).await,
+        of_adapter => node.chat.hub.handle_adapter_request(of_adapter).await,
     }
 }
 
 /// Sends a request to a node, which may be this one. Returns `None` if no response came in time.
-pub async fn send_to_node(
+pub async fn send_request_to_node(
     node: &Arc<Node>,
     id: NodeId,
     request: PeerRequest,
@@ -156,16 +160,16 @@ pub async fn send_to_node(
         // Boxed because of recursion: handling one request may send others.
         return Some(Box::pin(handle_peer_request(node, request)).await);
     }
-    peer::request(&node.store, id, &request, timeout).await
+    peer::send_peer_request(&node.store, id, &request, timeout).await
 }
 
 /// Requests the reports of these nodes concurrently. Nodes that do not respond are left out.
 pub async fn fetch_node_reports(
     node: &Arc<Node>,
     ids: impl IntoIterator<Item = NodeId>,
-) -> BTreeMap<NodeId, NodeReport> {
+) -> BTreeMap<NodeId, NodeStatusReport> {
     let requests = ids.into_iter().map(|id| async move {
-        match send_to_node(node, id, PeerRequest::About, QUERY_TIMEOUT).await {
+        match send_request_to_node(node, id, PeerRequest::About, PEER_QUERY_TIMEOUT).await {
             Some(PeerResponse::About(about)) => Some((id, about.parse()?)),
             _ => None,
         }

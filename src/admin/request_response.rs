@@ -25,7 +25,7 @@ use crate::{chat::wire::names::main_namespace, node::Node, socketio::invalid_nam
 const PAGE_ROWS_DEFAULT: usize = 100;
 const PAGE_ROWS_MAX: usize = 1000;
 /// Largest number of rows that one read of the state scans, because apply waits meanwhile.
-pub const SCAN_BATCH: usize = 100;
+pub const STATE_SCAN_BATCH_ROWS: usize = 100;
 /// Largest number of batches that one page scans. A page that reaches this is short, and its `next` says where to
 /// continue.
 const PAGE_BATCHES_MAX: usize = 100;
@@ -58,12 +58,12 @@ impl AdminFailure {
         Self::new(StatusCode::UNAUTHORIZED, "unauthorized", why)
     }
 
-    pub fn unavailable(message: impl Into<String>) -> Self {
+    pub fn service_unavailable(message: impl Into<String>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", message)
     }
 
     pub fn no_leader() -> Self {
-        Self::unavailable("there is no leader with a quorum now: start the nodes that are down, then try again")
+        Self::service_unavailable("there is no leader with a quorum now: start the nodes that are down, then try again")
     }
 }
 
@@ -121,12 +121,12 @@ impl QueryParams {
     }
 
     /// Like [`Self::ns`], but fails if the node does not serve the namespace.
-    pub fn served_ns(&self, node: &Node) -> Result<Namespace, AdminFailure> {
+    pub fn served_namespace(&self, node: &Node) -> Result<Namespace, AdminFailure> {
         let ns = self.ns()?;
         require_served_namespace(node, &ns).map(|()| ns)
     }
 
-    pub fn limit(&self) -> Result<usize, AdminFailure> {
+    pub fn page_limit(&self) -> Result<usize, AdminFailure> {
         match self.get("limit").map(str::parse) {
             None => Ok(PAGE_ROWS_DEFAULT),
             Some(Ok(limit)) if (1..=PAGE_ROWS_MAX).contains(&limit) => Ok(limit),
@@ -135,7 +135,7 @@ impl QueryParams {
     }
 
     /// True if a flag is set, as in `?verbose` or `?force=true`.
-    pub fn flag(&self, key: &str) -> Result<bool, AdminFailure> {
+    pub fn is_flag_set(&self, key: &str) -> Result<bool, AdminFailure> {
         let flag = |text: &str| match text {
             "" | "true" | "1" => Some(true),
             "false" | "0" => Some(false),
@@ -154,9 +154,9 @@ impl<S: Sync> FromRequestParts<S> for QueryParams {
 }
 
 /// A name in the path, or a tuple of several.
-pub struct NameInPath<T = String>(pub T);
+pub struct PathNameExtractor<T = String>(pub T);
 
-impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for NameInPath<T> {
+impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for PathNameExtractor<T> {
     type Rejection = AdminFailure;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, AdminFailure> {
@@ -167,13 +167,13 @@ impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for NameInP
 
 /// A read request: its query, and the requested consistency. The extractor has waited until the node's state is that
 /// fresh.
-pub struct ReadRequest {
+pub struct AdminReadRequest {
     pub params: QueryParams,
     pub node: Arc<Node>,
     consistency: &'static str,
 }
 
-impl FromRequestParts<Arc<Node>> for ReadRequest {
+impl FromRequestParts<Arc<Node>> for AdminReadRequest {
     type Rejection = AdminFailure;
 
     async fn from_request_parts(parts: &mut Parts, node: &Arc<Node>) -> Result<Self, AdminFailure> {
@@ -181,7 +181,7 @@ impl FromRequestParts<Arc<Node>> for ReadRequest {
         let consistency = match params.get("consistency") {
             None | Some("local") => "local",
             Some("linearizable") => {
-                node.store.linearizable().await.map_err(|e| AdminFailure::unavailable(e.why()))?;
+                node.store.linearizable().await.map_err(|e| AdminFailure::service_unavailable(e.why()))?;
                 "linearizable"
             }
             Some(_) => return Err(AdminFailure::bad_request("consistency is local or linearizable")),
@@ -203,7 +203,7 @@ pub fn require_served_namespace(node: &Node, ns: &Namespace) -> Result<(), Admin
 /// The response to a read.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Answer")]
-pub struct ReadResponse<T> {
+pub struct AdminReadResponse<T> {
     /// Log index that the data is at least as new as.
     pub applied: u64,
     /// `local` or `linearizable`, as requested.
@@ -212,17 +212,17 @@ pub struct ReadResponse<T> {
     pub data: T,
 }
 
-impl<T: Serialize> IntoResponse for ReadResponse<T> {
+impl<T: Serialize> IntoResponse for AdminReadResponse<T> {
     fn into_response(self) -> Response {
         Json(self).into_response()
     }
 }
 
-impl ReadRequest {
+impl AdminReadRequest {
     /// Copies data out of the state. The closure must be short, because apply waits for it.
-    pub fn read_state<T>(&self, read: impl FnOnce(&State) -> T) -> ReadResponse<T> {
+    pub fn read_state<T>(&self, read: impl FnOnce(&State) -> T) -> AdminReadResponse<T> {
         let (applied, data) = self.node.store.read_at(|state, applied| (applied, read(state)));
-        self.response_at(applied, data)
+        self.response_at_index(applied, data)
     }
 
     /// Reads a page of a list in batches, between which apply continues. `part` gets the name to continue after, and
@@ -232,7 +232,7 @@ impl ReadRequest {
         after: Option<Name>,
         limit: usize,
         mut part: impl FnMut(&State, Option<&Name>, usize) -> ListPage<T, Name>,
-    ) -> ReadResponse<ListPage<T, Name>> {
+    ) -> AdminReadResponse<ListPage<T, Name>> {
         let mut found = self.read_state(|state| part(state, after.as_ref(), limit));
         let (rows, next) = &mut found.data;
         for _ in 1..PAGE_BATCHES_MAX {
@@ -248,35 +248,35 @@ impl ReadRequest {
     }
 
     /// Builds the response for data that was read at this index.
-    pub fn response_at<T>(&self, applied: u64, data: T) -> ReadResponse<T> {
-        ReadResponse { applied, consistency: self.consistency, data }
+    pub fn response_at_index<T>(&self, applied: u64, data: T) -> AdminReadResponse<T> {
+        AdminReadResponse { applied, consistency: self.consistency, data }
     }
 
     /// Namespace of the request, or `/` if it names none. Fails if the node does not serve it.
     pub fn ns(&self) -> Result<Namespace, AdminFailure> {
-        self.params.served_ns(&self.node)
+        self.params.served_namespace(&self.node)
     }
 
-    /// Like [`ReadRequest::read_state`], but fails with status 404 if `read` finds nothing.
+    /// Like [`AdminReadRequest::read_state`], but fails with status 404 if `read` finds nothing.
     pub fn read_or_not_found<T>(
         &self,
         what: &str,
         read: impl FnOnce(&State) -> Option<T>,
-    ) -> Result<ReadResponse<T>, AdminFailure> {
-        let ReadResponse { applied, consistency, data } = self.read_state(read);
+    ) -> Result<AdminReadResponse<T>, AdminFailure> {
+        let AdminReadResponse { applied, consistency, data } = self.read_state(read);
         let data = data.ok_or_else(|| AdminFailure::not_found(format!("there is no such {what}")))?;
-        Ok(ReadResponse { applied, consistency, data })
+        Ok(AdminReadResponse { applied, consistency, data })
     }
 }
 
-impl<T> ReadResponse<T> {
+impl<T> AdminReadResponse<T> {
     /// Replaces the data, and keeps the index and consistency.
-    pub fn map<U>(self, change: impl FnOnce(T) -> U) -> ReadResponse<U> {
-        ReadResponse { applied: self.applied, consistency: self.consistency, data: change(self.data) }
+    pub fn map<U>(self, change: impl FnOnce(T) -> U) -> AdminReadResponse<U> {
+        AdminReadResponse { applied: self.applied, consistency: self.consistency, data: change(self.data) }
     }
 }
 
-/// Returns the first `limit` wanted rows among the next [`SCAN_BATCH`] candidates. If there may be more, also returns
+/// Returns the first `limit` wanted rows among the next [`STATE_SCAN_BATCH_ROWS`] candidates. If there may be more, also returns
 /// the candidate to continue after.
 pub fn scan_page<C, R>(
     candidates: impl Iterator<Item = C>,
@@ -285,7 +285,7 @@ pub fn scan_page<C, R>(
 ) -> ListPage<R, C> {
     let (mut rows, mut last) = (Vec::new(), None);
     for (seen, candidate) in candidates.enumerate() {
-        if seen == SCAN_BATCH {
+        if seen == STATE_SCAN_BATCH_ROWS {
             return (rows, last);
         }
         if let Some(row) = wanted(&candidate) {
@@ -314,8 +314,8 @@ mod tests {
 
     #[test]
     fn sparse_scan_returns_a_short_page_with_a_cursor() {
-        let far = SCAN_BATCH as u64 * 2;
+        let far = STATE_SCAN_BATCH_ROWS as u64 * 2;
         let (rows, next) = scan_page(1..=far, 5, |n| (*n == far).then_some(*n));
-        assert_eq!((rows, next), (vec![], Some(SCAN_BATCH as u64)));
+        assert_eq!((rows, next), (vec![], Some(STATE_SCAN_BATCH_ROWS as u64)));
     }
 }

@@ -11,9 +11,11 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::task::yield_now;
 
-use super::request_response::{AdminFailure, NameInPath, ReadRequest, ReadResponse, SCAN_BATCH, scan_page};
+use super::request_response::{
+    AdminFailure, AdminReadRequest, AdminReadResponse, PathNameExtractor, STATE_SCAN_BATCH_ROWS, scan_page,
+};
 
-pub(super) type ReadResult<T> = Result<ReadResponse<T>, AdminFailure>;
+pub(super) type AdminReadResult<T> = Result<AdminReadResponse<T>, AdminFailure>;
 
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Namespaces")]
@@ -34,12 +36,12 @@ struct NamespaceRow {
 }
 
 /// `GET /v1/namespaces`. Counting is done in batches, so some counts may be slightly newer than `applied`.
-pub async fn list_namespaces(read: ReadRequest) -> ReadResponse<NamespaceList> {
+pub async fn list_namespaces(read: AdminReadRequest) -> AdminReadResponse<NamespaceList> {
     let store = &read.node.store;
     let found = read.read_state(|state| (state.namespaces(), state.lost_sessions()));
     let (names, lost) = &found.data;
     let mut detached: HashMap<Namespace, usize> = HashMap::new();
-    for part in lost.chunks(SCAN_BATCH) {
+    for part in lost.chunks(STATE_SCAN_BATCH_ROWS) {
         store.read(|state| {
             let sessions = part.iter().filter_map(|epoch| state.session(&epoch.sid));
             sessions.for_each(|session| *detached.entry(session.ns).or_default() += 1);
@@ -48,10 +50,11 @@ pub async fn list_namespaces(read: ReadRequest) -> ReadResponse<NamespaceList> {
     }
     let mut namespaces = Vec::new();
     for ns in names {
-        let rooms = count_in_batches(store, |state, after| state.count_rooms(ns, after, SCAN_BATCH)).await;
+        let rooms = count_in_batches(store, |state, after| state.count_rooms(ns, after, STATE_SCAN_BATCH_ROWS)).await;
         let mut sids = 0;
-        let users =
-            count_in_batches(store, |state, after| state.count_users(ns, after, SCAN_BATCH, |of_user| sids += of_user));
+        let users = count_in_batches(store, |state, after| {
+            state.count_users(ns, after, STATE_SCAN_BATCH_ROWS, |of_user| sids += of_user)
+        });
         let users = users.await;
         let sockets = sids.saturating_sub(detached.get(ns).copied().unwrap_or(0));
         namespaces.push(NamespaceRow { ns: ns.clone(), rooms, users, sids, sockets });
@@ -97,11 +100,14 @@ struct RoomRow {
 
 impl RoomRow {
     async fn of(store: &Store, ns: &Namespace, room: Room, record: &RoomRecord, known: &mut SessionCounts) -> Self {
-        let members =
-            count_in_batches(store, |state, after| state.count_members_sids(ns, &room, after, SCAN_BATCH, known));
+        let members = count_in_batches(store, |state, after| {
+            state.count_members_sids(ns, &room, after, STATE_SCAN_BATCH_ROWS, known)
+        });
         let sids = members.await;
-        let entered = count_in_batches(store, |state, after| state.count_entered_sids(ns, &room, after, SCAN_BATCH));
-        let silent = count_in_batches(store, |state, after| state.count_silenced_sids(ns, &room, after, SCAN_BATCH));
+        let entered =
+            count_in_batches(store, |state, after| state.count_entered_sids(ns, &room, after, STATE_SCAN_BATCH_ROWS));
+        let silent =
+            count_in_batches(store, |state, after| state.count_silenced_sids(ns, &room, after, STATE_SCAN_BATCH_ROWS));
         // Sessions may come and go between these counts, so the subtraction must not underflow.
         let sids = (sids + entered.await).saturating_sub(silent.await);
         let (entries, direct) =
@@ -112,8 +118,8 @@ impl RoomRow {
 
 /// `GET /v1/rooms?ns=&prefix=&limit=&after=`: rooms by name. The sessions of a room are counted in batches, so some
 /// counts may be slightly newer than `applied`.
-pub async fn list_rooms(read: ReadRequest) -> ReadResult<RoomList> {
-    let (ns, limit) = (read.ns()?, read.params.limit()?);
+pub async fn list_rooms(read: AdminReadRequest) -> AdminReadResult<RoomList> {
+    let (ns, limit) = (read.ns()?, read.params.page_limit()?);
     let prefix = read.params.get("prefix").unwrap_or_default();
     let after = read.params.parse_name("after", |text| Room::new(text))?;
     let named = read.read_page(after, limit, |state, after, limit| {
@@ -131,7 +137,7 @@ pub async fn list_rooms(read: ReadRequest) -> ReadResult<RoomList> {
 
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "OneRoom")]
-pub struct RoomResponse {
+pub struct RoomDetailsResponse {
     #[serde(flatten)]
     row: RoomRow,
     ns: Namespace,
@@ -173,11 +179,14 @@ fn node_name(state: &State, id: NodeId) -> String {
 
 /// `GET /v1/rooms/{room}?ns=&limit=&after=`: a room, with its users in pages. The total number of sessions is counted
 /// slightly later than the rest.
-pub async fn get_room(NameInPath(name): NameInPath, read: ReadRequest) -> ReadResult<RoomResponse> {
-    let (ns, limit) = (read.ns()?, read.params.limit()?);
+pub async fn get_room(
+    PathNameExtractor(name): PathNameExtractor,
+    read: AdminReadRequest,
+) -> AdminReadResult<RoomDetailsResponse> {
+    let (ns, limit) = (read.ns()?, read.params.page_limit()?);
     let after = read.params.parse_name("after", |text| User::new(text))?;
     let found = read.read_or_not_found("room", |state| {
-        let room = state.resolve_room(&ns, Room::new(name)?);
+        let room = state.canonical_room(&ns, Room::new(name)?);
         let record = state.room(&ns, &room)?;
         // Only the first page lists the sessions that entered individually.
         let entered = if after.is_none() { state.sids_entered(&ns, &room, None, limit) } else { Vec::new() };
@@ -186,16 +195,16 @@ pub async fn get_room(NameInPath(name): NameInPath, read: ReadRequest) -> ReadRe
     let (room, record, entered) = &found.data;
     let store = &read.node.store;
     let mut sids = Vec::new();
-    for part in entered.chunks(SCAN_BATCH) {
+    for part in entered.chunks(STATE_SCAN_BATCH_ROWS) {
         let session_row = |state: &State, sid| Some(SessionLocation::of(state, &state.session(sid)?));
         store.read(|state| sids.extend(part.iter().filter_map(|sid| session_row(state, sid))));
         yield_now().await;
     }
     let members = read.read_page(after, limit, |state, after, limit| {
-        let members = state.members(&ns, room, after, limit.min(SCAN_BATCH) + 1).into_iter();
+        let members = state.members(&ns, room, after, limit.min(STATE_SCAN_BATCH_ROWS) + 1).into_iter();
         scan_page(members, limit, |user| {
             let mut sessions = state.sessions_of(&ns, user);
-            sessions.retain(|session| !state.is_silenced(&ns, room, &session.sid));
+            sessions.retain(|session| !state.is_room_silenced(&ns, room, &session.sid));
             sids.extend(sessions.iter().map(|session| SessionLocation::of(state, session)));
             Some(MemberPresence { online: state.is_online(&ns, user), user: user.clone() })
         })
@@ -204,5 +213,5 @@ pub async fn get_room(NameInPath(name): NameInPath, read: ReadRequest) -> ReadRe
     sids.sort_by(|a, b| a.sid.cmp(&b.sid));
     sids.dedup_by(|a, b| a.sid == b.sid);
     let row = RoomRow::of(store, &ns, room.clone(), record, &mut SessionCounts::default()).await;
-    Ok(found.map(|_| RoomResponse { row, ns, users, sids, next }))
+    Ok(found.map(|_| RoomDetailsResponse { row, ns, users, sids, next }))
 }

@@ -9,11 +9,11 @@ use serde::Serialize;
 
 use super::{
     peer_requests,
-    request_response::{NameInPath, ReadRequest, scan_page},
-    room_queries::{ReadResult, SessionLocation},
+    request_response::{AdminReadRequest, PathNameExtractor, scan_page},
+    room_queries::{AdminReadResult, SessionLocation},
     user_actions::BanDetails,
 };
-use crate::peer::{PeerRequest, PeerResponse, QUERY_TIMEOUT};
+use crate::peer::{PEER_QUERY_TIMEOUT, PeerRequest, PeerResponse};
 
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Sids")]
@@ -47,9 +47,9 @@ impl SessionRow {
 }
 
 /// `GET /v1/sids?ns=&node=&user=&limit=&after=`
-pub async fn list_sessions(read: ReadRequest) -> ReadResult<SessionList> {
-    let (ns, limit) = (read.ns()?, read.params.limit()?);
-    let user = read.params.parse_name("user", |text| User::new(text))?.map(|user| read.node.chat.resolve_user(user));
+pub async fn list_sessions(read: AdminReadRequest) -> AdminReadResult<SessionList> {
+    let (ns, limit) = (read.ns()?, read.params.page_limit()?);
+    let user = read.params.parse_name("user", |text| User::new(text))?.map(|user| read.node.chat.canonical_user(user));
     let after = read.params.parse_value("after", "the id of a session", Sid::parse)?;
     let node = read.params.get("node");
     let found = read.read_page(after, limit, |state, after, limit| {
@@ -82,7 +82,10 @@ pub struct SessionDetails {
 }
 
 /// `GET /v1/sids/{sid}`
-pub async fn get_session(NameInPath(text): NameInPath, read: ReadRequest) -> ReadResult<SessionDetails> {
+pub async fn get_session(
+    PathNameExtractor(text): PathNameExtractor,
+    read: AdminReadRequest,
+) -> AdminReadResult<SessionDetails> {
     let found = read.read_or_not_found("sid", |state| {
         let session = state.session(&Sid::parse(&text)?)?;
         Some((SessionRow::of(state, &session), state.rooms_of_session(&session), session))
@@ -90,11 +93,11 @@ pub async fn get_session(NameInPath(text): NameInPath, read: ReadRequest) -> Rea
     let session = &found.data.2;
     let transport = match found.data.0.place.attached {
         true => {
-            peer_requests::send_to_node(
+            peer_requests::send_request_to_node(
                 &read.node,
                 session.node,
                 PeerRequest::Transport(session.epoch()),
-                QUERY_TIMEOUT,
+                PEER_QUERY_TIMEOUT,
             )
             .await
         }
@@ -124,8 +127,8 @@ struct UserRow {
 }
 
 /// `GET /v1/users?ns=&prefix=&limit=&after=`: users that have a session or a room, ordered by name.
-pub async fn list_users(read: ReadRequest) -> ReadResult<UserList> {
-    let (ns, limit) = (read.ns()?, read.params.limit()?);
+pub async fn list_users(read: AdminReadRequest) -> AdminReadResult<UserList> {
+    let (ns, limit) = (read.ns()?, read.params.page_limit()?);
     let prefix = read.params.get("prefix").unwrap_or_default();
     let after = read.params.parse_name("after", |text| User::new(text))?;
     let found = read.read_page(after, limit, |state, after, limit| {
@@ -163,10 +166,13 @@ struct UserInNamespace {
 }
 
 /// `GET /v1/users/{user}`
-pub async fn get_user(NameInPath(name): NameInPath, read: ReadRequest) -> ReadResult<UserDetails> {
+pub async fn get_user(
+    PathNameExtractor(name): PathNameExtractor,
+    read: AdminReadRequest,
+) -> AdminReadResult<UserDetails> {
     let now = read.node.store.time();
     read.read_or_not_found("user", |state| {
-        let user = state.resolve_user(User::new(name)?);
+        let user = state.canonical_user(User::new(name)?);
         let within = |ns: Namespace| {
             let (rooms, sessions) = (state.rooms_of_user(&ns, &user), state.sessions_of(&ns, &user));
             let sids: Vec<SessionLocation> =

@@ -6,7 +6,7 @@ use axum::extract::State;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{mutation::MutationResponse, request_response::AdminFailure};
+use super::{mutation_helpers::MutationResponse, request_response::AdminFailure};
 use crate::node::Node;
 
 #[derive(Serialize, JsonSchema)]
@@ -21,6 +21,6 @@ pub struct TakeSnapshotResponse {
 pub async fn take_snapshot(
     State(node): State<Arc<Node>>,
 ) -> Result<MutationResponse<TakeSnapshotResponse>, AdminFailure> {
-    let (index, bytes) = node.store.snapshot().await.map_err(|e| AdminFailure::unavailable(e.why()))?;
+    let (index, bytes) = node.store.snapshot().await.map_err(|e| AdminFailure::service_unavailable(e.why()))?;
     Ok(MutationResponse::new(TakeSnapshotResponse { index, bytes }))
 }

@@ -14,65 +14,69 @@ use serde::Serialize;
 use tokio::task::spawn_blocking;
 
 use super::{
-    access::Caller,
+    access_control::AdminCaller,
     deploy_summary::DeploySummary,
-    peer_requests::{self, NodeReport},
-    request_response::{AdminFailure, QueryParams, ReadRequest, ReadResponse},
+    peer_requests::{self, NodeStatusReport},
+    request_response::{AdminFailure, AdminReadRequest, AdminReadResponse, QueryParams},
     status_types::{ClusterStatus, DivergedStatus, DrainHolder, NodeStatus},
 };
 use crate::{
     auth::operators::Role,
     node::Node,
-    observe::{health, metrics::GaugeValues, session_report::AttachRecord},
+    observe::{health, metrics::GaugeValues, session_attach_history::SessionAttachRecord},
 };
 
-/// Number of starts within [`RESTART_WINDOW_MS`] that causes a warning. Two upgrades have fewer.
-const RESTART_WARNING_THRESHOLD: usize = 4;
-const RESTART_WINDOW_MS: u64 = 10 * 60 * 1000;
+/// Number of starts within [`CRASH_LOOP_WINDOW_MS`] that causes a warning. Two upgrades have fewer.
+const CRASH_LOOP_STARTS_MIN: usize = 4;
+const CRASH_LOOP_WINDOW_MS: u64 = 10 * 60 * 1000;
 
 /// `GET /v1/cluster`
-pub async fn cluster_status(Extension(caller): Extension<Caller>, read: ReadRequest) -> ReadResponse<ClusterStatus> {
+pub async fn cluster_status(
+    Extension(caller): Extension<AdminCaller>,
+    read: AdminReadRequest,
+) -> AdminReadResponse<ClusterStatus> {
     let status = read.node.store.status();
     let this_node = Peer { name: read.node.config.name.clone(), addr: read.node.config.peer_address() };
-    let members = members_by_id(&status, this_node);
+    let members = cluster_peers_by_id(&status, this_node);
     let reports = peer_requests::fetch_node_reports(&read.node, members.keys().copied()).await;
     // The state is read last, so that no node's own report is newer than the rows around it.
     let seen =
         read.read_state(|state| (state.nodes(), state.drain_token(), state.position(), DeploySummary::of(state)));
-    let starts = read.node.observers.events.node_starts_since(read.node.store.time().saturating_sub(RESTART_WINDOW_MS));
+    let starts =
+        read.node.observers.events.node_starts_since(read.node.store.time().saturating_sub(CRASH_LOOP_WINDOW_MS));
     seen.map(|(nodes, drain, position, deploy)| {
-        let mut cluster = build_status(&status, caller.role(), members, &reports, &nodes, drain, position.0);
-        cluster.nodes.iter_mut().for_each(|node| warn_of_restarts(node, &starts));
+        let mut cluster = build_cluster_status(&status, caller.role(), members, &reports, &nodes, drain, position.0);
+        cluster.nodes.iter_mut().for_each(|node| warn_of_crash_loops(node, &starts));
         ClusterStatus { deploy, ..cluster }
     })
 }
 
 /// Warns of a node in a crash loop. Each start may seem healthy by itself.
-fn warn_of_restarts(node: &mut NodeStatus, starts: &BTreeMap<NodeId, usize>) {
+fn warn_of_crash_loops(node: &mut NodeStatus, starts: &BTreeMap<NodeId, usize>) {
     let count = node.id.parse().ok().and_then(|id: NodeId| starts.get(&id)).copied().unwrap_or_default();
-    if count >= RESTART_WARNING_THRESHOLD {
+    if count >= CRASH_LOOP_STARTS_MIN {
         let warning = format!("it has started {count} times in the last 10 minutes: its log says why it ends");
         node.warnings.get_or_insert_default().push(warning);
     }
 }
 
 /// Returns the members by id, with name and peer address. Includes this node even before it is a member.
-fn members_by_id(status: &StoreStatus, this_node: Peer) -> BTreeMap<NodeId, Peer> {
+fn cluster_peers_by_id(status: &StoreStatus, this_node: Peer) -> BTreeMap<NodeId, Peer> {
     let mut members: BTreeMap<_, _> = status.peers.iter().cloned().collect();
     members.entry(status.node).or_insert(this_node);
     members
 }
 
-fn build_status(
+fn build_cluster_status(
     status: &StoreStatus,
     caller_role: Role,
     members: BTreeMap<NodeId, Peer>,
-    reports: &BTreeMap<NodeId, NodeReport>,
+    reports: &BTreeMap<NodeId, NodeStatusReport>,
     nodes: &[state::Node],
     drain: Option<state::DrainToken>,
     position: u64,
 ) -> ClusterStatus {
-    let leader = health::live_leader(status);
+    let leader = health::recently_seen_leader(status);
     let committed = reports.values().map(|about| about.committed).fold(status.committed, u64::max);
     let row = |(id, peer): (NodeId, Peer)| {
         let (about, known) = (reports.get(&id), nodes.iter().find(|node| node.id == id));
@@ -162,14 +166,16 @@ struct ReconnectGap {
 
 /// `GET /v1/gaps?after=`: sessions that were opened or resumed after a position, as far as this node has applied the
 /// log.
-pub async fn list_reconnect_gaps(read: ReadRequest) -> Result<ReadResponse<ReconnectGapReport>, AdminFailure> {
+pub async fn list_reconnect_gaps(
+    read: AdminReadRequest,
+) -> Result<AdminReadResponse<ReconnectGapReport>, AdminFailure> {
     let after = read.params.parse_value("after", "a number", |text| text.parse().ok())?.unwrap_or(0);
     let response = read.read_state(|state| state.position().0);
     let seen = read.node.observers.report.attachments_after(moim_raft::command::Position(after));
     Ok(response.map(|position| {
         let resumed = seen.iter().filter(|attachment| attachment.resumed).count();
         let fresh = seen.len() - resumed;
-        let gap = |attachment: AttachRecord| Some(ReconnectGap { sid: attachment.sid, ms: attachment.gap_ms? });
+        let gap = |attachment: SessionAttachRecord| Some(ReconnectGap { sid: attachment.sid, ms: attachment.gap_ms? });
         ReconnectGapReport { position, resumed, fresh, gaps: seen.into_iter().filter_map(gap).collect() }
     }))
 }
@@ -201,11 +207,11 @@ pub async fn livez() -> &'static str {
 /// no vote. Reasons contain paths and addresses, so `?verbose` needs the role `read`.
 pub async fn readyz(
     State(node): State<Arc<Node>>,
-    Extension(caller): Extension<Caller>,
+    Extension(caller): Extension<AdminCaller>,
     params: QueryParams,
 ) -> Result<Response, AdminFailure> {
-    let reasons = node.health.reasons_for_balancers();
-    let verbose = params.flag("verbose")?;
+    let reasons = node.health.balancer_unready_reasons();
+    let verbose = params.is_flag_set("verbose")?;
     if verbose {
         caller.require_role(Role::Read)?;
     }
@@ -234,10 +240,10 @@ mod tests {
         let warnings = |starts| {
             let node = serde_json::json!({ "id": "7", "name": "b", "warnings": [] });
             let mut node: NodeStatus = serde_json::from_value(node).expect("a node");
-            warn_of_restarts(&mut node, &BTreeMap::from([(7, starts)]));
+            warn_of_crash_loops(&mut node, &BTreeMap::from([(7, starts)]));
             node.warnings.unwrap_or_default()
         };
-        assert!(warnings(RESTART_WARNING_THRESHOLD - 1).is_empty());
-        assert!(warnings(RESTART_WARNING_THRESHOLD)[0].contains("has started 4 times"));
+        assert!(warnings(CRASH_LOOP_STARTS_MIN - 1).is_empty());
+        assert!(warnings(CRASH_LOOP_STARTS_MIN)[0].contains("has started 4 times"));
     }
 }

@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{deploy_summary::DeploySummary, peer_requests::NodeVitals};
-use crate::node::upgrade::UpgradeOutcome;
+use crate::node::upgrade::UpgradeClientImpact;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -94,7 +94,7 @@ pub struct NodeStatus {
     /// Problems that do not stop the node from working.
     pub warnings: Option<Vec<String>>,
     /// Outcome of the upgrade in place that started the node's process: connections that were kept and closed.
-    pub upgraded: Option<UpgradeOutcome>,
+    pub upgraded: Option<UpgradeClientImpact>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]

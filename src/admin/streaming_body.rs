@@ -10,22 +10,22 @@ use futures_util::stream;
 use tokio::{runtime::Handle, sync::mpsc, time::timeout};
 
 /// Size of one chunk, and the number of chunks that may be queued for the caller.
-const CHUNK_BYTES: usize = 256 << 10;
-const QUEUED_CHUNKS_MAX: usize = 4;
+const BODY_CHUNK_BYTES: usize = 256 << 10;
+const QUEUED_BODY_CHUNKS_MAX: usize = 4;
 /// Timeout for a caller that reads nothing. The response is aborted then.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+const BODY_WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns a body that `write` produces on a blocking thread. The thread waits while the caller reads slowly
 /// (backpressure), and ends when the caller has everything or is gone. `what` names the response in the log if it is
 /// aborted.
 pub fn body_from_writer(
     what: &'static str,
-    write: impl FnOnce(&mut BufWriter<ChunkWriter>) -> io::Result<()> + Send + 'static,
+    write: impl FnOnce(&mut BufWriter<BodyChunkWriter>) -> io::Result<()> + Send + 'static,
 ) -> Body {
-    let (chunks, sent) = mpsc::channel(QUEUED_CHUNKS_MAX);
-    let out = ChunkWriter { chunks: chunks.clone(), runtime: Handle::current() };
+    let (chunks, sent) = mpsc::channel(QUEUED_BODY_CHUNKS_MAX);
+    let out = BodyChunkWriter { chunks: chunks.clone(), runtime: Handle::current() };
     tokio::task::spawn_blocking(move || {
-        let mut out = BufWriter::with_capacity(CHUNK_BYTES, out);
+        let mut out = BufWriter::with_capacity(BODY_CHUNK_BYTES, out);
         if let Err(e) = write(&mut out).and_then(|()| out.flush()) {
             tracing::warn!("{what} was not sent completely: {e}");
             // Aborts the response, so that nobody mistakes it for a complete one.
@@ -36,15 +36,15 @@ pub fn body_from_writer(
 }
 
 /// Sends written bytes to the caller, and blocks while the caller reads slowly.
-pub struct ChunkWriter {
+pub struct BodyChunkWriter {
     chunks: mpsc::Sender<io::Result<Bytes>>,
     runtime: Handle,
 }
 
-impl Write for ChunkWriter {
+impl Write for BodyChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let send = self.chunks.send(Ok(Bytes::copy_from_slice(bytes)));
-        match self.runtime.block_on(timeout(WRITE_TIMEOUT, send)) {
+        match self.runtime.block_on(timeout(BODY_WRITE_TIMEOUT, send)) {
             Ok(Ok(())) => Ok(bytes.len()),
             Ok(Err(_)) => Err(io::Error::new(io::ErrorKind::BrokenPipe, "the caller is gone")),
             Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the caller has stopped reading")),

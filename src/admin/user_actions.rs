@@ -9,9 +9,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    mutation::{JsonBody, MutationResponse, NoData, RequestBody, execute_command},
-    request_response::{AdminFailure, NameInPath, QueryParams, ReadRequest, scan_page},
-    room_queries::ReadResult,
+    mutation_helpers::{BodyWithExample, EmptyResponseData, JsonBody, MutationResponse, propose_and_await_play},
+    request_response::{AdminFailure, AdminReadRequest, PathNameExtractor, QueryParams, scan_page},
+    room_queries::AdminReadResult,
 };
 use crate::{
     chat::wire::names::UncheckedName,
@@ -26,19 +26,19 @@ const BAN_REASON_BYTES_MAX: usize = 1024;
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Disconnect")]
-pub struct DisconnectRequest {
+pub struct DisconnectUserRequest {
     /// If true, the clients reconnect by themselves and resume their sessions.
     #[serde(default)]
     reconnect: bool,
 }
 
-impl RequestBody for DisconnectRequest {
+impl BodyWithExample for DisconnectUserRequest {
     const EXAMPLE: &'static str = r#"{ "reconnect": true }"#;
 }
 
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Disconnected")]
-pub struct DisconnectResponse {
+pub struct DisconnectUserResponse {
     /// Number of sessions that the user had.
     sessions: usize,
 }
@@ -47,18 +47,19 @@ pub struct DisconnectResponse {
 /// if `reconnect` is true.
 pub async fn disconnect_user(
     State(node): State<Arc<Node>>,
-    NameInPath(name): NameInPath,
-    JsonBody(body): JsonBody<DisconnectRequest>,
-) -> Result<MutationResponse<DisconnectResponse>, AdminFailure> {
-    let user = resolve_user(&node, &name)?;
+    PathNameExtractor(name): PathNameExtractor,
+    JsonBody(body): JsonBody<DisconnectUserRequest>,
+) -> Result<MutationResponse<DisconnectUserResponse>, AdminFailure> {
+    let user = parse_canonical_user(&node, &name)?;
     let epochs = sessions_of_user(&node, &user).await?;
     let sessions = epochs.len();
     match body.reconnect {
         // The clients reconnect by themselves and resume their sessions.
-        true => execute_command(&node, Command::Lost(epochs)).await?,
-        false => execute_command(&node, Command::Disconnect { user }).await?,
+        true => propose_and_await_play(&node, Command::Lost(epochs)).await?,
+        false => propose_and_await_play(&node, Command::Disconnect { user }).await?,
     };
-    Ok(MutationResponse::new(DisconnectResponse { sessions }).with_detail(format!("reconnect: {}", body.reconnect)))
+    Ok(MutationResponse::new(DisconnectUserResponse { sessions })
+        .with_audit_detail(format!("reconnect: {}", body.reconnect)))
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -73,7 +74,7 @@ pub struct BanRequest {
     reason: String,
 }
 
-impl RequestBody for BanRequest {
+impl BodyWithExample for BanRequest {
     const EXAMPLE: &'static str = r#"{ "for": "1h", "reason": "spam" }"#;
 }
 
@@ -92,10 +93,10 @@ pub struct BanResponse {
 /// `unban` is called.
 pub async fn ban_user(
     State(node): State<Arc<Node>>,
-    NameInPath(name): NameInPath,
+    PathNameExtractor(name): PathNameExtractor,
     JsonBody(body): JsonBody<BanRequest>,
 ) -> Result<MutationResponse<BanResponse>, AdminFailure> {
-    let user = resolve_user(&node, &name)?;
+    let user = parse_canonical_user(&node, &name)?;
     let time = body.time.as_deref().map(value::duration::parse).transpose();
     let time = time.map_err(|why| AdminFailure::bad_request(format!("for: {why}")))?;
     if time.is_some_and(|time| time.is_zero()) {
@@ -107,7 +108,7 @@ pub async fn ban_user(
     let sessions = sessions_of_user(&node, &user).await?.len();
     let is_known = node.store.read(|state| state.is_known_user(&user));
     let for_ms = time.map(|time| time.as_millis().try_into().unwrap_or(u64::MAX));
-    execute_command(&node, Command::Ban { user: user.clone(), for_ms, reason: body.reason }).await?;
+    propose_and_await_play(&node, Command::Ban { user: user.clone(), for_ms, reason: body.reason }).await?;
     let until = node.store.read(|state| state.active_ban(&user)?.until);
     let warning = match node.config.auth {
         _ if !is_known => Some("nobody with this name is here: see that it is written as in the list of users"),
@@ -115,32 +116,32 @@ pub async fn ban_user(
         _ => None,
     };
     let made = BanResponse { sessions, until, warning };
-    Ok(MutationResponse::new(made).with_detail(format!("for: {}", body.time.as_deref().unwrap_or("ever"))))
+    Ok(MutationResponse::new(made).with_audit_detail(format!("for: {}", body.time.as_deref().unwrap_or("ever"))))
 }
 
 /// `POST /v1/users/{user}/unban`
 pub async fn unban_user(
     State(node): State<Arc<Node>>,
-    NameInPath(name): NameInPath,
+    PathNameExtractor(name): PathNameExtractor,
 ) -> Result<MutationResponse, AdminFailure> {
-    execute_command(&node, Command::Unban { user: resolve_user(&node, &name)? }).await?;
-    Ok(MutationResponse::new(NoData {}))
+    propose_and_await_play(&node, Command::Unban { user: parse_canonical_user(&node, &name)? }).await?;
+    Ok(MutationResponse::new(EmptyResponseData {}))
 }
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "InRoom")]
-pub struct MembershipRequest {
+pub struct RoomMembershipRequest {
     room: UncheckedName,
 }
 
-impl RequestBody for MembershipRequest {
+impl BodyWithExample for RoomMembershipRequest {
     const EXAMPLE: &'static str = r#"{ "room": "lobby" }"#;
 }
 
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Joined")]
-pub struct JoinResponse {
+pub struct AddUserToRoomResponse {
     room: Room,
     /// Number of the room's members.
     count: u64,
@@ -150,34 +151,34 @@ pub struct JoinResponse {
 /// their sessions need no right for the room.
 pub async fn add_user_to_room(
     State(node): State<Arc<Node>>,
-    NameInPath(name): NameInPath,
+    PathNameExtractor(name): PathNameExtractor,
     params: QueryParams,
-    JsonBody(body): JsonBody<MembershipRequest>,
-) -> Result<MutationResponse<JoinResponse>, AdminFailure> {
-    let (ns, user, room) = resolve_membership(&node, &name, &params, &body)?;
-    let reply = execute_command(&node, Command::Grant { ns, user, room: room.clone() }).await?.reply;
+    JsonBody(body): JsonBody<RoomMembershipRequest>,
+) -> Result<MutationResponse<AddUserToRoomResponse>, AdminFailure> {
+    let (ns, user, room) = parse_membership_request(&node, &name, &params, &body)?;
+    let reply = propose_and_await_play(&node, Command::Grant { ns, user, room: room.clone() }).await?.reply;
     let count = if let Reply::Joined { count } = reply { count } else { 0 };
     let detail = format!("room: {room:?}");
-    Ok(MutationResponse::new(JoinResponse { room, count }).with_detail(detail))
+    Ok(MutationResponse::new(AddUserToRoomResponse { room, count }).with_audit_detail(detail))
 }
 
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Left")]
-pub struct LeaveResponse {
+pub struct RemoveUserFromRoomResponse {
     room: Room,
 }
 
 /// `POST /v1/users/{user}/leave?ns=`, with `{ room }`: takes the user out of the room, with all their sessions.
 pub async fn remove_user_from_room(
     State(node): State<Arc<Node>>,
-    NameInPath(name): NameInPath,
+    PathNameExtractor(name): PathNameExtractor,
     params: QueryParams,
-    JsonBody(body): JsonBody<MembershipRequest>,
-) -> Result<MutationResponse<LeaveResponse>, AdminFailure> {
-    let (ns, user, room) = resolve_membership(&node, &name, &params, &body)?;
-    execute_command(&node, Command::Revoke { ns, user, room: room.clone() }).await?;
+    JsonBody(body): JsonBody<RoomMembershipRequest>,
+) -> Result<MutationResponse<RemoveUserFromRoomResponse>, AdminFailure> {
+    let (ns, user, room) = parse_membership_request(&node, &name, &params, &body)?;
+    propose_and_await_play(&node, Command::Revoke { ns, user, room: room.clone() }).await?;
     let detail = format!("room: {room:?}");
-    Ok(MutationResponse::new(LeaveResponse { room }).with_detail(detail))
+    Ok(MutationResponse::new(RemoveUserFromRoomResponse { room }).with_audit_detail(detail))
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -213,8 +214,8 @@ impl BanDetails {
 }
 
 /// `GET /v1/bans?limit=&after=`: the bans that are in force now, ordered by user.
-pub async fn list_bans(read: ReadRequest) -> ReadResult<BanList> {
-    let limit = read.params.limit()?;
+pub async fn list_bans(read: AdminReadRequest) -> AdminReadResult<BanList> {
+    let limit = read.params.page_limit()?;
     let after = read.params.parse_name("after", |text| User::new(text))?;
     let now = read.node.store.time();
     let found = read.read_page(after, limit, |state, after, limit| {
@@ -227,31 +228,31 @@ pub async fn list_bans(read: ReadRequest) -> ReadResult<BanList> {
 }
 
 /// The user that an operator means with this name.
-pub(super) fn resolve_user(node: &Node, name: &str) -> Result<User, AdminFailure> {
+pub(super) fn parse_canonical_user(node: &Node, name: &str) -> Result<User, AdminFailure> {
     let user = User::new(name).ok_or_else(|| AdminFailure::bad_request(invalid_name_message("a user's name", name)))?;
-    Ok(node.chat.resolve_user(user))
+    Ok(node.chat.canonical_user(user))
 }
 
 /// The room that an operator means with this name.
-pub(super) fn resolve_room(node: &Node, ns: &Namespace, name: &str) -> Result<Room, AdminFailure> {
+pub(super) fn parse_canonical_room(node: &Node, ns: &Namespace, name: &str) -> Result<Room, AdminFailure> {
     let room = Room::new(name).ok_or_else(|| AdminFailure::bad_request(invalid_name_message("a room's name", name)))?;
-    Ok(node.chat.resolve_room(ns, room))
+    Ok(node.chat.canonical_room(ns, room))
 }
 
-fn resolve_membership(
+fn parse_membership_request(
     node: &Node,
     name: &str,
     params: &QueryParams,
-    body: &MembershipRequest,
+    body: &RoomMembershipRequest,
 ) -> Result<(Namespace, User, Room), AdminFailure> {
-    let ns = params.served_ns(node)?;
-    let room = resolve_room(node, &ns, &body.room.0)?;
-    Ok((ns, resolve_user(node, name)?, room))
+    let ns = params.served_namespace(node)?;
+    let room = parse_canonical_room(node, &ns, &body.room.0)?;
+    Ok((ns, parse_canonical_user(node, name)?, room))
 }
 
 /// Returns the user's sessions in all namespaces, at least as new as this request.
 pub(super) async fn sessions_of_user(node: &Node, user: &User) -> Result<Vec<SessionEpoch>, AdminFailure> {
-    node.store.linearizable().await.map_err(|e| AdminFailure::unavailable(e.why()))?;
+    node.store.linearizable().await.map_err(|e| AdminFailure::service_unavailable(e.why()))?;
     Ok(node.store.read(|state| {
         let sessions = state.namespaces().into_iter().flat_map(|ns| state.sessions_of(&ns, user));
         sessions.map(|session| session.epoch()).collect()

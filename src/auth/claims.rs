@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use moim_raft::command::User;
 use serde_json::Value;
 
-use super::{Rights, key::ShortFingerprint, rights::ClaimedRights, token::TokenRefusal};
-use crate::json::{self, RawObject};
+use super::{Rights, rights::ClaimedRights, token::TokenRefusal, token_key::ShortKeyFingerprint};
+use crate::json::{self, RawJsonObject};
 
 /// Largest size of the data that others may see of a user, as JSON.
 const USER_INFO_BYTES_MAX: usize = 1024;
@@ -46,13 +46,13 @@ impl Default for ClaimNames {
 
 /// Claims of a token whose signature was checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SignedClaims {
+pub struct SignatureCheckedClaims {
     pub json: Vec<u8>,
     /// True if the key was fetched from a URL. A login service publishes it, and may sign tokens for many applications
     /// with it.
     pub is_key_published: bool,
     /// The signing key, if it comes from a file.
-    pub key: Option<ShortFingerprint>,
+    pub key: Option<ShortKeyFingerprint>,
 }
 
 /// Identity of a client, and its rights.
@@ -64,13 +64,13 @@ pub struct Identity {
     pub expires: Option<Duration>,
     pub rights: Arc<Rights>,
     /// The key that has signed the token, if it comes from a file.
-    pub key: Option<ShortFingerprint>,
+    pub key: Option<ShortKeyFingerprint>,
     /// JSON that other users may see.
     pub info: Option<String>,
 }
 
 /// All claims of a token.
-struct Claims<'a>(RawObject<'a>);
+struct Claims<'a>(RawJsonObject<'a>);
 
 impl Claims<'_> {
     /// The claim with this name, which may be `null`.
@@ -88,7 +88,7 @@ impl Claims<'_> {
 
     /// The claim with the rights `name`. Some login services drop claims whose names are not URLs, so a URL that ends
     /// in this name counts as the name.
-    fn get_rights(&self, name: &str) -> Result<Option<Value>, TokenRefusal> {
+    fn rights_claim(&self, name: &str) -> Result<Option<Value>, TokenRefusal> {
         let is_address = |other: &str| {
             let rest = other.strip_suffix(name).and_then(|rest| rest.strip_suffix('/'));
             rest.is_some_and(|rest| rest.contains("://"))
@@ -110,7 +110,7 @@ impl Claims<'_> {
 impl ClaimRules {
     /// Validates the claims of a token whose signature was checked. `now` is the time since the Unix epoch.
     pub fn check(&self, claims: &[u8], now: Duration) -> Result<Identity, TokenRefusal> {
-        self.check_signed(&SignedClaims { json: claims.to_vec(), is_key_published: false, key: None }, now)
+        self.check_signed(&SignatureCheckedClaims { json: claims.to_vec(), is_key_published: false, key: None }, now)
     }
 
     /// Like [`ClaimRules::check_signed`] with two clocks, of which the first one decides. The token is refused as
@@ -118,7 +118,7 @@ impl ClaimRules {
     /// wrong.
     pub fn check_with_two_clocks(
         &self,
-        signed: &SignedClaims,
+        signed: &SignatureCheckedClaims,
         [time, witness]: [Duration; 2],
     ) -> Result<Identity, TokenRefusal> {
         let is_of_time = |why: &TokenRefusal| matches!(why, TokenRefusal::Expired | TokenRefusal::Early);
@@ -130,17 +130,17 @@ impl ClaimRules {
     }
 
     /// Like [`ClaimRules::check`], for claims whose key has a known source.
-    pub fn check_signed(&self, signed: &SignedClaims, now: Duration) -> Result<Identity, TokenRefusal> {
-        let SignedClaims { json, is_key_published, key } = signed;
-        let claims = std::str::from_utf8(json).ok().and_then(RawObject::read);
+    pub fn check_signed(&self, signed: &SignatureCheckedClaims, now: Duration) -> Result<Identity, TokenRefusal> {
+        let SignatureCheckedClaims { json, is_key_published, key } = signed;
+        let claims = std::str::from_utf8(json).ok().and_then(RawJsonObject::read);
         let claims = Claims(claims.ok_or(TokenRefusal::Malformed)?);
         let exp = claims.get("exp")?.ok_or(TokenRefusal::Claim("exp is missing"))?;
-        let expires = parse_timestamp(&exp).ok_or(TokenRefusal::Claim("exp is no number of seconds"))?;
+        let expires = parse_claim_timestamp(&exp).ok_or(TokenRefusal::Claim("exp is no number of seconds"))?;
         if now >= expires.saturating_add(self.leeway) {
             return Err(TokenRefusal::Expired);
         }
         if let Some(nbf) = claims.get("nbf")? {
-            let begins = parse_timestamp(&nbf).ok_or(TokenRefusal::Claim("nbf is no number of seconds"))?;
+            let begins = parse_claim_timestamp(&nbf).ok_or(TokenRefusal::Claim("nbf is no number of seconds"))?;
             if now.saturating_add(self.leeway) < begins {
                 return Err(TokenRefusal::Early);
             }
@@ -164,9 +164,9 @@ impl ClaimRules {
         }
         let ClaimNames { user, namespaces, rooms, read, info: published } = &self.names;
         let [namespaces, rooms, read] =
-            [claims.get_rights(namespaces)?, claims.get_rights(rooms)?, claims.get_rights(read)?];
+            [claims.rights_claim(namespaces)?, claims.rights_claim(rooms)?, claims.rights_claim(read)?];
         let claimed = ClaimedRights { namespaces: namespaces.as_ref(), rooms: rooms.as_ref(), read: read.as_ref() };
-        let rights = self.rights.with_claims(claimed).map_err(TokenRefusal::Claim)?;
+        let rights = self.rights.with_claimed_patterns(claimed).map_err(TokenRefusal::Claim)?;
         let wrong = |sub, other| TokenRefusal::Claim(if user == "sub" { sub } else { other });
         let user = claims.get(user)?.ok_or(wrong("sub is missing", "the one of jwt.user-claim is missing"))?;
         let user = parse_user_name(&user).ok_or(wrong(
@@ -182,7 +182,7 @@ impl ClaimRules {
             expires: Some(expires),
             rights,
             key: *key,
-            info: user_info(&claims.0, published.as_deref()),
+            info: extract_user_info(&claims.0, published.as_deref()),
         })
     }
 
@@ -198,7 +198,7 @@ const MILLIS_TIMESTAMP_MIN: f64 = 1e12;
 
 /// Parses a number of seconds since the Unix epoch. A negative number counts as 0, which is in the past too. A number
 /// that is too large counts as the largest possible time, which never comes.
-pub fn parse_timestamp(value: &Value) -> Option<Duration> {
+pub fn parse_claim_timestamp(value: &Value) -> Option<Duration> {
     let number = value.as_f64()?.max(0.0);
     let seconds = if number < MILLIS_TIMESTAMP_MIN { number } else { number / 1000.0 };
     Some(Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX))
@@ -206,9 +206,10 @@ pub fn parse_timestamp(value: &Value) -> Option<Duration> {
 
 /// Reads the member `name` as the data that others may see of a user: an object or a string. Any other value counts as
 /// none, because an invalid picture or status must not lock its user out.
-pub fn user_info(of: &RawObject, name: Option<&str>) -> Option<String> {
-    let info = json::minify(of.get_non_null(name?)?);
-    (info.starts_with(['{', '"']) && info.len() <= USER_INFO_BYTES_MAX && !json::is_too_deep(&info)).then_some(info)
+pub fn extract_user_info(of: &RawJsonObject, name: Option<&str>) -> Option<String> {
+    let info = json::minify_json(of.get_non_null(name?)?);
+    (info.starts_with(['{', '"']) && info.len() <= USER_INFO_BYTES_MAX && !json::is_nested_too_deep(&info))
+        .then_some(info)
 }
 
 /// Reads a user's name. A whole number counts as its digits, because ids from a database are numbers: `42` and `"42"`

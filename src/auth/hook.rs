@@ -5,7 +5,7 @@
 //!   if the response comes from an application: a firewall in front of the backend responds with a page or plain text.
 //! - The response is cached in the client's session, and ends with it. A client that sends the same data within
 //!   `hook.keep` is admitted without a new request. After that, the cached response admits it only if the backend is
-//!   down (`BackendFailure`). No response is used after its `expires`.
+//!   down (`AuthHookFailure`). No response is used after its `expires`.
 //! - One failed request says nothing about other clients: somebody may have caused it.
 //! - Requests to the backend have a concurrency limit and a timeout. No client address can take all slots.
 
@@ -27,15 +27,15 @@ use tokio::time::timeout;
 
 use super::{
     Identity, Rights,
-    claims::{parse_timestamp, parse_user_name, user_info},
+    claims::{extract_user_info, parse_claim_timestamp, parse_user_name},
     rights::ClaimedRights,
 };
 use crate::{
-    config::{Config, endpoint},
+    config::{Config, backend_urls},
     http_client::HttpClient,
-    json::RawObject,
+    json::RawJsonObject,
     limits::{
-        address_quota::{AddressQuota, client_network},
+        address_quota::{AddressQuota, ip_to_quota_network},
         log_throttle::LogThrottle,
     },
 };
@@ -44,19 +44,19 @@ use crate::{
 pub use crate::aliases::auth_hook::*;
 
 /// Largest number of concurrent requests from one node to the backend. Further clients wait.
-const CONCURRENT_REQUESTS_MAX: usize = 64;
+const HOOK_CONCURRENCY_MAX: usize = 64;
 /// Largest size of a response, in bytes. All of it may be stored with a session.
-const RESPONSE_BYTES_MAX: usize = 16 << 10;
+const HOOK_RESPONSE_BYTES_MAX: usize = 16 << 10;
 /// Largest number of characters of the backend's `message` that a refused client gets.
-const REFUSAL_CHARS_MAX: usize = 200;
+const REFUSAL_MESSAGE_CHARS_MAX: usize = 200;
 /// Time for which the backend counts as down after the last failure of an outage. Clients with a cached response need
 /// not wait for it then.
-const OUTAGE_WINDOW: Duration = Duration::from_secs(5);
+const HOOK_OUTAGE_WINDOW: Duration = Duration::from_secs(5);
 /// Shortest interval between two log lines about the same failure.
-const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
+const HOOK_FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Client for the application's backend, configured by the settings `hook.…`.
-pub struct AuthBackend {
+pub struct AuthHookClient {
     url: Uri,
     headers: Vec<HeaderName>,
     timeout: Duration,
@@ -66,14 +66,14 @@ pub struct AuthBackend {
     info_field: Option<String>,
     client: HttpClient,
     quota: AddressQuota,
-    outage: Mutex<BackendOutage>,
+    outage: Mutex<AuthHookOutage>,
     /// Throttles log lines about failed requests.
     log_throttle: LogThrottle,
 }
 
 /// Requests that have failed since the backend's last response to anybody.
 #[derive(Debug, Default)]
-struct BackendOutage {
+struct AuthHookOutage {
     /// Addresses of the affected clients. Two are enough, and one is not: a single client may have caused the failure.
     addresses: Vec<IpAddr>,
     last_failure: Option<Instant>,
@@ -82,7 +82,7 @@ struct BackendOutage {
 
 /// Reason why there is no valid response about a client.
 #[derive(Debug)]
-enum BackendFailure {
+enum AuthHookFailure {
     /// There is no response: the connection failed, the request timed out, or a balancer reports that.
     Unreachable(String),
     /// The backend has failed (status 500). It may be unhealthy, or fail only for this client.
@@ -92,7 +92,7 @@ enum BackendFailure {
 }
 
 /// A request to the backend about a client.
-pub struct HookRequest<'a> {
+pub struct AuthHookRequest<'a> {
     pub namespace: &'a str,
     /// The client's `auth` as a JSON object, without the members that only moim needs.
     pub auth: String,
@@ -102,7 +102,7 @@ pub struct HookRequest<'a> {
 }
 
 /// A client that the backend has admitted.
-pub struct AdmittedClient {
+pub struct AuthHookAdmission {
     pub identity: Identity,
     /// Note that has to be stored with the client's session. `None` if the session has it already.
     pub note: Option<Vec<u8>>,
@@ -110,7 +110,7 @@ pub struct AdmittedClient {
 
 /// Reason why a client is not admitted.
 #[derive(Debug, PartialEq, Eq)]
-pub enum HookDenial {
+pub enum AuthHookDenial {
     /// The backend has refused the client permanently, with this reason.
     Final(String),
     /// A transient failure: the backend has given no valid response. The client should retry.
@@ -138,7 +138,7 @@ impl HookOutcome {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct HookResponse {
+struct AuthHookResponse {
     user: Value,
     #[serde(default, deserialize_with = "deserialize_nullable", skip_serializing_if = "Option::is_none")]
     namespaces: Option<Value>,
@@ -160,19 +160,19 @@ fn deserialize_nullable<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Op
 
 /// A response as it is cached in a session.
 #[derive(Serialize, Deserialize)]
-struct CachedResponse {
+struct CachedAuthHookResponse {
     /// Time of the response, in seconds since the Unix epoch.
     at: u64,
     /// Hash of the data that the client had sent.
     of: Vec<u8>,
-    answer: HookResponse,
+    answer: AuthHookResponse,
 }
 
-impl AuthBackend {
+impl AuthHookClient {
     /// # Errors
     /// If the settings cannot be used.
     pub fn open(config: &Config, rights: Arc<Rights>) -> Result<Self, String> {
-        let (url, headers) = endpoint::hook_settings(config)?;
+        let (url, headers) = backend_urls::parse_hook_settings(config)?;
         Ok(Self {
             client: HttpClient::from_env(&url).map_err(|why| format!("hook.url: {why}"))?,
             url,
@@ -181,9 +181,9 @@ impl AuthBackend {
             cache_ttl: config.hook.keep,
             rights,
             info_field: config.user_info.clone(),
-            quota: AddressQuota::new(CONCURRENT_REQUESTS_MAX),
+            quota: AddressQuota::new(HOOK_CONCURRENCY_MAX),
             outage: Mutex::default(),
-            log_throttle: LogThrottle::new(FAILURE_LOG_INTERVAL),
+            log_throttle: LogThrottle::new(HOOK_FAILURE_LOG_INTERVAL),
         })
     }
 
@@ -194,20 +194,20 @@ impl AuthBackend {
     /// If the client is not admitted.
     pub async fn admit(
         &self,
-        request: &HookRequest<'_>,
+        request: &AuthHookRequest<'_>,
         note: Option<Vec<u8>>,
         now: Duration,
         observe: impl FnOnce(HookOutcome, Duration),
-    ) -> Result<AdmittedClient, HookDenial> {
+    ) -> Result<AuthHookAdmission, AuthHookDenial> {
         let body = self.request_body(request);
-        let request_hash = hash_request(request.namespace, &body);
-        let cached = note.and_then(|note| serde_json::from_slice::<CachedResponse>(&note).ok());
-        let known = cached.as_ref().and_then(|cached| self.identity(&cached.answer, now).ok());
-        let known = known.map(|identity| AdmittedClient { identity, note: None });
+        let request_hash = hash_hook_request(request.namespace, &body);
+        let cached = note.and_then(|note| serde_json::from_slice::<CachedAuthHookResponse>(&note).ok());
+        let known = cached.as_ref().and_then(|cached| self.identity_from_response(&cached.answer, now).ok());
+        let known = known.map(|identity| AuthHookAdmission { identity, note: None });
         let known = match (known, cached) {
             (Some(known), Some(cached)) => {
                 let is_fresh = now < Duration::from_secs(cached.at).saturating_add(self.cache_ttl);
-                if cached.of == request_hash && (is_fresh || self.is_down()) {
+                if cached.of == request_hash && (is_fresh || self.is_backend_down()) {
                     return Ok(known);
                 }
                 Some(known)
@@ -226,13 +226,15 @@ impl AuthBackend {
         );
         match result {
             Ok(Ok((identity, response))) => {
-                let cached = CachedResponse { at: now.as_secs(), of: request_hash, answer: response };
-                Ok(AdmittedClient { identity, note: serde_json::to_vec(&cached).ok() })
+                let cached = CachedAuthHookResponse { at: now.as_secs(), of: request_hash, answer: response };
+                Ok(AuthHookAdmission { identity, note: serde_json::to_vec(&cached).ok() })
             }
-            Ok(Err(reason)) => Err(HookDenial::Final(reason)),
-            Err(BackendFailure::Unreachable(_)) if !self.has_responded_since(begun) => known.ok_or(HookDenial::Passing),
-            Err(BackendFailure::ServerError(_)) if self.is_down() => known.ok_or(HookDenial::Passing),
-            Err(_) => Err(HookDenial::Passing),
+            Ok(Err(reason)) => Err(AuthHookDenial::Final(reason)),
+            Err(AuthHookFailure::Unreachable(_)) if !self.has_responded_since(begun) => {
+                known.ok_or(AuthHookDenial::Passing)
+            }
+            Err(AuthHookFailure::ServerError(_)) if self.is_backend_down() => known.ok_or(AuthHookDenial::Passing),
+            Err(_) => Err(AuthHookDenial::Passing),
         }
     }
 
@@ -242,14 +244,14 @@ impl AuthBackend {
         body: Value,
         address: IpAddr,
         now: Duration,
-    ) -> Result<Result<(Identity, HookResponse), String>, BackendFailure> {
+    ) -> Result<Result<(Identity, AuthHookResponse), String>, AuthHookFailure> {
         let slot = timeout(self.timeout, self.quota.acquire(address)).await;
         // The backend is not down: it is busy with other clients.
-        let _slot = slot.map_err(|_| BackendFailure::Inconclusive("it has too many requests in flight".to_owned()))?;
+        let _slot = slot.map_err(|_| AuthHookFailure::Inconclusive("it has too many requests in flight".to_owned()))?;
         let result = match timeout(self.timeout, self.send_request(body, address)).await {
             Ok(Ok((status, body))) => self.parse_response(status, &body, now),
-            Ok(Err(why)) => Err(BackendFailure::Unreachable(why)),
-            Err(_) => Err(BackendFailure::Unreachable(format!("no response within {} ms", self.timeout.as_millis()))),
+            Ok(Err(why)) => Err(AuthHookFailure::Unreachable(why)),
+            Err(_) => Err(AuthHookFailure::Unreachable(format!("no response within {} ms", self.timeout.as_millis()))),
         };
         self.record_result(&result, address);
         result
@@ -264,7 +266,7 @@ impl AuthBackend {
             .header(header::ACCEPT, "application/json")
             .body(Full::new(Bytes::from(body.to_string())))
             .map_err(|error| error.to_string())?;
-        self.client.fetch(request, RESPONSE_BYTES_MAX).await
+        self.client.fetch(request, HOOK_RESPONSE_BYTES_MAX).await
     }
 
     fn parse_response(
@@ -272,38 +274,39 @@ impl AuthBackend {
         code: StatusCode,
         body: &[u8],
         now: Duration,
-    ) -> Result<Result<(Identity, HookResponse), String>, BackendFailure> {
+    ) -> Result<Result<(Identity, AuthHookResponse), String>, AuthHookFailure> {
         let status = code.as_u16();
         match code {
             // Some frameworks respond to every POST with 201.
             StatusCode::OK | StatusCode::CREATED => {
-                let inconclusive = |why: String| BackendFailure::Inconclusive(format!("status {status} {why}"));
-                let mut response: HookResponse = serde_json::from_slice(body)
+                let inconclusive = |why: String| AuthHookFailure::Inconclusive(format!("status {status} {why}"));
+                let mut response: AuthHookResponse = serde_json::from_slice(body)
                     .map_err(|_| inconclusive("without { \"user\": … } admits nobody".to_owned()))?;
-                let fields = std::str::from_utf8(body).ok().and_then(RawObject::read);
-                response.info = fields.and_then(|fields| user_info(&fields, self.info_field.as_deref()));
-                let identity =
-                    self.identity(&response, now).map_err(|why| inconclusive(format!("admits nobody: {why}")))?;
+                let fields = std::str::from_utf8(body).ok().and_then(RawJsonObject::read);
+                response.info = fields.and_then(|fields| extract_user_info(&fields, self.info_field.as_deref()));
+                let identity = self
+                    .identity_from_response(&response, now)
+                    .map_err(|why| inconclusive(format!("admits nobody: {why}")))?;
                 Ok(Ok((identity, response)))
             }
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if is_app_refusal(code, body) => {
-                Ok(Err(refusal_reason(body)))
+                Ok(Err(hook_refusal_message(body)))
             }
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(BackendFailure::Inconclusive(format!(
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(AuthHookFailure::Inconclusive(format!(
                 "status {status} with a page or a text, as from a firewall or a check against forged forms (CSRF). To \
                  refuse a client permanently, respond with JSON such as {{ \"message\": \"log in first\" }}"
             ))),
             StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => {
-                Err(BackendFailure::Unreachable(format!("status {status}")))
+                Err(AuthHookFailure::Unreachable(format!("status {status}")))
             }
-            code if code.is_server_error() => Err(BackendFailure::ServerError(format!("status {status}"))),
-            _ => Err(BackendFailure::Inconclusive(format!("status {status}"))),
+            code if code.is_server_error() => Err(AuthHookFailure::ServerError(format!("status {status}"))),
+            _ => Err(AuthHookFailure::Inconclusive(format!("status {status}"))),
         }
     }
 
     /// Builds the request's body, but without the client's address. The address may differ when the client reconnects,
     /// so it must not be part of the hash that identifies the request.
-    fn request_body(&self, request: &HookRequest<'_>) -> Value {
+    fn request_body(&self, request: &AuthHookRequest<'_>) -> Value {
         let headers = self.headers.iter().filter_map(|name| {
             let values = request.headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));
             let separator = if name == header::COOKIE { "; " } else { ", " };
@@ -316,10 +319,10 @@ impl AuthBackend {
     }
 
     /// Returns the identity that a response names.
-    fn identity(&self, response: &HookResponse, now: Duration) -> Result<Identity, &'static str> {
+    fn identity_from_response(&self, response: &AuthHookResponse, now: Duration) -> Result<Identity, &'static str> {
         let expires = match &response.expires {
             None | Some(Value::Null) => None,
-            Some(expires) => Some(parse_timestamp(expires).ok_or("its expires is no number of seconds")?),
+            Some(expires) => Some(parse_claim_timestamp(expires).ok_or("its expires is no number of seconds")?),
         };
         if expires.is_some_and(|expires| expires <= now) {
             return Err("its expires has passed");
@@ -327,16 +330,16 @@ impl AuthBackend {
         let user = parse_user_name(&response.user).and_then(User::new);
         let user =
             user.ok_or("its user is not 1 to 128 bytes of text without control characters, nor a whole number")?;
-        let HookResponse { namespaces, rooms, read, .. } = response;
+        let AuthHookResponse { namespaces, rooms, read, .. } = response;
         let claimed = ClaimedRights { namespaces: namespaces.as_ref(), rooms: rooms.as_ref(), read: read.as_ref() };
-        let rights = self.rights.with_claims(claimed)?;
+        let rights = self.rights.with_claimed_patterns(claimed)?;
         Ok(Identity { user, expires, rights, key: None, info: response.info.clone() })
     }
 
     /// True if requests for two or more client addresses have failed recently, with no response to anybody since.
-    fn is_down(&self) -> bool {
+    fn is_backend_down(&self) -> bool {
         let outage = self.outage.lock();
-        outage.addresses.len() > 1 && outage.last_failure.is_some_and(|last| last.elapsed() < OUTAGE_WINDOW)
+        outage.addresses.len() > 1 && outage.last_failure.is_some_and(|last| last.elapsed() < HOOK_OUTAGE_WINDOW)
     }
 
     /// True if another client got a response meanwhile, so that the backend is not down.
@@ -344,20 +347,20 @@ impl AuthBackend {
         self.outage.lock().last_response.is_some_and(|at| at >= begun)
     }
 
-    fn record_result<T>(&self, result: &Result<T, BackendFailure>, address: IpAddr) {
+    fn record_result<T>(&self, result: &Result<T, AuthHookFailure>, address: IpAddr) {
         let mut outage = self.outage.lock();
         let why = match result {
-            Err(BackendFailure::Unreachable(why) | BackendFailure::ServerError(why)) => {
+            Err(AuthHookFailure::Unreachable(why) | AuthHookFailure::ServerError(why)) => {
                 outage.last_failure = Some(Instant::now());
-                let address = client_network(address);
+                let address = ip_to_quota_network(address);
                 if outage.addresses.len() < 2 && !outage.addresses.contains(&address) {
                     outage.addresses.push(address);
                 }
                 why
             }
             result => {
-                *outage = BackendOutage { last_response: Some(Instant::now()), ..BackendOutage::default() };
-                let Err(BackendFailure::Inconclusive(why)) = result else { return };
+                *outage = AuthHookOutage { last_response: Some(Instant::now()), ..AuthHookOutage::default() };
+                let Err(AuthHookFailure::Inconclusive(why)) = result else { return };
                 why
             }
         };
@@ -379,13 +382,13 @@ fn is_app_refusal(code: StatusCode, body: &[u8]) -> bool {
     body.is_empty() || body.eq_ignore_ascii_case(words.as_bytes()) || serde_json::from_slice::<Value>(body).is_ok()
 }
 
-fn hash_request(namespace: &str, body: &Value) -> Vec<u8> {
+fn hash_hook_request(namespace: &str, body: &Value) -> Vec<u8> {
     digest(&SHA256, format!("{namespace}\n{body}").as_bytes()).as_ref().to_vec()
 }
 
 /// Reason why the backend refuses a client: the backend's own `message`, or else a general one.
-fn refusal_reason(body: &[u8]) -> String {
+fn hook_refusal_message(body: &[u8]) -> String {
     let body: Value = serde_json::from_slice(body).unwrap_or_default();
     let message = body["message"].as_str().filter(|message| !message.is_empty());
-    message.unwrap_or("refused by the server's backend").chars().take(REFUSAL_CHARS_MAX).collect()
+    message.unwrap_or("refused by the server's backend").chars().take(REFUSAL_MESSAGE_CHARS_MAX).collect()
 }

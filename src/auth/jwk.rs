@@ -9,7 +9,7 @@ use moim_raft::user_file;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::{key::TokenKey, key_file};
+use super::{key_file, token_key::TokenKey};
 
 /// Base 64 with or without padding. RFC 7515 forbids padding, but some programs write it.
 const JWK_BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -44,7 +44,7 @@ struct Jwk {
 /// Reads a set, an array of keys, a single key, or an object with a certificate for each `kid`. Keys of other kinds or for
 /// other uses are left out, because a set may hold them beside the keys for tokens. So are keys that cannot be used
 /// (RFC 7517, 5): login services add new ones while the others stay valid.
-pub fn read(text: &str) -> Result<Vec<TokenKey>, String> {
+pub fn parse_jwk_keys(text: &str) -> Result<Vec<TokenKey>, String> {
     let json: Value = serde_json::from_str(text).map_err(|error| {
         format!("it begins like JSON, but is invalid from line {}, column {}", error.line(), error.column())
     })?;
@@ -57,7 +57,9 @@ pub fn read(text: &str) -> Result<Vec<TokenKey>, String> {
                 "it describes a login service, and holds no keys: name the address that it gives as jwks_uri".into()
             );
         }
-        Value::Object(certificates) if certificates.values().all(is_pem) => return read_certificate_map(certificates),
+        Value::Object(certificates) if certificates.values().all(is_pem_string) => {
+            return parse_kid_certificate_map(certificates);
+        }
         json => vec![json],
     };
     let (mut usable, mut problem) = (Vec::new(), None);
@@ -78,22 +80,22 @@ pub fn read(text: &str) -> Result<Vec<TokenKey>, String> {
     Ok(usable)
 }
 
-fn is_pem(value: &Value) -> bool {
+fn is_pem_string(value: &Value) -> bool {
     value.as_str().is_some_and(|text| text.starts_with("-----BEGIN"))
 }
 
 /// Reads `{ "kid": "-----BEGIN CERTIFICATE-----…" }`, as Firebase publishes its keys.
-fn read_certificate_map(certificates: Map<String, Value>) -> Result<Vec<TokenKey>, String> {
+fn parse_kid_certificate_map(certificates: Map<String, Value>) -> Result<Vec<TokenKey>, String> {
     let mut all = Vec::new();
     for (id, certificate) in &certificates {
         let keys = key_file::parse_pem(&user_file::pem(certificate.as_str().unwrap_or_default().as_bytes())?)?;
-        all.extend(keys.into_iter().map(|key| key.with_id(Some(id.clone()))));
+        all.extend(keys.into_iter().map(|key| key.with_key_id(Some(id.clone()))));
     }
     if all.is_empty() { Err("there is no key in it".to_owned()) } else { Ok(all) }
 }
 
 /// The name of an algorithm as [`TokenKey::algorithm`] returns it. `Ed25519` is the newer name of `EdDSA` (RFC 9864).
-pub fn canonical_algorithm(algorithm: &str) -> &str {
+pub fn canonical_jwt_algorithm(algorithm: &str) -> &str {
     if algorithm == "Ed25519" { "EdDSA" } else { algorithm }
 }
 
@@ -108,7 +110,7 @@ fn key_from_jwk(jwk: &Jwk) -> Result<Option<TokenKey>, String> {
         return Ok(None);
     }
     // The key of an unknown algorithm may have a format that this server cannot read.
-    let is_known = |alg: &String| JWT_ALGORITHMS.contains(&canonical_algorithm(alg));
+    let is_known = |alg: &String| JWT_ALGORITHMS.contains(&canonical_jwt_algorithm(alg));
     if !jwk.alg.as_ref().is_none_or(is_known) {
         return Ok(None);
     }
@@ -120,8 +122,8 @@ fn key_from_jwk(jwk: &Jwk) -> Result<Option<TokenKey>, String> {
         _ => return Ok(None),
     }?;
     let key = match &jwk.alg {
-        Some(algorithm) => key.limited_to(canonical_algorithm(algorithm)),
+        Some(algorithm) => key.limited_to(canonical_jwt_algorithm(algorithm)),
         None => Some(key),
     };
-    Ok(key.map(|key| key.with_id(jwk.kid.clone())))
+    Ok(key.map(|key| key.with_key_id(jwk.kid.clone())))
 }

@@ -15,9 +15,8 @@ use pkcs8::{
 use ring::signature::{Ed25519KeyPair, RsaKeyPair};
 
 use super::{
-    jwk,
-    key::{PrivateKey, TokenKey, p256_pair},
-    secret,
+    hmac_secret, jwk,
+    token_key::{PrivateKey, TokenKey, parse_p256_key_pair},
 };
 use crate::tls::certificate::Certificate;
 
@@ -38,12 +37,12 @@ const SSH_KEY_ERROR: &str = "it holds a key of SSH; \"ssh-keygen -e -m PKCS8 -f 
 /// # Errors
 /// Describes what is wrong with the file, as the end of a sentence that begins with its name. The text contains nothing
 /// of the file's content.
-pub fn read(content: &[u8]) -> Result<Vec<TokenKey>, String> {
+pub fn parse_key_file(content: &[u8]) -> Result<Vec<TokenKey>, String> {
     let blocks = user_file::pem(content)?;
     match user_file::text(content) {
-        Ok(text) if is_json(&text) => jwk::read(user_file::secret_value(&text)),
+        Ok(text) if is_json(&text) => jwk::parse_jwk_keys(user_file::extract_bare_secret(&text)),
         _ if !blocks.is_empty() => parse_pem(&blocks),
-        text => secret::parse_keys(&text?),
+        text => hmac_secret::parse_hmac_secrets(&text?),
     }
 }
 
@@ -53,7 +52,7 @@ pub fn is_pem_or_json(content: &[u8]) -> bool {
 }
 
 fn is_json(text: &str) -> bool {
-    user_file::secret_value(text).starts_with(['{', '['])
+    user_file::extract_bare_secret(text).starts_with(['{', '['])
 }
 
 pub(super) fn parse_pem(text: &str) -> Result<Vec<TokenKey>, String> {
@@ -83,16 +82,16 @@ fn parse_pem_block(block: &Pem) -> Result<TokenKey, String> {
         // Some programs write this label for the general form too.
         "RSA PUBLIC KEY" => parse_rsa_public(der).or_else(|why| parse_public_key(der).map_err(|_| why)),
         "PRIVATE KEY" => parse_private_key(der),
-        "RSA PRIVATE KEY" => key_from_pair(RsaKeyPair::from_der(der).map(PrivateKey::Rsa)),
+        "RSA PRIVATE KEY" => token_key_from_pair(RsaKeyPair::from_der(der).map(PrivateKey::Rsa)),
         "EC PRIVATE KEY" => {
             let algorithm = AlgorithmIdentifierRef { oid: EC_OID, parameters: Some(AnyRef::from(&P256_OID)) };
             let inner = OctetStringRef::new(der).map_err(|_| DAMAGED_KEY_ERROR)?;
             let pkcs8 = PrivateKeyInfoRef::new(algorithm, inner).to_der().map_err(|_| DAMAGED_KEY_ERROR)?;
-            key_from_pair(p256_pair(&pkcs8))
+            token_key_from_pair(parse_p256_key_pair(&pkcs8))
         }
         "ENCRYPTED PRIVATE KEY" => Err(ENCRYPTED_KEY_ERROR.to_owned()),
         "CERTIFICATE" => {
-            let key = Certificate::read(der).and_then(|certificate| certificate.public_key());
+            let key = Certificate::from_der(der).and_then(|certificate| certificate.public_key());
             parse_public_key(&key.ok_or("the certificate in it is cut or damaged")?)
         }
         "OPENSSH PRIVATE KEY" => Err(SSH_KEY_ERROR.to_owned()),
@@ -129,14 +128,14 @@ fn parse_rsa_public(key: &[u8]) -> Result<TokenKey, String> {
 fn parse_private_key(der: &[u8]) -> Result<TokenKey, String> {
     let info = PrivateKeyInfoRef::from_der(der).map_err(|_| DAMAGED_KEY_ERROR)?;
     match info.algorithm.oid {
-        RSA_OID => key_from_pair(RsaKeyPair::from_pkcs8(der).map(PrivateKey::Rsa)),
-        EC_OID if info.algorithm.parameters_oid() == Ok(P256_OID) => key_from_pair(p256_pair(der)),
-        ED25519_OID => key_from_pair(Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).map(PrivateKey::Ed25519)),
+        RSA_OID => token_key_from_pair(RsaKeyPair::from_pkcs8(der).map(PrivateKey::Rsa)),
+        EC_OID if info.algorithm.parameters_oid() == Ok(P256_OID) => token_key_from_pair(parse_p256_key_pair(der)),
+        ED25519_OID => token_key_from_pair(Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).map(PrivateKey::Ed25519)),
         _ => Err(KEY_TYPE_ERROR.to_owned()),
     }
 }
 
-fn key_from_pair(pair: Result<PrivateKey, ring::error::KeyRejected>) -> Result<TokenKey, String> {
+fn token_key_from_pair(pair: Result<PrivateKey, ring::error::KeyRejected>) -> Result<TokenKey, String> {
     let pair = pair.map_err(|why| format!("the private key in it cannot be used ({why})"))?;
     TokenKey::pair(pair)
 }

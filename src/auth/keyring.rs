@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, StatusCode, Uri};
 use http_body_util::Full;
-use moim_raft::user_file::{FileContent, FileWatcher, redacted_path};
+use moim_raft::user_file::{FileReadResult, FileWatcher, redacted_path};
 use parking_lot::{RwLock, RwLockReadGuard};
 use ring::digest::{SHA256, digest};
 use tokio::{
@@ -19,25 +19,25 @@ use tokio::{
 };
 
 use super::{
-    claims::SignedClaims,
-    key::{ShortFingerprint, TokenKey},
+    claims::SignatureCheckedClaims,
     key_file,
     token::{self, TokenRefusal},
+    token_key::{ShortKeyFingerprint, TokenKey},
 };
-use crate::{config::endpoint, http_client::HttpClient};
+use crate::{config::backend_urls, http_client::HttpClient};
 
 /// Interval at which the files are polled, and the age of the keys from URLs is checked.
-const KEY_POLL_INTERVAL: Duration = Duration::from_secs(10);
+const KEY_FILE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between two fetches of the URLs, unless a token names an unknown key.
-const KEY_REFRESH_INTERVAL: Duration = Duration::from_secs(300);
+const KEY_URL_REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 /// Delay before the next fetch after one of the URLs has failed.
-const FETCH_RETRY_DELAY: Duration = Duration::from_secs(30);
+const KEY_FETCH_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Rate limit: shortest interval between two fetches that tokens cause, whatever keys they name.
-const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(10);
+const KEY_FETCH_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// Timeout of one fetch.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+const KEY_FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Largest size of a response, in bytes.
-const RESPONSE_BYTES_MAX: usize = 256 << 10;
+const KEY_RESPONSE_BYTES_MAX: usize = 256 << 10;
 
 /// All files and URLs, with their keys.
 #[derive(Default)]
@@ -46,7 +46,7 @@ pub struct Keyring {
     sources: RwLock<Vec<KeySource>>,
     watcher: FileWatcher,
     /// The URLs, each with its index in `sources`.
-    endpoints: Vec<(usize, KeyEndpoint)>,
+    endpoints: Vec<(usize, JwksEndpoint)>,
     /// State of the last fetch of the URLs. The lock is held during a fetch.
     last_fetch: Mutex<LastKeyFetch>,
     /// Notified when a key is removed from its file.
@@ -67,18 +67,18 @@ struct KeySource {
     name: String,
     keys: Vec<TokenKey>,
     /// Result of the last check, so that each change is applied and logged once.
-    version: KeySourceVersion,
+    version: KeySourceDigest,
     /// True if that check found usable keys.
     is_usable: bool,
 }
 
-struct KeyEndpoint {
+struct JwksEndpoint {
     uri: Uri,
     client: HttpClient,
 }
 
 #[derive(PartialEq)]
-enum KeySourceVersion {
+enum KeySourceDigest {
     Digest(Vec<u8>),
     Unreadable(String),
 }
@@ -92,22 +92,22 @@ impl Keyring {
         let (mut sources, mut endpoints) = (Vec::new(), Vec::new());
         // Files come first, because a key that is also in a file counts as the file's.
         let (uris, files): (Vec<&String>, Vec<&String>) = names.iter().partition(|name| name.contains("://"));
-        let watcher = FileWatcher::open(files.iter().map(Into::into).collect(), KEY_POLL_INTERVAL);
+        let watcher = FileWatcher::open(files.iter().map(Into::into).collect(), KEY_FILE_POLL_INTERVAL);
         for (name, content) in files.into_iter().zip(watcher.contents()) {
             let keys = content.clone().and_then(|content| parse_public_keys(name, &content));
             let keys = keys.map_err(|why| format!("jwt.keys: {}: {why}", redacted_path(name.as_ref())))?;
             sources.push(KeySource {
                 name: name.clone(),
                 keys,
-                version: KeySourceVersion::of(content),
+                version: KeySourceDigest::of(content),
                 is_usable: true,
             });
         }
         for name in uris {
-            let endpoint =
-                KeyEndpoint::new(name, plain_http).map_err(|why| format!("jwt.keys: {}: {why}", strip_url_query(name)));
+            let endpoint = JwksEndpoint::new(name, plain_http)
+                .map_err(|why| format!("jwt.keys: {}: {why}", strip_url_query(name)));
             endpoints.push((sources.len(), endpoint?));
-            let version = KeySourceVersion::Unreadable(String::new());
+            let version = KeySourceDigest::Unreadable(String::new());
             sources.push(KeySource { name: name.clone(), keys: Vec::new(), version, is_usable: false });
         }
         Ok(Self { sources: RwLock::new(sources), watcher, endpoints, ..Self::default() })
@@ -115,7 +115,7 @@ impl Keyring {
 
     /// Returns the claims of a token that one of the keys has signed. If none has, the URLs are fetched first, because
     /// they may have new keys. A new key may have no `kid`, so a wrong signature can indicate one too.
-    pub async fn verify(&self, token: &str) -> Result<SignedClaims, TokenRefusal> {
+    pub async fn verify_token(&self, token: &str) -> Result<SignatureCheckedClaims, TokenRefusal> {
         match self.verify_with_known_keys(token) {
             Err(why) if may_need_new_key(&why) && !self.endpoints.is_empty() => {
                 // Boxed, because otherwise every task would reserve memory for this future.
@@ -127,10 +127,10 @@ impl Keyring {
         }
     }
 
-    fn verify_with_known_keys(&self, token: &str) -> Result<SignedClaims, TokenRefusal> {
+    fn verify_with_known_keys(&self, token: &str) -> Result<SignatureCheckedClaims, TokenRefusal> {
         let sources = self.sources();
-        let (json, key) = token::verify_with_signer(token, sources.iter().flat_map(|source| &source.keys))?;
-        Ok(SignedClaims {
+        let (json, key) = token::verify_token_with_signer(token, sources.iter().flat_map(|source| &source.keys))?;
+        Ok(SignatureCheckedClaims {
             json,
             is_key_published: key.is_published,
             key: (!key.is_published).then(|| key.short_fingerprint()),
@@ -138,12 +138,12 @@ impl Keyring {
     }
 
     /// Waits until a key is removed from its file.
-    pub async fn key_removed(&self) {
+    pub async fn wait_for_key_removal(&self) {
         self.key_removed.notified().await;
     }
 
     /// Short fingerprints of the keys in all files.
-    pub fn file_fingerprints(&self) -> Vec<ShortFingerprint> {
+    pub fn file_fingerprints(&self) -> Vec<ShortKeyFingerprint> {
         let sources = self.sources();
         let keys = sources.iter().flat_map(|source| &source.keys);
         keys.filter(|key| !key.is_published).map(TokenKey::short_fingerprint).collect()
@@ -168,10 +168,10 @@ impl Keyring {
     }
 
     /// Reloads the files and refreshes the keys from URLs. Never returns.
-    pub async fn watch(&self) {
+    pub async fn watch_key_sources(&self) {
         // Each source logs its own errors, because a broken file must not hold back the others.
-        let reload = |contents: &[FileContent]| {
-            self.reload(contents);
+        let reload = |contents: &[FileReadResult]| {
+            self.reload_key_files(contents);
             Ok(())
         };
         tokio::join!(self.watcher.clone().run(reload), self.refresh_endpoints());
@@ -182,16 +182,16 @@ impl Keyring {
         while !self.endpoints.is_empty() {
             let LastKeyFetch { begun, has_failed, .. } = *self.last_fetch.lock().await;
             if begun.is_none_or(|begun| {
-                begun.elapsed() >= if has_failed { FETCH_RETRY_DELAY } else { KEY_REFRESH_INTERVAL }
+                begun.elapsed() >= if has_failed { KEY_FETCH_RETRY_DELAY } else { KEY_URL_REFRESH_INTERVAL }
             }) {
                 self.fetch_endpoints(Instant::now(), false).await;
             }
-            sleep(KEY_POLL_INTERVAL).await;
+            sleep(KEY_FILE_POLL_INTERVAL).await;
         }
     }
 
     /// Reloads the keys of those files that have changed.
-    pub(super) fn reload(&self, contents: &[FileContent]) {
+    pub(super) fn reload_key_files(&self, contents: &[FileReadResult]) {
         let before = self.file_fingerprints();
         for (index, content) in contents.iter().enumerate() {
             self.update_source(index, content.clone());
@@ -209,7 +209,7 @@ impl Keyring {
         if last.begun.is_none_or(|begun| begun < wanted) {
             if for_token {
                 if let Some(caused) = last.caused_by_token {
-                    sleep_until(caused + FETCH_INTERVAL_MIN).await;
+                    sleep_until(caused + KEY_FETCH_INTERVAL_MIN).await;
                 }
                 last.caused_by_token = Some(Instant::now());
             }
@@ -239,7 +239,7 @@ fn may_need_new_key(why: &TokenRefusal) -> bool {
 impl KeySource {
     /// Loads the keys in `content`, if it has changed and can be used. Returns true if it holds usable keys.
     fn update(&mut self, content: Result<Vec<u8>, String>) -> bool {
-        let version = KeySourceVersion::of(&content);
+        let version = KeySourceDigest::of(&content);
         if version == self.version {
             return self.is_usable;
         }
@@ -271,10 +271,10 @@ fn strip_url_query(name: &str) -> &str {
     }
 }
 
-impl KeyEndpoint {
+impl JwksEndpoint {
     fn new(text: &str, plain_http: bool) -> Result<Self, String> {
-        let uri = endpoint::parse_url(text).map_err(|why| format!("it {why}"))?;
-        if !endpoint::is_confidential(&uri) && !plain_http {
+        let uri = backend_urls::parse_url_setting(text).map_err(|why| format!("it {why}"))?;
+        if !backend_urls::is_https_or_loopback(&uri) && !plain_http {
             return Err(
                 "a response over http:// can be changed in transit, and have keys of somebody else: write https://, or set \
                  jwt.plain-http in a network that nobody else can change"
@@ -286,8 +286,8 @@ impl KeyEndpoint {
 
     async fn fetch(&self) -> Result<Vec<u8>, String> {
         let request = Request::get(&self.uri).body(Full::new(Bytes::new())).map_err(|error| error.to_string())?;
-        let response = timeout(FETCH_TIMEOUT, self.client.fetch(request, RESPONSE_BYTES_MAX)).await;
-        match response.map_err(|_| format!("no response within {} s", FETCH_TIMEOUT.as_secs()))?? {
+        let response = timeout(KEY_FETCH_TIMEOUT, self.client.fetch(request, KEY_RESPONSE_BYTES_MAX)).await;
+        match response.map_err(|_| format!("no response within {} s", KEY_FETCH_TIMEOUT.as_secs()))?? {
             // Everybody can read the page at this URL. If it were used as a secret, anybody could sign tokens with it.
             (StatusCode::OK, body) if !key_file::is_pem_or_json(&body) => {
                 Err("its response is neither a JWKS nor PEM".to_owned())
@@ -298,7 +298,7 @@ impl KeyEndpoint {
     }
 }
 
-impl KeySourceVersion {
+impl KeySourceDigest {
     fn of(content: &Result<Vec<u8>, String>) -> Self {
         match content {
             Ok(content) => Self::Digest(digest(&SHA256, content).as_ref().to_vec()),
@@ -309,7 +309,7 @@ impl KeySourceVersion {
 
 /// Reads the public halves of the keys. A node signs nothing, so it keeps no private half.
 fn parse_public_keys(name: &str, content: &[u8]) -> Result<Vec<TokenKey>, String> {
-    let mut keys = key_file::read(content)?;
+    let mut keys = key_file::parse_key_file(content)?;
     if name.contains("://") {
         // Everybody can read what a URL publishes, and could sign tokens with a secret in it.
         keys.retain(|key| !key.is_secret());

@@ -11,19 +11,19 @@
 //! Log lines and errors never contain a secret, a private key or a token.
 
 pub(crate) mod claims;
+mod hmac_secret;
 #[doc(hidden)]
 pub mod hook;
 mod jwk;
-mod key;
 #[doc(hidden)]
 pub mod key_file;
 mod keyring;
 #[doc(hidden)]
 pub mod operators;
 pub(crate) mod rights;
-mod secret;
 #[doc(hidden)]
 pub mod token;
+mod token_key;
 
 use std::{
     sync::Arc,
@@ -35,12 +35,12 @@ use http::{HeaderMap, header::AUTHORIZATION};
 #[doc(hidden)]
 pub use self::{
     claims::{ClaimNames, ClaimRules, Identity},
-    hook::AuthBackend,
-    key::{ShortFingerprint, TokenKey},
+    hook::AuthHookClient,
     rights::{GlobPatterns, Rights},
     token::TokenRefusal,
+    token_key::{ShortKeyFingerprint, TokenKey},
 };
-pub(crate) use claims::user_info;
+pub(crate) use claims::extract_user_info;
 
 use keyring::Keyring;
 use moim_raft::command::User;
@@ -48,7 +48,7 @@ use moim_raft::command::User;
 use crate::{
     client::{
         AllowedOrigins,
-        accept::origins::{OriginContext, OriginVerdict},
+        accept::origins::{OriginVerdict, SameOriginCheckContext},
     },
     config::{self, Auth, Config},
     limits::log_throttle::LogThrottle,
@@ -76,7 +76,7 @@ pub enum AuthMode {
     Open,
     Tokens(Box<TokenVerifier>),
     /// The application's backend identifies the clients.
-    Hook(Box<AuthBackend>),
+    Hook(Box<AuthHookClient>),
 }
 
 /// Keys and rules that decide which tokens admit a client.
@@ -107,7 +107,7 @@ impl Authenticator {
             Some(Auth::Open) => AuthMode::Open,
             // Tokens are the safe default: if the setting `auth` is missing, no client is trusted without proof.
             Some(Auth::Jwt) | None => AuthMode::Tokens(Box::new(TokenVerifier::open(config, rights.clone())?)),
-            Some(Auth::Hook) => AuthMode::Hook(Box::new(AuthBackend::open(config, rights.clone())?)),
+            Some(Auth::Hook) => AuthMode::Hook(Box::new(AuthHookClient::open(config, rights.clone())?)),
         };
         let leeway = if let AuthMode::Tokens(tokens) = &mode { tokens.rules.leeway } else { Duration::ZERO };
         Ok(Self { mode, rights, info: config.user_info.clone(), leeway })
@@ -124,15 +124,15 @@ impl Authenticator {
     }
 
     /// True if a file of `jwt.keys` has this key.
-    pub fn has_key(&self, key: ShortFingerprint) -> bool {
+    pub fn has_key(&self, key: ShortKeyFingerprint) -> bool {
         matches!(&self.mode, AuthMode::Tokens(tokens) if tokens.keys.file_fingerprints().contains(&key))
     }
 
     /// Waits until a key is removed from its file.
-    pub async fn key_removed(&self) {
+    pub async fn wait_for_key_removal(&self) {
         match &self.mode {
             AuthMode::Open | AuthMode::Hook(_) => std::future::pending().await,
-            AuthMode::Tokens(tokens) => tokens.keys.key_removed().await,
+            AuthMode::Tokens(tokens) => tokens.keys.wait_for_key_removal().await,
         }
     }
 
@@ -148,7 +148,7 @@ impl Authenticator {
     pub async fn watch(&self) {
         match &self.mode {
             AuthMode::Open | AuthMode::Hook(_) => std::future::pending().await,
-            AuthMode::Tokens(tokens) => tokens.keys.watch().await,
+            AuthMode::Tokens(tokens) => tokens.keys.watch_key_sources().await,
         }
     }
 }
@@ -183,7 +183,8 @@ impl TokenVerifier {
         // If origins are listed, requests from other origins were refused earlier.
         let is_ours = || {
             !self.allows_any_origin
-                || AllowedOrigins::Listed(Vec::new()).check(headers, OriginContext::default()) != OriginVerdict::Refused
+                || AllowedOrigins::Listed(Vec::new()).check(headers, SameOriginCheckContext::default())
+                    != OriginVerdict::Refused
         };
         let counts = scheme.eq_ignore_ascii_case("bearer") && is_ours();
         counts.then(|| token.trim())
@@ -216,7 +217,7 @@ impl TokenVerifier {
     /// If the token is refused, with the check that failed.
     pub async fn check(&self, token: &str, time: Duration) -> Result<Identity, TokenRefusal> {
         let wall = now();
-        self.rules.check_with_two_clocks(&self.keys.verify(token).await?, [time, wall])
+        self.rules.check_with_two_clocks(&self.keys.verify_token(token).await?, [time, wall])
     }
 }
 

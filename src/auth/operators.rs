@@ -9,7 +9,7 @@
 
 use std::{fmt, path::Path, str::FromStr, time::Duration};
 
-use moim_raft::user_file::{self, FileContent, FileWatcher, redacted_path};
+use moim_raft::user_file::{self, FileReadResult, FileWatcher, redacted_path};
 use parking_lot::RwLock;
 use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 use crate::config::value;
 
 /// Interval at which the file is polled.
-const FILE_POLL_INTERVAL: Duration = Duration::from_secs(2);
+const OPERATOR_FILE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Prefix of a hash. It distinguishes a hash from a token, which has the same number of digits.
 const TOKEN_HASH_PREFIX: &str = "sha256:";
 
@@ -74,7 +74,7 @@ impl Operator {
     }
 
     /// Compares in constant time, so that the time taken reveals nothing about the hash.
-    fn has_hash(&self, hash: &[u8; 32]) -> bool {
+    fn matches_token_hash(&self, hash: &[u8; 32]) -> bool {
         self.hash.iter().zip(hash).fold(0, |differing, (a, b)| differing | (a ^ b)) == 0
     }
 }
@@ -121,8 +121,8 @@ impl Operators {
     /// Fails if the file cannot be read or used. The text says what to do.
     pub fn open(file: Option<&Path>) -> Result<Self, String> {
         let Some(file) = file else { return Ok(Self::default()) };
-        let watcher = FileWatcher::open(vec![file.to_owned()], FILE_POLL_INTERVAL);
-        let known = file_text(&watcher.contents()[0]).and_then(|text| parse_operators(&text));
+        let watcher = FileWatcher::open(vec![file.to_owned()], OPERATOR_FILE_POLL_INTERVAL);
+        let known = operators_file_text(&watcher.contents()[0]).and_then(|text| parse_operators(&text));
         let known = known.map_err(|why| format!("--admin-tokens-file {}: {why}", redacted_path(file)))?;
         Ok(Self { watcher, known: RwLock::new(known), ..Self::default() })
     }
@@ -139,7 +139,7 @@ impl Operators {
         // Compares with every line, so that the time taken does not depend on which one matches.
         known
             .iter()
-            .filter(|operator| operator.has_hash(&hash))
+            .filter(|operator| operator.matches_token_hash(&hash))
             .fold(None, |found, operator| found.or(Some(operator.clone())))
     }
 
@@ -155,8 +155,8 @@ impl Operators {
 
     /// Reloads the file when it changes. Never returns.
     pub async fn watch(&self) {
-        let reload = |contents: &[FileContent]| {
-            file_text(&contents[0]).and_then(|text| self.reload(&text)).map_err(|why| {
+        let reload = |contents: &[FileReadResult]| {
+            operators_file_text(&contents[0]).and_then(|text| self.reload(&text)).map_err(|why| {
                 let file = self.watcher.files()[0].display();
                 format!("admin-tokens-file: {file}: {why}. The tokens that it named before stay valid")
             })
@@ -177,7 +177,7 @@ impl Operators {
     }
 }
 
-fn file_text(content: &FileContent) -> Result<String, String> {
+fn operators_file_text(content: &FileReadResult) -> Result<String, String> {
     user_file::text(content.as_ref()?)
 }
 

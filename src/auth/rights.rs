@@ -37,7 +37,7 @@ impl Rights {
     ///
     /// # Errors
     /// Names the value that is no array of patterns.
-    pub fn with_claims(
+    pub fn with_claimed_patterns(
         self: &Arc<Self>,
         ClaimedRights { namespaces, rooms, read }: ClaimedRights<'_>,
     ) -> Result<Arc<Self>, &'static str> {
@@ -64,12 +64,12 @@ impl Rights {
     }
 
     /// True if a client may begin a direct conversation with this user.
-    pub fn may_start_direct(&self, user: &str) -> bool {
+    pub fn may_start_direct_chat(&self, user: &str) -> bool {
         self.may_write(&format!("@{user}"))
     }
 
     /// True if the session has this right in the room.
-    pub fn allows(&self, right: RequiredRight, room: &str) -> bool {
+    pub fn allows_in_room(&self, right: RequiredRight, room: &str) -> bool {
         match right {
             RequiredRight::None => true,
             RequiredRight::Read => self.may_read(room),
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_star_stands_for_any_characters() {
+    fn glob_star_matches_any_characters() {
         for (pattern, covered, others) in [
             ("*", &["", "a", "a*b"][..], &[][..]),
             ("", &[""], &["a"]),
@@ -147,11 +147,11 @@ mod tests {
         let right =
             |event| crate::protocol::EventKind::classify(event, false, &["cursor".into()]).unwrap().spec().right;
         for event in ["join", "leave", "history", "users", "read"] {
-            let may = ["team-1", "news", "other"].map(|room| rights.allows(right(event), room));
+            let may = ["team-1", "news", "other"].map(|room| rights.allows_in_room(right(event), room));
             assert_eq!(may, [true, true, false], "{event}");
         }
         for event in ["message", "edit", "delete", "react", "typing", "cursor"] {
-            let may = ["team-1", "news", "other"].map(|room| rights.allows(right(event), room));
+            let may = ["team-1", "news", "other"].map(|room| rights.allows_in_room(right(event), room));
             assert_eq!(may, [true, false, false], "{event}");
         }
     }

@@ -9,10 +9,10 @@ use ring::{
 };
 use serde_json::{Value, json};
 
-use super::{claims::SignedClaims, *};
+use super::{claims::SignatureCheckedClaims, *};
 
 const TEST_SECRET: &str = "a secret of more than thirty-two bytes";
-const NOW_UNIX_SECONDS: u64 = 1_767_225_600;
+const TEST_NOW_UNIX_SECONDS: u64 = 1_767_225_600;
 
 /// Generates a P-256 and an Ed25519 private key, as PEM.
 fn generate_key_pairs() -> [String; 2] {
@@ -22,12 +22,12 @@ fn generate_key_pairs() -> [String; 2] {
     [p256.as_ref(), ed25519.as_ref()].map(|der| pem::encode(&Pem::new("PRIVATE KEY", der)))
 }
 
-fn read_keys(file: &str) -> Vec<TokenKey> {
-    key_file::read(file.as_bytes()).unwrap()
+fn keys_from_file_text(file: &str) -> Vec<TokenKey> {
+    key_file::parse_key_file(file.as_bytes()).unwrap()
 }
 
 fn key_file_error(file: impl AsRef<[u8]>) -> String {
-    key_file::read(file.as_ref()).err().unwrap_or_else(|| panic!("it was accepted as a key"))
+    key_file::parse_key_file(file.as_ref()).err().unwrap_or_else(|| panic!("it was accepted as a key"))
 }
 
 /// The public half of an Ed25519 key in the form of SubjectPublicKeyInfo.
@@ -38,7 +38,7 @@ fn public_key_der(pair: &str) -> Vec<u8> {
     [&head, ring::signature::KeyPair::public_key(&pair).as_ref()].concat()
 }
 
-fn raw_token(header: &Value, claims: &Value, signature: &[u8]) -> String {
+fn assemble_jwt(header: &Value, claims: &Value, signature: &[u8]) -> String {
     let parts = [header.to_string().into_bytes(), claims.to_string().into_bytes(), signature.to_vec()];
     parts.map(|part| URL_SAFE_NO_PAD.encode(part)).join(".")
 }
@@ -118,8 +118,8 @@ fn public_text_is_never_used_as_a_secret() {
     ] {
         let forged =
             TokenKey::secret(text.as_bytes()).map(|key| token::create(&key, &json!({ "sub": "eve" })).unwrap());
-        match (key_file::read(text.as_bytes()), forged) {
-            (Ok(keys), Ok(forged)) => assert!(token::verify(&forged, keys.iter()).is_err(), "{text}"),
+        match (key_file::parse_key_file(text.as_bytes()), forged) {
+            (Ok(keys), Ok(forged)) => assert!(token::verify_token_signature(&forged, keys.iter()).is_err(), "{text}"),
             (Ok(_), Err(_)) => panic!("a short text was accepted: {text}"),
             (Err(why), _) => assert!(!why.contains(&text), "{why}"),
         }
@@ -140,11 +140,14 @@ fn secret_is_read_from_common_file_formats() {
         format!("{TEST_SECRET}\u{200b}"),
         format!("# of the chat\n{TEST_SECRET}"),
     ] {
-        assert!(token::verify(&token, read_keys(&file).iter()).is_ok(), "{file}");
-        if let [whole, _] = &read_keys(&file)[..] {
+        assert!(token::verify_token_signature(&token, keys_from_file_text(&file).iter()).is_ok(), "{file}");
+        if let [whole, _] = &keys_from_file_text(&file)[..] {
             let token = token::create(whole, &claims).unwrap();
             let of_line = TokenKey::secret(file.trim().as_bytes()).unwrap();
-            assert!(token::verify(&token, [&of_line].into_iter()).is_ok(), "some backends sign with the whole line");
+            assert!(
+                token::verify_token_signature(&token, [&of_line].into_iter()).is_ok(),
+                "some backends sign with the whole line"
+            );
         }
     }
 }
@@ -169,33 +172,37 @@ fn keys_are_read_as_login_services_publish_them() {
         json!("no object"),
         with("kid", json!(7)),
     ] {
-        assert_eq!(read_keys(&json!({ "keys": [other, good, other] }).to_string()).len(), 1, "{other}");
-        assert!(key_file::read(json!({ "keys": [other] }).to_string().as_bytes()).is_err(), "{other}");
+        assert_eq!(keys_from_file_text(&json!({ "keys": [other, good, other] }).to_string()).len(), 1, "{other}");
+        assert!(key_file::parse_key_file(json!({ "keys": [other] }).to_string().as_bytes()).is_err(), "{other}");
     }
     // The newer name of the algorithm (RFC 9864).
-    let named = read_keys(&with("alg", json!("Ed25519")).to_string());
+    let named = keys_from_file_text(&with("alg", json!("Ed25519")).to_string());
     let claims = json!({ "sub": "ada" });
     let signed =
         format!("{}.{}", URL_SAFE_NO_PAD.encode(r#"{"alg":"Ed25519"}"#), URL_SAFE_NO_PAD.encode(claims.to_string()));
-    let signature = read_keys(&pair)[0].sign(signed.as_bytes()).unwrap();
+    let signature = keys_from_file_text(&pair)[0].sign(signed.as_bytes()).unwrap();
     let token = format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature));
-    assert_eq!(token::verify(&token, named.iter()), Ok(claims.to_string().into_bytes()));
+    assert_eq!(token::verify_token_signature(&token, named.iter()), Ok(claims.to_string().into_bytes()));
 
     let signer = rcgen::KeyPair::from_pem(&pair).unwrap();
     let certificate = rcgen::CertificateParams::default().self_signed(&signer).unwrap().pem();
-    let token = token::create(&read_keys(&pair)[0], &claims).unwrap();
+    let token = token::create(&keys_from_file_text(&pair)[0], &claims).unwrap();
     let one_line = |text: &str| text.replace("\r\n", "\n").replace('\n', "\\n");
     let by_id = json!({ "a": certificate }).to_string();
     for file in [&certificate, &one_line(&certificate), &one_line(&pair), &by_id, &format!("{certificate}{pair}")] {
-        assert!(token::verify(&token, read_keys(file).iter()).is_ok(), "{}", file.replace(&pair, "…"));
+        assert!(
+            token::verify_token_signature(&token, keys_from_file_text(file).iter()).is_ok(),
+            "{}",
+            file.replace(&pair, "…")
+        );
     }
-    assert_eq!(read_keys(&by_id)[0].id.as_deref(), Some("a"));
+    assert_eq!(keys_from_file_text(&by_id)[0].id.as_deref(), Some("a"));
     let bytes = [0xfb; 33];
-    let secret = read_keys(&json!({ "kty": "oct", "k": STANDARD.encode(bytes) }).to_string());
+    let secret = keys_from_file_text(&json!({ "kty": "oct", "k": STANDARD.encode(bytes) }).to_string());
     assert_eq!(secret[0].fingerprint(), TokenKey::secret(&bytes).unwrap().fingerprint());
     let marked = format!("\u{feff}{by_id}");
     assert!(
-        key_file::is_pem_or_json(marked.as_bytes()) && read_keys(&marked).len() == 1,
+        key_file::is_pem_or_json(marked.as_bytes()) && keys_from_file_text(&marked).len() == 1,
         "some programs write a byte-order mark"
     );
     let why = key_file_error(format!("{certificate}{certificate}"));
@@ -210,18 +217,22 @@ fn each_key_type_verifies_its_own_signatures() {
     let [p256, ed25519] = generate_key_pairs();
     let jwk = json!({ "kty": "oct", "kid": "1", "k": URL_SAFE_NO_PAD.encode(TEST_SECRET) }).to_string();
     for (file, algorithm) in [(TEST_SECRET, "HS256"), (&p256, "ES256"), (&ed25519, "EdDSA"), (&jwk, "HS256")] {
-        let mut keys = read_keys(file);
+        let mut keys = keys_from_file_text(file);
         let token = token::create(&keys[0], &claims).unwrap();
         let is_pair = keys[0].forget_private();
         assert_eq!((keys[0].algorithm(), is_pair), (algorithm, algorithm != "HS256"));
         assert_eq!(token::create(&keys[0], &claims).is_none(), is_pair, "{algorithm}");
         for written in [&token, &format!("Bearer {token}"), &format!(" {token}\n")] {
-            assert_eq!(token::verify(written, keys.iter()), Ok(claims.to_string().into_bytes()), "{algorithm}");
+            assert_eq!(
+                token::verify_token_signature(written, keys.iter()),
+                Ok(claims.to_string().into_bytes()),
+                "{algorithm}"
+            );
         }
         // Two characters are replaced, because the last one has bits that do not count.
         let (head, last) = token.split_at(token.len() - 2);
         let forged = format!("{head}{}", if last.starts_with('A') { "QQ" } else { "AA" });
-        assert!(token::verify(&forged, keys.iter()).is_err(), "{algorithm}");
+        assert!(token::verify_token_signature(&forged, keys.iter()).is_err(), "{algorithm}");
     }
 }
 
@@ -231,7 +242,7 @@ fn key_accepts_each_algorithm_of_its_type() {
     use ring::hmac::{HMAC_SHA256, HMAC_SHA384, HMAC_SHA512, Key, sign};
     let claims = json!({ "sub": "ada" });
     let signed = |name: &str, algorithm| {
-        let text = raw_token(&json!({ "alg": name }), &claims, b"");
+        let text = assemble_jwt(&json!({ "alg": name }), &claims, b"");
         let text = text.trim_end_matches('.');
         format!(
             "{text}.{}",
@@ -239,32 +250,38 @@ fn key_accepts_each_algorithm_of_its_type() {
         )
     };
     let only = |algorithm: &str| {
-        read_keys(&json!({ "kty": "oct", "alg": algorithm, "k": URL_SAFE_NO_PAD.encode(TEST_SECRET) }).to_string())
+        keys_from_file_text(
+            &json!({ "kty": "oct", "alg": algorithm, "k": URL_SAFE_NO_PAD.encode(TEST_SECRET) }).to_string(),
+        )
     };
     for (name, algorithm) in [("HS256", HMAC_SHA256), ("HS384", HMAC_SHA384), ("HS512", HMAC_SHA512)] {
         let token = signed(name, algorithm);
-        assert!(token::verify(&token, read_keys(TEST_SECRET).iter()).is_ok(), "{name}");
-        assert!(token::verify(&token, only(name).iter()).is_ok(), "{name}");
+        assert!(token::verify_token_signature(&token, keys_from_file_text(TEST_SECRET).iter()).is_ok(), "{name}");
+        assert!(token::verify_token_signature(&token, only(name).iter()).is_ok(), "{name}");
         assert_eq!(
-            token::verify(&token, only(if name == "HS256" { "HS512" } else { "HS256" }).iter()),
+            token::verify_token_signature(&token, only(if name == "HS256" { "HS512" } else { "HS256" }).iter()),
             Err(TokenRefusal::Algorithm)
         );
         let made = token::create(&only(name)[0], &claims).unwrap();
-        assert!(token::verify(&made, only(name).iter()).is_ok(), "{name}");
+        assert!(token::verify_token_signature(&made, only(name).iter()).is_ok(), "{name}");
         let other = signed(if name == "HS256" { "HS384" } else { "HS256" }, algorithm);
-        assert_eq!(token::verify(&other, read_keys(TEST_SECRET).iter()), Err(TokenRefusal::Signature), "{name}");
+        assert_eq!(
+            token::verify_token_signature(&other, keys_from_file_text(TEST_SECRET).iter()),
+            Err(TokenRefusal::Signature),
+            "{name}"
+        );
     }
 }
 
 #[test]
-fn the_key_decides_the_algorithm() {
+fn key_and_not_token_header_decides_the_algorithm() {
     let [_, ed25519] = generate_key_pairs();
     let pem = pem::encode(&Pem::new("PUBLIC KEY", public_key_der(&ed25519)));
-    let public_keys = read_keys(&pem);
-    let claims = json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS + 60 });
+    let public_keys = keys_from_file_text(&pem);
+    let claims = json!({ "sub": "ada", "exp": TEST_NOW_UNIX_SECONDS + 60 });
     for public in [pem.as_bytes(), pem.trim().as_bytes(), &public_key_der(&ed25519)] {
         let token = token::create(&TokenKey::secret(public).unwrap(), &claims).unwrap();
-        assert_eq!(token::verify(&token, public_keys.iter()), Err(TokenRefusal::Algorithm));
+        assert_eq!(token::verify_token_signature(&token, public_keys.iter()), Err(TokenRefusal::Algorithm));
     }
     for (header, expected) in [
         (json!({ "alg": "none" }), TokenRefusal::Algorithm),
@@ -276,16 +293,20 @@ fn the_key_decides_the_algorithm() {
         (json!({ "typ": "JWT" }), TokenRefusal::Malformed),
     ] {
         for signature in [&b""[..], &[0; 64]] {
-            let found = token::verify(&raw_token(&header, &claims, signature), public_keys.iter());
+            let found = token::verify_token_signature(&assemble_jwt(&header, &claims, signature), public_keys.iter());
             assert_eq!(found, Err(expected.clone()), "{header}");
         }
     }
     for other in ["<html><h1>502 Bad Gateway</h1></html>", "{\"error\":\"login\"}", "TypeError: Failed to fetch"] {
-        let why = token::verify(other, public_keys.iter()).unwrap_err();
+        let why = token::verify_token_signature(other, public_keys.iter()).unwrap_err();
         assert!(why.is_transient(), "{other}");
     }
     for malformed in ["", ".", "..", "a.b", "a.b.c", "a.b.c.d", "Bearer e30.e30.AA", "e30.e30.", "\u{0}"] {
-        assert_eq!(token::verify(malformed, public_keys.iter()), Err(TokenRefusal::Malformed), "{malformed:?}");
+        assert_eq!(
+            token::verify_token_signature(malformed, public_keys.iter()),
+            Err(TokenRefusal::Malformed),
+            "{malformed:?}"
+        );
     }
 }
 
@@ -293,13 +314,13 @@ fn the_key_decides_the_algorithm() {
 fn kid_selects_the_key_and_keys_without_id_match_any_kid() {
     let jwk = |kid: &str, secret: &str| json!({ "kty": "oct", "kid": kid, "k": URL_SAFE_NO_PAD.encode(secret) });
     let (old, new) = (TEST_SECRET, TEST_SECRET.to_uppercase());
-    let set = read_keys(&json!({ "keys": [jwk("old", old), jwk("new", &new)] }).to_string());
+    let set = keys_from_file_text(&json!({ "keys": [jwk("old", old), jwk("new", &new)] }).to_string());
     let claims = json!({});
     let signed = |kid: Option<&str>, secret: &str| {
-        let key = TokenKey::secret(secret.as_bytes()).unwrap().with_id(kid.map(str::to_owned));
+        let key = TokenKey::secret(secret.as_bytes()).unwrap().with_key_id(kid.map(str::to_owned));
         token::create(&key, &claims).unwrap()
     };
-    let plain = read_keys(&new);
+    let plain = keys_from_file_text(&new);
     for (keys, token, expected) in [
         (&set, signed(Some("new"), &new), None),
         (&set, signed(None, &new), None),
@@ -309,7 +330,7 @@ fn kid_selects_the_key_and_keys_without_id_match_any_kid() {
         (&plain, signed(Some("other"), &new), None),
         (&plain, signed(None, old), Some(TokenRefusal::Signature)),
     ] {
-        assert_eq!(token::verify(&token, keys.iter()).err(), expected);
+        assert_eq!(token::verify_token_signature(&token, keys.iter()).err(), expected);
     }
 }
 
@@ -322,56 +343,60 @@ fn claims_are_checked_for_time_issuer_audience_and_user() {
         ..ClaimRules::default()
     };
     let (any, strict) = (rules(&[], &[]), rules(&["login", "old"], &["chat"]));
-    let full = |issuer: Value, audience: Value| json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS + 9, "iss": issuer, "aud": audience });
+    let full = |issuer: Value, audience: Value| json!({ "sub": "ada", "exp": TEST_NOW_UNIX_SECONDS + 9, "iss": issuer, "aud": audience });
     let cases = [
-        (&any, json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS + 9 }), Ok("ada")),
-        (&any, json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS as f64 + 0.5, "iss": "anybody", "scope": 7 }), Ok("ada")),
-        (&any, json!({ "sub": 42, "exp": NOW_UNIX_SECONDS + 9 }), Ok("42")),
-        (&any, json!({ "sub": -9_007_199_254_740_991_i64, "exp": 1e300 }), Ok("-9007199254740991")),
-        (&any, json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS - 29 }), Ok("ada")),
-        (&any, json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS - 30 }), Err("token expired")),
-        (&any, json!({ "sub": "ada", "exp": -1 }), Err("token expired")),
-        // JavaScript's `Date.now()` has milliseconds.
-        (&any, json!({ "sub": "ada", "exp": (NOW_UNIX_SECONDS - 99) * 1000 }), Err("token expired")),
+        (&any, json!({ "sub": "ada", "exp": TEST_NOW_UNIX_SECONDS + 9 }), Ok("ada")),
         (
             &any,
-            json!({ "sub": "ada", "exp": (NOW_UNIX_SECONDS + 9) * 1000, "nbf": NOW_UNIX_SECONDS * 1000 }),
+            json!({ "sub": "ada", "exp": TEST_NOW_UNIX_SECONDS as f64 + 0.5, "iss": "anybody", "scope": 7 }),
             Ok("ada"),
         ),
-        (&any, json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS + 9, "nbf": NOW_UNIX_SECONDS + 30 }), Ok("ada")),
+        (&any, json!({ "sub": 42, "exp": TEST_NOW_UNIX_SECONDS + 9 }), Ok("42")),
+        (&any, json!({ "sub": -9_007_199_254_740_991_i64, "exp": 1e300 }), Ok("-9007199254740991")),
+        (&any, json!({ "sub": "ada", "exp": TEST_NOW_UNIX_SECONDS - 29 }), Ok("ada")),
+        (&any, json!({ "sub": "ada", "exp": TEST_NOW_UNIX_SECONDS - 30 }), Err("token expired")),
+        (&any, json!({ "sub": "ada", "exp": -1 }), Err("token expired")),
+        // JavaScript's `Date.now()` has milliseconds.
+        (&any, json!({ "sub": "ada", "exp": (TEST_NOW_UNIX_SECONDS - 99) * 1000 }), Err("token expired")),
         (
             &any,
-            json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS + 99, "nbf": NOW_UNIX_SECONDS + 31 }),
+            json!({ "sub": "ada", "exp": (TEST_NOW_UNIX_SECONDS + 9) * 1000, "nbf": TEST_NOW_UNIX_SECONDS * 1000 }),
+            Ok("ada"),
+        ),
+        (&any, json!({ "sub": "ada", "exp": TEST_NOW_UNIX_SECONDS + 9, "nbf": TEST_NOW_UNIX_SECONDS + 30 }), Ok("ada")),
+        (
+            &any,
+            json!({ "sub": "ada", "exp": TEST_NOW_UNIX_SECONDS + 99, "nbf": TEST_NOW_UNIX_SECONDS + 31 }),
             Err("token not valid yet"),
         ),
         (&any, json!({ "sub": "ada" }), Err("bad claim: exp is missing")),
         (&any, json!({ "sub": "ada", "exp": null }), Err("bad claim: exp is missing")),
         (
             &any,
-            json!({ "sub": "ada", "exp": (NOW_UNIX_SECONDS + 9).to_string() }),
+            json!({ "sub": "ada", "exp": (TEST_NOW_UNIX_SECONDS + 9).to_string() }),
             Err("bad claim: exp is no number of seconds"),
         ),
         (
             &any,
-            json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS + 9, "nbf": "0" }),
+            json!({ "sub": "ada", "exp": TEST_NOW_UNIX_SECONDS + 9, "nbf": "0" }),
             Err("bad claim: nbf is no number of seconds"),
         ),
-        (&any, json!({ "exp": NOW_UNIX_SECONDS + 9 }), Err("bad claim: sub is missing")),
+        (&any, json!({ "exp": TEST_NOW_UNIX_SECONDS + 9 }), Err("bad claim: sub is missing")),
         (
             &any,
-            json!({ "sub": ["ada"], "exp": NOW_UNIX_SECONDS + 9 }),
+            json!({ "sub": ["ada"], "exp": TEST_NOW_UNIX_SECONDS + 9 }),
             Err("bad claim: sub is neither text nor a whole number"),
         ),
         (
             &any,
-            json!({ "sub": 1.5, "exp": NOW_UNIX_SECONDS + 9 }),
+            json!({ "sub": 1.5, "exp": TEST_NOW_UNIX_SECONDS + 9 }),
             Err("bad claim: sub is neither text nor a whole number"),
         ),
         // Ids of some services have more digits than JavaScript can count.
-        (&any, json!({ "sub": u64::MAX, "exp": NOW_UNIX_SECONDS + 9 }), Ok("18446744073709551615")),
+        (&any, json!({ "sub": u64::MAX, "exp": TEST_NOW_UNIX_SECONDS + 9 }), Ok("18446744073709551615")),
         (
             &any,
-            json!({ "sub": "", "exp": NOW_UNIX_SECONDS + 9 }),
+            json!({ "sub": "", "exp": TEST_NOW_UNIX_SECONDS + 9 }),
             Err("bad claim: sub is not 1 to 128 bytes without control characters"),
         ),
         (&any, full(json!("login"), json!("chat")), Err("wrong audience: the server has no jwt.audience")),
@@ -385,30 +410,34 @@ fn claims_are_checked_for_time_issuer_audience_and_user() {
         (&strict, full(json!("login"), Value::Null), Err("wrong audience")),
     ];
     for (rules, claims, expected) in cases {
-        let found = rules.check(claims.to_string().as_bytes(), Duration::from_secs(NOW_UNIX_SECONDS));
+        let found = rules.check(claims.to_string().as_bytes(), Duration::from_secs(TEST_NOW_UNIX_SECONDS));
         let found = found.map(|identity| identity.user.as_str().to_owned()).map_err(|why| why.to_string());
         assert_eq!(found.as_deref().map_err(String::as_str), expected, "{claims}");
     }
     let renamed =
         ClaimRules { names: ClaimNames { user: "user_id".to_owned(), ..ClaimNames::default() }, ..any.clone() };
-    let claims = json!({ "user_id": 7, "sub": "ada", "exp": NOW_UNIX_SECONDS + 9 }).to_string();
-    assert_eq!(renamed.check(claims.as_bytes(), Duration::from_secs(NOW_UNIX_SECONDS)).unwrap().user.as_str(), "7");
+    let claims = json!({ "user_id": 7, "sub": "ada", "exp": TEST_NOW_UNIX_SECONDS + 9 }).to_string();
+    assert_eq!(
+        renamed.check(claims.as_bytes(), Duration::from_secs(TEST_NOW_UNIX_SECONDS)).unwrap().user.as_str(),
+        "7"
+    );
     // A login service signs tokens for many applications with one key, and may name the application without `aud`.
-    let of = |program: &str| SignedClaims {
-        json: json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS + 9, "iss": "login", program: "shop" })
+    let of = |program: &str| SignatureCheckedClaims {
+        json: json!({ "sub": "ada", "exp": TEST_NOW_UNIX_SECONDS + 9, "iss": "login", program: "shop" })
             .to_string()
             .into_bytes(),
         is_key_published: true,
         key: None,
     };
     for program in ["client_id", "azp"] {
-        let check =
-            |rules: &ClaimRules| rules.check_signed(&of(program), Duration::from_secs(NOW_UNIX_SECONDS)).map(|_| ());
+        let check = |rules: &ClaimRules| {
+            rules.check_signed(&of(program), Duration::from_secs(TEST_NOW_UNIX_SECONDS)).map(|_| ())
+        };
         assert_eq!([check(&any), check(&strict)], [Err(TokenRefusal::NoAudience), Err(TokenRefusal::Audience)]);
         assert_eq!(check(&rules(&[], &["shop"])), Ok(()));
     }
-    let twice = format!(r#"{{ "sub": "ada", "sub": "bob", "exp": {} }}"#, NOW_UNIX_SECONDS + 9);
-    assert_eq!(any.check(twice.as_bytes(), Duration::from_secs(NOW_UNIX_SECONDS)), Err(TokenRefusal::Malformed));
+    let twice = format!(r#"{{ "sub": "ada", "sub": "bob", "exp": {} }}"#, TEST_NOW_UNIX_SECONDS + 9);
+    assert_eq!(any.check(twice.as_bytes(), Duration::from_secs(TEST_NOW_UNIX_SECONDS)), Err(TokenRefusal::Malformed));
 }
 
 #[test]
@@ -417,9 +446,9 @@ fn claimed_rights_override_configured_defaults() {
     let configured = Rights { namespaces: patterns(&["*"]), rooms: patterns(&["a"]), read: patterns(&["b"]) };
     let rules = ClaimRules { rights: Arc::new(configured.clone()), ..ClaimRules::default() };
     let check = |name: &str, value: Value| {
-        let claims = json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS + 9, name: value });
+        let claims = json!({ "sub": "ada", "exp": TEST_NOW_UNIX_SECONDS + 9, name: value });
         rules
-            .check(claims.to_string().as_bytes(), Duration::from_secs(NOW_UNIX_SECONDS))
+            .check(claims.to_string().as_bytes(), Duration::from_secs(TEST_NOW_UNIX_SECONDS))
             .map(|identity| (*identity.rights).clone())
     };
     assert_eq!(check("other", json!(["c"])), Ok(configured.clone()));
@@ -465,18 +494,18 @@ async fn reload_applies_a_valid_key_file_and_ignores_an_invalid_one() {
     let ring = Keyring::open(&[path.display().to_string()], false).unwrap();
     let taken = async |secret: &str| {
         let token = token::create(&TokenKey::secret(secret.as_bytes()).unwrap(), &json!({})).unwrap();
-        ring.verify(&token).await.is_ok()
+        ring.verify_token(&token).await.is_ok()
     };
     assert!(taken(&old).await && !taken(&new).await);
     for broken in ["", "short", "-----BEGIN PUBLIC KEY-----"] {
         std::fs::write(&path, broken).unwrap();
-        ring.reload(&[moim_raft::user_file::read(&path)]);
+        ring.reload_key_files(&[moim_raft::user_file::read(&path)]);
         assert!(taken(&old).await, "{broken:?}");
     }
     std::fs::remove_file(&path).unwrap();
-    ring.reload(&[moim_raft::user_file::read(&path)]);
+    ring.reload_key_files(&[moim_raft::user_file::read(&path)]);
     assert!(taken(&old).await);
     std::fs::write(&path, &new).unwrap();
-    ring.reload(&[moim_raft::user_file::read(&path)]);
+    ring.reload_key_files(&[moim_raft::user_file::read(&path)]);
     assert!(taken(&new).await && !taken(&old).await);
 }

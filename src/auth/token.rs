@@ -6,7 +6,7 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::json;
 
-use super::{jwk, key::TokenKey};
+use super::{jwk, token_key::TokenKey};
 
 #[doc(hidden)]
 pub use crate::aliases::auth_token::*;
@@ -78,12 +78,15 @@ struct TokenHeader {
 ///
 /// # Errors
 /// If none of the keys has signed the token, or if the token is malformed.
-pub fn verify<'k>(token: &str, keys: impl Iterator<Item = &'k TokenKey>) -> Result<Vec<u8>, TokenRefusal> {
-    verify_with_signer(token, keys).map(|(claims, _)| claims)
+pub fn verify_token_signature<'k>(
+    token: &str,
+    keys: impl Iterator<Item = &'k TokenKey>,
+) -> Result<Vec<u8>, TokenRefusal> {
+    verify_token_with_signer(token, keys).map(|(claims, _)| claims)
 }
 
-/// Like [`verify`], but also returns the key that has signed the token.
-pub fn verify_with_signer<'k>(
+/// Like [`verify_token_signature`], but also returns the key that has signed the token.
+pub fn verify_token_with_signer<'k>(
     token: &str,
     keys: impl Iterator<Item = &'k TokenKey>,
 ) -> Result<(Vec<u8>, &'k TokenKey), TokenRefusal> {
@@ -104,7 +107,7 @@ pub fn verify_with_signer<'k>(
     if header.crit.is_some() {
         return Err(TokenRefusal::Malformed);
     }
-    let algorithm = jwk::canonical_algorithm(&header.alg);
+    let algorithm = jwk::canonical_jwt_algorithm(&header.alg);
     let fitting: Vec<&TokenKey> = keys.filter(|key| key.accepts_algorithm(algorithm)).collect();
     if fitting.is_empty() {
         return Err(TokenRefusal::Algorithm);

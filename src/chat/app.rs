@@ -8,7 +8,7 @@
 //! | `session_end` | calls the handler of a session that has ended permanently |
 //! | `state_map` | values that all handlers share |
 
-pub mod handshake;
+pub mod admission_check;
 pub mod middleware;
 pub mod session_end;
 pub mod socket_handlers;
@@ -21,12 +21,12 @@ use socketioxide::{handler::Value, socket::Socket};
 
 pub use self::socket_handlers::SocketHandlers;
 use self::{
-    handshake::AdmissionCheck, middleware::Middleware, session_end::OnSessionEnd, socket_handlers::OnEvent,
+    admission_check::AdmissionCheck, middleware::Middleware, session_end::OnSessionEnd, socket_handlers::OnEvent,
     state_map::AppStateMap,
 };
 use crate::socketio::{
     PeerAdapter,
-    namespaces::{is_pattern, matches_pattern},
+    namespaces::{is_namespace_pattern, namespace_matches_pattern},
 };
 
 /// The future of a handler whose arguments have been extracted.
@@ -97,8 +97,11 @@ impl AppHandlers {
 
     /// The handlers of a namespace: those of each pattern that matches it, then those that were registered for its name.
     pub fn for_namespace(&self, ns: &str) -> Option<Arc<NamespaceHandlers>> {
-        let patterns = self.by_namespace.iter().filter(|(name, _)| is_pattern(name) && matches_pattern(name, ns));
-        let named = self.by_namespace.get(ns).filter(|_| !is_pattern(ns));
+        let patterns = self
+            .by_namespace
+            .iter()
+            .filter(|(name, _)| is_namespace_pattern(name) && namespace_matches_pattern(name, ns));
+        let named = self.by_namespace.get(ns).filter(|_| !is_namespace_pattern(ns));
         patterns.map(|(_, handlers)| handlers).chain(named).cloned().reduce(|mut all, more| {
             Arc::make_mut(&mut all).append(Arc::unwrap_or_clone(more));
             all
@@ -116,7 +119,7 @@ impl AppHandlers {
 /// the client's next events. Handlers therefore start in the order of their events, as in Socket.IO's own server.
 ///
 /// `guard` is dropped when the handler has returned. It holds the [jobs](crate::client::work) that a planned stop waits for.
-pub fn start_handler(run: HandlerFuture, guard: impl Send + 'static) {
+pub fn start_handler_eagerly(run: HandlerFuture, guard: impl Send + 'static) {
     // A panic ends only this handler, as in a separate task. The panic hook has reported it.
     let mut run = AssertUnwindSafe(run).catch_unwind();
     // `unconstrained`, because after many events tokio would otherwise make a handler yield at an uncontended lock.

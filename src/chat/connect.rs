@@ -25,7 +25,7 @@
 //! | `inherited_seats` | sessions that are inherited with their connection in an upgrade in place |
 
 mod admission;
-mod attach;
+mod attach_session;
 mod authenticate;
 pub(super) mod connect_rate;
 pub(super) mod identity;
@@ -50,19 +50,19 @@ use tokio::time::timeout;
 pub(crate) use self::register::register_namespace;
 pub use self::register::register_unserved_fallback;
 use self::{
-    attach::{AttachError, SessionAttachment},
+    attach_session::{AttachError, SessionAwaitingSocket},
     identity::IdentifiedClient,
 };
 use super::{
     Chat,
-    app::{SocketHandlers, handshake::AdmittedData, socket_handlers::ConnectPhase},
+    app::{SocketHandlers, admission_check::AdmittedData, socket_handlers::ConnectPhase},
     delivery::seat::{Seat, SeatGone},
     request::inbox,
     wire::{connect_error::ConnectRefusal, random::random_bytes, refusal, refusal::ChatRefusal, server_events},
 };
 use crate::{
     client::Transport,
-    socketio::{PeerAdapter, SavedSocket, SocketOutlet, SocketRef, lifetimes, service},
+    socketio::{PeerAdapter, SocketOutlet, SocketRef, SocketStateSaver, lifetimes, service},
     workarounds::connect_reply,
 };
 
@@ -73,9 +73,9 @@ pub use crate::aliases::chat_connect::*;
 const REFUSAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connected socket, in the form that extractors take.
-struct ConnectedSocket(Arc<Socket<PeerAdapter>>);
+struct SocketExtractor(Arc<Socket<PeerAdapter>>);
 
-impl FromConnectParts<PeerAdapter> for ConnectedSocket {
+impl FromConnectParts<PeerAdapter> for SocketExtractor {
     type Error = Infallible;
 
     fn from_connect_parts(socket: &Arc<Socket<PeerAdapter>>, _: &Option<Value>) -> Result<Self, Infallible> {
@@ -85,16 +85,16 @@ impl FromConnectParts<PeerAdapter> for ConnectedSocket {
 
 /// Result of the middleware. The socket keeps it until the connect handler takes it.
 #[derive(Clone)]
-struct AdmissionSlot(Arc<Mutex<Option<AdmissionOutcome>>>);
+struct AdmissionOutcomeCell(Arc<Mutex<Option<AdmissionOutcome>>>);
 
 /// Next step for a client that has its CONNECT reply.
 enum AdmissionOutcome {
-    Seat(SessionAttachment),
+    Seat(SessionAwaitingSocket),
     /// The client gets the reason, and its transport is closed. A stock client then reconnects by itself.
     Rejected(ChatRefusal),
 }
 
-impl AdmissionSlot {
+impl AdmissionOutcomeCell {
     fn new(admission: AdmissionOutcome) -> Self {
         Self(Arc::new(Mutex::new(Some(admission))))
     }
@@ -106,56 +106,62 @@ impl AdmissionSlot {
 
 impl Chat {
     /// The middleware: attaches the client to a seat and prepares its CONNECT reply. See the module.
-    async fn prepare_connect(
+    async fn run_connect_middleware(
         &self,
         socket: SocketRef,
         client: Result<IdentifiedClient, ConnectRefusal>,
     ) -> Result<(), ConnectRefusal> {
-        let Some(transport) = service::transport_of(&socket) else { return Err(ConnectRefusal::Cut) };
+        let Some(transport) = service::transport_of_socket(&socket) else { return Err(ConnectRefusal::Cut) };
         if self.stopping.is_cancelled() || matches!(client, Err(ConnectRefusal::Cut)) {
             transport.cut();
             return Err(ConnectRefusal::Cut);
         }
         let client = match client {
             Ok(client) => client,
-            Err(refusal) => return Err(self.refuse_connect(&socket, &transport, refusal)),
+            Err(refusal) => return Err(self.add_connect_error_reason(&socket, &transport, refusal)),
         };
-        let attachment = match self.attach_session(&client, &transport).await {
+        let attachment = match self.resume_or_open_session(&client, &transport).await {
             Ok(attachment) => attachment,
             Err(AttachError::TooManySessions) => {
-                self.report_user_limit(&client.ns, &client.user);
+                self.count_user_limit_refusal(&client.ns, &client.user);
                 let sid = Sid::from_random(random_bytes());
-                let reply = connect_reply::build_reply(socket.ns(), sid.as_str(), None);
-                transport.substitute(connect_reply::replace_reply(socket.ns(), socket.id, reply));
-                socket.extensions.insert(AdmissionSlot::new(AdmissionOutcome::Rejected(refusal::TOO_MANY_SESSIONS)));
+                let reply = connect_reply::build_connect_reply(socket.ns(), sid.as_str(), None);
+                transport.substitute_outbound_packet(connect_reply::connect_reply_substitution(
+                    socket.ns(),
+                    socket.id,
+                    reply,
+                ));
+                socket
+                    .extensions
+                    .insert(AdmissionOutcomeCell::new(AdmissionOutcome::Rejected(refusal::TOO_MANY_SESSIONS)));
                 return Ok(());
             }
             Err(AttachError::Banned(reason)) => {
-                return Err(self.refuse_connect(&socket, &transport, ConnectRefusal::Banned(reason)));
+                return Err(self.add_connect_error_reason(&socket, &transport, ConnectRefusal::Banned(reason)));
             }
             Err(AttachError::Cut(why)) => {
-                tracing::debug!(peer = %transport.peer(), "a client is disconnected while it attaches: {why}");
+                tracing::debug!(peer = %transport.client_address(), "a client is disconnected while it attaches: {why}");
                 transport.cut();
                 return Err(ConnectRefusal::Cut);
             }
         };
         let sid = attachment.seat.holder.sid.as_str();
-        let reply = connect_reply::build_reply(socket.ns(), sid, client.recovery.then_some(&attachment.pid));
-        self.prepare_socket(&socket, &transport, &client, attachment, reply)
+        let reply = connect_reply::build_connect_reply(socket.ns(), sid, client.recovery.then_some(&attachment.pid));
+        self.prepare_socket_for_seat(&socket, &transport, &client, attachment, reply)
     }
 
     /// Prepares the socket for its seat. The client gets `reply` instead of the CONNECT reply that socketioxide writes.
-    pub(super) fn prepare_socket(
+    pub(super) fn prepare_socket_for_seat(
         &self,
         socket: &SocketRef,
         transport: &Transport,
         client: &IdentifiedClient,
-        attachment: SessionAttachment,
+        attachment: SessionAwaitingSocket,
         reply: Vec<u8>,
     ) -> Result<(), ConnectRefusal> {
         let session = (attachment.seat.holder.clone(), attachment.seat.user.clone());
         let keeps_events = self.hub.keeps_events(socket.ns()).is_some();
-        let saved = SavedSocket::restore(socket, self.store.clone(), session, transport.clone(), keeps_events);
+        let saved = SocketStateSaver::restore(socket, self.store.clone(), session, transport.clone(), keeps_events);
         if let Some(AdmittedData(data)) = socket.extensions.remove() {
             saved.set_data(data.0);
         }
@@ -167,15 +173,20 @@ impl Chat {
         if client.recovery {
             transport.set_initial_offset(socket.ns(), &self.encoder.offset(attachment.received_up_to));
         }
-        transport.substitute(connect_reply::replace_reply(socket.ns(), socket.id, reply));
-        attachment.seat.set_credentials(client.expires, client.signing_key);
-        inbox::register(self, socket, transport, attachment.seat.clone(), client.rights.clone());
-        socket.extensions.insert(AdmissionSlot::new(AdmissionOutcome::Seat(attachment)));
+        transport.substitute_outbound_packet(connect_reply::connect_reply_substitution(socket.ns(), socket.id, reply));
+        attachment.seat.set_token_expiry_and_key(client.expires, client.signing_key);
+        inbox::register_socket_handlers(self, socket, transport, attachment.seat.clone(), client.rights.clone());
+        socket.extensions.insert(AdmissionOutcomeCell::new(AdmissionOutcome::Seat(attachment)));
         Ok(())
     }
 
     /// Adds the reason to the CONNECT_ERROR that socketioxide writes for a refusal.
-    fn refuse_connect(&self, socket: &SocketRef, transport: &Transport, refusal: ConnectRefusal) -> ConnectRefusal {
+    fn add_connect_error_reason(
+        &self,
+        socket: &SocketRef,
+        transport: &Transport,
+        refusal: ConnectRefusal,
+    ) -> ConnectRefusal {
         let (word, ns) = (refusal.to_string(), socket.ns());
         let (counted, data) = match &refusal {
             ConnectRefusal::NotAdmitted(_, data) => ("not_admitted", data.clone()),
@@ -185,8 +196,8 @@ impl Chat {
             ConnectRefusal::InvalidNamespace | ConnectRefusal::Cut => return refusal,
         };
         self.metrics.count_refused_connection(counted);
-        match data.map(|data| connect_reply::add_error_data(ns, &word, &data)) {
-            Some(Some(substitution)) => transport.substitute(substitution),
+        match data.map(|data| connect_reply::connect_error_substitution(ns, &word, &data)) {
+            Some(Some(substitution)) => transport.substitute_outbound_packet(substitution),
             Some(None) => {
                 tracing::warn!(ns, "a client is refused without the data of the refusal, which exceeds 64 KiB")
             }
@@ -196,17 +207,24 @@ impl Chat {
     }
 
     /// The connect handler: gives the seat its socket.
-    async fn handle_connect(&self, ConnectedSocket(connected): ConnectedSocket) {
+    async fn give_seat_its_socket(&self, SocketExtractor(connected): SocketExtractor) {
         let (app, socket) = (SocketHandlers::of(&connected), SocketRef::from(connected.clone()));
         let mut connecting = app.clone().and_then(SocketHandlers::begin_connect_phase);
-        let SessionAttachment {
-            seat, transport_loss: resumed, mut replay, gaps, is_inherited, former, last_node, ..
-        } = match socket.extensions.get::<AdmissionSlot>().and_then(AdmissionSlot::take) {
+        let SessionAwaitingSocket {
+            seat,
+            transport_loss: resumed,
+            mut replay,
+            gaps,
+            is_inherited,
+            former,
+            last_node,
+            ..
+        } = match socket.extensions.get::<AdmissionOutcomeCell>().and_then(AdmissionOutcomeCell::take) {
             Some(AdmissionOutcome::Seat(attachment)) => attachment,
             Some(AdmissionOutcome::Rejected(refused)) => return self.reject_and_close(socket, &refused).await,
             None => return,
         };
-        let Some(transport) = service::transport_of(&socket).filter(|transport| !transport.is_closed()) else {
+        let Some(transport) = service::transport_of_socket(&socket).filter(|transport| !transport.is_closed()) else {
             return self.release_seat(&seat);
         };
         // The seat is claimed before the registered handler runs, because that handler may be slow, and a seat that
@@ -235,14 +253,14 @@ impl Chat {
             rooms: self.non_direct_room_names(&seat.ns, &seat.rooms),
             recovered: resumed.is_some(),
             node: &self.settings.node_name,
-            can: self.store.supports(level::ABILITIES).then(|| self.settings.abilities()),
+            can: self.store.cluster_supports(level::ABILITIES).then(|| self.settings.abilities()),
         });
         let has_chat = app.is_none_or(|app| !app.of.without_chat);
         let replayed = replay.len();
         replay.extend(gaps);
         match (seat.attach_socket(outlet, Some(&ready).filter(|_| !is_inherited && has_chat), replay).await, resumed) {
             (Err(SeatGone), _) => return self.end_unseated_socket(&seat, socket),
-            (Ok(()), Some(loss)) => self.metrics.session_resumed(loss.cause, loss.since.elapsed(), replayed),
+            (Ok(()), Some(loss)) => self.metrics.record_session_resumed(loss.cause, loss.since.elapsed(), replayed),
             (Ok(()), None) => {}
         }
         if !handle(later).await {
@@ -252,7 +270,7 @@ impl Chat {
     }
 
     async fn reject_and_close(&self, socket: SocketRef, refused: &ChatRefusal) {
-        let Some(transport) = service::transport_of(&socket) else { return };
+        let Some(transport) = service::transport_of_socket(&socket) else { return };
         if let Some(outlet) = SocketOutlet::new(&self.hub, socket, transport.clone()) {
             // An error means that the transport has ended, so there is nobody to notify.
             _ = outlet.send_event(&server_events::error(None, refused));
@@ -266,8 +284,8 @@ impl Chat {
     fn end_unseated_socket(&self, seat: &Seat, socket: SocketRef) {
         if seat.is_disconnected() {
             // An error means that the socket has ended already.
-            _ = lifetimes::disconnect(socket);
-        } else if service::transport_of(&socket).is_none_or(|transport| transport.is_closed()) {
+            _ = lifetimes::disconnect_permanently(socket);
+        } else if service::transport_of_socket(&socket).is_none_or(|transport| transport.is_closed()) {
             self.release_seat(seat);
         }
         // While the transport is open, the client has only left the namespace, and its disconnect handler ends the session. A

@@ -67,8 +67,8 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::{
     app::AppHandlers,
-    connect::connect_rate::{ConnectLimiter, UnservedLimiter},
-    delivery::{lost_sessions::LostSessions, seats::Seats},
+    connect::connect_rate::{ConnectLimiter, UnservedNamespaceLimiter},
+    delivery::{lost_sessions::PendingSessionLosses, seats::Seats},
     request::{history_quota::HistoryQuota, read_marks::PendingReadMarks},
     wire::server_events::EventEncoder,
 };
@@ -80,11 +80,11 @@ pub use crate::aliases::chat::*;
 /// State that all handlers of the chat share. Cheap to clone.
 #[doc(hidden)]
 #[derive(Clone)]
-pub struct Chat(pub Arc<SharedState>);
+pub struct Chat(pub Arc<ChatState>);
 
 /// The contents of a [`Chat`].
 #[doc(hidden)]
-pub struct SharedState {
+pub struct ChatState {
     pub auth: Authenticator,
     pub store: Store,
     pub seats: Arc<Seats>,
@@ -92,7 +92,7 @@ pub struct SharedState {
     pub growth: HistoryQuota,
     pub transports: Transports,
     /// Lost sessions that are not in the log yet.
-    pub losses: LostSessions,
+    pub losses: PendingSessionLosses,
     /// Read marks that are not in the log yet.
     pub marks: PendingReadMarks,
     pub encoder: EventEncoder,
@@ -104,7 +104,7 @@ pub struct SharedState {
     /// Rate limiter for CONNECTs (`limits.handshakes`).
     pub turns: ConnectLimiter,
     /// Rate limiter for CONNECTs to namespaces that this node does not serve.
-    pub unserved: UnservedLimiter,
+    pub unserved: UnservedNamespaceLimiter,
     /// Tasks that handle sockets and their requests. The node waits for them when it stops.
     pub tasks: TaskTracker,
     /// Cancelled when the node's shutdown is requested, before its drain.
@@ -129,22 +129,22 @@ pub struct ChatSettings {
 impl ChatSettings {
     /// Names of the abilities that clients can use, for `ready`. An event that is relayed is not the chat's.
     pub fn abilities(&self) -> Vec<&'static str> {
-        let is_usable = |ability: &Ability| self.can.contains(ability) && ability.has_event(&self.relay);
+        let is_usable = |ability: &Ability| self.can.contains(ability) && ability.has_unrelayed_event(&self.relay);
         Ability::ALL.into_iter().filter(is_usable).map(Ability::as_str).collect()
     }
 }
 
-impl SharedState {
+impl ChatState {
     /// The cluster's time since the Unix epoch. A wall clock that is briefly wrong does not affect it.
     pub fn cluster_time(&self) -> Duration {
         Duration::from_millis(self.store.time())
     }
 
-    /// The room that a name refers to: see [`State::resolve_room`](moim_raft::state::State::resolve_room).
-    pub fn resolve_room(&self, ns: &Namespace, room: Room) -> Room {
+    /// The room that a name refers to: see [`State::canonical_room`](moim_raft::state::State::canonical_room).
+    pub fn canonical_room(&self, ns: &Namespace, room: Room) -> Room {
         // The state is locked only for names that are not normalized.
         match room.normalized() {
-            Some(_) => self.store.read(|state| state.resolve_room(ns, room)),
+            Some(_) => self.store.read(|state| state.canonical_room(ns, room)),
             None => room,
         }
     }
@@ -152,24 +152,25 @@ impl SharedState {
     /// Names of the rooms that are not direct conversations. Clients of earlier versions get these lists, and show each
     /// name.
     fn non_direct_room_names<'a>(&self, ns: &Namespace, rooms: &'a [Room]) -> Vec<&'a str> {
-        let is_direct =
-            |room| Conversation::has_prefix(room) && self.store.read(|state| state.conversation(ns, room)).is_some();
+        let is_direct = |room| {
+            Conversation::has_room_name_prefix(room) && self.store.read(|state| state.conversation(ns, room)).is_some()
+        };
         rooms.iter().filter(|room| !is_direct(room)).map(Room::as_str).collect()
     }
 
     /// The user that a name refers to.
-    pub fn resolve_user(&self, user: User) -> User {
+    pub fn canonical_user(&self, user: User) -> User {
         match user.normalized() {
-            Some(_) => self.store.read(|state| state.resolve_user(user)),
+            Some(_) => self.store.read(|state| state.canonical_user(user)),
             None => user,
         }
     }
 }
 
 impl std::ops::Deref for Chat {
-    type Target = SharedState;
+    type Target = ChatState;
 
-    fn deref(&self) -> &SharedState {
+    fn deref(&self) -> &ChatState {
         &self.0
     }
 }

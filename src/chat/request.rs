@@ -19,10 +19,10 @@ pub mod app_event;
 mod dispatch;
 pub mod history_quota;
 pub(crate) mod inbox;
-mod profile;
 mod queries;
 pub mod read_marks;
-mod token;
+mod store_profile;
+mod token_renewal;
 
 use std::{sync::Arc, time::Instant};
 
@@ -34,7 +34,7 @@ use moim_raft::{
 use serde_json::value::RawValue;
 
 use self::{
-    ack_body::AckSubject,
+    ack_body::AckEchoedFields,
     ack_writer::AckWriter,
     inbox::{ClientEvent, event_name_and_payload},
 };
@@ -45,11 +45,12 @@ use super::{
     wire::{
         payload::EventPayload,
         refusal::{
-            ChatRefusal, FORBIDDEN_IN_ROOM, NOT_MEMBER, QUORUM_UNAVAILABLE, UNSUPPORTED_BY_CLUSTER, USER_BLOCKED,
+            ChatRefusal, FORBIDDEN_IN_ROOM, NOT_MEMBER_REFUSAL, QUORUM_UNAVAILABLE, UNSUPPORTED_BY_CLUSTER,
+            USER_BLOCKED_REFUSAL,
         },
     },
 };
-use crate::{auth::Rights, json, protocol::EventKind, socketio::Ack};
+use crate::{auth::Rights, json, protocol::EventKind, socketio::AckHandle};
 
 /// Processes the events of one socket.
 pub(super) struct EventWorker {
@@ -67,45 +68,45 @@ impl EventWorker {
         let ClientEvent { json, is_binary, ack } = event;
         let (name, payload) = event_name_and_payload(&json);
         let (chat, ns) = (self.chat.clone(), self.seat.ns.clone());
-        let resolve_room = |room| chat.resolve_room(&ns, room);
-        let payload = EventPayload::new(&name, payload, &resolve_room);
+        let canonical_room = |room| chat.canonical_room(&ns, room);
+        let payload = EventPayload::new(&name, payload, &canonical_room);
         match self.check_event(&payload, is_binary).await {
-            Ok(kind) => self.dispatch(kind, &payload, ack).await,
+            Ok(kind) => self.dispatch_by_kind(kind, &payload, ack).await,
             Err(refused) => self.send_ack(&name, ack, Err(refused)).await,
         }
     }
 
     /// Validates an event, and returns its kind if the server accepts it from this client.
     async fn check_event(&self, payload: &EventPayload<'_>, is_binary: bool) -> Result<EventKind, ChatRefusal> {
-        let (name, settings) = (payload.event(), &self.chat.settings);
+        let (name, settings) = (payload.event_name(), &self.chat.settings);
         let kind = EventKind::classify(name, payload.is_direct(), &settings.relay);
-        if !self.has_chat() && kind != Some(EventKind::Token) {
+        if !self.is_chat_enabled() && kind != Some(EventKind::Token) {
             return Err(ChatRefusal::no_handler(name));
         }
         let kind = kind.ok_or_else(|| ChatRefusal::unknown_event(name))?;
         match kind.spec().ability {
             Some(ability) if !settings.can.contains(&ability) => Err(ChatRefusal::ability_disabled(ability)),
-            _ if payload.is_too_deep() => Err(payload.bad_request(json::TOO_DEEP_MESSAGE)),
+            _ if payload.is_too_deep() => Err(payload.bad_request(json::JSON_TOO_DEEP_MESSAGE)),
             _ if is_binary => Err(payload.bad_request("binary data is not taken, but any JSON is")),
-            _ if !self.chat.store.supports(kind.spec().level) => Err(UNSUPPORTED_BY_CLUSTER),
-            _ if self.may_send(kind, payload).await => Ok(kind),
+            _ if !self.chat.store.cluster_supports(kind.spec().level) => Err(UNSUPPORTED_BY_CLUSTER),
+            _ if self.has_right_for_event(kind, payload).await => Ok(kind),
             _ => Err(FORBIDDEN_IN_ROOM),
         }
     }
 
     /// True if the event is allowed: by the session's rights, or because its user needs no right for the room. An event that
     /// names no valid room passes: it needs no right, or is refused later because of its room.
-    async fn may_send(&self, kind: EventKind, payload: &EventPayload<'_>) -> bool {
+    async fn has_right_for_event(&self, kind: EventKind, payload: &EventPayload<'_>) -> bool {
         let Ok(room) = payload.room() else { return true };
-        let has_right = self.rights.allows(kind.spec().right, room.as_str());
+        let has_right = self.rights.allows_in_room(kind.spec().right, room.as_str());
         let is_granted = || self.chat.seats.is_granted(&self.seat.holder, &room);
         if has_right || is_granted() {
             return true;
         }
         // An earlier command of this client may be the `join` that restores its grant.
-        drop(self.seat.quiesce().await);
+        drop(self.seat.wait_until_commands_acked().await);
         // A session that only enters a room gets no grant, unless the room is a conversation.
-        let only_enters = payload.is_for_session() == Ok(true) && !Conversation::has_prefix(&room);
+        let only_enters = payload.is_session_only() == Ok(true) && !Conversation::has_room_name_prefix(&room);
         let may_rejoin =
             |state: &State| state.session(&self.seat.holder.sid).is_some_and(|it| state.may_rejoin(&it, &room));
         is_granted()
@@ -113,20 +114,20 @@ impl EventWorker {
     }
 
     /// False if the application has disabled the chat in this namespace.
-    fn has_chat(&self) -> bool {
+    fn is_chat_enabled(&self) -> bool {
         self.app.as_ref().is_none_or(|app| !app.of.without_chat)
     }
 
     /// Proposes a command to the log. Its ack is written when the command is played.
-    async fn propose(&self, command: Command, subject: AckSubject, event: String, ack: Ack) {
+    async fn propose(&self, command: Command, subject: AckEchoedFields, event: String, ack: AckHandle) {
         let slot = self.seat.begin_command().await;
         let (acks, ns, chat) = (self.acks.clone(), self.seat.ns.clone(), self.chat.clone());
         let (sid, arrived_at) = (self.seat.holder.sid.clone(), Instant::now());
         let ticket = Ticket::new(move |outcome| {
             let result = match outcome {
                 Ok(applied) => {
-                    chat.metrics.record_applied(applied);
-                    message_trace::log_acknowledged(applied, sid.as_str(), arrived_at);
+                    chat.metrics.count_if_new_message(applied);
+                    message_trace::trace_message_acked(applied, sid.as_str(), arrived_at);
                     subject.ack_body(&chat.store, &ns, &applied.reply)
                 }
                 Err(_) => Err(QUORUM_UNAVAILABLE),
@@ -136,7 +137,7 @@ impl EventWorker {
         self.chat.store.propose(command, ticket);
     }
 
-    pub(super) async fn send_ack(&self, event: &str, ack: Ack, result: Result<Box<RawValue>, ChatRefusal>) {
+    pub(super) async fn send_ack(&self, event: &str, ack: AckHandle, result: Result<Box<RawValue>, ChatRefusal>) {
         if result.is_err() || ack.is_requested() {
             let slot = self.seat.begin_command().await;
             self.acks.write_ack(slot, event, ack, result);
@@ -144,20 +145,20 @@ impl EventWorker {
     }
 
     /// Returns the room if this client receives in it, and no block stops it from writing there.
-    async fn require_writable(&self, room: Room) -> Result<Room, ChatRefusal> {
-        let room = self.require_member(room).await?;
-        let is_stopped = Conversation::has_prefix(&room)
-            && self.chat.store.read(|state| state.is_room_blocked(&self.seat.ns, &room));
-        if is_stopped { Err(USER_BLOCKED) } else { Ok(room) }
+    async fn require_writable_room(&self, room: Room) -> Result<Room, ChatRefusal> {
+        let room = self.require_room_membership(room).await?;
+        let is_stopped = Conversation::has_room_name_prefix(&room)
+            && self.chat.store.read(|state| state.is_conversation_blocked(&self.seat.ns, &room));
+        if is_stopped { Err(USER_BLOCKED_REFUSAL) } else { Ok(room) }
     }
 
     /// Returns the room if this client receives in it. If it does not, the client's earlier commands are awaited first,
     /// because one of them may be the `join`.
-    async fn require_member(&self, room: Room) -> Result<Room, ChatRefusal> {
+    async fn require_room_membership(&self, room: Room) -> Result<Room, ChatRefusal> {
         if !self.receives_in(&room) {
-            drop(self.seat.quiesce().await);
+            drop(self.seat.wait_until_commands_acked().await);
         }
-        if self.receives_in(&room) { Ok(room) } else { Err(NOT_MEMBER) }
+        if self.receives_in(&room) { Ok(room) } else { Err(NOT_MEMBER_REFUSAL) }
     }
 
     pub fn receives_in(&self, room: &Room) -> bool {

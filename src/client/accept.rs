@@ -10,9 +10,9 @@
 //! | `admission` | responses to health probes, and to clients that cannot be admitted now |
 //! | `balancer_probes` | the interval at which balancers probe |
 
-pub mod admission;
 pub mod balancer_probes;
 mod connection_setup;
+pub mod health_and_admission;
 mod http_connection;
 mod idle_connections;
 pub mod listener;

@@ -77,17 +77,17 @@ impl TrustedProxies {
     /// Parses one entry of the header. Returns `None` if the entry is not an address, such as `unknown` or `_hidden`.
     fn parse_hop(&self, text: &str) -> Option<SocketAddr> {
         if self.header != FORWARDED {
-            return parse_address(text);
+            return parse_forwarded_address(text);
         }
         let pairs = text.split(';').filter_map(|pair| pair.split_once('='));
         let mut named = pairs.filter(|(name, _)| name.trim().eq_ignore_ascii_case("for"));
-        parse_address(named.next()?.1)
+        parse_forwarded_address(named.next()?.1)
     }
 }
 
 /// Parses an address in the forms that balancers write: with or without a port, with or without quotes. A missing port
 /// becomes 0.
-fn parse_address(text: &str) -> Option<SocketAddr> {
+fn parse_forwarded_address(text: &str) -> Option<SocketAddr> {
     let text = text.trim().trim_matches('"');
     let unbracketed = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
     let address = unbracketed.parse().map(|ip: IpAddr| SocketAddr::new(ip, 0)).or_else(|_| text.parse()).ok()?;
@@ -111,14 +111,14 @@ mod tests {
         proxies.client_address(SocketAddr::new(peer.parse().unwrap(), 7), &headers).to_string()
     }
 
-    fn trusted_proxies(header: &str) -> TrustedProxies {
+    fn sample_trusted_proxies(header: &str) -> TrustedProxies {
         let networks = ["10.0.0.0/8", "192.0.2.1/32", "fd00::/8"].map(|network| network.parse().unwrap());
         TrustedProxies::new(&networks, header, false).unwrap()
     }
 
     #[test]
     fn client_is_the_last_untrusted_address() {
-        let proxies = trusted_proxies("x-forwarded-for");
+        let proxies = sample_trusted_proxies("x-forwarded-for");
         let resolve = |peer, values| resolve_client_address(&proxies, peer, "x-forwarded-for", values);
         assert_eq!(resolve("203.0.113.9", &["1.1.1.1"]), "203.0.113.9:7", "the peer is not trusted");
         assert_eq!(resolve("10.0.0.1", &["1.1.1.1"]), "1.1.1.1:0");
@@ -139,7 +139,8 @@ mod tests {
 
     #[test]
     fn forwarded_and_vendor_headers_are_parsed() {
-        let resolve = |header, value| resolve_client_address(&trusted_proxies(header), "10.0.0.1", header, &[value]);
+        let resolve =
+            |header, value| resolve_client_address(&sample_trusted_proxies(header), "10.0.0.1", header, &[value]);
         assert_eq!(
             resolve("forwarded", "for=6.6.6.6, For=\"[2001:db8::1]:47\";proto=https;by=10.0.0.1"),
             "[2001:db8::1]:47"

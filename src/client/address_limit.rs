@@ -15,14 +15,14 @@ use std::{
 
 use super::address::TrustedProxies;
 use crate::limits::{
-    address_quota::client_network,
+    address_quota::ip_to_quota_network,
     limit_hits::{ClientLimit, LimitHits},
 };
 use parking_lot::{Mutex, MutexGuard};
 
 /// Number of connections of each client address. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct AddressLimit(Arc<AddressLimitInner>);
+pub struct AddressConnectionLimit(Arc<AddressLimitInner>);
 
 #[derive(Debug)]
 struct AddressLimitInner {
@@ -33,13 +33,13 @@ struct AddressLimitInner {
     exemption_logged: AtomicBool,
 }
 
-impl Default for AddressLimit {
+impl Default for AddressConnectionLimit {
     fn default() -> Self {
         Self::new(12_000, LimitHits::default())
     }
 }
 
-impl AddressLimit {
+impl AddressConnectionLimit {
     /// Allows `max` connections for each address.
     pub fn new(max: usize, limit_hits: LimitHits) -> Self {
         Self(Arc::new(AddressLimitInner {
@@ -63,7 +63,7 @@ impl AddressLimit {
         if proxies.trusts(client) || self.is_exempt(client, proxies) {
             return Ok(AddressSlot(None));
         }
-        let address = client_network(client);
+        let address = ip_to_quota_network(client);
         let mut counts = self.0.lock();
         let count = counts.entry(address).or_default();
         if *count < self.0.max {
@@ -111,7 +111,7 @@ pub(crate) struct AddressSlot(#[expect(dead_code, reason = "held for its drop")]
 
 #[derive(Debug)]
 struct AddressSlotGuard {
-    limit: AddressLimit,
+    limit: AddressConnectionLimit,
     address: IpAddr,
 }
 
@@ -143,8 +143,8 @@ fn is_private_address(client: IpAddr) -> bool {
 mod tests {
     use super::*;
 
-    fn acquire_slot(
-        limit: &AddressLimit,
+    fn acquire_test_address_slot(
+        limit: &AddressConnectionLimit,
         client: &str,
         proxies: &TrustedProxies,
     ) -> Result<AddressSlot, AddressLimitReached> {
@@ -153,28 +153,31 @@ mod tests {
 
     #[test]
     fn each_client_address_has_its_own_limit() {
-        let (limit, proxies) = (AddressLimit::new(2, LimitHits::default()), TrustedProxies::default());
-        let first = acquire_slot(&limit, "203.0.113.9", &proxies).unwrap();
-        let _second = acquire_slot(&limit, "::ffff:203.0.113.9", &proxies).unwrap();
-        assert!(acquire_slot(&limit, "203.0.113.9", &proxies).is_err());
-        assert!(acquire_slot(&limit, "203.0.113.8", &proxies).is_ok());
+        let (limit, proxies) = (AddressConnectionLimit::new(2, LimitHits::default()), TrustedProxies::default());
+        let first = acquire_test_address_slot(&limit, "203.0.113.9", &proxies).unwrap();
+        let _second = acquire_test_address_slot(&limit, "::ffff:203.0.113.9", &proxies).unwrap();
+        assert!(acquire_test_address_slot(&limit, "203.0.113.9", &proxies).is_err());
+        assert!(acquire_test_address_slot(&limit, "203.0.113.8", &proxies).is_ok());
         drop(first);
-        assert!(acquire_slot(&limit, "203.0.113.9", &proxies).is_ok());
-        let _of_one_network =
-            ["2001:db8::1", "2001:db8::ffff:2"].map(|client| acquire_slot(&limit, client, &proxies).unwrap());
-        assert!(acquire_slot(&limit, "2001:db8::3", &proxies).is_err());
-        assert!(acquire_slot(&limit, "2001:db8:0:1::3", &proxies).is_ok());
+        assert!(acquire_test_address_slot(&limit, "203.0.113.9", &proxies).is_ok());
+        let _of_one_network = ["2001:db8::1", "2001:db8::ffff:2"]
+            .map(|client| acquire_test_address_slot(&limit, client, &proxies).unwrap());
+        assert!(acquire_test_address_slot(&limit, "2001:db8::3", &proxies).is_err());
+        assert!(acquire_test_address_slot(&limit, "2001:db8:0:1::3", &proxies).is_ok());
         assert_eq!(limit.0.lock().len(), 2, "addresses without connections are removed");
     }
 
     #[test]
     fn possible_balancer_is_exempt_from_the_limit() {
-        let limit = AddressLimit::new(0, LimitHits::default());
+        let limit = AddressConnectionLimit::new(0, LimitHits::default());
         for private in ["127.0.0.1", "10.0.0.1", "192.168.1.1", "100.64.0.1", "::1", "fd00::1"] {
-            assert!(acquire_slot(&limit, private, &TrustedProxies::default()).is_ok(), "{private} may be a balancer");
+            assert!(
+                acquire_test_address_slot(&limit, private, &TrustedProxies::default()).is_ok(),
+                "{private} may be a balancer"
+            );
         }
         let named = TrustedProxies::new(&["10.0.0.0/24".parse().unwrap()], "x-forwarded-for", false).unwrap();
-        assert!(acquire_slot(&limit, "10.0.0.1", &named).is_ok());
-        assert!(acquire_slot(&limit, "10.0.1.1", &named).is_err(), "known not to be a balancer");
+        assert!(acquire_test_address_slot(&limit, "10.0.0.1", &named).is_ok());
+        assert!(acquire_test_address_slot(&limit, "10.0.1.1", &named).is_err(), "known not to be a balancer");
     }
 }

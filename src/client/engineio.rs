@@ -17,12 +17,12 @@
 //!
 //! CORS headers are not added here: `http_connection` adds them to the responses, according to the setting `origins`.
 
-mod handshake;
-pub(crate) mod inherited;
+pub(crate) mod inherited_sessions;
 mod long_poll;
 mod polling;
 mod post_body;
-mod upgrade;
+mod websocket_handshake;
+mod websocket_upgrade;
 
 use std::{
     convert::Infallible,
@@ -45,10 +45,10 @@ use self::post_body::{POST_TIMEOUTS, PostError};
 use super::{
     address::ClientAddress,
     polling_id,
-    proxy::{Proxy, UPGRADING_STATUS},
+    proxy::{NODE_UPGRADING_HTTP_STATUS, Proxy},
     request::{
-        BAD_PROTOCOL, BAD_REQUEST, ProxiedMarker, RejectedHandshakeMarker, SessionOperation, SessionRequest,
-        UNKNOWN_SID, is_engineio_path, parse_session_request,
+        BAD_PROTOCOL_VERSION_ERROR, ENGINEIO_BAD_REQUEST_ERROR, EngineIoOperation, EngineIoRequest, ProxiedMarker,
+        RejectedHandshakeMarker, UNKNOWN_SID_ERROR, is_engineio_path, parse_engineio_request,
     },
     transport,
     transport::{
@@ -59,14 +59,14 @@ use super::{
     warnings,
 };
 use crate::workarounds::{
-    outbound::{Substitution, rewrite_open_packet},
-    probe_replay::ProbedWebSocket,
-    request_copy::copy_out_of_buffer,
-    synthetic_client::{close_session, session_uri},
+    outbound::{PacketSubstitution, rewrite_open_packet},
+    probe_replay::ProbeReplayingWebSocket,
+    request_copy::deep_copy_request_head,
+    synthetic_client::{engineio_session_uri, post_close_packet},
 };
 
 /// WebSocket that a polling client has switched to, with the request that names its session for socketioxide.
-type UpgradedWebSocket = (ProbedWebSocket<TokioIo<Upgraded>>, Request<()>);
+type UpgradedWebSocket = (ProbeReplayingWebSocket<TokioIo<Upgraded>>, Request<()>);
 
 /// The request layer; see the module. `S` is socketioxide's service. Requests that are not for Engine.IO go to `pages`,
 /// even those for paths below `/socket.io`, which socketioxide itself would not forward.
@@ -92,7 +92,7 @@ where
 {
     pub fn new(inner: S, pages: Router, transports: Transports, proxy: Proxy, max_payload: usize) -> Self {
         let closing = inner.clone();
-        let hangup = Arc::new(move |sid| close_session(closing.clone(), sid));
+        let hangup = Arc::new(move |sid| post_close_packet(closing.clone(), sid));
         Self { inner, pages, transports, proxy, max_payload, close_session: hangup }
     }
 
@@ -106,57 +106,58 @@ where
         let (Some(connection), Some(ClientAddress(client))) =
             (parts.extensions.get::<Connection>().cloned(), parts.extensions.get().copied())
         else {
-            return BAD_REQUEST.response();
+            return ENGINEIO_BAD_REQUEST_ERROR.response();
         };
-        let (id, node, secret, operation) = match parse_session_request(&parts) {
+        let (id, node, secret, operation) = match parse_engineio_request(&parts) {
             Err(refusal) => {
-                if refusal == BAD_PROTOCOL {
-                    warnings::warn_old_version(client);
+                if refusal == BAD_PROTOCOL_VERSION_ERROR {
+                    warnings::warn_old_engineio_version(client);
                 }
                 return refusal.response();
             }
-            Ok(SessionRequest::Open { .. }) if parts.extensions.get::<RejectedHandshakeMarker>().is_some() => {
+            Ok(EngineIoRequest::Open { .. }) if parts.extensions.get::<RejectedHandshakeMarker>().is_some() => {
                 return self.reject_websocket(parts, &connection);
             }
-            Ok(SessionRequest::Open { websocket }) => {
-                copy_out_of_buffer(&mut parts);
+            Ok(EngineIoRequest::Open { websocket }) => {
+                deep_copy_request_head(&mut parts);
                 return match websocket {
                     true => self.open_websocket(parts, &connection, client).await,
                     false => self.open_polling(parts, client).await,
                 };
             }
-            Ok(SessionRequest::Existing { id, node, sid, operation }) => (id.to_owned(), node, sid, operation),
+            Ok(EngineIoRequest::Existing { id, node, sid, operation }) => (id.to_owned(), node, sid, operation),
         };
         let proxied = parts.extensions.get::<ProxiedMarker>().is_some();
         let elsewhere = node != self.proxy.node_id();
-        let found = self.transports.get(secret).filter(|(_, transport)| !elsewhere && !transport.is_closed());
+        let found =
+            self.transports.find_polling_session(secret).filter(|(_, transport)| !elsewhere && !transport.is_closed());
         // A request that another node forwarded is never forwarded again.
         if found.is_none() && (!elsewhere || proxied) {
-            return UNKNOWN_SID.response();
+            return UNKNOWN_SID_ERROR.response();
         }
         if let Some((_, transport)) = &found {
-            transport.wait_until_available(operation == SessionOperation::Wait).await;
+            transport.wait_until_restored(operation == EngineIoOperation::Wait).await;
         }
         // This guard marks the session as busy with a post until the request has its response.
-        let _posting = match found.as_ref().filter(|_| operation == SessionOperation::Post) {
+        let _posting = match found.as_ref().filter(|_| operation == EngineIoOperation::Post) {
             None => None,
             Some((_, transport)) => match transport.begin_post() {
                 Ok(posting) => Some(posting),
-                Err(PollingError::Paused) if proxied => return empty_response(UPGRADING_STATUS),
+                Err(PollingError::Paused) if proxied => return empty_response(NODE_UPGRADING_HTTP_STATUS),
                 // A client does not retry a post, and later packets would follow a gap.
                 Err(why) => {
                     transport.cut();
                     return if why == PollingError::Paused {
-                        UNKNOWN_SID.response()
+                        UNKNOWN_SID_ERROR.response()
                     } else {
                         empty_response(StatusCode::BAD_REQUEST)
                     };
                 }
             },
         };
-        let bytes_max = found.as_ref().map_or(self.max_payload, |(_, transport)| transport.packet_max());
+        let bytes_max = found.as_ref().map_or(self.max_payload, |(_, transport)| transport.packet_bytes_max());
         let body = match operation {
-            SessionOperation::Post => match post_body::read(body, bytes_max, POST_TIMEOUTS).await {
+            EngineIoOperation::Post => match post_body::read_post_body(body, bytes_max, POST_TIMEOUTS).await {
                 Ok(body) => body,
                 Err(why) => {
                     // The packets of this post are lost, so the transport ends: later packets would follow a gap.
@@ -174,20 +175,22 @@ where
                     return why.response(bytes_max);
                 }
             },
-            SessionOperation::Poll | SessionOperation::Upgrade | SessionOperation::Release | SessionOperation::Wait => {
-                Bytes::new()
-            }
+            EngineIoOperation::Poll
+            | EngineIoOperation::Upgrade
+            | EngineIoOperation::Release
+            | EngineIoOperation::Wait => Bytes::new(),
         };
         let Some((sid, transport)) = found else {
             return self.proxy.forward(node, &id, Request::from_parts(parts, Full::new(body)), client).await;
         };
-        parts.uri = session_uri(if operation == SessionOperation::Upgrade { "websocket" } else { "polling" }, sid);
+        parts.uri =
+            engineio_session_uri(if operation == EngineIoOperation::Upgrade { "websocket" } else { "polling" }, sid);
         match operation {
-            SessionOperation::Poll => {
+            EngineIoOperation::Poll => {
                 self.handle_poll(transport, Request::from_parts(parts, Full::default()), &connection, proxied).await
             }
-            SessionOperation::Post => self.handle_post(transport, parts, body).await,
-            SessionOperation::Upgrade => self.handle_upgrade(
+            EngineIoOperation::Post => self.handle_post(transport, parts, body).await,
+            EngineIoOperation::Upgrade => self.handle_websocket_upgrade(
                 transport,
                 Request::from_parts(parts, Full::default()),
                 sid,
@@ -195,8 +198,8 @@ where
                 client,
                 proxied,
             ),
-            SessionOperation::Release => self.proxy.handle_release(transport).await,
-            SessionOperation::Wait => empty_response(StatusCode::OK),
+            EngineIoOperation::Release => self.proxy.handle_release(transport).await,
+            EngineIoOperation::Wait => empty_response(StatusCode::OK),
         }
     }
 
@@ -208,12 +211,12 @@ where
     ) -> Response<Body> {
         let transport =
             self.transports.open(InitialTransport::WebSocket, client, self.max_payload, self.close_session.clone());
-        transport.set_slot(parts.extensions.remove());
-        transport.editor().substitute(Substitution::MaxPayload(self.max_payload));
+        transport.set_address_slot(parts.extensions.remove());
+        transport.outbound_editor().add_substitution(PacketSubstitution::MaxPayload(self.max_payload));
         parts.extensions.insert(TransportGuard::new(transport.clone()));
         transport.attach_websocket(connection, client, false);
         let mut protocol = HeaderMap::new();
-        handshake::choose_subprotocol(&parts.headers, &mut protocol);
+        websocket_handshake::choose_subprotocol(&parts.headers, &mut protocol);
         let Ok(mut response) = self.inner.call(Request::from_parts(parts, Full::default())).await;
         match response.status() {
             StatusCode::SWITCHING_PROTOCOLS => connection.hold_handshake_response(),
@@ -229,31 +232,32 @@ where
         };
         let transport =
             self.transports.open(InitialTransport::Polling, client, self.max_payload, self.close_session.clone());
-        transport.set_pending_permit(permit);
-        transport.set_slot(parts.extensions.remove());
+        transport.set_pending_session_permit(permit);
+        transport.set_address_slot(parts.extensions.remove());
         parts.extensions.insert(TransportGuard::new(transport.clone()));
         let Ok(response) = self.inner.call(Request::from_parts(parts, Full::default())).await;
         let Ok(body) = response.into_body().collect().await.map(|body| body.to_bytes()) else {
-            return BAD_REQUEST.response();
+            return ENGINEIO_BAD_REQUEST_ERROR.response();
         };
         let secret = Sid::new();
-        let id = polling_id::encode(self.proxy.node_id(), secret);
+        let id = polling_id::encode_polling_id(self.proxy.node_id(), secret);
         let Some((internal, open)) = rewrite_open_packet(&body, self.max_payload, |_| id.clone()) else {
-            return BAD_REQUEST.response();
+            return ENGINEIO_BAD_REQUEST_ERROR.response();
         };
-        transport.register_ids(PollingIds { secret, internal });
+        transport.register_polling_ids(PollingIds { secret, internal });
         let length = open.len();
-        long_poll::text_response(Body::from(open), length)
+        long_poll::uncached_text_response(Body::from(open), length)
     }
 
     /// Rejects a WebSocket for a transient reason, in a way that makes the client retry.
     fn reject_websocket(&self, mut parts: Parts, connection: &Connection) -> Response<Body> {
         let upgrade = parts.extensions.remove::<OnUpgrade>();
-        let (Some(response), Some(upgrade)) = (handshake::websocket_accept_response(&parts.headers), upgrade) else {
-            return BAD_REQUEST.response();
+        let (Some(response), Some(upgrade)) = (websocket_handshake::websocket_accept_response(&parts.headers), upgrade)
+        else {
+            return ENGINEIO_BAD_REQUEST_ERROR.response();
         };
         connection.hold_handshake_response();
-        self.transports.spawn_upgrade(handshake::open_and_close_websocket(upgrade));
+        self.transports.spawn_websocket_upgrade(websocket_handshake::open_and_close_websocket(upgrade));
         response
     }
 }

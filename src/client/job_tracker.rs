@@ -51,16 +51,16 @@ impl JobTracker {
     }
 
     /// Waits for the jobs that run at the time of this call. Later ones do not make the wait longer.
-    pub fn wait_for_running(&self) -> impl Future<Output = ()> + Send + Sync + use<> {
-        self.clone().wait_for_jobs_below(self.0.jobs.lock().next_number)
+    pub fn wait_for_current_jobs(&self) -> impl Future<Output = ()> + Send + Sync + use<> {
+        self.clone().wait_for_jobs_before_id(self.0.jobs.lock().next_number)
     }
 
     /// Waits for a moment at which no job runs.
     pub async fn wait_until_idle(&self) {
-        self.clone().wait_for_jobs_below(u64::MAX).await;
+        self.clone().wait_for_jobs_before_id(u64::MAX).await;
     }
 
-    async fn wait_for_jobs_below(self, below: u64) {
+    async fn wait_for_jobs_before_id(self, below: u64) {
         loop {
             let ended = self.0.ended.notified();
             if self.0.jobs.lock().running.first().is_none_or(|first| *first >= below) {
@@ -97,10 +97,10 @@ pub struct ClientAppWork {
 impl ClientAppWork {
     /// Records that an ack is requested from the client.
     pub fn expect_ack(&self, timeout: Duration) {
-        const ACK_TIMEOUT_MAX: Duration = Duration::from_secs(86_400);
+        const CLIENT_ACK_TIMEOUT_MAX: Duration = Duration::from_secs(86_400);
         let now = Instant::now();
         self.expire_acks(now);
-        let (mut acks, deadline) = (self.acks.lock(), now + timeout.min(ACK_TIMEOUT_MAX));
+        let (mut acks, deadline) = (self.acks.lock(), now + timeout.min(CLIENT_ACK_TIMEOUT_MAX));
         let index = acks.partition_point(|(other, _)| *other <= deadline);
         acks.insert(index, (deadline, self.handlers.begin()));
     }
@@ -143,7 +143,7 @@ mod tests {
     fn later_jobs_do_not_make_a_wait_longer() {
         let work = JobTracker::default();
         let (first, second) = (work.begin(), work.begin());
-        let mut running = Box::pin(work.wait_for_running());
+        let mut running = Box::pin(work.wait_for_current_jobs());
         let _later = work.begin();
         drop(second);
         assert_eq!((&mut running).now_or_never(), None);

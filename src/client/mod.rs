@@ -30,13 +30,13 @@ mod warnings;
 
 pub use self::{
     accept::{
-        admission::AdmissionGate,
         balancer_probes::BalancerProbes,
-        listener::{ConnectionSources, PortLimits, serve},
+        health_and_admission::AdmissionGate,
+        listener::{ClientPortLimits, ConnectionSources, serve_client_port},
         origins::AllowedOrigins,
     },
     address::TrustedProxies,
-    address_limit::AddressLimit,
+    address_limit::AddressConnectionLimit,
     proxy::Proxy,
     transport::{
         Transport,

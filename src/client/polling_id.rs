@@ -7,21 +7,21 @@
 use socketioxide::socket::Sid;
 
 /// Length of the prefix in characters: a node's id in base 16.
-const NODE_PREFIX_LEN: usize = 16;
+const POLLING_ID_NODE_PREFIX_LEN: usize = 16;
 /// Length of a secret id in characters.
-const SID_LEN: usize = 16;
+const POLLING_SECRET_LEN: usize = 16;
 
 /// Builds the id that clients see.
-pub fn encode(node: u64, sid: Sid) -> String {
+pub fn encode_polling_id(node: u64, sid: Sid) -> String {
     format!("{node:016x}{sid}")
 }
 
-/// Splits an id into the node and the session's secret id on that node. `None` if the id was not made by [`encode`].
-pub fn parse(id: &str) -> Option<(u64, Sid)> {
-    if id.len() != NODE_PREFIX_LEN + SID_LEN || !id.is_ascii() {
+/// Splits an id into the node and the session's secret id on that node. `None` if the id was not made by [`encode_polling_id`].
+pub fn parse_polling_id(id: &str) -> Option<(u64, Sid)> {
+    if id.len() != POLLING_ID_NODE_PREFIX_LEN + POLLING_SECRET_LEN || !id.is_ascii() {
         return None;
     }
-    let (prefix, sid) = id.split_at(NODE_PREFIX_LEN);
+    let (prefix, sid) = id.split_at(POLLING_ID_NODE_PREFIX_LEN);
     let node = u64::from_str_radix(prefix, 16).ok()?;
     // Each session has exactly one id, so a plus sign and capital letters are refused.
     (format!("{node:016x}") == prefix).then_some((node, sid.parse().ok()?))
@@ -35,20 +35,28 @@ mod tests {
     fn encoded_id_parses_to_its_node_and_sid() {
         for node in [0, 1, 0xdead_beef, u64::MAX] {
             let sid = Sid::new();
-            assert_eq!(parse(&encode(node, sid)), Some((node, sid)));
+            assert_eq!(parse_polling_id(&encode_polling_id(node, sid)), Some((node, sid)));
         }
     }
 
     #[test]
-    fn malformed_id_is_rejected() {
-        let id = encode(0xabc, Sid::new());
-        let upper = id[..NODE_PREFIX_LEN].to_uppercase() + &id[NODE_PREFIX_LEN..];
+    fn malformed_polling_id_is_rejected() {
+        let id = encode_polling_id(0xabc, Sid::new());
+        let upper = id[..POLLING_ID_NODE_PREFIX_LEN].to_uppercase() + &id[POLLING_ID_NODE_PREFIX_LEN..];
         let plus = format!("+{}", &id[1..]);
         let long = format!("{id}0");
-        for wrong in
-            ["", "0", &id[1..], &id[NODE_PREFIX_LEN..], &long, &upper, &plus, &id.replace(&id[20..21], "!"), "é"]
-        {
-            assert_eq!(parse(wrong), None, "{wrong}");
+        for wrong in [
+            "",
+            "0",
+            &id[1..],
+            &id[POLLING_ID_NODE_PREFIX_LEN..],
+            &long,
+            &upper,
+            &plus,
+            &id.replace(&id[20..21], "!"),
+            "é",
+        ] {
+            assert_eq!(parse_polling_id(wrong), None, "{wrong}");
         }
     }
 }

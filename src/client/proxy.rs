@@ -22,9 +22,9 @@
 //! except in an upgrade in place. Clients that set `transports: ["websocket"]` never have a proxied one.
 
 mod drain;
-mod probe;
-mod retry;
+mod liveness_probe;
 pub(super) mod tunnel;
+mod upgrade_retry;
 mod websocket;
 
 use std::{
@@ -47,12 +47,12 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-pub(super) use self::retry::UPGRADING_STATUS;
-pub use self::tunnel::DialFn;
-use self::tunnel::{TunnelBody, TunnelPool, prepare_client_response, prepare_tunnel_request};
-pub(crate) use self::websocket::ProxiedWebSocket;
+pub use self::tunnel::DialPeerFn;
+use self::tunnel::{TunnelBody, TunnelPool, prepare_tunnel_request, strip_tunnel_headers};
+pub(super) use self::upgrade_retry::NODE_UPGRADING_HTTP_STATUS;
+pub(crate) use self::websocket::DetachedProxiedWebSocket;
 use super::{
-    request::UNKNOWN_SID,
+    request::UNKNOWN_SID_ERROR,
     transport::{
         Transport,
         connection::{Connection, DetachedConnection},
@@ -68,7 +68,7 @@ pub type CloseTransportFn = Arc<dyn Fn(Transport) -> BoxFuture<'static, ()> + Se
 pub struct ProxyCallbacks {
     /// This node's id, which is the prefix of its polling ids.
     pub node_id: u64,
-    pub dial: DialFn,
+    pub dial: DialPeerFn,
     /// True if a node is up, as far as the cluster knows.
     pub is_up: Arc<dyn Fn(u64) -> bool + Send + Sync>,
     pub close_transport: CloseTransportFn,
@@ -82,20 +82,20 @@ struct ProxyInner {
     callbacks: ProxyCallbacks,
     tunnels: TunnelPool,
     in_flight: Mutex<HashMap<u64, ProxiedRequest>>,
-    watched: Mutex<HashMap<u64, WatchedNode>>,
+    watched: Mutex<HashMap<u64, WatchedProxyTarget>>,
     next_key: AtomicU64,
     tasks: TaskTracker,
     stop: CancellationToken,
     /// Checks whether a node has just announced its upgrade in place.
-    is_upgrading: OnceLock<retry::IsUpgradingFn>,
+    is_upgrading: OnceLock<upgrade_retry::IsNodeUpgradingFn>,
     /// Cancelled when the WebSockets have to stop for an upgrade in place.
     detach_signal: CancellationToken,
     /// Receives the WebSockets that have stopped.
-    detached_tx: OnceLock<mpsc::UnboundedSender<ProxiedWebSocket<DetachedConnection>>>,
+    detached_tx: OnceLock<mpsc::UnboundedSender<DetachedProxiedWebSocket<DetachedConnection>>>,
 }
 
 /// A node to which requests or WebSockets are in flight.
-struct WatchedNode {
+struct WatchedProxyTarget {
     in_flight_count: usize,
     /// Cancelled when the node does not respond, or when nothing is in flight to it any more.
     watch_ended: CancellationToken,
@@ -106,11 +106,11 @@ struct WatchedNode {
 struct ProxiedRequest {
     target_node: u64,
     id: String,
-    kind: TrafficKind,
+    kind: ProxiedTrafficKind,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum TrafficKind {
+enum ProxiedTrafficKind {
     Request,
     /// A WebSocket that this node does not encrypt. It can be kept in an upgrade in place.
     PlainWebSocket,
@@ -140,7 +140,7 @@ impl Proxy {
 
     /// The proxy of a node that is alone in its cluster.
     pub fn standalone(node_id: u64) -> Self {
-        let dial: DialFn = Arc::new(|_| Box::pin(std::future::ready(Err(io::ErrorKind::HostUnreachable.into()))));
+        let dial: DialPeerFn = Arc::new(|_| Box::pin(std::future::ready(Err(io::ErrorKind::HostUnreachable.into()))));
         let close_transport: CloseTransportFn =
             Arc::new(|transport| Box::pin(async move { transport.close_gracefully().await }));
         Self::new(ProxyCallbacks { node_id, dial, is_up: Arc::new(|_| false), close_transport })
@@ -153,15 +153,15 @@ impl Proxy {
 
     /// Number of WebSockets that this node proxies to others.
     pub fn websocket_count(&self) -> usize {
-        self.count_matching(|kind| kind != TrafficKind::Request)
+        self.count_in_flight_by_kind(|kind| kind != ProxiedTrafficKind::Request)
     }
 
     /// Number of proxied WebSockets that this node encrypts.
     pub(crate) fn tls_websocket_count(&self) -> usize {
-        self.count_matching(|kind| kind == TrafficKind::TlsWebSocket)
+        self.count_in_flight_by_kind(|kind| kind == ProxiedTrafficKind::TlsWebSocket)
     }
 
-    fn count_matching(&self, counts: impl Fn(TrafficKind) -> bool) -> usize {
+    fn count_in_flight_by_kind(&self, counts: impl Fn(ProxiedTrafficKind) -> bool) -> usize {
         self.0.in_flight.lock().values().filter(|in_flight| counts(in_flight.kind)).count()
     }
 
@@ -174,27 +174,27 @@ impl Proxy {
         client: SocketAddr,
     ) -> Response<Body> {
         if !(self.0.callbacks.is_up)(to) && !self.is_upgrading(to) {
-            return UNKNOWN_SID.response();
+            return UNKNOWN_SID_ERROR.response();
         }
         match self.forward_with_retry(to, id, request, client).await {
             Ok(response) => response,
             Err(why) => {
                 tracing::debug!(node = %format_args!("{to:016x}"), "a request was not forwarded: {why}");
-                UNKNOWN_SID.response()
+                UNKNOWN_SID_ERROR.response()
             }
         }
     }
 
     async fn forward_once(
         &self,
-        in_flight: InFlightGuard,
+        in_flight: ProxiedRequestGuard,
         mut request: Request<Full<Bytes>>,
         client: SocketAddr,
     ) -> Result<Response<Body>, axum::BoxError> {
         let to = in_flight.target_node;
         let mut tunnel = self.0.tunnels.get(to).await?;
         let from = request.extensions_mut().remove::<OnUpgrade>();
-        let is_plain = request.extensions().get().is_some_and(Connection::is_plain);
+        let is_plain = request.extensions().get().is_some_and(Connection::is_unencrypted);
         let mut response = tokio::select! {
             response = tunnel.send_request(prepare_tunnel_request(request, client)) => response?,
             () = in_flight.watch_ended.cancelled() => return Err("its node does not respond".into()),
@@ -202,15 +202,19 @@ impl Proxy {
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             let (parts, body) = response.into_parts();
             let body = TunnelBody::new(body, self.0.tunnels.clone(), to, tunnel, in_flight);
-            return Ok(Response::from_parts(prepare_client_response(parts), Body::new(body)));
+            return Ok(Response::from_parts(strip_tunnel_headers(parts), Body::new(body)));
         }
         let from = from.ok_or("it was not an upgrade")?;
         let upstream = hyper::upgrade::on(&mut response);
         let (proxy, stop) = (self.clone(), self.0.stop.clone());
-        in_flight.set_kind(if is_plain { TrafficKind::PlainWebSocket } else { TrafficKind::TlsWebSocket });
+        in_flight.set_kind(if is_plain {
+            ProxiedTrafficKind::PlainWebSocket
+        } else {
+            ProxiedTrafficKind::TlsWebSocket
+        });
         self.0.tasks.spawn(stop.run_until_cancelled_owned(async move {
             if let (Ok(downstream), Ok(upstream)) = tokio::join!(from, upstream)
-                && let Err(error) = proxy.serve_upgraded(downstream, upstream, in_flight).await
+                && let Err(error) = proxy.serve_upgraded_websocket(downstream, upstream, in_flight).await
             {
                 tracing::debug!(%error, "a proxied WebSocket ended at its start");
             }
@@ -219,7 +223,7 @@ impl Proxy {
     }
 
     /// Sends a request, waits for the whole response, and discards it.
-    async fn round_trip(&self, node: u64, request: Request<Full<Bytes>>) -> Result<(), axum::BoxError> {
+    async fn send_and_discard_response(&self, node: u64, request: Request<Full<Bytes>>) -> Result<(), axum::BoxError> {
         let mut tunnel = self.0.tunnels.get(node).await?;
         let response = tunnel.send_request(request).await?;
         response.into_body().collect().await?;
@@ -230,7 +234,7 @@ impl Proxy {
     /// Sends a control request of this node about the session `id`, and waits for the response.
     async fn send_control(&self, method: Method, to: u64, id: &str) -> Result<(), axum::BoxError> {
         let uri = format!("{SOCKET_IO_PATH}/?EIO=4&transport=polling&sid={id}");
-        self.round_trip(to, Request::builder().method(method).uri(uri).body(Full::default())?).await
+        self.send_and_discard_response(to, Request::builder().method(method).uri(uri).body(Full::default())?).await
     }
 
     /// Number of proxied requests and WebSockets that are in flight.
@@ -250,31 +254,33 @@ impl Proxy {
         self.0.tasks.wait().await;
     }
 
-    fn register(&self, in_flight: ProxiedRequest) -> InFlightGuard {
+    fn register_in_flight(&self, in_flight: ProxiedRequest) -> ProxiedRequestGuard {
         let key = self.0.next_key.fetch_add(1, Relaxed);
         let to = in_flight.target_node;
         self.0.in_flight.lock().insert(key, in_flight);
         let mut watched = self.0.watched.lock();
         let watch = watched.entry(to).or_insert_with(|| {
             let (watch_ended, stop) = (CancellationToken::new(), self.0.stop.clone());
-            self.0.tasks.spawn(stop.run_until_cancelled_owned(self.clone().watch_node(to, watch_ended.clone())));
-            WatchedNode { in_flight_count: 0, watch_ended }
+            self.0
+                .tasks
+                .spawn(stop.run_until_cancelled_owned(self.clone().watch_node_liveness(to, watch_ended.clone())));
+            WatchedProxyTarget { in_flight_count: 0, watch_ended }
         });
         watch.in_flight_count += 1;
-        InFlightGuard { proxy: self.clone(), key, target_node: to, watch_ended: watch.watch_ended.clone() }
+        ProxiedRequestGuard { proxy: self.clone(), key, target_node: to, watch_ended: watch.watch_ended.clone() }
     }
 }
 
 /// An entry in the table of proxied requests and WebSockets. Dropping this removes the entry.
-struct InFlightGuard {
+struct ProxiedRequestGuard {
     proxy: Proxy,
     key: u64,
     target_node: u64,
     watch_ended: CancellationToken,
 }
 
-impl InFlightGuard {
-    fn set_kind(&self, kind: TrafficKind) {
+impl ProxiedRequestGuard {
+    fn set_kind(&self, kind: ProxiedTrafficKind) {
         if let Some(in_flight) = self.proxy.0.in_flight.lock().get_mut(&self.key) {
             in_flight.kind = kind;
         }
@@ -286,7 +292,7 @@ impl InFlightGuard {
     }
 }
 
-impl Drop for InFlightGuard {
+impl Drop for ProxiedRequestGuard {
     fn drop(&mut self) {
         self.proxy.0.in_flight.lock().remove(&self.key);
         let mut watched = self.proxy.0.watched.lock();

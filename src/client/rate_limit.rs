@@ -12,7 +12,7 @@ use std::{
 
 use crate::limits::{
     limit_hits::{ClientLimit, LimitHits},
-    rate::{Rate, RateMeter},
+    rate::{RateLimit, RateMeter},
 };
 
 /// Size of a burst of events, in seconds at the allowed rate.
@@ -20,41 +20,41 @@ const EVENT_BURST_SECONDS: u64 = 10;
 /// Smallest burst of events, whatever the rate.
 const EVENT_BURST_MIN: u64 = 1000;
 /// Factor by which the packets of a throttled client are read faster than its events are handled.
-const READ_RATE_FACTOR: u64 = 4;
+const THROTTLED_READ_RATE_FACTOR: u64 = 4;
 /// Longest delay before the next read from a client.
-const READ_DELAY_MAX: Duration = Duration::from_secs(5);
+const READ_THROTTLE_DELAY_MAX: Duration = Duration::from_secs(5);
 /// Shortest delay that is worth a timer.
-const READ_DELAY_MIN: Duration = Duration::from_millis(10);
+const READ_THROTTLE_DELAY_MIN: Duration = Duration::from_millis(10);
 
 /// Rates at which each client of a node may send. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct ClientRates(Arc<ClientRatesInner>);
+pub struct ClientRateLimits(Arc<ClientRateLimitsInner>);
 
 #[derive(Debug)]
-struct ClientRatesInner {
+struct ClientRateLimitsInner {
     /// Rate at which packets are read.
-    packets: Rate,
+    packets: RateLimit,
     /// Rate at which events are handled.
-    events: Rate,
-    bytes: Rate,
+    events: RateLimit,
+    bytes: RateLimit,
     limit_hits: LimitHits,
 }
 
-impl ClientRates {
+impl ClientRateLimits {
     /// Allows this many events and bytes per second.
     pub fn new(events: usize, bytes: usize, limit_hits: LimitHits) -> Self {
         let (events, bytes) = (events as u64, bytes as u64);
         let burst = events.saturating_mul(EVENT_BURST_SECONDS).max(EVENT_BURST_MIN);
-        Self(Arc::new(ClientRatesInner {
-            packets: Rate { per_second: events.saturating_mul(READ_RATE_FACTOR), burst: burst / 2 },
-            events: Rate { per_second: events, burst },
-            bytes: Rate { per_second: bytes, burst: bytes },
+        Self(Arc::new(ClientRateLimitsInner {
+            packets: RateLimit { per_second: events.saturating_mul(THROTTLED_READ_RATE_FACTOR), burst: burst / 2 },
+            events: RateLimit { per_second: events, burst },
+            bytes: RateLimit { per_second: bytes, burst: bytes },
             limit_hits,
         }))
     }
 }
 
-impl Default for ClientRates {
+impl Default for ClientRateLimits {
     fn default() -> Self {
         Self::new(1000, 8 << 20, LimitHits::default())
     }
@@ -63,14 +63,14 @@ impl Default for ClientRates {
 /// Amounts that one client has sent lately, measured against the allowed rates.
 #[derive(Debug)]
 pub struct ClientRateLimiter {
-    rates: ClientRates,
+    rates: ClientRateLimits,
     packets: RateMeter,
     events: RateMeter,
     bytes: RateMeter,
 }
 
 impl ClientRateLimiter {
-    pub fn new(rates: ClientRates) -> Self {
+    pub fn new(rates: ClientRateLimits) -> Self {
         Self { rates, packets: RateMeter::default(), events: RateMeter::default(), bytes: RateMeter::default() }
     }
 
@@ -79,8 +79,10 @@ impl ClientRateLimiter {
     pub fn record_read(&self, packets: usize, bytes: usize, now: Instant) -> Option<Duration> {
         let rates = &self.rates.0;
         let delay = |meter: &RateMeter, amount, rate, limit| {
-            let delay = meter.spend(amount as u64, rate, READ_DELAY_MAX, now).unwrap_or(READ_DELAY_MAX);
-            let delay = Some(delay).filter(|delay| *delay >= READ_DELAY_MIN)?;
+            let delay = meter
+                .spend_and_get_delay(amount as u64, rate, READ_THROTTLE_DELAY_MAX, now)
+                .unwrap_or(READ_THROTTLE_DELAY_MAX);
+            let delay = Some(delay).filter(|delay| *delay >= READ_THROTTLE_DELAY_MIN)?;
             rates.limit_hits.record(limit);
             Some(delay)
         };
@@ -91,7 +93,7 @@ impl ClientRateLimiter {
     /// Counts an event. Returns false if it exceeds the rate and must be refused.
     pub fn admit_event(&self, now: Instant) -> bool {
         let rates = &self.rates.0;
-        let admitted = self.events.spend(1, rates.events, Duration::ZERO, now).is_some();
+        let admitted = self.events.spend_and_get_delay(1, rates.events, Duration::ZERO, now).is_some();
         if !admitted {
             rates.limit_hits.record(ClientLimit::Events);
         }
@@ -105,7 +107,8 @@ mod tests {
 
     #[test]
     fn reads_are_throttled_before_events_are_refused() {
-        let (limiter, now) = (ClientRateLimiter::new(ClientRates::new(10, 1000, LimitHits::default())), Instant::now());
+        let (limiter, now) =
+            (ClientRateLimiter::new(ClientRateLimits::new(10, 1000, LimitHits::default())), Instant::now());
         let delay = |limiter: &ClientRateLimiter, packets, bytes| {
             limiter.record_read(packets, bytes, now).map(|delay| delay.as_millis())
         };
@@ -117,7 +120,7 @@ mod tests {
         );
         let limiter = ClientRateLimiter::new(limiter.rates);
         assert_eq!([delay(&limiter, 0, 900), delay(&limiter, 0, 600)], [None, Some(500)]);
-        assert_eq!(limiter.record_read(0, 1 << 30, now), Some(READ_DELAY_MAX), "never longer");
-        assert_eq!(limiter.rates.0.limit_hits.counter().with_label_values(&["bytes"]).get(), 2);
+        assert_eq!(limiter.record_read(0, 1 << 30, now), Some(READ_THROTTLE_DELAY_MAX), "never longer");
+        assert_eq!(limiter.rates.0.limit_hits.prometheus_counter().with_label_values(&["bytes"]).get(), 2);
     }
 }

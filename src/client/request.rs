@@ -20,7 +20,7 @@ use crate::packet::SOCKET_IO_PATH;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ProxiedMarker;
 
-/// Marks a WebSocket handshake that is not admitted. `client/engineio/handshake.rs` responds to it.
+/// Marks a WebSocket handshake that is not admitted. `client/engineio/websocket_handshake.rs` responds to it.
 #[derive(Clone, Copy)]
 pub(super) struct RejectedHandshakeMarker;
 
@@ -30,10 +30,12 @@ pub(super) struct EngineIoError(&'static str);
 
 pub(super) const UNKNOWN_TRANSPORT: EngineIoError = EngineIoError(r#"{"code":0,"message":"Transport unknown"}"#);
 /// This error makes a stock client open a new session and recover.
-pub(super) const UNKNOWN_SID: EngineIoError = EngineIoError(r#"{"code":1,"message":"Session ID unknown"}"#);
-pub(super) const BAD_METHOD: EngineIoError = EngineIoError(r#"{"code":2,"message":"Bad handshake method"}"#);
-pub(super) const BAD_REQUEST: EngineIoError = EngineIoError(r#"{"code":3,"message":"Bad request"}"#);
-pub(super) const BAD_PROTOCOL: EngineIoError = EngineIoError(r#"{"code":5,"message":"Unsupported protocol version"}"#);
+pub(super) const UNKNOWN_SID_ERROR: EngineIoError = EngineIoError(r#"{"code":1,"message":"Session ID unknown"}"#);
+pub(super) const BAD_HANDSHAKE_METHOD_ERROR: EngineIoError =
+    EngineIoError(r#"{"code":2,"message":"Bad handshake method"}"#);
+pub(super) const ENGINEIO_BAD_REQUEST_ERROR: EngineIoError = EngineIoError(r#"{"code":3,"message":"Bad request"}"#);
+pub(super) const BAD_PROTOCOL_VERSION_ERROR: EngineIoError =
+    EngineIoError(r#"{"code":5,"message":"Unsupported protocol version"}"#);
 
 impl EngineIoError {
     pub fn response(self) -> Response<Body> {
@@ -45,13 +47,13 @@ impl EngineIoError {
 }
 
 /// A parsed request: it opens a session, or is an operation on an existing one.
-pub(super) enum SessionRequest<'a> {
+pub(super) enum EngineIoRequest<'a> {
     Open { websocket: bool },
-    Existing { id: &'a str, node: u64, sid: Sid, operation: SessionOperation },
+    Existing { id: &'a str, node: u64, sid: Sid, operation: EngineIoOperation },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum SessionOperation {
+pub(super) enum EngineIoOperation {
     Poll,
     Post,
     Upgrade,
@@ -89,34 +91,34 @@ pub(crate) fn is_transport_param_first(uri: &Uri) -> bool {
 }
 
 /// Determines the operation of a request, or returns the reason for refusing it.
-pub(super) fn parse_session_request(parts: &Parts) -> Result<SessionRequest<'_>, EngineIoError> {
+pub(super) fn parse_engineio_request(parts: &Parts) -> Result<EngineIoRequest<'_>, EngineIoError> {
     let websocket = match query_param(&parts.uri, "transport") {
         Some("polling") => false,
         Some("websocket") => true,
         _ => return Err(UNKNOWN_TRANSPORT),
     };
-    let Some(id) = query_param(&parts.uri, "sid") else { return parse_open_request(parts, websocket) };
-    let (node, sid) = polling_id::parse(id).ok_or(UNKNOWN_SID)?;
+    let Some(id) = query_param(&parts.uri, "sid") else { return parse_session_open_request(parts, websocket) };
+    let (node, sid) = polling_id::parse_polling_id(id).ok_or(UNKNOWN_SID_ERROR)?;
     let operation = match (websocket, &parts.method) {
-        (_, &Method::DELETE) if parts.extensions.get::<ProxiedMarker>().is_some() => SessionOperation::Release,
-        (_, &Method::HEAD) if parts.extensions.get::<ProxiedMarker>().is_some() => SessionOperation::Wait,
-        (false, &Method::GET) => SessionOperation::Poll,
-        (false, &Method::POST) => SessionOperation::Post,
-        (true, &Method::GET) if is_websocket_handshake(&parts.headers) => SessionOperation::Upgrade,
-        _ => return Err(BAD_REQUEST),
+        (_, &Method::DELETE) if parts.extensions.get::<ProxiedMarker>().is_some() => EngineIoOperation::Release,
+        (_, &Method::HEAD) if parts.extensions.get::<ProxiedMarker>().is_some() => EngineIoOperation::Wait,
+        (false, &Method::GET) => EngineIoOperation::Poll,
+        (false, &Method::POST) => EngineIoOperation::Post,
+        (true, &Method::GET) if is_websocket_handshake(&parts.headers) => EngineIoOperation::Upgrade,
+        _ => return Err(ENGINEIO_BAD_REQUEST_ERROR),
     };
-    Ok(SessionRequest::Existing { id, node, sid, operation })
+    Ok(EngineIoRequest::Existing { id, node, sid, operation })
 }
 
-fn parse_open_request(parts: &Parts, websocket: bool) -> Result<SessionRequest<'_>, EngineIoError> {
+fn parse_session_open_request(parts: &Parts, websocket: bool) -> Result<EngineIoRequest<'_>, EngineIoError> {
     match () {
-        () if parts.method != Method::GET => Err(BAD_METHOD),
-        () if websocket && !is_websocket_handshake(&parts.headers) => Err(BAD_REQUEST),
+        () if parts.method != Method::GET => Err(BAD_HANDSHAKE_METHOD_ERROR),
+        () if websocket && !is_websocket_handshake(&parts.headers) => Err(ENGINEIO_BAD_REQUEST_ERROR),
         // Version 4 is the one that stock clients have spoken since 2020.
-        () if query_param(&parts.uri, "EIO") != Some("4") => Err(BAD_PROTOCOL),
+        () if query_param(&parts.uri, "EIO") != Some("4") => Err(BAD_PROTOCOL_VERSION_ERROR),
         // Nodes forward only requests of existing sessions.
-        () if parts.extensions.get::<ProxiedMarker>().is_some() => Err(BAD_REQUEST),
-        () => Ok(SessionRequest::Open { websocket }),
+        () if parts.extensions.get::<ProxiedMarker>().is_some() => Err(ENGINEIO_BAD_REQUEST_ERROR),
+        () => Ok(EngineIoRequest::Open { websocket }),
     }
 }
 

@@ -13,9 +13,9 @@
 //!   packets are lost.
 
 pub mod connection;
-mod pause;
-mod polling;
-mod queue;
+mod polling_pause;
+mod polling_state;
+mod send_queue;
 pub mod stream;
 pub mod table;
 pub(super) mod tls_stream;
@@ -39,21 +39,21 @@ use socketioxide::socket::Sid;
 use tokio::{sync::Notify, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-pub(super) use self::polling::{PollGuard, PollingError};
+pub(super) use self::polling_state::{PollGuard, PollingError};
 use self::{
-    connection::{CLOSE_TIMEOUT, Connection, WeakConnection},
-    pause::PauseReason,
-    queue::QueuedBytes,
+    connection::{Connection, GRACEFUL_CLOSE_TIMEOUT, WeakConnection},
+    polling_pause::PollingPauseReason,
+    send_queue::SendQueueSize,
     table::WeakTransportTables,
 };
 use super::{
     address_limit::AddressSlot,
     job_tracker::ClientAppWork,
-    rate_limit::{ClientRateLimiter, ClientRates},
+    rate_limit::{ClientRateLimiter, ClientRateLimits},
 };
 use crate::{
     limits::{
-        address_quota::{QuotaPermit, client_network},
+        address_quota::{QuotaPermit, ip_to_quota_network},
         log_throttle::LogThrottle,
     },
     workarounds::outbound::OutboundEditor,
@@ -61,7 +61,7 @@ use crate::{
 
 /// Largest size of a packet from an unauthenticated client, which is in no namespace yet. A token and other data of a
 /// CONNECT need far less, and anybody may open connections.
-const UNAUTHENTICATED_BYTES_MAX: usize = 64 << 10;
+const PRE_AUTH_PACKET_BYTES_MAX: usize = 64 << 10;
 
 /// Ends a session inside socketioxide. Needed for a session without a connection that could be cut.
 pub(super) type CloseSessionFn = Arc<dyn Fn(Sid) + Send + Sync>;
@@ -79,7 +79,7 @@ struct TransportInner {
     /// Counts what the client sends, and limits its rate.
     rate_limiter: ClientRateLimiter,
     editor: OutboundEditor,
-    queue: QueuedBytes,
+    queue: SendQueueSize,
     work: ClientAppWork,
     /// Wakes the tasks in [`Transport::wait_until`].
     progress: Notify,
@@ -133,7 +133,7 @@ struct TransportState {
     /// True if the node that proxies the WebSocket is draining.
     proxy_draining: bool,
     /// Set while a polling session moves to another process.
-    pause: Option<PauseReason>,
+    pause: Option<PollingPauseReason>,
     ended: bool,
     /// Packets that socketioxide gave for a poll, kept for the next poll.
     backlog: Bytes,
@@ -150,7 +150,7 @@ impl Transport {
         id: u64,
         peer: SocketAddr,
         packet_max: usize,
-        rates: ClientRates,
+        rates: ClientRateLimits,
         hangup: CloseSessionFn,
         registry: WeakTransportTables,
     ) -> Self {
@@ -160,7 +160,7 @@ impl Transport {
             oversized_bytes: AtomicU64::new(0),
             rate_limiter: ClientRateLimiter::new(rates),
             editor: OutboundEditor::default(),
-            queue: QueuedBytes::default(),
+            queue: SendQueueSize::default(),
             work: ClientAppWork::default(),
             progress: Notify::new(),
             reader_waker: AtomicWaker::new(),
@@ -196,17 +196,17 @@ impl Transport {
     }
 
     /// Address of the client, from its first request, or from the upgrade if there was one.
-    pub fn peer(&self) -> SocketAddr {
+    pub fn client_address(&self) -> SocketAddr {
         self.lock().peer
     }
 
     /// Stores the permit of the quota for sessions that poll and have no namespace yet.
-    pub(super) fn set_pending_permit(&self, permit: QuotaPermit) {
+    pub(super) fn set_pending_session_permit(&self, permit: QuotaPermit) {
         self.lock().pending_permit = Some(permit);
     }
 
     /// Stores the transport's slot in the limit of the client's address.
-    pub(super) fn set_slot(&self, slot: Option<AddressSlot>) {
+    pub(super) fn set_address_slot(&self, slot: Option<AddressSlot>) {
         self.lock().address_slot = slot;
     }
 
@@ -216,10 +216,10 @@ impl Transport {
     }
 
     /// Largest size of a packet, or of a post, that the client may send now.
-    pub(super) fn packet_max(&self) -> usize {
+    pub(super) fn packet_bytes_max(&self) -> usize {
         match self.0.editor.connects.has_connected() {
             true => self.0.packet_max,
-            false => self.0.packet_max.min(UNAUTHENTICATED_BYTES_MAX),
+            false => self.0.packet_max.min(PRE_AUTH_PACKET_BYTES_MAX),
         }
     }
 
@@ -229,7 +229,7 @@ impl Transport {
     }
 
     /// Length of the packet that ended the transport, if one did.
-    pub(super) fn oversized_bytes(&self) -> Option<u64> {
+    pub(super) fn oversized_packet_bytes(&self) -> Option<u64> {
         Some(self.0.oversized_bytes.load(Relaxed)).filter(|bytes| *bytes > 0)
     }
 
@@ -249,7 +249,7 @@ impl Transport {
     }
 
     /// Notifies waiters that all events of the client in one namespace were handled.
-    pub(crate) fn notify_idle(&self) {
+    pub(crate) fn notify_events_handled(&self) {
         self.0.progress.notify_waiters();
     }
 
@@ -273,7 +273,7 @@ impl Transport {
     /// Ends the transport before this function returns, in a way after which a client reconnects: see the module.
     /// Idempotent.
     pub fn cut(&self) {
-        let first = self.end_once();
+        let first = self.mark_ended_and_unregister();
         // Done even if another caller has begun to end the transport, because that one may not have come this far yet.
         // Each caller relies on nothing going out after `cut` has returned. (Example: the CONNECTs of two namespaces of
         // one client fail at once, and one of them then writes its 44.)
@@ -293,7 +293,7 @@ impl Transport {
 
     /// Ends the transport after everything that it was given was written: with a WebSocket close (1012), or with
     /// "session unknown" as the response to a poll. Packets that the client sends meanwhile are ignored, because they
-    /// could not be acked. A client that does not read everything within [`CLOSE_TIMEOUT`] is cut. Dropping the future
+    /// could not be acked. A client that does not read everything within [`GRACEFUL_CLOSE_TIMEOUT`] is cut. Dropping the future
     /// cuts the transport.
     pub async fn close_gracefully(&self) {
         let _cut = CutTransportOnDrop(self);
@@ -302,13 +302,13 @@ impl Transport {
             None => {
                 self.0.closing.cancel();
                 // The transport is cut after this, whether it has ended in time or not.
-                timeout(CLOSE_TIMEOUT, self.closed()).await.ok();
+                timeout(GRACEFUL_CLOSE_TIMEOUT, self.closed()).await.ok();
             }
         }
     }
 
     /// Ends a waiting poll with a noop. The client polls again, perhaps through another node, or upgrades.
-    pub(super) fn release_poll(&self) {
+    pub(super) fn end_poll_with_noop(&self) {
         self.0.poll_released.notify_waiters();
     }
 
@@ -337,9 +337,9 @@ impl Transport {
     }
 
     /// Registers the ids of a session that began with long-polling, so that later requests find it.
-    pub(super) fn register_ids(&self, ids: PollingIds) {
+    pub(super) fn register_polling_ids(&self, ids: PollingIds) {
         let Some(registry) = self.0.registry.upgrade() else { return };
-        let mut tables = table::lock_tables(&registry);
+        let mut tables = table::lock_transport_tables(&registry);
         let mut state = self.lock();
         if !state.ended {
             state.ids = Some(ids);
@@ -369,7 +369,7 @@ impl Transport {
     }
 
     /// Waits until a waiting poll must end, because the transport is about to end.
-    pub(super) async fn closing(&self) {
+    pub(super) async fn wait_until_closing(&self) {
         self.0.closing.cancelled().await;
     }
 
@@ -380,24 +380,24 @@ impl Transport {
     }
 
     /// Waits until [`is_ending`](Self::is_ending) is true.
-    pub(super) async fn closing_or_closed(&self) {
+    pub(super) async fn wait_until_ending(&self) {
         tokio::select! {
             () = self.closed() => {}
-            () = self.closing() => {}
+            () = self.wait_until_closing() => {}
         }
     }
 
-    pub(super) async fn poll_released(&self) {
+    pub(super) async fn wait_for_poll_release(&self) {
         self.0.poll_released.notified().await;
     }
 
     /// Records that the transport has ended by itself. Nothing has to be cut then.
     pub(super) fn mark_ended(&self) {
-        self.end_once();
+        self.mark_ended_and_unregister();
     }
 
     /// Marks the transport as ended, and removes it from the table. Returns true only for the first caller.
-    fn end_once(&self) -> bool {
+    fn mark_ended_and_unregister(&self) -> bool {
         let ids = {
             let mut state = self.lock();
             if std::mem::replace(&mut state.ended, true) {
@@ -407,12 +407,17 @@ impl Transport {
             state.pending_permit = None;
             state.ids
         };
-        if let Some(bytes) = self.oversized_bytes() {
+        if let Some(bytes) = self.oversized_packet_bytes() {
             let state = self.lock();
-            log_oversized_packet(state.user.as_deref().unwrap_or("unknown"), state.peer, bytes, self.packet_max());
+            log_oversized_packet(
+                state.user.as_deref().unwrap_or("unknown"),
+                state.peer,
+                bytes,
+                self.packet_bytes_max(),
+            );
         }
         if let Some(registry) = self.0.registry.upgrade() {
-            table::lock_tables(&registry).remove(self.0.id, ids);
+            table::lock_transport_tables(&registry).remove(self.0.id, ids);
         }
         self.0.close();
         self.0.progress.notify_waiters();
@@ -426,14 +431,14 @@ impl Transport {
 
 impl std::fmt::Debug for Transport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Transport({})", self.peer())
+        write!(f, "Transport({})", self.client_address())
     }
 }
 
 /// Logs a packet of `bytes` bytes, where only `max` are allowed.
 pub(super) fn log_oversized_packet(user: &str, peer: SocketAddr, bytes: u64, max: usize) {
-    static OVERSIZED_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
-    if OVERSIZED_LOG_THROTTLE.is_due(&format!("{user} at {}", client_network(peer.ip()))) {
+    static LARGE_PACKET_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
+    if LARGE_PACKET_LOG_THROTTLE.is_due(&format!("{user} at {}", ip_to_quota_network(peer.ip()))) {
         tracing::warn!(user, %peer, bytes, max, "a client sent a packet that is too long: its connection is closed. See limits.packet");
     }
 }

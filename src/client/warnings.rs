@@ -5,19 +5,19 @@ use std::{net::SocketAddr, time::Duration};
 
 use crate::limits::log_throttle::LogThrottle;
 
-static CLIENT_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(3600));
+static BAD_CLIENT_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(3600));
 
 /// Warns of a client that does not speak version 4 of Engine.IO.
-pub(super) fn warn_old_version(peer: SocketAddr) {
-    if CLIENT_LOG_THROTTLE.is_due("version") {
+pub(super) fn warn_old_engineio_version(peer: SocketAddr) {
+    if BAD_CLIENT_LOG_THROTTLE.is_due("version") {
         tracing::warn!(%peer, "a client's library is too old for this server: it needs socket.io-client 3 or later, or another \
             library for Socket.IO 3 or later. Others are not logged for an hour");
     }
 }
 
 /// Warns of a client whose first packet is binary, which no packet of the default parser is.
-pub(super) fn warn_wrong_parser(peer: SocketAddr) {
-    if CLIENT_LOG_THROTTLE.is_due("parser") {
+pub(super) fn warn_wrong_socketio_parser(peer: SocketAddr) {
+    if BAD_CLIENT_LOG_THROTTLE.is_due("parser") {
         tracing::warn!(%peer, "a client cannot connect because it uses another parser, such as socket.io-msgpack-parser: leave \
             out its option `parser`. Others are not logged for an hour");
     }

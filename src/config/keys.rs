@@ -39,12 +39,12 @@ impl Key {
 
     /// The environment variable.
     pub fn variable(&self) -> String {
-        variable_name(self.name)
+        env_var_name(self.name)
     }
 }
 
 /// Names that other programs have for settings, and the names here. They are too different to count as typos.
-const FOREIGN_SETTING_NAMES: [(&str, &str); 9] = [
+const SETTING_NAME_SYNONYMS: [(&str, &str); 9] = [
     ("log", "log.filter"),
     ("log.level", "log.filter"),
     ("loglevel", "log.filter"),
@@ -58,33 +58,33 @@ const FOREIGN_SETTING_NAMES: [(&str, &str); 9] = [
 
 /// The key of this name, or else the name that is probably meant.
 pub fn find(name: &str) -> Result<&'static Key, String> {
-    find_key_by_spelling(name, str::to_owned)
+    find_setting_or_suggest(name, str::to_owned)
 }
 
 /// The key of this environment variable, or else the variable that is probably meant.
 pub fn find_variable(name: &str) -> Result<&'static Key, String> {
-    find_key_by_spelling(name, variable_name)
+    find_setting_or_suggest(name, env_var_name)
 }
 
 /// The key whose name is written as `text`, or else the text that is probably meant.
-fn find_key_by_spelling(text: &str, write: fn(&str) -> String) -> Result<&'static Key, String> {
+fn find_setting_or_suggest(text: &str, write: fn(&str) -> String) -> Result<&'static Key, String> {
     if let Some(key) = KEYS.iter().find(|key| write(key.name) == text) {
         return Ok(key);
     }
-    if let Some((_, meant)) = FOREIGN_SETTING_NAMES.iter().find(|(other, _)| write(other) == text) {
+    if let Some((_, meant)) = SETTING_NAME_SYNONYMS.iter().find(|(other, _)| write(other) == text) {
         return Err(write(meant));
     }
     let names: Vec<String> = KEYS.iter().map(|key| write(key.name)).collect();
-    Err(nearest_name(text, names.iter().map(String::as_str)).to_owned())
+    Err(most_similar_name(text, names.iter().map(String::as_str)).to_owned())
 }
 
-fn variable_name(name: &str) -> String {
+fn env_var_name(name: &str) -> String {
     format!("MOIM_{}", name.replace(['.', '-'], "_").to_uppercase())
 }
 
 /// The candidate with the smallest edit distance, ignoring case. The last part of a name is also compared alone, so
 /// that a right name in the wrong section is found.
-fn nearest_name<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> &'a str {
+fn most_similar_name<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> &'a str {
     let last = |text: &str| text.rsplit('.').next().unwrap_or_default().to_string();
     let errors = |one: &str, other: &str| levenshtein(&one.to_lowercase(), &other.to_lowercase());
     candidates.min_by_key(|other| errors(name, other).min(1 + errors(&last(name), &last(other)))).unwrap_or_default()
@@ -193,7 +193,7 @@ keys! {
 }
 
 /// The configuration with all defaults.
-pub(super) fn defaults() -> Config {
+pub(super) fn default_config() -> Config {
     let nobody: SocketAddr = ([127, 0, 0, 1], 0).into();
     let zero = Duration::ZERO;
     let mut config = Config {
@@ -267,6 +267,6 @@ pub(super) fn defaults() -> Config {
 }
 
 /// Sets `key`. An error names `origin`, where the value was written.
-pub(super) fn set(config: &mut Config, key: &Key, text: &str, origin: &str) -> Result<(), Problem> {
+pub(super) fn apply_setting(config: &mut Config, key: &Key, text: &str, origin: &str) -> Result<(), Problem> {
     (key.set)(config, text).map_err(|why| Problem::new(format!("{origin}: {why}")))
 }

@@ -6,7 +6,7 @@
 //! A [`Config`] from [`Settings::finish`] is checked. No other part of the node checks relations between settings or
 //! reads the environment. There is no global copy; each part gets the settings that it needs.
 
-pub(crate) mod endpoint;
+pub(crate) mod backend_urls;
 pub mod keys;
 mod source;
 mod validation;
@@ -357,7 +357,7 @@ impl Config {
     }
 
     /// Fills in defaults that depend on the host and on other settings.
-    pub(crate) fn fill_defaults(&mut self) -> Result<(), Problem> {
+    pub(crate) fn fill_derived_defaults(&mut self) -> Result<(), Problem> {
         if self.name.is_empty() {
             let host = host_name().ok_or_else(|| Problem::new("this host has no name; choose one with --name"))?;
             // Nodes on one host differ in their ports. They need different names, or they could not form a cluster.
@@ -380,7 +380,7 @@ fn host_name() -> Option<String> {
 
 impl Default for Config {
     fn default() -> Self {
-        keys::defaults()
+        keys::default_config()
     }
 }
 

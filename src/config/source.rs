@@ -81,7 +81,7 @@ impl Settings {
         let at = |offset: usize| format!("{path}:{}", line_column(text, offset));
         let table = DeTable::parse(text).map_err(|error| {
             let offset = error.span().map_or(0, |span| span.start);
-            Problem::new(format!("{}: {}{}", at(offset), error.message(), typography_hint(text, offset)))
+            Problem::new(format!("{}: {}{}", at(offset), error.message(), smart_punctuation_hint(text, offset)))
         })?;
         let mut found = Vec::new();
         collect_toml_values("", table.get_ref(), &mut found);
@@ -89,33 +89,35 @@ impl Settings {
             let key = keys::find(&name).map_err(|near| {
                 Problem::new(format!("{}: unknown setting \"{name}\"; did you mean \"{near}\"?", at(offset)))
             })?;
-            let text = flag_text(key, value).map_err(|why| Problem::new(format!("{}: {name}: {why}", at(offset))))?;
+            let text = toml_value_to_flag_text(key, value)
+                .map_err(|why| Problem::new(format!("{}: {name}: {why}", at(offset))))?;
             let location = at(value.span().start);
-            keys::set(&mut self.config, key, &text, &format!("{location}: {name}"))?;
+            keys::apply_setting(&mut self.config, key, &text, &format!("{location}: {name}"))?;
             self.origins.insert(key.name, Origin::File(location));
         }
         Ok(self)
     }
 
     /// Reads the `MOIM_…` variables. An empty one counts as not set, because tools that compose environments often
-    /// cannot leave a variable out. An empty one of `ACCESS_SETTINGS` is refused, because its default is more
+    /// cannot leave a variable out. An empty one of `ACCESS_CONTROL_SETTINGS` is refused, because its default is more
     /// permissive than a value.
     pub fn environment(mut self, variables: impl IntoIterator<Item = (String, String)>) -> Result<Self, Problem> {
-        let is_ours =
-            |(name, text): &(String, String)| is_setting(name) && !(name == "MOIM_ADMIN" && is_cli_target(text));
+        let is_ours = |(name, text): &(String, String)| {
+            is_setting_env_var(name) && !(name == "MOIM_ADMIN" && is_admin_value_for_cli(text))
+        };
         for (name, text) in variables.into_iter().filter(is_ours) {
             let key = keys::find_variable(&name).map_err(|near| {
                 Problem::new(format!("unknown variable {name} in the environment; did you mean {near}? Else unset it"))
             })?;
             // `docker --env-file` keeps quotes, and a file with Windows line ends adds a carriage return.
             let text = user_file::unquoted(&text);
-            if text.is_empty() && ACCESS_SETTINGS.contains(&key.name) {
+            if text.is_empty() && ACCESS_CONTROL_SETTINGS.contains(&key.name) {
                 return Err(Problem::new(format!(
                     "{name} is empty, and its default allows more than a value would: give it one, or unset the variable"
                 )));
             }
             if !text.is_empty() {
-                keys::set(&mut self.config, key, text, &name)?;
+                keys::apply_setting(&mut self.config, key, text, &name)?;
                 self.origins.insert(key.name, Origin::Variable(name));
             }
         }
@@ -126,7 +128,7 @@ impl Settings {
     pub fn flags(mut self, given: impl IntoIterator<Item = (&'static Key, String)>) -> Result<Self, Problem> {
         for (key, text) in given {
             let flag = format!("--{}", key.flag());
-            keys::set(&mut self.config, key, &text, &flag)?;
+            keys::apply_setting(&mut self.config, key, &text, &flag)?;
             self.origins.insert(key.name, Origin::Flag(flag));
         }
         Ok(self)
@@ -150,7 +152,7 @@ impl Settings {
         let origins = KEYS.iter().map(|key| (key, self.origins.get(key.name).cloned().unwrap_or(Origin::Default)));
         let origins = origins.collect();
         let mut config = self.into_unchecked()?;
-        config.fill_defaults()?;
+        config.fill_derived_defaults()?;
         config.check()?;
         Ok((config, origins))
     }
@@ -196,7 +198,7 @@ impl Config {
         for (name, text) in written {
             let key = keys::find(name).map_err(|_| Problem::new(format!("unknown setting \"{name}\"")))?;
             if *text != (key.show)(&config) {
-                keys::set(&mut config, key, text, name)?;
+                keys::apply_setting(&mut config, key, text, name)?;
             }
         }
         Ok(config)
@@ -222,10 +224,10 @@ fn collect_toml_values<'a, 'i>(
 }
 
 /// Converts a value from a file to the text that its flag would have.
-fn flag_text(key: &Key, value: &TomlValue<'_>) -> Result<String, String> {
+fn toml_value_to_flag_text(key: &Key, value: &TomlValue<'_>) -> Result<String, String> {
     match value.get_ref() {
         DeValue::Array(items) if key.many => {
-            let words: Result<Vec<_>, _> = items.iter().map(|item| flag_text(key, item)).collect();
+            let words: Result<Vec<_>, _> = items.iter().map(|item| toml_value_to_flag_text(key, item)).collect();
             Ok(words?.join(","))
         }
         DeValue::String(text) => Ok(text.to_string()),
@@ -236,7 +238,7 @@ fn flag_text(key: &Key, value: &TomlValue<'_>) -> Result<String, String> {
 }
 
 /// Hint for a line with typographic characters, which word processors substitute for plain ones.
-fn typography_hint(text: &str, offset: usize) -> &'static str {
+fn smart_punctuation_hint(text: &str, offset: usize) -> &'static str {
     let line = text.lines().nth(text.get(..offset).unwrap_or(text).matches('\n').count()).unwrap_or_default();
     match () {
         () if line.contains(['\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}']) => {
@@ -256,12 +258,12 @@ fn line_column(text: &str, offset: usize) -> String {
 }
 
 /// Settings that limit who may connect, and what clients may do.
-const ACCESS_SETTINGS: [&str; 7] =
+const ACCESS_CONTROL_SETTINGS: [&str; 7] =
     ["can", "jwt.issuer", "origins", "peer-tls.ca", "peer-tls.names", "rights.namespaces", "rights.rooms"];
 
 /// Variables that are not settings. The first names the configuration file, scripts and container files use the next
 /// three, and CLI commands that send requests to a node read the others.
-const NON_SETTING_VARIABLES: [&str; 8] = [
+const NON_SETTING_ENV_VARS: [&str; 8] = [
     "MOIM_CONFIG",
     "MOIM_BIN",
     "MOIM_VERSION",
@@ -274,19 +276,19 @@ const NON_SETTING_VARIABLES: [&str; 8] = [
 
 /// True if a variable is meant as a setting. Kubernetes gives each pod variables such as `MOIM_SERVICE_HOST` and
 /// `MOIM_PORT_3000_TCP` if a service is called moim: these are not errors.
-fn is_setting(name: &str) -> bool {
+fn is_setting_env_var(name: &str) -> bool {
     let kubernetes = || {
         ["_SERVICE_HOST", "_SERVICE_PORT", "_PORT_"].iter().any(|part| name.contains(part)) || name.ends_with("_PORT")
     };
     name.starts_with("MOIM_")
-        && !NON_SETTING_VARIABLES.contains(&name)
+        && !NON_SETTING_ENV_VARS.contains(&name)
         && !name.starts_with("MOIM_TEST_")
         && !kubernetes()
 }
 
 /// True for a value of `MOIM_ADMIN` that only a CLI command can use, as the target of its requests: a URL, a host name,
 /// or several addresses. A node needs the IP address at which it listens.
-fn is_cli_target(text: &str) -> bool {
+fn is_admin_value_for_cli(text: &str) -> bool {
     let is_name = |address: &str| {
         let named = address.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
         named.is_some_and(|(host, _)| host.starts_with(|c: char| c.is_ascii_alphabetic()))

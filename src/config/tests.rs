@@ -40,7 +40,7 @@ fn base_settings() -> Settings {
 }
 
 /// The TOML text that sets `key` to `text`.
-fn toml_text(key: &Key, text: &str) -> String {
+fn toml_for_setting(key: &Key, text: &str) -> String {
     let value = match key.many {
         true => format!("[{}]", text.split(',').map(|item| format!("\"{item}\"")).collect::<Vec<_>>().join(", ")),
         false => format!("\"{text}\""),
@@ -59,7 +59,7 @@ fn config_from_flags<const N: usize>(given: [(&str, &str); N]) -> Result<Config,
     Settings::default().flags(given.map(|(name, text)| (setting_key(name), text.to_string())))?.finish()
 }
 
-fn flags_error<const N: usize>(given: [(&str, &str); N]) -> String {
+fn config_error_for_flags<const N: usize>(given: [(&str, &str); N]) -> String {
     config_from_flags(given).expect_err("must be refused").to_string()
 }
 
@@ -77,7 +77,7 @@ fn every_key_is_set_from_every_source_in_order_of_precedence() {
     for key in KEYS {
         let (text, default) = (non_default_value(key), (key.show)(&Config::default()));
         assert_ne!(text, default, "{}", key.name);
-        let file = || base_settings().file("moim.toml", &toml_text(key, text)).expect(key.name);
+        let file = || base_settings().file("moim.toml", &toml_for_setting(key, text)).expect(key.name);
         let variable = |text: &str| [(key.variable(), text.to_string())];
         let shown = |settings: Settings| {
             let (config, origins) = settings.explain().expect(key.name);
@@ -144,33 +144,36 @@ fn quotes_and_line_ends_are_stripped_from_variables() {
 
 #[test]
 fn conflicting_settings_are_refused_with_a_remedy() {
-    assert!(flags_error([("session.ttl", "29s")]).contains("set it to 30s or more"));
+    assert!(config_error_for_flags([("session.ttl", "29s")]).contains("set it to 30s or more"));
     assert!(config_from_flags([("session.ttl", "30s")]).is_ok());
-    assert!(flags_error([("node.timeout", "10s")]).contains("node.isolation"));
-    assert!(flags_error([("drain.window", "29s")]).contains("shorter than drain.deadline"));
+    assert!(config_error_for_flags([("node.timeout", "10s")]).contains("node.isolation"));
+    assert!(config_error_for_flags([("drain.window", "29s")]).contains("shorter than drain.deadline"));
     assert!(config_from_flags([("drain.window", "28s")]).is_ok());
-    assert!(flags_error([("peer", "10.0.0.1:3200")]).contains("--cluster-secret-file"));
+    assert!(config_error_for_flags([("peer", "10.0.0.1:3200")]).contains("--cluster-secret-file"));
     assert!(config_from_flags([("peer", "10.0.0.1:3200"), ("cluster-secret-file", "secret")]).is_ok());
-    assert!(flags_error([("peer", "0.0.0.0:3200"), ("cluster-secret-file", "secret")]).contains("--advertise-peer"));
-    assert!(flags_error([("expect", "3")]).contains("--join"));
-    assert!(flags_error([("expect", "0")]).contains("leave it out"));
-    assert!(flags_error([("expect", "3"), ("join", "a:1")]).contains("name them all"));
+    assert!(
+        config_error_for_flags([("peer", "0.0.0.0:3200"), ("cluster-secret-file", "secret")])
+            .contains("--advertise-peer")
+    );
+    assert!(config_error_for_flags([("expect", "3")]).contains("--join"));
+    assert!(config_error_for_flags([("expect", "0")]).contains("leave it out"));
+    assert!(config_error_for_flags([("expect", "3"), ("join", "a:1")]).contains("name them all"));
     assert!(config_from_flags([("expect", "3"), ("join", "a:1,b:1")]).is_ok());
-    assert!(flags_error([("admin", "127.0.0.1:3200")]).contains("port 3200"));
-    assert!(flags_error([("admin", "0.0.0.0:3100")]).contains("--admin-tokens-file"));
+    assert!(config_error_for_flags([("admin", "127.0.0.1:3200")]).contains("port 3200"));
+    assert!(config_error_for_flags([("admin", "0.0.0.0:3100")]).contains("--admin-tokens-file"));
     assert!(config_from_flags([("admin", "0.0.0.0:3100"), ("admin-tokens-file", "operators")]).is_ok());
     assert!(config_from_flags([("admin", "[::1]:3100")]).is_ok());
-    assert!(flags_error([("limits.queue-bytes", "1KiB")]).contains("limits.text"));
-    assert!(flags_error([("namespaces", "chat")]).contains("must begin with"));
+    assert!(config_error_for_flags([("limits.queue-bytes", "1KiB")]).contains("limits.text"));
+    assert!(config_error_for_flags([("namespaces", "chat")]).contains("must begin with"));
 }
 
 #[test]
 fn tokens_need_keys_and_patterns_of_namespaces_need_rights() {
-    assert!(flags_error([("auth", "jwt")]).contains("--jwt-keys"));
+    assert!(config_error_for_flags([("auth", "jwt")]).contains("--jwt-keys"));
     let keys = ("jwt.keys", "a,b");
     assert_eq!(config_from_flags([("auth", "jwt"), keys]).expect("valid").jwt.keys, ["a", "b"]);
     let tenants = ("namespaces", "/,/t/{tenant}/chat");
-    assert!(flags_error([("auth", "jwt"), keys, tenants]).contains("--rights-namespaces"));
+    assert!(config_error_for_flags([("auth", "jwt"), keys, tenants]).contains("--rights-namespaces"));
     assert!(config_from_flags([("auth", "jwt"), keys, tenants, ("rights.namespaces", "/")]).is_ok());
     assert!(config_from_flags([("auth", "open"), tenants]).is_ok(), "as released");
 
@@ -182,11 +185,11 @@ fn tokens_need_keys_and_patterns_of_namespaces_need_rights() {
 
 #[test]
 fn invalid_proxy_and_tls_settings_are_refused() {
-    assert!(flags_error([("tls.cert", "a")]).contains("tls.key"));
-    assert!(flags_error([("proxy-protocol", "true")]).contains("--trusted-proxies"));
+    assert!(config_error_for_flags([("tls.cert", "a")]).contains("tls.key"));
+    assert!(config_error_for_flags([("proxy-protocol", "true")]).contains("--trusted-proxies"));
     assert!(config_from_flags([("proxy-protocol", "true"), ("trusted-proxies", "10.0.0.0/8")]).is_ok());
-    assert!(flags_error([("trusted-proxies", "10.0.0.0/33")]).contains("write one like 10.0.0.0/8"));
-    assert!(flags_error([("forwarded-header", "x forwarded")]).contains("no name of a header"));
+    assert!(config_error_for_flags([("trusted-proxies", "10.0.0.0/33")]).contains("write one like 10.0.0.0/8"));
+    assert!(config_error_for_flags([("forwarded-header", "x forwarded")]).contains("no name of a header"));
 }
 
 #[test]
@@ -194,17 +197,17 @@ fn out_of_range_settings_are_refused() {
     let text = |size| [("limits.text", size), ("limits.queue-bytes", "4MiB")];
     let longest = value::bytes::show(&moim_raft::propose::TEXT_BYTES_MAX);
     assert!(config_from_flags(text(&longest)).is_ok());
-    assert!(flags_error(text("1MiB")).contains(&longest));
+    assert!(config_error_for_flags(text("1MiB")).contains(&longest));
     for key in ["node.timeout", "ping.interval", "ping.timeout"] {
-        assert!(flags_error([(key, "0s")]).contains(&format!("{key} must be longer than 0s")), "{key}");
+        assert!(config_error_for_flags([(key, "0s")]).contains(&format!("{key} must be longer than 0s")), "{key}");
         assert!(config_from_flags([(key, "1ms")]).is_ok(), "{key}");
     }
-    assert!(flags_error([("limits.sessions-per-user", "0")]).contains("nobody could connect"));
+    assert!(config_error_for_flags([("limits.sessions-per-user", "0")]).contains("nobody could connect"));
     for namespaces in ["chat", "/t/{", "/t/{a},/t/{b}", ","] {
-        assert!(flags_error([("namespaces", namespaces)]).starts_with("namespaces"), "{namespaces}");
+        assert!(config_error_for_flags([("namespaces", namespaces)]).starts_with("namespaces"), "{namespaces}");
     }
-    assert!(flags_error([("disk.warn", "95%")]).contains("disk.stop (90%)"));
-    assert!(flags_error([("disk.stop", "100")]).contains("10% to 99%"));
+    assert!(config_error_for_flags([("disk.warn", "95%")]).contains("disk.stop (90%)"));
+    assert!(config_error_for_flags([("disk.stop", "100")]).contains("10% to 99%"));
 }
 
 /// Word processors replace plain characters by typographic ones.
@@ -221,14 +224,17 @@ fn events_that_moim_or_socket_io_sends_are_not_relayed() {
     // Names that begin with `moim:` were reserved later. A cluster that relays one must still start.
     assert!(config_from_flags([("relay", "cursor,reaction,enter,deleted,moim:error,moim:members,moim:token")]).is_ok());
     for taken in ["ready", "joined", "moim:drain", "disconnect", "message", "history", "typing"] {
-        assert!(flags_error([("relay", &format!("cursor,{taken}"))]).contains(&format!("\"{taken}\"")), "{taken}");
+        assert!(
+            config_error_for_flags([("relay", &format!("cursor,{taken}"))]).contains(&format!("\"{taken}\"")),
+            "{taken}"
+        );
     }
 }
 
 #[test]
 fn empty_join_flag_is_refused() {
     for nobody in ["", " ", ","] {
-        assert!(flags_error([("join", nobody)]).starts_with("--join names nobody to join: "), "{nobody:?}");
+        assert!(config_error_for_flags([("join", nobody)]).starts_with("--join names nobody to join: "), "{nobody:?}");
     }
     let file = || Settings::default().file("moim.toml", "join = [\"a:1\"]").expect("valid");
     let variable = |text: &str| [("MOIM_JOIN".to_owned(), text.to_owned())];
@@ -287,11 +293,11 @@ fn nodes_on_one_host_get_distinct_default_names() {
 }
 
 #[test]
-fn an_address_may_have_a_scheme_as_in_other_programs() {
+fn address_setting_accepts_a_url_scheme() {
     let config = config_from_flags([("join", "http://127.0.0.1:1,tcp://b:2/"), ("expect", "2")]).expect("valid");
     assert_eq!(config.join, ["127.0.0.1:1", "b:2"]);
     for wrong in ["http://a", "a/b:1", "://:1", "a b:1"] {
-        assert!(flags_error([("join", wrong)]).contains("no HOST:PORT"), "{wrong}");
+        assert!(config_error_for_flags([("join", wrong)]).contains("no HOST:PORT"), "{wrong}");
     }
 }
 
@@ -301,9 +307,9 @@ fn log_level_synonyms_are_accepted_and_typos_refused() {
     assert_eq!(filter("Warning").as_deref(), Ok("warn"));
     assert_eq!(filter("moim=verbose, err").as_deref(), Ok("moim=debug,error"));
     assert_eq!(filter("warn,moim::node::drain=trace").as_deref(), Ok("warn,moim::node::drain=trace"));
-    assert!(flags_error([("log.filter", "moim=loud")]).contains("no filter"));
+    assert!(config_error_for_flags([("log.filter", "moim=loud")]).contains("no filter"));
     for (wrong, level) in [("inof", "info"), ("warn, debugg", "debug"), ("Eror", "error")] {
-        assert!(flags_error([("log.filter", wrong)]).contains(&format!("did you mean {level}?")), "{wrong}");
+        assert!(config_error_for_flags([("log.filter", wrong)]).contains(&format!("did you mean {level}?")), "{wrong}");
     }
     for module in ["moim", "hyper", "tower", "openraft", "off", "3"] {
         assert_eq!(filter(module).as_deref(), Ok(module));
@@ -363,7 +369,9 @@ fn risky_settings_cause_warnings() {
         found[0].contains("trusted-proxies = 0.0.0.0/0") && found[1].contains("app.example in clear text"),
         "{found:?}"
     );
-    assert!(flags_error([("auth", "hook"), ("hook.url", "http://app.example:99999/")]).contains("up to 65535"));
+    assert!(
+        config_error_for_flags([("auth", "hook"), ("hook.url", "http://app.example:99999/")]).contains("up to 65535")
+    );
 }
 
 #[test]
@@ -371,14 +379,14 @@ fn zero_limit_is_refused_instead_of_meaning_unlimited() {
     for (name, zero) in
         [("history.size", "0"), ("history.ttl", "0s"), ("limits.text", "0"), ("limits.rooms-per-user", "0")]
     {
-        assert!(flags_error([(name, zero)]).contains("no limit"), "{name}");
+        assert!(config_error_for_flags([(name, zero)]).contains("no limit"), "{name}");
     }
 }
 
 #[test]
 fn peer_tls_needs_certificate_key_and_cluster_secret() {
-    assert!(flags_error([("peer-tls.cert", "a")]).contains("peer-tls.cert and peer-tls.key go together"));
-    assert!(flags_error([("peer-tls.ca", "a")]).contains("this one needs its own too"));
-    assert!(flags_error([("peer-tls.names", "a")]).contains("with peer-tls.ca"));
-    assert!(flags_error([("peer-tls.cert", "a"), ("peer-tls.key", "a")]).contains("--cluster-secret-file"));
+    assert!(config_error_for_flags([("peer-tls.cert", "a")]).contains("peer-tls.cert and peer-tls.key go together"));
+    assert!(config_error_for_flags([("peer-tls.ca", "a")]).contains("this one needs its own too"));
+    assert!(config_error_for_flags([("peer-tls.names", "a")]).contains("with peer-tls.ca"));
+    assert!(config_error_for_flags([("peer-tls.cert", "a"), ("peer-tls.key", "a")]).contains("--cluster-secret-file"));
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use moim_raft::propose::TEXT_BYTES_MAX;
 
-use super::{Auth, Config, Problem, endpoint, keys::KEYS, value};
+use super::{Auth, Config, Problem, backend_urls, keys::KEYS, value};
 use crate::{client, protocol::reserved_names, socketio::namespaces::ServedNamespaces};
 
 impl Config {
@@ -16,9 +16,9 @@ impl Config {
                 "trusted-proxies = {all} believes what every client says about its own address: name the balancers alone"
             ));
         }
-        let hook = endpoint::parse_url(&self.hook.url).ok().filter(|_| self.auth == Some(Auth::Hook));
-        if let Some(url) =
-            hook.filter(|url| !endpoint::is_confidential(url) && endpoint::forwards_ambient_headers(self))
+        let hook = backend_urls::parse_url_setting(&self.hook.url).ok().filter(|_| self.auth == Some(Auth::Hook));
+        if let Some(url) = hook
+            .filter(|url| !backend_urls::is_https_or_loopback(url) && backend_urls::forwards_browser_credentials(self))
         {
             found.push(format!(
                 "hook.url: cookies of users go to {} in clear text: write https://",
@@ -87,7 +87,7 @@ impl Config {
                 .into(),
         )?;
         if self.auth == Some(Auth::Hook) {
-            endpoint::hook_settings(self).map_err(Problem::new)?;
+            backend_urls::parse_hook_settings(self).map_err(Problem::new)?;
             rule(!self.hook.timeout.is_zero(), "hook.timeout must be longer than 0s, or nobody could connect".into())?;
         }
         let pattern = self.namespaces.iter().find(|name| name.contains('{'));
@@ -220,7 +220,7 @@ impl Config {
                 .into(),
         )?;
         self.proxies()?;
-        let taken = self.relay.iter().find(|name| reserved_names::is_reserved(name));
+        let taken = self.relay.iter().find(|name| reserved_names::is_reserved_event_name(name));
         rule(
             taken.is_none(),
             format!(

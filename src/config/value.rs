@@ -16,13 +16,13 @@ pub mod duration {
     const WEEK_UNIT: (&str, &[&str], u64) = ("w", &["week", "weeks"], 7 * 86_400_000);
 
     pub fn parse(text: &str) -> Result<Duration, String> {
-        total_millis(text).map(Duration::from_millis).ok_or_else(|| {
+        parse_duration_millis(text).map(Duration::from_millis).ok_or_else(|| {
             format!("\"{text}\" is no duration; write a number and a unit, such as 500ms, 120s, 10m or 7d")
         })
     }
 
     /// The sum of all parts in milliseconds. `None` if a part is wrong, or there is none.
-    fn total_millis(text: &str) -> Option<u64> {
+    fn parse_duration_millis(text: &str) -> Option<u64> {
         let (mut rest, mut sum) = (text.trim(), None);
         while !rest.is_empty() {
             let (number, tail) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
@@ -188,10 +188,10 @@ pub mod networks {
     use ipnet::IpNet;
 
     pub fn parse(text: &str) -> Result<Vec<IpNet>, String> {
-        super::list::parse(text)?.iter().map(|item| parse_network(item)).collect()
+        super::list::parse(text)?.iter().map(|item| parse_ip_network(item)).collect()
     }
 
-    fn parse_network(text: &str) -> Result<IpNet, String> {
+    fn parse_ip_network(text: &str) -> Result<IpNet, String> {
         let network = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
         network.map_err(|_| format!("\"{text}\" is no network; write one like 10.0.0.0/8, 2001:db8::/32 or 192.0.2.1"))
     }
@@ -275,8 +275,8 @@ pub mod log_filter {
     ];
 
     pub fn parse(text: &str) -> Result<String, String> {
-        let filter = text.split(',').map(|part| replace_synonym(part.trim())).collect::<Vec<_>>().join(",");
-        if let Some((word, level)) = filter.split(',').find_map(mistyped_level) {
+        let filter = text.split(',').map(|part| replace_log_level_synonym(part.trim())).collect::<Vec<_>>().join(",");
+        if let Some((word, level)) = filter.split(',').find_map(find_mistyped_log_level) {
             return Err(format!("\"{word}\" is no level; did you mean {level}?"));
         }
         // An application sets up its own logging, so its filter is not checked here.
@@ -287,13 +287,13 @@ pub mod log_filter {
     }
 
     /// Returns a word that is nearly a level, and that level. tracing would read it as a module as well.
-    fn mistyped_level(word: &str) -> Option<(&str, &'static str)> {
+    fn find_mistyped_log_level(word: &str) -> Option<(&str, &'static str)> {
         let distance = |level: &str| strsim::osa_distance(&word.to_ascii_lowercase(), level);
         let near = ["error", "warn", "info", "debug", "trace"].into_iter().find(|level| distance(level) <= 2)?;
         (distance(near) > 0).then_some((word, near))
     }
 
-    fn replace_synonym(text: &str) -> String {
+    fn replace_log_level_synonym(text: &str) -> String {
         let (module, level) = text.rsplit_once('=').map_or(("", text), |(module, level)| (module, level));
         let synonym = LOG_LEVEL_SYNONYMS.iter().find(|(word, _)| word.eq_ignore_ascii_case(level));
         match (synonym, module) {
@@ -311,15 +311,15 @@ pub mod log_filter {
 /// A node's name. It is used in file names, shell commands (`--restart 'CMD {name}'`) and addresses, so only plain
 /// characters are allowed.
 pub mod name {
-    const NAME_LENGTH_MAX: usize = 63;
+    const NODE_NAME_LENGTH_MAX: usize = 63;
 
     pub fn parse(text: &str) -> Result<String, String> {
         let plain = text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'));
-        if text.len() <= NAME_LENGTH_MAX && plain && !text.starts_with(['-', '.']) {
+        if text.len() <= NODE_NAME_LENGTH_MAX && plain && !text.starts_with(['-', '.']) {
             Ok(text.to_string())
         } else {
             Err(format!(
-                "\"{text}\" is no node name; use up to {NAME_LENGTH_MAX} letters, digits, \"-\", \"_\" and \".\""
+                "\"{text}\" is no node name; use up to {NODE_NAME_LENGTH_MAX} letters, digits, \"-\", \"_\" and \".\""
             ))
         }
     }

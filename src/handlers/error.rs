@@ -6,7 +6,7 @@ use moim_raft::command::Refusal;
 use serde::{Serialize, Serializer};
 
 use crate::chat::{
-    external::commit_change::ChangeError,
+    external::commit_change::ExternalChangeError,
     wire::{refusal::ChatRefusal, server_events},
 };
 
@@ -56,7 +56,7 @@ impl std::error::Error for CallError {}
 
 impl Serialize for CallError {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        server_events::error_body(self.code, &self.message, self.retry).serialize(serializer)
+        server_events::refusal_json(self.code, &self.message, self.retry).serialize(serializer)
     }
 }
 
@@ -66,16 +66,18 @@ impl From<ChatRefusal> for CallError {
     }
 }
 
-impl From<ChangeError> for CallError {
-    fn from(why: ChangeError) -> Self {
+impl From<ExternalChangeError> for CallError {
+    fn from(why: ExternalChangeError) -> Self {
         match &why {
-            ChangeError::Refused(Refusal::NotMember) => Self::refused("not_member", why),
-            ChangeError::Refused(Refusal::TooManyRooms) => Self::refused("too_many_rooms", why),
-            ChangeError::Refused(Refusal::MidReused) => Self::refused("mid_reused", why),
-            ChangeError::Refused(Refusal::NotFound) => Self::refused("not_found", why),
-            ChangeError::Refused(Refusal::Forbidden) => Self::refused("forbidden", why),
-            ChangeError::Refused(Refusal::Blocked) => Self::refused("blocked", why),
-            ChangeError::Refused(_) | ChangeError::NotKnown(_) | ChangeError::Unavailable(_) => Self::transient(why),
+            ExternalChangeError::Refused(Refusal::NotMember) => Self::refused("not_member", why),
+            ExternalChangeError::Refused(Refusal::TooManyRooms) => Self::refused("too_many_rooms", why),
+            ExternalChangeError::Refused(Refusal::MidReused) => Self::refused("mid_reused", why),
+            ExternalChangeError::Refused(Refusal::NotFound) => Self::refused("not_found", why),
+            ExternalChangeError::Refused(Refusal::Forbidden) => Self::refused("forbidden", why),
+            ExternalChangeError::Refused(Refusal::Blocked) => Self::refused("blocked", why),
+            ExternalChangeError::Refused(_)
+            | ExternalChangeError::NotKnown(_)
+            | ExternalChangeError::Unavailable(_) => Self::transient(why),
         }
     }
 }

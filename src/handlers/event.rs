@@ -34,7 +34,7 @@ pub trait EventHandler<T>: Send + Sync + 'static {
 }
 
 /// Erases the handler's type, so that the chat can call it.
-pub fn boxed_handler<T: 'static>(handler: impl EventHandler<T>) -> OnEvent {
+pub fn box_event_handler<T: 'static>(handler: impl EventHandler<T>) -> OnEvent {
     Arc::new(move |socket, data, ack| handler.read(socket, data, ack))
 }
 

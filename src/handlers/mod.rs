@@ -47,48 +47,48 @@
 //!
 #![doc = include_str!("from-node.md")]
 
-mod cluster;
-pub(crate) mod compat;
+mod broadcast_operators;
+mod cluster_handle;
 mod connect;
-mod data;
+mod data_extractors;
 mod error;
 mod event;
-mod extract;
+mod extractor_macro;
 mod fetched_socket;
-mod io;
+pub(crate) mod legacy_socket_io;
 mod namespace;
-mod operators;
-mod server_side;
+mod server_side_emit;
 mod socket;
-mod state;
+mod socket_io_handle;
+mod state_extractor;
 
 use std::sync::Arc;
 
 use futures_util::future::FutureExt;
 
 pub use self::{
-    cluster::Cluster,
+    broadcast_operators::{BroadcastOperators, ConfOperators},
+    cluster_handle::Cluster,
     connect::{ConnectHandler, DisconnectHandler},
-    data::{Data, TryData},
+    data_extractors::{Data, TryData},
     error::CallError,
     event::EventHandler,
     fetched_socket::FetchedSocket,
-    io::SocketIo,
     namespace::{Member, Namespace, Published},
-    operators::{BroadcastOperators, ConfOperators},
-    server_side::Answers,
+    server_side_emit::Answers,
     socket::SocketRef,
-    state::State,
+    socket_io_handle::SocketIo,
+    state_extractor::State,
 };
-use self::{event::boxed_handler, state::find_missing_state};
+use self::{event::box_event_handler, state_extractor::find_unset_state_extractor};
 pub use crate::chat::app::{
-    handshake::{Handshake, Refusal},
+    admission_check::{Handshake, Refusal},
     middleware::Event,
     session_end::{EndReason, SessionEnd},
 };
 use crate::{
     chat::app::{AppHandlers, NamespaceHandlers, middleware::Middleware, state_map::AppStateMap},
-    socketio::ServerSideHandlers,
+    socketio::ServerSideEmitHandlers,
 };
 
 /// An application's handlers by namespace. Cheap to clone.
@@ -98,7 +98,7 @@ use crate::{
 #[derive(Clone, Default)]
 pub struct Handlers {
     app: AppHandlers,
-    server_side: ServerSideHandlers,
+    server_side: ServerSideEmitHandlers,
     cluster: Cluster,
     /// Clusters of the handlers that were merged into these. The program may have kept any of them.
     merged: Vec<Cluster>,
@@ -121,8 +121,9 @@ impl Handlers {
         T: 'static,
     {
         self.extractor_types.push((ns.to_owned(), H::takes()));
-        self.namespace_mut(ns).is_generic |= H::takes().contains(&std::any::type_name::<crate::socketio::SocketRef>());
-        self.namespace_mut(ns).connect.push(Arc::new(move |socket, auth| handler.read(socket, auth)));
+        self.namespace_handlers_mut(ns).is_generic |=
+            H::takes().contains(&std::any::type_name::<crate::socketio::SocketRef>());
+        self.namespace_handlers_mut(ns).connect.push(Arc::new(move |socket, auth| handler.read(socket, auth)));
         self
     }
 
@@ -134,7 +135,9 @@ impl Handlers {
         F: Fn(SocketRef) -> Fut + Send + Sync + 'static, // `Handlers::on` takes functions over socketioxide's `SocketRef<A>`
         Fut: Future<Output = ()> + Send + 'static,
     {
-        self.namespace_mut(ns).connect.push(Arc::new(move |socket, _| Ok(handler(socket.clone().into()).boxed())));
+        self.namespace_handlers_mut(ns)
+            .connect
+            .push(Arc::new(move |socket, _| Ok(handler(socket.clone().into()).boxed())));
         self
     }
 
@@ -146,7 +149,7 @@ impl Handlers {
         T: 'static,
     {
         self.extractor_types.push((ns.to_owned(), H::takes()));
-        self.namespace_mut(ns).events.entry(event.to_owned()).or_default().push(boxed_handler(handler));
+        self.namespace_handlers_mut(ns).events.entry(event.to_owned()).or_default().push(box_event_handler(handler));
         self
     }
 
@@ -171,7 +174,7 @@ impl Handlers {
         Fut: Future<Output = Result<(), E>> + Send + 'static,
         E: std::fmt::Display,
     {
-        self.namespace_mut(ns)
+        self.namespace_handlers_mut(ns)
             .middleware
             .push(Middleware::new(move |socket, event| judge(SocketRef::from(socket), event)));
         self
@@ -189,21 +192,21 @@ impl Handlers {
     /// Switches the chat off in a namespace: its clients cannot send `join`, `message` and the like, and get no `ready`.
     /// They still have sessions, with the same `id` after a reconnect.
     pub fn without_chat(mut self, ns: &str) -> Self {
-        self.namespace_mut(ns).without_chat = true;
+        self.namespace_handlers_mut(ns).without_chat = true;
         self
     }
 
     /// Keeps the broadcasts of a namespace, so that a client that recovers gets those that it missed: see
     /// [Recovery](self#recovery). Each broadcast is then written to the log, like a message of the chat.
     pub fn keep_events(mut self, ns: &str) -> Self {
-        self.namespace_mut(ns).keeps_events = true;
+        self.namespace_handlers_mut(ns).keeps_events = true;
         self
     }
 
     /// Keeps the WebSockets of a namespace open through an [upgrade in place](self#restarts-and-upgrades). This includes
     /// [`keep_events`](Self::keep_events), because the clients do not notice the gap.
     pub fn keep_connections(mut self, ns: &str) -> Self {
-        self.namespace_mut(ns).keeps_connections = true;
+        self.namespace_handlers_mut(ns).keeps_connections = true;
         self.keep_events(ns)
     }
 
@@ -211,7 +214,7 @@ impl Handlers {
     pub fn merge(mut self, others: Self) -> Self {
         let Self { app, server_side, cluster, merged, duplicate_state, extractor_types } = others;
         for (ns, handlers) in app.by_namespace {
-            self.namespace_mut(&ns).append(Arc::unwrap_or_clone(handlers));
+            self.namespace_handlers_mut(&ns).append(Arc::unwrap_or_clone(handlers));
         }
         self.duplicate_state = self.app.states.append(app.states).or(self.duplicate_state).or(duplicate_state);
         self.server_side.append(server_side);
@@ -238,7 +241,7 @@ impl Handlers {
         F: Fn(Handshake) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<(), Refusal>> + Send + 'static,
     {
-        self.namespace_mut(ns).admit.push(Arc::new(move |client| decide(client).boxed()));
+        self.namespace_handlers_mut(ns).admit.push(Arc::new(move |client| decide(client).boxed()));
         self
     }
 
@@ -268,27 +271,27 @@ impl Handlers {
         F: Fn(SessionEnd) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = ()> + Send + 'static,
     {
-        self.namespace_mut(ns).ended.push(Arc::new(move |end| handler(end).boxed()));
+        self.namespace_handlers_mut(ns).ended.push(Arc::new(move |end| handler(end).boxed()));
         self
     }
 
-    fn namespace_mut(&mut self, ns: &str) -> &mut NamespaceHandlers {
+    fn namespace_handlers_mut(&mut self, ns: &str) -> &mut NamespaceHandlers {
         let slash = if ns.starts_with('/') { "" } else { "/" };
         Arc::make_mut(self.app.by_namespace.entry(format!("{slash}{ns}")).or_default())
     }
 
     /// The handlers as the chat calls them.
-    pub(crate) fn app(&self) -> &AppHandlers {
+    pub(crate) fn to_app_handlers(&self) -> &AppHandlers {
         &self.app
     }
 
     /// # Errors
     /// Names a state that a handler takes and that was not given.
-    pub(crate) fn check_states(&self) -> Result<(), String> {
+    pub(crate) fn check_state_extractors(&self) -> Result<(), String> {
         match self
             .extractor_types
             .iter()
-            .find_map(|(ns, types)| Some((ns, find_missing_state(&self.app.states, types)?)))
+            .find_map(|(ns, types)| Some((ns, find_unset_state_extractor(&self.app.states, types)?)))
         {
             Some((ns, missing)) => Err(format!(
                 "a handler of {ns} takes {missing}, which does not exist: give the handlers its value with state(value), and take it as \

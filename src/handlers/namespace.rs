@@ -12,18 +12,18 @@ use socketioxide::{handler::Value, socket::Socket};
 use socketioxide_core::parser::Parse;
 use socketioxide_parser_common::CommonParser;
 
-use super::{CallError, Cluster, extract::from_socket};
+use super::{CallError, Cluster, extractor_macro::from_socket};
 use crate::{
     chat::{
         Chat,
-        external::{commit_change::ChangeError, emit::EmitRequest, post_message::command_from_json},
+        external::{commit_change::ExternalChangeError, emit::EmitRequest, post_message::post_command_from_json},
         wire::{refusal::ChatRefusal, server_events},
     },
     socketio::{PeerAdapter, invalid_name_message},
 };
 
 /// Maximum number of rows in one read of the state, because the log waits meanwhile.
-const READ_BATCH_ROWS: usize = 500;
+const STATE_READ_BATCH_ROWS: usize = 500;
 
 /// The rooms and users of one namespace, the same on every node. Cheap to clone.
 ///
@@ -101,9 +101,9 @@ impl Namespace {
     /// `too_many_rooms` if the user is in as many as `limits.rooms-per-user` allows.
     pub async fn join(&self, user: &str, room: &str) -> Result<u64, CallError> {
         let (user, room) = (parse_user(user)?, parse_room(room)?);
-        let (chat, ns) = self.resolve().await?;
-        let (user, room) = (chat.resolve_user(user), chat.resolve_room(&ns, room));
-        match chat.commit_change(Command::Grant { ns, user, room }).await?.reply {
+        let (chat, ns) = self.wait_for_serving_node().await?;
+        let (user, room) = (chat.canonical_user(user), chat.canonical_room(&ns, room));
+        match chat.commit_external_change(Command::Grant { ns, user, room }).await?.reply {
             Reply::Joined { count } => Ok(count),
             other => Err(CallError::transient(format!("the log gave an unexpected reply: {other:?}"))),
         }
@@ -115,10 +115,10 @@ impl Namespace {
     /// If a name is invalid, or there is no majority.
     pub async fn leave(&self, user: &str, room: &str) -> Result<(), CallError> {
         let (user, room) = (parse_user(user)?, parse_room(room)?);
-        let (chat, ns) = self.resolve().await?;
-        let (user, room) = (chat.resolve_user(user), chat.resolve_room(&ns, room));
-        match chat.commit_change(Command::Revoke { ns, user, room }).await {
-            Ok(_) | Err(ChangeError::Refused(Refusal::NotMember)) => Ok(()),
+        let (chat, ns) = self.wait_for_serving_node().await?;
+        let (user, room) = (chat.canonical_user(user), chat.canonical_room(&ns, room));
+        match chat.commit_external_change(Command::Revoke { ns, user, room }).await {
+            Ok(_) | Err(ExternalChangeError::Refused(Refusal::NotMember)) => Ok(()),
             Err(why) => Err(why.into()),
         }
     }
@@ -163,13 +163,13 @@ impl Namespace {
     ) -> Result<Published, CallError> {
         let json = serde_json::to_string(message).map_err(|why| CallError::refused("bad_request", why))?;
         let room = parse_room(room)?;
-        let (chat, ns) = self.resolve().await?;
-        let (user, room) = (chat.resolve_user(user), chat.resolve_room(&ns, room));
-        let command = command_from_json(ns, room, user, &json, chat.settings.text_bytes_max)?;
+        let (chat, ns) = self.wait_for_serving_node().await?;
+        let (user, room) = (chat.canonical_user(user), chat.canonical_room(&ns, room));
+        let command = post_command_from_json(ns, room, user, &json, chat.settings.text_bytes_max)?;
         let has_mid = matches!(command, Command::Post { mid: Some(_), .. });
         match chat.post_message(command, "(the application)").await {
             Ok((id, at)) => Ok(Published { id: id.to_string(), at }),
-            Err(ChangeError::Unavailable(why)) if !has_mid => {
+            Err(ExternalChangeError::Unavailable(why)) if !has_mid => {
                 let message =
                     format!("{why}; the message may have been sent, and can only be repeated if it has a mid");
                 Err(CallError { retry: false, ..CallError::transient(message) })
@@ -189,8 +189,8 @@ impl Namespace {
         event: &str,
         data: &(impl Serialize + ?Sized),
     ) -> Result<usize, CallError> {
-        let (user, args) = (parse_user(user)?, encode_arguments(event, data)?);
-        let (chat, ns) = self.resolve().await?;
+        let (user, args) = (parse_user(user)?, encode_event_arguments(event, data)?);
+        let (chat, ns) = self.wait_for_serving_node().await?;
         Ok(EmitRequest::to_user(ns, user, event.to_owned(), args).send(&chat).await?.sockets)
     }
 
@@ -204,31 +204,31 @@ impl Namespace {
         event: &str,
         data: &(impl Serialize + ?Sized),
     ) -> Result<usize, CallError> {
-        let (room, args) = (parse_room(room)?, encode_arguments(event, data)?);
-        let (chat, ns) = self.resolve().await?;
+        let (room, args) = (parse_room(room)?, encode_event_arguments(event, data)?);
+        let (chat, ns) = self.wait_for_serving_node().await?;
         Ok(EmitRequest::to_room(ns, room, event.to_owned(), args).send(&chat).await?.sockets)
     }
 
     /// The rooms that a user is a member of, in the order of their names.
     pub fn rooms(&self, user: &str) -> Vec<String> {
         let rooms = User::new(user)
-            .and_then(|user| self.read_state(|state, ns| state.rooms_of_user(ns, &state.resolve_user(user))));
+            .and_then(|user| self.read_state(|state, ns| state.rooms_of_user(ns, &state.canonical_user(user))));
         rooms.unwrap_or_default().iter().map(|room| room.as_str().to_owned()).collect()
     }
 
     /// The members of a room, in the order of their names.
     pub fn members(&self, room: &str) -> Vec<Member> {
-        let room = Room::new(room).and_then(|room| self.read_state(|state, ns| state.resolve_room(ns, room)));
+        let room = Room::new(room).and_then(|room| self.read_state(|state, ns| state.canonical_room(ns, room)));
         let Some(room) = room else { return Vec::new() };
-        self.collect_members(|state, ns, after| state.members(ns, &room, after, READ_BATCH_ROWS))
+        self.collect_members(|state, ns, after| state.members(ns, &room, after, STATE_READ_BATCH_ROWS))
     }
 
     /// The users of the namespace, in the order of their names: all who have a session or a room, or lately had a room.
     pub fn users(&self) -> Vec<Member> {
-        self.collect_members(|state, ns, after| state.users_after(ns, "", after).take(READ_BATCH_ROWS).collect())
+        self.collect_members(|state, ns, after| state.users_after(ns, "", after).take(STATE_READ_BATCH_ROWS).collect())
     }
 
-    /// Reads users in batches, until `next` returns fewer than [`READ_BATCH_ROWS`].
+    /// Reads users in batches, until `next` returns fewer than [`STATE_READ_BATCH_ROWS`].
     fn collect_members(&self, next: impl Fn(&State, &command::Namespace, Option<&User>) -> Vec<User>) -> Vec<Member> {
         let (mut all, mut last) = (Vec::new(), None);
         loop {
@@ -237,7 +237,7 @@ impl Namespace {
                 users.into_iter().map(|user| (state.is_online(ns, &user), user)).collect::<Vec<_>>()
             });
             let found = found.unwrap_or_default();
-            let is_over = found.len() < READ_BATCH_ROWS;
+            let is_over = found.len() < STATE_READ_BATCH_ROWS;
             last = found.last().map(|(_, user)| user.clone());
             all.extend(found.into_iter().map(|(online, user)| Member { user: user.as_str().to_owned(), online }));
             if is_over {
@@ -248,37 +248,38 @@ impl Namespace {
 
     /// True if a client of the user is connected, or was a moment ago (`presence.grace`).
     pub fn is_online(&self, user: &str) -> bool {
-        let online = |user| self.read_state(|state, ns| state.is_online(ns, &state.resolve_user(user)));
+        let online = |user| self.read_state(|state, ns| state.is_online(ns, &state.canonical_user(user)));
         User::new(user).and_then(online).unwrap_or(false)
     }
 
     /// The newest messages of a room, at most `limit` (up to 500), oldest first. If `before` is the id of a message, they are
     /// the newest ones before that. Each is an object like the one that clients get.
     pub fn history(&self, room: &str, before: Option<&str>, limit: usize) -> Vec<serde_json::Value> {
-        let room = Room::new(room).and_then(|room| self.read_state(|state, ns| state.resolve_room(ns, room)));
+        let room = Room::new(room).and_then(|room| self.read_state(|state, ns| state.canonical_room(ns, room)));
         let Some(room) = room else { return Vec::new() };
         let before = before.and_then(|id| id.parse::<Position>().ok());
         let read = |state: &State, ns: &command::Namespace| {
             let (entries, _) =
-                state.history(ns, &room, None, before, limit.clamp(1, READ_BATCH_ROWS), EntryKind::Message);
+                state.history(ns, &room, None, before, limit.clamp(1, STATE_READ_BATCH_ROWS), EntryKind::Message);
             entries.into_iter().map(|entry| (state.reactions(ns, &room, &entry, None), entry)).collect::<Vec<_>>()
         };
         let messages = self.read_state(read).unwrap_or_default();
-        let messages =
-            messages.iter().map(|(reactions, entry)| server_events::message_with_reactions(&room, entry, reactions));
+        let messages = messages
+            .iter()
+            .map(|(reactions, entry)| server_events::message_json_with_reactions(&room, entry, reactions));
         messages.filter_map(|message| serde_json::from_str(message.get()).ok()).collect()
     }
 
     fn read_state<T>(&self, read: impl FnOnce(&State, &command::Namespace) -> T) -> Option<T> {
-        let (chat, ns) = (self.cluster.try_chat()?, command::Namespace::new(&self.name)?);
+        let (chat, ns) = (self.cluster.chat_if_started()?, command::Namespace::new(&self.name)?);
         Some(chat.store.read(|state| read(state, &ns)))
     }
 
     /// Waits for the node that runs a call, and checks that it serves this namespace. Returns both.
-    async fn resolve(&self) -> Result<(Chat, command::Namespace), CallError> {
+    async fn wait_for_serving_node(&self) -> Result<(Chat, command::Namespace), CallError> {
         let wrong = || CallError::refused("bad_request", invalid_name_message("a namespace", &self.name));
         let ns = command::Namespace::new(&self.name).ok_or_else(wrong)?;
-        let chat = self.cluster.chat().await?;
+        let chat = self.cluster.wait_for_chat().await?;
         if chat.hub.serves(ns.as_str()) {
             return Ok((chat, ns));
         }
@@ -296,7 +297,7 @@ fn parse_room(room: &str) -> Result<Room, CallError> {
 }
 
 /// Encodes the arguments of an event as JSON. socketioxide's encoder turns a tuple into several arguments.
-fn encode_arguments(event: &str, data: &(impl Serialize + ?Sized)) -> Result<Vec<Box<RawValue>>, CallError> {
+fn encode_event_arguments(event: &str, data: &(impl Serialize + ?Sized)) -> Result<Vec<Box<RawValue>>, CallError> {
     let wrong = |why: &dyn std::fmt::Display| CallError::refused("bad_request", why);
     match CommonParser.encode_value(data, Some(event)).map_err(|why| wrong(&why))? {
         Value::Str(json, None) => {

@@ -21,12 +21,12 @@ use socketioxide::{
 };
 use socketioxide_core::adapter::{Room, RoomParam};
 
-use super::{BroadcastOperators, ConfOperators, Namespace, extract::from_socket};
+use super::{BroadcastOperators, ConfOperators, Namespace, extractor_macro::from_socket};
 use crate::{
     auth::Rights,
-    chat::app::{handshake::HandshakeAuth, socket_handlers::SocketHandlers},
+    chat::app::{admission_check::HandshakeAuth, socket_handlers::SocketHandlers},
     socketio,
-    socketio::{Hub, PeerAdapter, SavedSocket, public_sid, service, service::ACK_TIMEOUT},
+    socketio::{Hub, PeerAdapter, SocketStateSaver, public_sid, service, service::DEFAULT_CLIENT_ACK_TIMEOUT},
 };
 
 /// One client in one namespace. Everything that socketioxide's `Socket` has can be called on it; the functions below
@@ -76,24 +76,25 @@ impl SocketRef {
 
     /// True if the client may read in this room of the chat, whether it is there or not.
     pub fn may_read(&self, room: &str) -> bool {
-        self.has_right(room, Rights::may_read)
+        self.has_right_in_room(room, Rights::may_read)
     }
 
     /// True if the client may send messages to this room of the chat, whether it is there or not.
     pub fn may_write(&self, room: &str) -> bool {
-        self.has_right(room, Rights::may_write)
+        self.has_right_in_room(room, Rights::may_write)
     }
 
-    fn has_right(&self, room: &str, right: fn(&Rights, &str) -> bool) -> bool {
+    fn has_right_in_room(&self, room: &str, right: fn(&Rights, &str) -> bool) -> bool {
         let (Some(handlers), Some(name)) = (&self.handlers, command::Room::new(room)) else { return false };
         let (seats, epoch) = (&handlers.chat.seats, &handlers.seat.holder);
-        let name = handlers.chat.resolve_room(&handlers.seat.ns, name);
+        let name = handlers.chat.canonical_room(&handlers.seat.ns, name);
         seats.rights(epoch).is_some_and(|rights| right(&rights, room)) || seats.is_granted(epoch, &name)
     }
 
     /// The client's address. It is that of the balancer unless the setting `trusted_proxies` names the balancer.
     pub fn address(&self) -> IpAddr {
-        service::transport_of(&self.socket).map_or(Ipv4Addr::UNSPECIFIED.into(), |transport| transport.peer().ip())
+        service::transport_of_socket(&self.socket)
+            .map_or(Ipv4Addr::UNSPECIFIED.into(), |transport| transport.client_address().ip())
     }
 
     /// Sets a value of the socket's data, which comes back when the client recovers, on any node. `null` removes it. Other
@@ -102,24 +103,24 @@ impl SocketRef {
     /// The value is a text, a number, or anything in [`json!`](serde_json::json). Each change is written to the log, so state that
     /// changes many times a second belongs in `extensions`, which end with the connection.
     pub fn set_data(&self, name: &str, value: impl Into<serde_json::Value>) {
-        if let Some(saved) = SavedSocket::of(self) {
+        if let Some(saved) = SocketStateSaver::of(self) {
             saved.set_data([(name.to_owned(), value.into())]);
         }
     }
 
     /// A value of the socket's data; `None` if there is none, or if it is not a `T`.
     pub fn data<T: DeserializeOwned>(&self, name: &str) -> Option<T> {
-        SavedSocket::of(self)?.read_data(|data| data.get(name))
+        SocketStateSaver::of(self)?.read_data(|data| data.get(name))
     }
 
     /// Puts the socket into these rooms. It is in them again when its client recovers, on any node.
     pub fn join(&self, rooms: impl RoomParam) {
-        self.change_rooms(rooms.into_room_iter().collect(), true);
+        self.join_or_leave_rooms(rooms.into_room_iter().collect(), true);
     }
 
     /// Takes the socket out of these rooms.
     pub fn leave(&self, rooms: impl RoomParam) {
-        self.change_rooms(rooms.into_room_iter().collect(), false);
+        self.join_or_leave_rooms(rooms.into_room_iter().collect(), false);
     }
 
     /// Takes the socket out of all rooms.
@@ -127,8 +128,8 @@ impl SocketRef {
         self.leave(self.rooms());
     }
 
-    fn change_rooms(&self, rooms: Vec<Room>, joins: bool) {
-        let saved = SavedSocket::of(self);
+    fn join_or_leave_rooms(&self, rooms: Vec<Room>, joins: bool) {
+        let saved = SocketStateSaver::of(self);
         match joins {
             // socketioxide would keep the rooms of a socket that has ended for ever.
             _ if saved.is_some() && !self.connected() => {}
@@ -147,7 +148,7 @@ impl SocketRef {
         event: impl AsRef<str>,
         data: &T,
     ) -> Result<AckStream<V>, SendError> {
-        self.timeout(ACK_TIMEOUT).emit_with_ack(event, data)
+        self.timeout(DEFAULT_CLIENT_ACK_TIMEOUT).emit_with_ack(event, data)
     }
 
     /// The rooms that this socket is in. A disconnect handler gets those that it was in.
@@ -197,7 +198,7 @@ impl SocketRef {
 
     /// Allows the next event to be dropped if the client is busy.
     pub fn volatile(&self) -> ConfOperators<'_> {
-        ConfOperators(self.socket.volatile(), Some(self), ACK_TIMEOUT)
+        ConfOperators(self.socket.volatile(), Some(self), DEFAULT_CLIENT_ACK_TIMEOUT)
     }
 
     /// Disconnects the client from this namespace. A stock client does not come back by itself.
@@ -205,7 +206,7 @@ impl SocketRef {
     /// # Errors
     /// If the client's queue is full.
     pub fn disconnect(self) -> Result<(), SocketError> {
-        socketio::lifetimes::disconnect(self.socket)
+        socketio::lifetimes::disconnect_permanently(self.socket)
     }
 }
 

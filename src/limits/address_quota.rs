@@ -56,15 +56,15 @@ impl AddressQuota {
     /// Acquires a permit for a client at `address`. Returns `None` if none is free, or the address has reached its
     /// quota.
     pub fn try_acquire(&self, address: IpAddr) -> Option<QuotaPermit> {
-        let address = client_network(address);
+        let address = ip_to_quota_network(address);
         let mut state = self.0.state.lock();
-        let (held, free) = (state.held(address), self.0.size.saturating_sub(state.in_use));
+        let (held, free) = (state.permits_held_by(address), self.0.size.saturating_sub(state.in_use));
         (held < free).then(|| self.0.grant(&mut state, address))
     }
 
     /// Waits for a permit for a client at `address`.
     pub async fn acquire(&self, address: IpAddr) -> QuotaPermit {
-        let address = client_network(address);
+        let address = ip_to_quota_network(address);
         let receiver = {
             let mut state = self.0.state.lock();
             if state.in_use < self.0.size {
@@ -73,7 +73,7 @@ impl AddressQuota {
             let (sender, receiver) = oneshot::channel();
             state.arrivals += 1;
             let arrival = state.arrivals;
-            state.update(address, |entry| entry.waiting.push_back((arrival, sender)));
+            state.update_address(address, |entry| entry.waiting.push_back((arrival, sender)));
             receiver
         };
         receiver.await.expect("a pool keeps each waiter until a permit is free")
@@ -89,18 +89,18 @@ impl AddressQuota {
 impl PermitPool {
     fn grant(self: &Arc<Self>, state: &mut PermitPoolState, address: IpAddr) -> QuotaPermit {
         state.in_use += 1;
-        state.update(address, |entry| entry.held += 1);
+        state.update_address(address, |entry| entry.held += 1);
         QuotaPermit { pool: self.clone(), address }
     }
 }
 
 impl PermitPoolState {
-    fn held(&self, address: IpAddr) -> usize {
+    fn permits_held_by(&self, address: IpAddr) -> usize {
         self.by_address.get(&address).map_or(0, |entry| entry.held)
     }
 
     /// Updates the state of an address, and its position in `next_waiting`.
-    fn update<T>(&mut self, address: IpAddr, change: impl FnOnce(&mut AddressPermits) -> T) -> T {
+    fn update_address<T>(&mut self, address: IpAddr, change: impl FnOnce(&mut AddressPermits) -> T) -> T {
         let mut entry = self.by_address.remove(&address).unwrap_or_default();
         let queue_key =
             |entry: &AddressPermits| entry.waiting.front().map(|(arrival, _)| (entry.held, *arrival, address));
@@ -116,9 +116,9 @@ impl PermitPoolState {
     }
 
     /// Pops the earliest waiter among those whose address holds the fewest permits.
-    fn next_waiting(&mut self) -> Option<(IpAddr, oneshot::Sender<QuotaPermit>)> {
+    fn pop_fairest_waiter(&mut self) -> Option<(IpAddr, oneshot::Sender<QuotaPermit>)> {
         while let Some((_, _, address)) = self.next_waiting.first().copied() {
-            match self.update(address, |entry| entry.waiting.pop_front()) {
+            match self.update_address(address, |entry| entry.waiting.pop_front()) {
                 Some((_, sender)) if !sender.is_closed() => return Some((address, sender)),
                 _ => {}
             }
@@ -131,8 +131,8 @@ impl Drop for QuotaPermit {
     fn drop(&mut self) {
         let mut state = self.pool.state.lock();
         state.in_use -= 1;
-        state.update(self.address, |entry| entry.held -= 1);
-        let Some((address, sender)) = state.next_waiting() else { return };
+        state.update_address(self.address, |entry| entry.held -= 1);
+        let Some((address, sender)) = state.pop_fairest_waiter() else { return };
         let permit = self.pool.grant(&mut state, address);
         // Unlock first: if the waiter has gone, its permit is dropped, which takes the lock.
         drop(state);
@@ -141,7 +141,7 @@ impl Drop for QuotaPermit {
 }
 
 /// The network that counts as one client: a single IPv4 address, or all IPv6 addresses with the same first 64 bits.
-pub fn client_network(client: IpAddr) -> IpAddr {
+pub fn ip_to_quota_network(client: IpAddr) -> IpAddr {
     match client.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
         v4 => v4,

@@ -18,10 +18,10 @@ use super::{
 
 /// Slots for all connections of a node. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct ConnectionCapacity(Arc<CapacityInner>);
+pub struct ConnectionCapacity(Arc<ConnectionCapacityInner>);
 
 #[derive(Debug)]
-struct CapacityInner {
+struct ConnectionCapacityInner {
     size: usize,
     slots: Arc<Semaphore>,
     /// True after a connection was rejected for lack of file descriptors, until one is free again.
@@ -32,7 +32,7 @@ struct CapacityInner {
 impl ConnectionCapacity {
     pub fn new(size: usize, limit_hits: LimitHits) -> Self {
         let size = size.min(Semaphore::MAX_PERMITS);
-        Self(Arc::new(CapacityInner {
+        Self(Arc::new(ConnectionCapacityInner {
             size,
             slots: Arc::new(Semaphore::new(size)),
             lacks_files: false.into(),
@@ -45,7 +45,7 @@ impl ConnectionCapacity {
     pub fn try_admit(&self, connection: &TcpStream) -> Option<OwnedSemaphorePermit> {
         let limit = match self.try_acquire() {
             None => ClientLimit::Connections,
-            Some(slot) if !file_descriptors::is_reserved(connection) => return Some(slot),
+            Some(slot) if !file_descriptors::uses_reserved_fd(connection) => return Some(slot),
             Some(_) => ClientLimit::Files,
         };
         self.0.lacks_files.fetch_or(limit == ClientLimit::Files, Relaxed);
@@ -61,7 +61,7 @@ impl ConnectionCapacity {
     }
 
     /// True if more than half of the slots are taken.
-    pub fn is_busy(&self) -> bool {
+    pub fn is_over_half_full(&self) -> bool {
         self.0.slots.available_permits() < self.0.size / 2
     }
 
@@ -71,7 +71,7 @@ impl ConnectionCapacity {
             return Some(self.describe_limit(ClientLimit::Connections));
         }
         // Probe the system only after it has run out of descriptors.
-        let lacks_files = self.0.lacks_files.load(Relaxed) && file_descriptors::is_exhausted();
+        let lacks_files = self.0.lacks_files.load(Relaxed) && file_descriptors::are_client_fds_exhausted();
         self.0.lacks_files.store(lacks_files, Relaxed);
         lacks_files.then(|| self.describe_limit(ClientLimit::Files))
     }
@@ -81,7 +81,7 @@ impl ConnectionCapacity {
             ClientLimit::Files => format!(
                 "this process has all of its {} files open, so further clients are rejected: allow more (`ulimit -n`, or \
                  LimitNOFILE= of systemd)",
-                file_descriptors::file_limit()
+                file_descriptors::open_file_limit()
             ),
             _ => format!(
                 "limits.connections ({}) is reached, so further clients are rejected: allow more, or add a node",

@@ -12,9 +12,9 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Number of descriptors that are reserved for the store, the other nodes and operators. It is more than they need, but at
 /// most half of the limit.
-const RESERVED_FILES: u64 = 512;
+const RESERVED_FD_COUNT: u64 = 512;
 
-/// Raises the limit as far as the system allows. [`file_limit`] returns the result.
+/// Raises the limit as far as the system allows. [`open_file_limit`] returns the result.
 pub(crate) fn raise_file_limit_quietly() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).ok();
@@ -23,7 +23,7 @@ pub(crate) fn raise_file_limit_quietly() {
 /// Raises the limit as far as the system allows, and warns if it is still too low for `clients`.
 pub fn raise_file_limit(clients: usize) {
     raise_file_limit_quietly();
-    let (limit, wanted) = (file_limit(), clients as u64 + RESERVED_FILES);
+    let (limit, wanted) = (open_file_limit(), clients as u64 + RESERVED_FD_COUNT);
     if limit < wanted {
         tracing::warn!(
             "this process may have only {limit} files open, and each client is one: allow {wanted} for {clients} clients \
@@ -33,17 +33,17 @@ pub fn raise_file_limit(clients: usize) {
 }
 
 /// True if a connection has one of the reserved descriptors.
-pub fn is_reserved(connection: &impl AsRawFd) -> bool {
-    let limit = file_limit();
-    connection.as_raw_fd() as u64 >= limit - RESERVED_FILES.min(limit / 2)
+pub fn uses_reserved_fd(connection: &impl AsRawFd) -> bool {
+    let limit = open_file_limit();
+    connection.as_raw_fd() as u64 >= limit - RESERVED_FD_COUNT.min(limit / 2)
 }
 
 /// True if the next connection would get one of the reserved descriptors.
-pub fn is_exhausted() -> bool {
-    UnixDatagram::unbound().map_or(true, |next| is_reserved(&next))
+pub fn are_client_fds_exhausted() -> bool {
+    UnixDatagram::unbound().map_or(true, |next| uses_reserved_fd(&next))
 }
 
 /// Number of files that this process may have open.
-pub fn file_limit() -> u64 {
+pub fn open_file_limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use prometheus::{IntCounterVec, Opts};
 
 /// Minimum interval between two log lines about one limit.
-const HIT_LOG_INTERVAL: Duration = Duration::from_secs(60);
+const LIMIT_HIT_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A limit on what clients may do. Each is named after its setting under `limits.`, except the system's limit of open
 /// files.
@@ -59,12 +59,12 @@ pub struct LimitHits(Arc<LimitHitsInner>);
 #[derive(Debug)]
 struct LimitHitsInner {
     counter: IntCounterVec,
-    tallies: Mutex<BTreeMap<ClientLimit, HitTally>>,
+    tallies: Mutex<BTreeMap<ClientLimit, UnloggedLimitHits>>,
 }
 
 /// Time of the last log line about a limit, and the number of times that it was reached since then.
 #[derive(Debug, Default)]
-struct HitTally {
+struct UnloggedLimitHits {
     logged_at: Option<Instant>,
     unlogged: u64,
 }
@@ -84,7 +84,7 @@ impl Default for LimitHits {
 
 impl LimitHits {
     /// The metric, to be registered.
-    pub fn counter(&self) -> IntCounterVec {
+    pub fn prometheus_counter(&self) -> IntCounterVec {
         self.0.counter.clone()
     }
 
@@ -99,7 +99,7 @@ impl LimitHits {
         let mut tallies = self.0.tallies.lock();
         let tally = tallies.entry(limit).or_default();
         tally.unlogged += 1;
-        if tally.logged_at.is_some_and(|logged_at| now.duration_since(logged_at) < HIT_LOG_INTERVAL) {
+        if tally.logged_at.is_some_and(|logged_at| now.duration_since(logged_at) < LIMIT_HIT_LOG_INTERVAL) {
             return None;
         }
         tally.logged_at = Some(now);
@@ -112,11 +112,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hit_is_logged_at_once_and_then_once_a_minute() {
+    fn limit_hit_is_logged_at_once_and_then_once_a_minute() {
         let (hits, start) = (LimitHits::default(), Instant::now());
         let after = |seconds| hits.record_at(ClientLimit::Events, start + Duration::from_secs(seconds));
         assert_eq!([after(0), after(1), after(59), after(60), after(61)], [Some(1), None, None, Some(3), None]);
         assert_eq!(hits.record_at(ClientLimit::Bytes, start), Some(1), "each limit has its own line");
-        assert_eq!(hits.counter().with_label_values(&["events"]).get(), 5);
+        assert_eq!(hits.prometheus_counter().with_label_values(&["events"]).get(), 5);
     }
 }

@@ -8,7 +8,7 @@ use std::{
 use parking_lot::Mutex;
 
 /// Maximum number of distinct lines per interval.
-const DISTINCT_LINES_MAX: usize = 64;
+const DISTINCT_LOG_LINES_MAX: usize = 64;
 
 /// Allows each distinct log line once per interval.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ impl LogThrottle {
     pub fn is_due(&self, what: &str) -> bool {
         let mut logged_at = self.logged_at.lock();
         logged_at.retain(|_, at| at.elapsed() < self.interval);
-        let is_due = logged_at.len() < DISTINCT_LINES_MAX && !logged_at.contains_key(what);
+        let is_due = logged_at.len() < DISTINCT_LOG_LINES_MAX && !logged_at.contains_key(what);
         if is_due {
             logged_at.insert(what.to_owned(), Instant::now());
         }
@@ -44,7 +44,7 @@ mod tests {
         let throttle = LogThrottle::new(Duration::from_secs(3600));
         assert_eq!(["a", "a", "b"].map(|what| throttle.is_due(what)), [true, false, true]);
         let more = (0..1000).filter(|n| throttle.is_due(&n.to_string())).count();
-        assert_eq!(more, DISTINCT_LINES_MAX - 2);
+        assert_eq!(more, DISTINCT_LOG_LINES_MAX - 2);
         let always = LogThrottle::new(Duration::ZERO);
         assert!(always.is_due("a") && always.is_due("a"));
     }

@@ -9,17 +9,17 @@ use std::{
 };
 
 /// Time zero of all meters.
-static METER_START_TIME: LazyLock<Instant> = LazyLock::new(Instant::now);
+static RATE_METER_EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// Rate at which something may be spent.
 #[derive(Clone, Copy, Debug)]
-pub struct Rate {
+pub struct RateLimit {
     pub per_second: u64,
     /// Largest amount that may be spent at once, when nothing was spent before.
     pub burst: u64,
 }
 
-impl Rate {
+impl RateLimit {
     fn cost_nanos(self, amount: u64) -> u64 {
         amount.saturating_mul(1_000_000_000) / self.per_second.max(1)
     }
@@ -33,8 +33,14 @@ pub struct RateMeter(AtomicU64);
 impl RateMeter {
     /// Spends `amount`, and returns how long to wait until that is within the rate. The wait is zero within the burst.
     /// Returns `None` and spends nothing if the wait would be longer than `wait_max`.
-    pub fn spend(&self, amount: u64, rate: Rate, wait_max: Duration, now: Instant) -> Option<Duration> {
-        let now = now.saturating_duration_since(*METER_START_TIME).as_nanos() as u64;
+    pub fn spend_and_get_delay(
+        &self,
+        amount: u64,
+        rate: RateLimit,
+        wait_max: Duration,
+        now: Instant,
+    ) -> Option<Duration> {
+        let now = now.saturating_duration_since(*RATE_METER_EPOCH).as_nanos() as u64;
         let (cost, burst) = (rate.cost_nanos(amount), rate.cost_nanos(rate.burst));
         let mut wait = Duration::ZERO;
         let spent = self.0.fetch_update(Relaxed, Relaxed, |level| {
@@ -47,7 +53,7 @@ impl RateMeter {
 
     /// True if the whole burst is available again.
     pub fn is_replenished(&self, now: Instant) -> bool {
-        self.0.load(Relaxed) <= now.saturating_duration_since(*METER_START_TIME).as_nanos() as u64
+        self.0.load(Relaxed) <= now.saturating_duration_since(*RATE_METER_EPOCH).as_nanos() as u64
     }
 }
 
@@ -57,9 +63,10 @@ mod tests {
 
     #[test]
     fn burst_needs_no_wait_and_then_the_rate_applies() {
-        let (meter, start, rate) = (RateMeter::default(), Instant::now(), Rate { per_second: 100, burst: 50 });
+        let (meter, start, rate) = (RateMeter::default(), Instant::now(), RateLimit { per_second: 100, burst: 50 });
         let spend = |amount, after: u64| {
-            let wait = meter.spend(amount, rate, Duration::from_secs(1), start + Duration::from_millis(after));
+            let wait =
+                meter.spend_and_get_delay(amount, rate, Duration::from_secs(1), start + Duration::from_millis(after));
             wait.map(|wait| wait.as_millis())
         };
         assert_eq!([spend(50, 0), spend(1, 0), spend(1, 0)], [Some(0), Some(10), Some(20)]);

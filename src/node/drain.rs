@@ -17,7 +17,7 @@ use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use moim_raft::{
     Store,
-    cluster::{limits::READINESS_TIMEOUT, majority},
+    cluster::{limits::READY_WITHOUT_LEADER_TIMEOUT, majority},
     command::{Command, Refusal, Reply},
 };
 use tokio::{
@@ -28,9 +28,9 @@ use tokio_util::task::TaskTracker;
 
 use crate::{
     chat::{Chat, delivery::graceful_close},
-    client::{BalancerProbes, Proxy, Transport, accept::listener::AppRequests},
+    client::{BalancerProbes, Proxy, Transport, accept::listener::AppRouteRequestTracker},
     config,
-    observe::health::Health,
+    observe::health::NodeHealth,
 };
 
 /// Timeout for a stopping node to get the drain token. It can drain without one.
@@ -47,10 +47,10 @@ pub struct Drainer {
     pub chat: Chat,
     pub proxy: Proxy,
     pub balancers: BalancerProbes,
-    pub health: Health,
+    pub health: NodeHealth,
     pub settings: config::Drain,
     pub tasks: TaskTracker,
-    pub routes: AppRequests,
+    pub routes: AppRouteRequestTracker,
 }
 
 impl Drainer {
@@ -83,12 +83,15 @@ impl Drainer {
         self.take_token(force).await?;
         self.health.set_draining(true);
         let drain = self.clone();
-        self.spawn(async move { drain.move_clients().await });
+        self.spawn_tracked_task(async move { drain.transfer_and_close_clients().await });
         Ok(())
     }
 
     /// Runs work that must be finished even if the caller goes away. Its result is `None` if the node stopped first.
-    pub fn spawn<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> JoinHandle<Option<T>> {
+    pub fn spawn_tracked_task<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<Option<T>> {
         self.tasks.spawn(self.chat.stopping.clone().run_until_cancelled_owned(work))
     }
 
@@ -103,7 +106,7 @@ impl Drainer {
     /// # Errors
     /// If another node has it, or the command cannot be committed.
     pub async fn take_token(&self, force: bool) -> Result<(), DrainRefused> {
-        match self.store().execute(Command::TakeDrain { force }).await.map(|applied| applied.reply) {
+        match self.store().propose_and_wait(Command::TakeDrain { force }).await.map(|applied| applied.reply) {
             Ok(Reply::Refused(Refusal::DrainHeld(node))) => Err(DrainRefused(self.token_held_message(node))),
             Ok(_) => Ok(()),
             Err(e) => Err(DrainRefused(format!("the drain token could not be obtained: {e}"))),
@@ -123,7 +126,7 @@ impl Drainer {
         if self.chat.told_to_stop.is_cancelled() {
             return Err(DrainRefused("this node was told to stop; start it again when it has".to_owned()));
         }
-        let ended = self.store().execute(self.store().undrain_command(self.store().incarnation())).await;
+        let ended = self.store().propose_and_wait(self.store().end_drain_command(self.store().incarnation())).await;
         ended.map_err(|e| DrainRefused(format!("the drain token could not be given back: {e}")))?;
         self.health.set_draining(false);
         Ok(())
@@ -134,20 +137,23 @@ impl Drainer {
         self.chat.told_to_stop.cancel();
         if !self.health.is_draining() {
             self.health.set_draining(true);
-            if tokio::time::timeout(DRAIN_TOKEN_TIMEOUT, self.store().execute(Command::TakeDrain { force: false }))
-                .await
-                .is_err()
+            if tokio::time::timeout(
+                DRAIN_TOKEN_TIMEOUT,
+                self.store().propose_and_wait(Command::TakeDrain { force: false }),
+            )
+            .await
+            .is_err()
             {
                 tracing::warn!("the request for the drain token timed out, so this node stops without it");
             }
         }
         tokio::select! {
             biased;
-            () = self.wait_until_isolated() => match self.health.has_served() {
+            () = self.wait_until_isolated() => match self.health.was_ever_ready() {
                 true => tracing::warn!("stopping without a quorum. The next start records which sessions have lost their connection"),
                 false => tracing::info!("stopping before this node had any clients"),
             },
-            () = self.move_clients() => {}
+            () = self.transfer_and_close_clients() => {}
         }
         self.routes.close.cancel();
         self.routes.in_flight.wait_until_idle().await;
@@ -156,12 +162,12 @@ impl Drainer {
 
     /// Waits for the disconnect handlers of the clients that have gone, and then for all other handlers that run.
     pub(crate) async fn wait_for_handlers(&self) {
-        self.chat.hub.lifetimes().wait_for_closed().await;
-        self.chat.hub.work().wait_for_running().await;
+        self.chat.hub.lifetimes().wait_for_closed_sockets().await;
+        self.chat.hub.work().wait_for_current_jobs().await;
     }
 
     /// True if an application handler or a request to the application's routes is running.
-    pub(crate) fn has_work(&self) -> bool {
+    pub(crate) fn is_app_work_running(&self) -> bool {
         !(self.chat.hub.work().is_idle() && self.routes.in_flight.is_idle())
     }
 
@@ -169,14 +175,15 @@ impl Drainer {
     /// needs to: the start of the node's next incarnation ends all of its sessions. This makes a stop of all nodes
     /// quick.
     async fn wait_until_isolated(&self) {
-        let silent = || self.health.silent_for().is_none_or(|silent| silent >= READINESS_TIMEOUT);
+        let silent =
+            || self.health.time_since_leader_contact().is_none_or(|silent| silent >= READY_WITHOUT_LEADER_TIMEOUT);
         while !(silent() && self.chat.transports.is_empty()) {
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
     }
 
     /// Transfers leadership and closes every transport.
-    async fn move_clients(&self) {
+    async fn transfer_and_close_clients(&self) {
         let deadline = Instant::now() + self.settings.handler_timeout();
         self.store().transfer_leadership().await;
         self.wait_for_balancers().await;
@@ -191,7 +198,7 @@ impl Drainer {
     /// all transports.
     async fn wait_for_balancers(&self) {
         let config::Drain { delay, window, deadline } = self.settings;
-        let needed = self.balancers.detection_time().min(deadline.saturating_sub(window));
+        let needed = self.balancers.time_to_detect_unready().min(deadline.saturating_sub(window));
         let since = |time| self.health.draining_since().is_some_and(|since| since.elapsed() < time);
         while since(needed) || since(delay) && !self.chat.transports.is_empty() {
             tokio::time::sleep(DRAIN_POLL_INTERVAL.min(delay.max(needed))).await;
@@ -199,7 +206,7 @@ impl Drainer {
     }
 
     /// False once the node was taken back into service. Then the remaining transports stay open.
-    fn is_active(&self) -> bool {
+    fn is_still_draining(&self) -> bool {
         self.health.is_draining() || self.chat.told_to_stop.is_cancelled()
     }
 
@@ -228,28 +235,28 @@ impl Drainer {
                 () = transport.closed() => continue,
                 () = tokio::time::sleep_until(close_at) => {}
             }
-            if !self.is_active() {
+            if !self.is_still_draining() {
                 break;
             }
             begin(transport, seats);
         }
         // These clients had sent their CONNECT when the drain began.
-        while self.is_active() && !self.chat.seats.is_empty() {
+        while self.is_still_draining() && !self.chat.seats.is_empty() {
             for (transport, seats) in self.chat.seats.transports() {
                 begin(transport, seats);
             }
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
         while closing.join_next().await.is_some() {}
-        self.drain_proxied(deadline).await;
+        self.wait_for_proxied_clients(deadline).await;
     }
 
     /// Waits until this node proxies no more connections. The wait has a deadline, because a balancer may notice the
     /// drain late or never, and still send some. A WebSocket may stay until `handler_timeout`, for the handlers on its node.
-    async fn drain_proxied(&self, for_work: Instant) {
-        let deadline = Instant::now() + self.settings.delay + graceful_close::CLOSE_TIMEOUT;
+    async fn wait_for_proxied_clients(&self, for_work: Instant) {
+        let deadline = Instant::now() + self.settings.delay + graceful_close::SOCKET_FLUSH_TIMEOUT;
         let may_work = || !self.chat.team.is_empty() && self.proxy.websocket_count() > 0 && Instant::now() < for_work;
-        while self.is_active() && !self.proxy.is_empty() && (Instant::now() < deadline || may_work()) {
+        while self.is_still_draining() && !self.proxy.is_empty() && (Instant::now() < deadline || may_work()) {
             self.proxy.drain(std::iter::repeat_with(Instant::now)).await;
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }

@@ -30,7 +30,7 @@ impl LoadedSettings {
     /// # Errors
     /// If a file cannot be used, or a setting has a value that no node can work with.
     pub fn new(config: &Config, handlers: &Handlers) -> Result<Self, Problem> {
-        handlers.check_states().map_err(Problem::new)?;
+        handlers.check_state_extractors().map_err(Problem::new)?;
         Ok(Self {
             auth: Authenticator::open(config).map_err(Problem::new)?,
             origins: AllowedOrigins::new(&config.origins).map_err(Problem::new)?,
@@ -39,8 +39,8 @@ impl LoadedSettings {
             tls: config.tls.open("tls").map_err(Problem::new)?,
             admin_tls: config.admin_tls.open("admin-tls").map_err(Problem::new)?,
             peer_tls: config.peer_tls.open().map_err(Problem::new)?,
-            secret: read_secret(config.cluster_secret_file.as_deref()).map_err(|e| Problem::new(e.why()))?,
-            namespaces: ServedNamespaces::new(handlers.app().served_namespaces(&config.namespaces))
+            secret: read_cluster_secrets(config.cluster_secret_file.as_deref()).map_err(|e| Problem::new(e.why()))?,
+            namespaces: ServedNamespaces::new(handlers.to_app_handlers().served_namespaces(&config.namespaces))
                 .map_err(|why| Problem::new(format!("namespaces: {why}")))?,
         })
     }
@@ -50,12 +50,12 @@ impl LoadedSettings {
 ///
 /// # Errors
 /// The reason why a node with these settings would not start.
-pub fn check_config(config: &Config) -> Result<(), Problem> {
+pub fn check_config_and_files(config: &Config) -> Result<(), Problem> {
     LoadedSettings::new(config, &Handlers::default()).map(|_| ())
 }
 
 /// Reads the cluster's secrets. Commas separate several files, unless one file has that very name.
-pub(super) fn read_secret(files: Option<&Path>) -> Result<Secret> {
+pub(super) fn read_cluster_secrets(files: Option<&Path>) -> Result<Secret> {
     let Some(files) = files else { return Ok(Secret::default()) };
     let several = files.to_str().filter(|_| !files.exists());
     Secret::open(match several {

@@ -21,8 +21,8 @@ use std::{sync::Arc, time::Instant};
 
 use moim_raft::Store;
 
-pub use self::loaded_settings::check_config;
-use self::{drain::Drainer, settings_check::AccessComparison, upgrade::UpgradeState};
+pub use self::loaded_settings::check_config_and_files;
+use self::{drain::Drainer, settings_check::AccessSettingsChecker, upgrade::InPlaceUpgradeState};
 use crate::{
     auth::operators::Operators,
     chat::{Chat, delivery::player::PlayObservers},
@@ -30,7 +30,7 @@ use crate::{
     config::Config,
     handlers::Handlers,
     limits::capacity::ConnectionCapacity,
-    observe::{health::Health, metrics::PortCertificate, timeline::ClusterTimeline},
+    observe::{client_count_timeline::ClusterTimeline, health::NodeHealth, metrics::PortCertificateExpiry},
 };
 
 #[doc(hidden)]
@@ -44,16 +44,16 @@ pub struct Node {
     pub handlers: Handlers,
     pub store: Store,
     pub chat: Chat,
-    pub health: Health,
+    pub health: NodeHealth,
     pub capacity: ConnectionCapacity,
     pub proxy: Proxy,
     pub drain: Arc<Drainer>,
     pub observers: PlayObservers,
     /// Number of clients of each node in the last minutes.
     pub timeline: ClusterTimeline,
-    pub upgrade: UpgradeState,
+    pub upgrade: InPlaceUpgradeState,
     /// Certificates of the ports that have one.
-    pub certificates: Vec<PortCertificate>,
+    pub certificates: Vec<PortCertificateExpiry>,
     pub started_at: Instant,
-    pub(crate) access_check: AccessComparison,
+    pub(crate) access_check: AccessSettingsChecker,
 }

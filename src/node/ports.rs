@@ -25,20 +25,24 @@ const BIND_RETRY_TIMEOUT: Duration = Duration::from_millis(500);
 const BIND_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Listeners of the standard library, so that they can be opened outside of a runtime.
-pub struct Ports {
+pub struct NodeListeners {
     pub client: TcpListener,
     pub admin: TcpListener,
     pub peer: TcpListener,
 }
 
-impl Ports {
+impl NodeListeners {
     /// Opens the ports that the settings name. `client` is the client port if that is open already.
     ///
     /// # Errors
     /// If one of them cannot be opened.
     pub fn open(config: &Config, client: Option<TcpListener>) -> Result<Self> {
-        let client = client.map_or_else(|| open("client", config.client), Ok)?;
-        Ok(Self { client, admin: open("admin", config.admin)?, peer: open("peer", config.peer)? })
+        let client = client.map_or_else(|| bind_configured_port("client", config.client), Ok)?;
+        Ok(Self {
+            client,
+            admin: bind_configured_port("admin", config.admin)?,
+            peer: bind_configured_port("peer", config.peer)?,
+        })
     }
 }
 
@@ -46,7 +50,7 @@ impl Ports {
 ///
 /// # Errors
 /// Names the reason, and says what to do about it. `Unavailable` if the error may be transient.
-pub fn open(name: &str, address: SocketAddr) -> Result<TcpListener> {
+pub fn bind_configured_port(name: &str, address: SocketAddr) -> Result<TcpListener> {
     listen_with_retry(address).map_err(|error| port_open_error(name, address, &error))
 }
 
@@ -55,14 +59,14 @@ pub fn open(name: &str, address: SocketAddr) -> Result<TcpListener> {
 ///
 /// # Errors
 /// The same as for [`open`].
-pub fn probe(name: &str, address: SocketAddr, is_ours: bool) -> Result<()> {
+pub fn check_port_can_be_bound(name: &str, address: SocketAddr, is_ours: bool) -> Result<()> {
     let port = if is_ours { 0 } else { address.port() };
     let tried = listen_with_retry(SocketAddr::new(address.ip(), port));
     tried.map(drop).map_err(|error| port_open_error(name, address, &error))
 }
 
 fn port_open_error(name: &str, address: SocketAddr, error: &io::Error) -> Error {
-    const RESOURCE_ERRORS: [Errno; 4] = [Errno::MFILE, Errno::NFILE, Errno::NOBUFS, Errno::NOMEM];
+    const OUT_OF_RESOURCES_ERRNOS: [Errno; 4] = [Errno::MFILE, Errno::NFILE, Errno::NOBUFS, Errno::NOMEM];
     let why = |advice: &str| format!("--{name} {address}: {error}; {advice}");
     match error.kind() {
         PermissionDenied => {
@@ -74,7 +78,7 @@ fn port_open_error(name: &str, address: SocketAddr, error: &io::Error) -> Error 
             "this machine does not have that address: choose one that it has, or 0.0.0.0 for all",
         )),
         AddrInUse => Error::unavailable(why("stop what listens there or choose another")),
-        _ if Errno::from_io_error(error).is_some_and(|errno| RESOURCE_ERRORS.contains(&errno)) => {
+        _ if Errno::from_io_error(error).is_some_and(|errno| OUT_OF_RESOURCES_ERRNOS.contains(&errno)) => {
             Error::unavailable(why("this machine has no more to give: see its limits on open files and memory"))
         }
         _ => Error::refused(why("choose another address")),

@@ -15,10 +15,10 @@ use crate::{
     observe::health,
 };
 
-pub use access::AccessComparison;
+pub use access::AccessSettingsChecker;
 
 /// Settings that [`Limits`] contains.
-const CLUSTER_SETTINGS: [&str; 8] = [
+const STATE_LIMIT_SETTINGS: [&str; 8] = [
     "history.size",
     "history.ttl",
     "history.bytes",
@@ -30,7 +30,7 @@ const CLUSTER_SETTINGS: [&str; 8] = [
 ];
 
 /// The limits of the replicated state that these settings define.
-pub fn state_limits(config: &Config) -> Limits {
+pub fn state_limits_from_config(config: &Config) -> Limits {
     Limits {
         history_size: config.history.size as u64,
         history_ttl_ms: config.history.ttl.as_millis() as u64,
@@ -59,7 +59,7 @@ fn config_with_limits(config: &Config, limits: &Limits) -> Config {
 /// Describes each setting that differs from the cluster's.
 fn limit_differences(own: &Config, clusters: &Limits) -> Vec<String> {
     let there = config_with_limits(own, clusters);
-    let shared = CLUSTER_SETTINGS.iter().filter_map(|name| keys::find(name).ok());
+    let shared = STATE_LIMIT_SETTINGS.iter().filter_map(|name| keys::find(name).ok());
     let shown = shared.map(|key| (key.name, (key.show)(own), (key.show)(&there)));
     shown
         .filter(|(_, own, there)| own != there)
@@ -69,15 +69,15 @@ fn limit_differences(own: &Config, clusters: &Limits) -> Vec<String> {
 
 /// Compares this node's limits with the cluster's. Holds the differences that were already logged.
 #[derive(Default)]
-pub struct LimitsComparison(Vec<String>);
+pub struct ClusterLimitsChecker(Vec<String>);
 
-impl LimitsComparison {
+impl ClusterLimitsChecker {
     /// Logs new differences. Called periodically, once the node has caught up.
     pub fn log_differences(&mut self, config: &Config, store: &Store) {
-        let (own, clusters) = (state_limits(config), store.read(|state| state.limits().clone()));
+        let (own, clusters) = (state_limits_from_config(config), store.read(|state| state.limits().clone()));
         let differ = || clusters != own && clusters != Limits::UNBOUNDED;
         // The leader ignores differences, because it is about to store its own settings.
-        let found = match differ() && health::live_leader(&store.status()) != Some(store.node()) {
+        let found = match differ() && health::recently_seen_leader(&store.status()) != Some(store.node()) {
             true => limit_differences(config, &clusters),
             false => Vec::new(),
         };
@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn every_setting_that_bounds_the_state_is_compared() {
         let own = Config::default();
-        assert_eq!(limit_differences(&own, &state_limits(&own)), [""; 0]);
+        assert_eq!(limit_differences(&own, &state_limits_from_config(&own)), [""; 0]);
         let there = Limits {
             history_size: 10,
             history_ttl_ms: 60_000,
@@ -111,7 +111,7 @@ mod tests {
             presence_limit: 5,
         };
         let found = limit_differences(&own, &there);
-        assert_eq!(found.len(), CLUSTER_SETTINGS.len(), "{found:?}");
+        assert_eq!(found.len(), STATE_LIMIT_SETTINGS.len(), "{found:?}");
         assert_eq!(
             found[..3],
             [
@@ -120,6 +120,6 @@ mod tests {
                 "history.bytes is 4MiB here and 1MiB there"
             ]
         );
-        assert_eq!(state_limits(&config_with_limits(&own, &there)), there);
+        assert_eq!(state_limits_from_config(&config_with_limits(&own, &there)), there);
     }
 }

@@ -26,23 +26,26 @@
 pub(crate) mod app;
 mod client_resumer;
 mod kept_client;
-mod next_settings;
 mod predecessor;
 mod presence;
-pub mod program;
+pub mod program_check_and_exec;
 mod proxied_websockets;
 pub mod record;
 mod successor;
+mod successor_settings;
 
-pub use predecessor::PendingExec;
+pub use predecessor::PendingUpgradeExec;
 pub use successor::InheritedState;
-pub(crate) use {next_settings::check_settings, predecessor::wait_for_upgrade, successor::take_over_clients};
+pub(crate) use {
+    predecessor::await_upgrade_and_pause, successor::resume_inherited_clients,
+    successor_settings::check_restart_settings,
+};
 
 use std::{fmt, net::SocketAddr};
 
 use moim_raft::{Store, command::Position};
 use presence::OnlineUsers;
-use program::Program;
+use program_check_and_exec::UpgradableProgram;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -51,8 +54,8 @@ use tokio_util::task::TaskTracker;
 use crate::client::accept::listener::AcceptControl;
 
 /// The program and the inherited state of a process that can be upgraded in place.
-pub struct UpgradeContext {
-    pub program: Program,
+pub struct InPlaceUpgradeContext {
+    pub program: UpgradableProgram,
     /// Everything that the predecessor has left open. `None` after an ordinary start.
     pub legacy: Option<InheritedState>,
 }
@@ -79,9 +82,9 @@ impl fmt::Display for UpgradeRefused {
 pub(crate) type UpgradeResponder = oneshot::Sender<Result<(), UpgradeRefused>>;
 
 /// State of the upgrade in place, which the parts of a running node share.
-pub struct UpgradeState {
+pub struct InPlaceUpgradeState {
     /// The program that may replace this process. `None` if this process cannot be replaced.
-    program: Option<Program>,
+    program: Option<UpgradableProgram>,
     /// Locked while an operator waits for the response.
     request_sender: tokio::sync::Mutex<mpsc::Sender<UpgradeResponder>>,
     /// While this is false, new clients wait in the kernel's queue.
@@ -94,7 +97,7 @@ pub struct UpgradeState {
     played: watch::Sender<Option<Position>>,
     /// True if this process has taken over the clients of another one.
     is_successor: bool,
-    outcome: watch::Sender<Option<UpgradeOutcome>>,
+    outcome: watch::Sender<Option<UpgradeClientImpact>>,
     /// Reason why the other nodes reject this node with its new settings.
     join_refusal: watch::Sender<Option<String>>,
     /// Address of the successor's admin port, if it changes.
@@ -104,7 +107,7 @@ pub struct UpgradeState {
 /// Effect of an upgrade in place on the clients.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Outcome")]
-pub struct UpgradeOutcome {
+pub struct UpgradeClientImpact {
     /// Number of connections that were kept.
     pub kept: usize,
     /// Number of connections that were closed.
@@ -116,10 +119,10 @@ pub struct UpgradeOutcome {
     pub failed: Option<String>,
 }
 
-impl UpgradeState {
+impl InPlaceUpgradeState {
     /// Creates a node's upgrade state, and the receiver of operators' requests. `accepts` is true if clients are
     /// accepted from the start. A successor accepts new clients only when it can serve them.
-    pub fn new(accepts: bool, program: Option<Program>) -> (Self, mpsc::Receiver<UpgradeResponder>) {
+    pub fn new(accepts: bool, program: Option<UpgradableProgram>) -> (Self, mpsc::Receiver<UpgradeResponder>) {
         let (sender, requests) = mpsc::channel(1);
         let state = Self {
             program,
@@ -149,44 +152,44 @@ impl UpgradeState {
     }
 
     /// Effect of the upgrade with which this process began; `None` if it began otherwise, or the upgrade is not finished.
-    pub fn outcome(&self) -> Option<UpgradeOutcome> {
+    pub fn client_impact(&self) -> Option<UpgradeClientImpact> {
         self.outcome.borrow().clone()
     }
 
     /// Address of the successor's admin port, if it changes.
-    pub fn next_admin(&self) -> Option<SocketAddr> {
+    pub fn next_admin_address(&self) -> Option<SocketAddr> {
         *self.next_admin.borrow()
     }
 
     /// Waits until a rollback to the predecessor is necessary, and returns the reason.
-    pub(crate) async fn wait_for_failure(&self) -> String {
-        wait_for_value(&self.join_refusal).await
+    pub(crate) async fn wait_for_rollback_reason(&self) -> String {
+        wait_for_watch_value(&self.join_refusal).await
     }
 
     /// True until all inherited clients are served.
-    pub(crate) fn is_resuming(&self) -> bool {
+    pub(crate) fn is_resuming_clients(&self) -> bool {
         self.is_successor && self.outcome.borrow().is_none()
     }
 
     /// Waits until all inherited clients are served.
     async fn wait_until_resumed(&self) {
         if self.is_successor {
-            _ = wait_for_value(&self.outcome).await;
+            _ = wait_for_watch_value(&self.outcome).await;
         }
     }
 
     /// The switch that pauses accepting on the client port, and the tracker of new connections.
-    pub(crate) fn accept_switch(&self) -> AcceptControl {
+    pub(crate) fn accept_control(&self) -> AcceptControl {
         AcceptControl { enabled: self.accept_switch.subscribe(), new_connections: self.new_connections.clone() }
     }
 
     /// Waits until the player has to stop, and returns the last position that it has to play.
-    pub(crate) async fn stop_position(&self) -> Position {
-        wait_for_value(&self.stop_position).await
+    pub(crate) async fn wait_for_player_stop_request(&self) -> Position {
+        wait_for_watch_value(&self.stop_position).await
     }
 
     /// Records the position at which the player has stopped.
-    pub(crate) fn set_played(&self, upto: Position) {
+    pub(crate) fn set_player_stopped_at(&self, upto: Position) {
         self.played.send_replace(Some(upto));
     }
 
@@ -198,12 +201,12 @@ impl UpgradeState {
             self.stop_position.send_replace(Some(state.position()));
             state.online_users()
         });
-        (wait_for_value(&self.played).await, online)
+        (wait_for_watch_value(&self.played).await, online)
     }
 }
 
 /// Waits until the channel holds a value, and returns it.
-async fn wait_for_value<T: Clone + Default>(value: &watch::Sender<Option<T>>) -> T {
+async fn wait_for_watch_value<T: Clone + Default>(value: &watch::Sender<Option<T>>) -> T {
     let known = value.subscribe().wait_for(Option::is_some).await.map(|value| value.clone());
     // No error is possible, because the caller has the sender.
     known.ok().flatten().unwrap_or_default()

@@ -15,24 +15,26 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{
     Node,
     drain::Drainer,
-    settings_check::{self, AccessComparison},
-    upgrade::UpgradeState,
+    settings_check::{self, AccessSettingsChecker},
+    upgrade::InPlaceUpgradeState,
 };
 use crate::{
     auth::{Authenticator, operators::Operators},
     chat,
     chat::{
         Chat,
-        delivery::{graceful_close, lost_sessions::LostSessions, player::PlayObservers, seats::Seats},
+        delivery::{graceful_close, lost_sessions::PendingSessionLosses, player::PlayObservers, seats::Seats},
         request::history_quota::HistoryQuota,
         wire::server_events::EventEncoder,
     },
-    client::{AddressLimit, AdmissionGate, BalancerProbes, Proxy, Transports, proxy, rate_limit::ClientRates},
+    client::{
+        AddressConnectionLimit, AdmissionGate, BalancerProbes, Proxy, Transports, proxy, rate_limit::ClientRateLimits,
+    },
     config::Config,
     handlers::Handlers,
     limits::capacity::ConnectionCapacity,
-    observe::{health::Health, metrics::Metrics, timeline::ClusterTimeline},
-    socketio::{Hub, QueueLimit, namespaces::ServedNamespaces},
+    observe::{client_count_timeline::ClusterTimeline, health::NodeHealth, metrics::Metrics},
+    socketio::{Hub, SendQueueLimit, namespaces::ServedNamespaces},
 };
 
 /// Number of log entries after which a snapshot is made, even if they are tiny. Each entry takes 16 bytes of memory
@@ -47,18 +49,19 @@ impl Node {
         handlers: Handlers,
         namespaces: ServedNamespaces,
         store: Store,
-        upgrade: UpgradeState,
+        upgrade: InPlaceUpgradeState,
     ) -> Self {
         let encoder = EventEncoder::default();
         let metrics = Arc::new(Metrics::default());
-        let (queue_bytes_max, slow) = (config.limits.queue_bytes, metrics.slow_consumers());
+        let (queue_bytes_max, slow) = (config.limits.queue_bytes, metrics.slow_consumers_counter());
         let seats = Arc::new(Seats::new(store.node(), queue_bytes_max, encoder.clone(), &metrics));
         // A lost connection may stay unnoticed for the time of a ping, and its session lives on after that.
-        let (app, keep) = (handlers.app().clone(), config.ping.interval + config.ping.timeout + config.session.ttl);
+        let (app, keep) =
+            (handlers.to_app_handlers().clone(), config.ping.interval + config.ping.timeout + config.session.ttl);
         let keeps_events = Box::new(move |ns: &str| app.for_namespace(ns)?.keeps_events.then_some(keep));
-        let hub = Hub::new(store.clone(), QueueLimit { queue_bytes_max, slow }, namespaces, keeps_events);
+        let hub = Hub::new(store.clone(), SendQueueLimit { queue_bytes_max, slow }, namespaces, keeps_events);
         let observing = metrics.clone();
-        store.set_observer(Box::new(move |observation| observing.observe(observation)));
+        store.set_observer(Box::new(move |observation| observing.record_store_observation(observation)));
         let settings = chat::ChatSettings {
             node_name: config.name.clone(),
             text_bytes_max: config.limits.text,
@@ -70,18 +73,18 @@ impl Node {
             handshakes: config.limits.handshakes,
         };
         let growth = HistoryQuota::new(config.limits.history_per_user);
-        let allowed = ClientRates::new(config.limits.events, config.limits.bytes, metrics.limit_hits.clone());
-        let chat = Chat(Arc::new(chat::SharedState {
+        let allowed = ClientRateLimits::new(config.limits.events, config.limits.bytes, metrics.limit_hits.clone());
+        let chat = Chat(Arc::new(chat::ChatState {
             auth,
             store: store.clone(),
             seats,
             growth,
             transports: Transports::new(allowed),
-            losses: LostSessions::default(),
+            losses: PendingSessionLosses::default(),
             marks: Default::default(),
             encoder,
             hub,
-            team: handlers.app().clone(),
+            team: handlers.to_app_handlers().clone(),
             metrics,
             settings,
             turns: Default::default(),
@@ -91,7 +94,7 @@ impl Node {
             stopping: CancellationToken::new(),
         }));
         let capacity = ConnectionCapacity::new(config.limits.connections, chat.metrics.limit_hits.clone());
-        let health = Health::new(store.clone(), capacity.clone());
+        let health = NodeHealth::new(store.clone(), capacity.clone());
         let reading = store.clone();
         let proxy = Proxy::new(proxy_callbacks(&chat, config.drain.handler_timeout()))
             .with_upgrade_check(move |node| reading.is_upgrading(node));
@@ -120,12 +123,12 @@ impl Node {
             upgrade,
             certificates: Vec::new(),
             started_at,
-            access_check: AccessComparison::default(),
+            access_check: AccessSettingsChecker::default(),
         }
     }
 
-    pub(crate) fn address_limits(&self) -> AddressLimit {
-        AddressLimit::new(self.config.limits.connections_per_address, self.chat.metrics.limit_hits.clone())
+    pub(crate) fn new_per_address_limit(&self) -> AddressConnectionLimit {
+        AddressConnectionLimit::new(self.config.limits.connections_per_address, self.chat.metrics.limit_hits.clone())
     }
 
     pub(crate) fn admission_gate(&self) -> AdmissionGate {
@@ -177,7 +180,7 @@ pub(crate) fn store_config(
         expect: config.expect.unwrap_or(usize::MAX),
         secret,
         certificates,
-        limits: settings_check::state_limits(config),
+        limits: settings_check::state_limits_from_config(config),
         node_timeout: config.node.timeout,
         replace_after: config.node.replace_after,
         session_ttl: config.session.ttl,

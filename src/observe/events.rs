@@ -14,11 +14,12 @@ mod buffer;
 use moim_raft::{
     NodeId,
     command::{
-        Effect, EntryBody as Entry, MessageChange, Namespace, Position, Room, RoomEntry, Sid, Stamp, UnseatReason, User,
+        Effect, MessageChange, Namespace, Position, Room, RoomEntry, RoomEntryBody as Entry, Sid, Stamp, UnseatReason,
+        User,
     },
 };
 
-pub use self::buffer::{EventBatch, EventBuffer, EventCursor, EventScope};
+pub use self::buffer::{ClusterEventBatch, ClusterEventBuffer, ClusterEventCursor, ClusterEventScope};
 
 /// One event.
 #[derive(Debug)]
@@ -131,7 +132,7 @@ impl ClusterEventKind {
         matches!(self, Self::Up(_) | Self::Down(_) | Self::Draining(..) | Self::Leader { .. })
     }
 
-    fn bytes(&self) -> usize {
+    fn text_bytes(&self) -> usize {
         match self {
             Self::Entry { entry, .. } => entry.what.message().map_or(0, |message| message.bytes()),
             Self::Changed { change, .. } => change.bytes(),
@@ -141,7 +142,7 @@ impl ClusterEventKind {
 }
 
 /// Names of all event types. The last ones are node events.
-pub const EVENT_TYPES: [&str; 16] = [
+pub const CLUSTER_EVENT_TYPE_NAMES: [&str; 16] = [
     "opened",
     "resumed",
     "lost",
@@ -161,7 +162,7 @@ pub const EVENT_TYPES: [&str; 16] = [
 ];
 
 impl ClusterEvent {
-    fn is_leader_at(&self, position: Position) -> bool {
+    fn is_leader_change_at(&self, position: Position) -> bool {
         self.position == position && matches!(self.kind, ClusterEventKind::Leader { .. })
     }
 }

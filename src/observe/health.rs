@@ -22,9 +22,9 @@ use std::{
 use moim_raft::{
     NodeId, Store, StoreStatus,
     cluster::{
-        clock::SKEW_MAX_MS,
+        clock::CLOCK_SKEW_MAX_MS,
         divergence::DIVERGENCE_ADVICE,
-        limits::{CAUGHT_UP_LAG_MAX, READINESS_TIMEOUT},
+        limits::{CAUGHT_UP_LAG_MAX, READY_WITHOUT_LEADER_TIMEOUT},
         majority,
     },
     raft::Peer,
@@ -33,7 +33,7 @@ use parking_lot::Mutex;
 
 use crate::limits::capacity::ConnectionCapacity;
 
-/// Interval at which [`Health::watch`] checks whether the leader is silent.
+/// Interval at which [`NodeHealth::watch_leader_silence`] checks whether the leader is silent.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Reason why a node is not ready: a word for balancers, a sentence for people.
@@ -45,9 +45,9 @@ pub struct NotReadyReason {
 
 /// The node's view of itself. Cheap to clone.
 #[derive(Clone)]
-pub struct Health(Arc<HealthInner>);
+pub struct NodeHealth(Arc<NodeHealthInner>);
 
-struct HealthInner {
+struct NodeHealthInner {
     store: Store,
     capacity: ConnectionCapacity,
     /// Time at which the current drain began.
@@ -63,12 +63,12 @@ struct HealthInner {
     was_ready: AtomicBool,
 }
 
-impl Health {
+impl NodeHealth {
     pub fn new(store: Store, capacity: ConnectionCapacity) -> Self {
         let no = || AtomicBool::new(false);
         let draining = Mutex::default();
         let (closed, stopping, serving, catching_up, was_ready) = (no(), no(), no(), no(), no());
-        Self(Arc::new(HealthInner {
+        Self(Arc::new(NodeHealthInner {
             store,
             capacity,
             draining,
@@ -110,13 +110,13 @@ impl Health {
     }
 
     /// True if this process has ever been ready for clients.
-    pub fn has_served(&self) -> bool {
+    pub fn was_ever_ready(&self) -> bool {
         self.0.serving.load(Ordering::Relaxed)
     }
 
     /// All reasons why balancers should send no clients, the most important one first. A full node is healthy, but has
     /// no capacity for them.
-    pub fn reasons_for_balancers(&self) -> Vec<NotReadyReason> {
+    pub fn balancer_unready_reasons(&self) -> Vec<NotReadyReason> {
         let full = self.0.capacity.full_reason().map(|why| NotReadyReason { word: "full", why });
         self.not_ready_reasons().into_iter().chain(full).collect()
     }
@@ -134,28 +134,28 @@ impl Health {
         let status = self.0.store.status();
         if !status.waiting.is_empty() {
             add("forming", status.waiting.clone());
-        } else if !status.started || !self.has_served() {
-            add("starting", starting_reason(status.entering));
+        } else if !status.started || !self.was_ever_ready() {
+            add("starting", not_ready_starting_text(status.entering));
         }
         if !status.elsewhere.is_empty() {
             add("elsewhere", status.elsewhere.clone());
         }
         match status.silent_for {
-            Some(silent) if silent < READINESS_TIMEOUT && self.0.catching_up.load(Ordering::Relaxed) => {
+            Some(silent) if silent < READY_WITHOUT_LEADER_TIMEOUT && self.0.catching_up.load(Ordering::Relaxed) => {
                 add("behind", "this node was cut off, and does not know yet what was committed meanwhile".to_owned());
             }
-            Some(silent) if silent < READINESS_TIMEOUT => {
+            Some(silent) if silent < READY_WITHOUT_LEADER_TIMEOUT => {
                 if let Some(time) = status.stuck_for {
-                    add("stuck", stuck_reason(time));
+                    add("stuck", not_ready_log_stuck_text(time));
                 }
             }
-            silent => add("isolated", isolated_reason(silent, status.refused)),
+            silent => add("isolated", not_ready_isolated_text(silent, status.refused)),
         }
-        if let Some(off) = status.clock_off_ms.filter(|off| off.abs() > SKEW_MAX_MS) {
-            add("clock", clock_reason(off));
+        if let Some(off) = status.clock_off_ms.filter(|off| off.abs() > CLOCK_SKEW_MAX_MS) {
+            add("clock", not_ready_clock_skew_text(off));
         }
         if let Some(found) = status.diverged.filter(|found| found.wrong.contains(&status.node)) {
-            add("diverged", diverged_reason(found.index));
+            add("diverged", not_ready_diverged_text(found.index));
         }
         if let Some(why) = status.disk_full {
             add("disk", why);
@@ -167,8 +167,8 @@ impl Health {
         if !self.0.was_ready.load(Ordering::Relaxed) {
             let live =
                 self.0.store.read(|state| state.nodes().iter().filter(|node| node.live).map(|node| node.id).collect());
-            match no_vote_reason(status.node, &status.voters, &status.peers, &live) {
-                Some(why) => found.push(NotReadyReason { word: NO_VOTE_WORD, why }),
+            match not_ready_without_vote(status.node, &status.voters, &status.peers, &live) {
+                Some(why) => found.push(NotReadyReason { word: READYZ_NO_VOTE_WORD, why }),
                 None => self.0.was_ready.store(found.is_empty(), Ordering::Relaxed),
             }
         }
@@ -176,15 +176,17 @@ impl Health {
     }
 
     /// Runs forever. Declares the node not ready after a silence of the leader, until the node has caught up.
-    pub async fn watch(&self) {
+    pub async fn watch_leader_silence(&self) {
         let mut poll = tokio::time::interval(LEADER_POLL_INTERVAL);
         poll.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let catching_up = &self.0.catching_up;
         loop {
             poll.tick().await;
-            if self.silent_for().is_none_or(|silent| silent >= READINESS_TIMEOUT) {
-                catching_up.store(self.has_served(), Ordering::Relaxed);
-            } else if catching_up.load(Ordering::Relaxed) && self.0.store.linearizable().await.is_ok() && self.is_live()
+            if self.time_since_leader_contact().is_none_or(|silent| silent >= READY_WITHOUT_LEADER_TIMEOUT) {
+                catching_up.store(self.was_ever_ready(), Ordering::Relaxed);
+            } else if catching_up.load(Ordering::Relaxed)
+                && self.0.store.linearizable().await.is_ok()
+                && self.is_live_in_cluster()
             {
                 catching_up.store(false, Ordering::Relaxed);
             }
@@ -192,7 +194,7 @@ impl Health {
     }
 
     /// True if the cluster counts this incarnation of the node as live.
-    fn is_live(&self) -> bool {
+    fn is_live_in_cluster(&self) -> bool {
         let store = &self.0.store;
         let known = store.read(|state| state.node(store.node()));
         known.is_some_and(|node| node.live && node.incarnation == store.incarnation())
@@ -200,29 +202,30 @@ impl Health {
 
     /// Readiness as reported to balancers: `Ok`, or the word for the first reason against it.
     pub fn check_ready(&self) -> Result<(), &'static str> {
-        self.reasons_for_balancers().first().map_or(Ok(()), |reason| Err(reason.word))
+        self.balancer_unready_reasons().first().map_or(Ok(()), |reason| Err(reason.word))
     }
 
     /// Checks whether a new client may connect.
     pub fn check_admission(&self) -> Result<(), &'static str> {
         let is_open = !self.0.rejects_clients.load(Ordering::Relaxed);
         let reasons = self.not_ready_reasons();
-        let counts = |reason: &&NotReadyReason| reason.word != NO_VOTE_WORD && !(is_open && reason.word == "draining");
+        let counts =
+            |reason: &&NotReadyReason| reason.word != READYZ_NO_VOTE_WORD && !(is_open && reason.word == "draining");
         reasons.iter().find(counts).map_or(Ok(()), |reason| Err(reason.word))
     }
 
     /// Time since the last contact with a leader that has a quorum; `None` if there was none since the start.
-    pub fn silent_for(&self) -> Option<Duration> {
+    pub fn time_since_leader_contact(&self) -> Option<Duration> {
         self.0.store.status().silent_for
     }
 }
 
 /// Word for a new node whose vote the cluster needs.
-const NO_VOTE_WORD: &str = "no_vote";
+const READYZ_NO_VOTE_WORD: &str = "no_vote";
 
 /// Reason why a new node without a vote is not ready: another voter has its name and is being replaced, or the cluster
 /// would lose its quorum if one more live voter stopped.
-fn no_vote_reason(
+fn not_ready_without_vote(
     node: NodeId,
     voters: &BTreeSet<NodeId>,
     peers: &[(NodeId, Peer)],
@@ -245,18 +248,18 @@ fn no_vote_reason(
 }
 
 /// The leader, if this node had contact with it recently. A node that was cut off still remembers the previous one.
-pub fn live_leader(status: &StoreStatus) -> Option<NodeId> {
-    status.leader.filter(|_| status.silent_for.is_some_and(|silent| silent < READINESS_TIMEOUT))
+pub fn recently_seen_leader(status: &StoreStatus) -> Option<NodeId> {
+    status.leader.filter(|_| status.silent_for.is_some_and(|silent| silent < READY_WITHOUT_LEADER_TIMEOUT))
 }
 
-fn starting_reason(why: String) -> String {
+fn not_ready_starting_text(why: String) -> String {
     match why.is_empty() {
         true => "this node has not started in its cluster yet".to_owned(),
         false => format!("this node has not started in its cluster yet: {why}"),
     }
 }
 
-fn isolated_reason(silent: Option<Duration>, refused: Option<String>) -> String {
+fn not_ready_isolated_text(silent: Option<Duration>, refused: Option<String>) -> String {
     let heard = match silent {
         Some(silent) => format!("no leader with a quorum was heard for {} ms", silent.as_millis()),
         None => "no leader with a quorum was heard yet".to_owned(),
@@ -267,7 +270,7 @@ fn isolated_reason(silent: Option<Duration>, refused: Option<String>) -> String 
     }
 }
 
-fn stuck_reason(time: Duration) -> String {
+fn not_ready_log_stuck_text(time: Duration) -> String {
     format!(
         "a leader is heard, but nothing that this node proposes has got into the log for {} ms: see that it can connect to the \
          peer addresses of the other nodes, and not only they to its own",
@@ -275,16 +278,16 @@ fn stuck_reason(time: Duration) -> String {
     )
 }
 
-fn diverged_reason(index: u64) -> String {
+fn not_ready_diverged_text(index: u64) -> String {
     format!("this node's state differs from that of the majority (compared at index {index}): {DIVERGENCE_ADVICE}")
 }
 
-fn clock_reason(off_ms: i64) -> String {
+fn not_ready_clock_skew_text(off_ms: i64) -> String {
     let (seconds, side) = (off_ms.unsigned_abs() / 1000, if off_ms > 0 { "ahead of" } else { "behind" });
     format!(
         "this node's wall clock is {seconds} s {side} the median of the voters, {} s are allowed: set it, and see that it is \
          kept (chrony, ntpd); then the node is ready again by itself",
-        SKEW_MAX_MS / 1000
+        CLOCK_SKEW_MAX_MS / 1000
     )
 }
 
@@ -297,7 +300,8 @@ mod tests {
         let peer = |id: NodeId, name: &str| (id, Peer { name: name.to_owned(), addr: String::new() });
         let peers = [peer(1, "a"), peer(2, "b"), peer(3, "c"), peer(4, "c"), peer(5, "d")];
         let needed = |node, voters: &[NodeId], live: &[NodeId]| {
-            no_vote_reason(node, &voters.iter().copied().collect(), &peers, &live.iter().copied().collect()).is_some()
+            not_ready_without_vote(node, &voters.iter().copied().collect(), &peers, &live.iter().copied().collect())
+                .is_some()
         };
         assert!(needed(4, &[1, 2, 3], &[1, 2, 3, 4]), "it replaces c, which may not be missed yet");
         assert!(needed(5, &[1, 2, 3], &[1, 2, 5]), "two of three voters run");

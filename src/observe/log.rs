@@ -8,13 +8,13 @@ use tracing_subscriber::{EnvFilter, filter::filter_fn, fmt::MakeWriter, layer::S
 use crate::config::{Log, LogFormat};
 
 /// Libraries that write whole packets to the log, with tokens and `pid`s in them, at the level debug or trace.
-const PACKET_LOGGERS: [&str; 5] = ["engineioxide", "socketioxide", "tungstenite", "tokio_tungstenite", "hyper"];
+const PACKET_LOGGING_CRATES: [&str; 5] = ["engineioxide", "socketioxide", "tungstenite", "tokio_tungstenite", "hyper"];
 
 /// Makes a subscriber that writes the log to `writer`.
 ///
 /// # Errors
 /// If `log.filter` cannot be read.
-pub fn subscriber(
+pub fn build_log_subscriber(
     config: &Log,
     writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static,
 ) -> Result<Dispatch, String> {
@@ -22,7 +22,7 @@ pub fn subscriber(
     // overrides them.
     let filter = EnvFilter::try_new(format!("{},{}", moim_raft::TRACE_FILTER, config.filter))
         .map_err(|error| format!("log.filter \"{}\": {error}", config.filter))?;
-    let silent = filter_fn(|line| !may_hold_secrets(line));
+    let silent = filter_fn(|line| !log_line_may_hold_secrets(line));
     // A line that cannot be written is not reported, because that would panic if standard error is closed.
     let log = tracing_subscriber::fmt().log_internal_errors(false);
     let log = log.with_env_filter(filter).with_writer(writer).with_ansi(io::stderr().is_terminal());
@@ -35,19 +35,19 @@ pub fn subscriber(
 /// Installs the global subscriber for an application, unless it has set one, or `log.filter` is `off`.
 ///
 /// # Errors
-/// The same as for [`subscriber`].
+/// The same as for [`build_log_subscriber`].
 pub(crate) fn init_default_subscriber(
     config: &Log,
     writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static,
 ) -> Result<(), String> {
     if config.filter != "off" && !dispatcher::has_been_set() {
         // An error means that another server of this process was faster.
-        _ = dispatcher::set_global_default(subscriber(config, writer)?);
+        _ = dispatcher::set_global_default(build_log_subscriber(config, writer)?);
     }
     Ok(())
 }
 
 /// True for a log line or span that may hold secrets. It is dropped regardless of `log.filter`.
-fn may_hold_secrets(line: &Metadata<'_>) -> bool {
-    *line.level() > Level::WARN && PACKET_LOGGERS.iter().any(|library| line.target().starts_with(library))
+fn log_line_may_hold_secrets(line: &Metadata<'_>) -> bool {
+    *line.level() > Level::WARN && PACKET_LOGGING_CRATES.iter().any(|library| line.target().starts_with(library))
 }

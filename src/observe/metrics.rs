@@ -18,19 +18,19 @@ use prometheus::{
 };
 
 use self::gauges::Gauges;
-pub use self::gauges::{GaugeValues, PortCertificate};
-use super::vitals::RecentMax;
+pub use self::gauges::{GaugeValues, PortCertificateExpiry};
+use super::latency_and_disk::RecentMaxDuration;
 use crate::{auth::hook::HookOutcome, limits::limit_hits::LimitHits};
 
 /// Buckets for durations, from half a millisecond to half a minute.
 const DURATION_BUCKETS: [f64; 15] =
     [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0];
 /// Buckets for numbers of commands, up to the largest batch.
-const BATCH_BUCKETS: [f64; 11] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0];
+const BATCH_SIZE_BUCKETS: [f64; 11] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0];
 
 /// Reason why a session was without a transport.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum GapCause {
+pub enum ReconnectGapCause {
     /// Its node was taken out of service. The gap starts at the loss that the log has recorded.
     Drain,
     /// The transport was lost. The gap starts at the loss that the log has recorded.
@@ -41,7 +41,7 @@ pub enum GapCause {
     Takeover,
 }
 
-impl GapCause {
+impl ReconnectGapCause {
     const ALL: [Self; 4] = [Self::Drain, Self::Lost, Self::Killed, Self::Takeover];
 
     fn as_str(self) -> &'static str {
@@ -55,13 +55,13 @@ impl GapCause {
 }
 
 /// Reasons why a client could not resume its session (`chat/connect.rs`, `moim_raft::state::replay`).
-const REPLAY_REFUSALS: [&str; 5] = ["foreign", "future", "trimmed", "too_long", "contested"];
+const REPLAY_REFUSAL_LABELS: [&str; 5] = ["foreign", "future", "trimmed", "too_long", "contested"];
 
 /// Reasons why a client was not admitted.
-const CONNECT_REFUSALS: [&str; 4] = ["too_many_sessions", "unauthorized", "banned", "not_admitted"];
+const CONNECT_REFUSAL_LABELS: [&str; 4] = ["too_many_sessions", "unauthorized", "banned", "not_admitted"];
 
 /// Reasons why a request to the admin port was refused.
-const ADMIN_REFUSALS: [&str; 3] = ["no_token", "unknown_token", "role"];
+const ADMIN_REFUSAL_LABELS: [&str; 3] = ["no_token", "unknown_token", "role"];
 
 pub struct Metrics {
     registry: Registry,
@@ -81,8 +81,8 @@ pub struct Metrics {
     commit_duration: Histogram,
     sync_duration: Histogram,
     batch_size: Histogram,
-    slowest_commit: RecentMax,
-    slowest_sync: RecentMax,
+    slowest_commit: RecentMaxDuration,
+    slowest_sync: RecentMaxDuration,
     gauges: Gauges,
 }
 
@@ -143,18 +143,18 @@ impl Default for Metrics {
         );
         let refused: IntCounterVec = factory.register(IntCounterVec::new(refused, &["cause"]));
         // Each label value is used once here, because a value that was never used is missing from the output.
-        GapCause::ALL.iter().for_each(|cause| _ = gap.with_label_values(&[cause.as_str()]));
-        REPLAY_REFUSALS.iter().for_each(|cause| _ = refused.with_label_values(&[*cause]));
+        ReconnectGapCause::ALL.iter().for_each(|cause| _ = gap.with_label_values(&[cause.as_str()]));
+        REPLAY_REFUSAL_LABELS.iter().for_each(|cause| _ = refused.with_label_values(&[*cause]));
         let connections_refused =
             Opts::new("moim_connections_refused_total", "Clients that were not admitted to a namespace, by cause.");
         let connections_refused: IntCounterVec = factory.register(IntCounterVec::new(connections_refused, &["cause"]));
-        CONNECT_REFUSALS.iter().for_each(|cause| _ = connections_refused.with_label_values(&[*cause]));
+        CONNECT_REFUSAL_LABELS.iter().for_each(|cause| _ = connections_refused.with_label_values(&[*cause]));
         let admin_refused = Opts::new(
             "moim_admin_refused_total",
             "Requests to the admin port that were refused for want of a token or its role, by cause.",
         );
         let admin_refused: IntCounterVec = factory.register(IntCounterVec::new(admin_refused, &["cause"]));
-        ADMIN_REFUSALS.iter().for_each(|cause| _ = admin_refused.with_label_values(&[*cause]));
+        ADMIN_REFUSAL_LABELS.iter().for_each(|cause| _ = admin_refused.with_label_values(&[*cause]));
         let hook = HistogramOpts::new(
             "moim_hook_seconds",
             "From a request to your backend (hook.url) to its response, by outcome.",
@@ -163,7 +163,7 @@ impl Default for Metrics {
             factory.register(HistogramVec::new(hook.buckets(DURATION_BUCKETS.to_vec()), &["outcome"]));
         HookOutcome::ALL.iter().for_each(|outcome| _ = hook.with_label_values(&[outcome.as_str()]));
         let limit_hits = LimitHits::default();
-        factory.register(Ok(limit_hits.counter()));
+        factory.register(Ok(limit_hits.prometheus_counter()));
         Self {
             limit_hits,
             reconnect_gap: gap,
@@ -205,9 +205,13 @@ impl Default for Metrics {
                 &DURATION_BUCKETS,
             ),
             sync_duration: factory.histogram("moim_sync_seconds", "One sync of the log to disk.", &DURATION_BUCKETS),
-            batch_size: factory.histogram("moim_batch_commands", "Commands in one batch of this node.", &BATCH_BUCKETS),
-            slowest_commit: RecentMax::default(),
-            slowest_sync: RecentMax::default(),
+            batch_size: factory.histogram(
+                "moim_batch_commands",
+                "Commands in one batch of this node.",
+                &BATCH_SIZE_BUCKETS,
+            ),
+            slowest_commit: RecentMaxDuration::default(),
+            slowest_sync: RecentMaxDuration::default(),
             gauges: Gauges::new(&factory),
             registry: factory.0,
         }
@@ -216,24 +220,24 @@ impl Default for Metrics {
 
 impl Metrics {
     /// Records that a session is live again.
-    pub fn session_resumed(&self, cause: GapCause, gap: Duration, replayed: usize) {
+    pub fn record_session_resumed(&self, cause: ReconnectGapCause, gap: Duration, replayed: usize) {
         self.reconnect_gap.with_label_values(&[cause.as_str()]).observe(gap.as_secs_f64());
         self.session_resumed.inc();
         self.replayed.inc_by(replayed as u64);
     }
 
-    /// Counts a refused replay. `why` is one of `REPLAY_REFUSALS`.
+    /// Counts a refused replay. `why` is one of `REPLAY_REFUSAL_LABELS`.
     pub fn count_refused_replay(&self, why: &str) {
         self.replays_refused.with_label_values(&[why]).inc();
     }
 
-    /// Counts a refused connection. `why` is one of `CONNECT_REFUSALS`.
+    /// Counts a refused connection. `why` is one of `CONNECT_REFUSAL_LABELS`.
     pub fn count_refused_connection(&self, why: &str) {
         self.connections_refused.with_label_values(&[why]).inc();
     }
 
-    /// Counts a refused request to the admin port. `why` is one of `ADMIN_REFUSALS`.
-    pub fn count_refused_operator(&self, why: &str) {
+    /// Counts a refused request to the admin port. `why` is one of `ADMIN_REFUSAL_LABELS`.
+    pub fn count_refused_admin_request(&self, why: &str) {
         self.admin_refused.with_label_values(&[why]).inc();
     }
 
@@ -243,29 +247,29 @@ impl Metrics {
     }
 
     /// Counts an applied command if it is a new message.
-    pub fn record_applied(&self, applied: &AppliedCommand) {
+    pub fn count_if_new_message(&self, applied: &AppliedCommand) {
         if applied.is_new_message() {
             self.messages_accepted.inc();
         }
     }
 
     /// Counter of messages that are sent to sockets.
-    pub fn delivered(&self) -> IntCounter {
+    pub fn delivered_messages_counter(&self) -> IntCounter {
         self.delivered.clone()
     }
 
     /// Counts new elections and snapshots. Called periodically.
-    pub fn update_from_status(&self, status: &StoreStatus) {
+    pub fn count_store_status_changes(&self, status: &StoreStatus) {
         self.elections.update(status.term, |terms| terms);
         self.snapshots.update(status.snapshot + 1, |_| 1);
     }
 
     /// Counter of slow clients that were cut off.
-    pub fn slow_consumers(&self) -> IntCounter {
+    pub fn slow_consumers_counter(&self) -> IntCounter {
         self.slow_consumers.clone()
     }
 
-    pub fn observe(&self, observation: Observation) {
+    pub fn record_store_observation(&self, observation: Observation) {
         match observation {
             Observation::Batch(commands) => self.batch_size.observe(commands as f64),
             Observation::Commit(took) => {
@@ -285,14 +289,14 @@ impl Metrics {
     }
 
     /// Number of sessions that could not be continued, for all causes.
-    pub fn replays_refused(&self) -> u64 {
-        REPLAY_REFUSALS.iter().map(|cause| self.replays_refused.with_label_values(&[*cause]).get()).sum()
+    pub fn refused_replay_count(&self) -> u64 {
+        REPLAY_REFUSAL_LABELS.iter().map(|cause| self.replays_refused.with_label_values(&[*cause]).get()).sum()
     }
 
     /// All metrics in Prometheus' text format.
     pub fn encode_text(&self, now: &GaugeValues) -> String {
         self.gauges.set(now);
-        self.update_from_status(&now.status);
+        self.count_store_status_changes(&now.status);
         // Encoding fails only for a metric without a name, and there is none.
         TextEncoder::new().encode_to_string(&self.registry.gather()).unwrap_or_default()
     }

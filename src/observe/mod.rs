@@ -10,11 +10,11 @@
 //! | `log` | the filter and the format of the log |
 //! | `status_log` | log lines about the state of the cluster |
 
+pub mod client_count_timeline;
 pub mod events;
 pub mod health;
+pub mod latency_and_disk;
 pub mod log;
 pub mod metrics;
-pub mod session_report;
+pub mod session_attach_history;
 pub mod status_log;
-pub mod timeline;
-pub mod vitals;

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 use moim_raft::Store;
 
-use super::health::{self, Health};
+use super::health::{self, NodeHealth};
 
 /// The cluster as a node sees it at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct StatusSnapshot {
+struct ClusterStatusSnapshot {
     /// A word and a sentence; `None` if the node is ready.
     not_ready: Option<(&'static str, String)>,
     /// Name and term of the leader, if this node has contact with one.
@@ -22,36 +22,36 @@ struct StatusSnapshot {
 
 /// Logs changes of the cluster's status. Holds the last snapshot that was logged.
 #[derive(Default)]
-pub struct StatusLog(Option<StatusSnapshot>);
+pub struct ClusterStatusLogger(Option<ClusterStatusSnapshot>);
 
-impl StatusLog {
+impl ClusterStatusLogger {
     /// Logs the changes since the last call. Called periodically.
-    pub fn log_changes(&mut self, health: &Health, store: &Store) {
+    pub fn log_changes(&mut self, health: &NodeHealth, store: &Store) {
         let status = store.status();
         let name = |id| status.peers.iter().find(|(peer, _)| *peer == id).map(|(_, peer)| peer.name.clone());
-        let leader = health::live_leader(&status).and_then(name).map(|name| (name, status.term));
+        let leader = health::recently_seen_leader(&status).and_then(name).map(|name| (name, status.term));
         let nodes = store.read(|state| state.nodes());
         let others = nodes.iter().filter(|node| node.id != status.node && !node.removed);
-        let now = StatusSnapshot {
+        let now = ClusterStatusSnapshot {
             not_ready: health.not_ready_reasons().into_iter().next().map(|reason| (reason.word, reason.why)),
             leader,
             others: others.filter_map(|node| Some((name(node.id)?, (node.live, node.incarnation)))).collect(),
         };
-        let before = self
-            .0
-            .take()
-            .unwrap_or_else(|| StatusSnapshot { not_ready: Some(("", String::new())), ..StatusSnapshot::default() });
-        for line in describe_changes(&before, &now) {
+        let before = self.0.take().unwrap_or_else(|| ClusterStatusSnapshot {
+            not_ready: Some(("", String::new())),
+            ..ClusterStatusSnapshot::default()
+        });
+        for line in describe_status_changes(&before, &now) {
             tracing::info!("{line}");
         }
         // The last leader stays known while there is none, so that its return is not logged as a change.
-        self.0 = Some(StatusSnapshot { leader: now.leader.clone().or(before.leader), ..now });
+        self.0 = Some(ClusterStatusSnapshot { leader: now.leader.clone().or(before.leader), ..now });
     }
 }
 
-fn describe_changes(before: &StatusSnapshot, now: &StatusSnapshot) -> Vec<String> {
+fn describe_status_changes(before: &ClusterStatusSnapshot, now: &ClusterStatusSnapshot) -> Vec<String> {
     let mut lines = Vec::new();
-    let word = |snapshot: &StatusSnapshot| snapshot.not_ready.as_ref().map(|(word, _)| *word);
+    let word = |snapshot: &ClusterStatusSnapshot| snapshot.not_ready.as_ref().map(|(word, _)| *word);
     match &now.not_ready {
         _ if word(before) == word(now) => {}
         Some((word, why)) => lines.push(format!("not ready ({word}): {why}")),
@@ -77,10 +77,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_change_is_logged_once() {
+    fn each_cluster_status_change_is_logged_once() {
         let others = |live| BTreeMap::from([("b".to_owned(), (live, 3))]);
         let isolated = Some(("isolated", "no leader was heard for 3000 ms".to_owned()));
-        let snapshot = |not_ready: &Option<_>, leader: Option<(&str, u64)>, live| StatusSnapshot {
+        let snapshot = |not_ready: &Option<_>, leader: Option<(&str, u64)>, live| ClusterStatusSnapshot {
             not_ready: not_ready.clone(),
             leader: leader.map(|(name, term)| (name.to_owned(), term)),
             others: others(live),
@@ -88,12 +88,12 @@ mod tests {
         let (calm, gone) = (snapshot(&None, Some(("b", 4)), true), snapshot(&isolated, None, true));
         let later = snapshot(&Some(("isolated", "no leader was heard for 3250 ms".to_owned())), None, true);
         let (alone, back) = (snapshot(&None, Some(("a", 5)), false), snapshot(&None, Some(("a", 5)), true));
-        assert_eq!(describe_changes(&calm, &gone), ["not ready (isolated): no leader was heard for 3000 ms"]);
-        assert!(describe_changes(&gone, &later).is_empty());
-        assert_eq!(describe_changes(&later, &alone), ["ready for clients", "a leads, in term 5", "b is gone"]);
-        assert_eq!(describe_changes(&alone, &back), ["b is back"]);
-        assert!(describe_changes(&back, &back).is_empty());
-        let again = StatusSnapshot { others: BTreeMap::from([("b".to_owned(), (true, 4))]), ..back.clone() };
-        assert_eq!(describe_changes(&back, &again), ["b has started again"]);
+        assert_eq!(describe_status_changes(&calm, &gone), ["not ready (isolated): no leader was heard for 3000 ms"]);
+        assert!(describe_status_changes(&gone, &later).is_empty());
+        assert_eq!(describe_status_changes(&later, &alone), ["ready for clients", "a leads, in term 5", "b is gone"]);
+        assert_eq!(describe_status_changes(&alone, &back), ["b is back"]);
+        assert!(describe_status_changes(&back, &back).is_empty());
+        let again = ClusterStatusSnapshot { others: BTreeMap::from([("b".to_owned(), (true, 4))]), ..back.clone() };
+        assert_eq!(describe_status_changes(&back, &again), ["b has started again"]);
     }
 }

@@ -7,23 +7,23 @@ use bytes::Bytes;
 pub const CLOSE_RESTART_FRAME: [u8; 4] = [0x88, 0x02, 0x03, 0xf4];
 
 /// The reason with which a packet of more than `max` bytes is rejected.
-pub fn too_large_reason(max: usize) -> String {
+pub fn packet_too_large_reason(max: usize) -> String {
     format!("Payload too large: at most {max} bytes")
 }
 
 /// A close frame with code 1009, "message too big", and the reason.
 pub fn close_too_big_frame(max: usize) -> Vec<u8> {
-    let reason = too_large_reason(max);
+    let reason = packet_too_large_reason(max);
     [&[0x88, 2 + reason.len() as u8, 0x03, 0xf1], reason.as_bytes()].concat()
 }
 
 /// First byte of a whole text frame: FIN and opcode 1.
-const TEXT_FIRST_BYTE: u8 = 0x81;
+const TEXT_FRAME_FIRST_BYTE: u8 = 0x81;
 /// First byte of a whole binary frame: FIN and opcode 2.
-const BINARY_FIRST_BYTE: u8 = 0x82;
+const BINARY_FRAME_FIRST_BYTE: u8 = 0x82;
 
 /// Length on the wire of an unmasked frame with `payload` bytes of payload, header included.
-pub const fn frame_bytes(payload: usize) -> usize {
+pub const fn unmasked_frame_bytes(payload: usize) -> usize {
     let header = match payload {
         0..126 => 2,
         126..65536 => 4,
@@ -39,15 +39,15 @@ pub const fn frame_bytes(payload: usize) -> usize {
 /// replies, are shorter.
 pub fn text_frame(payload: &[u8]) -> Vec<u8> {
     let length = u16::try_from(payload.len()).expect("moim's own packets are far below 64 KiB");
-    let mut frame = Vec::with_capacity(frame_bytes(payload.len()));
-    write_text_header(&mut frame, length);
+    let mut frame = Vec::with_capacity(unmasked_frame_bytes(payload.len()));
+    write_text_frame_header(&mut frame, length);
     frame.extend(payload);
     frame
 }
 
 /// Appends the header of a text frame whose payload has this length.
-pub(crate) fn write_text_header(frames: &mut Vec<u8>, length: u16) {
-    frames.push(TEXT_FIRST_BYTE);
+pub(crate) fn write_text_frame_header(frames: &mut Vec<u8>, length: u16) {
+    frames.push(TEXT_FRAME_FIRST_BYTE);
     match length {
         0..126 => frames.push(length as u8),
         _ => {
@@ -61,7 +61,7 @@ pub(crate) fn write_text_header(frames: &mut Vec<u8>, length: u16) {
 ///
 /// # Panics
 /// The same as [`text_frame`].
-pub fn masked_frame(payload: &[u8]) -> Vec<u8> {
+pub fn masked_text_frame(payload: &[u8]) -> Vec<u8> {
     let mut frame = text_frame(payload);
     let header = frame.len() - payload.len();
     frame[1] |= 0x80;
@@ -76,11 +76,11 @@ pub const fn masked_frame_bytes(payload: usize) -> usize {
 
 /// Payload of a text frame from a client. `None` unless `frame` is exactly one such frame with fewer than 126 bytes of
 /// payload.
-pub fn unmask(frame: &[u8]) -> Option<Vec<u8>> {
+pub fn unmask_text_frame(frame: &[u8]) -> Option<Vec<u8>> {
     let (header, rest) = frame.split_at_checked(2)?;
     let (mask, payload) = rest.split_at_checked(4)?;
     let is_valid =
-        header[0] == TEXT_FIRST_BYTE && payload.len() < 126 && usize::from(header[1]) == 0x80 | payload.len();
+        header[0] == TEXT_FRAME_FIRST_BYTE && payload.len() < 126 && usize::from(header[1]) == 0x80 | payload.len();
     is_valid.then(|| payload.iter().zip(mask.iter().cycle()).map(|(byte, mask)| byte ^ mask).collect())
 }
 
@@ -104,14 +104,14 @@ pub enum PacketEdit {
 ///
 /// `written` must begin at the start of a frame. This function walks from frame to frame, so that the same bytes inside
 /// a message are never taken for a frame.
-pub fn edit(written: &[u8], edit: impl Fn(FramedPacket<'_>) -> Option<PacketEdit>) -> Option<Vec<u8>> {
+pub fn edit_framed_packets(written: &[u8], edit: impl Fn(FramedPacket<'_>) -> Option<PacketEdit>) -> Option<Vec<u8>> {
     let mut edited: Option<Vec<u8>> = None;
     let (mut at, mut copied) = (0, 0);
-    while let Some((header, length)) = frame_length(&written[at..]) {
+    while let Some((header, length)) = header_and_frame_lengths(&written[at..]) {
         let end = at + length;
         let change = match written[at] {
-            TEXT_FIRST_BYTE => edit(FramedPacket::Text(&written[at + header..end])),
-            BINARY_FIRST_BYTE => edit(FramedPacket::Attachment),
+            TEXT_FRAME_FIRST_BYTE => edit(FramedPacket::Text(&written[at + header..end])),
+            BINARY_FRAME_FIRST_BYTE => edit(FramedPacket::Attachment),
             _ => None,
         };
         if let Some(change) = change {
@@ -134,7 +134,7 @@ pub fn edit(written: &[u8], edit: impl Fn(FramedPacket<'_>) -> Option<PacketEdit
 }
 
 /// Lengths of the header and of the whole unmasked frame at the start of `bytes`; `None` if the frame is incomplete.
-fn frame_length(bytes: &[u8]) -> Option<(usize, usize)> {
+fn header_and_frame_lengths(bytes: &[u8]) -> Option<(usize, usize)> {
     let second = *bytes.get(1)?;
     let (header, payload) = match second & 0x7f {
         126 => (4, u16::from_be_bytes(bytes.get(2..4)?.try_into().ok()?) as usize),
@@ -152,27 +152,27 @@ mod tests {
     #[test]
     fn a_clients_frame_is_unmasked() {
         let frame = [0x81, 0x82, 1, 2, 3, 4, b'h' ^ 1, b'i' ^ 2];
-        assert_eq!(unmask(&frame).as_deref(), Some(&b"hi"[..]));
+        assert_eq!(unmask_text_frame(&frame).as_deref(), Some(&b"hi"[..]));
         assert_eq!(frame.len(), masked_frame_bytes(2));
-        assert_eq!(unmask(&masked_frame(b"40/game,")).as_deref(), Some(&b"40/game,"[..]));
-        assert_eq!(masked_frame(&[b'x'; 300])[..9], [0x81, 0xfe, 1, 44, 0, 0, 0, 0, b'x']);
+        assert_eq!(unmask_text_frame(&masked_text_frame(b"40/game,")).as_deref(), Some(&b"40/game,"[..]));
+        assert_eq!(masked_text_frame(&[b'x'; 300])[..9], [0x81, 0xfe, 1, 44, 0, 0, 0, 0, b'x']);
         for (at, wrong) in [(0, 0x82), (0, 0x01), (0, 0x88), (1, 0x02), (1, 0x83)] {
             let mut other = frame;
             other[at] = wrong;
-            assert_eq!(unmask(&other), None);
+            assert_eq!(unmask_text_frame(&other), None);
         }
         for cut in 0..frame.len() {
-            assert_eq!(unmask(&frame[..cut]), None);
+            assert_eq!(unmask_text_frame(&frame[..cut]), None);
         }
     }
 
     #[test]
     fn frame_bytes_counts_the_header() {
         for (payload, header) in [(0, 2), (125, 2), (126, 4), (65535, 4), (65536, 10)] {
-            assert_eq!(frame_bytes(payload), payload + header);
+            assert_eq!(unmasked_frame_bytes(payload), payload + header);
         }
         for payload in [0, 125, 126, 65535] {
-            assert_eq!(text_frame(&vec![0; payload]).len(), frame_bytes(payload));
+            assert_eq!(text_frame(&vec![0; payload]).len(), unmasked_frame_bytes(payload));
         }
     }
 }

@@ -21,7 +21,7 @@ pub enum PacketKind {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub struct PacketHead<'a> {
+pub struct SocketIoPacketHead<'a> {
     pub kind: PacketKind,
     pub attachments: usize,
     /// The namespace. It ends at a comma or at the end of the packet, as socketioxide reads it.
@@ -40,11 +40,11 @@ pub enum PacketHeadError {
 }
 
 /// True if a packet, or the start of one, is an ack.
-pub fn is_ack(packet: &[u8]) -> bool {
-    PacketHead::read(packet).is_ok_and(|head| head.kind == PacketKind::Ack)
+pub fn is_ack_packet(packet: &[u8]) -> bool {
+    SocketIoPacketHead::read(packet).is_ok_and(|head| head.kind == PacketKind::Ack)
 }
 
-impl<'a> PacketHead<'a> {
+impl<'a> SocketIoPacketHead<'a> {
     /// Parses the head of a packet, from the whole packet or from a prefix of it.
     pub fn read(packet: &'a [u8]) -> Result<Self, PacketHeadError> {
         let (kind, rest) = match packet {
@@ -109,9 +109,9 @@ mod tests {
 
     #[test]
     fn each_part_of_a_head_is_read() {
-        let head = |packet: &'static str| PacketHead::read(packet.as_bytes());
+        let head = |packet: &'static str| SocketIoPacketHead::read(packet.as_bytes());
         let read = |kind, attachments, ns: &'static str, rest: Option<&'static str>| {
-            Ok(PacketHead { kind, attachments, ns: ns.as_bytes(), rest: rest.map(str::as_bytes) })
+            Ok(SocketIoPacketHead { kind, attachments, ns: ns.as_bytes(), rest: rest.map(str::as_bytes) })
         };
         assert_eq!(head("452-/g,7[\"hi\"]"), read(PacketKind::Event, 2, "/g", Some("7[\"hi\"]")));
         assert_eq!(head("42[\"/g,\"]"), read(PacketKind::Event, 0, "/", Some("[\"/g,\"]")));
@@ -124,10 +124,10 @@ mod tests {
     #[test]
     fn incomplete_head_is_distinguished_from_invalid_head() {
         for short in ["", "4", "45", "4512"] {
-            assert_eq!(PacketHead::read(short.as_bytes()), Err(PacketHeadError::Incomplete), "{short}");
+            assert_eq!(SocketIoPacketHead::read(short.as_bytes()), Err(PacketHeadError::Incomplete), "{short}");
         }
         for other in ["2", "b4A", "47", "45-[]", "451[]", "4599999999999999999999-[]"] {
-            assert_eq!(PacketHead::read(other.as_bytes()), Err(PacketHeadError::NotSocketIo), "{other}");
+            assert_eq!(SocketIoPacketHead::read(other.as_bytes()), Err(PacketHeadError::NotSocketIo), "{other}");
         }
     }
 }

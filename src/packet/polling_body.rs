@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use super::frame::{FramedPacket, PacketEdit, frame_bytes};
+use super::frame::{FramedPacket, PacketEdit, unmasked_frame_bytes};
 
 /// Separator between two packets of a body.
 const PACKET_SEPARATOR: u8 = 0x1e;
@@ -17,8 +17,8 @@ pub const NOOP_PACKET: &[u8] = b"6";
 pub const CLOSE_PACKET: &[u8] = b"1";
 
 /// Applies `edit` to each packet of `body`. `None` if nothing changes.
-pub fn edit(body: &[u8], edit: impl Fn(FramedPacket<'_>) -> Option<PacketEdit>) -> Option<Vec<u8>> {
-    replace(body, |packet| {
+pub fn edit_body_packets(body: &[u8], edit: impl Fn(FramedPacket<'_>) -> Option<PacketEdit>) -> Option<Vec<u8>> {
+    replace_body_packets(body, |packet| {
         let read = if packet.starts_with(b"b") { FramedPacket::Attachment } else { FramedPacket::Text(packet) };
         Some(match edit(read)? {
             PacketEdit::Replace(other) => other,
@@ -29,10 +29,10 @@ pub fn edit(body: &[u8], edit: impl Fn(FramedPacket<'_>) -> Option<PacketEdit>) 
 }
 
 /// Replaces each packet of `body` for which there is a `replacement`. `None` if there is none.
-pub(crate) fn replace(body: &[u8], replacement: impl Fn(&[u8]) -> Option<Vec<u8>>) -> Option<Vec<u8>> {
+pub(crate) fn replace_body_packets(body: &[u8], replacement: impl Fn(&[u8]) -> Option<Vec<u8>>) -> Option<Vec<u8>> {
     let mut replaced: Option<Vec<u8>> = None;
     let (mut at, mut copied) = (0, 0);
-    for packet in body.split(is_separator) {
+    for packet in body.split(is_packet_separator) {
         let end = at + packet.len();
         if let Some(to) = replacement(packet) {
             let out = replaced.get_or_insert_with(|| Vec::with_capacity(body.len() + 64));
@@ -49,23 +49,23 @@ pub(crate) fn replace(body: &[u8], replacement: impl Fn(&[u8]) -> Option<Vec<u8>
 }
 
 /// Size that the packets of `body` would have as WebSocket frames. Queued packets are counted in the same way.
-pub fn framed_bytes(body: &[u8]) -> usize {
-    packets(body).map(|packet| frame_bytes(packet.len())).sum()
+pub fn body_size_as_frames(body: &[u8]) -> usize {
+    body_packets(body).map(|packet| unmasked_frame_bytes(packet.len())).sum()
 }
 
 /// The packets of `body`.
-pub fn packets(body: &[u8]) -> impl Iterator<Item = &[u8]> {
-    body.split(is_separator)
+pub fn body_packets(body: &[u8]) -> impl Iterator<Item = &[u8]> {
+    body.split(is_packet_separator)
 }
 
 /// Joins packets to a body, and leaves out empty ones.
-pub fn join<'a>(packets: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+pub fn join_packets<'a>(packets: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     packets.filter(|packet| !packet.is_empty()).collect::<Vec<_>>().join(&PACKET_SEPARATOR)
 }
 
 /// Splits `body` into its first packets, at most `most` of them, and the others.
-pub fn split(mut body: Bytes, most: usize) -> (Bytes, Bytes) {
-    match body.iter().enumerate().filter(|(_, byte)| is_separator(byte)).nth(most - 1) {
+pub fn split_body_after_packets(mut body: Bytes, most: usize) -> (Bytes, Bytes) {
+    match body.iter().enumerate().filter(|(_, byte)| is_packet_separator(byte)).nth(most - 1) {
         None => (body, Bytes::new()),
         Some((end, _)) => {
             let others = body.split_off(end);
@@ -74,7 +74,7 @@ pub fn split(mut body: Bytes, most: usize) -> (Bytes, Bytes) {
     }
 }
 
-fn is_separator(byte: &u8) -> bool {
+fn is_packet_separator(byte: &u8) -> bool {
     *byte == PACKET_SEPARATOR
 }
 
@@ -88,15 +88,15 @@ mod tests {
         for (most, first, others) in
             [(1, "1", "22\x1e333"), (2, "1\x1e22", "333"), (3, "1\x1e22\x1e333", ""), (9, "1\x1e22\x1e333", "")]
         {
-            assert_eq!(split(body.clone(), most), (first.into(), others.into()), "{most}");
+            assert_eq!(split_body_after_packets(body.clone(), most), (first.into(), others.into()), "{most}");
         }
-        assert_eq!(split(Bytes::new(), 1), (Bytes::new(), Bytes::new()));
+        assert_eq!(split_body_after_packets(Bytes::new(), 1), (Bytes::new(), Bytes::new()));
     }
 
     #[test]
     fn body_is_counted_as_websocket_frames() {
-        assert_eq!(framed_bytes(b"2"), 3);
-        assert_eq!(framed_bytes(b"42[1]\x1e6"), 7 + 3);
-        assert_eq!(framed_bytes(&[b'x'; 200]), 204);
+        assert_eq!(body_size_as_frames(b"2"), 3);
+        assert_eq!(body_size_as_frames(b"42[1]\x1e6"), 7 + 3);
+        assert_eq!(body_size_as_frames(&[b'x'; 200]), 204);
     }
 }

@@ -18,7 +18,7 @@ impl JsonText {
 
     /// `None` if the value is no `T`: a node of another version may send values that this one does not know.
     pub fn parse<T: DeserializeOwned>(&self) -> Option<T> {
-        decode(self.0.as_bytes())
+        decode_legacy_json(self.0.as_bytes())
     }
 }
 
@@ -41,21 +41,21 @@ impl<'de> Deserialize<'de> for JsonText {
 }
 
 /// True for the requests that released versions know only in JSON. The list is complete: no later request has that form.
-pub fn has_json_form(request: &PeerRequest) -> bool {
+pub fn needs_legacy_json(request: &PeerRequest) -> bool {
     use PeerRequest::{About, Check, Drain, Emit, HandOver, Transport, Undrain, Upgrade};
     matches!(request, About | Transport(_) | Drain { .. } | Undrain | HandOver { .. } | Emit(_) | Upgrade | Check)
 }
 
 /// True unless the first byte is a version byte. That is a control character, which JSON does not allow.
-pub fn is_json(bytes: &[u8]) -> bool {
+pub fn is_legacy_json(bytes: &[u8]) -> bool {
     bytes.first().is_none_or(|first| !(1..b' ').contains(first) || b"\t\n\r".contains(first))
 }
 
-pub fn encode(message: &impl Serialize) -> Bytes {
+pub fn encode_legacy_json(message: &impl Serialize) -> Bytes {
     JsonText::of(message).0.into()
 }
 
-pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+pub fn decode_legacy_json<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     serde_json::from_slice(bytes).ok()
 }
 
@@ -67,9 +67,12 @@ mod tests {
     use super::*;
     use crate::peer::PeerResponse;
 
-    fn assert_encoding<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(message: T, json: &str) {
-        assert_eq!(encode(&message), json);
-        assert_eq!(decode(json.as_bytes()), Some(message));
+    fn assert_legacy_json_encoding<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(
+        message: T,
+        json: &str,
+    ) {
+        assert_eq!(encode_legacy_json(&message), json);
+        assert_eq!(decode_legacy_json(json.as_bytes()), Some(message));
     }
 
     #[test]
@@ -85,18 +88,21 @@ mod tests {
             (PeerRequest::Upgrade, r#""upgrade""#),
             (PeerRequest::Check, r#""check""#),
         ] {
-            assert!(has_json_form(&request), "{json}");
-            assert_encoding(request, json);
+            assert!(needs_legacy_json(&request), "{json}");
+            assert_legacy_json_encoding(request, json);
         }
     }
 
     #[test]
     fn responses_have_the_json_of_released_versions() {
-        assert_encoding(PeerResponse::About(JsonText::of(&json!({ "sockets": 3 }))), r#"{"about":{"sockets":3}}"#);
-        assert_encoding(PeerResponse::Transport(None), r#"{"transport":null}"#);
-        assert_encoding(PeerResponse::Done, r#""done""#);
-        assert_encoding(PeerResponse::Unavailable("a".into()), r#"{"unavailable":"a"}"#);
-        assert_encoding(PeerResponse::Emitted { sockets: 3 }, r#"{"emitted":{"sockets":3}}"#);
-        assert_encoding(PeerResponse::NeedsRestart("a".into()), r#"{"needs_restart":"a"}"#);
+        assert_legacy_json_encoding(
+            PeerResponse::About(JsonText::of(&json!({ "sockets": 3 }))),
+            r#"{"about":{"sockets":3}}"#,
+        );
+        assert_legacy_json_encoding(PeerResponse::Transport(None), r#"{"transport":null}"#);
+        assert_legacy_json_encoding(PeerResponse::Done, r#""done""#);
+        assert_legacy_json_encoding(PeerResponse::Unavailable("a".into()), r#"{"unavailable":"a"}"#);
+        assert_legacy_json_encoding(PeerResponse::Emitted { sockets: 3 }, r#"{"emitted":{"sockets":3}}"#);
+        assert_legacy_json_encoding(PeerResponse::NeedsRestart("a".into()), r#"{"needs_restart":"a"}"#);
     }
 }

@@ -25,7 +25,7 @@ pub enum PeerNotice {
     /// An event for sockets in socketioxide's rooms.
     Broadcast { ns: String, to: SocketSelection, volatile: bool, event: PeerEvent },
     /// An event for the receivers in a room of the chat.
-    Volatile(RoomEvent),
+    Volatile(VolatileRoomEvent),
     /// A node's settings that decide which clients are admitted, by name.
     Access { node: String, settings: Vec<(String, String)> },
 }
@@ -169,7 +169,7 @@ pub struct PeerEvent {
 
 /// An event of the chat that may be lost.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct RoomEvent {
+pub struct VolatileRoomEvent {
     pub ns: Namespace,
     pub room: Room,
     pub name: String,
@@ -237,10 +237,10 @@ impl From<AckOutcome> for Result<Value, AckError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peer::encode;
+    use crate::peer::encode_peer_message;
 
     fn encode_as_hex(message: &impl Serialize) -> String {
-        encode(message).unwrap().iter().map(|byte| format!("{byte:02x}")).collect()
+        encode_peer_message(message).unwrap().iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
     fn sample_selection() -> SocketSelection {

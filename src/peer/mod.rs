@@ -15,14 +15,15 @@ use serde::{Serialize, de::DeserializeOwned};
 pub use self::{
     legacy_json::JsonText,
     message::{
-        AckOutcome, PeerEvent, PeerNotice, PeerRequest, PeerResponse, RoomEvent, SocketDescription, SocketSelection,
+        AckOutcome, PeerEvent, PeerNotice, PeerRequest, PeerResponse, SocketDescription, SocketSelection,
+        VolatileRoomEvent,
     },
 };
 
 /// First byte of every message. No JSON text begins with it.
-const MESSAGE_VERSION: u8 = 1;
+const PEER_MESSAGE_VERSION: u8 = 1;
 /// Timeout of a request that a node responds to at once, from its own memory.
-pub const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
+pub const PEER_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Error for a message that cannot be sent to other nodes.
 #[derive(Debug)]
@@ -37,50 +38,60 @@ impl fmt::Display for PeerSendError {
 impl std::error::Error for PeerSendError {}
 
 /// Sends a request to another node. Returns `None` if no response came in time, or if this version cannot read it.
-pub async fn request(store: &Store, node: NodeId, request: &PeerRequest, timeout: Duration) -> Option<PeerResponse> {
+pub async fn send_peer_request(
+    store: &Store,
+    node: NodeId,
+    request: &PeerRequest,
+    timeout: Duration,
+) -> Option<PeerResponse> {
     let send = async |bytes| {
-        let response = store.request(node, bytes, timeout).await;
+        let response = store.request_node(node, bytes, timeout).await;
         response.inspect_err(|error| tracing::debug!(node, %error, "a request to another node has failed")).ok()
     };
-    send_with_fallback(request, send).await
+    send_with_json_fallback(request, send).await
 }
 
-async fn send_with_fallback<F>(request: &PeerRequest, send: impl Fn(Bytes) -> F) -> Option<PeerResponse>
+async fn send_with_json_fallback<F>(request: &PeerRequest, send: impl Fn(Bytes) -> F) -> Option<PeerResponse>
 where
     F: Future<Output = Option<Bytes>>,
 {
-    let response = decode(&send(encode(request).ok()?).await?)?;
+    let response = decode_peer_message(&send(encode_peer_message(request).ok()?).await?)?;
     // The node has not executed a request that it does not know, so a retry is safe.
-    match response == PeerResponse::Unknown && legacy_json::has_json_form(request) {
-        true => legacy_json::decode(&send(legacy_json::encode(request)).await?),
+    match response == PeerResponse::Unknown && legacy_json::needs_legacy_json(request) {
+        true => legacy_json::decode_legacy_json(&send(legacy_json::encode_legacy_json(request)).await?),
         false => Some(response),
     }
 }
 
 /// Reads the request of another node, and returns the response of `handle` in the same encoding.
-pub async fn respond<F>(request: &[u8], handle: impl FnOnce(PeerRequest) -> F) -> Bytes
+pub async fn respond_to_peer_request<F>(request: &[u8], handle: impl FnOnce(PeerRequest) -> F) -> Bytes
 where
     F: Future<Output = PeerResponse>,
 {
-    let is_legacy = legacy_json::is_json(request);
-    let response = match if is_legacy { legacy_json::decode(request) } else { decode(request) } {
+    let is_legacy = legacy_json::is_legacy_json(request);
+    let response = match if is_legacy { legacy_json::decode_legacy_json(request) } else { decode_peer_message(request) }
+    {
         Some(request) => handle(request).await,
         None => PeerResponse::Unknown,
     };
     // A response that is too large for a frame is sent empty, which counts as no response.
-    if is_legacy { legacy_json::encode(&response) } else { encode(&response).unwrap_or_default() }
+    if is_legacy {
+        legacy_json::encode_legacy_json(&response)
+    } else {
+        encode_peer_message(&response).unwrap_or_default()
+    }
 }
 
 /// # Errors
 /// If the message is larger than any frame.
-pub fn encode(message: &impl Serialize) -> Result<Bytes, PeerSendError> {
+pub fn encode_peer_message(message: &impl Serialize) -> Result<Bytes, PeerSendError> {
     let body = codec::body(message).map_err(|e| PeerSendError(e.to_string()))?;
-    Ok([&[MESSAGE_VERSION], &body[..]].concat().into())
+    Ok([&[PEER_MESSAGE_VERSION], &body[..]].concat().into())
 }
 
 /// Decodes a message. `None` if this version does not know it, or if it is damaged.
-pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    codec::from_body(bytes.strip_prefix(&[MESSAGE_VERSION])?).ok()
+pub fn decode_peer_message<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    codec::from_body(bytes.strip_prefix(&[PEER_MESSAGE_VERSION])?).ok()
 }
 
 #[cfg(test)]
@@ -90,7 +101,7 @@ mod tests {
     use super::*;
 
     /// Sends a request to a mock node, the function `node`. Returns the response, and everything that was sent.
-    async fn record_exchange(
+    async fn exchange_with_mock_node(
         request: PeerRequest,
         node: impl AsyncFn(&[u8]) -> Bytes,
     ) -> (Option<PeerResponse>, Vec<Bytes>) {
@@ -99,34 +110,38 @@ mod tests {
             sent.lock().push(bytes.clone());
             Some(node(&bytes).await)
         };
-        (send_with_fallback(&request, send).await, sent.into_inner())
+        (send_with_json_fallback(&request, send).await, sent.into_inner())
     }
 
     async fn mock_current_node(request: &[u8]) -> Bytes {
-        respond(request, async |request| PeerResponse::Refused(format!("{request:?}"))).await
+        respond_to_peer_request(request, async |request| PeerResponse::Refused(format!("{request:?}"))).await
     }
 
     /// A released node: it knows no admin request in bincode, and one in JSON.
     async fn mock_released_node(request: &[u8]) -> Bytes {
         Bytes::from_static(match request {
             br#"{"drain":{"force":true}}"# => br#"{"refused":"no quorum"}"#,
-            [MESSAGE_VERSION, ..] => &[MESSAGE_VERSION, 0],
+            [PEER_MESSAGE_VERSION, ..] => &[PEER_MESSAGE_VERSION, 0],
             _ => br#""unknown""#,
         })
     }
 
     #[tokio::test]
     async fn a_current_node_gets_each_request_once_in_bincode() {
-        let (response, sent) = record_exchange(PeerRequest::Undrain, mock_current_node).await;
+        let (response, sent) = exchange_with_mock_node(PeerRequest::Undrain, mock_current_node).await;
         assert_eq!((response, sent), (Some(PeerResponse::Refused("Undrain".into())), vec![vec![1, 14].into()]));
     }
 
     #[tokio::test]
     async fn only_admin_requests_are_retried_in_json_for_a_released_node() {
-        let (response, sent) = record_exchange(PeerRequest::Drain { force: true }, mock_released_node).await;
+        let (response, sent) = exchange_with_mock_node(PeerRequest::Drain { force: true }, mock_released_node).await;
         assert_eq!((response, sent.len()), (Some(PeerResponse::Refused("no quorum".into())), 2));
-        assert_eq!(record_exchange(PeerRequest::Upgrade, mock_released_node).await.0, Some(PeerResponse::Unknown));
-        let (response, sent) = record_exchange(PeerRequest::Serves { ns: "/".into() }, mock_released_node).await;
+        assert_eq!(
+            exchange_with_mock_node(PeerRequest::Upgrade, mock_released_node).await.0,
+            Some(PeerResponse::Unknown)
+        );
+        let (response, sent) =
+            exchange_with_mock_node(PeerRequest::Serves { ns: "/".into() }, mock_released_node).await;
         assert_eq!((response, sent.len()), (Some(PeerResponse::Unknown), 1));
     }
 
@@ -141,8 +156,8 @@ mod tests {
         for (request, why) in
             [(&[1, 99][..], "a later request"), (&[2, 6, 9], "a later format"), (&[1, 6, 9, 9], "too long")]
         {
-            assert_eq!(decode(&mock_current_node(request).await), Some(PeerResponse::Unknown), "{why}");
+            assert_eq!(decode_peer_message(&mock_current_node(request).await), Some(PeerResponse::Unknown), "{why}");
         }
-        assert_eq!(decode::<PeerRequest>(&[]), None);
+        assert_eq!(decode_peer_message::<PeerRequest>(&[]), None);
     }
 }

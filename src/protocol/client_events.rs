@@ -28,31 +28,31 @@ macro_rules! client_events {
 }
 
 client_events! {
-    Join => original_event("join", RequiredRight::Read, r#""lobby""#),
-    Leave => original_event("leave", RequiredRight::Read, r#""lobby""#),
-    Message => original_event("message", RequiredRight::Write, r#"{ room: "lobby", text: "hello" }"#),
-    Typing => original_event("typing", RequiredRight::Write, r#"{ room: "lobby" }"#),
-    Rooms => original_event("rooms", RequiredRight::None, ""),
-    Users => original_event("users", RequiredRight::Read, r#""lobby""#),
-    History => original_event("history", RequiredRight::Read, r#"{ room: "lobby", limit: 50 }"#),
-    Token => original_event("moim:token", RequiredRight::None, r#"{ token: "…" }"#),
+    Join => always_on_event_spec("join", RequiredRight::Read, r#""lobby""#),
+    Leave => always_on_event_spec("leave", RequiredRight::Read, r#""lobby""#),
+    Message => always_on_event_spec("message", RequiredRight::Write, r#"{ room: "lobby", text: "hello" }"#),
+    Typing => always_on_event_spec("typing", RequiredRight::Write, r#"{ room: "lobby" }"#),
+    Rooms => always_on_event_spec("rooms", RequiredRight::None, ""),
+    Users => always_on_event_spec("users", RequiredRight::Read, r#""lobby""#),
+    History => always_on_event_spec("history", RequiredRight::Read, r#"{ room: "lobby", limit: 50 }"#),
+    Token => always_on_event_spec("moim:token", RequiredRight::None, r#"{ token: "…" }"#),
 
-    Edit => optional_event("edit", RequiredRight::Write, Ability::Edit, level::EDITS,
+    Edit => optional_event_spec("edit", RequiredRight::Write, Ability::Edit, level::EDITS,
         r#"{ room: "lobby", id: "000000000mk", text: "hello" }"#),
-    Delete => optional_event("delete", RequiredRight::Write, Ability::Delete, level::DELETIONS,
+    Delete => optional_event_spec("delete", RequiredRight::Write, Ability::Delete, level::DELETIONS,
         r#"{ room: "lobby", id: "000000000mk" }"#),
-    React => optional_event("react", RequiredRight::Write, Ability::React, level::REACTIONS,
+    React => optional_event_spec("react", RequiredRight::Write, Ability::React, level::REACTIONS,
         r#"{ room: "lobby", id: "000000000mk", emoji: "👍" }"#),
-    Read => optional_event("read", RequiredRight::Read, Ability::Read, level::READ_MARKS,
+    Read => optional_event_spec("read", RequiredRight::Read, Ability::Read, level::READ_MARKS,
         r#"{ room: "lobby", id: "000000000mk" }"#),
-    Block => optional_event("block", RequiredRight::None, Ability::Direct, level::DIRECT_MESSAGES, r#"{ user: "mallory" }"#),
-    Blocks => optional_event("blocks", RequiredRight::None, Ability::Direct, level::DIRECT_MESSAGES, ""),
+    Block => optional_event_spec("block", RequiredRight::None, Ability::Direct, level::DIRECT_MESSAGES, r#"{ user: "mallory" }"#),
+    Blocks => optional_event_spec("blocks", RequiredRight::None, Ability::Direct, level::DIRECT_MESSAGES, ""),
 
-    DirectMessage => direct_event("message", r#"{ to: "bob", text: "hello" }"#),
-    DirectHistory => direct_event("history", r#"{ to: "bob", limit: 50 }"#),
+    DirectMessage => direct_event_spec("message", r#"{ to: "bob", text: "hello" }"#),
+    DirectHistory => direct_event_spec("history", r#"{ to: "bob", limit: 50 }"#),
 
     /// Any event that the setting `relay` lists. The operator chooses the names, so the row has none.
-    Relayed => original_event("", RequiredRight::Write, r#"{ room: "lobby" }"#),
+    Relayed => always_on_event_spec("", RequiredRight::Write, r#"{ room: "lobby" }"#),
 }
 
 /// One row of the table.
@@ -84,12 +84,12 @@ pub enum RequiredRight {
 }
 
 /// An event of the first release. A new event is never one, because some cluster may relay its name.
-const fn original_event(name: &'static str, right: RequiredRight, example: &'static str) -> EventSpec {
+const fn always_on_event_spec(name: &'static str, right: RequiredRight, example: &'static str) -> EventSpec {
     EventSpec { name, is_direct: false, right, ability: None, level: level::BASE, yields_to_relay: false, example }
 }
 
 /// An event that an operator switches on.
-const fn optional_event(
+const fn optional_event_spec(
     name: &'static str,
     right: RequiredRight,
     ability: Ability,
@@ -100,8 +100,8 @@ const fn optional_event(
 }
 
 /// The form of an original event that names a user instead of a room.
-const fn direct_event(name: &'static str, example: &'static str) -> EventSpec {
-    let row = optional_event(name, RequiredRight::None, Ability::Direct, level::DIRECT_MESSAGES, example);
+const fn direct_event_spec(name: &'static str, example: &'static str) -> EventSpec {
+    let row = optional_event_spec(name, RequiredRight::None, Ability::Direct, level::DIRECT_MESSAGES, example);
     EventSpec { is_direct: true, yields_to_relay: false, ..row }
 }
 
@@ -154,7 +154,7 @@ impl Ability {
     }
 
     /// True if the setting `relay` leaves an event of this ability to the chat.
-    pub(crate) fn has_event(self, relay: &[String]) -> bool {
+    pub(crate) fn has_unrelayed_event(self, relay: &[String]) -> bool {
         let is_kept =
             |kind: EventKind| EventKind::classify(kind.spec().name, kind.spec().is_direct, relay) == Some(kind);
         EventKind::ALL.iter().any(|kind| kind.spec().ability == Some(self) && is_kept(*kind))
@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_row_is_found_by_its_name() {
+    fn each_event_spec_is_found_by_its_name() {
         for &kind in EventKind::ALL.iter().filter(|kind| **kind != EventKind::Relayed) {
             assert_eq!(EventKind::classify(kind.spec().name, kind.spec().is_direct, &[]), Some(kind));
         }
@@ -197,7 +197,7 @@ mod tests {
         let relay = ["cursor", "edit", "block", "moim:token"].map(str::to_owned);
         let kinds = relay.each_ref().map(|name| EventKind::classify(name, false, &relay).unwrap());
         assert_eq!(kinds, [EventKind::Relayed, EventKind::Relayed, EventKind::Relayed, EventKind::Token]);
-        let left: Vec<_> = Ability::ALL.into_iter().filter(|ability| !ability.has_event(&relay)).collect();
+        let left: Vec<_> = Ability::ALL.into_iter().filter(|ability| !ability.has_unrelayed_event(&relay)).collect();
         assert_eq!(left, [Ability::Edit]);
     }
 

@@ -4,7 +4,7 @@ use super::EventKind;
 
 /// Names that Socket.IO reserves, and names of the events that the chat sends. Nobody else may send them: a forged
 /// `message`, for example, would be in no room's history.
-const SERVER_EVENTS: [&str; 15] = [
+const SERVER_ONLY_EVENT_NAMES: [&str; 15] = [
     "connect",
     "connect_error",
     "disconnect",
@@ -23,14 +23,14 @@ const SERVER_EVENTS: [&str; 15] = [
 ];
 
 /// True if only Socket.IO or the chat may send an event of this name to clients.
-pub fn is_server_event(name: &str) -> bool {
-    SERVER_EVENTS.contains(&name)
+pub fn is_server_only_event(name: &str) -> bool {
+    SERVER_ONLY_EVENT_NAMES.contains(&name)
 }
 
 /// True if an event of this name may not be relayed (setting `relay`). Names that begin with `moim:` may be relayed,
 /// except `moim:drain`, which was always reserved. So a cluster that relays such a name still starts after an upgrade
 /// that gives the name a meaning.
-pub fn is_reserved(name: &str) -> bool {
+pub fn is_reserved_event_name(name: &str) -> bool {
     let is_request = EventKind::named(name).is_some_and(|kind| !kind.spec().yields_to_relay);
-    is_server_event(name) || is_request && !name.starts_with("moim:")
+    is_server_only_event(name) || is_request && !name.starts_with("moim:")
 }

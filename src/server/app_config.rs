@@ -4,7 +4,7 @@ use std::{env, path::Path};
 
 use super::Error;
 use crate::config::{
-    Auth, Config, Problem, Settings, endpoint,
+    Auth, Config, Problem, Settings, backend_urls,
     keys::{KEYS, Key},
 };
 
@@ -33,7 +33,7 @@ impl Config {
         }
         if self.auth == Some(Auth::Hook)
             && self.origins == Self::default().origins
-            && endpoint::forwards_ambient_headers(self)
+            && backend_urls::forwards_browser_credentials(self)
         {
             // Clients that authenticate with cookies may only come from the server's own origin.
             self.origins.clear();
@@ -43,7 +43,7 @@ impl Config {
 }
 
 /// Rewrites the flags in an error message as the fields that an application sets: `jwt.keys` for `--jwt-keys`.
-pub fn flags_to_fields(text: &str) -> String {
+pub fn rewrite_flags_as_fields(text: &str) -> String {
     let mut keys: Vec<&Key> = KEYS.iter().collect();
     // The longest first, because `--peer` also begins `--peer-tls-cert`.
     keys.sort_by_key(|key| std::cmp::Reverse(key.name.len()));

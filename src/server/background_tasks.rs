@@ -13,8 +13,8 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     admin, chat,
     chat::delivery::player,
-    node::{Node, settings_check::LimitsComparison},
-    observe::status_log::StatusLog,
+    node::{Node, settings_check::ClusterLimitsChecker},
+    observe::status_log::ClusterStatusLogger,
     peer,
     peer::PeerNotice,
     socketio::SocketIo,
@@ -25,20 +25,20 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout for a new cluster to agree on its [level](moim_raft::level). Its leader cannot set one while a node is
 /// missing that has never started.
 const CLUSTER_LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
-const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const CLUSTER_LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Node {
     /// Waits until this node proposes commands of the cluster's level. A new cluster agrees on its level shortly after its
     /// nodes have started. The log would refuse requests of the first clients before that, if they need newer commands.
-    async fn wait_for_level(&self) {
+    async fn wait_for_cluster_level(&self) {
         while self.store.read(|state| state.level()) != Some(self.store.proposal_level()) {
-            sleep(LEVEL_POLL_INTERVAL).await;
+            sleep(CLUSTER_LEVEL_POLL_INTERVAL).await;
         }
     }
 
     /// Waits until the node has started in its cluster, then plays, until `stop` or an error. `inherited` are the
     /// namespaces of the clients that this process takes over.
-    pub(super) async fn serve(
+    pub(super) async fn run_player_and_tasks(
         self: Arc<Self>,
         plays: mpsc::Receiver<Play>,
         mut bus: mpsc::Receiver<Bytes>,
@@ -55,7 +55,7 @@ impl Node {
             _ = started.wait_for(|started| *started) => {}
             () = never => {}
         }
-        _ = timeout(CLUSTER_LEVEL_TIMEOUT, self.wait_for_level()).await;
+        _ = timeout(CLUSTER_LEVEL_TIMEOUT, self.wait_for_cluster_level()).await;
         if let Some(cluster) = self.store.cluster() {
             self.chat.encoder.set_cluster_id(&cluster);
         }
@@ -75,33 +75,42 @@ impl Node {
             status.leader.filter(|_| status.term == term)
         };
         let play = async {
-            let last = self.upgrade.stop_position();
+            let last = self.upgrade.wait_for_player_stop_request();
             let played = player::play(plays, self.chat.seats.clone(), &self.observers, leader, last).await;
-            self.upgrade.set_played(played);
+            self.upgrade.set_player_stopped_at(played);
         };
         let volatile = async {
             while let Some(bytes) = bus.recv().await {
-                self.handle_notice(&bytes);
+                self.handle_peer_notice(&bytes);
             }
         };
         let forever = CancellationToken::new();
         let losses = self.chat.losses.run(&self.store, &forever);
         let marks = self.chat.marks.run(&self.store);
-        let timeline = admin::record_timeline(&self);
-        let keys = async { tokio::join!(self.chat.auth.watch(), self.chat.watch_removed_keys()) };
-        tokio::join!(play, volatile, losses, marks, self.health.watch(), self.run_maintenance(), keys, timeline);
+        let timeline = admin::record_cluster_timeline(&self);
+        let keys = async { tokio::join!(self.chat.auth.watch(), self.chat.close_clients_on_key_removal()) };
+        tokio::join!(
+            play,
+            volatile,
+            losses,
+            marks,
+            self.health.watch_leader_silence(),
+            self.run_maintenance(),
+            keys,
+            timeline
+        );
         Error::fatal("the store has closed its feed")
     }
 
     /// Handles a notice that another node sent on the bus.
-    fn handle_notice(&self, bytes: &[u8]) {
-        match peer::decode(bytes) {
+    fn handle_peer_notice(&self, bytes: &[u8]) {
+        match peer::decode_peer_message(bytes) {
             Some(PeerNotice::Broadcast { ns, to, volatile, event }) => {
                 self.chat.hub.broadcast(&ns, to, volatile, event)
             }
             Some(PeerNotice::Volatile(event)) => self.chat.receive_volatile(event),
             Some(PeerNotice::Access { node, settings }) => {
-                self.access_check.compare(&self.config, &self.chat.auth, node, &settings)
+                self.access_check.compare_with_peer(&self.config, &self.chat.auth, node, &settings)
             }
             None => tracing::debug!("another node sent a notice that this version does not know"),
         }
@@ -112,14 +121,14 @@ impl Node {
         let mut tick = tokio::time::interval(MAINTENANCE_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut was_isolated, mut limits_check, mut status_log) =
-            (false, LimitsComparison::default(), StatusLog::default());
+            (false, ClusterLimitsChecker::default(), ClusterStatusLogger::default());
         let mut level = 0;
         loop {
             tick.tick().await;
             limits_check.log_differences(&self.config, &self.store);
             status_log.log_changes(&self.health, &self.store);
             self.access_check.broadcast(&self.config, &self.chat.auth, &self.chat.hub);
-            self.chat.metrics.update_from_status(&self.store.status());
+            self.chat.metrics.count_store_status_changes(&self.store.status());
             for seat in self.chat.seats.abandoned() {
                 self.chat.release_seat(&seat);
                 // The transport is cut, so that the client connects again. The end of a new session alone would leave
@@ -163,10 +172,10 @@ impl Node {
         let held = self.store.read(|state| state.drain_token()).filter(|held| held.node == me);
         let Some(held) = held.filter(|held| held.incarnation < self.store.incarnation()) else { return };
         // The next node must not be replaced while tunnels to it are parked.
-        if self.health.not_ready_reasons().is_empty() && !self.upgrade.is_resuming() {
+        if self.health.not_ready_reasons().is_empty() && !self.upgrade.is_resuming_clients() {
             // Fencing: the command names the token that was read, because an operator may have requested another drain
             // meanwhile.
-            self.store.propose(self.store.undrain_command(held.incarnation), moim_raft::Ticket::detached());
+            self.store.propose(self.store.end_drain_command(held.incarnation), moim_raft::Ticket::fire_and_forget());
         }
     }
 }

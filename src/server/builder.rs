@@ -6,7 +6,7 @@ use super::{Error, Server, open_port};
 use crate::{
     config::Config,
     handlers::{ConnectHandler, Event, EventHandler, Handlers, Handshake, Refusal, SessionEnd, SocketRef},
-    node::{loaded_settings::LoadedSettings, upgrade::app::AppUpgrade},
+    node::{loaded_settings::LoadedSettings, upgrade::app::AppUpgradeState},
 };
 
 /// Handlers and settings of a [`Server`].
@@ -111,11 +111,11 @@ impl Builder {
     /// The error names the setting that is missing or wrong, and says what to do about it.
     pub fn build(self) -> Result<Server, Error> {
         let Self { mut config, handlers } = self;
-        let upgrade = AppUpgrade::from_env(&mut config)?;
+        let upgrade = AppUpgradeState::from_env(&mut config)?;
         let mut open = || -> Result<_, Error> {
             config.check_for_app()?;
             let loaded = LoadedSettings::new(&config, &handlers)?;
-            upgrade.respond_to_check(&config)?;
+            upgrade.print_capabilities_if_asked(&config)?;
             let client = (config.client.port() == 0).then(|| open_port("client", config.client)).transpose()?;
             Ok((loaded, client, open_port("admin", config.admin)?, open_port("peer", config.peer)?))
         };

@@ -2,7 +2,7 @@
 
 use std::{fmt, io};
 
-use super::{REMOVED, app_config::flags_to_fields};
+use super::{REMOVED, app_config::rewrite_flags_as_fields};
 use crate::config::Problem;
 
 /// Reason why a server cannot start or continue. A program may return it from `main`, which then prints this reason and
@@ -42,14 +42,14 @@ impl std::error::Error for Error {}
 
 impl From<Problem> for Error {
     fn from(problem: Problem) -> Self {
-        Self::Settings(flags_to_fields(&problem.to_string()))
+        Self::Settings(rewrite_flags_as_fields(&problem.to_string()))
     }
 }
 
 impl From<moim_raft::Error> for Error {
     fn from(error: moim_raft::Error) -> Self {
         match error {
-            moim_raft::Error::Refused(why) => Self::Settings(flags_to_fields(&why)),
+            moim_raft::Error::Refused(why) => Self::Settings(rewrite_flags_as_fields(&why)),
             moim_raft::Error::Unavailable(why) => Self::Unavailable(why),
             moim_raft::Error::Fatal(why) => Self::Failed(why),
         }

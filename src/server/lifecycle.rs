@@ -25,7 +25,7 @@ use tokio_util::{
 };
 
 use super::{
-    exit::{Ended, ExitReason, map_store_error},
+    exit_reason::{Ended, ExitReason, store_error_to_exit},
     store_runtime::StoreRuntime,
     systemd::{self, notify_systemd},
 };
@@ -41,30 +41,33 @@ use crate::{
         Node,
         loaded_settings::LoadedSettings,
         ports,
-        ports::Ports,
+        ports::NodeListeners,
         upgrade,
-        upgrade::{InheritedState, UpgradeContext, UpgradeResponder, UpgradeState, program::Program},
+        upgrade::{
+            InPlaceUpgradeContext, InPlaceUpgradeState, InheritedState, UpgradeResponder,
+            program_check_and_exec::UpgradableProgram,
+        },
         wiring::store_config,
     },
-    observe::metrics::PortCertificate,
+    observe::metrics::PortCertificateExpiry,
     socketio::service,
     tls::{PortTls, peer::PeerTls},
     web,
 };
 
 /// Maximum number of inherited connections that are queued to be served.
-const INHERITED_QUEUE_MAX: usize = 64;
+const INHERITED_ACCEPT_QUEUE_MAX: usize = 64;
 
 /// Everything that a node is started with.
 pub struct NodeLauncher {
     pub config: Config,
     pub handlers: Handlers,
     pub loaded: LoadedSettings,
-    pub ports: Ports,
+    pub ports: NodeListeners,
     /// The application's routes on the client port, instead of the chat page.
     pub app: Option<Router>,
     /// The program that may replace this process.
-    pub program: Option<Program>,
+    pub program: Option<UpgradableProgram>,
     /// Connections inherited from the predecessor.
     pub from_predecessor: Option<InheritedState>,
 }
@@ -91,13 +94,15 @@ pub async fn run_in_place(
     handlers: Handlers,
     shutdown: impl Future<Output = ()> + Send + 'static,
     hurry: impl Future<Output = ()> + Send + 'static,
-    in_place: Option<UpgradeContext>,
+    in_place: Option<InPlaceUpgradeContext>,
 ) -> Result<Ended> {
     let loaded = LoadedSettings::new(&config, &handlers).map_err(Error::refused)?;
-    let (program, inheritance) = in_place.map(|UpgradeContext { program, legacy }| (program, legacy)).unzip();
+    let (program, inheritance) = in_place.map(|InPlaceUpgradeContext { program, legacy }| (program, legacy)).unzip();
     let from_predecessor = inheritance.flatten();
-    let ports =
-        Ports::open(&config, from_predecessor.as_ref().and_then(|inheritance| inheritance.listener(config.client)))?;
+    let ports = NodeListeners::open(
+        &config,
+        from_predecessor.as_ref().and_then(|inheritance| inheritance.client_listener_at(config.client)),
+    )?;
     let launcher = NodeLauncher { config, handlers, loaded, ports, app: None, program, from_predecessor };
     launcher.run(shutdown.boxed(), hurry.boxed()).await
 }
@@ -127,13 +132,13 @@ impl NodeLauncher {
     ) -> BoxFuture<'static, Result<Ended>> {
         let run = async {
             let handlers = self.handlers.clone();
-            handlers.set_failure(None);
-            let _watchdog = AbortOnDropHandle::new(tokio::spawn(systemd::feed_watchdog()));
+            handlers.report_node_failure(None);
+            let _watchdog = AbortOnDropHandle::new(tokio::spawn(systemd::feed_systemd_watchdog()));
             let outcome = match self.start_node().await {
                 Ok(running) => running.run(shutdown, hurry).await,
-                Err(error) => map_store_error(error),
+                Err(error) => store_error_to_exit(error),
             };
-            handlers.set_failure(Ended::failure_reason(&outcome));
+            handlers.report_node_failure(Ended::failure_reason(&outcome));
             outcome
         };
         run.boxed()
@@ -151,24 +156,24 @@ impl NodeLauncher {
         let certificates = peer_tls.as_ref().map(PeerTls::certificates).unwrap_or_default();
         let config_of_store = store_config(&config, secret, certificates);
         let (store_runtime, store, Feeds { plays, bus, tunnels }) =
-            systemd::with_extended_timeout(StoreRuntime::open(config_of_store, ports.peer)).await?;
+            systemd::extend_systemd_timeout_while(StoreRuntime::open_store(config_of_store, ports.peer)).await?;
         let (version, name, data) = (crate::VERSION, &config.name, config.data.display());
         tracing::info!(version, name, client = %config.client, admin = %config.admin, peer = %config.peer, %data, "moim starts");
         config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
         for port in
-            [config.client.port(), config.admin.port()].into_iter().filter(|port| web::is_refused_by_browsers(*port))
+            [config.client.port(), config.admin.port()].into_iter().filter(|port| web::is_browser_blocked_port(*port))
         {
             tracing::warn!("browsers refuse port {port}: they can reach it only through a balancer on another port");
         }
         // New clients wait after an upgrade in place, until this node can serve them.
-        let (upgrade, upgrade_requests) = UpgradeState::new(from_predecessor.is_none(), program);
+        let (upgrade, upgrade_requests) = InPlaceUpgradeState::new(from_predecessor.is_none(), program);
         let expiry = [
             ("client", tls.as_ref().map(PortTls::expiry)),
             ("admin", admin_tls.as_ref().map(PortTls::expiry)),
             ("peer", peer_tls.as_ref().map(PeerTls::expiry)),
         ];
         let certificates =
-            expiry.into_iter().filter_map(|(port, expiry)| Some(PortCertificate { port, expiry: expiry? }));
+            expiry.into_iter().filter_map(|(port, expiry)| Some(PortCertificateExpiry { port, expiry: expiry? }));
         let node = Node {
             certificates: certificates.collect(),
             ..Node::new(config, auth, operators, handlers, namespaces, store, upgrade)
@@ -193,14 +198,14 @@ impl NodeLauncher {
         let (transports, hub) = (node.chat.transports.clone(), node.chat.hub.clone());
         // A planned stop does not wait for requests to moim's own pages.
         let routes = if app.is_some() { node.drain.routes.clone() } else { Default::default() };
-        let pages = app.map_or_else(web::client_port_routes, web::routes_with_app);
-        let (service, io) = service::build_service(&socketio, transports, node.proxy.clone(), pages, hub);
+        let pages = app.map_or_else(web::client_port_routes, web::client_port_routes_with_app);
+        let (service, io) = service::build_client_port_service(&socketio, transports, node.proxy.clone(), pages, hub);
         let gate = node.admission_gate();
-        let limits = client::PortLimits {
+        let limits = client::ClientPortLimits {
             origins,
             proxies,
             capacity: node.capacity.clone(),
-            address_limit: node.address_limits(),
+            address_limit: node.new_per_address_limit(),
             tls: tls.clone(),
             idle_timeout: node.config.limits.idle,
             ..Default::default()
@@ -215,14 +220,16 @@ impl NodeLauncher {
             let stop = stop.clone();
             tasks.spawn(async move { _ = stop.run_until_cancelled(peer_tls.watch()).await });
         }
-        let (waiting, inherited) = mpsc::channel(INHERITED_QUEUE_MAX);
+        let (waiting, inherited) = mpsc::channel(INHERITED_ACCEPT_QUEUE_MAX);
         let inheritance = from_predecessor.clone();
-        let accepted = inheritance.as_ref().map(InheritedState::take_accepted).unwrap_or_default();
-        let inherited_namespaces = inheritance.as_ref().map(InheritedState::namespaces).unwrap_or_default();
+        let accepted = inheritance.as_ref().map(InheritedState::take_accepted_connections).unwrap_or_default();
+        let inherited_namespaces = inheritance.as_ref().map(InheritedState::client_namespaces).unwrap_or_default();
         if let Some(inheritance) = from_predecessor {
             let (node, service, stop) = (node.clone(), service.clone(), stop.clone());
             tasks.spawn(async move {
-                _ = stop.run_until_cancelled(upgrade::take_over_clients(&node, inheritance, service, waiting)).await;
+                _ = stop
+                    .run_until_cancelled(upgrade::resume_inherited_clients(&node, inheritance, service, waiting))
+                    .await;
             });
         }
         let open = Arc::downgrade(&listener);
@@ -232,16 +239,16 @@ impl NodeLauncher {
             localhost,
             accepted,
             routes,
-            accept_control: node.upgrade.accept_switch(),
+            accept_control: node.upgrade.accept_control(),
             tunnels,
             inherited,
         };
-        tasks.spawn(client::serve(sources, service.clone(), gate, limits, stop.child_token()));
+        tasks.spawn(client::serve_client_port(sources, service.clone(), gate, limits, stop.child_token()));
 
         // This runs as a task and not as part of this future, because the caller may run the node with `block_on`. The
         // player would then run on a thread that is no worker, and each socket that it wakes would cost a thread's
         // wake-up.
-        let serving = AbortOnDropHandle::new(tokio::spawn(node.clone().serve(
+        let serving = AbortOnDropHandle::new(tokio::spawn(node.clone().run_player_and_tasks(
             plays,
             bus,
             io,
@@ -268,9 +275,9 @@ impl RunningNode {
         let Self { node, store_runtime, stop, tasks, mut serving, upgrade_requests, listener, service, inheritance } =
             self;
         let outcome = tokio::select! {
-            paused = upgrade::wait_for_upgrade(&node, upgrade_requests, listener) => Ok(Ended::Upgrade(paused.detach_clients(&service).await)),
-            error = node.store.wait_for_fatal() => map_store_error(error),
-            why = node.upgrade.wait_for_failure() => Err(Error::fatal(why)),
+            paused = upgrade::await_upgrade_and_pause(&node, upgrade_requests, listener) => Ok(Ended::Upgrade(paused.detach_clients(&service).await)),
+            error = node.store.wait_for_fatal_error() => store_error_to_exit(error),
+            why = node.upgrade.wait_for_rollback_reason() => Err(Error::fatal(why)),
             error = &mut serving => Err(error.unwrap_or_else(Error::fatal)),
             () = &mut shutdown => tokio::select! {
                 () = drain_with_deadline(&node) => Ok(Ended::Exit(ExitReason::Shutdown)),
@@ -278,7 +285,7 @@ impl RunningNode {
                     tracing::warn!("a second signal stops this node at once. The remaining clients are disconnected");
                     Ok(Ended::Exit(ExitReason::Shutdown))
                 }
-                error = node.store.wait_for_fatal() => map_store_error(error),
+                error = node.store.wait_for_fatal_error() => store_error_to_exit(error),
                 error = &mut serving => Err(error.unwrap_or_else(Error::fatal)),
             },
         };
@@ -298,7 +305,7 @@ impl RunningNode {
         stop.cancel();
         tasks.close();
         tasks.wait().await;
-        node.chat.transports.wait_for_upgrades().await;
+        node.chat.transports.wait_for_websocket_upgrades().await;
         node.proxy.close().await;
         node.drain.join_tasks().await;
         let closed = node.store.close().await;
@@ -323,7 +330,7 @@ impl RunningNode {
 /// Moves all clients to other nodes, for at most `drain.deadline`.
 async fn drain_with_deadline(node: &Node) {
     if timeout(node.config.drain.deadline, node.drain.drain_for_shutdown()).await.is_err() {
-        match node.drain.has_work() {
+        match node.drain.is_app_work_running() {
             true => tracing::warn!(
                 "handlers or requests of this program still run at drain.deadline. The node stops without them"
             ),

@@ -4,7 +4,7 @@ mod app_config;
 mod background_tasks;
 mod builder;
 mod error;
-mod exit;
+mod exit_reason;
 pub(crate) mod lifecycle;
 mod signals;
 mod store_runtime;
@@ -22,7 +22,7 @@ use self::lifecycle::NodeLauncher;
 pub use self::{
     builder::Builder,
     error::Error,
-    exit::{Ended, ExitReason, REMOVED},
+    exit_reason::{Ended, ExitReason, REMOVED},
     lifecycle::{run, run_in_place},
     signals::Signals,
     test_cluster::TestCluster,
@@ -32,8 +32,8 @@ use crate::{
     handlers::{Cluster, Handlers},
     node::{
         loaded_settings::LoadedSettings,
-        ports::{self, Ports},
-        upgrade::{app::AppUpgrade, program::Program},
+        ports::{self, NodeListeners},
+        upgrade::{app::AppUpgradeState, program_check_and_exec::UpgradableProgram},
     },
     observe::log,
 };
@@ -49,8 +49,8 @@ pub struct Server {
     peer: std::net::TcpListener,
     shutdown: Option<BoxFuture<'static, ()>>,
     /// The program that may replace this process.
-    program: Option<Program>,
-    upgrade: Arc<AppUpgrade>,
+    program: Option<UpgradableProgram>,
+    upgrade: Arc<AppUpgradeState>,
 }
 
 /// Addresses of a server's ports.
@@ -97,7 +97,7 @@ impl Server {
     /// If the server cannot start, or cannot continue.
     pub async fn run(mut self) -> Result<(), Error> {
         let client = self.client.take().map_or_else(|| open_port("client", self.config.client), Ok);
-        self.run_and_report(client, None).await
+        self.run_and_handle_failure(client, None).await
     }
 
     /// Serves clients and the routes of `app` on one port, until the server is shut down. Requests below `/socket.io/`,
@@ -110,7 +110,7 @@ impl Server {
     pub async fn serve(mut self, listener: tokio::net::TcpListener, app: Router) -> Result<(), Error> {
         let listener = listener.into_std()?;
         self.config.client = listener.local_addr()?;
-        self.run_and_report(Ok(listener), Some(app)).await
+        self.run_and_handle_failure(Ok(listener), Some(app)).await
     }
 
     /// The same as [`Server::run`], for a program that has no runtime of its own.
@@ -123,7 +123,7 @@ impl Server {
 
     /// Runs the node. If it fails, logs the error, rolls back an upgrade if possible, and notifies all that wait for
     /// the node.
-    async fn run_and_report(
+    async fn run_and_handle_failure(
         self,
         client: Result<std::net::TcpListener, Error>,
         app: Option<Router>,
@@ -137,13 +137,13 @@ impl Server {
             // The log has it too, because a task that runs the server may drop the error.
             tracing::error!("this node has ended: {error}");
             upgrade.roll_back(&error.to_string());
-            handlers.set_failure(Some(error.to_string()));
+            handlers.report_node_failure(Some(error.to_string()));
         })
     }
 
     async fn run_node(self, client: std::net::TcpListener, app: Option<Router>) -> Result<(), Error> {
         let Self { mut config, handlers, loaded, admin, peer, shutdown, program, upgrade, .. } = self;
-        config.fill_defaults()?;
+        config.fill_derived_defaults()?;
         let (shutdown, hurry): (BoxFuture<()>, BoxFuture<()>) = match shutdown {
             Some(shutdown) => (shutdown, Box::pin(std::future::pending())),
             None => {
@@ -151,7 +151,7 @@ impl Server {
                 (Box::pin(stop), Box::pin(hurry))
             }
         };
-        let ports = Ports { client, admin, peer };
+        let ports = NodeListeners { client, admin, peer };
         let start = NodeLauncher {
             config,
             handlers,
@@ -178,5 +178,6 @@ impl Server {
 
 /// Opens the port of the setting `name`. Applications get every port error as [`Error::Settings`].
 fn open_port(name: &str, address: SocketAddr) -> Result<std::net::TcpListener, Error> {
-    ports::open(name, address).map_err(|error| Error::Settings(app_config::flags_to_fields(error.why())))
+    ports::bind_configured_port(name, address)
+        .map_err(|error| Error::Settings(app_config::rewrite_flags_as_fields(error.why())))
 }

@@ -14,7 +14,7 @@ use crate::node::ports;
 
 /// Number of threads. One keeps the heartbeats going while the other applies a large batch, or waits for a reader of
 /// the state.
-const WORKER_THREADS: usize = 2;
+const STORE_WORKER_THREADS: usize = 2;
 
 /// The runtime of a store. Keep it until the store is closed: dropping it ends the store's tasks.
 pub(super) struct StoreRuntime(Option<Runtime>);
@@ -24,9 +24,9 @@ impl StoreRuntime {
     ///
     /// # Errors
     /// The errors of [`Store::open`]. `Unavailable` if the system gives no further threads.
-    pub async fn open(config: StoreConfig, listener: TcpListener) -> Result<(Self, Store, Feeds)> {
+    pub async fn open_store(config: StoreConfig, listener: TcpListener) -> Result<(Self, Store, Feeds)> {
         let built =
-            Builder::new_multi_thread().worker_threads(WORKER_THREADS).thread_name("store").enable_all().build();
+            Builder::new_multi_thread().worker_threads(STORE_WORKER_THREADS).thread_name("store").enable_all().build();
         let runtime = built.map_err(|error| Error::unavailable(format!("no threads for the store: {error}")))?;
         let (handle, runtime) = (runtime.handle().clone(), Self(Some(runtime)));
         let listener = {

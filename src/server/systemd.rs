@@ -8,9 +8,9 @@ use tokio::time::{interval, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 /// Interval between two requests to extend the start timeout.
-const TIMEOUT_EXTEND_INTERVAL: Duration = Duration::from_secs(2);
+const SYSTEMD_EXTEND_INTERVAL: Duration = Duration::from_secs(2);
 /// Extension that each request asks for, in microseconds.
-const TIMEOUT_EXTENSION_USEC: u32 = 60_000_000;
+const SYSTEMD_EXTEND_TIMEOUT_USEC: u32 = 60_000_000;
 
 /// Reports a state, if the unit has `Type=notify`. The node counts as up when its ports are open. Balancers find out by
 /// themselves whether it is in its cluster.
@@ -22,20 +22,20 @@ pub fn notify_systemd(state: NotifyState<'_>) {
 
 /// Awaits the opening of a data folder, and keeps extending systemd's start timeout meanwhile: a large folder may take
 /// longer than `TimeoutStartSec`.
-pub async fn with_extended_timeout<T: Send + 'static>(
+pub async fn extend_systemd_timeout_while<T: Send + 'static>(
     opening: impl Future<Output = Result<T>> + Send + 'static,
 ) -> Result<T> {
     let mut opening = AbortOnDropHandle::new(tokio::spawn(opening));
     loop {
-        match timeout(TIMEOUT_EXTEND_INTERVAL, &mut opening).await {
+        match timeout(SYSTEMD_EXTEND_INTERVAL, &mut opening).await {
             Ok(opened) => return opened.map_err(Error::fatal)?,
-            Err(_) => notify_systemd(NotifyState::ExtendTimeoutUsec(TIMEOUT_EXTENSION_USEC)),
+            Err(_) => notify_systemd(NotifyState::ExtendTimeoutUsec(SYSTEMD_EXTEND_TIMEOUT_USEC)),
         }
     }
 }
 
 /// Sends heartbeats to systemd's watchdog, if the unit has `WatchdogSec`. Never returns.
-pub async fn feed_watchdog() {
+pub async fn feed_systemd_watchdog() {
     let Some(within) = sd_notify::watchdog_enabled() else { return std::future::pending().await };
     let mut due = interval(within / 3);
     loop {

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Timeout for all nodes to start.
-const START_TIMEOUT: Duration = Duration::from_secs(60);
+const TEST_CLUSTER_START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Nodes in this process, on free ports and in a temporary folder, so that tests can run side by side. They trust every
 /// client unless `auth` is set, and their log is shown when a test fails. Dropping this value starts their shutdown.
@@ -74,11 +74,13 @@ impl TestCluster {
         let peers: Vec<String> = built.iter().map(|(server, _)| server.addresses().peer.to_string()).collect();
         let nodes: Vec<TestNode> =
             built.into_iter().map(|(server, folder)| TestNode::run(server, folder, &peers)).collect();
-        let started = timeout(START_TIMEOUT, try_join_all(nodes.iter().map(|node| node.cluster.try_started()))).await;
+        let started =
+            timeout(TEST_CLUSTER_START_TIMEOUT, try_join_all(nodes.iter().map(|node| node.cluster.try_started())))
+                .await;
         let late = |_| {
             Error::Unavailable(format!(
                 "the nodes have not formed a cluster within {} s; see their log",
-                START_TIMEOUT.as_secs()
+                TEST_CLUSTER_START_TIMEOUT.as_secs()
             ))
         };
         started.map_err(late)?.map_err(|why| Error::Failed(why.message))?;

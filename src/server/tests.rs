@@ -10,7 +10,7 @@ use crate::{
     chat::delivery::player,
     config::Config,
     handlers::Handlers,
-    node::{Node, ports, upgrade::UpgradeState, wiring},
+    node::{Node, ports, upgrade::InPlaceUpgradeState, wiring},
     socketio::namespaces::ServedNamespaces,
 };
 
@@ -19,11 +19,11 @@ async fn client_that_never_takes_its_seat_is_cut() {
     let (folder, any) = (tempfile::tempdir().expect("a folder"), ([127, 0, 0, 1], 0).into());
     let data = folder.path().join("data");
     let config = Config { name: "node1".to_owned(), data, peer: any, expect: Some(1), ..Config::default() };
-    let port = ports::open("peer", config.peer).and_then(ports::into_tokio_listener).expect("a port");
+    let port = ports::bind_configured_port("peer", config.peer).and_then(ports::into_tokio_listener).expect("a port");
     let config_of_store = wiring::store_config(&config, Secret::default(), Default::default());
     let (store, feeds) = Store::open(config_of_store, port).await.expect("an empty folder");
     let auth = Authenticator::open(&config).expect("it needs no file");
-    let upgrade = UpgradeState::new(true, None).0;
+    let upgrade = InPlaceUpgradeState::new(true, None).0;
     let node =
         Node::new(config, auth, Default::default(), Handlers::default(), ServedNamespaces::default(), store, upgrade);
 
@@ -32,7 +32,7 @@ async fn client_that_never_takes_its_seat_is_cut() {
         let (sid, ns) = (Sid::from_random([7; 16]), Namespace::new("/").expect("a name"));
         let user = User::new("late").expect("a name");
         let open = Command::Open { sid: sid.clone(), ns, user, guest: false, pid: [7; 32] };
-        let Reply::Seated { generation, .. } = node.store.execute(open).await.expect("a quorum").reply else {
+        let Reply::Seated { generation, .. } = node.store.propose_and_wait(open).await.expect("a quorum").reply else {
             panic!()
         };
         let seat = node.chat.seats.get(&SessionEpoch { sid, generation }).expect("the player made it");

@@ -17,8 +17,8 @@
 //! The rooms in this module are socketioxide's. Each is known to the nodes of its sockets, and is saved with their
 //! sessions (`socket_state`). The rooms of the chat are in the log, and their messages are played from it.
 
-mod acks;
 mod broadcast;
+mod broadcast_acks;
 mod hub;
 mod selection;
 
@@ -40,11 +40,11 @@ use socketioxide_core::{
 };
 
 pub use self::{hub::Hub, selection::TargetNodes};
-use super::socket_state::{SavedSocket, SocketData};
+use super::socket_state::{SocketData, SocketStateSaver};
 use crate::{
     client::Transport,
     peer::{PeerEvent, PeerRequest, PeerResponse, PeerSendError, SocketDescription},
-    workarounds::public_ids::PublicIds,
+    workarounds::public_ids::PublicSidMap,
 };
 
 #[doc(hidden)]
@@ -61,19 +61,19 @@ pub type SocketRef = socketioxide::extract::SocketRef<PeerAdapter>;
 pub type AckSender = socketioxide::extract::AckSender<PeerAdapter>;
 
 /// The public sids of a namespace's sockets, each with its transport and its session.
-type SocketIds = PublicIds<(Transport, Option<Arc<SavedSocket>>)>;
+type PublicSidRegistry = PublicSidMap<(Transport, Option<Arc<SocketStateSaver>>)>;
 
 /// The public sid of a socket: the id that its client knows, and that `fetch_sockets` returns. The `id` of
 /// socketioxide's own `Socket` belongs to the connection: clients do not know it, and it changes when they reconnect.
 pub fn public_sid(socket: &Socket<PeerAdapter>) -> Option<Sid> {
-    SocketIds::public_sid(socket)
+    PublicSidRegistry::public_sid(socket)
 }
 
 /// One namespace's adapter on this node.
 pub struct PeerAdapter {
     hub: Hub,
     local: CoreLocalAdapter<Emitter>,
-    ids: Arc<SocketIds>,
+    ids: Arc<PublicSidRegistry>,
     /// Retention of broadcasts for disconnected clients. `None` if the namespace does not keep them.
     event_retention: Option<Duration>,
 }
@@ -127,7 +127,7 @@ impl CoreAdapter<Emitter> for PeerAdapter {
             TargetNodes::Here => None,
             _ => Some(PeerRequest::Gather {
                 ns: self.ns(),
-                to: self.remote_selection(&opts),
+                to: self.selection_for_peers(&opts),
                 event: PeerEvent::from_packet(&packet)?,
                 timeout_ms: timeout.as_millis() as u64,
             }),
@@ -136,9 +136,9 @@ impl CoreAdapter<Emitter> for PeerAdapter {
         let mut all = SelectAll::new();
         all.push(local);
         if let Some(gather) = gather {
-            for (node, response) in self.hub.request(targets, gather).await {
+            for (node, response) in self.hub.request_from_nodes(targets, gather).await {
                 if let PeerResponse::Gathering { id, sids } = response {
-                    all.push(acks::remote_acks(self.hub.clone(), node, id, sids));
+                    all.push(broadcast_acks::remote_ack_stream(self.hub.clone(), node, id, sids));
                 }
             }
         }
@@ -147,37 +147,37 @@ impl CoreAdapter<Emitter> for PeerAdapter {
 
     async fn add_sockets(&self, opts: BroadcastOptions, rooms: impl RoomParam) -> Result<(), PeerSendError> {
         let rooms: Vec<Room> = rooms.into_room_iter().collect();
-        let (ns, to, names) = (self.ns(), self.remote_selection(&opts), room_names(&rooms));
+        let (ns, to, names) = (self.ns(), self.selection_for_peers(&opts), room_names(&rooms));
         let targets = self.target_nodes(&opts);
-        self.change_rooms_local(opts, rooms, true);
-        self.hub.request(targets, PeerRequest::Join { ns, to, rooms: names }).await;
+        self.join_or_leave_local(opts, rooms, true);
+        self.hub.request_from_nodes(targets, PeerRequest::Join { ns, to, rooms: names }).await;
         Ok(())
     }
 
     async fn del_sockets(&self, opts: BroadcastOptions, rooms: impl RoomParam) -> Result<(), PeerSendError> {
         let rooms: Vec<Room> = rooms.into_room_iter().collect();
         // The selection is made first, because it may depend on the rooms that are to be left.
-        let (ns, to, names) = (self.ns(), self.remote_selection(&opts), room_names(&rooms));
+        let (ns, to, names) = (self.ns(), self.selection_for_peers(&opts), room_names(&rooms));
         let targets = self.target_nodes(&opts);
-        self.change_rooms_local(opts, rooms, false);
-        self.hub.request(targets, PeerRequest::Leave { ns, to, rooms: names }).await;
+        self.join_or_leave_local(opts, rooms, false);
+        self.hub.request_from_nodes(targets, PeerRequest::Leave { ns, to, rooms: names }).await;
         Ok(())
     }
 
     /// Disconnects clients permanently: they are notified, and do not reconnect by themselves.
     async fn disconnect_socket(&self, opts: BroadcastOptions) -> Result<(), BroadcastError> {
         let targets = self.target_nodes(&opts);
-        let request = PeerRequest::Disconnect { ns: self.ns(), to: self.remote_selection(&opts) };
+        let request = PeerRequest::Disconnect { ns: self.ns(), to: self.selection_for_peers(&opts) };
         let done = self.disconnect_local(opts);
-        self.hub.request(targets, request).await;
+        self.hub.request_from_nodes(targets, request).await;
         done.map_err(BroadcastError::Socket)
     }
 
     async fn rooms(&self, opts: BroadcastOptions) -> Result<Vec<Room>, PeerSendError> {
         let targets = self.target_nodes(&opts);
-        let request = PeerRequest::Rooms { ns: self.ns(), to: self.remote_selection(&opts) };
-        let mut rooms = self.local.rooms(self.local_options(opts));
-        for (_, response) in self.hub.request(targets, request).await {
+        let request = PeerRequest::Rooms { ns: self.ns(), to: self.selection_for_peers(&opts) };
+        let mut rooms = self.local.rooms(self.local_broadcast_options(opts));
+        for (_, response) in self.hub.request_from_nodes(targets, request).await {
             if let PeerResponse::Rooms(theirs) = response {
                 rooms.extend(theirs.into_iter().map(Room::Owned));
             }
@@ -187,11 +187,14 @@ impl CoreAdapter<Emitter> for PeerAdapter {
 
     async fn fetch_sockets(&self, opts: BroadcastOptions) -> Result<Vec<RemoteSocketData>, PeerSendError> {
         let targets = self.target_nodes(&opts);
-        let request = PeerRequest::Sockets { ns: self.ns(), to: self.remote_selection(&opts) };
-        let data =
-            |node, id| RemoteSocketData { id, server_id: selection::to_server_id(node), ns: self.local.path().clone() };
+        let request = PeerRequest::Sockets { ns: self.ns(), to: self.selection_for_peers(&opts) };
+        let data = |node, id| RemoteSocketData {
+            id,
+            server_id: selection::node_id_to_server_uid(node),
+            ns: self.local.path().clone(),
+        };
         let mut found: Vec<_> = self.local_sids(opts).into_iter().map(|sid| data(self.hub.local_node(), sid)).collect();
-        for (node, response) in self.hub.request(targets, request).await {
+        for (node, response) in self.hub.request_from_nodes(targets, request).await {
             if let PeerResponse::Sockets(sids) = response {
                 found.extend(sids.iter().filter_map(|sid| sid.parse().ok()).map(|sid| data(node, sid)));
             }
@@ -210,7 +213,7 @@ impl PeerAdapter {
     ///
     /// # Errors
     /// If the socket's queue is full, or it has gone.
-    pub(crate) fn send(&self, socket: &SocketRef, event: Value) -> Result<(), SocketError> {
+    pub(crate) fn send_to_local_socket(&self, socket: &SocketRef, event: Value) -> Result<(), SocketError> {
         let check_connected = || if socket.connected() { Ok(()) } else { Err(SocketError::Closed) };
         check_connected()?;
         let sent = self.local.broadcast(self.event_packet(event), BroadcastOptions::new(socket.id));
@@ -236,19 +239,19 @@ impl PeerAdapter {
     }
 
     /// The transports of these sockets.
-    fn transports(&self, sockets: Vec<Sid>) -> Vec<Transport> {
+    fn transports_of_sockets(&self, sockets: Vec<Sid>) -> Vec<Transport> {
         self.ids.filter_map_values(sockets, |(transport, _)| Some(transport.clone()))
     }
 
     /// The saved state of these sockets.
-    fn saved_sockets(&self, sockets: Vec<Sid>) -> Vec<Arc<SavedSocket>> {
+    fn saved_socket_states(&self, sockets: Vec<Sid>) -> Vec<Arc<SocketStateSaver>> {
         self.ids.filter_map_values(sockets, |(_, saved)| saved.clone())
     }
 
     /// Adds sockets of this node to rooms, or removes them from the rooms.
-    fn change_rooms_local(&self, opts: BroadcastOptions, rooms: Vec<Room>, joins: bool) {
-        let opts = self.local_options(opts);
-        let moved = self.saved_sockets(self.local.sockets(opts.clone()));
+    fn join_or_leave_local(&self, opts: BroadcastOptions, rooms: Vec<Room>, joins: bool) {
+        let opts = self.local_broadcast_options(opts);
+        let moved = self.saved_socket_states(self.local.sockets(opts.clone()));
         match joins {
             true => self.local.add_sockets(opts, rooms.clone()),
             false => self.local.del_sockets(opts, rooms.clone()),
@@ -256,22 +259,22 @@ impl PeerAdapter {
         moved.iter().for_each(|saved| saved.save_room_change(&rooms, joins));
     }
 
-    /// Disconnects the selected sockets of this node; see [`end_reason`](super::lifetimes::end_reason).
+    /// Disconnects the selected sockets of this node; see [`corrected_disconnect_reason`](super::lifetimes::corrected_disconnect_reason).
     fn disconnect_local(&self, opts: BroadcastOptions) -> Result<(), Vec<SocketError>> {
-        let opts = self.local_options(opts);
-        self.saved_sockets(self.local.sockets(opts.clone())).iter().for_each(|saved| saved.mark_disconnected());
+        let opts = self.local_broadcast_options(opts);
+        self.saved_socket_states(self.local.sockets(opts.clone())).iter().for_each(|saved| saved.mark_disconnected());
         self.local.disconnect_socket(opts)
     }
 
     /// Describes the sockets of this node that have these public sids.
     fn describe_sockets(&self, sids: &[String]) -> Vec<SocketDescription> {
         let described = sids.iter().filter_map(|sid| {
-            let socket = self.ids.socket_id(sid.parse().ok()?)?;
-            let saved = self.saved_sockets(vec![socket]).pop()?;
+            let socket = self.ids.internal_socket_id(sid.parse().ok()?)?;
+            let saved = self.saved_socket_states(vec![socket]).pop()?;
             Some(SocketDescription {
                 sid: sid.clone(),
                 user: saved.user.to_string(),
-                address: saved.transport.peer().ip(),
+                address: saved.transport.client_address().ip(),
                 rooms: self.local.socket_rooms(socket).into_iter().map(Room::into_owned).collect(),
                 data: saved.read_data(SocketData::json),
             })
@@ -281,24 +284,26 @@ impl PeerAdapter {
 
     /// Broadcasts to the sockets of this node.
     fn broadcast_local(&self, packet: Packet, opts: BroadcastOptions) -> Result<(), BroadcastError> {
-        let opts = self.local_options(opts);
+        let opts = self.local_broadcast_options(opts);
         // Volatile packets are not counted, because each replaces the one before.
         if !opts.has_flag(BroadcastFlags::Volatile) {
-            self.count_queued_bytes(&packet, &opts);
+            self.charge_queue_limits(&packet, &opts);
         }
         Ok(self.local.broadcast(packet, opts)?)
     }
 
     /// Counts a packet against the queue limit of each of its sockets.
-    fn count_queued_bytes(&self, packet: &Packet, opts: &BroadcastOptions) {
+    fn charge_queue_limits(&self, packet: &Packet, opts: &BroadcastOptions) {
         if let Some(limit) = self.hub.queue_limit() {
-            limit.count_packet(packet, &self.transports(self.local.sockets(opts.clone())));
+            limit.count_packet_or_cut(packet, &self.transports_of_sockets(self.local.sockets(opts.clone())));
         }
     }
 
     /// The public sids of this node's sockets.
     fn local_sids(&self, opts: BroadcastOptions) -> Vec<Sid> {
-        self.ids.public_sids(self.local.fetch_sockets(self.local_options(opts)).into_iter().map(|socket| socket.id))
+        self.ids.public_sids(
+            self.local.fetch_sockets(self.local_broadcast_options(opts)).into_iter().map(|socket| socket.id),
+        )
     }
 }
 

@@ -18,22 +18,22 @@ use socketioxide::{
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::socket_state::SavedSocket;
+use super::socket_state::SocketStateSaver;
 use crate::client::Transport;
 
 #[doc(hidden)]
 pub use crate::aliases::socketio_lifetimes::*;
 
-/// Disconnects a socket permanently. Use this function instead of socketioxide's, so that [`end_reason`] is correct.
-pub fn disconnect<A: Adapter>(socket: SocketRef<A>) -> Result<(), SocketError> {
-    SavedSocket::of(&socket).inspect(|saved| saved.mark_disconnected());
+/// Disconnects a socket permanently. Use this function instead of socketioxide's, so that [`corrected_disconnect_reason`] is correct.
+pub fn disconnect_permanently<A: Adapter>(socket: SocketRef<A>) -> Result<(), SocketError> {
+    SocketStateSaver::of(&socket).inspect(|saved| saved.mark_disconnected());
     socket.disconnect()
 }
 
 /// Corrects a socket's disconnect reason. socketioxide sends the DISCONNECT packet before it ends the socket. A quick
 /// client closes its connection in between, and socketioxide then reports that as the reason.
-pub fn end_reason<A: Adapter>(socket: &Socket<A>, reported: DisconnectReason) -> DisconnectReason {
-    match SavedSocket::of(socket).is_some_and(|saved| saved.is_disconnected()) {
+pub fn corrected_disconnect_reason<A: Adapter>(socket: &Socket<A>, reported: DisconnectReason) -> DisconnectReason {
+    match SocketStateSaver::of(socket).is_some_and(|saved| saved.is_disconnected()) {
         true if reported != DisconnectReason::ClientNSDisconnect => DisconnectReason::ServerNSDisconnect,
         _ => reported,
     }
@@ -44,21 +44,21 @@ pub fn end_reason<A: Adapter>(socket: &Socket<A>, reported: DisconnectReason) ->
 pub struct SocketLifetimes(Arc<Mutex<BTreeMap<SessionEpoch, (Transport, CancellationToken)>>>);
 
 /// Guard for the lifetime of one socket, which ends when the guard is dropped.
-pub struct LifetimeGuard {
+pub struct SocketLifetimeGuard {
     registry: SocketLifetimes,
     epoch: SessionEpoch,
     _ended: DropGuard,
 }
 
 impl SocketLifetimes {
-    pub fn register(&self, epoch: SessionEpoch, transport: Transport) -> LifetimeGuard {
+    pub fn register(&self, epoch: SessionEpoch, transport: Transport) -> SocketLifetimeGuard {
         let ended = CancellationToken::new();
         self.0.lock().insert(epoch.clone(), (transport, ended.clone()));
-        LifetimeGuard { registry: self.clone(), epoch, _ended: ended.drop_guard() }
+        SocketLifetimeGuard { registry: self.clone(), epoch, _ended: ended.drop_guard() }
     }
 
     /// Waits for the end of the earlier sockets of this session, for at most `wait_timeout`.
-    pub(super) async fn wait_for_earlier(&self, epoch: &SessionEpoch, wait_timeout: Duration) {
+    pub(super) async fn wait_for_earlier_sockets(&self, epoch: &SessionEpoch, wait_timeout: Duration) {
         let first = SessionEpoch { generation: 0, ..epoch.clone() };
         let earlier = self.0.lock().range(&first..epoch).map(|(_, (_, ended))| ended.clone()).collect();
         if timeout(wait_timeout, wait_for_socket_ends(earlier)).await.is_err() {
@@ -67,7 +67,7 @@ impl SocketLifetimes {
     }
 
     /// Waits for the end of all sockets whose transport is closed now.
-    pub async fn wait_for_closed(&self) {
+    pub async fn wait_for_closed_sockets(&self) {
         let closed = self
             .0
             .lock()
@@ -85,7 +85,7 @@ async fn wait_for_socket_ends(ends: Vec<CancellationToken>) {
     }
 }
 
-impl Drop for LifetimeGuard {
+impl Drop for SocketLifetimeGuard {
     fn drop(&mut self) {
         self.registry.0.lock().remove(&self.epoch);
     }

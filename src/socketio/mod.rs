@@ -26,10 +26,10 @@ mod socket_state;
 pub use self::{
     adapter::{AckSender, Hub, PeerAdapter, SocketIo, SocketRef, TargetNodes, public_sid},
     namespaces::invalid_name_message,
-    outlet::{Ack, EncodedEvent, OutletError, SocketOutlet},
-    queue_limit::QueueLimit,
-    server_side::ServerSideHandlers,
-    socket_state::{SavedSocket, SocketData},
+    outlet::{AckHandle, EncodedEvent, OutletError, SocketOutlet},
+    queue_limit::SendQueueLimit,
+    server_side::ServerSideEmitHandlers,
+    socket_state::{SocketData, SocketStateSaver},
 };
 
 #[doc(hidden)]

@@ -22,7 +22,7 @@ impl ServedNamespaces {
             if !name.starts_with('/') {
                 return Err(format!("{name:?} must begin with \"/\""));
             }
-            if is_pattern(name) {
+            if is_namespace_pattern(name) {
                 served.patterns.insert(name, name.to_owned()).map_err(|why| format!("{name}: {why}"))?;
             } else if Namespace::new(name).is_none() {
                 return Err(invalid_name_message("a namespace", name));
@@ -38,19 +38,19 @@ impl ServedNamespaces {
     }
 
     /// The pattern that matches this namespace. `None` if it is served under its own name, or not at all.
-    pub fn pattern_of(&self, ns: &str) -> Option<&str> {
+    pub fn matching_pattern(&self, ns: &str) -> Option<&str> {
         let found = self.patterns.at(ns).ok().filter(|_| !self.names.contains(ns))?;
         Some(found.value)
     }
 }
 
 /// True if the pattern matches this namespace.
-pub fn matches_pattern(pattern: &str, ns: &str) -> bool {
+pub fn namespace_matches_pattern(pattern: &str, ns: &str) -> bool {
     ServedNamespaces::new([pattern]).is_ok_and(|served| served.contains(ns))
 }
 
 /// True if a name is a pattern, which matches many namespaces.
-pub fn is_pattern(name: &str) -> bool {
+pub fn is_namespace_pattern(name: &str) -> bool {
     name.contains('{')
 }
 
@@ -82,7 +82,7 @@ mod tests {
     #[test]
     fn a_namespace_belongs_to_one_pattern_unless_it_is_named() {
         let served = ServedNamespaces::new(["/t/own", "/t/{tenant}", "/{area}/chat"]).unwrap();
-        let patterns = ["/t/a", "/t/chat", "/u/chat", "/t/own", "/other"].map(|ns| served.pattern_of(ns));
+        let patterns = ["/t/a", "/t/chat", "/u/chat", "/t/own", "/other"].map(|ns| served.matching_pattern(ns));
         assert_eq!(patterns, [Some("/t/{tenant}"), Some("/t/{tenant}"), Some("/{area}/chat"), None, None]);
     }
 

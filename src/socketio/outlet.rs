@@ -19,19 +19,19 @@ use socketioxide::{
 };
 use socketioxide_core::Str;
 
-use super::{AckSender, Hub, PeerAdapter, SocketRef, queue_limit::extra_capacity};
+use super::{AckSender, Hub, PeerAdapter, SocketRef, queue_limit::large_broadcast_allowance};
 use crate::{
     client::Transport,
     workarounds::{
         burst::BurstCache,
         offsets,
-        packet_size::{event_bytes, packet_bytes},
+        packet_size::{predict_event_wire_size, predict_packet_wire_size},
     },
 };
 
 /// Default limit for the bytes that wait for one socket's transport (`limits.queue-bytes`). The outlet is poisoned if
 /// there are more.
-pub const DEFAULT_QUEUE_BYTES: usize = 1024 * 1024;
+pub const DEFAULT_SEND_QUEUE_BYTES: usize = 1024 * 1024;
 
 /// An event as text, `["name",arg,…]`, and its attachments, encoded once for all its sockets. socketioxide copies it for each of them,
 /// after the packet's type and namespace.
@@ -55,13 +55,13 @@ impl EncodedEvent {
 
     /// An event with one argument, followed by the client's new offset.
     pub fn with_offset(name: &str, body: &RawValue, offset: &str) -> Self {
-        Self(offsets::append_offset(format_args!("[\"{name}\",{body}"), offset).into(), None)
+        Self(offsets::append_offset_argument(format_args!("[\"{name}\",{body}"), offset).into(), None)
     }
 
     /// A handler's broadcast, which is encoded already. An offset becomes its last argument.
     pub fn broadcast(json: &str, attachments: &[Bytes], offset: Option<&str>) -> Self {
         let json = match json.strip_suffix(']').zip(offset) {
-            Some((start, offset)) => offsets::append_offset(start, offset),
+            Some((start, offset)) => offsets::append_offset_argument(start, offset),
             None => json.to_owned(),
         };
         Self(json.into(), Some(Arc::new(attachments.iter().cloned().collect())))
@@ -76,24 +76,24 @@ impl EncodedEvent {
     }
 
     /// The event with a `null` as its last argument, if it ends in a string: see `workarounds::offsets`.
-    pub fn with_null(&self) -> Option<Self> {
-        offsets::append_null(&self.0).map(|json| Self(json.into(), self.1.clone()))
+    pub fn with_trailing_null(&self) -> Option<Self> {
+        offsets::append_null_argument(&self.0).map(|json| Self(json.into(), self.1.clone()))
     }
 
     /// Size of the event on a WebSocket in this namespace.
     pub fn wire_bytes(&self, ns: &str) -> usize {
-        event_bytes(ns, &self.0, self.1.as_deref())
+        predict_event_wire_size(ns, &self.0, self.1.as_deref())
     }
 }
 
 /// The ack that a client may request with an event. Handlers use this extractor instead of `AckSender`, which does not
 /// expose whether the client wants an ack and how long its id is.
-pub struct Ack {
+pub struct AckHandle {
     sender: AckSender,
     id: Option<i64>,
 }
 
-impl FromMessageParts<PeerAdapter> for Ack {
+impl FromMessageParts<PeerAdapter> for AckHandle {
     type Error = Infallible;
 
     fn from_message_parts(
@@ -105,7 +105,7 @@ impl FromMessageParts<PeerAdapter> for Ack {
     }
 }
 
-impl Ack {
+impl AckHandle {
     /// True if the client waits for an ack.
     pub fn is_requested(&self) -> bool {
         self.id.is_some()
@@ -144,11 +144,11 @@ pub struct SocketOutlet {
 }
 
 impl SocketOutlet {
-    /// Makes an outlet with a limit of [`DEFAULT_QUEUE_BYTES`]. The socket must be connected, so call it in the connect
+    /// Makes an outlet with a limit of [`DEFAULT_SEND_QUEUE_BYTES`]. The socket must be connected, so call it in the connect
     /// handler. `None` if this hub does not know the socket's namespace.
     pub fn new(hub: &Hub, socket: SocketRef, transport: Transport) -> Option<Self> {
         let adapter = hub.adapter(socket.ns())?;
-        Some(Self { socket, adapter, transport, limit: DEFAULT_QUEUE_BYTES, error: Mutex::new(None) })
+        Some(Self { socket, adapter, transport, limit: DEFAULT_SEND_QUEUE_BYTES, error: Mutex::new(None) })
     }
 
     /// Sets the limit of the queue, in bytes.
@@ -164,8 +164,8 @@ impl SocketOutlet {
     /// queue was full.
     pub fn send_event(&self, event: &EncodedEvent) -> Result<(), OutletError> {
         let bytes = event.wire_bytes(self.socket.ns());
-        self.enqueue(bytes, if event.1.is_some() { extra_capacity(bytes) } else { 0 }, || {
-            self.adapter.send(
+        self.enqueue(bytes, if event.1.is_some() { large_broadcast_allowance(bytes) } else { 0 }, || {
+            self.adapter.send_to_local_socket(
                 &self.socket,
                 Value::Str(event.0.clone(), event.1.as_deref().filter(|all| !all.is_empty()).cloned()),
             )
@@ -178,12 +178,14 @@ impl SocketOutlet {
     /// The same as for [`SocketOutlet::send_event`].
     pub fn send_events(&self, events: &[EncodedEvent], last: &mut BurstCache) -> Result<(), OutletError> {
         if events.len() > 1
-            && let Some(bursts) = self.transport.bursts()
+            && let Some(bursts) = self.transport.burst_queue()
             && events.iter().all(|event| event.1.is_none())
             && let Some(burst) = last.get_or_frame(self.socket.ns(), events.iter().map(|event| &event.0))
             && burst.frames.len() <= self.limit
         {
-            let send = |placeholder: String| self.adapter.send(&self.socket, Value::Str(placeholder.into(), None));
+            let send = |placeholder: String| {
+                self.adapter.send_to_local_socket(&self.socket, Value::Str(placeholder.into(), None))
+            };
             return self.enqueue(burst.frames.len(), 0, || bursts.enqueue(burst, send));
         }
         events.iter().try_for_each(|event| self.send_event(event))
@@ -193,21 +195,21 @@ impl SocketOutlet {
     ///
     /// # Errors
     /// The same as for [`SocketOutlet::send_event`].
-    pub fn send_ack(&self, ack: Ack, data: &RawValue) -> Result<(), OutletError> {
+    pub fn send_ack(&self, ack: AckHandle, data: &RawValue) -> Result<(), OutletError> {
         let Some(bytes) = self.ack_bytes(&ack, data) else { return Ok(()) };
         self.enqueue(bytes, 0, || write_ack(ack, data))
     }
 
     /// The same as [`SocketOutlet::send_ack`], for an ack of any size. The ack gets extra capacity until the queue is empty.
     /// So a client is not cut for the size of a response that it requested.
-    pub fn send_large_ack(&self, ack: Ack, data: &RawValue) -> Result<(), OutletError> {
+    pub fn send_large_ack(&self, ack: AckHandle, data: &RawValue) -> Result<(), OutletError> {
         let Some(bytes) = self.ack_bytes(&ack, data) else { return Ok(()) };
         self.enqueue(bytes, bytes, || write_ack(ack, data))
     }
 
-    fn ack_bytes(&self, ack: &Ack, data: &RawValue) -> Option<usize> {
+    fn ack_bytes(&self, ack: &AckHandle, data: &RawValue) -> Option<usize> {
         let id = ack.id?.to_string();
-        Some(packet_bytes(self.socket.ns(), id.len(), 2 + data.get().len()))
+        Some(predict_packet_wire_size(self.socket.ns(), id.len(), 2 + data.get().len()))
     }
 
     /// Sends an event that may be lost and may overtake others. There is one slot for such an event outside the queue;
@@ -227,7 +229,7 @@ impl SocketOutlet {
     }
 
     /// Reason why nothing more is written; `None` while the outlet works.
-    pub fn error(&self) -> Option<OutletError> {
+    pub fn close_reason(&self) -> Option<OutletError> {
         *self.error.lock()
     }
 
@@ -276,13 +278,13 @@ impl SocketOutlet {
             return Err(OutletError::Full);
         }
         // The bytes are counted first, because the packet may be written and subtracted before this task continues.
-        self.transport.add_queued(bytes);
+        self.transport.add_queued_bytes(bytes);
         emit().map_err(|error| match error {
             // The client may have left only this namespace, and its transport stays open for the others. If it left at
             // this very moment, the packet may have been queued nevertheless. Then the count is too small until the
             // queue is next empty.
             SocketError::Closed => {
-                self.transport.remove_queued(bytes);
+                self.transport.subtract_queued_bytes(bytes);
                 OutletError::Closed
             }
             SocketError::InternalChannelFull => OutletError::Full,
@@ -290,7 +292,7 @@ impl SocketOutlet {
     }
 }
 
-fn write_ack(ack: Ack, data: &RawValue) -> Result<(), SocketError> {
+fn write_ack(ack: AckHandle, data: &RawValue) -> Result<(), SocketError> {
     match ack.sender.send(data) {
         Err(SendError::Socket(error)) => Err(error),
         // Text that is JSON already can always be encoded. If that failed, it would be a gap like any other.

@@ -8,48 +8,48 @@ use socketioxide_core::{
     packet::{Packet, PacketData},
 };
 
-use crate::{client::Transport, workarounds::packet_size::event_bytes};
+use crate::{client::Transport, workarounds::packet_size::predict_event_wire_size};
 
 /// Size above which a broadcast counts as large.
 const LARGE_BROADCAST_BYTES: usize = 64 << 10;
 /// Number of large broadcasts that may be queued on top of the limit. Otherwise two pictures in a row would cut a
 /// client that keeps up.
-const LARGE_BROADCASTS_MAX: usize = 8;
+const QUEUED_LARGE_BROADCASTS_MAX: usize = 8;
 
 /// Bytes by which a broadcast of this size raises the limit of a queue, until the queue is empty again.
-pub(super) fn extra_capacity(bytes: usize) -> usize {
-    if bytes > LARGE_BROADCAST_BYTES { bytes * LARGE_BROADCASTS_MAX } else { 0 }
+pub(super) fn large_broadcast_allowance(bytes: usize) -> usize {
+    if bytes > LARGE_BROADCAST_BYTES { bytes * QUEUED_LARGE_BROADCASTS_MAX } else { 0 }
 }
 
 /// Limit for the queue of each transport.
-pub struct QueueLimit {
+pub struct SendQueueLimit {
     /// Largest number of queued bytes.
     pub queue_bytes_max: usize,
     /// Counts the transports that were cut.
     pub slow: IntCounter,
 }
 
-impl QueueLimit {
+impl SendQueueLimit {
     /// Counts a packet that is about to be queued for these transports, and cuts those whose limit it exceeds.
-    pub fn count_packet(&self, packet: &Packet, transports: &[Transport]) {
-        let bytes = wire_bytes(packet);
+    pub fn count_packet_or_cut(&self, packet: &Packet, transports: &[Transport]) {
+        let bytes = event_wire_bytes(packet);
         for transport in transports.iter().filter(|transport| !transport.is_closed()) {
-            if !transport.has_capacity(bytes, self.queue_bytes_max, extra_capacity(bytes)) {
+            if !transport.has_capacity(bytes, self.queue_bytes_max, large_broadcast_allowance(bytes)) {
                 self.slow.inc();
                 transport.cut();
             } else {
-                transport.add_queued(bytes);
+                transport.add_queued_bytes(bytes);
             }
         }
     }
 }
 
 /// Size of an event on a WebSocket.
-fn wire_bytes(packet: &Packet) -> usize {
+fn event_wire_bytes(packet: &Packet) -> usize {
     match &packet.inner {
         PacketData::Event(Value::Str(json, attachments), _)
         | PacketData::BinaryEvent(Value::Str(json, attachments), _) => {
-            event_bytes(&packet.ns, json, attachments.as_ref())
+            predict_event_wire_size(&packet.ns, json, attachments.as_ref())
         }
         _ => 0,
     }

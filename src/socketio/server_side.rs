@@ -8,13 +8,13 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::peer::PeerResponse;
 
 /// A handler that takes and returns JSON. It returns `None` if the data cannot be parsed.
-type ServerEventHandler = Arc<dyn Fn(String) -> BoxFuture<'static, Option<String>> + Send + Sync>;
+type ServerSideEmitHandler = Arc<dyn Fn(String) -> BoxFuture<'static, Option<String>> + Send + Sync>;
 
 /// The handlers of events from other nodes, by name.
 #[derive(Clone, Default)]
-pub struct ServerSideHandlers(BTreeMap<String, Vec<ServerEventHandler>>);
+pub struct ServerSideEmitHandlers(BTreeMap<String, Vec<ServerSideEmitHandler>>);
 
-impl ServerSideHandlers {
+impl ServerSideEmitHandlers {
     pub fn on<D, A, F, Fut>(&mut self, event: &str, handler: F)
     where
         D: DeserializeOwned,
@@ -23,7 +23,7 @@ impl ServerSideHandlers {
         Fut: Future<Output = A> + Send + 'static,
     {
         let name = event.to_owned();
-        let handler: ServerEventHandler = Arc::new(move |data| match serde_json::from_str(&data) {
+        let handler: ServerSideEmitHandler = Arc::new(move |data| match serde_json::from_str(&data) {
             Ok(data) => {
                 let response = handler(data);
                 async move { serde_json::to_string(&response.await).ok() }.boxed()

@@ -9,16 +9,16 @@ use super::{Hub, PeerAdapter, SocketIo, SocketRef};
 use crate::{
     client::{Proxy, Transport, Transports, engineio::EngineIoRouter, transport::TransportGuard},
     packet::SOCKET_IO_PATH,
-    workarounds::{event_name, inbound::FRAME_BYTES_MAX},
+    workarounds::{event_name, inbound::FORWARDED_FRAME_BYTES_MAX},
 };
 
 /// Largest number of packets in socketioxide's queue of one connection. It is so large that the limit in bytes
 /// (`outlet`) is reached first. The outlet is poisoned if there are more.
-pub const QUEUE_PACKETS_MAX: usize = 32_768;
+pub const SEND_QUEUE_PACKETS_MAX: usize = 32_768;
 
 /// Bytes that are read from a WebSocket at once. Each connection has a buffer of this size. Larger frames are read in
 /// several steps.
-const READ_BUFFER_BYTES: usize = 1024;
+const WEBSOCKET_READ_BUFFER_BYTES: usize = 1024;
 
 /// Largest number of binary attachments of one incoming packet. The connection is closed if there are more.
 pub const ATTACHMENTS_MAX: usize = 16;
@@ -28,10 +28,10 @@ const ATTACHMENTS_TIMEOUT: Duration = Duration::from_secs(60);
 /// Limit for the response to one poll, which is never reached. If it were, socketioxide would keep a packet for the
 /// next poll, and lose it if the client upgrades first. [`SocketIoSettings::max_payload`] limits the posts of clients,
 /// in the request layer.
-const POLL_BYTES_MAX: u64 = 1 << 30;
+const POLL_RESPONSE_BYTES_MAX: u64 = 1 << 30;
 
 /// Timeout of a client's ack, unless a handler sets another.
-pub const ACK_TIMEOUT: Duration = Duration::from_secs(5);
+pub const DEFAULT_CLIENT_ACK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Settings that differ between deployments. All others are fixed here.
 #[derive(Clone, Debug)]
@@ -62,7 +62,7 @@ impl Default for SocketIoSettings {
 pub type ClientPortService = EngineIoRouter<SocketIoService<Router, PeerAdapter>>;
 
 /// The client port's service: Engine.IO requests go to socketioxide, all others to `pages`.
-pub fn build_service(
+pub fn build_client_port_service(
     settings: &SocketIoSettings,
     transports: Transports,
     proxy: Proxy,
@@ -76,15 +76,15 @@ pub fn build_service(
     let (service, io) = socketioxide::SocketIo::builder()
         .req_path(SOCKET_IO_PATH)
         .transports([TransportType::Polling, TransportType::Websocket])
-        .max_buffer_size(QUEUE_PACKETS_MAX)
-        .max_payload(POLL_BYTES_MAX)
-        .ws_max_message_size(settings.max_payload + event_name::REWRITE_GROWTH_BYTES_MAX)
-        .ws_max_frame_size(FRAME_BYTES_MAX)
-        .ws_read_buffer_size(READ_BUFFER_BYTES)
+        .max_buffer_size(SEND_QUEUE_PACKETS_MAX)
+        .max_payload(POLL_RESPONSE_BYTES_MAX)
+        .ws_max_message_size(settings.max_payload + event_name::NAME_REWRITE_EXTRA_BYTES_MAX)
+        .ws_max_frame_size(FORWARDED_FRAME_BYTES_MAX)
+        .ws_read_buffer_size(WEBSOCKET_READ_BUFFER_BYTES)
         .ping_interval(settings.ping_interval)
         .ping_timeout(settings.ping_timeout)
         .connect_timeout(settings.connect_timeout)
-        .ack_timeout(ACK_TIMEOUT)
+        .ack_timeout(DEFAULT_CLIENT_ACK_TIMEOUT)
         .with_parser(parser)
         .with_adapter::<PeerAdapter>(hub)
         .build_with_inner_svc(Router::new());
@@ -92,6 +92,6 @@ pub fn build_service(
 }
 
 /// The transport of a socket; `None` if it did not come through the listener.
-pub fn transport_of(socket: &SocketRef) -> Option<Transport> {
+pub fn transport_of_socket(socket: &SocketRef) -> Option<Transport> {
     socket.req_parts().extensions.get::<TransportGuard>().map(|opened| opened.transport().clone())
 }

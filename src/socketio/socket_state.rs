@@ -57,7 +57,7 @@ impl SocketData {
 }
 
 /// A socket's session and its saved state. The socket keeps this value in its extensions.
-pub struct SavedSocket {
+pub struct SocketStateSaver {
     store: Store,
     epoch: SessionEpoch,
     pub user: User,
@@ -81,7 +81,7 @@ struct SavedSocketState {
     is_disconnected: bool,
 }
 
-impl SavedSocket {
+impl SocketStateSaver {
     /// Gives a socket the rooms and the data of its session.
     pub fn restore<A: Adapter>(
         socket: &Socket<A>,
@@ -154,7 +154,7 @@ impl SavedSocket {
     }
 
     /// Stops saving changes. Disconnect handlers often clean up, which must not affect a client that reconnects.
-    pub fn freeze(&self) {
+    pub fn stop_saving(&self) {
         self.state.lock().is_frozen = true;
     }
 
@@ -167,7 +167,7 @@ impl SavedSocket {
     }
 
     fn can_save(&self, state: &SavedSocketState) -> bool {
-        !state.is_frozen && self.store.supports(level::SOCKET_STATE)
+        !state.is_frozen && self.store.cluster_supports(level::SOCKET_STATE)
     }
 
     fn save_rooms<'a>(&self, state: &mut SavedSocketState, rooms: impl Iterator<Item = &'a str>, has_joined: bool) {
@@ -200,11 +200,11 @@ impl SavedSocket {
     }
 
     fn propose(&self, state: &mut SavedSocketState, mut change: SocketChange) {
-        static OVERFLOW_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
+        static STATE_OVERFLOW_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
         let overflows = state.rooms_bytes.max(change.bytes()) > SOCKET_STATE_BYTES_MAX;
         if overflows {
             (change, state.is_frozen) = (SocketChange::Overflow, true);
-            if OVERFLOW_LOG_THROTTLE.is_due(self.user.as_str()) {
+            if STATE_OVERFLOW_LOG_THROTTLE.is_due(self.user.as_str()) {
                 tracing::warn!(user = %self.user, max = SOCKET_STATE_BYTES_MAX, "the rooms or the data of a socket have too many bytes to be saved. Its client will not be recovered");
             }
         }

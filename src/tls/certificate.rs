@@ -18,7 +18,7 @@ pub struct Certificate<'a> {
 
 impl<'a> Certificate<'a> {
     /// Returns `None` if `der` is not a certificate.
-    pub fn read(der: &'a [u8]) -> Option<Self> {
+    pub fn from_der(der: &'a [u8]) -> Option<Self> {
         let mut whole = SliceReader::new(AnyRef::from_der(der).ok()?.value()).ok()?;
         let mut fields = SliceReader::new(AnyRef::decode(&mut whole).ok()?.value()).ok()?;
         let mut next = || AnyRef::decode(&mut fields).ok();
@@ -32,7 +32,7 @@ impl<'a> Certificate<'a> {
     /// Start and end of the validity period.
     pub fn validity(&self) -> Option<(SystemTime, SystemTime)> {
         let mut both = SliceReader::new(self.validity.value()).ok()?;
-        Some((decode_time(&mut both)?, decode_time(&mut both)?))
+        Some((decode_certificate_time(&mut both)?, decode_certificate_time(&mut both)?))
     }
 
     /// The public key, in the form of a PEM file's `PUBLIC KEY`.
@@ -41,7 +41,7 @@ impl<'a> Certificate<'a> {
     }
 }
 
-fn decode_time(fields: &mut SliceReader<'_>) -> Option<SystemTime> {
+fn decode_certificate_time(fields: &mut SliceReader<'_>) -> Option<SystemTime> {
     let moment = AnyRef::decode(fields).ok()?;
     let since = match moment.tag() {
         Tag::UtcTime => moment.decode_as::<UtcTime>().ok()?.to_unix_duration(),
@@ -52,8 +52,8 @@ fn decode_time(fields: &mut SliceReader<'_>) -> Option<SystemTime> {
 
 /// Orders a chain as TLS requires: first the certificate at index `leaf`, then its issuer, and so on. People put them
 /// into a file in any order. Certificates that signed none of the others keep their order, and come last.
-pub fn order_chain(mut chain: Vec<CertificateDer<'static>>, leaf: usize) -> Vec<CertificateDer<'static>> {
-    let signs = |by: &[u8], of: &[u8]| match (Certificate::read(by), Certificate::read(of)) {
+pub fn order_certificate_chain(mut chain: Vec<CertificateDer<'static>>, leaf: usize) -> Vec<CertificateDer<'static>> {
+    let signs = |by: &[u8], of: &[u8]| match (Certificate::from_der(by), Certificate::from_der(of)) {
         (Some(by), Some(of)) => by.subject == of.issuer,
         _ => false,
     };

@@ -35,25 +35,25 @@ impl CertificateExpiry {
     ///
     /// # Errors
     /// If `install` fails, or the next certificate has expired and the current one has not.
-    pub(super) fn renew(
+    pub(super) fn install_certificate(
         &self,
         file: &Path,
         next: &CertifiedKey,
         install: impl FnOnce() -> Result<(), String>,
     ) -> Result<(), String> {
-        self.renew_at(file, next.cert.first().map_or(&[], |leaf| leaf), install, SystemTime::now())?;
+        self.install_certificate_at(file, next.cert.first().map_or(&[], |leaf| leaf), install, SystemTime::now())?;
         self.log_warning(file);
         Ok(())
     }
 
-    fn renew_at(
+    fn install_certificate_at(
         &self,
         file: &Path,
         certificate: &[u8],
         install: impl FnOnce() -> Result<(), String>,
         now: SystemTime,
     ) -> Result<(), String> {
-        let next = Certificate::read(certificate).and_then(|certificate| certificate.validity());
+        let next = Certificate::from_der(certificate).and_then(|certificate| certificate.validity());
         let next = next.map(|(begin, end)| ValidityPeriod { begin, end });
         let is_valid = |each: &Option<ValidityPeriod>| each.is_some_and(|each| now < each.end);
         let mut current = self.current.lock();
@@ -66,7 +66,7 @@ impl CertificateExpiry {
     }
 
     /// End of the validity period. `None` if the certificate does not state it in a known form.
-    pub fn end(&self) -> Option<SystemTime> {
+    pub fn expires_at(&self) -> Option<SystemTime> {
         self.current.lock().map(|current| current.end)
     }
 
@@ -125,10 +125,17 @@ mod tests {
     #[test]
     fn expired_or_expiring_certificate_causes_a_warning() {
         let expiry = CertificateExpiry::new("browsers");
-        assert_eq!((expiry.end(), expiry.warning()), (None, None));
+        assert_eq!((expiry.expires_at(), expiry.warning()), (None, None));
         // The first date is written as UTCTime, the second as GeneralizedTime.
-        expiry.renew_at(CERT_FILE_NAME.as_ref(), &test_certificate(2049, 2050), || Ok(()), SystemTime::now()).unwrap();
-        let end = expiry.end().unwrap();
+        expiry
+            .install_certificate_at(
+                CERT_FILE_NAME.as_ref(),
+                &test_certificate(2049, 2050),
+                || Ok(()),
+                SystemTime::now(),
+            )
+            .unwrap();
+        let end = expiry.expires_at().unwrap();
         let ValidityPeriod { begin, .. } = expiry.current.lock().unwrap();
         assert_eq!(end.duration_since(begin).unwrap(), DAY * 365);
         let warning = |now| expiry.warning_at(now);
@@ -148,16 +155,18 @@ mod tests {
         let [old, short, long] =
             [(2020, 2021), (2020, 2030), (2020, 2040)].map(|(from, to)| test_certificate(from, to));
         let expiry = CertificateExpiry::new("browsers");
-        let renew = |next: &[u8], now| expiry.renew_at(CERT_FILE_NAME.as_ref(), next, || Ok(()), now);
+        let renew = |next: &[u8], now| expiry.install_certificate_at(CERT_FILE_NAME.as_ref(), next, || Ok(()), now);
         renew(&short, SystemTime::now()).unwrap();
-        let end = expiry.end().unwrap();
+        let end = expiry.expires_at().unwrap();
         assert_eq!(renew(&old, end - DAY).unwrap_err(), "the new certificate in cert.pem has expired already");
         assert!(
-            expiry.renew_at(CERT_FILE_NAME.as_ref(), &long, || Err("cannot be used".to_owned()), end - DAY).is_err()
+            expiry
+                .install_certificate_at(CERT_FILE_NAME.as_ref(), &long, || Err("cannot be used".to_owned()), end - DAY)
+                .is_err()
         );
-        assert_eq!(expiry.end(), Some(end));
+        assert_eq!(expiry.expires_at(), Some(end));
         renew(&old, end + DAY).expect("neither is valid");
         renew(&long, end + DAY).unwrap();
-        assert!(expiry.end().unwrap() > end);
+        assert!(expiry.expires_at().unwrap() > end);
     }
 }

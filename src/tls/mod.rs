@@ -17,7 +17,7 @@ use std::{
 };
 
 use expiry::CertificateExpiry;
-use moim_raft::user_file::{self, FileContent, FileWatcher, redacted_path};
+use moim_raft::user_file::{self, FileReadResult, FileWatcher, redacted_path};
 use parking_lot::RwLock;
 use rustls::{
     ServerConfig,
@@ -35,7 +35,7 @@ const CERT_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between two warnings about a certificate that has expired or is about to.
 const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
 /// The verifiers of a port's certificate, as warnings name them.
-const PORT_CERT_VERIFIERS: &str = "browsers";
+const PORT_CERT_VERIFIERS_TEXT: &str = "browsers";
 
 /// A port's certificate and key. Cheap to clone.
 #[derive(Clone)]
@@ -68,10 +68,10 @@ impl PortTls {
     /// # Errors
     /// A text that says what is wrong with the files, and what to do about it.
     pub fn open(cert: &Path, key: &Path) -> Result<Self, String> {
-        let expiry = CertificateExpiry::new(PORT_CERT_VERIFIERS);
+        let expiry = CertificateExpiry::new(PORT_CERT_VERIFIERS_TEXT);
         let watcher = Arc::new(FileWatcher::open(vec![cert.to_owned(), key.to_owned()], CERT_POLL_INTERVAL));
-        let first = parse_certified_key(cert, key, &pem_texts(&watcher, watcher.contents())?)?;
-        expiry.renew(cert, &first, || Ok(()))?;
+        let first = parse_certified_key(cert, key, &watched_files_as_pem(&watcher, watcher.contents())?)?;
+        expiry.install_certificate(cert, &first, || Ok(()))?;
         let current = Arc::new(CertResolver(RwLock::new(first)));
         let mut config = ServerConfig::builder_with_provider(crypto_provider())
             .with_safe_default_protocol_versions()
@@ -99,7 +99,7 @@ impl PortTls {
 
     fn reload(&self, contents: &[String]) -> Result<(), String> {
         let next = parse_certified_key(&self.cert, &self.key, contents)?;
-        self.expiry.renew(&self.cert, &next, || {
+        self.expiry.install_certificate(&self.cert, &next, || {
             *self.current.0.write() = next.clone();
             Ok(())
         })?;
@@ -116,7 +116,7 @@ async fn watch_certificate(
     reload: impl Fn(&[String]) -> Result<(), String>,
 ) {
     let reloading = watcher.clone().run(|contents| {
-        let reloaded = pem_texts(watcher, contents).and_then(|texts| reload(&texts));
+        let reloaded = watched_files_as_pem(watcher, contents).and_then(|texts| reload(&texts));
         reloaded.map_err(|why| format!("{why}; the old certificate stays in use"))
     });
     let reminding = async {
@@ -135,8 +135,8 @@ pub fn crypto_provider() -> Arc<CryptoProvider> {
 }
 
 /// The certificates and keys in the watcher's files, as PEM.
-fn pem_texts(watcher: &FileWatcher, contents: &[FileContent]) -> Result<Vec<String>, String> {
-    let pem = |content: &FileContent| user_file::pem(content.as_ref()?);
+fn watched_files_as_pem(watcher: &FileWatcher, contents: &[FileReadResult]) -> Result<Vec<String>, String> {
+    let pem = |content: &FileReadResult| user_file::pem(content.as_ref()?);
     let files = watcher.files().iter().zip(contents);
     files.map(|(file, content)| pem(content).map_err(|why| format!("{}: {why}", redacted_path(file)))).collect()
 }
@@ -171,7 +171,7 @@ fn parse_certified_key(cert: &Path, key: &Path, contents: &[String]) -> Result<A
             cert.display()
         )),
     })?;
-    let chain = certificate::order_chain(chain, leaf);
+    let chain = certificate::order_certificate_chain(chain, leaf);
     Ok(Arc::new(CertifiedKey::new(chain, private)))
 }
 

@@ -9,10 +9,12 @@ use rustls::{
     pki_types::{CertificateDer, ServerName, pem::PemObject},
 };
 
-use super::{CERT_POLL_INTERVAL, expiry::CertificateExpiry, parse_certified_key, pem_texts, watch_certificate};
+use super::{
+    CERT_POLL_INTERVAL, expiry::CertificateExpiry, parse_certified_key, watch_certificate, watched_files_as_pem,
+};
 
 /// The verifiers of this certificate, as warnings name them.
-const PEER_CERT_VERIFIERS: &str = "the other nodes";
+const PEER_CERT_VERIFIERS_TEXT: &str = "the other nodes";
 
 /// This node's certificate and key, and the certificate authorities that must have signed those of other nodes.
 pub struct PeerTls {
@@ -37,10 +39,10 @@ impl PeerTls {
             ca,
             watcher,
             certificates: Certificates::default(),
-            expiry: CertificateExpiry::new(PEER_CERT_VERIFIERS),
+            expiry: CertificateExpiry::new(PEER_CERT_VERIFIERS_TEXT),
         };
         opened.certificates.set_names(names.iter().map(parse_server_name).collect::<Result<_, _>>()?);
-        opened.reload(&pem_texts(&opened.watcher, opened.watcher.contents())?)?;
+        opened.reload(&watched_files_as_pem(&opened.watcher, opened.watcher.contents())?)?;
         Ok(opened)
     }
 
@@ -67,8 +69,8 @@ impl PeerTls {
     fn reload(&self, contents: &[String]) -> Result<(), String> {
         let certified = parse_certified_key(&self.cert, &self.key, contents)?;
         let authorities =
-            self.ca.as_deref().zip(contents.get(2)).map(|(ca, text)| parse_authorities(ca, text)).transpose()?;
-        self.expiry.renew(&self.cert, &certified, || {
+            self.ca.as_deref().zip(contents.get(2)).map(|(ca, text)| parse_ca_certificates(ca, text)).transpose()?;
+        self.expiry.install_certificate(&self.cert, &certified, || {
             self.certificates.set(Some(certified.clone()), authorities).map_err(|error| {
                 format!(
                     "the certificate in peer-tls.cert {}, so nodes with the same peer-tls.ca would refuse it",
@@ -88,7 +90,7 @@ fn parse_server_name(text: &String) -> Result<ServerName<'static>, String> {
     })
 }
 
-fn parse_authorities(ca: &Path, text: &str) -> Result<RootCertStore, String> {
+fn parse_ca_certificates(ca: &Path, text: &str) -> Result<RootCertStore, String> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     let mut store = RootCertStore::empty();
     let (added, ignored) = store.add_parsable_certificates(all.unwrap_or_default());

@@ -1,7 +1,7 @@
 //! Ports that browsers block, because other protocols use them.
 
 /// The "bad ports" of the Fetch Standard.
-const BLOCKED_PORTS: [u16; 82] = [
+const BROWSER_BLOCKED_PORTS: [u16; 82] = [
     1, 7, 9, 11, 13, 15, 17, 19, 20, 21, 22, 23, 25, 37, 42, 43, 53, 69, 77, 79, 87, 95, 101, 102, 103, 104, 109, 110,
     111, 113, 115, 117, 119, 123, 135, 137, 139, 143, 161, 179, 389, 427, 465, 512, 513, 514, 515, 526, 530, 531, 532,
     540, 548, 554, 556, 563, 587, 601, 636, 989, 990, 993, 995, 1719, 1720, 1723, 2049, 3659, 4045, 4190, 5060, 5061,
@@ -9,6 +9,6 @@ const BLOCKED_PORTS: [u16; 82] = [
 ];
 
 /// True if browsers refuse to connect to this port.
-pub fn is_refused_by_browsers(port: u16) -> bool {
-    BLOCKED_PORTS.contains(&port)
+pub fn is_browser_blocked_port(port: u16) -> bool {
+    BROWSER_BLOCKED_PORTS.contains(&port)
 }

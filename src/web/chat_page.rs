@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use axum::response::Response;
 
-use super::page::InlinedPage;
+use super::inlined_page::InlinedHtmlPage;
 
 /// Styles and scripts, in the order in which `index.html` names them.
 const CHAT_PAGE_ASSETS: [(&str, &str); 16] = [
@@ -26,8 +26,8 @@ const CHAT_PAGE_ASSETS: [(&str, &str); 16] = [
     ("direct.js", include_str!("direct.js")),
 ];
 
-static CHAT_PAGE: LazyLock<InlinedPage> =
-    LazyLock::new(|| InlinedPage::new(include_str!("index.html"), &CHAT_PAGE_ASSETS));
+static CHAT_PAGE: LazyLock<InlinedHtmlPage> =
+    LazyLock::new(|| InlinedHtmlPage::new(include_str!("index.html"), &CHAT_PAGE_ASSETS));
 
 /// `GET /`
 pub async fn serve_chat_page() -> Response {
@@ -38,6 +38,6 @@ pub async fn serve_chat_page() -> Response {
 mod tests {
     #[tokio::test]
     async fn page_is_self_contained() {
-        crate::web::page::assert_self_contained(&super::CHAT_PAGE, &super::CHAT_PAGE_ASSETS).await;
+        crate::web::inlined_page::assert_page_self_contained(&super::CHAT_PAGE, &super::CHAT_PAGE_ASSETS).await;
     }
 }

@@ -16,16 +16,16 @@ use axum::{
 use flate2::read::GzDecoder;
 
 /// The `ETag`s of a file's plain form and of its compressed form. Both name the client's version.
-const ASSET_ETAGS: [&str; 2] = ["\"4.8.4\"", "\"4.8.4-gzip\""];
+const CLIENT_LIBRARY_ETAGS: [&str; 2] = ["\"4.8.4\"", "\"4.8.4-gzip\""];
 
 /// The bytes of a file, and whether they are compressed.
-type Asset = (&'static [u8], bool);
+type ClientLibraryFile = (&'static [u8], bool);
 
 /// Routes of the client's files. Their path is below that of the Socket.IO protocol, so requests have to come here
 /// first.
-pub fn asset_routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
+pub fn client_library_routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
     Router::new()
-        .route("/socket.io/{file}", get(serve_asset))
+        .route("/socket.io/{file}", get(serve_client_library_file))
         .route("/socket.io/moim.d.ts", get(serve_typescript_types))
 }
 
@@ -39,7 +39,7 @@ async fn serve_typescript_types() -> Response {
     (headers, include_str!("../chat/moim.d.ts")).into_response()
 }
 
-fn find_asset(name: &str) -> Option<Asset> {
+fn find_client_library_file(name: &str) -> Option<ClientLibraryFile> {
     Some(match name {
         "socket.io.js" => (include_bytes!("client/socket.io.js.gz"), true),
         "socket.io.js.map" => (include_bytes!("client/socket.io.js.map.gz"), true),
@@ -54,14 +54,16 @@ fn find_asset(name: &str) -> Option<Asset> {
 }
 
 /// Serves a file of the client. Browsers revalidate their cached copy on each use.
-async fn serve_asset(Path(name): Path<String>, request: Request) -> Response {
-    let Some((bytes, is_compressed)) = find_asset(&name) else { return StatusCode::NOT_FOUND.into_response() };
+async fn serve_client_library_file(Path(name): Path<String>, request: Request) -> Response {
+    let Some((bytes, is_compressed)) = find_client_library_file(&name) else {
+        return StatusCode::NOT_FOUND.into_response();
+    };
     let sends_gzip = is_compressed && accepts_gzip(request.headers());
     let kind = if name.ends_with(".map") { "application/json" } else { "application/javascript" };
     let headers = [
         (header::CONTENT_TYPE, format!("{kind}; charset=utf-8")),
         (header::CACHE_CONTROL, "public, max-age=0".to_owned()),
-        (header::ETAG, ASSET_ETAGS[usize::from(sends_gzip)].to_owned()),
+        (header::ETAG, CLIENT_LIBRARY_ETAGS[usize::from(sends_gzip)].to_owned()),
         (header::VARY, "Accept-Encoding".to_owned()),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff".to_owned()),
     ];
@@ -74,10 +76,10 @@ async fn serve_asset(Path(name): Path<String>, request: Request) -> Response {
     if sends_gzip {
         return ([(header::CONTENT_ENCODING, "gzip")], headers, bytes).into_response();
     }
-    (headers, inflate(bytes)).into_response()
+    (headers, gunzip(bytes)).into_response()
 }
 
-fn inflate(bytes: &[u8]) -> Vec<u8> {
+fn gunzip(bytes: &[u8]) -> Vec<u8> {
     let mut text = Vec::new();
     GzDecoder::new(bytes).read_to_end(&mut text).expect("a test reads each of these files");
     text
@@ -88,7 +90,7 @@ fn inflate(bytes: &[u8]) -> Vec<u8> {
 fn etag_matches(headers: &HeaderMap) -> bool {
     let known = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|tags| tags.to_str().ok());
     let mut tags = known.flat_map(|tags| tags.split(',')).map(str::trim);
-    tags.any(|tag| tag == "*" || ASSET_ETAGS.contains(&tag.strip_prefix("W/").unwrap_or(tag)))
+    tags.any(|tag| tag == "*" || CLIENT_LIBRARY_ETAGS.contains(&tag.strip_prefix("W/").unwrap_or(tag)))
 }
 
 fn accepts_gzip(headers: &HeaderMap) -> bool {
@@ -109,7 +111,7 @@ mod tests {
     use super::*;
 
     /// The files of the published package, with their SHA-256.
-    const PUBLISHED_DIGESTS: [(&str, &str); 8] = [
+    const CLIENT_LIBRARY_SHA256S: [(&str, &str); 8] = [
         ("socket.io.js", "e135466dffd976ef028000a211a6dfd4dda0f5a91af760f122585131f4ee9936"),
         ("socket.io.js.map", "cfce7ead20857eec01b8174c8428fe5cb57e767afdd23f0b880e0ca2ff37424c"),
         ("socket.io.min.js", "d5d79a35039e860b32bdef4795528b05c2f788d4b2d9dacc913120e2878f7b3f"),
@@ -120,7 +122,7 @@ mod tests {
         ("socket.io.msgpack.min.js.map", "77165466ad50ee0f502d4a123d2d6fdabf82ec21529533abef5a1a64326b98d5"),
     ];
 
-    async fn request_asset(
+    async fn request_client_library_file(
         method: Method,
         name: &str,
         headers: &[(header::HeaderName, &str)],
@@ -129,15 +131,15 @@ mod tests {
         for (name, value) in headers {
             request = request.header(name, *value);
         }
-        let response = asset_routes::<()>().oneshot(request.body(Body::empty()).unwrap()).await.unwrap();
+        let response = client_library_routes::<()>().oneshot(request.body(Body::empty()).unwrap()).await.unwrap();
         let (parts, body) = response.into_parts();
         (parts.status, parts.headers, body.collect().await.unwrap().to_bytes().to_vec())
     }
 
     #[tokio::test]
-    async fn each_file_is_served_as_it_was_published() {
-        for (name, digest) in PUBLISHED_DIGESTS {
-            let (status, headers, plain) = request_asset(Method::GET, name, &[]).await;
+    async fn socket_io_client_files_are_served_as_published() {
+        for (name, digest) in CLIENT_LIBRARY_SHA256S {
+            let (status, headers, plain) = request_client_library_file(Method::GET, name, &[]).await;
             assert_eq!(status, StatusCode::OK);
             let kind = if name.ends_with("map") { "application/json" } else { "application/javascript" };
             assert_eq!(headers[header::CONTENT_TYPE], format!("{kind}; charset=utf-8"));
@@ -147,21 +149,26 @@ mod tests {
                 "{name}"
             );
             let (_, headers, body) =
-                request_asset(Method::GET, name, &[(header::ACCEPT_ENCODING, "br, gzip;q=0.8")]).await;
+                request_client_library_file(Method::GET, name, &[(header::ACCEPT_ENCODING, "br, gzip;q=0.8")]).await;
             match headers.get(header::CONTENT_ENCODING) {
                 Some(encoding) => {
-                    assert!(encoding == "gzip" && inflate(&body) == plain && body.len() < plain.len() / 2);
-                    assert_eq!(headers[header::ETAG], ASSET_ETAGS[1]);
+                    assert!(encoding == "gzip" && gunzip(&body) == plain && body.len() < plain.len() / 2);
+                    assert_eq!(headers[header::ETAG], CLIENT_LIBRARY_ETAGS[1]);
                 }
                 None => assert!(name == "socket.io.min.js" && body == plain),
             }
-            let (status, headers, body) = request_asset(Method::HEAD, name, &[]).await;
+            let (status, headers, body) = request_client_library_file(Method::HEAD, name, &[]).await;
             assert_eq!((status, body.len()), (StatusCode::OK, 0));
             assert_eq!(headers[header::CONTENT_LENGTH], plain.len().to_string());
         }
-        assert_eq!(request_asset(Method::GET, "socket.io.css", &[]).await.0, StatusCode::NOT_FOUND);
+        assert_eq!(request_client_library_file(Method::GET, "socket.io.css", &[]).await.0, StatusCode::NOT_FOUND);
         let refused = [(header::ACCEPT_ENCODING, "gzip;q=0, deflate")];
-        assert!(!request_asset(Method::GET, "socket.io.js", &refused).await.1.contains_key(header::CONTENT_ENCODING));
+        assert!(
+            !request_client_library_file(Method::GET, "socket.io.js", &refused)
+                .await
+                .1
+                .contains_key(header::CONTENT_ENCODING)
+        );
     }
 
     #[tokio::test]
@@ -176,10 +183,10 @@ mod tests {
             ("4.8.4", 200),
         ] {
             let (actual, headers, body) =
-                request_asset(Method::GET, "socket.io.js", &[(header::IF_NONE_MATCH, known)]).await;
+                request_client_library_file(Method::GET, "socket.io.js", &[(header::IF_NONE_MATCH, known)]).await;
             assert_eq!(actual, status, "{known}");
             assert_eq!(body.is_empty(), status == 304);
-            assert_eq!(headers[header::ETAG], ASSET_ETAGS[0]);
+            assert_eq!(headers[header::ETAG], CLIENT_LIBRARY_ETAGS[0]);
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use super::page::InlinedPage;
+use super::inlined_page::InlinedHtmlPage;
 
 /// Styles and scripts, in the order in which `dashboard/index.html` names them.
 const DASHBOARD_ASSETS: [(&str, &str); 13] = [
@@ -21,13 +21,13 @@ const DASHBOARD_ASSETS: [(&str, &str); 13] = [
     ("dashboard.js", include_str!("dashboard/dashboard.js")),
 ];
 
-pub static DASHBOARD_PAGE: LazyLock<InlinedPage> =
-    LazyLock::new(|| InlinedPage::new(include_str!("dashboard/index.html"), &DASHBOARD_ASSETS));
+pub static DASHBOARD_PAGE: LazyLock<InlinedHtmlPage> =
+    LazyLock::new(|| InlinedHtmlPage::new(include_str!("dashboard/index.html"), &DASHBOARD_ASSETS));
 
 #[cfg(test)]
 mod tests {
     #[tokio::test]
     async fn page_is_self_contained() {
-        crate::web::page::assert_self_contained(&super::DASHBOARD_PAGE, &super::DASHBOARD_ASSETS).await;
+        crate::web::inlined_page::assert_page_self_contained(&super::DASHBOARD_PAGE, &super::DASHBOARD_ASSETS).await;
     }
 }

@@ -18,14 +18,16 @@ use socketioxide_parser_common::CommonParser;
 /// # Errors
 /// If an argument has another type, or is missing and cannot be `null`.
 pub fn read<T: DeserializeOwned>(event: &Value) -> Result<T, ParserError> {
-    CommonParser.decode_value(&mut event.clone(), true).or_else(|wrong| match resize_arguments(event, arity::<T>()) {
-        Some(mut resized) => CommonParser.decode_value(&mut resized, true),
-        None => Err(wrong),
+    CommonParser.decode_value(&mut event.clone(), true).or_else(|wrong| {
+        match pad_or_truncate_arguments(event, argument_count_of::<T>()) {
+            Some(mut resized) => CommonParser.decode_value(&mut resized, true),
+            None => Err(wrong),
+        }
     })
 }
 
 /// The event with exactly `count` arguments; `None` if it has that many already.
-fn resize_arguments(event: &Value, count: usize) -> Option<Value> {
+fn pad_or_truncate_arguments(event: &Value, count: usize) -> Option<Value> {
     let Value::Str(json, attachments) = event else { return None };
     let mut parts = serde_json::from_str::<Vec<&RawValue>>(json).ok().filter(|parts| parts.len() != 1 + count)?;
     parts.resize(1 + count, RawValue::NULL);
@@ -33,29 +35,34 @@ fn resize_arguments(event: &Value, count: usize) -> Option<Value> {
 }
 
 /// Number of arguments that a type takes.
-fn arity<T: DeserializeOwned>() -> usize {
-    T::deserialize(ArityProbe).err().map_or(1, |Arity(count)| count)
+fn argument_count_of<T: DeserializeOwned>() -> usize {
+    T::deserialize(ArgumentCountDeserializer).err().map_or(1, |ProbedArgumentCount(count)| count)
 }
 
 /// A deserializer that fails at once, with the length of the requested tuple as its error.
-struct ArityProbe;
+struct ArgumentCountDeserializer;
 
 #[derive(Debug)]
-struct Arity(usize);
+struct ProbedArgumentCount(usize);
 
-impl<'de> Deserializer<'de> for ArityProbe {
-    type Error = Arity;
+impl<'de> Deserializer<'de> for ArgumentCountDeserializer {
+    type Error = ProbedArgumentCount;
 
-    fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Arity> {
-        Err(Arity(1))
+    fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, ProbedArgumentCount> {
+        Err(ProbedArgumentCount(1))
     }
 
-    fn deserialize_tuple<V: Visitor<'de>>(self, count: usize, _: V) -> Result<V::Value, Arity> {
-        Err(Arity(count))
+    fn deserialize_tuple<V: Visitor<'de>>(self, count: usize, _: V) -> Result<V::Value, ProbedArgumentCount> {
+        Err(ProbedArgumentCount(count))
     }
 
-    fn deserialize_tuple_struct<V: Visitor<'de>>(self, _: &str, count: usize, _: V) -> Result<V::Value, Arity> {
-        Err(Arity(count))
+    fn deserialize_tuple_struct<V: Visitor<'de>>(
+        self,
+        _: &str,
+        count: usize,
+        _: V,
+    ) -> Result<V::Value, ProbedArgumentCount> {
+        Err(ProbedArgumentCount(count))
     }
 
     forward_to_deserialize_any! {
@@ -64,19 +71,19 @@ impl<'de> Deserializer<'de> for ArityProbe {
     }
 }
 
-impl de::Error for Arity {
+impl de::Error for ProbedArgumentCount {
     fn custom<T: fmt::Display>(_: T) -> Self {
         Self(1)
     }
 }
 
-impl fmt::Display for Arity {
+impl fmt::Display for ProbedArgumentCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} arguments", self.0)
     }
 }
 
-impl std::error::Error for Arity {}
+impl std::error::Error for ProbedArgumentCount {}
 
 #[cfg(test)]
 mod tests {
@@ -84,22 +91,25 @@ mod tests {
 
     use super::*;
 
-    fn read_args<T: DeserializeOwned>(json: &'static str) -> Option<T> {
+    fn parse_test_arguments<T: DeserializeOwned>(json: &'static str) -> Option<T> {
         read(&Value::Str(json.into(), Some([Bytes::from_static(b"png")].into()))).ok()
     }
 
     #[test]
     fn further_arguments_are_ignored_and_missing_ones_are_null() {
-        assert_eq!(read_args(r#"["a",1,2,{"new":[3]},4]"#), Some((1, 2)));
-        assert_eq!(read_args(r#"["a",1]"#), Some((1, None::<u8>, serde_json::Value::Null)));
-        assert_eq!(read_args(r#"["a"]"#), Some(None::<u8>));
-        assert_eq!(read_args(r#"["a",[1,2],3]"#), Some(vec![1, 2]));
-        assert_eq!(read_args(r#"["a",1,{"_placeholder":true,"num":0},2]"#), Some((1, Bytes::from_static(b"png"))));
+        assert_eq!(parse_test_arguments(r#"["a",1,2,{"new":[3]},4]"#), Some((1, 2)));
+        assert_eq!(parse_test_arguments(r#"["a",1]"#), Some((1, None::<u8>, serde_json::Value::Null)));
+        assert_eq!(parse_test_arguments(r#"["a"]"#), Some(None::<u8>));
+        assert_eq!(parse_test_arguments(r#"["a",[1,2],3]"#), Some(vec![1, 2]));
+        assert_eq!(
+            parse_test_arguments(r#"["a",1,{"_placeholder":true,"num":0},2]"#),
+            Some((1, Bytes::from_static(b"png")))
+        );
     }
 
     #[test]
     fn argument_of_wrong_type_is_not_treated_as_missing() {
-        assert_eq!(read_args::<(u8, Option<u8>)>(r#"["a",1,"two",3]"#), None);
-        assert_eq!(read_args::<(u8, u8)>(r#"["a",1]"#), None);
+        assert_eq!(parse_test_arguments::<(u8, Option<u8>)>(r#"["a",1,"two",3]"#), None);
+        assert_eq!(parse_test_arguments::<(u8, u8)>(r#"["a",1]"#), None);
     }
 }

@@ -18,31 +18,31 @@ use socketioxide_core::Str;
 use super::offsets;
 use crate::packet::{
     frame,
-    head::{NamespacePrefix, PacketHead, PacketKind},
+    head::{NamespacePrefix, PacketKind, SocketIoPacketHead},
 };
 
 /// End of a placeholder, after its number.
-const PLACEHOLDER_SUFFIX: &str = " ]";
+const BURST_PLACEHOLDER_SUFFIX: &str = " ]";
 
 /// The frames of several events. Cheap to clone.
 #[derive(Clone)]
-pub struct Burst {
+pub struct FramedEventBurst {
     pub frames: Bytes,
     /// Byte range of the last packet that gives its client a new offset.
     last_offset: Option<Range<usize>>,
 }
 
-impl Burst {
+impl FramedEventBurst {
     /// Frames these events, each `["name",…]`, behind the `head` of their packets. `None` if one of them cannot be in a
     /// burst: it is too long, or it has to be followed by the client's own offset (see `offsets`).
     pub fn new<'a>(head: &str, events: impl Iterator<Item = &'a str> + Clone) -> Option<Self> {
-        let bytes = events.clone().map(|json| frame::frame_bytes(head.len() + json.len())).sum();
+        let bytes = events.clone().map(|json| frame::unmasked_frame_bytes(head.len() + json.len())).sum();
         let (mut frames, mut last_offset) = (Vec::with_capacity(bytes), None);
         for json in events {
             if offsets::ends_in_string(json.as_bytes()) {
                 return None;
             }
-            frame::write_text_header(&mut frames, u16::try_from(head.len() + json.len()).ok()?);
+            frame::write_text_frame_header(&mut frames, u16::try_from(head.len() + json.len()).ok()?);
             let start = frames.len();
             frames.extend_from_slice(head.as_bytes());
             frames.extend_from_slice(json.as_bytes());
@@ -54,7 +54,7 @@ impl Burst {
     }
 
     /// The last packet that gives its client a new offset.
-    pub fn last_offset(&self) -> Option<&[u8]> {
+    pub fn last_offset_packet(&self) -> Option<&[u8]> {
         self.frames.get(self.last_offset.clone()?)
     }
 }
@@ -65,7 +65,7 @@ pub struct BurstCache {
     ns: String,
     events: Vec<Str>,
     /// `None` if these events cannot be a burst.
-    burst: Option<Burst>,
+    burst: Option<FramedEventBurst>,
 }
 
 impl BurstCache {
@@ -74,11 +74,12 @@ impl BurstCache {
         &mut self,
         ns: &str,
         events: impl ExactSizeIterator<Item = &'a Str> + Clone,
-    ) -> Option<&Burst> {
+    ) -> Option<&FramedEventBurst> {
         // Addresses are compared: a clone shares its text, and `self.events` keeps that text from being freed.
         let is_clone = |(a, b): (&Str, &Str)| std::ptr::eq::<str>(&**a, &**b);
         if self.ns != ns || self.events.len() != events.len() || !self.events.iter().zip(events.clone()).all(is_clone) {
-            let burst = Burst::new(&format!("42{}", NamespacePrefix(ns)), events.clone().map(|event| &**event));
+            let burst =
+                FramedEventBurst::new(&format!("42{}", NamespacePrefix(ns)), events.clone().map(|event| &**event));
             *self = Self { ns: ns.to_owned(), events: events.cloned().collect(), burst };
         }
         self.burst.as_ref()
@@ -93,7 +94,7 @@ pub struct BurstQueue(Mutex<BurstQueueState>);
 struct BurstQueueState {
     last_number: u64,
     /// Bursts by their numbers, oldest first.
-    waiting: VecDeque<(u64, Burst)>,
+    waiting: VecDeque<(u64, FramedEventBurst)>,
 }
 
 impl BurstQueue {
@@ -101,7 +102,7 @@ impl BurstQueue {
     ///
     /// # Errors
     /// The error of `send`. The burst is not written then.
-    pub fn enqueue<E>(&self, burst: &Burst, send: impl FnOnce(String) -> Result<(), E>) -> Result<(), E> {
+    pub fn enqueue<E>(&self, burst: &FramedEventBurst, send: impl FnOnce(String) -> Result<(), E>) -> Result<(), E> {
         let number = {
             let mut bursts = self.0.lock();
             bursts.last_number += 1;
@@ -109,11 +110,11 @@ impl BurstQueue {
             bursts.waiting.push_back((number, burst.clone()));
             number
         };
-        send(format!("[{number}{PLACEHOLDER_SUFFIX}")).inspect_err(|_| drop(self.remove(number)))
+        send(format!("[{number}{BURST_PLACEHOLDER_SUFFIX}")).inspect_err(|_| drop(self.remove(number)))
     }
 
     /// Removes and returns the burst with this number. `None` if its placeholder was reported as not queued.
-    pub fn remove(&self, number: u64) -> Option<Burst> {
+    pub fn remove(&self, number: u64) -> Option<FramedEventBurst> {
         let waiting = &mut self.0.lock().waiting;
         let nth = waiting.iter().position(|(known, _)| *known == number)?;
         waiting.remove(nth).map(|(_, burst)| burst)
@@ -121,11 +122,11 @@ impl BurstQueue {
 }
 
 /// Number of the burst that this packet stands for, if it is a placeholder.
-pub fn parse_placeholder(packet: &[u8]) -> Option<u64> {
+pub fn parse_burst_placeholder(packet: &[u8]) -> Option<u64> {
     let packet = packet
-        .strip_suffix(PLACEHOLDER_SUFFIX.as_bytes())
+        .strip_suffix(BURST_PLACEHOLDER_SUFFIX.as_bytes())
         .filter(|start| start.last().is_some_and(u8::is_ascii_digit))?;
-    let head = PacketHead::read(packet).ok().filter(|head| head.kind == PacketKind::Event)?;
+    let head = SocketIoPacketHead::read(packet).ok().filter(|head| head.kind == PacketKind::Event)?;
     std::str::from_utf8(head.rest?.strip_prefix(b"[")?).ok()?.parse().ok()
 }
 
@@ -140,7 +141,7 @@ mod tests {
 
     /// Queues a burst in the namespace `/g`, and returns the packet of its placeholder.
     fn queue_burst(editor: &OutboundEditor, events: &[&str]) -> String {
-        let burst = Burst::new("42/g,", events.iter().copied()).expect("these fit");
+        let burst = FramedEventBurst::new("42/g,", events.iter().copied()).expect("these fit");
         let mut packet = "42/g,".to_owned();
         let send = |json: String| {
             packet.push_str(&json);
@@ -178,7 +179,7 @@ mod tests {
     #[test]
     fn a_burst_that_could_not_be_queued_is_not_kept() {
         let bursts = BurstQueue::default();
-        let burst = Burst::new("42", [r#"["a",1]"#].into_iter()).expect("it fits");
+        let burst = FramedEventBurst::new("42", [r#"["a",1]"#].into_iter()).expect("it fits");
         assert_eq!(bursts.enqueue(&burst, |_| Err("closed")), Err("closed"));
         assert!(bursts.remove(1).is_none());
     }
@@ -187,15 +188,15 @@ mod tests {
     fn long_event_or_trailing_string_prevents_a_burst() {
         let long = format!(r#"["a","{}",1]"#, "x".repeat(1 << 16));
         for event in [&long, r#"["ends in","a string"]"#] {
-            assert!(Burst::new("42", [r#"["a",1]"#, event].into_iter()).is_none());
+            assert!(FramedEventBurst::new("42", [r#"["a",1]"#, event].into_iter()).is_none());
         }
     }
 
     #[test]
     fn no_event_or_ack_is_taken_for_a_placeholder() {
-        assert_eq!([b"42[17 ]".as_slice(), b"42/g,[3 ]"].map(parse_placeholder), [Some(17), Some(3)]);
+        assert_eq!([b"42[17 ]".as_slice(), b"42/g,[3 ]"].map(parse_burst_placeholder), [Some(17), Some(3)]);
         for packet in ["42[17]", r#"42["a",17 ]"#, r#"42["a","17" ]"#, "43[17 ]", "431[17 ]", "421[17 ]", "42[ ]", ""] {
-            assert_eq!(parse_placeholder(packet.as_bytes()), None, "{packet}");
+            assert_eq!(parse_burst_placeholder(packet.as_bytes()), None, "{packet}");
         }
     }
 }

@@ -6,24 +6,24 @@
 use serde_json::json;
 use socketioxide::socket::Sid;
 
-use super::outbound::Substitution;
+use super::outbound::PacketSubstitution;
 use crate::packet::head::NamespacePrefix;
 
 /// Replaces socketioxide's reply to the socket `socket`. An empty `reply` removes it.
-pub fn replace_reply(ns: &str, socket: Sid, reply: Vec<u8>) -> Substitution {
-    Substitution::Exact { from: self::build_reply(ns, socket.as_str(), None), to: reply }
+pub fn connect_reply_substitution(ns: &str, socket: Sid, reply: Vec<u8>) -> PacketSubstitution {
+    PacketSubstitution::Exact { from: self::build_connect_reply(ns, socket.as_str(), None), to: reply }
 }
 
 /// Builds a CONNECT reply. A stock client takes `sid` as its id, and tries to recover only if it has received a `pid`.
 /// Neither needs escaping in JSON, because both are base-64 text that this server has generated.
-pub fn build_reply(ns: &str, sid: &str, pid: Option<&str>) -> Vec<u8> {
+pub fn build_connect_reply(ns: &str, sid: &str, pid: Option<&str>) -> Vec<u8> {
     let pid = pid.map(|pid| format!(",\"pid\":\"{pid}\"")).unwrap_or_default();
     format!("40{}{{\"sid\":\"{sid}\"{pid}}}", NamespacePrefix(ns)).into_bytes()
 }
 
 /// Adds `data` to the CONNECT_ERROR with this message. `None` if the packet would have more than 64 KiB.
-pub fn add_error_data(ns: &str, message: &str, data: &serde_json::Value) -> Option<Substitution> {
+pub fn connect_error_substitution(ns: &str, message: &str, data: &serde_json::Value) -> Option<PacketSubstitution> {
     let packet = |error| format!("44{}{error}", NamespacePrefix(ns)).into_bytes();
     let (from, to) = (packet(json!({ "message": message })), packet(json!({ "message": message, "data": data })));
-    (to.len() <= u16::MAX.into()).then_some(Substitution::Exact { from, to })
+    (to.len() <= u16::MAX.into()).then_some(PacketSubstitution::Exact { from, to })
 }

@@ -16,23 +16,23 @@
 
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::packet::head::{PacketHead, PacketKind};
+use crate::packet::head::{PacketKind, SocketIoPacketHead};
 
 /// Largest number of namespaces on one transport. The transport is cut if there are more, which no ordinary client has.
-const NAMESPACES_MAX: usize = 1024;
+const NAMESPACES_PER_TRANSPORT_MAX: usize = 1024;
 /// Number of bytes at the start of a client's packet that are examined. A CONNECT that is as long or longer never
 /// counts as equal to another one.
-pub const CONNECT_HEAD_BYTES: usize = 2048;
+pub const CONNECT_PACKET_SCAN_BYTES: usize = 2048;
 
 /// Start of a CONNECT packet: Engine.IO's type for a message, then Socket.IO's packet type.
-const CONNECT_PREFIX: &[u8] = b"40";
-const DISCONNECT_PREFIX: &[u8] = b"41";
+const CONNECT_PACKET_PREFIX: &[u8] = b"40";
+const DISCONNECT_PACKET_PREFIX: &[u8] = b"41";
 
 /// The namespaces to which a client has sent a CONNECT; see the module.
 #[derive(Default)]
-pub struct ConnectTracker(Mutex<Vec<TrackedNamespace>>);
+pub struct ConnectTracker(Mutex<Vec<NamespaceConnectState>>);
 
-struct TrackedNamespace {
+struct NamespaceConnectState {
     name: Box<[u8]>,
     /// First bytes of the namespace's CONNECT, until it gets its reply.
     pending_connect: Option<Box<[u8]>>,
@@ -41,30 +41,32 @@ struct TrackedNamespace {
 /// True if this packet of a client must be [recorded](ConnectTracker::record_inbound). Its first two bytes are enough
 /// to decide.
 pub fn is_connect_or_disconnect(head: &[u8]) -> bool {
-    head.starts_with(CONNECT_PREFIX) || head.starts_with(DISCONNECT_PREFIX)
+    head.starts_with(CONNECT_PACKET_PREFIX) || head.starts_with(DISCONNECT_PACKET_PREFIX)
 }
 
 /// The start of a packet that `record_inbound` needs.
-pub fn packet_head(packet: &[u8]) -> &[u8] {
-    &packet[..packet.len().min(CONNECT_HEAD_BYTES)]
+pub fn packet_start_for_tracker(packet: &[u8]) -> &[u8] {
+    &packet[..packet.len().min(CONNECT_PACKET_SCAN_BYTES)]
 }
 
 impl ConnectTracker {
-    /// Records a packet from the client. `head` is the whole packet, or the first [`CONNECT_HEAD_BYTES`] of a longer one. Must
+    /// Records a packet from the client. `head` is the whole packet, or the first [`CONNECT_PACKET_SCAN_BYTES`] of a longer one. Must
     /// be called before socketioxide gets the packet. Returns false if the transport has to end.
     pub fn record_inbound(&self, head: &[u8]) -> bool {
-        let Ok(PacketHead { kind: kind @ (PacketKind::Connect | PacketKind::Disconnect), ns, .. }) =
-            PacketHead::read(head)
+        let Ok(SocketIoPacketHead { kind: kind @ (PacketKind::Connect | PacketKind::Disconnect), ns, .. }) =
+            SocketIoPacketHead::read(head)
         else {
             return true;
         };
         let mut all = self.lock();
         let known = all.iter().position(|each| *each.name == *ns);
         match (kind == PacketKind::Connect, known) {
-            (true, Some(nth)) => head.len() < CONNECT_HEAD_BYTES && all[nth].pending_connect.as_deref() == Some(head),
+            (true, Some(nth)) => {
+                head.len() < CONNECT_PACKET_SCAN_BYTES && all[nth].pending_connect.as_deref() == Some(head)
+            }
             (true, None) => {
-                all.push(TrackedNamespace { name: ns.into(), pending_connect: Some(head.into()) });
-                all.len() <= NAMESPACES_MAX
+                all.push(NamespaceConnectState { name: ns.into(), pending_connect: Some(head.into()) });
+                all.len() <= NAMESPACES_PER_TRANSPORT_MAX
             }
             (false, Some(nth)) => {
                 all.swap_remove(nth);
@@ -76,8 +78,8 @@ impl ConnectTracker {
 
     /// Records a packet to the client, which may be the reply to a CONNECT.
     pub fn record_outbound(&self, packet: &[u8]) {
-        let Ok(PacketHead { kind: kind @ (PacketKind::Connect | PacketKind::ConnectError), ns, .. }) =
-            PacketHead::read(packet)
+        let Ok(SocketIoPacketHead { kind: kind @ (PacketKind::Connect | PacketKind::ConnectError), ns, .. }) =
+            SocketIoPacketHead::read(packet)
         else {
             return;
         };
@@ -95,9 +97,9 @@ impl ConnectTracker {
     }
 
     /// True if a packet that begins with `head` is an event or ack for a namespace whose CONNECT is pending.
-    pub fn is_early(&self, head: &[u8]) -> bool {
-        match PacketHead::read(head) {
-            Ok(PacketHead { kind: PacketKind::Event | PacketKind::Ack, ns, .. }) => {
+    pub fn precedes_connect_reply(&self, head: &[u8]) -> bool {
+        match SocketIoPacketHead::read(head) {
+            Ok(SocketIoPacketHead { kind: PacketKind::Event | PacketKind::Ack, ns, .. }) => {
                 self.lock().iter().any(|each| *each.name == *ns && each.pending_connect.is_some())
             }
             _ => false,
@@ -119,7 +121,7 @@ impl ConnectTracker {
         self.lock().iter().any(|each| each.pending_connect.is_some())
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<TrackedNamespace>> {
+    fn lock(&self) -> MutexGuard<'_, Vec<NamespaceConnectState>> {
         self.0.lock()
     }
 }
@@ -129,7 +131,7 @@ mod tests {
     use super::*;
 
     /// Passes the client's packets to `record_inbound`, and checks its result for each.
-    fn assert_inbound(tracker: &ConnectTracker, packets: &[(&str, bool)]) {
+    fn assert_connect_tracking(tracker: &ConnectTracker, packets: &[(&str, bool)]) {
         for (packet, is_accepted) in packets {
             assert_eq!(tracker.record_inbound(packet.as_bytes()), *is_accepted, "{packet}");
         }
@@ -138,7 +140,7 @@ mod tests {
     #[test]
     fn second_connect_cuts_the_transport_unless_it_repeats_a_pending_one() {
         let tracker = ConnectTracker::default();
-        assert_inbound(
+        assert_connect_tracking(
             &tracker,
             &[("40{\"user\":1}", true), ("40/g,", true), ("40{\"user\":1}", true), ("40{\"user\":2}", false)],
         );
@@ -148,7 +150,7 @@ mod tests {
         assert!(tracker.has_pending_connect(), "/g");
         tracker.record_outbound(b"40/g,{\"sid\":1}");
         assert!(!tracker.has_pending_connect());
-        assert_inbound(
+        assert_connect_tracking(
             &tracker,
             &[("40{\"user\":1}", false), ("40/g", false), ("40/g,x", false), ("40/,", false), ("40/gg,", true)],
         );
@@ -157,17 +159,17 @@ mod tests {
     #[test]
     fn connect_is_allowed_again_after_leave_refusal_or_disconnect() {
         let tracker = ConnectTracker::default();
-        assert_inbound(&tracker, &[("40/g,", true)]);
+        assert_connect_tracking(&tracker, &[("40/g,", true)]);
         tracker.record_outbound(b"40/g,{}");
-        assert_inbound(
+        assert_connect_tracking(
             &tracker,
             &[("41/g,", true), ("40/g,1", true), ("41/g", true), ("41/other", true), ("40/g,2", true)],
         );
         tracker.record_outbound(b"44/g,{\"message\":\"unauthorized\"}");
-        assert_inbound(&tracker, &[("40/g,3", true)]);
+        assert_connect_tracking(&tracker, &[("40/g,3", true)]);
         tracker.record_outbound(b"40/g,{}");
         tracker.remove_namespace("/g");
-        assert_inbound(&tracker, &[("40/g,4", true), ("40/g,5", false)]);
+        assert_connect_tracking(&tracker, &[("40/g,4", true), ("40/g,5", false)]);
     }
 
     #[test]
@@ -175,12 +177,14 @@ mod tests {
         let tracker = ConnectTracker::default();
         let early =
             [&b"42[\"join\",\"r\"]"[..], b"4217[\"join\"]", b"431[]", b"451-[{}]", b"42/g,1[\"a\"]", b"452-/g,[]"];
-        let is_early = |packet: &&&[u8]| tracker.is_early(packet);
+        let is_early = |packet: &&&[u8]| tracker.precedes_connect_reply(packet);
         assert_eq!(early.iter().filter(is_early).count(), 0, "without a CONNECT, socketioxide decides");
-        assert_inbound(&tracker, &[("40", true), ("40/g,{}", true)]);
+        assert_connect_tracking(&tracker, &[("40", true), ("40/g,{}", true)]);
         assert_eq!(early.iter().filter(is_early).count(), 6);
         assert!(
-            [&b"3"[..], b"40", b"41", b"42/other,[]", b"2probe", b"b4A"].iter().all(|packet| !tracker.is_early(packet))
+            [&b"3"[..], b"40", b"41", b"42/other,[]", b"2probe", b"b4A"]
+                .iter()
+                .all(|packet| !tracker.precedes_connect_reply(packet))
         );
         tracker.record_outbound(b"40{\"sid\":1}");
         assert_eq!(early.iter().filter(is_early).count(), 2, "/g has no reply yet");
@@ -191,8 +195,8 @@ mod tests {
     #[test]
     fn truncated_connects_never_count_as_equal() {
         let tracker = ConnectTracker::default();
-        let long = vec![b'4'; CONNECT_HEAD_BYTES - 2];
-        let connect = [CONNECT_PREFIX, &long].concat();
+        let long = vec![b'4'; CONNECT_PACKET_SCAN_BYTES - 2];
+        let connect = [CONNECT_PACKET_PREFIX, &long].concat();
         assert!(tracker.record_inbound(&connect));
         assert!(!tracker.record_inbound(&connect));
     }
@@ -200,7 +204,7 @@ mod tests {
     #[test]
     fn namespaces_are_bounded() {
         let tracker = ConnectTracker::default();
-        for n in 0..NAMESPACES_MAX {
+        for n in 0..NAMESPACES_PER_TRANSPORT_MAX {
             assert!(tracker.record_inbound(format!("40/{n},").as_bytes()));
         }
         assert!(!tracker.record_inbound(b"40/one-more,"));

@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | `["\ubc18\uc751",1]` | `["반응",1]` | the handler of `반응` |
 //! | `[7,1]` | `["7",1]` | the handler of `7` |
-//! | `["a\"b",1]`, `[null,1]` | `["DEL","a\"b",1]` | the fallback handler, for which [`strip_name_mark`] restores the text |
+//! | `["a\"b",1]`, `[null,1]` | `["DEL","a\"b",1]` | the fallback handler, for which [`strip_event_name_mark`] restores the text |
 //!
 //! DEL stands for the character U+007F. A client cannot forge this mark, because a name that begins with it is marked
 //! as well.
@@ -18,23 +18,23 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use crate::packet::{
-    head::{PacketHead, PacketHeadError, PacketKind},
+    head::{PacketHeadError, PacketKind, SocketIoPacketHead},
     polling_body,
 };
 
 /// Mark that replaces the name of an event if that name cannot be written without an escape.
-const NAME_MARK: char = '\u{7f}';
+const ESCAPED_EVENT_NAME_MARK: char = '\u{7f}';
 /// Start of the text of a marked event.
 const MARKED_EVENT_PREFIX: &str = "[\"\u{7f}\"";
 /// Largest number of bytes by which a packet may grow.
-pub const REWRITE_GROWTH_BYTES_MAX: usize = MARKED_EVENT_PREFIX.len();
+pub const NAME_REWRITE_EXTRA_BYTES_MAX: usize = MARKED_EVENT_PREFIX.len();
 /// Number of bytes at the start of a packet within which the event's name must end. An event with a longer name is
 /// marked, whatever the name is.
 pub const NAME_SCAN_BYTES: usize = 2048;
 
 /// The rewrite that a client's packet needs before socketioxide gets it.
 #[derive(Debug, PartialEq, Eq)]
-pub enum NameRewrite {
+pub enum EventNameRewrite {
     /// The packet is forwarded unchanged.
     Unchanged,
     /// The first `bytes` bytes are replaced by `replacement`.
@@ -44,40 +44,40 @@ pub enum NameRewrite {
 }
 
 /// Decides how an Engine.IO packet is rewritten, from the whole packet or from a prefix of it.
-pub fn plan_name_rewrite(packet: &[u8]) -> NameRewrite {
+pub fn plan_name_rewrite(packet: &[u8]) -> EventNameRewrite {
     let is_enough = packet.len() >= NAME_SCAN_BYTES;
-    let (open, name) = match find_arguments(packet) {
+    let (open, name) = match find_event_arguments(packet) {
         Ok(found) => found,
-        Err(NameRewrite::Incomplete) if is_enough => return NameRewrite::Unchanged,
+        Err(EventNameRewrite::Incomplete) if is_enough => return EventNameRewrite::Unchanged,
         Err(unknown) => return unknown,
     };
-    match EventName::read(&packet[name..]) {
-        EventName::Readable => NameRewrite::Unchanged,
-        EventName::Incomplete if !is_enough => NameRewrite::Incomplete,
-        EventName::Rewritable { bytes, text } => {
+    match ParsedEventName::read(&packet[name..]) {
+        ParsedEventName::Readable => EventNameRewrite::Unchanged,
+        ParsedEventName::Incomplete if !is_enough => EventNameRewrite::Incomplete,
+        ParsedEventName::Rewritable { bytes, text } => {
             let replacement = [&packet[..open], b"\"", text.as_bytes(), b"\""].concat();
-            NameRewrite::Replace { bytes: name + bytes, replacement }
+            EventNameRewrite::Replace { bytes: name + bytes, replacement }
         }
-        EventName::Incomplete | EventName::Unreadable => {
+        ParsedEventName::Incomplete | ParsedEventName::Unreadable => {
             let comma: &[u8] = if packet[name] == b']' { b"" } else { b"," };
             let list = packet[..open].len() - 1;
             let replacement = [&packet[..list], MARKED_EVENT_PREFIX.as_bytes(), comma].concat();
-            NameRewrite::Replace { bytes: name, replacement }
+            EventNameRewrite::Replace { bytes: name, replacement }
         }
     }
 }
 
 /// Rewrites the names of events in a post so that socketioxide can read them.
-pub fn rewrite_body(body: Bytes) -> Bytes {
+pub fn rewrite_event_names_in_post(body: Bytes) -> Bytes {
     let rewritten = |packet: &[u8]| match plan_name_rewrite(packet) {
-        NameRewrite::Replace { bytes, replacement } => Some([&replacement, &packet[bytes..]].concat()),
-        NameRewrite::Unchanged | NameRewrite::Incomplete => None,
+        EventNameRewrite::Replace { bytes, replacement } => Some([&replacement, &packet[bytes..]].concat()),
+        EventNameRewrite::Unchanged | EventNameRewrite::Incomplete => None,
     };
-    polling_body::replace(&body, rewritten).map_or(body, Bytes::from)
+    polling_body::replace_body_packets(&body, rewritten).map_or(body, Bytes::from)
 }
 
 /// Restores the text of an event's arguments as the client sent it, by removing the mark if there is one.
-pub fn strip_name_mark(arguments: &str) -> Cow<'_, str> {
+pub fn strip_event_name_mark(arguments: &str) -> Cow<'_, str> {
     match arguments.strip_prefix(MARKED_EVENT_PREFIX) {
         Some(rest) => Cow::Owned(format!("[{}", rest.strip_prefix(',').unwrap_or(rest))),
         None => Cow::Borrowed(arguments),
@@ -86,26 +86,26 @@ pub fn strip_name_mark(arguments: &str) -> Cow<'_, str> {
 
 /// Finds where the arguments of an event begin, and where the first of them begins, which is the event's name. The
 /// packet's type, the number of its attachments, its namespace and its ack's id come before the arguments.
-fn find_arguments(packet: &[u8]) -> Result<(usize, usize), NameRewrite> {
-    let rest = match PacketHead::read(packet) {
-        Ok(PacketHead { kind: PacketKind::Event, rest, .. }) => rest.ok_or(NameRewrite::Incomplete)?,
-        Err(PacketHeadError::Incomplete) => return Err(NameRewrite::Incomplete),
-        Ok(_) | Err(PacketHeadError::NotSocketIo) => return Err(NameRewrite::Unchanged),
+fn find_event_arguments(packet: &[u8]) -> Result<(usize, usize), EventNameRewrite> {
+    let rest = match SocketIoPacketHead::read(packet) {
+        Ok(SocketIoPacketHead { kind: PacketKind::Event, rest, .. }) => rest.ok_or(EventNameRewrite::Incomplete)?,
+        Err(PacketHeadError::Incomplete) => return Err(EventNameRewrite::Incomplete),
+        Ok(_) | Err(PacketHeadError::NotSocketIo) => return Err(EventNameRewrite::Unchanged),
     };
     let list = skip_while(skip_while(rest, u8::is_ascii_digit)?, u8::is_ascii_whitespace)?;
-    let list = list.strip_prefix(b"[").ok_or(NameRewrite::Unchanged)?;
+    let list = list.strip_prefix(b"[").ok_or(EventNameRewrite::Unchanged)?;
     let name = skip_while(list, u8::is_ascii_whitespace)?;
     Ok((packet.len() - list.len(), packet.len() - name.len()))
 }
 
 /// Skips the bytes at the start of `rest` that match `predicate`. Fails with `Incomplete` if no other byte follows.
-fn skip_while(rest: &[u8], predicate: impl Fn(&u8) -> bool) -> Result<&[u8], NameRewrite> {
-    let length = rest.iter().position(|byte| !predicate(byte)).ok_or(NameRewrite::Incomplete)?;
+fn skip_while(rest: &[u8], predicate: impl Fn(&u8) -> bool) -> Result<&[u8], EventNameRewrite> {
+    let length = rest.iter().position(|byte| !predicate(byte)).ok_or(EventNameRewrite::Incomplete)?;
     Ok(&rest[length..])
 }
 
 /// The first argument of an event.
-enum EventName {
+enum ParsedEventName {
     /// socketioxide can read it.
     Readable,
     /// The name takes `bytes` bytes and stands for `text`, which needs no escape.
@@ -116,7 +116,7 @@ enum EventName {
     Incomplete,
 }
 
-impl EventName {
+impl ParsedEventName {
     /// Reads the JSON value at the start of `json`.
     fn read(json: &[u8]) -> Self {
         match json[0] {
@@ -142,13 +142,13 @@ impl EventName {
         if end >= json.len() {
             return Self::Incomplete;
         }
-        if json[1] == NAME_MARK as u8 {
+        if json[1] == ESCAPED_EVENT_NAME_MARK as u8 {
             return Self::Unreadable;
         }
         if !is_escaped {
             return Self::Readable;
         }
-        let needs_escape = |c: char| matches!(c, '"' | '\\' | NAME_MARK | '\0'..' ');
+        let needs_escape = |c: char| matches!(c, '"' | '\\' | ESCAPED_EVENT_NAME_MARK | '\0'..' ');
         match serde_json::from_slice::<String>(&json[..=end]) {
             Ok(text) if !text.contains(needs_escape) => Self::Rewritable { bytes: end + 1, text },
             // An example is a lone surrogate, which is half of an emoji.
@@ -162,10 +162,12 @@ mod tests {
     use super::*;
 
     /// The packet as socketioxide gets it.
-    fn rewrite_packet(packet: &str) -> String {
+    fn rewrite_packet_event_name(packet: &str) -> String {
         match plan_name_rewrite(packet.as_bytes()) {
-            NameRewrite::Unchanged | NameRewrite::Incomplete => packet.to_owned(),
-            NameRewrite::Replace { bytes, replacement } => String::from_utf8(replacement).unwrap() + &packet[bytes..],
+            EventNameRewrite::Unchanged | EventNameRewrite::Incomplete => packet.to_owned(),
+            EventNameRewrite::Replace { bytes, replacement } => {
+                String::from_utf8(replacement).unwrap() + &packet[bytes..]
+            }
         }
     }
 
@@ -180,7 +182,7 @@ mod tests {
             ("42[7]", r#"42["7"]"#),
             ("420[-1.5e3,1]", r#"420["-1.5e3",1]"#),
         ] {
-            assert_eq!(rewrite_packet(sent), got);
+            assert_eq!(rewrite_packet_event_name(sent), got);
         }
     }
 
@@ -200,19 +202,19 @@ mod tests {
         ] {
             for rest in ["", ",1", r#",{"room":"a"}"#] {
                 let sent = format!("[{name}{rest}]");
-                let got = rewrite_packet(&format!("42/g,1{sent}"));
+                let got = rewrite_packet_event_name(&format!("42/g,1{sent}"));
                 let arguments = got.strip_prefix("42/g,1").unwrap();
                 assert!(arguments.starts_with("[\"\u{7f}\","), "{arguments}");
-                assert_eq!(strip_name_mark(arguments), sent);
+                assert_eq!(strip_event_name_mark(arguments), sent);
                 serde_json::from_str::<serde::de::IgnoredAny>(arguments).unwrap();
             }
         }
-        assert_eq!(rewrite_packet("42[]"), "42[\"\u{7f}\"]");
-        assert_eq!(strip_name_mark("[\"\u{7f}\"]"), "[]");
+        assert_eq!(rewrite_packet_event_name("42[]"), "42[\"\u{7f}\"]");
+        assert_eq!(strip_event_name_mark("[\"\u{7f}\"]"), "[]");
     }
 
     #[test]
-    fn other_packets_pass_unchanged() {
+    fn event_name_rewrite_leaves_other_packets_unchanged() {
         let long = format!(r#"42["{}"]"#, "x".repeat(1000));
         for packet in [
             r#"42["message",{"text":"\ubc18"}]"#,
@@ -232,17 +234,17 @@ mod tests {
             "",
             &long,
         ] {
-            assert_eq!(rewrite_packet(packet), packet);
-            assert!(matches!(strip_name_mark(packet), Cow::Borrowed(_)));
+            assert_eq!(rewrite_packet_event_name(packet), packet);
+            assert!(matches!(strip_event_name_mark(packet), Cow::Borrowed(_)));
         }
     }
 
     #[test]
     fn event_names_in_a_post_body_are_rewritten() {
         let body = Bytes::from_static(b"42[\"\\u00e9\",1]\x1e3\x1e42[7]\x1ebAQID\x1e42[\"a\"]");
-        assert_eq!(rewrite_body(body), "42[\"\u{e9}\",1]\x1e3\x1e42[\"7\"]\x1ebAQID\x1e42[\"a\"]");
+        assert_eq!(rewrite_event_names_in_post(body), "42[\"\u{e9}\",1]\x1e3\x1e42[\"7\"]\x1ebAQID\x1e42[\"a\"]");
         let plain = Bytes::from_static(b"42[\"a\",\"\\u00e9\"]\x1e3");
-        assert_eq!(rewrite_body(plain.clone()).as_ptr(), plain.as_ptr(), "not copied");
+        assert_eq!(rewrite_event_names_in_post(plain.clone()).as_ptr(), plain.as_ptr(), "not copied");
     }
 
     #[test]
@@ -250,21 +252,21 @@ mod tests {
         let packet = r#"4510-/group-chat,17["\ubc18",1]"#;
         let end = packet.find(",1]").unwrap();
         for length in 0..packet.len() {
-            let is_short = plan_name_rewrite(&packet.as_bytes()[..length]) == NameRewrite::Incomplete;
+            let is_short = plan_name_rewrite(&packet.as_bytes()[..length]) == EventNameRewrite::Incomplete;
             assert_eq!(is_short, length < end, "{}", &packet[..length]);
         }
-        assert_eq!(plan_name_rewrite(b"40"), NameRewrite::Unchanged);
+        assert_eq!(plan_name_rewrite(b"40"), EventNameRewrite::Unchanged);
     }
 
     #[test]
     fn rewrite_is_decided_within_the_head_limit() {
         let name = format!("42[\"{}", "\\u0061".repeat(NAME_SCAN_BYTES));
         let namespace = format!("42/{}", "x".repeat(NAME_SCAN_BYTES));
-        assert_eq!(plan_name_rewrite(&name.as_bytes()[..NAME_SCAN_BYTES - 1]), NameRewrite::Incomplete);
+        assert_eq!(plan_name_rewrite(&name.as_bytes()[..NAME_SCAN_BYTES - 1]), EventNameRewrite::Incomplete);
         assert!(matches!(
             plan_name_rewrite(&name.as_bytes()[..NAME_SCAN_BYTES]),
-            NameRewrite::Replace { bytes: 3, .. }
+            EventNameRewrite::Replace { bytes: 3, .. }
         ));
-        assert_eq!(plan_name_rewrite(&namespace.as_bytes()[..NAME_SCAN_BYTES]), NameRewrite::Unchanged);
+        assert_eq!(plan_name_rewrite(&namespace.as_bytes()[..NAME_SCAN_BYTES]), EventNameRewrite::Unchanged);
     }
 }

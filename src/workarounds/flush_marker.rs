@@ -3,15 +3,15 @@
 
 use serde_json::json;
 
-use super::outbound::Substitution;
+use super::outbound::PacketSubstitution;
 use crate::packet::head::NamespacePrefix;
 
 /// Name of the event. It has no arguments.
 pub const FLUSH_MARKER_EVENT: &str = "moim:last";
 
 /// The substitution that removes the event. It is pending until socketioxide has written the event.
-pub fn removal_substitution(ns: &str) -> Substitution {
-    Substitution::Exact {
+pub fn flush_marker_removal(ns: &str) -> PacketSubstitution {
+    PacketSubstitution::Exact {
         from: format!("42{}{}", NamespacePrefix(ns), json!([FLUSH_MARKER_EVENT])).into_bytes(),
         to: Vec::new(),
     }

@@ -20,23 +20,23 @@ use tungstenite::protocol::frame::{
     coding::{Data, OpCode},
 };
 
-use self::frame::{ClientFrame, write_header};
+use self::frame::{ClientFrame, write_frame_header};
 use super::{
     connect_tracker::is_connect_or_disconnect,
     event_name,
-    event_name::{NAME_SCAN_BYTES, NameRewrite},
+    event_name::{EventNameRewrite, NAME_SCAN_BYTES},
 };
-use crate::packet::head::{PacketHead, is_ack};
+use crate::packet::head::{SocketIoPacketHead, is_ack_packet};
 
 /// Largest payload of a forwarded frame. A multiple of four, so that all fragments of a frame have the same mask.
-pub const FRAME_BYTES_MAX: usize = 16 << 10;
+pub const FORWARDED_FRAME_BYTES_MAX: usize = 16 << 10;
 /// Largest number of bytes that are held for the head of one message. Only a client that puts nearly nothing into each
 /// frame sends more, and its stream counts as malformed.
-const HELD_BYTES_MAX: usize = 4 * NAME_SCAN_BYTES;
+const HELD_MESSAGE_HEAD_BYTES_MAX: usize = 4 * NAME_SCAN_BYTES;
 
 /// The bytes that tungstenite gets for those that were read.
 #[derive(Debug, PartialEq, Eq)]
-pub enum ForwardedBytes {
+pub enum FilteredInboundBytes {
     /// The bytes are forwarded unchanged.
     Unchanged,
     /// These bytes are forwarded instead. They may be empty for now.
@@ -48,16 +48,16 @@ pub enum ForwardedBytes {
 
 /// Parser state for the frames of a client's WebSocket, which arrive in chunks of any size.
 #[derive(Default)]
-pub struct InboundFrames {
+pub struct InboundFrameFilter {
     /// Frames that are held until more of their message's head has arrived, or until an early packet may pass.
     held: Vec<u8>,
     /// Frame whose payload is being forwarded.
     frame: Option<ClientFrame>,
     /// Length of the latest packet so far, with its attachments.
     packet_bytes: u64,
-    /// Number of packets that have begun since the last call of `take_packets`.
+    /// Number of packets that have begun since the last call of `take_packet_count`.
     packets: usize,
-    /// Number of acks that have begun and were not taken by `take_acks`.
+    /// Number of acks that have begun and were not taken by `take_ack_count`.
     acks: usize,
     /// True if the client does not speak WebSocket. All bytes then pass unchanged, and tungstenite closes the
     /// connection.
@@ -83,16 +83,16 @@ enum ReadStopReason {
 }
 
 impl ReadStopReason {
-    fn is_early(&self) -> bool {
+    fn precedes_connect_reply(&self) -> bool {
         matches!(self, Self::Early)
     }
 }
 
 /// Result of reading the start of a frame or message: the number of bytes read, and the bytes that replace them, if
 /// any.
-type FrameStart = (usize, Option<Vec<u8>>);
+type FrameStartResult = (usize, Option<Vec<u8>>);
 
-impl InboundFrames {
+impl InboundFrameFilter {
     /// State of an inherited WebSocket, which the predecessor has read up to the end of a packet. `held` are the bytes
     /// that it has read after that.
     pub fn inherit(held: Vec<u8>) -> Self {
@@ -103,13 +103,13 @@ impl InboundFrames {
     /// `on_tracked` gets the head of each packet for which [`is_connect_or_disconnect`] is true, before the packet is forwarded. A
     /// packet for which `is_early` is true is held, with everything after it. The caller must then call `read` again
     /// when that may have changed, even if no new bytes have arrived.
-    pub fn read(
+    pub fn filter_bytes(
         &mut self,
         new: &[u8],
         packet_max: u64,
         is_early: impl Fn(&[u8]) -> bool,
         mut on_tracked: impl FnMut(&[u8]),
-    ) -> ForwardedBytes {
+    ) -> FilteredInboundBytes {
         self.is_early = false;
         let held = std::mem::take(&mut self.held);
         let joined = if held.is_empty() { Vec::new() } else { [&held, new].concat() };
@@ -118,11 +118,11 @@ impl InboundFrames {
         let mut at = 0;
         while at < bytes.len() && !self.is_malformed {
             if let Some(frame) = &mut self.frame {
-                at += frame.advance(bytes.len() - at);
+                at += frame.consume_payload(bytes.len() - at);
                 if frame.remaining == 0 {
                     self.frame = None;
                 } else if frame.fragment_remaining == 0 {
-                    edited.replace(at..at, &frame.next_header());
+                    edited.replace(at..at, &frame.next_fragment_header());
                 }
                 continue;
             }
@@ -134,34 +134,34 @@ impl InboundFrames {
                     at += length;
                 }
                 Err(stop @ (ReadStopReason::Incomplete | ReadStopReason::Early))
-                    if stop.is_early() || bytes.len() - at < HELD_BYTES_MAX =>
+                    if stop.precedes_connect_reply() || bytes.len() - at < HELD_MESSAGE_HEAD_BYTES_MAX =>
                 {
-                    self.is_early = stop.is_early();
+                    self.is_early = stop.precedes_connect_reply();
                     self.held = bytes[at..].to_vec();
                     edited.replace(at..bytes.len(), &[]);
                     at = bytes.len();
                 }
-                Err(ReadStopReason::TooLong) => return ForwardedBytes::TooLong(self.packet_bytes),
+                Err(ReadStopReason::TooLong) => return FilteredInboundBytes::TooLong(self.packet_bytes),
                 Err(ReadStopReason::Incomplete | ReadStopReason::Early | ReadStopReason::Malformed) => {
                     self.is_malformed = true
                 }
             }
         }
-        edited.finish().map_or(ForwardedBytes::Unchanged, ForwardedBytes::Replace)
+        edited.finish().map_or(FilteredInboundBytes::Unchanged, FilteredInboundBytes::Replace)
     }
 
     /// Number of packets that have begun since the last call.
-    pub fn take_packets(&mut self) -> usize {
+    pub fn take_packet_count(&mut self) -> usize {
         std::mem::take(&mut self.packets)
     }
 
     /// Number of acks that have arrived whole since the last call.
-    pub fn take_acks(&mut self) -> usize {
+    pub fn take_ack_count(&mut self) -> usize {
         if self.is_between_packets() { std::mem::take(&mut self.acks) } else { 0 }
     }
 
     /// True if the next packet is held because it arrived too early: see [`read`](Self::read).
-    pub fn is_early(&self) -> bool {
+    pub fn holds_early_packet(&self) -> bool {
         self.is_early
     }
 
@@ -176,7 +176,7 @@ impl InboundFrames {
     }
 
     /// The bytes that were read and not forwarded yet.
-    pub fn held(&self) -> &[u8] {
+    pub fn held_bytes(&self) -> &[u8] {
         &self.held
     }
 
@@ -186,7 +186,7 @@ impl InboundFrames {
         packet_max: u64,
         is_early: impl Fn(&[u8]) -> bool,
         on_tracked: &mut impl FnMut(&[u8]),
-    ) -> Result<FrameStart, ReadStopReason> {
+    ) -> Result<FrameStartResult, ReadStopReason> {
         let (mut frame, header) = ClientFrame::parse(bytes)?;
         let is_text = frame.header.opcode == OpCode::Data(Data::Text);
         let (peeked, length) = frame.peek(&bytes[header..]);
@@ -194,7 +194,7 @@ impl InboundFrames {
             return Err(ReadStopReason::Early);
         }
         if is_text && !frame.can_pass_unchanged(&peeked[..length]) {
-            return self.begin_with_head(bytes, packet_max, on_tracked);
+            return self.read_message_head(bytes, packet_max, on_tracked);
         }
         if frame.is_data() {
             self.is_unfinished = !frame.header.is_final;
@@ -207,23 +207,23 @@ impl InboundFrames {
                 _ => {}
             }
             self.packets += usize::from(is_text);
-            self.acks += usize::from(is_text && is_ack(&peeked[..length]));
+            self.acks += usize::from(is_text && is_ack_packet(&peeked[..length]));
             let before = if is_text { 0 } else { self.packet_bytes };
             self.check_packet_size(before.saturating_add(frame.remaining), packet_max)?;
         }
-        let replacement = (frame.remaining > FRAME_BYTES_MAX as u64).then(|| frame.next_header());
+        let replacement = (frame.remaining > FORWARDED_FRAME_BYTES_MAX as u64).then(|| frame.next_fragment_header());
         self.frame = Some(frame).filter(|frame| frame.remaining > 0);
         Ok((header, replacement))
     }
 
     /// Reads the head of a message before any of it is forwarded. The head is forwarded as one frame, even if it
     /// arrived in several.
-    fn begin_with_head(
+    fn read_message_head(
         &mut self,
         bytes: &[u8],
         packet_max: u64,
         on_tracked: &mut impl FnMut(&[u8]),
-    ) -> Result<FrameStart, ReadStopReason> {
+    ) -> Result<FrameStartResult, ReadStopReason> {
         let (mut at, mut length, mut head, mut out) = (0_usize, 0_u64, Vec::new(), Vec::new());
         let (mut frame, is_whole) = loop {
             let (mut frame, header) = ClientFrame::parse(&bytes[at..])?;
@@ -239,7 +239,7 @@ impl InboundFrames {
             at += header;
             at += frame.unmask_into(&bytes[at..], &mut head);
             let is_whole = frame.remaining == 0 && frame.header.is_final;
-            if is_whole || head.len() == NAME_SCAN_BYTES || can_decide_forwarding(&head) {
+            if is_whole || head.len() == NAME_SCAN_BYTES || is_packet_head_sufficient(&head) {
                 break (frame, is_whole);
             }
             if frame.remaining > 0 {
@@ -247,13 +247,13 @@ impl InboundFrames {
             }
         };
         self.packets += 1;
-        self.acks += usize::from(is_ack(&head));
+        self.acks += usize::from(is_ack_packet(&head));
         self.is_unfinished = !frame.header.is_final;
         self.attachments = attachment_count(&head);
         if is_connect_or_disconnect(&head) {
             on_tracked(&head);
         }
-        if let NameRewrite::Replace { bytes, replacement } = event_name::plan_name_rewrite(&head) {
+        if let EventNameRewrite::Replace { bytes, replacement } = event_name::plan_name_rewrite(&head) {
             head.splice(..bytes, replacement);
         }
         let header = FrameHeader {
@@ -262,11 +262,11 @@ impl InboundFrames {
             mask: Some([0; 4]),
             ..FrameHeader::default()
         };
-        write_header(&header, head.len() as u64, &mut out);
+        write_frame_header(&header, head.len() as u64, &mut out);
         out.append(&mut head);
         if frame.remaining > 0 {
             frame.header.opcode = OpCode::Data(Data::Continue);
-            out.extend(frame.next_header());
+            out.extend(frame.next_fragment_header());
             self.frame = Some(frame);
         }
         Ok((at, Some(out)))
@@ -280,12 +280,12 @@ impl InboundFrames {
 
 /// Number of attachments that follow a packet, according to its head.
 fn attachment_count(head: &[u8]) -> usize {
-    PacketHead::read(head).map_or(0, |head| head.attachments)
+    SocketIoPacketHead::read(head).map_or(0, |head| head.attachments)
 }
 
 /// True if the start of a packet is enough to decide how the packet is forwarded.
-fn can_decide_forwarding(head: &[u8]) -> bool {
-    !is_connect_or_disconnect(head) && event_name::plan_name_rewrite(head) != NameRewrite::Incomplete
+fn is_packet_head_sufficient(head: &[u8]) -> bool {
+    !is_connect_or_disconnect(head) && event_name::plan_name_rewrite(head) != EventNameRewrite::Incomplete
 }
 
 /// A copy-on-write buffer: the bytes are copied only if a range of them is replaced.

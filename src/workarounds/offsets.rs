@@ -5,19 +5,19 @@
 //!
 //! - [`OffsetTracker`] sees every outbound packet. It adds a `moim:offset` event after such an event, which restores
 //!   the client's offset. The client gets exactly the arguments that the handler gave.
-//! - [`append_null`] adds a last argument. Operators' events promise that, and nodes of an earlier version need it.
+//! - [`append_null_argument`] adds a last argument. Operators' events promise that, and nodes of an earlier version need it.
 //!
-//! An event whose last argument really is the offset ends in [`OFFSET_SUFFIX`]. No handler can emit such an event,
+//! An event whose last argument really is the offset ends in [`EVENT_OFFSET_SUFFIX`]. No handler can emit such an event,
 //! because the serializer of socketioxide writes no spaces.
 
 use std::fmt::Display;
 
 use parking_lot::Mutex;
 
-use crate::packet::head::{PacketHead, PacketKind};
+use crate::packet::head::{PacketKind, SocketIoPacketHead};
 
 /// End of an event whose last argument is the client's offset. The space has no meaning in JSON.
-const OFFSET_SUFFIX: &str = "\" ]";
+const EVENT_OFFSET_SUFFIX: &str = "\" ]";
 
 /// True if a stock client would wrongly take the end of this event for its offset. An event without arguments ends in its name,
 /// which is a string too.
@@ -27,17 +27,17 @@ pub fn ends_in_string(event: &[u8]) -> bool {
 
 /// True if the last argument of this event is the client's offset.
 pub fn ends_in_offset(event: &[u8]) -> bool {
-    event.ends_with(OFFSET_SUFFIX.as_bytes())
+    event.ends_with(EVENT_OFFSET_SUFFIX.as_bytes())
 }
 
 /// Returns the event with a `null` as its last argument, if it ends in a string.
-pub fn append_null(event: &str) -> Option<String> {
+pub fn append_null_argument(event: &str) -> Option<String> {
     ends_in_string(event.as_bytes()).then(|| format!("{},null]", &event[..event.len() - 1]))
 }
 
 /// Ends an event with the offset as its last argument. `start` is the event without its closing bracket.
-pub fn append_offset(start: impl Display, offset: &str) -> String {
-    format!("{start},\"{offset}{OFFSET_SUFFIX}")
+pub fn append_offset_argument(start: impl Display, offset: &str) -> String {
+    format!("{start},\"{offset}{EVENT_OFFSET_SUFFIX}")
 }
 
 /// Tracks one client's offset in each of its namespaces; see the module.
@@ -47,12 +47,12 @@ pub struct OffsetTracker(Mutex<OffsetTrackerState>);
 #[derive(Default)]
 struct OffsetTrackerState {
     /// The client's namespaces, without those in which it cannot recover.
-    namespaces: Vec<NamespaceOffset>,
+    namespaces: Vec<NamespaceRecoveryOffset>,
     /// Number of attachments that are still to be written, and the packet that follows the last one.
     after_attachments: Option<(usize, Vec<u8>)>,
 }
 
-struct NamespaceOffset {
+struct NamespaceRecoveryOffset {
     name: Box<[u8]>,
     /// The offset that the client has in this namespace.
     offset: Box<[u8]>,
@@ -63,7 +63,7 @@ impl OffsetTracker {
     pub fn set_initial(&self, ns: &str, offset: &str) {
         let mut state = self.0.lock();
         state.namespaces.retain(|known| *known.name != *ns.as_bytes());
-        state.namespaces.push(NamespaceOffset { name: ns.as_bytes().into(), offset: offset.as_bytes().into() });
+        state.namespaces.push(NamespaceRecoveryOffset { name: ns.as_bytes().into(), offset: offset.as_bytes().into() });
     }
 
     /// Records a packet that is written to the client. Returns the packet that has to follow it.
@@ -72,7 +72,8 @@ impl OffsetTracker {
         if !is_offset && !ends_in_string(packet) {
             return None;
         }
-        let Ok(PacketHead { kind: PacketKind::Event, ns, attachments, rest: Some(json) }) = PacketHead::read(packet)
+        let Ok(SocketIoPacketHead { kind: PacketKind::Event, ns, attachments, rest: Some(json) }) =
+            SocketIoPacketHead::read(packet)
         else {
             return None;
         };
@@ -83,7 +84,7 @@ impl OffsetTracker {
         let mut state = self.0.lock();
         let offset = &mut state.namespaces.iter_mut().find(|known| *known.name == *ns)?.offset;
         if is_offset {
-            let json = &json[..json.len() - OFFSET_SUFFIX.len()];
+            let json = &json[..json.len() - EVENT_OFFSET_SUFFIX.len()];
             let start = json.iter().rposition(|byte| *byte == b'"')? + 1;
             match offset.len() == json.len() - start {
                 true => offset.copy_from_slice(&json[start..]),
@@ -92,7 +93,7 @@ impl OffsetTracker {
             return None;
         }
         let prefix = if ns == b"/" { Vec::new() } else { [ns, b","].concat() };
-        let next = [b"42", &prefix[..], b"[\"moim:offset\",\"", offset, OFFSET_SUFFIX.as_bytes()].concat();
+        let next = [b"42", &prefix[..], b"[\"moim:offset\",\"", offset, EVENT_OFFSET_SUFFIX.as_bytes()].concat();
         if attachments == 0 {
             return Some(next);
         }
@@ -113,7 +114,7 @@ mod tests {
     use super::*;
 
     /// Writes packets to a client that has the offset `m1.a.1` in `/` and `/g`, and returns what follows each.
-    fn appended_packets(packets: &[&str]) -> Vec<Option<String>> {
+    fn appended_offset_packets(packets: &[&str]) -> Vec<Option<String>> {
         let offsets = OffsetTracker::default();
         offsets.set_initial("/", "m1.a.0");
         offsets.set_initial("/", "m1.a.1");
@@ -129,35 +130,41 @@ mod tests {
     fn an_event_that_ends_in_a_string_is_followed_by_the_offset() {
         let main = Some(r#"42["moim:offset","m1.a.1" ]"#.to_owned());
         let game = Some(r#"42/g,["moim:offset","m1.a.1" ]"#.to_owned());
-        assert_eq!(appended_packets(&[r#"42["hi","you"]"#, r#"42["hi"]"#, r#"42["hi","m1.a.7"]"#]), vec![main; 3]);
-        assert_eq!(appended_packets(&[r#"42/g,["hi","\" ]"]"#]), std::slice::from_ref(&game));
-        assert_eq!(appended_packets(&[r#"452-/g,["hi",{},{},"you"]"#, "b1", "b2", "b3"]), [None, None, game, None]);
+        assert_eq!(
+            appended_offset_packets(&[r#"42["hi","you"]"#, r#"42["hi"]"#, r#"42["hi","m1.a.7"]"#]),
+            vec![main; 3]
+        );
+        assert_eq!(appended_offset_packets(&[r#"42/g,["hi","\" ]"]"#]), std::slice::from_ref(&game));
+        assert_eq!(
+            appended_offset_packets(&[r#"452-/g,["hi",{},{},"you"]"#, "b1", "b2", "b3"]),
+            [None, None, game, None]
+        );
     }
 
     #[test]
     fn the_offset_is_that_of_the_last_event_of_the_log() {
         let log = [r#"42["message",{"a":"b"},"m1.a.2" ]"#, r#"42["message",{},"m1.abc.3" ]"#];
-        let followed = appended_packets(&[log[0], r#"42["hi"]"#, log[1], r#"42["hi"]"#]);
+        let followed = appended_offset_packets(&[log[0], r#"42["hi"]"#, log[1], r#"42["hi"]"#]);
         let offset = |text| Some(format!(r#"42["moim:offset","{text}" ]"#));
         assert_eq!(followed, [None, offset("m1.a.2"), None, offset("m1.abc.3")]);
     }
 
     #[test]
     fn a_null_is_appended_only_after_a_string() {
-        assert_eq!(append_null(r#"["hello","you"]"#).unwrap(), r#"["hello","you",null]"#);
-        assert_eq!(append_null(r#"["hello"]"#).unwrap(), r#"["hello",null]"#, "the name counts too");
+        assert_eq!(append_null_argument(r#"["hello","you"]"#).unwrap(), r#"["hello","you",null]"#);
+        assert_eq!(append_null_argument(r#"["hello"]"#).unwrap(), r#"["hello",null]"#, "the name counts too");
         for other in [r#"["hello",1]"#, r#"["hello",["you"]]"#, r#"["hello",{"to":"you"}]"#, r#"["hello",null]"#] {
-            assert_eq!(append_null(other), None, "{other}");
+            assert_eq!(append_null_argument(other), None, "{other}");
         }
     }
 
     #[test]
-    fn other_packets_are_left_alone() {
+    fn offset_tracker_leaves_other_packets_alone() {
         let ack = [r#"43["you"]"#, r#"421["hi","you"]"#, r#"42/g,1["hi","you"]"#];
         let no_string = [r#"42["hi",1]"#, r#"42["hi",["you"]]"#, r#"42["hi",{"to":"you"}]"#, "2", "40", ""];
         let no_recovery = [r#"42/other,["hi"]"#, r#"451-/other,["hi","you"]"#, "b1"];
         for packet in [&ack[..], &no_string, &no_recovery].concat() {
-            assert_eq!(appended_packets(&[packet]), [None], "{packet}");
+            assert_eq!(appended_offset_packets(&[packet]), [None], "{packet}");
         }
     }
 }

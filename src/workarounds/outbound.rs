@@ -24,10 +24,10 @@ use crate::packet::{
 
 /// Number of pending substitutions at which the transport is cut. Each CONNECT in progress needs one, and no ordinary client has
 /// as many namespaces.
-pub const SUBSTITUTIONS_MAX: usize = 1024;
+pub const PENDING_SUBSTITUTIONS_MAX: usize = 1024;
 
 /// A pending replacement of one Engine.IO packet by another. It is used once.
-pub enum Substitution {
+pub enum PacketSubstitution {
     /// The packet `from` becomes `to`. An empty `to` removes it from a WebSocket.
     Exact { from: Vec<u8>, to: Vec<u8> },
     /// The OPEN packet, whose bytes are not known in advance, gets this `maxPayload`.
@@ -36,7 +36,7 @@ pub enum Substitution {
     DropOpen,
 }
 
-impl Substitution {
+impl PacketSubstitution {
     fn apply(&self, packet: &[u8]) -> Option<Vec<u8>> {
         match self {
             Self::Exact { from, to } => (from == packet).then(|| to.clone()),
@@ -49,7 +49,7 @@ impl Substitution {
 /// The pending edits of one client's packets.
 #[derive(Default)]
 pub struct OutboundEditor {
-    substitutions: Mutex<Vec<Substitution>>,
+    substitutions: Mutex<Vec<PacketSubstitution>>,
     pub(crate) connects: ConnectTracker,
     pub(crate) offsets: OffsetTracker,
     pub(crate) bursts: BurstQueue,
@@ -57,26 +57,26 @@ pub struct OutboundEditor {
 
 impl OutboundEditor {
     /// Adds a substitution. Must be called before its packet can be written. Returns false if too many are pending.
-    pub fn substitute(&self, substitution: Substitution) -> bool {
+    pub fn add_substitution(&self, substitution: PacketSubstitution) -> bool {
         let mut substitutions = self.substitutions.lock();
-        if substitutions.len() < SUBSTITUTIONS_MAX {
+        if substitutions.len() < PENDING_SUBSTITUTIONS_MAX {
             substitutions.push(substitution);
         }
-        substitutions.len() < SUBSTITUTIONS_MAX
+        substitutions.len() < PENDING_SUBSTITUTIONS_MAX
     }
 
     /// True if a substitution is pending, or a CONNECT has no reply yet.
-    pub fn is_pending(&self) -> bool {
+    pub fn has_pending_edits(&self) -> bool {
         !self.substitutions.lock().is_empty() || self.connects.has_pending_connect()
     }
 
     /// Returns the WebSocket frames to write instead of `frames`. `None` if nothing changes. `wake` is called if
-    /// [`is_pending`](Self::is_pending) may have changed.
+    /// [`has_pending_edits`](Self::has_pending_edits) may have changed.
     pub fn edit_frames(&self, frames: &[u8], wake: impl Fn()) -> Option<Vec<u8>> {
-        let wake = self.is_pending().then_some(&wake);
-        frame::edit(frames, |packet| match packet {
+        let wake = self.has_pending_edits().then_some(&wake);
+        frame::edit_framed_packets(frames, |packet| match packet {
             FramedPacket::Text(CLOSE_PACKET) => Some(PacketEdit::Replace(Vec::new())),
-            FramedPacket::Text(text) if let Some(number) = burst::parse_placeholder(text) => {
+            FramedPacket::Text(text) if let Some(number) = burst::parse_burst_placeholder(text) => {
                 Some(self.expand_burst(number))
             }
             packet => self.edit(packet, wake),
@@ -84,9 +84,9 @@ impl OutboundEditor {
     }
 
     /// The same as [`edit_frames`](Self::edit_frames), for the body of a poll's response.
-    pub fn edit_body(&self, body: &[u8], wake: impl Fn()) -> Option<Vec<u8>> {
-        let wake = self.is_pending().then_some(&wake);
-        polling_body::edit(body, |packet| self.edit(packet, wake))
+    pub fn edit_polling_body(&self, body: &[u8], wake: impl Fn()) -> Option<Vec<u8>> {
+        let wake = self.has_pending_edits().then_some(&wake);
+        polling_body::edit_body_packets(body, |packet| self.edit(packet, wake))
     }
 
     /// Edits one packet. `wake` is `None` if nothing is pending.
@@ -94,7 +94,7 @@ impl OutboundEditor {
         let FramedPacket::Text(packet) = packet else {
             return self.offsets.record_attachment().map(PacketEdit::Append);
         };
-        match wake.and_then(|wake| self.take_substitute(packet, wake)) {
+        match wake.and_then(|wake| self.take_replacement(packet, wake)) {
             Some(replacement) => Some(PacketEdit::Replace(replacement)),
             None => self.offsets.record_packet(packet).map(PacketEdit::Append),
         }
@@ -102,13 +102,13 @@ impl OutboundEditor {
 
     fn expand_burst(&self, number: u64) -> PacketEdit {
         let Some(burst) = self.bursts.remove(number) else { return PacketEdit::Replace(Vec::new()) };
-        if let Some(packet) = burst.last_offset() {
+        if let Some(packet) = burst.last_offset_packet() {
             self.offsets.record_packet(packet);
         }
         PacketEdit::ReplaceWithFrames(burst.frames)
     }
 
-    fn take_substitute(&self, packet: &[u8], wake: impl Fn()) -> Option<Vec<u8>> {
+    fn take_replacement(&self, packet: &[u8], wake: impl Fn()) -> Option<Vec<u8>> {
         self.connects.record_outbound(packet);
         let mut substitutions = self.substitutions.lock();
         let found = substitutions.iter().enumerate().find_map(|(n, each)| Some((n, each.apply(packet)?)));
@@ -121,10 +121,10 @@ impl OutboundEditor {
 
 /// Removes the close packet that socketioxide puts into the response to a poll. `None` if the body has no other packet.
 pub fn strip_close_packet(body: Bytes) -> Option<Bytes> {
-    if polling_body::packets(&body).all(|packet| packet != CLOSE_PACKET) {
+    if polling_body::body_packets(&body).all(|packet| packet != CLOSE_PACKET) {
         return Some(body);
     }
-    let others = polling_body::join(polling_body::packets(&body).filter(|packet| *packet != CLOSE_PACKET));
+    let others = polling_body::join_packets(polling_body::body_packets(&body).filter(|packet| *packet != CLOSE_PACKET));
     Some(others.into()).filter(|body: &Bytes| !body.is_empty())
 }
 

@@ -4,17 +4,20 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::packet::{frame::frame_bytes, head::NamespacePrefix};
+use crate::packet::{frame::unmasked_frame_bytes, head::NamespacePrefix};
 
 /// Size of an event with its attachments on a WebSocket.
-pub fn event_bytes(ns: &str, json: &str, attachments: Option<&VecDeque<Bytes>>) -> usize {
-    let Some(attachments) = attachments.filter(|all| !all.is_empty()) else { return packet_bytes(ns, 0, json.len()) };
+pub fn predict_event_wire_size(ns: &str, json: &str, attachments: Option<&VecDeque<Bytes>>) -> usize {
+    let Some(attachments) = attachments.filter(|all| !all.is_empty()) else {
+        return predict_packet_wire_size(ns, 0, json.len());
+    };
     // A binary event begins with `451-` instead of `42`.
     let digits = 1 + attachments.len().to_string().len();
-    packet_bytes(ns, digits, json.len()) + attachments.iter().map(|one| frame_bytes(one.len())).sum::<usize>()
+    predict_packet_wire_size(ns, digits, json.len())
+        + attachments.iter().map(|one| unmasked_frame_bytes(one.len())).sum::<usize>()
 }
 
 /// Size of a frame with `4`, packet type, namespace, ack id and data.
-pub fn packet_bytes(ns: &str, id_digits: usize, data: usize) -> usize {
-    frame_bytes(2 + NamespacePrefix(ns).len() + id_digits + data)
+pub fn predict_packet_wire_size(ns: &str, id_digits: usize, data: usize) -> usize {
+    unmasked_frame_bytes(2 + NamespacePrefix(ns).len() + id_digits + data)
 }

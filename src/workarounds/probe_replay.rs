@@ -11,21 +11,21 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// A WebSocket after the probe, for socketioxide, which handles the probe again: frames that were read are read once
 /// more, and the probe's response is not sent twice.
-pub struct ProbedWebSocket<I> {
+pub struct ProbeReplayingWebSocket<I> {
     io: I,
     received: Bytes,
     /// Number of written bytes that are still to be discarded, because they were sent already.
     bytes_to_skip: usize,
 }
 
-impl<I> ProbedWebSocket<I> {
+impl<I> ProbeReplayingWebSocket<I> {
     /// `received` are the frames that were read from `io`, and `sent` is the number of bytes that were written to it.
     pub fn new(io: I, received: Bytes, sent: usize) -> Self {
         Self { io, received, bytes_to_skip: sent }
     }
 }
 
-impl<I: AsyncRead + Unpin> AsyncRead for ProbedWebSocket<I> {
+impl<I: AsyncRead + Unpin> AsyncRead for ProbeReplayingWebSocket<I> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.received.has_remaining() {
             let length = self.received.len().min(buf.remaining());
@@ -36,7 +36,7 @@ impl<I: AsyncRead + Unpin> AsyncRead for ProbedWebSocket<I> {
     }
 }
 
-impl<I: AsyncWrite + Unpin> AsyncWrite for ProbedWebSocket<I> {
+impl<I: AsyncWrite + Unpin> AsyncWrite for ProbeReplayingWebSocket<I> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self.bytes_to_skip.min(bytes.len()) {
             0 => Pin::new(&mut self.io).poll_write(cx, bytes),

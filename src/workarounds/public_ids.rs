@@ -10,27 +10,27 @@ use socketioxide::{
 };
 
 /// Both directions of the mapping, and a value `T` for each socket.
-pub struct PublicIds<T>(Mutex<PublicIdMaps<T>>);
+pub struct PublicSidMap<T>(Mutex<PublicSidMapInner<T>>);
 
-struct PublicIdMaps<T> {
+struct PublicSidMapInner<T> {
     by_socket: HashMap<Sid, (Sid, T)>,
     by_public: HashMap<Sid, Sid>,
 }
 
 /// A socket's entry in the maps. The socket keeps it in its extensions, so the entry is removed when the socket is dropped.
-struct PublicIdGuard<T> {
+struct PublicSidGuard<T> {
     socket: Sid,
     public: Sid,
-    ids: Arc<PublicIds<T>>,
+    ids: Arc<PublicSidMap<T>>,
 }
 
-impl<T> Default for PublicIds<T> {
+impl<T> Default for PublicSidMap<T> {
     fn default() -> Self {
-        Self(Mutex::new(PublicIdMaps { by_socket: HashMap::new(), by_public: HashMap::new() }))
+        Self(Mutex::new(PublicSidMapInner { by_socket: HashMap::new(), by_public: HashMap::new() }))
     }
 }
 
-impl<T: Send + 'static> PublicIds<T> {
+impl<T: Send + 'static> PublicSidMap<T> {
     /// Gives a socket its public sid, and puts it into the room of that name. Two sockets have the same sid if a client
     /// reconnected before its old connection was found dead. The sid then maps to the newer socket.
     pub fn register<A: Adapter>(self: &Arc<Self>, socket: &Socket<A>, public: Sid, value: T) {
@@ -38,17 +38,17 @@ impl<T: Send + 'static> PublicIds<T> {
         maps.by_socket.insert(socket.id, (public, value));
         maps.by_public.insert(public, socket.id);
         drop(maps);
-        socket.extensions.insert(Arc::new(PublicIdGuard { socket: socket.id, public, ids: self.clone() }));
+        socket.extensions.insert(Arc::new(PublicSidGuard { socket: socket.id, public, ids: self.clone() }));
         socket.join(public);
     }
 
     /// The public sid of a registered socket.
     pub fn public_sid<A: Adapter>(socket: &Socket<A>) -> Option<Sid> {
-        socket.extensions.get::<Arc<PublicIdGuard<T>>>().map(|registration| registration.public)
+        socket.extensions.get::<Arc<PublicSidGuard<T>>>().map(|registration| registration.public)
     }
 
     /// socketioxide's id of the socket with this public sid.
-    pub fn socket_id(&self, public: Sid) -> Option<Sid> {
+    pub fn internal_socket_id(&self, public: Sid) -> Option<Sid> {
         self.0.lock().by_public.get(&public).copied()
     }
 
@@ -65,12 +65,12 @@ impl<T: Send + 'static> PublicIds<T> {
     }
 
     /// socketioxide's ids of all registered sockets.
-    pub fn socket_ids(&self) -> Vec<Sid> {
+    pub fn internal_socket_ids(&self) -> Vec<Sid> {
         self.0.lock().by_socket.keys().copied().collect()
     }
 }
 
-impl<T> Drop for PublicIdGuard<T> {
+impl<T> Drop for PublicSidGuard<T> {
     fn drop(&mut self) {
         let mut maps = self.ids.0.lock();
         // A client that leaves a namespace and returns on the same transport has the same socket id there, but another public sid.

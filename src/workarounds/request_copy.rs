@@ -5,7 +5,7 @@ use http::{HeaderValue, Uri, request::Parts};
 /// Copies the headers and the URI of a request into separate allocations. hyper provides them as slices of the
 /// connection's read buffer of 8 KiB, and socketioxide keeps the request that opened a session for as long as the
 /// session lasts.
-pub fn copy_out_of_buffer(parts: &mut Parts) {
+pub fn deep_copy_request_head(parts: &mut Parts) {
     for value in parts.headers.values_mut() {
         // The copy cannot fail, because the bytes come from a valid header value.
         let Ok(copy) = HeaderValue::from_bytes(value.as_bytes()) else { continue };
@@ -32,7 +32,7 @@ mod tests {
         request.headers_mut().insert("x-name", HeaderValue::from_maybe_shared(value).unwrap());
         let (mut parts, ()) = request.into_parts();
         assert!(!buffer.is_unique());
-        copy_out_of_buffer(&mut parts);
+        deep_copy_request_head(&mut parts);
         assert!(buffer.is_unique());
         assert_eq!(parts.uri, "/socket.io/?EIO=4&transport=websocket");
         assert_eq!(parts.headers["x-name"], "moim");

@@ -15,15 +15,15 @@ use tower::Service;
 use crate::packet::{SOCKET_IO_PATH, head::NamespacePrefix, polling_body::CLOSE_PACKET};
 
 /// URI under which socketioxide knows a session. `transport` is `polling` or `websocket`.
-pub fn session_uri(transport: &str, sid: Sid) -> Uri {
+pub fn engineio_session_uri(transport: &str, sid: Sid) -> Uri {
     let uri = format!("{SOCKET_IO_PATH}/?EIO=4&transport={transport}&sid={sid}");
     uri.try_into().expect("letters, digits and what is allowed between them")
 }
 
 /// Builds a poll or a post of a session.
-pub fn polling_request(method: Method, sid: Sid, body: Bytes) -> Request<Full<Bytes>> {
+pub fn synthetic_polling_request(method: Method, sid: Sid, body: Bytes) -> Request<Full<Bytes>> {
     let mut request = Request::new(Full::new(body));
-    (*request.method_mut(), *request.uri_mut()) = (method, session_uri("polling", sid));
+    (*request.method_mut(), *request.uri_mut()) = (method, engineio_session_uri("polling", sid));
     request
 }
 
@@ -33,11 +33,15 @@ pub fn connect_packet(ns: &str) -> Vec<u8> {
 }
 
 /// Ends a session by posting its close packet. The call completes at once, because the whole body is there.
-pub fn close_session<S, B>(mut service: S, sid: Sid)
+pub fn post_close_packet<S, B>(mut service: S, sid: Sid)
 where
     S: Service<Request<Full<Bytes>>, Response = Response<B>, Error = Infallible>,
 {
-    if service.call(polling_request(Method::POST, sid, Bytes::from_static(CLOSE_PACKET))).now_or_never().is_none() {
+    if service
+        .call(synthetic_polling_request(Method::POST, sid, Bytes::from_static(CLOSE_PACKET)))
+        .now_or_never()
+        .is_none()
+    {
         tracing::error!("a closed session could not be removed at once. It ends when its next ping times out");
     }
 }
@@ -46,7 +50,7 @@ where
 ///
 /// # Errors
 /// If the session has ended.
-pub async fn send_request<S, B>(service: &mut S, request: Request<Full<Bytes>>) -> io::Result<Bytes>
+pub async fn send_to_socketioxide<S, B>(service: &mut S, request: Request<Full<Bytes>>) -> io::Result<Bytes>
 where
     S: Service<Request<Full<Bytes>>, Response = Response<B>, Error = Infallible>,
     B: http_body::Body<Data = Bytes>,

@@ -1,6 +1,6 @@
 //! Address of a client behind a balancer, from the `X-Forwarded-For` header or the PROXY protocol to the transport.
 
-use moim::client::{PortLimits, TrustedProxies};
+use moim::client::{ClientPortLimits, TrustedProxies};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -8,37 +8,37 @@ use tokio::{
 
 use crate::harness::client_port::*;
 
-const HANDSHAKE_PATH: &str = "/socket.io/?EIO=4&transport=polling";
-const CLIENT_ADDRESS: &str = "203.0.113.9:50123";
+const POLLING_HANDSHAKE_PATH: &str = "/socket.io/?EIO=4&transport=polling";
+const SAMPLE_CLIENT_ADDRESS: &str = "203.0.113.9:50123";
 
 /// Starts a node that trusts balancers on this machine.
-async fn start_node(speaks_proxy: bool) -> ClientPortNode {
+async fn start_node_behind_balancer(speaks_proxy: bool) -> ClientPortFixture {
     let proxies = TrustedProxies::new(&["127.0.0.0/8".parse().unwrap()], "x-forwarded-for", speaks_proxy).unwrap();
-    ClientPortNode::start(PortLimits { proxies, ..PortLimits::default() }).await
+    ClientPortFixture::start(ClientPortLimits { proxies, ..ClientPortLimits::default() }).await
 }
 
 /// Sends a GET on a new connection that begins with `before`, and returns status and body.
-async fn get_with_prefix(node: &ClientPortNode, before: &[u8], path: &str, headers: &str) -> (u16, String) {
+async fn http_get_after_preamble(node: &ClientPortFixture, before: &[u8], path: &str, headers: &str) -> (u16, String) {
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
     let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n{headers}\r\n");
     tcp.write_all(&[before, request.as_bytes()].concat()).await.unwrap();
-    read_response(&mut tcp).await
+    read_http_response(&mut tcp).await
 }
 
 /// Returns the addresses of all clients, as the node has recorded them.
-fn client_addresses(node: &ClientPortNode) -> Vec<String> {
-    node.transports.all().iter().map(|transport| transport.peer().to_string()).collect()
+fn recorded_client_addresses(node: &ClientPortFixture) -> Vec<String> {
+    node.transports.all().iter().map(|transport| transport.client_address().to_string()).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_address_that_a_trusted_balancer_adds_is_the_clients() {
+async fn client_address_is_taken_from_a_trusted_balancer() {
     let header = "x-forwarded-for: 6.6.6.6, 203.0.113.9:50123\r\n";
-    let trusting = start_node(false).await;
-    assert_eq!(get_with_prefix(&trusting, b"", HANDSHAKE_PATH, header).await.0, 200);
-    assert_eq!(client_addresses(&trusting), [CLIENT_ADDRESS]);
-    let plain = ClientPortNode::start_default().await;
-    assert_eq!(get_with_prefix(&plain, b"", HANDSHAKE_PATH, header).await.0, 200);
-    assert!(client_addresses(&plain)[0].starts_with("127.0.0.1:"), "nobody is trusted unless named");
+    let trusting = start_node_behind_balancer(false).await;
+    assert_eq!(http_get_after_preamble(&trusting, b"", POLLING_HANDSHAKE_PATH, header).await.0, 200);
+    assert_eq!(recorded_client_addresses(&trusting), [SAMPLE_CLIENT_ADDRESS]);
+    let plain = ClientPortFixture::start_default().await;
+    assert_eq!(http_get_after_preamble(&plain, b"", POLLING_HANDSHAKE_PATH, header).await.0, 200);
+    assert!(recorded_client_addresses(&plain)[0].starts_with("127.0.0.1:"), "nobody is trusted unless named");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -47,23 +47,30 @@ async fn a_proxy_header_of_either_version_names_the_client() {
     let v2 =
         [b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c", &[203, 0, 113, 9, 127, 0, 0, 1, 0xc3, 0xcb, 0x0b, 0xb8][..]].concat();
     for header in [v1, v2] {
-        let node = start_node(true).await;
-        assert_eq!(get_with_prefix(&node, &header, HANDSHAKE_PATH, "x-forwarded-for: 6.6.6.6\r\n").await.0, 200);
-        assert_eq!(client_addresses(&node), [CLIENT_ADDRESS], "the client's own header is ignored");
+        let node = start_node_behind_balancer(true).await;
+        assert_eq!(
+            http_get_after_preamble(&node, &header, POLLING_HANDSHAKE_PATH, "x-forwarded-for: 6.6.6.6\r\n").await.0,
+            200
+        );
+        assert_eq!(recorded_client_addresses(&node), [SAMPLE_CLIENT_ADDRESS], "the client's own header is ignored");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_proxy_header_only_health_probes_are_served() {
-    let node = start_node(true).await;
+    let node = start_node_behind_balancer(true).await;
     let local = b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0";
     for before in [&b""[..], local, b"PROXY UNKNOWN\r\n"] {
-        assert_eq!(get_with_prefix(&node, before, "/readyz", "").await, (200, "ready".to_owned()), "{before:?}");
+        assert_eq!(
+            http_get_after_preamble(&node, before, "/readyz", "").await,
+            (200, "ready".to_owned()),
+            "{before:?}"
+        );
     }
-    let (status, why) = get_with_prefix(&node, b"", HANDSHAKE_PATH, "").await;
+    let (status, why) = http_get_after_preamble(&node, b"", POLLING_HANDSHAKE_PATH, "").await;
     assert!(status == 400 && why.contains("PROXY header"), "{status} {why}");
     assert_eq!(
-        get_with_prefix(&node, b"PROXY TCP4 nonsense\r\n", "/readyz", "").await.0,
+        http_get_after_preamble(&node, b"PROXY TCP4 nonsense\r\n", "/readyz", "").await.0,
         0,
         "closed without a response"
     );
@@ -82,11 +89,13 @@ async fn without_a_proxy_header_only_health_probes_are_served() {
 #[tokio::test(flavor = "multi_thread")]
 async fn proxy_header_from_an_untrusted_peer_is_rejected() {
     let proxies = TrustedProxies::new(&["192.0.2.0/24".parse().unwrap()], "x-forwarded-for", true).unwrap();
-    let node = ClientPortNode::start(PortLimits { proxies, ..PortLimits::default() }).await;
+    let node = ClientPortFixture::start(ClientPortLimits { proxies, ..ClientPortLimits::default() }).await;
     assert_eq!(
-        get_with_prefix(&node, b"PROXY TCP4 203.0.113.9 127.0.0.1 50123 3000\r\n", HANDSHAKE_PATH, "").await.0,
+        http_get_after_preamble(&node, b"PROXY TCP4 203.0.113.9 127.0.0.1 50123 3000\r\n", POLLING_HANDSHAKE_PATH, "")
+            .await
+            .0,
         400
     );
-    assert_eq!(get_with_prefix(&node, b"", HANDSHAKE_PATH, "").await.0, 200);
-    assert!(client_addresses(&node)[0].starts_with("127.0.0.1:"));
+    assert_eq!(http_get_after_preamble(&node, b"", POLLING_HANDSHAKE_PATH, "").await.0, 200);
+    assert!(recorded_client_addresses(&node)[0].starts_with("127.0.0.1:"));
 }

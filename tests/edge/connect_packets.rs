@@ -14,8 +14,8 @@ type WebSocket = WebSocketStream<TcpStream>;
 
 /// Starts a node with three namespaces: `/` accepts a CONNECT at once, `/slow` when the semaphore has a permit, and
 /// `/never` refuses the auth `{"n":1}`.
-async fn start_node() -> (ClientPortNode, Arc<Semaphore>) {
-    let node = ClientPortNode::start_default().await;
+async fn start_three_namespace_node() -> (ClientPortFixture, Arc<Semaphore>) {
+    let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
     let gate = Arc::new(Semaphore::new(0));
     let opens = gate.clone();
@@ -34,14 +34,14 @@ async fn start_node() -> (ClientPortNode, Arc<Semaphore>) {
 }
 
 /// Asserts that the next packets begin with these prefixes, in this order.
-async fn expect_packets(ws: &mut WebSocket, starts: &[&str]) {
+async fn expect_packet_prefixes(ws: &mut WebSocket, starts: &[&str]) {
     for start in starts {
-        let packet = next_text(ws).await.unwrap_or_else(|| panic!("closed before {start}"));
+        let packet = next_websocket_text(ws).await.unwrap_or_else(|| panic!("closed before {start}"));
         assert!(packet.starts_with(start), "{packet} for {start}");
     }
 }
 
-async fn send_all(ws: &mut WebSocket, packets: &[&str]) {
+async fn send_packets(ws: &mut WebSocket, packets: &[&str]) {
     for packet in packets {
         send_packet(ws, packet).await;
     }
@@ -49,7 +49,7 @@ async fn send_all(ws: &mut WebSocket, packets: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_connect_that_would_be_ignored_closes_the_websocket() {
-    let (node, _gate) = start_node().await;
+    let (node, _gate) = start_three_namespace_node().await;
     for (first, second) in [
         ("40", "40"),
         ("40", "40/,{}"),
@@ -57,108 +57,108 @@ async fn a_second_connect_that_would_be_ignored_closes_the_websocket() {
         ("40/never,{\"n\":2}", "40/never,{\"n\":3}"),
     ] {
         let mut ws = node.open_websocket().await;
-        send_all(&mut ws, &[first]).await;
-        expect_packets(&mut ws, &["40", "42"]).await;
-        send_all(&mut ws, &[second]).await;
-        assert_eq!(next_text(&mut ws).await, None, "{first} {second}");
+        send_packets(&mut ws, &[first]).await;
+        expect_packet_prefixes(&mut ws, &["40", "42"]).await;
+        send_packets(&mut ws, &[second]).await;
+        assert_eq!(next_websocket_text(&mut ws).await, None, "{first} {second}");
     }
     // The first CONNECT has no reply yet, and the second has other credentials.
     let mut ws = node.open_websocket().await;
-    send_all(&mut ws, &["40/slow,{\"n\":1}", "40/slow,{\"n\":2}"]).await;
-    assert_eq!(next_text(&mut ws).await, None);
+    send_packets(&mut ws, &["40/slow,{\"n\":1}", "40/slow,{\"n\":2}"]).await;
+    assert_eq!(next_websocket_text(&mut ws).await, None);
     wait_until("no transport is left", || node.transports.is_empty()).await;
 }
 
 /// rust_socketio sends an event this early when a program emits right after `connect()`.
 #[tokio::test(flavor = "multi_thread")]
 async fn events_right_behind_a_connect_wait_for_its_reply() {
-    let (node, gate) = start_node().await;
+    let (node, gate) = start_three_namespace_node().await;
     let mut ws = node.open_websocket().await;
-    send_all(&mut ws, &["40/slow,{}", "42/slow,[\"hey\",1]", "42/slow,[\"hey\",2]"]).await;
+    send_packets(&mut ws, &["40/slow,{}", "42/slow,[\"hey\",1]", "42/slow,[\"hey\",2]"]).await;
     tokio::time::sleep(Duration::from_millis(50)).await;
     gate.add_permits(1);
     let mut seen = Vec::new();
     for _ in 0..4 {
-        seen.push(next_text(&mut ws).await.expect("it stays connected"));
+        seen.push(next_websocket_text(&mut ws).await.expect("it stays connected"));
     }
     assert!(seen[0].starts_with("40/slow,{"), "{seen:?}");
     // socketioxide runs the handlers concurrently.
     assert!((1..=2).all(|n| seen.contains(&format!("42/slow,[\"heard\",{n}]"))), "{seen:?}");
     // The transport can end while events are pending. That must not hang anything.
     let mut ws = node.open_websocket().await;
-    send_all(&mut ws, &["40/slow,{}", "42/slow,[\"hey\",1]"]).await;
+    send_packets(&mut ws, &["40/slow,{}", "42/slow,[\"hey\",1]"]).await;
     wait_until("it is there", || node.transports.len() == 2).await;
     node.transports.all().iter().for_each(|transport| transport.cut());
-    assert_eq!(next_text(&mut ws).await, None);
+    assert_eq!(next_websocket_text(&mut ws).await, None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn duplicate_connect_gets_one_reply() {
-    let (node, gate) = start_node().await;
+    let (node, gate) = start_three_namespace_node().await;
     let mut ws = node.open_websocket().await;
-    send_all(&mut ws, &["40/slow,{\"n\":1}", "40/slow,{\"n\":1}", "40/never,{\"n\":2}"]).await;
-    expect_packets(&mut ws, &["40/never,{", "42/never,"]).await;
+    send_packets(&mut ws, &["40/slow,{\"n\":1}", "40/slow,{\"n\":1}", "40/never,{\"n\":2}"]).await;
+    expect_packet_prefixes(&mut ws, &["40/never,{", "42/never,"]).await;
     gate.add_permits(2);
-    expect_packets(&mut ws, &["40/slow,{", "42/slow,"]).await;
+    expect_packet_prefixes(&mut ws, &["40/slow,{", "42/slow,"]).await;
     tokio::time::sleep(Duration::from_millis(50)).await;
-    send_all(&mut ws, &["40"]).await;
-    expect_packets(&mut ws, &["40{", "42["]).await;
+    send_packets(&mut ws, &["40"]).await;
+    expect_packet_prefixes(&mut ws, &["40{", "42["]).await;
     assert_eq!(gate.available_permits(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connect_may_be_repeated_after_a_leave_or_refusal() {
-    let (node, _gate) = start_node().await;
+    let (node, _gate) = start_three_namespace_node().await;
     let mut ws = node.open_websocket().await;
     for _ in 0..3 {
-        send_all(&mut ws, &["40"]).await;
-        expect_packets(&mut ws, &["40{", "42["]).await;
-        send_all(&mut ws, &["41", "40/never,{\"n\":1}"]).await;
-        expect_packets(&mut ws, &["44/never,"]).await;
-        send_all(&mut ws, &["40/nowhere,"]).await;
-        expect_packets(&mut ws, &["44/nowhere,"]).await;
-        send_all(&mut ws, &["40/never,{\"n\":2}"]).await;
-        expect_packets(&mut ws, &["40/never,{", "42/never,"]).await;
-        send_all(&mut ws, &["41/never,"]).await;
+        send_packets(&mut ws, &["40"]).await;
+        expect_packet_prefixes(&mut ws, &["40{", "42["]).await;
+        send_packets(&mut ws, &["41", "40/never,{\"n\":1}"]).await;
+        expect_packet_prefixes(&mut ws, &["44/never,"]).await;
+        send_packets(&mut ws, &["40/nowhere,"]).await;
+        expect_packet_prefixes(&mut ws, &["44/nowhere,"]).await;
+        send_packets(&mut ws, &["40/never,{\"n\":2}"]).await;
+        expect_packet_prefixes(&mut ws, &["40/never,{", "42/never,"]).await;
+        send_packets(&mut ws, &["41/never,"]).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ignored_connect_in_any_post_closes_the_polling_session() {
-    let (node, _gate) = start_node().await;
+    let (node, _gate) = start_three_namespace_node().await;
     let unknown = (400, UNKNOWN_SID_BODY.to_owned());
-    let path = node.open_polling().await;
+    let path = node.open_polling_session().await;
     node.post(&path, "40\x1e40/slow,{\"n\":1}\x1e40/slow,{\"n\":1}\x1e40/nowhere,").await;
     poll_for_packet(&node, &path, "42").await;
     node.post(&path, "41\x1e40\x1e40/nowhere,").await;
     poll_for_packet(&node, &path, "42").await;
     node.post(&path, "41").await;
     for body in ["40\x1e40/,", "42[1]\x1e40/slow,{\"n\":1}\x1e40/slow,{\"n\":2}"] {
-        let path = node.open_polling().await;
+        let path = node.open_polling_session().await;
         assert_eq!(node.request("POST", &path, body).await, unknown, "{body}");
         assert_eq!(node.get(&path).await, unknown);
     }
-    let path = node.open_polling().await;
+    let path = node.open_polling_session().await;
     node.post(&path, "40").await;
     poll_for_packet(&node, &path, "42").await;
-    let mut poll = node.send_request("GET", &path, "").await;
+    let mut poll = node.start_request("GET", &path, "").await;
     assert_eq!(node.request("POST", &path, "40").await, unknown);
-    assert_eq!(read_response(&mut poll).await, unknown, "and so is the poll that waits");
+    assert_eq!(read_http_response(&mut poll).await, unknown, "and so is the poll that waits");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connects_sent_by_post_are_remembered_after_the_upgrade() {
-    let (node, _gate) = start_node().await;
-    let path = node.open_polling().await;
+    let (node, _gate) = start_three_namespace_node().await;
+    let path = node.open_polling_session().await;
     node.post(&path, "40\x1e40/never,{\"n\":2}").await;
     poll_for_packet(&node, &path, "42").await;
-    let mut ws = node.try_upgrade(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.unwrap();
-    send_all(&mut ws, &["2probe"]).await;
-    while next_text(&mut ws).await.unwrap() != "3probe" {}
+    let mut ws = node.try_open_websocket(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.unwrap();
+    send_packets(&mut ws, &["2probe"]).await;
+    while next_websocket_text(&mut ws).await.unwrap() != "3probe" {}
     // All packets arrive at once. Those after the upgrade packet are handled from their first byte.
-    send_all(&mut ws, &["5", "41/never,", "40/never,{\"n\":2}"]).await;
-    while !next_text(&mut ws).await.unwrap().starts_with("40/never,") {}
-    send_all(&mut ws, &["40"]).await;
-    while next_text(&mut ws).await.is_some() {}
+    send_packets(&mut ws, &["5", "41/never,", "40/never,{\"n\":2}"]).await;
+    while !next_websocket_text(&mut ws).await.unwrap().starts_with("40/never,") {}
+    send_packets(&mut ws, &["40"]).await;
+    while next_websocket_text(&mut ws).await.is_some() {}
     wait_until("no transport is left", || node.transports.is_empty()).await;
 }

@@ -6,10 +6,10 @@ use std::{
 };
 
 use moim::{
-    client::{PortLimits, polling_id},
+    client::{ClientPortLimits, polling_id},
     limits::capacity::ConnectionCapacity,
-    socketio::{Ack, EncodedEvent, OutletError, SocketOutlet, SocketRef, service},
-    workarounds::outbound::{SUBSTITUTIONS_MAX, Substitution},
+    socketio::{AckHandle, EncodedEvent, OutletError, SocketOutlet, SocketRef, service},
+    workarounds::outbound::{PENDING_SUBSTITUTIONS_MAX, PacketSubstitution},
 };
 use moim_raft::command::Sid;
 use serde_json::value::RawValue;
@@ -26,7 +26,7 @@ use crate::harness::client_port::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connect_reply_is_replaced_in_each_namespace() {
-    let node = ClientPortNode::start_default().await;
+    let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
     node.add_namespace("/group-chat");
     let mut ws = node.open_websocket().await;
@@ -34,7 +34,7 @@ async fn connect_reply_is_replaced_in_each_namespace() {
     send_packet(&mut ws, "40/group-chat,").await;
     let mut seen = Vec::new();
     for _ in 0..4 {
-        seen.push(next_text(&mut ws).await.unwrap());
+        seen.push(next_websocket_text(&mut ws).await.unwrap());
     }
     assert_both_namespaces_connected(seen);
     assert_eq!(node.transports.len(), 1, "one transport, however many namespaces");
@@ -42,26 +42,29 @@ async fn connect_reply_is_replaced_in_each_namespace() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cut_in_middleware_closes_the_transport_without_connect_error() {
-    let node = ClientPortNode::start_default().await;
+    let node = ClientPortFixture::start_default().await;
     let middleware = async |socket: SocketRef| {
         tokio::time::sleep(Duration::from_millis(20)).await;
-        service::transport_of(&socket).unwrap().cut();
+        service::transport_of_socket(&socket).unwrap().cut();
         Err::<(), _>("no quorum")
     };
     node.io.ns("/", (async || ()).with(middleware));
     for _ in 0..20 {
         let mut ws = node.open_websocket().await;
         send_packet(&mut ws, "40").await;
-        assert_eq!(next_text(&mut ws).await, None);
+        assert_eq!(next_websocket_text(&mut ws).await, None);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn header_timeout_closes_slow_and_silent_connections() {
-    let node =
-        ClientPortNode::start(PortLimits { header_timeout: Duration::from_millis(300), ..PortLimits::default() }).await;
+    let node = ClientPortFixture::start(ClientPortLimits {
+        header_timeout: Duration::from_millis(300),
+        ..ClientPortLimits::default()
+    })
+    .await;
     let mut silent = TcpStream::connect(&node.address).await.unwrap();
-    read_response(&mut silent).await;
+    read_http_response(&mut silent).await;
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
     let (mut reads, mut writes) = tcp.split();
     let trickle = async {
@@ -73,23 +76,23 @@ async fn header_timeout_closes_slow_and_silent_connections() {
     let mut seen = Vec::new();
     tokio::select! {
         _ = trickle => {}
-        end = timeout(WAIT_TIMEOUT, reads.read_to_end(&mut seen)) => { end.expect("closed").ok(); }
+        end = timeout(TEST_WAIT_TIMEOUT, reads.read_to_end(&mut seen)) => { end.expect("closed").ok(); }
     }
     assert!(!String::from_utf8_lossy(&seen).contains("200"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn too_many_headers_are_refused() {
-    let node = ClientPortNode::start_default().await;
+    let node = ClientPortFixture::start_default().await;
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
     let many: String = (0..100).map(|n| format!("h{n}: 1\r\n")).collect();
     tcp.write_all(format!("GET /livez HTTP/1.1\r\n{many}\r\n").as_bytes()).await.unwrap();
-    assert_eq!(read_response(&mut tcp).await.0, 431);
+    assert_eq!(read_http_response(&mut tcp).await.0, 431);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn drain_rejects_new_handshakes_and_keeps_sessions() {
-    let node = ClientPortNode::start_default().await;
+    let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
     node.add_namespace("/group-chat");
     let mut ws = node.open_websocket().await;
@@ -101,7 +104,7 @@ async fn drain_rejects_new_handshakes_and_keeps_sessions() {
     // other refusal.
     let mut rejected = node.open_websocket().await;
     send_packet(&mut rejected, "40").await;
-    match next_message(&mut rejected).await {
+    match next_non_ping_message(&mut rejected).await {
         Some(Ok(Message::Close(Some(frame)))) => assert_eq!(u16::from(frame.code), 1012),
         other => panic!("{other:?}"),
     }
@@ -114,8 +117,8 @@ async fn drain_rejects_new_handshakes_and_keeps_sessions() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn first_offered_subprotocol_is_selected() {
-    let node = ClientPortNode::start_default().await;
-    let path = node.open_polling().await;
+    let node = ClientPortFixture::start_default().await;
+    let path = node.open_polling_session().await;
     for query in ["", &path.replace("/socket.io/?EIO=4&transport=polling", "")] {
         let url = format!("ws://{}/socket.io/?EIO=4&transport=websocket{query}", node.address);
         let mut request = url.into_client_request().unwrap();
@@ -128,7 +131,7 @@ async fn first_offered_subprotocol_is_selected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn health_probes_respond_with_one_word() {
-    let node = ClientPortNode::start_default().await;
+    let node = ClientPortFixture::start_default().await;
     assert_eq!(node.get("/livez").await, (200, "live".to_owned()));
     assert_eq!(node.get("/readyz").await, (200, "ready".to_owned()));
     node.ready.store(false, SeqCst);
@@ -138,14 +141,14 @@ async fn health_probes_respond_with_one_word() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unknown_transports_and_sids_get_socket_io_errors() {
-    let node = ClientPortNode::start_default().await;
+    let node = ClientPortFixture::start_default().await;
     let unknown = (400, r#"{"code":0,"message":"Transport unknown"}"#.to_owned());
     assert_eq!(node.get("/socket.io/?EIO=4&transport=webtransport").await, unknown);
     assert_eq!(node.get("/socket.io/").await, unknown);
     let old = (400, r#"{"code":5,"message":"Unsupported protocol version"}"#.to_owned());
     assert_eq!(node.get("/socket.io/?EIO=3&transport=polling").await, old);
-    let stale = polling_id::encode(NODE_ID, "AAAAAAAAAAAAAAHs".parse().unwrap());
-    let elsewhere = polling_id::encode(NODE_ID + 1, "AAAAAAAAAAAAAAHs".parse().unwrap());
+    let stale = polling_id::encode_polling_id(TEST_NODE_ID, "AAAAAAAAAAAAAAHs".parse().unwrap());
+    let elsewhere = polling_id::encode_polling_id(TEST_NODE_ID + 1, "AAAAAAAAAAAAAAHs".parse().unwrap());
     for sid in ["AAAAAAAAAAAAAAHs", "x", "", &stale, &elsewhere] {
         let response = node.get(&format!("/socket.io/?EIO=4&transport=polling&sid={sid}")).await;
         assert_eq!(response, (400, UNKNOWN_SID_BODY.to_owned()), "{sid}");
@@ -158,9 +161,9 @@ async fn unknown_transports_and_sids_get_socket_io_errors() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connection_over_capacity_is_rejected_until_a_slot_is_free() {
-    let node = ClientPortNode::start(PortLimits {
+    let node = ClientPortFixture::start(ClientPortLimits {
         capacity: ConnectionCapacity::new(2, Default::default()),
-        ..PortLimits::default()
+        ..ClientPortLimits::default()
     })
     .await;
     let ws = node.open_websocket().await;
@@ -169,30 +172,30 @@ async fn connection_over_capacity_is_rejected_until_a_slot_is_free() {
     assert_eq!(node.get("/livez").await, (200, "live".to_owned()), "a supervisor would restart it");
     drop(ws);
     let again = async {
-        while node.try_upgrade("").await.is_err() {
+        while node.try_open_websocket("").await.is_err() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(WAIT_TIMEOUT, again).await.expect("a closed WebSocket frees its slot");
+    timeout(TEST_WAIT_TIMEOUT, again).await.expect("a closed WebSocket frees its slot");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn serve_returns_when_all_connections_are_closed() {
-    let node = ClientPortNode::start_default().await;
+    let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
     let mut ws = node.open_websocket().await;
     send_packet(&mut ws, "40").await;
     let _idle = TcpStream::connect(&node.address).await.unwrap();
     wait_until("adopted", || node.transports.len() == 1).await;
     node.shutdown.cancel();
-    timeout(WAIT_TIMEOUT, node.server_task).await.expect("in time").unwrap();
+    timeout(TEST_WAIT_TIMEOUT, node.server_task).await.expect("in time").unwrap();
     assert!(node.transports.is_empty());
-    while next_text(&mut ws).await.is_some() {}
+    while next_websocket_text(&mut ws).await.is_some() {}
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_thousand_connects_leak_no_transport() {
-    let node = ClientPortNode::start_default().await;
+    let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
     for _ in 0..20 {
         let mut batch = Vec::new();
@@ -200,7 +203,7 @@ async fn a_thousand_connects_leak_no_transport() {
             let mut ws = node.open_websocket().await;
             send_packet(&mut ws, "40").await;
             if n % 2 == 0 {
-                next_text(&mut ws).await.unwrap();
+                next_websocket_text(&mut ws).await.unwrap();
             }
             batch.push(ws);
         }
@@ -215,35 +218,35 @@ async fn a_thousand_connects_leak_no_transport() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_websocket_is_detected_from_its_stream() {
-    let node = ClientPortNode::start_default().await;
+    let node = ClientPortFixture::start_default().await;
     let (transports, mut seen) = mpsc::unbounded_channel();
     node.io.ns("/", async move |socket: SocketRef| {
-        transports.send((socket.id, service::transport_of(&socket).unwrap())).ok();
+        transports.send((socket.id, service::transport_of_socket(&socket).unwrap())).ok();
     });
     let mut ws = node.open_websocket().await;
     send_packet(&mut ws, "40").await;
-    let (sid, transport) = timeout(WAIT_TIMEOUT, seen.recv()).await.unwrap().unwrap();
+    let (sid, transport) = timeout(TEST_WAIT_TIMEOUT, seen.recv()).await.unwrap().unwrap();
     assert!(transport.is_websocket());
-    assert_eq!(transport.peer(), ws.get_ref().local_addr().unwrap());
+    assert_eq!(transport.client_address(), ws.get_ref().local_addr().unwrap());
     // A session that began as a WebSocket cannot be polled or upgraded, whatever id a client makes up for it.
-    for id in [sid.to_string(), polling_id::encode(NODE_ID, sid)] {
+    for id in [sid.to_string(), polling_id::encode_polling_id(TEST_NODE_ID, sid)] {
         let again = node.get(&format!("/socket.io/?EIO=4&transport=polling&sid={id}")).await;
         assert_eq!(again, (400, UNKNOWN_SID_BODY.to_owned()));
     }
     ws.close(None).await.unwrap();
-    timeout(WAIT_TIMEOUT, transport.closed()).await.expect("in time");
+    timeout(TEST_WAIT_TIMEOUT, transport.closed()).await.expect("in time");
     assert!(node.transports.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn graceful_close_sends_queued_packets_then_code_1012() {
-    let node = ClientPortNode::start_default().await;
+    let node = ClientPortFixture::start_default().await;
     node.drain_on_connect();
     let mut ws = node.open_websocket().await;
     send_packet(&mut ws, "40").await;
-    assert!(next_text(&mut ws).await.unwrap().starts_with("40{"));
-    assert_eq!(next_text(&mut ws).await.unwrap(), r#"42["moim:drain",{"within":1}]"#);
-    match next_message(&mut ws).await {
+    assert!(next_websocket_text(&mut ws).await.unwrap().starts_with("40{"));
+    assert_eq!(next_websocket_text(&mut ws).await.unwrap(), r#"42["moim:drain",{"within":1}]"#);
+    match next_non_ping_message(&mut ws).await {
         Some(Ok(Message::Close(Some(frame)))) => assert_eq!(u16::from(frame.code), 1012),
         other => panic!("{other:?}"),
     }
@@ -251,7 +254,7 @@ async fn graceful_close_sends_queued_packets_then_code_1012() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn events_acks_and_volatiles_arrive_as_they_were_encoded_and_are_all_counted() {
-    let node = ClientPortNode::start_default().await;
+    let node = ClientPortFixture::start_default().await;
     let message = || {
         let args =
             [r#"{"text":[1,"é\u0000"]}"#, r#""m1.abcd.0""#].map(|arg| RawValue::from_string(arg.to_owned()).unwrap());
@@ -259,9 +262,9 @@ async fn events_acks_and_volatiles_arrive_as_they_were_encoded_and_are_all_count
     };
     let hub = node.hub.clone();
     node.io.ns("/group-chat", async move |socket: SocketRef| {
-        let transport = service::transport_of(&socket).unwrap();
+        let transport = service::transport_of_socket(&socket).unwrap();
         let outlet = Arc::new(SocketOutlet::new(&hub, socket.clone(), transport).unwrap());
-        socket.on("ask", async move |ack: Ack| {
+        socket.on("ask", async move |ack: AckHandle| {
             outlet.send_event(&message()).unwrap();
             outlet.send_ack(ack, &RawValue::from_string(r#"{"ok":true}"#.to_owned()).unwrap()).unwrap();
             // This would wait for ever if more bytes were counted than are written.
@@ -273,8 +276,11 @@ async fn events_acks_and_volatiles_arrive_as_they_were_encoded_and_are_all_count
     let mut ws = node.open_websocket().await;
     connect_until_ready(&mut ws, "/group-chat,").await;
     send_packet(&mut ws, r#"42/group-chat,1234["ask"]"#).await;
-    let (event, ack, volatile) =
-        (next_text(&mut ws).await.unwrap(), next_text(&mut ws).await.unwrap(), next_text(&mut ws).await.unwrap());
+    let (event, ack, volatile) = (
+        next_websocket_text(&mut ws).await.unwrap(),
+        next_websocket_text(&mut ws).await.unwrap(),
+        next_websocket_text(&mut ws).await.unwrap(),
+    );
     assert_eq!(event, r#"42/group-chat,["mess\"age",{"text":[1,"é\u0000"]},"m1.abcd.0"]"#);
     assert_eq!(ack, r#"43/group-chat,1234[{"ok":true}]"#);
     assert_eq!(volatile, r#"42/group-chat,["typing",{}]"#);
@@ -283,7 +289,7 @@ async fn events_acks_and_volatiles_arrive_as_they_were_encoded_and_are_all_count
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_delivered_after_a_queue_overflow() {
-    let node = ClientPortNode::start_default().await;
+    let node = ClientPortFixture::start_default().await;
     let (done, mut result) = mpsc::unbounded_channel();
     let (gone, mut ended) = mpsc::unbounded_channel();
     let hub = node.hub.clone();
@@ -292,10 +298,10 @@ async fn nothing_is_delivered_after_a_queue_overflow() {
         socket.on_disconnect(async move || {
             gone.send(()).ok();
         });
-        let transport = service::transport_of(&socket).unwrap();
+        let transport = service::transport_of_socket(&socket).unwrap();
         let outlet = Arc::new(SocketOutlet::new(&hub, socket.clone(), transport).unwrap().with_limit(200_000));
         let done = done.clone();
-        socket.on("go", async move |ack: Ack| {
+        socket.on("go", async move |ack: AckHandle| {
             let filler = "x".repeat(10_000);
             let (mut sent, mut stuck) = (0, false);
             let why = loop {
@@ -314,7 +320,7 @@ async fn nothing_is_delivered_after_a_queue_overflow() {
             assert_eq!(outlet.send_event(&small), Err(why));
             assert_eq!(outlet.send_ack(ack, &RawValue::from_string("true".to_owned()).unwrap()), Err(why));
             outlet.send_volatile(&small);
-            done.send((sent, why, outlet.error())).ok();
+            done.send((sent, why, outlet.close_reason())).ok();
         });
         socket.emit("ready", &1).ok();
     });
@@ -322,14 +328,14 @@ async fn nothing_is_delivered_after_a_queue_overflow() {
     connect_until_ready(&mut ws, "").await;
     send_packet(&mut ws, r#"421["go"]"#).await;
     // The client reads nothing until the server has stopped sending because the queue is full.
-    let (sent, why, lost) = timeout(WAIT_TIMEOUT, result.recv()).await.unwrap().unwrap();
+    let (sent, why, lost) = timeout(TEST_WAIT_TIMEOUT, result.recv()).await.unwrap().unwrap();
     assert_eq!((why, lost), (OutletError::Full, Some(OutletError::Full)));
-    timeout(WAIT_TIMEOUT, ended.recv())
+    timeout(TEST_WAIT_TIMEOUT, ended.recv())
         .await
         .expect("socketioxide disconnects it, though its writer was stuck")
         .unwrap();
     let mut next = 0;
-    while let Some(packet) = next_text(&mut ws).await {
+    while let Some(packet) = next_websocket_text(&mut ws).await {
         assert!(packet.starts_with(&format!(r#"42["message",{{"n":{next},"#)), "{}", &packet[..packet.len().min(40)]);
         next += 1;
     }
@@ -340,7 +346,7 @@ async fn nothing_is_delivered_after_a_queue_overflow() {
 /// that was created last.
 #[tokio::test(flavor = "multi_thread")]
 async fn recreating_a_namespace_disconnects_its_clients() {
-    let node = ClientPortNode::start_default().await;
+    let node = ClientPortFixture::start_default().await;
     let (requests, mut pending) = mpsc::unbounded_channel();
     let make = || {
         let (hub, requests) = (node.hub.clone(), requests.clone());
@@ -348,7 +354,7 @@ async fn recreating_a_namespace_disconnects_its_clients() {
             let (admit, admitted) = oneshot::channel();
             requests.send(admit).ok();
             admitted.await.ok();
-            let transport = service::transport_of(&socket).unwrap();
+            let transport = service::transport_of_socket(&socket).unwrap();
             match hub.name(&socket, &Sid::parse(socket.id.as_str()).unwrap(), &transport) {
                 true => Ok(()),
                 false => Err("nobody would hear it"),
@@ -362,24 +368,24 @@ async fn recreating_a_namespace_disconnects_its_clients() {
     make();
     let (mut inside, mut coming) = (node.open_websocket().await, node.open_websocket().await);
     send_packet(&mut inside, "40/t/1,").await;
-    timeout(WAIT_TIMEOUT, pending.recv()).await.unwrap().unwrap().send(()).unwrap();
-    assert!(next_text(&mut inside).await.unwrap().starts_with("40/t/1,{"));
-    assert_eq!(next_text(&mut inside).await.unwrap(), r#"42/t/1,["ready",1]"#);
+    timeout(TEST_WAIT_TIMEOUT, pending.recv()).await.unwrap().unwrap().send(()).unwrap();
+    assert!(next_websocket_text(&mut inside).await.unwrap().starts_with("40/t/1,{"));
+    assert_eq!(next_websocket_text(&mut inside).await.unwrap(), r#"42/t/1,["ready",1]"#);
     send_packet(&mut coming, "40/t/1,").await;
-    let still_pending = timeout(WAIT_TIMEOUT, pending.recv()).await.unwrap().unwrap();
+    let still_pending = timeout(TEST_WAIT_TIMEOUT, pending.recv()).await.unwrap().unwrap();
     make();
-    assert_eq!(next_text(&mut inside).await, None, "cut, so that it comes back");
+    assert_eq!(next_websocket_text(&mut inside).await, None, "cut, so that it comes back");
     still_pending.send(()).unwrap();
-    assert_eq!(next_text(&mut coming).await.unwrap(), r#"44/t/1,{"message":"nobody would hear it"}"#);
+    assert_eq!(next_websocket_text(&mut coming).await.unwrap(), r#"44/t/1,{"message":"nobody would hear it"}"#);
     let mut again = node.open_websocket().await;
     send_packet(&mut again, "40/t/1,").await;
-    timeout(WAIT_TIMEOUT, pending.recv()).await.unwrap().unwrap().send(()).unwrap();
-    assert!(next_text(&mut again).await.unwrap().starts_with("40/t/1,{"));
+    timeout(TEST_WAIT_TIMEOUT, pending.recv()).await.unwrap().unwrap().send(()).unwrap();
+    assert!(next_websocket_text(&mut again).await.unwrap().starts_with("40/t/1,{"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leaving_one_namespace_ends_its_outlet_and_not_the_connection() {
-    let node = ClientPortNode::start_default().await;
+async fn leaving_one_namespace_keeps_the_connection_open() {
+    let node = ClientPortFixture::start_default().await;
     let (outlets, mut made) = mpsc::unbounded_channel();
     let (left, mut gone) = mpsc::unbounded_channel();
     for path in ["/", "/group-chat"] {
@@ -390,39 +396,42 @@ async fn leaving_one_namespace_ends_its_outlet_and_not_the_connection() {
             socket.on_disconnect(async move || {
                 left.send(()).ok();
             });
-            let transport = service::transport_of(&socket).unwrap();
+            let transport = service::transport_of_socket(&socket).unwrap();
             outlets.send(SocketOutlet::new(&hub, socket, transport).unwrap()).ok();
         });
     }
     let mut ws = node.open_websocket().await;
     send_packet(&mut ws, "40").await;
-    let stays = timeout(WAIT_TIMEOUT, made.recv()).await.unwrap().unwrap();
+    let stays = timeout(TEST_WAIT_TIMEOUT, made.recv()).await.unwrap().unwrap();
     send_packet(&mut ws, "40/group-chat,").await;
-    let leaves = timeout(WAIT_TIMEOUT, made.recv()).await.unwrap().unwrap();
+    let leaves = timeout(TEST_WAIT_TIMEOUT, made.recv()).await.unwrap().unwrap();
     send_packet(&mut ws, "41/group-chat,").await;
-    timeout(WAIT_TIMEOUT, gone.recv()).await.unwrap().unwrap();
+    timeout(TEST_WAIT_TIMEOUT, gone.recv()).await.unwrap().unwrap();
     let event = EncodedEvent::from_json("message", "1".to_owned()).unwrap();
     assert_eq!(leaves.send_event(&event), Err(OutletError::Closed));
-    assert_eq!(leaves.error(), Some(OutletError::Closed));
+    assert_eq!(leaves.close_reason(), Some(OutletError::Closed));
     assert_eq!(leaves.transport().queued_bytes(), 0, "nobody waits for bytes that were not written");
     stays.send_event(&event).unwrap();
-    assert!(next_text(&mut ws).await.unwrap().starts_with("40{"));
-    assert!(next_text(&mut ws).await.unwrap().starts_with("40/group-chat,{"));
-    assert_eq!(next_text(&mut ws).await.unwrap(), r#"42["message",1]"#);
+    assert!(next_websocket_text(&mut ws).await.unwrap().starts_with("40{"));
+    assert!(next_websocket_text(&mut ws).await.unwrap().starts_with("40/group-chat,{"));
+    assert_eq!(next_websocket_text(&mut ws).await.unwrap(), r#"42["message",1]"#);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn too_many_pending_substitutions_cut_the_connection() {
-    let node = ClientPortNode::start_default().await;
+    let node = ClientPortFixture::start_default().await;
     node.io.ns("/", async |socket: SocketRef| {
-        let transport = service::transport_of(&socket).unwrap();
-        for n in 0..SUBSTITUTIONS_MAX {
+        let transport = service::transport_of_socket(&socket).unwrap();
+        for n in 0..PENDING_SUBSTITUTIONS_MAX {
             assert!(!transport.is_closed());
-            transport.substitute(Substitution::Exact { from: format!("never {n}").into_bytes(), to: Vec::new() });
+            transport.substitute_outbound_packet(PacketSubstitution::Exact {
+                from: format!("never {n}").into_bytes(),
+                to: Vec::new(),
+            });
         }
         assert!(transport.is_closed());
     });
     let mut ws = node.open_websocket().await;
     send_packet(&mut ws, "40").await;
-    while next_text(&mut ws).await.is_some() {}
+    while next_websocket_text(&mut ws).await.is_some() {}
 }

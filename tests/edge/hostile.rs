@@ -5,7 +5,7 @@ use std::{collections::HashSet, time::Duration};
 
 use futures_util::SinkExt;
 use moim::{
-    client::PortLimits,
+    client::ClientPortLimits,
     socketio::{AckSender, SocketRef, service},
 };
 use tokio::{
@@ -21,15 +21,15 @@ use crate::harness::{binary::rerun_in_subprocess, client_port::*};
 const MEMORY_GROWTH_MAX: usize = 24 << 20;
 
 /// A server, and a client on it that takes no part in the hostile input.
-struct ServerWithWitness {
-    node: ClientPortNode,
+struct ServerWithBystander {
+    node: ClientPortFixture,
     witness: WebSocketStream<TcpStream>,
     last_ack_id: u64,
 }
 
-impl ServerWithWitness {
-    async fn start(limits: PortLimits, settings: service::SocketIoSettings) -> Self {
-        let node = ClientPortNode::with_settings(limits, settings).await;
+impl ServerWithBystander {
+    async fn start(limits: ClientPortLimits, settings: service::SocketIoSettings) -> Self {
+        let node = ClientPortFixture::with_settings(limits, settings).await;
         node.io.ns("/", async |socket: SocketRef| {
             socket.on("echo", async |ack: AckSender| _ = ack.send("still here"));
             socket.emit("ready", &1).ok();
@@ -41,20 +41,20 @@ impl ServerWithWitness {
 
     /// Runs a group twice, and checks the other client and the memory. Only growth during the second run counts,
     /// because the process keeps memory that was freed after the first.
-    async fn assert_survives(&mut self, group: &str, attempts: impl AsyncFn(&ClientPortNode)) {
-        self.run_and_check_witness(group, &attempts).await;
+    async fn assert_survives_input(&mut self, group: &str, attempts: impl AsyncFn(&ClientPortFixture)) {
+        self.run_and_check_bystander(group, &attempts).await;
         let before = resident_bytes();
-        self.run_and_check_witness(group, &attempts).await;
+        self.run_and_check_bystander(group, &attempts).await;
         let grown = resident_bytes().saturating_sub(before);
         assert!(grown < MEMORY_GROWTH_MAX, "{group}: {} MiB more", grown >> 20);
     }
 
-    async fn run_and_check_witness(&mut self, group: &str, attempts: impl AsyncFn(&ClientPortNode)) {
+    async fn run_and_check_bystander(&mut self, group: &str, attempts: impl AsyncFn(&ClientPortFixture)) {
         attempts(&self.node).await;
         self.last_ack_id += 1;
         send_packet(&mut self.witness, &format!("42{}[\"echo\"]", self.last_ack_id)).await;
         // The first packet must be this ack. Any other one would mean that the hostile input reached this client.
-        let response = next_text(&mut self.witness).await;
+        let response = next_websocket_text(&mut self.witness).await;
         let expected = format!("43{}[\"still here\"]", self.last_ack_id);
         assert_eq!(response, Some(expected), "{group}: the other client");
         wait_until("only the other client is left", || self.node.transports.len() == 1).await;
@@ -70,7 +70,7 @@ fn resident_bytes() -> usize {
 
 /// Sends packets on a new connection. Returns true if the connection still works afterwards: a bad packet is ignored,
 /// or ends its own connection and no other.
-async fn connection_survives(node: &ClientPortNode, packets: impl IntoIterator<Item = Message>) -> bool {
+async fn connection_survives_packets(node: &ClientPortFixture, packets: impl IntoIterator<Item = Message>) -> bool {
     let mut ws = node.open_websocket().await;
     connect_until_ready(&mut ws, "").await;
     for packet in packets {
@@ -82,7 +82,7 @@ async fn connection_survives(node: &ClientPortNode, packets: impl IntoIterator<I
         return false;
     }
     loop {
-        match next_text(&mut ws).await {
+        match next_websocket_text(&mut ws).await {
             Some(response) if response.starts_with("437") => return true,
             Some(_) => {}
             None => return false,
@@ -92,26 +92,26 @@ async fn connection_survives(node: &ClientPortNode, packets: impl IntoIterator<I
 
 /// Sends a packet on a new connection. Returns true if the server closes the connection. The client sends nothing after
 /// the packet, because the server may respond to later packets before the close takes effect.
-async fn packet_closes_connection(node: &ClientPortNode, packet: &str) -> bool {
+async fn packet_closes_connection(node: &ClientPortFixture, packet: &str) -> bool {
     let mut ws = node.open_websocket().await;
     connect_until_ready(&mut ws, "").await;
     send_packet(&mut ws, packet).await;
-    timeout(WAIT_TIMEOUT, async { while next_text(&mut ws).await.is_some() {} }).await.is_ok()
+    timeout(TEST_WAIT_TIMEOUT, async { while next_websocket_text(&mut ws).await.is_some() {} }).await.is_ok()
 }
 
 /// Makes a client's WebSocket frame, with a mask of zeros.
-fn client_frame(head: u8, payload: &[u8]) -> Vec<u8> {
+fn masked_websocket_frame(head: u8, payload: &[u8]) -> Vec<u8> {
     let length = u8::try_from(payload.len()).ok().filter(|length| *length < 126).expect("a short payload");
     [&[head, 0x80 | length, 0, 0, 0, 0], payload].concat()
 }
 
 /// Sends bytes on a new connection. Reads until the server closes it, or has responded and waits for more.
-async fn send_raw(node: &ClientPortNode, bytes: &[u8]) -> String {
+async fn exchange_tcp_bytes(node: &ClientPortFixture, bytes: &[u8]) -> String {
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
     // The server may close the connection before it has read everything.
     tcp.write_all(bytes).await.ok();
     let mut response = vec![0; 4096];
-    let read = timeout(WAIT_TIMEOUT, tcp.read(&mut response)).await.expect("a response or a close");
+    let read = timeout(TEST_WAIT_TIMEOUT, tcp.read(&mut response)).await.expect("a response or a close");
     String::from_utf8_lossy(&response[..read.unwrap_or(0)]).into_owned()
 }
 
@@ -120,11 +120,13 @@ async fn nobody_else_notices_what_one_client_sends() {
     if rerun_in_subprocess("hostile::nobody_else_notices_what_one_client_sends") {
         return;
     }
-    let mut server = ServerWithWitness::start(PortLimits::default(), long_ping_timeout()).await;
-    server.assert_survives("a first client", async |node| assert!(connection_survives(node, []).await)).await;
+    let mut server = ServerWithBystander::start(ClientPortLimits::default(), long_ping_timeout_settings()).await;
+    server
+        .assert_survives_input("a first client", async |node| assert!(connection_survives_packets(node, []).await))
+        .await;
 
     server
-        .assert_survives("packets of the wrong form", async |node| {
+        .assert_survives_input("packets of the wrong form", async |node| {
             let deep = format!("42[\"a\",{}1{}]", "[".repeat(100_000), "]".repeat(100_000));
             let packets = [
                 "",
@@ -162,13 +164,13 @@ async fn nobody_else_notices_what_one_client_sends() {
                 &deep,
             ];
             for packet in packets {
-                connection_survives(node, [Message::text(packet)]).await;
+                connection_survives_packets(node, [Message::text(packet)]).await;
             }
         })
         .await;
 
     server
-        .assert_survives("names of events that mean something elsewhere", async |node| {
+        .assert_survives_input("names of events that mean something elsewhere", async |node| {
             let long = "x".repeat(10_000);
             let names = [
                 "error",
@@ -183,17 +185,17 @@ async fn nobody_else_notices_what_one_client_sends() {
             ];
             for name in names {
                 let event = format!("42[\"{name}\",{{\"__proto__\":{{\"a\":1}}}}]");
-                assert!(connection_survives(node, [Message::text(event)]).await, "{name}");
+                assert!(connection_survives_packets(node, [Message::text(event)]).await, "{name}");
             }
         })
         .await;
 
     server
-        .assert_survives("attachments that are declared and do not come", async |node| {
+        .assert_survives_input("attachments that are declared and do not come", async |node| {
             let event = |declared: &str| format!("45{declared}-[\"a\",{{\"_placeholder\":true,\"num\":0}}]");
             assert!(packet_closes_connection(node, &event("17")).await);
             for declared in ["1000000", "99999999999999999999", "-1", "1.5"] {
-                connection_survives(node, [Message::text(event(declared))]).await;
+                connection_survives_packets(node, [Message::text(event(declared))]).await;
             }
             for packets in [
                 vec![Message::text("451-[\"a\",{\"_placeholder\":true,\"num\":9}]"), Message::binary(vec![0; 9])],
@@ -201,41 +203,41 @@ async fn nobody_else_notices_what_one_client_sends() {
                 vec![Message::binary(vec![0; 9])],
                 vec![Message::text("452-[\"a\"]"), Message::binary(vec![0; 9]), Message::text("42[\"a\"]")],
             ] {
-                connection_survives(node, packets).await;
+                connection_survives_packets(node, packets).await;
             }
         })
         .await;
 
     server
-        .assert_survives("frames that no library writes", async |node| {
+        .assert_survives_input("frames that no library writes", async |node| {
             let endless = [&[0x81, 0xff][..], &[0x7f; 8], &[0; 4]].concat();
             for bytes in [
-                client_frame(0xc1, b"42[\"a\"]"),
-                client_frame(0x83, b"x"),
-                client_frame(0x80, b"a continuation of nothing"),
-                client_frame(0x09, b"a ping in two parts"),
-                client_frame(0x88, b"x"),
-                client_frame(0x81, &[0xff, 0xfe]),
+                masked_websocket_frame(0xc1, b"42[\"a\"]"),
+                masked_websocket_frame(0x83, b"x"),
+                masked_websocket_frame(0x80, b"a continuation of nothing"),
+                masked_websocket_frame(0x09, b"a ping in two parts"),
+                masked_websocket_frame(0x88, b"x"),
+                masked_websocket_frame(0x81, &[0xff, 0xfe]),
                 vec![0x81, 0x01, b'2'],
                 endless,
             ] {
                 let mut ws = node.open_websocket().await;
                 connect_until_ready(&mut ws, "").await;
                 ws.get_mut().write_all(&bytes).await.unwrap();
-                while next_text(&mut ws).await.is_some() {}
+                while next_websocket_text(&mut ws).await.is_some() {}
             }
             // This is one message in a hundred thousand frames.
             let mut ws = node.open_websocket().await;
             connect_until_ready(&mut ws, "").await;
-            let parts = client_frame(0x00, b"x").repeat(100_000);
-            for bytes in [client_frame(0x01, b"42[\"a\",\""), parts, client_frame(0x80, b"\"]")] {
+            let parts = masked_websocket_frame(0x00, b"x").repeat(100_000);
+            for bytes in [masked_websocket_frame(0x01, b"42[\"a\",\""), parts, masked_websocket_frame(0x80, b"\"]")] {
                 ws.get_mut().write_all(&bytes).await.ok();
             }
         })
         .await;
 
     server
-        .assert_survives("malformed requests", async |node| {
+        .assert_survives_input("malformed requests", async |node| {
             let open = "GET /socket.io/?EIO=4&transport=polling HTTP/1.1\r\nhost: x\r\n";
             let post = "POST /socket.io/?EIO=4&transport=polling&sid=x HTTP/1.1\r\nhost: x\r\n";
             for (bytes, status) in [
@@ -248,7 +250,7 @@ async fn nobody_else_notices_what_one_client_sends() {
                 ("GET /socket.io/?EIO=4&transport=polling\r\n\r\n".to_owned(), "400"),
                 ("\0\0\0\0\r\n\r\n".to_owned(), "400"),
             ] {
-                let response = send_raw(node, bytes.as_bytes()).await;
+                let response = exchange_tcp_bytes(node, bytes.as_bytes()).await;
                 let short: String = bytes.chars().take(120).collect();
                 assert!(
                     response.is_empty() || response.starts_with(&format!("HTTP/1.1 {status}")),
@@ -259,10 +261,10 @@ async fn nobody_else_notices_what_one_client_sends() {
         .await;
 
     server
-        .assert_survives("malformed posts", async |node| {
+        .assert_survives_input("malformed posts", async |node| {
             let many = vec!["42[\"a\"]"; 50_000].join("\x1e");
             for body in ["", "\x1e", "\x1e\x1e\x1e", "b", "b!!!!", "bAAA", "x", "4", "42[", "45999999-[\"a\"]", &many] {
-                let path = node.open_polling().await;
+                let path = node.open_polling_session().await;
                 node.post(&path, "40").await;
                 poll_for_packet(node, &path, "42").await;
                 let (status, _) = node.request("POST", &path, body).await;
@@ -275,8 +277,8 @@ async fn nobody_else_notices_what_one_client_sends() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn compression_is_never_negotiated() {
-    let node = ClientPortNode::start_default().await;
-    let response = send_raw(
+    let node = ClientPortFixture::start_default().await;
+    let response = exchange_tcp_bytes(
         &node,
         b"GET /socket.io/?EIO=4&transport=websocket HTTP/1.1\r\nhost: x\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
           sec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
@@ -292,11 +294,12 @@ async fn clients_that_open_and_leave_or_say_little_keep_nothing_and_nobody_out()
     if rerun_in_subprocess("hostile::clients_that_open_and_leave_or_say_little_keep_nothing_and_nobody_out") {
         return;
     }
-    let settings = service::SocketIoSettings { connect_timeout: Duration::from_secs(1), ..long_ping_timeout() };
-    let limits = PortLimits { header_timeout: Duration::from_secs(1), ..Default::default() };
-    let mut server = ServerWithWitness::start(limits, settings).await;
+    let settings =
+        service::SocketIoSettings { connect_timeout: Duration::from_secs(1), ..long_ping_timeout_settings() };
+    let limits = ClientPortLimits { header_timeout: Duration::from_secs(1), ..Default::default() };
+    let mut server = ServerWithBystander::start(limits, settings).await;
     server
-        .assert_survives("sessions that are opened and left", async |node| {
+        .assert_survives_input("sessions that are opened and left", async |node| {
             let mut ids = HashSet::new();
             for _ in 0..1_000 {
                 let (status, open) = node.get("/socket.io/?EIO=4&transport=polling").await;
@@ -307,7 +310,7 @@ async fn clients_that_open_and_leave_or_say_little_keep_nothing_and_nobody_out()
         })
         .await;
     server
-        .assert_survives("connections that send one byte at a time", async |node| {
+        .assert_survives_input("connections that send one byte at a time", async |node| {
             let mut slow = Vec::new();
             for _ in 0..200 {
                 slow.push(TcpStream::connect(&node.address).await.unwrap());
@@ -316,10 +319,13 @@ async fn clients_that_open_and_leave_or_say_little_keep_nothing_and_nobody_out()
                 for tcp in &mut slow {
                     tcp.write_all(&[*byte]).await.ok();
                 }
-                assert!(connection_survives(node, []).await, "another client is served while these are not done");
+                assert!(
+                    connection_survives_packets(node, []).await,
+                    "another client is served while these are not done"
+                );
             }
             for mut tcp in slow {
-                let end = timeout(WAIT_TIMEOUT, tcp.read(&mut [0])).await.expect("closed in time");
+                let end = timeout(TEST_WAIT_TIMEOUT, tcp.read(&mut [0])).await.expect("closed in time");
                 assert!(matches!(end, Ok(0) | Err(_)), "{end:?}");
             }
         })

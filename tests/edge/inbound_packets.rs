@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use futures_util::{SinkExt, StreamExt};
 use moim::{
-    client::PortLimits,
+    client::ClientPortLimits,
     socketio::{AckSender, SocketRef, service},
-    workarounds::event_name::strip_name_mark,
+    workarounds::event_name::strip_event_name_mark,
 };
 use serde_json::Value;
 use socketioxide::{extract::Data, handler::Value as Arguments};
@@ -17,16 +17,16 @@ use tokio_tungstenite::{WebSocketStream, tungstenite::Message};
 use crate::harness::client_port::*;
 
 /// A connected client, over one of the two transports.
-enum TransportClient<'a> {
+enum WebSocketOrPollingClient<'a> {
     WebSocket(Box<WebSocketStream<TcpStream>>),
-    Polling(&'a ClientPortNode, String),
+    Polling(&'a ClientPortFixture, String),
 }
 
-impl<'a> TransportClient<'a> {
-    async fn connect_both(node: &'a ClientPortNode) -> [Self; 2] {
+impl<'a> WebSocketOrPollingClient<'a> {
+    async fn connect_on_each_transport(node: &'a ClientPortFixture) -> [Self; 2] {
         let mut ws = node.open_websocket().await;
         connect_until_ready(&mut ws, "").await;
-        let path = node.open_polling().await;
+        let path = node.open_polling_session().await;
         node.post(&path, "40").await;
         poll_for_packet(node, &path, "42").await;
         [Self::WebSocket(Box::new(ws)), Self::Polling(node, path)]
@@ -40,7 +40,7 @@ impl<'a> TransportClient<'a> {
                     ws.send(packet.clone()).await.unwrap();
                 }
                 loop {
-                    let packet = next_text(ws).await.expect("the connection stays");
+                    let packet = next_websocket_text(ws).await.expect("the connection stays");
                     if packet.starts_with(start) {
                         return packet;
                     }
@@ -60,15 +60,15 @@ impl<'a> TransportClient<'a> {
 }
 
 /// Starts a node that acks each event with the name of the handler that got it and the arguments that it read.
-async fn start_acking_node() -> ClientPortNode {
-    let node = ClientPortNode::start_default().await;
+async fn start_acking_node() -> ClientPortFixture {
+    let node = ClientPortFixture::start_default().await;
     node.io.ns("/", async |socket: SocketRef| {
         for name in ["반응", "7"] {
             socket.on(name, async move |ack: AckSender, Data::<Value>(data)| _ = ack.send(&(name, data)));
         }
         socket.on("파일", async |ack: AckSender| _ = ack.send("a file"));
-        socket.on_fallback(async |ack: AckSender, arguments: RawArguments| {
-            _ = ack.send(&("fallback", strip_name_mark(&arguments.0)))
+        socket.on_fallback(async |ack: AckSender, arguments: RawEventArguments| {
+            _ = ack.send(&("fallback", strip_event_name_mark(&arguments.0)))
         });
         socket.emit("ready", &1).ok();
     });
@@ -76,9 +76,9 @@ async fn start_acking_node() -> ClientPortNode {
 }
 
 /// An event's arguments as text.
-struct RawArguments(String);
+struct RawEventArguments(String);
 
-impl socketioxide::handler::FromMessageParts<moim::socketio::PeerAdapter> for RawArguments {
+impl socketioxide::handler::FromMessageParts<moim::socketio::PeerAdapter> for RawEventArguments {
     type Error = std::convert::Infallible;
 
     fn from_message_parts(
@@ -94,7 +94,7 @@ impl socketioxide::handler::FromMessageParts<moim::socketio::PeerAdapter> for Ra
 async fn an_event_gets_to_its_handler_whatever_its_name() {
     let node = start_acking_node().await;
     let fallback = |arguments: &str| format!(r#"["fallback",{}]"#, Value::from(arguments));
-    for mut client in TransportClient::connect_both(&node).await {
+    for mut client in WebSocketOrPollingClient::connect_on_each_transport(&node).await {
         for (event, expected) in [
             (r#"["반응",1]"#, r#"["반응",1]"#.to_owned()),
             (r#"["\ubc18\uc751",{"a":"\u00e9"}]"#, r#"["반응",{"a":"é"}]"#.to_owned()),
@@ -114,7 +114,7 @@ async fn an_event_gets_to_its_handler_whatever_its_name() {
     }
 }
 
-fn event_of_length(length: usize) -> String {
+fn event_packet_of_length(length: usize) -> String {
     format!(r#"421["{}"]"#, "x".repeat(length - 7))
 }
 
@@ -123,17 +123,19 @@ async fn oversized_packet_closes_the_websocket_with_code_1009() {
     let node = start_acking_node().await;
     let max_payload = service::SocketIoSettings::default().max_payload;
     assert_eq!(max_payload, 1_000_000);
-    let [mut client, _] = TransportClient::connect_both(&node).await;
-    assert!(client.send_and_await(&[Message::text(event_of_length(max_payload))], "431").await.len() > max_payload);
+    let [mut client, _] = WebSocketOrPollingClient::connect_on_each_transport(&node).await;
+    assert!(
+        client.send_and_await(&[Message::text(event_packet_of_length(max_payload))], "431").await.len() > max_payload
+    );
     let head = Message::text(r#"452-["file",{"_placeholder":true,"num":0},{"_placeholder":true,"num":1}]"#);
     let half = Message::binary(vec![0; max_payload / 2]);
-    for packets in [vec![Message::text(event_of_length(max_payload + 1))], vec![head, half.clone(), half]] {
+    for packets in [vec![Message::text(event_packet_of_length(max_payload + 1))], vec![head, half.clone(), half]] {
         let mut ws = node.open_websocket().await;
         connect_until_ready(&mut ws, "").await;
         for packet in packets {
             ws.send(packet).await.ok();
         }
-        match next_message(&mut ws).await {
+        match next_non_ping_message(&mut ws).await {
             Some(Ok(Message::Close(Some(frame)))) => assert_eq!(u16::from(frame.code), 1009),
             other => panic!("{other:?}"),
         }
@@ -147,12 +149,12 @@ async fn oversized_or_malformed_post_is_rejected_and_ends_the_session() {
     let max_payload = service::SocketIoSettings::default().max_payload;
     let too_long = r#"{"code":3,"message":"Payload too large: at most 1000000 bytes"}"#;
     for (post, expected) in [
-        (event_of_length(max_payload), (200, "ok")),
-        (event_of_length(max_payload + 1), (413, too_long)),
-        (event_of_length(max_payload * 5), (413, too_long)),
+        (event_packet_of_length(max_payload), (200, "ok")),
+        (event_packet_of_length(max_payload + 1), (413, too_long)),
+        (event_packet_of_length(max_payload * 5), (413, too_long)),
         ("rubbish".to_owned(), (400, "")),
     ] {
-        let path = node.open_polling().await;
+        let path = node.open_polling_session().await;
         node.post(&path, "40").await;
         poll_for_packet(&node, &path, "42").await;
         assert_eq!(node.request("POST", &path, &post).await, (expected.0, expected.1.to_owned()));
@@ -164,23 +166,23 @@ async fn oversized_or_malformed_post_is_rejected_and_ends_the_session() {
 #[tokio::test(flavor = "multi_thread")]
 async fn poll_gets_the_same_response_as_an_oversized_post() {
     let node = start_acking_node().await;
-    let too_long = event_of_length(service::SocketIoSettings::default().max_payload + 1);
+    let too_long = event_packet_of_length(service::SocketIoSettings::default().max_payload + 1);
     for poll_is_first in [true, false] {
-        let path = node.open_polling().await;
+        let path = node.open_polling_session().await;
         node.post(&path, "40").await;
         poll_for_packet(&node, &path, "42").await;
         let (mut poll, mut post);
         if poll_is_first {
-            poll = node.send_request("GET", &path, "").await;
-            wait_for_poll(&node).await;
-            post = node.send_request("POST", &path, &too_long).await;
+            poll = node.start_request("GET", &path, "").await;
+            wait_for_pending_poll(&node).await;
+            post = node.start_request("POST", &path, &too_long).await;
         } else {
-            post = node.send_request("POST", &path, &too_long).await;
-            poll = node.send_request("GET", &path, "").await;
+            post = node.start_request("POST", &path, &too_long).await;
+            poll = node.start_request("GET", &path, "").await;
         }
-        let refused = read_response(&mut post).await;
+        let refused = read_http_response(&mut post).await;
         assert_eq!(refused.0, 413);
-        assert_eq!(read_response(&mut poll).await, refused);
+        assert_eq!(read_http_response(&mut poll).await, refused);
     }
 }
 
@@ -196,7 +198,7 @@ async fn too_many_attachments_end_the_connection() {
             ws.send(message).await.ok();
         }
         let expected = (count == service::ATTACHMENTS_MAX).then_some(r#"437["a file"]"#);
-        assert_eq!(next_text(&mut ws).await.as_deref(), expected, "{count}");
+        assert_eq!(next_websocket_text(&mut ws).await.as_deref(), expected, "{count}");
     }
 }
 
@@ -209,7 +211,7 @@ async fn aborted_session_ends_without_a_close_packet() {
         connect_timeout: Duration::from_millis(700),
         ..Default::default()
     };
-    let node = ClientPortNode::with_settings(PortLimits::default(), settings).await;
+    let node = ClientPortFixture::with_settings(ClientPortLimits::default(), settings).await;
     node.add_namespace("/");
     // The reasons: no pong, no CONNECT in time, an event of a namespace that the session is not in, and an invalid
     // packet.
@@ -220,14 +222,14 @@ async fn aborted_session_ends_without_a_close_packet() {
             send_packet(&mut ws, packet).await;
         }
         let mut last = None;
-        while let Some(Ok(message)) = timeout(WAIT_TIMEOUT, ws.next()).await.expect("it ends") {
+        while let Some(Ok(message)) = timeout(TEST_WAIT_TIMEOUT, ws.next()).await.expect("it ends") {
             assert_ne!(message, Message::text("1"), "{packets:?}");
             last = Some(message);
         }
         assert!(matches!(last, Some(Message::Close(_))), "{packets:?}: {last:?}");
     }
     for packets in silent {
-        let path = node.open_polling().await;
+        let path = node.open_polling_session().await;
         let mut responses = Vec::new();
         for packet in packets {
             node.request("POST", &path, packet).await;

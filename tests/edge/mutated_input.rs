@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures_util::SinkExt;
 use http::{HeaderMap, HeaderValue};
 use moim::{
-    client::{PortLimits, TrustedProxies},
+    client::{ClientPortLimits, TrustedProxies},
     packet::{
         frame,
         frame::{FramedPacket, PacketEdit},
@@ -21,12 +21,12 @@ use tokio_tungstenite::tungstenite::Message;
 use crate::harness::client_port::*;
 
 /// Number of cases of each test that needs no server, unless `MOIM_TEST_SECONDS` sets a duration.
-const PARSER_CASE_COUNT: u64 = 2000;
+const PARSER_FUZZ_CASE_COUNT: u64 = 2000;
 /// The same for each test that sends its input to a server.
-const SERVER_CASE_COUNT: u64 = 50;
+const SERVER_FUZZ_CASE_COUNT: u64 = 50;
 
 /// Valid packets, as clients and servers write them.
-const VALID_PACKETS: [&str; 14] = [
+const VALID_PACKET_CORPUS: [&str; 14] = [
     "2",
     "3",
     "40",
@@ -43,7 +43,7 @@ const VALID_PACKETS: [&str; 14] = [
     "\x1e",
 ];
 /// Fragments of packets that have a meaning in the protocols.
-const PACKET_FRAGMENTS: [&str; 16] =
+const FUZZ_PACKET_FRAGMENTS: [&str; 16] =
     ["\"", "\\", "\\u", "[", "]", "{", "}", ",", "-", "/", "0", "9999999999", "4", "5", "\x1e", "\u{10ffff}"];
 
 /// Random number generator xorshift64*. The same seed gives the same numbers.
@@ -63,13 +63,15 @@ impl FuzzRng {
 
     /// Returns a packet with some characters removed and some fragments inserted at random positions.
     fn mutated_packet(&mut self) -> String {
-        let mut characters: Vec<char> = VALID_PACKETS[self.below(VALID_PACKETS.len())].chars().collect();
+        let mut characters: Vec<char> = VALID_PACKET_CORPUS[self.below(VALID_PACKET_CORPUS.len())].chars().collect();
         for _ in 0..self.below(4) {
             let (at, other) = (self.below(characters.len()), self.below(characters.len()));
             match self.below(3) {
                 0 => _ = characters.drain(at.min(other)..at.max(other)),
                 _ => {
-                    _ = characters.splice(at..at, PACKET_FRAGMENTS[self.below(PACKET_FRAGMENTS.len())].chars()).count()
+                    _ = characters
+                        .splice(at..at, FUZZ_PACKET_FRAGMENTS[self.below(FUZZ_PACKET_FRAGMENTS.len())].chars())
+                        .count()
                 }
             }
         }
@@ -86,10 +88,10 @@ fn fuzz_seeds(default_count: u64) -> impl Iterator<Item = u64> {
 
 #[test]
 fn rewriting_any_packet_preserves_the_framing() {
-    for seed in fuzz_seeds(PARSER_CASE_COUNT) {
+    for seed in fuzz_seeds(PARSER_FUZZ_CASE_COUNT) {
         let mut random = FuzzRng::new(seed);
         let packet = random.mutated_packet();
-        event_name::strip_name_mark(&packet);
+        event_name::strip_event_name_mark(&packet);
         event_name::plan_name_rewrite(packet.as_bytes());
         let (old, new) = (packet.as_bytes(), b"40{\"sid\":\"ours\"}");
         let edit = |found: FramedPacket<'_>| match found {
@@ -99,16 +101,20 @@ fn rewriting_any_packet_preserves_the_framing() {
         // The frames around the replaced one must stay as they are.
         let written = [frame::text_frame(b"before"), frame::text_frame(old), frame::text_frame(b"after")].concat();
         let expected = [frame::text_frame(b"before"), frame::text_frame(new), frame::text_frame(b"after")].concat();
-        assert_eq!(frame::edit(&written, edit), Some(expected), "seed {seed}: {packet:?}");
+        assert_eq!(frame::edit_framed_packets(&written, edit), Some(expected), "seed {seed}: {packet:?}");
         // Bytes that are not frames may stay or be replaced, but must not cause a panic.
         let cut = &written[random.below(written.len())..];
-        frame::edit(cut, edit);
-        let body = [VALID_PACKETS[2], &packet, VALID_PACKETS[6]].join("\x1e");
-        assert_eq!(polling_body::packets(body.as_bytes()).count(), 3 + packet.matches('\x1e').count(), "seed {seed}");
-        polling_body::edit(body.as_bytes(), edit);
-        event_name::rewrite_body(body.clone().into());
+        frame::edit_framed_packets(cut, edit);
+        let body = [VALID_PACKET_CORPUS[2], &packet, VALID_PACKET_CORPUS[6]].join("\x1e");
+        assert_eq!(
+            polling_body::body_packets(body.as_bytes()).count(),
+            3 + packet.matches('\x1e').count(),
+            "seed {seed}"
+        );
+        polling_body::edit_body_packets(body.as_bytes(), edit);
+        event_name::rewrite_event_names_in_post(body.clone().into());
         moim::workarounds::outbound::strip_close_packet(body.clone().into());
-        let (first, rest) = polling_body::split(body.clone().into(), 1 + random.below(4));
+        let (first, rest) = polling_body::split_body_after_packets(body.clone().into(), 1 + random.below(4));
         let joined = if rest.is_empty() { first.to_vec() } else { [&first[..], b"\x1e", &rest[..]].concat() };
         assert_eq!(String::from_utf8_lossy(&joined), body, "seed {seed}");
     }
@@ -116,7 +122,7 @@ fn rewriting_any_packet_preserves_the_framing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn server_survives_mutated_packets() {
-    let node = ClientPortNode::with_settings(PortLimits::default(), long_ping_timeout()).await;
+    let node = ClientPortFixture::with_settings(ClientPortLimits::default(), long_ping_timeout_settings()).await;
     for ns in ["/", "/chat"] {
         node.io.ns(ns, async |socket: SocketRef| {
             socket.on("echo", async |ack: AckSender| _ = ack.send("here"));
@@ -125,7 +131,7 @@ async fn server_survives_mutated_packets() {
     }
     let mut other = node.open_websocket().await;
     connect_until_ready(&mut other, "").await;
-    for seed in fuzz_seeds(SERVER_CASE_COUNT) {
+    for seed in fuzz_seeds(SERVER_FUZZ_CASE_COUNT) {
         let mut random = FuzzRng::new(seed);
         let mut ws = node.open_websocket().await;
         for _ in 0..random.below(20) {
@@ -133,18 +139,18 @@ async fn server_survives_mutated_packets() {
                 break;
             }
         }
-        let path = node.open_polling().await;
+        let path = node.open_polling_session().await;
         let body = (0..1 + random.below(5)).map(|_| random.mutated_packet()).collect::<Vec<_>>().join("\x1e");
         let (status, _) = node.request("POST", &path, &body).await;
         assert!([200, 400].contains(&status), "seed {seed}: {status} for {body:?}");
         drop(ws);
         send_packet(&mut other, "421[\"echo\"]").await;
-        assert_eq!(next_text(&mut other).await.as_deref(), Some("431[\"here\"]"), "seed {seed}");
+        assert_eq!(next_websocket_text(&mut other).await.as_deref(), Some("431[\"here\"]"), "seed {seed}");
     }
 }
 
 /// Fragments of the headers that report a request's source address.
-const HEADER_FRAGMENTS: [&str; 16] = [
+const FORWARDED_HEADER_FRAGMENTS: [&str; 16] = [
     "6.6.6.6",
     "10.0.0.9",
     "[2001:db8::6]:443",
@@ -168,12 +174,13 @@ const HEADER_FRAGMENTS: [&str; 16] = [
 #[test]
 fn client_address_is_found_despite_forged_headers() {
     let trusted = ["10.0.0.0/8", "fd00::/8"].map(|network| network.parse().unwrap());
-    for seed in fuzz_seeds(PARSER_CASE_COUNT) {
+    for seed in fuzz_seeds(PARSER_FUZZ_CASE_COUNT) {
         let mut random = FuzzRng::new(seed);
         let name = ["x-forwarded-for", "forwarded"][random.below(2)];
         let proxies = TrustedProxies::new(&trusted, name, false).unwrap();
-        let claimed: String =
-            (0..random.below(12)).map(|_| HEADER_FRAGMENTS[random.below(HEADER_FRAGMENTS.len())]).collect();
+        let claimed: String = (0..random.below(12))
+            .map(|_| FORWARDED_HEADER_FRAGMENTS[random.below(FORWARDED_HEADER_FRAGMENTS.len())])
+            .collect();
         let client = ["203.0.113.9:50123", "203.0.113.9:0", "[2001:db8::1]:443"][random.below(3)];
         let between: Vec<&str> =
             (0..random.below(3)).map(|_| ["10.1.2.3", "10.4.5.6:80", "[fd00::7]:80"][random.below(3)]).collect();
@@ -199,7 +206,7 @@ fn client_address_is_found_despite_forged_headers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn server_survives_mutated_proxy_headers() {
     let proxies = TrustedProxies::new(&["127.0.0.0/8".parse().unwrap()], "x-forwarded-for", true).unwrap();
-    let node = ClientPortNode::start(PortLimits { proxies, ..PortLimits::default() }).await;
+    let node = ClientPortFixture::start(ClientPortLimits { proxies, ..ClientPortLimits::default() }).await;
     let headers = [
         b"PROXY TCP4 203.0.113.9 10.0.0.1 50123 3000\r\n".to_vec(),
         b"PROXY TCP6 2001:db8::1 2001:db8::2 50123 3000\r\n".to_vec(),
@@ -218,9 +225,9 @@ async fn server_survives_mutated_proxy_headers() {
             // The header may announce more than it has. Then it takes part of the request, and would wait for the rest.
             tcp.shutdown().await.ok();
         }
-        read_response(&mut tcp).await.0
+        read_http_response(&mut tcp).await.0
     };
-    for seed in fuzz_seeds(SERVER_CASE_COUNT) {
+    for seed in fuzz_seeds(SERVER_FUZZ_CASE_COUNT) {
         let mut random = FuzzRng::new(seed);
         let mut header = headers[random.below(headers.len())].clone();
         assert_eq!(probe_status(&header, true).await, 200, "seed {seed}");

@@ -3,7 +3,7 @@
 use std::{pin::pin, sync::atomic::Ordering::SeqCst, time::Duration};
 
 use moim::{
-    client::{PortLimits, polling_id},
+    client::{ClientPortLimits, polling_id},
     socketio::{EncodedEvent, OutletError, SocketOutlet, SocketRef, service},
 };
 use tokio::{sync::mpsc, time::timeout};
@@ -12,14 +12,14 @@ use crate::harness::client_port::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connect_reply_is_replaced_over_long_polling() {
-    let node = ClientPortNode::start_default().await;
+    let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
     node.add_namespace("/group-chat");
-    let path = node.open_polling().await;
+    let path = node.open_polling_session().await;
     node.post(&path, "40\x1e40/group-chat,").await;
     let mut seen = Vec::new();
     while seen.len() < 4 {
-        seen.extend(node.poll(&path).await);
+        seen.extend(node.poll_packets(&path).await);
     }
     assert_both_namespaces_connected(seen);
     assert_eq!(node.transports.len(), 1);
@@ -27,19 +27,19 @@ async fn connect_reply_is_replaced_over_long_polling() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn upgrade_releases_the_poll_and_continues_on_the_websocket() {
-    let node = ClientPortNode::start_default().await;
+    let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
     node.add_namespace("/group-chat");
-    let path = node.open_polling().await;
+    let path = node.open_polling_session().await;
     node.post(&path, "40").await;
     poll_for_packet(&node, &path, "42").await;
-    let mut waiting = node.send_request("GET", &path, "").await;
+    let mut waiting = node.start_request("GET", &path, "").await;
     let upgrade = path.replace("/socket.io/?EIO=4&transport=polling", "");
-    let mut ws = node.try_upgrade(&upgrade).await.expect("upgraded");
-    assert!(node.try_upgrade(&upgrade).await.is_err(), "one at a time");
+    let mut ws = node.try_open_websocket(&upgrade).await.expect("upgraded");
+    assert!(node.try_open_websocket(&upgrade).await.is_err(), "one at a time");
     send_packet(&mut ws, "2probe").await;
-    assert_eq!(next_text(&mut ws).await.unwrap(), "3probe");
-    assert_eq!(read_response(&mut waiting).await, (200, "6".to_owned()), "the pending poll was released");
+    assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
+    assert_eq!(read_http_response(&mut waiting).await, (200, "6".to_owned()), "the pending poll was released");
     send_packet(&mut ws, "5").await;
     // The CONNECT reply takes another code path on a WebSocket. It is still moim's.
     connect_until_ready(&mut ws, "/group-chat,").await;
@@ -50,18 +50,18 @@ async fn upgrade_releases_the_poll_and_continues_on_the_websocket() {
     assert!(transport.is_websocket() && !transport.is_proxied());
     transport.wait_until_drained(0).await;
     drop(ws);
-    timeout(WAIT_TIMEOUT, transport.closed()).await.expect("its end is the session's");
+    timeout(TEST_WAIT_TIMEOUT, transport.closed()).await.expect("its end is the session's");
     assert_eq!(node.get(&path).await, (400, UNKNOWN_SID_BODY.to_owned()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_upgrade_leaves_the_session_polling() {
-    let node = ClientPortNode::start_default().await;
+    let node = ClientPortFixture::start_default().await;
     node.io.ns("/", async |socket: SocketRef| {
         socket.on("say", async |socket: SocketRef| socket.emit("said", &1).unwrap());
         socket.emit("ready", &1).ok();
     });
-    let path = node.open_polling().await;
+    let path = node.open_polling_session().await;
     node.post(&path, "40").await;
     poll_for_packet(&node, &path, "42").await;
     let upgrade = path.replace("/socket.io/?EIO=4&transport=polling", "");
@@ -71,12 +71,12 @@ async fn failed_upgrade_leaves_the_session_polling() {
         // Another upgrade may begin as soon as the last one is over.
         let offered = async {
             loop {
-                if let Ok(ws) = node.try_upgrade(&upgrade).await {
+                if let Ok(ws) = node.try_open_websocket(&upgrade).await {
                     return ws;
                 }
             }
         };
-        let mut ws = timeout(WAIT_TIMEOUT, offered).await.expect("in time");
+        let mut ws = timeout(TEST_WAIT_TIMEOUT, offered).await.expect("in time");
         for frame in frames {
             send_packet(&mut ws, frame).await;
         }
@@ -89,28 +89,28 @@ async fn failed_upgrade_leaves_the_session_polling() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pending_poll_fails_when_an_accepted_upgrade_is_lost() {
-    let node = ClientPortNode::start_default().await;
+    let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
-    let path = node.open_polling().await;
+    let path = node.open_polling_session().await;
     node.post(&path, "40").await;
     poll_for_packet(&node, &path, "42").await;
     let upgrade = path.replace("/socket.io/?EIO=4&transport=polling", "");
     let lost = async {
         // The session may end while the last poll's noop is being written. The next poll then reports the end.
         while !node.transports.all().is_empty() {
-            let Ok(mut ws) = node.try_upgrade(&upgrade).await else { continue };
+            let Ok(mut ws) = node.try_open_websocket(&upgrade).await else { continue };
             send_packet(&mut ws, "2probe").await;
-            assert_eq!(next_text(&mut ws).await.unwrap(), "3probe");
+            assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
             // Each poll is released with a noop, and the next one may wait longer.
             for _ in 0..6 {
                 assert_eq!(node.get(&path).await, (200, "6".to_owned()));
             }
-            let mut waiting = node.send_request("GET", &path, "").await;
-            let mut pending_response = pin!(read_response(&mut waiting));
+            let mut waiting = node.start_request("GET", &path, "").await;
+            let mut pending_response = pin!(read_http_response(&mut waiting));
             let response = tokio::select! {
                 biased;
                 response = &mut pending_response => response,
-                () = wait_for_poll(&node) => {
+                () = wait_for_pending_poll(&node) => {
                     drop(ws);
                     pending_response.await
                 }
@@ -122,49 +122,50 @@ async fn pending_poll_fails_when_an_accepted_upgrade_is_lost() {
         }
         node.get(&path).await
     };
-    assert_eq!(timeout(WAIT_TIMEOUT, lost).await.expect("in time"), unknown_sid_response());
+    assert_eq!(timeout(TEST_WAIT_TIMEOUT, lost).await.expect("in time"), unknown_sid_response());
     assert_eq!(node.get(&path).await, unknown_sid_response());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn accepted_websocket_outlives_its_session_until_the_upgrade_packet() {
-    let node = ClientPortNode::start_default().await;
+    let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
-    let path = node.open_polling().await;
+    let path = node.open_polling_session().await;
     node.post(&path, "40").await;
     poll_for_packet(&node, &path, "42").await;
-    let mut ws = node.try_upgrade(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.expect("accepted");
+    let mut ws =
+        node.try_open_websocket(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.expect("accepted");
     send_packet(&mut ws, "2probe").await;
-    assert_eq!(next_text(&mut ws).await.unwrap(), "3probe");
+    assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
     node.transports.all()[0].cut();
     assert_eq!(node.get(&path).await, unknown_sid_response());
-    let early = timeout(Duration::from_millis(100), next_text(&mut ws)).await;
+    let early = timeout(Duration::from_millis(100), next_websocket_text(&mut ws)).await;
     assert!(early.is_err(), "a stock client that loses it now neither polls nor sends any more: {early:?}");
     send_packet(&mut ws, "5").await;
-    assert_eq!(next_text(&mut ws).await, None);
+    assert_eq!(next_websocket_text(&mut ws).await, None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn queued_packets_survive_an_upgrade() {
-    let node = ClientPortNode::start_default().await;
+    let node = ClientPortFixture::start_default().await;
     node.io.ns("/", async |socket: SocketRef| {
         for n in 0..100 {
             socket.emit("message", &(n, "x".repeat(10_000))).unwrap();
         }
     });
-    let path = node.open_polling().await;
+    let path = node.open_polling_session().await;
     node.post(&path, "40").await;
-    let mut seen: Vec<String> = node.poll(&path).await;
-    let mut ws = node.try_upgrade(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.unwrap();
+    let mut seen: Vec<String> = node.poll_packets(&path).await;
+    let mut ws = node.try_open_websocket(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.unwrap();
     send_packet(&mut ws, "2probe").await;
     // A client keeps polling until a noop releases its poll, which happens after the response to the probe.
     while !seen.iter().any(|packet| packet == "6") {
-        seen.extend(node.poll(&path).await);
+        seen.extend(node.poll_packets(&path).await);
     }
-    assert_eq!(next_text(&mut ws).await.unwrap(), "3probe");
+    assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
     send_packet(&mut ws, "5").await;
     while seen.iter().filter(|packet| packet.starts_with("42")).count() < 100 {
-        seen.push(next_text(&mut ws).await.expect("more"));
+        seen.push(next_websocket_text(&mut ws).await.expect("more"));
     }
 }
 
@@ -174,13 +175,13 @@ fn unknown_sid_response() -> (u16, String) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn socket_id_gives_no_access_to_the_polling_session() {
-    let node = ClientPortNode::start_default().await;
+    let node = ClientPortFixture::start_default().await;
     let (sockets, mut seen) = mpsc::unbounded_channel();
     node.io.ns("/", async move |socket: SocketRef| sockets.send(socket.id).unwrap());
-    let path = node.open_polling().await;
+    let path = node.open_polling_session().await;
     node.post(&path, "40").await;
-    let id = timeout(WAIT_TIMEOUT, seen.recv()).await.unwrap().unwrap();
-    for id in [id.to_string(), polling_id::encode(NODE_ID, id)] {
+    let id = timeout(TEST_WAIT_TIMEOUT, seen.recv()).await.unwrap().unwrap();
+    for id in [id.to_string(), polling_id::encode_polling_id(TEST_NODE_ID, id)] {
         assert_eq!(node.get(&format!("/socket.io/?EIO=4&transport=polling&sid={id}")).await, unknown_sid_response());
     }
     poll_for_packet(&node, &path, "40").await;
@@ -188,49 +189,49 @@ async fn socket_id_gives_no_access_to_the_polling_session() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn server_can_cut_a_polling_transport() {
-    let node = ClientPortNode::start_default().await;
+    let node = ClientPortFixture::start_default().await;
     let (gone, mut ended) = mpsc::unbounded_channel();
     node.io.ns("/", async move |socket: SocketRef| {
         let gone = gone.clone();
         socket.on_disconnect(async move || gone.send(()).unwrap());
         socket.emit("ready", &1).ok();
     });
-    let path = node.open_polling().await;
+    let path = node.open_polling_session().await;
     node.post(&path, "40").await;
     poll_for_packet(&node, &path, "42").await;
-    let mut waiting = node.send_request("GET", &path, "").await;
-    wait_for_poll(&node).await;
+    let mut waiting = node.start_request("GET", &path, "").await;
+    wait_for_pending_poll(&node).await;
     node.transports.all()[0].cut();
     let unknown = unknown_sid_response();
     assert_eq!(
-        read_response(&mut waiting).await,
+        read_http_response(&mut waiting).await,
         unknown,
         "which makes every client come back: some take a close packet for the end"
     );
-    timeout(WAIT_TIMEOUT, ended.recv()).await.expect("socketioxide disconnects it").unwrap();
+    timeout(TEST_WAIT_TIMEOUT, ended.recv()).await.expect("socketioxide disconnects it").unwrap();
     assert_eq!(node.get(&path).await, unknown);
     assert!(node.transports.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_poll_that_waits_when_its_client_leaves_ends_with_a_noop() {
-    let node = ClientPortNode::start_default().await;
+async fn pending_poll_ends_with_a_noop_when_its_client_leaves() {
+    let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
-    let path = node.open_polling().await;
+    let path = node.open_polling_session().await;
     node.post(&path, "40").await;
     poll_for_packet(&node, &path, "42").await;
-    let mut waiting = node.send_request("GET", &path, "").await;
-    wait_for_poll(&node).await;
+    let mut waiting = node.start_request("GET", &path, "").await;
+    wait_for_pending_poll(&node).await;
     node.post(&path, "1").await;
-    assert_eq!(read_response(&mut waiting).await, (200, "6".to_owned()), "as the protocol has it");
+    assert_eq!(read_http_response(&mut waiting).await, (200, "6".to_owned()), "as the protocol has it");
     assert_eq!(node.get(&path).await, unknown_sid_response());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn graceful_close_delivers_queued_packets_first() {
-    let node = ClientPortNode::start_default().await;
+    let node = ClientPortFixture::start_default().await;
     node.drain_on_connect();
-    let path = node.open_polling().await;
+    let path = node.open_polling_session().await;
     node.post(&path, "40").await;
     let mut seen = Vec::new();
     loop {
@@ -247,8 +248,8 @@ async fn graceful_close_delivers_queued_packets_first() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn graceful_close_does_not_wait_after_a_refused_post() {
-    let node = ClientPortNode::start_default().await;
-    let path = node.open_polling().await;
+    let node = ClientPortFixture::start_default().await;
+    let path = node.open_polling_session().await;
     let transport = node.transports.all().remove(0);
     let mut closing = std::pin::pin!(transport.close_gracefully());
     assert!(timeout(Duration::ZERO, closing.as_mut()).await.is_err(), "it waits for a poll");
@@ -265,56 +266,56 @@ async fn every_end_of_a_polling_session_is_detected() {
         connect_timeout: Duration::from_secs(1),
         ..Default::default()
     };
-    let node = ClientPortNode::with_settings(PortLimits::default(), settings).await;
+    let node = ClientPortFixture::with_settings(ClientPortLimits::default(), settings).await;
     node.add_namespace("/");
     let none = || node.transports.is_empty();
-    node.open_polling().await;
+    node.open_polling_session().await;
     wait_until("no CONNECT, no pong", none).await;
-    let path = node.open_polling().await;
+    let path = node.open_polling_session().await;
     node.post(&path, "40").await;
     poll_for_packet(&node, &path, "42").await;
     wait_until("no pong", none).await;
-    let path = node.open_polling().await;
+    let path = node.open_polling_session().await;
     node.post(&path, "40\x1e1").await;
     wait_until("its own close", none).await;
     // Pings are 25 s apart on this node.
-    let node = ClientPortNode::start_default().await;
+    let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
-    let path = node.open_polling().await;
+    let path = node.open_polling_session().await;
     node.post(&path, "40").await;
     poll_for_packet(&node, &path, "42").await;
-    let waiting = node.send_request("GET", &path, "").await;
-    wait_for_poll(&node).await;
+    let waiting = node.start_request("GET", &path, "").await;
+    wait_for_pending_poll(&node).await;
     drop(waiting);
     wait_until("an abandoned poll", || node.transports.is_empty()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_polls_at_once_end_the_session() {
-    let node = ClientPortNode::start_default().await;
-    let path = node.open_polling().await;
-    let mut first = node.send_request("GET", &path, "").await;
-    wait_for_poll(&node).await;
+    let node = ClientPortFixture::start_default().await;
+    let path = node.open_polling_session().await;
+    let mut first = node.start_request("GET", &path, "").await;
+    wait_for_pending_poll(&node).await;
     assert_eq!(node.get(&path).await, (400, String::new()));
-    assert_eq!(read_response(&mut first).await, (200, "1".to_owned()));
+    assert_eq!(read_http_response(&mut first).await, (200, "1".to_owned()));
     assert!(node.transports.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_that_does_not_poll_is_cut_at_the_queue_limit() {
-    let node = ClientPortNode::start_default().await;
+    let node = ClientPortFixture::start_default().await;
     let (done, mut result) = mpsc::unbounded_channel();
     let hub = node.hub.clone();
     node.io.ns("/", async move |socket: SocketRef| {
-        let transport = service::transport_of(&socket).unwrap();
+        let transport = service::transport_of_socket(&socket).unwrap();
         let outlet = SocketOutlet::new(&hub, socket, transport).unwrap().with_limit(200_000);
         let filler = EncodedEvent::from_json("message", format!("\"{}\"", "x".repeat(10_000))).unwrap();
         let sent = (0..1000).take_while(|_| outlet.send_event(&filler).is_ok()).count();
-        done.send((sent, outlet.error())).ok();
+        done.send((sent, outlet.close_reason())).ok();
     });
-    let path = node.open_polling().await;
+    let path = node.open_polling_session().await;
     node.post(&path, "40").await;
-    let (sent, lost) = timeout(WAIT_TIMEOUT, result.recv()).await.unwrap().unwrap();
+    let (sent, lost) = timeout(TEST_WAIT_TIMEOUT, result.recv()).await.unwrap().unwrap();
     assert!((15..=20).contains(&sent), "{sent}");
     assert_eq!(lost, Some(OutletError::Full));
     assert_eq!(node.get(&path).await, (400, UNKNOWN_SID_BODY.to_owned()));
@@ -322,31 +323,31 @@ async fn client_that_does_not_poll_is_cut_at_the_queue_limit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn session_may_poll_and_upgrade_during_a_drain() {
-    let node = ClientPortNode::start_default().await;
+    let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
-    let path = node.open_polling().await;
+    let path = node.open_polling_session().await;
     node.admit.store(false, SeqCst);
     node.post(&path, "40").await;
     poll_for_packet(&node, &path, "42").await;
     assert_eq!(node.get("/socket.io/?EIO=4&transport=polling").await, (503, "draining".to_owned()));
     node.post(&path, "3").await;
     // If upgrades were refused, a client whose upgrade failed would poll until it reconnects.
-    let mut ws = node.try_upgrade(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.unwrap();
+    let mut ws = node.try_open_websocket(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.unwrap();
     send_packet(&mut ws, "2probe").await;
-    assert_eq!(next_text(&mut ws).await.unwrap(), "3probe");
+    assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
 }
 
 /// python-engineio discards a longer response completely.
 #[tokio::test(flavor = "multi_thread")]
 async fn poll_response_has_at_most_16_packets() {
-    let node = ClientPortNode::start_default().await;
+    let node = ClientPortFixture::start_default().await;
     let burst = async |socket: SocketRef| (0..50).for_each(|n| _ = socket.emit("n", &n));
     node.io.ns("/", burst);
-    let path = node.open_polling().await;
+    let path = node.open_polling_session().await;
     node.post(&path, "40").await;
     let mut seen = Vec::new();
     while seen.len() < 51 {
-        let packets = node.poll(&path).await;
+        let packets = node.poll_packets(&path).await;
         assert!(packets.len() <= 16, "{packets:?}");
         seen.extend(packets);
     }

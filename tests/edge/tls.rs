@@ -4,7 +4,7 @@ use std::{path::Path, process::Command, sync::Arc, time::Duration};
 
 use futures_util::{SinkExt, StreamExt};
 use moim::{
-    client::{PortLimits, TrustedProxies},
+    client::{ClientPortLimits, TrustedProxies},
     config::TlsFiles,
     limits::capacity::ConnectionCapacity,
     socketio::SocketRef,
@@ -46,7 +46,7 @@ impl CertFiles {
         std::fs::write(self.0.path().join(name), text).unwrap();
     }
 
-    fn open_tls(&self) -> Result<PortTls, String> {
+    fn load_port_tls(&self) -> Result<PortTls, String> {
         PortTls::open(&self.0.path().join("cert.pem"), &self.0.path().join("key.pem"))
     }
 
@@ -55,7 +55,7 @@ impl CertFiles {
     }
 
     /// Connects as a client that trusts only the current certificate.
-    async fn connect(&self, tcp: TcpStream) -> std::io::Result<TlsStream<TcpStream>> {
+    async fn connect_tls_client(&self, tcp: TcpStream) -> std::io::Result<TlsStream<TcpStream>> {
         let mut roots = RootCertStore::empty();
         roots.add(self.certificate()).unwrap();
         let config = ClientConfig::builder_with_provider(crypto_provider())
@@ -67,8 +67,8 @@ impl CertFiles {
     }
 }
 
-async fn start_tls_node(tls: PortTls) -> ClientPortNode {
-    let node = ClientPortNode::start(PortLimits { tls: Some(tls), ..PortLimits::default() }).await;
+async fn start_tls_node(tls: PortTls) -> ClientPortFixture {
+    let node = ClientPortFixture::start(ClientPortLimits { tls: Some(tls), ..ClientPortLimits::default() }).await;
     node.io.ns("/", async |socket: SocketRef| {
         socket.on("echo", async |socket: SocketRef, data: socketioxide::extract::Data<String>| {
             socket.emit("echoed", &data.0).ok();
@@ -80,27 +80,30 @@ async fn start_tls_node(tls: PortTls) -> ClientPortNode {
 
 type TlsWebSocket = WebSocketStream<TlsStream<TcpStream>>;
 
-async fn open_tls_websocket(node: &ClientPortNode, files: &CertFiles) -> TlsWebSocket {
-    let tls = files.connect(TcpStream::connect(&node.address).await.unwrap()).await.expect("a certificate that fits");
+async fn open_tls_websocket(node: &ClientPortFixture, files: &CertFiles) -> TlsWebSocket {
+    let tls = files
+        .connect_tls_client(TcpStream::connect(&node.address).await.unwrap())
+        .await
+        .expect("a certificate that fits");
     let url = "wss://localhost/socket.io/?EIO=4&transport=websocket";
     let (mut ws, _) = tokio_tungstenite::client_async(url, tls).await.expect("upgraded");
     ws.send(Message::text("40")).await.unwrap();
-    while !next_tls_text(&mut ws).await.expect("ready").contains("ready") {}
+    while !next_tls_websocket_text(&mut ws).await.expect("ready").contains("ready") {}
     ws
 }
 
 /// Returns the next text message. `None` if the connection has ended.
-async fn next_tls_text(ws: &mut TlsWebSocket) -> Option<String> {
-    match timeout(WAIT_TIMEOUT, ws.next()).await.expect("a message in time") {
+async fn next_tls_websocket_text(ws: &mut TlsWebSocket) -> Option<String> {
+    match timeout(TEST_WAIT_TIMEOUT, ws.next()).await.expect("a message in time") {
         Some(Ok(Message::Text(text))) => Some(text.to_string()),
         _ => None,
     }
 }
 
-async fn assert_echo(ws: &mut TlsWebSocket, text: &str) {
+async fn assert_websocket_echoes(ws: &mut TlsWebSocket, text: &str) {
     ws.send(Message::text(format!("42[\"echo\",\"{text}\"]"))).await.unwrap();
     loop {
-        let response = next_tls_text(ws).await.expect("still connected");
+        let response = next_tls_websocket_text(ws).await.expect("still connected");
         if response.contains("echoed") {
             assert!(response == format!("42[\"echoed\",\"{text}\"]"), "{} bytes", response.len());
             return;
@@ -109,26 +112,26 @@ async fn assert_echo(ws: &mut TlsWebSocket, text: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn websocket_works_and_closes_gracefully() {
+async fn tls_websocket_works_and_closes_gracefully() {
     let files = CertFiles::new();
-    let node = start_tls_node(files.open_tls().unwrap()).await;
+    let node = start_tls_node(files.load_port_tls().unwrap()).await;
     let mut ws = open_tls_websocket(&node, &files).await;
     for length in [1, 1000, 16 << 10, 900_000] {
-        assert_echo(&mut ws, &"x".repeat(length)).await;
+        assert_websocket_echoes(&mut ws, &"x".repeat(length)).await;
     }
     let transport = node.transports.all().pop().unwrap();
     transport.close_gracefully().await;
-    match timeout(WAIT_TIMEOUT, ws.next()).await.unwrap() {
+    match timeout(TEST_WAIT_TIMEOUT, ws.next()).await.unwrap() {
         Some(Ok(Message::Close(Some(frame)))) => assert_eq!(u16::from(frame.code), 1012),
         other => panic!("{other:?}"),
     }
 }
 
 /// Sends a GET, and returns the whole response.
-async fn https_get(node: &ClientPortNode, files: &CertFiles, before: &str, path: &str) -> String {
+async fn https_get(node: &ClientPortFixture, files: &CertFiles, before: &str, path: &str) -> String {
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
     tcp.write_all(before.as_bytes()).await.unwrap();
-    let mut tls = files.connect(tcp).await.unwrap();
+    let mut tls = files.connect_tls_client(tcp).await.unwrap();
     tls.write_all(format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").as_bytes()).await.unwrap();
     let mut response = String::new();
     tls.read_to_string(&mut response).await.expect("closed gracefully");
@@ -136,39 +139,48 @@ async fn https_get(node: &ClientPortNode, files: &CertFiles, before: &str, path:
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn polls_work_also_behind_a_proxy_header() {
+async fn tls_polls_work_with_and_without_a_proxy_header() {
     let files = CertFiles::new();
     let handshake = "/socket.io/?EIO=4&transport=polling";
     assert!(
-        https_get(&start_tls_node(files.open_tls().unwrap()).await, &files, "", handshake)
+        https_get(&start_tls_node(files.load_port_tls().unwrap()).await, &files, "", handshake)
             .await
             .contains("\"upgrades\":[\"websocket\"]")
     );
     let proxies = TrustedProxies::new(&["127.0.0.0/8".parse().unwrap()], "x-forwarded-for", true).unwrap();
-    let node =
-        ClientPortNode::start(PortLimits { tls: Some(files.open_tls().unwrap()), proxies, ..PortLimits::default() })
-            .await;
+    let node = ClientPortFixture::start(ClientPortLimits {
+        tls: Some(files.load_port_tls().unwrap()),
+        proxies,
+        ..ClientPortLimits::default()
+    })
+    .await;
     assert!(https_get(&node, &files, "", "/livez").await.starts_with("HTTP/1.1 200"));
     let header = "PROXY TCP4 203.0.113.9 127.0.0.1 50123 3000\r\n";
     assert!(https_get(&node, &files, header, handshake).await.starts_with("HTTP/1.1 200"));
-    assert_eq!(node.transports.all()[0].peer().to_string(), "203.0.113.9:50123");
+    assert_eq!(node.transports.all()[0].client_address().to_string(), "203.0.113.9:50123");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn plain_http_gets_an_error_and_a_stalled_handshake_times_out() {
     let files = CertFiles::new();
     let node = async |header_timeout| {
-        let tls = Some(files.open_tls().unwrap());
+        let tls = Some(files.load_port_tls().unwrap());
         let room = ConnectionCapacity::new(1, Default::default());
-        ClientPortNode::start(PortLimits { tls, header_timeout, capacity: room, ..PortLimits::default() }).await
+        ClientPortFixture::start(ClientPortLimits {
+            tls,
+            header_timeout,
+            capacity: room,
+            ..ClientPortLimits::default()
+        })
+        .await
     };
-    let begin = async |node: &ClientPortNode| {
+    let begin = async |node: &ClientPortFixture| {
         let mut silent = TcpStream::connect(&node.address).await.unwrap();
         // This is the start of a handshake that never continues.
         silent.write_all(&[0x16, 3, 1, 2, 0, 1]).await.unwrap();
         silent
     };
-    let long_timeout = node(WAIT_TIMEOUT).await;
+    let long_timeout = node(TEST_WAIT_TIMEOUT).await;
     let (status, why) = long_timeout.get("/livez").await;
     assert!(status == 400 && why.contains("https://"), "{status} {why}");
     let full = async {
@@ -180,33 +192,33 @@ async fn plain_http_gets_an_error_and_a_stalled_handshake_times_out() {
             }
         }
     };
-    timeout(WAIT_TIMEOUT, full).await.expect("a handshake counts as a connection");
+    timeout(TEST_WAIT_TIMEOUT, full).await.expect("a handshake counts as a connection");
     let mut silent = begin(&node(Duration::from_millis(50)).await).await;
-    assert_eq!(timeout(WAIT_TIMEOUT, silent.read(&mut [0; 8])).await.expect("closed").unwrap_or(0), 0);
+    assert_eq!(timeout(TEST_WAIT_TIMEOUT, silent.read(&mut [0; 8])).await.expect("closed").unwrap_or(0), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn certificate_reload_keeps_connections_open() {
     let files = CertFiles::new();
-    let tls = files.open_tls().unwrap();
+    let tls = files.load_port_tls().unwrap();
     let node = start_tls_node(tls.clone()).await;
     let watching = tokio::spawn(async move { tls.watch().await });
     let mut before = open_tls_websocket(&node, &files).await;
     files.renew();
     let reloaded = async {
-        while files.connect(TcpStream::connect(&node.address).await.unwrap()).await.is_err() {
+        while files.connect_tls_client(TcpStream::connect(&node.address).await.unwrap()).await.is_err() {
             sleep(Duration::from_millis(100)).await;
         }
     };
-    timeout(WAIT_TIMEOUT, reloaded).await.expect("the new certificate is in use");
-    assert_echo(&mut before, "still here").await;
+    timeout(TEST_WAIT_TIMEOUT, reloaded).await.expect("the new certificate is in use");
+    assert_websocket_echoes(&mut before, "still here").await;
     watching.abort();
 }
 
 /// Runs a command until it exits, while the node keeps running. Returns its exit code and standard error.
-async fn run_moim(arguments: [&str; 5]) -> (Option<i32>, String) {
+async fn run_moim_command(arguments: [&str; 5]) -> (Option<i32>, String) {
     let command = binary::moim_command(&arguments);
-    tokio::task::spawn_blocking(|| binary::run_to_exit(command)).await.unwrap()
+    tokio::task::spawn_blocking(|| binary::run_for_exit_code_and_stderr(command)).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -216,26 +228,33 @@ async fn commands_reach_an_admin_port_over_tls() {
     let mut config = in_process::single_node_config("node1", data.path().join("data"), [client, admin, peer]);
     let path = |name: &str| files.0.path().join(name);
     config.admin_tls = TlsFiles { cert: Some(path("cert.pem")), key: Some(path("key.pem")) };
-    let _running = in_process::RunningNode::start(config);
+    let _running = in_process::InProcessNode::start(config);
     let (address, ca) = (format!("https://localhost:{}", admin.port()), path("cert.pem"));
     let succeeded = async {
-        while run_moim(["status", "--admin", &address, "--admin-ca", ca.to_str().unwrap()]).await.0 != Some(0) {
+        while run_moim_command(["status", "--admin", &address, "--admin-ca", ca.to_str().unwrap()]).await.0 != Some(0) {
             sleep(Duration::from_millis(100)).await;
         }
     };
-    timeout(WAIT_TIMEOUT, succeeded).await.expect("a response");
+    timeout(TEST_WAIT_TIMEOUT, succeeded).await.expect("a response");
     let plain = admin.to_string();
-    let (code, why) = run_moim(["status", "--admin", &plain, "--admin-ca", ca.to_str().unwrap()]).await;
+    let (code, why) = run_moim_command(["status", "--admin", &plain, "--admin-ca", ca.to_str().unwrap()]).await;
     assert!(code == Some(1) && why.contains("needs https://"), "{why}");
     let mut by_variable = binary::moim_command(&["status"]);
     by_variable.env("MOIM_NODES", &address).env("MOIM_ADMIN_CA", &ca);
-    let (code, why) = tokio::task::spawn_blocking(|| binary::run_to_exit(by_variable)).await.unwrap();
+    let (code, why) = tokio::task::spawn_blocking(|| binary::run_for_exit_code_and_stderr(by_variable)).await.unwrap();
     assert_eq!(code, Some(0), "{why}");
-    let (code, why) = run_moim(["status", "--admin", &address, "--admin-ca", path("key.pem").to_str().unwrap()]).await;
+    let (code, why) =
+        run_moim_command(["status", "--admin", &address, "--admin-ca", path("key.pem").to_str().unwrap()]).await;
     assert!(code == Some(2) && why.contains("holds no certificate"), "{why}");
     let other = CertFiles::new();
-    let (code, why) =
-        run_moim(["status", "--admin", &address, "--ca-file", other.0.path().join("cert.pem").to_str().unwrap()]).await;
+    let (code, why) = run_moim_command([
+        "status",
+        "--admin",
+        &address,
+        "--ca-file",
+        other.0.path().join("cert.pem").to_str().unwrap(),
+    ])
+    .await;
     assert!(code == Some(1) && why.contains("--admin-ca"), "{why}");
 }
 

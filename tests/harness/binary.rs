@@ -15,7 +15,7 @@ pub fn moim_command(args: &[&str]) -> Command {
 }
 
 /// Runs a command until it exits, and returns its exit code and standard error.
-pub fn run_to_exit(mut command: Command) -> (Option<i32>, String) {
+pub fn run_for_exit_code_and_stderr(mut command: Command) -> (Option<i32>, String) {
     let Output { status, stderr, .. } = command.output().expect("the binary runs");
     (status.code(), String::from_utf8_lossy(&stderr).into_owned())
 }
@@ -23,13 +23,13 @@ pub fn run_to_exit(mut command: Command) -> (Option<i32>, String) {
 /// Reruns a test in a subprocess, for tests that measure or change their process. Returns true in the parent, and false
 /// in the subprocess, where the test has to do its work.
 pub fn rerun_in_subprocess(test: &str) -> bool {
-    const SUBPROCESS_VAR: &str = "MOIM_TEST_APART";
-    if std::env::var_os(SUBPROCESS_VAR).is_some() {
+    const TEST_SUBPROCESS_ENV_VAR: &str = "MOIM_TEST_APART";
+    if std::env::var_os(TEST_SUBPROCESS_ENV_VAR).is_some() {
         return false;
     }
     let mut command = Command::new(std::env::current_exe().expect("a program"));
-    command.args(["--exact", test, "--nocapture"]).env(SUBPROCESS_VAR, "1").stdin(Stdio::null());
-    let (code, error) = run_to_exit(command);
+    command.args(["--exact", test, "--nocapture"]).env(TEST_SUBPROCESS_ENV_VAR, "1").stdin(Stdio::null());
+    let (code, error) = run_for_exit_code_and_stderr(command);
     assert_eq!(code, Some(0), "{error}");
     true
 }

@@ -12,7 +12,9 @@ use std::{
 use axum::Router;
 use futures_util::{SinkExt, StreamExt};
 use moim::{
-    client::{AdmissionGate, BalancerProbes, ConnectionSources, PortLimits, Proxy, Transports, serve},
+    client::{
+        AdmissionGate, BalancerProbes, ClientPortLimits, ConnectionSources, Proxy, Transports, serve_client_port,
+    },
     socketio::{EncodedEvent, Hub, SocketIo, SocketOutlet, SocketRef, service},
     workarounds::connect_reply,
 };
@@ -30,17 +32,17 @@ use tokio_tungstenite::{
 };
 use tokio_util::sync::CancellationToken;
 
-pub use super::WAIT_TIMEOUT;
+pub use super::TEST_WAIT_TIMEOUT;
 
 pub const UNKNOWN_SID_BODY: &str = r#"{"code":1,"message":"Session ID unknown"}"#;
-pub const NODE_ID: u64 = 0xab;
+pub const TEST_NODE_ID: u64 = 0xab;
 
 /// Settings for clients that send no pongs: the ping timeout is longer than any test.
-pub fn long_ping_timeout() -> service::SocketIoSettings {
+pub fn long_ping_timeout_settings() -> service::SocketIoSettings {
     service::SocketIoSettings { ping_timeout: Duration::from_secs(86_400), ..Default::default() }
 }
 
-pub struct ClientPortNode {
+pub struct ClientPortFixture {
     pub address: String,
     pub transports: Transports,
     pub io: SocketIo,
@@ -51,31 +53,32 @@ pub struct ClientPortNode {
     pub server_task: JoinHandle<()>,
 }
 
-impl ClientPortNode {
-    pub async fn start(limits: PortLimits) -> Self {
-        Self::with_settings(limits, long_ping_timeout()).await
+impl ClientPortFixture {
+    pub async fn start(limits: ClientPortLimits) -> Self {
+        Self::with_settings(limits, long_ping_timeout_settings()).await
     }
 
-    pub async fn with_settings(limits: PortLimits, settings: service::SocketIoSettings) -> Self {
-        Self::with_proxy(limits, settings, Proxy::standalone(NODE_ID), mpsc::channel(1).1).await
+    pub async fn with_settings(limits: ClientPortLimits, settings: service::SocketIoSettings) -> Self {
+        Self::with_proxy(limits, settings, Proxy::standalone(TEST_NODE_ID), mpsc::channel(1).1).await
     }
 
     /// Starts a node that forwards requests through `proxy`, and receives those of other nodes from `tunnels`.
     pub async fn with_proxy(
-        limits: PortLimits,
+        limits: ClientPortLimits,
         settings: service::SocketIoSettings,
         proxy: Proxy,
         tunnels: mpsc::Receiver<TcpStream>,
     ) -> Self {
         let (transports, hub) = (Transports::default(), Hub::default());
-        let (service, io) = service::build_service(&settings, transports.clone(), proxy, Router::new(), hub.clone());
+        let (service, io) =
+            service::build_client_port_service(&settings, transports.clone(), proxy, Router::new(), hub.clone());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let (admit, ready) = (Arc::new(AtomicBool::new(true)), Arc::new(AtomicBool::new(true)));
         let check = |flag: &Arc<AtomicBool>, word| {
             let flag = flag.clone();
             Arc::new(move || if flag.load(SeqCst) { Ok(()) } else { Err(word) })
-                as moim::client::accept::admission::HealthCheckFn
+                as moim::client::accept::health_and_admission::HealthCheckFn
         };
         let gate = AdmissionGate {
             is_full: false,
@@ -85,20 +88,25 @@ impl ClientPortNode {
             balancers: BalancerProbes::default(),
         };
         let shutdown = CancellationToken::new();
-        let server_task =
-            tokio::spawn(serve(ConnectionSources::new(listener, tunnels), service, gate, limits, shutdown.clone()));
+        let server_task = tokio::spawn(serve_client_port(
+            ConnectionSources::new(listener, tunnels),
+            service,
+            gate,
+            limits,
+            shutdown.clone(),
+        ));
         Self { address, transports, io, hub, admit, ready, shutdown, server_task }
     }
 
     pub async fn start_default() -> Self {
-        Self::start(PortLimits::default()).await
+        Self::start(ClientPortLimits::default()).await
     }
 
     /// Adds a handler that notifies every client of a drain and closes its transport gracefully.
     pub fn drain_on_connect(&self) {
         let hub = self.hub.clone();
         self.io.ns("/", async move |socket: SocketRef| {
-            let transport = service::transport_of(&socket).unwrap();
+            let transport = service::transport_of_socket(&socket).unwrap();
             let outlet = SocketOutlet::new(&hub, socket, transport.clone()).unwrap();
             outlet.send_event(&EncodedEvent::from_json("moim:drain", r#"{"within":1}"#.to_owned()).unwrap()).unwrap();
             // This would wait for ever if fewer bytes were counted as written than as queued.
@@ -110,11 +118,11 @@ impl ClientPortNode {
     /// Adds a namespace whose middleware replaces socketioxide's CONNECT reply with moim's.
     pub fn add_namespace(&self, path: &'static str) {
         let middleware = async move |socket: SocketRef| {
-            let transport = service::transport_of(&socket).expect("it came through the listener");
-            transport.substitute(connect_reply::replace_reply(
+            let transport = service::transport_of_socket(&socket).expect("it came through the listener");
+            transport.substitute_outbound_packet(connect_reply::connect_reply_substitution(
                 socket.ns(),
                 socket.id,
-                connect_reply::build_reply(socket.ns(), "ours", Some("secret")),
+                connect_reply::build_connect_reply(socket.ns(), "ours", Some("secret")),
             ));
             Ok::<(), Infallible>(())
         };
@@ -125,12 +133,12 @@ impl ClientPortNode {
     }
 
     pub async fn open_websocket(&self) -> WebSocketStream<TcpStream> {
-        let mut ws = self.try_upgrade("").await.expect("upgraded");
-        assert!(next_text(&mut ws).await.unwrap().starts_with("0{"), "OPEN comes first");
+        let mut ws = self.try_open_websocket("").await.expect("upgraded");
+        assert!(next_websocket_text(&mut ws).await.unwrap().starts_with("0{"), "OPEN comes first");
         ws
     }
 
-    pub async fn try_upgrade(&self, query: &str) -> tungstenite::Result<WebSocketStream<TcpStream>> {
+    pub async fn try_open_websocket(&self, query: &str) -> tungstenite::Result<WebSocketStream<TcpStream>> {
         let tcp = TcpStream::connect(&self.address).await.unwrap();
         let url = format!("ws://{}/socket.io/?EIO=4&transport=websocket{query}", self.address);
         tokio_tungstenite::client_async(url, tcp).await.map(|(ws, _)| ws)
@@ -142,12 +150,12 @@ impl ClientPortNode {
     }
 
     pub async fn request(&self, method: &str, path: &str, body: &str) -> (u16, String) {
-        let mut tcp = self.send_request(method, path, body).await;
-        read_response(&mut tcp).await
+        let mut tcp = self.start_request(method, path, body).await;
+        read_http_response(&mut tcp).await
     }
 
     /// Sends a request. The caller reads the response.
-    pub async fn send_request(&self, method: &str, path: &str, body: &str) -> TcpStream {
+    pub async fn start_request(&self, method: &str, path: &str, body: &str) -> TcpStream {
         let mut tcp = TcpStream::connect(&self.address).await.unwrap();
         let length = body.len();
         let head = format!("{method} {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\ncontent-length: {length}\r\n");
@@ -157,20 +165,20 @@ impl ClientPortNode {
     }
 
     /// Opens a session over long-polling and returns its path.
-    pub async fn open_polling(&self) -> String {
+    pub async fn open_polling_session(&self) -> String {
         let (status, open) = self.get("/socket.io/?EIO=4&transport=polling").await;
         assert_eq!(status, 200, "{open}");
         let open: serde_json::Value = serde_json::from_str(open.strip_prefix('0').unwrap()).unwrap();
         assert_eq!(open["upgrades"], serde_json::json!(["websocket"]));
         let path = format!("/socket.io/?EIO=4&transport=polling&sid={}", open["sid"].as_str().unwrap());
         // socketioxide sends a ping first.
-        assert_eq!(self.poll(&path).await, ["2"]);
+        assert_eq!(self.poll_packets(&path).await, ["2"]);
         self.post(&path, "3").await;
         path
     }
 
     /// Packets of one poll.
-    pub async fn poll(&self, path: &str) -> Vec<String> {
+    pub async fn poll_packets(&self, path: &str) -> Vec<String> {
         let (status, body) = self.get(path).await;
         assert_eq!(status, 200, "{body}");
         body.split('\x1e').map(str::to_owned).collect()
@@ -181,18 +189,18 @@ impl ClientPortNode {
     }
 }
 
-pub async fn read_response(tcp: &mut TcpStream) -> (u16, String) {
+pub async fn read_http_response(tcp: &mut TcpStream) -> (u16, String) {
     let mut bytes = Vec::new();
-    timeout(WAIT_TIMEOUT, tcp.read_to_end(&mut bytes)).await.expect("closed in time").ok();
+    timeout(TEST_WAIT_TIMEOUT, tcp.read_to_end(&mut bytes)).await.expect("closed in time").ok();
     let text = String::from_utf8(bytes).unwrap();
     let (head, body) = text.split_once("\r\n\r\n").unwrap_or((&text, ""));
     (head.get(9..12).and_then(|status| status.parse().ok()).unwrap_or(0), body.to_owned())
 }
 
 /// The next message, without Engine.IO's pings, which may come at any moment.
-pub async fn next_message(ws: &mut WebSocketStream<TcpStream>) -> Option<tungstenite::Result<Message>> {
+pub async fn next_non_ping_message(ws: &mut WebSocketStream<TcpStream>) -> Option<tungstenite::Result<Message>> {
     loop {
-        match timeout(WAIT_TIMEOUT, ws.next()).await.expect("a message in time") {
+        match timeout(TEST_WAIT_TIMEOUT, ws.next()).await.expect("a message in time") {
             Some(Ok(Message::Text(ping))) if ping.as_str() == "2" => continue,
             message => return message,
         }
@@ -200,8 +208,8 @@ pub async fn next_message(ws: &mut WebSocketStream<TcpStream>) -> Option<tungste
 }
 
 /// The next text message; `None` if the transport has ended, in whatever way.
-pub async fn next_text(ws: &mut WebSocketStream<TcpStream>) -> Option<String> {
-    match next_message(ws).await {
+pub async fn next_websocket_text(ws: &mut WebSocketStream<TcpStream>) -> Option<String> {
+    match next_non_ping_message(ws).await {
         Some(Ok(Message::Text(text))) => Some(text.to_string()),
         _ => None,
     }
@@ -215,8 +223,8 @@ pub async fn send_packet(ws: &mut WebSocketStream<TcpStream>, packet: &str) {
 /// drops events until then.
 pub async fn connect_until_ready(ws: &mut WebSocketStream<TcpStream>, namespace: &str) {
     send_packet(ws, &format!("40{namespace}")).await;
-    assert!(next_text(ws).await.unwrap().starts_with("40"));
-    assert!(next_text(ws).await.unwrap().contains("ready"));
+    assert!(next_websocket_text(ws).await.unwrap().starts_with("40"));
+    assert!(next_websocket_text(ws).await.unwrap().contains("ready"));
 }
 
 pub async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
@@ -225,18 +233,18 @@ pub async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(WAIT_TIMEOUT, waits).await.expect(what);
+    timeout(TEST_WAIT_TIMEOUT, waits).await.expect(what);
 }
 
 /// Waits until a poll has arrived at its session.
-pub async fn wait_for_poll(node: &ClientPortNode) {
-    wait_until("a poll waits", || node.transports.all().iter().any(|transport| transport.is_polled())).await;
+pub async fn wait_for_pending_poll(node: &ClientPortFixture) {
+    wait_until("a poll waits", || node.transports.all().iter().any(|transport| transport.has_waiting_poll())).await;
 }
 
 /// Polls until a packet begins with `start`, and drops those before it.
-pub async fn poll_for_packet(node: &ClientPortNode, path: &str, start: &str) -> String {
+pub async fn poll_for_packet(node: &ClientPortFixture, path: &str, start: &str) -> String {
     loop {
-        if let Some(found) = node.poll(path).await.into_iter().find(|packet| packet.starts_with(start)) {
+        if let Some(found) = node.poll_packets(path).await.into_iter().find(|packet| packet.starts_with(start)) {
             return found;
         }
     }

@@ -8,12 +8,12 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::WAIT_TIMEOUT;
+use super::TEST_WAIT_TIMEOUT;
 
-pub const LOCALHOST_HEADER: &str = "Host: localhost\r\n";
+pub const LOCALHOST_HOST_HEADER: &str = "Host: localhost\r\n";
 
 /// Returns head and body of the response. `headers` are whole lines; the length of the body is added to them.
-pub async fn request(
+pub async fn send_http_request(
     address: SocketAddr,
     method: &str,
     path: &str,
@@ -32,35 +32,35 @@ pub async fn request(
 }
 
 /// Returns head and body of the response to a GET.
-pub async fn get(address: SocketAddr, path: &str) -> io::Result<(String, String)> {
-    request(address, "GET", path, LOCALHOST_HEADER, "").await
+pub async fn send_http_get(address: SocketAddr, path: &str) -> io::Result<(String, String)> {
+    send_http_request(address, "GET", path, LOCALHOST_HOST_HEADER, "").await
 }
 
 /// Returns status and body of the response; `None` if there is none.
-pub async fn try_request(
+pub async fn try_http_request(
     address: SocketAddr,
     method: &str,
     path: &str,
     headers: &str,
     body: &str,
 ) -> Option<(u16, String)> {
-    let (head, body) = request(address, method, path, headers, body).await.ok()?;
+    let (head, body) = send_http_request(address, method, path, headers, body).await.ok()?;
     Some((head.split(' ').nth(1)?.parse().ok()?, body))
 }
 
 /// Waits until a node is ready. `address` may be its client port or its admin port.
-pub async fn wait_ready(address: SocketAddr) {
+pub async fn wait_for_node_ready(address: SocketAddr) {
     let mut last = None;
     let ready = async {
         loop {
-            last = try_request(address, "GET", "/readyz", LOCALHOST_HEADER, "").await;
+            last = try_http_request(address, "GET", "/readyz", LOCALHOST_HOST_HEADER, "").await;
             if last.as_ref().is_some_and(|(status, _)| *status == 200) {
                 return;
             }
             sleep(Duration::from_millis(20)).await;
         }
     };
-    let is_ready = timeout(WAIT_TIMEOUT, ready).await.is_ok();
+    let is_ready = timeout(TEST_WAIT_TIMEOUT, ready).await.is_ok();
     assert!(is_ready, "not ready; its last response: {last:?}");
 }
 
@@ -75,5 +75,5 @@ pub async fn connect_with_retry<T>(connect: impl AsyncFn() -> Option<T>) -> T {
             sleep(Duration::from_millis(50)).await;
         }
     };
-    timeout(WAIT_TIMEOUT, connected).await.expect("admitted")
+    timeout(TEST_WAIT_TIMEOUT, connected).await.expect("admitted")
 }

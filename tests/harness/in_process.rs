@@ -24,12 +24,12 @@ pub fn single_node_config(name: &str, data: PathBuf, [client, admin, peer]: [Soc
 }
 
 /// A running node. If this is dropped, the node runs until the runtime ends.
-pub struct RunningNode {
+pub struct InProcessNode {
     stop: Option<oneshot::Sender<()>>,
-    exit_result: JoinHandle<moim_raft::Result<ExitReason>>,
+    task: JoinHandle<moim_raft::Result<ExitReason>>,
 }
 
-impl RunningNode {
+impl InProcessNode {
     pub fn start(config: Config) -> Self {
         Self::with_handlers(config, Handlers::default())
     }
@@ -41,7 +41,7 @@ impl RunningNode {
         // The error is printed here, because a test that waits for a response from this node would never check its
         // result.
         let exit_result = tokio::spawn(run.inspect_err(move |error| eprintln!("{name} ended: {error}")));
-        Self { stop: Some(stop), exit_result }
+        Self { stop: Some(stop), task: exit_result }
     }
 
     /// Stops the node as a signal would. Later calls do nothing.
@@ -53,6 +53,6 @@ impl RunningNode {
 
     /// Waits until the node has exited, by itself or on request.
     pub async fn exit_result(self, wait_timeout: Duration) -> moim_raft::Result<ExitReason> {
-        timeout(wait_timeout, self.exit_result).await.expect("it ends").expect("no panic")
+        timeout(wait_timeout, self.task).await.expect("it ends").expect("no panic")
     }
 }

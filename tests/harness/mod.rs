@@ -12,4 +12,4 @@ pub mod ports;
 use std::time::Duration;
 
 /// Timeout of each wait, which only ends a test that hangs. Nothing here takes that long, even on a busy machine.
-pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+pub const TEST_WAIT_TIMEOUT: Duration = Duration::from_secs(120);

@@ -8,14 +8,14 @@ use tokio::time::Instant;
 
 use crate::{
     harness::http,
-    processes::{ProcessCluster, client::SocketIoClient},
+    processes::{ChildProcessCluster, socketio_client::SocketIoTestClient},
 };
 
-fn client_sids(clients: &[SocketIoClient]) -> BTreeSet<String> {
+fn client_sids(clients: &[SocketIoTestClient]) -> BTreeSet<String> {
     clients.iter().map(|client| client.sid.clone()).collect()
 }
 
-fn unique_texts(list: &Value) -> BTreeSet<String> {
+fn json_to_unique_strings(list: &Value) -> BTreeSet<String> {
     let texts: Vec<String> = list.as_array().unwrap().iter().map(|text| text.as_str().unwrap().to_owned()).collect();
     let set: BTreeSet<String> = texts.iter().cloned().collect();
     assert_eq!(set.len(), texts.len(), "each once: {texts:?}");
@@ -24,8 +24,8 @@ fn unique_texts(list: &Value) -> BTreeSet<String> {
 
 /// Returns the sids of the clients that got an event of this name. It first waits until all have received a later event
 /// that takes the same path.
-async fn event_recipients(by: &SocketIoClient, clients: &[SocketIoClient], name: &str) -> BTreeSet<String> {
-    by.call("fence", json!(null)).await;
+async fn event_recipients(by: &SocketIoTestClient, clients: &[SocketIoTestClient], name: &str) -> BTreeSet<String> {
+    by.emit_and_await_ack("fence", json!(null)).await;
     let mut received = BTreeSet::new();
     for client in clients {
         client.expect_event("fence").await;
@@ -40,11 +40,11 @@ async fn event_recipients(by: &SocketIoClient, clients: &[SocketIoClient], name:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn broadcasts_reach_all_nodes() {
-    let cluster = ProcessCluster::start().await;
+    let cluster = ChildProcessCluster::start().await;
     let clients = cluster.connect_clients(10).await;
     for client in &clients {
         for name in ["broadcast", "volatile_broadcast"] {
-            client.call(name, json!(null)).await;
+            client.emit_and_await_ack(name, json!(null)).await;
             for other in &clients {
                 let args = other.expect_event(name).await;
                 assert_eq!(args, json!([format!("hello from {}", client.sid)]), "what the handler gave");
@@ -53,11 +53,11 @@ async fn broadcasts_reach_all_nodes() {
     }
     // The largest event that a client may send reaches all nodes, and so does binary data.
     let blob = "x".repeat(999_900);
-    assert_eq!(clients[0].call("emit_text", json!(blob)).await, json!([true]));
+    assert_eq!(clients[0].emit_and_await_ack("emit_text", json!(blob)).await, json!([true]));
     for other in &clients {
         assert_eq!(other.expect_event("text").await, json!([{ "text": blob }]));
     }
-    clients[0].call("emit_binary", json!(null)).await;
+    clients[0].emit_and_await_ack("emit_binary", json!(null)).await;
     for other in &clients {
         assert_eq!(other.expect_event("binary").await, json!([{ "_placeholder": true, "num": 0 }]));
         assert_eq!(other.next_attachment().await, [1, 2, 3]);
@@ -67,43 +67,43 @@ async fn broadcasts_reach_all_nodes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn broadcasts_select_by_room_sender_and_node() {
-    let cluster = ProcessCluster::start().await;
+    let cluster = ChildProcessCluster::start().await;
     let clients = cluster.connect_clients(10).await;
     let all = client_sids(&clients);
-    let without = |left_out: &[&SocketIoClient]| {
+    let without = |left_out: &[&SocketIoTestClient]| {
         let left_out: BTreeSet<String> = left_out.iter().map(|client| client.sid.clone()).collect();
         all.difference(&left_out).cloned().collect::<BTreeSet<_>>()
     };
     let [a, b, c] = [&clients[0], &clients[1], &clients[2]];
-    a.call("enter", json!("few")).await;
-    b.call("enter", json!("few")).await;
-    b.call("enter", json!("other")).await;
+    a.emit_and_await_ack("enter", json!("few")).await;
+    b.emit_and_await_ack("enter", json!("few")).await;
+    b.emit_and_await_ack("enter", json!("other")).await;
 
-    a.call("to_all_but_me", json!(null)).await;
+    a.emit_and_await_ack("to_all_but_me", json!(null)).await;
     assert_eq!(event_recipients(a, &clients, "to_all_but_me").await, without(&[a]));
-    c.call("to_room", json!(["few"])).await;
+    c.emit_and_await_ack("to_room", json!(["few"])).await;
     assert_eq!(event_recipients(c, &clients, "to_room").await, client_sids(&clients[..2]));
-    c.call("to_room", json!(["few", "other"])).await;
+    c.emit_and_await_ack("to_room", json!(["few", "other"])).await;
     assert_eq!(
         event_recipients(c, &clients, "to_room").await,
         client_sids(&clients[..2]),
         "a client in both rooms gets it once"
     );
-    a.call("to_room", json!(["few"])).await;
+    a.emit_and_await_ack("to_room", json!(["few"])).await;
     assert_eq!(
         event_recipients(a, &clients, "to_room").await,
         without(&clients.iter().filter(|x| x.sid != b.sid).collect::<Vec<_>>())
     );
-    c.call("to_room", json!([a.sid])).await;
+    c.emit_and_await_ack("to_room", json!([a.sid])).await;
     assert_eq!(event_recipients(c, &clients, "to_room").await, client_sids(&clients[..1]), "a socket's own room");
-    a.call("within_room", json!(["few"])).await;
+    a.emit_and_await_ack("within_room", json!(["few"])).await;
     assert_eq!(event_recipients(a, &clients, "within_room").await, client_sids(&clients[..2]));
-    c.call("except_rooms", json!(["other"])).await;
+    c.emit_and_await_ack("except_rooms", json!(["other"])).await;
     assert_eq!(event_recipients(c, &clients, "except_rooms").await, without(&[b]));
-    c.call("except_rooms", json!([a.sid, b.sid])).await;
+    c.emit_and_await_ack("except_rooms", json!([a.sid, b.sid])).await;
     assert_eq!(event_recipients(c, &clients, "except_rooms").await, without(&[a, b]));
     for client in &clients[..3] {
-        client.call("local", json!(null)).await;
+        client.emit_and_await_ack("local", json!(null)).await;
         let here = clients.iter().filter(|other| other.node == client.node).map(|other| other.sid.clone()).collect();
         assert_eq!(event_recipients(client, &clients, "local").await, here);
     }
@@ -112,20 +112,20 @@ async fn broadcasts_select_by_room_sender_and_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn acks_come_back_from_all_nodes() {
-    let cluster = ProcessCluster::start().await;
+    let cluster = ChildProcessCluster::start().await;
     let clients = cluster.connect_clients(10).await;
     let expected: BTreeSet<String> = clients.iter().map(|client| format!("ack from {}", client.sid)).collect();
     for client in &clients {
-        let acks = client.call("broadcast_with_ack", json!(null)).await;
-        assert_eq!(unique_texts(&acks[0]), expected);
+        let acks = client.emit_and_await_ack("broadcast_with_ack", json!(null)).await;
+        assert_eq!(json_to_unique_strings(&acks[0]), expected);
     }
     // Acks carry the sids that clients know.
     let all: BTreeSet<String> = client_sids(&clients);
-    assert_eq!(unique_texts(&clients[0].call("who_acks", json!(null)).await[0]), all);
+    assert_eq!(json_to_unique_strings(&clients[0].emit_and_await_ack("who_acks", json!(null)).await[0]), all);
     // A client that sends no ack becomes an error after the timeout. The others do not wait for it.
-    clients[4].set_acking(false);
+    clients[4].set_auto_ack(false);
     let began = Instant::now();
-    let acks = clients[0].call("acks_within", json!(400)).await;
+    let acks = clients[0].emit_and_await_ack("acks_within", json!(400)).await;
     assert!(began.elapsed() >= Duration::from_millis(400));
     assert_eq!(acks[0][&clients[4].sid], json!("ack timeout error"), "{acks}");
     assert_eq!(acks[0].as_object().unwrap().values().filter(|ack| **ack == json!("ok")).count(), 9);
@@ -134,58 +134,70 @@ async fn acks_come_back_from_all_nodes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sockets_and_rooms_are_seen_and_moved_from_any_node() {
-    let cluster = ProcessCluster::start().await;
+    let cluster = ChildProcessCluster::start().await;
     let clients = cluster.connect_clients(10).await;
     let initial_rooms: BTreeSet<String> =
         ["room1", "room2", "room4", "room5"].map(str::to_owned).into_iter().chain(client_sids(&clients)).collect();
     for client in &clients {
-        let found = client.call("fetch_sockets", json!(null)).await;
-        assert_eq!(unique_texts(&found[0]), client_sids(&clients), "public sids, and no Engine.IO id");
-        assert_eq!(unique_texts(&client.call("rooms", json!(null)).await[0]), initial_rooms);
+        let found = client.emit_and_await_ack("fetch_sockets", json!(null)).await;
+        assert_eq!(json_to_unique_strings(&found[0]), client_sids(&clients), "public sids, and no Engine.IO id");
+        assert_eq!(json_to_unique_strings(&client.emit_and_await_ack("rooms", json!(null)).await[0]), initial_rooms);
     }
     let a = &clients[0];
-    a.call("join_room", json!(null)).await;
+    a.emit_and_await_ack("join_room", json!(null)).await;
     let joined: BTreeSet<String> = initial_rooms.iter().cloned().chain(["room7".to_owned()]).collect();
     for client in &clients {
-        assert_eq!(unique_texts(&client.call("rooms", json!(null)).await[0]), joined, "at once on all nodes");
-        assert!(unique_texts(&client.call("own_rooms", json!(null)).await[0]).contains("room7"));
+        assert_eq!(
+            json_to_unique_strings(&client.emit_and_await_ack("rooms", json!(null)).await[0]),
+            joined,
+            "at once on all nodes"
+        );
+        assert!(
+            json_to_unique_strings(&client.emit_and_await_ack("own_rooms", json!(null)).await[0]).contains("room7")
+        );
     }
-    a.call("leave_room", json!(null)).await;
+    a.emit_and_await_ack("leave_room", json!(null)).await;
     for client in &clients {
-        assert!(!unique_texts(&client.call("rooms", json!(null)).await[0]).contains("room4"));
+        assert!(!json_to_unique_strings(&client.emit_and_await_ack("rooms", json!(null)).await[0]).contains("room4"));
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn remote_socket_operations_reach_only_their_target() {
-    let cluster = ProcessCluster::start().await;
+    let cluster = ChildProcessCluster::start().await;
     let clients = cluster.connect_clients(10).await;
     // Each node acts on a socket of each node, its own included.
     for from in &clients[..3] {
         for to in &clients[3..6] {
-            from.call("emit_from_remote_sock", json!(to.sid)).await;
+            from.emit_and_await_ack("emit_from_remote_sock", json!(to.sid)).await;
             assert_eq!(to.expect_event("emit").await[0], json!(format!("hello from {}", from.sid)));
-            let ack = from.call("emit_with_ack_from_remote_sock", json!(to.sid)).await;
+            let ack = from.emit_and_await_ack("emit_with_ack_from_remote_sock", json!(to.sid)).await;
             assert_eq!(ack, json!([format!("ack from {}", to.sid)]));
-            from.call("join_room_from_remote_sock", json!(to.sid)).await;
+            from.emit_and_await_ack("join_room_from_remote_sock", json!(to.sid)).await;
             let room = format!("hello from {}", from.sid);
-            assert!(unique_texts(&from.call("get_rooms_remote_sock", json!(to.sid)).await[0]).contains(&room));
-            from.call("leave_room_from_remote_sock", json!([to.sid, room])).await;
-            assert!(!unique_texts(&from.call("get_rooms_remote_sock", json!(to.sid)).await[0]).contains(&room));
+            assert!(
+                json_to_unique_strings(&from.emit_and_await_ack("get_rooms_remote_sock", json!(to.sid)).await[0])
+                    .contains(&room)
+            );
+            from.emit_and_await_ack("leave_room_from_remote_sock", json!([to.sid, room])).await;
+            assert!(
+                !json_to_unique_strings(&from.emit_and_await_ack("get_rooms_remote_sock", json!(to.sid)).await[0])
+                    .contains(&room)
+            );
         }
     }
     for client in &clients {
         assert!(client.take_events("emit").is_empty(), "no other client received it");
     }
     for (from, to) in [(0, 3), (0, 4), (0, 5)] {
-        clients[from].call("disconnect_remote_sock", json!(clients[to].sid)).await;
+        clients[from].emit_and_await_ack("disconnect_remote_sock", json!(clients[to].sid)).await;
         clients[to].wait_disconnected().await;
     }
-    let rest: Vec<SocketIoClient> = clients.into_iter().filter(|client| !client.is_disconnected()).collect();
+    let rest: Vec<SocketIoTestClient> = clients.into_iter().filter(|client| !client.is_disconnected()).collect();
     assert_eq!(rest.len(), 7);
-    let found = rest[0].call("fetch_sockets", json!(null)).await;
-    assert_eq!(unique_texts(&found[0]), client_sids(&rest));
+    let found = rest[0].emit_and_await_ack("fetch_sockets", json!(null)).await;
+    assert_eq!(json_to_unique_strings(&found[0]), client_sids(&rest));
     rest[0].emit("disconnect_socket", json!(null)).await;
     for client in &rest {
         client.wait_disconnected().await;
@@ -195,21 +207,21 @@ async fn remote_socket_operations_reach_only_their_target() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn remote_socket_follows_its_client_across_nodes() {
-    let cluster = ProcessCluster::start().await;
+    let cluster = ChildProcessCluster::start().await;
     let [here, _, mut client] = cluster.connect_clients(3).await.try_into().ok().unwrap();
-    here.call("keep_remote_sock", json!(client.sid)).await;
+    here.emit_and_await_ack("keep_remote_sock", json!(client.sid)).await;
     // The client moves to a third node, to the handler's own node, and back to where it was fetched.
     for node in [2, 1, 0, 2] {
         if client.node != node {
             let auth = json!({ "pid": client.pid });
-            let moved = SocketIoClient::connect_with_auth(cluster.connect_clients[node], node, &auth).await;
+            let moved = SocketIoTestClient::connect_with_auth(cluster.client_addresses[node], node, &auth).await;
             assert_eq!(moved.sid, client.sid);
             client = moved;
             // A linearizable read makes sure that the handler's node has applied the move.
             let path = format!("/v1/sids/{}?consistency=linearizable", client.sid);
-            assert!(http::get(cluster.admin_addresses[0], &path).await.unwrap().0.contains(" 200 "));
+            assert!(http::send_http_get(cluster.admin_addresses[0], &path).await.unwrap().0.contains(" 200 "));
         }
-        here.call("emit_to_kept_sock", json!(null)).await;
+        here.emit_and_await_ack("emit_to_kept_sock", json!(null)).await;
         assert_eq!(client.expect_event("kept").await[0], json!(format!("hello from {}", here.sid)), "on node {node}");
     }
     cluster.stop().await;
@@ -217,25 +229,25 @@ async fn remote_socket_follows_its_client_across_nodes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_consumer_is_cut_without_affecting_others() {
-    let cluster = ProcessCluster::start().await;
+    let cluster = ChildProcessCluster::start().await;
     let clients = cluster.connect_clients(4).await;
     let [sender, slow, other, neighbour] = clients.try_into().ok().unwrap();
-    sender.call("enter", json!("sender")).await;
-    slow.set_paused(true);
+    sender.emit_and_await_ack("enter", json!("sender")).await;
+    slow.set_reading_paused(true);
     // Enough events to fill the kernel's buffers.
-    const EVENT_COUNT: usize = 500;
-    for _ in 0..EVENT_COUNT {
-        sender.call("emit_text", json!("x".repeat(40 << 10))).await;
+    const BUFFER_FILLING_EVENT_COUNT: usize = 500;
+    for _ in 0..BUFFER_FILLING_EVENT_COUNT {
+        sender.emit_and_await_ack("emit_text", json!("x".repeat(40 << 10))).await;
         for client in [&other, &neighbour] {
             client.expect_event("text").await;
         }
     }
-    slow.set_paused(false);
+    slow.set_reading_paused(false);
     slow.wait_disconnected().await;
     let received = slow.take_events("text").len();
-    assert!(received < EVENT_COUNT, "all {received} events were kept for it");
+    assert!(received < BUFFER_FILLING_EVENT_COUNT, "all {received} events were kept for it");
     assert_eq!(
-        unique_texts(&sender.call("fetch_sockets", json!(null)).await[0]),
+        json_to_unique_strings(&sender.emit_and_await_ack("fetch_sockets", json!(null)).await[0]),
         client_sids(&[sender, other, neighbour])
     );
     cluster.stop().await;
@@ -243,17 +255,17 @@ async fn slow_consumer_is_cut_without_affecting_others() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_node_does_not_block_the_others() {
-    let mut cluster = ProcessCluster::start().await;
+    let mut cluster = ChildProcessCluster::start().await;
     let clients = cluster.connect_clients(9).await;
-    let (here, there): (Vec<SocketIoClient>, Vec<SocketIoClient>) =
+    let (here, there): (Vec<SocketIoTestClient>, Vec<SocketIoTestClient>) =
         clients.into_iter().partition(|client| client.node != 2);
     for client in &there[1..] {
-        client.set_acking(false);
+        client.set_auto_ack(false);
     }
     // Acks that a dying node owes become errors at once, without the timeout of 30 s.
     let pending = here[0].emit_with_ack("acks_within", json!(30_000)).await;
     wait_for_ack_from(&here[0], &there[0]).await;
-    cluster.kill(2).await;
+    cluster.kill_node(2).await;
     let acks = pending.await.unwrap();
     for client in &here {
         assert_eq!(acks[0][&client.sid], json!("ok"), "{acks}");
@@ -262,48 +274,48 @@ async fn dead_node_does_not_block_the_others() {
     for client in &there[1..] {
         assert!(acks[0][&client.sid].as_str().unwrap().contains("Closed"), "{acks}");
     }
-    assert_survivors_work(&here).await;
+    assert_surviving_nodes_work(&here).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hung_node_does_not_block_the_others() {
-    let cluster = ProcessCluster::start().await;
+    let cluster = ChildProcessCluster::start().await;
     let clients = cluster.connect_clients(9).await;
-    let (here, there): (Vec<SocketIoClient>, Vec<SocketIoClient>) =
+    let (here, there): (Vec<SocketIoTestClient>, Vec<SocketIoTestClient>) =
         clients.into_iter().partition(|client| client.node != 2);
     for client in &there[1..] {
-        client.set_acking(false);
+        client.set_auto_ack(false);
     }
     let pending = here[0].emit_with_ack("acks_within", json!(30_000)).await;
     wait_for_ack_from(&here[0], &there[0]).await;
-    cluster.pause(2);
+    cluster.pause_node(2);
     let acks = pending.await.unwrap();
     assert_eq!(acks[0].as_object().unwrap().len(), 9, "{acks}");
     for client in &there[1..] {
         assert!(acks[0][&client.sid].as_str().unwrap().contains("Closed"), "{acks}");
     }
-    assert_survivors_work(&here).await;
+    assert_surviving_nodes_work(&here).await;
     cluster.stop().await;
 }
 
 /// Waits until `requester` has received the ack of `one`. By then, that client's node has reported which acks are due.
-async fn wait_for_ack_from(requester: &SocketIoClient, one: &SocketIoClient) {
+async fn wait_for_ack_from(requester: &SocketIoTestClient, one: &SocketIoTestClient) {
     while requester.expect_event("acked").await[0] != json!({ "by": one.sid }) {}
 }
 
 /// Checks that everything works for the other nodes' clients, while the last node does not respond.
-async fn assert_survivors_work(here: &[SocketIoClient]) {
-    let done = async |name: &str| here[0].call(name, json!(null)).await;
-    assert_eq!(unique_texts(&done("fetch_sockets").await[0]), client_sids(here));
-    assert_eq!(unique_texts(&done("broadcast_with_ack").await[0]).len(), here.len());
+async fn assert_surviving_nodes_work(here: &[SocketIoTestClient]) {
+    let done = async |name: &str| here[0].emit_and_await_ack(name, json!(null)).await;
+    assert_eq!(json_to_unique_strings(&done("fetch_sockets").await[0]), client_sids(here));
+    assert_eq!(json_to_unique_strings(&done("broadcast_with_ack").await[0]).len(), here.len());
     done("rooms").await;
     done("join_room").await;
     done("leave_room").await;
     done("broadcast").await;
     for client in here {
         client.expect_event("broadcast").await;
-        let rooms = unique_texts(&client.call("own_rooms", json!(null)).await[0]);
+        let rooms = json_to_unique_strings(&client.emit_and_await_ack("own_rooms", json!(null)).await[0]);
         assert!(rooms.contains("room7") && !rooms.contains("room4"));
     }
 }

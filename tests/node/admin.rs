@@ -7,11 +7,11 @@ use tokio::{
     net::TcpStream,
 };
 
-use crate::single_node::{SingleNode, wait_for_packet};
+use crate::single_node_fixture::{SingleNodeFixture, wait_for_packet};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn guard_rejects_foreign_requests_on_known_and_unknown_routes() {
-    let node = SingleNode::start().await;
+async fn admin_port_rejects_foreign_requests_on_known_and_unknown_routes() {
+    let node = SingleNodeFixture::start().await;
     let routes = [
         ("GET", "/livez"),
         ("GET", "/v1/cluster"),
@@ -27,18 +27,18 @@ async fn guard_rejects_foreign_requests_on_known_and_unknown_routes() {
     ];
     for (method, path) in routes {
         for headers in foreign {
-            let (status, body) = node.request(method, path, headers).await.expect("a response");
+            let (status, body) = node.admin_request(method, path, headers).await.expect("a response");
             let body: Value = serde_json::from_str(&body).expect("JSON");
             assert_eq!((status, &body["error"]["code"]), (403, &json!("forbidden")), "{method} {path} {headers}");
         }
     }
-    assert_eq!(node.try_get("/readyz").await, Some((200, "ready".to_owned())), "nothing was drained by that");
+    assert_eq!(node.try_admin_get("/readyz").await, Some((200, "ready".to_owned())), "nothing was drained by that");
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_error_responses_have_the_same_json_shape() {
-    let node = SingleNode::start().await;
+    let node = SingleNodeFixture::start().await;
     let table = [
         ("GET", "/v1/nothing", 404, "not_found"),
         ("GET", "/v1/rooms/nowhere", 404, "not_found"),
@@ -70,7 +70,7 @@ async fn all_error_responses_have_the_same_json_shape() {
         ("POST", "/v1/cluster/leader", 409, "refused"),
     ];
     for (method, path, status, code) in table {
-        let (seen, body) = node.request_json(method, path).await;
+        let (seen, body) = node.admin_request_json(method, path).await;
         assert_eq!((seen, &body["error"]["code"]), (status, &json!(code)), "{method} {path}: {body}");
         assert!(body["error"]["message"].as_str().is_some_and(|text| !text.is_empty()), "{method} {path}: {body}");
     }
@@ -79,18 +79,18 @@ async fn all_error_responses_have_the_same_json_shape() {
         ("GET", "/v1/drain", "accepts POST"),
         ("GET", "/v1", "/openapi.json"),
     ] {
-        let (_, body) = node.request_json(method, path).await;
+        let (_, body) = node.admin_request_json(method, path).await;
         assert!(body["error"]["message"].as_str().is_some_and(|text| text.contains(hint)), "{method} {path}: {body}");
     }
-    assert_eq!(node.try_get("/readyz?unknown=1").await.expect("a response").0, 200, "a probe accepts any query");
-    assert_eq!(node.try_get("/v1/rooms?ns=/group-chat").await.expect("a response").0, 200, "nobody is there yet");
-    assert_eq!(node.try_get("/readyz").await, Some((200, "ready".to_owned())), "nothing was drained by that");
+    assert_eq!(node.try_admin_get("/readyz?unknown=1").await.expect("a response").0, 200, "a probe accepts any query");
+    assert_eq!(node.try_admin_get("/v1/rooms?ns=/group-chat").await.expect("a response").0, 200, "nobody is there yet");
+    assert_eq!(node.try_admin_get("/readyz").await, Some((200, "ready".to_owned())), "nothing was drained by that");
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lists_are_paged_without_gaps_and_are_consistent() {
-    let node = SingleNode::start().await;
+async fn admin_lists_are_paged_without_gaps_and_are_consistent() {
+    let node = SingleNodeFixture::start().await;
     let names: Vec<String> = (0..5).map(|i| format!("room-{i}")).collect();
     let rooms: Vec<&str> = names.iter().map(String::as_str).chain(["elsewhere"]).collect();
     let _ann = node.connect_client("ann", &rooms).await;
@@ -100,7 +100,7 @@ async fn lists_are_paged_without_gaps_and_are_consistent() {
     let pages = async |path: &str, list: &str, key: &str| {
         let (mut seen, mut after) = (Vec::new(), String::new());
         loop {
-            let page = node.get_json(&format!("{path}limit=2{after}&consistency=linearizable")).await;
+            let page = node.admin_get_json(&format!("{path}limit=2{after}&consistency=linearizable")).await;
             let rows = page[list].as_array().expect("rows").clone();
             assert!(rows.len() <= 2);
             seen.extend(rows.into_iter().map(|row| row[key].as_str().expect("a name").to_owned()));
@@ -117,28 +117,28 @@ async fn lists_are_paged_without_gaps_and_are_consistent() {
     assert!(pages("/v1/sids?node=node2&", "sids", "sid").await.is_empty());
     assert_eq!(pages("/v1/rooms/room-0?", "users", "user").await, ["ann", "bo"]);
 
-    let room = node.get_json("/v1/rooms/room-0").await;
+    let room = node.admin_get_json("/v1/rooms/room-0").await;
     assert_eq!((&room["members"], &room["sids"].as_array().map(Vec::len)), (&json!(2), &Some(3)));
-    let one = node.get_json(&format!("/v1/sids/{}", sids[0])).await;
+    let one = node.admin_get_json(&format!("/v1/sids/{}", sids[0])).await;
     assert_eq!((&one["attached"], &one["transport"]), (&json!(true), &json!("websocket")), "{one}");
-    let user = node.get_json("/v1/users/ann").await;
+    let user = node.admin_get_json("/v1/users/ann").await;
     assert_eq!((&user["online"], &user["namespaces"][0]["ns"]), (&json!(true), &json!("/")), "{user}");
-    let counts = node.get_json("/v1/namespaces").await["namespaces"][0].clone();
+    let counts = node.admin_get_json("/v1/namespaces").await["namespaces"][0].clone();
     assert_eq!(counts, json!({ "ns": "/", "rooms": 6, "users": 2, "sids": 3, "sockets": 3 }));
-    let history = node.get_json("/v1/rooms/room-0/messages?limit=1").await;
+    let history = node.admin_get_json("/v1/rooms/room-0/messages?limit=1").await;
     assert_eq!((&history["messages"][0]["user"], &history["more"]), (&json!("bo"), &json!(true)), "{history}");
-    let gaps = node.get_json("/v1/gaps").await;
+    let gaps = node.admin_get_json("/v1/gaps").await;
     assert_eq!((&gaps["resumed"], &gaps["fresh"]), (&json!(0), &json!(3)), "{gaps}");
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn admin_emit_reaches_rooms_users_and_sids_once() {
-    let node = SingleNode::start().await;
+    let node = SingleNodeFixture::start().await;
     let mut ann = node.connect_client("ann", &["here"]).await;
     let mut bo = node.connect_client("bo", &["here", "there"]).await;
-    let sids = node.get_json("/v1/sids?user=bo").await;
-    let emit = async |body: Value| node.post("/v1/emit", &body.to_string()).await;
+    let sids = node.admin_get_json("/v1/sids?user=bo").await;
+    let emit = async |body: Value| node.admin_post("/v1/emit", &body.to_string()).await;
 
     let everything = json!({
         "rooms": ["here", "there"], "users": ["ann", "bo"], "sids": [sids["sids"][0]["sid"]],
@@ -182,11 +182,11 @@ async fn admin_emit_reaches_rooms_users_and_sids_once() {
         assert_eq!((status, &response["error"]["code"]), (400, &json!("bad_request")), "{body}");
     }
     // Ids from a database are numbers. Clients may send them as they are, and so may operators.
-    let (status, joined) = node.post("/v1/users/bo/join", r#"{ "room": 42 }"#).await;
+    let (status, joined) = node.admin_post("/v1/users/bo/join", r#"{ "room": 42 }"#).await;
     assert_eq!((status, &joined["room"]), (200, &json!("42")));
     assert_eq!(emit(json!({ "rooms": [42], "users": [7], "event": "x" })).await.1["sockets"], json!(1));
-    assert_eq!(node.post("/v1/rooms/42/messages", r#"{ "text": "x", "user": 7 }"#).await.0, 200);
-    assert_eq!(node.get_json("/v1/rooms/42/messages").await["messages"][1]["user"], json!("7"));
+    assert_eq!(node.admin_post("/v1/rooms/42/messages", r#"{ "text": "x", "user": 7 }"#).await.0, 200);
+    assert_eq!(node.admin_get_json("/v1/rooms/42/messages").await["messages"][1]["user"], json!("7"));
     let (status, response) = emit(json!({ "ns": "/nothing", "rooms": ["here"], "event": "x" })).await;
     assert_eq!((status, &response["error"]["code"]), (404, &json!("not_found")), "nobody can be there");
     // This is one byte more than the node accepts.
@@ -199,9 +199,9 @@ async fn admin_emit_reaches_rooms_users_and_sids_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_does_not_read_is_cut_off_and_counted() {
-    let node = SingleNode::start().await;
+    let node = SingleNodeFixture::start().await;
     let slow = async || {
-        let (_, text) = node.try_get("/metrics").await.expect("a response");
+        let (_, text) = node.try_admin_get("/metrics").await.expect("a response");
         let line = text.lines().find_map(|line| line.strip_prefix("moim_slow_consumers_disconnected_total "));
         line.expect("it is there").to_owned()
     };
@@ -210,20 +210,20 @@ async fn a_client_that_does_not_read_is_cut_off_and_counted() {
     let large = json!({ "users": ["ann"], "event": "x", "args": ["x".repeat(1_000_000)] }).to_string();
     // The kernel's buffers hold a few events, and the queue holds one. The seat is closed after that.
     for _ in 0..64 {
-        if node.post("/v1/emit", &large).await.1["sockets"] == json!(0) || slow().await == "1" {
+        if node.admin_post("/v1/emit", &large).await.1["sockets"] == json!(0) || slow().await == "1" {
             break;
         }
     }
     assert_eq!(slow().await, "1");
     let small = json!({ "users": ["ann"], "event": "x" }).to_string();
-    node.post("/v1/emit", &small).await;
+    node.admin_post("/v1/emit", &small).await;
     assert_eq!(slow().await, "1", "each is counted once");
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_request_does_not_block_shutdown() {
-    let node = SingleNode::start().await;
+    let node = SingleNodeFixture::start().await;
     let mut half = TcpStream::connect(node.admin).await.expect("a connection");
     half.write_all(b"GET /v1/cluster HTTP/1.1\r\nHost: local").await.expect("sent");
     // A body has no timeout, so a node that waited for this one would never exit.

@@ -14,36 +14,36 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     harness::{
-        WAIT_TIMEOUT,
-        binary::{moim_command, run_to_exit},
+        TEST_WAIT_TIMEOUT,
+        binary::{moim_command, run_for_exit_code_and_stderr},
     },
-    single_node::SingleNode,
+    single_node_fixture::SingleNodeFixture,
 };
 
 const HTTP_METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
 
 /// Makes a token and its line for the file, with `moim token admin`.
-fn create_token(role: &str, name: &str) -> (String, String) {
+fn create_admin_token(role: &str, name: &str) -> (String, String) {
     let output = moim_command(&["token", "admin", "--role", role, "--name", name]).output().expect("the binary runs");
     let text = String::from_utf8(output.stdout).expect("text");
     let [token, line] = text.lines().collect::<Vec<_>>()[..] else { panic!("two lines: {text}") };
     (token.to_owned(), line.to_owned())
 }
 
-async fn node_with_tokens(file: &Path) -> SingleNode {
-    SingleNode::with_config(|config| config.admin_tokens_file = Some(file.to_owned())).await
+async fn start_node_with_admin_tokens(file: &Path) -> SingleNodeFixture {
+    SingleNodeFixture::with_config(|config| config.admin_tokens_file = Some(file.to_owned())).await
 }
 
 /// Returns the status of a request whose `Host` is a name that another machine would use.
-async fn request_status(node: &SingleNode, method: &str, path: &str, token: Option<&str>) -> u16 {
+async fn remote_admin_request_status(node: &SingleNodeFixture, method: &str, path: &str, token: Option<&str>) -> u16 {
     let bearer = token.map(|token| format!("Authorization: Bearer {token}\r\n")).unwrap_or_default();
     let headers = format!("Host: node1.example:3100\r\n{bearer}");
-    node.request(method, path, &headers).await.unwrap_or_else(|| panic!("{method} {path}: no response")).0
+    node.admin_request(method, path, &headers).await.unwrap_or_else(|| panic!("{method} {path}: no response")).0
 }
 
 /// Returns true if a role may use a route. These rules are written down a second time here, so that they test the
 /// router's table.
-fn role_allows(role: Role, method: &str, path: &str) -> bool {
+fn role_may_use_route(role: Role, method: &str, path: &str) -> bool {
     match role {
         Role::Metrics => (method, path) == ("GET", "/metrics"),
         Role::Read => method == "GET" && path != "/v1/backup",
@@ -55,9 +55,9 @@ fn role_allows(role: Role, method: &str, path: &str) -> bool {
 async fn each_route_is_for_the_roles_that_may_use_it() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("operators");
-    let tokens = Role::ALL.map(|role| (role, create_token(role.as_str(), "ada")));
+    let tokens = Role::ALL.map(|role| (role, create_admin_token(role.as_str(), "ada")));
     fs::write(&file, tokens.each_ref().map(|(_, (_, line))| format!("{line}\n")).concat()).expect("written");
-    let node = node_with_tokens(&file).await;
+    let node = start_node_with_admin_tokens(&file).await;
 
     let hash = tokens[2].1.1.rsplit(' ').next().expect("a hash");
     let nobody = [None, Some("0".repeat(64)), Some(hash.to_owned()), Some(String::new())];
@@ -73,12 +73,12 @@ async fn each_route_is_for_the_roles_that_may_use_it() {
         for method in HTTP_METHODS {
             let is_open = is_probe && method == "GET";
             for token in &nobody {
-                let seen = request_status(&node, method, &url_path, token.as_deref()).await;
+                let seen = remote_admin_request_status(&node, method, &url_path, token.as_deref()).await;
                 assert_eq!(seen, if is_open { 200 } else { 401 }, "{method} {path} with the token {token:?}");
             }
             for (role, (token, _)) in &tokens {
-                let seen = request_status(&node, method, &url_path, Some(token)).await;
-                let refused = !is_open && !role_allows(*role, method, path);
+                let seen = remote_admin_request_status(&node, method, &url_path, Some(token)).await;
+                let refused = !is_open && !role_may_use_route(*role, method, path);
                 assert_eq!(seen == 403, refused, "{method} {path} for {role}: {seen}");
                 assert_ne!(seen, 401, "{method} {path} for {role}");
                 let there = ROUTES.iter().any(|route| route.path == path && route.method == method);
@@ -90,7 +90,7 @@ async fn each_route_is_for_the_roles_that_may_use_it() {
     }
     let [(_, (metrics, _)), (_, (read, _)), _] = &tokens;
     let (_, counted) = node
-        .request("GET", "/metrics", &format!("Host: a\r\nAuthorization: Bearer {metrics}\r\n"))
+        .admin_request("GET", "/metrics", &format!("Host: a\r\nAuthorization: Bearer {metrics}\r\n"))
         .await
         .expect("a response");
     for cause in ["no_token", "unknown_token", "role"] {
@@ -98,9 +98,9 @@ async fn each_route_is_for_the_roles_that_may_use_it() {
         let count = counted.lines().find_map(|line| line.strip_prefix(&name)).expect("it exists");
         assert_ne!(count, "0", "{cause}");
     }
-    let verbose = async |token| request_status(&node, "GET", "/readyz?verbose", token).await;
+    let verbose = async |token| remote_admin_request_status(&node, "GET", "/readyz?verbose", token).await;
     assert_eq!((verbose(None).await, verbose(Some(metrics)).await, verbose(Some(read)).await), (401, 403, 200));
-    let (_, error) = node.request("GET", "/v1/cluster", "Host: a\r\n").await.expect("a response");
+    let (_, error) = node.admin_request("GET", "/v1/cluster", "Host: a\r\n").await.expect("a response");
     let error: Value = serde_json::from_str(&error).expect("JSON");
     assert_eq!(error["error"]["code"], json!("unauthorized"));
     node.stop().await;
@@ -110,14 +110,14 @@ async fn each_route_is_for_the_roles_that_may_use_it() {
 async fn token_file_is_reloaded() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("operators");
-    let ((old, old_line), (new, new_line)) = (create_token("read", "old"), create_token("read", "new"));
+    let ((old, old_line), (new, new_line)) = (create_admin_token("read", "old"), create_admin_token("read", "new"));
     fs::write(&file, &old_line).expect("written");
-    let node = node_with_tokens(&file).await;
-    let read = async |token: &str| request_status(&node, "GET", "/v1/cluster", Some(token)).await;
+    let node = start_node_with_admin_tokens(&file).await;
+    let read = async |token: &str| remote_admin_request_status(&node, "GET", "/v1/cluster", Some(token)).await;
     assert_eq!((read(&old).await, read(&new).await), (200, 401));
 
     let until_new = async |expected| {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let deadline = Instant::now() + TEST_WAIT_TIMEOUT;
         while read(&new).await != expected {
             assert!(Instant::now() < deadline, "the file is not reloaded");
             sleep(Duration::from_millis(50)).await;
@@ -132,7 +132,7 @@ async fn token_file_is_reloaded() {
     stream.write_all(request.as_bytes()).await.expect("written");
     fs::write(&file, &old_line).expect("written");
     until_new(401).await;
-    let ended = timeout(WAIT_TIMEOUT, stream.read_to_end(&mut Vec::new())).await;
+    let ended = timeout(TEST_WAIT_TIMEOUT, stream.read_to_end(&mut Vec::new())).await;
     assert!(ended.is_ok(), "a streaming response ends when its token is removed");
     assert_eq!(read(&old).await, 200);
     node.stop().await;
@@ -142,16 +142,17 @@ async fn token_file_is_reloaded() {
 async fn commands_take_a_token_from_a_file_or_the_environment() {
     let folder = tempfile::tempdir().expect("a folder");
     let (file, token_file) = (folder.path().join("operators"), folder.path().join("ada.token"));
-    let ((token, line), (reader, reader_line)) = (create_token("operate", "ada"), create_token("read", "eve"));
+    let ((token, line), (reader, reader_line)) =
+        (create_admin_token("operate", "ada"), create_admin_token("read", "eve"));
     fs::write(&file, format!("{line}\n{reader_line}")).expect("written");
     // The file has the token and its line, as the command writes them.
     fs::write(&token_file, format!("{token}\n{line}\n")).expect("written");
-    let node = node_with_tokens(&file).await;
+    let node = start_node_with_admin_tokens(&file).await;
     let (admin, token_file) = (node.admin.to_string(), token_file.display().to_string());
     let run = async |args: &[&str], variables: &[(&str, &str)]| {
         let mut command = moim_command(args);
         command.envs(variables.iter().copied());
-        tokio::task::spawn_blocking(|| run_to_exit(command)).await.expect("no panic")
+        tokio::task::spawn_blocking(|| run_for_exit_code_and_stderr(command)).await.expect("no panic")
     };
 
     let (code, error) = run(&["status", "--admin", &admin], &[]).await;
@@ -187,7 +188,7 @@ fn invalid_token_file_fails_the_start() {
     let file = file.display().to_string();
     let local = ["--client", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--peer", "127.0.0.1:0"];
     let args = [&["serve", "--auth", "open", "--data", &data, "--admin-tokens-file", &file][..], &local].concat();
-    let (code, error) = run_to_exit(moim_command(&args));
+    let (code, error) = run_for_exit_code_and_stderr(moim_command(&args));
     assert_eq!(code, Some(2), "{error}");
     assert!(error.contains("line 1") && error.contains("sha256:") && !error.contains(&secret), "{error}");
 }

@@ -25,26 +25,26 @@ use tokio::{
 use tokio_tungstenite::WebSocketStream;
 
 use crate::harness::{
-    WAIT_TIMEOUT,
-    client_port::{self, connect_until_ready, next_text, send_packet},
+    TEST_WAIT_TIMEOUT,
+    client_port::{self, connect_until_ready, next_websocket_text, send_packet},
     http,
-    in_process::{self, RunningNode},
+    in_process::{self, InProcessNode},
     ports,
 };
 
 /// Window of a drain: far longer than any wait.
-const DRAIN_WINDOW: Duration = Duration::from_secs(3600);
+const LONG_DRAIN_WINDOW: Duration = Duration::from_secs(3600);
 /// Delay of a slow connect handler: longer than the timeout with which a seat waits for its socket.
-const HANDLER_DELAY: Duration = Duration::from_secs(6);
+const SLOW_CONNECT_HANDLER_DELAY: Duration = Duration::from_secs(6);
 
-struct AppNode {
-    connect_client: SocketAddr,
+struct NodeWithAppHandlers {
+    client_address: SocketAddr,
     admin: SocketAddr,
-    running: RunningNode,
+    running: InProcessNode,
     _data: tempfile::TempDir,
 }
 
-impl AppNode {
+impl NodeWithAppHandlers {
     async fn start(handlers: Handlers) -> Self {
         Self::with_config(handlers, |_| {}).await
     }
@@ -54,16 +54,16 @@ impl AppNode {
         let [client, admin, peer] = ports::reserve_addresses(3).try_into().expect("three");
         let mut config: Config =
             in_process::single_node_config("node1", data.path().join("data"), [client, admin, peer]);
-        config.drain.window = DRAIN_WINDOW;
-        config.drain.deadline = DRAIN_WINDOW * 2;
+        config.drain.window = LONG_DRAIN_WINDOW;
+        config.drain.deadline = LONG_DRAIN_WINDOW * 2;
         change(&mut config);
-        let running = RunningNode::with_handlers(config, handlers);
-        http::wait_ready(client).await;
-        Self { connect_client: client, admin, running, _data: data }
+        let running = InProcessNode::with_handlers(config, handlers);
+        http::wait_for_node_ready(client).await;
+        Self { client_address: client, admin, running, _data: data }
     }
 
     async fn open_websocket(&self) -> WebSocketStream<TcpStream> {
-        open_websocket(self.connect_client).await
+        open_websocket(self.client_address).await
     }
 
     /// Connects a client and waits until it is ready.
@@ -79,19 +79,19 @@ async fn open_websocket(address: SocketAddr) -> WebSocketStream<TcpStream> {
     let url = format!("ws://{address}/socket.io/?EIO=4&transport=websocket");
     let tcp = TcpStream::connect(address).await.expect("accepted");
     let (mut ws, _) = tokio_tungstenite::client_async(url, tcp).await.expect("upgraded");
-    assert!(next_text(&mut ws).await.expect("open").starts_with("0{"));
+    assert!(next_websocket_text(&mut ws).await.expect("open").starts_with("0{"));
     ws
 }
 
 /// Waits until the transport is closed.
-async fn wait_closed(ws: &mut WebSocketStream<TcpStream>) {
-    while next_text(ws).await.is_some() {}
+async fn wait_for_websocket_close(ws: &mut WebSocketStream<TcpStream>) {
+    while next_websocket_text(ws).await.is_some() {}
 }
 
 /// Waits for a packet that begins with `start`, and drops those before it.
 async fn wait_for_packet(ws: &mut WebSocketStream<TcpStream>, start: &str) -> String {
     loop {
-        let packet = next_text(ws).await.expect("it is still there");
+        let packet = next_websocket_text(ws).await.expect("it is still there");
         if packet.starts_with(start) {
             return packet;
         }
@@ -100,29 +100,32 @@ async fn wait_for_packet(ws: &mut WebSocketStream<TcpStream>, start: &str) -> St
 
 #[tokio::test(flavor = "multi_thread")]
 async fn drain_ends_when_the_only_client_is_gone() {
-    let mut node = AppNode::start(Handlers::default()).await;
+    let mut node = NodeWithAppHandlers::start(Handlers::default()).await;
     let mut ws = node.connect_client().await;
     node.running.request_stop();
-    wait_closed(&mut ws).await;
-    assert_eq!(node.running.exit_result(WAIT_TIMEOUT).await.expect("no error"), ExitReason::Shutdown);
+    wait_for_websocket_close(&mut ws).await;
+    assert_eq!(node.running.exit_result(TEST_WAIT_TIMEOUT).await.expect("no error"), ExitReason::Shutdown);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn single_node_disconnects_all_clients_at_once() {
-    let mut node = AppNode::start(Handlers::default()).await;
+    let mut node = NodeWithAppHandlers::start(Handlers::default()).await;
     let clients = [node.connect_client().await, node.connect_client().await, node.connect_client().await];
     node.running.request_stop();
     for mut client in clients {
-        timeout(WAIT_TIMEOUT, wait_closed(&mut client)).await.expect("closed long before the end of the window");
+        timeout(TEST_WAIT_TIMEOUT, wait_for_websocket_close(&mut client))
+            .await
+            .expect("closed long before the end of the window");
     }
-    assert_eq!(node.running.exit_result(WAIT_TIMEOUT).await.expect("no error"), ExitReason::Shutdown);
+    assert_eq!(node.running.exit_result(TEST_WAIT_TIMEOUT).await.expect("no error"), ExitReason::Shutdown);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn drain_does_not_wait_for_a_client_that_has_left() {
     let mut peer = None;
-    let mut node = AppNode::with_config(Handlers::default(), |config| peer = Some(config.peer.to_string())).await;
-    let _other = AppNode::with_config(Handlers::default(), |config| {
+    let mut node =
+        NodeWithAppHandlers::with_config(Handlers::default(), |config| peer = Some(config.peer.to_string())).await;
+    let _other = NodeWithAppHandlers::with_config(Handlers::default(), |config| {
         config.name = "node2".to_owned();
         (config.join, config.expect) = (peer.into_iter().collect(), None);
     })
@@ -130,14 +133,14 @@ async fn drain_does_not_wait_for_a_client_that_has_left() {
     let (mut one, mut two) = (node.connect_client().await, node.connect_client().await);
     node.running.request_stop();
     tokio::select! {
-        () = wait_closed(&mut one) => drop(two),
-        () = wait_closed(&mut two) => drop(one),
+        () = wait_for_websocket_close(&mut one) => drop(two),
+        () = wait_for_websocket_close(&mut two) => drop(one),
     }
-    assert_eq!(node.running.exit_result(WAIT_TIMEOUT).await.expect("no error"), ExitReason::Shutdown);
+    assert_eq!(node.running.exit_result(TEST_WAIT_TIMEOUT).await.expect("no error"), ExitReason::Shutdown);
 }
 
 /// Handlers of a namespace `/slow`, where each connect takes one permit of this semaphore.
-fn gated_handlers() -> (Handlers, Arc<Semaphore>) {
+fn gated_connect_handlers() -> (Handlers, Arc<Semaphore>) {
     let gate = Arc::new(Semaphore::new(0));
     let opens = gate.clone();
     let handlers = Handlers::default().on_connect("/slow", move |_: SocketRef| {
@@ -149,34 +152,39 @@ fn gated_handlers() -> (Handlers, Arc<Semaphore>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ready_event_arrives_however_long_the_connect_handler_takes() {
-    let (handlers, gate) = gated_handlers();
-    let node = AppNode::start(handlers).await;
+    let (handlers, gate) = gated_connect_handlers();
+    let node = NodeWithAppHandlers::start(handlers).await;
     let mut ws = node.open_websocket().await;
     send_packet(&mut ws, "40/slow,").await;
-    assert!(next_text(&mut ws).await.expect("a CONNECT reply").starts_with("40/slow,{"));
-    sleep(HANDLER_DELAY).await;
+    assert!(next_websocket_text(&mut ws).await.expect("a CONNECT reply").starts_with("40/slow,{"));
+    sleep(SLOW_CONNECT_HANDLER_DELAY).await;
     gate.add_permits(1);
-    assert!(next_text(&mut ws).await.expect("it is still there").starts_with("42/slow,[\"ready\""));
+    assert!(next_websocket_text(&mut ws).await.expect("it is still there").starts_with("42/slow,[\"ready\""));
     send_packet(&mut ws, "42/slow,1[\"rooms\"]").await;
-    assert_eq!(next_text(&mut ws).await.expect("an ack"), r#"43/slow,1[{"ok":true,"rooms":[]}]"#);
+    assert_eq!(next_websocket_text(&mut ws).await.expect("an ack"), r#"43/slow,1[{"ok":true,"rooms":[]}]"#);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_whose_user_is_disconnected_while_it_connects_stays_away() {
-    let (handlers, gate) = gated_handlers();
-    let node = AppNode::start(handlers).await;
+async fn disconnecting_a_user_also_ends_its_pending_connect() {
+    let (handlers, gate) = gated_connect_handlers();
+    let node = NodeWithAppHandlers::start(handlers).await;
     let mut ws = node.open_websocket().await;
     send_packet(&mut ws, r#"40/slow,{"user":"ada"}"#).await;
-    assert!(next_text(&mut ws).await.expect("a CONNECT reply").starts_with("40/slow,{"));
-    let done = http::try_request(node.admin, "POST", "/v1/users/ada/disconnect", http::LOCALHOST_HEADER, "").await;
+    assert!(next_websocket_text(&mut ws).await.expect("a CONNECT reply").starts_with("40/slow,{"));
+    let done =
+        http::try_http_request(node.admin, "POST", "/v1/users/ada/disconnect", http::LOCALHOST_HOST_HEADER, "").await;
     assert!(done.as_ref().is_some_and(|(status, body)| *status == 200 && body.contains("\"sessions\":1")), "{done:?}");
     gate.add_permits(1);
-    assert_eq!(next_text(&mut ws).await.as_deref(), Some("41/slow,"), "a stock client does not come back after this");
+    assert_eq!(
+        next_websocket_text(&mut ws).await.as_deref(),
+        Some("41/slow,"),
+        "a stock client does not come back after this"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tiny_text_limit_allows_connects_and_reports_too_large() {
-    let node = AppNode::with_config(Handlers::default(), |config| config.limits.text = 8).await;
+    let node = NodeWithAppHandlers::with_config(Handlers::default(), |config| config.limits.text = 8).await;
     let mut ws = node.open_websocket().await;
     let auth = format!(r#"{{"user":"u","token":"{}"}}"#, "x".repeat(8 << 10));
     connect_until_ready(&mut ws, &auth).await;
@@ -193,15 +201,16 @@ async fn tiny_text_limit_allows_connects_and_reports_too_large() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_recovers_messages_that_each_fill_its_queue() {
-    const TEXT_BYTES: usize = 1000 << 10;
-    let node = AppNode::with_config(Handlers::default(), |config| {
-        (config.limits.text, config.limits.queue_bytes) = (TEXT_BYTES + 2, 1 << 20);
+    const LARGE_MESSAGE_BYTES: usize = 1000 << 10;
+    let node = NodeWithAppHandlers::with_config(Handlers::default(), |config| {
+        (config.limits.text, config.limits.queue_bytes) = (LARGE_MESSAGE_BYTES + 2, 1 << 20);
         (config.history.bytes, config.replay.bytes) = (32 << 20, 32 << 20);
     })
     .await;
     let mut away = node.open_websocket().await;
     send_packet(&mut away, r#"40{"user":"away"}"#).await;
-    let reply: Value = serde_json::from_str(&next_text(&mut away).await.expect("a CONNECT reply")[2..]).expect("JSON");
+    let reply: Value =
+        serde_json::from_str(&next_websocket_text(&mut away).await.expect("a CONNECT reply")[2..]).expect("JSON");
     send_packet(&mut away, r#"421["join","r"]"#).await;
     wait_for_packet(&mut away, "431").await;
     drop(away);
@@ -210,8 +219,11 @@ async fn client_recovers_messages_that_each_fill_its_queue() {
     send_packet(&mut sender, r#"421["join","r"]"#).await;
     wait_for_packet(&mut sender, "431").await;
     for _ in 0..12 {
-        send_packet(&mut sender, &format!(r#"422["message",{{"room":"r","text":"{}"}}]"#, "x".repeat(TEXT_BYTES)))
-            .await;
+        send_packet(
+            &mut sender,
+            &format!(r#"422["message",{{"room":"r","text":"{}"}}]"#, "x".repeat(LARGE_MESSAGE_BYTES)),
+        )
+        .await;
         assert!(wait_for_packet(&mut sender, "432").await.contains(r#""ok":true"#));
     }
 
@@ -236,7 +248,7 @@ async fn rejoined_socket_stays_listed_when_its_old_socket_is_dropped() {
         drop(kept.lock().expect("no panic").replace(socket));
         std::future::ready(())
     });
-    let node = AppNode::start(handlers).await;
+    let node = NodeWithAppHandlers::start(handlers).await;
     let mut ws = node.open_websocket().await;
     connect_until_ready(&mut ws, "/kept,").await;
     send_packet(&mut ws, "41/kept,").await;
@@ -248,9 +260,9 @@ async fn rejoined_socket_stays_listed_when_its_old_socket_is_dropped() {
 #[tokio::test(flavor = "multi_thread")]
 async fn client_is_disconnected_when_its_handler_panics() {
     let handlers = Handlers::default().on_connect("/broken", |_: SocketRef| async { panic!("as the test wants it") });
-    let node = AppNode::start(handlers).await;
+    let node = NodeWithAppHandlers::start(handlers).await;
     let mut ws = node.open_websocket().await;
     send_packet(&mut ws, "40/broken,").await;
-    assert!(next_text(&mut ws).await.expect("a CONNECT reply").starts_with("40/broken,{"));
-    assert_eq!(next_text(&mut ws).await, None);
+    assert!(next_websocket_text(&mut ws).await.expect("a CONNECT reply").starts_with("40/broken,{"));
+    assert_eq!(next_websocket_text(&mut ws).await, None);
 }

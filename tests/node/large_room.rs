@@ -23,27 +23,27 @@ use tokio::{
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async, tungstenite::Message};
 
 use crate::harness::{
-    WAIT_TIMEOUT, http,
-    in_process::{self, RunningNode},
+    TEST_WAIT_TIMEOUT, http,
+    in_process::{self, InProcessNode},
     ports,
 };
 
-const MEMBER_COUNT: usize = 20_000;
+const LARGE_ROOM_MEMBER_COUNT: usize = 20_000;
 /// Number of members whose commands are in flight at a time.
 const JOIN_BATCH_SIZE: usize = 100;
 
-fn nth_member(n: usize) -> User {
+fn nth_room_member(n: usize) -> User {
     User::new(format!("member-{n:05}")).unwrap()
 }
 
-fn session_ids(n: usize) -> (Sid, [u8; 32]) {
+fn nth_sid_and_pid(n: usize) -> (Sid, [u8; 32]) {
     let mut pid = [0; 32];
     pid[..8].copy_from_slice(&(n as u64).to_be_bytes());
     (Sid::parse(&format!("{n:_>16}")).unwrap(), pid)
 }
 
 /// Fills the room and returns the effects of each join.
-async fn fill_room(data: &Path, port: TcpListener) -> Vec<Vec<Effect>> {
+async fn fill_room_with_members(data: &Path, port: TcpListener) -> Vec<Vec<Effect>> {
     port.set_nonblocking(true).unwrap();
     let peer = port.local_addr().unwrap().to_string();
     let config = moim_raft::StoreConfig {
@@ -71,27 +71,27 @@ async fn fill_room(data: &Path, port: TcpListener) -> Vec<Vec<Effect>> {
         }
     });
     let mut started = store.started();
-    timeout(WAIT_TIMEOUT, started.wait_for(|started| *started)).await.unwrap().unwrap();
+    timeout(TEST_WAIT_TIMEOUT, started.wait_for(|started| *started)).await.unwrap().unwrap();
     let at_level = async {
         while store.status().level != Some(moim_raft::level::KNOWN.max) {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(WAIT_TIMEOUT, at_level).await.unwrap();
+    timeout(TEST_WAIT_TIMEOUT, at_level).await.unwrap();
     let (ns, room) = (Namespace::new("/").unwrap(), Room::new("large").unwrap());
     let mut effects = Vec::new();
-    for first in (0..MEMBER_COUNT).step_by(JOIN_BATCH_SIZE) {
+    for first in (0..LARGE_ROOM_MEMBER_COUNT).step_by(JOIN_BATCH_SIZE) {
         let (sender, mut outcomes) = mpsc::unbounded_channel();
         for n in first..first + JOIN_BATCH_SIZE {
-            let (sid, pid) = session_ids(n);
-            let open = Command::Open { sid: sid.clone(), ns: ns.clone(), user: nth_member(n), guest: false, pid };
-            store.propose(open, Ticket::detached());
+            let (sid, pid) = nth_sid_and_pid(n);
+            let open = Command::Open { sid: sid.clone(), ns: ns.clone(), user: nth_room_member(n), guest: false, pid };
+            store.propose(open, Ticket::fire_and_forget());
             let sender = sender.clone();
             let joined = Ticket::new(move |outcome| sender.send(outcome.cloned()).unwrap());
             store.propose(Command::Join { by: SessionEpoch { sid, generation: 1 }, room: room.clone() }, joined);
         }
         drop(sender);
-        while let Some(applied) = timeout(WAIT_TIMEOUT, outcomes.recv()).await.expect("in time") {
+        while let Some(applied) = timeout(TEST_WAIT_TIMEOUT, outcomes.recv()).await.expect("in time") {
             let applied = applied.expect("it is the only node");
             effects.push(applied.effects);
             assert_eq!(applied.reply, Reply::Joined { count: effects.len() as u64 });
@@ -102,14 +102,14 @@ async fn fill_room(data: &Path, port: TcpListener) -> Vec<Vec<Effect>> {
     effects
 }
 
-struct ChatClient {
+struct ChatTestClient {
     ws: WebSocketStream<MaybeTlsStream<TcpStream>>,
     last_ack_id: u64,
     /// Events that came while the client waited for something else.
     events: Vec<Value>,
 }
 
-impl ChatClient {
+impl ChatTestClient {
     async fn connect(address: SocketAddr, user: &str) -> Self {
         http::connect_with_retry(async || Self::try_to_connect(address, user).await).await
     }
@@ -130,7 +130,7 @@ impl ChatClient {
 
     /// The next packet; `None` if the connection was closed. Events are kept.
     async fn next_packet(&mut self) -> Option<String> {
-        let Some(Ok(Message::Text(packet))) = timeout(WAIT_TIMEOUT, self.ws.next()).await.expect("in time") else {
+        let Some(Ok(Message::Text(packet))) = timeout(TEST_WAIT_TIMEOUT, self.ws.next()).await.expect("in time") else {
             return None;
         };
         if packet == "2" {
@@ -167,8 +167,8 @@ async fn join_cost_is_bounded_in_a_room_of_20_000() {
     let data = tempfile::tempdir().unwrap();
     let [client, admin, peer] = ports::reserve_addresses(3).try_into().expect("three");
     let folder = data.path().join("data");
-    let effects = fill_room(&folder, TcpListener::bind(peer).unwrap()).await;
-    assert_eq!(effects.len(), MEMBER_COUNT);
+    let effects = fill_room_with_members(&folder, TcpListener::bind(peer).unwrap()).await;
+    assert_eq!(effects.len(), LARGE_ROOM_MEMBER_COUNT);
     for (count, effects) in (1..).zip(&effects) {
         match effects.as_slice() {
             [Effect::Member { .. }, Effect::Entry { .. }] if count <= Limits::default().presence_limit => {}
@@ -177,22 +177,22 @@ async fn join_cost_is_bounded_in_a_room_of_20_000() {
         }
     }
 
-    let mut running = RunningNode::start(in_process::single_node_config("one", folder, [client, admin, peer]));
-    http::wait_ready(admin).await;
+    let mut running = InProcessNode::start(in_process::single_node_config("one", folder, [client, admin, peer]));
+    http::wait_for_node_ready(admin).await;
 
-    let mut watcher = ChatClient::connect(client, "watcher").await;
+    let mut watcher = ChatTestClient::connect(client, "watcher").await;
     watcher.request("join", json!("large")).await;
-    let mut joiner = ChatClient::connect(client, "joiner").await;
+    let mut joiner = ChatTestClient::connect(client, "joiner").await;
     let (ack, bytes) = joiner.request("join", json!("large")).await;
-    assert_eq!(ack["count"], json!(MEMBER_COUNT + 2));
-    let first: Vec<String> = (0..99).map(|n| nth_member(n).as_str().to_owned()).collect();
+    assert_eq!(ack["count"], json!(LARGE_ROOM_MEMBER_COUNT + 2));
+    let first: Vec<String> = (0..99).map(|n| nth_room_member(n).as_str().to_owned()).collect();
     let named: Vec<&str> = ack["users"].as_array().unwrap().iter().map(|user| user.as_str().unwrap()).collect();
     assert_eq!(named.len(), 100, "the first of them");
     assert_eq!((named[0], &named[1..]), ("joiner", first.iter().map(String::as_str).collect::<Vec<_>>().as_slice()));
     assert!(bytes < 100 * 20 + 200, "{bytes} bytes");
 
     // No client is notified of joins, leaves or presence.
-    let mut member = ChatClient::connect(client, "member-19999").await;
+    let mut member = ChatTestClient::connect(client, "member-19999").await;
     assert_eq!(member.events[0][1]["rooms"], json!(["large"]));
     member.send("41".to_owned()).await;
     joiner.send("41".to_owned()).await;
@@ -212,13 +212,13 @@ async fn join_cost_is_bounded_in_a_room_of_20_000() {
             break;
         }
     }
-    assert_eq!((pages, all.len()), (21, MEMBER_COUNT + 2), "each once");
+    assert_eq!((pages, all.len()), (21, LARGE_ROOM_MEMBER_COUNT + 2), "each once");
     watcher.request("message", json!({ "room": "large", "text": "mark" })).await;
     let received = watcher.events_named(&["joined", "left", "online", "offline"]);
     assert!(received.is_empty(), "{received:?}");
 
     running.request_stop();
-    running.exit_result(WAIT_TIMEOUT).await.unwrap();
+    running.exit_result(TEST_WAIT_TIMEOUT).await.unwrap();
 }
 
 fn websocket_url(address: SocketAddr) -> String {

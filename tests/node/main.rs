@@ -5,15 +5,15 @@ mod fault_proxy;
 #[path = "../harness/mod.rs"]
 mod harness;
 mod processes;
-mod single_node;
+mod single_node_fixture;
 
 mod adapter;
 mod admin;
 mod admin_access;
-mod admin_manual;
+mod admin_manual_examples;
+mod client_limits;
 mod drain_and_handlers;
 mod large_room;
-mod limits;
 mod membership;
 mod metrics;
 mod one_way_partition;

@@ -10,29 +10,29 @@ use tokio::{
 };
 
 use crate::harness::{
-    WAIT_TIMEOUT, http,
-    in_process::{self, RunningNode},
+    TEST_WAIT_TIMEOUT, http,
+    in_process::{self, InProcessNode},
     ports::reserve_addresses,
 };
 
-struct MemberNode {
+struct MembershipTestNode {
     name: String,
     admin: SocketAddr,
-    running: RunningNode,
+    running: InProcessNode,
     _data: tempfile::TempDir,
 }
 
-struct MembershipCluster {
-    list_nodes: Vec<MemberNode>,
+struct MembershipTestCluster {
+    nodes: Vec<MembershipTestNode>,
     peers: Vec<String>,
 }
 
-impl MembershipCluster {
+impl MembershipTestCluster {
     /// Starts three voters and waits until they are ready.
     async fn start() -> Self {
         let addresses = reserve_addresses(9);
         let peers = (0..3).map(|i| addresses[i * 3].to_string()).collect();
-        let mut cluster = Self { list_nodes: Vec::new(), peers };
+        let mut cluster = Self { nodes: Vec::new(), peers };
         for i in 0..3 {
             cluster.add_node(&format!("node{}", i + 1), &addresses[i * 3..i * 3 + 3], Some(3));
         }
@@ -46,32 +46,32 @@ impl MembershipCluster {
         let data = tempfile::tempdir().expect("a folder");
         let [peer, client, admin] = addresses.try_into().expect("three");
         let alone = in_process::single_node_config(name, data.path().join("data"), [client, admin, peer]);
-        let running = RunningNode::start(Config { join: self.peers.clone(), expect, ..alone });
-        self.list_nodes.push(MemberNode { name: name.to_owned(), admin, running, _data: data });
+        let running = InProcessNode::start(Config { join: self.peers.clone(), expect, ..alone });
+        self.nodes.push(MembershipTestNode { name: name.to_owned(), admin, running, _data: data });
     }
 
     async fn wait_ready(&self, i: usize) {
-        http::wait_ready(self.list_nodes[i].admin).await;
+        http::wait_for_node_ready(self.nodes[i].admin).await;
     }
 
-    async fn request(&self, i: usize, method: &str, path: &str, body: &str) -> Option<(u16, String)> {
-        http::try_request(self.list_nodes[i].admin, method, path, http::LOCALHOST_HEADER, body).await
+    async fn admin_request(&self, i: usize, method: &str, path: &str, body: &str) -> Option<(u16, String)> {
+        http::try_http_request(self.nodes[i].admin, method, path, http::LOCALHOST_HOST_HEADER, body).await
     }
 
-    async fn request_json(&self, i: usize, method: &str, path: &str, body: Value) -> (u16, Value) {
+    async fn admin_request_json(&self, i: usize, method: &str, path: &str, body: Value) -> (u16, Value) {
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let (status, response) = self.request(i, method, path, &body).await.expect("a response");
+        let (status, response) = self.admin_request(i, method, path, &body).await.expect("a response");
         (status, serde_json::from_str(&response).unwrap_or_else(|_| panic!("{path} is not JSON: {response}")))
     }
 
     async fn list_nodes(&self, i: usize) -> Value {
-        let (status, body) = self.request_json(i, "GET", "/v1/nodes", Value::Null).await;
+        let (status, body) = self.admin_request_json(i, "GET", "/v1/nodes", Value::Null).await;
         assert_eq!(status, 200, "{body}");
         body
     }
 
     /// Polls `/v1/nodes` of node `i` until the response satisfies `holds`.
-    async fn wait_for_nodes(&self, i: usize, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
+    async fn wait_for_node_list(&self, i: usize, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
         let seen = async {
             loop {
                 let nodes = self.list_nodes(i).await;
@@ -81,40 +81,41 @@ impl MembershipCluster {
                 sleep(Duration::from_millis(50)).await;
             }
         };
-        match timeout(WAIT_TIMEOUT, seen).await {
+        match timeout(TEST_WAIT_TIMEOUT, seen).await {
             Ok(nodes) => nodes,
             Err(_) => panic!("{what}: {}", self.list_nodes(i).await),
         }
     }
 
     async fn leader(&self) -> usize {
-        let nodes =
-            self.wait_for_nodes(0, "a leader", |nodes| find_node_row(nodes, "leader", &json!(true)).is_some()).await;
+        let nodes = self
+            .wait_for_node_list(0, "a leader", |nodes| find_node_row(nodes, "leader", &json!(true)).is_some())
+            .await;
         let leader = find_node_row(&nodes, "leader", &json!(true)).expect("it was there")["name"].clone();
-        self.list_nodes.iter().position(|node| leader == node.name.as_str()).expect("it is one of them")
+        self.nodes.iter().position(|node| leader == node.name.as_str()).expect("it is one of them")
     }
 
     /// Exit code, standard output and standard error of `moim node …` against one node.
     async fn run_node_command(&self, i: usize, args: &[&str]) -> (Option<i32>, String, String) {
-        self.run_command(i, &[&["node"], args].concat()).await
+        self.run_cli_command(i, &[&["node"], args].concat()).await
     }
 
     /// The same for any command.
-    async fn run_command(&self, i: usize, args: &[&str]) -> (Option<i32>, String, String) {
+    async fn run_cli_command(&self, i: usize, args: &[&str]) -> (Option<i32>, String, String) {
         let mut command = Command::new(env!("CARGO_BIN_EXE_moim"));
-        command.args(args).args(["--admin", &self.list_nodes[i].admin.to_string()]);
-        let output = timeout(WAIT_TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output()).await;
+        command.args(args).args(["--admin", &self.nodes[i].admin.to_string()]);
+        let output = timeout(TEST_WAIT_TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output()).await;
         let output = output.expect("it ends").expect("it runs");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         (output.status.code(), text(&output.stdout), text(&output.stderr))
     }
 
     async fn stop(mut self) {
-        for node in &mut self.list_nodes {
+        for node in &mut self.nodes {
             node.running.request_stop();
         }
-        for node in self.list_nodes {
-            node.running.exit_result(WAIT_TIMEOUT).await.expect("no error");
+        for node in self.nodes {
+            node.running.exit_result(TEST_WAIT_TIMEOUT).await.expect("no error");
         }
     }
 }
@@ -123,14 +124,14 @@ fn find_node_row<'a>(nodes: &'a Value, key: &str, value: &Value) -> Option<&'a V
     nodes["nodes"].as_array().expect("rows").iter().find(|row| row[key] == *value)
 }
 
-fn names_with_role<'a>(nodes: &'a Value, role: &str) -> Vec<&'a str> {
+fn node_names_with_role<'a>(nodes: &'a Value, role: &str) -> Vec<&'a str> {
     let rows = nodes["nodes"].as_array().expect("rows").iter().filter(|row| row["role"] == role);
     rows.map(|row| row["name"].as_str().expect("a name")).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn fourth_node_joins_as_learner_is_promoted_and_leaders_are_removed() {
-    let mut c = MembershipCluster::start().await;
+    let mut c = MembershipTestCluster::start().await;
     let four = reserve_addresses(3);
     c.add_node("node4", &four, None);
     c.wait_ready(3).await;
@@ -139,26 +140,26 @@ async fn fourth_node_joins_as_learner_is_promoted_and_leaders_are_removed() {
 
     let why = "3 were expected; ";
     let nodes = c
-        .wait_for_nodes(queried, "the list shows why it is a learner", |nodes| {
+        .wait_for_node_list(queried, "the list shows why it is a learner", |nodes| {
             find_node_row(nodes, "name", &json!("node4"))
                 .is_some_and(|row| row["note"].as_str().is_some_and(|n| n.contains(why)))
         })
         .await;
     assert_eq!((&nodes["expected"], &nodes["voters"], &nodes["consistency"]), (&json!(3), &json!(3), &json!("local")));
-    assert_eq!(names_with_role(&nodes, "learner"), ["node4"]);
-    assert_eq!(names_with_role(&nodes, "voter"), ["node1", "node2", "node3"]);
+    assert_eq!(node_names_with_role(&nodes, "learner"), ["node4"]);
+    assert_eq!(node_names_with_role(&nodes, "voter"), ["node1", "node2", "node3"]);
     let reported = async {
         loop {
-            let (status, text) = c.request(3, "GET", "/readyz?verbose", "").await.expect("a response");
+            let (status, text) = c.admin_request(3, "GET", "/readyz?verbose", "").await.expect("a response");
             if status == 200 && text.contains("learner: ") && text.contains(why) {
                 return text;
             }
             sleep(Duration::from_millis(50)).await;
         }
     };
-    let text = timeout(WAIT_TIMEOUT, reported).await.expect("the node reports the reason itself");
+    let text = timeout(TEST_WAIT_TIMEOUT, reported).await.expect("the node reports the reason itself");
     assert!(text.starts_with("ready\n"), "a learner may have clients: {text}");
-    assert_eq!(c.request(3, "GET", "/readyz", "").await.expect("a response"), (200, "ready".to_owned()));
+    assert_eq!(c.admin_request(3, "GET", "/readyz", "").await.expect("a response"), (200, "ready".to_owned()));
     let (code, out, _) = c.run_node_command(other, &["list"]).await;
     assert!(
         code == Some(0) && out.contains("node4 (learner): ") && out.contains("3 voters; 1 of them may fail"),
@@ -168,28 +169,31 @@ async fn fourth_node_joins_as_learner_is_promoted_and_leaders_are_removed() {
     let (code, out, error) = c.run_node_command(other, &["promote", "node4"]).await;
     assert_eq!(code, Some(0), "{error}");
     assert!(out.contains("node4 votes: 4 voters, 3 were expected; 1 of them may fail"), "{out}");
-    let (status, body) = c.request_json(queried, "POST", "/v1/nodes", json!({ "name": "node4" })).await;
+    let (status, body) = c.admin_request_json(queried, "POST", "/v1/nodes", json!({ "name": "node4" })).await;
     assert_eq!((status, &body["role"]), (200, &json!("voter")), "a second request succeeds at once");
 
     // Another node gets the request to remove the leader, which transfers leadership first.
-    let (code, out, error) = c.run_node_command(other, &["remove", &c.list_nodes[leader].name]).await;
+    let (code, out, error) = c.run_node_command(other, &["remove", &c.nodes[leader].name]).await;
     assert_eq!(code, Some(0), "{error}");
     assert!(out.contains("is removed for good: 3 voters; 1 of them may fail"), "{out}");
-    let removed = c.list_nodes.remove(leader);
-    let ended = removed.running.exit_result(WAIT_TIMEOUT).await;
+    let removed = c.nodes.remove(leader);
+    let ended = removed.running.exit_result(TEST_WAIT_TIMEOUT).await;
     assert_eq!(ended.expect("no error"), ExitReason::Removed);
-    let (status, body) = c.request_json(1, "DELETE", &format!("/v1/nodes/{}", removed.name), Value::Null).await;
+    let (status, body) = c.admin_request_json(1, "DELETE", &format!("/v1/nodes/{}", removed.name), Value::Null).await;
     assert_eq!((status, &body["error"]["code"]), (404, &json!("not_found")));
     let nodes = c.list_nodes(0).await;
-    assert!(names_with_role(&nodes, "voter").len() == 3 && names_with_role(&nodes, "learner").is_empty(), "{nodes}");
+    assert!(
+        node_names_with_role(&nodes, "voter").len() == 3 && node_names_with_role(&nodes, "learner").is_empty(),
+        "{nodes}"
+    );
 
     // The leader itself gets the request. Once it is removed, it no longer knows the voters.
     let leader = c.leader().await;
-    let (code, out, error) = c.run_node_command(leader, &["remove", &c.list_nodes[leader].name]).await;
+    let (code, out, error) = c.run_node_command(leader, &["remove", &c.nodes[leader].name]).await;
     assert_eq!(code, Some(0), "{error}");
     assert!(out.contains("is removed for good: 2 voters, 3 were expected; none of them may fail"), "{out}");
     assert_eq!(
-        c.list_nodes.remove(leader).running.exit_result(WAIT_TIMEOUT).await.expect("no error"),
+        c.nodes.remove(leader).running.exit_result(TEST_WAIT_TIMEOUT).await.expect("no error"),
         ExitReason::Removed
     );
     c.stop().await;
@@ -197,10 +201,10 @@ async fn fourth_node_joins_as_learner_is_promoted_and_leaders_are_removed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unsafe_change_is_refused_with_its_reason_and_exit_code_3() {
-    let mut c = MembershipCluster::start().await;
+    let mut c = MembershipTestCluster::start().await;
     let leader = c.leader().await;
     let (dead, alive) = ((leader + 1) % 3, (leader + 2) % 3);
-    let (dead_name, alive_name) = (c.list_nodes[dead].name.clone(), c.list_nodes[alive].name.clone());
+    let (dead_name, alive_name) = (c.nodes[dead].name.clone(), c.nodes[alive].name.clone());
     let table = [
         ("POST", "/v1/nodes", json!({}), 400, "bad_request"),
         ("POST", "/v1/nodes", json!({ "name": "node1", "id": "1" }), 400, "bad_request"),
@@ -219,27 +223,27 @@ async fn unsafe_change_is_refused_with_its_reason_and_exit_code_3() {
         ("POST", "/v1/nodes/node9/upgrade", Value::Null, 404, "not_found"),
     ];
     for (method, path, body, status, code) in table {
-        let (seen, response) = c.request_json(alive, method, path, body.clone()).await;
+        let (seen, response) = c.admin_request_json(alive, method, path, body.clone()).await;
         assert_eq!((seen, &response["error"]["code"]), (status, &json!(code)), "{method} {path} {body}: {response}");
     }
     let (code, _, error) = c.run_node_command(leader, &["replace", &alive_name]).await;
     assert!(code == Some(3) && error.contains("no new node") && error.contains("an empty data folder"), "{error}");
     // Leadership is transferred to the requested node and back, whichever node gets the request.
-    let (status, body) = c.request_json(dead, "POST", "/v1/cluster/leader", json!({ "node": alive_name })).await;
+    let (status, body) = c.admin_request_json(dead, "POST", "/v1/cluster/leader", json!({ "node": alive_name })).await;
     assert_eq!(status, 200, "{body}");
-    c.wait_for_nodes(dead, "it leads", |nodes| {
+    c.wait_for_node_list(dead, "it leads", |nodes| {
         find_node_row(nodes, "leader", &json!(true)).is_some_and(|row| row["name"] == alive_name.as_str())
     })
     .await;
-    let back = c.list_nodes[leader].name.clone();
-    assert_eq!(c.request_json(dead, "POST", "/v1/cluster/leader", json!({ "node": back })).await.0, 200);
-    c.wait_for_nodes(alive, "it leads again", |nodes| {
+    let back = c.nodes[leader].name.clone();
+    assert_eq!(c.admin_request_json(dead, "POST", "/v1/cluster/leader", json!({ "node": back })).await.0, 200);
+    c.wait_for_node_list(alive, "it leads again", |nodes| {
         find_node_row(nodes, "leader", &json!(true)).is_some_and(|row| row["name"] == back.as_str())
     })
     .await;
 
-    c.list_nodes[dead].running.request_stop();
-    c.wait_for_nodes(alive, "it is shown as down", |nodes| {
+    c.nodes[dead].running.request_stop();
+    c.wait_for_node_list(alive, "it is shown as down", |nodes| {
         find_node_row(nodes, "name", &json!(dead_name)).is_some_and(|row| row["up"] == json!(false))
     })
     .await;
@@ -253,35 +257,35 @@ async fn unsafe_change_is_refused_with_its_reason_and_exit_code_3() {
     assert!(out.contains("2 voters, 3 were expected; none of them may fail"), "{out}");
     let (code, out, _) = c.run_node_command(alive, &["list", "--json"]).await;
     let listed: Value = serde_json::from_str(&out).expect("JSON");
-    assert_eq!((code, names_with_role(&listed, "voter").len(), &listed["voters"]), (Some(0), 2, &json!(2)));
+    assert_eq!((code, node_names_with_role(&listed, "voter").len(), &listed["voters"]), (Some(0), 2, &json!(2)));
     // A node without a quorum does not lead, even if it remembers that it did.
-    c.list_nodes[alive].running.request_stop();
+    c.nodes[alive].running.request_stop();
     let leaderless = async {
-        while c.request_json(leader, "GET", "/v1/cluster", Value::Null).await.1["leader"] != Value::Null {
+        while c.admin_request_json(leader, "GET", "/v1/cluster", Value::Null).await.1["leader"] != Value::Null {
             sleep(Duration::from_millis(50)).await;
         }
     };
-    timeout(WAIT_TIMEOUT, leaderless).await.expect("nobody leads");
-    let (_, cluster) = c.request_json(leader, "GET", "/v1/cluster", Value::Null).await;
+    timeout(TEST_WAIT_TIMEOUT, leaderless).await.expect("nobody leads");
+    let (_, cluster) = c.admin_request_json(leader, "GET", "/v1/cluster", Value::Null).await;
     assert!(find_node_row(&cluster, "leader", &json!(true)).is_none(), "{cluster}");
     c.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_waits_for_others_is_shown_under_its_name() {
+async fn node_awaiting_cluster_formation_is_listed_by_name() {
     let addresses = reserve_addresses(5);
     let peers = [addresses[0], addresses[3], addresses[4]].map(|peer| peer.to_string());
-    let mut c = MembershipCluster { list_nodes: Vec::new(), peers: peers.to_vec() };
+    let mut c = MembershipTestCluster { nodes: Vec::new(), peers: peers.to_vec() };
     c.add_node("first", &addresses[..3], Some(3));
     let queried = async {
         loop {
-            match c.request(0, "GET", "/v1/cluster", "").await {
+            match c.admin_request(0, "GET", "/v1/cluster", "").await {
                 Some((200, body)) => return serde_json::from_str::<Value>(&body).expect("JSON"),
                 _ => sleep(Duration::from_millis(20)).await,
             }
         }
     };
-    let cluster = timeout(WAIT_TIMEOUT, queried).await.expect("a response");
+    let cluster = timeout(TEST_WAIT_TIMEOUT, queried).await.expect("a response");
     let row = find_node_row(&cluster, "role", &json!("joining")).expect("itself");
     assert_eq!((&row["name"], &row["peer"]), (&json!("first"), &json!(peers[0])), "{cluster}");
     c.stop().await;
@@ -289,37 +293,38 @@ async fn a_node_that_waits_for_others_is_shown_under_its_name() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_quorum_no_leader_is_shown_and_errors_name_the_quorum() {
-    let mut c = MembershipCluster::start().await;
+    let mut c = MembershipTestCluster::start().await;
     let leader = c.leader().await;
     let others = [(leader + 1) % 3, (leader + 2) % 3];
-    assert_eq!(c.run_command(leader, &["status", "--check"]).await, (Some(0), String::new(), String::new()));
+    assert_eq!(c.run_cli_command(leader, &["status", "--check"]).await, (Some(0), String::new(), String::new()));
     // The leader itself does not notice for a while.
-    others.iter().for_each(|other| c.list_nodes[*other].running.request_stop());
-    c.wait_for_nodes(leader, "it has no quorum", |nodes| find_node_row(nodes, "leader", &json!(true)).is_none()).await;
-    let (_, metrics) = c.request(leader, "GET", "/metrics", "").await.expect("a response");
+    others.iter().for_each(|other| c.nodes[*other].running.request_stop());
+    c.wait_for_node_list(leader, "it has no quorum", |nodes| find_node_row(nodes, "leader", &json!(true)).is_none())
+        .await;
+    let (_, metrics) = c.admin_request(leader, "GET", "/metrics", "").await.expect("a response");
     assert!(metrics.contains("\nmoim_raft_leader 0\n"), "{metrics}");
     assert!(c.list_nodes(leader).await["nodes"].as_array().expect("rows").iter().all(|row| row["up"].is_null()));
     let (code, out, _) = c.run_node_command(leader, &["list"]).await;
     assert!(code == Some(0) && out.contains("there is no leader with a quorum now"), "{out}");
-    let (code, out, error) = c.run_command(leader, &["status"]).await;
+    let (code, out, error) = c.run_cli_command(leader, &["status"]).await;
     assert!(code == Some(1) && out.contains("this node hears none of the others") && error.is_empty(), "{out}{error}");
-    let (code, out, error) = c.run_command(leader, &["status", "--check"]).await;
+    let (code, out, error) = c.run_cli_command(leader, &["status", "--check"]).await;
     assert!(code == Some(1) && out.is_empty() && error.contains("hears none of the others"), "{out}{error}");
 
-    let gone = c.list_nodes[others[0]].name.clone();
+    let gone = c.nodes[others[0]].name.clone();
     for what in ["replace", "promote", "remove"] {
         let (code, _, error) = c.run_node_command(leader, &[what, &gone]).await;
         assert_eq!(code, Some(1), "{what}: {error}");
         assert!(error.contains("there is no leader with a quorum now") && !error.contains("new node"), "{error}");
     }
-    let (status, body) = c.request_json(leader, "POST", "/v1/cluster/leader", Value::Null).await;
+    let (status, body) = c.admin_request_json(leader, "POST", "/v1/cluster/leader", Value::Null).await;
     assert_eq!((status, &body["error"]["code"]), (503, &json!("unavailable")), "{body}");
     c.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_add_prints_the_command_and_waits_for_the_voter() {
-    let mut c = MembershipCluster::start().await;
+    let mut c = MembershipTestCluster::start().await;
     let leader = c.leader().await;
     let (code, _, error) = c.run_node_command(leader, &["add", "node1"]).await;
     assert!(code == Some(2) && error.contains("node1 already"), "{code:?} {error}");

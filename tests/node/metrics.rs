@@ -6,12 +6,12 @@ use serde_json::json;
 
 use crate::{
     harness::http,
-    processes::{ProcessCluster, client::SocketIoClient},
+    processes::{ChildProcessCluster, socketio_client::SocketIoTestClient},
 };
 
 /// Time for which clients stay disconnected.
-const RECONNECT_DELAY: Duration = Duration::from_millis(300);
-const METRIC_TYPES: [(&str, &str); 30] = [
+const CLIENT_RECONNECT_DELAY: Duration = Duration::from_millis(300);
+const EXPECTED_METRIC_TYPES: [(&str, &str); 30] = [
     ("moim_messages_accepted_total", "counter"),
     ("moim_messages_delivered_total", "counter"),
     ("moim_connections_opened_total", "counter"),
@@ -52,7 +52,7 @@ struct MetricsScrape {
 
 impl MetricsScrape {
     async fn fetch(admin: SocketAddr) -> Self {
-        let (head, text) = http::get(admin, "/metrics").await.unwrap();
+        let (head, text) = http::send_http_get(admin, "/metrics").await.unwrap();
         assert!(head.starts_with("HTTP/1.1 200") && head.contains("text/plain; version=0.0.4"), "{head}");
         let samples = text.lines().filter(|line| !line.starts_with('#')).map(|line| {
             let (name, value) = line.rsplit_once(' ').unwrap();
@@ -65,13 +65,13 @@ impl MetricsScrape {
         *self.samples.get(name).unwrap_or_else(|| panic!("{name} is not in\n{}", self.text))
     }
 
-    fn session_gaps(&self, cause: &str) -> (f64, f64) {
+    fn session_gap_count_and_sum(&self, cause: &str) -> (f64, f64) {
         let of = |part| self.get(&format!("moim_session_gap_seconds_{part}{{cause=\"{cause}\"}}"));
         (of("count"), of("sum"))
     }
 }
 
-async fn scrape_all(cluster: &ProcessCluster) -> Vec<MetricsScrape> {
+async fn scrape_all_node_metrics(cluster: &ChildProcessCluster) -> Vec<MetricsScrape> {
     let mut all = Vec::new();
     for admin in &cluster.admin_addresses {
         all.push(MetricsScrape::fetch(*admin).await);
@@ -79,21 +79,22 @@ async fn scrape_all(cluster: &ProcessCluster) -> Vec<MetricsScrape> {
     all
 }
 
-/// Reconnects the clients of a stopped node to other nodes, after `RECONNECT_DELAY`.
-async fn reconnect_elsewhere(
-    cluster: &ProcessCluster,
-    clients: Vec<SocketIoClient>,
+/// Reconnects the clients of a stopped node to other nodes, after `CLIENT_RECONNECT_DELAY`.
+async fn reconnect_to_other_nodes(
+    cluster: &ChildProcessCluster,
+    clients: Vec<SocketIoTestClient>,
     to: [usize; 2],
-) -> Vec<SocketIoClient> {
+) -> Vec<SocketIoTestClient> {
     for client in &clients {
         client.wait_disconnected().await;
     }
-    tokio::time::sleep(RECONNECT_DELAY).await;
+    tokio::time::sleep(CLIENT_RECONNECT_DELAY).await;
     let mut moved = Vec::new();
     for (n, client) in clients.into_iter().enumerate() {
         let node = to[n % 2];
         let back =
-            SocketIoClient::connect_with_auth(cluster.connect_clients[node], node, &json!({ "pid": client.pid })).await;
+            SocketIoTestClient::connect_with_auth(cluster.client_addresses[node], node, &json!({ "pid": client.pid }))
+                .await;
         assert_eq!(back.sid, client.sid, "the same session");
         moved.push(back);
     }
@@ -102,10 +103,10 @@ async fn reconnect_elsewhere(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_metric_is_exported_from_the_start() {
-    let cluster = ProcessCluster::start().await;
-    let all = scrape_all(&cluster).await;
+    let cluster = ChildProcessCluster::start().await;
+    let all = scrape_all_node_metrics(&cluster).await;
     for MetricsScrape { text, .. } in &all {
-        for (name, kind) in METRIC_TYPES {
+        for (name, kind) in EXPECTED_METRIC_TYPES {
             let help = text.lines().find_map(|line| line.strip_prefix(&format!("# HELP {name} ")));
             assert!(help.is_some_and(|help| !help.is_empty()), "{name} has no help in\n{text}");
             assert!(text.contains(&format!("# TYPE {name} {kind}\n")), "{name} is no {kind} in\n{text}");
@@ -113,7 +114,7 @@ async fn every_metric_is_exported_from_the_start() {
     }
     for node in &all {
         assert_eq!(node.get("moim_sessions_resumed_total"), 0.0, "zero is reported too");
-        assert_eq!(node.session_gaps("killed"), (0.0, 0.0));
+        assert_eq!(node.session_gap_count_and_sum("killed"), (0.0, 0.0));
         assert_eq!(node.get("moim_replays_refused_total{cause=\"trimmed\"}"), 0.0);
         for name in ["moim_batch_commands_count", "moim_commit_seconds_count", "moim_sync_seconds_count"] {
             assert!(node.get(name) >= 1.0, "{name}");
@@ -129,16 +130,19 @@ async fn every_metric_is_exported_from_the_start() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn moved_clients_are_counted_on_their_new_node() {
-    let mut cluster = ProcessCluster::start().await;
+    let mut cluster = ChildProcessCluster::start().await;
     let mut clients = Vec::new();
     for _ in 0..6 {
-        clients.push(SocketIoClient::connect(cluster.connect_clients[2], 2).await);
+        clients.push(SocketIoTestClient::connect(cluster.client_addresses[2], 2).await);
     }
     for client in &clients {
-        assert_eq!(client.call("join", json!("room")).await[0]["ok"], json!(true));
+        assert_eq!(client.emit_and_await_ack("join", json!("room")).await[0]["ok"], json!(true));
     }
-    assert_eq!(clients[0].call("message", json!({ "room": "room", "text": "hello" })).await[0]["ok"], json!(true));
-    let all = scrape_all(&cluster).await;
+    assert_eq!(
+        clients[0].emit_and_await_ack("message", json!({ "room": "room", "text": "hello" })).await[0]["ok"],
+        json!(true)
+    );
+    let all = scrape_all_node_metrics(&cluster).await;
     assert_eq!(all[2].get("moim_sockets"), 6.0);
     assert!(all.iter().all(|node| node.get("moim_ready") == 1.0));
     assert_eq!(all[2].get("moim_connections{transport=\"websocket\"}"), 6.0);
@@ -150,12 +154,12 @@ async fn moved_clients_are_counted_on_their_new_node() {
 
     // Their node is stopped cleanly and started again.
     cluster.stop_node(2).await;
-    let mut clients = reconnect_elsewhere(&cluster, clients, [0, 1]).await;
-    cluster.restart(2).await;
-    let all = scrape_all(&cluster).await;
-    let gaps: Vec<(f64, f64)> = all.iter().map(|node| node.session_gaps("drain")).collect();
+    let mut clients = reconnect_to_other_nodes(&cluster, clients, [0, 1]).await;
+    cluster.restart_node(2).await;
+    let all = scrape_all_node_metrics(&cluster).await;
+    let gaps: Vec<(f64, f64)> = all.iter().map(|node| node.session_gap_count_and_sum("drain")).collect();
     assert_eq!(gaps.iter().map(|gap| gap.0).collect::<Vec<_>>(), [3.0, 3.0, 0.0]);
-    assert!(gaps.iter().map(|gap| gap.1).sum::<f64>() >= 6.0 * RECONNECT_DELAY.as_secs_f64(), "{gaps:?}");
+    assert!(gaps.iter().map(|gap| gap.1).sum::<f64>() >= 6.0 * CLIENT_RECONNECT_DELAY.as_secs_f64(), "{gaps:?}");
     assert_eq!(all.iter().map(|node| node.get("moim_sockets")).collect::<Vec<_>>(), [3.0, 3.0, 0.0]);
     // The joins at least are replayed: the clients gave no offset, so the node cannot know which of them they have
     // seen.
@@ -164,22 +168,22 @@ async fn moved_clients_are_counted_on_their_new_node() {
     // The node of three clients is killed. Their gap begins then, and not when the node is declared down. They return
     // to a node that was up all the time: one that has just started would not know of the death yet, and would count
     // a takeover.
-    let there: Vec<SocketIoClient> = clients.extract_if(.., |client| client.node == 1).collect();
-    cluster.kill(1).await;
-    let moved = reconnect_elsewhere(&cluster, there, [0, 0]).await;
+    let there: Vec<SocketIoTestClient> = clients.extract_if(.., |client| client.node == 1).collect();
+    cluster.kill_node(1).await;
+    let moved = reconnect_to_other_nodes(&cluster, there, [0, 0]).await;
     let all = [
         MetricsScrape::fetch(cluster.admin_addresses[0]).await,
         MetricsScrape::fetch(cluster.admin_addresses[2]).await,
     ];
-    let gaps: Vec<(f64, f64)> = all.iter().map(|node| node.session_gaps("killed")).collect();
+    let gaps: Vec<(f64, f64)> = all.iter().map(|node| node.session_gap_count_and_sum("killed")).collect();
     assert_eq!(gaps.iter().map(|gap| gap.0).collect::<Vec<_>>(), [3.0, 0.0], "{gaps:?}");
-    assert!(gaps.iter().all(|(count, sum)| *sum >= count * RECONNECT_DELAY.as_secs_f64()), "{gaps:?}");
+    assert!(gaps.iter().all(|(count, sum)| *sum >= count * CLIENT_RECONNECT_DELAY.as_secs_f64()), "{gaps:?}");
     assert_eq!(all.iter().map(|node| node.get("moim_sessions_resumed_total")).collect::<Vec<_>>(), [6.0, 0.0]);
 
     // No node knows that this connection is dead, so its session is taken over.
     let auth = json!({ "pid": moved[0].pid });
-    let back = SocketIoClient::connect_with_auth(cluster.connect_clients[2], 2, &auth).await;
+    let back = SocketIoTestClient::connect_with_auth(cluster.client_addresses[2], 2, &auth).await;
     assert_eq!(back.sid, moved[0].sid);
-    assert_eq!(MetricsScrape::fetch(cluster.admin_addresses[2]).await.session_gaps("takeover").0, 1.0);
+    assert_eq!(MetricsScrape::fetch(cluster.admin_addresses[2]).await.session_gap_count_and_sum("takeover").0, 1.0);
     cluster.stop().await;
 }

@@ -13,10 +13,10 @@ use tokio::{
 use crate::{
     fault_proxy::{LinkMode, Links},
     harness::{
-        WAIT_TIMEOUT,
-        client_port::{connect_until_ready, next_text, send_packet},
+        TEST_WAIT_TIMEOUT,
+        client_port::{connect_until_ready, next_websocket_text, send_packet},
         http,
-        in_process::{self, RunningNode},
+        in_process::{self, InProcessNode},
         ports::reserve_addresses,
     },
 };
@@ -25,7 +25,8 @@ use crate::{
 async fn http_get_until(admin: SocketAddr, path: &str, holds: impl Fn(u16, &str) -> bool) -> String {
     let polling = async {
         loop {
-            if let Some((status, body)) = http::try_request(admin, "GET", path, http::LOCALHOST_HEADER, "").await
+            if let Some((status, body)) =
+                http::try_http_request(admin, "GET", path, http::LOCALHOST_HOST_HEADER, "").await
                 && holds(status, &body)
             {
                 return body;
@@ -33,7 +34,7 @@ async fn http_get_until(admin: SocketAddr, path: &str, holds: impl Fn(u16, &str)
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(WAIT_TIMEOUT, polling).await.unwrap_or_else(|_| panic!("{path} never gave the expected response"))
+    timeout(TEST_WAIT_TIMEOUT, polling).await.unwrap_or_else(|_| panic!("{path} never gave the expected response"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -48,10 +49,10 @@ async fn node_that_cannot_reach_its_leader_is_not_ready_and_disconnects_clients(
             in_process::single_node_config(&name, folder.path().join(&name), [client, admin, peer]);
         (config.advertise_peer, config.join) = (Some(links.addrs[i].clone()), links.addrs.clone());
         (config.expect, config.node.isolation) = (Some(3), Duration::from_secs(6));
-        running.push(RunningNode::start(config));
+        running.push(InProcessNode::start(config));
     }
     for three in all.chunks(3) {
-        http::wait_ready(three[1]).await;
+        http::wait_for_node_ready(three[1]).await;
     }
     let nodes = http_get_until(all[1], "/v1/nodes", |_, body| body.contains(r#""leader":true"#)).await;
     let nodes: Value = serde_json::from_str(&nodes).expect("JSON");
@@ -65,22 +66,22 @@ async fn node_that_cannot_reach_its_leader_is_not_ready_and_disconnects_clients(
     let url = format!("ws://{client}/socket.io/?EIO=4&transport=websocket");
     let tcp = TcpStream::connect(client).await.expect("accepted");
     let (mut ws, _) = tokio_tungstenite::client_async(url, tcp).await.expect("upgraded");
-    assert!(next_text(&mut ws).await.expect("open").starts_with("0{"));
+    assert!(next_websocket_text(&mut ws).await.expect("open").starts_with("0{"));
     connect_until_ready(&mut ws, "").await;
     (0..3).filter(|other| *other != cut).for_each(|other| links.set(cut, other, LinkMode::Refuse));
     send_packet(&mut ws, r#"421["join","r"]"#).await;
-    let ack = next_text(&mut ws).await.expect("it is still there");
+    let ack = next_websocket_text(&mut ws).await.expect("it is still there");
     assert!(ack.starts_with("431[") && ack.contains("unavailable"), "{ack}");
     http_get_until(admin, "/readyz?verbose", |status, why| {
         status == 503 && why.starts_with("stuck: a leader is heard, but ")
     })
     .await;
-    assert_eq!(next_text(&mut ws).await, None);
+    assert_eq!(next_websocket_text(&mut ws).await, None);
 
     links.heal();
-    http::wait_ready(admin).await;
+    http::wait_for_node_ready(admin).await;
     for mut node in running {
         node.request_stop();
-        node.exit_result(WAIT_TIMEOUT).await.expect("no error");
+        node.exit_result(TEST_WAIT_TIMEOUT).await.expect("no error");
     }
 }

@@ -34,17 +34,17 @@ struct ChatMessage {
     text: Box<RawValue>,
 }
 
-fn on_connect<A: Adapter>(socket: SocketRef<A>, auth: AuthPayload, redis: MultiplexedConnection) {
+fn on_redis_chat_connect<A: Adapter>(socket: SocketRef<A>, auth: AuthPayload, redis: MultiplexedConnection) {
     socket.extensions.insert(redis);
     socket.extensions.insert(UserName(auth.user.as_str().into()));
-    socket.on("join", on_join::<A>);
-    socket.on("leave", on_leave::<A>);
-    socket.on("message", on_message::<A>);
+    socket.on("join", on_redis_chat_join::<A>);
+    socket.on("leave", on_redis_chat_leave::<A>);
+    socket.on("message", on_redis_chat_message::<A>);
     let ready = json!({ "user": auth.user, "sid": socket.id, "rooms": [], "recovered": false });
     socket.emit("ready", &ready).ok();
 }
 
-async fn on_join<A: Adapter>(
+async fn on_redis_chat_join<A: Adapter>(
     socket: SocketRef<A>,
     Data(room): Data<String>,
     ack: AckSender<A>,
@@ -56,7 +56,7 @@ async fn on_join<A: Adapter>(
     ack.send(&json!({ "ok": done.is_ok(), "room": room })).ok();
 }
 
-async fn on_leave<A: Adapter>(
+async fn on_redis_chat_leave<A: Adapter>(
     socket: SocketRef<A>,
     Data(room): Data<String>,
     ack: AckSender<A>,
@@ -68,7 +68,7 @@ async fn on_leave<A: Adapter>(
     ack.send(&json!({ "ok": done.is_ok(), "room": room })).ok();
 }
 
-async fn on_message<A: Adapter>(
+async fn on_redis_chat_message<A: Adapter>(
     socket: SocketRef<A>,
     io: SocketIo<A>,
     Data(message): Data<ChatMessage>,
@@ -93,7 +93,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let (layer, io) = SocketIo::builder().with_adapter::<RedisAdapter<_>>(adapter).build_layer();
     let redis = client.get_multiplexed_async_connection().await?;
     io.ns("/", async move |socket: SocketRef<_>, Data(auth): Data<AuthPayload>| {
-        on_connect(socket, auth, redis.clone())
+        on_redis_chat_connect(socket, auth, redis.clone())
     })
     .await?;
     let listener = TcpListener::bind(("127.0.0.1", port)).await?;

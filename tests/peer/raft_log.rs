@@ -19,7 +19,7 @@ use std::{
 use common::{entry, log_id, options, queue_append};
 use moim_raft::{
     disk::log::{Log, WalOptions},
-    raft::{BatchPayload, LogEntry, LogId},
+    raft::{EncodedBatch, LogEntry, LogId},
     wire::WireVote,
 };
 use openraft::{
@@ -31,13 +31,13 @@ use raft_log::{
     api::{raft_log_writer::RaftLogWriter, types::Types},
 };
 
-const SEED_COUNT: u64 = 9;
-const STEPS_PER_SEED: usize = 150;
+const RANDOM_SEED_COUNT: u64 = 9;
+const LOG_OPERATIONS_PER_SEED: usize = 150;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct ReferenceTypes;
+struct ReferenceLogTypeConfig;
 
-impl Types for ReferenceTypes {
+impl Types for ReferenceLogTypeConfig {
     /// Term and index.
     type LogId = (u64, u64);
     type LogPayload = String;
@@ -58,7 +58,7 @@ type TermAndIndex = (u64, u64);
 
 /// Contents of a log, as it reports them.
 #[derive(Debug, PartialEq, Eq)]
-struct LogContents {
+struct RaftLogContents {
     entries: Vec<(TermAndIndex, String)>,
     last: Option<TermAndIndex>,
     purged: Option<TermAndIndex>,
@@ -66,14 +66,14 @@ struct LogContents {
     vote: Option<u64>,
 }
 
-struct LogPair {
+struct OurAndReferenceLog {
     dir: tempfile::TempDir,
     options: WalOptions,
-    our_contents: Log,
-    reference_contents: RaftLog<ReferenceTypes>,
+    ours: Log,
+    reference: RaftLog<ReferenceLogTypeConfig>,
 }
 
-fn open_reference_log(dir: &Path) -> RaftLog<ReferenceTypes> {
+fn open_reference_log(dir: &Path) -> RaftLog<ReferenceLogTypeConfig> {
     let mut config = Config::new(dir.to_str().unwrap());
     config.wal.chunk_max_records = Some(23);
     config.wal.flush_batch_wait = Some(std::time::Duration::ZERO);
@@ -82,44 +82,44 @@ fn open_reference_log(dir: &Path) -> RaftLog<ReferenceTypes> {
     RaftLog::open(Arc::new(config)).unwrap()
 }
 
-impl LogPair {
+impl OurAndReferenceLog {
     fn new(options: WalOptions) -> Self {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("theirs")).unwrap();
         let ours = Log::open(&dir.path().join("ours"), options.clone()).unwrap();
         let theirs = open_reference_log(&dir.path().join("theirs"));
-        Self { dir, options, our_contents: ours, reference_contents: theirs }
+        Self { dir, options, ours, reference: theirs }
     }
 
-    async fn vote(&mut self, term: u64) {
+    async fn save_vote(&mut self, term: u64) {
         let vote = WireVote { term, node: 1, committed: true }.into();
-        self.our_contents.save_vote(&vote).await.unwrap();
-        self.reference_contents.save_vote((term, 1)).unwrap();
+        self.ours.save_vote(&vote).await.unwrap();
+        self.reference.save_vote((term, 1)).unwrap();
     }
 
     async fn append(&mut self, term: u64, indexes: std::ops::Range<u64>) {
-        queue_append(&mut self.our_contents, term, indexes.clone()).await.unwrap().await.unwrap().unwrap();
-        let pair = |index| ((term, index), payload_text(entry(term, index)));
-        self.reference_contents.append(indexes.map(pair)).unwrap();
+        queue_append(&mut self.ours, term, indexes.clone()).await.unwrap().await.unwrap().unwrap();
+        let pair = |index| ((term, index), log_entry_payload_text(entry(term, index)));
+        self.reference.append(indexes.map(pair)).unwrap();
     }
 
     async fn truncate(&mut self, next: u64, last: Option<TermAndIndex>) {
-        self.our_contents.truncate_after(last.map(|(term, index)| log_id(term, index))).await.unwrap();
-        self.reference_contents.truncate(next).unwrap();
+        self.ours.truncate_after(last.map(|(term, index)| log_id(term, index))).await.unwrap();
+        self.reference.truncate(next).unwrap();
     }
 
     async fn purge(&mut self, upto: TermAndIndex) {
-        self.our_contents.purge(log_id(upto.0, upto.1)).await.unwrap();
-        self.reference_contents.purge(upto).unwrap();
+        self.ours.purge(log_id(upto.0, upto.1)).await.unwrap();
+        self.reference.purge(upto).unwrap();
     }
 
     async fn commit(&mut self, upto: TermAndIndex) {
-        self.our_contents.save_committed(Some(log_id(upto.0, upto.1))).await.unwrap();
-        self.reference_contents.commit(upto).unwrap();
+        self.ours.save_committed(Some(log_id(upto.0, upto.1))).await.unwrap();
+        self.reference.commit(upto).unwrap();
     }
 
     async fn reopen(self) -> Self {
-        let Self { dir, options, our_contents: ours, reference_contents: mut theirs } = self;
+        let Self { dir, options, ours, reference: mut theirs } = self;
         ours.close().await.unwrap();
         drop(ours);
         let (flushed, done) = sync_channel(1);
@@ -128,31 +128,31 @@ impl LogPair {
         drop(theirs);
         let ours = Log::open(&dir.path().join("ours"), options.clone()).unwrap();
         let theirs = open_reference_log(&dir.path().join("theirs"));
-        Self { dir, options, our_contents: ours, reference_contents: theirs }
+        Self { dir, options, ours, reference: theirs }
     }
 
-    async fn our_contents(&mut self) -> LogContents {
-        let state = self.our_contents.get_log_state().await.unwrap();
-        let entries = self.our_contents.try_get_log_entries(..).await.unwrap();
-        LogContents {
-            entries: entries.into_iter().map(|entry| (term_and_index(entry.log_id), payload_text(entry))).collect(),
+    async fn our_contents(&mut self) -> RaftLogContents {
+        let state = self.ours.get_log_state().await.unwrap();
+        let entries = self.ours.try_get_log_entries(..).await.unwrap();
+        RaftLogContents {
+            entries: entries
+                .into_iter()
+                .map(|entry| (term_and_index(entry.log_id), log_entry_payload_text(entry)))
+                .collect(),
             last: state.last_log_id.map(term_and_index),
             purged: state.last_purged_log_id.map(term_and_index),
-            committed: self.our_contents.read_committed().await.unwrap().map(term_and_index),
-            vote: self.our_contents.read_vote().await.unwrap().map(|vote| vote.leader_id.term),
+            committed: self.ours.read_committed().await.unwrap().map(term_and_index),
+            vote: self.ours.read_vote().await.unwrap().map(|vote| vote.leader_id.term),
         }
     }
 
-    fn reference_contents(&self) -> LogContents {
-        let state = self.reference_contents.log_state();
+    fn reference_contents(&self) -> RaftLogContents {
+        let state = self.reference.log_state();
         let first = state.purged().map_or(0, |id| id.1 + 1);
         let end = state.last().map_or(0, |id| id.1 + 1);
-        let entries = if first < end {
-            self.reference_contents.read(first, end).collect::<Result<_, _>>().unwrap()
-        } else {
-            vec![]
-        };
-        LogContents {
+        let entries =
+            if first < end { self.reference.read(first, end).collect::<Result<_, _>>().unwrap() } else { vec![] };
+        RaftLogContents {
             entries,
             last: state.last().copied(),
             purged: state.purged().copied(),
@@ -166,9 +166,9 @@ fn term_and_index(id: LogId) -> TermAndIndex {
     (id.leader_id.term, id.index)
 }
 
-fn payload_text(entry: LogEntry) -> String {
+fn log_entry_payload_text(entry: LogEntry) -> String {
     match entry.payload {
-        EntryPayload::Normal(BatchPayload(bytes)) => String::from_utf8(bytes.to_vec()).unwrap(),
+        EntryPayload::Normal(EncodedBatch(bytes)) => String::from_utf8(bytes.to_vec()).unwrap(),
         other => panic!("{other:?} was never written"),
     }
 }
@@ -183,13 +183,13 @@ impl SeededRng {
     }
 }
 
-async fn compare_logs(seed: u64) {
+async fn compare_with_reference_log(seed: u64) {
     let mut rng = SeededRng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let cache_bytes = [0, 700, 1 << 20][rng.below(3) as usize];
     let segment_bytes = [1, 300, 3000][rng.below(3) as usize];
-    let mut pair = LogPair::new(WalOptions { cache_bytes, ..options(segment_bytes) });
+    let mut pair = OurAndReferenceLog::new(WalOptions { cache_bytes, ..options(segment_bytes) });
     let mut term = 1;
-    for step in 0..STEPS_PER_SEED {
+    for step in 0..LOG_OPERATIONS_PER_SEED {
         let state = pair.reference_contents();
         let next = state.last.map_or(0, |last| last.1 + 1);
         let committed = state.committed.map_or(0, |id| id.1 + 1).max(state.purged.map_or(0, |id| id.1 + 1));
@@ -197,7 +197,7 @@ async fn compare_logs(seed: u64) {
         match rng.below(12) {
             0 => {
                 term += 1;
-                pair.vote(term).await;
+                pair.save_vote(term).await;
             }
             // A conflict: uncommitted entries are truncated, and entries of an older or a newer term replace them.
             1 | 2 if next > committed => {
@@ -239,8 +239,8 @@ async fn compare_logs(seed: u64) {
 #[tokio::test]
 async fn a_random_history_leaves_the_same_state_as_in_an_independent_log() {
     let given = env::var("MOIM_TEST_SEED").ok().map(|seed| seed.parse().expect("a number"));
-    for seed in given.map_or(0..SEED_COUNT, |seed| seed..seed + 1) {
+    for seed in given.map_or(0..RANDOM_SEED_COUNT, |seed| seed..seed + 1) {
         eprintln!("MOIM_TEST_SEED={seed}");
-        compare_logs(seed).await;
+        compare_with_reference_log(seed).await;
     }
 }

@@ -15,40 +15,40 @@ use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::harness::{
-    binary::{becomes_true_within, moim_command, run_to_exit},
+    binary::{becomes_true_within, moim_command, run_for_exit_code_and_stderr},
     ports,
 };
 
 #[test]
 fn a_wrong_flag_exits_2_and_names_the_right_one() {
-    let (code, error) = run_to_exit(moim_command(&["serve", "--drain-windw", "3s"]));
+    let (code, error) = run_for_exit_code_and_stderr(moim_command(&["serve", "--drain-windw", "3s"]));
     assert_eq!(code, Some(2));
     assert!(error.contains("--drain-window"), "{error}");
 
-    let (code, error) = run_to_exit(moim_command(&["serve", "--auth", "open", "--drain-window", "3"]));
+    let (code, error) = run_for_exit_code_and_stderr(moim_command(&["serve", "--auth", "open", "--drain-window", "3"]));
     assert_eq!(code, Some(2));
     assert!(error.contains("--drain-window") && error.contains("500ms, 120s"), "{error}");
 }
 
 #[test]
 fn serve_requires_auth_settings() {
-    let (code, error) = run_to_exit(moim_command(&["serve"]));
+    let (code, error) = run_for_exit_code_and_stderr(moim_command(&["serve"]));
     assert_eq!(code, Some(2));
     assert!(error.contains("--auth open"), "{error}");
-    let (code, error) = run_to_exit(moim_command(&["serve", "--auth", "jwt"]));
+    let (code, error) = run_for_exit_code_and_stderr(moim_command(&["serve", "--auth", "jwt"]));
     assert_eq!(code, Some(2));
     assert!(error.contains("--jwt-keys") && error.contains("moim token secret"), "{error}");
 }
 
 #[test]
-fn a_wrong_file_is_refused_with_line_and_column() {
+fn invalid_config_file_is_refused_with_line_and_column() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("moim.toml");
     std::fs::write(&file, "auth = \"open\"\n[drain]\nwindw = \"3s\"\n").expect("written");
     for command in [&["serve"][..], &["config", "check"]] {
         let mut command = moim_command(command);
         command.arg("--config").arg(&file);
-        let (code, error) = run_to_exit(command);
+        let (code, error) = run_for_exit_code_and_stderr(command);
         assert_eq!(code, Some(2));
         assert!(
             error.contains("moim.toml:3:1: unknown setting \"drain.windw\"; did you mean \"drain.window\""),
@@ -57,7 +57,7 @@ fn a_wrong_file_is_refused_with_line_and_column() {
     }
     let mut missing = moim_command(&["serve"]);
     missing.env("MOIM_CONFIG", folder.path().join("none.toml"));
-    let (code, error) = run_to_exit(missing);
+    let (code, error) = run_for_exit_code_and_stderr(missing);
     assert!(code == Some(1) && error.contains("none.toml"), "its disk may not be mounted yet: {error}");
 }
 
@@ -87,7 +87,7 @@ fn config_check_refuses_what_serve_refuses() {
         let output = [&["config", "check"][..], &["serve"]].map(|command| {
             let mut command = moim_command(&[command, case].concat());
             command.args(["--data"]).arg(folder.path().join("data"));
-            run_to_exit(command)
+            run_for_exit_code_and_stderr(command)
         });
         // A missing file is a transient error, so a supervisor retries.
         let code = if case.contains(&"nowhere") { 1 } else { 2 };
@@ -96,7 +96,10 @@ fn config_check_refuses_what_serve_refuses() {
             "{case:?}: {output:?}"
         );
     }
-    assert_eq!(run_to_exit(moim_command(&["config", "check", "--auth", "open"])), (Some(0), String::new()));
+    assert_eq!(
+        run_for_exit_code_and_stderr(moim_command(&["config", "check", "--auth", "open"])),
+        (Some(0), String::new())
+    );
 }
 
 #[test]
@@ -106,7 +109,7 @@ fn non_utf8_config_is_reported_and_an_empty_path_is_ignored() {
     let shown = |name: &Path| {
         let mut command = moim_command(&["config", "show"]);
         command.env("MOIM_CONFIG", name);
-        run_to_exit(command)
+        run_for_exit_code_and_stderr(command)
     };
     std::fs::write(&file, b"auth = \"open\"\nname = \"\xe9\"").expect("written");
     assert!(shown(&file).1.contains("line 2 has a character that is not UTF-8"), "{:?}", shown(&file));
@@ -114,10 +117,10 @@ fn non_utf8_config_is_reported_and_an_empty_path_is_ignored() {
 }
 
 #[test]
-fn a_wrong_variable_is_refused() {
+fn invalid_environment_variable_is_refused() {
     let mut command = moim_command(&["serve", "--auth", "open"]);
     command.env("MOIM_DRAIN_WINDW", "3s");
-    let (code, error) = run_to_exit(command);
+    let (code, error) = run_for_exit_code_and_stderr(command);
     assert_eq!(code, Some(2));
     assert!(error.contains("MOIM_DRAIN_WINDOW"), "{error}");
 }
@@ -141,7 +144,7 @@ fn a_flag_wins_over_the_environment_and_that_over_the_file() {
 #[test]
 fn unreachable_node_exits_1_and_suggests_the_admin_flag() {
     let free = ports::reserve_address();
-    let (code, error) = run_to_exit(moim_command(&["status", "--admin", &free.to_string()]));
+    let (code, error) = run_for_exit_code_and_stderr(moim_command(&["status", "--admin", &free.to_string()]));
     assert_eq!(code, Some(1));
     assert!(error.contains("--admin HOST:PORT"), "{error}");
 }
@@ -149,7 +152,7 @@ fn unreachable_node_exits_1_and_suggests_the_admin_flag() {
 #[test]
 fn an_address_without_a_port_is_wrong_usage() {
     for wrong in ["localhost", ":3100", "", "https://127.0.0.1", ","] {
-        let (code, error) = run_to_exit(moim_command(&["status", "--admin", wrong]));
+        let (code, error) = run_for_exit_code_and_stderr(moim_command(&["status", "--admin", wrong]));
         assert!(code == Some(2) && error.contains("HOST:PORT, such as 127.0.0.1:3100"), "{wrong}: {code:?} {error}");
     }
 }
@@ -166,7 +169,7 @@ fn invalid_name_or_count_is_refused_before_any_request() {
         &["bench", "connect", "--sockets", "0"],
     ];
     for case in cases {
-        let (code, error) = run_to_exit(moim_command(case));
+        let (code, error) = run_for_exit_code_and_stderr(moim_command(case));
         assert!(code == Some(2) && error.contains("invalid value"), "{case:?}: {code:?} {error}");
     }
 }
@@ -176,31 +179,36 @@ fn full_stdout_fails_the_command_but_a_closed_pipe_does_not() {
     for command in [&["token", "secret"][..], &["config", "init"], &["completions", "bash"]] {
         let mut full = moim_command(command);
         full.stdout(File::create("/dev/full").expect("Linux has it"));
-        let (code, error) = run_to_exit(full);
+        let (code, error) = run_for_exit_code_and_stderr(full);
         assert!(code == Some(1) && error.contains("standard output cannot be written"), "{command:?}: {error}");
         let mut unread = moim_command(command);
         unread.stdout(std::io::pipe().expect("a pipe").1);
-        assert_eq!(run_to_exit(unread), (Some(0), String::new()), "{command:?}: nobody wants to read it");
+        assert_eq!(
+            run_for_exit_code_and_stderr(unread),
+            (Some(0), String::new()),
+            "{command:?}: nobody wants to read it"
+        );
     }
 }
 
 #[test]
 fn token_ttl_out_of_range_is_refused() {
     for ttl in ["0s", "300ms", "40000000d"] {
-        let (code, error) =
-            run_to_exit(moim_command(&["token", "create", "--key", "none", "--user", "ada", "--ttl", ttl]));
+        let (code, error) = run_for_exit_code_and_stderr(moim_command(&[
+            "token", "create", "--key", "none", "--user", "ada", "--ttl", ttl,
+        ]));
         assert!(code == Some(2) && error.contains("a token is valid for 1s to 36500d"), "{ttl}: {error}");
     }
 }
 
 #[test]
-fn change_prints_its_target_unless_given_by_flag() {
+fn change_command_prints_the_admin_address_unless_given_by_flag() {
     let free = ports::reserve_address().to_string();
     let mut by_variable = moim_command(&["node", "promote", "a"]);
     by_variable.env("MOIM_ADMIN", &free);
-    let (code, error) = run_to_exit(by_variable);
+    let (code, error) = run_for_exit_code_and_stderr(by_variable);
     assert!(code == Some(1) && error.starts_with(&format!("moim: asking {free}\n")), "{error}");
-    let (code, error) = run_to_exit(moim_command(&["node", "promote", "a", "--admin", &free]));
+    let (code, error) = run_for_exit_code_and_stderr(moim_command(&["node", "promote", "a", "--admin", &free]));
     assert!(code == Some(1) && !error.contains("moim: asking"), "{error}");
 }
 
@@ -219,7 +227,7 @@ fn a_restored_folder_belongs_to_the_owner_of_the_folder_above() {
     let restore = || {
         let mut command = moim_command(&["restore", GOLDEN_BACKUP, "--data"]);
         command.arg(&data);
-        run_to_exit(command)
+        run_for_exit_code_and_stderr(command)
     };
     let (code, error) = restore();
     assert_eq!(code, Some(0), "{error}");
@@ -248,7 +256,7 @@ fn a_backup_does_not_replace_another_file() {
     std::fs::write(&letter, "dear").expect("written");
     let mut command = moim_command(&["backup", "--admin", &ports::reserve_address().to_string()]);
     command.arg(&letter);
-    let (code, error) = run_to_exit(command);
+    let (code, error) = run_for_exit_code_and_stderr(command);
     assert!(code == Some(2) && error.contains("exists and is no backup"), "{code:?} {error}");
     assert_eq!(std::fs::read_to_string(&letter).expect("it is there"), "dear");
 }
@@ -266,7 +274,8 @@ async fn drain_and_undrain_name_the_target_node_in_the_path() {
     let _server = AbortOnDropHandle::new(tokio::spawn(async move { axum::serve(listener, routes).await }));
     for what in ["drain", "undrain"] {
         let command = moim_command(&[what, "b", "--admin", &address]);
-        let (code, error) = tokio::task::spawn_blocking(|| run_to_exit(command)).await.expect("no panic");
+        let (code, error) =
+            tokio::task::spawn_blocking(|| run_for_exit_code_and_stderr(command)).await.expect("no panic");
         assert_eq!(code, Some(0), "{error}");
         assert_eq!(posted.recv().await, Some(format!("/v1/nodes/b/{what}")));
     }
@@ -274,31 +283,36 @@ async fn drain_and_undrain_name_the_target_node_in_the_path() {
 
 #[test]
 fn rolling_restart_requires_a_method_and_shows_examples() {
-    let (code, error) = run_to_exit(moim_command(&["rolling-restart"]));
+    let (code, error) = run_for_exit_code_and_stderr(moim_command(&["rolling-restart"]));
     assert_eq!(code, Some(2));
     assert!(error.contains("--restart 'kill -TERM $(cat DIR/{name}.pid)'"), "{error}");
     assert!(error.lines().all(|line| line.len() <= 80), "wider than a terminal: {error}");
-    let (code, error) = run_to_exit(moim_command(&["rolling-restart", "--restart", " "]));
+    let (code, error) = run_for_exit_code_and_stderr(moim_command(&["rolling-restart", "--restart", " "]));
     assert!(code == Some(2) && error.contains("--restart 'ssh {name}"), "{error}");
     let nobody = ports::reserve_address().to_string();
-    let (code, error) =
-        run_to_exit(moim_command(&["rolling-restart", "--admin", &nobody, "--restart", "systemctl restart moim"]));
+    let (code, error) = run_for_exit_code_and_stderr(moim_command(&[
+        "rolling-restart",
+        "--admin",
+        &nobody,
+        "--restart",
+        "systemctl restart moim",
+    ]));
     assert!(code == Some(1) && error.contains("--restart has no {name}"), "{error}");
 }
 
 /// A development cluster of one test. It is stopped when dropped.
-struct DevCluster {
+struct DevClusterFixture {
     process: Child,
     port: u16,
     folder: PathBuf,
 }
 
 /// A port with which `moim dev` finds all of its ports free.
-fn base_port() -> u16 {
+fn find_free_base_port() -> u16 {
     ports::reserve_port_group(&[1, 2, 3, 101, 102, 103, 201, 202, 203])
 }
 
-impl DevCluster {
+impl DevClusterFixture {
     fn start(port: u16) -> Self {
         let mut command = moim_command(&["dev", "--port", &port.to_string()]);
         let mut process = command.stdout(Stdio::piped()).spawn().expect("the binary runs");
@@ -312,16 +326,16 @@ impl DevCluster {
         Self { process, port, folder: Path::new(file).parent().expect("in a folder").to_path_buf() }
     }
 
-    fn pids(&self) -> Vec<String> {
+    fn node_pids(&self) -> Vec<String> {
         let read = |n| std::fs::read_to_string(self.folder.join(format!("node{n}.pid"))).expect("a pid file");
         (1..=3).map(|n| read(n).trim().to_string()).collect()
     }
 
-    fn signal(&self, name: &str, pid: &str) {
+    fn send_signal(&self, name: &str, pid: &str) {
         assert!(Command::new("kill").args([name, pid]).status().expect("kill runs").success());
     }
 
-    fn is_ready(&self, node: u16) -> bool {
+    fn is_node_ready(&self, node: u16) -> bool {
         use std::io::{Read, Write};
         let Ok(mut stream) = std::net::TcpStream::connect(("127.0.0.1", self.port + node)) else { return false };
         let _ = stream.write_all(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
@@ -331,7 +345,7 @@ impl DevCluster {
     }
 }
 
-impl Drop for DevCluster {
+impl Drop for DevClusterFixture {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
@@ -340,49 +354,49 @@ impl Drop for DevCluster {
 }
 
 /// True if the process is gone, or has ended and nobody has waited for it.
-fn has_exited(pid: &str) -> bool {
+fn has_process_exited(pid: &str) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit(')').next().is_none_or(|rest| rest.is_empty() || rest.trim_start().starts_with('Z'))
 }
 
 #[test]
 fn dev_restarts_ended_nodes_and_cleans_up_at_exit() {
-    let mut dev = DevCluster::start(base_port());
-    let before = dev.pids();
-    dev.signal("-9", &before[1]);
-    dev.signal("-TERM", &before[2]);
+    let mut dev = DevClusterFixture::start(find_free_base_port());
+    let before = dev.node_pids();
+    dev.send_signal("-9", &before[1]);
+    dev.send_signal("-TERM", &before[2]);
     assert!(
         becomes_true_within(20, || {
-            let now = dev.pids();
-            now[1] != before[1] && now[2] != before[2] && (0..=3).all(|node| dev.is_ready(node))
+            let now = dev.node_pids();
+            now[1] != before[1] && now[2] != before[2] && (0..=3).all(|node| dev.is_node_ready(node))
         }),
         "both come back"
     );
 
-    let after = dev.pids();
+    let after = dev.node_pids();
     assert_eq!(after[0], before[0], "and nobody else was touched");
-    dev.signal("-TERM", &dev.process.id().to_string());
+    dev.send_signal("-TERM", &dev.process.id().to_string());
     let mut code = None;
     assert!(becomes_true_within(15, || {
         code = dev.process.try_wait().expect("a child");
         code.is_some()
     }));
     assert_eq!(code.and_then(|code| code.code()), Some(0));
-    assert!(after.iter().all(|pid| has_exited(pid)));
+    assert!(after.iter().all(|pid| has_process_exited(pid)));
     assert!(!dev.folder.exists(), "its data is gone");
 }
 
 #[test]
 fn dev_nodes_exit_when_dev_gets_sigkill() {
-    let mut dev = DevCluster::start(base_port());
-    let nodes = dev.pids();
+    let mut dev = DevClusterFixture::start(find_free_base_port());
+    let nodes = dev.node_pids();
     dev.process.kill().expect("it runs");
-    assert!(becomes_true_within(15, || nodes.iter().all(|pid| has_exited(pid))), "no node outlives its parent");
+    assert!(becomes_true_within(15, || nodes.iter().all(|pid| has_process_exited(pid))), "no node outlives its parent");
 }
 
 #[test]
 fn dev_names_a_port_in_use_before_it_starts_anything() {
-    let port = base_port();
+    let port = find_free_base_port();
     // The last of the ports is taken. If nodes were started one by one, some would be running by now.
     let _taken = TcpListener::bind(("127.0.0.1", port + 203)).expect("a free port");
     let mut command = moim_command(&["dev", "--port", &port.to_string()]);

@@ -6,16 +6,16 @@
 //! | Each address has a quota of what unauthenticated clients can use up | `limits::address_quota` | `tests/clients/small.test.mjs` |
 //! | Text that is not understood is refused | `auth::claims`, `auth::rights` | `src/auth/tests.rs` |
 //! | A right ends with its source | `auth::operators`, `chat::request::token` | `tests/node/admin_access.rs` |
-//! | Files that people write have one reader | `moim_raft::user_file` | `tests/program/user_files.rs` |
+//! | Files that people write have one reader | `moim_raft::user_file` | `tests/program/user_file_formats.rs` |
 //! | A signal that is hidden in a packet has one module | `workarounds` | its unit tests |
-//! | Code asks for a level by the name of a feature | `moim_raft::level` | `raft/tests/cluster/levels.rs` |
+//! | Code asks for a level by the name of a feature | `moim_raft::level` | `raft/tests/cluster/mixed_versions.rs` |
 
 use std::{fs, path::Path};
 
-use super::layers::each_file;
+use super::layers::for_each_source_file;
 
 /// Files that refuse a client permanently. A stock client does not reconnect by itself after that.
-const PERMANENT_REFUSALS: [&str; 5] = [
+const PERMANENT_REFUSAL_FILES: [&str; 5] = [
     "src/chat/connect.rs",
     "src/chat/connect/admission.rs",
     "src/chat/connect/authenticate.rs",
@@ -24,7 +24,7 @@ const PERMANENT_REFUSALS: [&str; 5] = [
 ];
 
 /// Pools that do not go through `limits::address_quota`, with the reason.
-const OTHER_POOLS: [(&str, &str); 6] = [
+const POOLS_WITHOUT_ADDRESS_QUOTA: [(&str, &str); 6] = [
     ("src/limits/capacity.rs", "`AddressLimit` bounds the connections of each address"),
     ("src/observe/events", "only operators read events"),
     ("src/chat/delivery/seat.rs", "each seat has its own"),
@@ -34,7 +34,7 @@ const OTHER_POOLS: [(&str, &str); 6] = [
 ];
 
 /// Files that read the wall clock, with the reason. A wall clock may be wrong for a moment, so nothing else depends on it.
-const WALL_CLOCKS: [(&str, &str); 8] = [
+const WALL_CLOCK_READER_FILES: [(&str, &str); 8] = [
     ("raft/src/cluster/clock.rs", "compares it with those of the other nodes"),
     ("raft/src/cluster/formation.rs", "tells it to the other nodes"),
     ("raft/src/backup", "dates a backup"),
@@ -47,10 +47,10 @@ const WALL_CLOCKS: [(&str, &str); 8] = [
 
 /// Returns the files that contain one of `patterns` outside of their tests and comments, and whose path does not begin with one of
 /// `allowed`. Panics if a pattern or an allowed path matches nothing, because a rename would otherwise switch the check off.
-fn violations(patterns: &[&str], allowed: &[&str]) -> Vec<String> {
+fn files_with_banned_patterns(patterns: &[&str], allowed: &[&str]) -> Vec<String> {
     let mut matches = Vec::new();
     for root in ["src", "raft/src"] {
-        each_file(Path::new(root), &mut |path, text| {
+        for_each_source_file(Path::new(root), &mut |path, text| {
             let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
             let lines = || code.lines().filter(|line| !line.trim_start().starts_with("//"));
             let found = patterns.iter().filter(|pattern| lines().any(|line| line.contains(**pattern)));
@@ -76,7 +76,7 @@ fn few_files_refuse_a_client_permanently() {
         "ConnectRefusal::InvalidNamespace",
     ];
     assert_eq!(
-        violations(&refusals, &PERMANENT_REFUSALS),
+        files_with_banned_patterns(&refusals, &PERMANENT_REFUSAL_FILES),
         [""; 0],
         "see the table of irreversible steps in src/lib.rs"
     );
@@ -84,19 +84,23 @@ fn few_files_refuse_a_client_permanently() {
 
 #[test]
 fn pools_have_a_quota_for_each_address() {
-    let allowed = OTHER_POOLS.map(|(path, _)| path);
-    assert_eq!(violations(&["Semaphore::new("], &allowed), [""; 0], "use limits::address_quota, or say why not");
+    let allowed = POOLS_WITHOUT_ADDRESS_QUOTA.map(|(path, _)| path);
+    assert_eq!(
+        files_with_banned_patterns(&["Semaphore::new("], &allowed),
+        [""; 0],
+        "use limits::address_quota, or say why not"
+    );
 }
 
 #[test]
-fn nothing_depends_on_one_wall_clock() {
-    let allowed = WALL_CLOCKS.map(|(path, _)| path);
-    let found = violations(&["SystemTime::now()", "wall_clock()", "auth::now()"], &allowed);
+fn only_listed_files_read_the_wall_clock() {
+    let allowed = WALL_CLOCK_READER_FILES.map(|(path, _)| path);
+    let found = files_with_banned_patterns(&["SystemTime::now()", "wall_clock()", "auth::now()"], &allowed);
     assert_eq!(found, [""; 0], "use Store::time, or say why not");
 }
 
 #[test]
-fn each_hidden_signal_stands_in_its_workaround() {
+fn magic_strings_appear_only_in_their_workaround_module() {
     for (signal, module) in [
         (r#"{{\"sid\":"#, "connect_reply"),
         (r#""\" ]""#, "offsets"),
@@ -104,12 +108,16 @@ fn each_hidden_signal_stands_in_its_workaround() {
         ("moim:last", "flush_marker"),
         (r"\u{7f}", "event_name"),
     ] {
-        assert_eq!(violations(&[signal], &[&format!("src/workarounds/{module}.rs")]), [""; 0], "{signal}");
+        assert_eq!(
+            files_with_banned_patterns(&[signal], &[&format!("src/workarounds/{module}.rs")]),
+            [""; 0],
+            "{signal}"
+        );
     }
 }
 
 #[test]
-fn each_workaround_has_a_row_in_the_table() {
+fn each_workaround_module_is_listed_in_the_docs() {
     let table = fs::read_to_string("src/workarounds/mod.rs").unwrap();
     for entry in fs::read_dir("src/workarounds").unwrap() {
         let module = entry.unwrap().path().file_stem().unwrap().to_string_lossy().into_owned();
@@ -118,11 +126,11 @@ fn each_workaround_has_a_row_in_the_table() {
 }
 
 #[test]
-fn levels_are_compared_only_in_supports() {
+fn feature_levels_are_compared_only_through_supports() {
     let allowed = ["raft/src/state/mod.rs", "raft/src/propose/mod.rs", "raft/src/level.rs", "raft/src/net/local/"];
-    assert_eq!(violations(&[">= feature"], &allowed), [""; 0]);
+    assert_eq!(files_with_banned_patterns(&[">= feature"], &allowed), [""; 0]);
     for root in ["src", "raft/src"] {
-        each_file(Path::new(root), &mut |path, text| {
+        for_each_source_file(Path::new(root), &mut |path, text| {
             let compares = ["> level::", ">= level::", "< level::", "<= level::"].iter().any(|it| text.contains(it));
             assert!(!compares, "{}: write supports(level::FEATURE)", path.display());
         });

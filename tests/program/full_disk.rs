@@ -13,12 +13,12 @@ use std::{
 
 use tempfile::TempDir;
 
-use crate::harness::{WAIT_TIMEOUT, binary::becomes_true_within, ports};
+use crate::harness::{TEST_WAIT_TIMEOUT, binary::becomes_true_within, ports};
 
 /// A file system of 16 MiB in memory, unmounted when dropped.
-struct SmallDisk(TempDir);
+struct SmallTmpfsDisk(TempDir);
 
-impl SmallDisk {
+impl SmallTmpfsDisk {
     fn mount() -> Option<Self> {
         let dir = tempfile::tempdir().unwrap();
         let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", "size=16m", "tmpfs"]).arg(dir.path()).output();
@@ -31,7 +31,7 @@ impl SmallDisk {
 
     /// Resizes one filler file until `percent` of the disk are used. Usage never drops below both the previous and the
     /// requested level on the way.
-    fn fill(&self, percent: u64) {
+    fn fill_to_percent(&self, percent: u64) {
         let found = Command::new("df").args(["--output=used,size", "-k"]).arg(self.0.path()).output().unwrap();
         let text = String::from_utf8(found.stdout).unwrap();
         let numbers: Vec<u64> = text.split_whitespace().filter_map(|word| word.parse().ok()).collect();
@@ -54,7 +54,7 @@ impl SmallDisk {
     }
 }
 
-impl Drop for SmallDisk {
+impl Drop for SmallTmpfsDisk {
     fn drop(&mut self) {
         _ = Command::new("umount").arg(self.0.path()).status();
     }
@@ -65,7 +65,7 @@ struct SmallDiskNode {
     admin: SocketAddr,
 }
 
-fn spawn_node(program: &mut Command, data: &Path, admin: SocketAddr) -> Child {
+fn spawn_node_process(program: &mut Command, data: &Path, admin: SocketAddr) -> Child {
     let any = "127.0.0.1:0";
     program
         .args(["serve", "--auth", "open", "--client", any, "--peer", any, "--log-filter", "error"])
@@ -81,9 +81,10 @@ fn spawn_node(program: &mut Command, data: &Path, admin: SocketAddr) -> Child {
 }
 
 impl SmallDiskNode {
-    fn start(disk: &SmallDisk) -> Self {
+    fn start(disk: &SmallTmpfsDisk) -> Self {
         let admin = ports::reserve_address();
-        let child = spawn_node(&mut Command::new(env!("CARGO_BIN_EXE_moim")), &disk.0.path().join("data"), admin);
+        let child =
+            spawn_node_process(&mut Command::new(env!("CARGO_BIN_EXE_moim")), &disk.0.path().join("data"), admin);
         Self { child, admin }
     }
 
@@ -110,7 +111,7 @@ impl SmallDiskNode {
     #[track_caller]
     fn wait_for_response(&mut self, path: &str, wanted: &str) {
         let (began, mut last) = (Instant::now(), None);
-        while began.elapsed() < WAIT_TIMEOUT {
+        while began.elapsed() < TEST_WAIT_TIMEOUT {
             last = self.get(path);
             if last.as_ref().is_some_and(|response| response.contains(wanted)) {
                 return;
@@ -137,8 +138,8 @@ impl Drop for SmallDiskNode {
 }
 
 /// Waits until a process has ended. One that does not end in time is killed.
-fn wait_or_kill(child: &mut Child) -> ExitStatus {
-    if !becomes_true_within(WAIT_TIMEOUT.as_secs(), || child.try_wait().unwrap().is_some()) {
+fn wait_for_exit_or_kill(child: &mut Child) -> ExitStatus {
+    if !becomes_true_within(TEST_WAIT_TIMEOUT.as_secs(), || child.try_wait().unwrap().is_some()) {
         child.kill().unwrap();
     }
     child.wait().unwrap()
@@ -152,13 +153,13 @@ fn read_stderr(child: &mut Child) -> String {
 
 #[test]
 fn full_disk_makes_a_node_unready_until_space_is_freed() {
-    let Some(disk) = SmallDisk::mount() else { return };
+    let Some(disk) = SmallTmpfsDisk::mount() else { return };
     let mut node = SmallDiskNode::start(&disk);
     node.wait_for_readiness("200 OK");
-    disk.fill(83);
+    disk.fill_to_percent(83);
     node.wait_for_response("/v1/cluster", "more than 80 % full (disk.warn): make room");
     assert!(node.get_readiness().unwrap().contains("200 OK"), "it still takes clients");
-    disk.fill(94);
+    disk.fill_to_percent(94);
     node.wait_for_readiness("disk");
     assert!(node.get_readiness().unwrap().contains("503"));
     disk.remove_filler();
@@ -166,28 +167,28 @@ fn full_disk_makes_a_node_unready_until_space_is_freed() {
 
     // The node still starts with no byte left, because it uses its reserve.
     let reserve = disk.0.path().join("data/reserve");
-    assert!(becomes_true_within(WAIT_TIMEOUT.as_secs(), || reserve.exists()), "no new reserve");
+    assert!(becomes_true_within(TEST_WAIT_TIMEOUT.as_secs(), || reserve.exists()), "no new reserve");
     node.kill();
-    disk.fill(200);
+    disk.fill_to_percent(200);
     let mut node = SmallDiskNode::start(&disk);
     // The reserve is a quarter of this small disk. Once it is released there is free space again for a moment.
     node.wait_for_readiness("200 OK");
     assert!(!reserve.exists());
-    disk.fill(95);
+    disk.fill_to_percent(95);
     node.wait_for_readiness("disk");
     node.kill();
 
     // A node without a reserve reports what is missing. It ends if it needs space to start, and waits for space
     // otherwise.
     disk.remove_filler();
-    disk.fill(200);
+    disk.fill_to_percent(200);
     let mut node = SmallDiskNode::start(&disk);
     let mut response = String::new();
     let has_reacted = || {
         response = node.get("/readyz?verbose").unwrap_or_default();
         response.contains("make room") || node.child.try_wait().unwrap().is_some()
     };
-    assert!(becomes_true_within(WAIT_TIMEOUT.as_secs(), has_reacted), "{response}");
+    assert!(becomes_true_within(TEST_WAIT_TIMEOUT.as_secs(), has_reacted), "{response}");
     if let Some(status) = node.child.try_wait().unwrap() {
         let why = read_stderr(&mut node.child);
         assert!(!status.success() && why.contains("No space left"), "{status}: {why}");
@@ -207,8 +208,8 @@ fn a_failed_sync_ends_the_node_with_a_line_that_says_what_to_do() {
     let mut strace = Command::new("strace");
     let fault = "inject=fdatasync:error=EIO:when=3+";
     strace.args(["-f", "-o", "/dev/null", "-e", "trace=fdatasync", "-e", fault, env!("CARGO_BIN_EXE_moim")]);
-    let mut child = spawn_node(&mut strace, &dir.path().join("data"), ports::reserve_address());
-    let status = wait_or_kill(&mut child);
+    let mut child = spawn_node_process(&mut strace, &dir.path().join("data"), ports::reserve_address());
+    let status = wait_for_exit_or_kill(&mut child);
     let why = read_stderr(&mut child);
     assert_eq!(status.code(), Some(1), "{why}");
     // One line is for the log, and the last one is the final message.

@@ -6,7 +6,7 @@
 use std::{fs, path::Path};
 
 /// Folders, each with its modules from the ground up.
-const LAYERS: [(&str, &str); 6] = [
+const MODULE_LAYER_ORDER: [(&str, &str); 6] = [
     (
         "src",
         "json limits tls http_client packet workarounds client peer socketio protocol config auth observe chat handlers \
@@ -26,20 +26,20 @@ const LAYERS: [(&str, &str); 6] = [
     ("raft/src/net", "transport protocol local connect rpc replication listener"),
 ];
 /// Modules that stand above all layers of their folder.
-const ROOTS: [&str; 5] = ["lib", "mod", "bin", "examples", "build"];
+const MODULES_ABOVE_ALL_LAYERS: [&str; 5] = ["lib", "mod", "bin", "examples", "build"];
 
 /// A path from the root of its crate, such as `["chat", "wire", "payload"]`.
 type ModulePath = Vec<String>;
 
 #[test]
-fn no_module_uses_one_above_it() {
+fn no_module_imports_from_a_higher_layer() {
     let mut wrong = Vec::new();
-    for (folder, order) in LAYERS {
-        let layers = Layers::read(folder, order);
-        each_file(Path::new(folder), &mut |file, text| {
-            let module = module_of(file);
+    for (folder, order) in MODULE_LAYER_ORDER {
+        let layers = FolderModuleLayers::read(folder, order);
+        for_each_source_file(Path::new(folder), &mut |file, text| {
+            let module = module_path_of_file(file);
             let Some(own) = layers.layer_of(&module) else { return };
-            let upward = used_paths(text, &module).into_iter().filter(|path| layers.layer_of(path) > Some(own));
+            let upward = used_module_paths(text, &module).into_iter().filter(|path| layers.layer_of(path) > Some(own));
             wrong.extend(upward.map(|path| format!("{} uses {}", file.display(), path.join("::"))));
         });
     }
@@ -48,11 +48,11 @@ fn no_module_uses_one_above_it() {
 
 #[test]
 fn each_module_has_a_layer() {
-    for (folder, order) in LAYERS {
+    for (folder, order) in MODULE_LAYER_ORDER {
         let paths = fs::read_dir(folder).expect(folder).map(|entry| entry.expect(folder).path());
         let sources = paths.filter(|path| path.extension().is_none_or(|extension| extension == "rs"));
         let mut found: Vec<_> = sources.map(|path| path.file_stem().unwrap().to_str().unwrap().to_owned()).collect();
-        found.retain(|module| !ROOTS.contains(&module.as_str()));
+        found.retain(|module| !MODULES_ABOVE_ALL_LAYERS.contains(&module.as_str()));
         found.sort();
         found.dedup();
         let mut listed: Vec<_> = order.split_whitespace().collect();
@@ -62,14 +62,14 @@ fn each_module_has_a_layer() {
 }
 
 #[test]
-fn paths_are_found_in_every_form_of_use() {
+fn layer_check_parses_every_form_of_use_statement() {
     let text = "use crate::{\n    admin::{self, Role as Other},\n    node::Node,\n};\n\
                 use super::super::wire::*;\n\
                 // crate::comment::is_left_out\n\
                 pub(in crate::visibility) fn f() { crate::web::routes(self::inner::X) }\n\
                 #[doc(hidden)]\npub use crate::aliases::chat::*;\n\
                 #[cfg(test)]\nmod tests {\n    use crate::test::Only;\n}\n";
-    let paths = used_paths(text, &module_of(Path::new("src/chat/connect/attach.rs")));
+    let paths = used_module_paths(text, &module_path_of_file(Path::new("src/chat/connect/attach_session.rs")));
     assert_eq!(
         paths.iter().map(|path| path.join("::")).collect::<Vec<_>>(),
         ["admin", "admin::Role", "node::Node", "chat::wire", "web::routes", "chat::connect::attach::inner::X"]
@@ -78,29 +78,29 @@ fn paths_are_found_in_every_form_of_use() {
 
 #[test]
 fn a_re_export_has_the_layer_of_its_module() {
-    let layers = Layers::read("src/client", "transport accept");
+    let layers = FolderModuleLayers::read("src/client", "transport accept");
     let layer_of = |name: &str| layers.layer_of(&["client".to_owned(), name.to_owned()]);
     assert_eq!(["Transport", "accept", "AllowedOrigins", "Unknown"].map(layer_of), [Some(0), Some(1), Some(1), None]);
 }
 
 /// The layers of one folder.
-struct Layers {
+struct FolderModuleLayers {
     module: ModulePath,
     order: Vec<&'static str>,
     /// Paths that the folder's own module imports or re-exports from its layers.
     re_exports: Vec<ModulePath>,
 }
 
-impl Layers {
+impl FolderModuleLayers {
     fn read(folder: &str, order: &'static str) -> Self {
         let root = ["mod.rs", "lib.rs"].map(|name| Path::new(folder).join(name)).into_iter().find(|file| file.exists());
         let root = root.expect("a mod.rs or a lib.rs");
-        let (module, order) = (module_of(&root), order.split_whitespace().collect::<Vec<_>>());
+        let (module, order) = (module_path_of_file(&root), order.split_whitespace().collect::<Vec<_>>());
         let text = fs::read_to_string(root).expect("a source file");
         let text = order
             .iter()
             .fold(text, |text, layer| text.replace(&format!("use {layer}::"), &format!("use self::{layer}::")));
-        Self { re_exports: used_paths(&text, &module), module, order }
+        Self { re_exports: used_module_paths(&text, &module), module, order }
     }
 
     /// Number of the layer that a path leads into. `None` if it leads into none of this folder.
@@ -114,42 +114,42 @@ impl Layers {
 }
 
 /// Calls `visit` with the path and the text of each source file below a folder, except the files of tests.
-pub fn each_file(folder: &Path, visit: &mut impl FnMut(&Path, &str)) {
+pub fn for_each_source_file(folder: &Path, visit: &mut impl FnMut(&Path, &str)) {
     for entry in fs::read_dir(folder).expect("a folder") {
         let path = entry.expect("an entry").path();
         let is_test = path.file_stem().is_some_and(|stem| stem == "tests");
         if path.is_dir() {
-            each_file(&path, visit);
+            for_each_source_file(&path, visit);
         } else if path.extension().is_some_and(|extension| extension == "rs") && !is_test {
             visit(&path, &fs::read_to_string(&path).expect("a source file"));
         }
     }
 }
 
-fn module_of(file: &Path) -> ModulePath {
+fn module_path_of_file(file: &Path) -> ModulePath {
     let file = file.with_extension("");
     let names = file.iter().map(|name| name.to_string_lossy().into_owned());
     names.skip_while(|name| name != "src").skip(1).filter(|name| name != "mod" && name != "lib").collect()
 }
 
 /// The paths into its own crate that the file of `module` uses. Comments, tests and the re-exports of aliases are left out.
-fn used_paths(text: &str, module: &[String]) -> Vec<ModulePath> {
+fn used_module_paths(text: &str, module: &[String]) -> Vec<ModulePath> {
     let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let lines = text.lines().filter(|line| !line.contains("pub use crate::aliases::"));
     let code: Vec<_> = lines.map(|line| line.split("//").next().unwrap_or_default()).collect();
     let code = code.join("\n").replace("pub(in crate", "pub(in ");
     let (mut rest, mut paths) = (code.as_str(), Vec::new());
     while let Some(start) = ["crate::", "super::", "self::"].iter().filter_map(|root| rest.find(root)).min() {
-        rest = read_tree(&rest[start..], module.to_vec(), &mut paths);
+        rest = parse_use_tree(&rest[start..], module.to_vec(), &mut paths);
     }
     paths
 }
 
 /// Reads one path that begins at `path`, or a tree of them in braces. Returns the text after it.
-fn read_tree<'a>(text: &'a str, mut path: ModulePath, paths: &mut Vec<ModulePath>) -> &'a str {
+fn parse_use_tree<'a>(text: &'a str, mut path: ModulePath, paths: &mut Vec<ModulePath>) -> &'a str {
     if let Some(mut rest) = text.strip_prefix('{') {
         while !rest.trim_start().starts_with('}') {
-            rest = read_tree(rest.trim_start(), path.clone(), paths);
+            rest = parse_use_tree(rest.trim_start(), path.clone(), paths);
             rest = rest.trim_start_matches(|c| c != ',' && c != '}').trim_start_matches(',');
         }
         return &rest.trim_start()[1..];
@@ -162,7 +162,7 @@ fn read_tree<'a>(text: &'a str, mut path: ModulePath, paths: &mut Vec<ModulePath
         name => path.push(name.to_owned()),
     }
     match rest.strip_prefix("::") {
-        Some(rest) => read_tree(rest, path, paths),
+        Some(rest) => parse_use_tree(rest, path, paths),
         None => {
             paths.push(path);
             rest

@@ -9,4 +9,4 @@ mod full_disk;
 mod layers;
 mod rolling_restart;
 mod serve;
-mod user_files;
+mod user_file_formats;

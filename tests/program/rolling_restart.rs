@@ -14,7 +14,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// Three nodes behind one admin listener. A node counts as restarted when the restart command has left a file with
 /// its name.
-struct MockCluster {
+struct MockAdminCluster {
     leader: &'static str,
     folder: PathBuf,
     /// Every drain and upgrade is refused.
@@ -39,9 +39,9 @@ struct MockCluster {
     output_closed: bool,
 }
 
-type SharedMockCluster = Arc<Mutex<MockCluster>>;
+type SharedMockCluster = Arc<Mutex<MockAdminCluster>>;
 
-impl MockCluster {
+impl MockAdminCluster {
     fn node_status(&self, name: &str) -> Value {
         let upgraded = self.upgraded.iter().any(|other| other == name);
         let restarted = upgraded || self.folder.join(name).exists();
@@ -58,13 +58,16 @@ impl MockCluster {
     }
 }
 
-async fn get_cluster(State(mock): State<SharedMockCluster>) -> Json<Value> {
+async fn mock_cluster_status_route(State(mock): State<SharedMockCluster>) -> Json<Value> {
     let mock = mock.lock().await;
     let nodes = ["a", "b", "c"].map(|name| mock.node_status(name));
     Json(json!({ "term": 1, "applied": 9, "level": 2, "nodes": nodes }))
 }
 
-async fn post_drain(State(mock): State<SharedMockCluster>, Path(name): Path<String>) -> (StatusCode, Json<Value>) {
+async fn mock_drain_route(
+    State(mock): State<SharedMockCluster>,
+    Path(name): Path<String>,
+) -> (StatusCode, Json<Value>) {
     let mut mock = mock.lock().await;
     if mock.refuses_requests {
         let error = json!({ "error": { "code": "drain_refused", "message": "node b is draining" } });
@@ -74,7 +77,10 @@ async fn post_drain(State(mock): State<SharedMockCluster>, Path(name): Path<Stri
     (StatusCode::OK, Json(json!({})))
 }
 
-async fn post_upgrade(State(mock): State<SharedMockCluster>, Path(name): Path<String>) -> (StatusCode, Json<Value>) {
+async fn mock_upgrade_route(
+    State(mock): State<SharedMockCluster>,
+    Path(name): Path<String>,
+) -> (StatusCode, Json<Value>) {
     let mut mock = mock.lock().await;
     let refused = |code, why| (StatusCode::CONFLICT, Json(json!({ "error": { "code": code, "message": why } })));
     if mock.refuses_requests {
@@ -90,12 +96,15 @@ async fn post_upgrade(State(mock): State<SharedMockCluster>, Path(name): Path<St
 }
 
 #[derive(serde::Deserialize)]
-struct GapsQuery {
+struct SessionGapsQueryParams {
     after: usize,
 }
 
 /// Gaps of two clients for each drain: one of 100 ms, and one of the drain's number times 1,000 ms.
-async fn get_gaps(State(mock): State<SharedMockCluster>, Query(GapsQuery { after }): Query<GapsQuery>) -> Json<Value> {
+async fn mock_session_gaps_route(
+    State(mock): State<SharedMockCluster>,
+    Query(SessionGapsQueryParams { after }): Query<SessionGapsQueryParams>,
+) -> Json<Value> {
     let mock = mock.lock().await;
     let position = mock.drained.len();
     let gaps: Vec<Value> = (after + 1..=position)
@@ -105,7 +114,7 @@ async fn get_gaps(State(mock): State<SharedMockCluster>, Query(GapsQuery { after
     Json(json!({ "position": position, "applied": 0, "resumed": resumed, "fresh": 0, "gaps": gaps }))
 }
 
-struct RestartOutcome {
+struct RollingRestartTestOutcome {
     code: Option<i32>,
     stdout: String,
     stderr: String,
@@ -114,9 +123,9 @@ struct RestartOutcome {
     upgraded: Vec<String>,
 }
 
-async fn run_rolling_restart(change: impl FnOnce(&mut MockCluster)) -> RestartOutcome {
+async fn run_rolling_restart(change: impl FnOnce(&mut MockAdminCluster)) -> RollingRestartTestOutcome {
     let folder = tempfile::tempdir().expect("a folder");
-    let mut mock = MockCluster {
+    let mut mock = MockAdminCluster {
         leader: "a",
         folder: folder.path().to_path_buf(),
         refuses_requests: false,
@@ -138,10 +147,10 @@ async fn run_rolling_restart(change: impl FnOnce(&mut MockCluster)) -> RestartOu
     let in_place = mock.needs_restart.map(|_| "--in-place");
     let shared = Arc::new(Mutex::new(mock));
     let routes = Router::new()
-        .route("/v1/cluster", get(get_cluster))
-        .route("/v1/gaps", get(get_gaps))
-        .route("/v1/nodes/{name}/drain", post(post_drain))
-        .route("/v1/nodes/{name}/upgrade", post(post_upgrade))
+        .route("/v1/cluster", get(mock_cluster_status_route))
+        .route("/v1/gaps", get(mock_session_gaps_route))
+        .route("/v1/nodes/{name}/drain", post(mock_drain_route))
+        .route("/v1/nodes/{name}/upgrade", post(mock_upgrade_route))
         .with_state(shared.clone());
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("bound").to_string();
@@ -168,7 +177,7 @@ async fn run_rolling_restart(change: impl FnOnce(&mut MockCluster)) -> RestartOu
         .expect("the binary runs");
     let order = std::fs::read_to_string(folder.path().join("order")).unwrap_or_default();
     let mock = shared.lock().await;
-    RestartOutcome {
+    RollingRestartTestOutcome {
         code: output.status.code(),
         stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
         stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
@@ -222,7 +231,7 @@ async fn refused_upgrade_does_not_fall_back_to_a_restart() {
 }
 
 #[tokio::test]
-async fn nothing_is_touched_when_a_node_is_not_ready() {
+async fn rolling_restart_does_not_start_if_a_node_is_not_ready() {
     let run = run_rolling_restart(|mock| mock.unready_node = Some("c")).await;
     assert_eq!(run.code, Some(3));
     assert!(run.stderr.contains("c: sick"), "{}", run.stderr);
@@ -230,7 +239,7 @@ async fn nothing_is_touched_when_a_node_is_not_ready() {
 }
 
 #[tokio::test]
-async fn a_refused_drain_stops_with_its_reason() {
+async fn refused_drain_stops_the_rolling_restart_with_its_reason() {
     let run = run_rolling_restart(|mock| mock.refuses_requests = true).await;
     assert_eq!(run.code, Some(3));
     assert!(run.stderr.contains("node b is draining"), "{}", run.stderr);
@@ -238,7 +247,7 @@ async fn a_refused_drain_stops_with_its_reason() {
 }
 
 #[tokio::test]
-async fn a_node_that_does_not_come_back_stops_the_rest() {
+async fn rolling_restart_stops_if_a_node_does_not_come_back() {
     let run = run_rolling_restart(|mock| mock.lost_node = Some("c")).await;
     assert_eq!(run.code, Some(1));
     assert!(run.stderr.contains("stopped at c"), "{}", run.stderr);
@@ -272,7 +281,7 @@ async fn interrupt_reports_the_state_of_the_current_node() {
 }
 
 #[tokio::test]
-async fn an_interrupt_between_two_nodes_is_not_lost() {
+async fn sigint_between_two_node_restarts_is_not_lost() {
     let run = run_rolling_restart(|mock| mock.interrupt_after = Some("b")).await;
     assert_eq!(run.code, Some(1), "{}", run.stderr);
     assert!(run.stderr.contains("it was interrupted") && run.stderr.contains("is in service"), "{}", run.stderr);
@@ -280,7 +289,7 @@ async fn an_interrupt_between_two_nodes_is_not_lost() {
 }
 
 #[tokio::test]
-async fn cluster_without_a_spare_voter_is_not_touched() {
+async fn rolling_restart_refuses_a_cluster_without_a_spare_voter() {
     let run = run_rolling_restart(|mock| mock.learner = Some("c")).await;
     assert_eq!(run.code, Some(3));
     assert!(run.stderr.contains("of 2 voters none can be spared"), "{}", run.stderr);

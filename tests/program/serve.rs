@@ -15,8 +15,8 @@ use std::{
 };
 
 use crate::harness::{
-    WAIT_TIMEOUT,
-    binary::{becomes_true_within, moim_command, run_to_exit},
+    TEST_WAIT_TIMEOUT,
+    binary::{becomes_true_within, moim_command, run_for_exit_code_and_stderr},
     ports,
 };
 
@@ -43,7 +43,7 @@ fn serve_exits_1_on_transient_errors() {
         if !args.contains(&"--client") {
             command.args(["--client", "127.0.0.1:0"]);
         }
-        let (code, error) = run_to_exit(command);
+        let (code, error) = run_for_exit_code_and_stderr(command);
         assert!(code == Some(1) && error.contains(why), "{args:?}: {code:?} {error}");
     }
 }
@@ -57,26 +57,26 @@ fn serve_exits_3_on_a_data_folder_that_it_must_not_use() {
         let mut command =
             moim_command(&["serve", "--auth", "open", "--client", "127.0.0.1:0", "--admin", "127.0.0.1:0"]);
         command.args(["--peer", "127.0.0.1:0", "--data"]).arg(data.path());
-        let (code, error) = run_to_exit(command);
+        let (code, error) = run_for_exit_code_and_stderr(command);
         assert!(code == Some(3) && error.contains(why) && error.lines().count() == 1, "{code:?} {error}");
     }
 }
 
 /// A node with its log. It is a cluster by itself, or joins one.
-struct NodeProcess {
+struct NodeProcessWithLog {
     process: Child,
     log: Receiver<String>,
 }
 
-impl NodeProcess {
+impl NodeProcessWithLog {
     fn start(data: &Path, peer: &str, args: &[&str]) -> Self {
         let mut command =
             moim_command(&["serve", "--auth", "open", "--client", "127.0.0.1:0", "--admin", "127.0.0.1:0"]);
         command.args(["--peer", peer, "--data"]).arg(data).args(args);
-        Self::run(command)
+        Self::spawn_from_command(command)
     }
 
-    fn run(mut command: Command) -> Self {
+    fn spawn_from_command(mut command: Command) -> Self {
         let mut process = command.stderr(Stdio::piped()).spawn().expect("the binary runs");
         let lines = BufReader::new(process.stderr.take().expect("piped")).lines().map_while(Result::ok);
         let (sender, log) = channel();
@@ -87,7 +87,7 @@ impl NodeProcess {
 
     /// Waits for the first line of the log that contains `what`.
     fn wait_for_log(&self, what: &str) -> String {
-        let mut lines = std::iter::from_fn(|| self.log.recv_timeout(WAIT_TIMEOUT).ok());
+        let mut lines = std::iter::from_fn(|| self.log.recv_timeout(TEST_WAIT_TIMEOUT).ok());
         lines.find(|line| line.contains(what)).unwrap_or_else(|| panic!("it did not log {what:?}"))
     }
 
@@ -98,7 +98,7 @@ impl NodeProcess {
     }
 }
 
-impl Drop for NodeProcess {
+impl Drop for NodeProcessWithLog {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
@@ -110,15 +110,15 @@ fn node_stays_in_its_cluster_and_warns_if_join_names_another() {
     let folder = tempfile::tempdir().expect("a folder");
     let (a, b) = (folder.path().join("a"), folder.path().join("b"));
     let free = ports::reserve_address().to_string();
-    let one = NodeProcess::start(&a, &free, &["--name", "a"]);
+    let one = NodeProcessWithLog::start(&a, &free, &["--name", "a"]);
     one.wait_for_log("forming the cluster");
-    let other = NodeProcess::start(&b, "127.0.0.1:0", &["--name", "b"]);
+    let other = NodeProcessWithLog::start(&b, "127.0.0.1:0", &["--name", "b"]);
     other.wait_for_log("forming the cluster");
     other.stop();
     let ids = [&a, &b].map(|data| std::fs::read_to_string(data.with_extension("cluster")).expect("a marker"));
     let [theirs, ours] = ids.each_ref().map(|text| text.lines().next().expect("an id"));
 
-    let other = NodeProcess::start(&b, "127.0.0.1:0", &["--name", "b", "--join", &free]);
+    let other = NodeProcessWithLog::start(&b, "127.0.0.1:0", &["--name", "b", "--join", &free]);
     let warning = other.wait_for_log("--join leads to a node that refuses this one");
     assert!(warning.contains("WARN") && warning.contains(theirs) && warning.contains(ours), "{warning}");
     assert!(warning.contains(&free) && warning.contains("an empty data folder"), "{warning}");
@@ -131,15 +131,15 @@ fn node_warns_once_for_each_setting_that_differs_from_the_cluster() {
     let folder = tempfile::tempdir().expect("a folder");
     let (a, b) = (folder.path().join("a"), folder.path().join("b"));
     let [free, learner] = [(); 2].map(|()| ports::reserve_address().to_string());
-    let leads = NodeProcess::start(&a, &free, &["--name", "a", "--history-ttl", "2d"]);
+    let leads = NodeProcessWithLog::start(&a, &free, &["--name", "a", "--history-ttl", "2d"]);
     // This node is a learner, so it never leads.
     let learns = ["--name", "b", "--join", &free, "--history-size", "10", "--history-ttl", "2d"];
-    let other = NodeProcess::start(&b, &learner, &learns);
+    let other = NodeProcessWithLog::start(&b, &learner, &learns);
     let warning = other.wait_for_log("settings differ from the cluster's");
     assert!(warning.contains("WARN") && warning.contains("history.size is 10 here and 1000 there"), "{warning}");
     assert!(!warning.contains("history.ttl"), "{warning}");
     leads.stop();
-    let leads = NodeProcess::start(&a, &free, &["--name", "a", "--history-size", "10", "--history-ttl", "3d"]);
+    let leads = NodeProcessWithLog::start(&a, &free, &["--name", "a", "--history-size", "10", "--history-ttl", "3d"]);
     let warning = other.wait_for_log("settings differ from the cluster's");
     assert!(warning.contains("history.ttl is 2d here and 3d there") && !warning.contains("history.size"), "{warning}");
     leads.stop();
@@ -162,14 +162,14 @@ fn serve_as_nobody(folder: &Path, data: &Path) -> Command {
     let mut command = Command::new(binary);
     command.args(built.get_args()).args(["--peer", "127.0.0.1:0", "--data"]).arg(data).stdin(Stdio::null());
     built.get_envs().for_each(|(name, _)| _ = command.env_remove(name));
-    if is_root(folder) {
+    if is_running_as_root(folder) {
         command.uid(NOBODY_UID).gid(NOBODY_UID);
     }
     command
 }
 
 /// True if files that this user creates belong to root.
-fn is_root(folder: &Path) -> bool {
+fn is_running_as_root(folder: &Path) -> bool {
     folder.metadata().expect("it is there").uid() == 0
 }
 
@@ -178,12 +178,12 @@ fn unwritable_marker_is_refused_before_anything_is_written() {
     let folder = tempfile::tempdir().expect("a folder");
     let data = folder.path().join("moim");
     std::fs::create_dir(&data).expect("made");
-    if is_root(folder.path()) {
+    if is_running_as_root(folder.path()) {
         chown(&data, Some(NOBODY_UID), Some(NOBODY_UID)).expect("root may");
     }
     let copied = serve_as_nobody(folder.path(), &data);
     std::fs::set_permissions(folder.path(), Permissions::from_mode(0o555)).expect("its owner may");
-    let (code, error) = run_to_exit(copied);
+    let (code, error) = run_for_exit_code_and_stderr(copied);
     assert!(code == Some(3) && error.lines().count() == 1, "{code:?} {error}");
     let (marker, better) = (folder.path().join("moim.cluster"), data.join("n1"));
     assert!(error.contains(&format!("goes its marker {}", marker.display())), "{error}");
@@ -201,7 +201,7 @@ fn unwritable_marker_is_refused_before_anything_is_written() {
 #[test]
 fn writable_volume_of_another_user_is_accepted() {
     let folder = tempfile::tempdir().expect("a folder");
-    if !is_root(folder.path()) {
+    if !is_running_as_root(folder.path()) {
         return; // Only root can make a folder of somebody else's.
     }
     // The marker lies beside the data folder.
@@ -243,14 +243,14 @@ fn clients_beyond_the_descriptor_limit_get_503_and_the_node_survives() {
     command.args(["-c", "ulimit -n 600; ulimit -S -n 100; exec \"$0\" \"$@\""]).arg(node.get_program());
     command.args(node.get_args()).args(["--client", &client.to_string(), "--data"]).arg(data.path());
     node.get_envs().for_each(|(name, _)| _ = command.env_remove(name));
-    let node = NodeProcess::run(command);
+    let node = NodeProcessWithLog::spawn_from_command(command);
     let warning = node.wait_for_log("may have only 600 files open");
     assert!(warning.contains("allow 20512 for 20000 clients") && warning.contains("LimitNOFILE="), "{warning}");
 
     let connect = || TcpStream::connect(client).expect("somebody listens");
     let mut clients: Vec<TcpStream> = (0..700).map(|_| connect()).collect();
     let (last, mut response) = (clients.last_mut().expect("there are some"), String::new());
-    last.set_read_timeout(Some(WAIT_TIMEOUT)).expect("it is not zero");
+    last.set_read_timeout(Some(TEST_WAIT_TIMEOUT)).expect("it is not zero");
     last.read_to_string(&mut response).expect("the response arrives in time");
     assert!(response.starts_with("HTTP/1.1 503 "), "{response}");
     node.stop();
@@ -269,7 +269,7 @@ fn unwritable_log_only_loses_its_lines() {
         let ready = || {
             let mut response = String::new();
             let exchanged = TcpStream::connect(client).and_then(|mut port| {
-                port.set_read_timeout(Some(WAIT_TIMEOUT))?;
+                port.set_read_timeout(Some(TEST_WAIT_TIMEOUT))?;
                 port.write_all(b"GET /readyz HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")?;
                 port.read_to_string(&mut response)
             });
@@ -296,8 +296,11 @@ fn cluster_secrets_listed_in_the_config_are_reloaded_on_sighup() {
         std::fs::write(file, letter.repeat(32)).expect("written");
     }
     std::fs::write(&config, format!("cluster-secret-file = [{old:?}, {new:?}]\n")).expect("written");
-    let node =
-        NodeProcess::start(&folder.path().join("data"), "127.0.0.1:0", &["--config", &config.display().to_string()]);
+    let node = NodeProcessWithLog::start(
+        &folder.path().join("data"),
+        "127.0.0.1:0",
+        &["--config", &config.display().to_string()],
+    );
     node.wait_for_log("ready for clients");
     std::fs::write(&new, "a".repeat(32)).expect("written");
     // A node that gets no signal reloads the files every 10 seconds, and logs nothing if they are unchanged.
@@ -316,7 +319,7 @@ fn cluster_secrets_listed_in_the_config_are_reloaded_on_sighup() {
 fn node_logs_its_status_and_notifies_systemd() {
     let folder = tempfile::tempdir().expect("a folder");
     let socket = UnixDatagram::bind(folder.path().join("notify")).expect("a socket");
-    socket.set_read_timeout(Some(WAIT_TIMEOUT)).expect("it is not zero");
+    socket.set_read_timeout(Some(TEST_WAIT_TIMEOUT)).expect("it is not zero");
     // The socket is read all the time, as systemd does. It holds ten messages, and a node that sends one more has to wait.
     let (sender, messages) = channel();
     std::thread::spawn(move || {
@@ -337,7 +340,7 @@ fn node_logs_its_status_and_notifies_systemd() {
     let mut command =
         moim_command(&["serve", "--auth", "open", "--name", "n1", "--client", "127.0.0.1:0", "--admin", &admin]);
     command.args(["--peer", "127.0.0.1:0", "--data"]).arg(data);
-    let node = NodeProcess::run({
+    let node = NodeProcessWithLog::spawn_from_command({
         command.env("NOTIFY_SOCKET", folder.path().join("notify")).env("WATCHDOG_USEC", "300000");
         command
     });
@@ -351,7 +354,7 @@ fn node_logs_its_status_and_notifies_systemd() {
     node.wait_for_log("n1 leads, in term 1");
     while next() != "WATCHDOG=1\n" {}
 
-    let (code, error) = run_to_exit(moim_command(&["upgrade", "--admin", &admin]));
+    let (code, error) = run_for_exit_code_and_stderr(moim_command(&["upgrade", "--admin", &admin]));
     assert_eq!(code, Some(0), "{error}");
     let reloading = next_state();
     assert!(reloading.starts_with("RELOADING=1\nMONOTONIC_USEC="), "{reloading}");
@@ -364,14 +367,14 @@ fn node_logs_its_status_and_notifies_systemd() {
 }
 
 #[test]
-fn final_error_is_json_if_the_log_is() {
+fn final_error_is_logged_as_json_in_json_log_format() {
     let data = tempfile::tempdir().expect("a folder");
     std::fs::write(data.path().join("letter"), "dear").expect("written");
     let any = ["--client", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--peer", "127.0.0.1:0", "--log-format", "json"];
     for (auth, code, why) in [("open", 3, "it holds letter"), ("jwt", 2, "--jwt-keys")] {
         let mut command = moim_command(&[&["serve", "--auth", auth][..], &any].concat());
         command.arg("--data").arg(data.path());
-        let (found, text) = run_to_exit(command);
+        let (found, text) = run_for_exit_code_and_stderr(command);
         assert_eq!(found, Some(code), "{text}");
         let lines: Vec<serde_json::Value> =
             text.lines().map(|line| serde_json::from_str(line).expect("each line is JSON")).collect();
@@ -385,11 +388,11 @@ fn a_proxy_header_that_is_not_expected_is_reported_once() {
     let (data, client) = (tempfile::tempdir().expect("a folder"), ports::reserve_address());
     let mut command = moim_command(&["serve", "--auth", "open", "--admin", "127.0.0.1:0", "--peer", "127.0.0.1:0"]);
     command.args(["--client", &client.to_string(), "--data"]).arg(data.path());
-    let node = NodeProcess::run(command);
+    let node = NodeProcessWithLog::spawn_from_command(command);
     node.wait_for_log("ready for clients");
     for _ in 0..3 {
         let mut port = TcpStream::connect(client).expect("somebody listens");
-        port.set_read_timeout(Some(WAIT_TIMEOUT)).expect("it is not zero");
+        port.set_read_timeout(Some(TEST_WAIT_TIMEOUT)).expect("it is not zero");
         port.write_all(b"PROXY TCP4 192.0.2.1 192.0.2.2 5000 3000\r\nGET /readyz HTTP/1.1\r\n\r\n").expect("sent");
         let mut response = String::new();
         port.read_to_string(&mut response).ok();
@@ -399,7 +402,7 @@ fn a_proxy_header_that_is_not_expected_is_reported_once() {
     assert!(line.contains("WARN") && line.contains("trusted-proxies") && line.contains("127.0.0.1"), "{line}");
     let pid = node.process.id().to_string();
     assert!(Command::new("kill").args(["-TERM", &pid]).status().expect("kill runs").success());
-    let rest: Vec<String> = std::iter::from_fn(|| node.log.recv_timeout(WAIT_TIMEOUT).ok()).collect();
+    let rest: Vec<String> = std::iter::from_fn(|| node.log.recv_timeout(TEST_WAIT_TIMEOUT).ok()).collect();
     assert!(!rest.iter().any(|line| line.contains("PROXY")), "{rest:?}");
 }
 

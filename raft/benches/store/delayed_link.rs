@@ -23,24 +23,24 @@ pub fn start_delay_proxy(target: String, delay: Duration) -> String {
     thread::spawn(move || {
         for near in front.incoming().flatten() {
             // If the target is gone, the caller notices that by itself.
-            _ = TcpStream::connect(&target).and_then(|far| connect_streams(&near, &far, delay));
+            _ = TcpStream::connect(&target).and_then(|far| forward_with_delay(&near, &far, delay));
         }
     });
     address
 }
 
-fn connect_streams(near: &TcpStream, far: &TcpStream, delay: Duration) -> io::Result<()> {
+fn forward_with_delay(near: &TcpStream, far: &TcpStream, delay: Duration) -> io::Result<()> {
     for (from, to) in [(near, far), (far, near)] {
         to.set_nodelay(true)?;
         let (from, to) = (from.try_clone()?, to.try_clone()?);
         let (sent, chunks) = mpsc::channel();
-        thread::spawn(move || read_chunks(from, delay, |chunk| sent.send(chunk).is_ok()));
-        thread::spawn(move || write_when_due(&chunks, to));
+        thread::spawn(move || read_delayed_chunks(from, delay, |chunk| sent.send(chunk).is_ok()));
+        thread::spawn(move || write_chunks_when_due(&chunks, to));
     }
     Ok(())
 }
 
-fn read_chunks(mut from: TcpStream, delay: Duration, send: impl Fn(DelayedChunk) -> bool) {
+fn read_delayed_chunks(mut from: TcpStream, delay: Duration, send: impl Fn(DelayedChunk) -> bool) {
     let mut bytes = vec![0; 64 << 10];
     while let Ok(read @ 1..) = from.read(&mut bytes) {
         if !send((Instant::now() + delay, bytes[..read].to_vec())) {
@@ -49,7 +49,7 @@ fn read_chunks(mut from: TcpStream, delay: Duration, send: impl Fn(DelayedChunk)
     }
 }
 
-fn write_when_due(chunks: &Receiver<DelayedChunk>, mut to: TcpStream) {
+fn write_chunks_when_due(chunks: &Receiver<DelayedChunk>, mut to: TcpStream) {
     for (at, bytes) in chunks {
         thread::sleep(at.saturating_duration_since(Instant::now()));
         if to.write_all(&bytes).is_err() {

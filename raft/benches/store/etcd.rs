@@ -11,11 +11,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-const ELECTION_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+const ETCD_LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for etcd to settle after its election.
-const SETTLE_DELAY: Duration = Duration::from_secs(1);
+const ETCD_SETTLE_DELAY: Duration = Duration::from_secs(1);
 /// Length of a value in characters of base 64, about 160 bytes.
-const VALUE_BASE64_CHARS: usize = 212;
+const ETCD_VALUE_BASE64_CHARS: usize = 212;
 
 pub struct EtcdCluster {
     nodes: Vec<EtcdNode>,
@@ -27,7 +27,7 @@ struct EtcdNode {
 }
 
 /// Results of the puts.
-pub struct PutStats {
+pub struct EtcdPutStats {
     pub rate: f64,
     pub p50_ms: f64,
     pub p99_ms: f64,
@@ -36,7 +36,8 @@ pub struct PutStats {
 impl EtcdCluster {
     /// Starts the nodes. `None` if etcd is not installed.
     pub fn start(size: usize, dir: &Path) -> Option<Self> {
-        let ports: Vec<(String, String)> = (0..size).map(|_| (free_address(), free_address())).collect();
+        let ports: Vec<(String, String)> =
+            (0..size).map(|_| (unused_loopback_address(), unused_loopback_address())).collect();
         let all: Vec<String> = ports.iter().enumerate().map(|(i, (peer, _))| format!("n{i}=http://{peer}")).collect();
         let mut nodes = Vec::new();
         for (i, (peer, client)) in ports.into_iter().enumerate() {
@@ -54,12 +55,12 @@ impl EtcdCluster {
 
     /// CPU seconds that all nodes have used together.
     pub fn cpu_seconds(&self) -> f64 {
-        self.nodes.iter().map(|node| crate::cluster::process_cpu_seconds(node.child.id())).sum()
+        self.nodes.iter().map(|node| crate::process_cluster::process_cpu_seconds(node.child.id())).sum()
     }
 
     /// Writes through the leader, with this many clients.
-    pub fn measure_puts(&self, clients: usize, time: Duration) -> PutStats {
-        let leader = self.leader();
+    pub fn measure_puts(&self, clients: usize, time: Duration) -> EtcdPutStats {
+        let leader = self.leader_address();
         let (from, until) = (Instant::now() + time / 10, Instant::now() + time);
         let client = |nth: usize| {
             let mut connection = EtcdConnection::open(leader);
@@ -69,7 +70,7 @@ impl EtcdCluster {
                 if begun >= until {
                     break;
                 }
-                let put = format!(r#"{{"key":"{nth:04}{i:08}","value":"{}"}}"#, "A".repeat(VALUE_BASE64_CHARS));
+                let put = format!(r#"{{"key":"{nth:04}{i:08}","value":"{}"}}"#, "A".repeat(ETCD_VALUE_BASE64_CHARS));
                 connection.post("/v3/kv/put", &put);
                 if begun >= from && Instant::now() <= until {
                     took.push(begun.elapsed().as_secs_f64() * 1e3);
@@ -83,14 +84,14 @@ impl EtcdCluster {
         });
         took.sort_unstable_by(f64::total_cmp);
         let at = |q: f64| took.get((took.len() as f64 * q) as usize).copied().unwrap_or(0.0);
-        PutStats { rate: took.len() as f64 / (until - from).as_secs_f64(), p50_ms: at(0.5), p99_ms: at(0.99) }
+        EtcdPutStats { rate: took.len() as f64 / (until - from).as_secs_f64(), p50_ms: at(0.5), p99_ms: at(0.99) }
     }
 
-    fn leader(&self) -> &str {
+    fn leader_address(&self) -> &str {
         let begun = Instant::now();
         loop {
-            assert!(begun.elapsed() < ELECTION_WAIT_TIMEOUT, "etcd does not find a leader");
-            sleep(SETTLE_DELAY);
+            assert!(begun.elapsed() < ETCD_LEADER_WAIT_TIMEOUT, "etcd does not find a leader");
+            sleep(ETCD_SETTLE_DELAY);
             let leads = |node: &&EtcdNode| {
                 let Ok(stream) = TcpStream::connect(&node.client) else { return false };
                 let status = EtcdConnection(BufReader::new(stream)).post("/v3/maintenance/status", "{}");
@@ -142,7 +143,7 @@ impl EtcdConnection {
 }
 
 /// An address that is free at the moment.
-fn free_address() -> String {
+fn unused_loopback_address() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     listener.local_addr().expect("bound").to_string()
 }

@@ -12,23 +12,23 @@
 //! of them. `--quick` measures for a shorter time. Each row has its own cluster, whose nodes must have the same state
 //! at the end.
 
-mod baseline;
-mod cluster;
+mod child_node;
+mod command_cpu_cost;
 mod delayed_link;
 mod etcd;
-mod load;
-mod node;
+mod load_generator;
+mod process_cluster;
+mod raw_io_baseline;
 mod report;
-mod single_thread;
 
 use std::{path::Path, thread::sleep, time::Duration};
 
-use baseline::BaselineTiming;
-use cluster::BenchCluster;
 use etcd::EtcdCluster;
+use process_cluster::BenchCluster;
+use raw_io_baseline::BaselineTiming;
 use report::{
-    FigureBound::{AtLeast, Below},
-    ReportRow,
+    BenchPassLimit::{AtLeast, Below},
+    BenchReportRow,
 };
 
 /// Number of proposers in the rows with many.
@@ -41,21 +41,21 @@ const SESSION_COUNT: u64 = 8192;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() {
-    if let Some(data) = std::env::var_os(node::DATA_DIR_VAR) {
-        return node::main(data.into());
+    if let Some(data) = std::env::var_os(child_node::DATA_DIR_VAR) {
+        return child_node::main(data.into());
     }
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let has = |name: &str| arguments.iter().any(|a| a == name);
     let mut bench = StoreBench { quick: has("--quick"), json: has("--json"), limit_missed: false };
-    type MeasureFn = fn(&mut StoreBench);
-    let rows: [(&str, MeasureFn); 9] = [
-        ("alone", StoreBench::measure_single_thread),
+    type BenchScenarioFn = fn(&mut StoreBench);
+    let rows: [(&str, BenchScenarioFn); 9] = [
+        ("alone", StoreBench::measure_command_cost),
         ("one", StoreBench::measure_one_proposer),
         ("far", StoreBench::measure_delayed_links),
         ("encrypted", StoreBench::measure_encryption),
-        ("join", StoreBench::measure_joins),
-        ("session", StoreBench::measure_sessions),
-        ("transfer", StoreBench::measure_transfers),
+        ("join", StoreBench::measure_join_throughput),
+        ("session", StoreBench::measure_session_commands),
+        ("transfer", StoreBench::measure_leader_transfers),
         ("kill", StoreBench::measure_leader_kills),
         ("etcd", StoreBench::measure_etcd),
     ];
@@ -75,32 +75,33 @@ struct StoreBench {
 }
 
 impl StoreBench {
-    fn print_row(&mut self, row: ReportRow) {
+    fn print_row(&mut self, row: BenchReportRow) {
         self.limit_missed |= row.misses_bound();
         println!("{}", if self.json { row.to_json() } else { row.to_text() });
     }
 
-    fn round_count(&self, all: usize) -> usize {
+    fn scaled_round_count(&self, all: usize) -> usize {
         if self.quick { all.div_ceil(3) } else { all }
     }
 
-    fn measure_duration(&self) -> Duration {
+    fn measurement_time(&self) -> Duration {
         Duration::from_secs(if self.quick { 2 } else { 6 })
     }
 
     /// Measures and prints the raw sync speed of the disk at this moment.
-    fn measure_raw_sync(&mut self) -> BaselineTiming {
-        let raw = baseline::measure_sync(Path::new(env!("CARGO_TARGET_TMPDIR")), self.measure_duration() / 6);
+    fn measure_disk_baseline(&mut self) -> BaselineTiming {
+        let raw =
+            raw_io_baseline::measure_raw_fsync(Path::new(env!("CARGO_TARGET_TMPDIR")), self.measurement_time() / 6);
         let note = format!("p99 {:.0} us, {:.0} a second", raw.p99, raw.rate);
-        self.print_row(ReportRow::new("raw: append 200 B + fdatasync, p50", raw.p50, "us").with_note(note));
+        self.print_row(BenchReportRow::new("raw: append 200 B + fdatasync, p50", raw.p50, "us").with_note(note));
         raw
     }
 
     /// Cost of a join on a single node that neither waits nor sends.
-    fn measure_single_thread(&mut self) {
-        let cost = single_thread::measure_joins(if self.quick { 1000 } else { 4000 });
+    fn measure_command_cost(&mut self) {
+        let cost = command_cpu_cost::measure_join_cpu_cost(if self.quick { 1000 } else { 4000 });
         let note = format!("encoding {:.2} us, decoding {:.2} us", cost.encode, cost.decode);
-        self.print_row(ReportRow::new("one join applied, all state in memory", cost.apply, "us").with_note(note));
+        self.print_row(BenchReportRow::new("one join applied, all state in memory", cost.apply, "us").with_note(note));
     }
 
     fn measure_one_proposer(&mut self) {
@@ -115,15 +116,16 @@ impl StoreBench {
 
     /// Latency of one proposer on the leader, alternating with a raw sync and a raw round trip.
     fn measure_write_latency(&mut self, what: &str, delay: Duration) {
-        let mut cluster = BenchCluster::start_with_delay(3, delay);
+        let mut cluster = BenchCluster::start_with_link_delay(3, delay);
         let leader = cluster.leader();
         let from = cluster.open_sessions(leader, 512);
-        let (round, mut rounds) = (self.measure_duration() / 20, Vec::new());
-        for _ in 0..self.round_count(15) {
-            let sync = baseline::measure_sync(Path::new(env!("CARGO_TARGET_TMPDIR")), round).p50;
-            let trip = baseline::measure_round_trip(round / 3, delay).p50;
-            let ours = cluster.request(leader, &format!("join {from} 512 1 {}", round.as_millis()))["p50"];
-            let shared = baseline::measure_concurrent_sync(Path::new(env!("CARGO_TARGET_TMPDIR")), round / 3).p50;
+        let (round, mut rounds) = (self.measurement_time() / 20, Vec::new());
+        for _ in 0..self.scaled_round_count(15) {
+            let sync = raw_io_baseline::measure_raw_fsync(Path::new(env!("CARGO_TARGET_TMPDIR")), round).p50;
+            let trip = raw_io_baseline::measure_tcp_round_trip(round / 3, delay).p50;
+            let ours = cluster.request_figures(leader, &format!("join {from} 512 1 {}", round.as_millis()))["p50"];
+            let shared =
+                raw_io_baseline::measure_contended_fsync(Path::new(env!("CARGO_TARGET_TMPDIR")), round / 3).p50;
             rounds.push([ours / (sync + trip), ours, sync, trip, shared]);
         }
         let median = |nth: usize| median(rounds.iter().map(|round| round[nth]).collect());
@@ -135,9 +137,10 @@ impl StoreBench {
             median(4),
             median(3)
         );
-        let row = ReportRow::new(format!("{what}: latency / (sync + trip)"), median(0), "x").with_bound(Below(1.5));
+        let row =
+            BenchReportRow::new(format!("{what}: latency / (sync + trip)"), median(0), "x").with_bound(Below(1.5));
         self.print_row(row.with_note(note));
-        cluster.verify_and_stop();
+        cluster.compare_states_and_stop();
     }
 
     /// Cost of encrypted links: alternates between two clusters, of which one has a secret.
@@ -148,104 +151,105 @@ impl StoreBench {
             (cluster, leader, from)
         });
         for proposers in [1, PROPOSER_COUNT] {
-            let (round, mut latencies, mut costs) = (self.measure_duration() / 12, Vec::new(), Vec::new());
-            for _ in 0..self.round_count(15) {
+            let (round, mut latencies, mut costs) = (self.measurement_time() / 12, Vec::new(), Vec::new());
+            for _ in 0..self.scaled_round_count(15) {
                 let [plain, encrypted] = clusters.each_mut().map(|(cluster, leader, from)| {
                     let before = cluster.cpu_time();
                     let request = format!("join {from} {SESSION_COUNT} {proposers} {}", round.as_millis());
-                    let stats = cluster.request(*leader, &request);
+                    let stats = cluster.request_figures(*leader, &request);
                     [stats["p50"], cluster.cpu_time().since(&before).total() / stats["done"]]
                 });
                 latencies.push(encrypted[0] / plain[0]);
                 costs.push(encrypted[1] / plain[1]);
             }
-            let row = ReportRow::new(format!("{proposers} proposers, encrypted: latency"), median(latencies), "x");
+            let row = BenchReportRow::new(format!("{proposers} proposers, encrypted: latency"), median(latencies), "x");
             self.print_row(row.with_note("median of the ratios to a cluster without a secret"));
-            self.print_row(ReportRow::new(format!("{proposers} proposers, encrypted: cpu"), median(costs), "x"));
+            self.print_row(BenchReportRow::new(format!("{proposers} proposers, encrypted: cpu"), median(costs), "x"));
         }
-        clusters.into_iter().for_each(|(cluster, ..)| cluster.verify_and_stop());
+        clusters.into_iter().for_each(|(cluster, ..)| cluster.compare_states_and_stop());
     }
 
-    fn measure_joins(&mut self) {
-        self.measure_joins_on("256 proposers on the leader", BenchCluster::leader, 60_000.0);
-        self.measure_joins_on("256 proposers on a follower", BenchCluster::follower, 40_000.0);
+    fn measure_join_throughput(&mut self) {
+        self.measure_joins_on_node("256 proposers on the leader", BenchCluster::leader, 60_000.0);
+        self.measure_joins_on_node("256 proposers on a follower", BenchCluster::follower, 40_000.0);
     }
 
-    fn measure_joins_on(&mut self, what: &str, pick_node: fn(&mut BenchCluster) -> usize, bound: f64) {
-        let raw = self.measure_raw_sync();
+    fn measure_joins_on_node(&mut self, what: &str, pick_node: fn(&mut BenchCluster) -> usize, bound: f64) {
+        let raw = self.measure_disk_baseline();
         let mut cluster = BenchCluster::start(3);
         let node = pick_node(&mut cluster);
         let from = cluster.open_sessions(node, SESSION_COUNT);
         let before = cluster.cpu_time();
-        let stats = cluster.request(
+        let stats = cluster.request_figures(
             node,
-            &format!("join {from} {SESSION_COUNT} {PROPOSER_COUNT} {}", self.measure_duration().as_millis()),
+            &format!("join {from} {SESSION_COUNT} {PROPOSER_COUNT} {}", self.measurement_time().as_millis()),
         );
         // The first tenth of the time is not in the count of joins.
         let cpu = cluster.cpu_time().since(&before).format_per_call(stats["done"] * 10.0 / 9.0);
-        let row = ReportRow::new(format!("{what}: joins"), stats["rate"], "/s").with_bound(AtLeast(bound));
+        let row = BenchReportRow::new(format!("{what}: joins"), stats["rate"], "/s").with_bound(AtLeast(bound));
         self.print_row(
             row.with_ratio(raw.rate, "raw fdatasyncs a second").with_note(format!("cpu of all nodes a join: {cpu}")),
         );
         let note = format!("p50 {:.1} ms, max {:.0} ms", stats["p50"] / 1e3, stats["max"] / 1e3);
-        let row = ReportRow::new(format!("{what}: p99"), stats["p99"] / 1e3, "ms").with_bound(Below(50.0));
+        let row = BenchReportRow::new(format!("{what}: p99"), stats["p99"] / 1e3, "ms").with_bound(Below(50.0));
         self.print_row(row.with_ratio(raw.p99 / 1e3, "raw fdatasync, p99").with_note(note));
-        let failed = ReportRow::new(format!("{what}: not taken"), stats["failed"], "joins");
+        let failed = BenchReportRow::new(format!("{what}: not taken"), stats["failed"], "joins");
         self.print_row(failed.with_bound(Below(1.0)));
-        cluster.verify_and_stop();
+        cluster.compare_states_and_stop();
     }
 
     /// Sessions are opened and lost on the leader, and resumed on another node.
-    fn measure_sessions(&mut self) {
+    fn measure_session_commands(&mut self) {
         let count = if self.quick { 20_000 } else { 100_000 };
         let mut cluster = BenchCluster::start(3);
         let (leader, follower) = (cluster.leader(), cluster.follower());
         let before = cluster.cpu_time();
         let mut step = |node: usize, verb: &str| {
-            let response = cluster.request(node, &format!("{verb} 0 {count}"));
+            let response = cluster.request_figures(node, &format!("{verb} 0 {count}"));
             assert_eq!(response["failed"], 0.0, "{verb}");
             response["ms"] / 1e3
         };
         let (opened, lost, resumed) = (step(leader, "open"), step(leader, "lose"), step(follower, "resume"));
         let cpu = cluster.cpu_time().since(&before).format_per_call(count as f64);
         let note = format!("{opened:.2} + {lost:.2} + {resumed:.2} s; cpu of all nodes a session: {cpu}");
-        let row = ReportRow::new(format!("{count} sessions opened, lost, resumed"), opened + lost + resumed, "s");
+        let row = BenchReportRow::new(format!("{count} sessions opened, lost, resumed"), opened + lost + resumed, "s");
         self.print_row(row.with_bound(Below(count as f64 / 10_000.0)).with_note(note));
-        cluster.verify_and_stop();
+        cluster.compare_states_and_stop();
     }
 
     /// Longest wait of a client on a third node during a leadership transfer.
-    fn measure_transfers(&mut self) {
-        let gaps = self.measure_write_gaps(9, |cluster, leader| {
-            cluster.request(leader, "transfer");
+    fn measure_leader_transfers(&mut self) {
+        let gaps = self.measure_write_stalls(9, |cluster, leader| {
+            cluster.request_figures(leader, "transfer");
         });
-        let row = ReportRow::new("leader transfer: write gap, p50", gaps[gaps.len() / 2], "ms").with_bound(Below(50.0));
+        let row =
+            BenchReportRow::new("leader transfer: write gap, p50", gaps[gaps.len() / 2], "ms").with_bound(Below(50.0));
         self.print_row(row.with_note(format!("{} transfers, longest {:.0} ms", gaps.len(), gaps[gaps.len() - 1])));
     }
 
     fn measure_leader_kills(&mut self) {
-        let gaps = self.measure_write_gaps(5, BenchCluster::kill);
-        let row = ReportRow::new("kill -9 of the leader: write gap, longest", gaps[gaps.len() - 1], "ms");
+        let gaps = self.measure_write_stalls(5, BenchCluster::kill);
+        let row = BenchReportRow::new("kill -9 of the leader: write gap, longest", gaps[gaps.len() - 1], "ms");
         let note = format!("{} kills, p50 {:.0} ms", gaps.len(), gaps[gaps.len() / 2]);
         self.print_row(row.with_bound(Below(1500.0)).with_note(note));
     }
 
     /// Disrupts the leader once in each round. Returns a writer's longest wait of each round in milliseconds, sorted.
-    fn measure_write_gaps(&mut self, rounds: usize, disrupt: impl Fn(&mut BenchCluster, usize)) -> Vec<f64> {
+    fn measure_write_stalls(&mut self, rounds: usize, disrupt: impl Fn(&mut BenchCluster, usize)) -> Vec<f64> {
         let (mut cluster, mut gaps) = (BenchCluster::start(3), Vec::new());
-        for _ in 0..self.round_count(rounds) {
+        for _ in 0..self.scaled_round_count(rounds) {
             let (leader, client) = (cluster.leader(), cluster.follower());
             let session = cluster.open_sessions(client, 1);
-            cluster.request(client, &format!("write {session}"));
+            cluster.request_figures(client, &format!("write {session}"));
             sleep(Duration::from_millis(500));
             disrupt(&mut cluster, leader);
             sleep(Duration::from_millis(2500));
-            gaps.push(cluster.request(client, "written")["gap"] / 1e3);
+            gaps.push(cluster.request_figures(client, "written")["gap"] / 1e3);
             if !cluster.is_running(leader) {
                 cluster.restart(leader);
             }
         }
-        cluster.verify_and_stop();
+        cluster.compare_states_and_stop();
         gaps.sort_unstable_by(f64::total_cmp);
         gaps
     }
@@ -256,13 +260,14 @@ impl StoreBench {
             return eprintln!("etcd is not installed: its figures are left out");
         };
         for clients in [1, PROPOSER_COUNT] {
-            let raw = self.measure_raw_sync();
+            let raw = self.measure_disk_baseline();
             let before = etcd.cpu_seconds();
-            let stats = etcd.measure_puts(clients, self.measure_duration());
-            let cpu = (etcd.cpu_seconds() - before) * 1e6 / (stats.rate * self.measure_duration().as_secs_f64());
+            let stats = etcd.measure_puts(clients, self.measurement_time());
+            let cpu = (etcd.cpu_seconds() - before) * 1e6 / (stats.rate * self.measurement_time().as_secs_f64());
             let note =
                 format!("p50 {:.2} ms, p99 {:.1} ms; cpu of all nodes a put: {cpu:.0} us", stats.p50_ms, stats.p99_ms);
-            let row = ReportRow::new(format!("etcd's leader, {clients} clients over JSON: puts"), stats.rate, "/s");
+            let row =
+                BenchReportRow::new(format!("etcd's leader, {clients} clients over JSON: puts"), stats.rate, "/s");
             self.print_row(row.with_ratio(raw.rate, "raw fdatasyncs a second").with_note(note));
         }
     }

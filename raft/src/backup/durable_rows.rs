@@ -1,6 +1,6 @@
 //! The durable part of a state: everything but nodes, sessions and what ends with them.
 //!
-//! The rows are read twice, in key order, so memory does not grow with the state. [`DurableRows::scan`] determines
+//! The rows are read twice, in key order, so memory does not grow with the state. [`DurableRows::scan_snapshot`] determines
 //! which of them are kept, and their checksum; [`DurableRows::copy_to`] then copies them. Memory only holds the few
 //! rows of the table `meta`, the guests, and the rooms that have no members but a session.
 
@@ -15,16 +15,19 @@ use crate::{
     command::{Position, RoomEntry, Stamp},
     disk::{
         kv::{KeyBytes, KvChecksum, ValueBytes},
-        snapshot::{PairSink, SnapshotReader},
+        snapshot::{KeyValueSink, SnapshotReader},
     },
     error::{Error, Result},
     keys::{self, Table},
     level::Level,
-    state::{MemberEventCounts, Predecessor, RoomChanges, RoomRecord, Session, Shifts, decode_value, encode_value},
+    state::{
+        MemberEventCounts, Predecessor, RoomChanges, RoomRecord, Session, Shifts, decode_state_value,
+        encode_state_value,
+    },
 };
 
 /// Tables of nodes and sessions. A new table that is not named here is part of each backup.
-const EXCLUDED_TABLES: [Table; 22] = [
+const BACKUP_EXCLUDED_TABLES: [Table; 22] = [
     Table::Nodes,
     Table::Sessions,
     Table::Pids,
@@ -72,7 +75,7 @@ pub struct BackupCounts {
 /// The durable rows of a state, as a first pass over the state has found them.
 #[derive(Debug, Default)]
 pub struct DurableRows {
-    read_meta: BTreeMap<KeyBytes, ValueBytes>,
+    meta: BTreeMap<KeyBytes, ValueBytes>,
     /// Guests, as `ns\0user\0`. Their memberships end with their sessions.
     guests: BTreeSet<Vec<u8>>,
     /// Number of guests in each room, by `ns\0room\0`.
@@ -84,10 +87,10 @@ pub struct DurableRows {
 }
 
 /// Rooms by `ns\0room\0`.
-type EmptyRooms = BTreeMap<Vec<u8>, EmptyRoom>;
+type EmptyRooms = BTreeMap<Vec<u8>, EmptyRoomRows>;
 
 #[derive(Debug)]
-struct EmptyRoom {
+struct EmptyRoomRows {
     floor: Position,
     rows: KvChecksum,
 }
@@ -97,7 +100,7 @@ impl DurableRows {
     ///
     /// # Errors
     /// `Refused` when it is damaged.
-    pub fn scan(snapshot: SnapshotReader) -> Result<Self> {
+    pub fn scan_snapshot(snapshot: SnapshotReader) -> Result<Self> {
         let (mut found, mut maybe_empty) = (Self::default(), BTreeMap::new());
         snapshot.for_each(|key, value| found.scan_row(key, value, &mut maybe_empty))?;
         found.exclude_empty_rooms(maybe_empty)?;
@@ -105,8 +108,8 @@ impl DurableRows {
     }
 
     /// Copies the durable rows of the same snapshot, in key order: the second pass.
-    pub fn copy_to(&self, snapshot: SnapshotReader, to: &mut dyn PairSink) -> Result<()> {
-        self.read_meta.iter().try_for_each(|(key, value)| to.push(key, value))?;
+    pub fn copy_to(&self, snapshot: SnapshotReader, to: &mut dyn KeyValueSink) -> Result<()> {
+        self.meta.iter().try_for_each(|(key, value)| to.push(key, value))?;
         snapshot.for_each(|key, value| match self.kept_value(key, value)? {
             Some(value) => to.push(key, &value),
             None => Ok(()),
@@ -116,11 +119,11 @@ impl DurableRows {
     /// Checksum of the rows that [`DurableRows::copy_to`] copies.
     pub fn checksum(&self) -> KvChecksum {
         let mut sum = self.checksum;
-        self.read_meta.iter().for_each(|(key, value)| sum.add(key, value));
+        self.meta.iter().for_each(|(key, value)| sum.add(key, value));
         sum
     }
 
-    pub fn position(&self) -> Result<Position> {
+    pub fn last_command_position(&self) -> Result<Position> {
         Ok(self.read_meta("position")?.unwrap_or_default())
     }
 
@@ -130,7 +133,7 @@ impl DurableRows {
         Ok(clock.unwrap_or_default().saturating_add_signed(shifts.unwrap_or_default().last().ms))
     }
 
-    pub fn level(&self) -> Result<Option<Level>> {
+    pub fn cluster_level(&self) -> Result<Option<Level>> {
         self.read_meta("level")
     }
 
@@ -144,31 +147,31 @@ impl DurableRows {
     }
 
     fn read_meta<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
-        self.read_meta.get(&keys::meta(name)).map(|value| decode_value(value)).transpose()
+        self.meta.get(&keys::meta_row_key(name)).map(|value| decode_state_value(value)).transpose()
     }
 
     fn put_meta<T: Serialize>(&mut self, name: &str, value: &T) {
-        self.read_meta.insert(keys::meta(name), encode_value(value));
+        self.meta.insert(keys::meta_row_key(name), encode_state_value(value));
     }
 
     /// Processes a row of the first pass. The rows that it depends on are in tables before its own, except for empty
     /// rooms.
     fn scan_row(&mut self, key: &[u8], value: &[u8], maybe_empty: &mut EmptyRooms) -> Result<()> {
-        if is_in_table(key, Table::Meta) {
-            if !NODE_META_KEYS.iter().any(|name| *keys::meta(name) == *key) {
-                self.read_meta.insert(key.into(), value.into());
+        if is_key_in_table(key, Table::Meta) {
+            if !NODE_META_KEYS.iter().any(|name| *keys::meta_row_key(name) == *key) {
+                self.meta.insert(key.into(), value.into());
             }
             return Ok(());
         }
-        if is_in_table(key, Table::Sessions) {
-            let session: Session = decode_value(value)?;
+        if is_key_in_table(key, Table::Sessions) {
+            let session: Session = decode_state_value(value)?;
             self.counts.sessions += 1;
             if session.guest {
                 self.guests.insert(names_as_key([session.ns.as_str(), session.user.as_str()]));
             }
         }
         let Some(kept) = self.kept_value(key, value)? else {
-            if is_in_table(key, Table::Members) {
+            if is_key_in_table(key, Table::Members) {
                 *self.guests_per_room.entry(room_or_user_prefix(key)).or_default() += 1;
             }
             return Ok(());
@@ -179,29 +182,29 @@ impl DurableRows {
 
     fn count_row(&mut self, key: &[u8], value: &[u8], maybe_empty: &mut EmptyRooms) -> Result<()> {
         let counts = &mut self.counts;
-        if is_in_table(key, Table::Members) {
+        if is_key_in_table(key, Table::Members) {
             counts.members += 1;
-        } else if is_in_table(key, Table::Bans) {
+        } else if is_key_in_table(key, Table::Bans) {
             counts.bans += 1;
-        } else if is_in_table(key, Table::History) {
-            counts.messages += u64::from(decode_value::<RoomEntry>(value)?.what.message().is_some());
-        } else if is_in_table(key, Table::Rooms) {
+        } else if is_key_in_table(key, Table::History) {
+            counts.messages += u64::from(decode_state_value::<RoomEntry>(value)?.what.message().is_some());
+        } else if is_key_in_table(key, Table::Rooms) {
             counts.rooms += 1;
-            let record: RoomRecord = decode_value(value)?;
+            let record: RoomRecord = decode_state_value(value)?;
             if record.members + record.entries == 0 {
-                let mut empty = EmptyRoom { floor: record.floor, rows: KvChecksum::default() };
+                let mut empty = EmptyRoomRows { floor: record.floor, rows: KvChecksum::default() };
                 empty.rows.add(key, value);
                 maybe_empty.insert(room_or_user_prefix(key), empty);
             }
-        } else if is_in_table(key, Table::Conversations) {
+        } else if is_key_in_table(key, Table::Conversations) {
             // A sweep deletes an empty conversation, together with its pair.
             maybe_empty.remove(&room_or_user_prefix(key));
-        } else if PER_ROOM_TABLES.iter().any(|table| is_in_table(key, *table))
+        } else if PER_ROOM_TABLES.iter().any(|table| is_key_in_table(key, *table))
             && let Some(empty) = maybe_empty.get_mut(&room_or_user_prefix(key))
         {
-            let entries = match is_in_table(key, Table::RoomChanges) {
-                true => decode_value::<RoomChanges>(value)?.deletions,
-                false => decode_value::<MemberEventCounts>(value)?.entries,
+            let entries = match is_key_in_table(key, Table::RoomChanges) {
+                true => decode_state_value::<RoomChanges>(value)?.deletions,
+                false => decode_state_value::<MemberEventCounts>(value)?.entries,
             };
             match entries {
                 0 => empty.rows.add(key, value),
@@ -230,18 +233,18 @@ impl DurableRows {
 
     /// The value with which a row is kept, or `None` if it is excluded. Rows of `meta` are copied separately.
     fn kept_value<'a>(&self, key: &[u8], value: &'a [u8]) -> Result<Option<Cow<'a, [u8]>>> {
-        let is_excluded = is_in_table(key, Table::Meta)
-            || EXCLUDED_TABLES.iter().any(|table| is_in_table(key, *table))
+        let is_excluded = is_key_in_table(key, Table::Meta)
+            || BACKUP_EXCLUDED_TABLES.iter().any(|table| is_key_in_table(key, *table))
             || self.is_guest_row(key)
-            || (PER_ROOM_TABLES.iter().any(|table| is_in_table(key, *table))
+            || (PER_ROOM_TABLES.iter().any(|table| is_key_in_table(key, *table))
                 && self.empty_rooms.contains_key(&room_or_user_prefix(key)));
         if is_excluded {
             return Ok(None);
         }
-        if !is_in_table(key, Table::Rooms) {
+        if !is_key_in_table(key, Table::Rooms) {
             return Ok(Some(value.into()));
         }
-        let mut record: RoomRecord = decode_value(value)?;
+        let mut record: RoomRecord = decode_state_value(value)?;
         let guests = self.guests_per_room.get(&room_or_user_prefix(key)).copied().unwrap_or(0);
         if record.entered + guests == 0 {
             return Ok(Some(value.into()));
@@ -249,13 +252,13 @@ impl DurableRows {
         record.entered = 0;
         record.members =
             record.members.checked_sub(guests).ok_or_else(|| Error::refused("a room with too few members"))?;
-        Ok(Some(encode_value(&record).into_vec().into()))
+        Ok(Some(encode_state_value(&record).into_vec().into()))
     }
 
     /// True if a row ends with the session of a guest.
     fn is_guest_row(&self, key: &[u8]) -> bool {
         let owner = match key.split_first() {
-            Some(_) if PER_USER_TABLES.iter().any(|table| is_in_table(key, *table)) => room_or_user_prefix(key),
+            Some(_) if PER_USER_TABLES.iter().any(|table| is_key_in_table(key, *table)) => room_or_user_prefix(key),
             Some((&table, names)) if table == Table::Members as u8 => {
                 let mut texts = names.split_inclusive(|byte| *byte == 0);
                 [texts.next(), texts.nth(1)].into_iter().flatten().collect::<Vec<_>>().concat()
@@ -266,7 +269,7 @@ impl DurableRows {
     }
 }
 
-fn is_in_table(key: &[u8], table: Table) -> bool {
+fn is_key_in_table(key: &[u8], table: Table) -> bool {
     key.first() == Some(&(table as u8))
 }
 

@@ -17,17 +17,17 @@
 //! [`Predecessor`]: crate::state::Predecessor
 
 mod durable_rows;
-mod file;
+mod file_format;
+mod last_node_recovery;
 mod new_cluster;
 mod online;
-mod recover;
 mod restore;
 
 pub use self::{
     durable_rows::BackupCounts,
-    file::{Backup, BackupHeader},
+    file_format::{Backup, BackupHeader},
+    last_node_recovery::{OldClusterPeer, RecoveredCluster, SurvivingNode},
     online::TakenBackup,
-    recover::{OtherNode, RecoveredCluster, SurvivingNode},
     restore::{RestoredBackup, restore},
 };
 

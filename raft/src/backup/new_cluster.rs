@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The entry at which the new log begins. It stands for the whole state.
-const FIRST_LOG_ID: WireLogId = WireLogId { term: 1, node: 0, index: 1 };
+const NEW_CLUSTER_FIRST_LOG_ID: WireLogId = WireLogId { term: 1, node: 0, index: 1 };
 /// Size of the new node's files, as a multiple of its snapshot's size. They are the snapshot and the checkpoint built
 /// from it.
 const NODE_TO_SNAPSHOT_SIZE_RATIO: u64 = 3;
@@ -32,7 +32,7 @@ const NODE_TO_SNAPSHOT_SIZE_RATIO: u64 = 3;
 /// installation commits. Returns the new cluster's id.
 ///
 /// `peer` is the name and address that the node is known by until it starts.
-pub(super) async fn create_cluster(
+pub(super) async fn create_cluster_from_rows(
     successor: SuccessorNode<'_>,
     durable: &DurableRows,
     rows: SnapshotReader,
@@ -42,7 +42,8 @@ pub(super) async fn create_cluster(
     let cluster = new_cluster_id()?;
     let stored = StoredIdentity::new_in_cluster(cluster.clone())?;
     let snapshots = Snapshots::open(&dir.join("snapshots"))?;
-    snapshots.write_with(&initial_applied_point(stored.node, peer, durable), |file| durable.copy_to(rows, file))?;
+    snapshots
+        .write_from_callback(&initial_applied_point(stored.node, peer, durable), |file| durable.copy_to(rows, file))?;
     // The checkpoint is built on another thread, because opening sled needs most of a stack. Otherwise the first start
     // would have to build it, which takes as long.
     let state = dir.join("state");
@@ -54,7 +55,10 @@ pub(super) async fn create_cluster(
     };
     tokio::task::spawn_blocking(build).await.map_err(Error::fatal)??;
     write_initial_log(&dir.join("log"), stored.node).await?;
-    disk::write_atomically(&dir.join(identity::IDENTITY_FILE), &codec::encode(EnvelopeKind::Identity, &stored)?)?;
+    disk::write_atomically(
+        &dir.join(identity::IDENTITY_FILE),
+        &codec::encode_with_envelope(EnvelopeKind::Identity, &stored)?,
+    )?;
     successor.install()?;
     Ok(cluster)
 }
@@ -67,9 +71,9 @@ pub(super) fn check_space_for_node(dir: &Path, bytes: u64) -> Result<()> {
 
 fn initial_applied_point(node: NodeId, peer: Peer, durable: &DurableRows) -> AppliedPoint {
     let membership = WireMembership { voters: vec![vec![node]], nodes: vec![(node, peer)] };
-    let membership = WireStoredMembership { id: Some(FIRST_LOG_ID), membership };
+    let membership = WireStoredMembership { id: Some(NEW_CLUSTER_FIRST_LOG_ID), membership };
     AppliedPoint {
-        applied: Some(FIRST_LOG_ID),
+        applied: Some(NEW_CLUSTER_FIRST_LOG_ID),
         membership,
         hash: durable.checksum().hash,
         pairs: durable.checksum().pairs,
@@ -80,8 +84,8 @@ fn initial_applied_point(node: NodeId, peer: Peer, durable: &DurableRows) -> App
 /// the node leads in a later one.
 async fn write_initial_log(dir: &Path, node: NodeId) -> Result<()> {
     let mut log = Log::open(dir, wal::WalOptions::default())?;
-    let vote = WireVote { term: FIRST_LOG_ID.term, node, committed: true };
+    let vote = WireVote { term: NEW_CLUSTER_FIRST_LOG_ID.term, node, committed: true };
     log.save_vote(&Vote::from(vote)).await.map_err(Error::fatal)?;
-    log.purge(FIRST_LOG_ID.into()).await.map_err(Error::fatal)?;
+    log.purge(NEW_CLUSTER_FIRST_LOG_ID.into()).await.map_err(Error::fatal)?;
     log.close().await
 }

@@ -6,7 +6,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 
 use super::{
     durable_rows::DurableRows,
-    file::{BackupHeader, STALE_BACKUP_SUFFIX, write_backup},
+    file_format::{BackupHeader, STALE_BACKUP_VERSION_SUFFIX, write_backup},
 };
 use crate::{
     cluster::clock::wall_clock,
@@ -28,9 +28,9 @@ impl TakenBackup {
         // Both are opened now, so that a newer snapshot cannot delete the file in between.
         let (first, rows) = (SnapshotReader::open(snapshot)?, SnapshotReader::open(snapshot)?);
         let made_at = wall_clock();
-        let durable = DurableRows::scan(first)?;
+        let durable = DurableRows::scan_snapshot(first)?;
         let (position, clock, level, counts) =
-            (durable.position()?, durable.last_command_time()?, durable.level()?, durable.counts);
+            (durable.last_command_position()?, durable.last_command_time()?, durable.cluster_level()?, durable.counts);
         Ok(Self { about: BackupHeader { cluster, version, made_at, clock, position, level, counts }, durable, rows })
     }
 
@@ -64,7 +64,7 @@ impl Store {
     /// # Errors
     /// `Unavailable` without free space for one more snapshot.
     pub fn stale_backup<'a>(&'a self, version: &'a str) -> BoxFuture<'a, Result<TakenBackup>> {
-        self.backup_of_this_node(format!("{version}{STALE_BACKUP_SUFFIX}")).boxed()
+        self.backup_of_this_node(format!("{version}{STALE_BACKUP_VERSION_SUFFIX}")).boxed()
     }
 
     fn backup_of_this_node(&self, version: String) -> BoxFuture<'_, Result<TakenBackup>> {

@@ -9,21 +9,21 @@ use futures_util::{
 
 use super::{
     Backup, BackupHeader,
-    new_cluster::{check_space_for_node, create_cluster},
+    new_cluster::{check_space_for_node, create_cluster_from_rows},
 };
 use crate::{
     cluster::clock::wall_clock,
     disk::{
         identity::{
             ClusterId,
-            folder::{DataFolder, check_folder_empty},
+            data_folder::{DataFolder, check_folder_empty},
         },
         successor_node::SuccessorNode,
     },
     error::{Error, Result},
     net::{
         RemoteNode,
-        connect::handshake::{AddressOccupant, identify_occupant},
+        connect::handshake::{ListenerAtAddress, identify_listener_at_address},
     },
     raft::Peer,
     state::Predecessor,
@@ -49,7 +49,7 @@ pub fn restore<'a>(file: &'a Path, data: &'a Path, old: &'a [String]) -> BoxFutu
         check_folder_empty(data)?;
         let backup = Backup::open(file)?;
         check_old_nodes_down(old).await?;
-        let mut durable = backup.scan_rows()?;
+        let mut durable = backup.summarize_rows()?;
         check_space_for_node(data, fs::metadata(file).map_or(0, |file| file.len()))?;
         let BackupHeader { cluster, position, clock, .. } = backup.about.clone();
         durable.add_predecessor(Predecessor::new(cluster, position, clock, wall_clock(), false))?;
@@ -58,7 +58,8 @@ pub fn restore<'a>(file: &'a Path, data: &'a Path, old: &'a [String]) -> BoxFutu
         check_folder_empty(&folder.path)?;
         // The node sets its own name and address when it starts.
         let cluster =
-            create_cluster(SuccessorNode::prepare(&folder)?, &durable, backup.open_rows()?, Peer::default()).await?;
+            create_cluster_from_rows(SuccessorNode::prepare(&folder)?, &durable, backup.open_rows()?, Peer::default())
+                .await?;
         Ok(RestoredBackup { about: backup.about, cluster })
     }
     .boxed()
@@ -67,21 +68,23 @@ pub fn restore<'a>(file: &'a Path, data: &'a Path, old: &'a [String]) -> BoxFutu
 /// Refuses while a node of any cluster is at one of these addresses: there would be two chats. An address that accepts
 /// connections but does not respond counts too, because a node that hangs there may resume.
 async fn check_old_nodes_down(addrs: &[String]) -> Result<()> {
-    for (addr, greeted) in join_all(addrs.iter().map(async |addr| (addr, identify_occupant(addr).await))).await {
+    for (addr, greeted) in
+        join_all(addrs.iter().map(async |addr| (addr, identify_listener_at_address(addr).await))).await
+    {
         match greeted {
-            AddressOccupant::Node(RemoteNode { name, cluster: Some(cluster), .. }) => {
+            ListenerAtAddress::Node(RemoteNode { name, cluster: Some(cluster), .. }) => {
                 return Err(Error::refused(format!(
                     "{name} ({addr}) is up and belongs to cluster {cluster}: there would be two chats. Stop its nodes first, or \
                      let this one join them with an empty folder"
                 )));
             }
-            AddressOccupant::Silent => {
+            ListenerAtAddress::Silent => {
                 return Err(Error::refused(format!(
                     "{addr} takes connections and does not answer. If a node hangs there, it may resume later, and there would be \
                      two chats: stop it first"
                 )));
             }
-            AddressOccupant::Node(_) | AddressOccupant::Nobody | AddressOccupant::Unreachable => {}
+            ListenerAtAddress::Node(_) | ListenerAtAddress::Nobody | ListenerAtAddress::Unreachable => {}
         }
     }
     Ok(())

@@ -8,17 +8,17 @@ use tokio::sync::watch;
 
 use super::{
     clock::Clock,
-    consensus::{RaftHandle, map_write_error},
     leader_client::LeaderClient,
+    raft_handle::{RaftHandle, map_write_error},
 };
 use crate::{
     codec::{self, EnvelopeKind},
     command::{Batch, Command},
     error::{Error, Result},
     machine::Replica,
-    net::{CallRequest, CallResponse, ForwardResult, FromLeader, LocalNode, NODE_REMOVED_MESSAGE},
-    propose::{BatchProgress, Proposals, Ticket},
-    raft::BatchPayload,
+    net::{BatchForwardResult, CallRequest, CallResponse, FromLeader, LocalNode, NODE_REMOVED_MESSAGE},
+    propose::{OwnBatchProgress, Proposals, Ticket},
+    raft::EncodedBatch,
 };
 
 /// Timeout for the leader to append, commit and respond. The batch is retried after it.
@@ -29,7 +29,7 @@ const BATCH_RETRY_DELAY: Duration = Duration::from_millis(20);
 const NEXT_INCARNATION_DELAY: Duration = Duration::from_millis(200);
 
 /// Interval between two rounds of probes of a removed node, and the timeout of each probe.
-const REMOVAL_PROBE_INTERVAL: Duration = Duration::from_millis(200);
+const EXPULSION_PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) struct BatchSender {
     pub local: Arc<LocalNode>,
@@ -70,9 +70,9 @@ impl BatchSender {
             loop {
                 for (id, peer) in self.leader.consensus.members().into_iter().filter(|(id, _)| *id != self.local.node())
                 {
-                    _ = self.leader.peers.call(id, &peer.addr, &CallRequest::Probe, REMOVAL_PROBE_INTERVAL).await;
+                    _ = self.leader.peers.call(id, &peer.addr, &CallRequest::Probe, EXPULSION_PROBE_INTERVAL).await;
                 }
-                tokio::time::sleep(REMOVAL_PROBE_INTERVAL).await;
+                tokio::time::sleep(EXPULSION_PROBE_INTERVAL).await;
             }
         };
         tokio::select! {
@@ -91,10 +91,10 @@ impl BatchSender {
         tracing::info!(incarnation, "this node starts in its cluster");
         let started = vec![Command::Started(self.node_info.clone())];
         let mut batch =
-            self.proposals.start_batch(self.local.node(), incarnation, 1, started, vec![Ticket::detached()]);
-        let mut progress = self.proposals.progress();
+            self.proposals.start_batch(self.local.node(), incarnation, 1, started, vec![Ticket::fire_and_forget()]);
+        let mut progress = self.proposals.watch_batch_progress();
         loop {
-            let last = self.deliver(&batch).await?;
+            let last = self.send_until_applied(&batch).await?;
             if last.over {
                 return Ok(());
             }
@@ -111,8 +111,8 @@ impl BatchSender {
     }
 
     /// Sends a batch until this node has applied it or its incarnation has ended.
-    async fn deliver(&self, batch: &Batch) -> Result<BatchProgress> {
-        let progress = || self.wait_for_batch(batch);
+    async fn send_until_applied(&self, batch: &Batch) -> Result<OwnBatchProgress> {
+        let progress = || self.wait_until_batch_applied(batch);
         loop {
             let mut leaders = self.leader.consensus.watch_leader();
             // The leader's id, which is known even if the leader is no member any more and has no address. The batch
@@ -125,7 +125,7 @@ impl BatchSender {
                     // The batch is committed. It is sent again only if it turns out to have had no effect.
                     Ok(index) => {
                         self.proposals.mark_committed();
-                        match self.wait_for_index(index, progress()).await {
+                        match self.wait_for_applied_index(index, progress()).await {
                             Some(last) => return last,
                             None => tokio::time::sleep(BATCH_RETRY_DELAY).await,
                         }
@@ -144,11 +144,11 @@ impl BatchSender {
 
     /// Waits until this node has applied that index. Returns the progress, or `None` if the batch had no effect there.
     /// There is no timeout: while the player's backpressure delays apply, a retry would only make the log longer.
-    async fn wait_for_index(
+    async fn wait_for_applied_index(
         &self,
         index: u64,
-        progress: impl Future<Output = Result<BatchProgress>>,
-    ) -> Option<Result<BatchProgress>> {
+        progress: impl Future<Output = Result<OwnBatchProgress>>,
+    ) -> Option<Result<OwnBatchProgress>> {
         let mut applied = self.replica.applied();
         tokio::select! {
             biased;
@@ -158,20 +158,23 @@ impl BatchSender {
         }
     }
 
-    async fn wait_for_batch(&self, batch: &Batch) -> Result<BatchProgress> {
-        let mut progress = self.proposals.progress();
-        let here = |l: &BatchProgress| l.incarnation == batch.incarnation && (l.over || l.sequence >= batch.sequence);
+    async fn wait_until_batch_applied(&self, batch: &Batch) -> Result<OwnBatchProgress> {
+        let mut progress = self.proposals.watch_batch_progress();
+        let here =
+            |l: &OwnBatchProgress| l.incarnation == batch.incarnation && (l.over || l.sequence >= batch.sequence);
         progress.wait_for(here).await.map(|last| *last).map_err(|_| Error::fatal("the state machine has stopped"))
     }
 
     /// Sends a batch to the leader, which appends it. Returns the index at which it was committed.
     async fn send_to_leader(&self, batch: &Batch) -> Result<u64> {
-        let here =
-            async { append_batch(&self.leader.consensus, &self.clock, batch.clone()).await.map(FromLeader::Leader) };
-        let request = || Ok(CallRequest::Forward { batch: codec::encode(EnvelopeKind::Batch, batch)?.into() });
+        let here = async {
+            stamp_and_append_batch(&self.leader.consensus, &self.clock, batch.clone()).await.map(FromLeader::Leader)
+        };
+        let request =
+            || Ok(CallRequest::Forward { batch: codec::encode_with_envelope(EnvelopeKind::Batch, batch)?.into() });
         let read = |response| match response {
-            CallResponse::Forwarded(ForwardResult::Accepted { index }) => Some(FromLeader::Leader(index)),
-            CallResponse::Forwarded(ForwardResult::NotLeader { .. }) => Some(FromLeader::not_leader()),
+            CallResponse::Forwarded(BatchForwardResult::Accepted { index }) => Some(FromLeader::Leader(index)),
+            CallResponse::Forwarded(BatchForwardResult::NotLeader { .. }) => Some(FromLeader::not_leader()),
             _ => None,
         };
         self.leader.request(BATCH_SEND_TIMEOUT, here, request, read).await
@@ -183,10 +186,10 @@ impl BatchSender {
 /// # Errors
 /// `Unavailable` when this node does not lead, stops leading meanwhile, or has a full disk. `Fatal` when Raft has
 /// stopped.
-pub(crate) async fn append_batch(consensus: &RaftHandle, clock: &Clock, mut batch: Batch) -> Result<u64> {
+pub(crate) async fn stamp_and_append_batch(consensus: &RaftHandle, clock: &Clock, mut batch: Batch) -> Result<u64> {
     consensus.space.check_not_full()?;
     batch.stamp = clock.batch_stamp();
-    let payload = BatchPayload(Bytes::from(codec::encode(EnvelopeKind::Batch, &batch)?));
+    let payload = EncodedBatch(Bytes::from(codec::encode_with_envelope(EnvelopeKind::Batch, &batch)?));
     match consensus.raft.client_write(payload).await {
         Ok(written) => Ok(written.log_id.index),
         Err(e) => Err(map_write_error(e)),

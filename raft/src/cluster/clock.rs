@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use timekeeper::{CLOCK_LEAP_DEBOUNCE, ReplicatedTime, Timekeeper};
 use tokio::time::{Instant, sleep};
 
-use super::{consensus::RaftHandle, limits::CLOCK_CHECK_INTERVAL, majority};
+use super::{limits::CLOCK_CHECK_INTERVAL, majority, raft_handle::RaftHandle};
 use crate::{
     command::{Command, NodeId, Stamp},
     machine::Replica,
@@ -34,15 +34,15 @@ use crate::{
 pub use crate::aliases::cluster_clock::*;
 
 /// Largest skew of a right clock from the median of the voters, in milliseconds.
-pub const SKEW_MAX_MS: i64 = 5000;
+pub const CLOCK_SKEW_MAX_MS: i64 = 5000;
 /// Interval between two comparisons until one has a result; later it is [`CLOCK_CHECK_INTERVAL`].
 const FIRST_CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// Timeout of one probe. A comparison can be wrong by half of it, so it must be small compared with [`SKEW_MAX_MS`].
+/// Timeout of one probe. A comparison can be wrong by half of it, so it must be small compared with [`CLOCK_SKEW_MAX_MS`].
 const CLOCK_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Time for which the time of day is extrapolated from a cached value. Each event of a client may need it, and the
 /// state that it is computed from is locked while commands are applied.
-const TIME_CACHE_TTL: Duration = Duration::from_millis(100);
+const TIME_OF_DAY_CACHE_TTL: Duration = Duration::from_millis(100);
 
 /// Milliseconds since the Unix epoch. This crate reads the wall clock nowhere else.
 pub fn wall_clock() -> Stamp {
@@ -91,7 +91,7 @@ impl Clock {
     }
 
     /// True if the clock of that voter is wrong.
-    pub fn is_wrong(&self, voter: NodeId) -> bool {
+    pub fn is_voter_skewed(&self, voter: NodeId) -> bool {
         self.verdict.lock().as_ref().is_some_and(|verdict| verdict.wrong_voters.contains(&voter))
     }
 
@@ -108,7 +108,7 @@ impl Clock {
         let now = Instant::now();
         let elapsed = |at: Instant| now.saturating_duration_since(at);
         let cached = *self.cached_time.lock();
-        if let Some((time, at)) = cached.filter(|(_, at)| elapsed(*at) < TIME_CACHE_TTL) {
+        if let Some((time, at)) = cached.filter(|(_, at)| elapsed(*at) < TIME_OF_DAY_CACHE_TTL) {
             return time + saturating_millis(elapsed(at));
         }
         let time = self.with_timekeeper(Timekeeper::time_of_day).unwrap_or_else(wall_clock);
@@ -117,20 +117,20 @@ impl Clock {
     }
 
     /// The command that makes the cluster follow a leap of all wall clocks, if one is due.
-    pub fn shift_command(&self) -> Option<Command> {
+    pub fn due_shift_command(&self) -> Option<Command> {
         self.with_timekeeper(|time, log, now| {
             Some(Command::Shift { seen: log.shift.since, ms: time.due_shift(log, now)? })
         })
     }
 
     /// True until the time of day is right after a stop of the whole cluster.
-    pub fn awaits_shift(&self) -> bool {
-        self.with_timekeeper(Timekeeper::awaits_shift)
+    pub fn is_shift_pending(&self) -> bool {
+        self.with_timekeeper(Timekeeper::is_shift_pending)
     }
 
     /// Warning about a leap of all wall clocks that is not accepted yet.
     pub fn leap_warning(&self) -> Option<String> {
-        self.time_of_day.lock().leap_ms().map(describe_clock_leap)
+        self.time_of_day.lock().pending_leap_ms().map(describe_clock_leap)
     }
 
     fn replicated_time(&self) -> ReplicatedTime {
@@ -155,20 +155,20 @@ impl Clock {
         let voters = self.consensus.voters();
         let (at, local_clock) = (Instant::now(), wall_clock());
         let requests =
-            voters.iter().filter(|(id, _)| *id != self.node).map(|(id, peer)| self.fetch_clock(*id, peer, at));
+            voters.iter().filter(|(id, _)| *id != self.node).map(|(id, peer)| self.fetch_voter_time(*id, peer, at));
         let mut clocks: Vec<(NodeId, i64)> = join_all(requests).await.into_iter().flatten().collect();
         if voters.iter().any(|(id, _)| *id == self.node) {
-            clocks.push((self.node, signed_stamp(local_clock)));
+            clocks.push((self.node, stamp_to_i64(local_clock)));
         }
         let Some(median) = median_clock(voters.len(), clocks.iter().map(|(_, clock)| *clock).collect()) else { return };
-        let is_wrong = |clock: i64| clock.saturating_sub(median).abs() > SKEW_MAX_MS;
+        let is_wrong = |clock: i64| clock.saturating_sub(median).abs() > CLOCK_SKEW_MAX_MS;
         let verdict = ClockVerdict {
-            skew_ms: signed_stamp(local_clock).saturating_sub(median),
+            skew_ms: stamp_to_i64(local_clock).saturating_sub(median),
             wrong_voters: clocks.iter().filter(|(_, clock)| is_wrong(*clock)).map(|(id, _)| *id).collect(),
         };
         self.log_verdict(&verdict);
         *self.verdict.lock() = Some(verdict);
-        let right = if is_wrong(signed_stamp(local_clock)) { median.unsigned_abs() } else { local_clock };
+        let right = if is_wrong(stamp_to_i64(local_clock)) { median.unsigned_abs() } else { local_clock };
         let log = self.replicated_time();
         if let Some(leap_ms) = self.time_of_day.lock().observe_wall_clock(log, right, at) {
             tracing::warn!("{}", describe_clock_leap(leap_ms));
@@ -176,19 +176,19 @@ impl Clock {
     }
 
     /// Clock of a voter as it was at `since`; `None` if it does not respond.
-    async fn fetch_clock(&self, voter: NodeId, peer: &Peer, since: Instant) -> Option<(NodeId, i64)> {
+    async fn fetch_voter_time(&self, voter: NodeId, peer: &Peer, since: Instant) -> Option<(NodeId, i64)> {
         match self.peers.call(voter, &peer.addr, &CallRequest::Probe, CLOCK_PROBE_TIMEOUT).await {
             // The voter read its clock about half-way between request and response.
             Ok(CallResponse::Probe(probed)) => {
-                Some((voter, signed_stamp(probed.clock_ms.saturating_sub(saturating_millis(since.elapsed() / 2)))))
+                Some((voter, stamp_to_i64(probed.clock_ms.saturating_sub(saturating_millis(since.elapsed() / 2)))))
             }
             _ => None,
         }
     }
 
     fn log_verdict(&self, new: &ClockVerdict) {
-        let before = self.skew_ms().is_some_and(|off| off.abs() > SKEW_MAX_MS);
-        match new.skew_ms.abs() > SKEW_MAX_MS {
+        let before = self.skew_ms().is_some_and(|off| off.abs() > CLOCK_SKEW_MAX_MS);
+        match new.skew_ms.abs() > CLOCK_SKEW_MAX_MS {
             true if !before => tracing::warn!(off_ms = new.skew_ms, "this node's wall clock is wrong"),
             false if before => tracing::info!(off_ms = new.skew_ms, "this node's wall clock is right again"),
             _ => {}
@@ -215,14 +215,14 @@ fn median_clock(voters: usize, mut clocks: Vec<i64>) -> Option<i64> {
     clocks.sort_unstable();
     let (low, high) = (clocks[(clocks.len() - 1) / 2], clocks[clocks.len() / 2]);
     let apart = high.saturating_sub(low);
-    (apart <= SKEW_MAX_MS).then_some(low + apart / 2)
+    (apart <= CLOCK_SKEW_MAX_MS).then_some(low + apart / 2)
 }
 
 fn saturating_millis(duration: Duration) -> u64 {
     duration.as_millis().try_into().unwrap_or(u64::MAX)
 }
 
-fn signed_stamp(stamp: Stamp) -> i64 {
+fn stamp_to_i64(stamp: Stamp) -> i64 {
     stamp.try_into().unwrap_or(i64::MAX)
 }
 
@@ -255,7 +255,7 @@ mod tests {
         assert_eq!(median_clock(5, vec![0, 0, HOUR_MS, HOUR_MS]), None);
         assert_eq!(median_clock(5, vec![0, 0, 10, HOUR_MS]), Some(5));
         // Two right clocks can be this far apart: each is within the limit of the middle.
-        assert_eq!(median_clock(2, vec![0, SKEW_MAX_MS]), Some(SKEW_MAX_MS / 2));
+        assert_eq!(median_clock(2, vec![0, CLOCK_SKEW_MAX_MS]), Some(CLOCK_SKEW_MAX_MS / 2));
     }
 
     #[test]

@@ -10,14 +10,14 @@ pub struct ConditionTimer<T>(HashMap<T, Instant>);
 
 impl<T: Eq + Hash> ConditionTimer<T> {
     /// Records the conditions that hold at this check, and forgets all others.
-    pub fn observe(&mut self, found: impl IntoIterator<Item = T>, now: Instant) {
+    pub fn set_holding(&mut self, found: impl IntoIterator<Item = T>, now: Instant) {
         let mut before = std::mem::take(&mut self.0);
         let since = |condition: T| (before.remove(&condition).unwrap_or(now), condition);
         self.0 = found.into_iter().map(since).map(|(since, condition)| (condition, since)).collect();
     }
 
     /// Records one more condition that holds at this check.
-    pub fn add(&mut self, condition: T, now: Instant) {
+    pub fn add_holding(&mut self, condition: T, now: Instant) {
         self.0.entry(condition).or_insert(now);
     }
 
@@ -26,16 +26,16 @@ impl<T: Eq + Hash> ConditionTimer<T> {
     }
 
     /// True if the condition has held at every check for at least `time`.
-    pub fn has_lasted(&self, condition: &T, time: Duration, now: Instant) -> bool {
+    pub fn has_held_for(&self, condition: &T, time: Duration, now: Instant) -> bool {
         self.0.get(condition).is_some_and(|since| now.saturating_duration_since(*since) >= time)
     }
 
     /// Conditions that have held for at least `time`.
-    pub fn older_than(&self, time: Duration, now: Instant) -> Vec<T>
+    pub fn held_at_least(&self, time: Duration, now: Instant) -> Vec<T>
     where
         T: Clone,
     {
-        self.0.keys().filter(|condition| self.has_lasted(condition, time, now)).cloned().collect()
+        self.0.keys().filter(|condition| self.has_held_for(condition, time, now)).cloned().collect()
     }
 }
 
@@ -47,7 +47,7 @@ impl<T> Default for ConditionTimer<T> {
 
 /// Time since the last contact with a node. It counts from this leader's election at the earliest, because only a
 /// leader tracks the other nodes.
-pub fn silence_duration(last_response: Option<Instant>, leads_since: Instant, now: Instant) -> Duration {
+pub fn time_since_node_contact(last_response: Option<Instant>, leads_since: Instant, now: Instant) -> Duration {
     now.saturating_duration_since(last_response.map_or(leads_since, |at| at.max(leads_since)))
 }
 
@@ -60,16 +60,16 @@ mod tests {
     #[test]
     fn a_timer_restarts_after_a_check_without_its_condition() {
         let (mut timer, begin) = (ConditionTimer::default(), Instant::now());
-        timer.observe(["a", "b"], begin);
-        timer.observe(["b"], begin + SECOND);
-        timer.observe(["a", "b"], begin + 2 * SECOND);
-        assert!(timer.has_lasted(&"b", 2 * SECOND, begin + 2 * SECOND));
-        assert!(!timer.has_lasted(&"a", SECOND, begin + 2 * SECOND));
-        assert_eq!(timer.older_than(3 * SECOND, begin + 3 * SECOND), ["b"]);
-        timer.add("b", begin + 3 * SECOND);
-        assert_eq!(timer.older_than(3 * SECOND, begin + 3 * SECOND), ["b"], "a second finding changes nothing");
+        timer.set_holding(["a", "b"], begin);
+        timer.set_holding(["b"], begin + SECOND);
+        timer.set_holding(["a", "b"], begin + 2 * SECOND);
+        assert!(timer.has_held_for(&"b", 2 * SECOND, begin + 2 * SECOND));
+        assert!(!timer.has_held_for(&"a", SECOND, begin + 2 * SECOND));
+        assert_eq!(timer.held_at_least(3 * SECOND, begin + 3 * SECOND), ["b"]);
+        timer.add_holding("b", begin + 3 * SECOND);
+        assert_eq!(timer.held_at_least(3 * SECOND, begin + 3 * SECOND), ["b"], "a second finding changes nothing");
         timer.forget(&"b");
-        assert_eq!(timer.older_than(Duration::ZERO, begin + 3 * SECOND), ["a"]);
+        assert_eq!(timer.held_at_least(Duration::ZERO, begin + 3 * SECOND), ["a"]);
     }
 
     #[test]
@@ -80,7 +80,7 @@ mod tests {
             [(None, 5), (Some(begin), 5), (Some(begin + 12 * SECOND), 3), (Some(begin + 20 * SECOND), 0)]
         {
             assert_eq!(
-                silence_duration(last_response, leads_since, begin + 15 * SECOND),
+                time_since_node_contact(last_response, leads_since, begin + 15 * SECOND),
                 silent * SECOND,
                 "{last_response:?}"
             );

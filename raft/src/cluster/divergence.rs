@@ -17,7 +17,7 @@ use std::{
 use futures_util::future::join_all;
 use tokio::{sync::watch, time::sleep};
 
-use super::{consensus::RaftHandle, majority};
+use super::{majority, raft_handle::RaftHandle};
 use crate::{
     command::NodeId,
     machine::Replica,
@@ -40,7 +40,7 @@ pub const DIVERGENCE_ADVICE: &str = "stop it and keep its data folder: move it a
      it joins as a new one";
 
 /// State hashes by applied index, oldest first.
-pub(crate) type StateHashes = Vec<(u64, u128)>;
+pub(crate) type StateHashHistory = Vec<(u64, u128)>;
 
 /// Nodes that should have the same state and do not.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,12 +67,12 @@ impl DivergenceChecker {
     }
 
     /// Result of the last comparison; `None` if all states were equal.
-    pub fn current(&self) -> Option<Divergence> {
+    pub fn last_finding(&self) -> Option<Divergence> {
         self.current.borrow().clone()
     }
 
     /// True if the majority contradicts the state of that node.
-    pub fn is_wrong(&self, node: NodeId) -> bool {
+    pub fn has_node_diverged(&self, node: NodeId) -> bool {
         self.current.borrow().as_ref().is_some_and(|found| found.wrong.contains(&node))
     }
 
@@ -93,11 +93,11 @@ impl DivergenceChecker {
                 _ => None,
             }
         });
-        let mut known: BTreeMap<NodeId, StateHashes> = join_all(requests).await.into_iter().flatten().collect();
+        let mut known: BTreeMap<NodeId, StateHashHistory> = join_all(requests).await.into_iter().flatten().collect();
         // Read last, because this node may have applied meanwhile what the others have just applied.
         known.insert(self.node, self.replica.hashes());
         let Some((index, hashes)) = hashes_at_common_index(&known) else { return false };
-        let verdict = compare_hashes(index, hashes, self.current().as_ref());
+        let verdict = compare_hashes(index, hashes, self.last_finding().as_ref());
         self.set_divergence(verdict);
         true
     }
@@ -114,13 +114,13 @@ impl DivergenceChecker {
     }
 
     fn node_name(&self, id: NodeId) -> String {
-        self.consensus.peer(id).map_or_else(|| format!("{id:016x}"), |peer| peer.name)
+        self.consensus.member_by_id(id).map_or_else(|| format!("{id:016x}"), |peer| peer.name)
     }
 }
 
 /// The index at which to compare, with the hashes there: known by as many nodes as possible, and the highest of those.
 /// `None` if no two nodes know the same index.
-fn hashes_at_common_index(known: &BTreeMap<NodeId, StateHashes>) -> Option<(u64, BTreeMap<NodeId, u128>)> {
+fn hashes_at_common_index(known: &BTreeMap<NodeId, StateHashHistory>) -> Option<(u64, BTreeMap<NodeId, u128>)> {
     let mut at: BTreeMap<u64, BTreeMap<NodeId, u128>> = BTreeMap::new();
     for (node, hashes) in known {
         for (index, hash) in hashes {

@@ -26,10 +26,10 @@ use openraft::raft::TransferLeaderRequest;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{
-    consensus::RaftHandle,
-    leadership::{Leadership, succession_order},
-    limits::CANDIDATE_STAGGER,
+    leadership::{Leadership, leader_succession_sort_key},
+    limits::FAILOVER_CANDIDATE_DELAY,
     majority,
+    raft_handle::RaftHandle,
 };
 use crate::{
     error::Error,
@@ -38,7 +38,7 @@ use crate::{
 };
 
 /// Interval at which the voters are polled. They may notice the leader's end a moment later than this node.
-const VOTER_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Timeout of a new connection to the leader. Another voter gets twice as long for its response.
 const LEADER_DIAL_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -59,7 +59,7 @@ struct SuspectedLeader {
 
 /// Result of a new connection to a [`SuspectedLeader`].
 #[derive(PartialEq, Eq)]
-enum DialOutcome {
+enum LeaderDialOutcome {
     Alive,
     Lost,
     Unknown,
@@ -69,7 +69,7 @@ impl Failover {
     /// Replaces each leader whose process has ended. Never returns.
     pub async fn run(self: Arc<Self>) {
         loop {
-            self.local.wait_for_disconnect().await;
+            self.local.wait_for_peer_disconnect().await;
             let Some(leader) = self.suspected_leader() else { continue };
             let mut leaders = self.consensus.watch_leader();
             tokio::select! {
@@ -83,43 +83,43 @@ impl Failover {
     /// Handles [`CallRequest::HasLost`]. Returns this node's last log index, if it has lost the leader of that term.
     pub async fn confirm_leader_loss(&self, term: u64) -> Option<u64> {
         let leader = self.suspected_leader().filter(|leader| leader.vote.leader_id().term == term)?;
-        (self.dial(&leader).await == DialOutcome::Lost).then(|| self.last_index())
+        (self.dial_suspected_leader(&leader).await == LeaderDialOutcome::Lost).then(|| self.last_log_index())
     }
 
     fn suspected_leader(&self) -> Option<SuspectedLeader> {
         let vote = self.consensus.metrics().vote;
         let (id, peer) = self.consensus.leader()?;
         let is_voter = self.consensus.voters().iter().any(|(voter, _)| *voter == self.local.node());
-        (is_voter && id != self.local.node() && self.local.liveness(id).is_gone()).then_some(SuspectedLeader {
+        (is_voter && id != self.local.node() && self.local.peer_liveness(id).is_gone()).then_some(SuspectedLeader {
             id,
             peer,
             vote,
         })
     }
 
-    async fn dial(&self, leader: &SuspectedLeader) -> DialOutcome {
+    async fn dial_suspected_leader(&self, leader: &SuspectedLeader) -> LeaderDialOutcome {
         match timeout(LEADER_DIAL_TIMEOUT, dial(&self.local, &leader.peer.addr, Lane::Call, Some(leader.id))).await {
-            Ok(Ok(_)) => DialOutcome::Alive,
-            Ok(Err(Error::Unavailable(_))) => DialOutcome::Lost,
-            Ok(Err(_)) | Err(_) => DialOutcome::Unknown,
+            Ok(Ok(_)) => LeaderDialOutcome::Alive,
+            Ok(Err(Error::Unavailable(_))) => LeaderDialOutcome::Lost,
+            Ok(Err(_)) | Err(_) => LeaderDialOutcome::Unknown,
         }
     }
 
     /// Stands for election once a majority has lost the leader. Returns early if the leader is alive.
     async fn campaign_if_majority_agrees(&self, leader: &SuspectedLeader) {
         let rank = loop {
-            match self.dial(leader).await {
-                DialOutcome::Alive => return,
-                DialOutcome::Unknown => {}
-                DialOutcome::Lost => {
-                    if let Some(rank) = self.poll_voters(leader).await {
+            match self.dial_suspected_leader(leader).await {
+                LeaderDialOutcome::Alive => return,
+                LeaderDialOutcome::Unknown => {}
+                LeaderDialOutcome::Lost => {
+                    if let Some(rank) = self.rank_if_majority_agrees(leader).await {
                         break rank;
                     }
                 }
             }
-            sleep(VOTER_POLL_INTERVAL).await;
+            sleep(FAILOVER_POLL_INTERVAL).await;
         };
-        sleep(CANDIDATE_STAGGER * rank).await;
+        sleep(FAILOVER_CANDIDATE_DELAY * rank).await;
         if self.may_campaign(leader) {
             tracing::info!("a majority has lost the leader {}. This node stands for election", leader.peer.name);
             // Voters grant a transfer in spite of the lease. openraft ignores it if this node has voted since.
@@ -131,7 +131,7 @@ impl Failover {
 
     /// Returns this node's rank as a candidate if a majority of the voters has lost the leader. Nodes of earlier
     /// versions do not know the request, and count as not having lost it.
-    async fn poll_voters(&self, leader: &SuspectedLeader) -> Option<u32> {
+    async fn rank_if_majority_agrees(&self, leader: &SuspectedLeader) -> Option<u32> {
         let (me, voters) = (self.local.node(), self.consensus.voters());
         let request = CallRequest::HasLost { term: leader.vote.leader_id().term };
         let poll = async |(id, peer): &(NodeId, Peer)| {
@@ -145,7 +145,7 @@ impl Failover {
         // A joint configuration has two sets of voters.
         let is_majority =
             self.consensus.voter_sets().0.iter().all(|set| set.iter().filter(agree).count() >= majority(set.len()));
-        is_majority.then(|| candidate_rank(leader.id, (me, self.last_index()), &others))
+        is_majority.then(|| candidate_rank(leader.id, (me, self.last_log_index()), &others))
     }
 
     /// Stands for election when the lease has ended. This never disturbs a leader that is alive: it begins with a
@@ -155,9 +155,9 @@ impl Failover {
         let others = self.consensus.voters().into_iter().filter(|(id, _)| *id != leader.id);
         let rank =
             candidate_rank(leader.id, (self.local.node(), 0), &others.map(|(id, _)| (id, 0)).collect::<Vec<_>>());
-        let last_contact = self.consensus.last_contact().unwrap_or_else(Instant::now);
+        let last_contact = self.consensus.last_cluster_contact().unwrap_or_else(Instant::now);
         // Half a stagger more, because the others may have had their last contact with the leader a moment later.
-        sleep_until(last_contact + lease + CANDIDATE_STAGGER / 2 + CANDIDATE_STAGGER * rank).await;
+        sleep_until(last_contact + lease + FAILOVER_CANDIDATE_DELAY / 2 + FAILOVER_CANDIDATE_DELAY * rank).await;
         if self.may_campaign(leader) {
             _ = self.consensus.raft.trigger().elect(true).await;
         }
@@ -167,15 +167,15 @@ impl Failover {
         self.consensus.metrics().vote == leader.vote && self.leadership.unfit_reason(self.local.node()).is_none()
     }
 
-    fn last_index(&self) -> u64 {
+    fn last_log_index(&self) -> u64 {
         self.consensus.metrics().last_log_index.unwrap_or(0)
     }
 }
 
-/// Number of voters before `me` in the [`succession_order`]. Each is given by its id and the index of its last entry.
+/// Number of voters before `me` in the [`leader_succession_sort_key`]. Each is given by its id and the index of its last entry.
 fn candidate_rank(leader: NodeId, me: (NodeId, u64), voters: &[(NodeId, u64)]) -> u32 {
     // The leader's last entry is not known, so the lag is counted from the highest index there is.
-    let order = |(id, last): (NodeId, u64)| succession_order(leader, id, u64::MAX - last);
+    let order = |(id, last): (NodeId, u64)| leader_succession_sort_key(leader, id, u64::MAX - last);
     voters.iter().filter(|voter| order(**voter) < order(me)).count() as u32
 }
 

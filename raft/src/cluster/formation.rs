@@ -37,8 +37,8 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use tokio::{sync::watch, time::sleep};
 
-pub use self::foreign_cluster::{ForeignCluster, LocalCluster};
-use self::next_step::{FormationStep, ProbeResults, next_formation_step, waiting_for_founder_message};
+pub use self::foreign_cluster::{ForeignClusterStatus, OwnClusterFacts};
+use self::next_step::{FormationProbeResults, FormationStep, next_formation_step, waiting_for_founder_message};
 use super::clock::wall_clock;
 use crate::{
     disk::identity::{ClusterBinding, ClusterId, FoundingMembers, Identity, new_cluster_id},
@@ -69,7 +69,7 @@ pub struct Formation {
     consensus: Arc<dyn Consensus>,
     expected_voters: usize,
     waiting: watch::Sender<String>,
-    foreign_cluster: watch::Sender<ForeignCluster>,
+    foreign_cluster: watch::Sender<ForeignClusterStatus>,
 }
 
 impl Formation {
@@ -85,7 +85,7 @@ impl Formation {
     }
 
     /// Set while this node is alone in its cluster and `--join` leads to a node of another one; empty otherwise.
-    pub fn foreign_cluster(&self) -> watch::Receiver<ForeignCluster> {
+    pub fn foreign_cluster_status(&self) -> watch::Receiver<ForeignClusterStatus> {
         self.foreign_cluster.subscribe()
     }
 
@@ -117,7 +117,7 @@ impl Formation {
             return Ok(Some(outcome));
         }
         let before = self.cluster_binding();
-        let seen = self.probe(join, &before).await;
+        let seen = self.probe_addresses(join, &before).await;
         if let ClusterBinding::Proposed { cluster, founder, .. } = &before
             && *founder != self.local.node()
             && !seen.nodes.values().any(|node| node.formed && node.cluster.as_ref() == Some(cluster))
@@ -132,8 +132,8 @@ impl Formation {
             return Ok(None);
         }
         match next_formation_step(&self.probe_response(), &seen) {
-            FormationStep::Join { cluster } => self.join(&before, cluster, &seen).await,
-            FormationStep::Propose { members } => self.found_cluster(members).await,
+            FormationStep::Join { cluster } => self.join_existing_cluster(&before, cluster, &seen).await,
+            FormationStep::Propose { members } => self.form_new_cluster(members).await,
             FormationStep::Wait(why) => {
                 self.set_wait_reason(why);
                 Ok(None)
@@ -164,7 +164,7 @@ impl Formation {
     }
 
     /// Probes all given addresses, and the members of a proposal that this node is bound to.
-    async fn probe(&self, join: &[String], belongs: &ClusterBinding) -> ProbeResults {
+    async fn probe_addresses(&self, join: &[String], belongs: &ClusterBinding) -> FormationProbeResults {
         let mut addrs: BTreeSet<String> = join.iter().cloned().collect();
         if let ClusterBinding::Proposed { members, .. } = belongs {
             let others = members.iter().filter(|(id, _)| *id != self.local.node());
@@ -177,7 +177,7 @@ impl Formation {
                 Err(Error::Unavailable(why) | Error::Refused(why) | Error::Fatal(why)) => Err(why),
             }
         }));
-        let mut seen = ProbeResults::default();
+        let mut seen = FormationProbeResults::default();
         for response in responses.await {
             match response {
                 Ok(probed) if probed.node == self.local.node() => {} // This is ourselves.
@@ -189,11 +189,11 @@ impl Formation {
     }
 
     /// Adopts the cluster's id, then sends a join request to each of its nodes until the leader has added this one.
-    async fn join(
+    async fn join_existing_cluster(
         &self,
         before: &ClusterBinding,
         cluster: ClusterId,
-        seen: &ProbeResults,
+        seen: &FormationProbeResults,
     ) -> Result<Option<FormationOutcome>> {
         if let Some(why) = self.local.identity().lost() {
             tracing::warn!("{why}. This node joins cluster {cluster} as a new one");
@@ -221,7 +221,7 @@ impl Formation {
         Ok(None)
     }
 
-    async fn found_cluster(&self, members: FoundingMembers) -> Result<Option<FormationOutcome>> {
+    async fn form_new_cluster(&self, members: FoundingMembers) -> Result<Option<FormationOutcome>> {
         let Some(cluster) = self.store_proposal(&members)? else { return Ok(None) };
         let request = &CallRequest::Form { cluster: cluster.clone(), members: members.clone() };
         let others = members.iter().filter(|(id, _)| *id != self.local.node());
@@ -257,21 +257,21 @@ impl Formation {
         let mut identity = self.local.identity();
         self.check_may_form(&identity)?;
         let founder = self.local.node();
-        let cluster = match identity.binding() {
+        let cluster = match identity.cluster_binding() {
             ClusterBinding::Nowhere => new_cluster_id()?,
             ClusterBinding::Proposed { cluster, founder: by, .. } if *by == founder => cluster.clone(),
             _ => return Ok(None),
         };
         let proposal = ClusterBinding::Proposed { cluster: cluster.clone(), founder, members: members.clone() };
-        if *identity.binding() != proposal {
-            identity.set_binding(proposal)?;
+        if *identity.cluster_binding() != proposal {
+            identity.set_cluster_binding(proposal)?;
         }
         Ok(Some(cluster))
     }
 
     /// Responds to requests about forming a cluster, and returns `None` for all others. `Join` is one of the others,
     /// because only Raft's leader can serve it.
-    pub async fn respond(&self, from: &RemoteNode, request: &CallRequest) -> Option<CallResponse> {
+    pub async fn handle_peer_request(&self, from: &RemoteNode, request: &CallRequest) -> Option<CallResponse> {
         match request {
             CallRequest::Probe => Some(CallResponse::Probe(self.probe_response())),
             CallRequest::Form { cluster, members } => Some(CallResponse::Form(
@@ -299,7 +299,7 @@ impl Formation {
         }
         let mut identity = self.local.identity();
         self.check_may_form(&identity)?;
-        match identity.binding() {
+        match identity.cluster_binding() {
             ClusterBinding::Nowhere => {}
             // A founder may give up its own proposal, because nobody else could settle it. This one's id is not the
             // lowest any more.
@@ -309,7 +309,7 @@ impl Formation {
             }
             ClusterBinding::Settled { cluster, .. } => return Err(Error::refused(format!("is in cluster {cluster}"))),
         }
-        identity.set_binding(ClusterBinding::Proposed {
+        identity.set_cluster_binding(ClusterBinding::Proposed {
             cluster: cluster.clone(),
             founder: from,
             members: members.clone(),
@@ -318,7 +318,7 @@ impl Formation {
 
     /// Refuses if this node may take no part in forming a cluster.
     fn check_may_form(&self, identity: &Identity) -> Result<()> {
-        identity.check_may_form()?;
+        identity.check_may_form_cluster()?;
         self.local.secret.check_strength()
     }
 
@@ -336,17 +336,17 @@ impl Formation {
     }
 
     fn cluster_binding(&self) -> ClusterBinding {
-        self.local.identity().binding().clone()
+        self.local.identity().cluster_binding().clone()
     }
 
     /// Changes `before` to `after`; false if the identity has changed since `before` was read, because a proposal was
     /// accepted meanwhile. Every decision that is based on earlier observations is stored this way.
     fn compare_and_swap_binding(&self, before: &ClusterBinding, after: ClusterBinding) -> Result<bool> {
         let mut identity = self.local.identity();
-        if identity.binding() != before {
+        if identity.cluster_binding() != before {
             return Ok(false);
         }
-        identity.set_binding(after)?;
+        identity.set_cluster_binding(after)?;
         Ok(true)
     }
 

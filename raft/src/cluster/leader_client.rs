@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::consensus::RaftHandle;
+use super::raft_handle::RaftHandle;
 use crate::{
     error::{Error, Result},
     net::{CallRequest, CallResponse, FromLeader, Peers},
@@ -31,7 +31,7 @@ impl LeaderClient {
     ) -> Result<T> {
         let result = match self.consensus.leader() {
             None => return Err(Error::unavailable("no leader is known")),
-            Some((id, _)) if id == self.consensus.node() => local.await?,
+            Some((id, _)) if id == self.consensus.own_node_id() => local.await?,
             Some((id, peer)) => {
                 let response = self.peers.call(id, &peer.addr, &request()?, timeout).await?;
                 read(response).ok_or_else(|| Error::unavailable("a response to another request"))?

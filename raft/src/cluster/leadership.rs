@@ -23,9 +23,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     clock::Clock,
-    consensus::RaftHandle,
     divergence::DivergenceChecker,
-    limits::{LEADERLESS_TIMEOUT, NODE_UP_TIMEOUT},
+    limits::{NODE_UP_TIMEOUT, WRONG_CLOCK_CAMPAIGN_DELAY},
+    raft_handle::RaftHandle,
 };
 use crate::{
     command::NodeId,
@@ -39,7 +39,7 @@ const LEADER_FITNESS_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay before an unfit leader that found no successor, or was elected again, retries the transfer.
 const UNFIT_LEADER_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The same delay for a leader whose disk is full. It is long, because all others may be as full.
-const DISK_FULL_RETRY_DELAY: Duration = Duration::from_secs(30);
+const FULL_DISK_LEADER_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Timeout for a new leader to find a voter that can take over.
 const FIND_SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for another node to take over in a leadership transfer.
@@ -86,10 +86,10 @@ impl Leadership {
         if self.is_removed(node) {
             return Some(UnfitToLead::Removed);
         }
-        if self.divergence.is_wrong(node) {
+        if self.divergence.has_node_diverged(node) {
             return Some(UnfitToLead::Diverged);
         }
-        self.clock.is_wrong(node).then_some(UnfitToLead::WrongClock)
+        self.clock.is_voter_skewed(node).then_some(UnfitToLead::WrongClock)
     }
 
     /// True if that node was permanently removed from the cluster, as far as this node knows.
@@ -105,11 +105,12 @@ impl Leadership {
         let mut last_transfer: Option<Instant> = None;
         loop {
             let unfit = self.unfit_reason(self.local.node());
-            let leaderless = self.consensus.last_contact().unwrap_or(began).elapsed() >= LEADERLESS_TIMEOUT;
+            let leaderless =
+                self.consensus.last_cluster_contact().unwrap_or(began).elapsed() >= WRONG_CLOCK_CAMPAIGN_DELAY;
             self.consensus.raft.runtime_config().elect(unfit.is_none_or(|why| why.may_campaign(leaderless)));
             let (why, pause) = match unfit {
                 Some(why) => (Some(why.to_string()), UNFIT_LEADER_RETRY_DELAY),
-                None => (self.consensus.space.full_reason(), DISK_FULL_RETRY_DELAY),
+                None => (self.consensus.space.full_reason(), FULL_DISK_LEADER_RETRY_DELAY),
             };
             if let Some(why) = why
                 && self.consensus.leading_term().is_some()
@@ -131,7 +132,7 @@ impl Leadership {
         }
         let deadline = Instant::now() + FIND_SUCCESSOR_TIMEOUT;
         let to = loop {
-            match self.successor() {
+            match self.best_successor() {
                 Some(to) => break to,
                 None if self.consensus.leading_term().is_none() || Instant::now() >= deadline => return,
                 None => sleep(Duration::from_millis(20)).await,
@@ -154,7 +155,7 @@ impl Leadership {
     /// # Errors
     /// `Refused` with the reason when that node must not lead.
     pub fn check_may_lead(&self, node: NodeId) -> Result<()> {
-        let name = || self.consensus.peer(node).map_or_else(|| format!("node {node:016x}"), |peer| peer.name);
+        let name = || self.consensus.member_by_id(node).map_or_else(|| format!("node {node:016x}"), |peer| peer.name);
         self.unfit_reason(node).map_or(Ok(()), |why| Err(Error::refused(format!("{} must not lead: {why}", name()))))
     }
 
@@ -178,23 +179,23 @@ impl Leadership {
     }
 
     /// The fit voter that can best take over. If several are equally good, it is the one with the next higher id.
-    fn successor(&self) -> Option<NodeId> {
+    fn best_successor(&self) -> Option<NodeId> {
         let (me, lags) = (self.local.node(), self.consensus.replication_lags());
         let is_up = |id| self.consensus.last_response_of(id).is_some_and(|at| at.elapsed() < NODE_UP_TIMEOUT);
         let voters = self.consensus.voters().into_iter().map(|(id, _)| id);
         let able = voters.filter(|id| *id != me && is_up(*id) && self.unfit_reason(*id).is_none());
-        next_leader(me, able.map(|id| (id, lags.get(&id).copied())))
+        first_in_succession_order(me, able.map(|id| (id, lags.get(&id).copied())))
     }
 }
 
-/// The first voter in the [`succession_order`].
-fn next_leader(leader: NodeId, voters: impl Iterator<Item = (NodeId, Option<u64>)>) -> Option<NodeId> {
-    voters.min_by_key(|(id, lag)| succession_order(leader, *id, lag.unwrap_or(u64::MAX))).map(|(id, _)| id)
+/// The first voter in the [`leader_succession_sort_key`].
+fn first_in_succession_order(leader: NodeId, voters: impl Iterator<Item = (NodeId, Option<u64>)>) -> Option<NodeId> {
+    voters.min_by_key(|(id, lag)| leader_succession_sort_key(leader, *id, lag.unwrap_or(u64::MAX))).map(|(id, _)| id)
 }
 
 /// Sort key of a voter that lacks `lag` entries among the successors of `leader`: the least lag first. Among equals,
 /// leadership rotates by id, so that each is tried if those before it fail.
-pub(super) fn succession_order(leader: NodeId, voter: NodeId, lag: u64) -> (u64, NodeId) {
+pub(super) fn leader_succession_sort_key(leader: NodeId, voter: NodeId, lag: u64) -> (u64, NodeId) {
     (lag, voter.wrapping_sub(leader))
 }
 
@@ -205,7 +206,7 @@ mod tests {
     #[test]
     fn the_successor_has_the_least_lag_and_then_the_next_id() {
         let next = |leader, voters: &[(NodeId, Option<u64>)]| {
-            next_leader(leader, voters.iter().copied().filter(|(id, _)| *id != leader))
+            first_in_succession_order(leader, voters.iter().copied().filter(|(id, _)| *id != leader))
         };
         let equal = [(2, Some(0)), (5, Some(0)), (NodeId::MAX, Some(0))];
         assert_eq!([2, 5, NodeId::MAX].map(|leader| next(leader, &equal)), [Some(5), Some(NodeId::MAX), Some(2)]);

@@ -34,26 +34,26 @@ pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// time before it stands.
 pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(300);
 /// Delay between two candidates in a failover. An election needs a round trip and two syncs.
-pub const CANDIDATE_STAGGER: Duration = Duration::from_millis(100);
+pub const FAILOVER_CANDIDATE_DELAY: Duration = Duration::from_millis(100);
 /// A node is up for this long after its last response.
 pub const NODE_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// A node may be ready for this long after its last contact with a leader that has a quorum.
-pub const READINESS_TIMEOUT: Duration = Duration::from_millis(1500);
+pub const READY_WITHOUT_LEADER_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Time without a leader that has a quorum, after which proposals are refused at once.
 pub const NO_QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time without contact after which a node that still counts as live is considered dead.
 pub const DEAD_NODE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time without a response from a quorum after which a leader pauses its heartbeats for one [`QUIET_LEADER_PERIOD`],
+/// Time without a response from a quorum after which a leader pauses its heartbeats for one [`HEARTBEAT_PAUSE_DURATION`],
 /// resumes them for the next, and so on. A disk that stalls for a moment also delays responses, and is no reason for an
 /// election.
-pub const QUIET_LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+pub const HEARTBEAT_PAUSE_THRESHOLD: Duration = Duration::from_secs(3);
 /// Length of one such period: long enough for the others to time out and to elect another leader.
-pub const QUIET_LEADER_PERIOD: Duration = Duration::from_secs(2);
+pub const HEARTBEAT_PAUSE_DURATION: Duration = Duration::from_secs(2);
 /// Time without a leader after which a node with a wrong clock stands for election too. The others had several tries by
 /// then.
-pub const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(4);
+pub const WRONG_CLOCK_CAMPAIGN_DELAY: Duration = Duration::from_secs(4);
 /// The log is kept for a node that lacks entries and has responded within this time.
-pub const LOG_HOLD_TIMEOUT: Duration = Duration::from_secs(5);
+pub const FOLLOWER_LOG_HOLD_TIMEOUT: Duration = Duration::from_secs(5);
 /// A cluster that an operator has recovered as another one counts as lost after this time without a quorum.
 pub const LOST_CLUSTER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between two comparisons of the clocks. It is the longest time between two requests of one node to another.
@@ -64,7 +64,7 @@ pub const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 pub const CAUGHT_UP_LAG_MAX: u64 = 1000;
 /// A learner has to stay near the end of the log for this long before it is promoted: catching up briefly between two
 /// bursts is not enough.
-pub const PROMOTION_DELAY: Duration = Duration::from_secs(3);
+pub const LEARNER_PROMOTION_DELAY: Duration = Duration::from_secs(3);
 
 /// Longest time from the last message of a leader to the first vote for another.
 const ELECTION_DELAY_MAX: Duration = ELECTION_TIMEOUT.saturating_mul(4);
@@ -74,18 +74,27 @@ const _: () = {
         is_shorter_duration(HEARTBEAT_INTERVAL.saturating_mul(2), ELECTION_TIMEOUT),
         "one lost heartbeat is no reason for an election"
     );
-    assert!(is_shorter_duration(ELECTION_DELAY_MAX, READINESS_TIMEOUT), "a node stays ready through an election");
-    assert!(is_shorter_duration(READINESS_TIMEOUT, NO_QUORUM_TIMEOUT), "a node that refuses proposals gets no clients");
-    assert!(is_shorter_duration(ELECTION_DELAY_MAX, QUIET_LEADER_PERIOD), "a quiet leader can be replaced");
+    assert!(
+        is_shorter_duration(ELECTION_DELAY_MAX, READY_WITHOUT_LEADER_TIMEOUT),
+        "a node stays ready through an election"
+    );
+    assert!(
+        is_shorter_duration(READY_WITHOUT_LEADER_TIMEOUT, NO_QUORUM_TIMEOUT),
+        "a node that refuses proposals gets no clients"
+    );
+    assert!(is_shorter_duration(ELECTION_DELAY_MAX, HEARTBEAT_PAUSE_DURATION), "a quiet leader can be replaced");
     assert!(
         is_shorter_duration(CLOCK_CHECK_INTERVAL, DEAD_NODE_TIMEOUT),
         "a node is probed before it is considered dead"
     );
     assert!(
-        is_shorter_duration(ELECTION_DELAY_MAX.saturating_mul(3), LEADERLESS_TIMEOUT),
+        is_shorter_duration(ELECTION_DELAY_MAX.saturating_mul(3), WRONG_CLOCK_CAMPAIGN_DELAY),
         "nodes with right clocks come first"
     );
-    assert!(is_shorter_duration(NODE_UP_TIMEOUT, LOG_HOLD_TIMEOUT), "the log is kept for every node that is up");
+    assert!(
+        is_shorter_duration(NODE_UP_TIMEOUT, FOLLOWER_LOG_HOLD_TIMEOUT),
+        "the log is kept for every node that is up"
+    );
 };
 
 const fn is_shorter_duration(a: Duration, b: Duration) -> bool {

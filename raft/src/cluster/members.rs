@@ -26,15 +26,15 @@ use tokio::{
 };
 
 use self::next_step::{
-    MemberStatus, MembershipStep, MembershipView, check_node_name_free, lost_entry_note, member_note,
+    MemberStatus, MembershipStep, MembershipView, check_node_name_free, learner_no_vote_reason, lost_log_entry_remark,
     next_membership_step, plan_membership_change,
 };
 use super::{
-    condition_timer::{ConditionTimer, silence_duration},
-    consensus::{RaftHandle, map_write_error},
+    condition_timer::{ConditionTimer, time_since_node_contact},
     leader_client::LeaderClient,
     leadership::Leadership,
-    limits::{CAUGHT_UP_LAG_MAX, NODE_UP_TIMEOUT, PROMOTION_DELAY},
+    limits::{CAUGHT_UP_LAG_MAX, LEARNER_PROMOTION_DELAY, NODE_UP_TIMEOUT},
+    raft_handle::{RaftHandle, map_write_error},
 };
 use crate::{
     command::{Command, NodeId},
@@ -48,14 +48,14 @@ use crate::{
 /// Interval at which a leader checks the nodes.
 const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval at which a learner polls the leader for the reason why it has no vote yet.
-const LEARNER_NOTE_POLL_INTERVAL: Duration = Duration::from_secs(2);
+const LEARNER_REASON_POLL_INTERVAL: Duration = Duration::from_secs(2);
 const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of one step: two log entries, each committed by a quorum.
 const MEMBERSHIP_STEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for an operator's change to wait for another one that is being made.
-const CHANGE_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+const MEMBERSHIP_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before a failed step is retried.
-const STEP_RETRY_DELAY: Duration = Duration::from_secs(1);
+const MEMBERSHIP_STEP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Changes the cluster's nodes if this node leads; otherwise sends the request to the leader.
 pub(crate) struct MembershipManager {
@@ -77,13 +77,13 @@ pub(crate) struct MembershipManager {
 pub(crate) struct MembershipChangeState {
     /// Held while a change is made.
     pub lock: tokio::sync::Mutex<()>,
-    leading: Mutex<Option<LeaderState>>,
+    leading: Mutex<Option<LeaderCatchUpTracker>>,
     /// Reason why this node is still a learner; empty for a voter.
     pub learner_note: watch::Sender<String>,
 }
 
 /// State of a leader. It is dropped when the node stops leading.
-struct LeaderState {
+struct LeaderCatchUpTracker {
     term: u64,
     since: Instant,
     /// Nodes that are near the end of the log.
@@ -99,18 +99,18 @@ impl MembershipManager {
             let now = tick.tick().await;
             self.track_lag(now);
             let leads = self.consensus.leading_term().is_some();
-            if polled.is_none_or(|at| now.duration_since(at) >= LEARNER_NOTE_POLL_INTERVAL) {
+            if polled.is_none_or(|at| now.duration_since(at) >= LEARNER_REASON_POLL_INTERVAL) {
                 self.raise_expected_voters();
                 if !leads {
-                    self.fetch_learner_note().await;
+                    self.fetch_no_vote_reason().await;
                 }
                 polled = Some(Instant::now());
             }
             if !leads {
                 continue;
             }
-            self.set_learner_note("");
-            if failed.as_ref().is_some_and(|(at, _)| now.duration_since(*at) < STEP_RETRY_DELAY) {
+            self.set_no_vote_reason("");
+            if failed.as_ref().is_some_and(|(at, _)| now.duration_since(*at) < MEMBERSHIP_STEP_RETRY_DELAY) {
                 continue;
             }
             if let Err(e) = self.run_next_step().await {
@@ -128,7 +128,7 @@ impl MembershipManager {
     /// Executes the next automatic step, if there is one and no other change is being made.
     async fn run_next_step(&self) -> Result<()> {
         let Ok(_guard) = self.state.lock.try_lock() else { return Ok(()) };
-        let Some((view, config_id)) = self.view() else { return Ok(()) };
+        let Some((view, config_id)) = self.view_if_leader() else { return Ok(()) };
         match next_membership_step(&view) {
             Some(step) => self.execute_step(&view, config_id, step).await,
             None => Ok(()),
@@ -143,17 +143,17 @@ impl MembershipManager {
         &self,
         change: &MembershipChange,
     ) -> Result<FromLeader<std::result::Result<(), String>>> {
-        let Ok(_guard) = timeout(CHANGE_LOCK_TIMEOUT, self.state.lock.lock()).await else {
+        let Ok(_guard) = timeout(MEMBERSHIP_LOCK_TIMEOUT, self.state.lock.lock()).await else {
             return Ok(FromLeader::Leader(Err("another change is under way; try again when it is done".to_owned())));
         };
         self.track_lag(Instant::now());
         let Some(since) = self.leading_since() else { return Ok(FromLeader::not_leader()) };
         // A new leader has no responses of the other nodes yet, nor has it seen whether a learner keeps up.
         let gives_a_vote = !matches!(change, MembershipChange::Remove { .. });
-        let knows_after = if gives_a_vote { PROMOTION_DELAY + NODE_UP_TIMEOUT } else { NODE_UP_TIMEOUT };
+        let knows_after = if gives_a_vote { LEARNER_PROMOTION_DELAY + NODE_UP_TIMEOUT } else { NODE_UP_TIMEOUT };
         tokio::time::sleep_until(since + knows_after).await;
         self.track_lag(Instant::now());
-        let Some((view, config_id)) = self.view() else { return Ok(FromLeader::not_leader()) };
+        let Some((view, config_id)) = self.view_if_leader() else { return Ok(FromLeader::not_leader()) };
         if view.expected_voters.is_none() {
             // The expected number must be stored before the first change, which could alter it.
             self.execute_step(&view, config_id, MembershipStep::SetExpected(view.voters().len() as u64)).await?;
@@ -183,14 +183,14 @@ impl MembershipManager {
         if self.replica.read(|state| state.is_removed(id)) {
             return FromLeader::Leader(Err(NODE_REMOVED_MESSAGE.to_owned()));
         }
-        let Ok(_guard) = timeout(CHANGE_LOCK_TIMEOUT, self.state.lock.lock()).await else {
+        let Ok(_guard) = timeout(MEMBERSHIP_LOCK_TIMEOUT, self.state.lock.lock()).await else {
             return FromLeader::Leader(Err("another change is under way".to_owned()));
         };
         self.track_lag(Instant::now());
-        let Some((view, config_id)) = self.view() else {
+        let Some((view, config_id)) = self.view_if_leader() else {
             return FromLeader::not_leader();
         };
-        let known = self.consensus.peer(id);
+        let known = self.consensus.member_by_id(id);
         if known.as_ref() == Some(&peer) {
             return FromLeader::Leader(Ok(()));
         }
@@ -210,7 +210,7 @@ impl MembershipManager {
     }
 
     /// Like [`MembershipManager::execute_change`], whichever node leads.
-    pub async fn request_change(
+    pub async fn change_via_leader(
         &self,
         change: &MembershipChange,
         within: Duration,
@@ -223,7 +223,7 @@ impl MembershipManager {
     }
 
     /// Like [`MembershipManager::list`], whichever node leads.
-    pub async fn request_list(&self, within: Duration) -> Result<Vec<Member>> {
+    pub async fn list_via_leader(&self, within: Duration) -> Result<Vec<Member>> {
         let read = |response| match response {
             CallResponse::Members(members) => Some(members),
             _ => None,
@@ -234,7 +234,7 @@ impl MembershipManager {
     /// Lists all members. Only the leader can do that.
     pub fn list(&self) -> FromLeader<Vec<Member>> {
         self.track_lag(Instant::now());
-        let Some((view, _)) = self.view() else {
+        let Some((view, _)) = self.view_if_leader() else {
             return FromLeader::not_leader();
         };
         let member = |(node, peer): (NodeId, Peer)| {
@@ -245,7 +245,11 @@ impl MembershipManager {
                 voter: view.is_voter(node),
                 lag: seen.lag,
                 silent_ms: seen.silent_for.as_millis().try_into().unwrap_or(u64::MAX),
-                note: self.acked.lost_index(node).map(lost_entry_note).or_else(|| member_note(&view, node)),
+                note: self
+                    .acked
+                    .lost_index(node)
+                    .map(lost_log_entry_remark)
+                    .or_else(|| learner_no_vote_reason(&view, node)),
             })
         };
         FromLeader::Leader(self.consensus.members().into_iter().filter_map(member).collect())
@@ -259,10 +263,13 @@ impl MembershipManager {
             return;
         };
         let before = leading.take().filter(|leading| leading.term == term);
-        let now_leading =
-            leading.insert(before.unwrap_or(LeaderState { term, since: now, near_log_end: ConditionTimer::default() }));
+        let now_leading = leading.insert(before.unwrap_or(LeaderCatchUpTracker {
+            term,
+            since: now,
+            near_log_end: ConditionTimer::default(),
+        }));
         let near = self.consensus.replication_lags().into_iter().filter(|(_, lag)| *lag < CAUGHT_UP_LAG_MAX);
-        now_leading.near_log_end.observe(near.map(|(id, _)| id), now);
+        now_leading.near_log_end.set_holding(near.map(|(id, _)| id), now);
     }
 
     fn leading_since(&self) -> Option<Instant> {
@@ -270,7 +277,7 @@ impl MembershipManager {
     }
 
     /// Input for a decision, and the id of the configuration that it describes. `None` if this node does not lead.
-    fn view(&self) -> Option<(MembershipView, Option<LogId>)> {
+    fn view_if_leader(&self) -> Option<(MembershipView, Option<LogId>)> {
         let leading = self.state.leading.lock();
         let (leading, now) = (leading.as_ref()?, Instant::now());
         let (configs, config_id) = self.consensus.voter_sets();
@@ -285,10 +292,14 @@ impl MembershipManager {
             let seen = MemberStatus {
                 name: peer.name,
                 lag: if me { Some(0) } else { lags.get(&id).copied() },
-                caught_up: me || leading.near_log_end.has_lasted(&id, PROMOTION_DELAY, now),
+                caught_up: me || leading.near_log_end.has_held_for(&id, LEARNER_PROMOTION_DELAY, now),
                 // A node that has not responded to this leader yet may have been dead for long.
                 up: me || last_response.is_some_and(|at| now.saturating_duration_since(at) < NODE_UP_TIMEOUT),
-                silent_for: if me { Duration::ZERO } else { silence_duration(last_response, leading.since, now) },
+                silent_for: if me {
+                    Duration::ZERO
+                } else {
+                    time_since_node_contact(last_response, leading.since, now)
+                },
                 started: live.contains(&id),
             };
             (id, seen)
@@ -359,22 +370,22 @@ impl MembershipManager {
             && voters > known
         {
             tracing::info!(known, voters, "this node expects more voters than the cluster does; raising the number");
-            self.proposals.push(Command::SetExpected { voters }, Ticket::detached());
+            self.proposals.push(Command::SetExpected { voters }, Ticket::fire_and_forget());
         }
     }
 
     /// Fetches from the leader the reason why this node has no vote yet.
-    async fn fetch_learner_note(&self) {
+    async fn fetch_no_vote_reason(&self) {
         if self.consensus.voters().iter().any(|(id, _)| *id == self.node) {
-            return self.set_learner_note("");
+            return self.set_no_vote_reason("");
         }
-        if let Ok(members) = self.request_list(MEMBER_LIST_TIMEOUT).await {
+        if let Ok(members) = self.list_via_leader(MEMBER_LIST_TIMEOUT).await {
             let me = members.into_iter().find(|member| member.node == self.node);
-            self.set_learner_note(&me.and_then(|me| me.note).unwrap_or_default());
+            self.set_no_vote_reason(&me.and_then(|me| me.note).unwrap_or_default());
         }
     }
 
-    fn set_learner_note(&self, text: &str) {
+    fn set_no_vote_reason(&self, text: &str) {
         self.state.learner_note.send_if_modified(|now| {
             let new = now != text;
             if new {

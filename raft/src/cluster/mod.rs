@@ -18,18 +18,18 @@
 //! | `retention` | when a snapshot is written, and how much of the log is kept behind it |
 
 pub(crate) mod batch_sender;
-pub(crate) mod call_handler;
 pub mod clock;
 pub(crate) mod condition_timer;
-pub(crate) mod consensus;
 pub mod divergence;
 pub(crate) mod failover;
 pub mod formation;
 pub(crate) mod leader_client;
 pub(crate) mod leadership;
 pub mod limits;
+pub(crate) mod log_retention;
 pub(crate) mod members;
-pub(crate) mod retention;
+pub(crate) mod peer_call_handler;
+pub(crate) mod raft_handle;
 pub(crate) mod timers;
 
 #[doc(hidden)]

@@ -6,8 +6,8 @@
 //! shorter. Its decisions are fenced: each command names the incarnation, generation or attachment that it is about, so
 //! a command that arrives late changes nothing.
 
-mod expiry;
-mod table_scan;
+mod expired_row_scan;
+mod session_expiry;
 
 use std::{future, sync::Arc, time::Duration};
 
@@ -16,12 +16,12 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval},
 };
 
-use self::{expiry::SessionExpiryQueue, table_scan::TableScan};
+use self::{expired_row_scan::ExpiredRowScan, session_expiry::SessionExpiryQueue};
 use super::{
     clock::Clock,
-    condition_timer::{ConditionTimer, silence_duration},
-    consensus::RaftHandle,
+    condition_timer::{ConditionTimer, time_since_node_contact},
     limits::NO_QUORUM_TIMEOUT,
+    raft_handle::RaftHandle,
 };
 use crate::{
     command::{AwayUser, Command, Limits, NodeId, SessionEpoch, User},
@@ -34,7 +34,7 @@ use crate::{
 
 const TIMER_TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval at which a leader checks the nodes and the lost sessions.
-const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+const LEADER_TIMERS_INTERVAL: Duration = Duration::from_millis(500);
 /// Divisor of the timeout for a node whose connections have ended, because a process that is gone cannot merely be
 /// slow. So its sessions end no more than 5 s after their lifetime, even with an election in between.
 const GONE_NODE_TIMEOUT_DIVISOR: u32 = 3;
@@ -43,7 +43,7 @@ const AWAY_USER_SCAN_MAX: usize = 4 * AWAY_USER_SCAN_BATCH;
 const AWAY_USER_SCAN_BATCH: usize = 1000;
 /// Number of users that one check declares offline. The rest follow at later checks, so that rooms do not get all of
 /// these events at once.
-const OFFLINE_USERS_MAX: usize = 1000;
+const OFFLINE_USERS_PER_CHECK_MAX: usize = 1000;
 
 pub(crate) struct ClusterTimers {
     pub local: Arc<LocalNode>,
@@ -73,8 +73,8 @@ struct LeaderTimers {
     away_cursor: Option<SessionEpoch>,
     expiry: SessionExpiryQueue,
     /// Scans for rooms with old entries, and for users with old `mid`s.
-    room_scan: TableScan<RoomName>,
-    mid_scan: TableScan<User>,
+    room_scan: ExpiredRowScan<RoomName>,
+    mid_scan: ExpiredRowScan<User>,
 }
 
 impl ClusterTimers {
@@ -86,7 +86,7 @@ impl ClusterTimers {
         loop {
             let now = tokio::select! {
                 now = tick.tick() => now,
-                () = wait_for_expiry_batch(leading.as_ref()) => {
+                () = wait_for_session_expiry_slot(leading.as_ref()) => {
                     if let Some(leading) = &mut leading {
                         self.expire_sessions(leading);
                     }
@@ -101,7 +101,7 @@ impl ClusterTimers {
             self.proposals.set_level(level.unwrap_or(level::BASE));
             // The time from before a change of role counts, because a new leader or follower has had no contact in that
             // role yet.
-            let contact = self.consensus.last_contact().max(*self.last_contact.borrow());
+            let contact = self.consensus.last_cluster_contact().max(*self.last_contact.borrow());
             self.last_contact.send_replace(contact);
             let silent = contact.is_none_or(|at| now.duration_since(at) >= NO_QUORUM_TIMEOUT);
             // A message adds to the log of every node, whichever node its client is on. So a node with a full disk
@@ -135,21 +135,21 @@ impl ClusterTimers {
 
     /// Makes the leader's decisions. A proposal that gets lost is retried at the next check.
     fn run_leader_timers(&self, leading: &mut LeaderTimers, now: Instant) {
-        if now.duration_since(leading.last_check) >= LEADER_CHECK_INTERVAL {
+        if now.duration_since(leading.last_check) >= LEADER_TIMERS_INTERVAL {
             leading.last_check = now;
             self.propose_limits();
-            self.raise_level();
+            self.raise_feature_level();
             self.declare_nodes_down(leading, now);
             let lost = self.replica.read(|state| state.lost_sessions());
             self.declare_users_offline(leading, &lost, now);
-            leading.lost_sessions.observe(lost, now);
+            leading.lost_sessions.set_holding(lost, now);
             if leading.expiry.is_done() {
-                leading.expiry.set_due(leading.lost_sessions.older_than(self.session_ttl, now));
+                leading.expiry.set_due(leading.lost_sessions.held_at_least(self.session_ttl, now));
             }
         }
-        if let Some(shift) = self.clock.shift_command() {
+        if let Some(shift) = self.clock.due_shift_command() {
             // The command is idempotent, so it may be proposed repeatedly.
-            self.proposals.push(shift, Ticket::detached());
+            self.proposals.push(shift, Ticket::fire_and_forget());
         }
         self.expire_sessions(leading);
         self.sweep_old_data(leading);
@@ -159,12 +159,12 @@ impl ClusterTimers {
     /// first leader always stores its own: a state without limits trims nothing.
     fn propose_limits(&self) {
         if self.replica.read(|state| *state.limits() != self.limits) {
-            self.proposals.push(Command::SetLimits(self.limits.clone()), Ticket::detached());
+            self.proposals.push(Command::SetLimits(self.limits.clone()), Ticket::fire_and_forget());
         }
     }
 
     /// Raises the cluster's level as soon as all members have announced that they know a higher one.
-    fn raise_level(&self) {
+    fn raise_feature_level(&self) {
         let members = self.consensus.members();
         let (level, common) = self.replica.read(|state| {
             let announced = |id| state.node(id).filter(|node| !node.removed).map(|node| node.info.levels);
@@ -175,7 +175,7 @@ impl ClusterTimers {
                 level = common,
                 "all nodes know this level. The cluster uses it from now on, and versions of moim that do not know it can no longer join"
             );
-            self.proposals.push(Command::SetLevel(common), Ticket::detached());
+            self.proposals.push(Command::SetLevel(common), Ticket::fire_and_forget());
         }
     }
 
@@ -186,23 +186,23 @@ impl ClusterTimers {
             }
             let last_response = self.consensus.last_response_of(node.id);
             let timeout = self.node_timeout
-                / if self.is_node_gone(node.id, last_response, now) { GONE_NODE_TIMEOUT_DIVISOR } else { 1 };
-            if silence_duration(last_response, leading.since, now) >= timeout {
+                / if self.has_node_disconnected(node.id, last_response, now) { GONE_NODE_TIMEOUT_DIVISOR } else { 1 };
+            if time_since_node_contact(last_response, leading.since, now) >= timeout {
                 tracing::warn!(
                     node = %node.info.name,
                     incarnation = node.incarnation,
                     "a node does not respond and counts as down. Its clients can continue on other nodes"
                 );
                 let down = Command::Down { node: node.id, incarnation: node.incarnation };
-                self.proposals.push(down, Ticket::detached());
+                self.proposals.push(down, Ticket::fire_and_forget());
             }
         }
     }
 
     /// True if a node's connections ended after its last response. Then it was killed or is restarting, and is not
     /// merely slow.
-    fn is_node_gone(&self, node: NodeId, last_response: Option<Instant>, now: Instant) -> bool {
-        let liveness = self.local.liveness(node);
+    fn has_node_disconnected(&self, node: NodeId, last_response: Option<Instant>, now: Instant) -> bool {
+        let liveness = self.local.peer_liveness(node);
         liveness.is_gone() && last_response.is_none_or(|at| liveness.gone <= Some(now.saturating_duration_since(at)))
     }
 
@@ -215,17 +215,17 @@ impl ClusterTimers {
         leading.away_cursor = checked.last().filter(|last| lost.last() != Some(last)).cloned();
         for batch in checked.chunks(AWAY_USER_SCAN_BATCH) {
             let away = self.replica.read(|state| state.away_users(batch));
-            away.into_iter().for_each(|away| leading.away_users.add(away, now));
+            away.into_iter().for_each(|away| leading.away_users.add_holding(away, now));
         }
-        let mut offline = leading.away_users.older_than(self.presence_grace, now);
-        offline.truncate(OFFLINE_USERS_MAX);
+        let mut offline = leading.away_users.held_at_least(self.presence_grace, now);
+        offline.truncate(OFFLINE_USERS_PER_CHECK_MAX);
         for away in &offline {
             // If this proposal gets lost, a later scan finds the user again.
             leading.away_users.forget(away);
         }
         self.replica.read(|state| offline.retain(|away| state.is_still_away(away)));
         if !offline.is_empty() {
-            self.proposals.push(Command::Offline(offline), Ticket::detached());
+            self.proposals.push(Command::Offline(offline), Ticket::fire_and_forget());
         }
     }
 
@@ -239,12 +239,14 @@ impl ClusterTimers {
     /// when the next one comes; this finds the rooms and users that are idle.
     fn sweep_old_data(&self, leading: &mut LeaderTimers) {
         leading.room_scan.advance(
-            |after| self.replica.read(|state| state.stale_rooms(after, table_scan::SCAN_BATCH_ROWS)),
+            |after| self.replica.read(|state| state.stale_rooms(after, expired_row_scan::TABLE_SCAN_BATCH_ROWS)),
             |rooms, ticket| self.proposals.push(Command::Sweep(rooms), ticket),
         );
-        if self.proposals.supports(level::MID_EXPIRY) {
+        if self.proposals.cluster_supports(level::MID_EXPIRY) {
             leading.mid_scan.advance(
-                |after| self.replica.read(|state| state.users_with_old_mids(after, table_scan::SCAN_BATCH_ROWS)),
+                |after| {
+                    self.replica.read(|state| state.users_with_old_mids(after, expired_row_scan::TABLE_SCAN_BATCH_ROWS))
+                },
                 |users, ticket| self.proposals.push(Command::ForgetMids(users), ticket),
             );
         }
@@ -252,7 +254,7 @@ impl ClusterTimers {
 }
 
 /// Waits until the leader may propose that more sessions expire.
-async fn wait_for_expiry_batch(leading: Option<&LeaderTimers>) {
+async fn wait_for_session_expiry_slot(leading: Option<&LeaderTimers>) {
     match leading {
         Some(leading) => leading.expiry.wait_for_batch().await,
         None => future::pending().await,
@@ -262,7 +264,7 @@ async fn wait_for_expiry_batch(leading: Option<&LeaderTimers>) {
 impl LeaderTimers {
     fn new(term: u64, now: Instant) -> Self {
         // The first check is made at once, so that the cluster gets its limits immediately.
-        let last_check = now.checked_sub(LEADER_CHECK_INTERVAL).unwrap_or(now);
+        let last_check = now.checked_sub(LEADER_TIMERS_INTERVAL).unwrap_or(now);
         Self {
             term,
             since: now,
@@ -271,8 +273,8 @@ impl LeaderTimers {
             last_check,
             away_cursor: None,
             expiry: SessionExpiryQueue::default(),
-            room_scan: TableScan::default(),
-            mid_scan: TableScan::default(),
+            room_scan: ExpiredRowScan::default(),
+            mid_scan: ExpiredRowScan::default(),
         }
     }
 }

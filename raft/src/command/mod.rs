@@ -5,9 +5,9 @@
 //! are stored in the log, so variants may only be added at their end.
 
 mod effect;
+mod identifiers;
 mod limits;
 mod message_change;
-mod names;
 mod reply;
 mod room_entry;
 mod socket_change;
@@ -16,11 +16,13 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     effect::{AttachedSession, Effect, UnseatReason},
+    identifiers::{
+        MID_CHARS_MAX, NAME_BYTES_MAX, Namespace, Position, Room, Sid, User, bytes_to_url_safe_chars, normalize_name,
+    },
     limits::Limits,
     message_change::{EMOJI_BYTES_MAX, MessageChange, Reaction, Reactions, ReadMark},
-    names::{MID_CHARS_MAX, NAME_BYTES_MAX, Namespace, Position, Room, Sid, User, normalize_name, url_safe_text},
     reply::{Refusal, Reply},
-    room_entry::{DirectMessage, EntryBody, EntryHead, MessageContent, RoomEntry},
+    room_entry::{DirectMessage, EntryHead, MessageContent, RoomEntry, RoomEntryBody},
     socket_change::{Broadcast, SocketChange},
 };
 use crate::level::{self, Level, Levels};
@@ -212,7 +214,7 @@ pub enum Command {
 
 /// Priority of a command in its node's queue. Commands keep their order only within a lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum QueueLane {
+pub enum CommandPriorityLane {
     /// Commands that attach sessions or run the cluster. They go first, so that a returning client does not wait behind a flood
     /// of messages.
     Priority,
@@ -225,7 +227,7 @@ pub(crate) const COMMAND_BASE_BYTES: usize = 96;
 
 struct CommandProperties {
     level: Level,
-    lane: QueueLane,
+    lane: CommandPriorityLane,
     /// Size of the parts that have no small bound, such as texts and lists.
     payload_bytes: usize,
 }
@@ -233,25 +235,27 @@ struct CommandProperties {
 impl Command {
     /// Lowest level of the cluster at which this command may be proposed.
     pub fn level(&self) -> Level {
-        self.properties().level
+        self.level_lane_and_size().level
     }
 
     /// Lane in which this command waits for a batch.
-    pub fn lane(&self) -> QueueLane {
-        self.properties().lane
+    pub fn priority_lane(&self) -> CommandPriorityLane {
+        self.level_lane_and_size().lane
     }
 
     /// Size of this command in a batch, roughly.
-    pub fn size(&self) -> usize {
-        COMMAND_BASE_BYTES + self.properties().payload_bytes
+    pub fn estimated_bytes(&self) -> usize {
+        COMMAND_BASE_BYTES + self.level_lane_and_size().payload_bytes
     }
 
     /// The table of commands. It has no wildcard, so a command without a row does not compile.
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
-    fn properties(&self) -> CommandProperties {
+    fn level_lane_and_size(&self) -> CommandProperties {
         use level::*;
-        let priority = |level, payload_bytes| CommandProperties { level, lane: QueueLane::Priority, payload_bytes };
-        let normal = |level, payload_bytes| CommandProperties { level, lane: QueueLane::Normal, payload_bytes };
+        let priority =
+            |level, payload_bytes| CommandProperties { level, lane: CommandPriorityLane::Priority, payload_bytes };
+        let normal =
+            |level, payload_bytes| CommandProperties { level, lane: CommandPriorityLane::Normal, payload_bytes };
         match self {
             // The cluster.
             Self::Started(_) | Self::Down { .. } | Self::Removed { .. } => priority(BASE, 0),
@@ -260,11 +264,11 @@ impl Command {
             Self::Undrain { .. } => priority(FENCED_UNDRAIN, 0),
             Self::Shift { .. } => priority(CLOCK_SHIFTS, 0),
             Self::Sweep(rooms) => {
-                priority(BASE, total_bytes(rooms, |(ns, room)| ns.as_str().len() + room.as_str().len()))
+                priority(BASE, sum_item_bytes(rooms, |(ns, room)| ns.as_str().len() + room.as_str().len()))
             }
-            Self::ForgetMids(users) => priority(MID_EXPIRY, total_bytes(users, |user| user.as_str().len())),
+            Self::ForgetMids(users) => priority(MID_EXPIRY, sum_item_bytes(users, |user| user.as_str().len())),
             Self::Offline(away) => {
-                priority(BASE, total_bytes(away, |it| it.ns.as_str().len() + it.user.as_str().len() + 16))
+                priority(BASE, sum_item_bytes(away, |it| it.ns.as_str().len() + it.user.as_str().len() + 16))
             }
 
             // Sessions. A client's own `disconnect()` stays behind its messages.
@@ -287,7 +291,7 @@ impl Command {
             Self::Edit { text, fields, .. } => normal(EDITS, text.len() + fields.len()),
             Self::Delete { .. } => normal(DELETIONS, 0),
             Self::React { .. } => normal(REACTIONS, 0),
-            Self::Read(marks) => normal(READ_MARKS, total_bytes(marks, ReadMark::bytes)),
+            Self::Read(marks) => normal(READ_MARKS, sum_item_bytes(marks, ReadMark::bytes)),
 
             // Application handlers.
             Self::ChangeSocket { change, .. } => normal(SOCKET_STATE, change.bytes()),
@@ -305,7 +309,7 @@ impl Command {
     }
 }
 
-fn total_bytes<T>(items: &[T], bytes: impl Fn(&T) -> usize) -> usize {
+fn sum_item_bytes<T>(items: &[T], bytes: impl Fn(&T) -> usize) -> usize {
     items.iter().map(bytes).sum()
 }
 

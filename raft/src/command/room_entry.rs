@@ -10,12 +10,12 @@ pub struct RoomEntry {
     pub position: Position,
     pub at: Stamp,
     pub user: User,
-    pub what: EntryBody,
+    pub what: RoomEntryBody,
 }
 
 /// Content of a [`RoomEntry`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum EntryBody {
+pub enum RoomEntryBody {
     Message {
         text: String,
         mid: Option<String>,
@@ -49,12 +49,12 @@ pub struct EntryHead {
     pub position: Position,
     pub at: Stamp,
     pub user: User,
-    kind: EntryTag,
+    kind: RoomEntryTag,
 }
 
-/// The variants of [`EntryBody`], in the same order and without their fields.
+/// The variants of [`RoomEntryBody`], in the same order and without their fields.
 #[derive(Clone, Copy, Debug, Deserialize)]
-enum EntryTag {
+enum RoomEntryTag {
     Message,
     Joined,
     Left,
@@ -65,7 +65,7 @@ enum EntryTag {
 
 impl EntryHead {
     pub fn is_message(&self) -> bool {
-        matches!(self.kind, EntryTag::Message | EntryTag::Object | EntryTag::Changed)
+        matches!(self.kind, RoomEntryTag::Message | RoomEntryTag::Object | RoomEntryTag::Changed)
     }
 }
 
@@ -98,7 +98,7 @@ impl MessageContent<'_> {
     }
 }
 
-impl From<MessageContent<'_>> for EntryBody {
+impl From<MessageContent<'_>> for RoomEntryBody {
     fn from(MessageContent { text, fields, mid }: MessageContent<'_>) -> Self {
         let (text, mid) = (text.to_owned(), mid.map(str::to_owned));
         match fields {
@@ -108,7 +108,7 @@ impl From<MessageContent<'_>> for EntryBody {
     }
 }
 
-impl EntryBody {
+impl RoomEntryBody {
     /// True for a join or a leave. A room stores these separately from all other entries.
     pub fn is_member_event(&self) -> bool {
         matches!(self, Self::Joined | Self::Left)

@@ -34,7 +34,7 @@ impl SocketChange {
     /// Rough size in bytes.
     pub fn bytes(&self) -> usize {
         match self {
-            Self::Join(rooms) | Self::Leave(rooms) => stored_names_bytes(rooms),
+            Self::Join(rooms) | Self::Leave(rooms) => names_size_with_row_keys(rooms),
             Self::Data(json) => json.len(),
             Self::Overflow => 0,
         }
@@ -45,12 +45,12 @@ impl Broadcast {
     /// Rough size in bytes.
     pub fn bytes(&self) -> usize {
         let attached: usize = self.attachments.iter().map(Bytes::len).sum();
-        stored_names_bytes(&self.rooms) + stored_names_bytes(&self.except) + self.json.len() + attached
+        names_size_with_row_keys(&self.rooms) + names_size_with_row_keys(&self.except) + self.json.len() + attached
     }
 }
 
 /// Size of these names, including the keys of their rows.
-fn stored_names_bytes(names: &[String]) -> usize {
-    const ROW_KEY_BYTES: usize = 32;
-    names.iter().map(|name| ROW_KEY_BYTES + name.len()).sum()
+fn names_size_with_row_keys(names: &[String]) -> usize {
+    const ROW_KEY_OVERHEAD_BYTES: usize = 32;
+    names.iter().map(|name| ROW_KEY_OVERHEAD_BYTES + name.len()).sum()
 }

@@ -20,10 +20,10 @@
 //!   deleted when it has no readers any more.
 
 mod bulk_load;
+mod checksum_verifier;
 mod cpu_wait;
 mod reader;
 mod sled_directory;
-mod verifier;
 mod watchdog;
 mod writer;
 
@@ -53,7 +53,7 @@ use crate::{
     raft::LogId,
     wire::{WireLogId, WireStoredMembership},
 };
-use cpu_wait::CpuWait;
+use cpu_wait::ThreadCpuWait;
 use sled_directory::SledDirectory;
 use watchdog::SledCallHeartbeat;
 use writer::{CheckpointJob, CheckpointWriter};
@@ -98,7 +98,7 @@ pub struct SledHealth {
     read_heartbeat: SledCallHeartbeat,
     write_heartbeat: SledCallHeartbeat,
     /// Time that the writing thread has waited for a processor.
-    cpu_wait: CpuWait,
+    cpu_wait: ThreadCpuWait,
 }
 
 impl SledHealth {
@@ -108,7 +108,7 @@ impl SledHealth {
             progress,
             read_heartbeat: SledCallHeartbeat::default(),
             write_heartbeat: SledCallHeartbeat::default(),
-            cpu_wait: CpuWait::default(),
+            cpu_wait: ThreadCpuWait::default(),
         }
     }
 
@@ -130,7 +130,7 @@ impl SledHealth {
         self.progress.borrow().verified
     }
 
-    pub(crate) fn fail(&self, why: &str) {
+    pub(crate) fn report_failure(&self, why: &str) {
         self.progress.send_if_modified(|progress| {
             let first = progress.failure.is_none();
             if first {
@@ -143,8 +143,8 @@ impl SledHealth {
 
     /// Reports damage. The directory is never used again.
     fn report_damage(&self, path: &Path, what: &str) {
-        sled_directory::mark_directory_unusable(path);
-        self.fail(&format!(
+        sled_directory::mark_sled_dir_unusable(path);
+        self.report_failure(&format!(
             "the checkpoint in {} is damaged: {what}; the next start of this node rebuilds it by itself",
             path.display()
         ));
@@ -162,7 +162,7 @@ pub struct Checkpoints {
 }
 
 /// State from which a start continues.
-pub struct LoadedState {
+pub struct LoadedCheckpoint {
     pub kv: Kv,
     /// `None` before the first checkpoint.
     pub point: Option<AppliedPoint>,
@@ -174,7 +174,7 @@ impl Checkpoints {
     ///
     /// # Errors
     /// `Fatal` when the disk fails.
-    pub fn open(dir: &Path, snapshots: &Snapshots) -> Result<(Self, LoadedState)> {
+    pub fn open(dir: &Path, snapshots: &Snapshots) -> Result<(Self, LoadedCheckpoint)> {
         Self::open_with_timeouts(dir, snapshots, SledTimeouts::default())
     }
 
@@ -183,12 +183,12 @@ impl Checkpoints {
         dir: &Path,
         snapshots: &Snapshots,
         timeouts: SledTimeouts,
-    ) -> Result<(Self, LoadedState)> {
+    ) -> Result<(Self, LoadedCheckpoint)> {
         let health = SledHealth::new();
-        let found = sled_directory::open_or_rebuild(dir, snapshots)?;
+        let found = sled_directory::open_or_rebuild_sled(dir, snapshots)?;
         let stopping = Arc::new(AtomicBool::new(false));
         let reader = found.reader(&health);
-        let kv = Kv::on_checkpoint(reader, found.point.as_ref().map(AppliedPoint::sum).unwrap_or_default());
+        let kv = Kv::backed_by_checkpoint(reader, found.point.as_ref().map(AppliedPoint::sum).unwrap_or_default());
         let point = found.point.clone();
         let (jobs, receiver) = channel();
         let writer = CheckpointWriter::new(found, snapshots.clone(), health.clone(), stopping.clone());
@@ -196,10 +196,10 @@ impl Checkpoints {
             .name("checkpoint".to_owned())
             .spawn(move || writer.run(&receiver))
             .map_err(|e| Error::fatal(format!("cannot start the checkpoint thread: {e}")))?;
-        let watchdog = spawn_watchdog(dir, &health, timeouts)?;
+        let watchdog = spawn_sled_watchdog(dir, &health, timeouts)?;
         let checkpoints =
             Self { jobs: Some(jobs), thread: Some(thread), watchdog: Some(watchdog), health, requested: 0, stopping };
-        Ok((checkpoints, LoadedState { kv, point }))
+        Ok((checkpoints, LoadedCheckpoint { kv, point }))
     }
 
     /// Number of checkpoints that were written since the start.
@@ -225,14 +225,14 @@ impl Checkpoints {
 
     /// Writes a snapshot of the checkpoint that was requested last. The next checkpoint waits until it is complete.
     pub fn snapshot(&self) -> oneshot::Receiver<Result<(PathBuf, AppliedPoint)>> {
-        self.request_job(CheckpointJob::Snapshot)
+        self.send_job_with_response(CheckpointJob::Snapshot)
     }
 
     /// Replaces the state by a received snapshot, which becomes one of the node's own. `Refused` when the file is
     /// damaged or of another point than `expected`; nothing has changed then.
-    pub fn install(&self, file: &Path, expected: Option<LogId>) -> oneshot::Receiver<Result<LoadedState>> {
+    pub fn install(&self, file: &Path, expected: Option<LogId>) -> oneshot::Receiver<Result<LoadedCheckpoint>> {
         let (file, expected) = (file.to_path_buf(), expected.as_ref().map(WireLogId::from));
-        self.request_job(|respond| CheckpointJob::Install { file, expected, respond })
+        self.send_job_with_response(|respond| CheckpointJob::Install { file, expected, respond })
     }
 
     /// Drops the view that an installation has replaced, and deletes its directory. The old pairs can be read until
@@ -241,7 +241,7 @@ impl Checkpoints {
         self.send_job(CheckpointJob::Retire(Box::new(before)));
     }
 
-    fn request_job<T>(
+    fn send_job_with_response<T>(
         &self,
         job: impl FnOnce(oneshot::Sender<Result<T>>) -> CheckpointJob,
     ) -> oneshot::Receiver<Result<T>> {
@@ -287,12 +287,16 @@ impl Checkpoints {
     }
 }
 
-fn spawn_watchdog(dir: &Path, health: &SledHealth, timeouts: SledTimeouts) -> Result<(Sender<()>, JoinHandle<()>)> {
+fn spawn_sled_watchdog(
+    dir: &Path,
+    health: &SledHealth,
+    timeouts: SledTimeouts,
+) -> Result<(Sender<()>, JoinHandle<()>)> {
     let (open, closed) = channel();
     let (dir, health) = (dir.to_path_buf(), health.clone());
     let thread = std::thread::Builder::new()
         .name("checkpoint watch".to_owned())
-        .spawn(move || watchdog::run_watchdog(&dir, &health, timeouts, &closed))
+        .spawn(move || watchdog::run_sled_watchdog(&dir, &health, timeouts, &closed))
         .map_err(|e| Error::fatal(format!("cannot start the thread that watches checkpoints: {e}")))?;
     Ok((open, thread))
 }

@@ -27,14 +27,14 @@ pub fn write_atomically(path: &Path, bytes: &[u8]) -> Result<()> {
         file.sync_all()?;
         fs::rename(&temp_path, path)
     };
-    write().map_err(|e| io_error("write", path, &e))?;
-    sync_parent(path)
+    write().map_err(|e| fatal_io_error("write", path, &e))?;
+    sync_parent_dir(path)
 }
 
 /// Makes a creation, renaming or removal in the folder of `path` survive a power cut.
-pub fn sync_parent(path: &Path) -> Result<()> {
+pub fn sync_parent_dir(path: &Path) -> Result<()> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    File::open(parent).and_then(|folder| folder.sync_all()).map_err(|e| io_error("sync", parent, &e))
+    File::open(parent).and_then(|folder| folder.sync_all()).map_err(|e| fatal_io_error("sync", parent, &e))
 }
 
 /// Retries `open` while another process holds the file's lock. That may happen briefly: a process that is being started
@@ -53,7 +53,7 @@ pub fn retry_while_locked<T>(timeout: Duration, open: impl Fn() -> io::Result<T>
 }
 
 /// Converts an I/O error into a fatal error of the node that names the path.
-pub fn io_error(what: &str, path: &Path, error: &io::Error) -> Error {
+pub fn fatal_io_error(what: &str, path: &Path, error: &io::Error) -> Error {
     Error::fatal(format!("cannot {what} {}: {error}", path.display()))
 }
 

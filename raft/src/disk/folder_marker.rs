@@ -38,7 +38,7 @@ use crate::{
 };
 
 /// Number of nodes that are remembered for one folder. Each one but the newest is a disk that was lost.
-const MARKER_NODES_MAX: usize = 8;
+const FOLDER_MARKER_NODES_MAX: usize = 8;
 /// Incarnation that fences a node which was given up.
 const FENCED_INCARNATION: u64 = u64::MAX;
 /// Interval at which a running node updates its marker. A copy of the folder that lags by less is not recognised.
@@ -46,16 +46,16 @@ const MARKER_UPDATE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Progress of one node, as far as its folder has synced it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct FolderProgress {
+struct MarkerNodeProgress {
     node: NodeId,
     incarnation: u64,
     applied: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct MarkerContents {
+struct FolderMarkerContents {
     cluster: ClusterId,
-    nodes: Vec<FolderProgress>,
+    nodes: Vec<MarkerNodeProgress>,
 }
 
 /// The marker of one data folder. The process that holds the folder's lock also owns the marker.
@@ -63,7 +63,7 @@ struct MarkerContents {
 pub struct FolderMarker {
     path: PathBuf,
     /// Contents of the file. Locked while it is written.
-    contents: Mutex<Option<MarkerContents>>,
+    contents: Mutex<Option<FolderMarkerContents>>,
 }
 
 impl FolderMarker {
@@ -71,11 +71,12 @@ impl FolderMarker {
     pub fn open(dir: &Path) -> Result<Self> {
         let path = path(dir);
         match fs::read(&path) {
-            Ok(bytes) => {
-                Ok(Self { path, contents: Mutex::new(Some(MarkerContents::parse(&String::from_utf8_lossy(&bytes)))) })
-            }
+            Ok(bytes) => Ok(Self {
+                path,
+                contents: Mutex::new(Some(FolderMarkerContents::parse(&String::from_utf8_lossy(&bytes)))),
+            }),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(Self { path, contents: Mutex::new(None) }),
-            Err(e) => Err(disk::io_error("read", &path, &e)),
+            Err(e) => Err(disk::fatal_io_error("read", &path, &e)),
         }
     }
 
@@ -93,7 +94,7 @@ impl FolderMarker {
         if held.as_ref().is_some_and(|text| text.cluster == cluster) {
             return Ok(());
         }
-        self.write(&mut held, MarkerContents { cluster: cluster.to_owned(), nodes: Vec::new() })
+        self.write(&mut held, FolderMarkerContents { cluster: cluster.to_owned(), nodes: Vec::new() })
     }
 
     /// Records that the folder continues with a new node in another cluster, and fences all earlier nodes.
@@ -103,15 +104,15 @@ impl FolderMarker {
             return Ok(());
         }
         let known = held.as_ref().map(|text| text.nodes.clone()).unwrap_or_default();
-        let fenced = |node| FolderProgress { node, incarnation: FENCED_INCARNATION, applied: 0 };
-        let mut nodes: Vec<FolderProgress> =
+        let fenced = |node| MarkerNodeProgress { node, incarnation: FENCED_INCARNATION, applied: 0 };
+        let mut nodes: Vec<MarkerNodeProgress> =
             known.iter().map(|progress| progress.node).filter(|node| Some(*node) != old).map(fenced).collect();
         nodes.extend(old.map(fenced));
-        self.write(&mut held, MarkerContents { cluster: cluster.to_owned(), nodes })
+        self.write(&mut held, FolderMarkerContents { cluster: cluster.to_owned(), nodes })
     }
 
     /// Records the start of an incarnation. The folder must have synced it.
-    pub fn record_start(&self, node: NodeId, incarnation: u64) -> Result<()> {
+    pub fn record_incarnation_start(&self, node: NodeId, incarnation: u64) -> Result<()> {
         self.update_node(node, |progress| progress.incarnation = progress.incarnation.max(incarnation))
     }
 
@@ -121,7 +122,12 @@ impl FolderMarker {
     }
 
     /// Records the applied index periodically. Never returns.
-    pub(crate) async fn track_applied(self: Arc<Self>, node: NodeId, applied: watch::Receiver<u64>, log: Log) {
+    pub(crate) async fn run_applied_index_updates(
+        self: Arc<Self>,
+        node: NodeId,
+        applied: watch::Receiver<u64>,
+        log: Log,
+    ) {
         let mut failed = false;
         loop {
             sleep(MARKER_UPDATE_INTERVAL).await;
@@ -184,13 +190,13 @@ impl FolderMarker {
         ))
     }
 
-    fn progress_of(&self, node: NodeId) -> FolderProgress {
+    fn progress_of(&self, node: NodeId) -> MarkerNodeProgress {
         self.contents.lock().as_ref().map(|text| text.progress_of(node)).unwrap_or_default()
     }
 
     /// Updates the line of a node. Nothing is recorded before there is a cluster, because nothing relies on the folder
     /// yet.
-    fn update_node(&self, node: NodeId, change: impl FnOnce(&mut FolderProgress)) -> Result<()> {
+    fn update_node(&self, node: NodeId, change: impl FnOnce(&mut MarkerNodeProgress)) -> Result<()> {
         let mut held = self.contents.lock();
         let Some(mut text) = held.clone() else { return Ok(()) };
         let before = text.progress_of(node);
@@ -201,11 +207,11 @@ impl FolderMarker {
         }
         text.nodes.retain(|other| other.node != node);
         text.nodes.push(progress);
-        text.nodes.drain(..text.nodes.len().saturating_sub(MARKER_NODES_MAX));
+        text.nodes.drain(..text.nodes.len().saturating_sub(FOLDER_MARKER_NODES_MAX));
         self.write(&mut held, text)
     }
 
-    fn write(&self, held: &mut Option<MarkerContents>, text: MarkerContents) -> Result<()> {
+    fn write(&self, held: &mut Option<FolderMarkerContents>, text: FolderMarkerContents) -> Result<()> {
         disk::write_atomically(&self.path, text.to_string().as_bytes())?;
         *held = Some(text);
         Ok(())
@@ -214,7 +220,7 @@ impl FolderMarker {
 
 /// Refuses a data folder beside which no marker can be created. The check comes first, because a node that failed later
 /// would have joined a cluster already.
-pub(crate) fn check_marker_writable(dir: &Path) -> Result<()> {
+pub(crate) fn check_folder_marker_writable(dir: &Path) -> Result<()> {
     let marker = path(dir);
     if marker.exists() {
         return Ok(());
@@ -252,23 +258,23 @@ pub fn path(dir: &Path) -> PathBuf {
     dir.with_file_name(name)
 }
 
-impl MarkerContents {
+impl FolderMarkerContents {
     fn parse(text: &str) -> Self {
         let mut lines = text.lines();
         let cluster = lines.next().unwrap_or_default().trim().to_owned();
-        Self { cluster, nodes: lines.filter_map(FolderProgress::parse).collect() }
+        Self { cluster, nodes: lines.filter_map(MarkerNodeProgress::parse).collect() }
     }
 
-    fn progress_of(&self, node: NodeId) -> FolderProgress {
+    fn progress_of(&self, node: NodeId) -> MarkerNodeProgress {
         self.nodes
             .iter()
             .find(|progress| progress.node == node)
             .copied()
-            .unwrap_or(FolderProgress { node, ..FolderProgress::default() })
+            .unwrap_or(MarkerNodeProgress { node, ..MarkerNodeProgress::default() })
     }
 }
 
-impl FolderProgress {
+impl MarkerNodeProgress {
     fn parse(line: &str) -> Option<Self> {
         let mut words = line.split_whitespace();
         let mut after = |word: &str| words.next().filter(|found| *found == word).and_then(|_| words.next());
@@ -278,10 +284,10 @@ impl FolderProgress {
     }
 }
 
-impl fmt::Display for MarkerContents {
+impl fmt::Display for FolderMarkerContents {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", self.cluster)?;
-        let line = |progress: &FolderProgress| (progress.node, progress.incarnation, progress.applied);
+        let line = |progress: &MarkerNodeProgress| (progress.node, progress.incarnation, progress.applied);
         self.nodes.iter().map(line).try_for_each(|(node, incarnation, applied)| {
             writeln!(f, "node {node:016x} incarnation {incarnation} applied {applied}")
         })
@@ -297,18 +303,18 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("n1");
         let marker = FolderMarker::open(&dir).unwrap();
-        marker.record_start(7, 1).unwrap();
+        marker.record_incarnation_start(7, 1).unwrap();
         assert_eq!((marker.cluster(), marker.path().exists()), (None, false), "nothing relies on it yet");
         marker.set_cluster("abc").unwrap();
-        marker.record_start(7, 3).unwrap();
-        marker.record_start(7, 2).unwrap();
+        marker.record_incarnation_start(7, 3).unwrap();
+        marker.record_incarnation_start(7, 2).unwrap();
         marker.record_applied(7, 40).unwrap();
         marker.record_applied(7, 30).unwrap();
-        marker.record_start(8, 1).unwrap();
+        marker.record_incarnation_start(8, 1).unwrap();
         let marker = FolderMarker::open(&dir).unwrap();
         marker.set_cluster("abc").unwrap();
-        assert_eq!(marker.progress_of(7), FolderProgress { node: 7, incarnation: 3, applied: 40 });
-        assert_eq!(marker.progress_of(8), FolderProgress { node: 8, incarnation: 1, applied: 0 });
+        assert_eq!(marker.progress_of(7), MarkerNodeProgress { node: 7, incarnation: 3, applied: 40 });
+        assert_eq!(marker.progress_of(8), MarkerNodeProgress { node: 8, incarnation: 1, applied: 0 });
         assert!(marker.check_incarnation(&dir, 7, 3).is_ok() && marker.check_incarnation(&dir, 7, 4).is_ok());
         assert!(marker.check_applied(&dir, 7, 40).is_ok() && marker.check_applied(&dir, 9, 0).is_ok());
         let why = marker.check_incarnation(&dir, 7, 2).unwrap_err().to_string();
@@ -327,18 +333,18 @@ mod tests {
         fs::write(path(&dir), "abc\ndisk 9\nnode 0000000000000007 incarnation 2 applied 3 mood 4\n").unwrap();
         assert_eq!(
             FolderMarker::open(&dir).unwrap().progress_of(7),
-            FolderProgress { node: 7, incarnation: 2, applied: 3 }
+            MarkerNodeProgress { node: 7, incarnation: 2, applied: 3 }
         );
     }
 
     #[test]
-    fn only_the_newest_nodes_are_kept() {
+    fn the_folder_marker_keeps_only_the_newest_nodes() {
         let temp = tempfile::tempdir().unwrap();
         let marker = FolderMarker::open(&temp.path().join("n1")).unwrap();
         marker.set_cluster("abc").unwrap();
-        (1..=20).for_each(|node| marker.record_start(node, 1).unwrap());
+        (1..=20).for_each(|node| marker.record_incarnation_start(node, 1).unwrap());
         let marker = FolderMarker::open(&temp.path().join("n1")).unwrap();
-        assert_eq!(marker.contents.lock().as_ref().unwrap().nodes.len(), MARKER_NODES_MAX);
+        assert_eq!(marker.contents.lock().as_ref().unwrap().nodes.len(), FOLDER_MARKER_NODES_MAX);
         assert_eq!(marker.progress_of(20).incarnation, 1);
     }
 }

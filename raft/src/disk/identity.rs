@@ -9,7 +9,7 @@
 //!   next to a marker is recognised as lost or not mounted, and forms no new cluster. An old copy that was put back is
 //!   recognised too, and refused.
 
-pub(crate) mod folder;
+pub(crate) mod data_folder;
 #[cfg(test)]
 mod tests;
 
@@ -21,7 +21,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use self::folder::{DataFolder, discard_unfinished_successor};
+use self::data_folder::{DataFolder, discard_unfinished_successor};
 use super::folder_marker::{self, FolderMarker};
 use crate::{
     codec::{self, EnvelopeKind},
@@ -36,8 +36,8 @@ pub use crate::aliases::disk_identity::*;
 /// Name of the file in the data folder.
 pub const IDENTITY_FILE: &str = "identity";
 
-/// Name of an empty file in the data folder: see [`Identity::has_served`]. Versions before 0.2 ignore it.
-const SERVED_MARKER_FILE: &str = "identity.served";
+/// Name of an empty file in the data folder: see [`Identity::has_served_clients`]. Versions before 0.2 ignore it.
+const SERVED_CLIENTS_MARKER_FILE: &str = "identity.served";
 
 /// Id of a cluster: 16 random lower-case base-32 characters.
 pub type ClusterId = String;
@@ -102,7 +102,7 @@ impl Identity {
             Some(bytes) => {
                 codec::decode(EnvelopeKind::Identity, &bytes).map_err(|e| damaged_identity_error(dir, &e))?
             }
-            None => StoredIdentity { node: random_id()?, incarnation: 0, belongs: ClusterBinding::Nowhere },
+            None => StoredIdentity { node: random_node_id()?, incarnation: 0, belongs: ClusterBinding::Nowhere },
         };
         // Decided by the contents and not by whether the folder is new, so that the second start still knows that the
         // folder was lost.
@@ -113,7 +113,7 @@ impl Identity {
         let mut identity = Self { folder, stored: stored.clone(), process, lost };
         match &stored.belongs {
             ClusterBinding::Settled { cluster, .. } => identity.folder.marker.set_cluster(cluster)?,
-            _ if new => identity.store(stored)?,
+            _ if new => identity.write_to_disk(stored)?,
             _ => {}
         }
         Ok(identity)
@@ -137,7 +137,7 @@ impl Identity {
         &self.folder.path
     }
 
-    pub fn binding(&self) -> &ClusterBinding {
+    pub fn cluster_binding(&self) -> &ClusterBinding {
         &self.stored.belongs
     }
 
@@ -150,13 +150,13 @@ impl Identity {
     }
 
     /// True if this node has served clients while `--join` named other nodes and none of them refused it.
-    pub(crate) fn has_served(&self) -> bool {
-        self.dir().join(SERVED_MARKER_FILE).exists()
+    pub(crate) fn has_served_clients(&self) -> bool {
+        self.dir().join(SERVED_CLIENTS_MARKER_FILE).exists()
     }
 
-    /// Records for later starts that this node has served: see [`Identity::has_served`].
-    pub(crate) fn set_served(&self) -> Result<()> {
-        disk::write_atomically(&self.dir().join(SERVED_MARKER_FILE), b"")
+    /// Records for later starts that this node has served: see [`Identity::has_served_clients`].
+    pub(crate) fn mark_served_clients(&self) -> Result<()> {
+        disk::write_atomically(&self.dir().join(SERVED_CLIENTS_MARKER_FILE), b"")
     }
 
     pub fn is_settled(&self) -> bool {
@@ -169,7 +169,7 @@ impl Identity {
     }
 
     /// Refuses to form a new cluster if the folder was lost. It may still join one.
-    pub fn check_may_form(&self) -> Result<()> {
+    pub fn check_may_form_cluster(&self) -> Result<()> {
         self.lost().map_or(Ok(()), |why| {
             Err(Error::refused(format!(
                 "{why}, or join that cluster as a new node (--join), or delete the marker file to really start anew"
@@ -195,9 +195,9 @@ impl Identity {
         let mut next = self.stored.clone();
         next.incarnation = next.incarnation.max(known) + 1;
         let incarnation = next.incarnation;
-        self.store(next)?;
+        self.write_to_disk(next)?;
         if self.is_settled()
-            && let Err(e) = self.folder.marker.record_start(self.stored.node, incarnation)
+            && let Err(e) = self.folder.marker.record_incarnation_start(self.stored.node, incarnation)
         {
             folder_marker::warn_marker_not_updated(&e);
         }
@@ -214,7 +214,7 @@ impl Identity {
     ///
     /// # Errors
     /// `Refused` when the folder has settled in another cluster: that never changes.
-    pub fn set_binding(&mut self, belongs: ClusterBinding) -> Result<()> {
+    pub fn set_cluster_binding(&mut self, belongs: ClusterBinding) -> Result<()> {
         if let (ClusterBinding::Settled { cluster: old, .. }, new) = (&self.stored.belongs, &belongs)
             && !matches!(new, ClusterBinding::Settled { cluster, .. } if cluster == old)
         {
@@ -225,7 +225,7 @@ impl Identity {
             // allow a second cluster.
             self.folder.marker.set_cluster(cluster)?;
         }
-        self.store(StoredIdentity { belongs, ..self.stored.clone() })?;
+        self.write_to_disk(StoredIdentity { belongs, ..self.stored.clone() })?;
         self.lost = None;
         Ok(())
     }
@@ -234,13 +234,13 @@ impl Identity {
     /// cluster, but not form one.
     pub(crate) fn forget_cluster(&mut self) -> Result<()> {
         let lost = self.cluster().cloned();
-        self.store(StoredIdentity { belongs: ClusterBinding::Nowhere, ..self.stored.clone() })?;
+        self.write_to_disk(StoredIdentity { belongs: ClusterBinding::Nowhere, ..self.stored.clone() })?;
         self.lost = lost;
         Ok(())
     }
 
-    fn store(&mut self, stored: StoredIdentity) -> Result<()> {
-        let bytes = codec::encode(EnvelopeKind::Identity, &stored)?;
+    fn write_to_disk(&mut self, stored: StoredIdentity) -> Result<()> {
+        let bytes = codec::encode_with_envelope(EnvelopeKind::Identity, &stored)?;
         disk::write_atomically(&self.folder.path.join(IDENTITY_FILE), &bytes)?;
         self.stored = stored;
         Ok(())
@@ -251,7 +251,7 @@ impl StoredIdentity {
     /// The identity of a new node that is in this cluster from the beginning.
     pub fn new_in_cluster(cluster: ClusterId) -> Result<Self> {
         Ok(Self {
-            node: random_id()?,
+            node: random_node_id()?,
             incarnation: 0,
             belongs: ClusterBinding::Settled { cluster, founding: Vec::new() },
         })
@@ -266,7 +266,7 @@ pub fn new_cluster_id() -> Result<ClusterId> {
     Ok(random.iter().map(|byte| char::from(BASE32_ALPHABET[usize::from(byte % 32)])).collect())
 }
 
-fn random_id() -> Result<NodeId> {
+fn random_node_id() -> Result<NodeId> {
     getrandom::u64().map_err(Error::fatal)
 }
 

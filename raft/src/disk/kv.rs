@@ -14,7 +14,7 @@
 //!   were taken. Equal contents have equal hashes.
 
 mod cache;
-mod scan;
+mod merged_scan;
 
 use std::{
     cell::RefCell,
@@ -26,8 +26,8 @@ use std::{
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
-use cache::RowCache;
-pub use scan::{KeyRange, Scan};
+use cache::CheckpointRowCache;
+pub use merged_scan::{KeyRange, Scan};
 
 use super::checkpoint::{CheckpointReader, SledBytes};
 
@@ -35,7 +35,7 @@ use super::checkpoint::{CheckpointReader, SledBytes};
 pub use crate::aliases::disk_kv::*;
 
 /// Approximate memory overhead of one change, in addition to its bytes.
-const CHANGE_OVERHEAD_BYTES: usize = 128;
+const KV_CHANGE_OVERHEAD_BYTES: usize = 128;
 
 /// A key. Most keys are short enough to be stored inline. The cost of a search is mostly memory access, and comparing
 /// an inline key needs none beyond the map's own.
@@ -75,13 +75,13 @@ impl Overlay {
         let (key_length, now) = (key.len(), length(&value));
         match self.map.insert(key, value) {
             Some(old) => self.bytes = self.bytes + now - length(&old),
-            None => self.bytes += key_length + now + CHANGE_OVERHEAD_BYTES,
+            None => self.bytes += key_length + now + KV_CHANGE_OVERHEAD_BYTES,
         }
     }
 
     fn remove(&mut self, key: &[u8]) {
         if let Some(old) = self.map.remove(key) {
-            self.bytes -= key.len() + old.map_or(0, |value| value.len()) + CHANGE_OVERHEAD_BYTES;
+            self.bytes -= key.len() + old.map_or(0, |value| value.len()) + KV_CHANGE_OVERHEAD_BYTES;
         }
     }
 
@@ -89,7 +89,11 @@ impl Overlay {
         self.map.iter().map(|(key, value)| (&**key, value.as_deref()))
     }
 
-    fn rows<'a>(&'a self, range: KeyRange<'_>, back: bool) -> Box<dyn Iterator<Item = scan::LayerRow<'a>> + 'a> {
+    fn rows<'a>(
+        &'a self,
+        range: KeyRange<'_>,
+        back: bool,
+    ) -> Box<dyn Iterator<Item = merged_scan::KvLayerRow<'a>> + 'a> {
         let rows = self.map.range::<[u8], _>(range);
         let rows = rows.map(|(key, value)| (KvBytes::Memory(key), value.as_deref().map(KvBytes::Memory)));
         if back { Box::new(rows.rev()) } else { Box::new(rows) }
@@ -104,11 +108,11 @@ pub struct Kv {
     frozen: VecDeque<Arc<Overlay>>,
     checkpoint: Option<CheckpointReader>,
     /// Cache of the checkpoint's pairs. A `RefCell` is enough, because all readers hold the lock of the state.
-    cache: RefCell<RowCache>,
+    cache: RefCell<CheckpointRowCache>,
     sum: KvChecksum,
 }
 
-/// A value that changed since the last checkpoint began. See [`Kv::changed_value`].
+/// A value that changed since the last checkpoint began. See [`Kv::value_in_overlays`].
 pub struct ChangedValue<'a> {
     key: &'a [u8],
     value: &'a mut ValueBytes,
@@ -142,24 +146,24 @@ pub struct KvChecksum {
 impl KvChecksum {
     pub fn add(&mut self, key: &[u8], value: &[u8]) {
         self.pairs += 1;
-        self.hash = self.hash.wrapping_add(pair_hash(key, value));
+        self.hash = self.hash.wrapping_add(hash_key_value_pair(key, value));
     }
 
     pub fn remove(&mut self, key: &[u8], value: &[u8]) {
         // A damaged checkpoint may hold fewer pairs than were counted. The hash reveals that.
         self.pairs = self.pairs.wrapping_sub(1);
-        self.hash = self.hash.wrapping_sub(pair_hash(key, value));
+        self.hash = self.hash.wrapping_sub(hash_key_value_pair(key, value));
     }
 }
 
 impl Kv {
     /// A view of a checkpoint whose pairs have this sum.
-    pub fn on_checkpoint(checkpoint: CheckpointReader, sum: KvChecksum) -> Self {
+    pub fn backed_by_checkpoint(checkpoint: CheckpointReader, sum: KvChecksum) -> Self {
         Self { checkpoint: Some(checkpoint), sum, ..Self::default() }
     }
 
     pub fn get(&self, key: &[u8]) -> Option<KvBytes<'_>> {
-        for layer in self.layers() {
+        for layer in self.overlays_newest_first() {
             if let Some(known) = layer.map.get(key) {
                 return known.as_deref().map(KvBytes::Memory);
             }
@@ -182,7 +186,7 @@ impl Kv {
 
     pub fn put(&mut self, key: KeyBytes, value: ValueBytes) {
         // This one search is enough for pairs that change often.
-        if let Some(row) = self.changed_value(&key) {
+        if let Some(row) = self.value_in_overlays(&key) {
             return row.replace(&value);
         }
         let mut sum = self.sum;
@@ -208,7 +212,7 @@ impl Kv {
     }
 
     /// The value of a key that changed since the last checkpoint began. One search is enough to read and replace it.
-    pub fn changed_value<'a>(&'a mut self, key: &'a [u8]) -> Option<ChangedValue<'a>> {
+    pub fn value_in_overlays<'a>(&'a mut self, key: &'a [u8]) -> Option<ChangedValue<'a>> {
         let Overlay { map, bytes } = &mut self.overlay;
         let value = map.get_mut(key)?.as_mut()?;
         Some(ChangedValue { key, value, bytes, sum: &mut self.sum })
@@ -235,7 +239,7 @@ impl Kv {
 
     /// Like [`Kv::scan`], beginning at `from`, which must not lie before the prefix.
     pub fn scan_from(&self, prefix: &[u8], from: Bound<&[u8]>) -> Scan<'_> {
-        let end = scan::prefix_end(prefix);
+        let end = merged_scan::prefix_upper_bound(prefix);
         self.scan_layers((from, end.as_deref().map_or(Bound::Unbounded, Bound::Excluded)), false)
     }
 
@@ -254,7 +258,7 @@ impl Kv {
 
     /// Memory that changes take until a checkpoint holds them, roughly.
     pub fn changed_bytes(&self) -> usize {
-        self.layers().map(|layer| layer.bytes).sum()
+        self.overlays_newest_first().map(|layer| layer.bytes).sum()
     }
 
     /// Number of keys that the next checkpoint would write.
@@ -262,7 +266,7 @@ impl Kv {
         self.overlay.map.len()
     }
 
-    /// Freezes and returns the changes since the last call, for a checkpoint. Reads see them until [`Kv::pop_frozen`].
+    /// Freezes and returns the changes since the last call, for a checkpoint. Reads see them until [`Kv::pop_frozen_overlay`].
     pub fn freeze(&mut self) -> Arc<Overlay> {
         let frozen = Arc::new(std::mem::take(&mut self.overlay));
         self.frozen.push_back(frozen.clone());
@@ -271,7 +275,7 @@ impl Kv {
 
     /// Removes the oldest frozen changes, because the checkpoint has them now. They are returned so that the caller can
     /// drop them off the critical path.
-    pub fn pop_frozen(&mut self) -> Option<Arc<Overlay>> {
+    pub fn pop_frozen_overlay(&mut self) -> Option<Arc<Overlay>> {
         self.frozen.pop_front()
     }
 
@@ -285,14 +289,14 @@ impl Kv {
     }
 
     /// All changes in memory, newest first.
-    fn layers(&self) -> impl Iterator<Item = &Overlay> {
+    fn overlays_newest_first(&self) -> impl Iterator<Item = &Overlay> {
         std::iter::once(&self.overlay).chain(self.frozen.iter().rev().map(Arc::as_ref))
     }
 
     fn scan_layers(&self, range: KeyRange<'_>, back: bool) -> Scan<'_> {
         let mut scan = Scan::new(back);
-        if !scan::is_empty_range(range) {
-            self.layers().for_each(|layer| scan.add_layer(layer.rows(range, back)));
+        if !merged_scan::is_empty_range(range) {
+            self.overlays_newest_first().for_each(|layer| scan.add_layer(layer.rows(range, back)));
             if let Some(checkpoint) = &self.checkpoint {
                 let rows = checkpoint.rows(range, back);
                 scan.add_layer(rows.map(|(key, value)| (KvBytes::Checkpoint(key), Some(KvBytes::Checkpoint(value)))));
@@ -304,7 +308,7 @@ impl Kv {
 
 /// Hashes a pair, with the key as the seed for the hash of the value. If both were hashed separately, swapping two
 /// values would not change the sum.
-fn pair_hash(key: &[u8], value: &[u8]) -> u128 {
+fn hash_key_value_pair(key: &[u8], value: &[u8]) -> u128 {
     xxh3_128_with_seed(value, xxh3_64(key))
 }
 
@@ -312,26 +316,26 @@ fn pair_hash(key: &[u8], value: &[u8]) -> u128 {
 mod tests {
     use super::*;
 
-    fn scanned_pairs(scan: Scan<'_>) -> Vec<(String, String)> {
+    fn scan_to_text_pairs(scan: Scan<'_>) -> Vec<(String, String)> {
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
         scan.map(|(key, value)| (text(&key), text(&value))).collect()
     }
 
-    fn scanned_keys(scan: Scan<'_>) -> Vec<String> {
-        scanned_pairs(scan).into_iter().map(|(key, _)| key).collect()
+    fn scan_to_text_keys(scan: Scan<'_>) -> Vec<String> {
+        scan_to_text_pairs(scan).into_iter().map(|(key, _)| key).collect()
     }
 
-    fn put_text(kv: &mut Kv, key: &str, value: &str) {
+    fn put_text_pair(kv: &mut Kv, key: &str, value: &str) {
         kv.put(key.as_bytes().into(), value.as_bytes().into());
     }
 
     #[test]
-    fn the_hash_depends_on_contents_alone() {
+    fn the_kv_hash_depends_on_contents_alone() {
         let mut a = Kv::default();
-        put_text(&mut a, "x", "1");
-        put_text(&mut a, "y", "2");
-        put_text(&mut a, "x", "3");
-        put_text(&mut a, "z", "4");
+        put_text_pair(&mut a, "x", "1");
+        put_text_pair(&mut a, "y", "2");
+        put_text_pair(&mut a, "x", "3");
+        put_text_pair(&mut a, "z", "4");
         assert!(a.delete(b"z"));
         let b = Kv::load([(b"y".to_vec(), b"2".to_vec()), (b"x".to_vec(), b"3".to_vec())]);
         assert_eq!(a.sum(), b.sum());
@@ -342,10 +346,14 @@ mod tests {
     #[test]
     fn a_scan_stays_inside_its_prefix() {
         let kv = Kv::load(["a", "ab", "abc", "b"].map(|k| (k.as_bytes().to_vec(), vec![])));
-        assert_eq!(scanned_keys(kv.scan(b"ab")), ["ab", "abc"]);
-        assert_eq!(scanned_keys(kv.scan_from(b"a", Bound::Excluded(b"ab"))), ["abc"]);
-        assert_eq!(scanned_keys(kv.scan_back(b"a", b"abc")), ["ab", "a"]);
-        assert_eq!(scanned_keys(kv.scan_from(b"a", Bound::Included(b"b"))), [""; 0], "a start after the whole prefix");
+        assert_eq!(scan_to_text_keys(kv.scan(b"ab")), ["ab", "abc"]);
+        assert_eq!(scan_to_text_keys(kv.scan_from(b"a", Bound::Excluded(b"ab"))), ["abc"]);
+        assert_eq!(scan_to_text_keys(kv.scan_back(b"a", b"abc")), ["ab", "a"]);
+        assert_eq!(
+            scan_to_text_keys(kv.scan_from(b"a", Bound::Included(b"b"))),
+            [""; 0],
+            "a start after the whole prefix"
+        );
         let high = Kv::load([(vec![0xff, 0xff], vec![]), (vec![0xff], vec![]), (vec![0xfe], vec![])]);
         assert_eq!(high.scan(&[0xff]).count(), 2, "a prefix that has nothing behind it");
     }
@@ -354,17 +362,17 @@ mod tests {
     fn a_read_sees_the_newest_layer_that_knows_the_key() {
         let mut kv = Kv::load(["a", "b", "c", "d"].map(|k| (k.as_bytes().to_vec(), b"old".to_vec())));
         kv.freeze();
-        put_text(&mut kv, "b", "frozen");
+        put_text_pair(&mut kv, "b", "frozen");
         assert!(kv.delete(b"c"));
         kv.freeze();
-        put_text(&mut kv, "bb", "new");
-        put_text(&mut kv, "c", "again");
+        put_text_pair(&mut kv, "bb", "new");
+        put_text_pair(&mut kv, "c", "again");
         assert!(kv.delete(b"d") && !kv.delete(b"d"));
         let expected = [("a", "old"), ("b", "frozen"), ("bb", "new"), ("c", "again")];
         let expected = expected.map(|(key, value)| (key.to_owned(), value.to_owned()));
-        assert_eq!(scanned_pairs(kv.iter()), expected);
-        assert!(scanned_pairs(kv.scan_back(b"", b"z")).iter().rev().eq(&expected));
-        assert_eq!(scanned_keys(kv.scan_from(b"b", Bound::Excluded(b"b"))), ["bb"]);
+        assert_eq!(scan_to_text_pairs(kv.iter()), expected);
+        assert!(scan_to_text_pairs(kv.scan_back(b"", b"z")).iter().rev().eq(&expected));
+        assert_eq!(scan_to_text_keys(kv.scan_from(b"b", Bound::Excluded(b"b"))), ["bb"]);
         assert!(kv.get(b"d").is_none() && kv.get(b"c").is_some_and(|value| *value == *b"again"));
         assert_eq!(kv.sum(), Kv::load(expected.map(|(key, value)| (key.into_bytes(), value.into_bytes()))).sum());
     }
@@ -373,30 +381,30 @@ mod tests {
     fn value_in_the_overlay_is_replaced_in_place() {
         let mut kv = Kv::load([(b"a".to_vec(), b"old".to_vec()), (b"b".to_vec(), b"gone".to_vec())]);
         kv.freeze();
-        assert!(kv.changed_value(b"a").is_none(), "a checkpoint may be writing it");
-        put_text(&mut kv, "a", "new");
-        assert!(kv.delete(b"b") && kv.changed_value(b"b").is_none() && kv.changed_value(b"c").is_none());
+        assert!(kv.value_in_overlays(b"a").is_none(), "a checkpoint may be writing it");
+        put_text_pair(&mut kv, "a", "new");
+        assert!(kv.delete(b"b") && kv.value_in_overlays(b"b").is_none() && kv.value_in_overlays(b"c").is_none());
         for value in ["own", "longer", ""] {
-            let row = kv.changed_value(b"a").expect("it changed lately");
+            let row = kv.value_in_overlays(b"a").expect("it changed lately");
             row.replace(value.as_bytes());
-            assert_eq!(scanned_pairs(kv.iter()), [("a".to_owned(), value.to_owned())]);
+            assert_eq!(scan_to_text_pairs(kv.iter()), [("a".to_owned(), value.to_owned())]);
             assert_eq!(kv.sum(), Kv::load([(b"a".to_vec(), value.as_bytes().to_vec())]).sum());
         }
-        assert_eq!(kv.overlay.bytes, 2 * (1 + CHANGE_OVERHEAD_BYTES));
+        assert_eq!(kv.overlay.bytes, 2 * (1 + KV_CHANGE_OVERHEAD_BYTES));
     }
 
     #[test]
     fn frozen_changes_are_counted_until_they_are_popped() {
         let mut kv = Kv::default();
-        put_text(&mut kv, "key", "value");
+        put_text_pair(&mut kv, "key", "value");
         let bytes = kv.changed_bytes();
-        assert_eq!((bytes, kv.changed_keys()), (3 + 5 + CHANGE_OVERHEAD_BYTES, 1));
-        put_text(&mut kv, "key", "v");
+        assert_eq!((bytes, kv.changed_keys()), (3 + 5 + KV_CHANGE_OVERHEAD_BYTES, 1));
+        put_text_pair(&mut kv, "key", "v");
         assert_eq!(kv.changed_bytes(), bytes - 4);
         kv.freeze();
         assert_eq!((kv.changed_bytes(), kv.changed_keys()), (bytes - 4, 0));
-        assert_eq!(kv.pop_frozen().unwrap().map.len(), 1);
+        assert_eq!(kv.pop_frozen_overlay().unwrap().map.len(), 1);
         assert_eq!(kv.changed_bytes(), 0);
-        assert!(kv.pop_frozen().is_none());
+        assert!(kv.pop_frozen_overlay().is_none());
     }
 }

@@ -34,7 +34,7 @@ use tokio::sync::oneshot;
 
 use self::tail::{LogReadPlan, LogTail};
 use super::wal::{
-    self, JobCallback, QueuePermit, Wal,
+    self, Wal, WalJobCallback, WalQueuePermit,
     record::{WalPosition, WalRecord},
 };
 pub use crate::disk::wal::WalOptions;
@@ -64,10 +64,10 @@ struct LogInner {
 }
 
 /// Replays one record of the file. Entries are decoded, so that one of a later version is refused at the start.
-fn replay_record(tail: &mut LogTail, record: WalRecord<'_>, position: WalPosition) -> Result<()> {
+fn replay_wal_record(tail: &mut LogTail, record: WalRecord<'_>, position: WalPosition) -> Result<()> {
     match record {
         WalRecord::Entry { index, .. } => {
-            decode_entry(&record)?;
+            decode_log_entry(&record)?;
             let too_many = |_| Error::refused("more segments than this version can count");
             tail.add_recovered(index, position, record.bytes()).map_err(too_many)?;
         }
@@ -87,12 +87,12 @@ impl Log {
     /// what to do.
     pub fn open(dir: &Path, options: WalOptions) -> Result<Self> {
         let mut tail = LogTail::new(options.cache_bytes);
-        let wal = Wal::open(dir, options, |record, position| replay_record(&mut tail, record, position))?;
+        let wal = Wal::open(dir, options, |record, position| replay_wal_record(&mut tail, record, position))?;
         let last = tail
             .last_extent()
-            .map(|extent| wal::read_records(dir, &[extent], |record| decode_entry(&record)))
+            .map(|extent| wal::read_wal_records(dir, &[extent], |record| decode_log_entry(&record)))
             .transpose()?;
-        tail.set_last(last.iter().flatten().map(|entry| entry.log_id).next());
+        tail.set_last_log_id(last.iter().flatten().map(|entry| entry.log_id).next());
         Ok(Self(Arc::new(LogInner { dir: dir.to_path_buf(), wal, tail: Arc::new(Mutex::new(tail)) })))
     }
 
@@ -121,55 +121,55 @@ impl Log {
 
     /// Size of the entries after `index`, in bytes.
     pub fn bytes_after(&self, index: u64) -> u64 {
-        self.tail().bytes_after(index)
+        self.lock_tail().bytes_after(index)
     }
 
     /// Size of all entries, in bytes.
     pub fn entry_bytes(&self) -> u64 {
-        self.tail().entry_bytes()
+        self.lock_tail().entry_bytes()
     }
 
     /// Lowest index from which the entries up to `last` have no more than `bytes` together; `last + 1` if there is
     /// none.
-    pub fn first_index_within(&self, last: u64, bytes: u64) -> u64 {
-        self.tail().first_index_within(last, bytes)
+    pub fn first_index_within_bytes(&self, last: u64, bytes: u64) -> u64 {
+        self.lock_tail().first_index_within_bytes(last, bytes)
     }
 
     /// True if the entry at `index` is on the disk, or was there and is purged.
     pub fn is_stored(&self, index: u64) -> bool {
-        self.tail().is_stored(index)
+        self.lock_tail().is_entry_durable(index)
     }
 
     /// Index of the last entry. Purged entries count.
     pub fn last_index(&self) -> Option<u64> {
-        self.tail().last().map(|id| id.index)
+        self.lock_tail().last_log_id().map(|id| id.index)
     }
 
     /// Number of entries in memory, and number of all entries.
     pub fn counts(&self) -> (usize, usize) {
-        self.tail().entry_counts()
+        self.lock_tail().cached_and_total_entries()
     }
 
-    fn tail(&self) -> MutexGuard<'_, LogTail> {
+    fn lock_tail(&self) -> MutexGuard<'_, LogTail> {
         self.0.tail.lock()
     }
 
     /// Reads the entries of `start..end` that the log holds: up to `limit` bytes, but at least one entry.
-    async fn read(&self, start: u64, end: u64, limit: u64) -> io::Result<Vec<LogEntry>> {
+    async fn read_entries(&self, start: u64, end: u64, limit: u64) -> io::Result<Vec<LogEntry>> {
         loop {
-            let LogReadPlan { first, stored, cached } = self.tail().plan_read(start, end, limit);
+            let LogReadPlan { first, stored, cached } = self.lock_tail().plan_read(start, end, limit);
             if stored.is_empty() {
                 return Ok(cached);
             }
             let log = self.clone();
-            let read = move || wal::read_records(&log.0.dir, &stored, |record| decode_entry(&record));
+            let read = move || wal::read_wal_records(&log.0.dir, &stored, |record| decode_log_entry(&record));
             match tokio::task::spawn_blocking(read).await.map_err(io::Error::other)? {
                 Ok(mut entries) => {
                     entries.extend(cached);
                     return Ok(entries);
                 }
                 // The file was purged while it was being read.
-                Err(_) if self.tail().starts_after(first) => {}
+                Err(_) if self.lock_tail().starts_after(first) => {}
                 Err(e) => {
                     self.0.wal.fail(&e);
                     return Err(e.into());
@@ -178,7 +178,7 @@ impl Log {
         }
     }
 
-    async fn reserve_queue(&self, records: &[WalRecord<'static>]) -> Result<QueuePermit> {
+    async fn reserve_write_capacity(&self, records: &[WalRecord<'static>]) -> Result<WalQueuePermit> {
         if let Some(why) = &*self.0.wal.failure().borrow() {
             return Err(Error::fatal(why));
         }
@@ -192,11 +192,11 @@ impl RaftLogReader<TypeConfig> for Log {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (start, end) = half_open_range(&range);
-        self.read(start, end, u64::MAX).await
+        self.read_entries(start, end, u64::MAX).await
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<LogEntry>> {
-        self.read(start, end, READ_BYTES_MAX).await
+        self.read_entries(start, end, READ_BYTES_MAX).await
     }
 
     /// Reads in parts, because apply may read all of the log after a start, and only a part of it may be in memory.
@@ -209,7 +209,7 @@ impl RaftLogReader<TypeConfig> for Log {
         let parts = stream::try_unfold(start, move |start| {
             let log = log.clone();
             async move {
-                let part = log.read(start, end, READ_BYTES_MAX).await?;
+                let part = log.read_entries(start, end, READ_BYTES_MAX).await?;
                 let next = part.last().map(|entry| entry.log_id.index + 1);
                 Ok::<_, io::Error>(next.map(|next| (stream::iter(part.into_iter().map(Ok)), next)))
             }
@@ -218,7 +218,7 @@ impl RaftLogReader<TypeConfig> for Log {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        Ok(self.tail().vote)
+        Ok(self.lock_tail().vote)
     }
 }
 
@@ -226,8 +226,8 @@ impl RaftLogStorage<TypeConfig> for Log {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
-        let tail = self.tail();
-        Ok(LogState { last_purged_log_id: tail.purged, last_log_id: tail.last() })
+        let tail = self.lock_tail();
+        Ok(LogState { last_purged_log_id: tail.purged, last_log_id: tail.last_log_id() })
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -237,13 +237,13 @@ impl RaftLogStorage<TypeConfig> for Log {
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         fail::point("vote-before-save")?;
         let records = vec![WalRecord::Vote(codec::body(&WireVote::from(vote))?.into())];
-        let permit = self.reserve_queue(&records).await?;
+        let permit = self.reserve_write_capacity(&records).await?;
         let (done, synced) = oneshot::channel();
         {
-            let mut tail = self.tail();
+            let mut tail = self.lock_tail();
             tail.vote = Some(*vote);
             // If openraft was shut down meanwhile, nobody waits for this.
-            self.0.wal.submit(records, permit, JobCallback::new(|outcome| drop(done.send(outcome.map(|_| ())))));
+            self.0.wal.submit(records, permit, WalJobCallback::new(|outcome| drop(done.send(outcome.map(|_| ())))));
         }
         synced.await.map_err(io::Error::other)??;
         fail::point("vote-after-save")?;
@@ -253,13 +253,13 @@ impl RaftLogStorage<TypeConfig> for Log {
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let Some(committed) = committed else { return Ok(()) };
         let record = WalRecord::Committed(codec::body(&WireLogId::from(&committed))?.into());
-        self.tail().committed = Some(committed);
-        self.0.wal.hint_committed(committed.index, record).await;
+        self.lock_tail().committed = Some(committed);
+        self.0.wal.queue_commit_point(committed.index, record).await;
         Ok(())
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        Ok(self.tail().committed)
+        Ok(self.lock_tail().committed)
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
@@ -268,19 +268,22 @@ impl RaftLogStorage<TypeConfig> for Log {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<LogEntry> = entries.into_iter().collect();
-        let records = entries.iter().map(encode_entry).collect::<Result<Vec<_>>>()?;
-        let permit = self.reserve_queue(&records).await?;
-        let mut tail = self.tail();
+        let records = entries.iter().map(encode_log_entry).collect::<Result<Vec<_>>>()?;
+        let permit = self.reserve_write_capacity(&records).await?;
+        let mut tail = self.lock_tail();
         let follows = |next: Option<u64>, entry: &LogEntry| {
             let index = entry.log_id.index;
             next.is_none_or(|next| next == index).then_some(Some(index + 1))
         };
         if entries.iter().try_fold(tail.next_index(), follows).is_none() {
-            return Err(io::Error::other(format!("a hole: entries after {:?} that do not follow it", tail.last())));
+            return Err(io::Error::other(format!(
+                "a hole: entries after {:?} that do not follow it",
+                tail.last_log_id()
+            )));
         }
         let queued = tail.append(entries, records.iter().map(WalRecord::bytes));
         let shared_tail = Arc::clone(&self.0.tail);
-        let done = JobCallback::new(move |outcome| {
+        let done = WalJobCallback::new(move |outcome| {
             let outcome = outcome.map(|position| shared_tail.lock().mark_written(queued, position));
             callback.io_completed(outcome);
         });
@@ -291,14 +294,14 @@ impl RaftLogStorage<TypeConfig> for Log {
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let next = last.map_or(0, |id| id.index + 1);
         let records = vec![WalRecord::Truncate { next }];
-        let permit = self.reserve_queue(&records).await?;
-        let mut tail = self.tail();
+        let permit = self.reserve_write_capacity(&records).await?;
+        let mut tail = self.lock_tail();
         if tail.purged.as_ref().is_some_and(|purged| next <= purged.index) {
             return Err(io::Error::other(format!("cannot truncate from {next} on, it is purged to {:?}", tail.purged)));
         }
         if tail.next_index().is_some_and(|end| next < end) {
             tail.truncate(next, last);
-            self.0.wal.submit(records, permit, JobCallback::none());
+            self.0.wal.submit(records, permit, WalJobCallback::none());
         }
         Ok(())
     }
@@ -307,14 +310,14 @@ impl RaftLogStorage<TypeConfig> for Log {
         fail::point("purge")?;
         let first = upto.index + 1;
         let records = vec![WalRecord::Purge { first, body: codec::body(&WireLogId::from(&upto))?.into() }];
-        let permit = self.reserve_queue(&records).await?;
+        let permit = self.reserve_write_capacity(&records).await?;
         // Dropped after the lock is released, because freeing many entries takes a while.
         let _purged = {
-            let mut tail = self.tail();
+            let mut tail = self.lock_tail();
             if tail.purged.as_ref().is_some_and(|purged| upto.index <= purged.index) {
                 return Ok(());
             }
-            self.0.wal.submit(records, permit, JobCallback::none());
+            self.0.wal.submit(records, permit, WalJobCallback::none());
             tail.purge(upto)
         };
         Ok(())
@@ -326,7 +329,7 @@ fn decode_log_id(body: &[u8]) -> Result<LogId> {
 }
 
 /// Refused if the entry is too long to be read back.
-fn encode_entry(entry: &LogEntry) -> Result<WalRecord<'static>> {
+fn encode_log_entry(entry: &LogEntry) -> Result<WalRecord<'static>> {
     let body = codec::body(&WireEntry::from(entry))?;
     if body.len() > codec::ENVELOPE_BODY_BYTES_MAX {
         return Err(Error::refused(format!("entry {} has {} bytes, too many for the log", entry.log_id, body.len())));
@@ -334,8 +337,8 @@ fn encode_entry(entry: &LogEntry) -> Result<WalRecord<'static>> {
     Ok(WalRecord::Entry { index: entry.log_id.index, body: body.into() })
 }
 
-/// The inverse of [`encode_entry`].
-fn decode_entry(record: &WalRecord<'_>) -> Result<LogEntry> {
+/// The inverse of [`encode_log_entry`].
+fn decode_log_entry(record: &WalRecord<'_>) -> Result<LogEntry> {
     let WalRecord::Entry { index, body } = record else {
         return Err(Error::fatal(format!("{record:?} stands where an entry should")));
     };

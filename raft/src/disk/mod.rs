@@ -25,7 +25,7 @@ pub(crate) mod successor_node;
 pub mod wal;
 
 pub(crate) use file_helpers::{
-    DiskCapacity, check_free_space, io_error, retry_while_locked, sync_parent, write_atomically,
+    DiskCapacity, check_free_space, fatal_io_error, retry_while_locked, sync_parent_dir, write_atomically,
 };
 
 #[doc(hidden)]

@@ -12,7 +12,7 @@
 //! before a node uses it. Writer and reader never have more than one part in memory.
 
 mod file;
-mod rows;
+mod row_encoding;
 
 use std::{
     fs,
@@ -20,7 +20,7 @@ use std::{
 };
 
 pub(crate) use self::file::SnapshotWriter;
-pub use self::file::{PairSink, SnapshotReader, verify_snapshot};
+pub use self::file::{KeyValueSink, SnapshotReader, verify_snapshot};
 use self::file::{snapshot_write_error, write_snapshot_file};
 use super::checkpoint::AppliedPoint;
 use crate::{disk, error::Result, fail};
@@ -32,7 +32,7 @@ pub use crate::aliases::disk_snapshot::*;
 /// to that one (see `retention`).
 const SNAPSHOTS_KEPT: usize = 2;
 /// Name under which a damaged file is quarantined.
-const QUARANTINE_FILE: &str = "damaged";
+const SNAPSHOT_QUARANTINE_FILE: &str = "damaged";
 
 /// The folder of a node's snapshots.
 #[derive(Clone, Debug)]
@@ -42,9 +42,9 @@ pub struct Snapshots {
 
 impl Snapshots {
     pub fn open(dir: &Path) -> Result<Self> {
-        fs::create_dir_all(dir).map_err(|e| disk::io_error("create", dir, &e))?;
+        fs::create_dir_all(dir).map_err(|e| disk::fatal_io_error("create", dir, &e))?;
         for cut_short in list_files(dir).filter(|path| path.extension().is_some_and(|e| e == "tmp")) {
-            fs::remove_file(&cut_short).map_err(|e| disk::io_error("remove", &cut_short, &e))?;
+            fs::remove_file(&cut_short).map_err(|e| disk::fatal_io_error("remove", &cut_short, &e))?;
         }
         Ok(Self { dir: dir.to_path_buf() })
     }
@@ -64,7 +64,7 @@ impl Snapshots {
         pairs: impl Iterator<Item = Result<(B, B)>>,
         point: &AppliedPoint,
     ) -> Result<PathBuf> {
-        self.write_with(point, |file| {
+        self.write_from_callback(point, |file| {
             for pair in pairs {
                 let (key, value) = pair?;
                 file.push(key.as_ref(), value.as_ref())?;
@@ -74,10 +74,10 @@ impl Snapshots {
     }
 
     /// Like [`Snapshots::write`], with pairs that `fill` pushes.
-    pub fn write_with(
+    pub fn write_from_callback(
         &self,
         point: &AppliedPoint,
-        fill: impl FnOnce(&mut dyn PairSink) -> Result<()>,
+        fill: impl FnOnce(&mut dyn KeyValueSink) -> Result<()>,
     ) -> Result<PathBuf> {
         let path = self.path_of(point);
         let temp_path = path.with_extension("tmp");
@@ -90,7 +90,7 @@ impl Snapshots {
         }
         written?;
         fail::point("snapshot-after-rename")?;
-        disk::sync_parent(&path)?;
+        disk::sync_parent_dir(&path)?;
         self.remove_old();
         Ok(path)
     }
@@ -98,16 +98,17 @@ impl Snapshots {
     /// Adds a received file, which must have been read and found complete.
     pub fn add_received(&self, received: &Path, point: &AppliedPoint) -> Result<PathBuf> {
         let path = self.path_of(point);
-        fs::rename(received, &path).map_err(|e| disk::io_error("rename", received, &e))?;
-        disk::sync_parent(&path)?;
+        fs::rename(received, &path).map_err(|e| disk::fatal_io_error("rename", received, &e))?;
+        disk::sync_parent_dir(&path)?;
         self.remove_old();
         Ok(path)
     }
 
     /// Renames a damaged file, so that it can be examined. It replaces the one that was quarantined before.
     pub fn quarantine(&self, damaged: &Path) -> Result<()> {
-        fs::rename(damaged, self.dir.join(QUARANTINE_FILE)).map_err(|e| disk::io_error("move aside", damaged, &e))?;
-        disk::sync_parent(damaged)
+        fs::rename(damaged, self.dir.join(SNAPSHOT_QUARANTINE_FILE))
+            .map_err(|e| disk::fatal_io_error("move aside", damaged, &e))?;
+        disk::sync_parent_dir(damaged)
     }
 
     /// Complete files, newest first.
@@ -158,7 +159,7 @@ fn list_files(dir: &Path) -> impl Iterator<Item = PathBuf> {
 
 #[cfg(test)]
 mod tests {
-    use super::{rows::SNAPSHOT_PART_BYTES, *};
+    use super::{row_encoding::SNAPSHOT_PART_BYTES, *};
     use crate::{
         disk::kv::KvChecksum,
         error::Error,
@@ -167,7 +168,7 @@ mod tests {
 
     type KeyValuePairs = Vec<(Vec<u8>, Vec<u8>)>;
 
-    fn sample_state() -> (KeyValuePairs, AppliedPoint) {
+    fn sample_snapshot_contents() -> (KeyValuePairs, AppliedPoint) {
         let key =
             |n: u32| [&b"a prefix that all of them share "[..], &(n / 3).to_be_bytes(), &[(n % 3) as u8]].concat();
         let pairs: KeyValuePairs = (0..3000).map(|n| (key(n), vec![7; n as usize % 1500])).collect();
@@ -178,11 +179,11 @@ mod tests {
         (pairs, AppliedPoint { applied: None, membership, hash: sum.hash, pairs: sum.pairs })
     }
 
-    fn write_snapshot(dir: &Path, pairs: &KeyValuePairs, point: &AppliedPoint) -> Result<PathBuf> {
+    fn write_test_snapshot(dir: &Path, pairs: &KeyValuePairs, point: &AppliedPoint) -> Result<PathBuf> {
         Snapshots::open(dir)?.write(pairs.iter().map(Ok::<_, Error>).map(|pair| pair.map(|(k, v)| (k, v))), point)
     }
 
-    fn read_snapshot(path: &Path) -> Result<(KeyValuePairs, AppliedPoint)> {
+    fn read_test_snapshot(path: &Path) -> Result<(KeyValuePairs, AppliedPoint)> {
         let reader = SnapshotReader::open(path)?;
         let (mut pairs, point) = (Vec::new(), reader.point().clone());
         reader.for_each(|key, value| {
@@ -195,49 +196,49 @@ mod tests {
     #[test]
     fn a_snapshot_reads_back_as_it_was() {
         let dir = tempfile::tempdir().unwrap();
-        let (pairs, point) = sample_state();
-        let path = write_snapshot(dir.path(), &pairs, &point).unwrap();
+        let (pairs, point) = sample_snapshot_contents();
+        let path = write_test_snapshot(dir.path(), &pairs, &point).unwrap();
         assert!(fs::metadata(&path).unwrap().len() > 2 * SNAPSHOT_PART_BYTES as u64, "it has several parts");
-        assert_eq!(read_snapshot(&path).unwrap(), (pairs, point));
+        assert_eq!(read_test_snapshot(&path).unwrap(), (pairs, point));
     }
 
     #[test]
     fn a_damaged_or_cut_snapshot_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let (pairs, point) = sample_state();
-        let path = write_snapshot(dir.path(), &pairs, &point).unwrap();
+        let (pairs, point) = sample_snapshot_contents();
+        let path = write_test_snapshot(dir.path(), &pairs, &point).unwrap();
         let whole = fs::read(&path).unwrap();
         for at in (0..whole.len()).step_by(whole.len() / 50) {
             let mut damaged = whole.clone();
             damaged[at] ^= 1;
             fs::write(&path, &damaged).unwrap();
-            assert!(read_snapshot(&path).is_err(), "byte {at}");
+            assert!(read_test_snapshot(&path).is_err(), "byte {at}");
             fs::write(&path, &whole[..at]).unwrap();
-            assert!(read_snapshot(&path).is_err(), "cut at {at}");
+            assert!(read_test_snapshot(&path).is_err(), "cut at {at}");
         }
         fs::write(&path, [&whole[..], &[0]].concat()).unwrap();
-        assert!(read_snapshot(&path).is_err(), "a byte too many");
+        assert!(read_test_snapshot(&path).is_err(), "a byte too many");
     }
 
     #[test]
     fn damaged_snapshot_is_overwritten_or_quarantined() {
         let dir = tempfile::tempdir().unwrap();
-        let (pairs, point) = sample_state();
-        let path = write_snapshot(dir.path(), &pairs, &point).unwrap();
+        let (pairs, point) = sample_snapshot_contents();
+        let path = write_test_snapshot(dir.path(), &pairs, &point).unwrap();
         fs::write(&path, b"damaged").unwrap();
-        assert_eq!(write_snapshot(dir.path(), &pairs, &point).unwrap(), path);
-        assert_eq!(read_snapshot(&path).unwrap(), (pairs, point));
+        assert_eq!(write_test_snapshot(dir.path(), &pairs, &point).unwrap(), path);
+        assert_eq!(read_test_snapshot(&path).unwrap(), (pairs, point));
         let snapshots = Snapshots::open(dir.path()).unwrap();
         snapshots.quarantine(&path).unwrap();
-        assert!(snapshots.newest_header().is_none() && dir.path().join(QUARANTINE_FILE).exists());
+        assert!(snapshots.newest_header().is_none() && dir.path().join(SNAPSHOT_QUARANTINE_FILE).exists());
     }
 
     #[test]
     fn checksum_mismatch_writes_no_snapshot() {
         let dir = tempfile::tempdir().unwrap();
-        let (mut pairs, point) = sample_state();
+        let (mut pairs, point) = sample_snapshot_contents();
         pairs[7].1 = b"other".to_vec();
-        assert!(matches!(write_snapshot(dir.path(), &pairs, &point), Err(Error::Refused(_))));
+        assert!(matches!(write_test_snapshot(dir.path(), &pairs, &point), Err(Error::Refused(_))));
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }

@@ -46,7 +46,7 @@ pub struct DiskThresholds {
 }
 
 /// Hysteresis: a state that was entered above one of the [`DiskThresholds`] is left this many percent below it.
-const HYSTERESIS_PERCENT: u64 = 5;
+const DISK_HYSTERESIS_PERCENT: u64 = 5;
 
 impl Default for DiskThresholds {
     fn default() -> Self {
@@ -56,7 +56,7 @@ impl Default for DiskThresholds {
 
 /// Free space on the disk, classified by the [`DiskThresholds`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum FreeSpace {
+enum DiskSpaceLevel {
     #[default]
     Enough,
     /// The operator is warned, and the node continues.
@@ -67,12 +67,13 @@ enum FreeSpace {
 
 impl DiskThresholds {
     /// State of a file system of which `used` percent are in use, and which was in the state `before`.
-    fn classify(self, before: FreeSpace, used: u64) -> FreeSpace {
-        let is_above = |threshold: u64, was: bool| used > threshold || was && used + HYSTERESIS_PERCENT >= threshold;
+    fn classify(self, before: DiskSpaceLevel, used: u64) -> DiskSpaceLevel {
+        let is_above =
+            |threshold: u64, was: bool| used > threshold || was && used + DISK_HYSTERESIS_PERCENT >= threshold;
         match () {
-            () if is_above(self.stop, before == FreeSpace::None) => FreeSpace::None,
-            () if is_above(self.warn, before >= FreeSpace::Low) => FreeSpace::Low,
-            () => FreeSpace::Enough,
+            () if is_above(self.stop, before == DiskSpaceLevel::None) => DiskSpaceLevel::None,
+            () if is_above(self.warn, before >= DiskSpaceLevel::Low) => DiskSpaceLevel::Low,
+            () => DiskSpaceLevel::Enough,
         }
     }
 }
@@ -84,7 +85,7 @@ pub(crate) struct SpaceMonitor(Arc<SpaceMonitorInner>);
 struct SpaceMonitorInner {
     dir: PathBuf,
     thresholds: DiskThresholds,
-    free_space: watch::Sender<FreeSpace>,
+    free_space: watch::Sender<DiskSpaceLevel>,
     /// Resource of which the disk has the least left.
     scarcest: Mutex<DiskResource>,
 }
@@ -95,14 +96,14 @@ impl SpaceMonitor {
     /// # Errors
     /// `Fatal` when the file system cannot be queried.
     pub fn open(dir: &Path, thresholds: DiskThresholds) -> Result<Self> {
-        let usage = DiskUsage::of(dir, 0).map_err(|e| disk::io_error("read the free space in", dir, &e))?;
+        let usage = DiskUsage::of(dir, 0).map_err(|e| disk::fatal_io_error("read the free space in", dir, &e))?;
         let (used, scarcest) = usage.effective_percent();
-        let free_space = thresholds.classify(FreeSpace::Enough, used);
-        if free_space == FreeSpace::None && fs::remove_file(dir.join(SPACE_RESERVE_FILE)).is_ok() {
+        let free_space = thresholds.classify(DiskSpaceLevel::Enough, used);
+        if free_space == DiskSpaceLevel::None && fs::remove_file(dir.join(SPACE_RESERVE_FILE)).is_ok() {
             tracing::warn!("the disk is full. The reserve file was deleted so that the node can start");
         }
         // A disk that is low on space is reported by the first poll.
-        let free_space = if free_space == FreeSpace::None { free_space } else { FreeSpace::Enough };
+        let free_space = if free_space == DiskSpaceLevel::None { free_space } else { DiskSpaceLevel::Enough };
         let (dir, free_space) = (dir.to_path_buf(), watch::channel(free_space).0);
         Ok(Self(Arc::new(SpaceMonitorInner { dir, thresholds, free_space, scarcest: Mutex::new(scarcest) })))
     }
@@ -110,14 +111,14 @@ impl SpaceMonitor {
     /// Reason why the node accepts no work; `None` unless the disk is full.
     pub fn full_reason(&self) -> Option<String> {
         let (DiskThresholds { stop, .. }, scarcest) = (self.0.thresholds, *self.0.scarcest.lock());
-        (*self.0.free_space.borrow() == FreeSpace::None).then(|| {
+        (*self.0.free_space.borrow() == DiskSpaceLevel::None).then(|| {
             format!(
                 "the disk of this node's data folder {} {} (disk.stop): make room until it is below {} %, or {}; then the node \
                  resumes by itself",
                 self.0.dir.display(),
                 scarcest.describe_usage(stop),
-                stop.saturating_sub(HYSTERESIS_PERCENT),
-                scarcest.describe_ample()
+                stop.saturating_sub(DISK_HYSTERESIS_PERCENT),
+                scarcest.describe_ample_threshold()
             )
         })
     }
@@ -125,7 +126,7 @@ impl SpaceMonitor {
     /// Warning that the disk will soon be full; `None` while there is enough space, and when it is full already.
     pub fn low_warning(&self) -> Option<String> {
         let (DiskThresholds { warn, stop }, scarcest) = (self.0.thresholds, *self.0.scarcest.lock());
-        (*self.0.free_space.borrow() == FreeSpace::Low).then(|| {
+        (*self.0.free_space.borrow() == DiskSpaceLevel::Low).then(|| {
             format!(
                 "the disk of this node's data folder {} {} (disk.warn): make room, because the node takes no clients above \
                  {stop} %",
@@ -171,8 +172,9 @@ impl SpaceMonitor {
         }
         // The reserve must not fill the disk up again.
         let used_with_reserve = || DiskUsage::of(&self.0.dir, RESERVE_BYTES).map(|usage| usage.effective_percent().0);
-        let reserve_fits = || used_with_reserve().is_ok_and(|used| used + HYSTERESIS_PERCENT < self.0.thresholds.stop);
-        if free_space != FreeSpace::None
+        let reserve_fits =
+            || used_with_reserve().is_ok_and(|used| used + DISK_HYSTERESIS_PERCENT < self.0.thresholds.stop);
+        if free_space != DiskSpaceLevel::None
             && !has_reserve_file(&self.0.dir)
             && reserve_fits()
             && let Err(e) = create_reserve_file(&self.0.dir.join(SPACE_RESERVE_FILE))
@@ -201,20 +203,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn thresholds_have_hysteresis() {
-        let mut free_space = FreeSpace::Enough;
+    fn disk_usage_thresholds_have_hysteresis() {
+        let mut free_space = DiskSpaceLevel::Enough;
         let seen = [50, 76, 80, 81, 86, 90, 91, 99, 90, 86, 85, 84, 90, 75, 74, 80].map(|used| {
             free_space = DiskThresholds::default().classify(free_space, used);
             free_space
         });
-        use FreeSpace::{Enough, Low, None};
+        use DiskSpaceLevel::{Enough, Low, None};
         let (rises, falls) = seen.split_at(8);
         assert_eq!(rises, [Enough, Enough, Enough, Low, Low, Low, None, None]);
         assert_eq!(falls, [None, None, None, Low, Low, Low, Enough, Enough]);
     }
 
     #[test]
-    fn truncated_reserve_is_recreated() {
+    fn a_truncated_space_reserve_file_is_recreated() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(SPACE_RESERVE_FILE);
         fs::write(&path, b"cut short").unwrap();

@@ -19,7 +19,7 @@ use std::{
 
 use super::{
     folder_marker::FolderMarker,
-    identity::{self, ClusterBinding, StoredIdentity, folder::DataFolder},
+    identity::{self, ClusterBinding, StoredIdentity, data_folder::DataFolder},
 };
 use crate::{
     codec::{self, EnvelopeKind},
@@ -45,17 +45,17 @@ impl<'a> SuccessorNode<'a> {
     /// Makes an empty folder for its files. An unfinished successor is deleted.
     pub fn prepare(folder: &'a DataFolder) -> Result<Self> {
         let dir = folder.path.join(SUCCESSOR_STAGING_DIR);
-        remove_if_exists(&dir)?;
-        fs::create_dir(&dir).map_err(|e| disk::io_error("create", &dir, &e))?;
+        remove_dir_if_exists(&dir)?;
+        fs::create_dir(&dir).map_err(|e| disk::fatal_io_error("create", &dir, &e))?;
         Ok(Self { folder, dir })
     }
 
     /// Installs the successor as the node of the folder. The old files must not be in use any more.
     pub fn install(self) -> Result<()> {
         let ready = self.folder.path.join(SUCCESSOR_READY_DIR);
-        disk::sync_parent(&self.dir.join(identity::IDENTITY_FILE))?;
-        rename_path(&self.dir, &ready)?;
-        disk::sync_parent(&ready)?;
+        disk::sync_parent_dir(&self.dir.join(identity::IDENTITY_FILE))?;
+        rename_or_fatal_error(&self.dir, &ready)?;
+        disk::sync_parent_dir(&ready)?;
         finish_successor_install(&self.folder.path, &self.folder.marker)
     }
 }
@@ -69,7 +69,7 @@ impl Drop for SuccessorNode<'_> {
 
 /// Deletes a successor that was not finished.
 pub(crate) fn discard_staged_successor(dir: &Path) -> Result<()> {
-    remove_if_exists(&dir.join(SUCCESSOR_STAGING_DIR))
+    remove_dir_if_exists(&dir.join(SUCCESSOR_STAGING_DIR))
 }
 
 /// Completes what [`SuccessorNode::install`] has begun. Does nothing if there is no successor.
@@ -85,34 +85,34 @@ pub(crate) fn finish_successor_install(dir: &Path, marker: &FolderMarker) -> Res
         // The marker is changed first: if it were not, a copy of the old folder could start again.
         marker.fence_old_nodes(read_identity(&old).ok().flatten().map(|old| old.node), cluster)?;
         // Versions that know nothing of a successor refuse a folder without an identity.
-        ignore_not_found(fs::remove_file(&old)).map_err(|e| disk::io_error("remove", &old, &e))?;
-        disk::sync_parent(&old)?;
+        ignore_not_found(fs::remove_file(&old)).map_err(|e| disk::fatal_io_error("remove", &old, &e))?;
+        disk::sync_parent_dir(&old)?;
         for part in SUCCESSOR_SUBFOLDERS.iter().filter(|part| ready.join(part).exists()) {
-            remove_if_exists(&dir.join(part))?;
-            rename_path(&ready.join(part), &dir.join(part))?;
+            remove_dir_if_exists(&dir.join(part))?;
+            rename_or_fatal_error(&ready.join(part), &dir.join(part))?;
         }
-        disk::sync_parent(&old)?;
-        rename_path(&ready.join(identity::IDENTITY_FILE), &old)?;
-        disk::sync_parent(&old)?;
+        disk::sync_parent_dir(&old)?;
+        rename_or_fatal_error(&ready.join(identity::IDENTITY_FILE), &old)?;
+        disk::sync_parent_dir(&old)?;
     }
-    remove_if_exists(&ready)?;
-    disk::sync_parent(&ready)
+    remove_dir_if_exists(&ready)?;
+    disk::sync_parent_dir(&ready)
 }
 
 fn read_identity(path: &Path) -> Result<Option<StoredIdentity>> {
     match fs::read(path) {
         Ok(bytes) => codec::decode(EnvelopeKind::Identity, &bytes).map(Some),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(e) => Err(disk::io_error("read", path, &e)),
+        Err(e) => Err(disk::fatal_io_error("read", path, &e)),
     }
 }
 
-fn rename_path(from: &Path, to: &Path) -> Result<()> {
-    fs::rename(from, to).map_err(|e| disk::io_error("rename", from, &e))
+fn rename_or_fatal_error(from: &Path, to: &Path) -> Result<()> {
+    fs::rename(from, to).map_err(|e| disk::fatal_io_error("rename", from, &e))
 }
 
-fn remove_if_exists(path: &Path) -> Result<()> {
-    ignore_not_found(fs::remove_dir_all(path)).map_err(|e| disk::io_error("remove", path, &e))
+fn remove_dir_if_exists(path: &Path) -> Result<()> {
+    ignore_not_found(fs::remove_dir_all(path)).map_err(|e| disk::fatal_io_error("remove", path, &e))
 }
 
 /// Treats the deletion of a missing file or folder as a success.

@@ -42,11 +42,11 @@
 //! record.
 
 mod flusher;
+mod log_summary;
 mod reader;
 pub mod record;
 mod recovery;
 mod segment;
-mod state;
 mod sync_mark;
 
 use std::{
@@ -66,7 +66,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-pub use self::reader::{RecordExtent, read_records};
+pub use self::reader::{WalRecordExtent, read_wal_records};
 use self::{
     flusher::WalFlusher,
     record::{WalPosition, WalRecord},
@@ -121,16 +121,16 @@ impl fmt::Debug for WalOptions {
 }
 
 /// Reserved capacity in the queue. It is released when the job that holds it completes.
-pub struct QueuePermit(#[allow(dead_code, reason = "held for its drop")] OwnedSemaphorePermit);
+pub struct WalQueuePermit(#[allow(dead_code, reason = "held for its drop")] OwnedSemaphorePermit);
 
-type OnWrittenFn = dyn FnOnce(io::Result<WalPosition>) + Send;
+type WalWrittenFn = dyn FnOnce(io::Result<WalPosition>) + Send;
 
 /// Callback that gets the outcome of a job exactly once. It runs on the flusher thread, so it must not block. The
 /// position is that of the job's first record; the others follow without a gap. The position has no meaning for a
 /// commit point. If the callback is dropped without a call, the job counts as failed because the log is closed.
-pub struct JobCallback(Option<Box<OnWrittenFn>>);
+pub struct WalJobCallback(Option<Box<WalWrittenFn>>);
 
-impl JobCallback {
+impl WalJobCallback {
     pub fn new(call: impl FnOnce(io::Result<WalPosition>) + Send + 'static) -> Self {
         Self(Some(Box::new(call)))
     }
@@ -147,7 +147,7 @@ impl JobCallback {
     }
 }
 
-impl Drop for JobCallback {
+impl Drop for WalJobCallback {
     fn drop(&mut self) {
         if let Some(call) = self.0.take() {
             call(Err(io::Error::other("the log is closed")));
@@ -160,8 +160,8 @@ struct WalJob {
     records: Vec<WalRecord<'static>>,
     /// Position of the first record, once it was written.
     position: WalPosition,
-    callback: JobCallback,
-    _permit: QueuePermit,
+    callback: WalJobCallback,
+    _permit: WalQueuePermit,
 }
 
 impl WalJob {
@@ -176,15 +176,15 @@ impl WalJob {
 
 /// Progress of the file, or the progress that a record needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct WriteProgress {
+struct WalWriteProgress {
     /// Index after the last entry.
     next_index: u64,
     /// Number of jobs since the log was opened.
     jobs: u64,
 }
 
-impl WriteProgress {
-    fn covers(self, other: Self) -> bool {
+impl WalWriteProgress {
+    fn has_reached(self, other: Self) -> bool {
         // The index alone is not enough: the entry there may be one that a waiting job truncates.
         self.next_index >= other.next_index && self.jobs >= other.jobs
     }
@@ -192,29 +192,29 @@ impl WriteProgress {
 
 /// The newest commit point, while it waits to be written.
 #[derive(Default)]
-struct CommitHint {
+struct PendingCommitPoint {
     /// The commit point, and the progress that the file needs before the point may be written. A point that is written
     /// earlier would refer to other entries.
-    committed: Option<(WriteProgress, WalRecord<'static>)>,
+    committed: Option<(WalWriteProgress, WalRecord<'static>)>,
     /// True while the flusher thread sleeps until a job arrives.
     flusher_idle: bool,
 }
 
-impl CommitHint {
+impl PendingCommitPoint {
     /// The commit point, if it may be written now.
-    fn writable(&self, file: WriteProgress) -> Option<&WalRecord<'static>> {
-        self.committed.as_ref().filter(|(from, _)| file.covers(*from)).map(|(_, record)| record)
+    fn record_if_writable(&self, file: WalWriteProgress) -> Option<&WalRecord<'static>> {
+        self.committed.as_ref().filter(|(from, _)| file.has_reached(*from)).map(|(_, record)| record)
     }
 
-    fn take_writable(&mut self, file: WriteProgress) -> Option<WalRecord<'static>> {
-        self.committed.take_if(|(from, _)| file.covers(*from)).map(|(_, record)| record)
+    fn take_writable(&mut self, file: WalWriteProgress) -> Option<WalRecord<'static>> {
+        self.committed.take_if(|(from, _)| file.has_reached(*from)).map(|(_, record)| record)
     }
 }
 
 /// An open log. See the module.
 pub struct Wal {
     queue: Mutex<Option<Sender<WalJob>>>,
-    hint: Arc<Mutex<CommitHint>>,
+    hint: Arc<Mutex<PendingCommitPoint>>,
     /// Number of jobs since the log was opened. Changed under the lock of the queue.
     jobs: AtomicU64,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -243,7 +243,7 @@ impl Wal {
         let recovered = recovery::recover_log(dir, visit)?;
         let failure = Arc::new(watch::channel(None).0);
         let bytes = Arc::new(AtomicU64::new(0));
-        let hint = Arc::<Mutex<CommitHint>>::default();
+        let hint = Arc::<Mutex<PendingCommitPoint>>::default();
         let (hints, written, failed) = (Arc::clone(&hint), Arc::clone(&bytes), Arc::clone(&failure));
         let flusher = WalFlusher::new(dir.to_path_buf(), options, recovered, hints, written, failed).map_err(fatal)?;
         let (queue, jobs) = mpsc::channel();
@@ -261,9 +261,9 @@ impl Wal {
     }
 
     /// Waits until `bytes` more may be queued. If that is more than the whole queue, it waits for the whole queue.
-    pub async fn reserve_queue(&self, bytes: usize) -> QueuePermit {
+    pub async fn reserve_queue(&self, bytes: usize) -> WalQueuePermit {
         let permits = bytes.clamp(1, WAL_QUEUE_BYTES_MAX) as u32;
-        QueuePermit(
+        WalQueuePermit(
             Arc::clone(&self.queue_capacity).acquire_many_owned(permits).await.expect("the semaphore is never closed"),
         )
     }
@@ -272,7 +272,7 @@ impl Wal {
     /// than [`record::BODY_BYTES_MAX`].
     ///
     /// A record that would leave a gap is a bug, and stops the log with an error.
-    pub fn submit(&self, records: Vec<WalRecord<'static>>, permit: QueuePermit, done: JobCallback) {
+    pub fn submit(&self, records: Vec<WalRecord<'static>>, permit: WalQueuePermit, done: WalJobCallback) {
         let job = WalJob { records, position: WalPosition::default(), callback: done, _permit: permit };
         if let Some(queue) = &*self.queue.lock() {
             self.jobs.fetch_add(1, Ordering::Relaxed);
@@ -284,15 +284,15 @@ impl Wal {
     /// Records that all entries up to `index`, as submitted so far, are committed. The record `committed` is written to
     /// the file later. The thread is woken only if it would otherwise sleep forever, because waking it each time would
     /// cost as much as a message to a peer.
-    pub async fn hint_committed(&self, index: u64, committed: WalRecord<'static>) {
+    pub async fn queue_commit_point(&self, index: u64, committed: WalRecord<'static>) {
         let woken = {
             let mut hint = self.hint.lock();
-            let from = WriteProgress { next_index: index + 1, jobs: self.jobs.load(Ordering::Relaxed) };
+            let from = WalWriteProgress { next_index: index + 1, jobs: self.jobs.load(Ordering::Relaxed) };
             hint.committed = Some((from, committed));
             std::mem::take(&mut hint.flusher_idle)
         };
         if woken {
-            self.submit(Vec::new(), self.reserve_queue(0).await, JobCallback::none());
+            self.submit(Vec::new(), self.reserve_queue(0).await, WalJobCallback::none());
         }
     }
 
@@ -341,7 +341,7 @@ impl Drop for Wal {
 /// True if the folder contains a log, intact or not. Once a log was opened there, the folder always has a segment.
 ///
 /// Fatal if the folder cannot be read.
-pub fn exists(dir: &Path) -> Result<bool> {
+pub fn folder_has_wal(dir: &Path) -> Result<bool> {
     match segment::list_segment_numbers(dir) {
         Ok(numbers) => Ok(!numbers.is_empty()),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -350,7 +350,7 @@ pub fn exists(dir: &Path) -> Result<bool> {
 }
 
 /// The error of a log that does not open: what is wrong, and what to do.
-fn refuse_damaged_log<T>(dir: &Path, what: impl fmt::Display) -> Result<T> {
+fn damaged_wal_error<T>(dir: &Path, what: impl fmt::Display) -> Result<T> {
     Err(Error::refused(format!(
         "the log in {} is damaged: {what}. Restore this node's data folder as a whole, or start with an empty \
          one, so that it joins its cluster as a new node",
@@ -364,14 +364,16 @@ mod tests {
 
     #[test]
     fn commit_point_waits_for_its_entries_and_for_queued_truncations() {
-        let progress = |next, jobs| WriteProgress { next_index: next, jobs };
-        let mut hint =
-            CommitHint { committed: Some((progress(5, 3), WalRecord::Committed(b"4".into()))), flusher_idle: false };
+        let progress = |next, jobs| WalWriteProgress { next_index: next, jobs };
+        let mut hint = PendingCommitPoint {
+            committed: Some((progress(5, 3), WalRecord::Committed(b"4".into()))),
+            flusher_idle: false,
+        };
         // The second case: the file still has entries of an earlier term, which a queued job will truncate.
         for early in [progress(4, 3), progress(9, 2)] {
-            assert!(hint.writable(early).is_none() && hint.take_writable(early).is_none());
+            assert!(hint.record_if_writable(early).is_none() && hint.take_writable(early).is_none());
         }
-        assert!(hint.writable(progress(5, 3)).is_some() && hint.take_writable(progress(5, 3)).is_some());
-        assert!(hint.writable(progress(5, 3)).is_none() && hint.take_writable(progress(5, 3)).is_none());
+        assert!(hint.record_if_writable(progress(5, 3)).is_some() && hint.take_writable(progress(5, 3)).is_some());
+        assert!(hint.record_if_writable(progress(5, 3)).is_none() && hint.take_writable(progress(5, 3)).is_none());
     }
 }

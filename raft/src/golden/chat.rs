@@ -2,24 +2,41 @@
 
 use super::{
     check_golden_body,
-    storage::{message_fields, sample_namespace, sample_room, sample_user, session_epoch},
+    storage::{sample_message_fields, sample_namespace, sample_room, sample_session_epoch, sample_user},
 };
 use crate::{
     command::{Command, DirectMessage, Position, ReadMark},
     state::{Conversation, EmojiTally, MessageChanges, NameSet, Profile, RoomChanges, StoredReadMark},
 };
 
-const MESSAGE_ID: Position = Position(812);
+const SAMPLE_MESSAGE_ID: Position = Position(812);
 
-pub fn chat_commands() -> Vec<Command> {
-    let (text, message) = (|| "\"hi\"".to_owned(), MESSAGE_ID);
+pub fn sample_chat_commands() -> Vec<Command> {
+    let (text, message) = (|| "\"hi\"".to_owned(), SAMPLE_MESSAGE_ID);
     let name = Some(Conversation::random_name([7; 16]));
-    let direct =
-        DirectMessage { to: sample_user(), name, text: text(), fields: message_fields(), mid: Some("3f2a".to_owned()) };
+    let direct = DirectMessage {
+        to: sample_user(),
+        name,
+        text: text(),
+        fields: sample_message_fields(),
+        mid: Some("3f2a".to_owned()),
+    };
     vec![
-        Command::Edit { by: session_epoch(), room: sample_room(), message, text: text(), fields: message_fields() },
-        Command::Delete { by: session_epoch(), room: sample_room(), message },
-        Command::React { by: session_epoch(), room: sample_room(), message, emoji: "👍".to_owned(), remove: true },
+        Command::Edit {
+            by: sample_session_epoch(),
+            room: sample_room(),
+            message,
+            text: text(),
+            fields: sample_message_fields(),
+        },
+        Command::Delete { by: sample_session_epoch(), room: sample_room(), message },
+        Command::React {
+            by: sample_session_epoch(),
+            room: sample_room(),
+            message,
+            emoji: "👍".to_owned(),
+            remove: true,
+        },
         Command::DeleteReactions {
             ns: sample_namespace(),
             room: sample_room(),
@@ -27,25 +44,25 @@ pub fn chat_commands() -> Vec<Command> {
             user: sample_user(),
         },
         Command::Read(vec![ReadMark { ns: sample_namespace(), user: sample_user(), room: sample_room(), message }]),
-        Command::Direct { by: session_epoch(), message: Box::new(direct) },
-        Command::Block { by: session_epoch(), user: sample_user(), remove: false },
-        Command::Describe { by: session_epoch(), info: Some(r#"{"name":"Ann"}"#.to_owned()) },
-        Command::Rejoin { by: session_epoch(), room: sample_room() },
+        Command::Direct { by: sample_session_epoch(), message: Box::new(direct) },
+        Command::Block { by: sample_session_epoch(), user: sample_user(), remove: false },
+        Command::Describe { by: sample_session_epoch(), info: Some(r#"{"name":"Ann"}"#.to_owned()) },
+        Command::Rejoin { by: sample_session_epoch(), room: sample_room() },
     ]
 }
 
 #[test]
-fn golden_chat() {
+fn chat_state_values_match_golden_files() {
     let (later, floor, time) = (Position(900), Position(500), 1_700_000_000_000);
     let mut users = NameSet::default();
     users.insert("ann");
     let emojis = vec![EmojiTally { emoji: "👍".to_owned(), count: 1, users }];
     check_golden_body("state_message_changes", vec![MessageChanges { edited: later, reacted: Position(901), emojis }]);
-    check_golden_body("state_change", vec![(later, MESSAGE_ID)]);
+    check_golden_body("state_change", vec![(later, SAMPLE_MESSAGE_ID)]);
     let (trimmed_edit, closed) = (Position(600), Position(700));
     let changes = RoomChanges { deletions: 2, bytes: 128, floor, oldest: time, trimmed_edit, names: 4, closed };
     check_golden_body("state_room_changes", vec![changes]);
-    check_golden_body("state_mark", vec![StoredReadMark { message: MESSAGE_ID, position: later }]);
+    check_golden_body("state_mark", vec![StoredReadMark { message: SAMPLE_MESSAGE_ID, position: later }]);
     check_golden_body(
         "state_conversation",
         vec![Conversation { users: vec![sample_user()], guests: vec![sample_user()] }],

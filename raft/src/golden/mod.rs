@@ -78,7 +78,8 @@ fn encode_body<T: Serialize>(value: &T) -> Vec<u8> {
 
 impl<T: Debug, E: Fn(&T) -> Vec<u8>, D: Fn(&[u8]) -> Result<T>> GoldenCase<T, E, D> {
     fn check(self) {
-        let text: String = self.samples.iter().map(|sample| format_sample(sample, &(self.encode)(sample))).collect();
+        let text: String =
+            self.samples.iter().map(|sample| format_golden_sample(sample, &(self.encode)(sample))).collect();
         let now = golden_dir().join(level::KNOWN.max.to_string());
         let path = now.join(format!("{}.txt", self.name));
         if env::var_os("MOIM_GOLDEN").is_some_and(|what| what == "write") {
@@ -126,7 +127,7 @@ fn golden_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
 }
 
-fn format_sample(sample: &impl Debug, bytes: &[u8]) -> String {
+fn format_golden_sample(sample: &impl Debug, bytes: &[u8]) -> String {
     let lines = bytes.chunks(HEX_BYTES_PER_LINE).map(|line| line.iter().map(|byte| format!("{byte:02x}")).collect());
     format!("{}\n  {}\n\n", released_debug_text(sample), lines.collect::<Vec<String>>().join("\n  "))
 }
@@ -159,12 +160,13 @@ fn released_debug_text(value: &impl Debug) -> String {
 #[test]
 fn a_forgotten_variant_is_noticed() {
     #[derive(Debug, Serialize, serde::Deserialize)]
-    enum ExtendedEnum {
+    enum EnumWithUnsampledVariant {
         Old,
         New(u8),
     }
-    assert_eq!(variant_count::<ExtendedEnum>(), 2);
-    let Err(panic) = std::panic::catch_unwind(|| check_golden_variants("grown", vec![ExtendedEnum::Old])) else {
+    assert_eq!(variant_count::<EnumWithUnsampledVariant>(), 2);
+    let Err(panic) = std::panic::catch_unwind(|| check_golden_variants("grown", vec![EnumWithUnsampledVariant::Old]))
+    else {
         panic!("must be noticed")
     };
     let why = panic.downcast::<String>().expect("a text");

@@ -4,35 +4,35 @@ use bytes::Bytes;
 
 use super::{
     GoldenCase, check_golden_body, check_golden_variants,
-    storage::{log_entries, log_id, sample_peer, sample_vote, snapshot_meta},
+    storage::{sample_log_entries, sample_log_id, sample_peer, sample_snapshot_meta, sample_vote},
 };
 use crate::{
     codec,
     codec::EnvelopeKind,
     level::Levels,
     net::{
-        CallRequest, CallResponse, ForwardResult, FromLeader, Lane, Member, MembershipChange, ProbeResponse,
+        BatchForwardResult, CallRequest, CallResponse, FromLeader, Lane, Member, MembershipChange, ProbeResponse,
         protocol::{
             frame::{Frame, FrameBody},
             hello::{HandshakeStep, Hello},
-            raft_rpc::{RaftRequest, RaftResponse, WireAppendResponse, WireTransferResponse, WireVoteRequest},
+            raft_rpc::{RaftRequest, RaftResponse, WireAppendResponse, WireTransferLeaderResponse, WireVoteRequest},
         },
-        replication::snapshot_transfer::SnapshotMessage,
+        replication::snapshot_transfer::SnapshotTransferMessage,
     },
 };
 
-const CLUSTER_ID: &str = "abcdefghijklmnop";
+const SAMPLE_CLUSTER_ID: &str = "abcdefghijklmnop";
 
 fn static_bytes(text: &'static str) -> Bytes {
     Bytes::from_static(text.as_bytes())
 }
 
 #[test]
-fn golden_handshake() {
+fn handshake_messages_match_golden_files() {
     let lanes = [Lane::Raft, Lane::Beat, Lane::Call, Lane::Bulk, Lane::Bus, Lane::Tunnel, Lane::Resume];
     let hello = Hello {
         lane: Lane::Raft,
-        cluster: Some(CLUSTER_ID.to_owned()),
+        cluster: Some(SAMPLE_CLUSTER_ID.to_owned()),
         settled: true,
         node: 7,
         name: "n2".to_owned(),
@@ -55,7 +55,7 @@ fn golden_handshake() {
 }
 
 #[test]
-fn golden_frame() {
+fn peer_frames_match_golden_files() {
     let what = [
         FrameBody::Request(static_bytes("ask")),
         FrameBody::Reply(static_bytes("answer")),
@@ -64,7 +64,7 @@ fn golden_frame() {
     ];
     check_golden_variants("frame_what", what.to_vec());
     let samples = what.map(|what| Frame { id: 812, what }).to_vec();
-    let encode = |frame: &Frame| codec::encode(EnvelopeKind::Frame, frame).expect("plain data");
+    let encode = |frame: &Frame| codec::encode_with_envelope(EnvelopeKind::Frame, frame).expect("plain data");
     GoldenCase {
         name: "frame",
         samples,
@@ -75,7 +75,7 @@ fn golden_frame() {
 }
 
 #[test]
-fn golden_calls() {
+fn peer_calls_match_golden_files() {
     let members = vec![(1, sample_peer("n1")), (7, sample_peer("n2"))];
     check_golden_variants(
         "call_request",
@@ -83,7 +83,7 @@ fn golden_calls() {
             CallRequest::Forward { batch: static_bytes("a batch") },
             CallRequest::ReadIndex,
             CallRequest::Probe,
-            CallRequest::Form { cluster: CLUSTER_ID.to_owned(), members },
+            CallRequest::Form { cluster: SAMPLE_CLUSTER_ID.to_owned(), members },
             CallRequest::Join { id: 7, peer: sample_peer("n2") },
             CallRequest::Ask(static_bytes("ask")),
             CallRequest::Hashes,
@@ -98,7 +98,7 @@ fn golden_calls() {
     let probed = ProbeResponse {
         node: 7,
         peer: sample_peer("n2"),
-        cluster: Some(CLUSTER_ID.to_owned()),
+        cluster: Some(SAMPLE_CLUSTER_ID.to_owned()),
         formed: true,
         expect: 3,
         barred: Some("why".to_owned()),
@@ -109,7 +109,7 @@ fn golden_calls() {
     check_golden_variants(
         "call_response",
         vec![
-            CallResponse::Forwarded(ForwardResult::Accepted { index: 812 }),
+            CallResponse::Forwarded(BatchForwardResult::Accepted { index: 812 }),
             CallResponse::ReadIndex(FromLeader::NotLeader { leader: Some(1) }),
             CallResponse::Probe(probed),
             CallResponse::Form(Err("why".to_owned())),
@@ -124,30 +124,32 @@ fn golden_calls() {
     );
     check_golden_variants(
         "forwarded",
-        vec![ForwardResult::Accepted { index: 812 }, ForwardResult::NotLeader { leader: Some(1) }],
+        vec![BatchForwardResult::Accepted { index: 812 }, BatchForwardResult::NotLeader { leader: Some(1) }],
     );
     check_golden_variants("leadership", vec![FromLeader::Leader(812_u64), FromLeader::NotLeader { leader: None }]);
 }
 
 #[test]
-fn golden_raft() {
-    let request = WireVoteRequest { vote: sample_vote(), last: Some(log_id(812)), transfer: false };
+fn raft_messages_match_golden_files() {
+    let request = WireVoteRequest { vote: sample_vote(), last: Some(sample_log_id(812)), transfer: false };
     check_golden_variants(
         "raft_request",
         vec![
             RaftRequest::Append {
                 vote: sample_vote(),
-                prev: Some(log_id(811)),
-                entries: log_entries(),
-                commit: Some(log_id(800)),
+                prev: Some(sample_log_id(811)),
+                entries: sample_log_entries(),
+                commit: Some(sample_log_id(800)),
             },
             RaftRequest::Vote(request),
             RaftRequest::PreVote(request),
-            RaftRequest::Transfer { from: sample_vote(), to: 1, last: Some(log_id(812)) },
+            RaftRequest::Transfer { from: sample_vote(), to: 1, last: Some(sample_log_id(812)) },
         ],
     );
-    let (last, changed) =
-        (Some(log_id(812)), WireTransferResponse::VoteChanged { expected: sample_vote(), actual: sample_vote() });
+    let (last, changed) = (
+        Some(sample_log_id(812)),
+        WireTransferLeaderResponse::VoteChanged { expected: sample_vote(), actual: sample_vote() },
+    );
     check_golden_variants(
         "raft_reply",
         vec![
@@ -163,24 +165,24 @@ fn golden_raft() {
         WireAppendResponse::HigherVote(sample_vote()),
     ];
     check_golden_variants("appended", appended.to_vec());
-    let behind = WireTransferResponse::LogNotFlushed { expected: last, actual: None };
-    check_golden_variants("transferred", vec![WireTransferResponse::Done, changed, behind]);
+    let behind = WireTransferLeaderResponse::LogNotFlushed { expected: last, actual: None };
+    check_golden_variants("transferred", vec![WireTransferLeaderResponse::Done, changed, behind]);
 }
 
 #[test]
-fn golden_transfer() {
+fn snapshot_transfer_messages_match_golden_files() {
     check_golden_variants(
         "transfer",
         vec![
-            SnapshotMessage::Offer { vote: sample_vote(), meta: snapshot_meta(), len: 1 << 20 },
-            SnapshotMessage::Chunk(static_bytes("chunk")),
-            SnapshotMessage::End { crc: 0xdead_beef },
-            SnapshotMessage::Installed { vote: sample_vote() },
-            SnapshotMessage::Failed("why".to_owned()),
-            SnapshotMessage::Have { bytes: 1 << 19, crc: 0xdead_beef },
-            SnapshotMessage::From { offset: 1 << 19 },
-            SnapshotMessage::Installing,
+            SnapshotTransferMessage::Offer { vote: sample_vote(), meta: sample_snapshot_meta(), len: 1 << 20 },
+            SnapshotTransferMessage::Chunk(static_bytes("chunk")),
+            SnapshotTransferMessage::End { crc: 0xdead_beef },
+            SnapshotTransferMessage::Installed { vote: sample_vote() },
+            SnapshotTransferMessage::Failed("why".to_owned()),
+            SnapshotTransferMessage::Have { bytes: 1 << 19, crc: 0xdead_beef },
+            SnapshotTransferMessage::From { offset: 1 << 19 },
+            SnapshotTransferMessage::Installing,
         ],
     );
-    check_golden_body("snapshot_meta", vec![snapshot_meta()]);
+    check_golden_body("snapshot_meta", vec![sample_snapshot_meta()]);
 }

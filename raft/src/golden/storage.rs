@@ -10,15 +10,15 @@ use crate::{
     codec,
     codec::EnvelopeKind,
     command::{
-        AwayUser, Batch, Broadcast, Command, EntryBody, EntryHead, Limits, Namespace, NodeInfo, Position, Room,
-        RoomEntry, SessionEpoch, Sid, SocketChange, UnseatReason, User,
+        AwayUser, Batch, Broadcast, Command, EntryHead, Limits, Namespace, NodeInfo, Position, Room, RoomEntry,
+        RoomEntryBody, SessionEpoch, Sid, SocketChange, UnseatReason, User,
     },
     disk::{
         checkpoint::AppliedPoint,
         identity::{ClusterBinding, StoredIdentity},
         kv::KvChecksum,
         snapshot::{SnapshotReader, Snapshots},
-        wal::record::{SaltedOffset, WalRecord, parse},
+        wal::record::{SaltedRecordOffset, WalRecord, parse},
     },
     error::Error,
     level::Levels,
@@ -43,11 +43,11 @@ pub fn sample_user() -> User {
     User::new("ann").expect("a name")
 }
 
-pub fn session_epoch() -> SessionEpoch {
+pub fn sample_session_epoch() -> SessionEpoch {
     SessionEpoch { sid: Sid::parse("AnnsSession_00000001").expect("a sid"), generation: 2 }
 }
 
-fn node_info() -> NodeInfo {
+fn sample_node_info() -> NodeInfo {
     let text = str::to_owned;
     NodeInfo {
         name: text("n1"),
@@ -63,31 +63,31 @@ fn sample_limits() -> Limits {
     Limits { history_size: 1000, history_ttl_ms: 604_800_000, history_bytes: 4 << 20, ..Limits::default() }
 }
 
-pub fn message_fields() -> String {
+pub fn sample_message_fields() -> String {
     r#""replyTo":"00000000mk1""#.to_owned()
 }
 
 fn sample_commands() -> Vec<Command> {
     let (mid, text) = (Some("3f2a".to_owned()), r#"{"hello":"안녕"}"#.to_owned());
     vec![
-        Command::Started(node_info()),
+        Command::Started(sample_node_info()),
         Command::Down { node: 7, incarnation: 3 },
         Command::Open {
-            sid: session_epoch().sid,
+            sid: sample_session_epoch().sid,
             ns: sample_namespace(),
             user: sample_user(),
             guest: true,
             pid: [0xab; 32],
         },
-        Command::Resume { read: session_epoch(), ns: sample_namespace(), user: sample_user(), pid: [0xab; 32] },
-        Command::Lost(vec![session_epoch()]),
-        Command::Close(session_epoch()),
-        Command::Expire(vec![session_epoch()]),
-        Command::Join { by: session_epoch(), room: sample_room() },
-        Command::Leave { by: session_epoch(), room: sample_room() },
-        Command::Enter { by: session_epoch(), room: sample_room() },
-        Command::Exit { by: session_epoch(), room: sample_room() },
-        Command::Publish { by: session_epoch(), room: sample_room(), text, mid },
+        Command::Resume { read: sample_session_epoch(), ns: sample_namespace(), user: sample_user(), pid: [0xab; 32] },
+        Command::Lost(vec![sample_session_epoch()]),
+        Command::Close(sample_session_epoch()),
+        Command::Expire(vec![sample_session_epoch()]),
+        Command::Join { by: sample_session_epoch(), room: sample_room() },
+        Command::Leave { by: sample_session_epoch(), room: sample_room() },
+        Command::Enter { by: sample_session_epoch(), room: sample_room() },
+        Command::Exit { by: sample_session_epoch(), room: sample_room() },
+        Command::Publish { by: sample_session_epoch(), room: sample_room(), text, mid },
         Command::SetLimits(sample_limits()),
         Command::TakeDrain { force: true },
         Command::EndDrain { node: 7 },
@@ -99,13 +99,13 @@ fn sample_commands() -> Vec<Command> {
         Command::ForgetMids(vec![sample_user()]),
         Command::Undrain { node: 7, incarnation: 3 },
         Command::PublishObject {
-            by: session_epoch(),
+            by: sample_session_epoch(),
             room: sample_room(),
             text: "\"hi\"".to_owned(),
-            fields: message_fields(),
+            fields: sample_message_fields(),
             mid: None,
         },
-        Command::Note { by: session_epoch(), note: b"let in".to_vec() },
+        Command::Note { by: sample_session_epoch(), note: b"let in".to_vec() },
         Command::Disconnect { user: sample_user() },
         Command::Ban { user: sample_user(), for_ms: Some(3_600_000), reason: "spam".to_owned() },
         Command::Unban { user: sample_user() },
@@ -116,18 +116,18 @@ fn sample_commands() -> Vec<Command> {
             room: sample_room(),
             user: User::SERVER,
             text: "\"hi\"".to_owned(),
-            fields: message_fields(),
+            fields: sample_message_fields(),
             mid: None,
         },
         Command::DeleteEntries { ns: sample_namespace(), room: sample_room(), entries: vec![Position(812)] },
         Command::DeleteRoom { ns: sample_namespace(), room: sample_room() },
         Command::DeleteUser { user: sample_user() },
-        Command::AwaitEnd(session_epoch()),
-        Command::TakeEnds(vec![session_epoch().sid]),
-        Command::ForgetEnds(vec![session_epoch().sid]),
-        Command::Keep(session_epoch()),
+        Command::AwaitEnd(sample_session_epoch()),
+        Command::TakeEnds(vec![sample_session_epoch().sid]),
+        Command::ForgetEnds(vec![sample_session_epoch().sid]),
+        Command::Keep(sample_session_epoch()),
         Command::Shift { seen: 1_700_000_000_000, ms: -3_600_000 },
-        Command::ChangeSocket { by: session_epoch(), change: SocketChange::Overflow },
+        Command::ChangeSocket { by: sample_session_epoch(), change: SocketChange::Overflow },
         Command::Broadcast {
             ns: Namespace::new("/").expect("a name"),
             broadcast: Box::new(sample_broadcast()),
@@ -135,7 +135,7 @@ fn sample_commands() -> Vec<Command> {
         },
     ]
     .into_iter()
-    .chain(super::chat::chat_commands())
+    .chain(super::chat::sample_chat_commands())
     .collect()
 }
 
@@ -145,7 +145,7 @@ fn sample_broadcast() -> Broadcast {
 }
 
 #[test]
-fn golden_sockets() {
+fn socket_state_values_match_golden_files() {
     use SocketChange::{Data, Join, Leave, Overflow};
     let rooms = || vec!["table".to_owned()];
     check_golden_variants(
@@ -167,7 +167,7 @@ fn golden_sockets() {
     check_golden_body("state_broadcast_totals", vec![BroadcastTotals { bytes: 4096, floor, due: until }]);
 }
 
-pub fn log_id(index: u64) -> WireLogId {
+pub fn sample_log_id(index: u64) -> WireLogId {
     WireLogId { term: 3, node: 7, index }
 }
 
@@ -186,25 +186,25 @@ fn sample_membership() -> WireMembership {
     }
 }
 
-fn stored_membership() -> WireStoredMembership {
-    WireStoredMembership { id: Some(log_id(5)), membership: sample_membership() }
+fn sample_stored_membership() -> WireStoredMembership {
+    WireStoredMembership { id: Some(sample_log_id(5)), membership: sample_membership() }
 }
 
-pub fn snapshot_meta() -> WireSnapshotMeta {
-    WireSnapshotMeta { last: Some(log_id(812)), membership: stored_membership() }
+pub fn sample_snapshot_meta() -> WireSnapshotMeta {
+    WireSnapshotMeta { last: Some(sample_log_id(812)), membership: sample_stored_membership() }
 }
 
-pub fn log_entries() -> Vec<WireEntry> {
+pub fn sample_log_entries() -> Vec<WireEntry> {
     let payloads = [
         WirePayload::Blank,
         WirePayload::Normal(Bytes::from_static(b"a batch")),
         WirePayload::Membership(sample_membership()),
     ];
-    (812..).zip(payloads).map(|(index, payload)| WireEntry { id: log_id(index), payload }).collect()
+    (812..).zip(payloads).map(|(index, payload)| WireEntry { id: sample_log_id(index), payload }).collect()
 }
 
 fn sample_applied_point(hash: u128, pairs: u64) -> AppliedPoint {
-    AppliedPoint { applied: Some(log_id(812)), membership: stored_membership(), hash, pairs }
+    AppliedPoint { applied: Some(sample_log_id(812)), membership: sample_stored_membership(), hash, pairs }
 }
 
 /// Contents of a snapshot file.
@@ -221,33 +221,33 @@ fn check_golden_envelope<T: serde::Serialize + serde::de::DeserializeOwned + std
     kind: EnvelopeKind,
     samples: Vec<T>,
 ) {
-    let encode = |value: &T| codec::encode(kind, value).expect("plain data");
+    let encode = |value: &T| codec::encode_with_envelope(kind, value).expect("plain data");
     GoldenCase { name, samples, encode, decode: |bytes: &[u8]| codec::decode::<T>(kind, bytes) }.check();
 }
 
 #[test]
-fn golden_commands() {
+fn commands_match_golden_files() {
     check_golden_variants("command", sample_commands());
 }
 
 #[test]
-fn golden_batch() {
+fn command_batch_matches_golden_file() {
     let batch = Batch { node: 7, incarnation: 3, sequence: 41, stamp: 1_700_000_000_000, commands: sample_commands() };
     check_golden_envelope("batch", EnvelopeKind::Batch, vec![batch]);
 }
 
 #[test]
-fn golden_log() {
-    check_golden_variants("payload", log_entries().into_iter().map(|entry| entry.payload).collect());
-    check_golden_body("entry", log_entries());
+fn log_entries_and_votes_match_golden_files() {
+    check_golden_variants("payload", sample_log_entries().into_iter().map(|entry| entry.payload).collect());
+    check_golden_body("entry", sample_log_entries());
     check_golden_body("vote", vec![sample_vote()]);
-    check_golden_body("log_id", vec![log_id(812)]);
+    check_golden_body("log_id", vec![sample_log_id(812)]);
 }
 
 /// All records are framed at one fixed offset, because their checksums depend on it.
 #[test]
-fn golden_records() {
-    const RECORD_LOCATION: SaltedOffset = SaltedOffset { salt: 0x5a17, offset: 4096 };
+fn wal_records_match_golden_files() {
+    const GOLDEN_RECORD_OFFSET: SaltedRecordOffset = SaltedRecordOffset { salt: 0x5a17, offset: 4096 };
     let samples = vec![
         WalRecord::Entry { index: 812, body: b"entry".into() },
         WalRecord::Vote(b"vote".into()),
@@ -257,20 +257,20 @@ fn golden_records() {
     ];
     let encode = |record: &WalRecord| {
         let mut out = Vec::new();
-        record.frame(&mut out, RECORD_LOCATION);
+        record.frame(&mut out, GOLDEN_RECORD_OFFSET);
         out
     };
     let decode = |bytes: &[u8]| {
         // A record borrows its bytes, so they are leaked. The test's process ends soon.
         let (kind, body) =
-            parse(bytes.to_vec().leak(), RECORD_LOCATION).ok_or_else(|| Error::refused("not a whole record"))?;
+            parse(bytes.to_vec().leak(), GOLDEN_RECORD_OFFSET).ok_or_else(|| Error::refused("not a whole record"))?;
         WalRecord::read(kind, body)?.ok_or_else(|| Error::refused("the record in front of a group"))
     };
     GoldenCase { name: "record", samples, encode, decode }.check();
 }
 
 #[test]
-fn golden_identity() {
+fn stored_identity_matches_golden_files() {
     let (cluster, members) = ("abcdefghijklmnop".to_owned(), vec![(1, sample_peer("n1")), (7, sample_peer("n2"))]);
     let belongs = [
         ClusterBinding::Nowhere,
@@ -283,12 +283,12 @@ fn golden_identity() {
 }
 
 #[test]
-fn golden_point() {
+fn applied_point_matches_golden_file() {
     check_golden_envelope("point", EnvelopeKind::Meta, vec![sample_applied_point(u128::MAX / 3, 812)]);
 }
 
 #[test]
-fn golden_snapshot() {
+fn snapshot_file_matches_golden_file() {
     let bytes = Bytes::from_static;
     let pairs = vec![
         (bytes(b"a key"), bytes(b"one")),
@@ -320,20 +320,21 @@ fn golden_snapshot() {
 
 /// A stored state value is a format byte followed by these bytes. Both sled and snapshots hold such values.
 #[test]
-fn golden_state() {
-    let message = EntryBody::Message { text: "\"hi\"".to_owned(), mid: Some("3f2a".to_owned()) };
-    let object = EntryBody::Object { text: "\"hi\"".to_owned(), fields: message_fields(), mid: None };
-    let deleted = EntryBody::Deleted { message: Position(811) };
-    let changed = EntryBody::Changed {
+fn state_values_match_golden_files() {
+    let message = RoomEntryBody::Message { text: "\"hi\"".to_owned(), mid: Some("3f2a".to_owned()) };
+    let object = RoomEntryBody::Object { text: "\"hi\"".to_owned(), fields: sample_message_fields(), mid: None };
+    let deleted = RoomEntryBody::Deleted { message: Position(811) };
+    let changed = RoomEntryBody::Changed {
         text: "\"hi\"".to_owned(),
-        fields: message_fields(),
+        fields: sample_message_fields(),
         mid: None,
         edited: Some(1_700_000_060_000),
     };
-    let what = vec![message, EntryBody::Joined, EntryBody::Left, object, deleted, changed];
+    let what = vec![message, RoomEntryBody::Joined, RoomEntryBody::Left, object, deleted, changed];
     let entry = |what| RoomEntry { position: Position(812), at: 1_700_000_000_000, user: sample_user(), what };
     for entry in what.iter().cloned().map(entry) {
-        let head: EntryHead = codec::decode_prefix(&super::encode_body(&entry)).expect("each kind of entry has a head");
+        let head: EntryHead =
+            codec::decode_leading_fields(&super::encode_body(&entry)).expect("each kind of entry has a head");
         assert_eq!((head.is_message(), head.user), (entry.what.message().is_some(), entry.user));
     }
     check_golden_body("state_entry", what.iter().cloned().map(entry).collect());
@@ -341,7 +342,7 @@ fn golden_state() {
     let incarnation = 3;
     let node = Node {
         id: 7,
-        info: node_info(),
+        info: sample_node_info(),
         incarnation,
         live: true,
         sequence: 41,
@@ -350,7 +351,7 @@ fn golden_state() {
     };
     check_golden_body("state_node", vec![node]);
     let session = Session {
-        sid: session_epoch().sid,
+        sid: sample_session_epoch().sid,
         ns: sample_namespace(),
         user: sample_user(),
         guest: false,
@@ -366,7 +367,7 @@ fn golden_state() {
     };
     check_golden_body("state_session", vec![session]);
     let end = |why, taken| EndedSession {
-        sid: session_epoch().sid,
+        sid: sample_session_epoch().sid,
         ns: sample_namespace(),
         user: sample_user(),
         rooms: vec![sample_room()],

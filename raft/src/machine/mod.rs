@@ -28,14 +28,14 @@ pub use self::replica::Replica;
 use crate::{
     command::NodeId,
     disk::{
-        checkpoint::{self, AppliedPoint, Checkpoints, LoadedState, SledHealth},
+        checkpoint::{self, AppliedPoint, Checkpoints, LoadedCheckpoint, SledHealth},
         snapshot::Snapshots,
     },
     error::{Error, Result},
     level::Levels,
     net::SnapshotFile,
     propose::{Proposals, Ticket},
-    raft::{EmptyResponse, LogEntry, LogId, SnapshotMeta, StoredMembership, TypeConfig},
+    raft::{EmptyApplyResponse, LogEntry, LogId, SnapshotMeta, StoredMembership, TypeConfig},
     state::AppliedCommand,
     wire::WireSnapshotMeta,
 };
@@ -92,7 +92,7 @@ impl StateMachine {
         node: NodeId,
         levels: Levels,
         checkpoints: Checkpoints,
-        found: LoadedState,
+        found: LoadedCheckpoint,
         snapshots: Snapshots,
         proposals: Arc<Proposals>,
         feed: mpsc::Sender<Play>,
@@ -129,7 +129,7 @@ impl StateMachine {
         let index = entry.log_id.index;
         let play = self.replica.apply(entry)?;
         if let Some(play) = play {
-            self.feed(play).await;
+            self.send_to_player(play).await;
         }
         self.replica.publish_applied(index);
         Ok(())
@@ -137,7 +137,7 @@ impl StateMachine {
 
     /// Waits for the player, unless the node is stopping: a command that is not played then was not acknowledged
     /// either.
-    async fn feed(&self, play: Play) {
+    async fn send_to_player(&self, play: Play) {
         tokio::select! {
             biased;
             _ = self.feed.send(play) => {}
@@ -146,8 +146,8 @@ impl StateMachine {
     }
 
     /// Starts a checkpoint if one is due, or in any case if `now` is set.
-    fn checkpoint(&mut self, now: bool) {
-        self.release_overlays();
+    fn checkpoint_if_due(&mut self, now: bool) {
+        self.drop_checkpointed_overlays();
         if !now && self.checkpoints.is_busy() {
             return;
         }
@@ -174,7 +174,7 @@ impl StateMachine {
     fn ensure_checkpoint(&mut self) {
         let applied = self.replica.lock().applied;
         if applied != self.checkpointed_id {
-            self.checkpoint(true);
+            self.checkpoint_if_due(true);
         }
     }
 
@@ -186,15 +186,15 @@ impl StateMachine {
     /// Requests a checkpoint of the present state and then the snapshot, with no other checkpoint in between: so the
     /// snapshot is of exactly this state.
     fn begin_snapshot(&mut self) -> ResultReceiver<(PathBuf, AppliedPoint)> {
-        self.checkpoint(true);
+        self.checkpoint_if_due(true);
         self.checkpoints.snapshot()
     }
 
     /// Drops the overlays of checkpoints that were written: sled has their changes now.
-    fn release_overlays(&mut self) {
+    fn drop_checkpointed_overlays(&mut self) {
         while self.released_overlays < self.checkpoints.written() {
             self.released_overlays += 1;
-            let written = self.replica.lock().state.kv_mut().pop_frozen();
+            let written = self.replica.lock().state.kv_mut().pop_frozen_overlay();
             if let Some(written) = written {
                 self.checkpoints.discard(written);
             }
@@ -202,11 +202,11 @@ impl StateMachine {
     }
 
     /// Backpressure: pauses apply while too many changes wait for a slow disk, or memory would grow without a bound.
-    async fn wait_for_checkpoint(&mut self) -> Result<()> {
+    async fn wait_for_checkpoint_backlog(&mut self) -> Result<()> {
         let waiting = self.replica.lock().state.kv().changed_bytes();
         if waiting >= CHECKPOINT_AFTER_BYTES * CHECKPOINT_BACKLOG_FACTOR && self.checkpoints.is_busy() {
             self.checkpoints.wait_idle().await?;
-            self.checkpoint(false);
+            self.checkpoint_if_due(false);
         }
         Ok(())
     }
@@ -227,10 +227,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         while let Some((entry, responder)) = entries.try_next().await? {
             self.apply_entry(entry).await?;
-            self.checkpoint(false);
-            self.wait_for_checkpoint().await?;
+            self.checkpoint_if_due(false);
+            self.wait_for_checkpoint_backlog().await?;
             if let Some(responder) = responder {
-                responder.send(EmptyResponse);
+                responder.send(EmptyApplyResponse);
             }
         }
         Ok(())
@@ -247,15 +247,15 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             // The received file belongs to this node, and is not needed any more.
             _ = std::fs::remove_file(&file.path);
         }
-        let LoadedState { kv, point } = installed?;
+        let LoadedCheckpoint { kv, point } = installed?;
         let point = point.ok_or_else(|| Error::fatal("a snapshot of no point"))?;
         self.checkpointed_id = point.applied.map(LogId::from);
         // The installation was queued behind all earlier checkpoints, so they are written.
         self.released_overlays = self.checkpoints.written();
         let index = point.applied.map_or(0, |id| id.index);
-        let before = self.replica.install(kv, point)?;
+        let before = self.replica.install_snapshot(kv, point)?;
         self.checkpoints.retire(before);
-        self.feed(Play::Installed).await;
+        self.send_to_player(Play::Installed).await;
         self.replica.publish_applied(index);
         Ok(())
     }

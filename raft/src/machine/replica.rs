@@ -21,13 +21,13 @@ use crate::{
     codec::{self, EnvelopeKind},
     command::{Batch, Command, Effect, NodeId},
     disk::{
-        checkpoint::{AppliedPoint, LoadedState},
+        checkpoint::{AppliedPoint, LoadedCheckpoint},
         kv::Kv,
     },
     error::{Error, Result},
     level::{Level, Levels},
     propose::{Proposals, Ticket},
-    raft::{BatchPayload, LogEntry, LogId, StoredMembership},
+    raft::{EncodedBatch, LogEntry, LogId, StoredMembership},
     state::{AppliedCommand, BatchOutcome, State},
     wire::{WireLogId, WireStoredMembership},
 };
@@ -79,7 +79,12 @@ impl Replica {
     /// Starts from the state that was `found`. Nothing of it is played.
     ///
     /// Refused if the state is of a level that this version does not know.
-    pub(super) fn open(node: NodeId, levels: Levels, proposals: Arc<Proposals>, found: LoadedState) -> Result<Self> {
+    pub(super) fn open(
+        node: NodeId,
+        levels: Levels,
+        proposals: Arc<Proposals>,
+        found: LoadedCheckpoint,
+    ) -> Result<Self> {
         let (applied, membership): (Option<LogId>, _) = match found.point {
             Some(point) => (point.applied.map(LogId::from), point.membership.try_into()?),
             None => (None, StoredMembership::default()),
@@ -134,8 +139,8 @@ impl Replica {
     }
 }
 
-/// Logs each new message, so that it can be traced by its id: see `src/chat/delivery/trace.rs`.
-fn trace_messages(index: u64, commands: &[AppliedCommand]) {
+/// Logs each new message, so that it can be traced by its id: see `src/chat/delivery/message_trace.rs`.
+fn log_new_messages(index: u64, commands: &[AppliedCommand]) {
     if !tracing::enabled!(target: "moim::message", tracing::Level::DEBUG) {
         return;
     }
@@ -154,9 +159,9 @@ impl Replica {
         let id = entry.log_id;
         let is_first_of_leader = matches!(entry.payload, EntryPayload::Blank);
         let batch = match entry.payload {
-            EntryPayload::Normal(BatchPayload(bytes)) => Some(
+            EntryPayload::Normal(EncodedBatch(bytes)) => Some(
                 codec::decode::<Batch>(EnvelopeKind::Batch, &bytes)
-                    .map_err(|e| Error::fatal(unknown_entry_message(id.index, &e)))?,
+                    .map_err(|e| Error::fatal(unknown_log_entry_message(id.index, &e)))?,
             ),
             EntryPayload::Membership(membership) => {
                 self.lock().membership = StoredMembership::new(Some(id), membership);
@@ -164,7 +169,7 @@ impl Replica {
             }
             EntryPayload::Blank => None,
         };
-        batch.iter().try_for_each(|batch| self.check_levels(batch))?;
+        batch.iter().try_for_each(|batch| self.check_batch_levels_known(batch))?;
         let outcome = {
             let mut inner = self.lock();
             let outcome = batch.as_ref().map(|batch| inner.state.apply(batch));
@@ -172,19 +177,19 @@ impl Replica {
             outcome
         };
         if let (Some(batch), Some(BatchOutcome::Applied(commands))) = (&batch, &outcome) {
-            trace_messages(id.index, commands);
+            log_new_messages(id.index, commands);
             self.check_no_duplicate_node(batch)?;
         }
         if is_first_of_leader && self.playing.load(Ordering::Relaxed) {
             return Ok(Some(Play::Led(id.leader_id.term)));
         }
         // Runs outside the lock, because a dropped ticket calls back into code that may read the state.
-        Ok(batch.zip(outcome).and_then(|(batch, outcome)| self.outcome_to_play(&batch, outcome)))
+        Ok(batch.zip(outcome).and_then(|(batch, outcome)| self.batch_outcome_to_feed_item(&batch, outcome)))
     }
 
     /// Replaces the state by that of a snapshot taken at `point`, and returns the old pairs. Fatal if the snapshot is
     /// of a level that this version does not know.
-    pub(super) fn install(&self, kv: Kv, point: AppliedPoint) -> Result<Kv> {
+    pub(super) fn install_snapshot(&self, kv: Kv, point: AppliedPoint) -> Result<Kv> {
         let state = State::from_kv(kv);
         if let Some(level) = state.level() {
             self.check_level(level).inspect_err(|e| self.set_failed(e))?;
@@ -213,7 +218,7 @@ impl Replica {
     }
 
     /// Refuses a level that this version does not know, before any command of that level is applied.
-    fn check_levels(&self, batch: &Batch) -> Result<()> {
+    fn check_batch_levels_known(&self, batch: &Batch) -> Result<()> {
         batch.commands.iter().try_for_each(|command| match command {
             Command::SetLevel(level) => self.check_level(*level),
             _ => Ok(()),
@@ -246,7 +251,7 @@ impl Replica {
         self.failed.subscribe()
     }
 
-    fn outcome_to_play(&self, batch: &Batch, outcome: BatchOutcome) -> Option<Play> {
+    fn batch_outcome_to_feed_item(&self, batch: &Batch, outcome: BatchOutcome) -> Option<Play> {
         let mine = batch.node == self.node;
         let mut tickets = if mine { self.proposals.complete_batch(batch, &outcome) } else { Vec::new() }.into_iter();
         let BatchOutcome::Applied(commands) = outcome else { return None };
@@ -263,12 +268,12 @@ impl Replica {
         if !self.playing.load(Ordering::Relaxed) {
             return None;
         }
-        let with_ticket = |applied| (applied, tickets.next().unwrap_or_else(Ticket::detached));
+        let with_ticket = |applied| (applied, tickets.next().unwrap_or_else(Ticket::fire_and_forget));
         Some(Play::Commands(commands.into_iter().map(with_ticket).collect()))
     }
 }
 
-fn unknown_entry_message(index: u64, why: &Error) -> String {
+fn unknown_log_entry_message(index: u64, why: &Error) -> String {
     format!(
         "entry {index} of the log was made by a newer version of moim, and skipping it would fork the state ({why}). Start that \
          version on this data folder; nothing in it is lost"

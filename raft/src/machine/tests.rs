@@ -13,13 +13,13 @@ use crate::{
     codec::{self, EnvelopeKind},
     command::{Batch, Command, Limits, NodeInfo},
     level,
-    raft::BatchPayload,
+    raft::EncodedBatch,
     wire::WireLogId,
 };
 
 const PROPOSER_ID: NodeId = 1;
 
-fn open_machine(dir: &Path) -> StateMachine {
+fn open_test_state_machine(dir: &Path) -> StateMachine {
     let snapshots = Snapshots::open(&dir.join("snapshots")).expect("a folder");
     let (checkpoints, found) = Checkpoints::open(&dir.join("state"), &snapshots).expect("a usable folder");
     let (feed, _nobody) = mpsc::channel(1);
@@ -36,32 +36,33 @@ fn open_machine(dir: &Path) -> StateMachine {
     opened.expect("what was found is usable").0
 }
 
-fn batch_at(index: u64, commands: Vec<Command>) -> Batch {
+fn command_batch_at_index(index: u64, commands: Vec<Command>) -> Batch {
     Batch { node: PROPOSER_ID, incarnation: 1, sequence: index, stamp: index, commands }
 }
 
 async fn apply_commands(machine: &mut StateMachine, index: u64, commands: Vec<Command>) {
-    let body = codec::encode(EnvelopeKind::Batch, &batch_at(index, commands)).expect("plain data");
+    let body =
+        codec::encode_with_envelope(EnvelopeKind::Batch, &command_batch_at_index(index, commands)).expect("plain data");
     let id = LogId::from(WireLogId { term: 1, node: PROPOSER_ID, index });
-    let entry = LogEntry::new(id, EntryPayload::Normal(BatchPayload(body.into())));
+    let entry = LogEntry::new(id, EntryPayload::Normal(EncodedBatch(body.into())));
     machine.apply(stream::iter([Ok((entry, None))])).await.expect("applied");
 }
 
 #[tokio::test]
 async fn a_half_applied_entry_is_not_checkpointed_after_a_panic() {
     let dir = tempfile::tempdir().expect("a folder");
-    let mut machine = open_machine(dir.path());
+    let mut machine = open_test_state_machine(dir.path());
     apply_commands(&mut machine, 1, vec![Command::Started(NodeInfo::default())]).await;
     let before = machine.replica.lock().state.hash();
     let midway = move || {
         // The state has changed, and its index has not.
-        machine.replica.lock().state.apply(&batch_at(2, vec![Command::SetLimits(Limits::default())]));
+        machine.replica.lock().state.apply(&command_batch_at_index(2, vec![Command::SetLimits(Limits::default())]));
         assert_ne!(machine.replica.lock().state.hash(), before);
         resume_unwind(Box::new("midway"))
     };
     assert!(catch_unwind(AssertUnwindSafe(midway)).is_err());
 
-    let mut machine = open_machine(dir.path());
+    let mut machine = open_test_state_machine(dir.path());
     apply_commands(&mut machine, 1, vec![Command::Started(NodeInfo::default())]).await;
     assert_eq!(machine.replica.lock().state.hash(), before);
 }
@@ -69,7 +70,7 @@ async fn a_half_applied_entry_is_not_checkpointed_after_a_panic() {
 #[tokio::test]
 async fn a_replaced_checkpoint_stays_on_disk_while_it_is_read() {
     let dir = tempfile::tempdir().expect("a folder");
-    let mut machine = open_machine(dir.path());
+    let mut machine = open_test_state_machine(dir.path());
     apply_commands(&mut machine, 1, vec![Command::Started(NodeInfo::default())]).await;
     let (file, point) = machine.snapshot().await.expect("there is space");
     let received = dir.path().join("received");

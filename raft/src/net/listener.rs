@@ -16,15 +16,15 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use super::{
     connect::{
         accept::accept,
-        duplicate_id::verify_process,
+        duplicate_id::check_not_cloned_node,
         handshake::{HANDSHAKE_TIMEOUT, RemoteNode},
     },
     local::LocalNode,
     protocol::{
         call::{CallRequest, CallResponse},
-        frame::{self, FRAME_BYTES_MAX, Frame, FrameBody, NO_RESPONSE_ID},
+        frame::{self, FRAME_BYTES_MAX, Frame, FrameBody, ONE_WAY_FRAME_ID},
         hello::Lane,
-        raft_rpc::{RaftRequest, RaftResponse, append_request_from_wire, transfer_request_from_wire},
+        raft_rpc::{RaftRequest, RaftResponse, append_request_from_wire, leader_transfer_from_wire},
     },
     replication::{consensus::Consensus, snapshot_transfer::SnapshotReceiver},
     rpc::link::{FrameOutbox, run_frame_writer},
@@ -43,9 +43,9 @@ use crate::{
 };
 
 /// Connections that may be in their handshake. More wait to be accepted; each handshake has a timeout.
-const HANDSHAKES_MAX: usize = 256;
+const CONCURRENT_HANDSHAKES_MAX: usize = 256;
 /// Requests of one connection that are handled concurrently. No more are read meanwhile (backpressure).
-const CONCURRENT_REQUESTS_MAX: usize = 256;
+const REQUESTS_PER_CONNECTION_MAX: usize = 256;
 
 /// A connection on which nothing arrives for this long is closed, because the other side may have vanished without
 /// closing it. A live peer reconnects when it needs to.
@@ -69,7 +69,7 @@ pub async fn serve(
     app: Arc<dyn PeerApp>,
     stop: CancellationToken,
 ) {
-    let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
+    let handshakes = Arc::new(Semaphore::new(CONCURRENT_HANDSHAKES_MAX));
     let snapshots = Arc::new(SnapshotReceiver::new(local.snapshot_progress.clone()));
     let server = PeerServer { local, consensus, app, snapshots };
     let mut connections = JoinSet::new();
@@ -87,7 +87,7 @@ pub async fn serve(
                     let server = server.clone();
                     connections.spawn(async move { server.serve_connection(stream, permit).await });
                 }
-                Err(e) => delay_next_accept(&e).await,
+                Err(e) => sleep_after_failed_accept(&e).await,
             },
         }
     }
@@ -96,7 +96,7 @@ pub async fn serve(
 
 /// Waits a moment after a failed accept. The cause is a connection that is gone already, or a process without free file
 /// descriptors. Both are transient.
-async fn delay_next_accept(error: &io::Error) {
+async fn sleep_after_failed_accept(error: &io::Error) {
     tracing::warn!("cannot accept a peer connection: {error}");
     tokio::time::sleep(Duration::from_millis(50)).await;
 }
@@ -114,7 +114,7 @@ impl PeerServer {
         let handshake = accept(&self.local, stream).await;
         drop(handshake_permit);
         let ended = match handshake {
-            Ok((stream, remote)) => self.clone().serve_lane(stream, remote).await,
+            Ok((stream, remote)) => self.clone().dispatch_by_lane(stream, remote).await,
             Err(Error::Refused(why)) if self.local.refusals.should_log(&why) => {
                 return tracing::info!("a peer connection was refused: {why}");
             }
@@ -129,7 +129,7 @@ impl PeerServer {
         }
     }
 
-    async fn serve_lane(self, mut stream: PeerStream, remote: RemoteNode) -> Result<()> {
+    async fn dispatch_by_lane(self, mut stream: PeerStream, remote: RemoteNode) -> Result<()> {
         match remote.lane {
             Lane::Raft | Lane::Beat | Lane::Call => self.serve_requests(stream, remote).await,
             Lane::Bulk => self.snapshots.receive(&mut stream, self.local.dir(), &*self.consensus).await,
@@ -164,7 +164,7 @@ impl PeerServer {
     async fn serve_bus(self, stream: PeerStream, from: NodeId) -> Result<()> {
         let mut stream = BufReader::new(stream);
         while let Some(frame) = self.read_frame(&mut stream, from).await? {
-            let FrameBody::OneWay(bytes) = frame.what else { return Err(unexpected_frame()) };
+            let FrameBody::OneWay(bytes) = frame.what else { return Err(unexpected_frame_error()) };
             self.app.bus(from, bytes).await;
         }
         Ok(())
@@ -178,19 +178,19 @@ impl PeerServer {
         let mut work = JoinSet::new();
         work.spawn(run_frame_writer(frames, write));
         while let Some(frame) = self.read_frame(&mut read, remote.node).await? {
-            let FrameBody::Request(body) = frame.what else { return Err(unexpected_frame()) };
+            let FrameBody::Request(body) = frame.what else { return Err(unexpected_frame_error()) };
             if self.local.is_removed(remote.node) {
                 // The node learns of its removal when it reconnects.
                 return Err(Error::refused(format!("{} was removed from this cluster", remote.name)));
             }
             while work.try_join_next().is_some() {}
-            if work.len() > CONCURRENT_REQUESTS_MAX {
+            if work.len() > REQUESTS_PER_CONNECTION_MAX {
                 work.join_next().await;
             }
             let (server, remote, out) = (self.clone(), remote.clone(), out.clone());
             work.spawn(async move {
                 let response = server.handle_request(remote, body).await;
-                if frame.id == NO_RESPONSE_ID {
+                if frame.id == ONE_WAY_FRAME_ID {
                     return;
                 }
                 let what = match response {
@@ -205,19 +205,19 @@ impl PeerServer {
 
     /// Reads the next frame. Its arrival, or the end of the connection, updates the node's liveness.
     async fn read_frame(&self, from: &mut (impl AsyncRead + Unpin), node: NodeId) -> Result<Option<Frame>> {
-        let Ok(frame) = timeout(PEER_IDLE_TIMEOUT, frame::read(from, FRAME_BYTES_MAX)).await else {
+        let Ok(frame) = timeout(PEER_IDLE_TIMEOUT, frame::read_peer_frame(from, FRAME_BYTES_MAX)).await else {
             return Err(Error::unavailable("idle"));
         };
         match &frame {
-            Ok(Some(_)) => self.local.record_frame(node),
-            Ok(None) | Err(_) => self.local.record_disconnect(node),
+            Ok(Some(_)) => self.local.record_frame_received(node),
+            Ok(None) | Err(_) => self.local.record_peer_disconnect(node),
         }
         frame
     }
 
     async fn handle_request(&self, remote: RemoteNode, body: Bytes) -> Result<Bytes> {
         // Checked for each request, because another process may have turned out to be this node since it connected.
-        verify_process(&self.local, &remote).await?;
+        check_not_cloned_node(&self.local, &remote).await?;
         let response = if remote.lane == Lane::Call {
             codec::body(&self.app.call(remote, codec::from_body(&body)?).await?)?
         } else {
@@ -243,12 +243,12 @@ impl PeerServer {
             RaftRequest::Vote(rpc) => self.consensus.vote(rpc.into()).await?.into(),
             RaftRequest::PreVote(rpc) => self.consensus.pre_vote(rpc.into()).await?.into(),
             RaftRequest::Transfer { from, to, last } => {
-                self.consensus.transfer(transfer_request_from_wire(from, to, last)).await?.into()
+                self.consensus.transfer(leader_transfer_from_wire(from, to, last)).await?.into()
             }
         })
     }
 }
 
-fn unexpected_frame() -> Error {
+fn unexpected_frame_error() -> Error {
     Error::refused("not what this lane carries")
 }

@@ -45,14 +45,14 @@ pub mod replication;
 pub mod rpc;
 pub mod transport;
 
-pub(crate) use connect::successor_cluster::HAS_MAJORITY_SUFFIX;
+pub(crate) use connect::successor_cluster::REFUSAL_HAS_MAJORITY_SUFFIX;
 pub use connect::{dial::dial, handshake::RemoteNode};
 pub use listener::{PeerApp, serve};
-pub(crate) use local::runtimes::Runtimes;
+pub(crate) use local::runtimes::StoreAndAppRuntimes;
 pub use local::{ClusterView, LocalNode, liveness::Liveness};
 pub(crate) use protocol::membership::NODE_REMOVED_MESSAGE;
 pub use protocol::{
-    call::{CallHandler, CallRequest, CallResponse, ForwardResult, FromLeader, ProbeResponse},
+    call::{BatchForwardResult, CallHandler, CallRequest, CallResponse, FromLeader, ProbeResponse},
     hello::Lane,
     membership::{Member, MembershipChange},
 };
@@ -70,7 +70,7 @@ pub use transport::{
     secret::Secret,
     stream::PeerStream,
     tunnel::{
-        PumpOutcome,
+        StreamCopyEndReason,
         parking::{ParkedTunnel, TUNNEL_RESUME_TIMEOUT, TunnelEnd, TunnelId},
         pump,
     },

@@ -30,14 +30,14 @@ use tokio::{
 };
 
 use self::queue::ProposalQueue;
-pub(crate) use self::ticket::PendingTickets;
+pub(crate) use self::ticket::PendingTicketCounter;
 pub use self::{queue::TEXT_BYTES_MAX, ticket::Ticket};
 use crate::{
     command::{Batch, Command, Incarnation},
     error::Error,
     level::{self, Level},
-    observe::{Observation, ObserverHandle},
-    state::{BatchOutcome, SkipReason},
+    observe::{MetricsObserverHandle, Observation},
+    state::{BatchOutcome, BatchSkipReason},
 };
 
 #[doc(hidden)]
@@ -57,7 +57,7 @@ struct InFlightBatch {
 
 /// Progress of this node's own batches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct BatchProgress {
+pub struct OwnBatchProgress {
     pub incarnation: Incarnation,
     pub sequence: u64,
     /// True if the incarnation has ended.
@@ -70,11 +70,11 @@ pub struct Proposals {
     queue: Mutex<ProposalQueue>,
     arrived: Notify,
     in_flight: Mutex<Option<InFlightBatch>>,
-    progress: watch::Sender<BatchProgress>,
+    progress: watch::Sender<OwnBatchProgress>,
     incarnation: AtomicU64,
     /// Level of the cluster. Commands of a higher level are refused.
     level: AtomicU16,
-    pub(crate) observer: ObserverHandle,
+    pub(crate) observer: MetricsObserverHandle,
 }
 
 impl Default for Proposals {
@@ -83,10 +83,10 @@ impl Default for Proposals {
             queue: Mutex::new(ProposalQueue::refusing("this node has not started yet")),
             arrived: Notify::new(),
             in_flight: Mutex::default(),
-            progress: watch::channel(BatchProgress::default()).0,
+            progress: watch::channel(OwnBatchProgress::default()).0,
             incarnation: AtomicU64::new(0),
             level: level::BASE.into(),
-            observer: ObserverHandle::default(),
+            observer: MetricsObserverHandle::default(),
         }
     }
 }
@@ -113,7 +113,7 @@ impl Proposals {
     }
 
     /// True if the commands of this [feature](level) are accepted.
-    pub fn supports(&self, feature: Level) -> bool {
+    pub fn cluster_supports(&self, feature: Level) -> bool {
         self.level() >= feature
     }
 
@@ -158,7 +158,7 @@ impl Proposals {
     }
 
     /// Waits for commands and puts the next batch of them in flight.
-    pub async fn next_batch(&self, node: u64, after: BatchProgress) -> Batch {
+    pub async fn next_batch(&self, node: u64, after: OwnBatchProgress) -> Batch {
         loop {
             if let Some(batch) = self.try_start_batch(node, after) {
                 return batch;
@@ -167,7 +167,7 @@ impl Proposals {
         }
     }
 
-    fn try_start_batch(&self, node: u64, after: BatchProgress) -> Option<Batch> {
+    fn try_start_batch(&self, node: u64, after: OwnBatchProgress) -> Option<Batch> {
         let (commands, tickets) = self.queue.lock().pop_batch();
         (!commands.is_empty()).then(|| self.start_batch(node, after.incarnation, after.sequence + 1, commands, tickets))
     }
@@ -224,20 +224,21 @@ impl Proposals {
     pub fn complete_batch(&self, batch: &Batch, outcome: &BatchOutcome) -> Vec<Ticket> {
         match outcome {
             BatchOutcome::Applied(_) => {
-                let progress = BatchProgress { incarnation: batch.incarnation, sequence: batch.sequence, over: false };
+                let progress =
+                    OwnBatchProgress { incarnation: batch.incarnation, sequence: batch.sequence, over: false };
                 self.record_progress(progress)
             }
-            BatchOutcome::Skipped(SkipReason::NotLive) => {
+            BatchOutcome::Skipped(BatchSkipReason::NotLive) => {
                 self.end_incarnation(batch.incarnation);
                 Vec::new()
             }
             // The batch in flight was not applied yet, so another process has used its sequence number: the data folder
             // was restored from an older state.
-            BatchOutcome::Skipped(SkipReason::Repeated) if self.is_in_flight(batch) => {
+            BatchOutcome::Skipped(BatchSkipReason::Repeated) if self.is_in_flight(batch) => {
                 self.end_incarnation(batch.incarnation);
                 Vec::new()
             }
-            BatchOutcome::Skipped(SkipReason::Repeated | SkipReason::TooEarly) => Vec::new(),
+            BatchOutcome::Skipped(BatchSkipReason::Repeated | BatchSkipReason::TooEarly) => Vec::new(),
         }
     }
 
@@ -249,11 +250,11 @@ impl Proposals {
     /// True if this node's incarnation is live and `incarnation` is a later one. Then another process runs as this
     /// node.
     pub fn is_superseded_by(&self, incarnation: Incarnation) -> bool {
-        self.is_live() && incarnation > self.incarnation()
+        self.is_incarnation_live() && incarnation > self.incarnation()
     }
 
     /// True if the start of this incarnation was applied, and not its end.
-    fn is_live(&self) -> bool {
+    fn is_incarnation_live(&self) -> bool {
         let progress = *self.progress.borrow();
         progress.incarnation > 0 && progress.incarnation == self.incarnation() && !progress.over
     }
@@ -262,14 +263,14 @@ impl Proposals {
     /// outcome of each command. So a node that was live starts a new incarnation: sessions may be attached to it that
     /// this process does not know.
     pub fn resume_from_snapshot(&self, incarnation: Incarnation, sequence: u64, live: bool) {
-        let lived = self.is_live();
-        drop(self.record_progress(BatchProgress { incarnation, sequence, over: false }));
+        let lived = self.is_incarnation_live();
+        drop(self.record_progress(OwnBatchProgress { incarnation, sequence, over: false }));
         if lived || !live {
             self.end_incarnation(incarnation);
         }
     }
 
-    fn record_progress(&self, progress: BatchProgress) -> Vec<Ticket> {
+    fn record_progress(&self, progress: OwnBatchProgress) -> Vec<Ticket> {
         let mut flight = self.in_flight.lock();
         let mine = |f: &InFlightBatch| f.incarnation == progress.incarnation && f.sequence <= progress.sequence;
         let completed = flight.take_if(|f| mine(f));
@@ -287,13 +288,13 @@ impl Proposals {
         self.progress.send_if_modified(|progress| {
             let news = progress.incarnation <= incarnation && !(progress.over && progress.incarnation == incarnation);
             if news {
-                *progress = BatchProgress { incarnation, sequence: progress.sequence, over: true };
+                *progress = OwnBatchProgress { incarnation, sequence: progress.sequence, over: true };
             }
             news
         });
     }
 
-    pub fn progress(&self) -> watch::Receiver<BatchProgress> {
+    pub fn watch_batch_progress(&self) -> watch::Receiver<OwnBatchProgress> {
         self.progress.subscribe()
     }
 }

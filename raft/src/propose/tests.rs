@@ -21,75 +21,83 @@ fn recording_ticket(outcomes: &TicketOutcomes, name: &str) -> Ticket {
     })
 }
 
-fn publish_command(text: String) -> Command {
+fn sample_publish_command(text: String) -> Command {
     let by = SessionEpoch { sid: Sid::from_random([7; 16]), generation: 1 };
     Command::Publish { by, room: Room::new("r").unwrap(), text, mid: None }
 }
 
 /// A message whose other fields are as long as its text.
-fn publish_object_command(text: &str) -> Command {
-    let Command::Publish { by, room, text, mid } = publish_command(text.to_owned()) else {
+fn publish_with_extra_fields(text: &str) -> Command {
+    let Command::Publish { by, room, text, mid } = sample_publish_command(text.to_owned()) else {
         unreachable!("it is a message")
     };
     Command::PublishObject { by, room, fields: text.clone(), text, mid }
 }
 
-fn live_proposals() -> (Proposals, BatchProgress) {
+fn started_test_proposals() -> (Proposals, OwnBatchProgress) {
     let proposals = Proposals::default();
     proposals.begin_incarnation(1);
     proposals.accept();
-    (proposals, BatchProgress { incarnation: 1, sequence: 1, over: false })
+    (proposals, OwnBatchProgress { incarnation: 1, sequence: 1, over: false })
 }
 
 #[test]
 fn session_commands_have_priority_and_others_keep_their_order() {
-    let (proposals, after) = live_proposals();
-    let (lost, object) = (Command::Lost(Vec::new()), publish_object_command("2"));
+    let (proposals, after) = started_test_proposals();
+    let (lost, object) = (Command::Lost(Vec::new()), publish_with_extra_fields("2"));
     proposals.set_level(object.level());
-    for command in [publish_command("1".into()), object.clone(), lost.clone(), publish_command("3".into())] {
-        proposals.push(command, Ticket::detached());
+    for command in
+        [sample_publish_command("1".into()), object.clone(), lost.clone(), sample_publish_command("3".into())]
+    {
+        proposals.push(command, Ticket::fire_and_forget());
     }
     let batch = proposals.try_start_batch(9, after).unwrap();
-    assert_eq!(batch.commands, [lost, publish_command("1".into()), object, publish_command("3".into())]);
+    assert_eq!(batch.commands, [lost, sample_publish_command("1".into()), object, sample_publish_command("3".into())]);
     assert_eq!((batch.incarnation, batch.sequence), (1, 2));
 }
 
 #[test]
 fn a_batch_is_bounded_by_commands_and_by_bytes() {
-    let (proposals, after) = live_proposals();
-    (0..BATCH_COMMANDS_MAX + 1).for_each(|_| proposals.push(publish_command(String::new()), Ticket::detached()));
+    let (proposals, after) = started_test_proposals();
+    (0..BATCH_COMMANDS_MAX + 1)
+        .for_each(|_| proposals.push(sample_publish_command(String::new()), Ticket::fire_and_forget()));
     assert_eq!(proposals.try_start_batch(9, after).unwrap().commands.len(), BATCH_COMMANDS_MAX);
     assert_eq!(proposals.try_start_batch(9, after).unwrap().commands.len(), 1);
-    (0..5).for_each(|_| proposals.push(publish_command("x".repeat(BATCH_BYTES_MAX / 3)), Ticket::detached()));
+    (0..5).for_each(|_| {
+        proposals.push(sample_publish_command("x".repeat(BATCH_BYTES_MAX / 3)), Ticket::fire_and_forget())
+    });
     assert_eq!(proposals.try_start_batch(9, after).unwrap().commands.len(), 3);
     assert_eq!(proposals.try_start_batch(9, after).unwrap().commands.len(), 2);
-    proposals.push(publish_command("x".repeat(TEXT_BYTES_MAX)), Ticket::detached());
+    proposals.push(sample_publish_command("x".repeat(TEXT_BYTES_MAX)), Ticket::fire_and_forget());
     assert_eq!(proposals.try_start_batch(9, after).unwrap().commands.len(), 1, "the longest text there may be");
     proposals.set_level(level::MESSAGE_FIELDS);
-    (0..5).for_each(|_| proposals.push(publish_object_command(&"x".repeat(BATCH_BYTES_MAX / 6)), Ticket::detached()));
+    (0..5).for_each(|_| {
+        proposals.push(publish_with_extra_fields(&"x".repeat(BATCH_BYTES_MAX / 6)), Ticket::fire_and_forget())
+    });
     assert_eq!(proposals.try_start_batch(9, after).unwrap().commands.len(), 3, "other fields count too");
     assert_eq!(proposals.try_start_batch(9, after).unwrap().commands.len(), 2);
     assert_eq!(proposals.queue.lock().bytes(), 0);
 }
 
 #[test]
-fn a_note_counts_towards_the_size_of_a_batch() {
-    let (proposals, after) = live_proposals();
+fn a_session_note_counts_towards_the_size_of_a_batch() {
+    let (proposals, after) = started_test_proposals();
     proposals.set_level(level::SESSION_NOTES);
     let by = crate::command::SessionEpoch { sid: crate::command::Sid::from_random([1; _]), generation: 1 };
     let note = Command::Note { by, note: vec![0; BATCH_BYTES_MAX / 3] };
-    (0..5).for_each(|_| proposals.push(note.clone(), Ticket::detached()));
+    (0..5).for_each(|_| proposals.push(note.clone(), Ticket::fire_and_forget()));
     assert_eq!(proposals.try_start_batch(9, after).unwrap().commands.len(), 3);
 }
 
 #[test]
 fn a_proposal_over_a_limit_or_without_a_quorum_fails_at_once() {
-    let (outcomes, (proposals, _)) = (TicketOutcomes::default(), live_proposals());
-    proposals.push(publish_command("x".repeat(TEXT_BYTES_MAX + 1)), recording_ticket(&outcomes, "large"));
-    (0..QUEUED_COMMANDS_MAX).for_each(|_| proposals.push(publish_command(String::new()), Ticket::detached()));
-    proposals.push(publish_command(String::new()), recording_ticket(&outcomes, "one more"));
+    let (outcomes, (proposals, _)) = (TicketOutcomes::default(), started_test_proposals());
+    proposals.push(sample_publish_command("x".repeat(TEXT_BYTES_MAX + 1)), recording_ticket(&outcomes, "large"));
+    (0..QUEUED_COMMANDS_MAX)
+        .for_each(|_| proposals.push(sample_publish_command(String::new()), Ticket::fire_and_forget()));
+    proposals.push(sample_publish_command(String::new()), recording_ticket(&outcomes, "one more"));
     proposals.refuse("no quorum");
-    proposals.push(publish_command(String::new()), recording_ticket(&outcomes, "late"));
+    proposals.push(sample_publish_command(String::new()), recording_ticket(&outcomes, "late"));
     let outcomes = outcomes.lock().unwrap();
     let expected = ["large: refused", "one more: unavailable: overloaded", "late: unavailable: no quorum"];
     assert!(outcomes.iter().zip(expected).all(|(outcomes, expected)| outcomes.starts_with(expected)), "{outcomes:?}");
@@ -98,13 +106,13 @@ fn a_proposal_over_a_limit_or_without_a_quorum_fails_at_once() {
 
 #[test]
 fn a_command_above_the_clusters_level_is_refused_until_the_level_rises() {
-    let (outcomes, (proposals, after)) = (TicketOutcomes::default(), live_proposals());
+    let (outcomes, (proposals, after)) = (TicketOutcomes::default(), started_test_proposals());
     proposals.set_level(0);
-    proposals.push(publish_command("early".into()), recording_ticket(&outcomes, "early"));
+    proposals.push(sample_publish_command("early".into()), recording_ticket(&outcomes, "early"));
     assert!(outcomes.lock().unwrap()[0].starts_with("early: unavailable: the cluster is at level 0 until all"));
     proposals.set_level(1);
-    proposals.push(publish_command("in time".into()), recording_ticket(&outcomes, "in time"));
-    assert_eq!(proposals.try_start_batch(9, after).unwrap().commands, [publish_command("in time".into())]);
+    proposals.push(sample_publish_command("in time".into()), recording_ticket(&outcomes, "in time"));
+    assert_eq!(proposals.try_start_batch(9, after).unwrap().commands, [sample_publish_command("in time".into())]);
     let second = [Command::ForgetMids(Vec::new()), Command::Undrain { node: 9, incarnation: 1 }];
     for command in second.clone() {
         proposals.push(command, recording_ticket(&outcomes, "second"));
@@ -113,21 +121,21 @@ fn a_command_above_the_clusters_level_is_refused_until_the_level_rises() {
         );
     }
     proposals.set_level(2);
-    second.iter().for_each(|command| proposals.push(command.clone(), Ticket::detached()));
+    second.iter().for_each(|command| proposals.push(command.clone(), Ticket::fire_and_forget()));
     assert_eq!(proposals.try_start_batch(9, after).unwrap().commands, second);
 }
 
 #[test]
 fn every_ticket_is_resolved_whatever_ends_the_wait() {
-    let (outcomes, (proposals, after)) = (TicketOutcomes::default(), live_proposals());
+    let (outcomes, (proposals, after)) = (TicketOutcomes::default(), started_test_proposals());
     let names = |outcomes: &TicketOutcomes| {
         let mut outcomes = outcomes.lock().unwrap();
         outcomes.drain(..).map(|what| what.split(':').next().unwrap().to_owned()).collect::<Vec<_>>()
     };
     let send_and_queue = |proposals: &Proposals| {
-        proposals.push(publish_command("1".into()), recording_ticket(&outcomes, "flying"));
+        proposals.push(sample_publish_command("1".into()), recording_ticket(&outcomes, "flying"));
         proposals.try_start_batch(9, after).unwrap();
-        proposals.push(publish_command("2".into()), recording_ticket(&outcomes, "waiting"));
+        proposals.push(sample_publish_command("2".into()), recording_ticket(&outcomes, "waiting"));
     };
     send_and_queue(&proposals);
     proposals.time_out(Instant::now() + PROPOSAL_TIMEOUT);
@@ -148,30 +156,33 @@ fn every_ticket_is_resolved_whatever_ends_the_wait() {
 
 #[test]
 fn an_applied_batch_gives_its_tickets_to_the_player_and_a_skipped_one_keeps_them() {
-    let (outcomes, (proposals, after)) = (TicketOutcomes::default(), live_proposals());
-    proposals.push(publish_command("1".into()), recording_ticket(&outcomes, "one"));
+    let (outcomes, (proposals, after)) = (TicketOutcomes::default(), started_test_proposals());
+    proposals.push(sample_publish_command("1".into()), recording_ticket(&outcomes, "one"));
     let batch = proposals.try_start_batch(9, after).unwrap();
-    assert!(proposals.complete_batch(&batch, &BatchOutcome::Skipped(SkipReason::TooEarly)).is_empty());
+    assert!(proposals.complete_batch(&batch, &BatchOutcome::Skipped(BatchSkipReason::TooEarly)).is_empty());
     assert!(outcomes.lock().unwrap().is_empty());
     let tickets = proposals.complete_batch(&batch, &BatchOutcome::Applied(Vec::new()));
     assert_eq!(tickets.len(), 1);
-    assert_eq!(*proposals.progress().borrow(), BatchProgress { incarnation: 1, sequence: 2, over: false });
+    assert_eq!(
+        *proposals.watch_batch_progress().borrow(),
+        OwnBatchProgress { incarnation: 1, sequence: 2, over: false }
+    );
     let started = Batch { sequence: 1, commands: vec![Command::Started(Default::default())], ..batch };
     let BatchOutcome::Applied(applied) = State::default().apply(&started) else { panic!("a first start counts") };
     tickets.into_iter().for_each(|ticket| ticket.resolve(Ok(&applied[0])));
     // The batch was sent twice.
-    assert!(proposals.complete_batch(&batch, &BatchOutcome::Skipped(SkipReason::Repeated)).is_empty());
-    assert!(!proposals.progress().borrow().over);
+    assert!(proposals.complete_batch(&batch, &BatchOutcome::Skipped(BatchSkipReason::Repeated)).is_empty());
+    assert!(!proposals.watch_batch_progress().borrow().over);
     assert_eq!(*outcomes.lock().unwrap(), ["one: done"]);
 }
 
 #[test]
 fn a_reused_sequence_number_ends_the_incarnation_and_a_later_incarnation_supersedes_it() {
-    let (outcomes, (proposals, _)) = (TicketOutcomes::default(), live_proposals());
+    let (outcomes, (proposals, _)) = (TicketOutcomes::default(), started_test_proposals());
     let started = vec![Command::Started(Default::default())];
     let batch = proposals.start_batch(9, 1, 1, started, vec![recording_ticket(&outcomes, "one")]);
-    assert!(proposals.complete_batch(&batch, &BatchOutcome::Skipped(SkipReason::Repeated)).is_empty());
-    assert!(proposals.progress().borrow().over, "it would be retried forever");
+    assert!(proposals.complete_batch(&batch, &BatchOutcome::Skipped(BatchSkipReason::Repeated)).is_empty());
+    assert!(proposals.watch_batch_progress().borrow().over, "it would be retried forever");
     assert_eq!(outcomes.lock().unwrap().len(), 1);
 
     proposals.begin_incarnation(2);
@@ -185,16 +196,16 @@ fn a_reused_sequence_number_ends_the_incarnation_and_a_later_incarnation_superse
 
 #[test]
 fn the_end_of_an_earlier_incarnation_does_not_end_this_one() {
-    let (outcomes, (proposals, _)) = (TicketOutcomes::default(), live_proposals());
+    let (outcomes, (proposals, _)) = (TicketOutcomes::default(), started_test_proposals());
     proposals.begin_incarnation(5);
-    proposals.start_batch(9, 5, 1, vec![publish_command("1".into())], vec![recording_ticket(&outcomes, "one")]);
+    proposals.start_batch(9, 5, 1, vec![sample_publish_command("1".into())], vec![recording_ticket(&outcomes, "one")]);
     proposals.end_incarnation(4);
     assert!(outcomes.lock().unwrap().is_empty());
-    let progress = *proposals.progress().borrow();
+    let progress = *proposals.watch_batch_progress().borrow();
     assert!(progress.over && progress.incarnation == 4);
     proposals.end_incarnation(5);
     assert_eq!(outcomes.lock().unwrap().len(), 1);
-    assert!(proposals.progress().borrow().over);
+    assert!(proposals.watch_batch_progress().borrow().over);
 }
 
 #[test]
@@ -210,17 +221,17 @@ fn an_installed_snapshot_ends_only_an_incarnation_that_was_live() {
     );
     proposals.resume_from_snapshot(4, 30, true);
     assert!(
-        !proposals.progress().borrow().over && outcomes.lock().unwrap().is_empty(),
+        !proposals.watch_batch_progress().borrow().over && outcomes.lock().unwrap().is_empty(),
         "an earlier one, before its start"
     );
     proposals.resume_from_snapshot(5, 1, true);
     assert_eq!(
-        *proposals.progress().borrow(),
-        BatchProgress { incarnation: 5, sequence: 1, over: false },
+        *proposals.watch_batch_progress().borrow(),
+        OwnBatchProgress { incarnation: 5, sequence: 1, over: false },
         "it has started"
     );
-    proposals.start_batch(9, 5, 2, vec![publish_command("1".into())], vec![recording_ticket(&outcomes, "one")]);
+    proposals.start_batch(9, 5, 2, vec![sample_publish_command("1".into())], vec![recording_ticket(&outcomes, "one")]);
     proposals.resume_from_snapshot(5, 2, true);
-    assert!(proposals.progress().borrow().over, "sessions that skipped entries attached are lost");
+    assert!(proposals.watch_batch_progress().borrow().over, "sessions that skipped entries attached are lost");
     assert_eq!(outcomes.lock().unwrap().len(), 2);
 }

@@ -21,7 +21,7 @@ impl Ticket {
     }
 
     /// A ticket whose outcome is sent to a task that waits for it.
-    pub(crate) fn for_task(task: oneshot::Sender<Result<AppliedCommand, Error>>) -> Self {
+    pub(crate) fn with_result_channel(task: oneshot::Sender<Result<AppliedCommand, Error>>) -> Self {
         Self { callback: Some(Box::new(move |outcome| _ = task.send(outcome.cloned()))), resumes_task: true }
     }
 
@@ -31,7 +31,7 @@ impl Ticket {
     }
 
     /// A ticket for a command whose outcome nobody waits for.
-    pub fn detached() -> Self {
+    pub fn fire_and_forget() -> Self {
         Self { callback: None, resumes_task: false }
     }
 
@@ -52,13 +52,13 @@ impl Drop for Ticket {
 
 /// Counts commands whose outcome is not known yet.
 #[derive(Default)]
-pub struct PendingTickets {
+pub struct PendingTicketCounter {
     /// Each open ticket holds one clone.
     count: Arc<()>,
     resolved: Arc<Notify>,
 }
 
-impl PendingTickets {
+impl PendingTicketCounter {
     /// A ticket for one more command.
     pub fn new_ticket(&self) -> Ticket {
         let (one, resolved) = (self.count.clone(), self.resolved.clone());
@@ -73,7 +73,7 @@ impl PendingTickets {
     }
 
     /// Waits until a ticket was resolved since the last call.
-    pub async fn resolved(&self) {
+    pub async fn wait_for_resolution(&self) {
         self.resolved.notified().await;
     }
 }

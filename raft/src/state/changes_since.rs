@@ -2,15 +2,15 @@
 
 use std::ops::Bound;
 
-use super::{RoomChanges, State, decode_trusted_value, read::EntryKind, replay::ReplayBudget};
+use super::{RoomChanges, State, decode_state_value_or_panic, read::EntryKind, replay::ReplayBudget};
 use crate::{
-    command::{EntryBody, MessageChange, Namespace, Position, Room, RoomEntry, User},
+    command::{MessageChange, Namespace, Position, Room, RoomEntry, RoomEntryBody, User},
     keys::{self, Table},
 };
 
 /// One page of a room's changes since a position.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ChangesPage {
+pub struct RoomChangesPage {
     /// New and changed messages, in the order of their last change. All pages together have each of them once.
     pub messages: Vec<RoomEntry>,
     pub deleted: Vec<Position>,
@@ -21,8 +21,8 @@ pub struct ChangesPage {
     pub trimmed: bool,
 }
 
-/// A row of one of the lists that [`State::changes_since`] merges.
-enum ChangeRow {
+/// A row of one of the lists that [`State::room_changes_since`] merges.
+enum RoomChangeRow {
     Entry(RoomEntry),
     /// An edit of this message, or a reaction to it.
     Change(Position),
@@ -30,19 +30,19 @@ enum ChangeRow {
 
 impl State {
     /// Reads up to `limit` messages, changes and deletions after a position.
-    pub fn changes_since(&self, ns: &Namespace, room: &Room, since: Position, limit: usize) -> ChangesPage {
-        let mut page = ChangesPage { next: self.position, ..ChangesPage::default() };
-        if !self.is_complete_since(ns, room, since) {
+    pub fn room_changes_since(&self, ns: &Namespace, room: &Room, since: Position, limit: usize) -> RoomChangesPage {
+        let mut page = RoomChangesPage { next: self.position, ..RoomChangesPage::default() };
+        if !self.has_all_changes_since(ns, room, since) {
             let (messages, _) = self.history(ns, room, None, None, limit, EntryKind::Message);
-            return ChangesPage { messages, trimmed: true, ..page };
+            return RoomChangesPage { messages, trimmed: true, ..page };
         }
         let entries = [Table::History, Table::Deletions].into_iter().flat_map(|table| {
             let entries = self.room_rows_after::<RoomEntry>(table, ns, room, since).take(limit + 1);
-            entries.map(|entry| (entry.position, ChangeRow::Entry(entry)))
+            entries.map(|entry| (entry.position, RoomChangeRow::Entry(entry)))
         });
         let changes = self.change_index_after(ns, room, since).take(limit + 1);
-        let mut rows: Vec<(Position, ChangeRow)> =
-            entries.chain(changes.map(|(at, of)| (at, ChangeRow::Change(of)))).collect();
+        let mut rows: Vec<(Position, RoomChangeRow)> =
+            entries.chain(changes.map(|(at, of)| (at, RoomChangeRow::Change(of)))).collect();
         rows.sort_unstable_by_key(|(position, _)| *position);
         if rows.len() > limit {
             rows.truncate(limit);
@@ -50,13 +50,13 @@ impl State {
         }
         for (position, row) in rows {
             match row {
-                ChangeRow::Entry(entry) => match entry.what {
-                    EntryBody::Message { .. } | EntryBody::Object { .. } => page.messages.push(entry),
-                    EntryBody::Deleted { message } => page.deleted.push(message),
+                RoomChangeRow::Entry(entry) => match entry.what {
+                    RoomEntryBody::Message { .. } | RoomEntryBody::Object { .. } => page.messages.push(entry),
+                    RoomEntryBody::Deleted { message } => page.deleted.push(message),
                     // A changed message is returned at its last change.
-                    EntryBody::Changed { .. } | EntryBody::Joined | EntryBody::Left => {}
+                    RoomEntryBody::Changed { .. } | RoomEntryBody::Joined | RoomEntryBody::Left => {}
                 },
-                ChangeRow::Change(message) => {
+                RoomChangeRow::Change(message) => {
                     let changes = self.message_changes(ns, room, message);
                     let is_last = position == changes.edited.max(changes.reacted);
                     page.messages.extend(is_last.then(|| self.message(ns, room, message)).flatten());
@@ -67,20 +67,20 @@ impl State {
     }
 
     /// True if all messages, edits and deletions of the room after this position are kept.
-    fn is_complete_since(&self, ns: &Namespace, room: &Room, since: Position) -> bool {
-        let changes = self.room_changes(ns, room).unwrap_or_default();
-        let floor = self.history_floor(ns, room).max(changes.floor).max(changes.trimmed_edit);
+    fn has_all_changes_since(&self, ns: &Namespace, room: &Room, since: Position) -> bool {
+        let changes = self.room_change_counts(ns, room).unwrap_or_default();
+        let floor = self.last_trimmed_position(ns, room).max(changes.floor).max(changes.trimmed_edit);
         // A room of this name may have been deleted since, unless it has an entry from before.
         let may_be_new = || {
             let first = self.room_rows_after::<RoomEntry>(Table::History, ns, room, Position(0)).next();
             since > Position(0) && first.is_none_or(|first| first.position > since)
         };
         let is_known = floor <= since && since <= self.position && !self.is_skipped_position(since);
-        is_known && !(self.last_room_deletion() > since && may_be_new())
+        is_known && !(self.last_room_deletion_position() > since && may_be_new())
     }
 
     /// The edits and reactions in `(after, upto]`, as `reader` gets them; `None` if some are missing or exceed the budget.
-    pub(super) fn replay_changes(
+    pub(super) fn replay_edits_and_reactions(
         &self,
         (ns, room, record): (&Namespace, &Room, &RoomChanges),
         (after, upto): (Position, Position),
@@ -95,7 +95,7 @@ impl State {
             self.change_index_after(ns, room, after).take_while(|(position, _)| *position <= upto)
         {
             let changes = self.message_changes(ns, room, message);
-            let reactions = changes.reactions(Some(reader));
+            let reactions = changes.reactions_for_reader(Some(reader));
             let change = match position == changes.edited {
                 true => MessageChange::Edited { message: self.message(ns, room, message)?, reactions },
                 false => MessageChange::Reacted { message, reactions, cause: None },
@@ -125,7 +125,8 @@ impl State {
         room: &Room,
         after: Position,
     ) -> impl Iterator<Item = T> + use<'_, T> {
-        let (rows, start) = (keys::entries_prefix(table, ns, room), keys::entry(table, ns, room, after));
-        self.kv.scan_from(&rows, Bound::Excluded(&start)).map(|(_, value)| decode_trusted_value(&value))
+        let (rows, start) =
+            (keys::room_entries_key_prefix(table, ns, room), keys::room_entry_key(table, ns, room, after));
+        self.kv.scan_from(&rows, Bound::Excluded(&start)).map(|(_, value)| decode_state_value_or_panic(&value))
     }
 }

@@ -70,7 +70,7 @@ impl State {
     pub(super) fn apply_clock_shift(&mut self, seen: Stamp, ms: i64) -> Result<Reply, Refusal> {
         if self.shifts.last().since == seen {
             self.shifts.add(Shift { since: self.clock, ms });
-            self.put(keys::meta("shifts"), &self.shifts.clone());
+            self.put_row(keys::meta_row_key("shifts"), &self.shifts.clone());
         }
         Ok(Reply::Done)
     }
@@ -90,7 +90,7 @@ impl State {
     }
 
     /// Time against which an entry's time of day is compared to decide whether the entry has reached this age.
-    pub(super) fn time_for_expiry(&self, age: u64) -> Stamp {
+    pub(super) fn time_of_day_for_expiry(&self, age: u64) -> Stamp {
         self.clock.saturating_add_signed(self.shifts.lowest_within(self.clock, age))
     }
 }

@@ -9,10 +9,10 @@ use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
 
-use super::{State, decode_trusted_value};
+use super::{State, decode_state_value_or_panic};
 use crate::{
     command::{MessageContent, Namespace, Position, Refusal, Reply, Stamp, User},
-    keys::{self, Table, TableKey},
+    keys::{self, Table, TableKeyBuilder},
     level,
 };
 
@@ -40,48 +40,48 @@ pub struct MidSummary {
 impl State {
     /// Returns the first message with the same `mid`, if there was one within the window. `scope` identifies its
     /// receivers.
-    pub(super) fn find_duplicate(
+    pub(super) fn find_message_by_mid(
         &self,
         ns: &Namespace,
         scope: &str,
         user: &User,
         message: &MessageContent,
     ) -> Result<Option<MidRecord>, Refusal> {
-        let known = message.mid.and_then(|mid| self.get::<MidRecord>(&keys::mid(user, mid)));
+        let known = message.mid.and_then(|mid| self.get_row::<MidRecord>(&keys::mid_row_key(user, mid)));
         match known.filter(|known| self.is_in_mid_window(known.at)) {
-            Some(known) if !self.is_retry(&known, ns, scope, message) => Err(Refusal::MidReused),
+            Some(known) if !self.is_same_message_as_mid(&known, ns, scope, message) => Err(Refusal::MidReused),
             known => Ok(known),
         }
     }
 
     /// Hash of a message, which distinguishes a retry from a reused `mid`. Messages have no fields below level 3.
     pub(super) fn message_hash(&self, ns: &Namespace, scope: &str, message: &MessageContent) -> u64 {
-        content_hash(ns, scope, message.text, self.supports(level::MESSAGE_FIELDS).then_some(message.fields))
+        fnv1a_64_hash(ns, scope, message.text, self.cluster_supports(level::MESSAGE_FIELDS).then_some(message.fields))
     }
 
     /// True if this is the message that was first sent with the `mid`. Fields are not compared if that was below
     /// level 3, where they were dropped: the client may retry after the upgrade.
-    fn is_retry(&self, known: &MidRecord, ns: &Namespace, scope: &str, message: &MessageContent) -> bool {
+    fn is_same_message_as_mid(&self, known: &MidRecord, ns: &Namespace, scope: &str, message: &MessageContent) -> bool {
         known.content == self.message_hash(ns, scope, message)
-            || known.content == content_hash(ns, scope, message.text, None)
+            || known.content == fnv1a_64_hash(ns, scope, message.text, None)
     }
 
     pub(super) fn store_mid(&mut self, user: &User, mid: &str, content: u64) {
-        let mut summary = self.get::<MidSummary>(&keys::mid_summary(user)).unwrap_or_default();
+        let mut summary = self.get_row::<MidSummary>(&keys::mid_summary_key(user)).unwrap_or_default();
         self.evict_mids(user, &mut summary);
         // The same `mid` may still be stored although it is past the window: if the time of day was set back, it can
         // come after a younger one in the order.
-        if let Some(old) = self.get::<MidRecord>(&keys::mid(user, mid)) {
-            self.kv.delete(&keys::mid_order(user, old.position));
+        if let Some(old) = self.get_row::<MidRecord>(&keys::mid_row_key(user, mid)) {
+            self.kv.delete(&keys::mid_order_key(user, old.position));
             summary.count -= 1;
         }
         if summary.count == 0 {
             (summary.oldest, summary.oldest_at) = (self.position, self.time());
         }
         summary.count += 1;
-        self.put(keys::mid_summary(user), &summary);
-        self.put(keys::mid(user, mid), &MidRecord { position: self.position, at: self.time(), content });
-        self.put(keys::mid_order(user, self.position), &mid);
+        self.put_row(keys::mid_summary_key(user), &summary);
+        self.put_row(keys::mid_row_key(user, mid), &MidRecord { position: self.position, at: self.time(), content });
+        self.put_row(keys::mid_order_key(user, self.position), &mid);
     }
 
     /// Deletes `mid`s that are older than the window, and the oldest if one more would exceed the limit.
@@ -97,9 +97,9 @@ impl State {
     pub(super) fn expire_mids(&mut self, users: &[User]) -> Result<Reply, Refusal> {
         let mut remaining = MID_EXPIRY_BATCH;
         for user in users {
-            let key = keys::mid_summary(user);
+            let key = keys::mid_summary_key(user);
             let Some(mut summary) =
-                self.get::<MidSummary>(&key).filter(|summary| !self.is_in_mid_window(summary.oldest_at))
+                self.get_row::<MidSummary>(&key).filter(|summary| !self.is_in_mid_window(summary.oldest_at))
             else {
                 continue;
             };
@@ -108,7 +108,7 @@ impl State {
             remaining -= before - summary.count;
             match summary.count {
                 0 => _ = self.kv.delete(&key),
-                _ => self.put(key, &summary),
+                _ => self.put_row(key, &summary),
             }
         }
         Ok(Reply::Done)
@@ -117,8 +117,9 @@ impl State {
     /// Deletes the first `too_many` `mid`s, and then those older than the window, but no more than `max`.
     fn delete_oldest_mids(&mut self, user: &User, summary: &mut MidSummary, too_many: u64, max: u64) {
         let mut forgotten = Vec::new();
-        for (nth, (order, mid)) in (0..).zip(self.mids_from(user, summary.oldest)) {
-            let known: MidRecord = self.get(&keys::mid(user, &mid)).expect("each row of the order has its `mid`");
+        for (nth, (order, mid)) in (0..).zip(self.mids_in_arrival_order(user, summary.oldest)) {
+            let known: MidRecord =
+                self.get_row(&keys::mid_row_key(user, &mid)).expect("each row of the order has its `mid`");
             if nth >= max || (nth >= too_many && self.is_in_mid_window(known.at)) {
                 (summary.oldest, summary.oldest_at) = (known.position, known.at);
                 break;
@@ -128,14 +129,14 @@ impl State {
         summary.count -= forgotten.len() as u64;
         for (order, mid) in forgotten {
             self.kv.delete(&order);
-            self.kv.delete(&keys::mid(user, &mid));
+            self.kv.delete(&keys::mid_row_key(user, &mid));
         }
     }
 
     /// Deletes all `mid`s of a user.
     pub(super) fn delete_all_mids(&mut self, user: &User) {
-        let key = keys::mid_summary(user);
-        if let Some(mut summary) = self.get::<MidSummary>(&key) {
+        let key = keys::mid_summary_key(user);
+        if let Some(mut summary) = self.get_row::<MidSummary>(&key) {
             self.delete_oldest_mids(user, &mut summary, u64::MAX, u64::MAX);
             self.kv.delete(&key);
         }
@@ -144,18 +145,18 @@ impl State {
     /// Scans the next `limit` users after a name. Returns those with `mid`s older than the window, and a cursor if
     /// there may be more.
     pub fn users_with_old_mids(&self, after: Option<&User>, limit: usize) -> (Vec<User>, Option<User>) {
-        let prefix = TableKey::new(Table::MidSummaries).finish();
-        let from = after.map(keys::mid_summary);
+        let prefix = TableKeyBuilder::new(Table::MidSummaries).finish();
+        let from = after.map(keys::mid_summary_key);
         let from = from.as_deref().map_or(Bound::Included(prefix.as_slice()), Bound::Excluded);
         let (mut old, mut last, mut seen) = (Vec::new(), None, 0);
         for (key, value) in self.kv.scan_from(&prefix, from).take(limit) {
             seen += 1;
-            let user = match keys::last_key_text(&prefix, &key) {
+            let user = match keys::last_text_in_key(&prefix, &key) {
                 Some("") => Some(User::SERVER),
                 name => name.and_then(User::new),
             };
             let Some(user) = user else { continue };
-            if !self.is_in_mid_window(decode_trusted_value::<MidSummary>(&value).oldest_at) {
+            if !self.is_in_mid_window(decode_state_value_or_panic::<MidSummary>(&value).oldest_at) {
                 old.push(user.clone());
             }
             last = Some(user);
@@ -165,21 +166,21 @@ impl State {
 
     /// A user's `mid`s in order of arrival. The scan starts at the oldest one, to skip recently deleted rows that it
     /// would otherwise have to step over.
-    fn mids_from(&self, user: &User, oldest: Position) -> impl Iterator<Item = (Vec<u8>, String)> {
-        let (prefix, from) = (keys::mid_order_prefix(user), keys::mid_order(user, oldest));
+    fn mids_in_arrival_order(&self, user: &User, oldest: Position) -> impl Iterator<Item = (Vec<u8>, String)> {
+        let (prefix, from) = (keys::mid_order_key_prefix(user), keys::mid_order_key(user, oldest));
         self.kv
             .scan_from(&prefix, Bound::Included(&from))
-            .map(|(order, mid)| (order.to_vec(), decode_trusted_value(&mid)))
+            .map(|(order, mid)| (order.to_vec(), decode_state_value_or_panic(&mid)))
     }
 
     fn is_in_mid_window(&self, at: Stamp) -> bool {
-        at.saturating_add(self.limits.mid_window_ms) >= self.time_for_expiry(self.limits.mid_window_ms)
+        at.saturating_add(self.limits.mid_window_ms) >= self.time_of_day_for_expiry(self.limits.mid_window_ms)
     }
 }
 
 /// 64-bit FNV-1a. It is written here and not taken from a library, because its result is stored and may never change.
 /// A client that makes a collision on purpose loses its own message and no other.
-fn content_hash(ns: &Namespace, scope: &str, text: &str, fields: Option<&str>) -> u64 {
+fn fnv1a_64_hash(ns: &Namespace, scope: &str, text: &str, fields: Option<&str>) -> u64 {
     let parts = [ns.as_str(), "\0", scope, "\0", text];
     let fields = fields.into_iter().flat_map(|fields| ["\0", fields]);
     parts

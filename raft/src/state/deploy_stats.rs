@@ -27,7 +27,7 @@ use crate::{
 /// Idle time after which the next drain begins a new deploy.
 const DEPLOY_IDLE_TIMEOUT_MS: Stamp = 3_600_000;
 /// Gaps shorter than this number of milliseconds are counted exactly, longer ones to one part in this number.
-const GAP_HISTOGRAM_PRECISION: u64 = 64;
+const RESUME_GAP_PRECISION: u64 = 64;
 
 /// The last deploy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,45 +64,46 @@ impl Deploy {
     }
 
     /// Number of moved sessions that have neither been resumed nor ended yet.
-    pub fn away_sessions(&self) -> u64 {
+    pub fn unresumed_session_count(&self) -> u64 {
         self.moved.saturating_sub(self.recovered + self.lost)
     }
 
-    fn is_continued_by(&self, by: Proposer, now: Stamp) -> bool {
+    fn is_continued_by_drain(&self, by: Proposer, now: Stamp) -> bool {
         let again = self.nodes.iter().any(|drained| drained.node == by.node && drained.incarnation != by.incarnation);
         !again && now.saturating_sub(self.changed) < DEPLOY_IDLE_TIMEOUT_MS
     }
 
     /// True if the session lost its transport while its node was draining.
-    fn has_moved(&self, session: &Session, lost: Stamp) -> bool {
+    fn was_session_drained(&self, session: &Session, lost: Stamp) -> bool {
         let mut nodes = self.nodes.iter();
         nodes.any(|at| (at.node, at.incarnation) == (session.node, session.incarnation) && at.since <= lost)
     }
 
-    fn record_gap(&mut self, ms: u64) {
-        *self.gaps.entry(gap_histogram_bucket(ms)).or_default() += 1;
+    fn record_resume_gap(&mut self, ms: u64) {
+        *self.gaps.entry(resume_gap_bucket(ms)).or_default() += 1;
         self.longest_ms = self.longest_ms.max(Some(ms));
     }
 }
 
 /// Lower bound of the histogram bucket that contains this gap.
-fn gap_histogram_bucket(ms: u64) -> u64 {
-    let step = (ms / GAP_HISTOGRAM_PRECISION).checked_ilog2().map_or(0, |log| log + 1);
+fn resume_gap_bucket(ms: u64) -> u64 {
+    let step = (ms / RESUME_GAP_PRECISION).checked_ilog2().map_or(0, |log| log + 1);
     ms >> step << step
 }
 
 impl State {
     /// The last deploy. `None` before the first one.
-    pub fn last_deploy(&self) -> Option<Deploy> {
-        self.get(&keys::meta("deploy"))
+    pub fn last_deploy_stats(&self) -> Option<Deploy> {
+        self.get_row(&keys::meta_row_key("deploy"))
     }
 
     /// Records that a node has taken the drain token.
     pub(super) fn record_drain_start(&mut self, by: Proposer) {
-        if !self.supports(level::DEPLOY_RECORD) {
+        if !self.cluster_supports(level::DEPLOY_RECORD) {
             return;
         }
-        let mut deploy = self.last_deploy().filter(|deploy| deploy.is_continued_by(by, self.clock)).unwrap_or_default();
+        let mut deploy =
+            self.last_deploy_stats().filter(|deploy| deploy.is_continued_by_drain(by, self.clock)).unwrap_or_default();
         if !deploy.nodes.iter().any(|drained| drained.node == by.node) {
             deploy.nodes.push(DrainedNode { node: by.node, incarnation: by.incarnation, since: self.clock });
         }
@@ -111,15 +112,15 @@ impl State {
 
     /// Records that a node has released the drain token.
     pub(super) fn record_drain_end(&mut self) {
-        if let Some(deploy) = self.last_deploy() {
+        if let Some(deploy) = self.last_deploy_stats() {
             self.put_deploy(deploy);
         }
     }
 
     /// Records the loss of these sessions' transports.
-    pub(super) fn record_deploy_moves(&mut self, lost: &[Session]) {
-        let Some(mut deploy) = self.last_deploy() else { return };
-        let moved = lost.iter().filter(|session| deploy.has_moved(session, self.clock)).count() as u64;
+    pub(super) fn record_drained_sessions(&mut self, lost: &[Session]) {
+        let Some(mut deploy) = self.last_deploy_stats() else { return };
+        let moved = lost.iter().filter(|session| deploy.was_session_drained(session, self.clock)).count() as u64;
         if moved > 0 {
             deploy.moved += moved;
             self.put_deploy(deploy);
@@ -128,23 +129,23 @@ impl State {
 
     /// Records that a session was resumed. `before` is its previous record. A resume may come before the loss is
     /// recorded.
-    pub(super) fn record_deploy_recovery(&mut self, before: &Session, gap_ms: Option<u64>) {
-        self.record_move_outcome(before, |deploy| {
+    pub(super) fn record_deploy_session_resume(&mut self, before: &Session, gap_ms: Option<u64>) {
+        self.record_drained_outcome(before, |deploy| {
             deploy.recovered += 1;
-            gap_ms.into_iter().for_each(|ms| deploy.record_gap(ms));
+            gap_ms.into_iter().for_each(|ms| deploy.record_resume_gap(ms));
         });
     }
 
     /// Records the end of a session. It counts as lost if it was away.
-    pub(super) fn record_deploy_loss(&mut self, session: &Session) {
+    pub(super) fn record_deploy_session_end(&mut self, session: &Session) {
         if !self.is_attached(session) {
-            self.record_move_outcome(session, |deploy| deploy.lost += 1);
+            self.record_drained_outcome(session, |deploy| deploy.lost += 1);
         }
     }
 
-    fn record_move_outcome(&mut self, session: &Session, record: impl FnOnce(&mut Deploy)) {
-        let Some(mut deploy) = self.last_deploy() else { return };
-        if !deploy.has_moved(session, self.lost_since(session).unwrap_or(self.clock)) {
+    fn record_drained_outcome(&mut self, session: &Session, record: impl FnOnce(&mut Deploy)) {
+        let Some(mut deploy) = self.last_deploy_stats() else { return };
+        if !deploy.was_session_drained(session, self.lost_since(session).unwrap_or(self.clock)) {
             return;
         }
         if session.lost_at.is_none() {
@@ -155,7 +156,7 @@ impl State {
     }
 
     fn put_deploy(&mut self, deploy: Deploy) {
-        self.put(keys::meta("deploy"), &Deploy { changed: self.clock, ..deploy });
+        self.put_row(keys::meta_row_key("deploy"), &Deploy { changed: self.clock, ..deploy });
     }
 }
 
@@ -167,13 +168,13 @@ mod tests {
     fn gap_histogram_is_exact_to_one_part_in_64() {
         let mut deploy = Deploy::default();
         assert_eq!((deploy.gap_ms(50), deploy.longest_ms), (None, None));
-        (1..=100).for_each(|ms| deploy.record_gap(ms));
+        (1..=100).for_each(|ms| deploy.record_resume_gap(ms));
         assert_eq!((deploy.gap_ms(50), deploy.gap_ms(99), deploy.gap_ms(100)), (Some(50), Some(98), Some(100)));
         for ms in [0, 63, 64, 129, 1_000, 120_001, u64::MAX] {
-            let shortest = gap_histogram_bucket(ms);
-            assert!(shortest <= ms && ms - shortest <= ms / GAP_HISTOGRAM_PRECISION, "{ms}: {shortest}");
+            let shortest = resume_gap_bucket(ms);
+            assert!(shortest <= ms && ms - shortest <= ms / RESUME_GAP_PRECISION, "{ms}: {shortest}");
         }
-        deploy.record_gap(120_001);
+        deploy.record_resume_gap(120_001);
         assert_eq!(deploy.longest_ms, Some(120_001));
         assert!(deploy.gaps.len() < 100);
     }

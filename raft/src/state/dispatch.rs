@@ -4,7 +4,7 @@ use super::{Proposer, State};
 use crate::command::{Command, Effect, Incarnation, MessageContent, Refusal, Reply};
 
 impl State {
-    pub(super) fn dispatch(
+    pub(super) fn dispatch_command(
         &mut self,
         by: Proposer,
         command: &Command,
@@ -20,15 +20,15 @@ impl State {
             Command::Lost(epochs) => self.mark_sessions_lost(epochs, effects),
             Command::Close(epoch) => self.close_session(epoch, effects),
             Command::Expire(epochs) => self.expire_sessions(epochs, effects),
-            Command::Join { by, room } => self.join(by, room, effects),
-            Command::Leave { by, room } => self.leave(by, room, effects),
-            Command::Enter { by, room } => self.enter_room(by, room, effects),
-            Command::Exit { by, room } => self.exit_room(by, room, effects),
+            Command::Join { by, room } => self.join_room_as_member(by, room, effects),
+            Command::Leave { by, room } => self.leave_room_as_member(by, room, effects),
+            Command::Enter { by, room } => self.enter_room_as_session(by, room, effects),
+            Command::Exit { by, room } => self.exit_room_as_session(by, room, effects),
             Command::Publish { by, room, text, mid } => {
-                self.publish(by, room, MessageContent { text, fields: "", mid: mid.as_deref() }, effects)
+                self.publish_message(by, room, MessageContent { text, fields: "", mid: mid.as_deref() }, effects)
             }
             Command::PublishObject { by, room, text, fields, mid } => {
-                self.publish(by, room, MessageContent { text, fields, mid: mid.as_deref() }, effects)
+                self.publish_message(by, room, MessageContent { text, fields, mid: mid.as_deref() }, effects)
             }
             Command::Note { by, note } => self.set_session_note(by, note),
             Command::Disconnect { user } => self.disconnect_user(user, effects),
@@ -36,7 +36,7 @@ impl State {
             Command::Unban { user } => self.unban(user),
             Command::Grant { ns, user, room } => self.grant_membership(ns, user, room, effects),
             Command::Revoke { ns, user, room } => self.revoke_membership(ns, user, room, effects),
-            Command::Post { ns, room, user, text, fields, mid } => self.publish_once(
+            Command::Post { ns, room, user, text, fields, mid } => self.publish_deduplicated(
                 ns,
                 room,
                 user,
@@ -44,10 +44,10 @@ impl State {
                 |_| true,
                 effects,
             ),
-            Command::DeleteEntries { ns, room, entries } => self.delete_entries(ns, room, entries, effects),
+            Command::DeleteEntries { ns, room, entries } => self.delete_room_entries(ns, room, entries, effects),
             Command::DeleteRoom { ns, room } => self.delete_room(ns, room, effects),
             Command::DeleteUser { user } => self.delete_user(user, effects),
-            Command::AwaitEnd(by) => self.await_session_end(by),
+            Command::AwaitEnd(by) => self.mark_session_end_awaited(by),
             Command::TakeEnds(sids) => self.claim_session_ends(by, sids),
             Command::ForgetEnds(sids) => self.delete_session_ends(sids),
             Command::SetLimits(limits) => self.set_limits(limits),
@@ -55,28 +55,28 @@ impl State {
             Command::EndDrain { node } => self.release_drain_token(*node, Incarnation::MAX, effects),
             Command::Undrain { node, incarnation } => self.release_drain_token(*node, *incarnation, effects),
             Command::Offline(users) => self.expire_presence(users, effects),
-            Command::SetLevel(level) => self.set_level(*level),
+            Command::SetLevel(level) => self.raise_cluster_level(*level),
             Command::SetExpected { voters } => self.set_expected_voters(*voters),
-            Command::Sweep(rooms) => self.sweep_rooms(rooms, effects),
+            Command::Sweep(rooms) => self.trim_rooms_by_age(rooms, effects),
             Command::ForgetMids(users) => self.expire_mids(users),
             Command::Shift { seen, ms } => self.apply_clock_shift(*seen, *ms),
-            Command::ChangeSocket { by, change } => self.change_socket(by, change, effects),
+            Command::ChangeSocket { by, change } => self.apply_socket_change(by, change, effects),
             Command::Broadcast { ns, broadcast, keep_ms } => self.store_broadcast(ns, broadcast, *keep_ms, effects),
             Command::Edit { by, room, message, text, fields } => {
                 self.edit_message(by, room, *message, (text, fields), effects)
             }
-            Command::Delete { by, room, message } => self.delete_as_author(by, room, *message, effects),
+            Command::Delete { by, room, message } => self.delete_own_message(by, room, *message, effects),
             Command::React { by, room, message, emoji, remove } => {
-                self.react(by, room, *message, (emoji, *remove), effects)
+                self.add_or_remove_reaction(by, room, *message, (emoji, *remove), effects)
             }
             Command::DeleteReactions { ns, room, messages, user } => {
-                self.delete_reactions(ns, room, messages, user, effects)
+                self.delete_user_reactions(ns, room, messages, user, effects)
             }
             Command::Read(marks) => self.set_read_marks(marks, effects),
-            Command::Direct { by, message } => self.send_direct(by, message, effects),
-            Command::Block { by, user, remove } => self.set_blocked(by, user, *remove, effects),
+            Command::Direct { by, message } => self.send_direct_message(by, message, effects),
+            Command::Block { by, user, remove } => self.set_user_blocked(by, user, *remove, effects),
             Command::Describe { by, info } => self.set_profile(by, info.as_ref()),
-            Command::Rejoin { by, room } => self.rejoin(by, room, effects),
+            Command::Rejoin { by, room } => self.rejoin_granted_room(by, room, effects),
         }
     }
 }

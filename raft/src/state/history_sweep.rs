@@ -8,46 +8,47 @@
 
 use std::ops::Bound;
 
-use super::{RoomName, RoomRecord, State, decode_trusted_value, oldest_entry_cache::EntrySummary};
+use super::{RoomName, RoomRecord, State, decode_state_value_or_panic, oldest_entry_cache::EntryTrimInfo};
 use crate::{
     command::{Effect, Namespace, Refusal, Reply, Room, RoomEntry, Stamp},
-    keys::{self, Table, TableKey},
+    keys::{self, Table, TableKeyBuilder},
     level,
 };
 
 /// Largest number of entries that one sweep removes.
-const SWEEP_BATCH_ENTRIES: usize = 1000;
+const ROOM_SWEEP_ENTRIES_MAX: usize = 1000;
 
 impl State {
-    /// Trims rooms by age, and deletes a room in which nothing is left. It stops at [`SWEEP_BATCH_ENTRIES`]; the next command
+    /// Trims rooms by age, and deletes a room in which nothing is left. It stops at [`ROOM_SWEEP_ENTRIES_MAX`]; the next command
     /// trims the remainder.
-    pub(super) fn sweep_rooms(
+    pub(super) fn trim_rooms_by_age(
         &mut self,
         rooms: &[(Namespace, Room)],
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        let mut remaining = SWEEP_BATCH_ENTRIES;
+        let mut remaining = ROOM_SWEEP_ENTRIES_MAX;
         for (ns, room) in rooms {
             let Some(mut record) = self.room(ns, room) else { continue };
             let kept = self.keeps_newest_message(ns, room, &record).then(|| self.newest_message(ns, room)).flatten();
             let is_old =
-                |state: &Self, old: &EntrySummary| state.is_past_history_ttl(old.at) && Some(old.position) != kept;
-            let mut swept = self.remove_oldest_while(ns, room, &mut record.counters(), &mut remaining, is_old);
+                |state: &Self, old: &EntryTrimInfo| state.is_past_history_ttl(old.at) && Some(old.position) != kept;
+            let mut swept =
+                self.remove_oldest_entries_while(ns, room, &mut record.trim_counters_mut(), &mut remaining, is_old);
             if swept {
                 // The record is stored before member events are removed, because the gap that a dropped membership span
                 // leaves depends on the floor.
-                self.put(keys::room(ns, room), &record);
+                self.put_row(keys::room_row_key(ns, room), &record);
             }
             if let Some(mut events) = self.member_event_counts(ns, room)
-                && self.remove_oldest_while(ns, room, &mut events.counters(), &mut remaining, is_old)
+                && self.remove_oldest_entries_while(ns, room, &mut events.trim_counters_mut(), &mut remaining, is_old)
             {
-                self.put(keys::member_event_counts(ns, room), &events);
+                self.put_row(keys::member_event_counts_key(ns, room), &events);
                 swept = true;
             }
-            if let Some(mut changes) = self.room_changes(ns, room)
-                && self.remove_oldest_while(ns, room, &mut changes.counters(), &mut remaining, is_old)
+            if let Some(mut changes) = self.room_change_counts(ns, room)
+                && self.remove_oldest_entries_while(ns, room, &mut changes.trim_counters_mut(), &mut remaining, is_old)
             {
-                self.put_room_changes(ns, room, &changes);
+                self.put_room_change_counts(ns, room, &changes);
                 swept = true;
             }
             if self.is_abandoned_conversation(ns, room, &record) {
@@ -62,22 +63,22 @@ impl State {
     }
 
     fn is_past_history_ttl(&self, at: Stamp) -> bool {
-        self.entry_list_limits(Table::History).is_too_old(at)
+        self.history_trim_limits(Table::History).is_too_old(at)
     }
 
     /// Scans the next `limit` rooms after a name. Returns those with entries that are too old, and a cursor if there
     /// may be more.
     pub fn stale_rooms(&self, after: Option<&RoomName>, limit: usize) -> (Vec<RoomName>, Option<RoomName>) {
-        let prefix = TableKey::new(Table::Rooms).finish();
-        let from = after.map(|(ns, room)| keys::room(ns, room));
+        let prefix = TableKeyBuilder::new(Table::Rooms).finish();
+        let from = after.map(|(ns, room)| keys::room_row_key(ns, room));
         let from = from.as_deref().map_or(Bound::Included(prefix.as_slice()), Bound::Excluded);
         let (mut stale, mut last, mut seen) = (Vec::new(), None, 0);
         for (key, value) in self.kv.scan_from(&prefix, from).take(limit) {
             seen += 1;
-            let Some((ns, room)) = keys::two_key_texts(&key[prefix.len()..]) else { continue };
+            let Some((ns, room)) = keys::split_key_into_two_texts(&key[prefix.len()..]) else { continue };
             let Some(name) = Namespace::new(ns).zip(Room::new(room)) else { continue };
-            let record: RoomRecord = decode_trusted_value(&value);
-            if self.is_room_stale(&name.0, &name.1, &record) {
+            let record: RoomRecord = decode_state_value_or_panic(&value);
+            if self.is_room_due_for_sweep(&name.0, &name.1, &record) {
                 stale.push(name.clone());
             }
             last = Some(name);
@@ -85,7 +86,7 @@ impl State {
         (stale, last.filter(|_| seen == limit))
     }
 
-    fn is_room_stale(&self, ns: &Namespace, room: &Room, record: &RoomRecord) -> bool {
+    fn is_room_due_for_sweep(&self, ns: &Namespace, room: &Room, record: &RoomRecord) -> bool {
         let is_old = |entries: u64, oldest: Stamp| entries > 0 && self.is_past_history_ttl(oldest);
         let begins_with_newest = || {
             let first = || self.room_rows_after::<RoomEntry>(Table::History, ns, room, record.floor).next();
@@ -93,12 +94,13 @@ impl State {
         };
         is_old(record.entries, record.oldest) && !(self.keeps_newest_message(ns, room, record) && begins_with_newest())
             || self.member_event_counts(ns, room).is_some_and(|events| is_old(events.entries, events.oldest))
-            || self.room_changes(ns, room).is_some_and(|changes| is_old(changes.deletions, changes.oldest))
+            || self.room_change_counts(ns, room).is_some_and(|changes| is_old(changes.deletions, changes.oldest))
             || self.is_abandoned_conversation(ns, room, record)
     }
 
     fn keeps_newest_message(&self, ns: &Namespace, room: &Room, record: &RoomRecord) -> bool {
-        self.supports(level::KEEP_NEWEST_MESSAGE) && record.members > u64::from(self.conversation(ns, room).is_some())
+        self.cluster_supports(level::KEEP_NEWEST_MESSAGE)
+            && record.members > u64::from(self.conversation(ns, room).is_some())
     }
 
     /// True for a conversation that one of its users has left, and that has neither a message nor a deletion.
@@ -106,6 +108,6 @@ impl State {
         record.members < 2
             && record.entries == 0
             && self.conversation(ns, room).is_some()
-            && self.room_changes(ns, room).is_none_or(|changes| changes.deletions == 0)
+            && self.room_change_counts(ns, room).is_none_or(|changes| changes.deletions == 0)
     }
 }

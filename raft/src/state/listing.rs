@@ -4,7 +4,7 @@
 
 use std::{collections::HashMap, ops::Bound};
 
-use super::{NameSet, RoomRecord, Session, State, decode_trusted_value};
+use super::{NameSet, RoomRecord, Session, State, decode_state_value_or_panic};
 use crate::{
     command::{Namespace, Room, Sid, User},
     disk::kv::{KeyBytes, Scan},
@@ -28,10 +28,10 @@ impl State {
         prefix: &str,
         after: Option<&Room>,
     ) -> impl Iterator<Item = (Room, RoomRecord)> {
-        let table = keys::rooms_prefix(ns);
-        let rows = self.names_after(&table, prefix, after.map(Room::as_str));
+        let table = keys::rooms_key_prefix(ns);
+        let rows = self.rows_after_name(&table, prefix, after.map(Room::as_str));
         rows.filter_map(move |(key, value)| {
-            Some((Room::new(keys::last_key_text(&table, &key)?)?, decode_trusted_value(&value)))
+            Some((Room::new(keys::last_text_in_key(&table, &key)?)?, decode_state_value_or_panic(&value)))
         })
     }
 
@@ -39,12 +39,12 @@ impl State {
     /// known. Their names begin with `prefix`, and come in order, after a name. The search skips from user to user.
     pub fn users_after(&self, ns: &Namespace, prefix: &str, after: Option<&User>) -> impl Iterator<Item = User> {
         let tables = [Table::UserSessions, Table::JoinedRooms, Table::UserConversations, Table::FormerMembers]
-            .map(|table| keys::namespace_prefix(table, ns));
+            .map(|table| keys::namespace_key_prefix(table, ns));
         let mut last = after.cloned();
         std::iter::from_fn(move || {
             let next = |table: &KeyBytes| {
-                let (key, _) = self.names_after(table, prefix, last.as_ref().map(User::as_str)).next()?;
-                User::new(keys::first_key_text(table, &key)?)
+                let (key, _) = self.rows_after_name(table, prefix, last.as_ref().map(User::as_str)).next()?;
+                User::new(keys::first_text_in_key(table, &key)?)
             };
             last = tables.iter().filter_map(next).min();
             last.clone()
@@ -52,17 +52,17 @@ impl State {
     }
 
     /// Rows of `table` whose key continues with a name that begins with `prefix` and sorts after `after`.
-    fn names_after(&self, table: &[u8], prefix: &str, after: Option<&str>) -> Scan<'_> {
+    fn rows_after_name(&self, table: &[u8], prefix: &str, after: Option<&str>) -> Scan<'_> {
         let mut begin = KeyBytes::from_slice(table);
         begin.extend_from_slice(prefix.as_bytes());
-        let from = after.map(|name| keys::key_after_text(table, name)).filter(|from| *from > begin);
+        let from = after.map(|name| keys::key_upper_bound_for_text(table, name)).filter(|from| *from > begin);
         self.kv.scan_from(&begin, Bound::Included(from.as_ref().unwrap_or(&begin)))
     }
 
     /// True if the namespace has no more than `max` users, rooms and memberships together.
     pub fn is_namespace_small(&self, ns: &Namespace, max: usize) -> bool {
         let tables = [Table::UserSessions, Table::Rooms, Table::Members, Table::EnteredSessions].into_iter();
-        let rows = tables.flat_map(|table| self.kv.scan(&keys::namespace_prefix(table, ns)));
+        let rows = tables.flat_map(|table| self.kv.scan(&keys::namespace_key_prefix(table, ns)));
         rows.take(max.saturating_add(1)).count() <= max
     }
 
@@ -73,15 +73,15 @@ impl State {
         after: Option<&User>,
         limit: usize,
     ) -> ListPage<(Sid, Vec<Room>), User> {
-        let table = keys::namespace_prefix(Table::UserSessions, ns);
+        let table = keys::namespace_key_prefix(Table::UserSessions, ns);
         let (mut found, mut next) = (Vec::new(), None);
-        for (nth, (key, sids)) in (1..).zip(self.names_after(&table, "", after.map(User::as_str)).take(limit)) {
-            for sid in decode_trusted_value::<NameSet>(&sids).names().filter_map(Sid::parse) {
+        for (nth, (key, sids)) in (1..).zip(self.rows_after_name(&table, "", after.map(User::as_str)).take(limit)) {
+            for sid in decode_state_value_or_panic::<NameSet>(&sids).names().filter_map(Sid::parse) {
                 // Bypass the session cache, because these sessions are not needed again.
-                let session = self.get::<Session>(&keys::session(&sid));
+                let session = self.get_row::<Session>(&keys::session_row_key(&sid));
                 found.extend(session.map(|session| (sid, self.rooms_of_session(&session))));
             }
-            next = keys::last_key_text(&table, &key).and_then(User::new).filter(|_| nth == limit);
+            next = keys::last_text_in_key(&table, &key).and_then(User::new).filter(|_| nth == limit);
         }
         found.sort_unstable();
         (found, next)
@@ -97,7 +97,7 @@ impl State {
     ) -> ListPage<Sid, User> {
         let (members, next) = page_of_names(self.members(ns, room, after, limit), limit);
         let sids = members.iter().flat_map(|user| self.sids_of_user(ns, user));
-        (sids.filter(|sid| !self.is_silenced(ns, room, sid)).collect(), next)
+        (sids.filter(|sid| !self.is_room_silenced(ns, room, sid)).collect(), next)
     }
 
     /// Sessions of a user, in sid order.
@@ -107,15 +107,15 @@ impl State {
 
     /// Up to `limit` sessions that entered the room individually, in sid order, after a sid.
     pub fn sids_entered(&self, ns: &Namespace, room: &Room, after: Option<&Sid>, limit: usize) -> Vec<Sid> {
-        let table = keys::entered_prefix(ns, room);
-        let rows = self.names_after(&table, "", after.map(Sid::as_str));
-        rows.filter_map(|(key, _)| Sid::parse(keys::last_key_text(&table, &key)?)).take(limit).collect()
+        let table = keys::entered_sessions_key_prefix(ns, room);
+        let rows = self.rows_after_name(&table, "", after.map(Sid::as_str));
+        rows.filter_map(|(key, _)| Sid::parse(keys::last_text_in_key(&table, &key)?)).take(limit).collect()
     }
 
     /// Counts up to `limit` rooms after a name. Returns the number, and a cursor if there may be more. All counts here
     /// are paginated like this, so that apply never waits for a whole count.
     pub fn count_rooms(&self, ns: &Namespace, after: Option<&str>, limit: usize) -> (usize, Option<String>) {
-        self.sum_rows(&keys::rooms_prefix(ns), after, limit, |_, _| 1)
+        self.sum_over_row_page(&keys::rooms_key_prefix(ns), after, limit, |_, _| 1)
     }
 
     /// Counts users that have a session. `on_user` gets the number of sessions of each.
@@ -126,8 +126,8 @@ impl State {
         limit: usize,
         mut on_user: impl FnMut(usize),
     ) -> (usize, Option<String>) {
-        self.sum_rows(&keys::namespace_prefix(Table::UserSessions, ns), after, limit, |_, sids| {
-            on_user(decode_trusted_value::<NameSet>(sids).len() as usize);
+        self.sum_over_row_page(&keys::namespace_key_prefix(Table::UserSessions, ns), after, limit, |_, sids| {
+            on_user(decode_state_value_or_panic::<NameSet>(sids).len() as usize);
             1
         })
     }
@@ -141,14 +141,16 @@ impl State {
         limit: usize,
         cache: &mut SessionCounts,
     ) -> (usize, Option<String>) {
-        self.sum_rows(&keys::members_prefix(ns, room), after, limit, |name, _| match cache.0.get(name) {
-            Some(sessions) => *sessions,
-            None => {
-                let sessions = User::new(name).map_or(0, |user| self.user_sid_set(ns, &user).len() as usize);
-                if cache.0.len() < CACHED_USERS_MAX {
-                    cache.0.insert(name.to_owned(), sessions);
+        self.sum_over_row_page(&keys::room_members_key_prefix(ns, room), after, limit, |name, _| {
+            match cache.0.get(name) {
+                Some(sessions) => *sessions,
+                None => {
+                    let sessions = User::new(name).map_or(0, |user| self.user_sid_set(ns, &user).len() as usize);
+                    if cache.0.len() < SESSION_COUNT_CACHE_MAX {
+                        cache.0.insert(name.to_owned(), sessions);
+                    }
+                    sessions
                 }
-                sessions
             }
         })
     }
@@ -162,7 +164,7 @@ impl State {
         limit: usize,
     ) -> (usize, Option<String>) {
         let is_counted = |session: &Session| self.is_member(ns, &session.user, room);
-        self.count_sids(&keys::silenced_prefix(ns, room), after, limit, is_counted)
+        self.count_matching_sessions(&keys::silenced_sessions_key_prefix(ns, room), after, limit, is_counted)
     }
 
     /// Counts sessions that receive in the room only because they entered it. Members' sessions plus these, minus the
@@ -175,35 +177,35 @@ impl State {
         limit: usize,
     ) -> (usize, Option<String>) {
         let is_counted = |session: &Session| !self.is_member(ns, &session.user, room);
-        self.count_sids(&keys::entered_prefix(ns, room), after, limit, is_counted)
+        self.count_matching_sessions(&keys::entered_sessions_key_prefix(ns, room), after, limit, is_counted)
     }
 
     /// Counts the sessions for which `is_counted` holds, in rows whose keys have a sid after the prefix.
-    fn count_sids(
+    fn count_matching_sessions(
         &self,
         prefix: &[u8],
         after: Option<&str>,
         limit: usize,
         is_counted: impl Fn(&Session) -> bool,
     ) -> (usize, Option<String>) {
-        self.sum_rows(prefix, after, limit, |sid, _| {
+        self.sum_over_row_page(prefix, after, limit, |sid, _| {
             let session = Sid::parse(sid).and_then(|sid| self.session(&sid));
             usize::from(session.as_ref().is_some_and(&is_counted))
         })
     }
 
     /// Sums `count_row` over the next `limit` rows whose keys have one name after the prefix.
-    fn sum_rows(
+    fn sum_over_row_page(
         &self,
         prefix: &[u8],
         after: Option<&str>,
         limit: usize,
         mut count_row: impl FnMut(&str, &[u8]) -> usize,
     ) -> (usize, Option<String>) {
-        let from = after.map_or_else(|| prefix.into(), |name| keys::key_after_text(prefix, name));
+        let from = after.map_or_else(|| prefix.into(), |name| keys::key_upper_bound_for_text(prefix, name));
         let (mut count, mut next) = (0, None);
         for (nth, (key, value)) in (1..).zip(self.kv.scan_from(prefix, Bound::Included(&from)).take(limit)) {
-            let name = keys::last_key_text(prefix, &key).unwrap_or_default();
+            let name = keys::last_text_in_key(prefix, &key).unwrap_or_default();
             count += count_row(name, &value);
             next = (nth == limit).then(|| name.to_owned());
         }
@@ -216,7 +218,7 @@ impl State {
 pub struct SessionCounts(HashMap<String, usize>);
 
 /// Largest number of users in [`SessionCounts`], a few megabytes.
-const CACHED_USERS_MAX: usize = 50_000;
+const SESSION_COUNT_CACHE_MAX: usize = 50_000;
 
 #[cfg(test)]
 mod tests {
@@ -237,16 +239,16 @@ mod tests {
         Sid::from_random([n; 16])
     }
 
-    fn open_command(n: u8, ns: Namespace, user: &str) -> Command {
+    fn open_session_command(n: u8, ns: Namespace, user: &str) -> Command {
         let user = User::new(user).expect("a name");
         Command::Open { sid: numbered_sid(n), ns, user, guest: false, pid: [n; 32] }
     }
 
-    fn first_epoch(n: u8) -> SessionEpoch {
+    fn first_session_epoch(n: u8) -> SessionEpoch {
         SessionEpoch { sid: numbered_sid(n), generation: 1 }
     }
 
-    fn sum_pages(mut page: impl FnMut(Option<&str>) -> (usize, Option<String>)) -> usize {
+    fn sum_paged_counts(mut page: impl FnMut(Option<&str>) -> (usize, Option<String>)) -> usize {
         let (mut count, mut next) = page(None);
         while let Some(after) = next {
             let (more, then) = page(Some(&after));
@@ -257,21 +259,21 @@ mod tests {
 
     /// Two sessions of ann, one of bo, and one in another namespace; joins, a leave, and a room that only one session
     /// entered.
-    fn sample_state() -> State {
+    fn sample_state_with_sessions() -> State {
         let other = Namespace::new("/other").expect("a name");
         let commands = vec![
             Command::Started(NodeInfo::default()),
-            open_command(1, root_namespace(), "ann"),
-            open_command(2, root_namespace(), "ann"),
-            open_command(3, root_namespace(), "bo"),
-            open_command(4, other, "ann"),
-            Command::Join { by: first_epoch(1), room: room_named("both") },
-            Command::Join { by: first_epoch(3), room: room_named("both") },
-            Command::Join { by: first_epoch(3), room: room_named("left") },
-            Command::Leave { by: first_epoch(3), room: room_named("left") },
-            Command::Enter { by: first_epoch(2), room: room_named("alone") },
-            Command::Enter { by: first_epoch(2), room: room_named("both") },
-            Command::Join { by: first_epoch(4), room: room_named("elsewhere") },
+            open_session_command(1, root_namespace(), "ann"),
+            open_session_command(2, root_namespace(), "ann"),
+            open_session_command(3, root_namespace(), "bo"),
+            open_session_command(4, other, "ann"),
+            Command::Join { by: first_session_epoch(1), room: room_named("both") },
+            Command::Join { by: first_session_epoch(3), room: room_named("both") },
+            Command::Join { by: first_session_epoch(3), room: room_named("left") },
+            Command::Leave { by: first_session_epoch(3), room: room_named("left") },
+            Command::Enter { by: first_session_epoch(2), room: room_named("alone") },
+            Command::Enter { by: first_session_epoch(2), room: room_named("both") },
+            Command::Join { by: first_session_epoch(4), room: room_named("elsewhere") },
         ];
         let mut state = State::default();
         state.apply(&Batch { node: 1, incarnation: 1, sequence: 1, stamp: 1000, commands });
@@ -290,7 +292,7 @@ mod tests {
 
     #[test]
     fn sid_and_room_maps_are_inverses_and_match_single_reads() {
-        let state = sample_state();
+        let state = sample_state_with_sessions();
         for limit in [1, 2, usize::MAX] {
             let sids: BTreeMap<Sid, Vec<Room>> =
                 collect_pages(|after| state.rooms_of_sids(&root_namespace(), after, limit)).into_iter().collect();
@@ -313,7 +315,7 @@ mod tests {
 
     #[test]
     fn lists_continue_after_a_cursor_and_stay_in_their_namespace() {
-        let state = sample_state();
+        let state = sample_state_with_sessions();
         let rooms = |prefix, after: Option<&str>| -> Vec<String> {
             state
                 .rooms_after(&root_namespace(), prefix, after.map(room_named).as_ref())
@@ -333,15 +335,18 @@ mod tests {
         assert_eq!((users("", Some("ann")), users("b", None)), (vec!["bo".to_owned()], vec!["bo".to_owned()]));
         for limit in 1..5 {
             let mut sessions = 0;
-            let users =
-                sum_pages(|after| state.count_users(&root_namespace(), after, limit, |of_user| sessions += of_user));
-            let rooms = sum_pages(|after| state.count_rooms(&root_namespace(), after, limit));
+            let users = sum_paged_counts(|after| {
+                state.count_users(&root_namespace(), after, limit, |of_user| sessions += of_user)
+            });
+            let rooms = sum_paged_counts(|after| state.count_rooms(&root_namespace(), after, limit));
             assert_eq!((sessions, users, rooms), (3, 2, 3), "{limit} at a time");
             let mut cache = SessionCounts::default();
             for room in ["both", "alone", "left"].map(room_named) {
-                let members =
-                    sum_pages(|after| state.count_members_sids(&root_namespace(), &room, after, limit, &mut cache));
-                let entered = sum_pages(|after| state.count_entered_sids(&root_namespace(), &room, after, limit));
+                let members = sum_paged_counts(|after| {
+                    state.count_members_sids(&root_namespace(), &room, after, limit, &mut cache)
+                });
+                let entered =
+                    sum_paged_counts(|after| state.count_entered_sids(&root_namespace(), &room, after, limit));
                 assert_eq!(members + entered, state.sids_in_room(&root_namespace(), &room).len(), "{limit} at a time");
             }
         }

@@ -1,7 +1,7 @@
 //! Edits and deletions of messages, and the rows from which a reconnecting client learns of them. Added in level 6.
 //!
 //! Invariants:
-//! - A changed message keeps its position in the history, as [`EntryBody::Changed`]. Only such an entry has a
+//! - A changed message keeps its position in the history, as [`RoomEntryBody::Changed`]. Only such an entry has a
 //!   [`MessageChanges`] row, so other messages cost no further read.
 //! - The change index has one row for the last edit of a stored message, and one for its last reaction. A further
 //!   change moves the row forward.
@@ -10,11 +10,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{State, oldest_entry_cache::entry_bytes, reactions::EmojiTally};
+use super::{State, oldest_entry_cache::history_entry_bytes, reactions::EmojiTally};
 use crate::{
     command::{
-        Effect, EntryBody, MessageChange, Namespace, Position, Refusal, Reply, Room, RoomEntry, SessionEpoch, Stamp,
-        User,
+        Effect, MessageChange, Namespace, Position, Refusal, Reply, Room, RoomEntry, RoomEntryBody, SessionEpoch,
+        Stamp, User,
     },
     keys::{self, Table},
 };
@@ -55,7 +55,7 @@ impl State {
         (text, fields): (&str, &str),
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        let session = self.writing_session(by, room)?;
+        let session = self.session_if_may_write(by, room)?;
         let ns = &session.ns;
         let old = self.message(ns, room, message).ok_or(Refusal::NotFound)?;
         let content = old.what.message().filter(|_| old.user == session.user).ok_or(Refusal::NotAuthor)?;
@@ -64,97 +64,109 @@ impl State {
         }
         let (text, fields, mid) = (text.to_owned(), fields.to_owned(), content.mid.map(str::to_owned));
         let new =
-            RoomEntry { what: EntryBody::Changed { text, fields, mid, edited: Some(self.time()) }, ..old.clone() };
-        let mut record = self.room_or_new(ns, room);
-        let bytes = record.bytes - entry_bytes(&old.what) + entry_bytes(&new.what);
+            RoomEntry { what: RoomEntryBody::Changed { text, fields, mid, edited: Some(self.time()) }, ..old.clone() };
+        let mut record = self.room_record_or_new(ns, room);
+        let bytes = record.bytes - history_entry_bytes(&old.what) + history_entry_bytes(&new.what);
         if bytes > record.bytes && bytes > self.limits.history_bytes.saturating_mul(2) {
             return Err(Refusal::TooLarge);
         }
         record.bytes = bytes;
-        self.put(keys::room(ns, room), &record);
-        self.replace_entry(ns, room, &new);
+        self.put_row(keys::room_row_key(ns, room), &record);
+        self.replace_history_entry(ns, room, &new);
         let mut changes = self.message_changes(ns, room, message);
-        self.reindex_change(ns, room, message, &mut changes.edited);
-        self.put(keys::entry(Table::MessageChanges, ns, room, message), &changes);
+        self.reindex_message_change(ns, room, message, &mut changes.edited);
+        self.put_row(keys::room_entry_key(Table::MessageChanges, ns, room, message), &changes);
         let change = MessageChange::Edited { reactions: self.reactions(ns, room, &new, None), message: new };
-        effects.push(self.change_effect(ns, room, change));
+        effects.push(self.message_changed_effect(ns, room, change));
         Ok(Reply::Edited { message, at: self.time() })
     }
 
     /// Deletes a message of the session's user. This is idempotent, because the client may retry its request: a message
     /// that is gone counts as deleted.
-    pub(super) fn delete_as_author(
+    pub(super) fn delete_own_message(
         &mut self,
         by: &SessionEpoch,
         room: &Room,
         message: Position,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        let session = self.receiving_session(by, room)?;
+        let session = self.session_if_receiving(by, room)?;
         match self.message(&session.ns, room, message) {
             Some(entry) if entry.user != session.user => Err(Refusal::NotAuthor),
-            Some(_) => self.delete_entries(&session.ns, room, &[message], effects),
+            Some(_) => self.delete_room_entries(&session.ns, room, &[message], effects),
             None => Ok(Reply::Done),
         }
     }
 
     /// Adds a tombstone to the room's deletions at the current position, and notifies the room.
-    pub(super) fn add_deletion(&mut self, ns: &Namespace, room: &Room, message: Position, effects: &mut Vec<Effect>) {
-        let what = EntryBody::Deleted { message };
+    pub(super) fn add_tombstone(&mut self, ns: &Namespace, room: &Room, message: Position, effects: &mut Vec<Effect>) {
+        let what = RoomEntryBody::Deleted { message };
         let entry = RoomEntry { position: self.position, at: self.time(), user: User::SERVER, what };
-        self.put_new(keys::entry(Table::Deletions, ns, room, self.position), &entry);
-        let mut record = self.room_changes(ns, room).unwrap_or_default();
-        record.counters().add(&entry);
-        self.trim_entry_list(ns, room, &mut record.counters());
-        self.put_room_changes(ns, room, &record);
+        self.put_new_row(keys::room_entry_key(Table::Deletions, ns, room, self.position), &entry);
+        let mut record = self.room_change_counts(ns, room).unwrap_or_default();
+        record.trim_counters_mut().count_appended_entry(&entry);
+        self.trim_room_entries(ns, room, &mut record.trim_counters_mut());
+        self.put_room_change_counts(ns, room, &record);
         effects.push(Effect::Entry { ns: ns.clone(), room: room.clone(), entry });
     }
 
     /// Replaces an entry of the history.
-    pub(super) fn replace_entry(&mut self, ns: &Namespace, room: &Room, entry: &RoomEntry) {
-        self.put(keys::entry(Table::History, ns, room, entry.position), entry);
-        self.oldest_cache.invalidate(&keys::entries_prefix(Table::History, ns, room));
-        if self.room_changes(ns, room).is_none() {
-            self.put_room_changes(ns, room, &RoomChanges::default());
+    pub(super) fn replace_history_entry(&mut self, ns: &Namespace, room: &Room, entry: &RoomEntry) {
+        self.put_row(keys::room_entry_key(Table::History, ns, room, entry.position), entry);
+        self.oldest_cache.invalidate(&keys::room_entries_key_prefix(Table::History, ns, room));
+        if self.room_change_counts(ns, room).is_none() {
+            self.put_room_change_counts(ns, room, &RoomChanges::default());
         }
     }
 
     /// Moves the index row of a message's last edit or reaction from `last` to the current position.
-    pub(super) fn reindex_change(&mut self, ns: &Namespace, room: &Room, message: Position, last: &mut Position) {
-        self.kv.delete(&keys::entry(Table::ChangeIndex, ns, room, *last));
+    pub(super) fn reindex_message_change(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        message: Position,
+        last: &mut Position,
+    ) {
+        self.kv.delete(&keys::room_entry_key(Table::ChangeIndex, ns, room, *last));
         *last = self.position;
-        self.put_new(keys::entry(Table::ChangeIndex, ns, room, *last), &(*last, message));
+        self.put_new_row(keys::room_entry_key(Table::ChangeIndex, ns, room, *last), &(*last, message));
     }
 
     /// Deletes the rows of a changed message that leaves the history.
-    pub(super) fn delete_changes(&mut self, ns: &Namespace, room: &Room, message: Position, is_trimmed: bool) {
+    pub(super) fn delete_message_change_rows(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        message: Position,
+        is_trimmed: bool,
+    ) {
         let changes = self.message_changes(ns, room, message);
-        self.kv.delete(&keys::entry(Table::MessageChanges, ns, room, message));
+        self.kv.delete(&keys::room_entry_key(Table::MessageChanges, ns, room, message));
         for last in [changes.edited, changes.reacted] {
-            self.kv.delete(&keys::entry(Table::ChangeIndex, ns, room, last));
+            self.kv.delete(&keys::room_entry_key(Table::ChangeIndex, ns, room, last));
         }
-        let mut record = self.room_changes(ns, room).unwrap_or_default();
+        let mut record = self.room_change_counts(ns, room).unwrap_or_default();
         record.names -= changes.reactor_name_bytes();
         if is_trimmed {
             record.trimmed_edit = record.trimmed_edit.max(changes.edited);
         }
-        self.put_room_changes(ns, room, &record);
+        self.put_room_change_counts(ns, room, &record);
     }
 
-    pub(super) fn change_effect(&self, ns: &Namespace, room: &Room, change: MessageChange) -> Effect {
+    pub(super) fn message_changed_effect(&self, ns: &Namespace, room: &Room, change: MessageChange) -> Effect {
         Effect::Changed { ns: ns.clone(), room: room.clone(), position: self.position, change: Box::new(change) }
     }
 
     pub(super) fn message_changes(&self, ns: &Namespace, room: &Room, message: Position) -> MessageChanges {
-        self.get(&keys::entry(Table::MessageChanges, ns, room, message)).unwrap_or_default()
+        self.get_row(&keys::room_entry_key(Table::MessageChanges, ns, room, message)).unwrap_or_default()
     }
 
     /// The record of a room's changes; `None` if no message was changed or deleted.
-    pub(super) fn room_changes(&self, ns: &Namespace, room: &Room) -> Option<RoomChanges> {
-        self.get(&keys::per_room(Table::RoomChanges, ns, room))
+    pub(super) fn room_change_counts(&self, ns: &Namespace, room: &Room) -> Option<RoomChanges> {
+        self.get_row(&keys::per_room_key(Table::RoomChanges, ns, room))
     }
 
-    pub(super) fn put_room_changes(&mut self, ns: &Namespace, room: &Room, record: &RoomChanges) {
-        self.put(keys::per_room(Table::RoomChanges, ns, room), record);
+    pub(super) fn put_room_change_counts(&mut self, ns: &Namespace, room: &Room, record: &RoomChanges) {
+        self.put_row(keys::per_room_key(Table::RoomChanges, ns, room), record);
     }
 }

@@ -22,11 +22,10 @@
 //! The state leaves two decisions to others: authorization (the server decides before it proposes), and when a lost
 //! session expires and a disconnected user goes offline (the leader's monotonic clock, `cluster::timers`).
 
-mod broadcast;
+mod canonical_names;
 mod changes_since;
 pub mod clock_shifts;
 mod deduplication;
-mod deletion;
 mod deploy_stats;
 mod direct_messages;
 mod dispatch;
@@ -34,14 +33,14 @@ mod history_sweep;
 mod history_trim;
 pub mod listing;
 mod member_events;
-mod message;
 mod message_changes;
+mod message_publishing;
 mod moderation;
-mod name_resolution;
 mod name_set;
 mod never_left_cache;
-mod node;
+mod node_incarnations;
 mod oldest_entry_cache;
+mod operator_deletions;
 mod predecessor_clusters;
 mod presence;
 mod profile;
@@ -50,21 +49,20 @@ pub mod read;
 mod read_marks;
 mod rejoin_rights;
 pub mod replay;
-mod room;
+mod room_membership;
 mod session;
 mod session_cache;
 mod session_ends;
 mod session_note;
 mod silenced_rooms;
 mod socket_state;
+mod stored_broadcasts;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-pub use broadcast::{AudienceRecord, BroadcastTotals, StoredBroadcast};
-pub use changes_since::ChangesPage;
+pub use changes_since::RoomChangesPage;
 pub use clock_shifts::Shifts;
 pub use deduplication::{MidRecord, MidSummary};
-pub use deletion::EntryCursor;
 pub use deploy_stats::{Deploy, DrainedNode};
 pub use direct_messages::Conversation;
 pub use member_events::MemberEventCounts;
@@ -72,17 +70,19 @@ pub use message_changes::{MessageChanges, RoomChanges};
 pub use moderation::Ban;
 pub use name_set::NameSet;
 use never_left_cache::NeverLeftCache;
-pub use node::Node;
+pub use node_incarnations::Node;
 use oldest_entry_cache::OldestEntryCache;
+pub use operator_deletions::UserEntryScanCursor;
 pub use predecessor_clusters::Predecessor;
 pub use profile::Profile;
 pub use reactions::EmojiTally;
 pub use read_marks::{StoredReadMark, UNREAD_MAX};
-pub use room::{MembershipSpan, MembershipSpans, RoomName, RoomRecord};
+pub use room_membership::{MembershipSpan, MembershipSpans, RoomName, RoomRecord};
 pub use session::Session;
 use session_cache::SessionCache;
 pub use session_ends::EndedSession;
 pub use silenced_rooms::SilencedRange;
+pub use stored_broadcasts::{AudienceRecord, BroadcastTotals, StoredBroadcast};
 
 use crate::{
     codec,
@@ -141,12 +141,12 @@ impl Default for State {
 pub enum BatchOutcome {
     /// One result for each command, in order.
     Applied(Vec<AppliedCommand>),
-    Skipped(SkipReason),
+    Skipped(BatchSkipReason),
 }
 
 /// Reason why a batch did nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SkipReason {
+pub enum BatchSkipReason {
     /// The batch is a duplicate: it has already been applied.
     Repeated,
     /// An earlier batch of its node is still missing; the node sends both again.
@@ -195,12 +195,12 @@ impl State {
     /// Opens the state that a view of the store holds.
     pub fn from_kv(kv: Kv) -> Self {
         let mut state = Self { kv, ..Self::default() };
-        state.position = state.get(&keys::meta("position")).unwrap_or_default();
-        state.clock = state.get(&keys::meta("clock")).unwrap_or_default();
-        state.shifts = state.get(&keys::meta("shifts")).unwrap_or_default();
-        state.limits = state.get(&keys::meta("limits")).unwrap_or(Limits::UNBOUNDED);
-        state.level = state.get(&keys::meta("level"));
-        state.predecessors = state.get(&keys::meta("predecessors")).unwrap_or_default();
+        state.position = state.get_row(&keys::meta_row_key("position")).unwrap_or_default();
+        state.clock = state.get_row(&keys::meta_row_key("clock")).unwrap_or_default();
+        state.shifts = state.get_row(&keys::meta_row_key("shifts")).unwrap_or_default();
+        state.limits = state.get_row(&keys::meta_row_key("limits")).unwrap_or(Limits::UNBOUNDED);
+        state.level = state.get_row(&keys::meta_row_key("level"));
+        state.predecessors = state.get_row(&keys::meta_row_key("predecessors")).unwrap_or_default();
         state
     }
 
@@ -209,17 +209,17 @@ impl State {
         if let Err(skipped) = self.admit_batch(batch) {
             return BatchOutcome::Skipped(skipped);
         }
-        self.clock = self.clock_after(batch.stamp);
+        self.clock = self.clock_after_stamp(batch.stamp);
         let proposer = Proposer { node: batch.node, incarnation: batch.incarnation };
         let applied = batch.commands.iter().map(|command| self.apply_command(proposer, command)).collect();
-        self.put(keys::meta("position"), &self.position.clone());
-        self.put(keys::meta("clock"), &self.clock.clone());
+        self.put_row(keys::meta_row_key("position"), &self.position.clone());
+        self.put_row(keys::meta_row_key("clock"), &self.clock.clone());
         BatchOutcome::Applied(applied)
     }
 
     /// The state's clock after a command with this stamp.
-    fn clock_after(&self, stamp: Stamp) -> Stamp {
-        let resets = self.supports(level::CLOCK_RESET) && !self.supports(level::CLOCK_SHIFTS);
+    fn clock_after_stamp(&self, stamp: Stamp) -> Stamp {
+        let resets = self.cluster_supports(level::CLOCK_RESET) && !self.cluster_supports(level::CLOCK_SHIFTS);
         let was_ahead = resets && stamp > 0 && stamp.saturating_add(CLOCK_RESET_THRESHOLD_MS) < self.clock;
         if was_ahead { stamp } else { self.clock.max(stamp) }
     }
@@ -229,21 +229,21 @@ impl State {
         // Most commands have at most two effects. `Vec`'s default of four slots would be the largest allocation in
         // `apply`.
         let mut effects = Vec::with_capacity(2);
-        let reply = self.dispatch(proposer, command, &mut effects).unwrap_or_else(Reply::Refused);
+        let reply = self.dispatch_command(proposer, command, &mut effects).unwrap_or_else(Reply::Refused);
         AppliedCommand { position: self.position, at: self.time(), reply, effects }
     }
 
     fn set_limits(&mut self, limits: &Limits) -> Result<Reply, Refusal> {
         self.limits = limits.clone();
-        self.put(keys::meta("limits"), limits);
+        self.put_row(keys::meta_row_key("limits"), limits);
         Ok(Reply::Done)
     }
 
     /// Raises the level. A lower one changes nothing, because it may be a late command of a leader.
-    fn set_level(&mut self, level: Level) -> Result<Reply, Refusal> {
+    fn raise_cluster_level(&mut self, level: Level) -> Result<Reply, Refusal> {
         if self.level.is_none_or(|now| now < level) {
             self.level = Some(level);
-            self.put(keys::meta("level"), &level);
+            self.put_row(keys::meta_row_key("level"), &level);
         }
         Ok(Reply::Done)
     }
@@ -268,7 +268,7 @@ impl State {
     }
 
     /// True if the cluster's level includes this [feature](level). All nodes see the level rise at the same command.
-    pub fn supports(&self, feature: Level) -> bool {
+    pub fn cluster_supports(&self, feature: Level) -> bool {
         self.level.unwrap_or(level::BASE) >= feature
     }
 
@@ -295,36 +295,36 @@ impl State {
     /// Reads the value under a key. Only [`State::put`] writes values, and their checksums are verified when they come
     /// from a disk or a peer. So a value that does not decode is a bug, and this panics: continuing would fork the
     /// state.
-    fn get<T: DeserializeOwned>(&self, key: &[u8]) -> Option<T> {
-        self.kv.get(key).map(|value| decode_trusted_value(&value))
+    fn get_row<T: DeserializeOwned>(&self, key: &[u8]) -> Option<T> {
+        self.kv.get(key).map(|value| decode_state_value_or_panic(&value))
     }
 
-    fn put<T: Serialize>(&mut self, key: KeyBytes, value: &T) {
+    fn put_row<T: Serialize>(&mut self, key: KeyBytes, value: &T) {
         let value = self.encode_reusing_scratch(value);
         self.kv.put(key, value);
     }
 
     /// The same as [`State::put`], for a key that is known to be absent.
-    fn put_new<T: Serialize>(&mut self, key: KeyBytes, value: &T) {
+    fn put_new_row<T: Serialize>(&mut self, key: KeyBytes, value: &T) {
         let value = self.encode_reusing_scratch(value);
         self.kv.put_new(key, value);
     }
 
     /// Changes the value under a key, or `absent` if there is none. If `change` returns an error, nothing is stored.
     /// This needs one search for a recently changed row, where `get` and `put` need two.
-    fn update<T: Serialize + DeserializeOwned, R, E>(
+    fn update_row<T: Serialize + DeserializeOwned, R, E>(
         &mut self,
         key: KeyBytes,
         absent: impl FnOnce(&Self) -> T,
         change: impl FnOnce(&mut T) -> Result<R, E>,
     ) -> Result<R, E> {
-        let Some(row) = self.kv.changed_value(&key) else {
-            let mut value = self.get(&key).unwrap_or_else(|| absent(self));
+        let Some(row) = self.kv.value_in_overlays(&key) else {
+            let mut value = self.get_row(&key).unwrap_or_else(|| absent(self));
             let changed = change(&mut value)?;
-            self.put(key, &value);
+            self.put_row(key, &value);
             return Ok(changed);
         };
-        let mut value = decode_trusted_value(row.value());
+        let mut value = decode_state_value_or_panic(row.value());
         let changed = change(&mut value)?;
         encode_into_scratch(&mut self.scratch, &value);
         row.replace(&self.scratch);
@@ -332,14 +332,14 @@ impl State {
     }
 
     /// Stores a set, or deletes its row if the set is empty.
-    fn put_or_delete(&mut self, key: KeyBytes, set: &NameSet) {
+    fn put_set_or_delete_empty(&mut self, key: KeyBytes, set: &NameSet) {
         match set.is_empty() {
             true => _ = self.kv.delete(&key),
-            false => self.put(key, set),
+            false => self.put_row(key, set),
         }
     }
 
-    fn put_marker(&mut self, key: KeyBytes) {
+    fn put_empty_row(&mut self, key: KeyBytes) {
         self.kv.put(key, ValueBytes::default());
     }
 
@@ -352,25 +352,25 @@ impl State {
 fn encode_into_scratch<T: Serialize>(scratch: &mut Vec<u8>, value: &T) {
     let mut bytes = std::mem::take(scratch);
     bytes.clear();
-    bytes.push(codec::FORMAT_VERSION);
-    *scratch = codec::append_body(bytes, value).expect("state values are plain data");
+    bytes.push(codec::ENVELOPE_FORMAT_VERSION);
+    *scratch = codec::append_bincode_body(bytes, value).expect("state values are plain data");
 }
 
-fn decode_trusted_value<T: DeserializeOwned>(value: &[u8]) -> T {
-    decode_value(value).expect("a state value decodes as it was encoded")
+fn decode_state_value_or_panic<T: DeserializeOwned>(value: &[u8]) -> T {
+    decode_state_value(value).expect("a state value decodes as it was encoded")
 }
 
 /// Encodes a value as the state stores it.
-pub(crate) fn encode_value<T: Serialize>(value: &T) -> ValueBytes {
+pub(crate) fn encode_state_value<T: Serialize>(value: &T) -> ValueBytes {
     let mut bytes = Vec::new();
     encode_into_scratch(&mut bytes, value);
     bytes.into()
 }
 
 /// Decodes a value that may come from another version.
-pub(crate) fn decode_value<T: DeserializeOwned>(value: &[u8]) -> crate::Result<T> {
+pub(crate) fn decode_state_value<T: DeserializeOwned>(value: &[u8]) -> crate::Result<T> {
     match value.split_first() {
-        Some((&codec::FORMAT_VERSION, body)) => codec::from_body(body),
+        Some((&codec::ENVELOPE_FORMAT_VERSION, body)) => codec::from_body(body),
         _ => Err(Error::refused("a state value of an unknown format")),
     }
 }

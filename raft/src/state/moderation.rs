@@ -9,16 +9,16 @@ use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
 
-use super::{NameSet, State, decode_trusted_value};
+use super::{NameSet, State, decode_state_value_or_panic};
 use crate::{
     command::{Effect, Namespace, Refusal, Reply, Room, Stamp, UnseatReason, User},
-    keys::{self, Table, TableKey},
+    keys::{self, Table, TableKeyBuilder},
     level,
 };
 
 /// Grace period in which a shift of the time of day ends no ban, in milliseconds. An operator may notice meanwhile that
 /// the new time is wrong.
-const CLOCK_SHIFT_GRACE_MS: u64 = 24 * 3_600_000;
+const BAN_CLOCK_SHIFT_GRACE_MS: u64 = 24 * 3_600_000;
 
 /// A ban of a user, in all namespaces.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,9 +41,9 @@ impl State {
         self.delete_expired_bans();
         self.delete_ban(user);
         let until = for_ms.map(|ms| self.time().saturating_add(ms));
-        self.put(keys::ban(user), &Ban { until, reason: reason.to_owned() });
+        self.put_row(keys::ban_row_key(user), &Ban { until, reason: reason.to_owned() });
         if let Some(until) = until {
-            self.put_marker(keys::ban_expiry(until, user));
+            self.put_empty_row(keys::ban_expiry_key(until, user));
         }
         self.disconnect_user(user, effects)
     }
@@ -54,42 +54,43 @@ impl State {
     }
 
     fn delete_ban(&mut self, user: &User) {
-        if let Some(until) = self.get::<Ban>(&keys::ban(user)).and_then(|ban| ban.until) {
-            self.kv.delete(&keys::ban_expiry(until, user));
+        if let Some(until) = self.get_row::<Ban>(&keys::ban_row_key(user)).and_then(|ban| ban.until) {
+            self.kv.delete(&keys::ban_expiry_key(until, user));
         }
-        self.kv.delete(&keys::ban(user));
+        self.kv.delete(&keys::ban_row_key(user));
     }
 
     /// Deletes expired bans, so that only active ones are stored.
     fn delete_expired_bans(&mut self) {
-        let table = TableKey::new(Table::BanExpiries).finish();
-        let ends = self.kv.scan(&table).filter_map(|(key, _)| keys::parse_ban_expiry(&key));
-        let now = self.time_for_expiry(CLOCK_SHIFT_GRACE_MS);
+        let table = TableKeyBuilder::new(Table::BanExpiries).finish();
+        let ends = self.kv.scan(&table).filter_map(|(key, _)| keys::parse_ban_expiry_key(&key));
+        let now = self.time_of_day_for_expiry(BAN_CLOCK_SHIFT_GRACE_MS);
         let expired: Vec<User> = ends.take_while(|(until, _)| *until <= now).map(|(_, user)| user).collect();
         expired.iter().for_each(|user| self.delete_ban(user));
     }
 
     /// The user's active ban.
     pub fn active_ban(&self, user: &User) -> Option<Ban> {
-        let ban: Option<Ban> = if self.supports(level::BANS) { self.get(&keys::ban(user)) } else { None };
+        let ban: Option<Ban> =
+            if self.cluster_supports(level::BANS) { self.get_row(&keys::ban_row_key(user)) } else { None };
         ban.filter(|ban| self.is_ban_active(ban, self.time()))
     }
 
     /// Active bans in user order, after a user.
     pub fn bans_after(&self, after: Option<&User>) -> impl Iterator<Item = (User, Ban)> {
         const BANS_PREFIX: &[u8] = &[Table::Bans as u8];
-        let from = after.map(keys::ban);
+        let from = after.map(keys::ban_row_key);
         let from = from.as_deref().map_or(Bound::Included(BANS_PREFIX), Bound::Excluded);
         let rows = self.kv.scan_from(BANS_PREFIX, from);
         let bans = rows.filter_map(|(key, ban)| {
-            Some((User::new(keys::last_key_text(BANS_PREFIX, &key)?)?, decode_trusted_value::<Ban>(&ban)))
+            Some((User::new(keys::last_text_in_key(BANS_PREFIX, &key)?)?, decode_state_value_or_panic::<Ban>(&ban)))
         });
         bans.filter(|(_, ban)| self.is_ban_active(ban, self.time()))
     }
 
     /// True if the ban is active at this time of day.
     pub fn is_ban_active(&self, ban: &Ban, now: Stamp) -> bool {
-        let grace = self.time().saturating_sub(self.time_for_expiry(CLOCK_SHIFT_GRACE_MS));
+        let grace = self.time().saturating_sub(self.time_of_day_for_expiry(BAN_CLOCK_SHIFT_GRACE_MS));
         ban.until.is_none_or(|until| until.saturating_add(grace) > now)
     }
 
@@ -113,10 +114,10 @@ impl State {
     ) -> Result<Reply, Refusal> {
         let before = effects.len();
         let reply = self.add_member(ns, user, room, effects)?;
-        let mut granted = self.operator_grants(ns, user);
+        let mut granted = self.operator_granted_rooms(ns, user);
         if !granted.contains(room.as_str()) && self.conversation(ns, room).is_none() {
             granted.insert(room.as_str());
-            self.put(keys::granted_rooms(ns, user), &granted);
+            self.put_row(keys::granted_rooms_key(ns, user), &granted);
         }
         // This effect comes first, so that the user's sessions receive the join itself.
         effects.insert(before, Effect::Granted { ns: ns.clone(), user: user.clone(), room: room.clone() });
@@ -144,23 +145,27 @@ impl State {
     }
 
     /// Deletes the grant marker of a membership that ends.
-    pub(super) fn delete_grant(&mut self, ns: &Namespace, user: &User, room: &Room) {
-        if !self.supports(level::GRANTS) {
+    pub(super) fn delete_membership_grant(&mut self, ns: &Namespace, user: &User, room: &Room) {
+        if !self.cluster_supports(level::GRANTS) {
             return;
         }
-        let mut granted = self.operator_grants(ns, user);
+        let mut granted = self.operator_granted_rooms(ns, user);
         if granted.contains(room.as_str()) {
             granted.remove(room.as_str());
-            self.put_or_delete(keys::granted_rooms(ns, user), &granted);
+            self.put_set_or_delete_empty(keys::granted_rooms_key(ns, user), &granted);
         }
     }
 
-    pub(super) fn operator_grants(&self, ns: &Namespace, user: &User) -> NameSet {
-        self.get(&keys::granted_rooms(ns, user)).unwrap_or_default()
+    pub(super) fn operator_granted_rooms(&self, ns: &Namespace, user: &User) -> NameSet {
+        self.get_row(&keys::granted_rooms_key(ns, user)).unwrap_or_default()
     }
 
     /// Rooms for which the user needs no right: those that an operator made it a member of, and its conversations.
     pub fn granted_rooms(&self, ns: &Namespace, user: &User) -> Vec<Room> {
-        self.operator_grants(ns, user).names().filter_map(Room::new).chain(self.conversations_of(ns, user)).collect()
+        self.operator_granted_rooms(ns, user)
+            .names()
+            .filter_map(Room::new)
+            .chain(self.conversations_of(ns, user))
+            .collect()
     }
 }

@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 use serde::{Deserialize, Serialize};
 
 /// Byte that ends a name.
-const NAME_TERMINATOR: u8 = 0;
+const NAME_SET_TERMINATOR: u8 = 0;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NameSet(String);
@@ -16,11 +16,11 @@ pub struct NameSet(String);
 impl NameSet {
     /// The names in order.
     pub fn names(&self) -> impl Iterator<Item = &str> {
-        self.0.split_terminator(char::from(NAME_TERMINATOR))
+        self.0.split_terminator(char::from(NAME_SET_TERMINATOR))
     }
 
     pub fn len(&self) -> u64 {
-        self.0.bytes().filter(|byte| *byte == NAME_TERMINATOR).count() as u64
+        self.0.bytes().filter(|byte| *byte == NAME_SET_TERMINATOR).count() as u64
     }
 
     /// Size of all names, with one byte more for each.
@@ -41,7 +41,7 @@ impl NameSet {
         let (at, there) = self.binary_search(name);
         debug_assert!(!there, "a set holds a name once");
         self.0.reserve(name.len() + 1);
-        self.0.insert(at, char::from(NAME_TERMINATOR));
+        self.0.insert(at, char::from(NAME_SET_TERMINATOR));
         self.0.insert_str(at, name);
     }
 
@@ -58,9 +58,12 @@ impl NameSet {
         let (mut low, mut high) = (0, bytes.len());
         while low < high {
             let middle = low + (high - low) / 2;
-            let begin =
-                bytes[low..middle].iter().rposition(|byte| *byte == NAME_TERMINATOR).map_or(low, |end| low + end + 1);
-            let len = bytes[begin..].iter().position(|byte| *byte == NAME_TERMINATOR).unwrap_or(bytes.len() - begin);
+            let begin = bytes[low..middle]
+                .iter()
+                .rposition(|byte| *byte == NAME_SET_TERMINATOR)
+                .map_or(low, |end| low + end + 1);
+            let len =
+                bytes[begin..].iter().position(|byte| *byte == NAME_SET_TERMINATOR).unwrap_or(bytes.len() - begin);
             match bytes[begin..begin + len].cmp(name.as_bytes()) {
                 Ordering::Less => low = (begin + len + 1).min(high),
                 Ordering::Greater => high = begin,

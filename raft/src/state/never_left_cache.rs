@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use crate::disk::kv::KeyBytes;
 
 /// Largest number of cached users. The cache is cleared at this size; joining users soon refill it.
-const NEVER_LEFT_USERS_MAX: usize = 16_384;
+const NEVER_LEFT_CACHE_USERS_MAX: usize = 16_384;
 
 /// True for users who have left no room. The key is the prefix of the user's rows.
 #[derive(Debug, Default)]
@@ -24,7 +24,7 @@ impl NeverLeftCache {
             return *none;
         }
         let none = has_no_rows(&rows);
-        if self.0.len() >= NEVER_LEFT_USERS_MAX {
+        if self.0.len() >= NEVER_LEFT_CACHE_USERS_MAX {
             self.0.clear();
         }
         self.0.insert(rows, none);

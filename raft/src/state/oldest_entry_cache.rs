@@ -8,20 +8,20 @@
 use std::collections::{HashMap, VecDeque};
 
 use crate::{
-    command::{EntryBody, Position, RoomEntry, Stamp, User},
+    command::{Position, RoomEntry, RoomEntryBody, Stamp, User},
     disk::kv::KeyBytes,
 };
 
 /// Number of entries that are read at once: about as many as a scan loads anyway.
-pub const PREFETCH_ENTRIES: usize = 16;
+pub const OLDEST_ENTRY_PREFETCH_COUNT: usize = 16;
 /// Largest number of cached lists, about 16 MB. The cache is cleared at this size; full lists soon refill it.
-const CACHED_LISTS_MAX: usize = 16_384;
+const OLDEST_ENTRY_CACHE_LISTS_MAX: usize = 16_384;
 /// Bytes counted for an entry in addition to its text.
-const ENTRY_OVERHEAD_BYTES: u64 = 64;
+const HISTORY_ENTRY_OVERHEAD_BYTES: u64 = 64;
 
 /// The part of an entry that is needed to remove it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct EntrySummary {
+pub struct EntryTrimInfo {
     pub position: Position,
     pub at: Stamp,
     pub bytes: u64,
@@ -31,22 +31,28 @@ pub struct EntrySummary {
     pub is_changed: bool,
 }
 
-impl EntrySummary {
+impl EntryTrimInfo {
     pub fn of(entry: &RoomEntry) -> Self {
         let RoomEntry { position, at, user, what } = entry;
-        let left = matches!(what, EntryBody::Left).then(|| user.clone());
-        Self { position: *position, at: *at, bytes: entry_bytes(what), leaver: left, is_changed: what.is_changed() }
+        let left = matches!(what, RoomEntryBody::Left).then(|| user.clone());
+        Self {
+            position: *position,
+            at: *at,
+            bytes: history_entry_bytes(what),
+            leaver: left,
+            is_changed: what.is_changed(),
+        }
     }
 }
 
 /// Size of an entry, as counted for `history_bytes`.
-pub fn entry_bytes(what: &EntryBody) -> u64 {
-    ENTRY_OVERHEAD_BYTES + what.message().map_or(0, |content| content.bytes() as u64)
+pub fn history_entry_bytes(what: &RoomEntryBody) -> u64 {
+    HISTORY_ENTRY_OVERHEAD_BYTES + what.message().map_or(0, |content| content.bytes() as u64)
 }
 
 /// First entries of each list, by the prefix of its keys.
 #[derive(Debug, Default)]
-pub struct OldestEntryCache(HashMap<KeyBytes, VecDeque<EntrySummary>>);
+pub struct OldestEntryCache(HashMap<KeyBytes, VecDeque<EntryTrimInfo>>);
 
 impl OldestEntryCache {
     /// Removes and returns the oldest entry above the floor, with the time of the next one. Entries that are not
@@ -55,9 +61,9 @@ impl OldestEntryCache {
         &mut self,
         rows: KeyBytes,
         floor: Position,
-        read: impl Fn() -> VecDeque<EntrySummary>,
-    ) -> Option<(EntrySummary, Stamp)> {
-        if self.0.len() >= CACHED_LISTS_MAX && !self.0.contains_key(&rows) {
+        read: impl Fn() -> VecDeque<EntryTrimInfo>,
+    ) -> Option<(EntryTrimInfo, Stamp)> {
+        if self.0.len() >= OLDEST_ENTRY_CACHE_LISTS_MAX && !self.0.contains_key(&rows) {
             self.0.clear();
         }
         let cached = self.0.entry(rows).or_default();

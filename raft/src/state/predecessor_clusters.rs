@@ -12,12 +12,12 @@ use crate::{
 };
 
 /// Smallest number of positions that a new cluster skips.
-const POSITION_GAP_MIN: u64 = 1 << 32;
+const SKIPPED_POSITIONS_MIN: u64 = 1 << 32;
 /// Further positions that are skipped for each second since the data was taken. No cluster assigns that many. So the
 /// ids of two clusters that started from the same backup differ, too.
-const POSITION_GAP_PER_SECOND: u64 = 1 << 20;
+const SKIPPED_POSITIONS_PER_SECOND: u64 = 1 << 20;
 /// Largest age of the data that counts, in seconds: a wrong clock must not exhaust the positions.
-const DATA_AGE_SECONDS_MAX: u64 = 10 * 366 * 24 * 3600;
+const RESTORED_AGE_SECONDS_MAX: u64 = 10 * 366 * 24 * 3600;
 
 /// A cluster whose data this one started from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,12 +34,12 @@ pub struct Predecessor {
 impl Predecessor {
     /// `time` is the time of day of the last command, and `now` the wall clock.
     pub fn new(cluster: ClusterId, last: Position, time: Stamp, now: Stamp, is_over: bool) -> Self {
-        let seconds = (now.saturating_sub(time) / 1000).min(DATA_AGE_SECONDS_MAX);
-        let skipped = Position(last.0 + POSITION_GAP_MIN + seconds * POSITION_GAP_PER_SECOND);
+        let seconds = (now.saturating_sub(time) / 1000).min(RESTORED_AGE_SECONDS_MAX);
+        let skipped = Position(last.0 + SKIPPED_POSITIONS_MIN + seconds * SKIPPED_POSITIONS_PER_SECOND);
         Self { cluster, last, skipped, is_over }
     }
 
-    fn may_have_assigned(&self, position: Position) -> bool {
+    fn may_have_used_position(&self, position: Position) -> bool {
         self.last < position && position <= self.skipped
     }
 }
@@ -52,7 +52,7 @@ impl State {
 
     /// True if this cluster skipped the position, so that only a predecessor can have had a message there.
     pub fn is_skipped_position(&self, position: Position) -> bool {
-        self.predecessors.iter().any(|before| before.may_have_assigned(position))
+        self.predecessors.iter().any(|before| before.may_have_used_position(position))
     }
 }
 
@@ -60,22 +60,28 @@ impl State {
 mod tests {
     use super::*;
 
-    const BACKUP_TIME: Stamp = 1_700_000_000_000;
+    const SAMPLE_BACKUP_TIME_MS: Stamp = 1_700_000_000_000;
 
     fn predecessor_restored_after(seconds: u64) -> Predecessor {
-        Predecessor::new("abc".to_owned(), Position(100), BACKUP_TIME, BACKUP_TIME + seconds * 1000, false)
+        Predecessor::new(
+            "abc".to_owned(),
+            Position(100),
+            SAMPLE_BACKUP_TIME_MS,
+            SAMPLE_BACKUP_TIME_MS + seconds * 1000,
+            false,
+        )
     }
 
     #[test]
     fn clusters_restored_from_one_backup_assign_different_positions() {
-        const COMMAND_RATE_MAX: u64 = 1_000_000; // Commands a second; apply takes a fifth of that.
+        const COMMANDS_PER_SECOND_MAX: u64 = 1_000_000; // Commands a second; apply takes a fifth of that.
         for seconds in [0, 1, 60, 86_400] {
             let (first, second) = (predecessor_restored_after(seconds), predecessor_restored_after(seconds + 10));
             assert!(
-                first.last.0 + seconds * COMMAND_RATE_MAX < first.skipped.0,
+                first.last.0 + seconds * COMMANDS_PER_SECOND_MAX < first.skipped.0,
                 "the predecessor kept running meanwhile"
             );
-            assert!(first.skipped.0 + 10 * COMMAND_RATE_MAX < second.skipped.0);
+            assert!(first.skipped.0 + 10 * COMMANDS_PER_SECOND_MAX < second.skipped.0);
         }
         let wrong = Predecessor::new("abc".to_owned(), Position(100), 0, Stamp::MAX, false);
         assert!(wrong.skipped.0 < 36_u64.pow(11) / 100, "a wrong clock leaves enough positions");
@@ -85,7 +91,7 @@ mod tests {
     fn only_skipped_positions_belong_to_a_predecessor() {
         let before = predecessor_restored_after(0);
         let (first, last) = (before.last.0 + 1, before.skipped.0);
-        let given = [first - 1, first, last, last + 1].map(|at| before.may_have_assigned(Position(at)));
+        let given = [first - 1, first, last, last + 1].map(|at| before.may_have_used_position(Position(at)));
         assert_eq!(given, [false, true, true, false]);
     }
 }

@@ -25,21 +25,21 @@ use crate::{
 impl State {
     /// True from when the user's first session is attached until its last one has ended or had no transport for too long.
     pub fn is_online(&self, ns: &Namespace, user: &User) -> bool {
-        self.kv.has(&keys::presence(ns, user))
+        self.kv.has(&keys::presence_row_key(ns, user))
     }
 
     /// All users that are online, with their namespaces.
     pub fn online_users(&self) -> BTreeSet<(Namespace, User)> {
         let rows = self.kv.scan(&[Table::Presence as u8]);
         let users = rows.filter_map(|(key, _)| {
-            let (ns, user) = keys::two_key_texts(key.get(1..)?)?;
+            let (ns, user) = keys::split_key_into_two_texts(key.get(1..)?)?;
             Some((Namespace::new(ns)?, User::new(user)?))
         });
         users.collect()
     }
 
     /// Rooms whose members are notified when the user comes online or goes offline.
-    pub fn presence_rooms(&self, ns: &Namespace, user: &User) -> Vec<Room> {
+    pub fn rooms_notified_of_presence(&self, ns: &Namespace, user: &User) -> Vec<Room> {
         let small =
             |room: &Room| self.room(ns, room).is_some_and(|record| record.members <= self.limits.presence_limit);
         self.rooms_of_user(ns, user).into_iter().filter(small).collect()
@@ -50,7 +50,7 @@ impl State {
         let sessions = lost.iter().filter_map(|epoch| self.session_at_epoch(epoch).ok());
         let users: BTreeSet<(Namespace, User)> = sessions.map(|session| (session.ns, session.user)).collect();
         let away = |(ns, user): (Namespace, User)| {
-            let attached = self.last_attached_at(&ns, &user).filter(|_| !self.has_transport(&ns, &user))?;
+            let attached = self.last_attach_position(&ns, &user).filter(|_| !self.has_attached_session(&ns, &user))?;
             Some(AwayUser { ns, user, attached })
         };
         users.into_iter().filter_map(away).collect()
@@ -58,7 +58,8 @@ impl State {
 
     /// True if the user is still away, and was not attached again since.
     pub fn is_still_away(&self, away: &AwayUser) -> bool {
-        self.last_attached_at(&away.ns, &away.user) == Some(away.attached) && !self.has_transport(&away.ns, &away.user)
+        self.last_attach_position(&away.ns, &away.user) == Some(away.attached)
+            && !self.has_attached_session(&away.ns, &away.user)
     }
 
     /// Records that a session of the user is being attached. It must run before the seat is made, so that the session
@@ -67,12 +68,12 @@ impl State {
         if !self.is_online(ns, user) {
             self.notify_presence(ns, user, true, None, effects);
         }
-        self.put(keys::presence(ns, user), &self.position.clone());
+        self.put_row(keys::presence_row_key(ns, user), &self.position.clone());
     }
 
     /// Ends the user's presence, if it has not ended before. Its last connection was lost at `lost`, or just now.
     pub(super) fn set_offline(&mut self, ns: &Namespace, user: &User, lost: Option<Stamp>, effects: &mut Vec<Effect>) {
-        if self.kv.delete(&keys::presence(ns, user)) {
+        if self.kv.delete(&keys::presence_row_key(ns, user)) {
             let seen = self.record_last_seen(ns, user, lost.unwrap_or(self.clock));
             self.notify_presence(ns, user, false, seen, effects);
         }
@@ -80,7 +81,7 @@ impl State {
 
     pub(super) fn expire_presence(&mut self, users: &[AwayUser], effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
         for AwayUser { ns, user, attached } in users {
-            if self.last_attached_at(ns, user) == Some(*attached) && !self.has_transport(ns, user) {
+            if self.last_attach_position(ns, user) == Some(*attached) && !self.has_attached_session(ns, user) {
                 let lost = self.sessions_of(ns, user).iter().filter_map(|session| self.lost_since(session)).max();
                 self.set_offline(ns, user, lost, effects);
             }
@@ -96,17 +97,17 @@ impl State {
         seen: Option<Stamp>,
         effects: &mut Vec<Effect>,
     ) {
-        let rooms = self.presence_rooms(ns, user);
+        let rooms = self.rooms_notified_of_presence(ns, user);
         if !rooms.is_empty() {
             effects.push(Effect::Presence { ns: ns.clone(), user: user.clone(), rooms, online, seen });
         }
     }
 
-    fn last_attached_at(&self, ns: &Namespace, user: &User) -> Option<Position> {
-        self.get(&keys::presence(ns, user))
+    fn last_attach_position(&self, ns: &Namespace, user: &User) -> Option<Position> {
+        self.get_row(&keys::presence_row_key(ns, user))
     }
 
-    fn has_transport(&self, ns: &Namespace, user: &User) -> bool {
+    fn has_attached_session(&self, ns: &Namespace, user: &User) -> bool {
         self.sessions_of(ns, user).iter().any(|session| self.is_attached(session))
     }
 }

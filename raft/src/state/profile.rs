@@ -23,11 +23,11 @@ pub struct Profile {
 impl State {
     pub(super) fn set_profile(&mut self, by: &SessionEpoch, info: Option<&String>) -> Result<Reply, Refusal> {
         let session = self.session_at_epoch(by)?;
-        let key = keys::per_user(Table::Profiles, &session.ns, &session.user);
+        let key = keys::per_user_key(Table::Profiles, &session.ns, &session.user);
         match info.filter(|_| !session.guest) {
             Some(info) => {
-                let seen = self.get::<Profile>(&key).and_then(|profile| profile.seen);
-                self.put(key, &Profile { info: info.clone(), seen });
+                let seen = self.get_row::<Profile>(&key).and_then(|profile| profile.seen);
+                self.put_row(key, &Profile { info: info.clone(), seen });
             }
             None => _ = self.kv.delete(&key),
         }
@@ -39,18 +39,18 @@ impl State {
     pub(super) fn record_last_seen(&mut self, ns: &Namespace, user: &User, lost: Stamp) -> Option<Stamp> {
         let seen = Some(self.time().saturating_sub(self.clock.saturating_sub(lost)));
         let profile = Profile { seen, ..self.profile(ns, user)? };
-        self.put(keys::per_user(Table::Profiles, ns, user), &profile);
+        self.put_row(keys::per_user_key(Table::Profiles, ns, user), &profile);
         seen
     }
 
     /// Deletes the profile of a user that has neither a session nor a room.
     pub(super) fn delete_unused_profile(&mut self, ns: &Namespace, user: &User) {
-        if !self.is_known_in_namespace(ns, user) {
-            self.kv.delete(&keys::per_user(Table::Profiles, ns, user));
+        if !self.is_user_known_in_namespace(ns, user) {
+            self.kv.delete(&keys::per_user_key(Table::Profiles, ns, user));
         }
     }
 
     pub fn profile(&self, ns: &Namespace, user: &User) -> Option<Profile> {
-        self.get(&keys::per_user(Table::Profiles, ns, user))
+        self.get_row(&keys::per_user_key(Table::Profiles, ns, user))
     }
 }

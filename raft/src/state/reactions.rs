@@ -9,17 +9,17 @@ use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
 
-use super::{EntryCursor, MessageChanges, NameSet, RoomChanges, RoomName, State, decode_trusted_value};
+use super::{MessageChanges, NameSet, RoomChanges, RoomName, State, UserEntryScanCursor, decode_state_value_or_panic};
 use crate::{
     command::{
-        Effect, EntryBody, MessageChange, Namespace, Position, Reaction, Reactions, Refusal, Reply, Room, RoomEntry,
-        SessionEpoch, User,
+        Effect, MessageChange, Namespace, Position, Reaction, Reactions, Refusal, Reply, Room, RoomEntry,
+        RoomEntryBody, SessionEpoch, User,
     },
     keys::{self, Table},
 };
 
 /// Largest number of different emojis on one message.
-const EMOJIS_MAX: usize = 20;
+const EMOJIS_PER_MESSAGE_MAX: usize = 20;
 /// Largest size of the user names in the reactions to one message: 1700 UUIDs.
 const REACTOR_BYTES_PER_MESSAGE_MAX: u64 = 64 << 10;
 /// Largest size of the user names in all reactions of a room.
@@ -45,7 +45,7 @@ impl MessageChanges {
         by_user.map(|each| each.emoji.clone()).collect()
     }
 
-    pub(super) fn reactions(&self, reader: Option<&User>) -> Reactions {
+    pub(super) fn reactions_for_reader(&self, reader: Option<&User>) -> Reactions {
         let has_names = self.emojis.iter().all(|each| !each.users.is_empty());
         Reactions {
             counts: self.emojis.iter().map(|each| (each.emoji.clone(), each.count)).collect(),
@@ -61,7 +61,8 @@ impl MessageChanges {
         });
         self.emojis[nth].count += 1;
         self.emojis[nth].users.insert(user.as_str());
-        let fits = self.emojis.len() <= EMOJIS_MAX && self.reactor_name_bytes() <= REACTOR_BYTES_PER_MESSAGE_MAX;
+        let fits =
+            self.emojis.len() <= EMOJIS_PER_MESSAGE_MAX && self.reactor_name_bytes() <= REACTOR_BYTES_PER_MESSAGE_MAX;
         fits.then_some(()).ok_or(Refusal::TooManyReactions)
     }
 
@@ -76,7 +77,7 @@ impl MessageChanges {
 }
 
 impl State {
-    pub(super) fn react(
+    pub(super) fn add_or_remove_reaction(
         &mut self,
         by: &SessionEpoch,
         room: &Room,
@@ -84,10 +85,10 @@ impl State {
         (emoji, removed): (&String, bool),
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        let session = self.writing_session(by, room)?;
+        let session = self.session_if_may_write(by, room)?;
         let (ns, user) = (&session.ns, &session.user);
         let entry = self.message(ns, room, message).ok_or(Refusal::NotFound)?;
-        if self.room_changes(ns, room).is_some_and(|record| message <= record.closed) {
+        if self.room_change_counts(ns, room).is_some_and(|record| message <= record.closed) {
             return Err(Refusal::TooManyReactions);
         }
         let mut changes = self.message_changes(ns, room, message);
@@ -95,27 +96,27 @@ impl State {
         match (changes.emojis_of_user(user).contains(emoji), removed) {
             (false, false) => changes.add_reaction(user, emoji)?,
             (true, true) => changes.remove_reaction(user, emoji),
-            _ => return Ok(Reply::Reacted(changes.reactions(None).counts)),
+            _ => return Ok(Reply::Reacted(changes.reactions_for_reader(None).counts)),
         }
         if let Some(content) = entry.what.message().filter(|_| !entry.what.is_changed()) {
             let (text, fields, mid) =
                 (content.text.to_owned(), content.fields.to_owned(), content.mid.map(str::to_owned));
-            self.replace_entry(
+            self.replace_history_entry(
                 ns,
                 room,
-                &RoomEntry { what: EntryBody::Changed { text, fields, mid, edited: None }, ..entry },
+                &RoomEntry { what: RoomEntryBody::Changed { text, fields, mid, edited: None }, ..entry },
             );
         }
-        let reactions = changes.reactions(Some(user));
+        let reactions = changes.reactions_for_reader(Some(user));
         self.put_reactions(ns, room, message, changes, names);
         let reply = Reply::Reacted(reactions.counts.clone());
         let cause = Some(Reaction { user: user.clone(), emoji: emoji.clone(), removed });
-        effects.push(self.change_effect(ns, room, MessageChange::Reacted { message, reactions, cause }));
+        effects.push(self.message_changed_effect(ns, room, MessageChange::Reacted { message, reactions, cause }));
         Ok(reply)
     }
 
     /// Removes all reactions of a user to these messages.
-    pub(super) fn delete_reactions(
+    pub(super) fn delete_user_reactions(
         &mut self,
         ns: &Namespace,
         room: &Room,
@@ -132,44 +133,49 @@ impl State {
             emojis.iter().for_each(|emoji| changes.remove_reaction(user, emoji));
             // Each change needs a position of its own, also when one command makes several.
             self.position.0 += u64::from(!effects.is_empty());
-            let reactions = changes.reactions(None);
+            let reactions = changes.reactions_for_reader(None);
             self.put_reactions(ns, room, message, changes, names);
-            effects.push(self.change_effect(ns, room, MessageChange::Reacted { message, reactions, cause: None }));
+            effects.push(self.message_changed_effect(
+                ns,
+                room,
+                MessageChange::Reacted { message, reactions, cause: None },
+            ));
         }
         Ok(Reply::Done)
     }
 
     /// Stores changed reactions. `before` is the previous size of their user names.
     fn put_reactions(&mut self, ns: &Namespace, room: &Room, message: Position, mut new: MessageChanges, before: u64) {
-        self.reindex_change(ns, room, message, &mut new.reacted);
-        self.put(keys::entry(Table::MessageChanges, ns, room, message), &new);
-        let mut record = self.room_changes(ns, room).unwrap_or_default();
+        self.reindex_message_change(ns, room, message, &mut new.reacted);
+        self.put_row(keys::room_entry_key(Table::MessageChanges, ns, room, message), &new);
+        let mut record = self.room_change_counts(ns, room).unwrap_or_default();
         record.names = record.names - before + new.reactor_name_bytes();
-        while record.names > REACTOR_BYTES_PER_ROOM_MAX && self.close_oldest_reactions(ns, room, &mut record).is_some()
-        {
-        }
-        self.put_room_changes(ns, room, &record);
+        while record.names > REACTOR_BYTES_PER_ROOM_MAX
+            && self.drop_oldest_reactor_names(ns, room, &mut record).is_some()
+        {}
+        self.put_room_change_counts(ns, room, &record);
     }
 
     /// Drops the user names of the oldest message that is not closed. `None` if there is no such message.
-    fn close_oldest_reactions(&mut self, ns: &Namespace, room: &Room, record: &mut RoomChanges) -> Option<()> {
+    fn drop_oldest_reactor_names(&mut self, ns: &Namespace, room: &Room, record: &mut RoomChanges) -> Option<()> {
         let (rows, closed) = (
-            keys::entries_prefix(Table::MessageChanges, ns, room),
-            keys::entry(Table::MessageChanges, ns, room, record.closed),
+            keys::room_entries_key_prefix(Table::MessageChanges, ns, room),
+            keys::room_entry_key(Table::MessageChanges, ns, room, record.closed),
         );
         let (key, value) = self.kv.scan_from(&rows, Bound::Excluded(&closed)).next()?;
-        let (message, mut changes) = (keys::position_of_entry(&key)?, decode_trusted_value::<MessageChanges>(&value));
+        let (message, mut changes) =
+            (keys::position_from_entry_key(&key)?, decode_state_value_or_panic::<MessageChanges>(&value));
         drop((key, value));
         (record.closed, record.names) = (message, record.names - changes.reactor_name_bytes());
         changes.emojis.iter_mut().for_each(|each| each.users = NameSet::default());
-        self.put(keys::entry(Table::MessageChanges, ns, room, message), &changes);
+        self.put_row(keys::room_entry_key(Table::MessageChanges, ns, room, message), &changes);
         Some(())
     }
 
     /// Reactions to a message, with those of `reader` in [`Reactions::mine`].
     pub fn reactions(&self, ns: &Namespace, room: &Room, message: &RoomEntry, reader: Option<&User>) -> Reactions {
         match message.what.is_changed() {
-            true => self.message_changes(ns, room, message.position).reactions(reader),
+            true => self.message_changes(ns, room, message.position).reactions_for_reader(reader),
             false => Reactions::default(),
         }
     }
@@ -179,12 +185,12 @@ impl State {
     pub fn scan_user_reactions(
         &self,
         user: &User,
-        after: Option<&EntryCursor>,
+        after: Option<&UserEntryScanCursor>,
         limit: usize,
-    ) -> (Vec<(RoomName, Position)>, Option<EntryCursor>) {
+    ) -> (Vec<(RoomName, Position)>, Option<UserEntryScanCursor>) {
         self.scan_room_rows([Table::MessageChanges; 2], after, limit, |key, value| {
-            keys::position_of_entry(key)
-                .filter(|_| !decode_trusted_value::<MessageChanges>(value).emojis_of_user(user).is_empty())
+            keys::position_from_entry_key(key)
+                .filter(|_| !decode_state_value_or_panic::<MessageChanges>(value).emojis_of_user(user).is_empty())
         })
     }
 }

@@ -5,11 +5,11 @@
 
 use std::{collections::BTreeSet, ops::Bound};
 
-use super::{DrainToken, MembershipSpans, NameSet, Node, RoomRecord, Session, State, decode_trusted_value};
+use super::{DrainToken, MembershipSpans, NameSet, Node, RoomRecord, Session, State, decode_state_value_or_panic};
 use crate::{
     command::{Namespace, NodeId, PidHash, Position, Room, RoomEntry, SessionEpoch, Sid, User},
     disk::kv::KeyBytes,
-    keys::{self, Table, TableKey},
+    keys::{self, Table, TableKeyBuilder},
 };
 
 /// Kinds of a room's entries to read.
@@ -22,18 +22,18 @@ pub enum EntryKind {
 
 impl State {
     pub fn node(&self, id: NodeId) -> Option<Node> {
-        self.get(&keys::node(id))
+        self.get_row(&keys::node_row_key(id))
     }
 
     /// All nodes that were not removed, by id.
     pub fn nodes(&self) -> Vec<Node> {
-        let nodes = self.kv.scan(&[Table::Nodes as u8]).map(|(_, value)| decode_trusted_value::<Node>(&value));
+        let nodes = self.kv.scan(&[Table::Nodes as u8]).map(|(_, value)| decode_state_value_or_panic::<Node>(&value));
         nodes.filter(|node| !node.removed).collect()
     }
 
     /// Ids of nodes that were removed permanently.
     pub fn removed_nodes(&self) -> BTreeSet<NodeId> {
-        let nodes = self.kv.scan(&[Table::Nodes as u8]).map(|(_, value)| decode_trusted_value::<Node>(&value));
+        let nodes = self.kv.scan(&[Table::Nodes as u8]).map(|(_, value)| decode_state_value_or_panic::<Node>(&value));
         nodes.filter(|node| node.removed).map(|node| node.id).collect()
     }
 
@@ -43,28 +43,28 @@ impl State {
 
     /// Number of voters that the cluster was formed with; `None` until its first leader has stored it.
     pub fn expected_voters(&self) -> Option<u64> {
-        self.get(&keys::meta("expected"))
+        self.get_row(&keys::meta_row_key("expected"))
     }
 
     pub fn drain_token(&self) -> Option<DrainToken> {
-        self.get(&keys::meta("drain"))
+        self.get_row(&keys::meta_row_key("drain"))
     }
 
     pub fn session(&self, sid: &Sid) -> Option<Session> {
-        self.session_cache.get(sid, || self.get(&keys::session(sid)))
+        self.session_cache.get(sid, || self.get_row(&keys::session_row_key(sid)))
     }
 
     /// The session with this secret, in any namespace.
     pub fn session_of_pid(&self, pid: &PidHash) -> Option<Session> {
-        self.get::<Sid>(&keys::pid(pid)).and_then(|sid| self.session(&sid))
+        self.get_row::<Sid>(&keys::pid_row_key(pid)).and_then(|sid| self.session(&sid))
     }
 
     /// Sessions in sid order, after a sid, of any namespace.
     pub fn sessions_after(&self, after: Option<&Sid>) -> impl Iterator<Item = Session> {
         const TABLE_PREFIX: &[u8] = &[Table::Sessions as u8];
-        let from = after.map(keys::session);
+        let from = after.map(keys::session_row_key);
         let from = from.as_deref().map_or(Bound::Included(TABLE_PREFIX), Bound::Excluded);
-        self.kv.scan_from(TABLE_PREFIX, from).map(|(_, value)| decode_trusted_value(&value))
+        self.kv.scan_from(TABLE_PREFIX, from).map(|(_, value)| decode_state_value_or_panic(&value))
     }
 
     pub fn sessions_of(&self, ns: &Namespace, user: &User) -> Vec<Session> {
@@ -72,11 +72,11 @@ impl State {
     }
 
     pub(super) fn has_sessions(&self, ns: &Namespace, user: &User) -> bool {
-        self.kv.has(&keys::user_sessions(ns, user))
+        self.kv.has(&keys::user_sessions_key(ns, user))
     }
 
     pub(super) fn user_sid_set(&self, ns: &Namespace, user: &User) -> NameSet {
-        self.get(&keys::user_sessions(ns, user)).unwrap_or_default()
+        self.get_row(&keys::user_sessions_key(ns, user)).unwrap_or_default()
     }
 
     /// Sessions without a transport, as far as the log knows, in sid order. They expire if nobody resumes them. The
@@ -85,7 +85,7 @@ impl State {
         let mut lost: Vec<SessionEpoch> = self.scan_session_epochs(&[Table::LostSessions as u8]).collect();
         let over = self.incarnations_with_sessions().into_iter().filter(|(node, inc)| !self.is_live(*node, *inc));
         for (node, incarnation) in over {
-            lost.extend(self.scan_session_epochs(&keys::node_sessions_prefix(node, incarnation)));
+            lost.extend(self.scan_session_epochs(&keys::node_sessions_key_prefix(node, incarnation)));
         }
         // A session that was lost before its node went down is in both tables.
         lost.sort_unstable();
@@ -96,8 +96,8 @@ impl State {
     /// Session epochs from a table whose keys end with a sid and whose values are generations.
     fn scan_session_epochs<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = SessionEpoch> + 'a {
         let parse_epoch = |key: &[u8], value: &[u8]| {
-            let sid = Sid::parse(keys::last_key_text(prefix, key)?)?;
-            Some(SessionEpoch { sid, generation: decode_trusted_value(value) })
+            let sid = Sid::parse(keys::last_text_in_key(prefix, key)?)?;
+            Some(SessionEpoch { sid, generation: decode_state_value_or_panic(value) })
         };
         self.kv.scan(prefix).filter_map(move |(key, value)| parse_epoch(&key, &value))
     }
@@ -113,17 +113,18 @@ impl State {
             let Some((node, incarnation)) = next.and_then(|(key, _)| parse_u64_pair(key.get(1..17)?)) else { break };
             found.push((node, incarnation));
             let Some(after) = incarnation.checked_add(1) else { break };
-            from = keys::node_sessions_prefix(node, after);
+            from = keys::node_sessions_key_prefix(node, after);
         }
         found
     }
 
     pub fn is_member(&self, ns: &Namespace, user: &User, room: &Room) -> bool {
-        self.kv.has(&keys::member(ns, room, user))
+        self.kv.has(&keys::room_member_key(ns, room, user))
     }
 
     pub fn membership_spans(&self, ns: &Namespace, user: &User, room: &Room) -> Option<MembershipSpans> {
-        self.get(&keys::member(ns, room, user)).or_else(|| self.get(&keys::former_member(ns, user, room)))
+        self.get_row(&keys::room_member_key(ns, room, user))
+            .or_else(|| self.get_row(&keys::former_member_key(ns, user, room)))
     }
 
     /// Rooms that the user is a member of, with its direct conversations, in name order.
@@ -135,7 +136,7 @@ impl State {
     }
 
     pub(super) fn joined_rooms(&self, ns: &Namespace, user: &User) -> NameSet {
-        self.get(&keys::joined_rooms(ns, user)).unwrap_or_default()
+        self.get_row(&keys::joined_rooms_key(ns, user)).unwrap_or_default()
     }
 
     /// Rooms in which the session receives, in name order.
@@ -155,10 +156,10 @@ impl State {
         let mut sids: Vec<Sid> = members
             .iter()
             .flat_map(|user| self.sids_of_user(ns, user))
-            .filter(|sid| !self.is_silenced(ns, room, sid))
+            .filter(|sid| !self.is_room_silenced(ns, room, sid))
             .collect();
-        let prefix = keys::entered_prefix(ns, room);
-        sids.extend(self.key_suffixes(&prefix).filter_map(|sid| Sid::parse(&sid)));
+        let prefix = keys::entered_sessions_key_prefix(ns, room);
+        sids.extend(self.last_texts_of_keys(&prefix).filter_map(|sid| Sid::parse(&sid)));
         sids.sort_unstable();
         sids.dedup();
         sids
@@ -166,15 +167,15 @@ impl State {
 
     /// Up to `limit` members in name order, after a name.
     pub fn members(&self, ns: &Namespace, room: &Room, after: Option<&User>, limit: usize) -> Vec<User> {
-        let prefix = keys::members_prefix(ns, room);
-        let from = after.map(|user| keys::member(ns, room, user));
+        let prefix = keys::room_members_key_prefix(ns, room);
+        let from = after.map(|user| keys::room_member_key(ns, room, user));
         let from = from.as_deref().map_or(Bound::Included(prefix.as_slice()), Bound::Excluded);
         let rows = self.kv.scan_from(&prefix, from);
-        rows.filter_map(|(key, _)| User::new(keys::last_key_text(&prefix, &key)?)).take(limit).collect()
+        rows.filter_map(|(key, _)| User::new(keys::last_text_in_key(&prefix, &key)?)).take(limit).collect()
     }
 
     pub fn room(&self, ns: &Namespace, room: &Room) -> Option<RoomRecord> {
-        self.get(&keys::room(ns, room))
+        self.get_row(&keys::room_row_key(ns, room))
     }
 
     /// True if the room's history has capacity for one more message of this many bytes. Otherwise older ones are
@@ -197,21 +198,21 @@ impl State {
     ) -> (Vec<RoomEntry>, bool) {
         let max = limit.saturating_add(1);
         let page = |table| {
-            let rows = keys::entries_prefix(table, ns, room);
-            let end = keys::entry(table, ns, room, before.unwrap_or(Position(u64::MAX)));
+            let rows = keys::room_entries_key_prefix(table, ns, room);
+            let end = keys::room_entry_key(table, ns, room, before.unwrap_or(Position(u64::MAX)));
             let wanted = |entry: &RoomEntry| kind == EntryKind::Any || entry.what.message().is_some();
             if let Some(after) = after {
-                let start = keys::entry(table, ns, room, after);
+                let start = keys::room_entry_key(table, ns, room, after);
                 let rows = self.kv.scan_from(&rows, Bound::Excluded(&start)).take_while(|(key, _)| **key < *end);
                 return rows
-                    .map(|(_, value)| decode_trusted_value(&value))
+                    .map(|(_, value)| decode_state_value_or_panic(&value))
                     .filter(wanted)
                     .take(max)
                     .collect::<Vec<RoomEntry>>();
             }
             self.kv
                 .scan_back(&rows, &end)
-                .map(|(_, value)| decode_trusted_value(&value))
+                .map(|(_, value)| decode_state_value_or_panic(&value))
                 .filter(wanted)
                 .take(max)
                 .collect()
@@ -231,12 +232,12 @@ impl State {
 
     /// The message with this id; `None` if there is none, or if the id is that of another entry.
     pub fn message(&self, ns: &Namespace, room: &Room, id: Position) -> Option<RoomEntry> {
-        let entry: Option<RoomEntry> = self.get(&keys::entry(Table::History, ns, room, id));
+        let entry: Option<RoomEntry> = self.get_row(&keys::room_entry_key(Table::History, ns, room, id));
         entry.filter(|entry| entry.what.message().is_some())
     }
 
     /// Entries of one of the room's lists in `(after, upto]`, oldest first.
-    pub(super) fn entries_in_range(
+    pub(super) fn room_entries_in_range(
         &self,
         table: Table,
         ns: &Namespace,
@@ -250,40 +251,40 @@ impl State {
     /// All rooms in which the user is or was a member, each with the membership spans.
     pub(super) fn all_membership_spans(&self, ns: &Namespace, user: &User) -> Vec<(Room, MembershipSpans)> {
         let present = self.rooms_of_user(ns, user).into_iter().filter_map(|room| {
-            let spans = self.get(&keys::member(ns, &room, user))?;
+            let spans = self.get_row(&keys::room_member_key(ns, &room, user))?;
             Some((room, spans))
         });
-        let prefix = keys::former_member_prefix(ns, user);
+        let prefix = keys::former_member_key_prefix(ns, user);
         let past = self.kv.scan(&prefix);
         let past = past.filter_map(|(key, spans)| {
-            Some((Room::new(keys::last_key_text(&prefix, &key)?)?, decode_trusted_value(&spans)))
+            Some((Room::new(keys::last_text_in_key(&prefix, &key)?)?, decode_state_value_or_panic(&spans)))
         });
         present.chain(past).collect()
     }
 
     /// End of the user's latest membership span, in any room, whose row was deleted.
-    pub(super) fn dropped_spans_end(&self, ns: &Namespace, user: &User) -> Position {
-        self.get(&keys::dropped_spans(ns, user)).unwrap_or_default()
+    pub(super) fn last_dropped_membership_end(&self, ns: &Namespace, user: &User) -> Position {
+        self.get_row(&keys::dropped_spans_key(ns, user)).unwrap_or_default()
     }
 
     /// Namespaces in which there is a room or a session.
     pub fn namespaces(&self) -> Vec<Namespace> {
-        self.namespaces_in(&[Table::Rooms, Table::UserSessions])
+        self.namespaces_in_tables(&[Table::Rooms, Table::UserSessions])
     }
 
     /// Namespaces that have a row in one of these tables.
-    pub(super) fn namespaces_in(&self, tables: &[Table]) -> Vec<Namespace> {
+    pub(super) fn namespaces_in_tables(&self, tables: &[Table]) -> Vec<Namespace> {
         let mut found: Vec<Namespace> = Vec::new();
         for table in tables {
-            let prefix = TableKey::new(*table).finish();
+            let prefix = TableKeyBuilder::new(*table).finish();
             let mut from = prefix.clone();
             while let Some(ns) = self
                 .kv
                 .scan_from(&prefix, Bound::Included(&from))
                 .next()
-                .and_then(|(key, _)| Namespace::new(keys::first_key_text(&prefix, &key)?))
+                .and_then(|(key, _)| Namespace::new(keys::first_text_in_key(&prefix, &key)?))
             {
-                from = keys::key_after_text(&prefix, ns.as_str());
+                from = keys::key_upper_bound_for_text(&prefix, ns.as_str());
                 found.push(ns);
             }
         }
@@ -293,8 +294,8 @@ impl State {
     }
 
     /// The last text of each key with this prefix.
-    fn key_suffixes<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = String> + 'a {
-        self.kv.scan(prefix).filter_map(|(key, _)| keys::last_key_text(prefix, &key).map(str::to_owned))
+    fn last_texts_of_keys<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = String> + 'a {
+        self.kv.scan(prefix).filter_map(|(key, _)| keys::last_text_in_key(prefix, &key).map(str::to_owned))
     }
 }
 

@@ -9,7 +9,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{State, decode_trusted_value};
+use super::{State, decode_state_value_or_panic};
 use crate::{
     codec,
     command::{Effect, EntryHead, Namespace, Position, ReadMark, Refusal, Reply, Room, User},
@@ -40,7 +40,7 @@ impl State {
             }
             // Each mark needs a position of its own, also when one command sets several.
             self.position.0 += u64::from(!effects.is_empty());
-            self.put(keys::read_mark(ns, user, room), &StoredReadMark { message, position: self.position });
+            self.put_row(keys::read_mark_key(ns, user, room), &StoredReadMark { message, position: self.position });
             effects.push(Effect::Marked { position: self.position, mark: ReadMark { message, ..mark.clone() } });
         }
         Ok(Reply::Done)
@@ -48,20 +48,23 @@ impl State {
 
     /// The message up to which a member has read.
     pub fn read_mark(&self, ns: &Namespace, user: &User, room: &Room) -> Option<Position> {
-        self.get::<StoredReadMark>(&keys::read_mark(ns, user, room)).map(|mark| mark.message)
+        self.get_row::<StoredReadMark>(&keys::read_mark_key(ns, user, room)).map(|mark| mark.message)
     }
 
     /// The user's marks that were set in `(after, upto]`.
-    pub(super) fn read_marks_in(
+    pub(super) fn read_marks_set_in_range(
         &self,
         ns: &Namespace,
         user: &User,
         after: Position,
         upto: Position,
     ) -> Vec<(Room, StoredReadMark)> {
-        let prefix = keys::per_user(Table::ReadMarks, ns, user);
+        let prefix = keys::per_user_key(Table::ReadMarks, ns, user);
         let marks = self.kv.scan(&prefix).filter_map(|(key, mark)| {
-            Some((Room::new(keys::last_key_text(&prefix, &key)?)?, decode_trusted_value::<StoredReadMark>(&mark)))
+            Some((
+                Room::new(keys::last_text_in_key(&prefix, &key)?)?,
+                decode_state_value_or_panic::<StoredReadMark>(&mark),
+            ))
         });
         marks.filter(|(_, mark)| after < mark.position && mark.position <= upto).collect()
     }
@@ -88,9 +91,11 @@ impl State {
 
     /// The room's history, newest first. Texts are not decoded.
     fn entry_heads_newest_first(&self, ns: &Namespace, room: &Room) -> impl Iterator<Item = EntryHead> {
-        let (rows, end) =
-            (keys::entries_prefix(Table::History, ns, room), keys::entry(Table::History, ns, room, Position(u64::MAX)));
+        let (rows, end) = (
+            keys::room_entries_key_prefix(Table::History, ns, room),
+            keys::room_entry_key(Table::History, ns, room, Position(u64::MAX)),
+        );
         // The first byte of a value is its format.
-        self.kv.scan_back(&rows, &end).filter_map(|(_, value)| codec::decode_prefix(value.get(1..)?).ok())
+        self.kv.scan_back(&rows, &end).filter_map(|(_, value)| codec::decode_leading_fields(value.get(1..)?).ok())
     }
 }

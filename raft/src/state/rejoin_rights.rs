@@ -12,14 +12,14 @@ use crate::{
 
 impl State {
     /// Joins a room that the session's own rights do not cover.
-    pub(super) fn rejoin(
+    pub(super) fn rejoin_granted_room(
         &mut self,
         by: &SessionEpoch,
         room: &Room,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         match self.may_rejoin(&self.session_at_epoch(by)?, room) {
-            true => self.join(by, room, effects),
+            true => self.join_room_as_member(by, room, effects),
             false => Err(Refusal::Forbidden),
         }
     }
@@ -27,36 +27,38 @@ impl State {
     /// True if the session needs no right of its own to join the room.
     pub fn may_rejoin(&self, session: &Session, room: &Room) -> bool {
         let Session { ns, user, .. } = session;
-        self.operator_grants(ns, user).contains(room.as_str())
+        self.operator_granted_rooms(ns, user).contains(room.as_str())
             || self.has_rejoin_right(session, room)
             || self.conversation(ns, room).is_some_and(|conversation| conversation.has_user(user))
     }
 
     pub(super) fn has_rejoin_right(&self, session: &Session, room: &Room) -> bool {
-        self.supports(level::REJOIN)
-            && self.kv.has(&keys::sid_in_room(Table::RejoinRights, &session.ns, room, &session.sid))
+        self.cluster_supports(level::REJOIN)
+            && self.kv.has(&keys::sid_in_room_key(Table::RejoinRights, &session.ns, room, &session.sid))
     }
 
     /// Gives the session a rejoin right, if its user is about to leave a granted room.
     pub(super) fn add_rejoin_right(&mut self, session: &Session, room: &Room) {
-        if !self.supports(level::REJOIN) || !self.operator_grants(&session.ns, &session.user).contains(room.as_str()) {
+        if !self.cluster_supports(level::REJOIN)
+            || !self.operator_granted_rooms(&session.ns, &session.user).contains(room.as_str())
+        {
             return;
         }
         let mut rooms = self.rejoinable_rooms(&session.sid);
         if !rooms.contains(room.as_str()) && rooms.len() < self.limits.rooms_per_user {
             rooms.insert(room.as_str());
-            self.put(keys::session_rejoins(&session.sid), &rooms);
-            self.put_marker(keys::sid_in_room(Table::RejoinRights, &session.ns, room, &session.sid));
+            self.put_row(keys::session_rejoins_key(&session.sid), &rooms);
+            self.put_empty_row(keys::sid_in_room_key(Table::RejoinRights, &session.ns, room, &session.sid));
         }
     }
 
     /// Removes a session's right to rejoin a room. Returns false if it had none.
     pub(super) fn remove_rejoin_right(&mut self, ns: &Namespace, room: &Room, sid: &Sid) -> bool {
-        let had = self.kv.delete(&keys::sid_in_room(Table::RejoinRights, ns, room, sid));
+        let had = self.kv.delete(&keys::sid_in_room_key(Table::RejoinRights, ns, room, sid));
         if had {
             let mut rooms = self.rejoinable_rooms(sid);
             rooms.remove(room.as_str());
-            self.put_or_delete(keys::session_rejoins(sid), &rooms);
+            self.put_set_or_delete_empty(keys::session_rejoins_key(sid), &rooms);
         }
         had
     }
@@ -69,6 +71,6 @@ impl State {
     }
 
     fn rejoinable_rooms(&self, sid: &Sid) -> NameSet {
-        self.get(&keys::session_rejoins(sid)).unwrap_or_default()
+        self.get_row(&keys::session_rejoins_key(sid)).unwrap_or_default()
     }
 }

@@ -49,7 +49,7 @@ pub struct Replay {
 
 /// Reason for which a replay is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReplayFailure {
+pub enum ReplayRefusalReason {
     /// The offset lies above the seam, so it is from another history.
     Future,
     /// Some of the entries were trimmed.
@@ -57,7 +57,7 @@ pub enum ReplayFailure {
     TooLong,
 }
 
-impl ReplayFailure {
+impl ReplayRefusalReason {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Future => "future",
@@ -76,28 +76,31 @@ impl State {
         offset: Position,
         seam: Position,
         limit: ReplayLimit,
-    ) -> Result<Replay, ReplayFailure> {
+    ) -> Result<Replay, ReplayRefusalReason> {
         if offset > seam {
-            return Err(ReplayFailure::Future);
+            return Err(ReplayRefusalReason::Future);
         }
         let offset = offset.max(session.first);
-        if self.dropped_spans_end(&session.ns, &session.user).max(session.forgotten) > offset {
-            return Err(ReplayFailure::Trimmed);
+        if self.last_dropped_membership_end(&session.ns, &session.user).max(session.forgotten) > offset {
+            return Err(ReplayRefusalReason::Trimmed);
         }
-        let received = self.received_ranges(session, offset, seam)?;
+        let received = self.session_receiving_ranges(session, offset, seam)?;
         let mut budget = ReplayBudget { limit, entries: 0, bytes: 0 };
         let mut replay = Replay::default();
         let (ns, mut changed) = (&session.ns, Vec::new());
         for (room, ranges) in &received {
-            let changes = self.room_changes(ns, room);
-            let floor = self.history_floor(ns, room).max(changes.as_ref().map_or(Position(0), |changes| changes.floor));
+            let changes = self.room_change_counts(ns, room);
+            let floor =
+                self.last_trimmed_position(ns, room).max(changes.as_ref().map_or(Position(0), |changes| changes.floor));
             let lists = [Some(Table::History), changes.as_ref().map(|_| Table::Deletions)];
             for (from, upto) in ranges {
                 if floor > *from {
-                    return Err(ReplayFailure::Trimmed);
+                    return Err(ReplayRefusalReason::Trimmed);
                 }
-                for entry in
-                    lists.into_iter().flatten().flat_map(|list| self.entries_in_range(list, ns, room, *from, *upto))
+                for entry in lists
+                    .into_iter()
+                    .flatten()
+                    .flat_map(|list| self.room_entries_in_range(list, ns, room, *from, *upto))
                 {
                     budget.spend(1, entry.what.message().map_or(0, |content| content.bytes()))?;
                     replay.entries.push((room.clone(), entry));
@@ -108,7 +111,7 @@ impl State {
         }
         self.replay_broadcasts(session, (offset, seam), &mut budget, &mut replay)?;
         for (room, from, record) in changed {
-            match self.replay_changes((ns, room, &record), (from, seam), &session.user, &mut budget) {
+            match self.replay_edits_and_reactions((ns, room, &record), (from, seam), &session.user, &mut budget) {
                 Some(changes) => {
                     replay.changes.extend(changes.into_iter().map(|(at, change)| (room.clone(), at, change)))
                 }
@@ -121,22 +124,22 @@ impl State {
                 None => replay.untold.push(room),
             }
         }
-        replay.marks = self.read_marks_in(ns, &session.user, offset, seam);
+        replay.marks = self.read_marks_set_in_range(ns, &session.user, offset, seam);
         replay.entries.sort_unstable_by_key(|(_, entry)| entry.position);
         Ok(replay)
     }
 
     /// The ranges of positions in which the session was a receiver, for each room.
-    fn received_ranges(
+    fn session_receiving_ranges(
         &self,
         session: &Session,
         offset: Position,
         seam: Position,
-    ) -> Result<BTreeMap<Room, Vec<PositionRange>>, ReplayFailure> {
+    ) -> Result<BTreeMap<Room, Vec<PositionRange>>, ReplayRefusalReason> {
         let mut received: BTreeMap<Room, Vec<PositionRange>> = BTreeMap::new();
         for (room, spans) in self.all_membership_spans(&session.ns, &session.user) {
             if spans.dropped > offset {
-                return Err(ReplayFailure::Trimmed);
+                return Err(ReplayRefusalReason::Trimmed);
             }
             // The entry of the join is included, because it notifies the user's other sessions of the room.
             let range = |span: &MembershipSpan| (Position(span.joined.0.saturating_sub(1)), span.left.unwrap_or(seam));
@@ -177,7 +180,7 @@ impl State {
         }
         let seam = ranges.last().map_or(offset, |range| range.1);
         let is_due = |at: Position| ranges.iter().any(|(from, upto)| *from < at && at <= *upto);
-        let since = self.entries_in_range(Table::MemberEvents, &session.ns, room, offset, seam);
+        let since = self.room_entries_in_range(Table::MemberEvents, &session.ns, room, offset, seam);
         let (due, others): (Vec<RoomEntry>, Vec<RoomEntry>) = since.partition(|entry| is_due(entry.position));
         // An event of this user outside its known membership spans shows that a span was dropped. The ranges alone
         // cannot show that, because they also exclude the times at which the session had silenced the room.
@@ -222,11 +225,11 @@ pub(super) struct ReplayBudget {
 }
 
 impl ReplayBudget {
-    pub(super) fn spend(&mut self, entries: usize, bytes: usize) -> Result<(), ReplayFailure> {
+    pub(super) fn spend(&mut self, entries: usize, bytes: usize) -> Result<(), ReplayRefusalReason> {
         self.entries += entries;
         self.bytes += bytes;
         match self.entries > self.limit.entries || self.bytes > self.limit.bytes {
-            true => Err(ReplayFailure::TooLong),
+            true => Err(ReplayRefusalReason::TooLong),
             false => Ok(()),
         }
     }

@@ -52,7 +52,7 @@ const LEGACY_TAKEOVER_LIMIT: TakeoverLimit = TakeoverLimit { max: 3, window_ms: 
 /// is not declared down. It does so again for each poll that a balancer still sends to the dead node: about three
 /// times a kill. Ten allow for three kills in a row. Two stock clients with one secret reconnect 0.5 to 1.5 s after
 /// each loss, so they reach the limit well within the 20 s.
-const TAKEOVER_LIMIT: TakeoverLimit = TakeoverLimit { max: 10, window_ms: 20_000 };
+const SESSION_TAKEOVER_RATE_LIMIT: TakeoverLimit = TakeoverLimit { max: 10, window_ms: 20_000 };
 
 impl Session {
     pub fn epoch(&self) -> SessionEpoch {
@@ -76,7 +76,7 @@ impl State {
         pid: &PidHash,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        if self.kv.has(&keys::session(sid)) || self.kv.has(&keys::pid(pid)) {
+        if self.kv.has(&keys::session_row_key(sid)) || self.kv.has(&keys::pid_row_key(pid)) {
             // 96 random bits do not repeat, so the proposer has sent the same command twice. It must not get two
             // sessions.
             return Err(Refusal::Moved);
@@ -100,14 +100,14 @@ impl State {
             first: self.position,
             lost_at: None,
         };
-        self.put(keys::pid(pid), sid);
+        self.put_row(keys::pid_row_key(pid), sid);
         let mut sids = self.user_sid_set(ns, user);
         sids.insert(sid.as_str());
-        self.put(keys::user_sessions(ns, user), &sids);
-        self.put(keys::node_session(by.node, by.incarnation, sid), &session.generation);
+        self.put_row(keys::user_sessions_key(ns, user), &sids);
+        self.put_row(keys::node_session_key(by.node, by.incarnation, sid), &session.generation);
         self.put_session(&session);
         self.set_online(ns, user, effects);
-        Ok(self.seat_session(&session, None, false, effects))
+        Ok(self.push_seated_effect(&session, None, false, effects))
     }
 
     /// If the user has too many sessions, evicts the one that was lost longest ago. Below level 3, the limit counts
@@ -119,7 +119,7 @@ impl State {
         }
         let mut lost = self.sessions_of(ns, user);
         lost.retain(|session| !self.is_attached(session));
-        if self.supports(level::LOST_SESSION_LIMIT) && (lost.len() as u64) < bound {
+        if self.cluster_supports(level::LOST_SESSION_LIMIT) && (lost.len() as u64) < bound {
             return Ok(());
         }
         match lost.into_iter().min_by_key(|session| (self.lost_since(session), session.first)) {
@@ -156,7 +156,7 @@ impl State {
             self.record_takeover(&session.sid)?;
         }
         let gap = self.lost_since(&session).map(|lost_at| self.clock.saturating_sub(lost_at));
-        self.record_deploy_recovery(&session, gap);
+        self.record_deploy_session_resume(&session, gap);
         Ok(self.reseat_session(by, session, gap, false, effects))
     }
 
@@ -182,16 +182,16 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Reply {
         effects.push(session.unseated_effect(UnseatReason::Resumed));
-        self.kv.delete(&keys::node_session(session.node, session.incarnation, &session.sid));
-        self.kv.delete(&keys::lost_session(&session.sid));
+        self.kv.delete(&keys::node_session_key(session.node, session.incarnation, &session.sid));
+        self.kv.delete(&keys::lost_session_key(&session.sid));
         session.node = by.node;
         session.incarnation = by.incarnation;
         session.generation += 1;
         session.lost_at = None;
-        self.put(keys::node_session(by.node, by.incarnation, &session.sid), &session.generation);
+        self.put_row(keys::node_session_key(by.node, by.incarnation, &session.sid), &session.generation);
         self.put_session(&session);
         self.set_online(&session.ns, &session.user, effects);
-        let seated = self.seat_session(&session, gap_ms, is_kept, effects);
+        let seated = self.push_seated_effect(&session, gap_ms, is_kept, effects);
         let rooms: Vec<String> = self.socket_rooms(&session.sid).into_keys().collect();
         if !rooms.is_empty() {
             effects.push(Effect::SocketRooms { sid: session.sid, rooms, joined: true });
@@ -201,19 +201,29 @@ impl State {
 
     /// Records a takeover, or refuses it if it exceeds the rate limit.
     fn record_takeover(&mut self, sid: &Sid) -> Result<(), Refusal> {
-        let allowed = if self.supports(level::MORE_TAKEOVERS) { TAKEOVER_LIMIT } else { LEGACY_TAKEOVER_LIMIT };
-        let key = keys::takeovers(sid);
-        let mut takeovers: Vec<Stamp> = self.get(&key).unwrap_or_default();
+        let allowed = if self.cluster_supports(level::MORE_TAKEOVERS) {
+            SESSION_TAKEOVER_RATE_LIMIT
+        } else {
+            LEGACY_TAKEOVER_LIMIT
+        };
+        let key = keys::session_takeovers_key(sid);
+        let mut takeovers: Vec<Stamp> = self.get_row(&key).unwrap_or_default();
         takeovers.retain(|at| self.clock.saturating_sub(*at) < allowed.window_ms);
         if takeovers.len() >= allowed.max {
             return Err(Refusal::Contested);
         }
         takeovers.push(self.clock);
-        self.put(key, &takeovers);
+        self.put_row(key, &takeovers);
         Ok(())
     }
 
-    fn seat_session(&self, session: &Session, gap_ms: Option<u64>, is_kept: bool, effects: &mut Vec<Effect>) -> Reply {
+    fn push_seated_effect(
+        &self,
+        session: &Session,
+        gap_ms: Option<u64>,
+        is_kept: bool,
+        effects: &mut Vec<Effect>,
+    ) -> Reply {
         effects.push(Effect::Seated(AttachedSession {
             holder: session.epoch(),
             node: session.node,
@@ -240,13 +250,13 @@ impl State {
             let Ok(mut session) = self.session_at_epoch(epoch) else { continue };
             if session.lost_at.is_none() {
                 session.lost_at = Some(self.clock);
-                self.put(keys::lost_session(&session.sid), &session.generation);
+                self.put_row(keys::lost_session_key(&session.sid), &session.generation);
                 self.put_session(&session);
                 effects.push(session.unseated_effect(UnseatReason::Lost));
                 lost.push(session);
             }
         }
-        self.record_deploy_moves(&lost);
+        self.record_drained_sessions(&lost);
         Ok(Reply::Done)
     }
 
@@ -276,11 +286,11 @@ impl State {
         if self.has_sessions(&session.ns, &session.user) {
             return;
         }
-        self.kv.delete(&keys::dropped_spans(&session.ns, &session.user));
+        self.kv.delete(&keys::dropped_spans_key(&session.ns, &session.user));
         self.set_offline(&session.ns, &session.user, self.lost_since(session), effects);
         self.delete_unused_profile(&session.ns, &session.user);
         if session.guest {
-            self.kv.delete(&keys::per_user(Table::Blocks, &session.ns, &session.user));
+            self.kv.delete(&keys::per_user_key(Table::Blocks, &session.ns, &session.user));
             for room in self.rooms_of_user(&session.ns, &session.user) {
                 // Each entry needs a position of its own, also when one command writes several.
                 self.position.0 += 1;
@@ -293,29 +303,29 @@ impl State {
     fn delete_session_rows(&mut self, session: &Session, why: UnseatReason, effects: &mut Vec<Effect>) {
         effects.push(session.unseated_effect(why));
         self.store_session_end(session, why);
-        self.record_deploy_loss(session);
+        self.record_deploy_session_end(session);
         for (room, _) in &session.entered {
-            self.kv.delete(&keys::entered_session(&session.ns, room, &session.sid));
+            self.kv.delete(&keys::entered_session_key(&session.ns, room, &session.sid));
             self.update_room(&session.ns, room, |record| record.entered -= 1);
         }
-        self.delete_silences(session);
+        self.delete_silenced_ranges(session);
         self.delete_rejoin_rights(session);
-        self.kv.delete(&keys::session_note(&session.sid));
-        self.kv.delete(&keys::node_session(session.node, session.incarnation, &session.sid));
+        self.kv.delete(&keys::session_note_key(&session.sid));
+        self.kv.delete(&keys::node_session_key(session.node, session.incarnation, &session.sid));
         let mut sids = self.user_sid_set(&session.ns, &session.user);
         sids.remove(session.sid.as_str());
-        self.put_or_delete(keys::user_sessions(&session.ns, &session.user), &sids);
-        self.kv.delete(&keys::lost_session(&session.sid));
-        self.kv.delete(&keys::takeovers(&session.sid));
-        self.kv.delete(&keys::pid(&session.pid));
+        self.put_set_or_delete_empty(keys::user_sessions_key(&session.ns, &session.user), &sids);
+        self.kv.delete(&keys::lost_session_key(&session.sid));
+        self.kv.delete(&keys::session_takeovers_key(&session.sid));
+        self.kv.delete(&keys::pid_row_key(&session.pid));
         self.session_cache.invalidate(&session.sid);
-        self.kv.delete(&keys::session(&session.sid));
+        self.kv.delete(&keys::session_row_key(&session.sid));
         self.delete_socket_rows(session);
     }
 
     pub(super) fn put_session(&mut self, session: &Session) {
         self.session_cache.invalidate(&session.sid);
-        self.put(keys::session(&session.sid), session);
+        self.put_row(keys::session_row_key(&session.sid), session);
     }
 
     /// The session, unless it has been resumed since this epoch. This is the fencing check for commands of a session.

@@ -12,7 +12,7 @@ use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Proposer, Session, State, decode_trusted_value};
+use super::{Proposer, Session, State, decode_state_value_or_panic};
 use crate::{
     command::{Incarnation, Namespace, NodeId, Refusal, Reply, Room, SessionEpoch, Sid, UnseatReason, User},
     keys::{self, Table},
@@ -33,9 +33,9 @@ pub struct EndedSession {
 }
 
 impl State {
-    pub(super) fn await_session_end(&mut self, by: &SessionEpoch) -> Result<Reply, Refusal> {
+    pub(super) fn mark_session_end_awaited(&mut self, by: &SessionEpoch) -> Result<Reply, Refusal> {
         self.session_at_epoch(by)?;
-        self.put_marker(keys::awaited_end(&by.sid));
+        self.put_empty_row(keys::awaited_session_end_key(&by.sid));
         Ok(Reply::Done)
     }
 
@@ -44,43 +44,46 @@ impl State {
         if !self.is_end_awaited(&session.sid) {
             return;
         }
-        self.kv.delete(&keys::awaited_end(&session.sid));
+        self.kv.delete(&keys::awaited_session_end_key(&session.sid));
         let Session { sid, ns, user, .. } = session.clone();
         let end = EndedSession { rooms: self.rooms_of_session(session), sid, ns, user, why, taken: None };
-        self.put(keys::ended_session(&end.sid), &end);
+        self.put_row(keys::ended_session_key(&end.sid), &end);
     }
 
     /// Claims these ends for the proposer, except those that another live incarnation has claimed.
     pub(super) fn claim_session_ends(&mut self, by: Proposer, sids: &[Sid]) -> Result<Reply, Refusal> {
         for sid in sids {
-            let end: Option<EndedSession> = self.get(&keys::ended_session(sid));
-            if let Some(end) = end.filter(|end| !self.is_end_claimed(end)) {
-                self.put(keys::ended_session(sid), &EndedSession { taken: Some((by.node, by.incarnation)), ..end });
+            let end: Option<EndedSession> = self.get_row(&keys::ended_session_key(sid));
+            if let Some(end) = end.filter(|end| !self.is_session_end_claimed(end)) {
+                self.put_row(
+                    keys::ended_session_key(sid),
+                    &EndedSession { taken: Some((by.node, by.incarnation)), ..end },
+                );
             }
         }
         Ok(Reply::Done)
     }
 
     pub(super) fn delete_session_ends(&mut self, sids: &[Sid]) -> Result<Reply, Refusal> {
-        sids.iter().for_each(|sid| _ = self.kv.delete(&keys::ended_session(sid)));
+        sids.iter().for_each(|sid| _ = self.kv.delete(&keys::ended_session_key(sid)));
         Ok(Reply::Done)
     }
 
     /// True if the end of this session will be stored.
     pub fn is_end_awaited(&self, sid: &Sid) -> bool {
-        self.supports(level::SESSION_ENDS) && self.kv.has(&keys::awaited_end(sid))
+        self.cluster_supports(level::SESSION_ENDS) && self.kv.has(&keys::awaited_session_end_key(sid))
     }
 
     /// True if a live incarnation has claimed the end.
-    pub fn is_end_claimed(&self, end: &EndedSession) -> bool {
+    pub fn is_session_end_claimed(&self, end: &EndedSession) -> bool {
         end.taken.is_some_and(|(node, incarnation)| self.is_live(node, incarnation))
     }
 
     /// Ends that have not been handled, in sid order, after a sid.
-    pub fn session_ends_after(&self, after: Option<&Sid>) -> impl Iterator<Item = EndedSession> {
+    pub fn unhandled_session_ends(&self, after: Option<&Sid>) -> impl Iterator<Item = EndedSession> {
         const ENDED_SESSIONS_PREFIX: &[u8] = &[Table::EndedSessions as u8];
-        let from = after.map(keys::ended_session);
+        let from = after.map(keys::ended_session_key);
         let from = from.as_deref().map_or(Bound::Included(ENDED_SESSIONS_PREFIX), Bound::Excluded);
-        self.kv.scan_from(ENDED_SESSIONS_PREFIX, from).map(|(_, value)| decode_trusted_value(&value))
+        self.kv.scan_from(ENDED_SESSIONS_PREFIX, from).map(|(_, value)| decode_state_value_or_panic(&value))
     }
 }

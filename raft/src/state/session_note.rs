@@ -10,12 +10,12 @@ use crate::{
 impl State {
     pub(super) fn set_session_note(&mut self, by: &SessionEpoch, note: &Vec<u8>) -> Result<Reply, Refusal> {
         self.session_at_epoch(by)?;
-        self.put(keys::session_note(&by.sid), note);
+        self.put_row(keys::session_note_key(&by.sid), note);
         Ok(Reply::Done)
     }
 
     /// The last note on a session.
     pub fn session_note(&self, sid: &Sid) -> Option<Vec<u8>> {
-        self.get(&keys::session_note(sid))
+        self.get_row(&keys::session_note_key(sid))
     }
 }

@@ -16,7 +16,7 @@ use crate::{
 
 /// Number of ended silences that are kept for a session. If one is dropped, a replay contains the messages that were
 /// sent during it.
-const ENDED_SILENCES_MAX: usize = 16;
+const ENDED_SILENCED_RANGES_MAX: usize = 16;
 
 /// Range of positions in which a session receives nothing in a room.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,13 +27,13 @@ pub struct SilencedRange {
 }
 
 impl State {
-    pub fn is_silenced(&self, ns: &Namespace, room: &Room, sid: &Sid) -> bool {
-        self.supports(level::SESSION_ONLY) && self.kv.has(&keys::silenced_session(ns, room, sid))
+    pub fn is_room_silenced(&self, ns: &Namespace, room: &Room, sid: &Sid) -> bool {
+        self.cluster_supports(level::SESSION_ONLY) && self.kv.has(&keys::silenced_session_key(ns, room, sid))
     }
 
     /// A session's silenced ranges, oldest first.
     pub(super) fn silenced_ranges(&self, sid: &Sid) -> Vec<SilencedRange> {
-        self.get(&keys::session_silences(sid)).unwrap_or_default()
+        self.get_row(&keys::session_silences_key(sid)).unwrap_or_default()
     }
 
     /// Rooms that are currently silenced for the session.
@@ -54,16 +54,16 @@ impl State {
             return Err(Refusal::TooManyRooms);
         }
         silences.push(SilencedRange { room: room.clone(), since: self.position, until: None });
-        self.put(keys::session_silences(&session.sid), &silences);
-        self.put_marker(keys::silenced_session(&session.ns, room, &session.sid));
-        effects.push(silenced_effect(session, room, true));
+        self.put_row(keys::session_silences_key(&session.sid), &silences);
+        self.put_empty_row(keys::silenced_session_key(&session.ns, room, &session.sid));
+        effects.push(room_silenced_effect(session, room, true));
         Ok(())
     }
 
     /// Ends the session's silence in a room, if there is one.
     pub(super) fn unsilence_room(&mut self, session: &Session, room: &Room, effects: &mut Vec<Effect>) {
-        if !self.supports(level::SESSION_ONLY)
-            || !self.kv.delete(&keys::silenced_session(&session.ns, room, &session.sid))
+        if !self.cluster_supports(level::SESSION_ONLY)
+            || !self.kv.delete(&keys::silenced_session_key(&session.ns, room, &session.sid))
         {
             return;
         }
@@ -71,27 +71,27 @@ impl State {
         for silence in silences.iter_mut().filter(|silence| silence.room == *room && silence.until.is_none()) {
             silence.until = Some(self.position);
         }
-        if silences.iter().filter(|silence| silence.until.is_some()).count() > ENDED_SILENCES_MAX
+        if silences.iter().filter(|silence| silence.until.is_some()).count() > ENDED_SILENCED_RANGES_MAX
             && let Some(oldest) = silences.iter().position(|silence| silence.until.is_some())
         {
             silences.remove(oldest);
         }
-        self.put(keys::session_silences(&session.sid), &silences);
-        effects.push(silenced_effect(session, room, false));
+        self.put_row(keys::session_silences_key(&session.sid), &silences);
+        effects.push(room_silenced_effect(session, room, false));
     }
 
     /// Deletes the silences of a session that ends.
-    pub(super) fn delete_silences(&mut self, session: &Session) {
-        if !self.supports(level::SESSION_ONLY) {
+    pub(super) fn delete_silenced_ranges(&mut self, session: &Session) {
+        if !self.cluster_supports(level::SESSION_ONLY) {
             return;
         }
         for room in self.silenced_rooms(&session.sid) {
-            self.kv.delete(&keys::silenced_session(&session.ns, &room, &session.sid));
+            self.kv.delete(&keys::silenced_session_key(&session.ns, &room, &session.sid));
         }
-        self.kv.delete(&keys::session_silences(&session.sid));
+        self.kv.delete(&keys::session_silences_key(&session.sid));
     }
 }
 
-fn silenced_effect(session: &Session, room: &Room, silenced: bool) -> Effect {
+fn room_silenced_effect(session: &Session, room: &Room, silenced: bool) -> Effect {
     Effect::Silenced { sid: session.sid.clone(), ns: session.ns.clone(), room: room.clone(), silenced }
 }

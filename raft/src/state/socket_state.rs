@@ -3,14 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use super::{Session, State, decode_trusted_value};
+use super::{Session, State, decode_state_value_or_panic};
 use crate::{
     command::{Effect, Namespace, Position, Refusal, Reply, SessionEpoch, Sid, SocketChange},
     keys,
 };
 
 impl State {
-    pub(super) fn change_socket(
+    pub(super) fn apply_socket_change(
         &mut self,
         by: &SessionEpoch,
         change: &SocketChange,
@@ -20,8 +20,8 @@ impl State {
         let sid = by.sid.clone();
         match change {
             SocketChange::Join(rooms) => {
-                if !self.kv.has(&keys::socket(&sid)) {
-                    self.put(keys::socket(&sid), &"{}");
+                if !self.kv.has(&keys::socket_row_key(&sid)) {
+                    self.put_row(keys::socket_row_key(&sid), &"{}");
                 }
                 rooms.iter().for_each(|room| self.join_socket_room(&session, room));
                 effects.push(Effect::SocketRooms { sid, rooms: rooms.clone(), joined: true });
@@ -34,18 +34,18 @@ impl State {
                 }
                 effects.push(Effect::SocketRooms { sid, rooms: rooms.clone(), joined: false });
             }
-            SocketChange::Data(json) => self.put(keys::socket(&sid), json),
+            SocketChange::Data(json) => self.put_row(keys::socket_row_key(&sid), json),
             SocketChange::Overflow => self.put_session(&Session { forgotten: Position(u64::MAX), ..session }),
         }
         Ok(Reply::Done)
     }
 
     fn join_socket_room(&mut self, session: &Session, room: &str) {
-        let key = keys::socket_room(&session.sid, room);
+        let key = keys::socket_room_key(&session.sid, room);
         if self.kv.has(&key) {
             return;
         }
-        self.put(key, &(room, self.position));
+        self.put_row(key, &(room, self.position));
         let mut record = self.audience_record(&session.ns, Some(room)).unwrap_or_default();
         record.sockets += 1;
         self.put_audience(&session.ns, Some(room), &record);
@@ -53,8 +53,8 @@ impl State {
 
     /// Removes a session from a socket room. Returns the position of the last broadcast that it got there, if any.
     fn leave_socket_room(&mut self, session: &Session, room: &str) -> Option<Position> {
-        let key = keys::socket_room(&session.sid, room);
-        let (_, since): (String, Position) = self.get(&key)?;
+        let key = keys::socket_room_key(&session.sid, room);
+        let (_, since): (String, Position) = self.get_row(&key)?;
         self.kv.delete(&key);
         let mut record = self.audience_record(&session.ns, Some(room))?;
         record.sockets -= 1;
@@ -67,26 +67,29 @@ impl State {
         for room in self.socket_rooms(&session.sid).keys() {
             self.leave_socket_room(session, room);
         }
-        self.kv.delete(&keys::socket(&session.sid));
-        self.prune_audiences(session);
+        self.kv.delete(&keys::socket_row_key(&session.sid));
+        self.delete_empty_audiences(session);
     }
 
     /// The socket rooms of a session, each with the position at which it was joined.
     pub fn socket_rooms(&self, sid: &Sid) -> BTreeMap<String, Position> {
         // Sessions that only use the chat need no scan.
-        if !self.kv.has(&keys::socket(sid)) {
+        if !self.kv.has(&keys::socket_row_key(sid)) {
             return BTreeMap::new();
         }
-        self.kv.scan(&keys::socket_rooms_prefix(sid)).map(|(_, value)| decode_trusted_value(&value)).collect()
+        self.kv
+            .scan(&keys::socket_rooms_key_prefix(sid))
+            .map(|(_, value)| decode_state_value_or_panic(&value))
+            .collect()
     }
 
     /// The data of a session's socket, as a JSON object.
     pub fn socket_data(&self, sid: &Sid) -> Option<String> {
-        self.get(&keys::socket(sid))
+        self.get_row(&keys::socket_row_key(sid))
     }
 
     /// True if a session is in this socket room, or has it as its sid.
     pub fn has_socket_room(&self, ns: &Namespace, room: &str) -> bool {
-        self.has_receivers(ns, Some(room), &self.audience_record(ns, Some(room)).unwrap_or_default())
+        self.audience_has_sessions(ns, Some(room), &self.audience_record(ns, Some(room)).unwrap_or_default())
     }
 }

@@ -1,11 +1,11 @@
 //! The interface of the store: open it, propose, read, follow the feed, close it.
 
+mod background_tasks;
+mod cluster_join;
 mod gauges;
 pub(crate) mod node_files;
+mod on_demand_snapshot;
 mod open;
-mod snapshot;
-mod startup;
-mod tasks;
 #[cfg(test)]
 mod tests;
 mod tunnel_parking;
@@ -30,18 +30,18 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
+use self::background_tasks::StoreTasks;
 pub use self::gauges::StoreGauges;
-use self::tasks::StoreTasks;
 pub use crate::net::CallHandler;
 use crate::{
     cluster::{
         clock::Clock,
-        consensus::RaftHandle,
         divergence::{Divergence, DivergenceChecker},
-        formation::ForeignCluster,
+        formation::ForeignClusterStatus,
         leader_client::LeaderClient,
         leadership::Leadership,
         members::MembershipManager,
+        raft_handle::RaftHandle,
     },
     command::{Command, Incarnation, Limits, NodeId, NodeInfo, Stamp},
     disk::{checkpoint::SledHealth, folder_marker, identity::ClusterId, log::Log, snapshot::Snapshots, space},
@@ -64,7 +64,7 @@ pub use crate::aliases::store::*;
 /// Timeout of a linearizable read.
 const LINEARIZABLE_READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for the last checkpoint when the store closes.
-const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(5);
+const FINAL_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of a change of the cluster's nodes, including a leadership transfer before it; and the delay before the
 /// change is retried because the leader changed.
 const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
@@ -135,9 +135,9 @@ pub struct StoreStatus {
     /// Reason why another node refused this one a moment ago, or was not the node that was expected at its address.
     pub refused: Option<String>,
     /// Difference between this node's wall clock and the median of the voters, positive if this clock is ahead. A node
-    /// that is off by more than [`SKEW_MAX_MS`] does not lead. `None` until a majority has responded.
+    /// that is off by more than [`CLOCK_SKEW_MAX_MS`] does not lead. `None` until a majority has responded.
     ///
-    /// [`SKEW_MAX_MS`]: crate::cluster::clock::SKEW_MAX_MS
+    /// [`CLOCK_SKEW_MAX_MS`]: crate::cluster::clock::CLOCK_SKEW_MAX_MS
     pub clock_off_ms: Option<i64>,
     /// Warning that the wall clocks of all nodes have leapt together, until the cluster accepts the leap.
     pub clock_leap: Option<String>,
@@ -187,7 +187,7 @@ struct StoreInner {
     checkpoints: SledHealth,
     fatal: watch::Sender<Option<Error>>,
     wait_reason: watch::Receiver<String>,
-    foreign_cluster: watch::Receiver<ForeignCluster>,
+    foreign_cluster: watch::Receiver<ForeignClusterStatus>,
     startup_note: watch::Sender<String>,
     started: watch::Receiver<bool>,
     last_contact: watch::Receiver<Option<Instant>>,
@@ -208,22 +208,22 @@ impl Store {
     }
 
     /// True if all nodes know this [feature](level), so that this node may use it and propose its commands.
-    pub fn supports(&self, feature: Level) -> bool {
-        self.0.proposals.supports(feature)
+    pub fn cluster_supports(&self, feature: Level) -> bool {
+        self.0.proposals.cluster_supports(feature)
     }
 
     /// Proposes a command and waits until this node has played it.
-    pub async fn execute(&self, command: Command) -> Result<AppliedCommand> {
+    pub async fn propose_and_wait(&self, command: Command) -> Result<AppliedCommand> {
         let (sender, receiver) = oneshot::channel();
-        self.propose(command, Ticket::for_task(sender));
+        self.propose(command, Ticket::with_result_channel(sender));
         receiver.await.unwrap_or_else(|_| Err(Error::unavailable("the store is closing")))
     }
 
     /// The command that ends this node's drain token if it was taken in `incarnation` or an earlier one. Below level 2
     /// the command has no such fencing, so one that arrives late also ends a newer token.
-    pub fn undrain_command(&self, incarnation: Incarnation) -> Command {
+    pub fn end_drain_command(&self, incarnation: Incarnation) -> Command {
         let node = self.node();
-        match self.supports(level::FENCED_UNDRAIN) {
+        match self.cluster_supports(level::FENCED_UNDRAIN) {
             true => Command::Undrain { node, incarnation },
             false => Command::EndDrain { node },
         }
@@ -301,9 +301,9 @@ impl Store {
     }
 
     /// Sends a request to the layers above the store on another node, and returns the response.
-    pub fn request(&self, node: NodeId, payload: Bytes, within: Duration) -> BoxFuture<'_, Result<Bytes>> {
+    pub fn request_node(&self, node: NodeId, payload: Bytes, within: Duration) -> BoxFuture<'_, Result<Bytes>> {
         async move {
-            let peer = self.0.consensus.peer(node).ok_or_else(|| Error::refused("no such node"))?;
+            let peer = self.0.consensus.member_by_id(node).ok_or_else(|| Error::refused("no such node"))?;
             match self.0.peers.call(node, &peer.addr, &CallRequest::Ask(payload), within).await? {
                 CallResponse::Ask(response) => Ok(response),
                 _ => Err(Error::unavailable("a response to another request")),
@@ -338,7 +338,7 @@ impl Store {
     /// [`Feeds::tunnels`].
     pub fn tunnel(&self, node: NodeId) -> BoxFuture<'_, Result<TcpStream>> {
         async move {
-            let peer = self.0.consensus.peer(node).ok_or_else(|| Error::refused("no such node"))?;
+            let peer = self.0.consensus.member_by_id(node).ok_or_else(|| Error::refused("no such node"))?;
             self.0.peers.tunnel(node, &peer.addr).await
         }
         .boxed()
@@ -357,8 +357,8 @@ impl Store {
     }
 
     /// Liveness of another node: the time since anything arrived from it, and since one of its connections ended.
-    pub fn liveness(&self, of: NodeId) -> Liveness {
-        self.0.local.liveness(of)
+    pub fn peer_liveness(&self, of: NodeId) -> Liveness {
+        self.0.local.peer_liveness(of)
     }
 
     /// Number of bus frames that were dropped since the start. A frame to several nodes counts once for each.
@@ -401,7 +401,7 @@ impl Store {
         // The first contact does not wait for the next tick of the timers, because clients may wait for it after an
         // upgrade.
         let contact = *self.0.last_contact.borrow();
-        let contact = contact.or_else(|| self.0.consensus.last_contact());
+        let contact = contact.or_else(|| self.0.consensus.last_cluster_contact());
         StoreStatus {
             node: self.node(),
             cluster: self.cluster(),
@@ -421,8 +421,8 @@ impl Store {
                 true => String::new(),
                 false => self.0.members.state.learner_note.borrow().clone(),
             },
-            started: *self.0.started.borrow() && !(leads && self.0.clock.awaits_shift()),
-            refused: self.0.local.last_refusal(),
+            started: *self.0.started.borrow() && !(leads && self.0.clock.is_shift_pending()),
+            refused: self.0.local.last_refusal_by_peer(),
             silent_for: contact.map(|at| at.elapsed()),
             stuck_for: self.0.proposals.stuck_for().filter(|_| disk_full.is_none()),
             clock_off_ms: self.0.clock.skew_ms(),
@@ -431,7 +431,7 @@ impl Store {
             snapshot: index(metrics.snapshot),
             disk_full,
             disk_low: self.0.consensus.space.low_warning(),
-            diverged: self.0.divergence.current(),
+            diverged: self.0.divergence.last_finding(),
             level: self.0.replica.read(|state| state.level()),
         }
     }
@@ -475,7 +475,7 @@ impl Store {
             let deadline = Instant::now() + MEMBERSHIP_CHANGE_TIMEOUT;
             loop {
                 let left = deadline.saturating_duration_since(Instant::now());
-                let why = match self.0.members.request_change(change, left).await {
+                let why = match self.0.members.change_via_leader(change, left).await {
                     Ok(done) => return done.map_err(Error::refused),
                     Err(Error::Unavailable(why)) => Error::Unavailable(why),
                     // The change removed this very node, which was expelled before it got the response.
@@ -496,7 +496,7 @@ impl Store {
     /// # Errors
     /// `Unavailable` when there is no leader or it does not respond.
     pub fn members(&self) -> BoxFuture<'_, Result<Vec<Member>>> {
-        async move { self.0.members.request_list(LIST_MEMBERS_TIMEOUT).await }.boxed()
+        async move { self.0.members.list_via_leader(LIST_MEMBERS_TIMEOUT).await }.boxed()
     }
 
     /// Access for tests that leave a change half done.
@@ -511,7 +511,7 @@ impl Store {
     }
 
     /// Waits until the node cannot keep its promises any more, and returns the reason. The process has to exit then.
-    pub fn wait_for_fatal(&self) -> BoxFuture<'_, Error> {
+    pub fn wait_for_fatal_error(&self) -> BoxFuture<'_, Error> {
         async move {
             let (mut raft_error, mut apply) = (self.0.fatal.subscribe(), self.0.replica.failed());
             let (mut expelled, mut superseded) = (self.0.local.expelled(), self.0.local.superseded());
@@ -549,7 +549,7 @@ impl Store {
             // openraft drops the state machine in the background, and the last checkpoint is written then.
             let gone = self.0.machine_dropped.lock().take();
             if let Some(gone) = gone
-                && timeout(CHECKPOINT_TIMEOUT, gone).await.is_err()
+                && timeout(FINAL_CHECKPOINT_TIMEOUT, gone).await.is_err()
             {
                 tracing::warn!("the last checkpoint takes too long: the next start applies more of the log");
             }

@@ -6,7 +6,7 @@ use openraft::storage::RaftLogStorage;
 
 use crate::{
     disk::{
-        checkpoint::{Checkpoints, LoadedState},
+        checkpoint::{Checkpoints, LoadedCheckpoint},
         identity::Identity,
         log::Log,
         snapshot::Snapshots,
@@ -15,7 +15,7 @@ use crate::{
     },
     error::{Error, Result},
     net::remove_stale_snapshots,
-    observe::ObserverHandle,
+    observe::MetricsObserverHandle,
     raft::LogId,
 };
 
@@ -27,7 +27,7 @@ pub(crate) struct NodeFiles {
     pub snapshots: Snapshots,
     pub checkpoints: Checkpoints,
     /// State from which this start continues.
-    pub initial_state: LoadedState,
+    pub initial_state: LoadedCheckpoint,
 }
 
 impl NodeFiles {
@@ -35,12 +35,12 @@ impl NodeFiles {
     ///
     /// # Errors
     /// `Refused` for a folder that is in use, damaged, foreign or an old copy; `Fatal` when the disk fails.
-    pub async fn open(data: &Path, disk: DiskThresholds, observer: &ObserverHandle) -> Result<Self> {
+    pub async fn open(data: &Path, disk: DiskThresholds, observer: &MetricsObserverHandle) -> Result<Self> {
         let identity = Identity::open(data)?;
         let space = SpaceMonitor::open(data, disk)?;
         let snapshots = Snapshots::open(&data.join("snapshots"))?;
         let folder = data.join("log");
-        if identity.is_used() && !wal::exists(&folder)? {
+        if identity.is_used() && !wal::folder_has_wal(&folder)? {
             return Err(missing_log_error(&folder));
         }
         let log = Log::open(&folder, observer.measure_syncs(wal::WalOptions::default()))?;

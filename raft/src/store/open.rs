@@ -12,33 +12,33 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Feeds, Store, StoreConfig, StoreInner, node_files::NodeFiles, tasks::StoreTasks};
+use super::{Feeds, Store, StoreConfig, StoreInner, background_tasks::StoreTasks, node_files::NodeFiles};
 use crate::{
     cluster::{
         batch_sender::BatchSender,
-        call_handler::PeerCallHandler,
         clock::Clock,
-        consensus::{self, RaftHandle},
         divergence::DivergenceChecker,
         failover::Failover,
-        formation::{Formation, LocalCluster},
+        formation::{Formation, OwnClusterFacts},
         leader_client::LeaderClient,
         leadership::Leadership,
         limits::LOST_CLUSTER_TIMEOUT,
+        log_retention::LogRetention,
         members::{MembershipChangeState, MembershipManager},
-        retention::LogRetention,
+        peer_call_handler::PeerCallHandler,
+        raft_handle::{self, RaftHandle},
         timers::ClusterTimers,
     },
     disk::{
         checkpoint::SledHealth,
-        identity::folder::wait_until_unlocked,
+        identity::data_folder::wait_until_folder_unlocked,
         log::Log,
         snapshot::{self, Snapshots},
     },
     error::{Error, Result},
     level::{Level, Levels},
     machine::{FEED_ENTRIES, Play, Replica, StateMachine},
-    net::{ClusterView, LeaderContact, LocalNode, PeerClientFactory, Peers, RaftConsensus, Runtimes, serve},
+    net::{ClusterView, LeaderContact, LocalNode, PeerClientFactory, Peers, RaftConsensus, StoreAndAppRuntimes, serve},
     propose::Proposals,
     raft::{NodeId, Peer},
 };
@@ -60,21 +60,22 @@ impl Store {
     pub fn open(config: StoreConfig, listener: TcpListener) -> BoxFuture<'static, Result<(Self, Feeds)>> {
         let caller_runtime = Handle::try_current().ok();
         async move {
-            wait_until_unlocked(&config.data).await?;
+            wait_until_folder_unlocked(&config.data).await?;
             let (proposals, tasks) = (Arc::new(Proposals::default()), StoreTasks::default());
             let files = NodeFiles::open(&config.data, config.disk, &proposals.observer).await?;
             let (feed, plays) = mpsc::channel(FEED_ENTRIES);
             // Boxed by itself, because it holds all of Raft by value, and the future around it is built on the caller's stack.
             let core =
-                Box::pin(RaftParts::start(&config, caller_runtime, files, proposals, feed, tasks.stop_token())).await?;
-            Ok(core.run(config, listener, tasks, plays))
+                Box::pin(StartedRaftParts::start(&config, caller_runtime, files, proposals, feed, tasks.stop_token()))
+                    .await?;
+            Ok(core.spawn_node_tasks(config, listener, tasks, plays))
         }
         .boxed()
     }
 }
 
 /// Raft on a node's files.
-struct RaftParts {
+struct StartedRaftParts {
     local: Arc<LocalNode>,
     consensus: RaftHandle,
     leader_contact: LeaderContact,
@@ -87,7 +88,7 @@ struct RaftParts {
     machine_dropped: oneshot::Receiver<()>,
 }
 
-impl RaftParts {
+impl StartedRaftParts {
     async fn start(
         config: &StoreConfig,
         caller_runtime: Option<Handle>,
@@ -102,18 +103,18 @@ impl RaftParts {
         let mut local = LocalNode::new(identity, peer, config.secret.clone());
         local.levels = levels;
         local.certificates = config.certificates.clone();
-        local.runtimes = caller_runtime.map(Runtimes::new).unwrap_or_default();
+        local.runtimes = caller_runtime.map(StoreAndAppRuntimes::new).unwrap_or_default();
         let local = Arc::new(local);
         let machine =
             StateMachine::open(node, levels, checkpoints, found, snapshots.clone(), proposals.clone(), feed, stop);
         let (machine, machine_dropped) = machine?;
         let (replica, health) = (machine.replica(), machine.health());
         let network = PeerClientFactory::new(local.clone());
-        let settings = Arc::new(consensus::raft_config(config.election)?);
+        let settings = Arc::new(raft_handle::raft_config(config.election)?);
         let raft = Raft::build(node, settings, network.clone(), log.clone(), machine).await.map_err(Error::fatal)?;
         let leader_contact = LeaderContact::default();
         let consensus = RaftHandle::new(raft.clone(), leader_contact.clone(), node, space);
-        local.set_view(PeerClusterView { replica: replica.clone(), consensus: consensus.clone() });
+        local.set_cluster_view(PeerClusterView { replica: replica.clone(), consensus: consensus.clone() });
         raft.run();
         Ok(Self {
             local,
@@ -130,7 +131,7 @@ impl RaftParts {
     }
 
     /// Starts all tasks of the node.
-    fn run(
+    fn spawn_node_tasks(
         self,
         config: StoreConfig,
         listener: TcpListener,
@@ -184,7 +185,7 @@ impl RaftParts {
         let (started_now, started) = watch::channel(false);
         let (contact_now, contact) = watch::channel(None);
 
-        tasks.spawn(consensus.clone().send_heartbeats(config.heartbeat));
+        tasks.spawn(consensus.clone().run_heartbeat_loop(config.heartbeat));
         tasks.spawn(consensus.space.clone().run());
         tasks.spawn(clock.clone().run());
         tasks.spawn(divergence.clone().run());
@@ -196,8 +197,8 @@ impl RaftParts {
         {
             tracing::warn!("{}", short.why());
         }
-        tasks.spawn(local.secret.clone().watch());
-        tasks.spawn(local.identity().marker().track_applied(node, replica.applied(), log.clone()));
+        tasks.spawn(local.secret.clone().watch_files());
+        tasks.spawn(local.identity().marker().run_applied_index_updates(node, replica.applied(), log.clone()));
         let retention = LogRetention {
             node,
             consensus: consensus.clone(),
@@ -256,7 +257,7 @@ impl RaftParts {
         let is_member = |addr: &String| known.iter().any(|(_, peer)| peer.addr == *addr);
         let others = config.join.iter().filter(|addr| !is_member(addr)).cloned().collect();
         let (of_cluster, state) = (consensus.clone(), replica.clone());
-        let local_cluster = move || LocalCluster {
+        let local_cluster = move || OwnClusterFacts {
             is_alone: of_cluster.members().len() == 1,
             predecessors: state
                 .read(|state| state.predecessors().iter().map(|before| before.cluster.clone()).collect()),
@@ -264,7 +265,7 @@ impl RaftParts {
         tasks.spawn(formation.clone().watch_foreign_cluster(others, local_cluster));
         let store = Store(Arc::new(StoreInner {
             wait_reason: formation.waiting(),
-            foreign_cluster: formation.foreign_cluster(),
+            foreign_cluster: formation.foreign_cluster_status(),
             local,
             consensus,
             clock,
@@ -303,7 +304,7 @@ impl ClusterView for PeerClusterView {
     }
 
     fn addr_of(&self, node: NodeId) -> Option<String> {
-        self.consensus.peer(node).map(|peer| peer.addr)
+        self.consensus.member_by_id(node).map(|peer| peer.addr)
     }
 
     fn levels_of(&self, node: NodeId) -> Option<Levels> {
@@ -326,6 +327,6 @@ impl ClusterView for PeerClusterView {
     }
 
     fn has_quorum(&self) -> bool {
-        self.consensus.last_contact().is_some_and(|at| at.elapsed() < LOST_CLUSTER_TIMEOUT)
+        self.consensus.last_cluster_contact().is_some_and(|at| at.elapsed() < LOST_CLUSTER_TIMEOUT)
     }
 }

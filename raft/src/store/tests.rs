@@ -4,17 +4,18 @@ use std::time::Duration;
 
 use crate::{
     Error,
-    test_cluster::{StoreCluster, wait_until},
+    test_cluster::{InProcessCluster, wait_until},
 };
 
 #[tokio::test]
 async fn a_store_reports_that_raft_has_stopped_by_itself() {
-    let c = StoreCluster::with_voters(1, 1).await;
+    let c = InProcessCluster::with_voters(1, 1).await;
     let store = c.store(0);
-    let running = tokio::time::timeout(Duration::from_millis(100), store.wait_for_fatal()).await;
+    let running = tokio::time::timeout(Duration::from_millis(100), store.wait_for_fatal_error()).await;
     assert!(running.is_err(), "nothing has stopped yet: {running:?}");
     store.0.consensus.raft.shutdown().await.unwrap();
-    let why = tokio::time::timeout(Duration::from_secs(10), store.wait_for_fatal()).await.expect("it is reported");
+    let why =
+        tokio::time::timeout(Duration::from_secs(10), store.wait_for_fatal_error()).await.expect("it is reported");
     assert!(matches!(&why, Error::Fatal(why) if why.contains("stopped")), "{why:?}");
 }
 
@@ -22,12 +23,12 @@ async fn a_store_reports_that_raft_has_stopped_by_itself() {
 async fn a_store_closes_after_a_cancelled_wait_for_the_end_of_raft() {
     use futures_util::FutureExt;
 
-    let c = StoreCluster::with_voters(1, 1).await;
+    let c = InProcessCluster::with_voters(1, 1).await;
     let store = c.store(0);
     let raft = store.0.consensus.raft.clone();
     // The first wait is cancelled, as when a peer closes its connection. The next request then panics inside openraft.
     assert!(raft.shutdown().now_or_never().is_none());
-    store.wait_for_fatal().await;
+    store.wait_for_fatal_error().await;
     assert!(tokio::spawn(async move { raft.trigger().heartbeat().await }).await.is_err(), "openraft has mended this");
     store.close().await.unwrap();
 }
@@ -35,7 +36,7 @@ async fn a_store_closes_after_a_cancelled_wait_for_the_end_of_raft() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn only_the_checkpoint_thread_has_a_lower_priority() {
-    let _c = StoreCluster::with_voters(1, 1).await;
+    let _c = InProcessCluster::with_voters(1, 1).await;
     // The tests may run under `nice` themselves.
     let own = rustix::process::getpriority_process(None).expect("a process has one");
     // One thread of this process; other tests may be starting theirs.
@@ -60,9 +61,9 @@ fn thread_niceness(name: &str) -> Vec<String> {
 /// Raft may have ended because of the failure, and the batch sender may have reported that first.
 #[tokio::test]
 async fn a_checkpoint_failure_is_reported_before_the_raft_error_that_it_causes() {
-    let c = StoreCluster::with_voters(1, 1).await;
+    let c = InProcessCluster::with_voters(1, 1).await;
     let store = c.store(0);
-    store.0.checkpoints.fail("no space");
+    store.0.checkpoints.report_failure("no space");
     store.0.fatal.send_replace(Some(Error::fatal("somebody is gone")));
-    assert_eq!(store.wait_for_fatal().await.why(), "no space");
+    assert_eq!(store.wait_for_fatal_error().await.why(), "no space");
 }

@@ -35,7 +35,11 @@ impl Store {
     /// `Unavailable` when its node is not reached, or has closed the tunnel. The tunnel is closed here too then.
     pub fn resume_tunnel(&self, tunnel: ParkedTunnel) -> BoxFuture<'_, Result<()>> {
         async move {
-            let peer = self.0.consensus.peer(tunnel.node).ok_or_else(|| Error::unavailable("its node is no member"))?;
+            let peer = self
+                .0
+                .consensus
+                .member_by_id(tunnel.node)
+                .ok_or_else(|| Error::unavailable("its node is no member"))?;
             self.0.peers.resume_tunnel(tunnel, &peer.addr).await
         }
         .boxed()

@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pem_blocks_are_the_same_in_each_form() {
+    fn pem_blocks_parse_the_same_however_they_were_pasted() {
         let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         let clean = (made.cert.pem() + &made.signing_key.serialize_pem()).replace('\r', "");
         let written = |text: String| pem(text.as_bytes()).unwrap();

@@ -11,13 +11,13 @@ use tokio::{
 };
 
 /// The content of a file, or the reason why it cannot be [read](super::read).
-pub type FileContent = Result<Vec<u8>, String>;
+pub type FileReadResult = Result<Vec<u8>, String>;
 
 /// Files that are reloaded together, and their last contents.
 #[derive(Clone, Default)]
 pub struct FileWatcher {
     files: Vec<PathBuf>,
-    contents: Vec<FileContent>,
+    contents: Vec<FileReadResult>,
     interval: Duration,
     /// Name of the files in the log line about a SIGHUP. `None` if the watcher ignores that signal.
     sighup_subject: Option<&'static str>,
@@ -43,12 +43,12 @@ impl FileWatcher {
     }
 
     /// The contents of the files, in their order.
-    pub fn contents(&self) -> &[FileContent] {
+    pub fn contents(&self) -> &[FileReadResult] {
         &self.contents
     }
 
     /// Calls `reload` with the contents of all files whenever one of them changes, and logs its error. Never returns.
-    pub async fn run(mut self, mut reload: impl FnMut(&[FileContent]) -> Result<(), String>) {
+    pub async fn run(mut self, mut reload: impl FnMut(&[FileReadResult]) -> Result<(), String>) {
         if self.files.is_empty() {
             return pending().await;
         }
@@ -65,7 +65,7 @@ impl FileWatcher {
             if let Some(subject) = self.sighup_subject.filter(|_| is_signaled && is_same) {
                 tracing::info!("SIGHUP: {subject} is the same as before");
             }
-            if let Some(error) = self.update(contents, is_signaled, &mut reload) {
+            if let Some(error) = self.reload_if_changed(contents, is_signaled, &mut reload) {
                 tracing::warn!("{error}");
             }
         }
@@ -74,11 +74,11 @@ impl FileWatcher {
     /// Reloads the contents if they have changed. Returns an error that has to be logged now.
     ///
     /// Errors are debounced if there are several files: the next poll may find that a key has followed its certificate.
-    fn update(
+    fn reload_if_changed(
         &mut self,
-        contents: Vec<FileContent>,
+        contents: Vec<FileReadResult>,
         is_signaled: bool,
-        reload: impl FnOnce(&[FileContent]) -> Result<(), String>,
+        reload: impl FnOnce(&[FileReadResult]) -> Result<(), String>,
     ) -> Option<String> {
         if contents != self.contents {
             self.error = reload(&contents).err();
@@ -99,7 +99,7 @@ impl fmt::Debug for FileWatcher {
     }
 }
 
-fn read_all_files(files: &[PathBuf]) -> Vec<FileContent> {
+fn read_all_files(files: &[PathBuf]) -> Vec<FileReadResult> {
     files.iter().map(|file| super::read(file)).collect()
 }
 
@@ -119,13 +119,18 @@ mod tests {
 
     /// Polls files with these contents. They are valid if they are all "a" or all "b". Returns whether they were reloaded, and the
     /// error for the log.
-    fn poll_with_contents(watcher: &mut FileWatcher, texts: &[&str], is_signaled: bool) -> (bool, Option<String>) {
+    fn poll_watcher_with_contents(
+        watcher: &mut FileWatcher,
+        texts: &[&str],
+        is_signaled: bool,
+    ) -> (bool, Option<String>) {
         let mut is_reloaded = false;
-        let error = watcher.update(texts.iter().map(|text| Ok((*text).into())).collect(), is_signaled, |_| {
-            is_reloaded = true;
-            let is_valid = ["a", "b"].iter().any(|valid| texts.iter().all(|text| text == valid));
-            if is_valid { Ok(()) } else { Err(texts.concat()) }
-        });
+        let error =
+            watcher.reload_if_changed(texts.iter().map(|text| Ok((*text).into())).collect(), is_signaled, |_| {
+                is_reloaded = true;
+                let is_valid = ["a", "b"].iter().any(|valid| texts.iter().all(|text| text == valid));
+                if is_valid { Ok(()) } else { Err(texts.concat()) }
+            });
         (is_reloaded, error)
     }
 
@@ -136,7 +141,7 @@ mod tests {
     #[test]
     fn a_file_is_reloaded_when_it_changes_and_each_error_is_logged_once() {
         let mut watcher = watcher_with_files(1);
-        let polls = ["a", "x", "x", "b", "b", "x"].map(|text| poll_with_contents(&mut watcher, &[text], false));
+        let polls = ["a", "x", "x", "b", "b", "x"].map(|text| poll_watcher_with_contents(&mut watcher, &[text], false));
         let broken = (true, Some("x".to_owned()));
         assert_eq!(polls, [(false, None), broken.clone(), (false, None), (true, None), (false, None), broken]);
     }
@@ -145,9 +150,9 @@ mod tests {
     fn an_error_of_several_files_is_debounced_except_on_sighup() {
         let mut watcher = watcher_with_files(2);
         let polls = [["b", "a"], ["b", "b"], ["a", "b"], ["a", "b"], ["a", "b"]];
-        let errors = polls.map(|texts| poll_with_contents(&mut watcher, &texts, false).1);
+        let errors = polls.map(|texts| poll_watcher_with_contents(&mut watcher, &texts, false).1);
         assert_eq!(errors, [None, None, None, Some("ab".to_owned()), None]);
-        assert_eq!(poll_with_contents(&mut watcher, &["b", "a"], true).1.as_deref(), Some("ba"));
+        assert_eq!(poll_watcher_with_contents(&mut watcher, &["b", "a"], true).1.as_deref(), Some("ba"));
     }
 
     #[tokio::test]

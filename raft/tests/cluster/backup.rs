@@ -16,23 +16,23 @@ use moim_raft::{
 };
 
 use crate::harness::{
-    StoreCluster, StoreNode, lobby_room, lobby_texts, publish_command, test_ns, test_sid, wait_until,
+    InProcessCluster, InProcessNode, lobby_room, lobby_texts, publish_command, test_ns, test_sid, wait_until,
 };
 
-const MESSAGE_COUNT: usize = 40;
+const BACKUP_MESSAGE_COUNT: usize = 40;
 
 fn test_user(name: &str) -> User {
     User::new(name).unwrap()
 }
 
-fn message_text(n: usize) -> String {
+fn nth_message_text(n: usize) -> String {
     format!("\"message {n}\"")
 }
 
 /// Creates two members and a guest in the lobby, a session that is alone in another room, a ban, and messages.
-async fn fill_state(node: &StoreNode) {
-    let ann = node.open_in_lobby("ann").await;
-    node.open_in_lobby("bob").await;
+async fn populate_backup_state(node: &InProcessNode) {
+    let ann = node.open_lobby_session("ann").await;
+    node.open_lobby_session("bob").await;
     let guest =
         Command::Open { sid: test_sid("guest"), ns: test_ns(), user: test_user("guest-1"), guest: true, pid: [9; 32] };
     node.execute_with_retry(guest).await;
@@ -40,34 +40,34 @@ async fn fill_state(node: &StoreNode) {
     node.execute_with_retry(Command::Join { by: guest, room: lobby_room() }).await;
     node.execute_with_retry(Command::Enter { by: ann.clone(), room: Room::new("alone").unwrap() }).await;
     node.execute_with_retry(Command::Ban { user: test_user("eve"), for_ms: None, reason: "spam".to_owned() }).await;
-    for n in 0..MESSAGE_COUNT {
+    for n in 0..BACKUP_MESSAGE_COUNT {
         node.execute_with_retry(Command::Publish {
             by: ann.clone(),
             room: lobby_room(),
-            text: message_text(n),
+            text: nth_message_text(n),
             mid: Some(format!("mid {n}")),
         })
         .await;
     }
 }
 
-async fn write_backup(node: &StoreNode, file: &Path) {
+async fn write_backup(node: &InProcessNode, file: &Path) {
     let taken = node.store.backup("0.1.0").await.unwrap();
     taken.write(fs::File::create(file).unwrap()).unwrap();
 }
 
 /// Restarts node `i` on a folder that is restored from `file`.
-async fn restore_node(c: &mut StoreCluster, i: usize, file: &Path) {
-    c.stop(i).await;
+async fn restart_from_backup(c: &mut InProcessCluster, i: usize, file: &Path) {
+    c.stop_node(i).await;
     fs::remove_dir_all(c.data_dir(i)).unwrap();
     restore(file, &c.data_dir(i), &[]).await.unwrap();
-    c.reopen(i).await;
+    c.reopen_node(i).await;
     c.wait_started().await;
 }
 
-fn assert_restored_state(node: &StoreNode) {
+fn assert_restored_state(node: &InProcessNode) {
     node.store.read(|state| {
-        assert_eq!(lobby_texts(state), (0..MESSAGE_COUNT).map(message_text).collect::<Vec<_>>());
+        assert_eq!(lobby_texts(state), (0..BACKUP_MESSAGE_COUNT).map(nth_message_text).collect::<Vec<_>>());
         assert_eq!(state.members(&test_ns(), &lobby_room(), None, 9), ["ann", "bob"].map(test_user));
         assert_eq!(state.room(&test_ns(), &lobby_room()).unwrap().members, 2);
         assert_eq!(state.rooms_after(&test_ns(), "", None).count(), 1, "nobody is left in the other room");
@@ -81,9 +81,9 @@ fn assert_restored_state(node: &StoreNode) {
 async fn a_new_cluster_begins_with_a_backup_and_the_others_join_it() {
     let temp = tempfile::tempdir().unwrap();
     let file = temp.path().join("backup");
-    let mut c = StoreCluster::with_voters(1, 1).await;
+    let mut c = InProcessCluster::with_voters(1, 1).await;
     wait_until(|| c.store(0).status().level == Some(moim_raft::level::KNOWN.max)).await;
-    fill_state(c.node(0)).await;
+    populate_backup_state(c.node(0)).await;
     write_backup(c.node(0), &file).await;
     let ann = moim_raft::command::SessionEpoch { sid: test_sid("ann"), generation: 1 };
     let later = c.node(0).execute_with_retry(publish_command(&ann, "\"after the backup\"")).await.position;
@@ -92,17 +92,21 @@ async fn a_new_cluster_begins_with_a_backup_and_the_others_join_it() {
     let about = Backup::open(&file).unwrap().about;
     assert_eq!(
         about.counts,
-        BackupCounts { rooms: 1, members: 2, messages: MESSAGE_COUNT as u64, bans: 1, sessions: 3 }
+        BackupCounts { rooms: 1, members: 2, messages: BACKUP_MESSAGE_COUNT as u64, bans: 1, sessions: 3 }
     );
     assert_eq!((Some(about.cluster), about.version.as_str()), (old.clone(), "0.1.0"));
-    restore_node(&mut c, 0, &file).await;
+    restart_from_backup(&mut c, 0, &file).await;
     assert_restored_state(c.node(0));
     assert_ne!(c.store(0).cluster(), old);
 
     // A retry of a message from before the backup is recognised, and new ids are above all ids of the old cluster.
     let ann = c.node(0).open_session("ann2", "ann").await;
-    let retry =
-        Command::Publish { by: ann.clone(), room: lobby_room(), text: message_text(7), mid: Some("mid 7".to_owned()) };
+    let retry = Command::Publish {
+        by: ann.clone(),
+        room: lobby_room(),
+        text: nth_message_text(7),
+        mid: Some("mid 7".to_owned()),
+    };
     assert!(
         matches!(c.node(0).execute_with_retry(retry).await.reply, Reply::Published { position, .. } if position < about.position)
     );
@@ -122,33 +126,39 @@ async fn a_new_cluster_begins_with_a_backup_and_the_others_join_it() {
     }
     c.wait_started().await;
     let all: Vec<u64> = c.running_nodes().map(|node| node.store.node()).collect();
-    c.stop(0).await;
-    c.reopen(0).await;
+    c.stop_node(0).await;
+    c.reopen_node(0).await;
     c.wait_started().await;
     c.wait_for_voters(all).await;
     c.assert_converged().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_has_changes_marks_and_conversations_but_not_those_of_guests() {
+async fn a_backup_has_edits_read_marks_and_conversations_except_those_of_guests() {
     use moim_raft::command::{DirectMessage, ReadMark, SessionEpoch};
     let temp = tempfile::tempdir().unwrap();
     let file = temp.path().join("backup");
-    let mut c = StoreCluster::with_voters(1, 1).await;
+    let mut c = InProcessCluster::with_voters(1, 1).await;
     wait_until(|| c.store(0).proposal_level() == moim_raft::level::KNOWN.max).await;
-    fill_state(c.node(0)).await;
+    populate_backup_state(c.node(0)).await;
     let [ann, guest] = ["ann", "guest"].map(|name| SessionEpoch { sid: test_sid(name), generation: 1 });
     let (message, talk) = (c.store(0).read(|state| state.position()), Room::new("moim:talk").unwrap());
     let direct = DirectMessage {
         to: test_user("ann"),
         name: Some(talk.clone()),
-        text: message_text(0),
+        text: nth_message_text(0),
         fields: String::new(),
         mid: None,
     };
     let mark = |name| ReadMark { ns: test_ns(), user: test_user(name), room: lobby_room(), message };
     for command in [
-        Command::Edit { by: ann.clone(), room: lobby_room(), message, text: message_text(99), fields: String::new() },
+        Command::Edit {
+            by: ann.clone(),
+            room: lobby_room(),
+            message,
+            text: nth_message_text(99),
+            fields: String::new(),
+        },
         Command::React { by: ann.clone(), room: lobby_room(), message, emoji: "x".to_owned(), remove: false },
         Command::Read(vec![mark("bob"), mark("guest-1")]),
         Command::Direct { by: guest.clone(), message: Box::new(direct) },
@@ -158,10 +168,10 @@ async fn a_backup_has_changes_marks_and_conversations_but_not_those_of_guests() 
         assert!(!matches!(c.node(0).execute_with_retry(command).await.reply, Reply::Refused(_)));
     }
     write_backup(c.node(0), &file).await;
-    restore_node(&mut c, 0, &file).await;
+    restart_from_backup(&mut c, 0, &file).await;
     c.store(0).read(|state| {
         let changed = state.message(&test_ns(), &lobby_room(), message).unwrap();
-        assert_eq!(changed.what.message().unwrap().text, message_text(99));
+        assert_eq!(changed.what.message().unwrap().text, nth_message_text(99));
         assert_eq!(state.reactions(&test_ns(), &lobby_room(), &changed, Some(&test_user("ann"))).mine.unwrap(), ["x"]);
         assert_eq!(
             ["bob", "guest-1"].map(|name| state.read_mark(&test_ns(), &test_user(name), &lobby_room())),
@@ -177,7 +187,7 @@ async fn a_backup_has_changes_marks_and_conversations_but_not_those_of_guests() 
 async fn a_damaged_or_truncated_backup_is_refused_and_nothing_is_written() {
     let temp = tempfile::tempdir().unwrap();
     let (file, data) = (temp.path().join("backup"), temp.path().join("n1"));
-    let intact = fs::read(golden_path()).unwrap();
+    let intact = fs::read(golden_backup_path()).unwrap();
     let must_refuse = async || {
         let Err(Error::Refused(why)) = restore(&file, &data, &[]).await else { panic!("must be refused") };
         assert!(!data.exists() && !temp.path().join("n1.cluster").exists());
@@ -211,17 +221,17 @@ async fn a_damaged_or_truncated_backup_is_refused_and_nothing_is_written() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_into_a_non_empty_folder_is_refused() {
     let temp = tempfile::tempdir().unwrap();
-    let refused = async |data: &Path| match restore(&golden_path(), data, &[]).await {
+    let refused = async |data: &Path| match restore(&golden_backup_path(), data, &[]).await {
         Err(Error::Refused(why)) => why,
         other => panic!("must be refused: {other:?}"),
     };
     fs::write(temp.path().join("letter"), "dear").unwrap();
     assert!(refused(temp.path()).await.contains("is not empty: it holds letter"));
-    let mut c = StoreCluster::with_voters(1, 1).await;
+    let mut c = InProcessCluster::with_voters(1, 1).await;
     assert!(refused(&c.data_dir(0)).await.contains("is not empty: it holds the data of a node"));
     let before = c.store(0).cluster();
-    c.stop(0).await;
-    c.reopen(0).await;
+    c.stop_node(0).await;
+    c.reopen_node(0).await;
     assert_eq!(c.store(0).cluster(), before);
 }
 
@@ -229,30 +239,30 @@ async fn a_restore_into_a_non_empty_folder_is_refused() {
 async fn a_restore_is_refused_while_a_peer_runs_or_hangs() {
     let temp = tempfile::tempdir().unwrap();
     let data = temp.path().join("n1");
-    let refused = async |address: String| match restore(&golden_path(), &data, &[address]).await {
+    let refused = async |address: String| match restore(&golden_backup_path(), &data, &[address]).await {
         Err(Error::Refused(why)) if !data.exists() => why,
         other => panic!("must be refused: {other:?}"),
     };
-    let mut c = StoreCluster::with_voters(1, 1).await;
-    restore_node(&mut c, 0, &golden_path()).await;
+    let mut c = InProcessCluster::with_voters(1, 1).await;
+    restart_from_backup(&mut c, 0, &golden_backup_path()).await;
     assert!(refused(c.addrs[0].clone()).await.contains("is up and belongs to cluster"), "it was restored before");
     // The kernel accepts connections to this listener, and nothing reads them.
     let hangs = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = hangs.local_addr().unwrap().to_string();
     assert!(refused(address.clone()).await.contains("takes connections and does not answer"));
     drop(hangs);
-    restore(&golden_path(), &data, &[address]).await.unwrap();
+    restore(&golden_backup_path(), &data, &[address]).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_without_a_quorum_is_marked_stale_and_an_old_node_learns_of_its_restore() {
     let temp = tempfile::tempdir().unwrap();
     let file = temp.path().join("backup");
-    let mut c = StoreCluster::new(3).await;
-    let by = c.node(0).open_in_lobby("ann").await;
+    let mut c = InProcessCluster::new(3).await;
+    let by = c.node(0).open_lobby_session("ann").await;
     c.node(0).execute_with_retry(publish_command(&by, "\"hello\"")).await;
-    c.stop(1).await;
-    c.stop(2).await;
+    c.stop_node(1).await;
+    c.stop_node(2).await;
     wait_until(|| c.store(0).status().silent_for.is_some_and(|silent| silent > Duration::from_secs(2))).await;
     assert!(matches!(c.store(0).backup("0.1.0").await, Err(Error::Unavailable(_))));
     let taken = c.store(0).stale_backup("0.1.0").await.unwrap();
@@ -260,30 +270,30 @@ async fn a_backup_without_a_quorum_is_marked_stale_and_an_old_node_learns_of_its
     let about = Backup::open(&file).unwrap().about;
     assert!(about.is_stale() && about.counts.messages == 1, "{about:?}");
 
-    c.stop(0).await;
+    c.stop_node(0).await;
     fs::remove_dir_all(c.data_dir(0)).unwrap();
     restore(&file, &c.data_dir(0), &c.addrs).await.unwrap();
-    c.reopen(0).await;
+    c.reopen_node(0).await;
     c.wait_started().await;
     wait_until(|| c.data_dir(0).join("identity.served").exists()).await;
-    c.reopen(1).await;
+    c.reopen_node(1).await;
     wait_until(|| c.store(1).status().entering.contains("was restored from a backup as cluster")).await;
     wait_until(|| c.store(0).status().newcomer.is_some()).await;
     assert_eq!(c.store(0).status().elsewhere, "", "it serves, and the old node cannot");
 }
 
-fn golden_path() -> PathBuf {
+fn golden_backup_path() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/backup-1")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_the_first_format_is_restored() {
-    let mut c = StoreCluster::with_voters(1, 1).await;
+    let mut c = InProcessCluster::with_voters(1, 1).await;
     if env::var_os("MOIM_GOLDEN").is_some_and(|what| what == "write") {
         wait_until(|| c.store(0).status().level == Some(moim_raft::level::KNOWN.max)).await;
-        fill_state(c.node(0)).await;
-        write_backup(c.node(0), &golden_path()).await;
+        populate_backup_state(c.node(0)).await;
+        write_backup(c.node(0), &golden_backup_path()).await;
     }
-    restore_node(&mut c, 0, &golden_path()).await;
+    restart_from_backup(&mut c, 0, &golden_backup_path()).await;
     assert_restored_state(c.node(0));
 }

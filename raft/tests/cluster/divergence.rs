@@ -9,7 +9,7 @@ use moim_raft::{
     codec::EnvelopeKind,
     command::{Batch, Command},
     disk::log::{Log, WalOptions},
-    raft::{BatchPayload, LogEntry},
+    raft::{EncodedBatch, LogEntry},
 };
 use openraft::{
     EntryPayload,
@@ -17,25 +17,25 @@ use openraft::{
 };
 use tokio::time::{sleep, timeout};
 
-use crate::harness::{StoreCluster, WAIT_TIMEOUT, lobby_room, publish_command, wait_until};
+use crate::harness::{InProcessCluster, TEST_WAIT_TIMEOUT, lobby_room, publish_command, wait_until};
 
 /// There are four nodes with three voters. The learner is there to replace a voter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_diverged_node_is_reported_by_all_and_does_not_lead() {
-    let mut c = StoreCluster::with_lease(4, 3).await;
-    let by = c.node(0).open_in_lobby("client").await;
+    let mut c = InProcessCluster::with_long_lease(4, 3).await;
+    let by = c.node(0).open_lobby_session("client").await;
     c.node(0).execute_with_retry(publish_command(&by, "true")).await;
     c.assert_converged().await;
-    let leader = c.leader().await;
+    let leader = c.leader_index().await;
     let voters = c.store(leader).status().voters;
     let learner = (0..4).find(|i| !voters.contains(&c.store(*i).node())).unwrap();
     let diverged = (0..4).find(|i| ![leader, learner].contains(i)).unwrap();
     let id = c.store(diverged).node();
-    c.stop(diverged).await;
+    c.stop_node(diverged).await;
     // The log differs in one word. No checksum is wrong, and no file is damaged.
     fs::remove_dir_all(c.data_dir(diverged).join("state")).unwrap();
-    forge_message(&c.data_dir(diverged).join("log"), "true", "lies").await;
-    c.reopen(diverged).await;
+    tamper_with_logged_message(&c.data_dir(diverged).join("log"), "true", "lies").await;
+    c.reopen_node(diverged).await;
     c.wait_started().await;
     assert_eq!(c.node(diverged).lobby_texts(), ["lies"]);
 
@@ -49,29 +49,29 @@ async fn a_diverged_node_is_reported_by_all_and_does_not_lead() {
     // diverged node would be the next after `first`.
     let ring: Vec<NodeId> = voters.range(id..).chain(voters.range(..id)).copied().collect();
     let [second, first] = [1, 2].map(|at| (0..4).find(|i| c.store(*i).node() == ring[at]).unwrap());
-    if c.leader().await == second {
+    if c.leader_index().await == second {
         c.store(second).transfer_leadership_to(ring[2]).await;
     }
     let why = c.store(first).check_may_lead(id).unwrap_err().to_string();
     assert!(why.contains("its state differs from that of the majority"), "{why}");
     c.store(first).transfer_leadership_to(id).await;
-    assert_eq!(c.leader().await, first, "not even by name");
+    assert_eq!(c.leader_index().await, first, "not even by name");
     c.store(first).transfer_leadership().await;
-    assert_eq!(c.leader().await, second);
+    assert_eq!(c.leader_index().await, second);
     c.store(second).transfer_leadership_to(ring[2]).await;
-    assert_eq!(c.leader().await, first);
+    assert_eq!(c.leader_index().await, first);
     let replace = MembershipChange::Replace { old: ring[2], new: c.store(learner).node() };
-    let led = leaders_during_change(&c, &c.store(second), &replace).await;
+    let led = leaders_seen_during_change(&c, &c.store(second), &replace).await;
     assert_eq!(led, BTreeSet::from([ring[2], ring[1]]), "{id} has the other state");
 
     // Nodes that do not respond are left out of the comparison.
-    c.stop(first).await;
-    c.stop(diverged).await;
+    c.stop_node(first).await;
+    c.stop_node(diverged).await;
     wait_until(|| c.running_nodes().all(|node| node.store.status().diverged.is_none())).await;
 }
 
 /// Retries a change until it succeeds, and returns all nodes that some node saw leading meanwhile.
-async fn leaders_during_change(c: &StoreCluster, by: &Store, change: &MembershipChange) -> BTreeSet<NodeId> {
+async fn leaders_seen_during_change(c: &InProcessCluster, by: &Store, change: &MembershipChange) -> BTreeSet<NodeId> {
     let (mut led, text) = (BTreeSet::new(), Cell::new(None));
     let changed = async {
         while let Err(why) = by.change_members(change).await {
@@ -79,7 +79,7 @@ async fn leaders_during_change(c: &StoreCluster, by: &Store, change: &Membership
             sleep(Duration::from_millis(50)).await;
         }
     };
-    let mut changed = pin!(timeout(WAIT_TIMEOUT, changed));
+    let mut changed = pin!(timeout(TEST_WAIT_TIMEOUT, changed));
     loop {
         led.extend(c.running_nodes().filter_map(|node| node.store.status().leader));
         if let Ok(done) = timeout(Duration::from_millis(5), &mut changed).await {
@@ -90,11 +90,13 @@ async fn leaders_during_change(c: &StoreCluster, by: &Store, change: &Membership
 }
 
 /// Replaces a text in one of the log's messages by another of the same length.
-async fn forge_message(dir: &Path, text: &str, other: &str) {
+async fn tamper_with_logged_message(dir: &Path, text: &str, other: &str) {
     let mut log = Log::open(dir, WalOptions::default()).unwrap();
     let entries = log.try_get_log_entries(..).await.unwrap();
-    let at =
-        entries.iter().position(|entry| message_texts(entry).contains(&text.to_owned())).expect("it is in the log");
+    let at = entries
+        .iter()
+        .position(|entry| texts_in_log_entry(entry).contains(&text.to_owned()))
+        .expect("it is in the log");
     let mut rest = entries[at..].to_vec();
     let mut batch = decode_batch(&rest[0]).unwrap();
     for command in &mut batch.commands {
@@ -103,8 +105,9 @@ async fn forge_message(dir: &Path, text: &str, other: &str) {
             *text = other.to_owned();
         }
     }
-    rest[0].payload =
-        EntryPayload::Normal(BatchPayload(Bytes::from(codec::encode(EnvelopeKind::Batch, &batch).unwrap())));
+    rest[0].payload = EntryPayload::Normal(EncodedBatch(Bytes::from(
+        codec::encode_with_envelope(EnvelopeKind::Batch, &batch).unwrap(),
+    )));
     log.truncate_after(Some(entries[at - 1].log_id)).await.unwrap();
     log.append(rest, IOFlushed::noop()).await.unwrap();
     log.close().await.unwrap();
@@ -112,12 +115,12 @@ async fn forge_message(dir: &Path, text: &str, other: &str) {
 
 fn decode_batch(entry: &LogEntry) -> Option<Batch> {
     match &entry.payload {
-        EntryPayload::Normal(BatchPayload(bytes)) => Some(codec::decode(EnvelopeKind::Batch, bytes).unwrap()),
+        EntryPayload::Normal(EncodedBatch(bytes)) => Some(codec::decode(EnvelopeKind::Batch, bytes).unwrap()),
         _ => None,
     }
 }
 
-fn message_texts(entry: &LogEntry) -> Vec<String> {
+fn texts_in_log_entry(entry: &LogEntry) -> Vec<String> {
     let commands = decode_batch(entry).map(|batch| batch.commands).unwrap_or_default();
     let text = |command| match command {
         Command::Publish { text, .. } => Some(text),

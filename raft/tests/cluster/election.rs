@@ -4,24 +4,24 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+use crate::fault_link_setup::cluster_with_fault_links;
 use crate::fault_proxy::LinkMode;
-use crate::harness::{StoreCluster, publish_command, wait_until};
-use crate::linked_cluster::linked_cluster;
+use crate::harness::{InProcessCluster, publish_command, wait_until};
 
 /// A time that is longer than the lease of a leader in these clusters.
-const LONGER_THAN_LEASE: Duration = Duration::from_secs(2);
+const LEASE_EXPIRY_WAIT: Duration = Duration::from_secs(2);
 
 /// Heartbeat responses still count if they take longer than the heartbeat interval.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_with_high_latency_keep_their_leader_while_idle() {
-    let (c, links) = linked_cluster(3).await;
-    let by = c.node(0).open_in_lobby("one").await;
+    let (c, links) = cluster_with_fault_links(3).await;
+    let by = c.node(0).open_lobby_session("one").await;
     for (a, b) in [(0, 1), (0, 2), (1, 2)] {
         links.set_delay(a, b, Duration::from_millis(80));
     }
     let term = c.store(0).status().term;
     for text in ["one", "two"] {
-        sleep(LONGER_THAN_LEASE).await;
+        sleep(LEASE_EXPIRY_WAIT).await;
         c.node(0).execute_with_retry(publish_command(&by, text)).await;
     }
     assert_eq!(c.store(0).status().term, term, "nobody stood for election");
@@ -32,12 +32,12 @@ async fn nodes_with_high_latency_keep_their_leader_while_idle() {
 /// elect a new leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_without_a_quorum_does_not_keep_a_majority_from_electing() {
-    let (mut c, links) = linked_cluster(5).await;
-    let leader = c.leader().await;
+    let (mut c, links) = cluster_with_fault_links(5).await;
+    let leader = c.leader_index().await;
     let [reachable, one, two, gone] = [1, 2, 3, 4].map(|nth| (leader + nth) % 5);
-    let by = c.node(one).open_in_lobby("one").await;
-    c.stop(gone).await;
-    assert_eq!(c.leader().await, leader);
+    let by = c.node(one).open_lobby_session("one").await;
+    c.stop_node(gone).await;
+    assert_eq!(c.leader_index().await, leader);
     links.set_both(leader, one, LinkMode::Hold);
     links.set_both(leader, two, LinkMode::Hold);
     c.node(one).execute_with_retry(publish_command(&by, "without the old leader")).await;
@@ -48,14 +48,14 @@ async fn a_leader_without_a_quorum_does_not_keep_a_majority_from_electing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_port_is_closed_is_replaced_before_its_lease_ends() {
-    let mut c = StoreCluster::new(3).await;
+    let mut c = InProcessCluster::new(3).await;
     let leader = c.restart_with_endless_lease().await;
     let follower = (leader + 1) % 3;
-    let by = c.node(follower).open_in_lobby("one").await;
+    let by = c.node(follower).open_lobby_session("one").await;
     // No entry is in flight, so the voters agree on the order in which they stand for election.
     c.assert_converged().await;
     let term = c.store(follower).status().term;
-    c.stop(leader).await;
+    c.stop_node(leader).await;
     c.node(follower).execute_with_retry(publish_command(&by, "under a new leader")).await;
     assert_eq!(c.store(follower).status().term, term + 1);
     c.assert_converged().await;
@@ -63,14 +63,14 @@ async fn a_leader_whose_port_is_closed_is_replaced_before_its_lease_ends() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_that_alone_has_lost_the_leader_does_not_depose_it() {
-    let (mut c, links) = linked_cluster(3).await;
+    let (mut c, links) = cluster_with_fault_links(3).await;
     let leader = c.restart_with_endless_lease().await;
     let [behind_firewall, other] = [1, 2].map(|nth| (leader + nth) % 3);
-    let by = c.node(other).open_in_lobby("one").await;
+    let by = c.node(other).open_lobby_session("one").await;
     let (id, term) = (c.store(leader).node(), c.store(leader).status().term);
     links.set_both(leader, behind_firewall, LinkMode::Reset);
-    wait_until(|| c.store(behind_firewall).liveness(id).is_gone()).await;
-    c.node(other).write_entries(&by, 30).await;
+    wait_until(|| c.store(behind_firewall).peer_liveness(id).is_gone()).await;
+    c.node(other).write_filler_entries(&by, 30).await;
     links.heal();
     c.assert_converged().await;
     assert!(c.running_nodes().all(|node| node.store.status().term == term), "nobody stood for election");

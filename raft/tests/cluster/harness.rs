@@ -32,7 +32,7 @@ use tokio::{
 };
 
 /// Timeout of each wait. It only ends a test that hangs.
-pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+pub const TEST_WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Number of entries after which these clusters write a snapshot, and which their logs keep.
 pub const ENTRIES_PER_SNAPSHOT: u64 = 100;
@@ -47,14 +47,14 @@ const LONG_ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// `node.replace-after` of these clusters: longer than a restart.
 pub const NODE_REPLACE_DELAY: Duration = Duration::from_secs(6);
 
-pub struct StoreCluster {
+pub struct InProcessCluster {
     dir: TempDir,
     /// Addresses at which the nodes listen.
     pub listen_addrs: Vec<String>,
     /// Addresses that the nodes advertise.
     pub addrs: Vec<String>,
     pub expected_voters: usize,
-    pub nodes: Vec<Option<StoreNode>>,
+    pub nodes: Vec<Option<InProcessNode>>,
     /// Name of each node, used from its next start on.
     pub names: Vec<String>,
     /// Levels that the program of each node knows, used from its next start on.
@@ -65,7 +65,7 @@ pub struct StoreCluster {
     election_timeout: Duration,
 }
 
-pub struct StoreNode {
+pub struct InProcessNode {
     pub store: Store,
     pub played: Arc<Mutex<Vec<AppliedCommand>>>,
     /// True while the player reads its feed.
@@ -75,7 +75,7 @@ pub struct StoreNode {
     player: JoinHandle<()>,
 }
 
-impl StoreCluster {
+impl InProcessCluster {
     pub async fn new(size: usize) -> Self {
         Self::with_voters(size, size).await
     }
@@ -85,9 +85,9 @@ impl StoreCluster {
         Self::with_levels(KNOWN, size, expect).await
     }
 
-    /// Like [`StoreCluster::with_voters`], but the leader stays in office, and may change the configuration, for
+    /// Like [`InProcessCluster::with_voters`], but the leader stays in office, and may change the configuration, for
     /// [`LONG_ELECTION_TIMEOUT`] after its last contact with a quorum.
-    pub async fn with_lease(size: usize, expect: usize) -> Self {
+    pub async fn with_long_lease(size: usize, expect: usize) -> Self {
         let (listeners, addrs) = bind_listeners(size).await;
         Self::start(listeners, addrs, expect, KNOWN, LONG_ELECTION_TIMEOUT).await
     }
@@ -95,20 +95,20 @@ impl StoreCluster {
     /// Restarts all nodes, the followers with a lease that outlasts the test, so that only a failover can replace the
     /// leader. Returns the leader.
     pub async fn restart_with_endless_lease(&mut self) -> usize {
-        let (leader, size) = (self.leader().await, self.nodes.len());
+        let (leader, size) = (self.leader_index().await, self.nodes.len());
         // The leader stops last, so that its log is the longest.
         for nth in 1..=size {
-            self.stop((leader + nth) % size).await;
+            self.stop_node((leader + nth) % size).await;
         }
         for i in 0..size {
-            self.election_timeout = if i == leader { ELECTION_TIMEOUT } else { WAIT_TIMEOUT * 2 };
-            self.reopen(i).await;
+            self.election_timeout = if i == leader { ELECTION_TIMEOUT } else { TEST_WAIT_TIMEOUT * 2 };
+            self.reopen_node(i).await;
         }
         self.wait_started().await;
         leader
     }
 
-    /// Like [`StoreCluster::with_voters`], with programs that know these levels.
+    /// Like [`InProcessCluster::with_voters`], with programs that know these levels.
     pub async fn with_levels(levels: Levels, size: usize, expect: usize) -> Self {
         let (listeners, addrs) = bind_listeners(size).await;
         Self::start(listeners, addrs, expect, levels, ELECTION_TIMEOUT).await
@@ -146,7 +146,7 @@ impl StoreCluster {
             election_timeout: election,
         };
         for (i, listener) in listeners.into_iter().enumerate() {
-            let node = cluster.open(i, listener).await;
+            let node = cluster.open_node(i, listener).await;
             cluster.nodes.push(Some(node));
         }
         cluster.wait_started().await;
@@ -157,11 +157,11 @@ impl StoreCluster {
         self.dir.path().join(format!("node-{i}"))
     }
 
-    async fn open(&self, i: usize, listener: TcpListener) -> StoreNode {
-        self.try_open(i, listener).await.expect("the store opens")
+    async fn open_node(&self, i: usize, listener: TcpListener) -> InProcessNode {
+        self.try_open_node(i, listener).await.expect("the store opens")
     }
 
-    pub async fn try_open(&self, i: usize, listener: TcpListener) -> Result<StoreNode> {
+    pub async fn try_open_node(&self, i: usize, listener: TcpListener) -> Result<InProcessNode> {
         let (name, peer, levels) = (self.names[i].clone(), self.addrs[i].clone(), self.levels[i]);
         let info = NodeInfo { name, peer, levels, ..NodeInfo::default() };
         let config = StoreConfig {
@@ -185,10 +185,10 @@ impl StoreCluster {
         };
         // Boxed, because without optimisation the frame of each caller would contain the future again, and the stack of a
         // test has 2 MiB.
-        Box::pin(Store::open(config, listener)).await.map(|(store, feeds)| StoreNode::new(store, feeds))
+        Box::pin(Store::open(config, listener)).await.map(|(store, feeds)| InProcessNode::new(store, feeds))
     }
 
-    pub fn node(&self, i: usize) -> &StoreNode {
+    pub fn node(&self, i: usize) -> &InProcessNode {
         self.nodes[i].as_ref().expect("it runs")
     }
 
@@ -196,28 +196,28 @@ impl StoreCluster {
         self.node(i).store.clone()
     }
 
-    pub fn running_nodes(&self) -> impl Iterator<Item = &StoreNode> {
+    pub fn running_nodes(&self) -> impl Iterator<Item = &InProcessNode> {
         self.nodes.iter().flatten()
     }
 
     pub async fn wait_started(&self) {
         for node in self.running_nodes() {
             let mut started = node.store.started();
-            let done = timeout(WAIT_TIMEOUT, started.wait_for(|started| *started)).await;
+            let done = timeout(TEST_WAIT_TIMEOUT, started.wait_for(|started| *started)).await;
             assert!(done.is_ok(), "{:?}", node.store.status());
         }
     }
 
-    pub async fn stop(&mut self, i: usize) {
+    pub async fn stop_node(&mut self, i: usize) {
         let node = self.nodes[i].take().expect("it runs");
-        timeout(WAIT_TIMEOUT, node.store.close()).await.expect("closes in time").expect("closes well");
+        timeout(TEST_WAIT_TIMEOUT, node.store.close()).await.expect("closes in time").expect("closes well");
         drop(node.store);
-        timeout(WAIT_TIMEOUT, node.player).await.expect("the feed ends").unwrap();
+        timeout(TEST_WAIT_TIMEOUT, node.player).await.expect("the feed ends").unwrap();
     }
 
-    pub async fn reopen(&mut self, i: usize) {
+    pub async fn reopen_node(&mut self, i: usize) {
         let listener = ports::listen(&self.listen_addrs[i]).await;
-        self.nodes[i] = Some(self.open(i, listener).await);
+        self.nodes[i] = Some(self.open_node(i, listener).await);
     }
 
     /// Starts stopped nodes at new addresses. Each of them gets all of these in its `join` list.
@@ -230,7 +230,7 @@ impl StoreCluster {
             listeners.push((*i, listener));
         }
         for (i, listener) in listeners {
-            self.nodes[i] = Some(self.open(i, listener).await);
+            self.nodes[i] = Some(self.open_node(i, listener).await);
         }
     }
 
@@ -247,10 +247,10 @@ impl StoreCluster {
     }
 
     /// Stops a node, deletes its disk and starts it again: a new node with the old name.
-    pub async fn wipe(&mut self, i: usize) {
-        self.stop(i).await;
+    pub async fn wipe_and_restart(&mut self, i: usize) {
+        self.stop_node(i).await;
         std::fs::remove_dir_all(self.data_dir(i)).unwrap();
-        self.reopen(i).await;
+        self.reopen_node(i).await;
     }
 
     /// Waits until every running node sees exactly these voters.
@@ -262,7 +262,11 @@ impl StoreCluster {
                     sleep(Duration::from_millis(10)).await;
                 }
             };
-            assert!(timeout(WAIT_TIMEOUT, seen).await.is_ok(), "{wanted:?} should vote: {:?}", node.store.status());
+            assert!(
+                timeout(TEST_WAIT_TIMEOUT, seen).await.is_ok(),
+                "{wanted:?} should vote: {:?}",
+                node.store.status()
+            );
         }
     }
 
@@ -270,18 +274,18 @@ impl StoreCluster {
     /// and any node may win the election that follows.
     pub async fn replace_leader(&self, old: usize) {
         let replaced = async {
-            while self.leader().await == old {
+            while self.leader_index().await == old {
                 self.store(old).transfer_leadership().await;
                 tokio::task::yield_now().await;
             }
         };
-        timeout(WAIT_TIMEOUT, replaced).await.expect("another node leads");
+        timeout(TEST_WAIT_TIMEOUT, replaced).await.expect("another node leads");
     }
 
-    pub async fn leader(&self) -> usize {
+    pub async fn leader_index(&self) -> usize {
         let found = async {
             loop {
-                let leads = |node: &Option<StoreNode>| {
+                let leads = |node: &Option<InProcessNode>| {
                     node.as_ref().is_some_and(|node| node.store.status().leader == Some(node.store.node()))
                 };
                 if let Some(i) = self.nodes.iter().position(leads) {
@@ -290,7 +294,7 @@ impl StoreCluster {
                 sleep(Duration::from_millis(10)).await;
             }
         };
-        timeout(WAIT_TIMEOUT, found).await.expect("somebody leads")
+        timeout(TEST_WAIT_TIMEOUT, found).await.expect("somebody leads")
     }
 
     /// Waits until all nodes have reached the highest applied index among them, and compares their hashes at that
@@ -306,7 +310,7 @@ impl StoreCluster {
     }
 }
 
-impl StoreNode {
+impl InProcessNode {
     pub fn new(store: Store, mut feeds: Feeds) -> Self {
         let played = Arc::new(Mutex::new(Vec::new()));
         let (playing, mut may_play) = watch::channel(true);
@@ -348,11 +352,11 @@ impl StoreNode {
     }
 
     /// The command that resumes a session which was opened here under that name, for the user with the same name.
-    pub fn resume_command(&self, read: &SessionEpoch, name: &str) -> Command {
+    pub fn resume_session_command(&self, read: &SessionEpoch, name: &str) -> Command {
         Command::Resume { read: read.clone(), ns: test_ns(), user: User::new(name).unwrap(), pid: test_pid(name) }
     }
 
-    pub async fn open_in_lobby(&self, name: &str) -> SessionEpoch {
+    pub async fn open_lobby_session(&self, name: &str) -> SessionEpoch {
         let by = self.open_session(name, name).await;
         self.execute_with_retry(Command::Join { by: by.clone(), room: lobby_room() }).await;
         by
@@ -362,17 +366,17 @@ impl StoreNode {
     pub async fn execute_with_retry(&self, command: Command) -> AppliedCommand {
         let called = async {
             loop {
-                match self.store.execute(command.clone()).await {
+                match self.store.propose_and_wait(command.clone()).await {
                     Ok(applied) => return applied,
                     Err(_) => sleep(Duration::from_millis(50)).await,
                 }
             }
         };
-        timeout(WAIT_TIMEOUT, called).await.expect("taken in time")
+        timeout(TEST_WAIT_TIMEOUT, called).await.expect("taken in time")
     }
 
     /// Writes `count` entries. Each message is proposed when the last one was applied, so that each is an entry of its own.
-    pub async fn write_entries(&self, by: &SessionEpoch, count: u64) {
+    pub async fn write_filler_entries(&self, by: &SessionEpoch, count: u64) {
         for n in 0..count {
             self.execute_with_retry(publish_command(by, format!("{n} {}", "x".repeat(1000)))).await;
         }
@@ -387,7 +391,7 @@ pub fn lobby_texts(state: &moim_raft::state::State) -> Vec<String> {
     let (entries, _) =
         state.history(&test_ns(), &lobby_room(), None, None, usize::MAX, moim_raft::state::read::EntryKind::Any);
     let text = |entry: moim_raft::command::RoomEntry| match entry.what {
-        moim_raft::command::EntryBody::Message { text, .. } => Some(text),
+        moim_raft::command::RoomEntryBody::Message { text, .. } => Some(text),
         _ => None,
     };
     entries.into_iter().filter_map(text).collect()
@@ -410,7 +414,7 @@ pub fn wait_until(what: impl Fn() -> bool) -> impl Future<Output = ()> {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    async move { assert!(timeout(WAIT_TIMEOUT, seen).await.is_ok(), "{caller} waited for too long") }
+    async move { assert!(timeout(TEST_WAIT_TIMEOUT, seen).await.is_ok(), "{caller} waited for too long") }
 }
 
 pub fn publish_command(by: &SessionEpoch, text: impl Into<String>) -> Command {

@@ -1,9 +1,9 @@
 //! Tests of clusters whose stores all run in this process.
 
+mod fault_link_setup;
 #[path = "../process/fault_proxy.rs"]
 mod fault_proxy;
 mod harness;
-mod linked_cluster;
 #[allow(dead_code, reason = "only file systems in memory are used here")]
 #[path = "../process/mount.rs"]
 mod mount;
@@ -11,17 +11,17 @@ mod mount;
 mod test_size;
 
 mod backup;
-mod checkpoint_full;
+mod data_folder_golden;
 mod divergence;
+mod duplicate_node;
 mod election;
-mod folder_copy;
-mod folder_golden;
-mod levels;
-mod members;
+mod full_disk;
+mod last_node_recovery;
+mod log_retention;
+mod membership_changes;
+mod mixed_versions;
 mod partition;
 mod pitfalls;
-mod recovery;
-mod retention;
 mod scale_out;
 mod snapshot_damage;
-mod store;
+mod store_guarantees;

@@ -8,9 +8,9 @@ use moim_raft::{
 };
 use tokio::{sync::oneshot, time::timeout};
 
+use crate::fault_link_setup::cluster_with_fault_links;
 use crate::fault_proxy::LinkMode;
-use crate::harness::{StoreCluster, WAIT_TIMEOUT, lobby_room, publish_command, test_ns, test_sid, wait_until};
-use crate::linked_cluster::linked_cluster;
+use crate::harness::{InProcessCluster, TEST_WAIT_TIMEOUT, lobby_room, publish_command, test_ns, test_sid, wait_until};
 
 /// Session lifetime, as the harness sets it, and a lower bound for the harness's node timeout.
 const SESSION_TTL: Duration = Duration::from_secs(3);
@@ -18,15 +18,15 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Tolerance for a time that is measured on another node, or at the next tick.
 const TIME_TOLERANCE: Duration = Duration::from_millis(200);
 
-fn is_attached(store: &Store, name: &str) -> Option<bool> {
+fn is_session_attached(store: &Store, name: &str) -> Option<bool> {
     store.read(|state| state.session(&test_sid(name)).map(|session| state.is_attached(&session)))
 }
 
 async fn run_partition_scenario(leads: bool) {
-    let (c, links) = linked_cluster(3).await;
-    let leader = c.leader().await;
+    let (c, links) = cluster_with_fault_links(3).await;
+    let leader = c.leader_index().await;
     let (away, connected) = if leads { (leader, (leader + 1) % 3) } else { ((leader + 1) % 3, leader) };
-    let moves = c.node(away).open_in_lobby("moves").await;
+    let moves = c.node(away).open_lobby_session("moves").await;
     c.node(away).open_session("stays", "stays").await;
     c.node(connected).open_session("other", "other").await;
     let before = c.store(away).incarnation();
@@ -36,10 +36,10 @@ async fn run_partition_scenario(leads: bool) {
     let (sender, receiver) = oneshot::channel();
     let ticket = Ticket::new(move |outcome| _ = sender.send(outcome.map(|applied| applied.position)));
     c.store(away).propose(publish_command(&moves, "late"), ticket);
-    wait_until(|| is_attached(&c.store(connected), "stays") == Some(false)).await;
+    wait_until(|| is_session_attached(&c.store(connected), "stays") == Some(false)).await;
     let down_at = Instant::now();
     assert!(cut_at.elapsed() >= NODE_TIMEOUT - TIME_TOLERANCE, "declared down after {:?}", cut_at.elapsed());
-    assert_eq!(is_attached(&c.store(connected), "other"), Some(true));
+    assert_eq!(is_session_attached(&c.store(connected), "other"), Some(true));
 
     let mut pid = [0; 32];
     pid[..5].copy_from_slice(b"moves");
@@ -51,20 +51,20 @@ async fn run_partition_scenario(leads: bool) {
     c.node(connected).execute_with_retry(publish_command(&moved, "from here")).await;
     assert!(c.store(away).linearizable().await.is_err());
 
-    wait_until(|| is_attached(&c.store(connected), "stays").is_none()).await;
+    wait_until(|| is_session_attached(&c.store(connected), "stays").is_none()).await;
     assert!(down_at.elapsed() >= SESSION_TTL - TIME_TOLERANCE, "expired after {:?}", down_at.elapsed());
-    assert_eq!(is_attached(&c.store(connected), "moves"), Some(true));
+    assert_eq!(is_session_attached(&c.store(connected), "moves"), Some(true));
 
     links.heal();
-    let result = timeout(WAIT_TIMEOUT, receiver).await.expect("the ticket completes").unwrap();
+    let result = timeout(TEST_WAIT_TIMEOUT, receiver).await.expect("the ticket completes").unwrap();
     assert!(matches!(result, Err(Error::Unavailable(_))), "{result:?}");
     wait_until(|| c.store(away).incarnation() > before).await;
     c.wait_started().await;
-    c.node(away).open_in_lobby("again").await;
+    c.node(away).open_lobby_session("again").await;
     c.node(connected).execute_with_retry(publish_command(&moved, "end")).await;
     c.assert_converged().await;
     assert_eq!(c.node(away).lobby_texts(), ["from here", "end"], "its queued command has no effect");
-    assert_eq!(is_attached(&c.store(away), "moves"), Some(true));
+    assert_eq!(is_session_attached(&c.store(away), "moves"), Some(true));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -79,16 +79,16 @@ async fn a_partitioned_leader_gets_a_new_incarnation_and_its_queued_commands_hav
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_change_extends_the_lifetime_of_a_lost_session() {
-    let mut c = StoreCluster::new(3).await;
-    let leader = c.leader().await;
+    let mut c = InProcessCluster::new(3).await;
+    let leader = c.leader_index().await;
     let other = c.store((leader + 1) % 3);
     let by = c.node((leader + 1) % 3).open_session("lost", "lost").await;
     c.node((leader + 1) % 3).execute_with_retry(Command::Lost(vec![by])).await;
     // Part of the session's lifetime passes under the first leader.
     tokio::time::sleep(TIME_TOLERANCE * 3).await;
     let stopped = Instant::now();
-    c.stop(leader).await;
-    wait_until(|| is_attached(&other, "lost").is_none()).await;
+    c.stop_node(leader).await;
+    wait_until(|| is_session_attached(&other, "lost").is_none()).await;
     assert!(
         stopped.elapsed() >= SESSION_TTL - TIME_TOLERANCE,
         "expired {:?} after the first leader stopped",

@@ -1,12 +1,12 @@
 //! Growth from one node to three, with nodes that were started alone first.
 
-use crate::harness::{StoreCluster, wait_until};
+use crate::harness::{InProcessCluster, wait_until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_larger_expected_number_makes_a_single_node_one_of_three_voters() {
-    let mut c = StoreCluster::new(1).await;
-    let by = c.node(0).open_in_lobby("ada").await;
-    c.node(0).write_entries(&by, 3).await;
+async fn raising_expected_voters_grows_a_single_node_to_three() {
+    let mut c = InProcessCluster::new(1).await;
+    let by = c.node(0).open_lobby_session("ada").await;
+    c.node(0).write_filler_entries(&by, 3).await;
     // The first node keeps its old setting. The new nodes expect three voters.
     c.expected_voters = 3;
     c.add_node("n1").await;
@@ -16,8 +16,8 @@ async fn a_larger_expected_number_makes_a_single_node_one_of_three_voters() {
     c.assert_converged().await;
     // A smaller number demotes no voter.
     c.expected_voters = 1;
-    c.stop(2).await;
-    c.reopen(2).await;
+    c.stop_node(2).await;
+    c.reopen_node(2).await;
     c.wait_started().await;
     assert_eq!(c.store(0).read(|state| state.expected_voters()), Some(3));
     assert_eq!(c.store(0).status().voters.len(), 3);
@@ -25,21 +25,21 @@ async fn a_larger_expected_number_makes_a_single_node_one_of_three_voters() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_single_node_clusters_report_the_conflict_until_one_joins_the_other() {
-    let (mut kept, mut other) = (StoreCluster::new(1).await, StoreCluster::new(1).await);
+    let (mut kept, mut other) = (InProcessCluster::new(1).await, InProcessCluster::new(1).await);
     other.names[0] = "m0".to_owned();
     // Each node gets the address of the other one.
     let addresses = (kept.addrs[0].clone(), other.addrs[0].clone());
-    let elsewhere = |c: &StoreCluster| c.store(0).status().elsewhere;
+    let elsewhere = |c: &InProcessCluster| c.store(0).status().elsewhere;
     for (c, address) in [(&mut kept, addresses.1), (&mut other, addresses.0)] {
-        c.stop(0).await;
+        c.stop_node(0).await;
         c.addrs.push(address);
-        c.reopen(0).await;
+        c.reopen_node(0).await;
         // Both are up now. If the other one were down at the first check, this one would serve.
         wait_until(|| elsewhere(c).contains("two chats")).await;
     }
     assert!(elsewhere(&kept).contains("two chats"), "also after the other was away for a moment");
     let cluster = kept.store(0).status().cluster;
-    other.wipe(0).await;
+    other.wipe_and_restart(0).await;
     other.wait_started().await;
     assert_eq!(other.store(0).status().cluster, cluster);
     wait_until(|| elsewhere(&kept).is_empty() && elsewhere(&other).is_empty()).await;
@@ -48,21 +48,21 @@ async fn two_single_node_clusters_report_the_conflict_until_one_joins_the_other(
 /// One node has been serving for a long time. Then a machine is switched on that once ran as a single node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_newcomer_with_other_data_is_rejected_and_the_serving_node_continues() {
-    let (mut serves, mut newcomer) = (StoreCluster::new(1).await, StoreCluster::new(1).await);
+    let (mut serves, mut newcomer) = (InProcessCluster::new(1).await, InProcessCluster::new(1).await);
     newcomer.names[0] = "m0".to_owned();
-    newcomer.stop(0).await;
+    newcomer.stop_node(0).await;
     serves.addrs.push(newcomer.addrs[0].clone());
     newcomer.addrs.push(serves.addrs[0].clone());
-    serves.stop(0).await;
-    serves.reopen(0).await;
+    serves.stop_node(0).await;
+    serves.reopen_node(0).await;
     wait_until(|| serves.data_dir(0).join("identity.served").exists()).await;
-    newcomer.reopen(0).await;
+    newcomer.reopen_node(0).await;
     // The same holds after the serving node restarts, when the newcomer is already up.
     for _ in 0..2 {
         let warned = || serves.store(0).status().newcomer.is_some_and(|warning| warning.contains("keeps serving"));
         wait_until(|| warned() && newcomer.store(0).status().elsewhere.contains("two chats")).await;
         assert_eq!(serves.store(0).status().elsewhere, "");
-        serves.stop(0).await;
-        serves.reopen(0).await;
+        serves.stop_node(0).await;
+        serves.reopen_node(0).await;
     }
 }

@@ -15,7 +15,7 @@ use moim_raft::{
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use tokio::time::timeout;
 
-use crate::harness::{ENTRIES_PER_SNAPSHOT, StoreCluster, StoreNode, WAIT_TIMEOUT, wait_until};
+use crate::harness::{ENTRIES_PER_SNAPSHOT, InProcessCluster, InProcessNode, TEST_WAIT_TIMEOUT, wait_until};
 
 /// Complete snapshot files, newest first.
 fn snapshot_files(data: &Path) -> Vec<PathBuf> {
@@ -26,24 +26,25 @@ fn snapshot_files(data: &Path) -> Vec<PathBuf> {
     files
 }
 
-fn snapshot_index(snapshot: &Path) -> u64 {
+fn snapshot_file_log_index(snapshot: &Path) -> u64 {
     SnapshotReader::open(snapshot).unwrap().point().index().unwrap()
 }
 
 /// Writes enough entries for another snapshot, and some more, so that the log alone does not reach back to the one
 /// before it.
-async fn write_next_snapshot(node: &StoreNode, by: &SessionEpoch, data: &Path) -> PathBuf {
+async fn write_until_next_snapshot(node: &InProcessNode, by: &SessionEpoch, data: &Path) -> PathBuf {
     let before = snapshot_files(data).first().cloned();
-    node.write_entries(by, ENTRIES_PER_SNAPSHOT + 50).await;
+    node.write_filler_entries(by, ENTRIES_PER_SNAPSHOT + 50).await;
     // No further snapshot is being written once the newest covers all but the last entries.
-    let is_last = |newest: &PathBuf| snapshot_index(newest) + ENTRIES_PER_SNAPSHOT > node.store.status().applied;
+    let is_last =
+        |newest: &PathBuf| snapshot_file_log_index(newest) + ENTRIES_PER_SNAPSHOT > node.store.status().applied;
     wait_until(|| snapshot_files(data).first().is_some_and(|newest| Some(newest) > before.as_ref() && is_last(newest)))
         .await;
     snapshot_files(data).remove(0)
 }
 
 /// Indexes of the first and the last entry in the log of a stopped node.
-async fn log_bounds(data: &Path) -> (u64, u64) {
+async fn log_index_range(data: &Path) -> (u64, u64) {
     let log = Log::open(&data.join("log"), WalOptions::default()).unwrap();
     let (last, entries) = (log.last_index().unwrap(), log.counts().1 as u64);
     log.close().await.unwrap();
@@ -51,7 +52,7 @@ async fn log_bounds(data: &Path) -> (u64, u64) {
 }
 
 /// Replaces all entries of a stopped node by those of an earlier leader, and adds some more.
-async fn write_stale_entries(data: &Path) {
+async fn rewrite_log_with_old_term(data: &Path) {
     let mut log = Log::open(&data.join("log"), WalOptions::default()).unwrap();
     let id = |index| WireLogId { term: 0, node: 1, index };
     let entry = |index| WireEntry { id: id(index), payload: WirePayload::Blank }.try_into().unwrap();
@@ -70,7 +71,7 @@ fn corrupt_file(file: &Path) {
 }
 
 /// Adds a node, which must get the state of the others.
-async fn assert_joins_by_snapshot(c: &mut StoreCluster) {
+async fn assert_joins_by_snapshot(c: &mut InProcessCluster) {
     let new = c.add_node("new").await;
     c.wait_started().await;
     c.assert_converged().await;
@@ -82,52 +83,52 @@ async fn assert_joins_by_snapshot(c: &mut StoreCluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_start_writes_a_snapshot_if_the_log_begins_after_the_newest_readable_one() {
-    let mut c = StoreCluster::new(1).await;
-    let (by, data) = (c.node(0).open_in_lobby("client").await, c.data_dir(0));
-    let first = write_next_snapshot(c.node(0), &by, &data).await;
+    let mut c = InProcessCluster::new(1).await;
+    let (by, data) = (c.node(0).open_lobby_session("client").await, c.data_dir(0));
+    let first = write_until_next_snapshot(c.node(0), &by, &data).await;
     let kept = data.join("kept");
     fs::copy(&first, &kept).unwrap();
     // The log is purged in the background, some time after each snapshot.
     loop {
-        write_next_snapshot(c.node(0), &by, &data).await;
-        c.stop(0).await;
-        if snapshot_index(&kept) + 1 < log_bounds(&data).await.0 {
+        write_until_next_snapshot(c.node(0), &by, &data).await;
+        c.stop_node(0).await;
+        if snapshot_file_log_index(&kept) + 1 < log_index_range(&data).await.0 {
             break;
         }
-        c.reopen(0).await;
+        c.reopen_node(0).await;
         c.wait_started().await;
     }
     snapshot_files(&data).iter().for_each(|newer| fs::remove_file(newer).unwrap());
     fs::rename(&kept, &first).unwrap();
 
-    c.reopen(0).await;
+    c.reopen_node(0).await;
     c.wait_started().await;
     assert_joins_by_snapshot(&mut c).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_start_writes_a_snapshot_if_the_checkpoint_is_ahead_of_the_log() {
-    let mut c = StoreCluster::new(1).await;
-    let (by, data) = (c.node(0).open_in_lobby("client").await, c.data_dir(0));
-    let snapshot = write_next_snapshot(c.node(0), &by, &data).await;
-    c.node(0).write_entries(&by, 10).await;
-    c.stop(0).await;
+    let mut c = InProcessCluster::new(1).await;
+    let (by, data) = (c.node(0).open_lobby_session("client").await, c.data_dir(0));
+    let snapshot = write_until_next_snapshot(c.node(0), &by, &data).await;
+    c.node(0).write_filler_entries(&by, 10).await;
+    c.stop_node(0).await;
     let before = data.join("before");
     fs::create_dir(&before).unwrap();
     for file in fs::read_dir(data.join("log")).unwrap().map(|file| file.unwrap()) {
         fs::copy(file.path(), before.join(file.file_name())).unwrap();
     }
-    c.reopen(0).await;
+    c.reopen_node(0).await;
     c.wait_started().await;
-    c.node(0).write_entries(&by, 10).await;
-    c.stop(0).await;
+    c.node(0).write_filler_entries(&by, 10).await;
+    c.stop_node(0).await;
     // This simulates a power cut that lost everything that was not synced.
     fs::remove_dir_all(data.join("log")).unwrap();
     fs::rename(&before, data.join("log")).unwrap();
     assert_eq!(snapshot_files(&data).first(), Some(&snapshot), "ten more entries are not enough for a newer one");
-    assert!(snapshot_index(&snapshot) < log_bounds(&data).await.1);
+    assert!(snapshot_file_log_index(&snapshot) < log_index_range(&data).await.1);
 
-    c.reopen(0).await;
+    c.reopen_node(0).await;
     c.wait_started().await;
     assert_joins_by_snapshot(&mut c).await;
 }
@@ -135,14 +136,14 @@ async fn a_start_writes_a_snapshot_if_the_checkpoint_is_ahead_of_the_log() {
 /// The log has lost unsynced entries after a power cut, and still has the older ones that they replaced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_start_continues_from_the_checkpoint_if_the_log_conflicts_with_it() {
-    let mut c = StoreCluster::new(1).await;
-    let (by, data) = (c.node(0).open_in_lobby("client").await, c.data_dir(0));
-    c.node(0).write_entries(&by, 10).await;
+    let mut c = InProcessCluster::new(1).await;
+    let (by, data) = (c.node(0).open_lobby_session("client").await, c.data_dir(0));
+    c.node(0).write_filler_entries(&by, 10).await;
     let texts = c.node(0).lobby_texts();
-    c.stop(0).await;
-    write_stale_entries(&data).await;
+    c.stop_node(0).await;
+    rewrite_log_with_old_term(&data).await;
 
-    c.reopen(0).await;
+    c.reopen_node(0).await;
     c.wait_started().await;
     assert_eq!(c.node(0).lobby_texts(), texts);
     assert_joins_by_snapshot(&mut c).await;
@@ -151,10 +152,10 @@ async fn a_start_continues_from_the_checkpoint_if_the_log_conflicts_with_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_rewrites_its_damaged_snapshot_for_a_node_that_needs_it() {
     // A single voter leads for as long as it runs, so no other node can send its snapshot instead.
-    let mut c = StoreCluster::new(1).await;
-    let (by, data) = (c.node(0).open_in_lobby("client").await, c.data_dir(0));
+    let mut c = InProcessCluster::new(1).await;
+    let (by, data) = (c.node(0).open_lobby_session("client").await, c.data_dir(0));
     for _ in 0..3 {
-        write_next_snapshot(c.node(0), &by, &data).await;
+        write_until_next_snapshot(c.node(0), &by, &data).await;
     }
     let newest = snapshot_files(&data).remove(0);
     corrupt_file(&newest);
@@ -168,32 +169,32 @@ async fn a_leader_rewrites_its_damaged_snapshot_for_a_node_that_needs_it() {
 async fn a_start_without_checkpoint_and_newest_snapshot_falls_back_to_the_previous_one() {
     // While there is only one snapshot, the state before it is the beginning of the log.
     for count in [1, 2] {
-        let mut c = StoreCluster::new(1).await;
-        let (by, data) = (c.node(0).open_in_lobby("client").await, c.data_dir(0));
+        let mut c = InProcessCluster::new(1).await;
+        let (by, data) = (c.node(0).open_lobby_session("client").await, c.data_dir(0));
         for _ in 0..count {
-            write_next_snapshot(c.node(0), &by, &data).await;
+            write_until_next_snapshot(c.node(0), &by, &data).await;
         }
         // The log is purged in the background, some time after the second snapshot. Only a stopped node shows it.
         let purged = async {
             loop {
-                c.stop(0).await;
-                let first = log_bounds(&data).await.0;
-                c.reopen(0).await;
+                c.stop_node(0).await;
+                let first = log_index_range(&data).await.0;
+                c.reopen_node(0).await;
                 c.wait_started().await;
                 if count == 1 || first > 0 {
                     break;
                 }
             }
         };
-        timeout(WAIT_TIMEOUT, purged).await.expect("the log is purged up to the first snapshot");
-        c.node(0).write_entries(&by, 10).await;
+        timeout(TEST_WAIT_TIMEOUT, purged).await.expect("the log is purged up to the first snapshot");
+        c.node(0).write_filler_entries(&by, 10).await;
         let (index, hash) = c.store(0).hash_at(None).unwrap();
-        c.stop(0).await;
+        c.stop_node(0).await;
         let newest = snapshot_files(&data).remove(0);
         corrupt_file(&newest);
         fs::write(data.join("state").join("CURRENT"), "damaged").unwrap();
 
-        c.reopen(0).await;
+        c.reopen_node(0).await;
         c.wait_started().await;
         assert_eq!(c.store(0).hash_at(Some(index)), Ok((index, hash)));
         assert!(!newest.exists(), "it is not moved aside");

@@ -9,9 +9,9 @@ use tempfile::TempDir;
 /// Creates a temporary folder, in memory if there is enough free space for large states. Only a power cut shows the
 /// difference to a disk.
 pub fn temp_dir() -> TempDir {
-    const FREE_BYTES_MIN: u64 = 4 << 30;
+    const TMPFS_FREE_BYTES_MIN: u64 = 4 << 30;
     let shm = Path::new("/dev/shm");
-    let has_space = rustix::fs::statvfs(shm).is_ok_and(|all| all.f_bavail * all.f_frsize >= FREE_BYTES_MIN);
+    let has_space = rustix::fs::statvfs(shm).is_ok_and(|all| all.f_bavail * all.f_frsize >= TMPFS_FREE_BYTES_MIN);
     tempfile::tempdir_in(if has_space { shm.to_owned() } else { env::temp_dir() }).expect("a temporary folder")
 }
 
@@ -20,8 +20,8 @@ pub fn temp_dir() -> TempDir {
 pub fn disable_sync_command() {
     static DISABLE_SYNC_ONCE: Once = Once::new();
     // SAFETY: in these programs only the start of a command reads the environment, and Rust guards that.
-    DISABLE_SYNC_ONCE.call_once(|| unsafe { env::set_var("PATH", EMPTY_PATH) });
+    DISABLE_SYNC_ONCE.call_once(|| unsafe { env::set_var("PATH", PATH_WITHOUT_COMMANDS) });
 }
 
 /// A `PATH` without any command. If `PATH` were unset, the system would search its default folders.
-pub const EMPTY_PATH: &str = "/dev/null";
+pub const PATH_WITHOUT_COMMANDS: &str = "/dev/null";

@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use moim_raft::{
     disk::log::{Log, WalOptions},
-    raft::{BatchPayload, LogEntry, LogId, TypeConfig, Vote},
+    raft::{EncodedBatch, LogEntry, LogId, TypeConfig, Vote},
     wire::{WireEntry, WireLogId, WirePayload, WireVote},
 };
 use openraft::{
@@ -96,7 +96,7 @@ impl LogContents {
 
 fn term_and_payload(entry: LogEntry) -> (u64, Bytes) {
     match entry.payload {
-        EntryPayload::Normal(BatchPayload(bytes)) => (entry.log_id.leader_id.term, bytes),
+        EntryPayload::Normal(EncodedBatch(bytes)) => (entry.log_id.leader_id.term, bytes),
         other => panic!("{other:?} was never written"),
     }
 }

@@ -20,7 +20,7 @@ use crate::{
 const SEGMENT_BYTES: u64 = 600;
 
 /// Writes at least three segments, with votes, a truncation, a purge and commit points, all acknowledged.
-async fn write_history(dir: &Path) -> (LogTestRig, LogContents) {
+async fn write_sample_log(dir: &Path) -> (LogTestRig, LogContents) {
     let mut rig = LogTestRig::new(Log::open(dir, options(SEGMENT_BYTES)).expect("an empty folder opens"));
     rig.vote(1).await;
     for index in 0..30 {
@@ -38,18 +38,18 @@ async fn write_history(dir: &Path) -> (LogTestRig, LogContents) {
 }
 
 /// The files of a log that is to be damaged, and the contents that it must have.
-struct LogImage {
+struct LogDamageFixture {
     dir: TempDir,
     backup: TempDir,
     segments: Vec<PathBuf>,
     expected: LogContents,
 }
 
-impl LogImage {
+impl LogDamageFixture {
     /// A log after [`moim_raft::disk::log::Log::close`]. The mark is at its end.
     async fn after_close() -> Self {
         let dir = temp_folder::temp_dir();
-        let (rig, written) = write_history(&dir.path().join("log")).await;
+        let (rig, written) = write_sample_log(&dir.path().join("log")).await;
         rig.log.close().await.unwrap();
         drop(rig);
         Self::new(dir, written)
@@ -58,7 +58,7 @@ impl LogImage {
     /// A log as a killed process leaves it: copied while it was open, with the mark somewhere before its end.
     async fn after_kill() -> Self {
         let dir = temp_folder::temp_dir();
-        let (rig, written) = write_history(&dir.path().join("log")).await;
+        let (rig, written) = write_sample_log(&dir.path().join("log")).await;
         let image = temp_folder::temp_dir();
         copy_folder(&dir.path().join("log"), &image.path().join("log")).unwrap();
         drop(rig);
@@ -82,7 +82,7 @@ impl LogImage {
     }
 
     /// Opens the log with `bytes` as the contents of `path` (or without that file), then restores the file.
-    async fn open_with_file(&self, path: &Path, bytes: Option<&[u8]>) -> Result<LogContents, String> {
+    async fn open_with_replaced_file(&self, path: &Path, bytes: Option<&[u8]>) -> Result<LogContents, String> {
         let dir = self.dir.path().join("log");
         match bytes {
             Some(bytes) => fs::write(path, bytes).unwrap(),
@@ -102,8 +102,8 @@ impl LogImage {
         found
     }
 
-    async fn assert_refused(&self, path: &Path, bytes: Option<&[u8]>, case: &str) {
-        let found = self.open_with_file(path, bytes).await;
+    async fn assert_open_refused(&self, path: &Path, bytes: Option<&[u8]>, case: &str) {
+        let found = self.open_with_replaced_file(path, bytes).await;
         assert!(found.as_ref().is_err_and(|why| why.starts_with("refused")), "{case}: {found:?}");
     }
 }
@@ -118,26 +118,26 @@ fn copy_folder(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 #[tokio::test]
-async fn everything_is_there_after_closing_and_after_a_kill() {
-    for image in [LogImage::after_close().await, LogImage::after_kill().await] {
+async fn the_log_is_complete_after_a_close_and_after_a_kill() {
+    for image in [LogDamageFixture::after_close().await, LogDamageFixture::after_kill().await] {
         let whole = image.last_segment_bytes();
-        assert_eq!(image.open_with_file(image.last_segment(), Some(&whole)).await.unwrap(), image.expected);
+        assert_eq!(image.open_with_replaced_file(image.last_segment(), Some(&whole)).await.unwrap(), image.expected);
     }
 }
 
 #[tokio::test]
 async fn closed_log_truncated_anywhere_is_refused() {
-    let image = LogImage::after_close().await;
+    let image = LogDamageFixture::after_close().await;
     let whole = image.last_segment_bytes();
     for cut in 0..whole.len() {
-        image.assert_refused(image.last_segment(), Some(&whole[..cut]), &format!("cut at {cut}")).await;
+        image.assert_open_refused(image.last_segment(), Some(&whole[..cut]), &format!("cut at {cut}")).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn closed_log_with_any_bit_flipped_is_refused() {
     let mut segments = JoinSet::new();
-    for n in 0..LogImage::after_close().await.segments.len() {
+    for n in 0..LogDamageFixture::after_close().await.segments.len() {
         segments.spawn(assert_bit_flips_refused(n));
     }
     while let Some(tried) = segments.join_next().await {
@@ -146,13 +146,13 @@ async fn closed_log_with_any_bit_flipped_is_refused() {
 }
 
 async fn assert_bit_flips_refused(n: usize) {
-    let image = LogImage::after_close().await;
+    let image = LogDamageFixture::after_close().await;
     let path = &image.segments[n];
     let mut bytes = fs::read(path).unwrap();
     let from = bytes.len().saturating_sub(4096);
     for bit in from * 8..bytes.len() * 8 {
         bytes[bit / 8] ^= 1 << (bit % 8);
-        image.assert_refused(path, Some(&bytes), &format!("segment {n}, bit {bit}")).await;
+        image.assert_open_refused(path, Some(&bytes), &format!("segment {n}, bit {bit}")).await;
         bytes[bit / 8] ^= 1 << (bit % 8);
     }
 }
@@ -161,14 +161,14 @@ async fn assert_bit_flips_refused(n: usize) {
 /// to an earlier one may not.
 #[tokio::test]
 async fn a_killed_log_with_any_bit_flipped_loses_no_more_than_its_last_group() {
-    let image = LogImage::after_kill().await;
+    let image = LogDamageFixture::after_kill().await;
     let mut bytes = image.last_segment_bytes();
     let mut without_last = image.expected.clone();
     without_last.entries.pop();
     let mut torn = None;
     for bit in 0..bytes.len() * 8 {
         bytes[bit / 8] ^= 1 << (bit % 8);
-        if let Ok(found) = image.open_with_file(image.last_segment(), Some(&bytes)).await {
+        if let Ok(found) = image.open_with_replaced_file(image.last_segment(), Some(&bytes)).await {
             torn.get_or_insert(bit);
             assert!(found == without_last || found == image.expected, "bit {bit}: {found:?}");
         }
@@ -176,7 +176,7 @@ async fn a_killed_log_with_any_bit_flipped_loses_no_more_than_its_last_group() {
     }
     // The size of the groups depends on timing, but all others end before the first such bit.
     let torn = torn.expect("the last group may look torn") / 8;
-    let found = image.open_with_file(image.last_segment(), Some(&bytes[..torn])).await;
+    let found = image.open_with_replaced_file(image.last_segment(), Some(&bytes[..torn])).await;
     assert_eq!(found.as_ref(), Ok(&without_last), "cut at {torn} of {}", bytes.len());
 }
 
@@ -184,11 +184,11 @@ async fn a_killed_log_with_any_bit_flipped_loses_no_more_than_its_last_group() {
 /// beginning of the segment.
 #[tokio::test]
 async fn truncated_killed_log_keeps_its_prefix_or_is_refused_below_the_mark() {
-    let image = LogImage::after_kill().await;
+    let image = LogDamageFixture::after_kill().await;
     let whole = image.last_segment_bytes();
     let mut entries = 0;
     for cut in 0..whole.len() {
-        match image.open_with_file(image.last_segment(), Some(&whole[..cut])).await {
+        match image.open_with_replaced_file(image.last_segment(), Some(&whole[..cut])).await {
             Ok(found) => {
                 assert!(found.is_prefix_of(&image.expected), "cut at {cut}: {found:?}");
                 assert!(found.entries.len() >= entries, "cut at {cut}");
@@ -203,19 +203,19 @@ async fn truncated_killed_log_keeps_its_prefix_or_is_refused_below_the_mark() {
 
 #[tokio::test]
 async fn log_with_a_missing_file_is_refused() {
-    for image in [LogImage::after_close().await, LogImage::after_kill().await] {
+    for image in [LogDamageFixture::after_close().await, LogDamageFixture::after_kill().await] {
         for path in &image.segments {
-            image.assert_refused(path, None, &format!("without {}", path.display())).await;
+            image.assert_open_refused(path, None, &format!("without {}", path.display())).await;
         }
         let mark = image.dir.path().join("log/mark");
-        image.assert_refused(&mark, None, "without the mark").await;
-        image.assert_refused(&mark, Some(&[0; 8192]), "with a zeroed mark").await;
+        image.assert_open_refused(&mark, None, "without the mark").await;
+        image.assert_open_refused(&mark, Some(&[0; 8192]), "with a zeroed mark").await;
     }
 }
 
 #[tokio::test]
 async fn log_opens_with_zeros_garbage_or_old_records_in_its_unsynced_tail() {
-    for image in [LogImage::after_close().await, LogImage::after_kill().await] {
+    for image in [LogDamageFixture::after_close().await, LogDamageFixture::after_kill().await] {
         let whole = image.last_segment_bytes();
         let older = fs::read(&image.segments[0]).unwrap();
         let noise: Vec<u8> = (0..6000_u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
@@ -230,7 +230,7 @@ async fn log_opens_with_zeros_garbage_or_old_records_in_its_unsynced_tail() {
         ] {
             let bytes = [&whole[..], tail].concat();
             assert_eq!(
-                image.open_with_file(image.last_segment(), Some(&bytes)).await.unwrap(),
+                image.open_with_replaced_file(image.last_segment(), Some(&bytes)).await.unwrap(),
                 image.expected,
                 "{case}"
             );
@@ -241,7 +241,7 @@ async fn log_opens_with_zeros_garbage_or_old_records_in_its_unsynced_tail() {
 /// Zeros that a killed log had preallocated after its end are no damage. A closed log ends with its last record.
 #[tokio::test]
 async fn preallocated_zeros_are_overwritten() {
-    let image = LogImage::after_kill().await;
+    let image = LogDamageFixture::after_kill().await;
     let dir = image.dir.path().join("log");
     fs::write(image.last_segment(), [&image.last_segment_bytes()[..], &[0; 300]].concat()).unwrap();
     let mut rig = LogTestRig::new(Log::open(&dir, options(100 * SEGMENT_BYTES)).unwrap());
@@ -279,7 +279,7 @@ async fn records_of_an_earlier_log_at_the_same_offset_are_ignored() {
 
 #[tokio::test]
 async fn torn_log_accepts_appends_and_reopens() {
-    let image = LogImage::after_kill().await;
+    let image = LogDamageFixture::after_kill().await;
     let whole = image.last_segment_bytes();
     fs::write(image.last_segment(), [&whole[..], &[0xff; 100]].concat()).unwrap();
     let dir = image.dir.path().join("log");
@@ -295,7 +295,7 @@ async fn torn_log_accepts_appends_and_reopens() {
 #[tokio::test]
 async fn unfinished_segment_is_recreated() {
     for half in [&b""[..], b"moim-wal\0\0", &[0; 100]] {
-        let image = LogImage::after_close().await;
+        let image = LogDamageFixture::after_close().await;
         let dir = image.dir.path().join("log");
         let number: u64 = image.last_segment().file_stem().unwrap().to_str().unwrap().parse().unwrap();
         fs::write(dir.join(format!("{:016}.wal", number + 1)), half).unwrap();
@@ -312,7 +312,7 @@ async fn unfinished_segment_is_recreated() {
 /// A power cut can bring back some of the purged files and not others.
 #[tokio::test]
 async fn purged_segments_that_come_back_are_removed_again() {
-    let image = LogImage::after_close().await;
+    let image = LogDamageFixture::after_close().await;
     let dir = image.dir.path().join("log");
     let first = image.segments[0].file_stem().unwrap().to_str().unwrap().parse::<u64>().unwrap();
     assert!(first > 2, "the history must have purged two segments");

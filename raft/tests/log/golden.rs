@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// Runs the operations that are in the golden folder.
-async fn write_history(rig: &mut LogTestRig) {
+async fn write_golden_log_records(rig: &mut LogTestRig) {
     rig.vote(1).await;
     rig.append(1, 0..6).await;
     rig.append(1, 6..12).await;
@@ -32,7 +32,7 @@ async fn the_log_of_format_1_opens() {
     }
     let fresh = temp_folder::temp_dir();
     let mut rig = LogTestRig::new(Log::open(fresh.path(), options(400)).unwrap());
-    write_history(&mut rig).await;
+    write_golden_log_records(&mut rig).await;
 
     let mut log = Log::open(copied.path(), options(400)).unwrap();
     assert_eq!(LogContents::read_from(&log).await, rig.expected);
@@ -46,6 +46,6 @@ async fn the_log_of_format_1_opens() {
 async fn write_golden() {
     let dir = std::env::var_os("MOIM_GOLDEN").expect("the folder to write");
     let mut rig = LogTestRig::new(Log::open(Path::new(&dir), options(400)).unwrap());
-    write_history(&mut rig).await;
+    write_golden_log_records(&mut rig).await;
     rig.log.close().await.unwrap();
 }

@@ -5,7 +5,7 @@ mod common;
 mod temp_folder;
 
 mod damage;
+mod entry_cache;
 mod golden;
-mod memory;
 mod syscalls;
 mod writes;

@@ -98,7 +98,7 @@ async fn an_error_at_the_nth_write_or_sync_is_final_and_loses_nothing_acknowledg
 
 /// One system call. A write is listed when it begins, a sync when it has ended.
 #[derive(Debug)]
-enum Syscall {
+enum TracedSyscall {
     Created(String),
     Wrote(String),
     Synced(String),
@@ -111,7 +111,7 @@ enum Syscall {
 const ZERO_WRITE_PREFIX: &str = r#", "\0\0\0\0\0"#;
 
 /// Reads the output of `strace -f -y`. A call that another thread interrupts is split into two lines.
-fn parse_trace(trace: &str) -> Vec<Syscall> {
+fn parse_strace_output(trace: &str) -> Vec<TracedSyscall> {
     let mut started: HashMap<&str, &str> = HashMap::new();
     let mut out = Vec::new();
     for line in trace.lines() {
@@ -126,16 +126,16 @@ fn parse_trace(trace: &str) -> Vec<Syscall> {
         let (write, sync) = (call.starts_with("pwrite64"), call.starts_with("fdatasync") || call.starts_with("fsync"));
         match file {
             Some(file) if call.starts_with("openat") && call.contains("O_CREAT") && !resumed => {
-                out.push(Syscall::Created(file))
+                out.push(TracedSyscall::Created(file))
             }
             // Preallocated zeros for later groups, for which nobody waits.
             Some(_) if write && call.contains(ZERO_WRITE_PREFIX) => {}
-            Some(file) if write && !resumed => out.push(Syscall::Wrote(file)),
-            Some(file) if sync && done => out.push(Syscall::Synced(file)),
-            Some(_) if call.starts_with("unlink") && done => out.push(Syscall::Removed),
-            None if sync && done && call.contains("/log>") => out.push(Syscall::FolderSynced),
+            Some(file) if write && !resumed => out.push(TracedSyscall::Wrote(file)),
+            Some(file) if sync && done => out.push(TracedSyscall::Synced(file)),
+            Some(_) if call.starts_with("unlink") && done => out.push(TracedSyscall::Removed),
+            None if sync && done && call.contains("/log>") => out.push(TracedSyscall::FolderSynced),
             None if call.starts_with("write(1") && call.contains("acknowledged") && !resumed => {
-                out.push(Syscall::Acknowledged)
+                out.push(TracedSyscall::Acknowledged)
             }
             _ => {}
         }
@@ -152,14 +152,14 @@ async fn files_and_folder_are_synced_in_order_and_nothing_is_acknowledged_before
     let trace = String::from_utf8_lossy(&child.stderr).into_owned();
     let (mut unsynced, mut in_folder, mut fresh) = (HashSet::new(), true, None);
     let mut counts = [0; 3];
-    for (at, syscall) in parse_trace(&trace).into_iter().enumerate() {
+    for (at, syscall) in parse_strace_output(&trace).into_iter().enumerate() {
         match syscall {
-            Syscall::Created(file) => {
+            TracedSyscall::Created(file) => {
                 assert!(unsynced.is_empty(), "{at}: {file} is made while {unsynced:?} is not synced");
                 (in_folder, fresh) = (false, Some(file));
                 counts[0] += 1;
             }
-            Syscall::Wrote(file) => {
+            TracedSyscall::Wrote(file) => {
                 // The header is written before the folder is synced, a group is not.
                 assert!(
                     in_folder || fresh.take() == Some(file.clone()),
@@ -168,13 +168,13 @@ async fn files_and_folder_are_synced_in_order_and_nothing_is_acknowledged_before
                 assert!(unsynced.iter().all(|other| *other == file), "{at}: {file} before {unsynced:?} is synced");
                 unsynced.insert(file);
             }
-            Syscall::Synced(file) => _ = unsynced.remove(&file),
-            Syscall::FolderSynced => in_folder = true,
-            Syscall::Removed => {
+            TracedSyscall::Synced(file) => _ = unsynced.remove(&file),
+            TracedSyscall::FolderSynced => in_folder = true,
+            TracedSyscall::Removed => {
                 in_folder = false;
                 counts[1] += 1;
             }
-            Syscall::Acknowledged => {
+            TracedSyscall::Acknowledged => {
                 assert!(unsynced.is_empty(), "{at}: acknowledged before {unsynced:?} is synced");
                 counts[2] += 1;
             }
@@ -196,6 +196,6 @@ async fn data_of_a_failed_sync_is_rewritten_at_reopening() {
     assert!(String::from_utf8_lossy(&child.stdout).contains("final: "), "the fault must hit");
     let again = run_under_strace(&["-e", "trace=pwrite64,fdatasync,fsync"], &log).expect("it ran a moment ago");
     let trace = String::from_utf8_lossy(&again.stderr).into_owned();
-    let first = parse_trace(&trace).into_iter().next();
-    assert!(matches!(first, Some(Syscall::Wrote(_))), "{first:?}\n{trace}");
+    let first = parse_strace_output(&trace).into_iter().next();
+    assert!(matches!(first, Some(TracedSyscall::Wrote(_))), "{first:?}\n{trace}");
 }

@@ -239,7 +239,7 @@ async fn purge_removes_segments_and_keeps_the_vote() {
 }
 
 #[tokio::test]
-async fn a_purge_beyond_the_end_moves_the_end() {
+async fn a_purge_beyond_the_last_entry_advances_the_logs_end() {
     let dir = temp_folder::temp_dir();
     let mut rig = LogTestRig::new(Log::open(dir.path(), options(100)).unwrap());
     rig.append(1, 0..5).await;
@@ -298,7 +298,7 @@ impl SeededRng {
 }
 
 #[tokio::test]
-async fn a_random_history_reads_back_as_its_model() {
+async fn random_log_operations_agree_with_the_model() {
     for seed in 0..20 {
         let dir = temp_folder::temp_dir();
         let mut rng = SeededRng(seed);

@@ -31,7 +31,7 @@ use tokio::{
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::network_node::NetworkNode;
+use crate::node_fixture::NetworkTestNode;
 use crate::ports;
 use crate::temp_folder;
 
@@ -42,14 +42,14 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const PRE_TLS_LEVELS: Levels = Levels { min: 1, max: 2 };
 const ALL_LANES: [Lane; 6] = [Lane::Raft, Lane::Beat, Lane::Call, Lane::Bulk, Lane::Bus, Lane::Tunnel];
 
-async fn start_member(dir: &Path, secret: &str) -> NetworkNode {
-    NetworkNode::start_member(dir, "one", secret).await
+async fn start_node_with_secret(dir: &Path, secret: &str) -> NetworkTestNode {
+    NetworkTestNode::start_in_cluster(dir, "one", secret).await
 }
 
 /// The applied state of a cluster of which all nodes announced the same levels.
-struct FixedLevelsView(Level, Levels);
+struct FixedLevelsClusterView(Level, Levels);
 
-impl ClusterView for FixedLevelsView {
+impl ClusterView for FixedLevelsClusterView {
     fn level(&self) -> Option<Level> {
         Some(self.0)
     }
@@ -84,8 +84,8 @@ fn refusal_reason<T>(result: Result<T>) -> String {
 }
 
 /// Starts a proxy in front of a node. `handler` gets each pair of streams.
-async fn start_proxy<F>(
-    node: &NetworkNode,
+async fn start_intercepting_proxy<F>(
+    node: &NetworkTestNode,
     handler: impl Fn(TcpStream, TcpStream) -> F + Send + 'static,
 ) -> (String, JoinHandle<()>)
 where
@@ -107,8 +107,8 @@ where
 async fn nodes_with_a_secret_encrypt_every_lane_and_nodes_without_one_do_not() {
     let temp = temp_folder::temp_dir();
     for (secret, encrypted) in [(CLUSTER_SECRET, true), ("", false)] {
-        let a = start_member(&temp.path().join(format!("a{encrypted}")), secret).await;
-        let b = start_member(&temp.path().join(format!("b{encrypted}")), secret).await;
+        let a = start_node_with_secret(&temp.path().join(format!("a{encrypted}")), secret).await;
+        let b = start_node_with_secret(&temp.path().join(format!("b{encrypted}")), secret).await;
         for lane in ALL_LANES {
             let (stream, remote) = dial(&a.local, &b.addr, lane, Some(b.id)).await.unwrap();
             assert_eq!((matches!(stream, PeerStream::Tls(_)), remote.node), (encrypted, b.id), "{lane:?}");
@@ -121,12 +121,12 @@ async fn nodes_with_a_secret_encrypt_every_lane_and_nodes_without_one_do_not() {
 async fn an_eavesdropper_sees_no_plaintext() {
     let temp = temp_folder::temp_dir();
     let (a, b) = (
-        start_member(&temp.path().join("alice"), CLUSTER_SECRET).await,
-        start_member(&temp.path().join("bob"), CLUSTER_SECRET).await,
+        start_node_with_secret(&temp.path().join("alice"), CLUSTER_SECRET).await,
+        start_node_with_secret(&temp.path().join("bob"), CLUSTER_SECRET).await,
     );
     let seen = Arc::new(Mutex::new(Vec::new()));
     let recorded = seen.clone();
-    let (addr, _task) = start_proxy(&b, move |mut dialer, mut node| {
+    let (addr, _task) = start_intercepting_proxy(&b, move |mut dialer, mut node| {
         let recorded = recorded.clone();
         async move {
             let (mut from, mut to) = (vec![0; 4096], vec![0; 4096]);
@@ -158,12 +158,12 @@ async fn an_eavesdropper_sees_no_plaintext() {
 async fn an_altered_byte_ends_the_connection() {
     let temp = temp_folder::temp_dir();
     let (a, b) = (
-        start_member(&temp.path().join("a"), CLUSTER_SECRET).await,
-        start_member(&temp.path().join("b"), CLUSTER_SECRET).await,
+        start_node_with_secret(&temp.path().join("a"), CLUSTER_SECRET).await,
+        start_node_with_secret(&temp.path().join("b"), CLUSTER_SECRET).await,
     );
     let alter = Arc::new([AtomicBool::new(false), AtomicBool::new(false)]);
     let switches = alter.clone();
-    let (addr, _task) = start_proxy(&b, move |mut dialer, mut node| {
+    let (addr, _task) = start_intercepting_proxy(&b, move |mut dialer, mut node| {
         let alter = switches.clone();
         async move {
             let (mut from, mut to) = (vec![0; 4096], vec![0; 4096]);
@@ -209,7 +209,7 @@ async fn nodes_one_step_apart_in_a_secret_rotation_reach_each_other() {
     for (step, files) in steps.into_iter().enumerate() {
         let dir = temp.path().join(format!("n{step}"));
         nodes.push(
-            NetworkNode::start_member_with(
+            NetworkTestNode::start_with_secret(
                 &dir,
                 &ports::reserve_address().to_string(),
                 "one",
@@ -230,9 +230,9 @@ async fn nodes_one_step_apart_in_a_secret_rotation_reach_each_other() {
 }
 
 #[derive(Debug)]
-struct TrustingVerifier;
+struct AcceptAnyCertVerifier;
 
-impl ServerCertVerifier for TrustingVerifier {
+impl ServerCertVerifier for AcceptAnyCertVerifier {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -273,13 +273,14 @@ fn crypto_provider() -> Arc<rustls::crypto::CryptoProvider> {
 }
 
 /// An attacker's TLS server and client, with a self-signed certificate.
-fn impostor_tls() -> (TlsAcceptor, TlsConnector) {
+fn impostor_tls_endpoints() -> (TlsAcceptor, TlsConnector) {
     let made = rcgen::generate_simple_self_signed(["moim".to_owned()]).unwrap();
     let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()));
     let server = ServerConfig::builder_with_provider(crypto_provider()).with_safe_default_protocol_versions().unwrap();
     let server = server.with_no_client_auth().with_single_cert(vec![made.cert.into()], key).unwrap();
     let client = ClientConfig::builder_with_provider(crypto_provider()).with_safe_default_protocol_versions().unwrap();
-    let client = client.dangerous().with_custom_certificate_verifier(Arc::new(TrustingVerifier)).with_no_client_auth();
+    let client =
+        client.dangerous().with_custom_certificate_verifier(Arc::new(AcceptAnyCertVerifier)).with_no_client_auth();
     (TlsAcceptor::from(Arc::new(server)), TlsConnector::from(Arc::new(client)))
 }
 
@@ -289,12 +290,12 @@ fn impostor_tls() -> (TlsAcceptor, TlsConnector) {
 async fn a_man_in_the_middle_that_terminates_tls_is_refused() {
     let temp = temp_folder::temp_dir();
     let (a, b) = (
-        start_member(&temp.path().join("a"), CLUSTER_SECRET).await,
-        start_member(&temp.path().join("b"), CLUSTER_SECRET).await,
+        start_node_with_secret(&temp.path().join("a"), CLUSTER_SECRET).await,
+        start_node_with_secret(&temp.path().join("b"), CLUSTER_SECRET).await,
     );
     let passed = Arc::new(AtomicUsize::new(0));
-    let (counted, (acceptor, connector)) = (passed.clone(), impostor_tls());
-    let (addr, _task) = start_proxy(&b, move |dialer, node| {
+    let (counted, (acceptor, connector)) = (passed.clone(), impostor_tls_endpoints());
+    let (addr, _task) = start_intercepting_proxy(&b, move |dialer, node| {
         let (counted, acceptor, connector) = (counted.clone(), acceptor.clone(), connector.clone());
         async move {
             let mut dialer = acceptor.accept(dialer).await.unwrap();
@@ -309,7 +310,7 @@ async fn a_man_in_the_middle_that_terminates_tls_is_refused() {
     }
     assert_eq!(passed.load(SeqCst), ALL_LANES.len(), "TLS itself has nothing against it");
     // A proxy that only forwards the bytes does no harm.
-    let (addr, _task) = start_proxy(&b, |mut dialer, mut node| async move {
+    let (addr, _task) = start_intercepting_proxy(&b, |mut dialer, mut node| async move {
         _ = copy_bidirectional(&mut dialer, &mut node).await;
     })
     .await;
@@ -321,12 +322,12 @@ async fn a_man_in_the_middle_that_terminates_tls_is_refused() {
 async fn a_downgrade_to_plaintext_is_refused() {
     let temp = temp_folder::temp_dir();
     let (a, b) = (
-        start_member(&temp.path().join("a"), CLUSTER_SECRET).await,
-        start_member(&temp.path().join("b"), CLUSTER_SECRET).await,
+        start_node_with_secret(&temp.path().join("a"), CLUSTER_SECRET).await,
+        start_node_with_secret(&temp.path().join("b"), CLUSTER_SECRET).await,
     );
     let plain = Arc::new(AtomicUsize::new(0));
     let counted = plain.clone();
-    let (addr, _task) = start_proxy(&b, move |mut dialer, mut node| {
+    let (addr, _task) = start_intercepting_proxy(&b, move |mut dialer, mut node| {
         let counted = counted.clone();
         async move {
             let mut first = [0];
@@ -343,13 +344,13 @@ async fn a_downgrade_to_plaintext_is_refused() {
 
     // The other end refuses it too, if a dialer continues.
     let mut old = TcpStream::connect(&b.addr).await.unwrap();
-    let why = old_dialer(&mut old, CLUSTER_SECRET, &old_hello(Lane::Raft, KNOWN)).await.unwrap_err();
+    let why = pre_tls_dial_handshake(&mut old, CLUSTER_SECRET, &pre_tls_hello(Lane::Raft, KNOWN)).await.unwrap_err();
     assert!(why.contains("takes encrypted connections only"), "{why}");
 }
 
 /// Hello of the released version's handshake, in the released form.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct OldHello {
+struct PreTlsHello {
     lane: Lane,
     cluster: Option<String>,
     settled: bool,
@@ -362,20 +363,20 @@ struct OldHello {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-enum OldHandshakeStep {
-    Hello(OldHello),
+enum PreTlsHandshakeStep {
+    Hello(PreTlsHello),
     Proof([u8; 32]),
     Refuse(String),
 }
 
-const OLD_PREAMBLE: &[u8; 12] = b"moimpeer\x00\x01\x00\x01";
+const PRE_TLS_PREAMBLE: &[u8; 12] = b"moimpeer\x00\x01\x00\x01";
 
-fn old_hello(lane: Lane, levels: Levels) -> OldHello {
+fn pre_tls_hello(lane: Lane, levels: Levels) -> PreTlsHello {
     let (cluster, name) = (Some("one".to_owned()), "old".to_owned());
-    OldHello { lane, cluster, settled: true, node: 7, name, wanted: None, levels, level: Some(2), nonce: [7; 32] }
+    PreTlsHello { lane, cluster, settled: true, node: 7, name, wanted: None, levels, level: Some(2), nonce: [7; 32] }
 }
 
-fn old_proof(secret: &str, role: &str, dialer: &OldHello, listener: &OldHello) -> [u8; 32] {
+fn pre_tls_secret_proof(secret: &str, role: &str, dialer: &PreTlsHello, listener: &PreTlsHello) -> [u8; 32] {
     let mut mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).unwrap();
     mac.update(role.as_bytes());
     mac.update(&frame::encode(dialer).unwrap());
@@ -383,47 +384,59 @@ fn old_proof(secret: &str, role: &str, dialer: &OldHello, listener: &OldHello) -
     mac.finalize().into_bytes().into()
 }
 
-async fn read_handshake_step(stream: &mut TcpStream) -> OldHandshakeStep {
-    frame::read(stream, 4096).await.unwrap().expect("it says something")
+async fn read_handshake_step(stream: &mut TcpStream) -> PreTlsHandshakeStep {
+    frame::read_peer_frame(stream, 4096).await.unwrap().expect("it says something")
 }
 
 /// The released version's handshake on a connection that it made. The error is the reason of a refusal.
-async fn old_dialer(stream: &mut TcpStream, secret: &str, mine: &OldHello) -> Result<OldHello, String> {
-    stream.write_all(OLD_PREAMBLE).await.unwrap();
-    stream.write_all(&frame::encode(&OldHandshakeStep::Hello(mine.clone())).unwrap()).await.unwrap();
+async fn pre_tls_dial_handshake(
+    stream: &mut TcpStream,
+    secret: &str,
+    mine: &PreTlsHello,
+) -> Result<PreTlsHello, String> {
+    stream.write_all(PRE_TLS_PREAMBLE).await.unwrap();
+    stream.write_all(&frame::encode(&PreTlsHandshakeStep::Hello(mine.clone())).unwrap()).await.unwrap();
     let mut preamble = [0; 12];
     stream.read_exact(&mut preamble).await.unwrap();
-    assert_eq!(preamble, *OLD_PREAMBLE);
-    let OldHandshakeStep::Hello(theirs) = read_handshake_step(stream).await else { panic!() };
+    assert_eq!(preamble, *PRE_TLS_PREAMBLE);
+    let PreTlsHandshakeStep::Hello(theirs) = read_handshake_step(stream).await else { panic!() };
     stream
-        .write_all(&frame::encode(&OldHandshakeStep::Proof(old_proof(secret, "dialer", mine, &theirs))).unwrap())
+        .write_all(
+            &frame::encode(&PreTlsHandshakeStep::Proof(pre_tls_secret_proof(secret, "dialer", mine, &theirs))).unwrap(),
+        )
         .await
         .unwrap();
     match read_handshake_step(stream).await {
-        OldHandshakeStep::Proof(got) => assert_eq!(got, old_proof(secret, "listener", mine, &theirs)),
-        OldHandshakeStep::Refuse(why) => return Err(why),
-        OldHandshakeStep::Hello(_) => panic!(),
+        PreTlsHandshakeStep::Proof(got) => assert_eq!(got, pre_tls_secret_proof(secret, "listener", mine, &theirs)),
+        PreTlsHandshakeStep::Refuse(why) => return Err(why),
+        PreTlsHandshakeStep::Hello(_) => panic!(),
     }
     Ok(theirs)
 }
 
 /// The released version's handshake on a connection that it accepted. Records whether it understands the preamble.
-async fn old_listener(stream: &mut TcpStream, understood: &Mutex<Vec<bool>>) {
+async fn pre_tls_accept_handshake(stream: &mut TcpStream, understood: &Mutex<Vec<bool>>) {
     let mut preamble = [0; 12];
     stream.read_exact(&mut preamble).await.unwrap();
-    understood.lock().unwrap().push(preamble == *OLD_PREAMBLE);
-    if preamble != *OLD_PREAMBLE {
+    understood.lock().unwrap().push(preamble == *PRE_TLS_PREAMBLE);
+    if preamble != *PRE_TLS_PREAMBLE {
         return;
     }
-    stream.write_all(OLD_PREAMBLE).await.unwrap();
-    let OldHandshakeStep::Hello(theirs) = read_handshake_step(stream).await else { panic!() };
-    let mine = old_hello(theirs.lane, PRE_TLS_LEVELS);
-    stream.write_all(&frame::encode(&OldHandshakeStep::Hello(mine.clone())).unwrap()).await.unwrap();
-    let OldHandshakeStep::Proof(got) = read_handshake_step(stream).await else { panic!() };
-    assert_eq!(got, old_proof(CLUSTER_SECRET, "dialer", &theirs, &mine));
+    stream.write_all(PRE_TLS_PREAMBLE).await.unwrap();
+    let PreTlsHandshakeStep::Hello(theirs) = read_handshake_step(stream).await else { panic!() };
+    let mine = pre_tls_hello(theirs.lane, PRE_TLS_LEVELS);
+    stream.write_all(&frame::encode(&PreTlsHandshakeStep::Hello(mine.clone())).unwrap()).await.unwrap();
+    let PreTlsHandshakeStep::Proof(got) = read_handshake_step(stream).await else { panic!() };
+    assert_eq!(got, pre_tls_secret_proof(CLUSTER_SECRET, "dialer", &theirs, &mine));
     stream
         .write_all(
-            &frame::encode(&OldHandshakeStep::Proof(old_proof(CLUSTER_SECRET, "listener", &theirs, &mine))).unwrap(),
+            &frame::encode(&PreTlsHandshakeStep::Proof(pre_tls_secret_proof(
+                CLUSTER_SECRET,
+                "listener",
+                &theirs,
+                &mine,
+            )))
+            .unwrap(),
         )
         .await
         .unwrap();
@@ -433,12 +446,15 @@ async fn old_listener(stream: &mut TcpStream, understood: &Mutex<Vec<bool>>) {
 async fn an_old_node_is_admitted_until_the_whole_cluster_supports_tls() {
     let temp = temp_folder::temp_dir();
     let [before, after] = ["before", "after"].map(|name| temp.path().join(name));
-    let (before, after) = (start_member(&before, CLUSTER_SECRET).await, start_member(&after, CLUSTER_SECRET).await);
-    before.local.set_view(FixedLevelsView(2, PRE_TLS_LEVELS));
-    after.local.set_view(FixedLevelsView(3, KNOWN));
-    let reach = async |node: &NetworkNode, secret: &str, lane: Lane| {
+    let (before, after) =
+        (start_node_with_secret(&before, CLUSTER_SECRET).await, start_node_with_secret(&after, CLUSTER_SECRET).await);
+    before.local.set_cluster_view(FixedLevelsClusterView(2, PRE_TLS_LEVELS));
+    after.local.set_cluster_view(FixedLevelsClusterView(3, KNOWN));
+    let reach = async |node: &NetworkTestNode, secret: &str, lane: Lane| {
         let mut stream = TcpStream::connect(&node.addr).await.unwrap();
-        old_dialer(&mut stream, secret, &old_hello(lane, PRE_TLS_LEVELS)).await.map(|theirs| theirs.node)
+        pre_tls_dial_handshake(&mut stream, secret, &pre_tls_hello(lane, PRE_TLS_LEVELS))
+            .await
+            .map(|theirs| theirs.node)
     };
     for lane in ALL_LANES {
         assert_eq!(reach(&before, CLUSTER_SECRET, lane).await, Ok(before.id));
@@ -459,10 +475,10 @@ async fn a_node_known_to_be_old_is_dialed_without_trying_tls() {
     let _old = tokio::spawn(async move {
         loop {
             let (mut stream, _) = listener.accept().await.unwrap();
-            old_listener(&mut stream, &recorded).await;
+            pre_tls_accept_handshake(&mut stream, &recorded).await;
         }
     });
-    let tried = async |node: &NetworkNode| {
+    let tried = async |node: &NetworkTestNode| {
         let dialed = dial(&node.local, &addr, Lane::Raft, Some(7)).await;
         (
             dialed.map(|(stream, _)| matches!(stream, PeerStream::Tls(_))),
@@ -471,17 +487,17 @@ async fn a_node_known_to_be_old_is_dialed_without_trying_tls() {
     };
     let [known, unknown, late] = ["known", "unknown", "late"].map(|name| temp.path().join(name));
     let (known, unknown, late) = (
-        start_member(&known, CLUSTER_SECRET).await,
-        start_member(&unknown, CLUSTER_SECRET).await,
-        start_member(&late, CLUSTER_SECRET).await,
+        start_node_with_secret(&known, CLUSTER_SECRET).await,
+        start_node_with_secret(&unknown, CLUSTER_SECRET).await,
+        start_node_with_secret(&late, CLUSTER_SECRET).await,
     );
-    known.local.set_view(FixedLevelsView(2, PRE_TLS_LEVELS));
+    known.local.set_cluster_view(FixedLevelsClusterView(2, PRE_TLS_LEVELS));
     let (dialed, understood) = tried(&known).await;
     assert_eq!((dialed.unwrap(), &understood[..]), (false, &[true][..]));
     // A node that has announced nothing is tried with TLS first.
     let (dialed, understood) = tried(&unknown).await;
     assert_eq!((dialed.unwrap(), &understood[..]), (false, &[false, true][..]));
-    late.local.set_view(FixedLevelsView(3, KNOWN));
+    late.local.set_cluster_view(FixedLevelsClusterView(3, KNOWN));
     let (dialed, understood) = tried(&late).await;
     assert!(dialed.is_err_and(|e| e.why().contains("an old version may run there")));
     assert_eq!(understood, [false]);
@@ -492,10 +508,10 @@ async fn a_node_known_to_be_old_is_dialed_without_trying_tls() {
 async fn a_node_that_was_upgraded_is_reached_with_tls_before_it_has_announced_anything() {
     let temp = temp_folder::temp_dir();
     let (a, b) = (
-        start_member(&temp.path().join("a"), CLUSTER_SECRET).await,
-        start_member(&temp.path().join("b"), CLUSTER_SECRET).await,
+        start_node_with_secret(&temp.path().join("a"), CLUSTER_SECRET).await,
+        start_node_with_secret(&temp.path().join("b"), CLUSTER_SECRET).await,
     );
-    a.local.set_view(FixedLevelsView(2, PRE_TLS_LEVELS));
+    a.local.set_cluster_view(FixedLevelsClusterView(2, PRE_TLS_LEVELS));
     let (stream, _) = dial(&a.local, &b.addr, Lane::Raft, Some(b.id)).await.unwrap();
     assert!(matches!(stream, PeerStream::Tls(_)));
 }

@@ -1,14 +1,14 @@
 //! Connections between nodes, and their users without a store: forming a cluster, and Raft with storage in memory.
 
 mod memory_storage;
-mod network_node;
+mod node_fixture;
 #[path = "../common/ports.rs"]
 mod ports;
 #[path = "../common/temp_folder.rs"]
 mod temp_folder;
 
+mod cluster_formation;
 mod encryption;
-mod formation;
-mod lanes;
+mod peer_connections;
 mod replication;
 mod snapshot_transfer;

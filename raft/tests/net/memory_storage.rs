@@ -14,7 +14,7 @@ use futures_util::{Stream, TryStreamExt};
 use moim_raft::{
     codec,
     net::SnapshotFile,
-    raft::{BatchPayload, EmptyResponse, LogEntry, LogId, SnapshotMeta, StoredMembership, TypeConfig, Vote},
+    raft::{EmptyApplyResponse, EncodedBatch, LogEntry, LogId, SnapshotMeta, StoredMembership, TypeConfig, Vote},
 };
 use openraft::{
     EntryPayload, OptionalSend, RaftSnapshotBuilder,
@@ -23,16 +23,16 @@ use openraft::{
 };
 
 #[derive(Clone, Default)]
-pub struct MemoryLog(Arc<Mutex<LogContents>>);
+pub struct InMemoryRaftLog(Arc<Mutex<InMemoryLogContents>>);
 
 #[derive(Default)]
-struct LogContents {
+struct InMemoryLogContents {
     entries: BTreeMap<u64, LogEntry>,
     vote: Option<Vote>,
     purged: Option<LogId>,
 }
 
-impl RaftLogReader<TypeConfig> for MemoryLog {
+impl RaftLogReader<TypeConfig> for InMemoryRaftLog {
     async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<LogEntry>>
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
@@ -45,7 +45,7 @@ impl RaftLogReader<TypeConfig> for MemoryLog {
     }
 }
 
-impl RaftLogStorage<TypeConfig> for MemoryLog {
+impl RaftLogStorage<TypeConfig> for InMemoryRaftLog {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
@@ -87,13 +87,13 @@ impl RaftLogStorage<TypeConfig> for MemoryLog {
 }
 
 #[derive(Clone)]
-pub struct MemoryMachine {
+pub struct InMemoryStateMachine {
     dir: PathBuf,
-    pub state: Arc<Mutex<MachineState>>,
+    pub state: Arc<Mutex<InMemoryAppliedState>>,
 }
 
 #[derive(Default)]
-pub struct MachineState {
+pub struct InMemoryAppliedState {
     pub payloads: Vec<Bytes>,
     applied: Option<LogId>,
     membership: StoredMembership,
@@ -101,13 +101,13 @@ pub struct MachineState {
     pub installed: usize,
 }
 
-impl MemoryMachine {
+impl InMemoryStateMachine {
     pub fn new(dir: PathBuf) -> Self {
         Self { dir, state: Arc::default() }
     }
 }
 
-impl RaftStateMachine<TypeConfig> for MemoryMachine {
+impl RaftStateMachine<TypeConfig> for InMemoryStateMachine {
     type SnapshotData = SnapshotFile;
     type SnapshotBuilder = Self;
 
@@ -125,13 +125,13 @@ impl RaftStateMachine<TypeConfig> for MemoryMachine {
             state.applied = Some(entry.log_id);
             match entry.payload {
                 EntryPayload::Blank => {}
-                EntryPayload::Normal(BatchPayload(bytes)) => state.payloads.push(bytes),
+                EntryPayload::Normal(EncodedBatch(bytes)) => state.payloads.push(bytes),
                 EntryPayload::Membership(membership) => {
                     state.membership = StoredMembership::new(Some(entry.log_id), membership);
                 }
             }
             if let Some(responder) = responder {
-                responder.send(EmptyResponse);
+                responder.send(EmptyApplyResponse);
             }
         }
         Ok(())
@@ -154,7 +154,7 @@ impl RaftStateMachine<TypeConfig> for MemoryMachine {
     }
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for MemoryMachine {
+impl RaftSnapshotBuilder<TypeConfig> for InMemoryStateMachine {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<TypeConfig, SnapshotFile>> {

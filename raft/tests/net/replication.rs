@@ -11,7 +11,7 @@ use moim_raft::{
         CallRequest, CallResponse, LeaderContact, LocalNode, PeerApp, PeerClientFactory, RaftConsensus, RemoteNode,
         Secret, serve,
     },
-    raft::{BatchPayload, NodeId, Peer, TypeConfig},
+    raft::{EncodedBatch, NodeId, Peer, TypeConfig},
 };
 use openraft::{Config, Raft, SnapshotPolicy, async_runtime::WatchReceiver};
 use tempfile::TempDir;
@@ -23,13 +23,13 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    memory_storage::{MemoryLog, MemoryMachine},
+    memory_storage::{InMemoryRaftLog, InMemoryStateMachine},
     temp_folder,
 };
 
-struct NoopApp;
+struct NoopPeerApp;
 
-impl PeerApp for NoopApp {
+impl PeerApp for NoopPeerApp {
     fn call(&self, _: RemoteNode, _: CallRequest) -> BoxFuture<'_, Result<CallResponse>> {
         Box::pin(async { Err(Error::refused("not in this test")) })
     }
@@ -39,22 +39,22 @@ impl PeerApp for NoopApp {
     }
 }
 
-struct RaftNode {
+struct InMemoryRaftNode {
     id: NodeId,
     peer: Peer,
-    raft: Raft<TypeConfig, MemoryMachine>,
-    machine: MemoryMachine,
+    raft: Raft<TypeConfig, InMemoryStateMachine>,
+    machine: InMemoryStateMachine,
     leader_contact: LeaderContact,
     stop: CancellationToken,
     _tasks: JoinSet<()>,
 }
 
-async fn start_node(temp: &TempDir, name: &str) -> RaftNode {
+async fn start_in_memory_raft(temp: &TempDir, name: &str) -> InMemoryRaftNode {
     let mut identity = Identity::open(temp.path().join(name)).unwrap();
-    identity.set_binding(ClusterBinding::Settled { cluster: "one".into(), founding: vec![] }).unwrap();
+    identity.set_cluster_binding(ClusterBinding::Settled { cluster: "one".into(), founding: vec![] }).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peer = Peer { name: name.into(), addr: listener.local_addr().unwrap().to_string() };
-    let machine = MemoryMachine::new(identity.dir().to_owned());
+    let machine = InMemoryStateMachine::new(identity.dir().to_owned());
     let local = Arc::new(LocalNode::new(identity, peer.clone(), Secret::new("secret")));
     let config = Config {
         heartbeat_interval: 50,
@@ -68,20 +68,20 @@ async fn start_node(temp: &TempDir, name: &str) -> RaftNode {
     };
     let network = PeerClientFactory::new(Arc::clone(&local));
     let config = Arc::new(config.validate().unwrap());
-    let raft = Raft::new(local.node(), config, network, MemoryLog::default(), machine.clone()).await.unwrap();
+    let raft = Raft::new(local.node(), config, network, InMemoryRaftLog::default(), machine.clone()).await.unwrap();
     let (leader_contact, stop) = (LeaderContact::default(), CancellationToken::new());
     let consensus = Arc::new(RaftConsensus::new(raft.clone(), leader_contact.clone(), |_, _| Ok(())));
     let mut tasks = JoinSet::new();
-    tasks.spawn(serve(listener, Arc::clone(&local), consensus, Arc::new(NoopApp), stop.clone()));
-    RaftNode { id: local.node(), peer, raft, machine, leader_contact, stop, _tasks: tasks }
+    tasks.spawn(serve(listener, Arc::clone(&local), consensus, Arc::new(NoopPeerApp), stop.clone()));
+    InMemoryRaftNode { id: local.node(), peer, raft, machine, leader_contact, stop, _tasks: tasks }
 }
 
-impl RaftNode {
+impl InMemoryRaftNode {
     async fn write(&self, payload: Bytes) {
-        self.raft.client_write(BatchPayload(payload)).await.unwrap();
+        self.raft.client_write(EncodedBatch(payload)).await.unwrap();
     }
 
-    fn payloads(&self) -> Vec<Bytes> {
+    fn applied_payloads(&self) -> Vec<Bytes> {
         self.machine.state.lock().unwrap().payloads.clone()
     }
 
@@ -112,7 +112,11 @@ async fn wait_until(what: &str, done: impl Fn() -> bool) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rafts_elect_replicate_transfer_leadership_and_send_a_snapshot() {
     let temp = temp_folder::temp_dir();
-    let nodes = [start_node(&temp, "a").await, start_node(&temp, "b").await, start_node(&temp, "c").await];
+    let nodes = [
+        start_in_memory_raft(&temp, "a").await,
+        start_in_memory_raft(&temp, "b").await,
+        start_in_memory_raft(&temp, "c").await,
+    ];
     let members: BTreeMap<NodeId, Peer> = nodes.iter().map(|node| (node.id, node.peer.clone())).collect();
     assert!(nodes.iter().all(|node| node.leader_contact.last().is_none()));
     nodes[0].raft.initialize(members).await.unwrap();
@@ -123,7 +127,7 @@ async fn rafts_elect_replicate_transfer_leadership_and_send_a_snapshot() {
     for payload in &payloads {
         nodes[0].write(payload.clone()).await;
     }
-    wait_until("all applied", || nodes.iter().all(|node| node.payloads() == payloads)).await;
+    wait_until("all applied", || nodes.iter().all(|node| node.applied_payloads() == payloads)).await;
     nodes[1].wait_for_leader_contact().await;
     nodes[2].wait_for_leader_contact().await;
 
@@ -135,9 +139,9 @@ async fn rafts_elect_replicate_transfer_leadership_and_send_a_snapshot() {
     let last = nodes[1].raft.metrics().borrow_watched().last_log_index;
     nodes[1].raft.trigger().snapshot().await.unwrap();
     wait_until("purged", || nodes[1].raft.metrics().borrow_watched().purged.map(|id| id.index) == last).await;
-    let fourth = start_node(&temp, "d").await;
+    let fourth = start_in_memory_raft(&temp, "d").await;
     nodes[1].raft.add_learner(fourth.id, fourth.peer.clone(), true).await.unwrap();
-    wait_until("d has all", || fourth.payloads().len() == payloads.len() + 1).await;
+    wait_until("d has all", || fourth.applied_payloads().len() == payloads.len() + 1).await;
     assert_eq!(fourth.machine.state.lock().unwrap().installed, 1);
 
     // A follower that is cut off records no contact, whatever openraft's metrics say.

@@ -30,7 +30,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use crate::network_node::NetworkNode;
+use crate::node_fixture::NetworkTestNode;
 use crate::temp_folder;
 
 const MIB: u64 = 1 << 20;
@@ -39,14 +39,14 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 type TestSnapshot = Snapshot<openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>, u64, Peer, SnapshotFile>;
 
-async fn start_node_pair(temp: &TempDir) -> (NetworkNode, NetworkNode) {
-    let a = NetworkNode::start_member(&temp.path().join("a"), "one", "secret").await;
-    let b = NetworkNode::start_member(&temp.path().join("b"), "one", "secret").await;
+async fn start_node_pair(temp: &TempDir) -> (NetworkTestNode, NetworkTestNode) {
+    let a = NetworkTestNode::start_in_cluster(&temp.path().join("a"), "one", "secret").await;
+    let b = NetworkTestNode::start_in_cluster(&temp.path().join("b"), "one", "secret").await;
     (a, b)
 }
 
 /// A sparse file of this size. Each MiB differs from the others, and the file from those with another mark.
-fn make_snapshot(temp: &TempDir, mark: u8, bytes: u64) -> TestSnapshot {
+fn make_sparse_snapshot(temp: &TempDir, mark: u8, bytes: u64) -> TestSnapshot {
     let path = temp.path().join(format!("snapshot-{mark}"));
     let file = File::create(&path).unwrap();
     file.set_len(bytes).unwrap();
@@ -59,13 +59,13 @@ fn make_snapshot(temp: &TempDir, mark: u8, bytes: u64) -> TestSnapshot {
 }
 
 /// A proxy that counts the bytes to the listener, and breaks the connection after a given number.
-struct BreakingProxy {
+struct DisconnectingProxy {
     addr: String,
     forwarded: Arc<AtomicU64>,
     breaks_at: Arc<AtomicU64>,
 }
 
-async fn start_proxy(to: &str) -> BreakingProxy {
+async fn start_disconnecting_proxy(to: &str) -> DisconnectingProxy {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
     let (forwarded, breaks_at) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(u64::MAX)));
@@ -97,12 +97,12 @@ async fn start_proxy(to: &str) -> BreakingProxy {
             });
         }
     });
-    BreakingProxy { addr, forwarded, breaks_at }
+    DisconnectingProxy { addr, forwarded, breaks_at }
 }
 
 async fn send_snapshot(
     network: &PeerClientFactory,
-    to: &NetworkNode,
+    to: &NetworkTestNode,
     addr: &str,
     what: TestSnapshot,
 ) -> Result<(), String> {
@@ -113,7 +113,7 @@ async fn send_snapshot(
     sent.map(|_| ()).map_err(|e| e.to_string())
 }
 
-fn take_installed(node: &NetworkNode) -> Vec<SnapshotFile> {
+fn take_installed_snapshots(node: &NetworkTestNode) -> Vec<SnapshotFile> {
     node.raft.installed.lock().unwrap().drain(..).map(|(_, file)| file).collect()
 }
 
@@ -121,18 +121,18 @@ fn take_installed(node: &NetworkNode) -> Vec<SnapshotFile> {
 async fn a_broken_transfer_resumes_at_its_offset() {
     let temp = temp_folder::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
-    let (network, proxy) = (PeerClientFactory::new(Arc::clone(&a.local)), start_proxy(&b.addr).await);
+    let (network, proxy) = (PeerClientFactory::new(Arc::clone(&a.local)), start_disconnecting_proxy(&b.addr).await);
     for break_at in [12 * MIB, 20 * MIB] {
         proxy.breaks_at.store(break_at, Ordering::SeqCst);
-        send_snapshot(&network, &b, &proxy.addr, make_snapshot(&temp, 1, 30 * MIB)).await.unwrap_err();
+        send_snapshot(&network, &b, &proxy.addr, make_sparse_snapshot(&temp, 1, 30 * MIB)).await.unwrap_err();
         // The receiver notices the break a little later.
-        assert!(take_installed(&b).is_empty());
+        assert!(take_installed_snapshots(&b).is_empty());
     }
     proxy.breaks_at.store(u64::MAX, Ordering::SeqCst);
-    send_snapshot(&network, &b, &proxy.addr, make_snapshot(&temp, 1, 30 * MIB)).await.unwrap();
-    let files = take_installed(&b);
+    send_snapshot(&network, &b, &proxy.addr, make_sparse_snapshot(&temp, 1, 30 * MIB)).await.unwrap();
+    let files = take_installed_snapshots(&b);
     assert_eq!(files.len(), 1);
-    assert!(has_same_content(&files[0].path, &temp.path().join("snapshot-1")));
+    assert!(files_are_equal(&files[0].path, &temp.path().join("snapshot-1")));
     let forwarded = proxy.forwarded.load(Ordering::SeqCst);
     // The bytes that were in flight at a break are sent twice.
     assert!((30 * MIB..44 * MIB).contains(&forwarded), "{forwarded} bytes for 30 MiB");
@@ -142,17 +142,17 @@ async fn a_broken_transfer_resumes_at_its_offset() {
 async fn a_transfer_does_not_resume_from_another_file_of_the_same_name() {
     let temp = temp_folder::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
-    let (network, proxy) = (PeerClientFactory::new(Arc::clone(&a.local)), start_proxy(&b.addr).await);
+    let (network, proxy) = (PeerClientFactory::new(Arc::clone(&a.local)), start_disconnecting_proxy(&b.addr).await);
     proxy.breaks_at.store(5 * MIB, Ordering::SeqCst);
-    send_snapshot(&network, &b, &proxy.addr, make_snapshot(&temp, 1, 10 * MIB)).await.unwrap_err();
+    send_snapshot(&network, &b, &proxy.addr, make_sparse_snapshot(&temp, 1, 10 * MIB)).await.unwrap_err();
     proxy.breaks_at.store(u64::MAX, Ordering::SeqCst);
-    send_snapshot(&network, &b, &proxy.addr, make_snapshot(&temp, 2, 10 * MIB)).await.unwrap();
-    let files = take_installed(&b);
-    assert!(has_same_content(&files[0].path, &temp.path().join("snapshot-2")));
+    send_snapshot(&network, &b, &proxy.addr, make_sparse_snapshot(&temp, 2, 10 * MIB)).await.unwrap();
+    let files = take_installed_snapshots(&b);
+    assert!(files_are_equal(&files[0].path, &temp.path().join("snapshot-2")));
 }
 
 /// Compares files in parts.
-fn has_same_content(one: &Path, other: &Path) -> bool {
+fn files_are_equal(one: &Path, other: &Path) -> bool {
     let [one, other] = [one, other].map(|path| File::open(path).unwrap());
     let len = one.metadata().unwrap().len();
     let part = |file: &File, at: u64| {
@@ -164,7 +164,7 @@ fn has_same_content(one: &Path, other: &Path) -> bool {
         && (0..len).step_by(MIB as usize).all(|at| part(&one, at) == part(&other, at))
 }
 
-fn resident_bytes() -> u64 {
+fn resident_memory_bytes() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|line| line.starts_with("VmRSS")).unwrap();
     line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() << 10
@@ -178,20 +178,20 @@ fn a_large_snapshot_stays_out_of_memory_and_out_of_the_way_of_heartbeats() {
     let test = concat!(module_path!(), "::a_large_snapshot_stays_out_of_memory_and_out_of_the_way_of_heartbeats");
     let test = test.trim_start_matches("net::");
     if std::env::var_os(CHILD_PROCESS_VAR).is_some() {
-        return tokio::runtime::Runtime::new().unwrap().block_on(send_beside_heartbeats());
+        return tokio::runtime::Runtime::new().unwrap().block_on(send_snapshot_and_heartbeats());
     }
     let mut child = std::process::Command::new(std::env::current_exe().unwrap());
     let done = child.args(["--exact", test, "--nocapture"]).env(CHILD_PROCESS_VAR, "1").output().unwrap();
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
 }
 
-async fn send_beside_heartbeats() {
+async fn send_snapshot_and_heartbeats() {
     const SNAPSHOT_BYTES: u64 = 150 * MIB;
     let temp = temp_folder::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
     let network = PeerClientFactory::new(Arc::clone(&a.local));
-    let what = make_snapshot(&temp, 3, SNAPSHOT_BYTES);
-    let before = resident_bytes();
+    let what = make_sparse_snapshot(&temp, 3, SNAPSHOT_BYTES);
+    let before = resident_memory_bytes();
     let (sending, addr) = (network.clone(), b.addr.clone());
     let mut client =
         network.clone().new_heartbeat_client(b.id, &Peer { name: "peer".into(), addr: addr.clone() }).await;
@@ -202,18 +202,18 @@ async fn send_beside_heartbeats() {
             let vote = Vote::new_committed(4, 7);
             let beat = AppendEntriesRequest { vote, prev_log_id: None, entries: vec![], leader_commit: None };
             client.append_entries(beat, RPCOption::new(WAIT_TIMEOUT)).await.expect("it gets a response");
-            (count, most) = (count + 1, resident_bytes().max(most));
+            (count, most) = (count + 1, resident_memory_bytes().max(most));
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        assert!(take_installed(&b).is_empty(), "the heartbeats came after the snapshot");
+        assert!(take_installed_snapshots(&b).is_empty(), "the heartbeats came after the snapshot");
         most
     };
     let began = Instant::now();
     let (sent, most) = tokio::join!(timeout(WAIT_TIMEOUT, send_snapshot(&sending, &b, &addr, what)), beats);
     sent.expect("in time").unwrap();
-    let more = most.max(resident_bytes()).saturating_sub(before);
+    let more = most.max(resident_memory_bytes()).saturating_sub(before);
     assert!(more < 64 * MIB, "{} MiB more than before", more / MIB);
     assert!(began.elapsed() >= Duration::from_millis(2500), "the bandwidth is bounded: {:?}", began.elapsed());
-    let files = take_installed(&b);
+    let files = take_installed_snapshots(&b);
     assert_eq!(files[0].path.metadata().unwrap().len(), SNAPSHOT_BYTES);
 }

@@ -6,29 +6,29 @@ use moim_raft::{
 };
 use tokio::{task::JoinSet, time::sleep};
 
-use crate::{child_node::open_session_in, load::RETRY_DELAY, random::FaultRng};
+use crate::{child_node::open_session_in_namespace, load_generator::WRITE_RETRY_DELAY, seeded_rng::FaultRng};
 
 /// Largest number of messages that wait for their commit.
-const IN_FLIGHT_MAX: usize = 32;
+const UNCOMMITTED_MESSAGES_MAX: usize = 32;
 
 /// Writes `bytes` bytes in messages of `each` bytes, and waits until all are committed.
-pub async fn fill_state(store: &Store, name: String, bytes: usize, each: usize) -> moim_raft::Result<()> {
-    let open = || open_session_in(store, Namespace::new("/fill").expect("a short name"), &name);
+pub async fn write_filler_messages(store: &Store, name: String, bytes: usize, each: usize) -> moim_raft::Result<()> {
+    let open = || open_session_in_namespace(store, Namespace::new("/fill").expect("a short name"), &name);
     let (sid, _) = retry_until_quorum(open).await?;
     let (by, room) = (SessionEpoch { sid, generation: 1 }, Room::new(&name).expect("a short name"));
-    retry_until_quorum(|| store.execute(Command::Join { by: by.clone(), room: room.clone() })).await?;
+    retry_until_quorum(|| store.propose_and_wait(Command::Join { by: by.clone(), room: room.clone() })).await?;
     let mut random = FaultRng::new(store.incarnation());
     let mut waiting = JoinSet::new();
     for _ in 0..bytes / each {
-        if waiting.len() == IN_FLIGHT_MAX {
-            check_accepted(waiting.join_next().await)?;
+        if waiting.len() == UNCOMMITTED_MESSAGES_MAX {
+            check_write_accepted(waiting.join_next().await)?;
         }
         let (store, text) = (store.clone(), random_text(&mut random, each));
         let command = Command::Publish { by: by.clone(), room: room.clone(), text, mid: None };
-        waiting.spawn(async move { retry_until_quorum(|| store.execute(command.clone())).await });
+        waiting.spawn(async move { retry_until_quorum(|| store.propose_and_wait(command.clone())).await });
     }
     while !waiting.is_empty() {
-        check_accepted(waiting.join_next().await)?;
+        check_write_accepted(waiting.join_next().await)?;
     }
     Ok(())
 }
@@ -39,13 +39,13 @@ async fn retry_until_quorum<T, F: Future<Output = moim_raft::Result<T>>>(
 ) -> moim_raft::Result<T> {
     loop {
         match attempt().await {
-            Err(Error::Unavailable(_)) => sleep(RETRY_DELAY).await,
+            Err(Error::Unavailable(_)) => sleep(WRITE_RETRY_DELAY).await,
             done => return done,
         }
     }
 }
 
-fn check_accepted(
+fn check_write_accepted(
     called: Option<Result<moim_raft::Result<moim_raft::state::AppliedCommand>, tokio::task::JoinError>>,
 ) -> moim_raft::Result<()> {
     match called.expect("somebody waits").map_err(Error::fatal)??.reply {

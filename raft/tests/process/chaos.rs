@@ -18,25 +18,25 @@ use std::{
 use tokio::time::sleep;
 
 use crate::{
-    child_handle::parse_field,
+    child_handle::parse_key_value,
     fault_proxy::LinkMode,
     fleet::{FleetOptions, ProcessFleet},
-    load::LoadOptions,
-    random::FaultRng,
+    load_generator::WriteLoadOptions,
+    seeded_rng::FaultRng,
 };
 
 /// Duration of one episode.
-const EPISODE_DURATION: Duration = Duration::from_secs(55);
+const CHAOS_EPISODE_DURATION: Duration = Duration::from_secs(55);
 /// Duration of the faults in one round, without the repair and the check.
-const ROUND_DURATION: Duration = Duration::from_secs(9);
+const CHAOS_ROUND_DURATION: Duration = Duration::from_secs(9);
 /// One-way delays of links, in milliseconds. Loopback alone is so fast that no fault would hit a message in flight.
 const LINK_DELAYS_MS: [u64; 5] = [0, 0, 1, 10, 40];
 /// Time after which a silent node is replaced. It is longer than some pauses of a node, and shorter than others.
 const NODE_REPLACE_DELAY: Duration = Duration::from_secs(2);
 /// Smallest number of acks in a round. A round continues until it has that many.
-const ROUND_ACKS_MIN: usize = 100;
+const CHAOS_ROUND_ACKS_MIN: usize = 100;
 /// Smallest number of terms in an episode.
-const EPISODE_TERMS_MIN: usize = 5;
+const CHAOS_RAFT_TERMS_MIN: usize = 5;
 /// Time without contact after which a node counts as having lost its leader.
 const LEADER_LOSS_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -118,7 +118,7 @@ struct ChaosRun {
 
 impl ChaosRun {
     async fn new(seed: u64) -> Self {
-        let load = LoadOptions { proposers: 2, pause_ms: 30, ..LoadOptions::default() };
+        let load = WriteLoadOptions { proposers: 2, pause_ms: 30, ..WriteLoadOptions::default() };
         let fleet = ProcessFleet::new(FleetOptions {
             load,
             replace_after: NODE_REPLACE_DELAY,
@@ -163,8 +163,8 @@ impl ChaosRun {
     /// Waits until another node has lost contact with this leader, or follows another one.
     async fn wait_for_leader_loss(&self, leader: usize, id: u64) {
         let misses = |status: &str| {
-            ![0, id].contains(&parse_field::<u64>(status, "leader"))
-                || parse_field::<u64>(status, "silent") > LEADER_LOSS_TIMEOUT.as_millis() as u64
+            ![0, id].contains(&parse_key_value::<u64>(status, "leader"))
+                || parse_key_value::<u64>(status, "silent") > LEADER_LOSS_TIMEOUT.as_millis() as u64
         };
         loop {
             for i in (0..3).filter(|i| *i != leader) {
@@ -179,9 +179,9 @@ impl ChaosRun {
     async fn run_episode(mut self) {
         let is_done = |chaos: &Self| {
             let terms = chaos.fleet.ledger.lock().unwrap().term_count();
-            terms >= EPISODE_TERMS_MIN && ALL_FAULTS.iter().all(|fault| chaos.fault_counts.contains_key(fault))
+            terms >= CHAOS_RAFT_TERMS_MIN && ALL_FAULTS.iter().all(|fault| chaos.fault_counts.contains_key(fault))
         };
-        while self.began.elapsed() < EPISODE_DURATION || !is_done(&self) {
+        while self.began.elapsed() < CHAOS_EPISODE_DURATION || !is_done(&self) {
             self.run_round().await;
         }
         let (acked, unknown) = (self.fleet.ack_count(), self.fleet.ledger.lock().unwrap().unknown);
@@ -201,18 +201,18 @@ impl ChaosRun {
         let acked = self.fleet.ack_count();
         self.set_random_delays();
         self.fleet.start_all_loads().await;
-        let end = Instant::now() + ROUND_DURATION;
-        let mut first = self.missing_fault();
-        while Instant::now() < end || self.fleet.ack_count() - acked < ROUND_ACKS_MIN {
+        let end = Instant::now() + CHAOS_ROUND_DURATION;
+        let mut first = self.uncovered_fault();
+        while Instant::now() < end || self.fleet.ack_count() - acked < CHAOS_ROUND_ACKS_MIN {
             // Faults at this rate may leave no quorum for many minutes, above all when a disk is lost. So once the
             // round's duration is over, the cluster is repaired before each further fault.
             if Instant::now() >= end {
                 self.repair_all().await;
-                self.fleet.wait_for_acks(ROUND_ACKS_MIN / 5).await;
+                self.fleet.wait_for_acks(CHAOS_ROUND_ACKS_MIN / 5).await;
             }
             let pause = self.random.between(100, 1500);
             sleep(Duration::from_millis(pause)).await;
-            self.repair_due(Instant::now()).await;
+            self.repair_due_faults(Instant::now()).await;
             let fault = first.take().unwrap_or_else(|| self.next_fault());
             let active = self.active_nodes();
             if !active.is_empty() {
@@ -232,7 +232,7 @@ impl ChaosRun {
 
     /// A fault that had no effect in the earlier rounds. A new round begins with it, because every fault can have its
     /// effect while all nodes are healthy.
-    fn missing_fault(&self) -> Option<ChaosFault> {
+    fn uncovered_fault(&self) -> Option<ChaosFault> {
         ALL_FAULTS.into_iter().find(|fault| !self.fault_counts.is_empty() && !self.fault_counts.contains_key(fault))
     }
 
@@ -251,13 +251,13 @@ impl ChaosRun {
 
     /// Ends all faults, and waits until every node is back.
     async fn repair_all(&mut self) {
-        self.repair_due(Instant::now() + Duration::from_secs(3600)).await;
+        self.repair_due_faults(Instant::now() + Duration::from_secs(3600)).await;
         let healed = self.fleet.wait_started().await;
         self.log(&format!("all healed after {healed:?}"));
     }
 
     /// Ends the faults that are due.
-    async fn repair_due(&mut self, now: Instant) {
+    async fn repair_due_faults(&mut self, now: Instant) {
         let (due, later) = std::mem::take(&mut self.repairs).into_iter().partition(|(at, _)| *at <= now);
         self.repairs = later;
         let mut due: Vec<(Instant, FaultRepair)> = due;
@@ -266,7 +266,7 @@ impl ChaosRun {
             self.log(&format!("{repair:?}"));
             match repair {
                 FaultRepair::Start(i) => {
-                    self.fleet.start(i).await.unwrap_or_else(|why| panic!("node {i} does not start: {why}"));
+                    self.fleet.start_node(i).await.unwrap_or_else(|why| panic!("node {i} does not start: {why}"));
                     self.fleet.start_load(i).await;
                 }
                 FaultRepair::Resume(i) => {

@@ -1,6 +1,6 @@
 //! Nodes as separate processes, so that they can be killed, paused and cut off like real ones.
 //!
-//! A node is this very program, started again: it runs its test [`CHILD_ENTRY_TEST`] with [`NODE_ADDR_VAR`] in its
+//! A node is this very program, started again: it runs its test [`CHILD_ENTRY_TEST_NAME`] with [`NODE_ADDR_VAR`] in its
 //! environment.
 //!
 //! Requests and responses are lines on the child's stdin and stdout. See [`child_node`]. Invariants:
@@ -35,12 +35,12 @@ use crate::{child_node, temp_folder};
 /// Variable that makes a process a node. Its value is the address at which to listen.
 pub const NODE_ADDR_VAR: &str = "MOIM_PROCESS_NODE";
 /// The test that turns this program into a node.
-pub const CHILD_ENTRY_TEST: &str = "process_node";
+pub const CHILD_ENTRY_TEST_NAME: &str = "process_node";
 /// Timeout of each wait. It only ends a test that hangs.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Becomes a node and never returns, if this process was started as one.
-pub fn run_if_child() {
+pub fn run_node_if_child() {
     if let Ok(listen) = std::env::var(NODE_ADDR_VAR) {
         child_node::run_child_node(&listen);
     }
@@ -54,20 +54,20 @@ pub struct NodeProcess {
     child: Child,
     stdin: tokio::sync::Mutex<ChildStdin>,
     next_request_id: AtomicU64,
-    pending: PendingRequests,
+    pending: PendingChildRequests,
     reader: JoinHandle<()>,
 }
 
-type PendingRequests = Arc<Mutex<HashMap<u64, oneshot::Sender<Result<String, String>>>>>;
+type PendingChildRequests = Arc<Mutex<HashMap<u64, oneshot::Sender<Result<String, String>>>>>;
 
 impl NodeProcess {
     /// Starts a node that listens on `listen` (port 0 for any free port), and waits until it does. Its event lines,
     /// those that are not responses, go to `on_event`.
     pub async fn spawn(listen: &str, on_event: impl Fn(&str) + Send + 'static) -> Self {
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", CHILD_ENTRY_TEST, "--nocapture"])
+            .args(["--exact", CHILD_ENTRY_TEST_NAME, "--nocapture"])
             .env(NODE_ADDR_VAR, listen)
-            .env("PATH", temp_folder::EMPTY_PATH)
+            .env("PATH", temp_folder::PATH_WITHOUT_COMMANDS)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .process_group(0)
@@ -75,9 +75,9 @@ impl NodeProcess {
             .spawn()
             .expect("this program can be started again");
         let (listening, address) = oneshot::channel();
-        let pending = PendingRequests::default();
+        let pending = PendingChildRequests::default();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let reader = tokio::spawn(read_output(lines, pending.clone(), listening, on_event));
+        let reader = tokio::spawn(read_child_output(lines, pending.clone(), listening, on_event));
         let addr = timeout(WAIT_TIMEOUT, address).await.expect("it starts in time").expect("it listens");
         let (pid, stdin) = (child.id().unwrap(), tokio::sync::Mutex::new(child.stdin.take().unwrap()));
         Self { pid, addr, child, stdin, next_request_id: AtomicU64::new(1), pending, reader }
@@ -131,16 +131,16 @@ impl NodeProcess {
     }
 }
 
-async fn read_output(
+async fn read_child_output(
     mut lines: tokio::io::Lines<BufReader<tokio::process::ChildStdout>>,
-    pending: PendingRequests,
+    pending: PendingChildRequests,
     listening: oneshot::Sender<String>,
     on_event: impl Fn(&str),
 ) {
     let mut listening = Some(listening);
     while let Ok(Some(line)) = lines.next_line().await {
         // libtest prints on the same pipe.
-        let Some(line) = line.strip_prefix(child_node::OUTPUT_LINE_PREFIX) else { continue };
+        let Some(line) = line.strip_prefix(child_node::CHILD_OUTPUT_PREFIX) else { continue };
         let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
         match word.parse::<u64>() {
             Ok(number) => {
@@ -156,13 +156,13 @@ async fn read_output(
 }
 
 /// Value of `key=value` among words.
-pub fn field_value<'a>(words: &'a str, key: &str) -> Option<&'a str> {
+pub fn find_key_value<'a>(words: &'a str, key: &str) -> Option<&'a str> {
     words.split(' ').find_map(|word| word.strip_prefix(key)?.strip_prefix('='))
 }
 
 /// Parses the value of `key=value`. A missing or malformed one is a bug of the harness.
 #[track_caller]
-pub fn parse_field<T: std::str::FromStr>(words: &str, key: &str) -> T {
-    let found = field_value(words, key).and_then(|value| value.parse().ok());
+pub fn parse_key_value<T: std::str::FromStr>(words: &str, key: &str) -> T {
+    let found = find_key_value(words, key).and_then(|value| value.parse().ok());
     found.unwrap_or_else(|| panic!("no usable `{key}` in `{words}`"))
 }

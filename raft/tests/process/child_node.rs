@@ -11,7 +11,7 @@
 //! | `open` | `data= name= at= join=A,B expect= heartbeat= election= replace= snapshot=` (milliseconds, entries) | `node=` |
 //! | `status` | | `node= leader= term= committed= applied= incarnation= started= voters= silent=` (milliseconds since the last contact with a leader that has a quorum) |
 //! | `hash` | an index | `index= hash=`, once that much is applied |
-//! | `load` | see [`LoadOptions`] | |
+//! | `load` | see [`WriteLoadOptions`] | |
 //! | `acked` | | `acked=` of that load, so far |
 //! | `unload` | | see [`crate::load::LoadStats`] |
 //! | `fill` | bytes, bytes of each | messages of that size were written, in a namespace that is not dumped |
@@ -42,7 +42,7 @@ use std::{
 
 use moim_raft::{
     Feeds, Play, Secret, Store, StoreConfig,
-    command::{Command, EntryBody, Limits, Namespace, NodeInfo, Sid, User},
+    command::{Command, Limits, Namespace, NodeInfo, RoomEntryBody, Sid, User},
     state::AppliedCommand,
 };
 use tokio::{
@@ -54,26 +54,26 @@ use tokio::{
 
 use crate::{
     bulk_writer,
-    child_handle::{field_value, parse_field},
-    load::{LoadOptions, RunningLoad},
+    child_handle::{find_key_value, parse_key_value},
+    load_generator::{RunningWriteLoad, WriteLoadOptions},
 };
 
 /// True once the request `go` has ended all pauses at failpoints.
 static FAILPOINTS_RESUMED: AtomicBool = AtomicBool::new(false);
 
 /// First character of every line that a node prints.
-pub const OUTPUT_LINE_PREFIX: char = '@';
+pub const CHILD_OUTPUT_PREFIX: char = '@';
 
 /// Interval of polling, such as for a new term or leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Timeout for closing a store that has failed, and for responding to its callers.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+const STORE_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of one request.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+const PARENT_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Prints one line. It is a single write to a pipe and shorter than a page, so it arrives completely or not at all.
-pub fn print_line(line: impl Display) {
-    let line = format!("{OUTPUT_LINE_PREFIX}{line}\n");
+pub fn print_to_parent(line: impl Display) {
+    let line = format!("{CHILD_OUTPUT_PREFIX}{line}\n");
     let mut out = std::io::stdout().lock();
     if out.write_all(line.as_bytes()).and_then(|()| out.flush()).is_err() {
         exit(3);
@@ -99,7 +99,7 @@ pub fn run_child_node(listen: &str) -> ! {
 
 async fn serve_parent_requests(listen: &str, mut requests: mpsc::UnboundedReceiver<String>) {
     let listener = TcpListener::bind(listen).await.expect("the address is free");
-    print_line(format_args!("listening {}", listener.local_addr().unwrap()));
+    print_to_parent(format_args!("listening {}", listener.local_addr().unwrap()));
     let mut listener = Some(listener);
     let mut node: Option<Arc<ChildNode>> = None;
     while let Some(line) = requests.recv().await {
@@ -108,34 +108,34 @@ async fn serve_parent_requests(listen: &str, mut requests: mpsc::UnboundedReceiv
         match (verb, &node) {
             ("open", None) => match open_child_node(words, listener.take().expect("opened once")).await {
                 Ok(opened) => {
-                    print_line(format_args!("{number} ok node={}", opened.store.node()));
+                    print_to_parent(format_args!("{number} ok node={}", opened.store.node()));
                     node = Some(Arc::new(opened));
                 }
                 Err(e) => {
-                    print_line(format_args!("{number} no {e}"));
+                    print_to_parent(format_args!("{number} no {e}"));
                     exit(1);
                 }
             },
             #[cfg(debug_assertions)]
             ("arm", _) => {
                 arm_failpoint(words);
-                print_line(format_args!("{number} ok"));
+                print_to_parent(format_args!("{number} ok"));
             }
             (_, Some(node)) => {
                 let (node, number, request) = (node.clone(), number.to_owned(), request.to_owned());
                 // A request may take long, and others must not wait for it.
                 tokio::spawn(async move {
-                    let completed = timeout(REQUEST_TIMEOUT, node.handle_request(&request)).await;
+                    let completed = timeout(PARENT_REQUEST_TIMEOUT, node.handle_request(&request)).await;
                     match completed.unwrap_or_else(|_| Err("it took too long".to_owned())) {
-                        Ok(words) => print_line(format_args!("{number} ok {words}")),
-                        Err(why) => print_line(format_args!("{number} no {}", why.replace('\n', " "))),
+                        Ok(words) => print_to_parent(format_args!("{number} ok {words}")),
+                        Err(why) => print_to_parent(format_args!("{number} no {}", why.replace('\n', " "))),
                     }
                     if request == "close" {
                         exit(0);
                     }
                 });
             }
-            _ => print_line(format_args!("{number} no it is not open")),
+            _ => print_to_parent(format_args!("{number} no it is not open")),
         }
     }
 }
@@ -152,7 +152,7 @@ fn arm_failpoint(words: &str) {
     };
     let (reported, pauses) = (format!("hit {point}"), what == "pause");
     moim_raft::fail::arm(point, nth.parse().unwrap(), move || {
-        print_line(reported);
+        print_to_parent(reported);
         match errno {
             Some(errno) => Err(std::io::Error::from_raw_os_error(errno)),
             None if pauses => {
@@ -169,21 +169,21 @@ fn arm_failpoint(words: &str) {
 
 struct ChildNode {
     store: Store,
-    unique_name: String,
-    load: Arc<Mutex<Option<RunningLoad>>>,
+    name: String,
+    load: Arc<Mutex<Option<RunningWriteLoad>>>,
     writes: AtomicU64,
     /// Waits for a fatal error of the store.
     fatal_watcher: JoinHandle<()>,
 }
 
 async fn open_child_node(words: &str, listener: TcpListener) -> moim_raft::Result<ChildNode> {
-    let ms = |key| Duration::from_millis(parse_field(words, key));
-    let (name, at): (String, String) = (parse_field(words, "name"), parse_field(words, "at"));
+    let ms = |key| Duration::from_millis(parse_key_value(words, key));
+    let (name, at): (String, String) = (parse_key_value(words, "name"), parse_key_value(words, "at"));
     let config = StoreConfig {
-        data: parse_field::<PathBuf>(words, "data"),
+        data: parse_key_value::<PathBuf>(words, "data"),
         info: NodeInfo { name: name.clone(), peer: at, ..NodeInfo::default() },
-        join: field_value(words, "join").unwrap_or_default().split(',').map(str::to_owned).collect(),
-        expect: parse_field(words, "expect"),
+        join: find_key_value(words, "join").unwrap_or_default().split(',').map(str::to_owned).collect(),
+        expect: parse_key_value(words, "expect"),
         secret: Secret::default(),
         certificates: Default::default(),
         // Histories are not trimmed, because acknowledged messages are counted at the end.
@@ -194,34 +194,34 @@ async fn open_child_node(words: &str, listener: TcpListener) -> moim_raft::Resul
         replace_after: ms("replace"),
         heartbeat: ms("heartbeat"),
         election: ms("election"),
-        snapshot_every: parse_field(words, "snapshot"),
+        snapshot_every: parse_key_value(words, "snapshot"),
         disk: Default::default(),
     };
     let (store, feeds) = Store::open(config, listener).await?;
-    tokio::spawn(run_player(feeds));
+    tokio::spawn(run_noop_player(feeds));
     tokio::spawn(report_leader_changes(store.clone()));
-    let load = Arc::<Mutex<Option<RunningLoad>>>::default();
+    let load = Arc::<Mutex<Option<RunningWriteLoad>>>::default();
     let (failing, ended) = (store.clone(), load.clone());
     let guard = tokio::spawn(async move {
-        let why = failing.wait_for_fatal().await.to_string();
-        print_line(format_args!("fatal {}", why.replace('\n', " ")));
+        let why = failing.wait_for_fatal_error().await.to_string();
+        print_to_parent(format_args!("fatal {}", why.replace('\n', " ")));
         // As in the server, callers get their responses, and then the process exits.
-        _ = timeout(CLOSE_TIMEOUT, failing.close()).await;
+        _ = timeout(STORE_CLOSE_TIMEOUT, failing.close()).await;
         let running = ended.lock().unwrap().take();
         let completed = match running {
-            Some(running) => timeout(CLOSE_TIMEOUT, running.stop()).await.is_ok(),
+            Some(running) => timeout(STORE_CLOSE_TIMEOUT, running.stop()).await.is_ok(),
             None => true,
         };
-        print_line(if completed { "answered" } else { "hanging" });
+        print_to_parent(if completed { "answered" } else { "hanging" });
         exit(1);
     });
     // A node with the same name on another disk counts its incarnations from 1 again.
     let name = format!("{name}.{:x}", store.node());
-    Ok(ChildNode { store, unique_name: name, load, writes: AtomicU64::new(0), fatal_watcher: guard })
+    Ok(ChildNode { store, name: name, load, writes: AtomicU64::new(0), fatal_watcher: guard })
 }
 
 /// Completes the tickets of all commands, and does nothing else.
-async fn run_player(mut feeds: Feeds) {
+async fn run_noop_player(mut feeds: Feeds) {
     while let Some(play) = feeds.plays.recv().await {
         if let Play::Commands(commands) = play {
             commands.into_iter().for_each(|(applied, ticket)| ticket.resolve(Ok(&applied)));
@@ -236,7 +236,7 @@ async fn report_leader_changes(store: Store) {
         let now = (status.term, status.leader);
         if now != reported {
             if let Some(leader) = status.leader {
-                print_line(format_args!("term {} {leader}", status.term));
+                print_to_parent(format_args!("term {} {leader}", status.term));
             }
             reported = now;
         }
@@ -248,17 +248,17 @@ impl ChildNode {
     async fn handle_request(&self, request: &str) -> Result<String, String> {
         let (verb, words) = request.split_once(' ').unwrap_or((request, ""));
         match verb {
-            "status" => Ok(self.status()),
+            "status" => Ok(self.status_line()),
             "hash" => self.state_hash(words.parse().map_err(|_| "no index")?).await,
             "load" => {
                 let running =
-                    RunningLoad::start(self.store.clone(), self.unique_name.clone(), LoadOptions::parse(words));
+                    RunningWriteLoad::start(self.store.clone(), self.name.clone(), WriteLoadOptions::parse(words));
                 let before = self.load.lock().unwrap().replace(running);
                 if before.is_some() { Err("there was a load".to_owned()) } else { Ok(String::new()) }
             }
             "acked" => {
                 let running = self.load.lock().unwrap();
-                Ok(format!("acked={}", running.as_ref().map_or(0, RunningLoad::ack_count)))
+                Ok(format!("acked={}", running.as_ref().map_or(0, RunningWriteLoad::ack_count)))
             }
             "unload" => {
                 let running = self.load.lock().unwrap().take().ok_or("there is no load")?;
@@ -267,7 +267,7 @@ impl ChildNode {
             "fill" => {
                 let (bytes, each) = words.split_once(' ').ok_or("fill BYTES EACH")?;
                 let (bytes, each) = (bytes.parse().map_err(|_| "no bytes")?, each.parse().map_err(|_| "no bytes")?);
-                bulk_writer::fill_state(&self.store, self.unique_name(), bytes, each)
+                bulk_writer::write_filler_messages(&self.store, self.unique_name(), bytes, each)
                     .await
                     .map(|()| String::new())
                     .map_err(|e| e.to_string())
@@ -289,7 +289,7 @@ impl ChildNode {
                 FAILPOINTS_RESUMED.store(true, Ordering::SeqCst);
                 Ok(String::new())
             }
-            "write" => self.write_once().await,
+            "write" => self.try_probe_write().await,
             "transfer" => {
                 match words.parse() {
                     Ok(id) => self.store.transfer_leadership_to(id).await,
@@ -310,7 +310,7 @@ impl ChildNode {
         }
     }
 
-    fn status(&self) -> String {
+    fn status_line(&self) -> String {
         let s = self.store.status();
         format!(
             "node={} leader={} term={} committed={} applied={} incarnation={} started={} voters={} silent={}",
@@ -337,10 +337,10 @@ impl ChildNode {
     /// A name that was not used yet.
     fn unique_name(&self) -> String {
         let n = self.writes.fetch_add(1, Ordering::Relaxed);
-        format!("w.{}.{}.{n}", self.unique_name, self.store.incarnation())
+        format!("w.{}.{}.{n}", self.name, self.store.incarnation())
     }
 
-    async fn write_once(&self) -> Result<String, String> {
+    async fn try_probe_write(&self) -> Result<String, String> {
         open_session(&self.store, &self.unique_name()).await.map(|_| String::new()).map_err(|e| e.to_string())
     }
 
@@ -351,7 +351,7 @@ impl ChildNode {
                 let (entries, _) =
                     state.history(&ns, &room, None, None, usize::MAX, moim_raft::state::read::EntryKind::Any);
                 for entry in entries {
-                    if let EntryBody::Message { text, .. } = entry.what {
+                    if let RoomEntryBody::Message { text, .. } = entry.what {
                         out += &format!("{room} {} {text}\n", entry.position.0);
                     }
                 }
@@ -367,10 +367,14 @@ pub fn test_ns() -> Namespace {
 
 /// Opens a session for a user with that name, which must be new.
 pub async fn open_session(store: &Store, name: &str) -> moim_raft::Result<(Sid, AppliedCommand)> {
-    open_session_in(store, test_ns(), name).await
+    open_session_in_namespace(store, test_ns(), name).await
 }
 
-pub async fn open_session_in(store: &Store, ns: Namespace, name: &str) -> moim_raft::Result<(Sid, AppliedCommand)> {
+pub async fn open_session_in_namespace(
+    store: &Store,
+    ns: Namespace,
+    name: &str,
+) -> moim_raft::Result<(Sid, AppliedCommand)> {
     let user = User::new(name).expect("a short name");
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
     let mut pid = [0; 32];
@@ -381,6 +385,6 @@ pub async fn open_session_in(store: &Store, ns: Namespace, name: &str) -> moim_r
         *byte = (hash >> 32) as u8;
     }
     let sid = Sid::from_random(*pid.first_chunk().expect("it is longer"));
-    let applied = store.execute(Command::Open { sid: sid.clone(), ns, user, guest: false, pid }).await?;
+    let applied = store.propose_and_wait(Command::Open { sid: sid.clone(), ns, user, guest: false, pid }).await?;
     Ok((sid, applied))
 }

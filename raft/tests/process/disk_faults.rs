@@ -6,18 +6,18 @@ use std::time::{Duration, Instant};
 use crate::{
     child_handle::{NodeProcess, WAIT_TIMEOUT},
     fleet::{FleetOptions, ProcessFleet},
-    load::LoadOptions,
+    load_generator::WriteLoadOptions,
     mount::{self, Mount},
-    random::FaultRng,
+    seeded_rng::FaultRng,
 };
 
-fn fleet_options() -> FleetOptions {
-    let load = LoadOptions { proposers: 2, pause_ms: 30, ..LoadOptions::default() };
+fn disk_fault_fleet_options() -> FleetOptions {
+    let load = WriteLoadOptions { proposers: 2, pause_ms: 30, ..WriteLoadOptions::default() };
     FleetOptions { load, snapshot_every: 50, ..FleetOptions::default() }
 }
 
 /// Checks that the node has exited with one line that gives the reason, after it had responded to all callers.
-async fn assert_failed(fleet: &mut ProcessFleet, victim: usize, why: &str) {
+async fn assert_exited_with_reason(fleet: &mut ProcessFleet, victim: usize, why: &str) {
     let status = fleet.wait_for_exit(victim).await;
     let reported = std::mem::take(&mut fleet.ledger.lock().unwrap().fatal);
     assert_eq!(status.code(), Some(1), "{reported:?}");
@@ -29,7 +29,7 @@ async fn assert_failed(fleet: &mut ProcessFleet, victim: usize, why: &str) {
 
 /// Waits until the node has accepted a write, which a node with a failed log never does. Returns false if it has
 /// exited.
-async fn wait_for_write(fleet: &mut ProcessFleet, i: usize) -> bool {
+async fn wait_for_accepted_write(fleet: &mut ProcessFleet, i: usize) -> bool {
     let began = Instant::now();
     loop {
         let Err(why) = fleet.node(i).request("write").await else { return true };
@@ -44,7 +44,7 @@ async fn wait_for_write(fleet: &mut ProcessFleet, i: usize) -> bool {
 /// One random write or sync fails, and no other. A retry would succeed, and this test would notice it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_write_or_sync_ends_the_node_and_loses_nothing() {
-    let mut fleet = ProcessFleet::new(fleet_options()).await;
+    let mut fleet = ProcessFleet::new(disk_fault_fleet_options()).await;
     let mut random = FaultRng::new(0);
     for (point, what, within) in [
         // The errors come before the write, and between it and the sync, as if the sync had failed.
@@ -68,11 +68,11 @@ async fn a_failed_write_or_sync_ends_the_node_and_loses_nothing() {
             let to = fleet.ids[victim];
             _ = fleet.node(leader).request(&format!("transfer {to}")).await;
         }
-        assert_failed(&mut fleet, victim, if what == "eio" { "os error 5" } else { "os error 28" }).await;
+        assert_exited_with_reason(&mut fleet, victim, if what == "eio" { "os error 5" } else { "os error 28" }).await;
         let hits = std::mem::take(&mut fleet.ledger.lock().unwrap().failpoint_hits);
         assert_eq!(hits, [(victim, point.to_owned())]);
         fleet.wait_for_acks(50).await;
-        fleet.start(victim).await.unwrap_or_else(|why| panic!("{point} {what}: does not start: {why}"));
+        fleet.start_node(victim).await.unwrap_or_else(|why| panic!("{point} {what}: does not start: {why}"));
         let healed = fleet.wait_started().await;
         fleet.stop_all_loads().await;
         fleet.assert_converged().await;
@@ -85,7 +85,7 @@ async fn a_failed_write_or_sync_ends_the_node_and_loses_nothing() {
 /// The snapshot would only have shortened the log, so the node continues.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_on_a_full_disk_stops_no_node_and_leaves_no_file() {
-    let mut fleet = ProcessFleet::new(fleet_options()).await;
+    let mut fleet = ProcessFleet::new(disk_fault_fleet_options()).await;
     let victim = fleet.leader().await;
     fleet.node(victim).request("arm snapshot-before-rename 1 enospc").await.unwrap();
     fleet.start_all_loads().await;
@@ -95,7 +95,7 @@ async fn a_snapshot_on_a_full_disk_stops_no_node_and_leaves_no_file() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     fleet.wait_for_acks(50).await;
-    assert!(wait_for_write(&mut fleet, victim).await, "it has ended");
+    assert!(wait_for_accepted_write(&mut fleet, victim).await, "it has ended");
     let left: Vec<_> = std::fs::read_dir(fleet.data_dirs[victim].join("snapshots")).unwrap().collect();
     assert!(left.is_empty(), "{left:?}");
     fleet.stop_all_loads().await;
@@ -109,7 +109,7 @@ async fn a_snapshot_on_a_full_disk_stops_no_node_and_leaves_no_file() {
 /// All three nodes write a checkpoint at the same moment, to disks that stall.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_concurrent_checkpoints_block_no_commit() {
-    let mut fleet = ProcessFleet::new(FleetOptions { snapshot_every: 1 << 30, ..fleet_options() }).await;
+    let mut fleet = ProcessFleet::new(FleetOptions { snapshot_every: 1 << 30, ..disk_fault_fleet_options() }).await;
     fleet.start_all_loads().await;
     for i in 0..3 {
         fleet.node(i).request("arm checkpoint-before-batch 1 pause").await.unwrap();
@@ -140,7 +140,8 @@ async fn a_leader_whose_disk_fills_up_transfers_leadership_and_recovers_once_the
         let disk = Mount::tmpfs(dir.path().join("full"), "256m").unwrap();
         let data = (0..nodes).map(|i| if i == 0 { disk.path.join("data") } else { dir.path().join(format!("n{i}")) });
         let mut fleet =
-            ProcessFleet::new(FleetOptions { nodes, data_dirs: Some(data.collect()), ..fleet_options() }).await;
+            ProcessFleet::new(FleetOptions { nodes, data_dirs: Some(data.collect()), ..disk_fault_fleet_options() })
+                .await;
         fleet.make_leader(0).await;
         fleet.start_all_loads().await;
         fleet.wait_for_acks(50).await;
@@ -190,7 +191,7 @@ async fn a_node_with_a_full_disk_exits_and_catches_up_once_there_is_space() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Mount::tmpfs(dir.path().join("full"), "64m").unwrap();
     let data = vec![disk.path.join("data"), dir.path().join("n1"), dir.path().join("n2")];
-    let mut fleet = ProcessFleet::new(FleetOptions { data_dirs: Some(data), ..fleet_options() }).await;
+    let mut fleet = ProcessFleet::new(FleetOptions { data_dirs: Some(data), ..disk_fault_fleet_options() }).await;
     for leads in [true, false] {
         disk.resize("64m");
         fleet.start_all_loads().await;
@@ -203,20 +204,20 @@ async fn a_node_with_a_full_disk_exits_and_catches_up_once_there_is_space() {
             .stderr(std::process::Stdio::null())
             .status();
         assert!(!filled.unwrap().success(), "dd writes until the disk is full");
-        assert_failed(&mut fleet, 0, "os error 28").await;
+        assert_exited_with_reason(&mut fleet, 0, "os error 28").await;
         fleet.wait_for_acks(50).await;
 
         // The node starts on its reserve, or reports why it cannot. When there is free space again it continues by
         // itself, unless the reserve was used up before; then it has exited as above.
-        let started = fleet.start(0).await;
+        let started = fleet.start_node(0).await;
         std::fs::remove_file(&ballast).unwrap();
         disk.resize("128m");
         if let Err(why) = started {
             assert!(why.contains("os error 28"), "{why}");
-            fleet.start(0).await.expect("there is free space");
-        } else if !wait_for_write(&mut fleet, 0).await {
-            assert_failed(&mut fleet, 0, "os error 28").await;
-            fleet.start(0).await.expect("there is free space");
+            fleet.start_node(0).await.expect("there is free space");
+        } else if !wait_for_accepted_write(&mut fleet, 0).await {
+            assert_exited_with_reason(&mut fleet, 0, "os error 28").await;
+            fleet.start_node(0).await.expect("there is free space");
         }
         fleet.wait_started().await;
         fleet.stop_all_loads().await;

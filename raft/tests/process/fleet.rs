@@ -12,11 +12,11 @@ use tempfile::TempDir;
 use tokio::time::sleep;
 
 use crate::{
-    child_handle::{NodeProcess, WAIT_TIMEOUT, field_value, parse_field},
+    child_handle::{NodeProcess, WAIT_TIMEOUT, find_key_value, parse_key_value},
     fault_proxy::Links,
-    load::LoadOptions,
+    load_generator::WriteLoadOptions,
     ports, temp_folder,
-    write_ledger::WriteLedger,
+    write_ledger::WriteOutcomeLedger,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -33,7 +33,7 @@ pub struct FleetOptions {
     /// Data folders of the nodes. They are in a temporary folder by default.
     pub data_dirs: Option<Vec<PathBuf>>,
     /// Load that every node's proposers create after [`ProcessFleet::start_load`].
-    pub load: LoadOptions,
+    pub load: WriteLoadOptions,
 }
 
 impl Default for FleetOptions {
@@ -46,7 +46,7 @@ impl Default for FleetOptions {
             replace_after: Duration::from_secs(600),
             snapshot_every: 1000,
             data_dirs: None,
-            load: LoadOptions { pause_ms: 20, ..LoadOptions::default() },
+            load: WriteLoadOptions { pause_ms: 20, ..WriteLoadOptions::default() },
         }
     }
 }
@@ -59,7 +59,7 @@ pub struct ProcessFleet {
     pub nodes: Vec<Option<NodeProcess>>,
     /// Ids of the nodes, once they have one.
     pub ids: Vec<u64>,
-    pub ledger: Arc<Mutex<WriteLedger>>,
+    pub ledger: Arc<Mutex<WriteOutcomeLedger>>,
     pub data_dirs: Vec<PathBuf>,
     /// Addresses at which the nodes are reached.
     addrs: Vec<String>,
@@ -75,23 +75,23 @@ impl ProcessFleet {
         let data = options.data_dirs.clone();
         let data = data.unwrap_or_else(|| (0..n).map(|i| dir.path().join(format!("n{i}"))).collect());
         let links = if options.links { Some(Links::new(n).await) } else { None };
-        let ledger = Arc::<Mutex<WriteLedger>>::default();
+        let ledger = Arc::<Mutex<WriteOutcomeLedger>>::default();
         let (addrs, nodes) = (vec![String::new(); n], (0..n).map(|_| None).collect());
         let (ids, incarnations) = (vec![0; n], vec![(0, 0); n]);
         let mut fleet =
             Self { dir, options, links, nodes, ids, ledger, data_dirs: data, addrs, incarnations, loaded: false };
         for i in 0..n {
-            fleet.spawn(i).await;
+            fleet.spawn_process(i).await;
         }
         for i in 0..n {
-            fleet.open(i).await.expect("it opens");
+            fleet.open_node_store(i).await.expect("it opens");
         }
         fleet.wait_started().await;
         fleet
     }
 
     /// Starts a process. It listens, but does not open its data folder yet.
-    pub async fn spawn(&mut self, i: usize) {
+    pub async fn spawn_process(&mut self, i: usize) {
         let ledger = self.ledger.clone();
         let listen = match &self.links {
             None if !self.addrs[i].is_empty() => self.addrs[i].clone(),
@@ -110,7 +110,7 @@ impl ProcessFleet {
     }
 
     /// Opens the store of a process. If that fails, the reason is returned and the process exits.
-    pub async fn open(&mut self, i: usize) -> Result<(), String> {
+    pub async fn open_node_store(&mut self, i: usize) -> Result<(), String> {
         let FleetOptions {
             heartbeat_interval: heartbeat,
             election_timeout: election,
@@ -129,7 +129,7 @@ impl ProcessFleet {
             election.as_millis(),
             replace_after.as_millis(),
         );
-        let id: u64 = parse_field(&self.node(i).request(&request).await?, "node");
+        let id: u64 = parse_key_value(&self.node(i).request(&request).await?, "node");
         assert!(self.ids[i] == 0 || self.ids[i] == id, "node {i} came back as another one");
         self.ids[i] = id;
         if let Some(links) = &self.links {
@@ -139,9 +139,9 @@ impl ProcessFleet {
     }
 
     /// Starts a process and opens its store. If that fails, no process is left.
-    pub async fn start(&mut self, i: usize) -> Result<(), String> {
-        self.spawn(i).await;
-        let opened = self.open(i).await;
+    pub async fn start_node(&mut self, i: usize) -> Result<(), String> {
+        self.spawn_process(i).await;
+        let opened = self.open_node_store(i).await;
         if opened.is_err() {
             self.wait_for_exit(i).await;
         }
@@ -165,7 +165,7 @@ impl ProcessFleet {
         let began = Instant::now();
         for i in self.running_indexes() {
             let all = |status: &str| {
-                let voters = field_value(status, "voters").unwrap_or_default();
+                let voters = find_key_value(status, "voters").unwrap_or_default();
                 voters.split(',').filter_map(|id| id.parse().ok()).collect::<BTreeSet<u64>>()
                     == self.ids.iter().copied().collect()
             };
@@ -207,7 +207,7 @@ impl ProcessFleet {
     /// True if node `i` reports itself as leader.
     pub async fn is_leader(&self, i: usize) -> bool {
         let status = self.node(i).request("status").await;
-        status.is_ok_and(|status| parse_field::<u64>(&status, "leader") == self.ids[i])
+        status.is_ok_and(|status| parse_key_value::<u64>(&status, "leader") == self.ids[i])
     }
 
     /// The node that leads, once one does. No process may be paused.
@@ -228,9 +228,9 @@ impl ProcessFleet {
     pub async fn wait_started(&mut self) -> Duration {
         let began = Instant::now();
         for i in self.running_indexes() {
-            let started = |status: &str| has_field_value(status, "started", "true");
+            let started = |status: &str| has_key_value(status, "started", "true");
             let status = self.poll_until(i, "status", started, began).await;
-            let incarnation = parse_field(&status, "incarnation");
+            let incarnation = parse_key_value(&status, "incarnation");
             let (seen, before) = &mut self.incarnations[i];
             assert!(incarnation > *before && incarnation >= *seen, "node {i} is an older one: {status}");
             *seen = incarnation;
@@ -299,7 +299,7 @@ impl ProcessFleet {
         let mut index = 0;
         for i in self.running_indexes() {
             let status = self.node(i).request("status").await.unwrap();
-            index = index.max(parse_field(&status, "applied"));
+            index = index.max(parse_key_value(&status, "applied"));
         }
         let began = Instant::now();
         let mut hashes = BTreeMap::new();
@@ -332,6 +332,6 @@ impl ProcessFleet {
     }
 }
 
-fn has_field_value(words: &str, key: &str, wanted: &str) -> bool {
-    field_value(words, key) == Some(wanted)
+fn has_key_value(words: &str, key: &str, wanted: &str) -> bool {
+    find_key_value(words, key) == Some(wanted)
 }

@@ -5,11 +5,11 @@ mod child_handle;
 mod child_node;
 mod fault_proxy;
 mod fleet;
-mod load;
+mod load_generator;
 mod mount;
 #[path = "../common/ports.rs"]
 mod ports;
-mod random;
+mod seeded_rng;
 #[path = "../common/temp_folder.rs"]
 mod temp_folder;
 #[path = "../common/test_size.rs"]
@@ -17,14 +17,14 @@ mod test_size;
 mod write_ledger;
 
 mod chaos;
-mod crash;
 mod disk_faults;
+mod failpoint_crashes;
+mod large_snapshots;
 mod power;
 mod processes;
-mod snapshots;
 
 /// Runs a node, if this process was started as one. See [`child_handle`].
 #[test]
 fn process_node() {
-    child_handle::run_if_child();
+    child_handle::run_node_if_child();
 }

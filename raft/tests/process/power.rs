@@ -16,9 +16,9 @@ use tokio::time::sleep;
 use crate::{
     fault_proxy::LinkMode,
     fleet::{FleetOptions, ProcessFleet},
-    load::LoadOptions,
+    load_generator::WriteLoadOptions,
     mount::{self, DiskImage},
-    random::FaultRng,
+    seeded_rng::FaultRng,
     temp_folder,
 };
 
@@ -70,7 +70,7 @@ impl PowerCutRun {
         let disks: Vec<DiskImage> =
             (0..3).map(|i| DiskImage::new(dir.path(), &format!("n{i}"), kind).unwrap()).collect();
         let data = disks.iter().map(|disk| disk.mount.path.join("data")).collect();
-        let load = LoadOptions { proposers: 4, pause_ms: 30, ..LoadOptions::default() };
+        let load = WriteLoadOptions { proposers: 4, pause_ms: 30, ..WriteLoadOptions::default() };
         let options = FleetOptions { load, snapshot_every: 100, data_dirs: Some(data), ..FleetOptions::default() };
         let disks = disks.into_iter().map(Some).collect();
         Self { fleet: ProcessFleet::new(options).await, disks, random: FaultRng::new(seed), _dir: dir }
@@ -117,7 +117,7 @@ impl PowerCutRun {
         }
         self.fleet.links().heal();
         for i in &victims {
-            let started = self.fleet.start(*i).await;
+            let started = self.fleet.start_node(*i).await;
             started.unwrap_or_else(|why| panic!("{cut:?}: node {i} does not start after a power cut: {why}"));
         }
         self.fleet.wait_started().await;
@@ -126,7 +126,7 @@ impl PowerCutRun {
         let acked = self.fleet.ack_count() - before;
         eprintln!("{cut:?} of {victims:?}: {acked} acknowledged since the last one, all there");
         if let PowerCutScope::One = cut {
-            self.fleet.start(second).await.expect("its disk is well");
+            self.fleet.start_node(second).await.expect("its disk is well");
             self.fleet.wait_started().await;
         }
     }

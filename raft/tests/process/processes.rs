@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use crate::{
-    child_handle::{NodeProcess, WAIT_TIMEOUT, parse_field},
+    child_handle::{NodeProcess, WAIT_TIMEOUT, parse_key_value},
     fault_proxy::LinkMode,
     fleet::{FleetOptions, ProcessFleet},
-    load::LoadOptions,
+    load_generator::WriteLoadOptions,
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -20,14 +20,14 @@ async fn three_processes_keep_what_they_acknowledged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_node_comes_back_as_the_same_with_a_higher_incarnation() {
+async fn a_killed_node_restarts_with_its_id_and_a_higher_incarnation() {
     let mut fleet = ProcessFleet::new(FleetOptions::default()).await;
     fleet.start_all_loads().await;
     fleet.wait_for_acks(100).await;
     let leader = fleet.leader().await;
     fleet.kill(leader).await;
     fleet.wait_for_acks(100).await;
-    fleet.start(leader).await.unwrap();
+    fleet.start_node(leader).await.unwrap();
     fleet.stop_all_loads().await;
     fleet.assert_converged().await;
     fleet.close().await;
@@ -35,15 +35,15 @@ async fn a_killed_node_comes_back_as_the_same_with_a_higher_incarnation() {
 
 /// Benches run without links.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_without_links_come_back_at_their_address() {
-    let load = LoadOptions { proposers: 8, joins: true, acks: false, ..LoadOptions::default() };
+async fn nodes_without_a_fault_proxy_restart_at_the_same_address() {
+    let load = WriteLoadOptions { proposers: 8, joins: true, acks: false, ..WriteLoadOptions::default() };
     let mut fleet = ProcessFleet::new(FleetOptions { links: false, load, ..FleetOptions::default() }).await;
     fleet.start_load(0).await;
     fleet.kill(1).await;
-    fleet.start(1).await.unwrap();
-    fleet.poll_until(0, "acked", |words| parse_field::<u64>(words, "acked") > 100, Instant::now()).await;
+    fleet.start_node(1).await.unwrap();
+    fleet.poll_until(0, "acked", |words| parse_key_value::<u64>(words, "acked") > 100, Instant::now()).await;
     let stats = fleet.node(0).request("unload").await.unwrap();
-    assert!(parse_field::<u64>(&stats, "acked") > 100, "{stats}");
+    assert!(parse_key_value::<u64>(&stats, "acked") > 100, "{stats}");
     fleet.assert_converged().await;
     fleet.close().await;
 }
@@ -62,7 +62,7 @@ async fn each_direction_of_a_link_can_be_cut_separately() {
         let id = fleet.ids[leader];
         loop {
             let status = fleet.node(other).request("status").await.unwrap();
-            if ![0, id].contains(&parse_field::<u64>(&status, "leader")) {
+            if ![0, id].contains(&parse_key_value::<u64>(&status, "leader")) {
                 break;
             }
             assert!(began.elapsed() < WAIT_TIMEOUT, "{mode:?}: {status}");
@@ -84,7 +84,7 @@ async fn a_leader_that_was_paused_serves_no_stale_read() {
         let other = (old + 1) % 3;
         fleet.node(old).signal("STOP");
         fleet.poll_until(other, "write", |_| true, Instant::now()).await;
-        let written: u64 = parse_field(&fleet.node(other).request("status").await.unwrap(), "applied");
+        let written: u64 = parse_key_value(&fleet.node(other).request("status").await.unwrap(), "applied");
         // The requests are already queued when the node resumes.
         let requests = (0..5).map(|_| fleet.node(old).request("fresh"));
         let waking = async {
@@ -93,7 +93,7 @@ async fn a_leader_that_was_paused_serves_no_stale_read() {
         };
         let (responses, ()) = tokio::join!(futures_util::future::join_all(requests), waking);
         for response in responses.into_iter().flatten() {
-            let read: u64 = parse_field(&response, "applied");
+            let read: u64 = parse_key_value(&response, "applied");
             assert!(read >= written, "{read} is read, {written} was acknowledged before");
         }
         fleet.poll_until(old, "fresh", |_| true, Instant::now()).await;

@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 type WriteId = (String, u64);
 
 #[derive(Default)]
-pub struct WriteLedger {
+pub struct WriteOutcomeLedger {
     /// Acknowledged writes, with the reported position.
-    ack_count: BTreeMap<WriteId, u64>,
+    acked: BTreeMap<WriteId, u64>,
     refused: BTreeSet<WriteId>,
     pub unknown: usize,
     leaders: BTreeMap<u64, BTreeSet<u64>>,
@@ -26,7 +26,7 @@ pub struct WriteLedger {
     unexpected: Vec<String>,
 }
 
-impl WriteLedger {
+impl WriteOutcomeLedger {
     /// Records an event line of node `i`.
     pub fn record(&mut self, i: usize, line: &str) {
         let mut words = line.splitn(4, ' ');
@@ -34,7 +34,7 @@ impl WriteLedger {
         let numbers: Vec<u64> = words.filter_map(|word| word.parse().ok()).collect();
         match (word, &numbers[..]) {
             ("ack", [n, position]) => {
-                if self.ack_count.insert((who.to_owned(), *n), *position).is_some() {
+                if self.acked.insert((who.to_owned(), *n), *position).is_some() {
                     self.unexpected.push(format!("node {i}, twice: {line}"));
                 }
             }
@@ -49,7 +49,7 @@ impl WriteLedger {
     }
 
     pub fn ack_count(&self) -> usize {
-        self.ack_count.len()
+        self.acked.len()
     }
 
     pub fn term_count(&self) -> usize {
@@ -74,7 +74,7 @@ impl WriteLedger {
                 wrong.push(format!("{who} {n} comes after a later one"));
             }
         }
-        for ((who, n), position) in &self.ack_count {
+        for ((who, n), position) in &self.acked {
             match held.get(&(who.clone(), *n)) {
                 None => wrong.push(format!("{who} {n}, acknowledged at {position}, is lost")),
                 Some(at) if at != position => wrong.push(format!("{who} {n}, acknowledged at {position}, is at {at}")),
@@ -91,8 +91,8 @@ impl WriteLedger {
 mod tests {
     use super::*;
 
-    fn ledger_from_lines(lines: &[&str]) -> WriteLedger {
-        let mut ledger = WriteLedger::default();
+    fn ledger_from_lines(lines: &[&str]) -> WriteOutcomeLedger {
+        let mut ledger = WriteOutcomeLedger::default();
         lines.iter().for_each(|line| ledger.record(0, line));
         ledger
     }
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn each_violation_is_found() {
+    fn the_ledger_finds_each_kind_of_violation() {
         let reported = ledger_from_lines(&["ack a 0 10", "refused a 1", "ack a 2 12"]);
         for (dump, what) in [
             ("a 10 0\n", "lost"),

@@ -18,7 +18,7 @@ use moim_raft::{
 };
 use tempfile::TempDir;
 
-use crate::{disk_state::DiskState, temp_folder, test_size::test_size};
+use crate::{disk_state_fixture::DiskStateFixture, temp_folder, test_size::test_size};
 
 const ROOM_COUNT: u8 = 8;
 
@@ -30,12 +30,12 @@ fn test_sid(user: u8) -> Sid {
     Sid::from_random([user; 16])
 }
 
-fn open_command(user: u8) -> Command {
+fn open_session_command(user: u8) -> Command {
     let name = User::new(format!("user {user}")).unwrap();
     Command::Open { sid: test_sid(user), ns: test_ns(), user: name, guest: false, pid: [user; 32] }
 }
 
-fn join_command(user: u8, room: u8) -> Command {
+fn join_room_command(user: u8, room: u8) -> Command {
     let by = SessionEpoch { sid: test_sid(user), generation: 1 };
     Command::Join { by, room: Room::new(format!("room {room}")).unwrap() }
 }
@@ -44,8 +44,8 @@ fn join_command(user: u8, room: u8) -> Command {
 fn sample_batches() -> (Vec<(Batch, BatchOutcome)>, State) {
     let mut commands = vec![vec![Command::Started(NodeInfo::default())], vec![Command::SetLimits(Limits::default())]];
     let users = test_size(48, 120);
-    commands.push((0..users).map(open_command).collect());
-    commands.extend((0..ROOM_COUNT).map(|room| (0..users).map(|user| join_command(user, room)).collect()));
+    commands.push((0..users).map(open_session_command).collect());
+    commands.extend((0..ROOM_COUNT).map(|room| (0..users).map(|user| join_room_command(user, room)).collect()));
     let mut state = State::default();
     let batches = (1..).zip(commands).map(|(sequence, commands)| {
         let batch = Batch { node: 1, incarnation: 1, sequence, stamp: sequence, commands };
@@ -56,15 +56,15 @@ fn sample_batches() -> (Vec<(Batch, BatchOutcome)>, State) {
 }
 
 /// A folder with checkpoints, two snapshots, and a checkpoint that is newer than both.
-fn filled_folder() -> TempDir {
+fn folder_with_checkpoints() -> TempDir {
     let dir = temp_folder::temp_dir();
-    let mut disk = DiskState::open(dir.path(), Vec::new(), SledTimeouts::default());
+    let mut disk = DiskStateFixture::open(dir.path(), Vec::new(), SledTimeouts::default());
     let (batches, _) = sample_batches();
     for (nth, (batch, outcome)) in batches.iter().enumerate() {
         disk.apply(batch, outcome);
         match nth {
-            5 | 7 => drop(disk.snapshot()),
-            _ => disk.checkpoint(),
+            5 | 7 => drop(disk.write_snapshot()),
+            _ => disk.begin_checkpoint(),
         }
     }
     dir
@@ -110,26 +110,26 @@ impl FileDamage {
     }
 }
 
-fn files_below(dir: &Path) -> Vec<PathBuf> {
+fn list_files_recursively(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let mut files: Vec<PathBuf> =
-        entries.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect();
+        entries.flat_map(|path| if path.is_dir() { list_files_recursively(&path) } else { vec![path] }).collect();
     files.sort();
     files
 }
 
-const FOLDER_VAR: &str = "MOIM_TEST_FOLDER";
+const STATE_FOLDER_VAR: &str = "MOIM_TEST_FOLDER";
 
 /// Makes one start in its own process, and prints the sum of the state once all of it was read and found intact. Does
 /// nothing when it runs as an ordinary test.
 #[test]
 fn one_start() {
-    let Some(dir) = std::env::var_os(FOLDER_VAR).map(PathBuf::from) else { return };
+    let Some(dir) = std::env::var_os(STATE_FOLDER_VAR).map(PathBuf::from) else { return };
     let (batches, _) = sample_batches();
     let timeouts = SledTimeouts { read: Duration::from_millis(400), write: Duration::from_secs(2) };
     // A read of damaged data ends the reader with a panic.
     let started = catch_unwind(|| {
-        let mut disk = DiskState::open(&dir, batches, timeouts);
+        let mut disk = DiskStateFixture::open(&dir, batches, timeouts);
         let failed = disk.wait_for_verification();
         failed.map_or_else(|| Ok(format!("{:?}", disk.state.kv().sum())), Err)
     });
@@ -144,7 +144,7 @@ fn start_until_recovered(dir: &Path) -> (usize, String) {
         let mut start = process::Command::new(std::env::current_exe().unwrap());
         let start = start
             .args(["--exact", "damage::one_start"])
-            .env(FOLDER_VAR, dir)
+            .env(STATE_FOLDER_VAR, dir)
             .stdout(Stdio::null())
             .stderr(Stdio::null());
         start.status().unwrap();
@@ -167,11 +167,11 @@ fn copy_dir(from: &Path, to: &Path) {
 
 #[test]
 fn the_state_is_recovered_after_any_damage_to_any_checkpoint_file() {
-    let intact = filled_folder();
+    let intact = folder_with_checkpoints();
     let sum = format!("{:?}", sample_batches().1.kv().sum());
     let state = intact.path().join("state");
     let (mut tries, mut starts) = (0, 0);
-    for file in files_below(&state) {
+    for file in list_files_recursively(&state) {
         // Most of sled's files are empty, so they can only be missing.
         let empty = fs::metadata(&file).unwrap().len() == 0;
         let file = file.strip_prefix(&state).unwrap();
@@ -193,8 +193,8 @@ fn the_state_is_recovered_after_any_damage_to_any_checkpoint_file() {
 
 #[test]
 fn a_missing_checkpoint_is_rebuilt_and_a_damaged_snapshot_is_skipped() {
-    let intact = filled_folder();
+    let intact = folder_with_checkpoints();
     fs::remove_dir_all(intact.path().join("state")).unwrap();
-    FileDamage::Flipped(7).inflict(&files_below(&intact.path().join("snapshots")).pop().unwrap());
+    FileDamage::Flipped(7).inflict(&list_files_recursively(&intact.path().join("snapshots")).pop().unwrap());
     assert_eq!(start_until_recovered(intact.path()), (1, format!("{:?}", sample_batches().1.kv().sum())));
 }

@@ -11,7 +11,7 @@ use std::{
 
 use moim_raft::{
     disk::{
-        checkpoint::{AppliedPoint, Checkpoints, LoadedState},
+        checkpoint::{AppliedPoint, Checkpoints, LoadedCheckpoint},
         kv::Kv,
         snapshot::Snapshots,
     },
@@ -22,16 +22,16 @@ use moim_raft::{
 use crate::{temp_folder, test_size::test_size};
 
 const MIB: u64 = 1 << 20;
-const VALUE_BYTES: usize = 4096;
+const KV_VALUE_BYTES: usize = 4096;
 const CHECKPOINT_BYTES: u64 = 16 * MIB;
 /// Memory that an installation may take, whatever the size of the snapshot.
-const INSTALL_BYTES_MAX: u64 = 192 * MIB;
+const INSTALL_MEMORY_MAX: u64 = 192 * MIB;
 
-const FOLDER_VAR: &str = "MOIM_TEST_FOLDER";
-const STEP_VAR: &str = "MOIM_TEST_STEP";
+const STATE_FOLDER_VAR: &str = "MOIM_TEST_FOLDER";
+const CHILD_STEP_VAR: &str = "MOIM_TEST_STEP";
 
 /// Size of the state.
-fn state_bytes() -> u64 {
+fn test_state_size_bytes() -> u64 {
     test_size(208, 512) * MIB
 }
 
@@ -45,7 +45,7 @@ fn checkpoint_point(kv: &Kv, index: u64) -> AppliedPoint {
 }
 
 /// Memory of this process, as the kernel reports it.
-fn memory_bytes(what: &str) -> u64 {
+fn process_memory_bytes(what: &str) -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|line| line.starts_with(what)).unwrap();
     line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() << 10
@@ -56,8 +56,8 @@ fn reset_peak_memory() {
 }
 
 fn random_bytes(seed: &mut u64) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(VALUE_BYTES);
-    while bytes.len() < VALUE_BYTES {
+    let mut bytes = Vec::with_capacity(KV_VALUE_BYTES);
+    while bytes.len() < KV_VALUE_BYTES {
         *seed ^= *seed << 13;
         *seed ^= *seed >> 7;
         *seed ^= *seed << 17;
@@ -70,34 +70,34 @@ fn block_on<T>(what: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(what)
 }
 
-fn open_checkpoints(dir: &Path) -> (Checkpoints, LoadedState) {
+fn open_checkpoints(dir: &Path) -> (Checkpoints, LoadedCheckpoint) {
     let snapshots = Snapshots::open(&dir.join("snapshots")).unwrap();
     Checkpoints::open(&dir.join("state"), &snapshots).unwrap()
 }
 
 fn build_snapshot(dir: &Path) {
-    let (mut checkpoints, LoadedState { mut kv, .. }) = open_checkpoints(dir);
+    let (mut checkpoints, LoadedCheckpoint { mut kv, .. }) = open_checkpoints(dir);
     let (mut seed, mut index) = (0x9e37_79b9_7f4a_7c15, 0);
-    for n in 0..state_bytes() / VALUE_BYTES as u64 {
+    for n in 0..test_state_size_bytes() / KV_VALUE_BYTES as u64 {
         kv.put([&[0x30][..], &n.to_be_bytes()].concat().into(), random_bytes(&mut seed).into());
         if kv.changed_bytes() as u64 >= CHECKPOINT_BYTES {
             index += 1;
             let point = checkpoint_point(&kv, index);
             checkpoints.checkpoint(kv.freeze(), point);
             block_on(checkpoints.wait_idle()).unwrap();
-            checkpoints.discard(kv.pop_frozen().unwrap());
+            checkpoints.discard(kv.pop_frozen_overlay().unwrap());
         }
     }
     index += 1;
     let point = checkpoint_point(&kv, index);
     checkpoints.checkpoint(kv.freeze(), point);
     block_on(checkpoints.wait_idle()).unwrap();
-    let before = memory_bytes("VmRSS");
+    let before = process_memory_bytes("VmRSS");
     reset_peak_memory();
     let (path, _) = checkpoints.snapshot().blocking_recv().unwrap().unwrap();
-    let grown = memory_bytes("VmHWM").saturating_sub(before);
+    let grown = process_memory_bytes("VmHWM").saturating_sub(before);
     fs::rename(&path, dir.join("built")).unwrap();
-    write_measurement(dir, before, grown);
+    write_memory_measurement(dir, before, grown);
 }
 
 fn install_snapshot(dir: &Path) {
@@ -105,36 +105,36 @@ fn install_snapshot(dir: &Path) {
     let file = dir.join("received");
     fs::rename(dir.with_file_name("one").join("built"), &file).unwrap();
     let expected = moim_raft::disk::snapshot::SnapshotReader::open(&file).unwrap().point().applied.map(LogId::from);
-    let before = memory_bytes("VmRSS");
+    let before = process_memory_bytes("VmRSS");
     reset_peak_memory();
     let found = checkpoints.install(&file, expected).blocking_recv().unwrap().unwrap();
-    assert_eq!(found.kv.sum().pairs, state_bytes() / VALUE_BYTES as u64);
-    write_measurement(dir, before, memory_bytes("VmHWM").saturating_sub(before));
+    assert_eq!(found.kv.sum().pairs, test_state_size_bytes() / KV_VALUE_BYTES as u64);
+    write_memory_measurement(dir, before, process_memory_bytes("VmHWM").saturating_sub(before));
 }
 
-fn write_measurement(dir: &Path, before: u64, grown: u64) {
+fn write_memory_measurement(dir: &Path, before: u64, grown: u64) {
     fs::write(dir.join("said"), format!("{before} {grown}")).unwrap();
 }
 
 /// Runs one step in its own process. Does nothing when it runs as an ordinary test.
 #[test]
 fn one_step() {
-    let Some(dir) = std::env::var_os(FOLDER_VAR).map(PathBuf::from) else { return };
-    match std::env::var(STEP_VAR).unwrap().as_str() {
+    let Some(dir) = std::env::var_os(STATE_FOLDER_VAR).map(PathBuf::from) else { return };
+    match std::env::var(CHILD_STEP_VAR).unwrap().as_str() {
         "build" => build_snapshot(&dir),
         _ => install_snapshot(&dir),
     }
 }
 
 /// Runs a step in a child process. Returns the memory before the step, and its growth.
-fn measure_step(dir: &Path, step: &str) -> (u64, u64) {
+fn measure_step_memory(dir: &Path, step: &str) -> (u64, u64) {
     fs::create_dir_all(dir).unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap());
     let child = child
         .args(["--exact", "memory::one_step"])
-        .env(FOLDER_VAR, dir)
-        .env(STEP_VAR, step)
-        .env("PATH", temp_folder::EMPTY_PATH);
+        .env(STATE_FOLDER_VAR, dir)
+        .env(CHILD_STEP_VAR, step)
+        .env("PATH", temp_folder::PATH_WITHOUT_COMMANDS);
     assert!(child.stdout(Stdio::null()).status().unwrap().success(), "{step}");
     let measurement = fs::read_to_string(dir.join("said")).unwrap();
     let (before, grown) = measurement.split_once(' ').unwrap();
@@ -144,10 +144,10 @@ fn measure_step(dir: &Path, step: &str) -> (u64, u64) {
 #[test]
 fn a_large_snapshot_is_built_and_installed_in_a_fraction_of_its_size() {
     let dir = temp_folder::temp_dir();
-    let (held, built) = measure_step(&dir.path().join("one"), "build");
+    let (held, built) = measure_step_memory(&dir.path().join("one"), "build");
     let bytes = fs::metadata(dir.path().join("one").join("built")).unwrap().len();
-    assert!(bytes >= state_bytes(), "{bytes}");
-    let (empty, installed) = measure_step(&dir.path().join("two"), "install");
+    assert!(bytes >= test_state_size_bytes(), "{bytes}");
+    let (empty, installed) = measure_step_memory(&dir.path().join("two"), "install");
     println!(
         "{} MiB: built with {} MiB more than the {} before, installed with {} more than {}",
         bytes / MIB,
@@ -157,5 +157,5 @@ fn a_large_snapshot_is_built_and_installed_in_a_fraction_of_its_size() {
         empty / MIB
     );
     assert!(built < bytes / 8, "built with {} MiB more", built / MIB);
-    assert!(installed < INSTALL_BYTES_MAX, "installed with {} MiB more", installed / MIB);
+    assert!(installed < INSTALL_MEMORY_MAX, "installed with {} MiB more", installed / MIB);
 }

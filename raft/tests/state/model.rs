@@ -9,34 +9,34 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use moim_raft::{
     command::{
-        AwayUser, Batch, Command, EntryBody, Limits, Namespace, NodeInfo, Position, Reply, Room, RoomEntry,
+        AwayUser, Batch, Command, Limits, Namespace, NodeInfo, Position, Reply, Room, RoomEntry, RoomEntryBody,
         SessionEpoch, Sid, User,
     },
     state::{
         BatchOutcome, State,
         read::EntryKind,
-        replay::{ReplayFailure, ReplayLimit},
+        replay::{ReplayLimit, ReplayRefusalReason},
     },
 };
 use naive::{
-    HISTORY_SIZE, MID_WINDOW_MS, MIDS_PER_USER, ModelCommand, ModelEntry, NODE_COUNT, NaiveModel, PRESENCE_LIMIT,
-    ROOM_COUNT, USER_COUNT, is_guest,
+    MID_WINDOW_MS, MIDS_PER_USER, ModelCommand, ModelRoomEntry, NODE_COUNT, NaiveModel, PRESENCE_MEMBERS_MAX,
+    ROOM_COUNT, ROOM_HISTORY_SIZE, USER_COUNT, is_guest,
 };
 
-use crate::{disk_state::DiskState, test_size::test_size};
+use crate::{disk_state_fixture::DiskStateFixture, test_size::test_size};
 
 /// Number of histories and their length. Long ones reach every limit, short ones try many beginnings.
-const LONG_HISTORIES: (u64, u64) = (24, 220);
-const SHORT_HISTORIES: (u64, u64) = (400, 20);
+const LONG_RUNS_COUNT_AND_LENGTH: (u64, u64) = (24, 220);
+const SHORT_RUNS_COUNT_AND_LENGTH: (u64, u64) = (400, 20);
 /// Number of threads that share the histories.
 const THREAD_COUNT: u64 = 4;
 /// The same limit as in the state.
 const ROOM_EXITS_MAX: usize = 16;
 
 /// A random number generator (xorshift64*): small, and the same on every platform.
-pub struct HistoryRng(pub u64);
+pub struct ModelTestRng(pub u64);
 
-impl HistoryRng {
+impl ModelTestRng {
     pub fn below(&mut self, n: u64) -> u64 {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;
@@ -61,12 +61,12 @@ fn nth_sid(n: u64) -> Sid {
     Sid::parse(&format!("{n:020}")).unwrap()
 }
 
-struct ModelRun {
-    rng: HistoryRng,
+struct ModelComparisonRun {
+    rng: ModelTestRng,
     model: NaiveModel,
     state: State,
     /// The same log, applied to a state on disk.
-    disk: DiskState,
+    disk: DiskStateFixture,
     incarnations: BTreeMap<u64, (u64, u64)>,
     last_sid: u64,
     high_churn: bool,
@@ -76,7 +76,7 @@ struct ModelRun {
     omitted_rooms: usize,
 }
 
-impl ModelRun {
+impl ModelComparisonRun {
     fn random_epoch(&mut self) -> (u64, u64) {
         let sid = self.rng.below(self.last_sid + 1);
         let generation = self.model.sessions.get(&sid).map_or(1, |seat| seat.generation);
@@ -119,7 +119,7 @@ impl ModelRun {
         }
     }
 
-    fn real_command(&self, model_command: &ModelCommand) -> Command {
+    fn to_real_command(&self, model_command: &ModelCommand) -> Command {
         let epoch = |(n, generation): &(u64, u64)| SessionEpoch { sid: nth_sid(*n), generation: *generation };
         let pid = |n: u64| [n as u8; 32];
         let owner = |n: &u64| nth_user(self.model.sessions.get(n).map_or(0, |seat| seat.user));
@@ -163,12 +163,12 @@ impl ModelRun {
         let outcome = self.state.apply(batch);
         self.disk.apply(batch, &outcome);
         match self.rng.below(60) {
-            0..6 => self.disk.checkpoint(),
+            0..6 => self.disk.begin_checkpoint(),
             6..9 => self.disk.discard_written_changes(),
-            9 => _ = self.disk.snapshot(),
+            9 => _ = self.disk.write_snapshot(),
             10 => self.disk.install_snapshot(),
             11 => self.disk.restart(),
-            12 => self.disk.lose_overlay(),
+            12 => self.disk.lose_unsaved_changes(),
             _ => {}
         }
         outcome
@@ -206,7 +206,7 @@ impl ModelRun {
         let (mut commands, mut worked, mut positions) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..=self.rng.below(4) {
             let model_command = self.random_command();
-            commands.push(self.real_command(&model_command));
+            commands.push(self.to_real_command(&model_command));
             worked.push(self.model.apply(node, incarnation, model_command));
             positions.push(self.model.position);
         }
@@ -235,7 +235,7 @@ impl ModelRun {
             let expected = model.members.iter().filter(|(room, _)| *room == r).map(|(_, who)| nth_user(*who)).collect();
             assert_eq!(members, expected);
             let sids: Vec<Sid> = state.sids_in_room(&test_ns(), &nth_room(r));
-            let inside = model.sessions.iter().filter(|(_, seat)| model.rooms(seat).contains(&r));
+            let inside = model.sessions.iter().filter(|(_, seat)| model.session_rooms(seat).contains(&r));
             assert_eq!(sids, inside.map(|(n, _)| nth_sid(*n)).collect::<Vec<_>>());
             let (history, _) = state.history(&test_ns(), &nth_room(r), None, None, usize::MAX, EntryKind::Any);
             assert_eq!(summarize_entries(&history), model.kept_entries(r));
@@ -247,7 +247,7 @@ impl ModelRun {
         for (n, seat) in &model.sessions {
             let session = state.session(&nth_sid(*n)).expect("the model has it");
             assert_eq!((session.generation, state.is_attached(&session)), (seat.generation, model.is_attached(seat)));
-            let rooms: Vec<Room> = model.rooms(seat).into_iter().map(nth_room).collect();
+            let rooms: Vec<Room> = model.session_rooms(seat).into_iter().map(nth_room).collect();
             assert_eq!(state.rooms_of_session(&session), rooms);
         }
         let lost: BTreeSet<Sid> = state.lost_sessions().into_iter().map(|epoch| epoch.sid).collect();
@@ -258,13 +258,13 @@ impl ModelRun {
             assert_eq!(state.is_online(&test_ns(), &nth_user(n)), model.present.contains_key(&n), "{n}");
         }
         let away: BTreeSet<User> = state.away_users(&state.lost_sessions()).into_iter().map(|away| away.user).collect();
-        assert_eq!(away, (0..USER_COUNT).filter(|n| model.is_away(*n)).map(nth_user).collect());
-        self.compare_rows();
+        assert_eq!(away, (0..USER_COUNT).filter(|n| model.is_user_away(*n)).map(nth_user).collect());
+        self.compare_row_counts();
         self.compare_replays();
     }
 
     /// Compares the number of rows in each table with the model, so that no row is left that nothing refers to.
-    fn compare_rows(&self) {
+    fn compare_row_counts(&self) {
         let mut tables = BTreeMap::<u8, BTreeSet<Vec<u8>>>::new();
         for (key, _) in self.state.pairs() {
             let table = if key[0] == naive::MEMBER_EVENT_TABLE { naive::HISTORY_TABLE } else { key[0] };
@@ -275,13 +275,13 @@ impl ModelRun {
         for (byte, reasons) in counts {
             assert_eq!(table(byte).len(), reasons, "rows of table {byte:#x}");
         }
-        for (byte, of) in naive::DEPENDENT_TABLES {
+        for (byte, of) in naive::TABLE_DEPENDENCIES {
             assert!(table(byte).is_subset(&table(of)), "table {byte:#x} has rows that belong to nothing");
         }
         let known = [naive::META_TABLE]
             .into_iter()
             .chain(counts.map(|each| each.0))
-            .chain(naive::DEPENDENT_TABLES.map(|each| each.0));
+            .chain(naive::TABLE_DEPENDENCIES.map(|each| each.0));
         assert!(
             tables.into_keys().collect::<BTreeSet<_>>().is_subset(&known.collect()),
             "a table that the model does not know"
@@ -289,23 +289,23 @@ impl ModelRun {
     }
 
     fn compare_replays(&mut self) {
-        const NO_LIMIT: ReplayLimit = ReplayLimit { entries: usize::MAX, bytes: usize::MAX };
+        const NO_REPLAY_LIMIT: ReplayLimit = ReplayLimit { entries: usize::MAX, bytes: usize::MAX };
         let (model, state) = (&self.model, &self.state);
         let kept: BTreeSet<u64> =
             (0..ROOM_COUNT).flat_map(|r| model.kept_entries(r)).map(|(position, _)| position).collect();
         for (n, seat) in &model.sessions {
             let session = state.session(&nth_sid(*n)).unwrap();
             let offset = self.rng.below(model.position + 1);
-            let due = model.due_entries(seat, offset, model.position);
+            let due = model.entries_to_replay(seat, offset, model.position);
             let since = offset.max(seat.first_position);
-            match state.replay(&session, Position(offset), Position(model.position), NO_LIMIT) {
+            match state.replay(&session, Position(offset), Position(model.position), NO_REPLAY_LIMIT) {
                 Ok(replay) => {
                     self.replays += 1;
                     let omitted: BTreeSet<Room> = replay.untold.into_iter().collect();
                     self.omitted_rooms += omitted.len();
                     for r in (0..ROOM_COUNT).filter(|r| omitted.contains(&nth_room(*r))) {
                         let forgotten = model.leaves.iter().any(|l| (l.0, l.1) == (seat.user, r) && l.2 > since);
-                        let missing = model.events_floor(r) > since || forgotten;
+                        let missing = model.member_events_floor(r) > since || forgotten;
                         assert!(missing, "{n} from {offset} lacks events of room {r} without a reason");
                     }
                     // If the state has no other record of a room any more, the client learns from its list of rooms
@@ -313,8 +313,8 @@ impl ModelRun {
                     let has_entered = |r| seat.entered.contains_key(&r) || seat.exited.iter().any(|exit| exit.0 == r);
                     let has_spans =
                         |r| state.membership_spans(&test_ns(), &nth_user(seat.user), &nth_room(r)).is_some();
-                    let is_known = |r| !model.has_split_lists() || has_spans(r) || has_entered(r);
-                    let is_replayed = |entry: &&&ModelEntry| {
+                    let is_known = |r| !model.keeps_member_events_apart() || has_spans(r) || has_entered(r);
+                    let is_replayed = |entry: &&&ModelRoomEntry| {
                         entry.is_message || !omitted.contains(&nth_room(entry.room)) && is_known(entry.room)
                     };
                     let expected: Vec<_> =
@@ -323,11 +323,11 @@ impl ModelRun {
                     assert_eq!(summarize_entries(&entries), expected, "{n} from {offset}");
                 }
                 Err(why) => {
-                    assert_eq!(why, ReplayFailure::Trimmed);
+                    assert_eq!(why, ReplayRefusalReason::Trimmed);
                     self.refusals += 1;
                     // Once joins and leaves are kept apart, only a missing message refuses a replay.
-                    let apart = model.has_split_lists() && since >= model.split_since;
-                    let matters = |entry: &&&ModelEntry| entry.is_message || !apart;
+                    let apart = model.keeps_member_events_apart() && since >= model.split_since;
+                    let matters = |entry: &&&ModelRoomEntry| entry.is_message || !apart;
                     let trimmed = due.iter().filter(matters).any(|entry| !kept.contains(&entry.position));
                     let spans = |r| model.leaves.iter().filter(|l| (l.0, l.1) == (seat.user, r) && l.2 > since).count();
                     let dropped = (0..ROOM_COUNT).any(|r| spans(r) >= if apart { 1 } else { 2 });
@@ -335,11 +335,13 @@ impl ModelRun {
                     let dropped = (dropped || exits > ROOM_EXITS_MAX) && due.iter().any(|entry| matters(&entry));
                     // Once the history is trimmed, it is unknown whether any message was sent between an enter and an
                     // exit.
-                    let unknown =
-                        |(room, from, to): &(u64, u64, u64)| *to > since && model.floor(*room) > since.max(*from);
+                    let unknown = |(room, from, to): &(u64, u64, u64)| {
+                        *to > since && model.history_floor(*room) > since.max(*from)
+                    };
                     let unknown = seat.exited.iter().any(unknown);
                     let unknown = unknown
-                        || model.has_split_lists() && (0..ROOM_COUNT).any(|r| spans(r) > 0 && model.floor(r) > since);
+                        || model.keeps_member_events_apart()
+                            && (0..ROOM_COUNT).any(|r| spans(r) > 0 && model.history_floor(r) > since);
                     assert!(trimmed || dropped || unknown, "{n} from {offset} was refused without a reason");
                 }
             }
@@ -350,10 +352,10 @@ impl ModelRun {
 fn summarize_entries(entries: &[RoomEntry]) -> Vec<(u64, String)> {
     let who = |entry: &RoomEntry| entry.user.as_str().trim_start_matches("user ").to_owned();
     let short = |entry: &RoomEntry| match &entry.what {
-        EntryBody::Message { text, .. } => format!("{}: {text}", who(entry)),
-        EntryBody::Joined => format!("+{}", who(entry)),
-        EntryBody::Left => format!("-{}", who(entry)),
-        EntryBody::Object { .. } | EntryBody::Deleted { .. } | EntryBody::Changed { .. } => {
+        RoomEntryBody::Message { text, .. } => format!("{}: {text}", who(entry)),
+        RoomEntryBody::Joined => format!("+{}", who(entry)),
+        RoomEntryBody::Left => format!("-{}", who(entry)),
+        RoomEntryBody::Object { .. } | RoomEntryBody::Deleted { .. } | RoomEntryBody::Changed { .. } => {
             unreachable!("none is written here")
         }
     };
@@ -362,12 +364,12 @@ fn summarize_entries(entries: &[RoomEntry]) -> Vec<(u64, String)> {
 
 /// Runs one history. Returns the numbers of compared replays, refused replays, forgotten `mid`s, and rooms whose joins
 /// and leaves a replay left out.
-fn run_history(seed: u64, commands: u64) -> [usize; 4] {
-    let mut run = ModelRun {
-        rng: HistoryRng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
+fn run_model_comparison(seed: u64, commands: u64) -> [usize; 4] {
+    let mut run = ModelComparisonRun {
+        rng: ModelTestRng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
         model: NaiveModel::default(),
         state: State::default(),
-        disk: DiskState::new(),
+        disk: DiskStateFixture::new(),
         incarnations: BTreeMap::new(),
         last_sid: 0,
         high_churn: seed.is_multiple_of(2),
@@ -377,12 +379,12 @@ fn run_history(seed: u64, commands: u64) -> [usize; 4] {
     };
     (1..=NODE_COUNT).for_each(|node| run.start_node(node));
     let limits = Limits {
-        history_size: HISTORY_SIZE as u64,
+        history_size: ROOM_HISTORY_SIZE as u64,
         sessions_per_user: 1000,
         history_ttl_ms: u64::MAX,
         mid_window_ms: MID_WINDOW_MS,
         mids_per_user: MIDS_PER_USER as u64,
-        presence_limit: PRESENCE_LIMIT,
+        presence_limit: PRESENCE_MEMBERS_MAX,
         ..Limits::default()
     };
     let (node, sequence) = (1, 2);
@@ -416,10 +418,10 @@ fn random_histories_agree_with_a_naive_model_whatever_happens_to_the_disk() {
     let times = test_size(1, 10);
     let part = |thread: u64| {
         let mut sums = [0; 4];
-        for (sequences, commands) in [LONG_HISTORIES, SHORT_HISTORIES] {
+        for (sequences, commands) in [LONG_RUNS_COUNT_AND_LENGTH, SHORT_RUNS_COUNT_AND_LENGTH] {
             for seed in (1..=sequences * times).filter(|seed| seed % THREAD_COUNT == thread) {
-                let context = SeedReporter(seed, commands);
-                add_counts(&mut sums, run_history(seed + commands * 1_000_000, commands));
+                let context = FailedSeedReporter(seed, commands);
+                add_counts(&mut sums, run_model_comparison(seed + commands * 1_000_000, commands));
                 std::mem::forget(context);
             }
         }
@@ -440,9 +442,9 @@ fn add_counts(sums: &mut [usize; 4], more: [usize; 4]) {
 }
 
 /// Prints the seed of a history that failed, when it is dropped.
-struct SeedReporter(u64, u64);
+struct FailedSeedReporter(u64, u64);
 
-impl Drop for SeedReporter {
+impl Drop for FailedSeedReporter {
     fn drop(&mut self) {
         eprintln!("seed {} of the histories of {} commands", self.0, self.1);
     }

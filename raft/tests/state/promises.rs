@@ -1,11 +1,11 @@
 //! Promises of the state machine that need arithmetic or many sessions. The golden scripts test all others
-//! (`scripts.rs`).
+//! (`golden_scripts.rs`).
 
 mod app_sockets;
-mod batches;
+mod batch_fencing;
 mod direct_messages;
+mod idempotent_publish;
 mod message_changes;
-mod mids;
 mod random_histories;
 mod replay;
 mod sessions;
@@ -13,19 +13,19 @@ mod trimming;
 
 use moim_raft::{
     command::{
-        Batch, Command, Effect, EntryBody, Generation, Limits, Namespace, NodeInfo, Position, ReadMark, Refusal, Reply,
-        Room, RoomEntry, SessionEpoch, Sid, UnseatReason, User,
+        Batch, Command, Effect, Generation, Limits, Namespace, NodeInfo, Position, ReadMark, Refusal, Reply, Room,
+        RoomEntry, RoomEntryBody, SessionEpoch, Sid, UnseatReason, User,
     },
     state::{
-        AppliedCommand, BatchOutcome, SkipReason, State,
+        AppliedCommand, BatchOutcome, BatchSkipReason, State,
         read::EntryKind,
-        replay::{ReplayFailure, ReplayLimit},
+        replay::{ReplayLimit, ReplayRefusalReason},
     },
 };
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
-const START_TIME: u64 = 1_700_000_000_000;
+const TEST_START_TIME_MS: u64 = 1_700_000_000_000;
 const LARGE_REPLAY_LIMIT: ReplayLimit = ReplayLimit { entries: 10_000, bytes: 8 << 20 };
 
 fn test_ns() -> Namespace {
@@ -51,7 +51,7 @@ fn test_pid(name: &str) -> [u8; 32] {
 }
 
 /// A state, and the nodes that propose to it.
-struct StateDriver {
+struct StateTestDriver {
     state: State,
     stamp: u64,
     /// Incarnation and last sequence of nodes 0 to 3.
@@ -60,9 +60,9 @@ struct StateDriver {
     proposer: u64,
 }
 
-impl StateDriver {
+impl StateTestDriver {
     fn new() -> Self {
-        let mut script = Self { state: State::default(), stamp: START_TIME, nodes: [(0, 0); 4], proposer: 1 };
+        let mut script = Self { state: State::default(), stamp: TEST_START_TIME_MS, nodes: [(0, 0); 4], proposer: 1 };
         for node in [3, 2, 1] {
             script.start_node(node);
         }
@@ -117,31 +117,36 @@ impl StateDriver {
         self.apply_all(vec![command]).remove(0)
     }
 
-    fn reply_to(&mut self, command: Command) -> Reply {
+    fn apply_for_reply(&mut self, command: Command) -> Reply {
         self.apply(command).reply
     }
 
-    fn open(&mut self, name: &str, who: &str) -> SessionEpoch {
-        self.open_as(name, who, false).expect("opened")
+    fn open_session(&mut self, name: &str, who: &str) -> SessionEpoch {
+        self.try_open_session(name, who, false).expect("opened")
     }
 
-    fn open_as(&mut self, name: &str, who: &str, guest: bool) -> Result<SessionEpoch, Refusal> {
+    fn try_open_session(&mut self, name: &str, who: &str, guest: bool) -> Result<SessionEpoch, Refusal> {
         let open =
             Command::Open { sid: test_sid(name), ns: test_ns(), user: test_user(who), guest, pid: test_pid(name) };
-        match self.reply_to(open) {
+        match self.apply_for_reply(open) {
             Reply::Seated { generation, .. } => Ok(SessionEpoch { sid: test_sid(name), generation }),
             Reply::Refused(why) => Err(why),
             other => panic!("{other:?}"),
         }
     }
 
-    fn resume(&mut self, read: &SessionEpoch, name: &str, who: &str) -> Reply {
-        self.reply_to(Command::Resume { read: read.clone(), ns: test_ns(), user: test_user(who), pid: test_pid(name) })
+    fn resume_session(&mut self, read: &SessionEpoch, name: &str, who: &str) -> Reply {
+        self.apply_for_reply(Command::Resume {
+            read: read.clone(),
+            ns: test_ns(),
+            user: test_user(who),
+            pid: test_pid(name),
+        })
     }
 
     /// Resumes alice's session, read at that generation.
-    fn take_over(&mut self, read: &SessionEpoch, generation: Generation) -> Reply {
-        self.resume(&epoch_at_generation(read, generation), "a", "alice")
+    fn take_over_session(&mut self, read: &SessionEpoch, generation: Generation) -> Reply {
+        self.resume_session(&epoch_at_generation(read, generation), "a", "alice")
     }
 
     fn join(&mut self, by: &SessionEpoch, name: &str) -> AppliedCommand {
@@ -174,35 +179,35 @@ impl StateDriver {
         entries.iter().map(summarize_entry).collect()
     }
 
-    fn replay(&self, name: &str, offset: Position) -> Result<Vec<String>, ReplayFailure> {
-        self.replay_at(name, offset, self.state.position(), LARGE_REPLAY_LIMIT)
+    fn replay_session(&self, name: &str, offset: Position) -> Result<Vec<String>, ReplayRefusalReason> {
+        self.replay_up_to_seam(name, offset, self.state.position(), LARGE_REPLAY_LIMIT)
     }
 
-    fn replay_at(
+    fn replay_up_to_seam(
         &self,
         name: &str,
         from: Position,
         seam: Position,
         max: ReplayLimit,
-    ) -> Result<Vec<String>, ReplayFailure> {
+    ) -> Result<Vec<String>, ReplayRefusalReason> {
         let session = self.state.session(&test_sid(name)).expect("a session with this sid");
         let due = self.state.replay(&session, from, seam, max)?.entries;
         assert!(due.is_sorted_by(|a, b| a.1.position < b.1.position), "each position once, in order");
         Ok(due.iter().map(|(room, entry)| format!("{room}:{}", summarize_entry(entry))).collect())
     }
 
-    fn is_attached(&self, name: &str) -> Option<bool> {
+    fn is_session_attached(&self, name: &str) -> Option<bool> {
         self.state.session(&test_sid(name)).map(|session| self.state.is_attached(&session))
     }
 }
 
 fn summarize_entry(entry: &RoomEntry) -> String {
     match &entry.what {
-        EntryBody::Message { text, .. } | EntryBody::Changed { text, .. } => text.clone(),
-        EntryBody::Joined => format!("+{}", entry.user),
-        EntryBody::Left => format!("-{}", entry.user),
-        EntryBody::Object { text, fields, .. } => format!("{text} {fields}"),
-        EntryBody::Deleted { message } => format!("x{}", message.0),
+        RoomEntryBody::Message { text, .. } | RoomEntryBody::Changed { text, .. } => text.clone(),
+        RoomEntryBody::Joined => format!("+{}", entry.user),
+        RoomEntryBody::Left => format!("-{}", entry.user),
+        RoomEntryBody::Object { text, fields, .. } => format!("{text} {fields}"),
+        RoomEntryBody::Deleted { message } => format!("x{}", message.0),
     }
 }
 

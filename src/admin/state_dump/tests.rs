@@ -26,7 +26,7 @@ fn nth_sid(nth: u64) -> Sid {
 }
 
 /// Opens the session of one user, and joins a room.
-fn open_and_join(nth: u64, room: &str) -> [Command; 2] {
+fn open_session_and_join(nth: u64, room: &str) -> [Command; 2] {
     let mut pid = [0; 32];
     pid[..8].copy_from_slice(&nth.to_be_bytes());
     let user = User::new(format!("user{nth}")).expect("a name");
@@ -39,7 +39,8 @@ fn open_and_join(nth: u64, room: &str) -> [Command; 2] {
 fn batched_reads_are_bounded_and_equal_a_single_read() {
     const USER_COUNT: u64 = 250;
     let mut commands = vec![Command::Started(NodeInfo::default())];
-    commands.extend((0..USER_COUNT).flat_map(|nth| open_and_join(nth, if nth % 5 == 0 { "few" } else { "many" })));
+    commands
+        .extend((0..USER_COUNT).flat_map(|nth| open_session_and_join(nth, if nth % 5 == 0 { "few" } else { "many" })));
     let apart = Command::Enter {
         by: SessionEpoch { sid: nth_sid(3), generation: 1 },
         room: Room::new("apart").expect("a name"),
@@ -50,8 +51,8 @@ fn batched_reads_are_bounded_and_equal_a_single_read() {
 
     let ns = test_namespace();
     let read = |batch_size| {
-        let reader = NamespaceMapReader::new(&ns, RowSource::Locked(&state, batch_size), 7);
-        let text = serde_json::to_string(&reader.maps()).expect("JSON");
+        let reader = NamespaceDumpReader::new(&ns, DumpRowSource::Locked(&state, batch_size), 7);
+        let text = serde_json::to_string(&reader.serializable_dump()).expect("JSON");
         (reader.reads.get(), serde_json::from_str::<Value>(&text).expect("JSON"))
     };
     let (reads, whole) = read(usize::MAX);
@@ -83,25 +84,25 @@ async fn measure_large_state_dump() {
         let store = store.clone();
         callers.spawn(async move {
             for nth in (first..sids).step_by(512) {
-                for command in open_and_join(nth, &format!("room{}", nth % 1000)) {
-                    store.execute(command).await.expect("a quorum");
+                for command in open_session_and_join(nth, &format!("room{}", nth % 1000)) {
+                    store.propose_and_wait(command).await.expect("a quorum");
                 }
             }
         });
     }
     callers.join_all().await;
 
-    let quiet = sample_acks(&store, Arc::new(AtomicBool::new(false)), Duration::from_secs(5)).await;
+    let quiet = sample_ack_latency(&store, Arc::new(AtomicBool::new(false)), Duration::from_secs(5)).await;
     let (before, done) = (resident_bytes(), Arc::new(AtomicBool::new(false)));
     let (reading, is_done, begun) = (store.clone(), done.clone(), Instant::now());
     let reader = tokio::task::spawn_blocking(move || {
         let (ns, first) = (test_namespace(), reading.read_at(|_, applied| applied));
-        let reader = NamespaceMapReader::new(&ns, RowSource::Shared(&reading), first);
-        serde_json::to_writer(io::BufWriter::new(io::sink()), &reader.maps()).expect("JSON");
+        let reader = NamespaceDumpReader::new(&ns, DumpRowSource::Shared(&reading), first);
+        serde_json::to_writer(io::BufWriter::new(io::sink()), &reader.serializable_dump()).expect("JSON");
         is_done.store(true, Ordering::Relaxed);
         begun.elapsed()
     });
-    let busy = sample_acks(&store, done, Duration::from_secs(3600)).await;
+    let busy = sample_ack_latency(&store, done, Duration::from_secs(3600)).await;
     let took = reader.await.expect("read");
     println!("{sids} sessions, read in {:.1} s", took.as_secs_f64());
     println!("memory: {} MB before, {} MB more at most", before >> 20, busy.peak_memory.saturating_sub(before) >> 20);
@@ -113,12 +114,12 @@ async fn measure_large_state_dump() {
     playing.abort();
 }
 
-struct AckSamples {
+struct AckLatencySamples {
     latencies: Vec<Duration>,
     peak_memory: usize,
 }
 
-impl AckSamples {
+impl AckLatencySamples {
     fn percentiles(&self) -> String {
         let at = |part: f64| self.latencies[((self.latencies.len() - 1) as f64 * part) as usize].as_secs_f64() * 1e3;
         format!("{:.1}, {:.1} and {:.1} ms", at(0.5), at(0.99), at(1.0))
@@ -126,12 +127,12 @@ impl AckSamples {
 }
 
 /// Proposes a command every 10 ms until `done` is set or the time is up, and records latency and memory.
-async fn sample_acks(store: &Store, done: Arc<AtomicBool>, duration: Duration) -> AckSamples {
-    let (begun, mut acks) = (Instant::now(), AckSamples { latencies: Vec::new(), peak_memory: 0 });
+async fn sample_ack_latency(store: &Store, done: Arc<AtomicBool>, duration: Duration) -> AckLatencySamples {
+    let (begun, mut acks) = (Instant::now(), AckLatencySamples { latencies: Vec::new(), peak_memory: 0 });
     let by = SessionEpoch { sid: nth_sid(0), generation: 1 };
     while !done.load(Ordering::Relaxed) && begun.elapsed() < duration {
         let sent_at = Instant::now();
-        store.execute(Command::Note { by: by.clone(), note: Vec::new() }).await.expect("a quorum");
+        store.propose_and_wait(Command::Note { by: by.clone(), note: Vec::new() }).await.expect("a quorum");
         acks.latencies.push(sent_at.elapsed());
         acks.peak_memory = acks.peak_memory.max(resident_bytes());
         tokio::time::sleep(Duration::from_millis(10)).await;

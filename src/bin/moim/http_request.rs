@@ -1,6 +1,6 @@
 //! Single HTTP requests to a node. Each has its own connection, a timeout, and a limit on the size of the response.
 
-pub mod events;
+pub mod server_sent_events;
 pub mod trusted_certs;
 
 use std::time::Duration;
@@ -9,41 +9,42 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use moim::http_client::{HttpClient, read_response};
+use moim::http_client::{HttpClient, read_status_and_body};
 use tokio::time::timeout;
 
 /// Size limit of a response. A longer one is an error: nothing that the commands request comes near this size.
-const RESPONSE_BYTES_MAX: usize = 16 << 20;
+const HTTP_RESPONSE_BYTES_MAX: usize = 16 << 20;
 
 /// Sends a request to `address` (`host:port`). Returns status and body, or a one-line reason why there is no response.
-pub async fn fetch_response(
+pub async fn fetch_http_response(
     method: Method,
     address: &str,
     path: &str,
     duration: Duration,
 ) -> Result<(StatusCode, Bytes), String> {
-    fetch_with_options(method, address, path, RequestOptions::default(), duration).await
+    fetch_http_with_options(method, address, path, HttpRequestOptions::default(), duration).await
 }
 
 /// Optional parts of a request.
 #[derive(Clone, Default)]
-pub struct RequestOptions {
+pub struct HttpRequestOptions {
     /// JSON body, or empty.
     pub body: Bytes,
     /// Value of the header `Authorization`.
     pub authorization: Option<HeaderValue>,
 }
 
-/// Like `fetch_response`, with a body and a token.
-pub async fn fetch_with_options(
+/// Like `fetch_http_response`, with a body and a token.
+pub async fn fetch_http_with_options(
     method: Method,
     address: &str,
     path: &str,
-    options: RequestOptions,
+    options: HttpRequestOptions,
     duration: Duration,
 ) -> Result<(StatusCode, Bytes), String> {
-    let exchange =
-        async { read_response(start_request(method, address, path, options).await?, RESPONSE_BYTES_MAX).await };
+    let exchange = async {
+        read_status_and_body(start_http_request(method, address, path, options).await?, HTTP_RESPONSE_BYTES_MAX).await
+    };
     let late = |_| Err(format!("no response within {} ms", duration.as_millis()));
     timeout(duration, exchange).await.unwrap_or_else(late).map_err(|why| format!("{address}: {why}"))
 }
@@ -66,11 +67,13 @@ pub async fn download_body(
 ) -> Result<(StatusCode, Bytes), String> {
     let silent = |_| "timed out waiting for data".to_owned();
     let exchange = async {
-        let options = RequestOptions { body: Bytes::new(), authorization };
+        let options = HttpRequestOptions { body: Bytes::new(), authorization };
         let response =
-            timeout(timeouts.head, start_request(Method::GET, address, path, options)).await.map_err(silent)??;
+            timeout(timeouts.head, start_http_request(Method::GET, address, path, options)).await.map_err(silent)??;
         if response.status() != StatusCode::OK {
-            return timeout(timeouts.chunk, read_response(response, RESPONSE_BYTES_MAX)).await.map_err(silent)?;
+            return timeout(timeouts.chunk, read_status_and_body(response, HTTP_RESPONSE_BYTES_MAX))
+                .await
+                .map_err(silent)?;
         }
         let mut body = response.into_body();
         while let Some(frame) = timeout(timeouts.chunk, body.frame()).await.map_err(silent)? {
@@ -83,22 +86,24 @@ pub async fn download_body(
 }
 
 /// Sends a request on a connection of its own, and returns the response as soon as its head has arrived.
-pub async fn start_request(
+pub async fn start_http_request(
     method: Method,
     address: &str,
     path: &str,
-    options: RequestOptions,
+    options: HttpRequestOptions,
 ) -> Result<Response<Incoming>, String> {
     let scheme = if address.contains("://") { "" } else { "http://" };
     let request = Request::builder().method(method).uri(format!("{scheme}{address}{path}"));
     let request = request.header(header::CONTENT_TYPE, "application/json").body(Full::new(options.body));
     let mut request = request.map_err(|error| error.to_string())?;
     request.headers_mut().extend(options.authorization.map(|value| (header::AUTHORIZATION, value)));
-    HttpClient::direct(request.uri(), trusted_certs::tls_config())?.send(request).await.map_err(|error| match () {
-        () if error.is_tls_handshake() => format!("{error}; --admin-ca FILE names a certificate to trust"),
-        () if error.is_not_http() => {
-            "it does not respond in plain HTTP: a port with TLS needs https:// before its address".to_owned()
+    HttpClient::without_proxy(request.uri(), trusted_certs::cli_tls_config())?.send(request).await.map_err(|error| {
+        match () {
+            () if error.is_tls_handshake_failure() => format!("{error}; --admin-ca FILE names a certificate to trust"),
+            () if error.is_non_http_response() => {
+                "it does not respond in plain HTTP: a port with TLS needs https:// before its address".to_owned()
+            }
+            () => error.to_string(),
         }
-        () => error.to_string(),
     })
 }

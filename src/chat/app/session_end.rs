@@ -23,9 +23,9 @@ use crate::{chat::Chat, client::job_tracker::JobGuard};
 /// Interval between two polls for ended sessions.
 const SESSION_END_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of ended sessions that one poll reads, and of handlers that run at once.
-const HANDLER_CALLS_MAX: usize = 500;
+const SESSION_END_CALLS_MAX: usize = 500;
 /// Timeout for the running handlers when the node stops, after its drain has waited for them.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+const HANDLER_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A session that has ended permanently.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,10 +82,10 @@ impl Chat {
         let command = Command::AwaitEnd(epoch.clone());
         let is_due = self.team.session_end_handlers(ns).is_some()
             // A cluster below that level does not keep the end. The command is proposed again when the client reconnects.
-            && self.store.supports(command.level())
+            && self.store.cluster_supports(command.level())
             && !self.store.read(|state| state.is_end_awaited(&epoch.sid));
         if is_due {
-            self.store.execute(command).await?;
+            self.store.propose_and_wait(command).await?;
         }
         Ok(())
     }
@@ -119,7 +119,7 @@ pub(crate) async fn run_session_end_handlers(chat: Chat, stop: CancellationToken
         }
         ends.delete_handled().await;
     };
-    if timeout(SHUTDOWN_TIMEOUT, finish).await.is_err() {
+    if timeout(HANDLER_SHUTDOWN_TIMEOUT, finish).await.is_err() {
         tracing::warn!("the node stops before all handlers of ended sessions have returned. They are called again");
     }
 }
@@ -139,33 +139,33 @@ struct SessionEndWorker {
 impl SessionEndWorker {
     /// Claims ended sessions that no node handles, and calls their handlers.
     async fn claim_ends(&mut self) {
-        let mut page = self.read_page();
-        let free_slots = HANDLER_CALLS_MAX.saturating_sub(self.claimed.len());
-        let free = page.iter().filter(|(end, is_taken)| !is_taken && self.handlers(end).is_some());
+        let mut page = self.read_next_ends();
+        let free_slots = SESSION_END_CALLS_MAX.saturating_sub(self.claimed.len());
+        let free = page.iter().filter(|(end, is_taken)| !is_taken && self.handlers_for_end(end).is_some());
         let free: Vec<Sid> = free.take(free_slots).map(|(end, _)| end.sid.clone()).collect();
         // If the proposal fails, a later poll finds the same ends.
-        if !free.is_empty() && self.chat.store.execute(Command::TakeEnds(free)).await.is_ok() {
-            page = self.read_page();
+        if !free.is_empty() && self.chat.store.propose_and_wait(Command::TakeEnds(free)).await.is_ok() {
+            page = self.read_next_ends();
         }
-        self.cursor = page.last().filter(|_| page.len() == HANDLER_CALLS_MAX).map(|(end, _)| end.sid.clone());
+        self.cursor = page.last().filter(|_| page.len() == SESSION_END_CALLS_MAX).map(|(end, _)| end.sid.clone());
         let me = Some((self.chat.store.node(), self.chat.store.incarnation()));
         for (end, _) in page.into_iter().filter(|(end, _)| end.taken == me) {
-            let Some(handlers) = self.handlers(&end) else { continue };
+            let Some(handlers) = self.handlers_for_end(&end) else { continue };
             if self.claimed.insert(end.sid.clone()) {
-                self.calls.spawn(call_handlers(handlers, end, self.chat.hub.work().begin()));
+                self.calls.spawn(call_session_end_handlers(handlers, end, self.chat.hub.work().begin()));
             }
         }
     }
 
     /// The next ends, each with `true` if a live node handles it.
-    fn read_page(&self) -> Vec<(EndedSession, bool)> {
+    fn read_next_ends(&self) -> Vec<(EndedSession, bool)> {
         self.chat.store.read(|state| {
-            let ends = state.session_ends_after(self.cursor.as_ref()).take(HANDLER_CALLS_MAX);
-            ends.map(|end| (state.is_end_claimed(&end), end)).map(|(is_taken, end)| (end, is_taken)).collect()
+            let ends = state.unhandled_session_ends(self.cursor.as_ref()).take(SESSION_END_CALLS_MAX);
+            ends.map(|end| (state.is_session_end_claimed(&end), end)).map(|(is_taken, end)| (end, is_taken)).collect()
         })
     }
 
-    fn handlers(&self, end: &EndedSession) -> Option<Vec<OnSessionEnd>> {
+    fn handlers_for_end(&self, end: &EndedSession) -> Option<Vec<OnSessionEnd>> {
         self.chat.team.session_end_handlers(end.ns.as_str())
     }
 
@@ -177,13 +177,13 @@ impl SessionEndWorker {
         if self.handled.is_empty() {
             return;
         }
-        if self.chat.store.execute(Command::ForgetEnds(self.handled.clone())).await.is_ok() {
+        if self.chat.store.propose_and_wait(Command::ForgetEnds(self.handled.clone())).await.is_ok() {
             self.handled.drain(..).for_each(|sid| _ = self.claimed.remove(&sid));
         }
     }
 }
 
-async fn call_handlers(handlers: Vec<OnSessionEnd>, end: EndedSession, _job: JobGuard) -> Sid {
+async fn call_session_end_handlers(handlers: Vec<OnSessionEnd>, end: EndedSession, _job: JobGuard) -> Sid {
     // The panic hook has reported a panic. A second call would probably end in the same one.
     join_all(
         handlers.iter().map(|handler| AssertUnwindSafe(async { handler(end.clone().into()).await }).catch_unwind()),

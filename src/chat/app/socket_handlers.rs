@@ -24,7 +24,9 @@ use socketioxide::{
 use socketioxide_core::adapter::Room;
 use tokio::sync::Notify;
 
-use super::{HandlerFuture, NamespaceHandlers, handshake::HandshakeAuth, middleware::Event, start_handler};
+use super::{
+    HandlerFuture, NamespaceHandlers, admission_check::HandshakeAuth, middleware::Event, start_handler_eagerly,
+};
 use crate::{
     chat::{
         Chat,
@@ -32,7 +34,7 @@ use crate::{
         wire::{refusal::ChatRefusal, server_events::ERROR_EVENT},
     },
     client::{Transport, job_tracker::JobGuard},
-    socketio::{PeerAdapter, SavedSocket, SocketRef, lifetimes, lifetimes::LifetimeGuard},
+    socketio::{PeerAdapter, SocketRef, SocketStateSaver, lifetimes, lifetimes::SocketLifetimeGuard},
 };
 
 pub type OnEvent =
@@ -64,18 +66,18 @@ pub struct RegisteredHandlers {
     pub fallback: Vec<OnEvent>,
     pub disconnecting: Vec<OnDisconnect>,
     pub disconnect: Vec<OnDisconnect>,
-    connect: ConnectProgress,
+    connect: ConnectHandlerProgress,
     /// The end of the socket, for as long as a connect handler may register a handler for it.
     end: Option<(Arc<Socket<PeerAdapter>>, DisconnectReason)>,
     /// True once no handler can be called any more.
     is_closed: bool,
     /// Shared with the disconnect handlers that run.
-    lifetime: Option<Arc<LifetimeGuard>>,
+    lifetime: Option<Arc<SocketLifetimeGuard>>,
 }
 
 /// Progress of the connect handlers, which register the others.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum ConnectProgress {
+enum ConnectHandlerProgress {
     #[default]
     NotStarted,
     Running,
@@ -105,10 +107,11 @@ impl ConnectPhase {
             Ok::<_, String>(())
         })));
         let handled = poll_fn(|cx| {
-            self.handlers.registered.lock().connect = ConnectProgress::Running;
+            self.handlers.registered.lock().connect = ConnectHandlerProgress::Running;
             let polled = all.as_mut().poll(cx);
-            SavedSocket::save_changes_of(socket);
-            self.handlers.update_and_dispatch(|registered| registered.connect = ConnectProgress::Suspended);
+            SocketStateSaver::save_changes_of(socket);
+            self.handlers
+                .update_and_fire_disconnect(|registered| registered.connect = ConnectHandlerProgress::Suspended);
             polled
         });
         if let Err(wrong) = handled.await {
@@ -116,14 +119,14 @@ impl ConnectPhase {
             tracing::warn!(ns = socket.ns(), user = %seat.user, "a client is disconnected: {message}");
             // An error means that the client has gone already.
             _ = socket.emit(ERROR_EVENT, &json!({ "code": code, "message": message }));
-            _ = lifetimes::disconnect(socket.clone().into());
+            _ = lifetimes::disconnect_permanently(socket.clone().into());
         }
     }
 }
 
 impl Drop for ConnectPhase {
     fn drop(&mut self) {
-        self.handlers.update_and_dispatch(|registered| registered.connect = ConnectProgress::Done);
+        self.handlers.update_and_fire_disconnect(|registered| registered.connect = ConnectHandlerProgress::Done);
     }
 }
 
@@ -157,7 +160,7 @@ impl SocketHandlers {
     /// Begins the phase of the connect handlers. `None` if the socket has ended already.
     pub fn begin_connect_phase(self: Arc<Self>) -> Option<ConnectPhase> {
         let mut registered = self.registered.lock();
-        registered.connect = if registered.is_closed { return None } else { ConnectProgress::Suspended };
+        registered.connect = if registered.is_closed { return None } else { ConnectHandlerProgress::Suspended };
         drop(registered);
         Some(ConnectPhase { _jobs: self.begin_job(), handlers: self })
     }
@@ -183,15 +186,19 @@ impl SocketHandlers {
             let connect = {
                 let RegisteredHandlers { by_name, fallback, connect, .. } = &*self.registered.lock();
                 match (by_name.get(event), connect) {
-                    (Some(handlers), ConnectProgress::Suspended | ConnectProgress::Done) => return handlers.clone(),
-                    (None, ConnectProgress::Done) => return self.of.events.get(event).unwrap_or(fallback).clone(),
+                    (Some(handlers), ConnectHandlerProgress::Suspended | ConnectHandlerProgress::Done) => {
+                        return handlers.clone();
+                    }
+                    (None, ConnectHandlerProgress::Done) => {
+                        return self.of.events.get(event).unwrap_or(fallback).clone();
+                    }
                     _ => *connect,
                 }
             };
             tokio::select! {
                 () = changed => {}
                 // A connect handler that has not begun by now never runs.
-                () = self.transport.closed(), if connect == ConnectProgress::NotStarted => return Vec::new(),
+                () = self.transport.closed(), if connect == ConnectHandlerProgress::NotStarted => return Vec::new(),
             }
         }
     }
@@ -217,14 +224,14 @@ impl SocketHandlers {
         match self.final_rooms.get()? {
             // A socket may end twice at once: a client that is disconnected closes its connection. socketioxide then takes the
             // rooms away without waiting for the first end.
-            rooms if rooms.is_empty() => Some(SavedSocket::of(socket)?.rooms()),
+            rooms if rooms.is_empty() => Some(SocketStateSaver::of(socket)?.rooms()),
             rooms => Some(rooms.clone()),
         }
     }
 
     /// Calls the disconnect handlers, also those that a connect handler registers later.
     pub fn notify_disconnect(&self, socket: Arc<Socket<PeerAdapter>>, reason: DisconnectReason) {
-        self.update_and_dispatch(|registered| registered.end = Some((socket, reason)));
+        self.update_and_fire_disconnect(|registered| registered.end = Some((socket, reason)));
     }
 
     /// Drops all handlers without calling any, because the successor process inherits the socket.
@@ -233,23 +240,24 @@ impl SocketHandlers {
     }
 
     /// Makes a change, and calls the disconnect handlers that are due after it.
-    fn update_and_dispatch(&self, change: impl FnOnce(&mut RegisteredHandlers)) {
+    fn update_and_fire_disconnect(&self, change: impl FnOnce(&mut RegisteredHandlers)) {
         let mut registered = self.registered.lock();
         change(&mut registered);
         self.handlers_changed.notify_waiters();
-        let Some((socket, reason)) = registered.end.clone().filter(|_| registered.connect != ConnectProgress::Running)
+        let Some((socket, reason)) =
+            registered.end.clone().filter(|_| registered.connect != ConnectHandlerProgress::Running)
         else {
             return;
         };
         let mut due = std::mem::take(&mut registered.disconnecting);
         due.append(&mut registered.disconnect);
         let lifetime = registered.lifetime.clone();
-        let _others = (registered.connect != ConnectProgress::Suspended).then(|| registered.take_all());
+        let _others = (registered.connect != ConnectHandlerProgress::Suspended).then(|| registered.take_all());
         drop(registered);
-        SavedSocket::of(&socket).inspect(|saved| saved.freeze());
+        SocketStateSaver::of(&socket).inspect(|saved| saved.stop_saving());
         for handler in due {
             match handler(&socket, reason) {
-                Ok(run) => start_handler(run, (lifetime.clone(), self.chat.hub.work().begin())),
+                Ok(run) => start_handler_eagerly(run, (lifetime.clone(), self.chat.hub.work().begin())),
                 Err(wrong) => tracing::error!(ns = socket.ns(), "a disconnect handler is not called: {wrong}"),
             }
         }
@@ -259,7 +267,7 @@ impl SocketHandlers {
 impl RegisteredHandlers {
     /// Takes all handlers out, so that they can be dropped without the lock.
     fn take_all(&mut self) -> Self {
-        std::mem::replace(self, Self { connect: ConnectProgress::Done, is_closed: true, ..Self::default() })
+        std::mem::replace(self, Self { connect: ConnectHandlerProgress::Done, is_closed: true, ..Self::default() })
     }
 }
 
@@ -270,7 +278,7 @@ impl Chat {
         if all || self.team.by_namespace.values().any(|ns_handlers| ns_handlers.is_generic) {
             let sockets = self.seats.all().into_iter().filter_map(|seat| seat.socket());
             let is_due = |socket: &SocketRef| all || SocketHandlers::of(socket).is_some_and(|app| app.of.is_generic);
-            sockets.filter(is_due).for_each(|socket| SavedSocket::save_changes_of(&socket));
+            sockets.filter(is_due).for_each(|socket| SocketStateSaver::save_changes_of(&socket));
         }
     }
 }

@@ -10,7 +10,7 @@ use super::identity::{IdentifiedClient, parse_user};
 use crate::{
     chat::{
         Chat,
-        app::handshake::{AdmissionState, AdmittedData, Handshake, HandshakeAuth, Refusal},
+        app::admission_check::{AdmissionCheckResults, AdmittedData, Handshake, HandshakeAuth, Refusal},
         wire::connect_error::ConnectRefusal,
     },
     socketio::{SocketRef, service},
@@ -32,8 +32,8 @@ impl Chat {
         let Some(handlers) = self.team.for_namespace(socket.ns()).filter(|handlers| !handlers.admit.is_empty()) else {
             return Ok(client);
         };
-        let address = service::transport_of(socket).ok_or(ConnectRefusal::Cut)?.peer().ip();
-        let state = Arc::new(Mutex::new(AdmissionState::default()));
+        let address = service::transport_of_socket(socket).ok_or(ConnectRefusal::Cut)?.client_address().ip();
+        let state = Arc::new(Mutex::new(AdmissionCheckResults::default()));
         for admit in &handlers.admit {
             let handshake = Handshake {
                 user: client.user.as_str().to_owned(),
@@ -57,7 +57,7 @@ impl Chat {
                 Err(Refusal::ForNow) => return Err(ConnectRefusal::Cut),
             }
             if let Some(user) = state.user.take() {
-                (client.user, client.guest) = (self.resolve_user(parse_user(&user)?), false);
+                (client.user, client.guest) = (self.canonical_user(parse_user(&user)?), false);
             }
         }
         socket.extensions.insert(AdmittedData(std::mem::take(&mut state.lock().data)));

@@ -8,13 +8,13 @@ use moim_raft::{
 use serde_json::value::RawValue;
 
 use super::{
-    attach::pid_hash,
+    attach_session::pid_hash,
     identity::{ConnectRequest, IdentifiedClient},
 };
 use crate::{
     auth::{
-        AuthBackend, AuthMode,
-        hook::{AdmittedClient, HookDenial},
+        AuthHookClient, AuthMode,
+        hook::{AuthHookAdmission, AuthHookDenial},
     },
     chat::{Chat, wire::connect_error::ConnectRefusal},
     socketio::{SocketRef, service},
@@ -47,37 +47,37 @@ impl Chat {
         }?;
         // Only authenticated clients count against the rate limit, so nobody else can delay them.
         self.throttle_connect(&self.turns, pid).await?;
-        Ok(IdentifiedClient { user: self.resolve_user(client.user), ..client })
+        Ok(IdentifiedClient { user: self.canonical_user(client.user), ..client })
     }
 
     async fn authenticate_by_hook(
         &self,
-        hook: &AuthBackend,
+        hook: &AuthHookClient,
         connect: ConnectRequest<'_>,
         socket: &SocketRef,
     ) -> Result<IdentifiedClient, ConnectRefusal> {
-        let transport = service::transport_of(socket).ok_or(ConnectRefusal::Cut)?;
+        let transport = service::transport_of_socket(socket).ok_or(ConnectRefusal::Cut)?;
         let note = connect.pid().and_then(|pid| {
             self.store.read(|state| {
                 let session = state.session_of_pid(&pid_hash(&pid)).filter(|session| session.ns == connect.ns)?;
                 state.session_note(&session.sid)
             })
         });
-        let request = connect.hook_request(transport.peer().ip())?;
+        let request = connect.hook_request(transport.client_address().ip())?;
         let observe = |outcome, took| self.metrics.record_hook_request(outcome, took);
         let admitted = hook.admit(&request, note, self.cluster_time(), observe).await;
-        let AdmittedClient { identity, note } = admitted.map_err(|denied| match denied {
-            HookDenial::Final(reason) => ConnectRefusal::Unauthorized(reason),
-            HookDenial::Passing => ConnectRefusal::Cut,
+        let AuthHookAdmission { identity, note } = admitted.map_err(|denied| match denied {
+            AuthHookDenial::Final(reason) => ConnectRefusal::Unauthorized(reason),
+            AuthHookDenial::Passing => ConnectRefusal::Cut,
         })?;
         Ok(IdentifiedClient { session_note: note, ..connect.into_client(&self.auth, Some(identity))? })
     }
 
     /// Stores the backend's note with a session. If there is none when the client reconnects, the backend is called
     /// again.
-    pub(super) fn store_session_note(&self, by: &SessionEpoch, note: Option<&Vec<u8>>) {
-        if let Some(note) = note.filter(|_| self.store.supports(level::SESSION_NOTES)) {
-            self.store.propose(Command::Note { by: by.clone(), note: note.clone() }, Ticket::detached());
+    pub(super) fn store_backend_note(&self, by: &SessionEpoch, note: Option<&Vec<u8>>) {
+        if let Some(note) = note.filter(|_| self.store.cluster_supports(level::SESSION_NOTES)) {
+            self.store.propose(Command::Note { by: by.clone(), note: note.clone() }, Ticket::fire_and_forget());
         }
     }
 }

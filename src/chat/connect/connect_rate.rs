@@ -17,7 +17,7 @@ use crate::{
     limits::{
         address_quota::{AddressQuota, QuotaPermit},
         limit_hits::ClientLimit,
-        rate::{Rate, RateMeter},
+        rate::{RateLimit, RateMeter},
     },
 };
 
@@ -35,9 +35,9 @@ pub struct ConnectLimiter {
 impl ConnectLimiter {
     /// Counts a client, and returns its delay. `None` if that is longer than `CONNECT_DELAY_MAX`.
     fn next_delay(&self, returns: bool, per_second: usize, now: Instant) -> Option<Duration> {
-        let rate = Rate { per_second: per_second as u64, burst: per_second as u64 };
-        let behind_all = self.all.spend(1, rate, CONNECT_DELAY_MAX, now);
-        if returns { self.returning.spend(1, rate, CONNECT_DELAY_MAX, now) } else { behind_all }
+        let rate = RateLimit { per_second: per_second as u64, burst: per_second as u64 };
+        let behind_all = self.all.spend_and_get_delay(1, rate, CONNECT_DELAY_MAX, now);
+        if returns { self.returning.spend_and_get_delay(1, rate, CONNECT_DELAY_MAX, now) } else { behind_all }
     }
 }
 
@@ -45,13 +45,13 @@ impl ConnectLimiter {
 const UNSERVED_CONNECTS_MAX: usize = 64;
 
 /// Rate limiter for CONNECTs to namespaces that this node does not serve. Each causes a query to the other nodes.
-pub struct UnservedLimiter {
+pub struct UnservedNamespaceLimiter {
     limiter: ConnectLimiter,
     /// A client needs a permit of this quota before it counts against the rate limit, so no address uses up the rate.
     quota: AddressQuota,
 }
 
-impl Default for UnservedLimiter {
+impl Default for UnservedNamespaceLimiter {
     fn default() -> Self {
         Self { limiter: ConnectLimiter::default(), quota: AddressQuota::new(UNSERVED_CONNECTS_MAX) }
     }
@@ -63,7 +63,7 @@ impl Chat {
     ///
     /// # Errors
     /// If too many clients are waiting.
-    pub(super) async fn throttle_unserved(&self, address: IpAddr) -> Result<QuotaPermit, ConnectRefusal> {
+    pub(super) async fn throttle_unserved_connect(&self, address: IpAddr) -> Result<QuotaPermit, ConnectRefusal> {
         let permit =
             timeout(CONNECT_DELAY_MAX, self.unserved.quota.acquire(address)).await.map_err(|_| ConnectRefusal::Cut)?;
         self.throttle_connect(&self.unserved.limiter, None).await?;

@@ -12,11 +12,11 @@ use serde_json::value::RawValue;
 
 use crate::{
     auth,
-    auth::{Authenticator, Identity, Rights, ShortFingerprint, TokenRefusal, TokenVerifier, hook::HookRequest},
+    auth::{Authenticator, Identity, Rights, ShortKeyFingerprint, TokenRefusal, TokenVerifier, hook::AuthHookRequest},
     chat::wire::{connect_error::ConnectRefusal, random::random_text},
     client::request,
     json,
-    json::RawObject,
+    json::RawJsonObject,
     limits::log_throttle::LogThrottle,
     socketio::invalid_name_message,
 };
@@ -26,9 +26,9 @@ pub const PID_CHARS: usize = 32;
 /// Members of a client's `auth` that concern only its session. The application's backend does not get them.
 const SESSION_AUTH_FIELDS: [&str; 3] = ["pid", "offset", "csr"];
 /// Members of `auth` in which clients often send their identity. They are ignored if the server trusts every client.
-const IGNORED_USER_FIELDS: [&str; 6] = ["username", "userName", "userId", "name", "id", "token"];
+const IGNORED_AUTH_USER_FIELDS: [&str; 6] = ["username", "userName", "userId", "name", "id", "token"];
 /// Throttles the log line about clients whose identity is in such a member.
-static GUEST_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(3600));
+static IGNORED_USER_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(3600));
 /// Number of random characters in the name of a guest.
 const GUEST_NAME_CHARS: usize = 12;
 
@@ -42,7 +42,7 @@ pub struct IdentifiedClient {
     /// expires.
     pub expires: Option<Duration>,
     /// The key that has signed its token, if it comes from a file.
-    pub signing_key: Option<ShortFingerprint>,
+    pub signing_key: Option<ShortKeyFingerprint>,
     /// JSON that other users may see.
     pub info: Option<String>,
     /// Session note from the application's backend, which has to be stored with the session.
@@ -59,7 +59,7 @@ pub struct IdentifiedClient {
 /// A CONNECT as the client sent it.
 pub struct ConnectRequest<'a> {
     pub ns: Namespace,
-    auth: Option<RawObject<'a>>,
+    auth: Option<RawJsonObject<'a>>,
     first_request: &'a Parts,
 }
 
@@ -69,7 +69,7 @@ impl<'a> ConnectRequest<'a> {
     pub fn read(ns: &str, auth: Option<&'a RawValue>, first_request: &'a Parts) -> Result<Self, ConnectRefusal> {
         let ns = Namespace::new(ns)
             .ok_or_else(|| ConnectRefusal::Unauthorized(invalid_name_message("a namespace's name", ns)))?;
-        Ok(Self { ns, auth: auth.and_then(|auth| RawObject::read(auth.get())), first_request })
+        Ok(Self { ns, auth: auth.and_then(|auth| RawJsonObject::read(auth.get())), first_request })
     }
 
     fn auth_field(&self, name: &str) -> Option<&'a str> {
@@ -90,14 +90,14 @@ impl<'a> ConnectRequest<'a> {
         let user = self.auth_field("user").map(parse_claimed_user).transpose()?;
         if user.is_none()
             && !is_checked
-            && let Some(name) = IGNORED_USER_FIELDS.into_iter().find(|name| self.auth_field(name).is_some())
-            && GUEST_LOG_THROTTLE.is_due(name)
+            && let Some(name) = IGNORED_AUTH_USER_FIELDS.into_iter().find(|name| self.auth_field(name).is_some())
+            && IGNORED_USER_LOG_THROTTLE.is_due(name)
         {
             tracing::info!(
                 "a client is a guest because its auth has `{name}` and no `user`. Others are not logged for an hour"
             );
         }
-        let info = self.auth.as_ref().and_then(|auth| auth::user_info(auth, authenticator.info.as_deref()));
+        let info = self.auth.as_ref().and_then(|auth| auth::extract_user_info(auth, authenticator.info.as_deref()));
         Ok(user.map(|user| Identity { info, ..authenticator.tokenless_identity(user) }))
     }
 
@@ -122,14 +122,14 @@ impl<'a> ConnectRequest<'a> {
     ///
     /// # Errors
     /// If `auth` is nested too deep to be forwarded.
-    pub fn hook_request(&self, address: IpAddr) -> Result<HookRequest<'_>, ConnectRefusal> {
+    pub fn hook_request(&self, address: IpAddr) -> Result<AuthHookRequest<'_>, ConnectRefusal> {
         let members =
-            self.auth.iter().flat_map(RawObject::members).filter(|(name, _)| !SESSION_AUTH_FIELDS.contains(name));
+            self.auth.iter().flat_map(RawJsonObject::members).filter(|(name, _)| !SESSION_AUTH_FIELDS.contains(name));
         let auth = members.map(|(name, json)| format!("\"{name}\":{json}")).collect::<Vec<_>>().join(",");
-        if json::is_too_deep(&auth) {
-            return Err(ConnectRefusal::Unauthorized(format!("auth: {}", json::TOO_DEEP_MESSAGE)));
+        if json::is_nested_too_deep(&auth) {
+            return Err(ConnectRefusal::Unauthorized(format!("auth: {}", json::JSON_TOO_DEEP_MESSAGE)));
         }
-        Ok(HookRequest {
+        Ok(AuthHookRequest {
             namespace: self.ns.as_str(),
             auth: json::replace_lone_surrogates(&format!("{{{auth}}}")),
             address,
@@ -143,7 +143,7 @@ impl<'a> ConnectRequest<'a> {
     }
 
     fn can_recover(&self) -> bool {
-        can_recover(self.auth_field("csr"), &self.first_request.uri)
+        client_supports_recovery(self.auth_field("csr"), &self.first_request.uri)
     }
 
     /// Builds the client. A client without an identity is a guest.
@@ -188,7 +188,7 @@ impl<'a> ConnectRequest<'a> {
 
 /// Reads the name of the user that a client claims to be. `user` is JSON.
 fn parse_claimed_user(user: &str) -> Result<User, ConnectRefusal> {
-    let name = json::parse_name(user);
+    let name = json::name_from_json(user);
     parse_user(&name.map_err(|other| ConnectRefusal::Unauthorized(format!("auth.user is {other} instead of text")))?)
 }
 
@@ -200,7 +200,7 @@ pub fn parse_user(name: &str) -> Result<User, ConnectRefusal> {
 /// gets both or neither. `csr` in its `auth` decides. If `csr` is missing, a client whose first request names
 /// `transport` before `EIO` gets neither. python-socketio is such a client: it cannot recover, and would call a handler
 /// that takes one argument with two.
-fn can_recover(csr: Option<&str>, first_request: &Uri) -> bool {
+fn client_supports_recovery(csr: Option<&str>, first_request: &Uri) -> bool {
     match csr {
         Some("true") => true,
         Some("false") => false,
@@ -268,10 +268,10 @@ mod tests {
     fn client_that_cannot_recover_gets_no_offsets() {
         for (client, query, expected) in STOCK_CLIENT_REQUESTS {
             let uri: Uri = format!("/socket.io/?{query}").parse().unwrap();
-            assert_eq!(can_recover(None, &uri), expected, "{client}");
-            assert_eq!(can_recover(Some("null"), &uri), expected, "{client}");
-            assert!(can_recover(Some("true"), &uri), "{client}, which says that it can");
-            assert!(!can_recover(Some("false"), &uri), "{client}, which does not want to");
+            assert_eq!(client_supports_recovery(None, &uri), expected, "{client}");
+            assert_eq!(client_supports_recovery(Some("null"), &uri), expected, "{client}");
+            assert!(client_supports_recovery(Some("true"), &uri), "{client}, which says that it can");
+            assert!(!client_supports_recovery(Some("false"), &uri), "{client}, which does not want to");
         }
     }
 }

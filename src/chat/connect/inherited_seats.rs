@@ -15,11 +15,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::{
-    attach::{AttachError, ResumeOutcome, SessionAttachment},
+    attach_session::{AttachError, ResumeOutcome, SessionAwaitingSocket},
     identity::IdentifiedClient,
 };
 use crate::{
-    auth::{Rights, ShortFingerprint},
+    auth::{Rights, ShortKeyFingerprint},
     chat::{Chat, wire::connect_error::ConnectRefusal},
     client::Transport,
     socketio::{PeerAdapter, SocketRef, service},
@@ -39,7 +39,7 @@ pub struct InheritedSeat {
     pub expires: Option<Duration>,
     /// The key that has signed the token, if it comes from a file.
     #[serde(default)]
-    pub key: Option<ShortFingerprint>,
+    pub key: Option<ShortKeyFingerprint>,
     /// The `auth` of the client's handshake, for application handlers.
     #[serde(default)]
     pub auth: Option<Box<RawValue>>,
@@ -74,19 +74,21 @@ impl Chat {
         played: Position,
         pattern: Option<&DynamicNamespaces<PeerAdapter>>,
     ) -> Result<(), ConnectRefusal> {
-        let Some(transport) = service::transport_of(&socket) else { return Err(ConnectRefusal::Cut) };
+        let Some(transport) = service::transport_of_socket(&socket) else { return Err(ConnectRefusal::Cut) };
         // The pattern has to count this client, because it removes a namespace without clients when it refuses another
         // one.
-        let is_kept = pattern.is_none_or(|pattern| pattern.admit(socket.ns()));
+        let is_kept = pattern.is_none_or(|pattern| pattern.count_against_limit(socket.ns()));
         let attached = match is_kept {
-            true => self.reattach(&socket, seat, played, &transport).await,
+            true => self.reattach_inherited_seat(&socket, seat, played, &transport).await,
             false => Err("its namespace cannot be kept"),
         };
         match attached {
-            Ok((client, attachment)) => self.prepare_socket(&socket, &transport, &client, attachment, Vec::new()),
+            Ok((client, attachment)) => {
+                self.prepare_socket_for_seat(&socket, &transport, &client, attachment, Vec::new())
+            }
             Err(why) => {
                 tracing::info!(
-                    peer = %transport.peer(),
+                    peer = %transport.client_address(),
                     "the connection of a client is closed, and the client reconnects, because it could not be kept in the upgrade: {why}"
                 );
                 transport.cut();
@@ -95,13 +97,13 @@ impl Chat {
         }
     }
 
-    async fn reattach(
+    async fn reattach_inherited_seat(
         &self,
         socket: &SocketRef,
         seat: InheritedSeat,
         played: Position,
         transport: &Transport,
-    ) -> Result<(IdentifiedClient, SessionAttachment), &'static str> {
+    ) -> Result<(IdentifiedClient, SessionAwaitingSocket), &'static str> {
         let InheritedSeat { holder: epoch, ns, recovery, rights, expires, key, auth } = seat;
         if key.is_some_and(|key| !self.auth.has_key(key)) {
             return Err("the key of its token is not in jwt.keys any more");
@@ -125,19 +127,19 @@ impl Chat {
         let admitted =
             self.run_admission_checks(socket, client, auth).await.ok().filter(|client| client.user == before.user);
         let client = admitted.ok_or("the new program does not admit it as the same user")?;
-        let _expected = self.seats.expect_attach(&before.sid, &client.rights);
+        let _expected = self.seats.register_pending_attach(&before.sid, &client.rights);
         let keep = Command::Keep(epoch.clone());
-        let command = match self.store.supports(keep.level()) {
+        let command = match self.store.cluster_supports(keep.level()) {
             true => keep,
             // `Resume` is enough below that level: no deploy is recorded there, in which the session would count as moved.
             false => Command::Resume { read: epoch, ns, user: before.user.clone(), pid: before.pid },
         };
-        let applied = self.store.execute(command).await.map_err(|_| "no quorum")?;
+        let applied = self.store.propose_and_wait(command).await.map_err(|_| "no quorum")?;
         let Reply::Seated { generation, .. } = applied.reply else { return Err("its session cannot be resumed") };
         let epoch = SessionEpoch { sid: before.sid.clone(), generation };
-        match self.recover_session(&client, "", transport, epoch, &before, &applied) {
+        match self.collect_missed_events(&client, "", transport, epoch, &before, &applied) {
             Ok(ResumeOutcome::Recovered(attachment)) => {
-                Ok((client, SessionAttachment { is_inherited: true, transport_loss: None, ..*attachment }))
+                Ok((client, SessionAwaitingSocket { is_inherited: true, transport_loss: None, ..*attachment }))
             }
             Ok(ResumeOutcome::ReplayIncomplete(epoch)) => {
                 self.losses.report(epoch);

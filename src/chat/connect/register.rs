@@ -6,10 +6,10 @@ use moim_raft::command::Namespace;
 use serde_json::value::RawValue;
 use socketioxide::{extract::TryData, handler::ConnectHandler};
 
-use super::{ConnectedSocket, inherited_seats::InheritedSeats};
+use super::{SocketExtractor, inherited_seats::InheritedSeats};
 use crate::{
     chat::{Chat, wire::connect_error::ConnectRefusal},
-    socketio::{SocketIo, SocketRef, namespaces::is_pattern, service},
+    socketio::{SocketIo, SocketRef, namespaces::is_namespace_pattern, service},
     workarounds::dynamic_namespaces::DynamicNamespaces,
 };
 
@@ -29,7 +29,7 @@ pub(crate) fn register_namespace(
         return Err(format!("its name has to begin with a slash, like /{ns}"));
     }
     let (on_middleware, on_connect) = (chat.clone(), chat.clone());
-    let pattern = is_pattern(ns).then(|| Arc::new(DynamicNamespaces::new(io, ns)));
+    let pattern = is_namespace_pattern(ns).then(|| Arc::new(DynamicNamespaces::new(io, ns)));
     let middleware_pattern = pattern.clone();
     let middleware = move |socket: SocketRef, auth: TryData<Box<RawValue>>| {
         let (chat, pattern) = (on_middleware.clone(), middleware_pattern.clone());
@@ -42,27 +42,28 @@ pub(crate) fn register_namespace(
                 Ok(client) => chat.run_admission_checks(&socket, client, auth).await,
                 refused => refused,
             };
-            let Some(pattern) = pattern else { return chat.prepare_connect(socket, client).await };
+            let Some(pattern) = pattern else { return chat.run_connect_middleware(socket, client).await };
             let ns = socket.ns().to_owned();
-            let client = client.inspect_err(|_| pattern.reject(&ns));
-            let client = client.and_then(|client| pattern.admit(&ns).then_some(client).ok_or(ConnectRefusal::Cut));
-            let _kept = pattern.begin_connect(&ns);
-            chat.prepare_connect(socket, client).await
+            let client = client.inspect_err(|_| pattern.remove_if_uncounted(&ns));
+            let client =
+                client.and_then(|client| pattern.count_against_limit(&ns).then_some(client).ok_or(ConnectRefusal::Cut));
+            let _kept = pattern.pin_during_connect(&ns);
+            chat.run_connect_middleware(socket, client).await
         }
     };
-    let handler = move |socket: ConnectedSocket| {
+    let handler = move |socket: SocketExtractor| {
         let chat = on_connect.clone();
-        async move { chat.handle_connect(socket).await }
+        async move { chat.give_seat_its_socket(socket).await }
     };
     let Some(pattern) = pattern else {
         io.ns(ns.to_owned(), handler.with(middleware));
         return Ok(());
     };
-    for name in inherited.iter().map(Namespace::as_str).filter(|name| chat.hub.pattern_of(name) == Some(ns)) {
+    for name in inherited.iter().map(Namespace::as_str).filter(|name| chat.hub.namespace_pattern_of(name) == Some(ns)) {
         io.ns(name.to_owned(), handler.clone().with(middleware.clone()));
         // The pattern counts the namespace at once, because it removes one that it does not count when it refuses a client.
         // If the pattern is full, the clients of this namespace will have to reconnect.
-        pattern.admit(name);
+        pattern.count_against_limit(name);
     }
     io.dyn_ns(ns, handler.with(middleware)).map_err(|e| e.to_string())
 }
@@ -78,8 +79,8 @@ pub fn register_unserved_fallback(chat: &Chat, io: &SocketIo) {
         let (chat, io) = (shared_chat.clone(), shared_io.clone());
         async move {
             let ns = &socket.ns().to_owned();
-            let Some(transport) = service::transport_of(&socket) else { return Err(ConnectRefusal::Cut) };
-            let refusal = match chat.throttle_unserved(transport.peer().ip()).await {
+            let Some(transport) = service::transport_of_socket(&socket) else { return Err(ConnectRefusal::Cut) };
+            let refusal = match chat.throttle_unserved_connect(transport.client_address().ip()).await {
                 Err(cut) => cut,
                 Ok(_permit) => match chat.hub.is_served_elsewhere(ns).await {
                     true => ConnectRefusal::Cut,
@@ -90,7 +91,7 @@ pub fn register_unserved_fallback(chat: &Chat, io: &SocketIo) {
             if ns != MAIN_NAMESPACE {
                 io.delete_ns(ns);
             }
-            chat.prepare_connect(socket, Err(refusal)).await
+            chat.run_connect_middleware(socket, Err(refusal)).await
         }
     };
     let handler = async |_: SocketRef| {};

@@ -10,14 +10,14 @@ use moim_raft::{cluster::limits::DEAD_NODE_TIMEOUT, state::Session};
 
 use crate::{
     chat::{Chat, delivery::seat::Seat},
-    observe::metrics::GapCause,
+    observe::metrics::ReconnectGapCause,
 };
 
 /// Time and cause of the loss of a session's transport.
 #[derive(Clone, Copy, Debug)]
 pub struct TransportLoss {
     pub since: Instant,
-    pub cause: GapCause,
+    pub cause: ReconnectGapCause,
 }
 
 impl Chat {
@@ -29,23 +29,24 @@ impl Chat {
             (!state.is_live(before.node, before.incarnation), draining)
         });
         let recorded = seat.gap.map(|gap| seat.made - gap);
-        let died = self.last_node_activity(before, over);
+        let died = self.dead_node_last_activity(before, over);
         match (recorded, died) {
             // The node recorded the loss, or its process has not ended. So it was alive when the transport was lost.
-            (Some(since), _) if before.lost_at.is_some() || !over => {
-                TransportLoss { since, cause: if draining { GapCause::Drain } else { GapCause::Lost } }
-            }
+            (Some(since), _) if before.lost_at.is_some() || !over => TransportLoss {
+                since,
+                cause: if draining { ReconnectGapCause::Drain } else { ReconnectGapCause::Lost },
+            },
             (Some(since), died) => {
-                TransportLoss { since: died.map_or(since, |died| died.min(since)), cause: GapCause::Killed }
+                TransportLoss { since: died.map_or(since, |died| died.min(since)), cause: ReconnectGapCause::Killed }
             }
-            (None, Some(since)) => TransportLoss { since, cause: GapCause::Killed },
-            (None, None) => TransportLoss { since: arrived_at, cause: GapCause::Takeover },
+            (None, Some(since)) => TransportLoss { since, cause: ReconnectGapCause::Killed },
+            (None, None) => TransportLoss { since: arrived_at, cause: ReconnectGapCause::Takeover },
         }
     }
 
     /// Time of the last activity of a session's node, if that is another node and seems to be dead.
-    fn last_node_activity(&self, session: &Session, over: bool) -> Option<Instant> {
-        let liveness = self.store.liveness(session.node);
+    fn dead_node_last_activity(&self, session: &Session, over: bool) -> Option<Instant> {
+        let liveness = self.store.peer_liveness(session.node);
         let ago = match (liveness.heard, liveness.gone) {
             // The node is back: the connection that ended belonged to its old process.
             (Some(heard), Some(gone)) if over && heard < gone => gone,

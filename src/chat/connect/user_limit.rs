@@ -21,7 +21,7 @@ impl Chat {
 
     /// Counts a client that is refused because its user has too many connections. Logs this for the operator, at most
     /// once a minute.
-    pub(super) fn report_user_limit(&self, ns: &Namespace, user: &User) {
+    pub(super) fn count_user_limit_refusal(&self, ns: &Namespace, user: &User) {
         self.metrics.count_refused_connection("too_many_sessions");
         if let Some(refused) = self.metrics.limit_hits.record(ClientLimit::ConnectionsPerUser) {
             let connections = self.store.read(|state| state.sids_of_user(ns, user).len());

@@ -12,23 +12,23 @@ use crate::{chat::wire::server_events, client::Transport};
 
 /// Timeout for one socket to finish its commands and flush its queue. It is then closed regardless, and its client
 /// recovers.
-pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+pub const SOCKET_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time until the close, as announced to the client in `moim:drain`.
 const DRAIN_NOTICE_PERIOD: Duration = Duration::from_millis(50);
 
 /// Waits until the application handlers that run for a client have returned, and the acks that the client owes have
-/// arrived. The client is served meanwhile, so further handlers may begin; they get [`CLOSE_TIMEOUT`].
-pub async fn wait_for_handlers(transport: &Transport) {
-    const ACK_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// arrived. The client is served meanwhile, so further handlers may begin; they get [`SOCKET_FLUSH_TIMEOUT`].
+pub async fn wait_for_handlers_and_acks(transport: &Transport) {
+    const OWED_ACK_POLL_INTERVAL: Duration = Duration::from_millis(50);
     let work = transport.app_work();
     let finished = async {
-        work.handlers.wait_for_running().await;
-        _ = timeout(CLOSE_TIMEOUT, work.handlers.wait_until_idle()).await;
+        work.handlers.wait_for_current_jobs().await;
+        _ = timeout(SOCKET_FLUSH_TIMEOUT, work.handlers.wait_until_idle()).await;
     };
     let closed = async {
         while !transport.is_closed() {
             work.expire_acks(Instant::now());
-            sleep(ACK_POLL_INTERVAL).await;
+            sleep(OWED_ACK_POLL_INTERVAL).await;
         }
     };
     tokio::select! {
@@ -41,20 +41,20 @@ pub async fn wait_for_handlers(transport: &Transport) {
 /// Closes one transport after its application handlers have returned, or at the deadline. Handlers that still run then
 /// continue without their client.
 pub async fn close_after_handlers(transport: Transport, seats: Vec<Arc<Seat>>, deadline: Instant) {
-    _ = timeout_at(deadline, wait_for_handlers(&transport)).await;
-    close(transport, seats).await;
+    _ = timeout_at(deadline, wait_for_handlers_and_acks(&transport)).await;
+    flush_and_close_transport(transport, seats).await;
 }
 
 /// Closes one transport after all commands of its client are acked and all pending packets are written.
-pub async fn close(transport: Transport, seats: Vec<Arc<Seat>>) {
-    let _permits = notify_and_flush(&transport, &seats, CLOSE_TIMEOUT).await;
+pub async fn flush_and_close_transport(transport: Transport, seats: Vec<Arc<Seat>>) {
+    let _permits = send_drain_notice(&transport, &seats, SOCKET_FLUSH_TIMEOUT).await;
     transport.close_gracefully().await;
 }
 
 /// Notifies a client that it has to reconnect, and waits until all of its commands are acked and all pending packets
 /// are written, with the timeout `within`. Hold the permits until the transport is closed: no new command begins then,
 /// and the client knows the outcome of each.
-pub async fn notify_and_flush(
+pub async fn send_drain_notice(
     transport: &Transport,
     seats: &[Arc<Seat>],
     within: Duration,
@@ -62,12 +62,12 @@ pub async fn notify_and_flush(
     transport.app_work().mark_closing();
     let notice = server_events::drain_notice(DRAIN_NOTICE_PERIOD);
     for seat in seats {
-        seat.write_notice(&notice);
+        seat.write_best_effort_event(&notice);
     }
     let mut permits = Vec::new();
     let flush = async {
         for seat in seats {
-            permits.push(seat.quiesce().await);
+            permits.push(seat.wait_until_commands_acked().await);
         }
         transport.wait_until_drained(0).await;
         if let Some(seat) = seats.iter().find(|seat| seat.is_live()) {
@@ -77,7 +77,7 @@ pub async fn notify_and_flush(
         }
     };
     if timeout(within, flush).await.is_err() {
-        tracing::debug!(peer = %transport.peer(), "timeout while flushing a client's acks and packets");
+        tracing::debug!(peer = %transport.client_address(), "timeout while flushing a client's acks and packets");
     }
     permits
 }

@@ -23,19 +23,19 @@ const LOSSES_PER_COMMAND_MAX: usize = 1000;
 const PROPOSAL_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Losses that are not in the log yet. Their number is bounded by the sessions of this node.
-pub struct LostSessions {
+pub struct PendingSessionLosses {
     pending: Mutex<HashSet<SessionEpoch>>,
     wakeup: Notify,
     pending_count: watch::Sender<usize>,
 }
 
-impl Default for LostSessions {
+impl Default for PendingSessionLosses {
     fn default() -> Self {
         Self { pending: Mutex::default(), wakeup: Notify::new(), pending_count: watch::channel(0).0 }
     }
 }
 
-impl LostSessions {
+impl PendingSessionLosses {
     /// Reports a loss. Idempotent.
     pub fn report(&self, epoch: SessionEpoch) {
         let mut pending = self.pending.lock();
@@ -60,7 +60,7 @@ impl LostSessions {
                     self.wakeup.notified().await;
                     continue;
                 }
-                match store.execute(Command::Lost(batch.clone())).await {
+                match store.propose_and_wait(Command::Lost(batch.clone())).await {
                     Ok(_) => self.remove_committed(&batch),
                     Err(_) => tokio::time::sleep(PROPOSAL_RETRY_DELAY).await,
                 }

@@ -8,7 +8,7 @@
 //! - The ack of a command is written when the player reaches it, so acks and events of one socket have one order.
 //! - A seat that cannot accept a packet is evicted. The player does not wait for clients that do not read. It only
 //!   gives socket writers a short time to catch up (`backpressure`).
-//! - In a large room, events other than messages may be held for `FLUSH_DELAY`. Their order among a socket's packets
+//! - In a large room, events other than messages may be held for `SEAT_FLUSH_DELAY`. Their order among a socket's packets
 //!   stays the same.
 //! - Consecutive messages in the feed reach a large room as one burst. They are written before any other command is
 //!   played, and before a task that waits for one of them resumes.
@@ -28,18 +28,18 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use self::backpressure::WaitBudget;
+use self::backpressure::BackpressureBudget;
 use super::seats::{FanoutWriter, Seats};
-use crate::observe::{events::EventBuffer, session_report::SessionReport};
+use crate::observe::{events::ClusterEventBuffer, session_attach_history::SessionAttachHistory};
 
 /// Maximum time that seats hold events before they are flushed.
-const FLUSH_DELAY: Duration = Duration::from_millis(25);
+const SEAT_FLUSH_DELAY: Duration = Duration::from_millis(25);
 
 /// Observers that record the played commands.
 #[derive(Default)]
 pub struct PlayObservers {
-    pub report: SessionReport,
-    pub events: EventBuffer,
+    pub report: SessionAttachHistory,
+    pub events: ClusterEventBuffer,
 }
 
 /// Plays everything from the feed until the store closes it, or up to the position that `last` returns. `leader` finds
@@ -51,7 +51,7 @@ pub async fn play(
     leader: impl Fn(u64) -> Option<NodeId>,
     last: impl Future<Output = Position>,
 ) -> Position {
-    let (mut budget, mut fanout, mut due) = (WaitBudget::new(Instant::now()), FanoutWriter::default(), None);
+    let (mut budget, mut fanout, mut due) = (BackpressureBudget::new(Instant::now()), FanoutWriter::default(), None);
     let (mut stop_position, mut last, mut played) = (std::pin::pin!(last), None, Position(0));
     loop {
         if last.is_some_and(|last| played >= last) {
@@ -67,7 +67,7 @@ pub async fn play(
             () = sleep_until_due(due) => {
                 due = None;
                 fanout.flush();
-                budget.wait_for_writers(&std::mem::take(&mut fanout.half_full)).await;
+                budget.wait_for_seat_capacity(&std::mem::take(&mut fanout.half_full)).await;
                 continue;
             }
             play = feed.recv() => play,
@@ -79,10 +79,10 @@ pub async fn play(
                     played = applied.position;
                     fanout.may_gather = nth + 1 < count || !feed.is_empty();
                     play_command(&seats, observers, applied, ticket, &mut fanout);
-                    budget.wait_for_writers(&std::mem::take(&mut fanout.half_full)).await;
+                    budget.wait_for_seat_capacity(&std::mem::take(&mut fanout.half_full)).await;
                 }
             }
-            Some(Play::Led(term)) => observers.events.record_leader(term, leader(term)),
+            Some(Play::Led(term)) => observers.events.record_leader_change(term, leader(term)),
             Some(Play::Installed) => {
                 observers.events.clear();
                 tracing::warn!("a snapshot replaced this node's state. All clients are disconnected, and recover");
@@ -92,10 +92,10 @@ pub async fn play(
         }
         if feed.is_empty() {
             fanout.flush_messages();
-            budget.wait_for_writers(&std::mem::take(&mut fanout.half_full)).await;
+            budget.wait_for_seat_capacity(&std::mem::take(&mut fanout.half_full)).await;
         }
         if due.is_none() && !fanout.holding.is_empty() {
-            due = Some(Instant::now() + FLUSH_DELAY);
+            due = Some(Instant::now() + SEAT_FLUSH_DELAY);
         }
     }
 }
@@ -115,7 +115,7 @@ fn play_command(
     ticket: Ticket,
     fanout: &mut FanoutWriter,
 ) {
-    observers.events.record(&applied);
+    observers.events.record_effects(&applied);
     let is_message = |effect: &Effect| matches!(effect, Effect::Entry { entry, .. } if entry.what.message().is_some());
     if !applied.effects.iter().all(is_message) {
         fanout.flush_messages();

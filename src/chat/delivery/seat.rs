@@ -10,7 +10,7 @@
 //! - An evicted seat is never used again. Late calls to it change nothing.
 
 mod ack_queue;
-mod attach;
+mod attach_socket;
 mod write;
 
 use std::{
@@ -30,10 +30,10 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use self::ack_queue::AckQueue;
 use crate::{
-    auth::ShortFingerprint,
-    chat::wire::server_events::PlayedEvent,
+    auth::ShortKeyFingerprint,
+    chat::wire::server_events::EventEncodings,
     client::Transport,
-    socketio::{Ack, EncodedEvent, SocketOutlet, SocketRef, lifetimes},
+    socketio::{AckHandle, EncodedEvent, SocketOutlet, SocketRef, lifetimes},
 };
 
 /// Maximum number of commands of one socket that are in the log's queue at once. Further ones wait in the socket's own
@@ -43,20 +43,20 @@ const COMMANDS_IN_FLIGHT_MAX: u32 = 512;
 /// One packet on its way to a socket.
 enum SeatPacket {
     /// An event of the log. Clients that disabled recovery get it without the offset.
-    Event(PlayedEvent),
+    Event(EventEncodings),
     /// An event that is not in the log, so it never has an offset.
     Unlogged(EncodedEvent),
-    Ack(Ack, Box<RawValue>),
+    Ack(AckHandle, Box<RawValue>),
 }
 
 /// A command's slot in the order of acks, held from its proposal to its ack.
-pub struct AckSlot {
+pub struct AckOrderSlot {
     number: u64,
     permit: OwnedSemaphorePermit,
 }
 
 struct PendingAck {
-    ack: Ack,
+    ack: AckHandle,
     body: Box<RawValue>,
     permit: OwnedSemaphorePermit,
 }
@@ -68,12 +68,12 @@ enum SeatStage {
         bytes: usize,
         claimed: bool,
     },
-    Live(LiveSocket),
+    Live(LiveSeatSocket),
     Gone,
 }
 
 /// The socket of a live seat.
-struct LiveSocket {
+struct LiveSeatSocket {
     outlet: SocketOutlet,
     /// Events that are held briefly for batching. They are written before the next packet, which preserves the order.
     batched_events: Vec<EncodedEvent>,
@@ -95,7 +95,7 @@ pub struct Seat {
     pub gap: Option<Duration>,
     bounds: SeatBounds,
     stage: Mutex<SeatStage>,
-    /// Wakes tasks that wait in [`Seat::replay_finished`].
+    /// Wakes tasks that wait in [`Seat::wait_for_replay_end`].
     stage_changed: Notify,
     transport: Mutex<Option<Transport>>,
     has_recovery: AtomicBool,
@@ -105,7 +105,7 @@ pub struct Seat {
     /// expires.
     expires: Mutex<Option<Duration>>,
     /// The key that has signed the client's token, if it comes from a file.
-    signing_key: Mutex<Option<ShortFingerprint>>,
+    signing_key: Mutex<Option<ShortKeyFingerprint>>,
     /// Size of the client's unprocessed events, in bytes.
     backlog_bytes: AtomicUsize,
     acks: Mutex<AckQueue<PendingAck>>,
@@ -123,7 +123,7 @@ pub struct SeatBounds {
 
 /// Effect of a packet on the queue of its socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum QueueChange {
+pub enum SeatWriteOutcome {
     Unchanged,
     /// The queue became more than half full with this packet.
     HalfFull,
@@ -183,12 +183,12 @@ impl Seat {
     }
 
     /// The key that has signed the client's token, if it comes from a file.
-    pub fn signing_key(&self) -> Option<ShortFingerprint> {
+    pub fn signing_key(&self) -> Option<ShortKeyFingerprint> {
         *self.signing_key.lock()
     }
 
     /// Sets the expiry of the client's identity, and the key that has signed its token.
-    pub fn set_credentials(&self, expires: Option<Duration>, key: Option<ShortFingerprint>) {
+    pub fn set_token_expiry_and_key(&self, expires: Option<Duration>, key: Option<ShortKeyFingerprint>) {
         (*self.expires.lock(), *self.signing_key.lock()) = (expires, key);
     }
 
@@ -208,7 +208,7 @@ impl Seat {
     }
 
     /// Waits until the replay has been written, or the seat has ended.
-    pub async fn replay_finished(&self) {
+    pub async fn wait_for_replay_end(&self) {
         loop {
             let notified = self.stage_changed.notified();
             if !matches!(*self.stage.lock(), SeatStage::Waiting { .. }) {
@@ -224,7 +224,7 @@ impl Seat {
     }
 
     /// The encoding of an event that this seat's client gets.
-    pub fn encoding_of<'a>(&self, event: &'a PlayedEvent) -> &'a EncodedEvent {
+    pub fn choose_event_encoding<'a>(&self, event: &'a EventEncodings) -> &'a EncodedEvent {
         if self.wants_offsets() { &event.with_offset } else { &event.plain }
     }
 
@@ -241,13 +241,13 @@ impl Seat {
 
     /// Reserves a command's ack slot. Call it before each command is proposed, in the order in which the client sent
     /// them.
-    pub async fn begin_command(&self) -> AckSlot {
+    pub async fn begin_command(&self) -> AckOrderSlot {
         let permit = self.command_permits.clone().acquire_owned().await.expect("this semaphore is never closed");
-        AckSlot { number: self.acks.lock().reserve_slot(), permit }
+        AckOrderSlot { number: self.acks.lock().reserve_slot(), permit }
     }
 
     /// Acks a command as soon as all earlier ones are acked. A played command is acked at once.
-    pub fn ack_command(&self, slot: AckSlot, ack: Ack, body: Box<RawValue>) {
+    pub fn ack_command(&self, slot: AckOrderSlot, ack: AckHandle, body: Box<RawValue>) {
         let mut acks = self.acks.lock();
         for PendingAck { ack, body, permit } in
             acks.fill_slot(slot.number, PendingAck { ack, body, permit: slot.permit })
@@ -259,7 +259,7 @@ impl Seat {
     }
 
     /// Waits until every command of this seat is acked. No other command begins while the permit is held.
-    pub async fn quiesce(&self) -> OwnedSemaphorePermit {
+    pub async fn wait_until_commands_acked(&self) -> OwnedSemaphorePermit {
         self.command_permits
             .clone()
             .acquire_many_owned(COMMANDS_IN_FLIGHT_MAX)
@@ -291,7 +291,7 @@ impl Seat {
         self.stage_changed.notify_waiters();
         match stage {
             // The stage is not locked here, because the socket's disconnect handler locks it.
-            SeatStage::Live(live) => _ = lifetimes::disconnect(live.outlet.socket().clone()),
+            SeatStage::Live(live) => _ = lifetimes::disconnect_permanently(live.outlet.socket().clone()),
             SeatStage::Waiting { .. } => {}
             SeatStage::Gone => self.cut_transport(),
         }
@@ -334,7 +334,7 @@ impl Seat {
 
     /// True if the socket has ended while its transport is still open.
     pub fn has_left_namespace(&self) -> bool {
-        let has_ended = |live: &LiveSocket| !live.outlet.socket().connected();
+        let has_ended = |live: &LiveSeatSocket| !live.outlet.socket().connected();
         !self.is_transport_closed() && matches!(&*self.stage.lock(), SeatStage::Live(live) if has_ended(live))
     }
 

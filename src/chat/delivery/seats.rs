@@ -5,10 +5,10 @@
 //!   effects, never from the state, which is ahead.
 //! - Only the [player](crate::chat::delivery::player) adds, moves and removes seats. All other code only reads.
 
-mod broadcast;
 mod fanout;
 mod message_changes;
 mod play;
+mod stored_broadcasts;
 mod tables;
 
 use std::{
@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use prometheus::IntCounter;
 
 pub use self::fanout::FanoutWriter;
-use self::tables::{PendingAttach, SeatRooms, SeatTables};
+use self::tables::{PendingAttach, SeatTables, SeatWithRooms};
 use super::seat::Seat;
 use crate::{
     auth::Rights, chat::wire::server_events::EventEncoder, client::Transport, observe::metrics::Metrics,
@@ -48,7 +48,7 @@ pub struct Seats {
 impl Seats {
     /// Creates an empty table. `metrics` counts delivered messages, and seats that are evicted as slow consumers.
     pub fn new(node: NodeId, queue_bytes_max: usize, encoder: EventEncoder, metrics: &Metrics) -> Self {
-        let (slow, delivered) = (metrics.slow_consumers(), metrics.delivered());
+        let (slow, delivered) = (metrics.slow_consumers_counter(), metrics.delivered_messages_counter());
         Self { node, queue_bytes_max, encoder, slow_consumers: slow, delivered, tables: Mutex::default() }
     }
 
@@ -79,7 +79,7 @@ impl Seats {
     }
 
     /// Reads the rooms and rights of a seat at the played position. `None` if the seat is not on this node.
-    fn read_seat_rooms<T>(&self, epoch: &SessionEpoch, read: impl FnOnce(&SeatRooms) -> T) -> Option<T> {
+    fn read_seat_rooms<T>(&self, epoch: &SessionEpoch, read: impl FnOnce(&SeatWithRooms) -> T) -> Option<T> {
         self.tables.lock().seats.get(&epoch.sid).filter(|record| record.seat.holder == *epoch).map(read)
     }
 
@@ -94,14 +94,14 @@ impl Seats {
 
     /// The same as [`Seats::rooms`], plus the user's rooms that only this session has left.
     pub fn readable_rooms(&self, epoch: &SessionEpoch) -> Vec<Room> {
-        let readable = |record: &SeatRooms| {
+        let readable = |record: &SeatWithRooms| {
             record.member_of.union(&record.entered).filter(|room| record.may_read(room)).cloned().collect()
         };
         self.read_seat_rooms(epoch, readable).unwrap_or_default()
     }
 
     /// Sets the rights of a session that is about to be attached to this node. Keep the guard until it is attached.
-    pub fn expect_attach(&self, sid: &Sid, rights: &Arc<Rights>) -> PendingAttachGuard<'_> {
+    pub fn register_pending_attach(&self, sid: &Sid, rights: &Arc<Rights>) -> PendingAttachGuard<'_> {
         let mut tables = self.tables.lock();
         let new = || PendingAttach { rights: rights.clone(), waiting: 0, disconnected: None };
         let expected = tables.pending_attaches.entry(sid.clone()).or_insert_with(new);
@@ -145,7 +145,13 @@ impl Seats {
 
     /// The seats of this node that are in one of these rooms, or belong to one of these users, or have one of these
     /// sids. Each is returned once.
-    pub fn matching(&self, ns: &Namespace, rooms: &[Room], users: &[User], sids: &[Sid]) -> Vec<Arc<Seat>> {
+    pub fn by_rooms_users_or_sids(
+        &self,
+        ns: &Namespace,
+        rooms: &[Room],
+        users: &[User],
+        sids: &[Sid],
+    ) -> Vec<Arc<Seat>> {
         let tables = self.tables.lock();
         let in_rooms = rooms.iter().filter_map(|room| tables.by_room.get(&(ns.clone(), room.clone())));
         let of_users = users.iter().filter_map(|user| tables.by_user.get(&(ns.clone(), user.clone()))).flatten();
@@ -192,7 +198,7 @@ impl Seats {
     }
 }
 
-/// Keeps a pending attach registered until it is dropped: see [`Seats::expect_attach`].
+/// Keeps a pending attach registered until it is dropped: see [`Seats::register_pending_attach`].
 pub struct PendingAttachGuard<'a> {
     seats: &'a Seats,
     sid: Sid,

@@ -12,7 +12,7 @@ use crate::{
             server_events,
         },
     },
-    peer::{PeerNotice, RoomEvent},
+    peer::{PeerNotice, VolatileRoomEvent},
     socketio::{EncodedEvent, TargetNodes},
 };
 
@@ -35,15 +35,19 @@ impl Chat {
         name: &str,
         body: &RawValue,
     ) -> Result<(), ChatRefusal> {
-        let event =
-            RoomEvent { ns: ns.clone(), room: room.clone(), name: name.to_owned(), body: body.get().to_owned() };
+        let event = VolatileRoomEvent {
+            ns: ns.clone(),
+            room: room.clone(),
+            name: name.to_owned(),
+            body: body.get().to_owned(),
+        };
         self.hub.tell(TargetNodes::Everywhere, &PeerNotice::Volatile(event)).map_err(|_| RELAYED_TOO_LARGE)?;
         self.seats.send_volatile(ns, room, Some(from), &EncodedEvent::new(name, &[body]));
         Ok(())
     }
 
     /// Sends an event from another node to the room's sockets on this node.
-    pub fn receive_volatile(&self, event: RoomEvent) {
+    pub fn receive_volatile(&self, event: VolatileRoomEvent) {
         if let Ok(encoded) = EncodedEvent::from_json(&event.name, event.body) {
             self.seats.send_volatile(&event.ns, &event.room, None, &encoded);
         }

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use crate::chat::{Chat, delivery::message_trace};
 
 /// Timeout for a change to be committed and played.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
+const CHANGE_COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the cluster's level to support a command. The leader of a new cluster needs a moment to learn that all
 /// nodes do.
 const CLUSTER_LEVEL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -23,7 +23,7 @@ const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Reason why a change was not made.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ChangeError {
+pub enum ExternalChangeError {
     /// The log has refused it, and nothing was changed.
     Refused(Refusal),
     /// These nodes run a version that does not know the command, so it was not proposed. The list is empty if the
@@ -33,7 +33,7 @@ pub enum ChangeError {
     Unavailable(String),
 }
 
-impl fmt::Display for ChangeError {
+impl fmt::Display for ExternalChangeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Refused(Refusal::NotFound) => "there is no such room, or it holds nothing of that kind",
@@ -59,22 +59,22 @@ impl fmt::Display for ChangeError {
 
 impl Chat {
     /// Writes a command to the log and waits until this node has played it.
-    pub async fn commit_change(&self, command: Command) -> Result<AppliedCommand, ChangeError> {
+    pub async fn commit_external_change(&self, command: Command) -> Result<AppliedCommand, ExternalChangeError> {
         let level = command.level();
         let level_supported = async {
-            while !self.store.supports(level) {
+            while !self.store.cluster_supports(level) {
                 sleep(LEVEL_POLL_INTERVAL).await;
             }
         };
         if timeout(CLUSTER_LEVEL_TIMEOUT, level_supported).await.is_err() {
-            return Err(ChangeError::NotKnown(self.nodes_without_level(level)));
+            return Err(ExternalChangeError::NotKnown(self.nodes_without_level(level)));
         }
         let late = "the log accepts nothing now; it is done as soon as there is a quorum";
-        let applied = timeout(COMMIT_TIMEOUT, self.store.execute(command)).await;
-        let applied = applied.map_err(|_| ChangeError::Unavailable(late.to_owned()))?;
-        let applied = applied.map_err(|e| ChangeError::Unavailable(e.why().to_owned()))?;
+        let applied = timeout(CHANGE_COMMIT_TIMEOUT, self.store.propose_and_wait(command)).await;
+        let applied = applied.map_err(|_| ExternalChangeError::Unavailable(late.to_owned()))?;
+        let applied = applied.map_err(|e| ExternalChangeError::Unavailable(e.why().to_owned()))?;
         match &applied.reply {
-            Reply::Refused(refusal) => Err(ChangeError::Refused(*refusal)),
+            Reply::Refused(refusal) => Err(ExternalChangeError::Refused(*refusal)),
             _ => Ok(applied),
         }
     }
@@ -88,14 +88,14 @@ impl Chat {
 
     /// Posts a message that no client sends. `command` comes from [`ExternalMessage`](super::post_message::ExternalMessage),
     /// and `by` labels the message's origin in this node's log lines. Returns the id and the time of the message.
-    pub async fn post_message(&self, command: Command, by: &str) -> Result<(Position, Stamp), ChangeError> {
+    pub async fn post_message(&self, command: Command, by: &str) -> Result<(Position, Stamp), ExternalChangeError> {
         let arrived_at = Instant::now();
-        let applied = self.commit_change(command).await?;
-        self.metrics.record_applied(&applied);
-        message_trace::log_acknowledged(&applied, by, arrived_at);
+        let applied = self.commit_external_change(command).await?;
+        self.metrics.count_if_new_message(&applied);
+        message_trace::trace_message_acked(&applied, by, arrived_at);
         match applied.reply {
             Reply::Published { position, at } => Ok((position, at)),
-            other => Err(ChangeError::Unavailable(format!("the log gave an unexpected reply: {other:?}"))),
+            other => Err(ExternalChangeError::Unavailable(format!("the log gave an unexpected reply: {other:?}"))),
         }
     }
 }

@@ -22,11 +22,11 @@ use crate::{
             names::{UncheckedName, main_namespace},
             refusal::ChatRefusal,
             server_events,
-            server_events::PlayedEvent,
+            server_events::EventEncodings,
         },
     },
     peer,
-    peer::{JsonText, PeerRequest, PeerResponse, QUERY_TIMEOUT},
+    peer::{JsonText, PEER_QUERY_TIMEOUT, PeerRequest, PeerResponse},
     protocol::reserved_names,
     socketio::EncodedEvent,
 };
@@ -110,7 +110,7 @@ impl EmitRequest {
         }
         match &*self.event {
             "" => Err(ChatRefusal::invalid_request("event is empty: give the name that clients listen to")),
-            taken if reserved_names::is_server_event(taken) => {
+            taken if reserved_names::is_server_only_event(taken) => {
                 Err(ChatRefusal::invalid_request(format!("the event {taken:?} is not free to be used")))
             }
             _ => Ok(()),
@@ -120,10 +120,10 @@ impl EmitRequest {
     /// Sends the event to the named sockets of all nodes.
     pub async fn send(mut self, chat: &Chat) -> Result<EmitResponse, ChatRefusal> {
         self.check()?;
-        self.rooms = self.rooms.into_iter().map(|room| chat.resolve_room(&self.ns, room)).collect();
-        self.users = self.users.into_iter().map(|user| chat.resolve_user(user)).collect();
+        self.rooms = self.rooms.into_iter().map(|room| chat.canonical_room(&self.ns, room)).collect();
+        self.users = self.users.into_iter().map(|user| chat.canonical_user(user)).collect();
         // A node of an earlier version forwards the arguments as they are.
-        if !chat.store.supports(level::OFFSET_RESTORE) && self.encode_event().with_null().is_some() {
+        if !chat.store.cluster_supports(level::OFFSET_RESTORE) && self.encode_event().with_trailing_null().is_some() {
             self.args.push(server_events::to_raw_json(&()));
         }
         let live = chat.store.read(|state| state.nodes()).into_iter().filter(|node| node.live);
@@ -150,7 +150,9 @@ impl EmitRequest {
     /// Sends the event to the named sockets of another node, and returns their number. `None` if the node does not
     /// respond.
     async fn send_to_node(self, chat: &Chat, node: NodeId) -> Option<usize> {
-        let response = peer::request(&chat.store, node, &PeerRequest::Emit(JsonText::of(&self)), QUERY_TIMEOUT).await?;
+        let response =
+            peer::send_peer_request(&chat.store, node, &PeerRequest::Emit(JsonText::of(&self)), PEER_QUERY_TIMEOUT)
+                .await?;
         if let PeerResponse::Emitted { sockets } = response { Some(sockets) } else { None }
     }
 
@@ -158,12 +160,12 @@ impl EmitRequest {
     pub fn send_locally(self, chat: &Chat) -> usize {
         let seats: Vec<_> = match self.all {
             true => chat.seats.all().into_iter().filter(|seat| seat.ns == self.ns).collect(),
-            false => chat.seats.matching(&self.ns, &self.rooms, &self.users, &self.sids),
+            false => chat.seats.by_rooms_users_or_sids(&self.ns, &self.rooms, &self.users, &self.sids),
         };
         let plain = self.encode_event();
-        let event = PlayedEvent { with_offset: plain.with_null().unwrap_or_else(|| plain.clone()), plain };
+        let event = EventEncodings { with_offset: plain.with_trailing_null().unwrap_or_else(|| plain.clone()), plain };
         for seat in &seats {
-            let event = seat.encoding_of(&event);
+            let event = seat.choose_event_encoding(&event);
             match self.volatile {
                 true => seat.write_volatile(event),
                 // A seat that cannot accept the event closes itself. Its client reconnects and recovers, but misses

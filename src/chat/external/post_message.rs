@@ -4,7 +4,7 @@ use moim_raft::command::{Command, MID_CHARS_MAX, Namespace, Room, User};
 
 use crate::{
     chat::wire::{payload, payload::IncomingMessage, refusal::ChatRefusal},
-    json::{RawObject, TOO_DEEP_MESSAGE, is_too_deep},
+    json::{JSON_TOO_DEEP_MESSAGE, RawJsonObject, is_nested_too_deep},
 };
 
 /// A message to be posted.
@@ -34,14 +34,14 @@ impl ExternalMessage<'_> {
 
 /// Builds the command that posts an application's message. `json` is the text, or an object like the one that a client
 /// sends with `message`; its `room` is ignored.
-pub fn command_from_json(
+pub fn post_command_from_json(
     ns: Namespace,
     room: Room,
     user: User,
     json: &str,
     bytes_max: usize,
 ) -> Result<Command, ChatRefusal> {
-    let Some(object) = RawObject::read(json) else {
+    let Some(object) = RawJsonObject::read(json) else {
         let (text, fields) = (json.to_owned(), String::new());
         return checked_post_command(ns, room, user, IncomingMessage { text, fields, mid: None }, bytes_max);
     };
@@ -51,7 +51,7 @@ pub fn command_from_json(
         )
     })?;
     let mid = payload::parse_mid(&object).map_err(ChatRefusal::invalid_request)?;
-    let fields = payload::custom_fields(object.members()).map_err(ChatRefusal::invalid_request)?;
+    let fields = payload::custom_message_fields(object.members()).map_err(ChatRefusal::invalid_request)?;
     checked_post_command(ns, room, user, IncomingMessage { text: text.to_owned(), fields, mid }, bytes_max)
 }
 
@@ -63,21 +63,21 @@ fn checked_post_command(
     bytes_max: usize,
 ) -> Result<Command, ChatRefusal> {
     let IncomingMessage { text, fields, mid } = message.check_size(bytes_max)?;
-    if [&text, &fields].into_iter().any(|json| is_too_deep(json)) {
-        return Err(ChatRefusal::invalid_request(TOO_DEEP_MESSAGE));
+    if [&text, &fields].into_iter().any(|json| is_nested_too_deep(json)) {
+        return Err(ChatRefusal::invalid_request(JSON_TOO_DEEP_MESSAGE));
     }
     Ok(Command::Post { ns, room, user, text, fields, mid })
 }
 
 /// The members of an object, as JSON without its braces.
 fn parse_custom_fields(json: &str) -> Result<String, ChatRefusal> {
-    let object = RawObject::read(json)
+    let object = RawJsonObject::read(json)
         .ok_or_else(|| ChatRefusal::invalid_request("fields is an object, such as { \"type\": \"note\" }"))?;
     match object.members().find(|(name, _)| payload::is_reserved_field(name)) {
         Some((name, _)) => {
             Err(ChatRefusal::invalid_request(format!("fields cannot have {name:?}: the server writes it")))
         }
-        None => Ok(payload::join_fields(object.members())),
+        None => Ok(payload::join_json_members(object.members())),
     }
 }
 
@@ -85,7 +85,7 @@ fn parse_custom_fields(json: &str) -> Result<String, ChatRefusal> {
 mod tests {
     use super::*;
 
-    fn test_post_command(fields: Option<&str>, mid: Option<&str>, bytes_max: usize) -> Result<Command, ChatRefusal> {
+    fn sample_post_command(fields: Option<&str>, mid: Option<&str>, bytes_max: usize) -> Result<Command, ChatRefusal> {
         let (ns, room) = (Namespace::new("/").unwrap(), Room::new("r").unwrap());
         let mid = mid.map(str::to_owned);
         ExternalMessage { ns, room, user: User::SERVER, text: "\"hello\"", fields, mid }.into_command(bytes_max)
@@ -94,12 +94,12 @@ mod tests {
     #[test]
     fn fields_must_be_an_object_without_reserved_names() {
         let Ok(Command::Post { text, fields, .. }) =
-            test_post_command(Some(r#"{ "type": "note", "n": [1.0] }"#), None, 100)
+            sample_post_command(Some(r#"{ "type": "note", "n": [1.0] }"#), None, 100)
         else {
             panic!("it is a message")
         };
         assert_eq!((&*text, &*fields), ("\"hello\"", r#""type":"note","n":[1.0]"#));
-        let refused = |fields: &str| test_post_command(Some(fields), None, 100).unwrap_err().message.into_owned();
+        let refused = |fields: &str| sample_post_command(Some(fields), None, 100).unwrap_err().message.into_owned();
         assert!(refused("[1]").starts_with("fields is an object"));
         for name in ["text", "user", "moim:x", "\\u0069d"] {
             assert!(refused(&format!("{{\"{name}\":1}}")).contains("the server writes it"), "{name}");
@@ -110,7 +110,7 @@ mod tests {
     fn app_posts_a_text_or_a_message_object() {
         let parse = |json: &str| {
             let (ns, room) = (Namespace::new("/").unwrap(), Room::new("r").unwrap());
-            match command_from_json(ns, room, User::SERVER, json, 100)? {
+            match post_command_from_json(ns, room, User::SERVER, json, 100)? {
                 Command::Post { text, fields, mid, .. } => Ok((text, fields, mid)),
                 other => panic!("{other:?}"),
             }
@@ -127,12 +127,12 @@ mod tests {
 
     #[test]
     fn size_and_mid_have_the_same_limits_as_for_clients() {
-        assert_eq!(test_post_command(Some(r#"{"a":1}"#), None, 11).unwrap_err().code, "too_large");
-        assert!(test_post_command(Some(r#"{"a":1}"#), None, 12).is_ok());
+        assert_eq!(sample_post_command(Some(r#"{"a":1}"#), None, 11).unwrap_err().code, "too_large");
+        assert!(sample_post_command(Some(r#"{"a":1}"#), None, 12).is_ok());
         let long = "x".repeat(65);
-        assert!(test_post_command(None, Some(&long[1..]), 100).is_ok());
+        assert!(sample_post_command(None, Some(&long[1..]), 100).is_ok());
         for mid in ["", &long] {
-            assert_eq!(test_post_command(None, Some(mid), 100).unwrap_err().code, "bad_request");
+            assert_eq!(sample_post_command(None, Some(mid), 100).unwrap_err().code, "bad_request");
         }
     }
 }

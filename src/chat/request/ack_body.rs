@@ -7,15 +7,15 @@ use moim_raft::{
 use serde_json::{json, value::RawValue};
 
 use crate::chat::wire::{
-    refusal::{ChatRefusal, SESSION_MOVED},
+    refusal::{ChatRefusal, SESSION_MOVED_REFUSAL},
     server_events::{self, EmojiCounts},
 };
 
 /// Maximum number of members that the ack of a `join` names.
-const ACK_MEMBERS_MAX: usize = 100;
+const JOIN_ACK_MEMBERS_MAX: usize = 100;
 
 /// The part of a command that its ack repeats.
-pub enum AckSubject {
+pub enum AckEchoedFields {
     Room(Room),
     Message(Position),
     User(User),
@@ -23,7 +23,7 @@ pub enum AckSubject {
     None,
 }
 
-impl AckSubject {
+impl AckEchoedFields {
     /// Translates the reply to the command into the body of the client's ack.
     pub fn ack_body(&self, store: &Store, ns: &Namespace, reply: &Reply) -> Result<Box<RawValue>, ChatRefusal> {
         Ok(match (reply, self) {
@@ -38,7 +38,7 @@ impl AckSubject {
                 // The members are read from the current state, which may be newer than this join. Later changes to the
                 // room are played after this ack. So the client may get `joined` for a user whom it knows already, or
                 // `left` for a user whom it does not know.
-                let users = store.read(|state| state.members(ns, room, None, ACK_MEMBERS_MAX));
+                let users = store.read(|state| state.members(ns, room, None, JOIN_ACK_MEMBERS_MAX));
                 server_events::ok_ack(&json!({ "room": room, "count": count, "users": users }))
             }
             (Reply::Published { position: id, at } | Reply::Edited { message: id, at }, _) => {
@@ -54,7 +54,7 @@ impl AckSubject {
             (Reply::Refused(refusal), _) => return Err((*refusal).into()),
             // These replies do not fit the command.
             (Reply::Done | Reply::Joined { .. } | Reply::Reacted(_) | Reply::Seated { .. } | Reply::Unfinished, _) => {
-                return Err(SESSION_MOVED);
+                return Err(SESSION_MOVED_REFUSAL);
             }
         })
     }

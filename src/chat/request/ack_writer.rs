@@ -14,51 +14,51 @@ use serde_json::value::RawValue;
 
 use crate::{
     chat::{
-        delivery::seat::{AckSlot, Seat},
+        delivery::seat::{AckOrderSlot, Seat},
         wire::{
-            refusal::{ChatRefusal, RATE_LIMITED},
+            refusal::{ChatRefusal, RATE_LIMITED_REFUSAL},
             server_events,
         },
     },
-    socketio::Ack,
+    socketio::AckHandle,
 };
 
-/// Maximum number of `moim:error` events that one client gets within [`ERROR_WINDOW`].
-const ERROR_EVENTS_MAX: u32 = 5;
-const ERROR_WINDOW: Duration = Duration::from_secs(1);
+/// Maximum number of `moim:error` events that one client gets within [`ERROR_EVENT_RATE_WINDOW`].
+const ERROR_EVENTS_PER_WINDOW_MAX: u32 = 5;
+const ERROR_EVENT_RATE_WINDOW: Duration = Duration::from_secs(1);
 
 /// Writes the acks of one client's events.
 pub struct AckWriter {
     seat: Arc<Seat>,
-    errors: Mutex<ErrorWindow>,
+    errors: Mutex<ErrorEventCounter>,
 }
 
 /// Counts the `moim:error` events of the current window.
-struct ErrorWindow {
+struct ErrorEventCounter {
     since: Instant,
     count: u32,
 }
 
 impl AckWriter {
     pub fn new(seat: Arc<Seat>) -> Self {
-        Self { seat, errors: Mutex::new(ErrorWindow { since: Instant::now(), count: 0 }) }
+        Self { seat, errors: Mutex::new(ErrorEventCounter { since: Instant::now(), count: 0 }) }
     }
 
     /// Acks an event as soon as all earlier ones have been acked.
-    pub fn write_ack(&self, slot: AckSlot, event: &str, ack: Ack, body: Result<Box<RawValue>, ChatRefusal>) {
+    pub fn write_ack(&self, slot: AckOrderSlot, event: &str, ack: AckHandle, body: Result<Box<RawValue>, ChatRefusal>) {
         let body = body.unwrap_or_else(|refused| self.report_refusal(event, &ack, &refused));
         self.seat.ack_command(slot, ack, body);
     }
 
     /// Refuses an event that was not queued, because the queue is full or the client sends too fast. Such an event has
     /// no ack slot, so its ack does not wait for earlier ones.
-    pub fn reject_rate_limited(&self, event: &str, ack: Ack) {
-        let body = self.report_refusal(event, &ack, &RATE_LIMITED);
+    pub fn reject_rate_limited(&self, event: &str, ack: AckHandle) {
+        let body = self.report_refusal(event, &ack, &RATE_LIMITED_REFUSAL);
         // An error means that the seat is gone, so nobody waits for the ack.
         _ = self.seat.write_ack(ack, body);
     }
 
-    fn report_refusal(&self, event: &str, ack: &Ack, refused: &ChatRefusal) -> Box<RawValue> {
+    fn report_refusal(&self, event: &str, ack: &AckHandle, refused: &ChatRefusal) -> Box<RawValue> {
         // The refusal of a `moim:error` event is not reported: a client that sends back every event would cause an
         // endless loop.
         if !ack.is_requested() && event != server_events::ERROR_EVENT && self.may_send_error() {
@@ -69,10 +69,10 @@ impl AckWriter {
 
     fn may_send_error(&self) -> bool {
         let mut errors = self.errors.lock();
-        if errors.since.elapsed() >= ERROR_WINDOW {
-            *errors = ErrorWindow { since: Instant::now(), count: 0 };
+        if errors.since.elapsed() >= ERROR_EVENT_RATE_WINDOW {
+            *errors = ErrorEventCounter { since: Instant::now(), count: 0 };
         }
         errors.count += 1;
-        errors.count <= ERROR_EVENTS_MAX
+        errors.count <= ERROR_EVENTS_PER_WINDOW_MAX
     }
 }

@@ -17,24 +17,24 @@ use crate::{
         app::{
             SocketHandlers, middleware,
             socket_handlers::{HandlerJobs, OnEvent},
-            start_handler,
+            start_handler_eagerly,
         },
         wire::refusal::{ChatRefusal, truncate_client_text},
     },
     limits::log_throttle::LogThrottle,
-    socketio::{Ack, PeerAdapter, SavedSocket},
+    socketio::{AckHandle, PeerAdapter, SocketStateSaver},
     workarounds::event_name,
 };
 
 /// An event as socketioxide delivers it, which may have an application handler.
-pub struct AppEvent {
+pub struct AppHandlerEvent {
     pub socket: Arc<Socket<PeerAdapter>>,
     pub data: Value,
     pub id: Option<i64>,
     pub jobs: HandlerJobs,
 }
 
-impl AppEvent {
+impl AppHandlerEvent {
     /// Size of the event with its attachments.
     pub fn bytes(&self) -> usize {
         match &self.data {
@@ -50,13 +50,13 @@ impl AppEvent {
         ClientEvent::new(&self.socket, self.data, self.id)
     }
 
-    fn ack(&self) -> Ack {
+    fn ack_handle(&self) -> AckHandle {
         ClientEvent::new(&self.socket, Value::Str("".into(), None), self.id).ack
     }
 
     fn name(&self) -> String {
         match &self.data {
-            Value::Str(text, _) => event_name_and_payload(&event_name::strip_name_mark(text)).0,
+            Value::Str(text, _) => event_name_and_payload(&event_name::strip_event_name_mark(text)).0,
             Value::Bytes(_) => String::new(),
         }
     }
@@ -64,7 +64,7 @@ impl AppEvent {
 
 fn unmark_event_name(data: Value) -> Value {
     match data {
-        Value::Str(text, attachments) => match event_name::strip_name_mark(&text) {
+        Value::Str(text, attachments) => match event_name::strip_event_name_mark(&text) {
             Cow::Borrowed(_) => Value::Str(text, attachments),
             Cow::Owned(text) => Value::Str(text.into(), attachments),
         },
@@ -82,7 +82,7 @@ pub struct SocketEnd {
 
 impl SocketEnd {
     /// Calls the application's disconnect handlers.
-    pub fn notify_handlers(self) {
+    pub fn call_disconnect_handlers(self) {
         self.own.notify_disconnect(self.socket, self.reason);
     }
 }
@@ -91,24 +91,27 @@ impl SocketEnd {
 ///
 /// # Errors
 /// If none of them can.
-fn start_handlers(
+fn start_app_event_handlers(
     name: &str,
     handlers: &[OnEvent],
-    AppEvent { socket, data, id, jobs }: AppEvent,
+    AppHandlerEvent { socket, data, id, jobs }: AppHandlerEvent,
 ) -> Result<(), ChatRefusal> {
-    static BAD_ARGUMENTS_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
+    static BAD_ARGUMENTS_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
     let (data, mut refusals) = (unmark_event_name(data), Vec::new());
     for handler in handlers {
         match handler(socket.clone(), data.clone(), id) {
             Ok(run) => {
                 let socket = socket.clone();
-                start_handler(run.map(move |()| SavedSocket::save_changes_of(&socket)).boxed(), jobs.clone());
+                start_handler_eagerly(
+                    run.map(move |()| SocketStateSaver::save_changes_of(&socket)).boxed(),
+                    jobs.clone(),
+                );
             }
             Err(wrong) => refusals.push(ChatRefusal::bad_arguments(name, wrong)),
         }
     }
     // The reason is left out, because it may repeat what the client has sent.
-    if !refusals.is_empty() && BAD_ARGUMENTS_THROTTLE.is_due(&truncate_client_text(name)) {
+    if !refusals.is_empty() && BAD_ARGUMENTS_LOG_THROTTLE.is_due(&truncate_client_text(name)) {
         tracing::warn!(
             ns = socket.ns(),
             event = truncate_client_text(name),
@@ -124,26 +127,26 @@ fn start_handlers(
 impl EventWorker {
     /// Dispatches an event to the application's handlers, or to the chat if there are none. Returns `Break` if the
     /// client's token expired while the event waited for its handler.
-    pub(crate) async fn dispatch_app_event(&mut self, call: AppEvent) -> ControlFlow<()> {
+    pub(crate) async fn dispatch_app_event(&mut self, call: AppHandlerEvent) -> ControlFlow<()> {
         let (Some(app), Some(transport)) = (self.app.clone(), self.seat.transport()) else {
             return ControlFlow::Continue(());
         };
         let name = call.name();
         let handlers = tokio::select! {
             biased;
-            () = self.token_expired() => return ControlFlow::Break(()),
+            () = self.wait_for_token_expiry() => return ControlFlow::Break(()),
             handlers = app.event_handlers(&name) => handlers,
         };
         let event = || middleware::Event { name: name.clone(), data: call.data.clone() };
         if !app.of.middleware.is_empty()
             && let Err(why) = app.run_middleware(&call.socket, event()).await
         {
-            self.send_ack(&name, call.ack(), Err(ChatRefusal::by_app(why))).await;
+            self.send_ack(&name, call.ack_handle(), Err(ChatRefusal::by_app_middleware(why))).await;
             return ControlFlow::Continue(());
         }
         if !handlers.is_empty() {
-            let ack = call.ack();
-            if let Err(refused) = start_handlers(&name, &handlers, call) {
+            let ack = call.ack_handle();
+            if let Err(refused) = start_app_event_handlers(&name, &handlers, call) {
                 self.send_ack(&name, ack, Err(refused)).await;
             }
         } else if transport.admit_event() {

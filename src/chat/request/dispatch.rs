@@ -9,7 +9,7 @@ use moim_raft::{
 };
 use serde_json::{Value, json};
 
-use super::{EventWorker, ack_body::AckSubject};
+use super::{EventWorker, ack_body::AckEchoedFields};
 use crate::{
     chat::wire::{
         payload::{EventPayload, IncomingMessage},
@@ -19,17 +19,17 @@ use crate::{
     },
     limits::limit_hits::ClientLimit,
     protocol::EventKind,
-    socketio::Ack,
+    socketio::AckHandle,
 };
 
 /// Approximate size of the rows of a new direct conversation. It counts against the history quota of the user who
 /// begins it.
-const CONVERSATION_COST_BYTES: usize = 1024;
+const NEW_CONVERSATION_BYTES: usize = 1024;
 
 /// Next step for an event that is accepted.
-enum EventAction {
+enum AcceptedEventAction {
     /// The ack is written when the command is played.
-    Propose(Command, AckSubject),
+    Propose(Command, AckEchoedFields),
     /// The event has been processed, and its ack has these fields.
     Acknowledge(Value),
 }
@@ -37,8 +37,8 @@ enum EventAction {
 impl EventWorker {
     /// Processes an event that has passed the checks of its kind.
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
-    pub(super) async fn dispatch(&mut self, kind: EventKind, payload: &EventPayload<'_>, ack: Ack) {
-        let name = payload.event();
+    pub(super) async fn dispatch_by_kind(&mut self, kind: EventKind, payload: &EventPayload<'_>, ack: AckHandle) {
+        let name = payload.event_name();
         let action = match kind {
             EventKind::Join => self.join(payload),
             EventKind::Leave => self.leave(payload),
@@ -48,126 +48,140 @@ impl EventWorker {
             EventKind::Delete => self.delete_message(payload),
             EventKind::React => self.react(payload),
             EventKind::Block => self.block_user(payload),
-            EventKind::Read => self.mark_read(payload).await.map(EventAction::Acknowledge),
-            EventKind::Token => self.renew_token(payload).await.map(EventAction::Acknowledge),
-            EventKind::Typing => self.send_typing(payload).await.map(|()| EventAction::Acknowledge(json!({}))),
-            EventKind::Relayed => self.relay_event(payload).await.map(|()| EventAction::Acknowledge(json!({}))),
-            EventKind::Rooms => return self.ack_query(name, ack, Box::pin(self.rooms(payload))).await,
-            EventKind::Users => return self.ack_query(name, ack, Box::pin(async { self.users(payload) })).await,
-            EventKind::Blocks => {
-                return self.ack_query(name, ack, Box::pin(async { Ok(self.blocked_users()) })).await;
+            EventKind::Read => self.mark_read(payload).await.map(AcceptedEventAction::Acknowledge),
+            EventKind::Token => self.renew_token(payload).await.map(AcceptedEventAction::Acknowledge),
+            EventKind::Typing => self.send_typing(payload).await.map(|()| AcceptedEventAction::Acknowledge(json!({}))),
+            EventKind::Relayed => self.relay_event(payload).await.map(|()| AcceptedEventAction::Acknowledge(json!({}))),
+            EventKind::Rooms => {
+                return self.ack_with_query_result(name, ack, Box::pin(self.query_rooms(payload))).await;
             }
-            EventKind::History => return self.ack_query(name, ack, Box::pin(self.history(payload))).await,
+            EventKind::Users => {
+                return self.ack_with_query_result(name, ack, Box::pin(async { self.query_users(payload) })).await;
+            }
+            EventKind::Blocks => {
+                return self.ack_with_query_result(name, ack, Box::pin(async { Ok(self.blocked_users()) })).await;
+            }
+            EventKind::History => {
+                return self.ack_with_query_result(name, ack, Box::pin(self.query_history(payload))).await;
+            }
             EventKind::DirectHistory => {
-                return self.ack_query(name, ack, Box::pin(self.direct_history(payload))).await;
+                return self.ack_with_query_result(name, ack, Box::pin(self.query_direct_history(payload))).await;
             }
         };
         match action {
-            Ok(EventAction::Propose(command, subject)) => self.propose(command, subject, name.to_owned(), ack).await,
-            Ok(EventAction::Acknowledge(fields)) => self.send_ack(name, ack, Ok(server_events::ok_ack(&fields))).await,
+            Ok(AcceptedEventAction::Propose(command, subject)) => {
+                self.propose(command, subject, name.to_owned(), ack).await
+            }
+            Ok(AcceptedEventAction::Acknowledge(fields)) => {
+                self.send_ack(name, ack, Ok(server_events::ok_ack(&fields))).await
+            }
             Err(refused) => self.send_ack(name, ack, Err(refused)).await,
         }
     }
 
-    fn join(&self, payload: &EventPayload) -> Result<EventAction, ChatRefusal> {
+    fn join(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let (by, room) = (self.seat.holder.clone(), payload.room()?);
-        let subject = AckSubject::Room(room.clone());
-        let command = match self.is_for_session(payload)? {
+        let subject = AckEchoedFields::Room(room.clone());
+        let command = match self.is_session_only(payload)? {
             true => Command::Enter { by, room },
             // The log decides, because an earlier `leave` of this client may end the grant that allows this join.
-            false if !self.rights.may_read(room.as_str()) && self.chat.store.supports(level::REJOIN) => {
+            false if !self.rights.may_read(room.as_str()) && self.chat.store.cluster_supports(level::REJOIN) => {
                 Command::Rejoin { by, room }
             }
             false => Command::Join { by, room },
         };
-        Ok(EventAction::Propose(command, subject))
+        Ok(AcceptedEventAction::Propose(command, subject))
     }
 
-    fn leave(&self, payload: &EventPayload) -> Result<EventAction, ChatRefusal> {
+    fn leave(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let (by, room) = (self.seat.holder.clone(), payload.room()?);
-        let subject = AckSubject::Room(room.clone());
-        let command = match self.is_for_session(payload)? {
+        let subject = AckEchoedFields::Room(room.clone());
+        let command = match self.is_session_only(payload)? {
             true => Command::Exit { by, room },
             false => Command::Leave { by, room },
         };
-        Ok(EventAction::Propose(command, subject))
+        Ok(AcceptedEventAction::Propose(command, subject))
     }
 
     /// True if the request is for this session alone. Refused while the cluster has nodes of an older version, which
     /// cannot take one session out of a room in which its user stays.
-    fn is_for_session(&self, payload: &EventPayload) -> Result<bool, ChatRefusal> {
-        match payload.is_for_session()? {
-            true if !self.chat.store.supports(level::SESSION_ONLY) => Err(SESSION_ONLY_UNSUPPORTED),
+    fn is_session_only(&self, payload: &EventPayload) -> Result<bool, ChatRefusal> {
+        match payload.is_session_only()? {
+            true if !self.chat.store.cluster_supports(level::SESSION_ONLY) => Err(SESSION_ONLY_UNSUPPORTED),
             only => Ok(only),
         }
     }
 
-    fn publish_message(&self, payload: &EventPayload) -> Result<EventAction, ChatRefusal> {
-        let (room, IncomingMessage { text, fields, mid }) = payload.message(self.chat.settings.text_bytes_max)?;
+    fn publish_message(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
+        let (room, IncomingMessage { text, fields, mid }) = payload.room_message(self.chat.settings.text_bytes_max)?;
         let (by, bytes) = (self.seat.holder.clone(), text.len() + fields.len());
         self.charge_history_quota(bytes, |state| state.has_history_capacity(&self.seat.ns, &room, bytes))?;
         // Other fields are dropped while the cluster has nodes of an older version, whose messages have none.
-        let command = match fields.is_empty() || !self.chat.store.supports(level::MESSAGE_FIELDS) {
+        let command = match fields.is_empty() || !self.chat.store.cluster_supports(level::MESSAGE_FIELDS) {
             true => Command::Publish { by, room, text, mid },
             false => Command::PublishObject { by, room, text, fields, mid },
         };
-        Ok(EventAction::Propose(command, AckSubject::None))
+        Ok(AcceptedEventAction::Propose(command, AckEchoedFields::None))
     }
 
-    fn send_direct_message(&self, payload: &EventPayload) -> Result<EventAction, ChatRefusal> {
-        let (ns, to) = (&self.seat.ns, self.other_user(payload, "to")?);
+    fn send_direct_message(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
+        let (ns, to) = (&self.seat.ns, self.parse_other_user(payload, "to")?);
         let IncomingMessage { text, fields, mid } = payload.direct_message(self.chat.settings.text_bytes_max)?;
         let room = self.chat.store.read(|state| state.conversation_of(ns, &self.seat.user, &to));
-        let bytes = text.len() + fields.len() + if room.is_none() { CONVERSATION_COST_BYTES } else { 0 };
+        let bytes = text.len() + fields.len() + if room.is_none() { NEW_CONVERSATION_BYTES } else { 0 };
         self.charge_history_quota(bytes, |state| room.is_none_or(|room| state.has_history_capacity(ns, &room, bytes)))?;
-        let name = self.rights.may_start_direct(to.as_str()).then(|| Conversation::random_name(random_bytes()));
+        let name = self.rights.may_start_direct_chat(to.as_str()).then(|| Conversation::random_name(random_bytes()));
         let message = Box::new(DirectMessage { to, name, text, fields, mid });
-        Ok(EventAction::Propose(Command::Direct { by: self.seat.holder.clone(), message }, AckSubject::None))
+        Ok(AcceptedEventAction::Propose(
+            Command::Direct { by: self.seat.holder.clone(), message },
+            AckEchoedFields::None,
+        ))
     }
 
-    fn edit_message(&self, payload: &EventPayload) -> Result<EventAction, ChatRefusal> {
+    fn edit_message(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let (room, message) = payload.room_and_message_id()?;
         let IncomingMessage { text, fields, .. } = payload.edited_message(self.chat.settings.text_bytes_max)?;
         let bytes = text.len() + fields.len();
         let before = |state: &State| Some(state.message(&self.seat.ns, &room, message)?.what.message()?.bytes());
         self.charge_history_quota(bytes, |state| before(state).is_some_and(|before| before < bytes))?;
-        Ok(EventAction::Propose(
+        Ok(AcceptedEventAction::Propose(
             Command::Edit { by: self.seat.holder.clone(), room, message, text, fields },
-            AckSubject::None,
+            AckEchoedFields::None,
         ))
     }
 
-    fn delete_message(&self, payload: &EventPayload) -> Result<EventAction, ChatRefusal> {
+    fn delete_message(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let (room, message) = payload.room_and_message_id()?;
-        Ok(EventAction::Propose(
+        Ok(AcceptedEventAction::Propose(
             Command::Delete { by: self.seat.holder.clone(), room, message },
-            AckSubject::Message(message),
+            AckEchoedFields::Message(message),
         ))
     }
 
-    fn react(&self, payload: &EventPayload) -> Result<EventAction, ChatRefusal> {
+    fn react(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let (room, message) = payload.room_and_message_id()?;
-        let (emoji, remove) = (payload.emoji()?, payload.strict_bool("remove")?);
+        let (emoji, remove) = (payload.emoji()?, payload.strict_bool_field("remove")?);
         if !remove {
             self.charge_history_quota(emoji.len() + self.seat.user.as_str().len(), |_| true)?;
         }
-        Ok(EventAction::Propose(
+        Ok(AcceptedEventAction::Propose(
             Command::React { by: self.seat.holder.clone(), room, message, emoji, remove },
-            AckSubject::Message(message),
+            AckEchoedFields::Message(message),
         ))
     }
 
-    fn block_user(&self, payload: &EventPayload) -> Result<EventAction, ChatRefusal> {
-        let (user, remove) = (self.other_user(payload, "user")?, payload.strict_bool("remove")?);
-        let subject = AckSubject::User(user.clone());
-        Ok(EventAction::Propose(Command::Block { by: self.seat.holder.clone(), user, remove }, subject))
+    fn block_user(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
+        let (user, remove) = (self.parse_other_user(payload, "user")?, payload.strict_bool_field("remove")?);
+        let subject = AckEchoedFields::User(user.clone());
+        Ok(AcceptedEventAction::Propose(Command::Block { by: self.seat.holder.clone(), user, remove }, subject))
     }
 
     /// Records a read mark. An id beyond the room's newest message is clamped to that message, so it covers no later
     /// one.
     async fn mark_read(&self, payload: &EventPayload<'_>) -> Result<Value, ChatRefusal> {
         let (room, id) = payload.room_and_message_id()?;
-        let (room, ns, user) = (self.require_member(room).await?, self.seat.ns.clone(), self.seat.user.clone());
+        let (room, ns, user) =
+            (self.require_room_membership(room).await?, self.seat.ns.clone(), self.seat.user.clone());
         let fields = json!({ "room": room });
         if let Some(newest) = self.chat.store.read(|state| state.newest_message(&ns, &room)) {
             self.chat.marks.add(ReadMark { ns, user, room, message: id.min(newest) });
@@ -176,21 +190,21 @@ impl EventWorker {
     }
 
     async fn send_typing(&self, payload: &EventPayload<'_>) -> Result<(), ChatRefusal> {
-        let room = self.require_writable(payload.room()?).await?;
+        let room = self.require_writable_room(payload.room()?).await?;
         self.chat.send_typing(&self.seat.ns, &room, &self.seat.user, &self.seat.holder.sid)
     }
 
     /// Relays an event to its room as the client sent it, but with the user's name as the server knows it.
     async fn relay_event(&self, payload: &EventPayload<'_>) -> Result<(), ChatRefusal> {
-        let room = self.require_writable(payload.room()?).await?;
-        let body = server_events::relayed_body(&room, &self.seat.user, &payload.relayed_fields());
-        self.chat.send_volatile(&self.seat.ns, &room, &self.seat.holder.sid, payload.event(), &body)
+        let room = self.require_writable_room(payload.room()?).await?;
+        let body = server_events::relayed_event_body(&room, &self.seat.user, &payload.relayed_fields());
+        self.chat.send_volatile(&self.seat.ns, &room, &self.seat.holder.sid, payload.event_name(), &body)
     }
 
     /// Reads the member `name` as a user who is not this client's own.
-    pub(super) fn other_user(&self, payload: &EventPayload, name: &str) -> Result<User, ChatRefusal> {
-        let user = payload.user(name)?.ok_or_else(|| payload.bad_request(format_args!("{name} is missing")))?;
-        let other = Some(self.chat.resolve_user(user)).filter(|user| *user != self.seat.user);
+    pub(super) fn parse_other_user(&self, payload: &EventPayload, name: &str) -> Result<User, ChatRefusal> {
+        let user = payload.user_field(name)?.ok_or_else(|| payload.bad_request(format_args!("{name} is missing")))?;
+        let other = Some(self.chat.canonical_user(user)).filter(|user| *user != self.seat.user);
         other.ok_or_else(|| payload.bad_request(format_args!("{name} is this client's own user")))
     }
 

@@ -11,21 +11,21 @@ use std::{
 use moim_raft::command::User;
 use parking_lot::Mutex;
 
-use crate::limits::rate::{Rate, RateMeter};
+use crate::limits::rate::{RateLimit, RateMeter};
 
 /// Period in which a user may use the whole quota.
-const QUOTA_PERIOD_SECONDS: u64 = 3600;
+const HISTORY_QUOTA_PERIOD_SECONDS: u64 = 3600;
 /// Number of users below which idle ones are not pruned.
-const USER_PRUNE_THRESHOLD: usize = 1024;
+const QUOTA_METER_PRUNE_THRESHOLD: usize = 1024;
 
 /// The history quota: meters the bytes that each user has added to histories recently.
 pub struct HistoryQuota {
-    rate: Rate,
-    users: Mutex<UserMeters>,
+    rate: RateLimit,
+    users: Mutex<HistoryQuotaMeters>,
 }
 
 #[derive(Default)]
-struct UserMeters {
+struct HistoryQuotaMeters {
     spent: HashMap<User, RateMeter>,
     /// Number of users at which idle ones are pruned next.
     prune_at: usize,
@@ -35,30 +35,33 @@ impl HistoryQuota {
     /// Each user may add `bytes` an hour.
     pub fn new(bytes: usize) -> Self {
         let burst = bytes as u64;
-        Self { rate: Rate { per_second: (burst / QUOTA_PERIOD_SECONDS).max(1), burst }, users: Mutex::default() }
+        Self {
+            rate: RateLimit { per_second: (burst / HISTORY_QUOTA_PERIOD_SECONDS).max(1), burst },
+            users: Mutex::default(),
+        }
     }
 
     /// Charges a message of `bytes`. Returns false if the user's quota is exhausted. `grows` returns whether the room's
     /// history grows by the message, and is called only for users who have used half of their quota.
     pub fn try_charge(&self, user: &User, bytes: usize, now: Instant, grows: impl FnOnce() -> bool) -> bool {
         let is_within = |part: u64| {
-            let rate = Rate { burst: self.rate.burst / part, ..self.rate };
-            self.spend(user, bytes as u64, rate, now)
+            let rate = RateLimit { burst: self.rate.burst / part, ..self.rate };
+            self.try_spend_bytes(user, bytes as u64, rate, now)
         };
         is_within(2) || !grows() || is_within(1)
     }
 
-    fn spend(&self, user: &User, bytes: u64, rate: Rate, now: Instant) -> bool {
+    fn try_spend_bytes(&self, user: &User, bytes: u64, rate: RateLimit, now: Instant) -> bool {
         let mut users = self.users.lock();
-        let UserMeters { spent, prune_at } = &mut *users;
+        let HistoryQuotaMeters { spent, prune_at } = &mut *users;
         if let Some(meter) = spent.get(user) {
-            return meter.spend(bytes, rate, Duration::ZERO, now).is_some();
+            return meter.spend_and_get_delay(bytes, rate, Duration::ZERO, now).is_some();
         }
-        if spent.len() >= (*prune_at).max(USER_PRUNE_THRESHOLD) {
+        if spent.len() >= (*prune_at).max(QUOTA_METER_PRUNE_THRESHOLD) {
             spent.retain(|_, meter| !meter.is_replenished(now));
             *prune_at = 2 * spent.len();
         }
-        spent.entry(user.clone()).or_default().spend(bytes, rate, Duration::ZERO, now).is_some()
+        spent.entry(user.clone()).or_default().spend_and_get_delay(bytes, rate, Duration::ZERO, now).is_some()
     }
 }
 
@@ -86,6 +89,6 @@ mod tests {
             let user = User::new(n.to_string()).unwrap();
             assert!(quota.try_charge(&user, 1000, now + Duration::from_secs(n), || true));
         }
-        assert!(quota.users.lock().spent.len() <= 2 * USER_PRUNE_THRESHOLD);
+        assert!(quota.users.lock().spent.len() <= 2 * QUOTA_METER_PRUNE_THRESHOLD);
     }
 }

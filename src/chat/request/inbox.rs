@@ -19,35 +19,37 @@ use tokio::sync::mpsc::{self, error::TrySendError};
 use super::{
     EventWorker,
     ack_writer::AckWriter,
-    app_event::{AppEvent, SocketEnd},
+    app_event::{AppHandlerEvent, SocketEnd},
 };
 use crate::{
     auth::Rights,
     chat::{Chat, app::SocketHandlers, delivery::seat::Seat},
     client::Transport,
     json,
-    socketio::{Ack, PeerAdapter, SocketRef, lifetimes},
+    socketio::{AckHandle, PeerAdapter, SocketRef, lifetimes},
     workarounds::event_name,
 };
 
 /// Maximum number of events of one socket that may wait. Further ones are refused.
-const QUEUE_EVENTS_MAX: usize = 16_384;
+const INBOX_EVENTS_MAX: usize = 16_384;
 /// Maximum total size of one socket's unprocessed events, in bytes.
-const QUEUE_BYTES_MAX: usize = 8 << 20;
+const INBOX_BYTES_MAX: usize = 8 << 20;
 
 /// An event as the client sent it.
 pub struct ClientEvent {
     /// `["name", args…]`.
     pub json: String,
     pub is_binary: bool,
-    pub ack: Ack,
+    pub ack: AckHandle,
 }
 
 impl ClientEvent {
     pub fn new(socket: &Arc<Socket<PeerAdapter>>, mut data: Value, id: Option<i64>) -> Self {
-        let Ok(ack) = Ack::from_message_parts(socket, &mut data, &id);
+        let Ok(ack) = AckHandle::from_message_parts(socket, &mut data, &id);
         let (json, is_binary) = match data {
-            Value::Str(text, attachments) => (event_name::strip_name_mark(&text).into_owned(), attachments.is_some()),
+            Value::Str(text, attachments) => {
+                (event_name::strip_event_name_mark(&text).into_owned(), attachments.is_some())
+            }
             Value::Bytes(_) => (String::new(), true),
         };
         Self { json, is_binary, ack }
@@ -63,15 +65,15 @@ impl ClientEvent {
 /// text.
 pub fn event_name_and_payload(json: &str) -> (String, Option<&str>) {
     let args: Vec<&RawValue> = serde_json::from_str(json).unwrap_or_default();
-    let name = args.first().map(|name| json::parse_name(name.get()).unwrap_or_else(|_| name.get().to_owned()));
+    let name = args.first().map(|name| json::name_from_json(name.get()).unwrap_or_else(|_| name.get().to_owned()));
     (name.unwrap_or_default(), args.get(1).map(|payload| payload.get()))
 }
 
 /// A job in the queue. Its data is boxed, because the queue of an idle socket reserves memory for 32 jobs.
-enum ClientJob {
+enum EventInboxItem {
     Event(Box<ClientEvent>),
     /// An event that may have an application handler.
-    AppEvent(Box<AppEvent>),
+    AppEvent(Box<AppHandlerEvent>),
     /// The end of the session, because the client or a handler has called `disconnect()`.
     Close,
     /// The end of a socket for which the application may have a disconnect handler. Always the last job.
@@ -80,8 +82,14 @@ enum ClientJob {
 
 /// Registers the handlers of a socket. Call it in the middleware, so that they are there before the client can send
 /// anything after its CONNECT reply.
-pub fn register(chat: &Chat, socket: &SocketRef, transport: &Transport, seat: Arc<Seat>, rights: Arc<Rights>) {
-    let (queue, jobs) = mpsc::channel(QUEUE_EVENTS_MAX);
+pub fn register_socket_handlers(
+    chat: &Chat,
+    socket: &SocketRef,
+    transport: &Transport,
+    seat: Arc<Seat>,
+    rights: Arc<Rights>,
+) {
+    let (queue, jobs) = mpsc::channel(INBOX_EVENTS_MAX);
     let acks = Arc::new(AckWriter::new(seat.clone()));
     let app = (!chat.team.is_empty()).then(|| SocketHandlers::new(socket, chat, &seat, transport));
     let worker = EventWorker { chat: chat.clone(), seat: seat.clone(), acks: acks.clone(), rights, app: app.clone() };
@@ -98,11 +106,11 @@ pub fn register(chat: &Chat, socket: &SocketRef, transport: &Transport, seat: Ar
 
 /// Processes the queued events. Ends when the socket is gone, which drops the queue's sender. The futures of the jobs
 /// are boxed, because otherwise the task of every idle socket would reserve memory for them.
-async fn run_event_worker(mut worker: EventWorker, mut jobs: mpsc::Receiver<ClientJob>, transport: Transport) {
+async fn run_event_worker(mut worker: EventWorker, mut jobs: mpsc::Receiver<EventInboxItem>, transport: Transport) {
     let seat = worker.seat.clone();
     let finish_event = |size| {
         if seat.end_event(size) {
-            transport.notify_idle();
+            transport.notify_events_handled();
         }
     };
     loop {
@@ -110,18 +118,18 @@ async fn run_event_worker(mut worker: EventWorker, mut jobs: mpsc::Receiver<Clie
             // The token is checked first, so that a client that never stops sending cannot stay after its token has
             // expired.
             biased;
-            () = worker.token_expired() => break,
+            () = worker.wait_for_token_expiry() => break,
             job = jobs.recv() => job,
         };
         match job {
             None => return,
-            Some(ClientJob::Close) => worker.chat.end_session(worker.seat.holder.clone()),
-            Some(ClientJob::Event(event)) => {
+            Some(EventInboxItem::Close) => worker.chat.end_session(worker.seat.holder.clone()),
+            Some(EventInboxItem::Event(event)) => {
                 let size = event.size();
                 Box::pin(worker.process_event(*event)).await;
                 finish_event(size);
             }
-            Some(ClientJob::AppEvent(call)) => {
+            Some(EventInboxItem::AppEvent(call)) => {
                 let size = call.bytes();
                 let next = Box::pin(worker.dispatch_app_event(*call)).await;
                 finish_event(size);
@@ -129,15 +137,15 @@ async fn run_event_worker(mut worker: EventWorker, mut jobs: mpsc::Receiver<Clie
                     break;
                 }
             }
-            Some(ClientJob::End(end)) => return end.notify_handlers(),
+            Some(EventInboxItem::End(end)) => return end.call_disconnect_handlers(),
         }
     }
     Box::pin(worker.close_connection()).await;
     while let Some(job) = jobs.recv().await {
         match job {
-            ClientJob::Close => worker.chat.end_session(worker.seat.holder.clone()),
-            ClientJob::End(end) => return end.notify_handlers(),
-            ClientJob::Event(_) | ClientJob::AppEvent(_) => {}
+            EventInboxItem::Close => worker.chat.end_session(worker.seat.holder.clone()),
+            EventInboxItem::End(end) => return end.call_disconnect_handlers(),
+            EventInboxItem::Event(_) | EventInboxItem::AppEvent(_) => {}
         }
     }
 }
@@ -146,7 +154,7 @@ async fn run_event_worker(mut worker: EventWorker, mut jobs: mpsc::Receiver<Clie
 struct EventInbox {
     transport: Transport,
     seat: Arc<Seat>,
-    queue: mpsc::Sender<ClientJob>,
+    queue: mpsc::Sender<EventInboxItem>,
     acks: Arc<AckWriter>,
     /// The application's handlers, if the socket may have any.
     app: Option<Arc<SocketHandlers>>,
@@ -157,15 +165,16 @@ impl MessageHandler<PeerAdapter, EventInbox> for EventInbox {
         if let Some(app) = &self.app {
             // An event whose ack could no longer be written is not started, so that the client can retry it.
             if id.is_none() || !self.transport.app_work().is_closing() {
-                self.queue_app_event(AppEvent { socket, data, id, jobs: app.begin_job() });
+                self.queue_app_event(AppHandlerEvent { socket, data, id, jobs: app.begin_job() });
             }
             return;
         }
         let event = ClientEvent::new(&socket, data, id);
-        if self.seat.begin_event(event.size()) > QUEUE_BYTES_MAX || !self.transport.admit_event() {
+        if self.seat.begin_event(event.size()) > INBOX_BYTES_MAX || !self.transport.admit_event() {
             return self.reject_event(event);
         }
-        if let Err(TrySendError::Full(ClientJob::Event(event))) = self.queue.try_send(ClientJob::Event(Box::new(event)))
+        if let Err(TrySendError::Full(EventInboxItem::Event(event))) =
+            self.queue.try_send(EventInboxItem::Event(Box::new(event)))
         {
             self.reject_event(*event);
         }
@@ -175,11 +184,11 @@ impl MessageHandler<PeerAdapter, EventInbox> for EventInbox {
 impl EventInbox {
     /// Queues an event that may have an application handler. `limits.events` does not apply to it, unless it turns out
     /// to be a chat event.
-    fn queue_app_event(&self, call: AppEvent) {
+    fn queue_app_event(&self, call: AppHandlerEvent) {
         let size = call.bytes();
-        let fits = self.seat.begin_event(size) <= QUEUE_BYTES_MAX;
+        let fits = self.seat.begin_event(size) <= INBOX_BYTES_MAX;
         let refused = match fits.then(|| self.queue.try_reserve()) {
-            Some(Ok(permit)) => return permit.send(ClientJob::AppEvent(Box::new(call))),
+            Some(Ok(permit)) => return permit.send(EventInboxItem::AppEvent(Box::new(call))),
             Some(Err(TrySendError::Closed(()))) => return,
             Some(Err(TrySendError::Full(()))) | None => call.into_client_event(),
         };
@@ -201,20 +210,20 @@ struct DisconnectListener {
     chat: Chat,
     transport: Transport,
     seat: Arc<Seat>,
-    queue: mpsc::Sender<ClientJob>,
+    queue: mpsc::Sender<EventInboxItem>,
     app: Option<Arc<SocketHandlers>>,
 }
 
 impl DisconnectListener {
     /// Queues the application's disconnect handler behind the handlers of everything that the client sent before.
-    fn notify_app(&self, socket: &Arc<Socket<PeerAdapter>>, reason: DisconnectReason) {
+    fn queue_app_handler(&self, socket: &Arc<Socket<PeerAdapter>>, reason: DisconnectReason) {
         let Some(app) = &self.app else { return };
         app.save_final_rooms(socket);
         let end = SocketEnd { own: app.clone(), socket: socket.clone(), reason };
         match self.queue.try_reserve() {
-            Ok(permit) => permit.send(ClientJob::End(Box::new(end))),
+            Ok(permit) => permit.send(EventInboxItem::End(Box::new(end))),
             // Application code is not called here, because the task that has ended the socket may hold a lock.
-            Err(_) => _ = self.chat.tasks.spawn(async { end.notify_handlers() }),
+            Err(_) => _ = self.chat.tasks.spawn(async { end.call_disconnect_handlers() }),
         }
     }
 }
@@ -227,7 +236,7 @@ impl DisconnectHandler<PeerAdapter, DisconnectListener> for DisconnectListener {
         remove: fn(Arc<Socket<PeerAdapter>>),
     ) {
         let (chat, seat) = (self.chat.clone(), self.seat.clone());
-        let reason = lifetimes::end_reason(&socket, reason);
+        let reason = lifetimes::corrected_disconnect_reason(&socket, reason);
         // The client or a handler has called `disconnect()`. Both are permanent, but only for this namespace.
         if matches!(reason, DisconnectReason::ClientNSDisconnect | DisconnectReason::ServerNSDisconnect) {
             seat.vacate();
@@ -237,13 +246,13 @@ impl DisconnectHandler<PeerAdapter, DisconnectListener> for DisconnectListener {
             if reason == DisconnectReason::ServerNSDisconnect {
                 self.transport.forget_namespace(socket.ns());
             }
-            if self.queue.try_send(ClientJob::Close).is_err() {
+            if self.queue.try_send(EventInboxItem::Close).is_err() {
                 chat.release_seat(&seat);
             }
-            self.notify_app(&socket, reason);
+            self.queue_app_handler(&socket, reason);
             return remove(socket);
         }
-        self.notify_app(&socket, reason);
+        self.queue_app_handler(&socket, reason);
         let transport = self.transport.clone();
         self.chat.tasks.spawn(async move {
             // The connection failed, for example because of a missing pong or an invalid packet. If the client polls,

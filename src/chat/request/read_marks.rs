@@ -46,7 +46,7 @@ impl PendingReadMarks {
 
     /// Waits until all marks are committed, or their proposal has failed.
     pub async fn flush(&self, store: &Store) {
-        let all: Vec<ReadMark> = self.pending.lock().iter().flat_map(marks_of_user).collect();
+        let all: Vec<ReadMark> = self.pending.lock().iter().flat_map(read_marks_of_user).collect();
         self.propose(store, all).await;
     }
 
@@ -54,14 +54,14 @@ impl PendingReadMarks {
     pub async fn flush_user(&self, store: &Store, ns: &Namespace, user: &User) {
         let key = (ns.clone(), user.clone());
         let marks: Vec<ReadMark> =
-            self.pending.lock().get_key_value(&key).into_iter().flat_map(marks_of_user).collect();
+            self.pending.lock().get_key_value(&key).into_iter().flat_map(read_marks_of_user).collect();
         self.propose(store, marks).await;
     }
 
     /// Proposes marks. They stay pending until they are committed, so a failed proposal is retried.
     async fn propose(&self, store: &Store, marks: Vec<ReadMark>) {
         for batch in marks.chunks(MARKS_PER_COMMAND_MAX) {
-            if store.execute(Command::Read(batch.to_vec())).await.is_err() {
+            if store.propose_and_wait(Command::Read(batch.to_vec())).await.is_err() {
                 return self.wakeup.notify_one();
             }
             batch.iter().for_each(|mark| self.remove_committed(mark));
@@ -79,7 +79,7 @@ impl PendingReadMarks {
     }
 }
 
-fn marks_of_user(((ns, user), rooms): (&(Namespace, User), &MarksByRoom)) -> impl Iterator<Item = ReadMark> {
+fn read_marks_of_user(((ns, user), rooms): (&(Namespace, User), &MarksByRoom)) -> impl Iterator<Item = ReadMark> {
     rooms.iter().map(|(room, message)| ReadMark {
         ns: ns.clone(),
         user: user.clone(),
@@ -97,7 +97,7 @@ mod tests {
         let (ns, user, room) = (Namespace::new("/").unwrap(), User::new("ada").unwrap(), Room::new("r").unwrap());
         let mark = |at| ReadMark { ns: ns.clone(), user: user.clone(), room: room.clone(), message: Position(at) };
         let marks = PendingReadMarks::default();
-        let pending = || marks.pending.lock().iter().flat_map(marks_of_user).collect::<Vec<_>>();
+        let pending = || marks.pending.lock().iter().flat_map(read_marks_of_user).collect::<Vec<_>>();
         [5, 9, 7].into_iter().for_each(|at| marks.add(mark(at)));
         marks.remove_committed(&mark(5));
         assert_eq!(pending(), [mark(9)]);

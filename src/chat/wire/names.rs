@@ -13,7 +13,7 @@ pub struct UncheckedName(pub String);
 impl<'de> Deserialize<'de> for UncheckedName {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let sent = Box::<RawValue>::deserialize(deserializer)?;
-        let name = json::parse_name(sent.get()).map(Self);
+        let name = json::name_from_json(sent.get()).map(Self);
         name.map_err(|other| D::Error::custom(format!("a name is text or a whole number, not {other}")))
     }
 }

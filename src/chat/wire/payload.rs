@@ -7,27 +7,27 @@ use moim_raft::command::{EMOJI_BYTES_MAX, MID_CHARS_MAX, Position, Room, User};
 use serde_json::value::RawValue;
 
 use super::refusal::ChatRefusal;
-use crate::json::{self, RawObject, minify};
+use crate::json::{self, RawJsonObject, minify_json};
 
 /// Number of entries or users in one page, if the client sets no limit.
 const PAGE_SIZE_DEFAULT: usize = 100;
 pub const PAGE_SIZE_MAX: usize = 1000;
 /// Maximum number of users that one request names.
-const USER_NAMES_MAX: usize = 100;
+const USERS_PER_QUERY_MAX: usize = 100;
 
 /// Members of a message that the server writes itself.
-const RESERVED_FIELDS: [&str; 7] = ["room", "user", "text", "id", "at", "mid", "moim"];
+const RESERVED_MESSAGE_FIELDS: [&str; 7] = ["room", "user", "text", "id", "at", "mid", "moim"];
 /// Prefix of all other names that are reserved for the server.
-const RESERVED_PREFIX: &str = "moim";
+const RESERVED_FIELD_PREFIX: &str = "moim";
 
 /// The first argument of an event.
 pub struct EventPayload<'a> {
     event: &'a str,
     /// `None` when there is no argument, or `null`.
     json: Option<&'a str>,
-    object: Option<RawObject<'a>>,
+    object: Option<RawJsonObject<'a>>,
     /// Resolves a name to the room that it refers to.
-    resolve_room: &'a (dyn Fn(Room) -> Room + Sync),
+    canonical_room: &'a (dyn Fn(Room) -> Room + Sync),
 }
 
 /// A message as its sender wrote it.
@@ -41,17 +41,17 @@ pub struct IncomingMessage {
 }
 
 impl<'a> EventPayload<'a> {
-    pub fn new(event: &'a str, json: Option<&'a str>, resolve_room: &'a (dyn Fn(Room) -> Room + Sync)) -> Self {
+    pub fn new(event: &'a str, json: Option<&'a str>, canonical_room: &'a (dyn Fn(Room) -> Room + Sync)) -> Self {
         let json = json.filter(|json| *json != "null");
-        Self { event, json, object: json.and_then(RawObject::read), resolve_room }
+        Self { event, json, object: json.and_then(RawJsonObject::read), canonical_room }
     }
 
-    pub fn event(&self) -> &'a str {
+    pub fn event_name(&self) -> &'a str {
         self.event
     }
 
     pub fn is_too_deep(&self) -> bool {
-        self.json.is_some_and(json::is_too_deep)
+        self.json.is_some_and(json::is_nested_too_deep)
     }
 
     /// Name of the room, which is the whole payload or the member `room` of an object.
@@ -62,12 +62,12 @@ impl<'a> EventPayload<'a> {
         };
         let json = json.ok_or_else(|| self.bad_request("room is missing"))?;
         let name = self.parse_text("room", json)?;
-        Room::new(&name).map(self.resolve_room).ok_or_else(|| ChatRefusal::bad_room_name(&name))
+        Room::new(&name).map(self.canonical_room).ok_or_else(|| ChatRefusal::bad_room_name(&name))
     }
 
     /// True if the request is for this session alone (`only: "session"`), and not for its user.
-    pub fn is_for_session(&self) -> Result<bool, ChatRefusal> {
-        match self.field("only").map(json::parse_name) {
+    pub fn is_session_only(&self) -> Result<bool, ChatRefusal> {
+        match self.non_null_field("only").map(json::name_from_json) {
             None => Ok(false),
             Some(Ok(only)) if only == "session" => Ok(true),
             Some(_) => Err(self.bad_request("only can be \"session\", or be left out")),
@@ -75,26 +75,27 @@ impl<'a> EventPayload<'a> {
     }
 
     /// Reads the member `name` as the name of a user.
-    pub fn user(&self, name: &str) -> Result<Option<User>, ChatRefusal> {
-        let Some(json) = self.field(name) else { return Ok(None) };
+    pub fn user_field(&self, name: &str) -> Result<Option<User>, ChatRefusal> {
+        let Some(json) = self.non_null_field(name) else { return Ok(None) };
         let user = User::new(self.parse_text(name, json)?);
         user.map(Some).ok_or_else(|| self.bad_request(format_args!("{name} is no user's name")))
     }
 
     /// The users in the member `names`.
     pub fn user_names(&self) -> Result<Option<Vec<User>>, ChatRefusal> {
-        let Some(json) = self.field("names") else { return Ok(None) };
-        let names = serde_json::from_str::<Vec<&RawValue>>(json).ok().filter(|names| names.len() <= USER_NAMES_MAX);
-        let users =
-            names.and_then(|names| names.iter().map(|name| User::new(json::parse_name(name.get()).ok()?)).collect());
-        users
-            .map(Some)
-            .ok_or_else(|| self.bad_request(format_args!("names is no array of up to {USER_NAMES_MAX} users' names")))
+        let Some(json) = self.non_null_field("names") else { return Ok(None) };
+        let names =
+            serde_json::from_str::<Vec<&RawValue>>(json).ok().filter(|names| names.len() <= USERS_PER_QUERY_MAX);
+        let users = names
+            .and_then(|names| names.iter().map(|name| User::new(json::name_from_json(name.get()).ok()?)).collect());
+        users.map(Some).ok_or_else(|| {
+            self.bad_request(format_args!("names is no array of up to {USERS_PER_QUERY_MAX} users' names"))
+        })
     }
 
     /// True if the request names a user with `to`, and no room.
     pub fn is_direct(&self) -> bool {
-        self.field("to").is_some() && self.field("room").is_none()
+        self.non_null_field("to").is_some() && self.non_null_field("room").is_none()
     }
 
     /// The members `room` and `id`.
@@ -104,7 +105,7 @@ impl<'a> EventPayload<'a> {
 
     /// The member `emoji`.
     pub fn emoji(&self) -> Result<String, ChatRefusal> {
-        let json = self.field("emoji").ok_or_else(|| self.bad_request("emoji is missing"))?;
+        let json = self.non_null_field("emoji").ok_or_else(|| self.bad_request("emoji is missing"))?;
         let is_emoji = |text: &String| (1..=EMOJI_BYTES_MAX).contains(&text.len()) && !text.contains(char::is_control);
         let wrong = || {
             self.bad_request(format_args!(
@@ -116,25 +117,27 @@ impl<'a> EventPayload<'a> {
 
     /// Reads the member `name` as the id of a message.
     pub fn message_id(&self, name: &str) -> Result<Option<Position>, ChatRefusal> {
-        let Some(json) = self.field(name) else { return Ok(None) };
+        let Some(json) = self.non_null_field(name) else { return Ok(None) };
         let id = self.parse_text(name, json)?.parse();
         id.map(Some).map_err(|()| self.bad_request(format_args!("{name} is no message's id, such as \"000000000mk\"")))
     }
 
     /// The member `token`, a string.
     pub fn token(&self) -> Result<String, ChatRefusal> {
-        let json = self.field("token").ok_or_else(|| self.bad_request("token is missing"))?;
+        let json = self.non_null_field("token").ok_or_else(|| self.bad_request("token is missing"))?;
         serde_json::from_str(json).map_err(|_| self.bad_request("token is no string"))
     }
 
     /// The page size that the client requests, capped at `PAGE_SIZE_MAX`.
-    pub fn limit(&self) -> Result<usize, ChatRefusal> {
-        self.limit_or(PAGE_SIZE_DEFAULT)
+    pub fn page_size(&self) -> Result<usize, ChatRefusal> {
+        self.page_size_or(PAGE_SIZE_DEFAULT)
     }
 
-    /// The same as [`Self::limit`], with another default.
-    pub fn limit_or(&self, default: usize) -> Result<usize, ChatRefusal> {
-        let limit = self.field("limit").map(|json| json::parse_name(json).ok().and_then(|digits| digits.parse().ok()));
+    /// The same as [`Self::page_size`], with another default.
+    pub fn page_size_or(&self, default: usize) -> Result<usize, ChatRefusal> {
+        let limit = self
+            .non_null_field("limit")
+            .map(|json| json::name_from_json(json).ok().and_then(|digits| digits.parse().ok()));
         match limit {
             None => Ok(default),
             Some(Some(limit @ 1..)) => Ok(PAGE_SIZE_MAX.min(limit)),
@@ -143,15 +146,15 @@ impl<'a> EventPayload<'a> {
     }
 
     /// True if the member `name` is `true`.
-    pub fn is_true(&self, name: &str) -> bool {
-        self.field(name) == Some("true")
+    pub fn is_field_true(&self, name: &str) -> bool {
+        self.non_null_field(name) == Some("true")
     }
 
     /// Reads the member `name` as `true` or `false`. Another value is refused, because a guess could do the opposite of what the
     /// client wants.
-    pub fn strict_bool(&self, name: &str) -> Result<bool, ChatRefusal> {
+    pub fn strict_bool_field(&self, name: &str) -> Result<bool, ChatRefusal> {
         let wrong = |_| self.bad_request(format_args!("{name} is neither true nor false"));
-        self.field(name).map_or(Ok(false), |json| json.parse().map_err(wrong))
+        self.non_null_field(name).map_or(Ok(false), |json| json.parse().map_err(wrong))
     }
 
     /// True if there is a member `name`, even one that is `null`.
@@ -160,7 +163,7 @@ impl<'a> EventPayload<'a> {
     }
 
     /// Reads a message of at most `bytes_max` bytes: see [`IncomingMessage::check_size`].
-    pub fn message(&self, bytes_max: usize) -> Result<(Room, IncomingMessage), ChatRefusal> {
+    pub fn room_message(&self, bytes_max: usize) -> Result<(Room, IncomingMessage), ChatRefusal> {
         self.object.as_ref().ok_or_else(|| self.bad_request("room and text are missing"))?;
         Ok((self.room()?, self.parse_message(None, bytes_max)?))
     }
@@ -180,7 +183,7 @@ impl<'a> EventPayload<'a> {
         let text = object.get("text").ok_or_else(|| self.bad_request("text is missing"))?;
         let mid =
             if ignored == Some("mid") { None } else { parse_mid(object).map_err(|wrong| self.bad_request(wrong))? };
-        let fields = custom_fields(object.members().filter(|(name, _)| Some(*name) != ignored));
+        let fields = custom_message_fields(object.members().filter(|(name, _)| Some(*name) != ignored));
         IncomingMessage { text: text.to_owned(), fields: fields.map_err(|wrong| self.bad_request(wrong))?, mid }
             .check_size(bytes_max)
     }
@@ -188,17 +191,17 @@ impl<'a> EventPayload<'a> {
     /// All members except `room` and `user`, as JSON without braces. A relayed event carries them.
     pub fn relayed_fields(&self) -> String {
         let members =
-            self.object.iter().flat_map(RawObject::members).filter(|(name, _)| !["room", "user"].contains(name));
-        join_fields(members)
+            self.object.iter().flat_map(RawJsonObject::members).filter(|(name, _)| !["room", "user"].contains(name));
+        join_json_members(members)
     }
 
     /// JSON of a member that exists and is not `null`.
-    fn field(&self, name: &str) -> Option<&'a str> {
+    fn non_null_field(&self, name: &str) -> Option<&'a str> {
         self.object.as_ref()?.get_non_null(name)
     }
 
     fn parse_text(&self, name: &str, json: &str) -> Result<String, ChatRefusal> {
-        json::parse_name(json).map_err(|other| self.bad_request(format_args!("{name} is {other} instead of text")))
+        json::name_from_json(json).map_err(|other| self.bad_request(format_args!("{name} is {other} instead of text")))
     }
 
     pub fn bad_request(&self, wrong: impl Display) -> ChatRefusal {
@@ -210,23 +213,23 @@ impl IncomingMessage {
     /// Refuses a message above `bytes_max`. Its text and other members count together, as minified JSON. If the JSON is
     /// too long as the sender's library wrote it, white space and unnecessary escapes are removed.
     pub fn check_size(self, bytes_max: usize) -> Result<Self, ChatRefusal> {
-        if self.bytes() <= bytes_max {
+        if self.byte_len() <= bytes_max {
             return Ok(self);
         }
-        let message = Self { text: minify(&self.text), fields: minify(&self.fields), ..self };
-        match message.bytes() {
+        let message = Self { text: minify_json(&self.text), fields: minify_json(&self.fields), ..self };
+        match message.byte_len() {
             bytes if bytes > bytes_max => Err(ChatRefusal::too_large(bytes, bytes_max)),
             _ => Ok(message),
         }
     }
 
-    fn bytes(&self) -> usize {
+    fn byte_len(&self) -> usize {
         self.text.len() + self.fields.len()
     }
 }
 
 /// The `mid` of a message's object, or the reason why it is invalid.
-pub fn parse_mid(object: &RawObject) -> Result<Option<String>, String> {
+pub fn parse_mid(object: &RawJsonObject) -> Result<Option<String>, String> {
     let Some(json) = object.get_non_null("mid") else { return Ok(None) };
     let mid = serde_json::from_str::<String>(json).ok();
     let mid = mid.filter(|mid| (1..=MID_CHARS_MAX).contains(&mid.chars().count()));
@@ -234,21 +237,21 @@ pub fn parse_mid(object: &RawObject) -> Result<Option<String>, String> {
 }
 
 /// The custom members of a message's object, which the server only forwards, or the reason why one is invalid.
-pub fn custom_fields<'a>(members: impl Iterator<Item = (&'a str, &'a str)>) -> Result<String, String> {
-    let custom: Vec<_> = members.filter(|(name, _)| !RESERVED_FIELDS.contains(name)).collect();
-    match custom.iter().find(|(name, _)| name.starts_with(RESERVED_PREFIX)) {
+pub fn custom_message_fields<'a>(members: impl Iterator<Item = (&'a str, &'a str)>) -> Result<String, String> {
+    let custom: Vec<_> = members.filter(|(name, _)| !RESERVED_MESSAGE_FIELDS.contains(name)).collect();
+    match custom.iter().find(|(name, _)| name.starts_with(RESERVED_FIELD_PREFIX)) {
         Some((name, _)) => Err(format!("{name} is a name for the server's own use, as are all that begin with moim")),
-        None => Ok(join_fields(custom.into_iter())),
+        None => Ok(join_json_members(custom.into_iter())),
     }
 }
 
 /// True for a member of a message that only the server writes.
 pub fn is_reserved_field(name: &str) -> bool {
-    RESERVED_FIELDS.contains(&name) || name.starts_with(RESERVED_PREFIX)
+    RESERVED_MESSAGE_FIELDS.contains(&name) || name.starts_with(RESERVED_FIELD_PREFIX)
 }
 
 /// Members of an object as JSON, without its braces.
-pub fn join_fields<'a>(members: impl Iterator<Item = (&'a str, &'a str)>) -> String {
+pub fn join_json_members<'a>(members: impl Iterator<Item = (&'a str, &'a str)>) -> String {
     members.map(|(name, json)| format!("\"{name}\":{json}")).collect::<Vec<_>>().join(",")
 }
 

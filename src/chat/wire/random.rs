@@ -1,10 +1,10 @@
 //! Random bytes and texts, for ids and secrets.
 
-use moim_raft::command::url_safe_text;
+use moim_raft::command::bytes_to_url_safe_chars;
 
 /// Returns `N` random characters that are allowed in a URL.
 pub fn random_text<const N: usize>() -> String {
-    url_safe_text(&random_bytes::<N>())
+    bytes_to_url_safe_chars(&random_bytes::<N>())
 }
 
 pub fn random_bytes<const N: usize>() -> [u8; N] {

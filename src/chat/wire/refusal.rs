@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// Maximum number of characters of client text that a refusal quotes.
-const QUOTED_CHARS_MAX: usize = 64;
+const REFUSAL_QUOTE_CHARS_MAX: usize = 64;
 
 /// The error response to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,13 +23,15 @@ pub struct ChatRefusal {
     pub retry: bool,
 }
 
-pub const NOT_MEMBER: ChatRefusal = static_refusal("not_member", "join the room first", false);
+pub const NOT_MEMBER_REFUSAL: ChatRefusal = static_refusal("not_member", "join the room first", false);
 pub const FORBIDDEN_IN_ROOM: ChatRefusal =
     static_refusal("forbidden", "this client has no right to do this in this room", false);
 pub const FORBIDDEN_CONVERSATION: ChatRefusal =
     static_refusal("forbidden", "this client has no right to write to this user, or to join this room", false);
-pub const NOT_AUTHOR: ChatRefusal = static_refusal("forbidden", "only its author can edit or delete a message", false);
-pub const USER_BLOCKED: ChatRefusal = static_refusal("blocked", "one of the two users has blocked the other", false);
+pub const NOT_AUTHOR_REFUSAL: ChatRefusal =
+    static_refusal("forbidden", "only its author can edit or delete a message", false);
+pub const USER_BLOCKED_REFUSAL: ChatRefusal =
+    static_refusal("blocked", "one of the two users has blocked the other", false);
 pub const MESSAGE_NOT_FOUND: ChatRefusal =
     static_refusal("not_found", "this room has no such message; it may be deleted, or no longer kept", false);
 pub const EDIT_TOO_LARGE: ChatRefusal = static_refusal(
@@ -42,14 +44,14 @@ pub const TOO_MANY_REACTIONS: ChatRefusal = static_refusal(
     "this message has as many emojis or reactions as it can take, or is too old for them",
     false,
 );
-pub const TOO_MANY_BLOCKS: ChatRefusal =
+pub const TOO_MANY_BLOCKED_USERS: ChatRefusal =
     static_refusal("too_many_blocks", "this user has blocked 1000 others; remove a block first", false);
 pub const UNSUPPORTED_BY_CLUSTER: ChatRefusal =
     static_refusal("unavailable", "this can be used when all nodes of the cluster run a version that knows it", true);
 pub const TOO_MANY_ROOMS: ChatRefusal = static_refusal("too_many_rooms", "leave a room first", false);
-pub const MID_REUSED: ChatRefusal =
+pub const MID_REUSED_REFUSAL: ChatRefusal =
     static_refusal("mid_reused", "this mid was used for another message; make a new one for each message", false);
-pub const SESSION_MOVED: ChatRefusal =
+pub const SESSION_MOVED_REFUSAL: ChatRefusal =
     static_refusal("unavailable", "another connection has taken over this session", true);
 pub const QUORUM_UNAVAILABLE: ChatRefusal =
     static_refusal("unavailable", "no quorum responded in time; the outcome is not known", true);
@@ -63,7 +65,7 @@ pub const TOO_MANY_SESSIONS: ChatRefusal = static_refusal(
     "this user has as many connections as one user may have (limits.connections-per-user); close some of them",
     true,
 );
-pub const RATE_LIMITED: ChatRefusal = static_refusal(
+pub const RATE_LIMITED_REFUSAL: ChatRefusal = static_refusal(
     "rate_limited",
     "this client sends more events than can be processed; send the next ones when some of them have been acknowledged",
     true,
@@ -73,7 +75,7 @@ pub const HISTORY_QUOTA_EXCEEDED: ChatRefusal = static_refusal(
     "this user has filled as much history as one user may in an hour (limits.history-per-user); send this message again later",
     true,
 );
-pub const UNREADABLE_KEYS: ChatRefusal = static_refusal(
+pub const UNREADABLE_KEYS_REFUSAL: ChatRefusal = static_refusal(
     "unavailable",
     "the keys that tokens are signed with cannot be read now; the token before it stays in use",
     true,
@@ -108,7 +110,7 @@ impl ChatRefusal {
     }
 
     /// Refuses an event that the application's middleware has rejected.
-    pub fn by_app(why: String) -> Self {
+    pub fn by_app_middleware(why: String) -> Self {
         Self::new("refused", why)
     }
 
@@ -146,7 +148,7 @@ impl ChatRefusal {
     }
 
     pub fn unknown_event(event: &str) -> Self {
-        let message = match reserved_names::is_reserved(event) {
+        let message = match reserved_names::is_reserved_event_name(event) {
             true => format!(
                 "only the server sends an event with the name {}; choose another name",
                 quote_client_text(event)
@@ -167,23 +169,23 @@ impl ChatRefusal {
 impl From<Refusal> for ChatRefusal {
     fn from(refusal: Refusal) -> Self {
         match refusal {
-            Refusal::NotMember => NOT_MEMBER,
+            Refusal::NotMember => NOT_MEMBER_REFUSAL,
             Refusal::TooManyRooms => TOO_MANY_ROOMS,
-            Refusal::MidReused => MID_REUSED,
+            Refusal::MidReused => MID_REUSED_REFUSAL,
             Refusal::NotFound => MESSAGE_NOT_FOUND,
             Refusal::Forbidden => FORBIDDEN_CONVERSATION,
-            Refusal::NotAuthor => NOT_AUTHOR,
-            Refusal::Blocked => USER_BLOCKED,
+            Refusal::NotAuthor => NOT_AUTHOR_REFUSAL,
+            Refusal::Blocked => USER_BLOCKED_REFUSAL,
             Refusal::TooLarge => EDIT_TOO_LARGE,
             Refusal::TooManyReactions => TOO_MANY_REACTIONS,
-            Refusal::TooManyBlocks => TOO_MANY_BLOCKS,
+            Refusal::TooManyBlocks => TOO_MANY_BLOCKED_USERS,
             Refusal::Moved
             | Refusal::UnknownSession
             | Refusal::OtherUser
             | Refusal::TooManySessions
             | Refusal::Contested
             | Refusal::Banned
-            | Refusal::DrainHeld(_) => SESSION_MOVED,
+            | Refusal::DrainHeld(_) => SESSION_MOVED_REFUSAL,
         }
     }
 }
@@ -193,9 +195,9 @@ pub fn quote_client_text(word: &str) -> String {
     serde_json::json!(truncate_client_text(word)).to_string()
 }
 
-/// Truncates client text to `QUOTED_CHARS_MAX` characters and an ellipsis.
+/// Truncates client text to `REFUSAL_QUOTE_CHARS_MAX` characters and an ellipsis.
 pub fn truncate_client_text(word: &str) -> String {
-    let mut short: String = word.chars().take(QUOTED_CHARS_MAX).collect();
+    let mut short: String = word.chars().take(REFUSAL_QUOTE_CHARS_MAX).collect();
     if short.len() < word.len() {
         short.push('…');
     }

@@ -9,12 +9,12 @@ mod message_changes;
 
 use std::sync::{Arc, OnceLock};
 
-use moim_raft::command::{Broadcast, EntryBody, MessageContent, Position, Reactions, Room, RoomEntry, Stamp, User};
+use moim_raft::command::{Broadcast, MessageContent, Position, Reactions, Room, RoomEntry, RoomEntryBody, Stamp, User};
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 
-use self::message_changes::MessageMetadata;
-pub use self::message_changes::{EmojiCounts, ReactionAck, change_event, missed_event};
+use self::message_changes::EditAndReactionMetadata;
+pub use self::message_changes::{EmojiCounts, ReactionAck, message_change_event, missed_changes_event};
 use super::refusal::{ChatRefusal, truncate_client_text};
 use crate::socketio::EncodedEvent;
 
@@ -30,7 +30,7 @@ pub struct Message<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mid: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    moim: Option<MessageMetadata<'a>>,
+    moim: Option<EditAndReactionMetadata<'a>>,
 }
 
 #[derive(Serialize)]
@@ -41,7 +41,7 @@ struct MembershipEvent<'a> {
 }
 
 #[derive(Serialize)]
-struct MessageId<'a> {
+struct MessageDeletedEvent<'a> {
     room: &'a str,
     id: String,
 }
@@ -59,7 +59,7 @@ pub struct ReadyPayload<'a> {
 }
 
 #[derive(Serialize)]
-struct UserInRoom<'a> {
+struct RoomAndUserFields<'a> {
     room: &'a str,
     user: &'a str,
 }
@@ -73,7 +73,7 @@ struct PresenceEvent<'a> {
 }
 
 #[derive(Serialize)]
-struct MembersEvent<'a> {
+struct MemberCountEvent<'a> {
     room: &'a str,
     count: u64,
 }
@@ -101,11 +101,11 @@ pub fn ok_ack(fields: &impl Serialize) -> Box<RawValue> {
 }
 
 pub fn refusal_ack(refused: &ChatRefusal) -> Box<RawValue> {
-    to_raw_json(&error_body(refused.code, &refused.message, refused.retry))
+    to_raw_json(&refusal_json(refused.code, &refused.message, refused.retry))
 }
 
 /// `{ ok: false, error: { code, message, retry } }`.
-pub fn error_body(code: &str, message: &str, retry: bool) -> serde_json::Value {
+pub fn refusal_json(code: &str, message: &str, retry: bool) -> serde_json::Value {
     serde_json::json!({ "ok": false, "error": { "code": code, "message": message, "retry": retry } })
 }
 
@@ -116,7 +116,7 @@ pub fn to_raw_json(value: &impl Serialize) -> Box<RawValue> {
 
 /// An event in its two encodings for sockets.
 #[derive(Clone)]
-pub struct PlayedEvent {
+pub struct EventEncodings {
     /// For clients that can recover. Ends in the offset if the event is in the log, and never in a string otherwise.
     pub with_offset: EncodedEvent,
     /// For all other clients.
@@ -142,60 +142,61 @@ impl EventEncoder {
 
     /// Offset that a client sends back to get everything after `position`.
     pub fn offset(&self, position: Position) -> String {
-        format!("{}{position}", self.prefix())
+        format!("{}{position}", self.offset_prefix())
     }
 
     /// The position in an offset that this cluster gave; `None` for any other text.
     pub fn position(&self, offset: &str) -> Option<Position> {
-        offset.strip_prefix(self.prefix())?.parse().ok()
+        offset.strip_prefix(self.offset_prefix())?.parse().ok()
     }
 
-    fn prefix(&self) -> &str {
+    fn offset_prefix(&self) -> &str {
         self.prefix.get().map_or("m1.----.", String::as_str)
     }
 
     /// Encodes a stored broadcast of an application handler.
-    pub fn encode_broadcast(&self, position: Position, broadcast: &Broadcast) -> PlayedEvent {
+    pub fn encode_broadcast(&self, position: Position, broadcast: &Broadcast) -> EventEncodings {
         let encode = |offset| EncodedEvent::broadcast(&broadcast.json, &broadcast.attachments, offset);
-        PlayedEvent { with_offset: encode(Some(&self.offset(position))), plain: encode(None) }
+        EventEncodings { with_offset: encode(Some(&self.offset(position))), plain: encode(None) }
     }
 
     /// Encodes an event that only moves a client's offset. A client that is left out of all broadcasts of a room could
     /// otherwise not recover once they are trimmed.
-    pub fn encode_offset_only(&self, position: Position) -> PlayedEvent {
+    pub fn encode_offset_only(&self, position: Position) -> EventEncodings {
         let event = EncodedEvent::broadcast(r#"["moim:offset"]"#, &[], Some(&self.offset(position)));
-        PlayedEvent { with_offset: event.clone(), plain: event }
+        EventEncodings { with_offset: event.clone(), plain: event }
     }
 
     /// Encodes an entry of a room for its receivers.
-    pub fn encode_entry(&self, room: &Room, entry: &RoomEntry) -> PlayedEvent {
+    pub fn encode_room_entry(&self, room: &Room, entry: &RoomEntry) -> EventEncodings {
         let (name, body) = match &entry.what {
-            EntryBody::Message { .. } | EntryBody::Object { .. } | EntryBody::Changed { .. } => {
+            RoomEntryBody::Message { .. } | RoomEntryBody::Object { .. } | RoomEntryBody::Changed { .. } => {
                 ("message", message_json(room, entry))
             }
-            EntryBody::Joined => ("joined", membership_json(room, entry)),
-            EntryBody::Left => ("left", membership_json(room, entry)),
-            EntryBody::Deleted { message } => {
-                (DELETED_EVENT, to_raw_json(&MessageId { room: room.as_str(), id: message.to_string() }))
-            }
+            RoomEntryBody::Joined => ("joined", membership_json(room, entry)),
+            RoomEntryBody::Left => ("left", membership_json(room, entry)),
+            RoomEntryBody::Deleted { message } => (
+                MESSAGE_DELETED_EVENT_NAME,
+                to_raw_json(&MessageDeletedEvent { room: room.as_str(), id: message.to_string() }),
+            ),
         };
         self.encode_logged(name, &body, entry.position)
     }
 
     /// Encodes an event that has a position in the log.
-    fn encode_logged(&self, name: &str, body: &RawValue, position: Position) -> PlayedEvent {
+    fn encode_logged(&self, name: &str, body: &RawValue, position: Position) -> EventEncodings {
         let with_offset = EncodedEvent::with_offset(name, body, &self.offset(position));
-        PlayedEvent { with_offset, plain: EncodedEvent::new(name, &[body]) }
+        EventEncodings { with_offset, plain: EncodedEvent::new(name, &[body]) }
     }
 }
 
 /// Encodes a message entry as JSON, without its reactions. Returns `null` for any other entry.
 pub fn message_json(room: &Room, entry: &RoomEntry) -> Box<RawValue> {
-    message_with_reactions(room, entry, &Reactions::default())
+    message_json_with_reactions(room, entry, &Reactions::default())
 }
 
 /// The same as [`message_json`], with these reactions.
-pub fn message_with_reactions(room: &Room, entry: &RoomEntry, reactions: &Reactions) -> Box<RawValue> {
+pub fn message_json_with_reactions(room: &Room, entry: &RoomEntry, reactions: &Reactions) -> Box<RawValue> {
     let Some(MessageContent { text, fields, mid }) = entry.what.message() else { return to_raw_json(&()) };
     // The text was checked to be JSON before it was proposed. If it is not, an older node had a bug.
     let Ok(text) = serde_json::from_str::<&RawValue>(text) else { return to_raw_json(&()) };
@@ -206,9 +207,9 @@ pub fn message_with_reactions(room: &Room, entry: &RoomEntry, reactions: &Reacti
         id: entry.position.to_string(),
         at: entry.at,
         mid,
-        moim: MessageMetadata::of(entry, reactions),
+        moim: EditAndReactionMetadata::of(entry, reactions),
     };
-    append_fields(&message, fields)
+    append_json_members(&message, fields)
 }
 
 fn membership_json(room: &Room, entry: &RoomEntry) -> Box<RawValue> {
@@ -220,7 +221,7 @@ pub fn ready(ready: &ReadyPayload<'_>) -> EncodedEvent {
 }
 
 /// Name of the event that reports that a message was deleted.
-const DELETED_EVENT: &str = "moim:deleted";
+const MESSAGE_DELETED_EVENT_NAME: &str = "moim:deleted";
 
 /// Name of the event that reports a refusal if the client requested no ack.
 pub const ERROR_EVENT: &str = "moim:error";
@@ -235,12 +236,12 @@ pub fn error(event: Option<&str>, refused: &ChatRefusal) -> EncodedEvent {
 }
 
 /// Body of a relayed event. `others` are the members that the client sent, as JSON without braces.
-pub fn relayed_body(room: &Room, user: &User, others: &str) -> Box<RawValue> {
-    append_fields(&UserInRoom { room: room.as_str(), user: user.as_str() }, others)
+pub fn relayed_event_body(room: &Room, user: &User, others: &str) -> Box<RawValue> {
+    append_json_members(&RoomAndUserFields { room: room.as_str(), user: user.as_str() }, others)
 }
 
 /// Appends `others`, which are members as JSON without braces, to the members of an object.
-fn append_fields(object: &impl Serialize, others: &str) -> Box<RawValue> {
+fn append_json_members(object: &impl Serialize, others: &str) -> Box<RawValue> {
     let object = to_raw_json(object);
     match object.get().strip_suffix('}') {
         Some(base) if !others.is_empty() => RawValue::from_string(format!("{base},{others}}}")).unwrap_or(object),
@@ -249,7 +250,7 @@ fn append_fields(object: &impl Serialize, others: &str) -> Box<RawValue> {
 }
 
 pub fn typing_body(room: &Room, user: &User) -> Box<RawValue> {
-    to_raw_json(&UserInRoom { room: room.as_str(), user: user.as_str() })
+    to_raw_json(&RoomAndUserFields { room: room.as_str(), user: user.as_str() })
 }
 
 /// Reports that a member of the room came online or went offline. This is not a room entry, so it has no offset, and
@@ -260,8 +261,8 @@ pub fn presence(room: &Room, user: &User, online: bool, seen: Option<Stamp>) -> 
 }
 
 /// Reports the number of members of a room, to a client that missed some `joined` and `left` events.
-pub fn member_count(room: &Room, count: u64) -> EncodedEvent {
-    EncodedEvent::new("moim:members", &[&to_raw_json(&MembersEvent { room: room.as_str(), count })])
+pub fn member_count_event(room: &Room, count: u64) -> EncodedEvent {
+    EncodedEvent::new("moim:members", &[&to_raw_json(&MemberCountEvent { room: room.as_str(), count })])
 }
 
 /// Sent just before a connection is closed for a planned stop.
@@ -274,7 +275,7 @@ mod tests {
     use super::*;
 
     fn message_entry(text: &str) -> RoomEntry {
-        let what = EntryBody::Message { text: text.to_owned(), mid: None };
+        let what = RoomEntryBody::Message { text: text.to_owned(), mid: None };
         RoomEntry { position: Position(812), at: 5, user: User::new("ada").unwrap(), what }
     }
 

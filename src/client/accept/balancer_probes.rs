@@ -14,9 +14,9 @@ use parking_lot::Mutex;
 
 /// Time after which a balancer takes a node out, in tenths of its probe interval: three failed probes, and a little
 /// more for the balancer to act.
-const DETECTION_INTERVAL_TENTHS: u32 = 31;
+const UNREADY_DETECTION_TENTHS: u32 = 31;
 /// Longest probe interval that counts as a balancer's. Waiting for three longer intervals would delay every restart.
-const PROBE_INTERVAL_MAX: Duration = Duration::from_millis(2300);
+const BALANCER_PROBE_INTERVAL_MAX: Duration = Duration::from_millis(2300);
 /// Largest number of addresses that are remembered.
 const BALANCER_ADDRESSES_MAX: usize = 256;
 
@@ -37,8 +37,8 @@ impl BalancerProbes {
     }
 
     /// Time that all balancers need, from now on, to detect that this node is not ready.
-    pub fn detection_time(&self) -> Duration {
-        self.detection_time_at(Instant::now())
+    pub fn time_to_detect_unready(&self) -> Duration {
+        self.time_to_detect_unready_at(Instant::now())
     }
 
     fn record_probe_at(&self, from: IpAddr, now: Instant) {
@@ -50,22 +50,25 @@ impl BalancerProbes {
             let history = all.entry(from).or_insert(ProbeHistory { last: now, interval: Duration::ZERO });
             let interval = now.saturating_duration_since(history.last);
             // A single long interval is forgotten after a few probes.
-            history.interval =
-                if interval > PROBE_INTERVAL_MAX { Duration::ZERO } else { interval.max(history.interval * 3 / 4) };
+            history.interval = if interval > BALANCER_PROBE_INTERVAL_MAX {
+                Duration::ZERO
+            } else {
+                interval.max(history.interval * 3 / 4)
+            };
             history.last = now;
         }
     }
 
-    fn detection_time_at(&self, now: Instant) -> Duration {
+    fn time_to_detect_unready_at(&self, now: Instant) -> Duration {
         let all = self.0.lock();
         let intervals = all.values().filter(|history| history.is_recent(now)).map(|history| history.interval);
-        intervals.max().unwrap_or_default() * DETECTION_INTERVAL_TENTHS / 10
+        intervals.max().unwrap_or_default() * UNREADY_DETECTION_TENTHS / 10
     }
 }
 
 impl ProbeHistory {
     fn is_recent(&self, now: Instant) -> bool {
-        now.saturating_duration_since(self.last) <= PROBE_INTERVAL_MAX
+        now.saturating_duration_since(self.last) <= BALANCER_PROBE_INTERVAL_MAX
     }
 }
 
@@ -78,16 +81,16 @@ mod tests {
         let (balancers, start) = (BalancerProbes::default(), Instant::now());
         let at = |ms: u64| start + Duration::from_millis(ms);
         let [a, b, c] = [1, 2, 3].map(|last| IpAddr::from([10, 0, 0, last]));
-        assert_eq!(balancers.detection_time_at(start), Duration::ZERO, "there is none");
+        assert_eq!(balancers.time_to_detect_unready_at(start), Duration::ZERO, "there is none");
         for n in 0..10 {
             balancers.record_probe_at(a, at(n * 2000));
             // This address is a monitor or a person, not a balancer.
             balancers.record_probe_at(b, at(n * 30_000));
         }
-        assert_eq!(balancers.detection_time_at(at(18_500)).as_millis(), 6200);
+        assert_eq!(balancers.time_to_detect_unready_at(at(18_500)).as_millis(), 6200);
         (0..100).for_each(|n| balancers.record_probe_at(c, at(18_500 + n * 10)));
-        assert_eq!(balancers.detection_time_at(at(19_500)).as_millis(), 6200, "the slower one counts");
-        assert_eq!(balancers.detection_time_at(at(60_000)), Duration::ZERO, "they have gone");
+        assert_eq!(balancers.time_to_detect_unready_at(at(19_500)).as_millis(), 6200, "the slower one counts");
+        assert_eq!(balancers.time_to_detect_unready_at(at(60_000)), Duration::ZERO, "they have gone");
     }
 
     #[test]
@@ -99,7 +102,7 @@ mod tests {
             now += Duration::from_millis(interval);
             balancers.record_probe_at(from, now);
         }
-        assert_eq!(balancers.detection_time_at(now).as_millis(), 620);
+        assert_eq!(balancers.time_to_detect_unready_at(now).as_millis(), 620);
     }
 
     #[test]
@@ -108,7 +111,7 @@ mod tests {
         for n in 0..1000_u32 {
             balancers.record_probe_at(IpAddr::from(n.to_be_bytes()), start);
         }
-        balancers.record_probe_at(IpAddr::from([10, 0, 0, 1]), start + PROBE_INTERVAL_MAX * 2);
+        balancers.record_probe_at(IpAddr::from([10, 0, 0, 1]), start + BALANCER_PROBE_INTERVAL_MAX * 2);
         assert_eq!(balancers.0.lock().len(), 1);
     }
 }

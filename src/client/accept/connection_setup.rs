@@ -15,7 +15,7 @@ use proxy_header::{Error::BufferTooShort, ParseConfig, ProxyHeader};
 use tokio::{io::AsyncReadExt, net::TcpStream, sync::OwnedSemaphorePermit};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::listener::{PortLimits, reject_as_full};
+use super::listener::{ClientPortLimits, reject_as_full};
 use crate::client::{
     address_limit::{AddressLimitReached, AddressSlot},
     transport::{stream::ClientStream, tls_stream::MaybeTlsSocket},
@@ -27,7 +27,7 @@ const PROXY_HEADER_BYTES_MAX: usize = 4096;
 
 /// Kind of peer that opened a connection, as far as this is known before the first request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum PeerKind {
+pub(super) enum ConnectionOpenerKind {
     /// A client, or a balancer that connects for its clients.
     Client,
     /// A trusted balancer that sent no PROXY header, so its client is unknown.
@@ -39,7 +39,7 @@ pub(super) enum PeerKind {
 /// A connection that is ready for its first request.
 pub(super) struct ReadyConnection {
     pub stream: ClientStream,
-    pub peer_kind: PeerKind,
+    pub peer_kind: ConnectionOpenerKind,
     /// Slot of this connection in the limit of connections per client address.
     pub address_slot: Option<AddressSlot>,
     /// Token that counts the connection as new until its first request has a response.
@@ -50,30 +50,32 @@ pub(super) struct ReadyConnection {
 ///
 /// # Errors
 /// Fails if the client has gone, sent something that cannot be read, or has too many connections.
-pub(super) async fn set_up_connection(
+pub(super) async fn accept_proxy_header_and_tls(
     mut tcp: TcpStream,
     slot: Option<OwnedSemaphorePermit>,
     setup_token: TaskTrackerToken,
     is_tunnel: bool,
-    PortLimits { proxies, address_limit, tls, .. }: &PortLimits,
+    ClientPortLimits { proxies, address_limit, tls, .. }: &ClientPortLimits,
 ) -> io::Result<ReadyConnection> {
     let peer = tcp.peer_addr()?;
     let (peer, peer_kind, read) = match () {
-        () if is_tunnel => (peer, PeerKind::Node, Bytes::new()),
+        () if is_tunnel => (peer, ConnectionOpenerKind::Node, Bytes::new()),
         () if proxies.proxy_protocol && proxies.trusts(peer.ip()) => match read_proxy_header(&mut tcp).await? {
-            (Some(client), read) => (client.unwrap_or(peer), PeerKind::Client, read),
-            (None, read) => (peer, PeerKind::HeaderlessBalancer, read),
+            (Some(client), read) => (client.unwrap_or(peer), ConnectionOpenerKind::Client, read),
+            (None, read) => (peer, ConnectionOpenerKind::HeaderlessBalancer, read),
         },
-        () => (peer, PeerKind::Client, Bytes::new()),
+        () => (peer, ConnectionOpenerKind::Client, Bytes::new()),
     };
     let address_slot = match peer_kind {
-        PeerKind::Client => Some(address_limit.try_acquire(peer.ip(), proxies).map_err(|AddressLimitReached| {
-            if tls.is_none() {
-                reject_as_full(&tcp);
-            }
-            io::Error::other("its address has too many")
-        })?),
-        PeerKind::HeaderlessBalancer | PeerKind::Node => None,
+        ConnectionOpenerKind::Client => {
+            Some(address_limit.try_acquire(peer.ip(), proxies).map_err(|AddressLimitReached| {
+                if tls.is_none() {
+                    reject_as_full(&tcp);
+                }
+                io::Error::other("its address has too many")
+            })?)
+        }
+        ConnectionOpenerKind::HeaderlessBalancer | ConnectionOpenerKind::Node => None,
     };
     let (socket, read) = match tls.as_ref().filter(|_| !is_tunnel) {
         Some(tls) => {

@@ -15,37 +15,37 @@ use tokio::time::{Instant, sleep_until};
 use tower::Service;
 
 use super::{
-    admission::{AdmissionGate, is_health_probe, reject_session},
-    connection_setup::{PeerKind, ReadyConnection},
+    connection_setup::{ConnectionOpenerKind, ReadyConnection},
+    health_and_admission::{AdmissionGate, is_health_probe, session_rejection_response},
     idle_connections::ConnectionIdleState,
-    listener::PortLimits,
+    listener::ClientPortLimits,
     origins,
-    origins::{OriginContext, OriginVerdict, preflight_response},
+    origins::{OriginVerdict, SameOriginCheckContext, preflight_response},
 };
 use crate::{
     client::{
         address::{ClientAddress, TrustedProxies},
-        address_limit::{AddressLimit, AddressLimitReached, AddressSlot},
+        address_limit::{AddressConnectionLimit, AddressLimitReached, AddressSlot},
         job_tracker::JobTracker,
         proxy::tunnel,
         request::{ProxiedMarker, is_poll, opens_session},
         transport::connection::Connection,
         warnings::BALANCER_LOG_THROTTLE,
     },
-    limits::{address_quota::client_network, log_throttle::LogThrottle},
+    limits::{address_quota::ip_to_quota_network, log_throttle::LogThrottle},
     packet::SOCKET_IO_PATH,
 };
 
 /// Throttle for log lines about headers that are too large.
-static HEADER_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
+static LARGE_HEADER_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
 
 /// A connection whose last request has its response. It may be a WebSocket now.
-pub(super) struct ServedConnection {
+pub(super) struct FinishedHttpConnection {
     connection: Connection,
     _address_slot: Option<AddressSlot>,
 }
 
-impl ServedConnection {
+impl FinishedHttpConnection {
     /// Waits until the connection has ended. socketioxide or the proxy has its stream if it was upgraded.
     pub async fn ended(&self) {
         tokio::select! {
@@ -55,7 +55,7 @@ impl ServedConnection {
     }
 }
 
-impl Drop for ServedConnection {
+impl Drop for FinishedHttpConnection {
     fn drop(&mut self) {
         self.connection.cut();
     }
@@ -63,26 +63,26 @@ impl Drop for ServedConnection {
 
 /// Serves the requests of one connection. The header of the first one must arrive before `deadline`. The connection is
 /// cut when this future or its result is dropped.
-pub(super) async fn serve<S>(
+pub(super) async fn serve_http_connection<S>(
     ReadyConnection { stream, peer_kind, address_slot, setup_token }: ReadyConnection,
     deadline: Instant,
     service: S,
     gate: AdmissionGate,
-    limits: PortLimits,
+    limits: ClientPortLimits,
     (idle_state, app_requests): (ConnectionIdleState, JobTracker),
-) -> ServedConnection
+) -> FinishedHttpConnection
 where
     S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible> + Clone + Send + Sync + 'static,
     S::Future: Send + 'static,
 {
     let connection = stream.connection();
-    let served = ServedConnection { connection: connection.clone(), _address_slot: address_slot };
+    let served = FinishedHttpConnection { connection: connection.clone(), _address_slot: address_slot };
     let service = TowerToHyperService::new(service);
     let conn = connection.clone();
     // Empty once the client has sent its first request. A poll drops the token at once: it may wait for long, and its
     // client is not new.
     let setup_token = Arc::new(Mutex::new(Some(setup_token)));
-    let PortLimits { origins, proxies, address_limit, tls, .. } = limits.clone();
+    let ClientPortLimits { origins, proxies, address_limit, tls, .. } = limits.clone();
     let (is_tls, is_full) = (tls.is_some(), gate.is_full);
     let (shared_token, idle_state) = (setup_token.clone(), Arc::new(idle_state));
     let idle = idle_state.clone();
@@ -94,7 +94,7 @@ where
         request.extensions_mut().insert(conn.clone());
         let address = client_address(peer_kind, conn.peer(), &proxies, request.headers_mut());
         request.extensions_mut().insert(ClientAddress(address));
-        if peer_kind == PeerKind::Node {
+        if peer_kind == ConnectionOpenerKind::Node {
             request.extensions_mut().insert(ProxiedMarker);
         }
         // Requests from another node had their origin checked there. The other paths belong to the application, which
@@ -103,14 +103,14 @@ where
         *app_request.lock() = (!is_ours).then(|| app_requests.begin());
         let verdict = match peer_kind {
             _ if !is_ours => OriginVerdict::Allowed(HeaderMap::new()),
-            PeerKind::Node => OriginVerdict::Allowed(HeaderMap::new()),
-            PeerKind::Client | PeerKind::HeaderlessBalancer => {
+            ConnectionOpenerKind::Node => OriginVerdict::Allowed(HeaderMap::new()),
+            ConnectionOpenerKind::Client | ConnectionOpenerKind::HeaderlessBalancer => {
                 let via_balancer = proxies.trusts(conn.peer().ip());
-                origins.check(request.headers(), OriginContext { via_balancer, is_tls })
+                origins.check(request.headers(), SameOriginCheckContext { via_balancer, is_tls })
             }
         };
         let early = match verdict {
-            _ if peer_kind == PeerKind::HeaderlessBalancer && !is_health_probe(request.uri()) => {
+            _ if peer_kind == ConnectionOpenerKind::HeaderlessBalancer && !is_health_probe(request.uri()) => {
                 if BALANCER_LOG_THROTTLE.is_due("no header") {
                     tracing::warn!("{} is refused: {NO_PROXY_HEADER_MESSAGE}", conn.peer().ip());
                 }
@@ -123,7 +123,7 @@ where
             _ => is_ours
                 .then(|| preflight_response(&request))
                 .flatten()
-                .or_else(|| gate.intercept(&mut request, conn.peer().ip()))
+                .or_else(|| gate.respond_to_probe_or_reject(&mut request, conn.peer().ip()))
                 .or_else(|| acquire_address_slot(&mut request, address, conn.peer(), &address_limit, &proxies)),
         };
         let (service, idle) = (service.clone(), idle.clone());
@@ -136,7 +136,7 @@ where
             if let OriginVerdict::Allowed(headers) = verdict {
                 response.headers_mut().extend(headers);
             }
-            if peer_kind != PeerKind::Node && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            if peer_kind != ConnectionOpenerKind::Node && response.status() != StatusCode::SWITCHING_PROTOCOLS {
                 idle.mark_idle();
                 // The header is needed, because the client would otherwise send its next poll on this connection at
                 // once.
@@ -174,7 +174,7 @@ where
         };
         match ended {
             Err(error) if error.is_parse_too_large() => {
-                if HEADER_LOG_THROTTLE.is_due(&client_network(connection.peer().ip()).to_string()) {
+                if LARGE_HEADER_LOG_THROTTLE.is_due(&ip_to_quota_network(connection.peer().ip()).to_string()) {
                     tracing::warn!(
                         peer = %connection.peer(), max = limits.header_bytes,
                         "a request got status 431, because its header is too large. Many cookies are the usual cause"
@@ -198,7 +198,7 @@ fn acquire_address_slot(
     request: &mut Request<Incoming>,
     client: SocketAddr,
     peer: SocketAddr,
-    address_limit: &AddressLimit,
+    address_limit: &AddressConnectionLimit,
     proxies: &TrustedProxies,
 ) -> Option<Response<Body>> {
     if client.ip() == peer.ip().to_canonical() || !opens_session(request.uri()) {
@@ -209,22 +209,26 @@ fn acquire_address_slot(
             request.extensions_mut().insert(address_slot);
             None
         }
-        Err(AddressLimitReached) => reject_session(request, "full"),
+        Err(AddressLimitReached) => session_rejection_response(request, "full"),
     }
 }
 
 /// Determines the address from which a request comes. No other code does this. Another node sends the client's address
 /// in a header with each request that it forwards. The header is ignored and removed when anybody else sends it.
 fn client_address(
-    peer_kind: PeerKind,
+    peer_kind: ConnectionOpenerKind,
     peer: SocketAddr,
     proxies: &TrustedProxies,
     headers: &mut HeaderMap,
 ) -> SocketAddr {
     let reported = headers.remove(tunnel::CLIENT_ADDRESS_HEADER);
     match peer_kind {
-        PeerKind::Node => reported.and_then(|reported| reported.to_str().ok()?.parse().ok()).unwrap_or(peer),
-        PeerKind::Client | PeerKind::HeaderlessBalancer => proxies.client_address(peer, headers),
+        ConnectionOpenerKind::Node => {
+            reported.and_then(|reported| reported.to_str().ok()?.parse().ok()).unwrap_or(peer)
+        }
+        ConnectionOpenerKind::Client | ConnectionOpenerKind::HeaderlessBalancer => {
+            proxies.client_address(peer, headers)
+        }
     }
 }
 

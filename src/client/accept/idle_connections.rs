@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// Shortest idle time after which a connection is closed. The next request may be on its way before that.
-const IDLE_TIME_MIN: Duration = Duration::from_secs(1);
+const EVICTION_IDLE_TIME_MIN: Duration = Duration::from_secs(1);
 
 /// All idle connections, in the order in which they became idle. Cheap to clone.
 #[derive(Clone, Default)]
@@ -33,7 +33,7 @@ struct IdleConnectionsInner {
 }
 
 impl IdleConnections {
-    /// Closes the connection that has been idle longest, if that is at least `IDLE_TIME_MIN`.
+    /// Closes the connection that has been idle longest, if that is at least `EVICTION_IDLE_TIME_MIN`.
     pub fn close_oldest(&self) {
         self.close_oldest_at(Instant::now());
     }
@@ -50,7 +50,8 @@ impl IdleConnections {
 
     fn close_oldest_at(&self, now: Instant) {
         let mut all = self.0.all.lock();
-        let longest = all.first_entry().filter(|entry| now.saturating_duration_since(entry.get().0) >= IDLE_TIME_MIN);
+        let longest =
+            all.first_entry().filter(|entry| now.saturating_duration_since(entry.get().0) >= EVICTION_IDLE_TIME_MIN);
         if let Some(entry) = longest {
             entry.remove().1.notify_one();
         }
@@ -119,7 +120,7 @@ mod tests {
         idle.close_oldest();
         let evicted = || states.each_ref().map(|state| state.evicted().now_or_never().is_some());
         assert_eq!(evicted(), [false; 3], "they have only just begun");
-        idle.close_oldest_at(Instant::now() + IDLE_TIME_MIN);
+        idle.close_oldest_at(Instant::now() + EVICTION_IDLE_TIME_MIN);
         assert_eq!(evicted(), [false, true, false]);
         states[2].mark_busy();
         idle.set_close_all(true);

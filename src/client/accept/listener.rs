@@ -3,8 +3,8 @@
 //! Invariants:
 //! - Each connection counts against the limit until its descriptor is closed, and belongs to a task that `serve` waits
 //!   for. So none is left after `serve` has returned.
-//! - A silent client loses its connection. The header of the first request must come within [`PortLimits::header_timeout`],
-//!   the header of each later one within [`PortLimits::idle_timeout`]. socketioxide's `connect_timeout` and its pings limit
+//! - A silent client loses its connection. The header of the first request must come within [`ClientPortLimits::header_timeout`],
+//!   the header of each later one within [`ClientPortLimits::idle_timeout`]. socketioxide's `connect_timeout` and its pings limit
 //!   the silence of a WebSocket.
 //!
 //! A tunnel is a connection on which another node forwards its clients' requests (see `proxy`). Tunnels are served like
@@ -26,8 +26,8 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tower::Service;
 
 use super::{
-    admission::AdmissionGate,
-    connection_setup::set_up_connection,
+    connection_setup::accept_proxy_header_and_tls,
+    health_and_admission::AdmissionGate,
     http_connection,
     idle_connections::{ConnectionIdleState, IdleConnections},
     origins::AllowedOrigins,
@@ -35,7 +35,7 @@ use super::{
 use crate::{
     client::{
         address::TrustedProxies,
-        address_limit::{AddressLimit, AddressSlot},
+        address_limit::{AddressConnectionLimit, AddressSlot},
         job_tracker::JobTracker,
     },
     limits::{address_quota::AddressQuota, capacity::ConnectionCapacity},
@@ -44,7 +44,7 @@ use crate::{
 
 /// Limits and settings of the client port.
 #[derive(Clone, Debug)]
-pub struct PortLimits {
+pub struct ClientPortLimits {
     /// Capacity for connections, WebSockets included. A connection beyond it gets status 503 and is closed.
     pub capacity: ConnectionCapacity,
     /// Timeout from the start of a connection to the end of the first request's header. The connection is closed after
@@ -67,12 +67,12 @@ pub struct PortLimits {
     /// Balancers that are trusted to report a client's address.
     pub proxies: TrustedProxies,
     /// Limit of connections per client address.
-    pub address_limit: AddressLimit,
+    pub address_limit: AddressConnectionLimit,
     /// Certificate of the port; without one the port speaks plain HTTP.
     pub tls: Option<PortTls>,
 }
 
-impl Default for PortLimits {
+impl Default for ClientPortLimits {
     fn default() -> Self {
         Self {
             capacity: ConnectionCapacity::default(),
@@ -83,20 +83,20 @@ impl Default for PortLimits {
             stall_timeout: Duration::from_secs(60),
             origins: AllowedOrigins::Any,
             proxies: TrustedProxies::default(),
-            address_limit: AddressLimit::default(),
+            address_limit: AddressConnectionLimit::default(),
             tls: None,
         }
     }
 }
 
 /// Timeout between two requests on a tunnel. Longer than the other node keeps an idle tunnel.
-const TUNNEL_TIMEOUT: Duration = Duration::from_secs(60);
+const INBOUND_TUNNEL_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Largest number of connections that are read beyond the capacity. They are meant for health probes: a supervisor must
 /// not restart a node because it is full.
-const OVERFLOW_CONNECTIONS_MAX: usize = 32;
+const EXCESS_CONNECTIONS_MAX: usize = 32;
 /// Timeout for the request of a connection beyond the capacity.
-const OVERFLOW_TIMEOUT: Duration = Duration::from_secs(1);
+const EXCESS_CONNECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Sources of connections.
 pub struct ConnectionSources {
@@ -106,7 +106,7 @@ pub struct ConnectionSources {
     /// Connections that were accepted on the predecessor's port, and have not been read yet.
     pub(crate) accepted: Vec<TcpStream>,
     pub(crate) accept_control: AcceptControl,
-    pub(crate) routes: AppRequests,
+    pub(crate) routes: AppRouteRequestTracker,
     /// Connections on which other nodes forward their clients' requests.
     pub(crate) tunnels: mpsc::Receiver<TcpStream>,
     /// Connections that are inherited from the predecessor in an upgrade in place.
@@ -122,7 +122,7 @@ impl ConnectionSources {
             localhost: None,
             accepted: Vec::new(),
             accept_control,
-            routes: AppRequests::default(),
+            routes: AppRouteRequestTracker::default(),
             tunnels,
             inherited: mpsc::channel(1).1,
         }
@@ -139,7 +139,7 @@ pub(crate) struct AcceptControl {
 
 /// Requests to the application's routes, which a planned stop waits for. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct AppRequests {
+pub struct AppRouteRequestTracker {
     /// One job for each connection whose latest request is for the application. The job ends with the connection,
     /// because only then is the whole response known to be written.
     pub(crate) in_flight: JobTracker,
@@ -157,22 +157,26 @@ pub(crate) struct InheritedConnection {
 /// Serves `service` on connections of all these sources, until `token` is cancelled. This function then accepts no more
 /// connections, cuts those that are still open, and returns when all are closed. Each request carries its
 /// [`Connection`](crate::client::Connection) in its extensions.
-pub async fn serve<S>(
+pub async fn serve_client_port<S>(
     ConnectionSources { listener, localhost, mut accepted, mut accept_control, routes, mut tunnels, mut inherited }: ConnectionSources,
     service: S,
     gate: AdmissionGate,
-    limits: PortLimits,
+    limits: ClientPortLimits,
     token: CancellationToken,
 ) where
     S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible> + Clone + Send + Sync + 'static,
     S::Future: Send + 'static,
 {
     let tasks = TaskTracker::new();
-    let overflow = AddressQuota::new(OVERFLOW_CONNECTIONS_MAX);
+    let overflow = AddressQuota::new(EXCESS_CONNECTIONS_MAX);
     let idle = IdleConnections::default();
     let client_limits = limits.clone();
-    let overflow_limits = PortLimits { header_timeout: OVERFLOW_TIMEOUT, ..limits.clone() };
-    let tunnel_limits = PortLimits { header_timeout: TUNNEL_TIMEOUT, idle_timeout: TUNNEL_TIMEOUT, ..limits.clone() };
+    let overflow_limits = ClientPortLimits { header_timeout: EXCESS_CONNECTION_TIMEOUT, ..limits.clone() };
+    let tunnel_limits = ClientPortLimits {
+        header_timeout: INBOUND_TUNNEL_IDLE_TIMEOUT,
+        idle_timeout: INBOUND_TUNNEL_IDLE_TIMEOUT,
+        ..limits.clone()
+    };
     // Tunnels wait like clients until the predecessor's sessions are known.
     let mut has_opened = false;
     loop {
@@ -203,13 +207,13 @@ pub async fn serve<S>(
             reject_as_full(&tcp);
             continue;
         }
-        set_stall_timeout(&tcp, limits.stall_timeout);
+        set_tcp_stall_timeout(&tcp, limits.stall_timeout);
         let limits = match &overflow_permit {
             Some(_) => &overflow_limits,
             None if is_tunnel => &tunnel_limits,
             None => &client_limits,
         };
-        if limits.capacity.is_busy() {
+        if limits.capacity.is_over_half_full() {
             idle.close_oldest();
         }
         let gate = AdmissionGate { is_full: overflow_permit.is_some(), ..gate.clone() };
@@ -220,9 +224,20 @@ pub async fn serve<S>(
         // Boxed, so that its memory is freed after the last request. A WebSocket has only one, and lives on.
         let requests = Box::pin(async move {
             let deadline = Instant::now() + limits.header_timeout;
-            match timeout_at(deadline, set_up_connection(tcp, slot, setup_token, is_tunnel, &limits)).await.ok()? {
+            match timeout_at(deadline, accept_proxy_header_and_tls(tcp, slot, setup_token, is_tunnel, &limits))
+                .await
+                .ok()?
+            {
                 Ok(ready) => Some(
-                    http_connection::serve(ready, deadline, service, gate, limits, (idle_state, app_requests)).await,
+                    http_connection::serve_http_connection(
+                        ready,
+                        deadline,
+                        service,
+                        gate,
+                        limits,
+                        (idle_state, app_requests),
+                    )
+                    .await,
                 ),
                 // The client has gone already, sent something that cannot be read, or has too many connections.
                 Err(error) => {
@@ -270,7 +285,7 @@ async fn accept_connection(listener: &TcpListener, localhost: Option<&TcpListene
 /// Makes the kernel reset the connection if the client takes no bytes for `time`. The kernel has to do it, because a
 /// task that is stuck writing to a client notices nothing else on the connection. An error means that the peer has gone
 /// already.
-fn set_stall_timeout(tcp: &TcpStream, time: Duration) {
+fn set_tcp_stall_timeout(tcp: &TcpStream, time: Duration) {
     #[cfg(target_os = "linux")]
     socket2::SockRef::from(tcp).set_tcp_user_timeout(Some(time)).ok();
     #[cfg(not(target_os = "linux"))]

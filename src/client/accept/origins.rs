@@ -16,7 +16,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header
 use crate::limits::log_throttle::LogThrottle;
 
 /// URL schemes of pages: on the web, in the web view of an app, and in a browser extension.
-const PAGE_SCHEMES: [&str; 10] = [
+const ORIGIN_URL_SCHEMES: [&str; 10] = [
     "https",
     "http",
     "capacitor",
@@ -57,7 +57,7 @@ pub enum OriginVerdict {
 
 /// Facts about a request's connection that the same-origin check needs.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct OriginContext {
+pub struct SameOriginCheckContext {
     /// True if a trusted balancer sent the headers. The host in its `X-Forwarded-Host` counts as the server's own, too.
     pub via_balancer: bool,
     /// True if this server terminates the connection's TLS.
@@ -78,7 +78,7 @@ impl AllowedOrigins {
     }
 
     /// Checks the origin of a request.
-    pub fn check(&self, headers: &HeaderMap, context: OriginContext) -> OriginVerdict {
+    pub fn check(&self, headers: &HeaderMap, context: SameOriginCheckContext) -> OriginVerdict {
         let Some(origin) = headers.get(header::ORIGIN) else { return OriginVerdict::Allowed(HeaderMap::new()) };
         let Self::Listed(listed) = self else {
             return OriginVerdict::Allowed(
@@ -105,14 +105,14 @@ fn normalize_origin(text: &str) -> Result<String, String> {
     if lower.trim_end_matches('/') == FILE_ORIGIN.trim_end_matches('/') {
         return Ok(FILE_ORIGIN.to_owned());
     }
-    let parts = lower.split_once("://").filter(|(scheme, _)| PAGE_SCHEMES.contains(scheme));
+    let parts = lower.split_once("://").filter(|(scheme, _)| ORIGIN_URL_SCHEMES.contains(scheme));
     let parts = parts.map(|(scheme, rest)| (scheme, rest.strip_suffix('/').unwrap_or(rest)));
     match parts {
         Some((_, authority)) if !authority.is_ascii() => Err(format!(
             "{text:?} has letters that browsers send as xn--…: open the page, and copy what `location.origin` is in the \
              browser's console"
         )),
-        Some((scheme, authority)) if is_authority(authority) => {
+        Some((scheme, authority)) if is_url_authority(authority) => {
             Ok(format!("{scheme}://{}", strip_default_port(scheme, authority)))
         }
         _ => Err(format!("{text:?} is no origin, which is written like https://chat.example or http://localhost:5173")),
@@ -129,7 +129,7 @@ fn with_http_scheme(origin: &str) -> String {
 }
 
 /// True for a host, with or without a port. False for a pattern.
-fn is_authority(text: &str) -> bool {
+fn is_url_authority(text: &str) -> bool {
     let (host, port) = match text.rsplit_once(':') {
         Some((host, port)) if !port.ends_with(']') => (host, port.parse::<u16>().is_ok()),
         _ => (text, true),
@@ -150,7 +150,7 @@ fn strip_default_port<'a>(scheme: &str, authority: &'a str) -> &'a str {
 /// True if a page comes from the host and port to which the request was sent. The scheme may differ, because a proxy
 /// may terminate TLS. If this server terminates it, a page without TLS is cross-origin, because somebody may have
 /// changed it in transit.
-fn is_same_origin(origin: &str, headers: &HeaderMap, context: OriginContext) -> bool {
+fn is_same_origin(origin: &str, headers: &HeaderMap, context: SameOriginCheckContext) -> bool {
     let (scheme, authority) = origin.split_once("://").unwrap_or_default();
     if context.is_tls && !context.via_balancer && scheme != "https" {
         return false;
@@ -194,13 +194,15 @@ mod tests {
 
     use super::*;
 
-    fn cors_headers(setting: &[&str], origin: Option<&'static str>) -> Option<String> {
+    fn cors_headers_for_origin(setting: &[&str], origin: Option<&'static str>) -> Option<String> {
         let origins =
             AllowedOrigins::new(&setting.iter().map(ToString::to_string).collect::<Vec<_>>()).expect("a setting");
         let mut headers: HeaderMap =
             [(header::HOST, HeaderValue::from_static("chat.example:3000"))].into_iter().collect();
         headers.extend(origin.map(|origin| (header::ORIGIN, HeaderValue::from_static(origin))));
-        let OriginVerdict::Allowed(allowed) = origins.check(&headers, OriginContext::default()) else { return None };
+        let OriginVerdict::Allowed(allowed) = origins.check(&headers, SameOriginCheckContext::default()) else {
+            return None;
+        };
         let text = |name| allowed.get(name).map_or("-", |value| value.to_str().expect("ASCII"));
         Some(format!(
             "{} {}",
@@ -212,7 +214,7 @@ mod tests {
     #[test]
     fn every_page_may_connect_unless_some_are_listed() {
         for origin in ["http://localhost:5173", "https://evil.example", "null"] {
-            assert_eq!(cors_headers(&["*"], Some(origin)).as_deref(), Some("* -"));
+            assert_eq!(cors_headers_for_origin(&["*"], Some(origin)).as_deref(), Some("* -"));
         }
         let listed = ["https://app.example", "http://LOCALHOST:5173", "capacitor://localhost"];
         for (origin, allowed) in [
@@ -233,9 +235,9 @@ mod tests {
             ("null", None),
             ("", None),
         ] {
-            assert_eq!(cors_headers(&listed, Some(origin)).as_deref(), allowed, "{origin}");
+            assert_eq!(cors_headers_for_origin(&listed, Some(origin)).as_deref(), allowed, "{origin}");
         }
-        assert_eq!(cors_headers(&listed, None).as_deref(), Some("- -"), "no browser");
+        assert_eq!(cors_headers_for_origin(&listed, None).as_deref(), Some("- -"), "no browser");
     }
 
     #[test]
@@ -252,7 +254,7 @@ mod tests {
             ("app://chat", "app://chat"),
             ("vscode-webview://1a2b", "vscode-webview://1a2b"),
         ] {
-            assert_eq!(cors_headers(&[written], Some(sent)), Some(format!("{sent} true")), "{written}");
+            assert_eq!(cors_headers_for_origin(&[written], Some(sent)), Some(format!("{sent} true")), "{written}");
         }
         // Some proxies always write the port into `Host`.
         let headers = |host: &'static str| {
@@ -262,7 +264,8 @@ mod tests {
             ]
         };
         let is_allowed = |host| {
-            AllowedOrigins::Listed(Vec::new()).check(&headers(host).into_iter().collect(), OriginContext::default())
+            AllowedOrigins::Listed(Vec::new())
+                .check(&headers(host).into_iter().collect(), SameOriginCheckContext::default())
                 != OriginVerdict::Refused
         };
         assert_eq!(["chat.example:443", "chat.example:80", "chat.example:8443"].map(is_allowed), [true, false, false]);
@@ -275,9 +278,9 @@ mod tests {
             [("origin", "https://chat.example"), ("host", "10.0.0.1:3000"), ("x-forwarded-host", "chat.example")];
         let headers = headers.map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
         let headers: HeaderMap = headers.into_iter().collect();
-        assert_eq!(origins.check(&headers, OriginContext::default()), OriginVerdict::Refused);
+        assert_eq!(origins.check(&headers, SameOriginCheckContext::default()), OriginVerdict::Refused);
         assert!(matches!(
-            origins.check(&headers, OriginContext { via_balancer: true, ..OriginContext::default() }),
+            origins.check(&headers, SameOriginCheckContext { via_balancer: true, ..SameOriginCheckContext::default() }),
             OriginVerdict::Allowed(_)
         ));
     }
@@ -289,8 +292,9 @@ mod tests {
             AllowedOrigins::Listed(Vec::new()).check(&headers.into_iter().collect(), context) != OriginVerdict::Refused
         };
         let page = |is_tls, via_balancer| {
-            ["http://chat.example", "https://chat.example", "wss://chat.example"]
-                .map(|origin| is_allowed(HeaderValue::from_static(origin), OriginContext { via_balancer, is_tls }))
+            ["http://chat.example", "https://chat.example", "wss://chat.example"].map(|origin| {
+                is_allowed(HeaderValue::from_static(origin), SameOriginCheckContext { via_balancer, is_tls })
+            })
         };
         assert_eq!(
             [page(true, false), page(true, true), page(false, false)],

@@ -26,7 +26,7 @@ use http_body_util::BodyExt;
 use super::post_body::PostError;
 use crate::{
     client::{
-        request::{BAD_REQUEST, UNKNOWN_SID},
+        request::{ENGINEIO_BAD_REQUEST_ERROR, UNKNOWN_SID_ERROR},
         transport::{PollGuard, Transport, connection::Connection},
     },
     packet::polling_body,
@@ -34,7 +34,7 @@ use crate::{
 };
 
 /// Responds to a poll with the response of `inner`, unless something else ends the wait first.
-pub(super) async fn respond<B>(
+pub(super) async fn respond_to_long_poll<B>(
     mut guard: PollGuard,
     connection: &Connection,
     inner: impl Future<Output = Result<Response<B>, Infallible>>,
@@ -44,76 +44,76 @@ where
 {
     let transport = guard.transport().clone();
     if let Some(body) = transport.take_backlog() {
-        return packets_response(guard, body);
+        return poll_response_with_packets(guard, body);
     }
     tokio::select! {
         biased;
-        () = transport.closed() => cut_and_respond(guard),
+        () = transport.closed() => cut_transport_and_respond(guard),
         // The client has gone. hyper drops this future then, but not if it learned of the end too early.
-        () = connection.closed() => cut_and_respond(guard),
+        () = connection.closed() => cut_transport_and_respond(guard),
         response = inner => {
             let (parts, body) = response.unwrap_or_else(|never| match never {}).into_parts();
-            let Ok(body) = body.collect().await.map(|body| body.to_bytes()) else { return cut_and_respond(guard) };
+            let Ok(body) = body.collect().await.map(|body| body.to_bytes()) else { return cut_transport_and_respond(guard) };
             if parts.status != StatusCode::OK {
                 guard.done();
-                return rejection_response(&transport);
+                return rejected_poll_response(&transport);
             }
             if !transport.app_work().commits.is_idle() {
-                transport.app_work().commits.wait_for_running().await;
+                transport.app_work().commits.wait_for_current_jobs().await;
                 if transport.is_closed() {
-                    return cut_and_respond(guard);
+                    return cut_transport_and_respond(guard);
                 }
             }
             // socketioxide ends a session with a close packet, or with an empty body for the poll.
             match strip_close_packet(body).filter(|body| !body.is_empty()) {
-                Some(body) => packets_response(guard, body),
-                None => cut_and_respond(guard),
+                Some(body) => poll_response_with_packets(guard, body),
+                None => cut_transport_and_respond(guard),
             }
         }
         // No packets are lost in the cases below: `inner` is still waiting, and has taken none from socketioxide.
-        () = transport.closing() => cut_and_respond(guard),
-        () = transport.poll_released() => guarded_poll_response(guard, Bytes::from_static(polling_body::NOOP_PACKET)),
+        () = transport.wait_until_closing() => cut_transport_and_respond(guard),
+        () = transport.wait_for_poll_release() => guarded_poll_response(guard, Bytes::from_static(polling_body::NOOP_PACKET)),
     }
 }
 
-fn packets_response(guard: PollGuard, body: Bytes) -> Response<Body> {
+fn poll_response_with_packets(guard: PollGuard, body: Bytes) -> Response<Body> {
     let body = guard.transport().defer_excess_packets(body);
     let transport = guard.transport().clone();
-    let count = polling_body::framed_bytes(&body);
-    let edited = transport.edit_body(&body);
+    let count = polling_body::body_size_as_frames(&body);
+    let edited = transport.edit_poll_response_body(&body);
     let response = guarded_poll_response(guard, edited.map_or(body, Bytes::from));
-    transport.remove_queued(count);
+    transport.subtract_queued_bytes(count);
     response
 }
 
 /// Cuts the transport, and returns the response that notifies the client.
-fn cut_and_respond(mut guard: PollGuard) -> Response<Body> {
+fn cut_transport_and_respond(mut guard: PollGuard) -> Response<Body> {
     guard.done();
     let transport = guard.transport();
     transport.cut();
-    match (transport.oversized_bytes(), transport.final_packet()) {
+    match (transport.oversized_packet_bytes(), transport.final_poll_packet()) {
         // The post and the poll get their responses at the same moment, and a client reports the first one.
-        (Some(bytes), _) => PostError::TooLong(bytes).response(transport.packet_max()),
-        (None, Some(packet)) => text_response(Body::from(packet), packet.len()),
-        (None, None) => UNKNOWN_SID.response(),
+        (Some(bytes), _) => PostError::TooLong(bytes).response(transport.packet_bytes_max()),
+        (None, Some(packet)) => uncached_text_response(Body::from(packet), packet.len()),
+        (None, None) => UNKNOWN_SID_ERROR.response(),
     }
 }
 
 /// The response to a poll that socketioxide rejected, because the session has become a WebSocket or has just ended.
-fn rejection_response(transport: &Transport) -> Response<Body> {
+fn rejected_poll_response(transport: &Transport) -> Response<Body> {
     match transport.is_websocket() {
-        true => BAD_REQUEST.response(),
-        false => UNKNOWN_SID.response(),
+        true => ENGINEIO_BAD_REQUEST_ERROR.response(),
+        false => UNKNOWN_SID_ERROR.response(),
     }
 }
 
 fn guarded_poll_response(guard: PollGuard, body: Bytes) -> Response<Body> {
     let length = body.len();
-    text_response(Body::new(PollBody { body: Some(body), guard }), length)
+    uncached_text_response(Body::new(PollBody { body: Some(body), guard }), length)
 }
 
 /// A response with the same headers as socketioxide's, which no cache may store.
-pub(super) fn text_response(body: Body, length: usize) -> Response<Body> {
+pub(super) fn uncached_text_response(body: Body, length: usize) -> Response<Body> {
     let mut response = Response::new(body);
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=UTF-8"));

@@ -12,16 +12,16 @@ use socketioxide::socket::Sid;
 use tokio::time::timeout;
 use tower::Service;
 
-use super::{EngineIoRouter, UpgradedWebSocket, empty_response, handshake, long_poll, upgrade};
+use super::{EngineIoRouter, UpgradedWebSocket, empty_response, long_poll, websocket_handshake, websocket_upgrade};
 use crate::{
     client::{
-        proxy::UPGRADING_STATUS,
-        request::{BAD_REQUEST, UNKNOWN_SID},
+        proxy::NODE_UPGRADING_HTTP_STATUS,
+        request::{ENGINEIO_BAD_REQUEST_ERROR, UNKNOWN_SID_ERROR},
         transport::{PollingError, Transport, connection::Connection},
         warnings,
     },
-    packet::{head::is_ack, polling_body},
-    workarounds::{connect_tracker::packet_head, event_name, synthetic_client::session_uri},
+    packet::{head::is_ack_packet, polling_body},
+    workarounds::{connect_tracker::packet_start_for_tracker, event_name, synthetic_client::engineio_session_uri},
 };
 
 impl<S, B> EngineIoRouter<S>
@@ -42,16 +42,17 @@ where
         proxied: bool,
     ) -> Response<Body> {
         match transport.begin_poll() {
-            Ok(guard) => long_poll::respond(guard, connection, self.inner.call(request)).await,
-            Err(PollingError::Ended) => UNKNOWN_SID.response(),
-            Err(PollingError::Upgraded) => BAD_REQUEST.response(),
-            Err(PollingError::Paused) if proxied => empty_response(UPGRADING_STATUS),
+            Ok(guard) => long_poll::respond_to_long_poll(guard, connection, self.inner.call(request)).await,
+            Err(PollingError::Ended) => UNKNOWN_SID_ERROR.response(),
+            Err(PollingError::Upgraded) => ENGINEIO_BAD_REQUEST_ERROR.response(),
+            Err(PollingError::Paused) if proxied => empty_response(NODE_UPGRADING_HTTP_STATUS),
             // The connection is closed after this response, so the client's next poll waits for the successor.
-            Err(PollingError::Paused) => {
-                long_poll::text_response(Body::from(polling_body::NOOP_PACKET), polling_body::NOOP_PACKET.len())
-            }
+            Err(PollingError::Paused) => long_poll::uncached_text_response(
+                Body::from(polling_body::NOOP_PACKET),
+                polling_body::NOOP_PACKET.len(),
+            ),
             Err(PollingError::Overlapping) => {
-                transport.set_final_packet(polling_body::CLOSE_PACKET);
+                transport.set_final_poll_packet(polling_body::CLOSE_PACKET);
                 transport.cut();
                 empty_response(StatusCode::BAD_REQUEST)
             }
@@ -62,26 +63,27 @@ where
         if transport.is_ending() {
             // A client that gets this response never polls again, so the transport does not wait for another poll.
             transport.cut();
-            return UNKNOWN_SID.response();
+            return UNKNOWN_SID_ERROR.response();
         }
-        let connects = &transport.editor().connects;
+        let connects = &transport.outbound_editor().connects;
         if body.starts_with(b"b") && connects.is_empty() {
-            warnings::warn_wrong_parser(transport.peer());
+            warnings::warn_wrong_socketio_parser(transport.client_address());
         }
         if !transport.is_websocket()
-            && !polling_body::packets(&body).all(|packet| connects.record_inbound(packet_head(packet)))
+            && !polling_body::body_packets(&body)
+                .all(|packet| connects.record_inbound(packet_start_for_tracker(packet)))
         {
             transport.cut();
-            return UNKNOWN_SID.response();
+            return UNKNOWN_SID_ERROR.response();
         }
-        let has_close = polling_body::packets(&body).any(|packet| packet == polling_body::CLOSE_PACKET);
-        let delay = transport.count_received(polling_body::packets(&body).count(), body.len());
-        let acks = polling_body::packets(&body).filter(|packet| is_ack(packet)).count();
-        let body = event_name::rewrite_body(body);
+        let has_close = polling_body::body_packets(&body).any(|packet| packet == polling_body::CLOSE_PACKET);
+        let delay = transport.count_received(polling_body::body_packets(&body).count(), body.len());
+        let acks = polling_body::body_packets(&body).filter(|packet| is_ack_packet(packet)).count();
+        let body = event_name::rewrite_event_names_in_post(body);
         let Ok(response) = self.inner.call(Request::from_parts(parts, Full::new(body))).await;
         transport.app_work().record_acks(acks);
         if has_close {
-            transport.set_final_packet(polling_body::NOOP_PACKET);
+            transport.set_final_poll_packet(polling_body::NOOP_PACKET);
             transport.mark_ended();
         }
         match response.status() {
@@ -90,10 +92,10 @@ where
                 if let Some(delay) = delay {
                     _ = timeout(delay, transport.closed()).await;
                 }
-                long_poll::text_response(Body::from("ok"), 2)
+                long_poll::uncached_text_response(Body::from("ok"), 2)
             }
             // The session is a WebSocket by now, so this post is not from its client and must not end it.
-            _ if transport.is_websocket() => BAD_REQUEST.response(),
+            _ if transport.is_websocket() => ENGINEIO_BAD_REQUEST_ERROR.response(),
             status => {
                 transport.cut();
                 empty_response(status)
@@ -102,7 +104,7 @@ where
     }
 
     /// Accepts the WebSocket of a client that polls, and hands it to socketioxide once the client has switched to it.
-    pub(super) fn handle_upgrade(
+    pub(super) fn handle_websocket_upgrade(
         &self,
         transport: Transport,
         mut request: Request<Full<Bytes>>,
@@ -112,24 +114,27 @@ where
         proxied: bool,
     ) -> Response<Body> {
         if transport.is_ending() {
-            return UNKNOWN_SID.response();
+            return UNKNOWN_SID_ERROR.response();
         }
         let upgrade = request.extensions_mut().remove::<OnUpgrade>();
-        let (response, upgrade, guard) =
-            match (handshake::websocket_accept_response(request.headers()), upgrade, transport.begin_upgrade()) {
-                (Some(response), Some(upgrade), Ok(guard)) => (response, upgrade, guard),
-                (_, _, Err(PollingError::Paused)) if proxied => return empty_response(UPGRADING_STATUS),
-                _ => return BAD_REQUEST.response(),
-            };
+        let (response, upgrade, guard) = match (
+            websocket_handshake::websocket_accept_response(request.headers()),
+            upgrade,
+            transport.begin_websocket_upgrade(),
+        ) {
+            (Some(response), Some(upgrade), Ok(guard)) => (response, upgrade, guard),
+            (_, _, Err(PollingError::Paused)) if proxied => return empty_response(NODE_UPGRADING_HTTP_STATUS),
+            _ => return ENGINEIO_BAD_REQUEST_ERROR.response(),
+        };
         let mut inner = self.inner.clone();
-        self.transports.spawn_upgrade(async move {
+        self.transports.spawn_websocket_upgrade(async move {
             let chosen = async {
                 let io = tokio::select! {
                     biased;
-                    () = transport.closing_or_closed() => return None,
+                    () = transport.wait_until_ending() => return None,
                     io = upgrade => io.ok()?,
                 };
-                let probed = upgrade::wait_for_upgrade(TokioIo::new(io), &transport).await.ok()?;
+                let probed = websocket_upgrade::wait_for_websocket_upgrade(TokioIo::new(io), &transport).await.ok()?;
                 if transport.is_ending() {
                     transport.cut();
                     return None;
@@ -141,7 +146,7 @@ where
             drop(guard);
             if let Some(chosen) = chosen {
                 let mut request = Request::new(());
-                *request.uri_mut() = session_uri("websocket", sid);
+                *request.uri_mut() = engineio_session_uri("websocket", sid);
                 // socketioxide serves the WebSocket in a task of its own. The result is not needed, because the stream
                 // shows when the WebSocket ends.
                 _ = inner.call((chosen, request)).await;

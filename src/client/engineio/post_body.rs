@@ -8,7 +8,7 @@ use http::{HeaderValue, Response, StatusCode, header::CONTENT_TYPE};
 use http_body_util::BodyExt;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::packet::frame::too_large_reason;
+use crate::packet::frame::packet_too_large_reason;
 
 /// Timeouts for reading a post.
 pub(super) struct PostTimeouts {
@@ -24,7 +24,7 @@ pub(super) const POST_TIMEOUTS: PostTimeouts =
 
 /// Size up to which a post that is too long is still read, and discarded. A client that is still writing does not read
 /// the response.
-const DISCARD_BYTES_MAX: u64 = 16 << 20;
+const POST_DISCARD_BYTES_MAX: u64 = 16 << 20;
 
 /// Reason why the body of a post could not be read.
 #[derive(Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub(super) enum PostError {
 }
 
 /// Reads the body of a post, which may have up to `max` bytes.
-pub(super) async fn read<R>(body: R, max: usize, timeouts: PostTimeouts) -> Result<Bytes, PostError>
+pub(super) async fn read_post_body<R>(body: R, max: usize, timeouts: PostTimeouts) -> Result<Bytes, PostError>
 where
     R: http_body::Body<Data = Bytes>,
 {
@@ -52,7 +52,7 @@ where
             true => pieces.push(piece),
             false => pieces.clear(),
         }
-        if length > DISCARD_BYTES_MAX.max(max as u64) {
+        if length > POST_DISCARD_BYTES_MAX.max(max as u64) {
             break;
         }
     }
@@ -67,7 +67,7 @@ impl PostError {
     /// The response to the client, whose post could have up to `max` bytes.
     pub fn response(&self, max: usize) -> Response<Body> {
         let (status, body) = match self {
-            Self::TooLong(_) => (StatusCode::PAYLOAD_TOO_LARGE, too_long_json(max)),
+            Self::TooLong(_) => (StatusCode::PAYLOAD_TOO_LARGE, post_too_long_error_json(max)),
             Self::TimedOut => (StatusCode::REQUEST_TIMEOUT, String::new()),
             Self::Broken => (StatusCode::BAD_REQUEST, String::new()),
         };
@@ -78,8 +78,8 @@ impl PostError {
     }
 }
 
-fn too_long_json(max: usize) -> String {
-    format!(r#"{{"code":3,"message":"{}"}}"#, too_large_reason(max))
+fn post_too_long_error_json(max: usize) -> String {
+    format!(r#"{{"code":3,"message":"{}"}}"#, packet_too_large_reason(max))
 }
 
 #[cfg(test)]
@@ -99,12 +99,12 @@ mod tests {
 
     #[tokio::test]
     async fn post_is_read_up_to_the_size_limit() {
-        assert_eq!(read(chunked_body(0), 100, POST_TIMEOUTS).await, Ok(Bytes::new()));
-        assert_eq!(read(chunked_body(1), 10, POST_TIMEOUTS).await, Ok("0123456789".into()));
-        assert_eq!(read(chunked_body(3), 30, POST_TIMEOUTS).await, Ok("0123456789".repeat(3).into()));
-        assert_eq!(read(chunked_body(3), 29, POST_TIMEOUTS).await, Err(PostError::TooLong(30)));
+        assert_eq!(read_post_body(chunked_body(0), 100, POST_TIMEOUTS).await, Ok(Bytes::new()));
+        assert_eq!(read_post_body(chunked_body(1), 10, POST_TIMEOUTS).await, Ok("0123456789".into()));
+        assert_eq!(read_post_body(chunked_body(3), 30, POST_TIMEOUTS).await, Ok("0123456789".repeat(3).into()));
+        assert_eq!(read_post_body(chunked_body(3), 29, POST_TIMEOUTS).await, Err(PostError::TooLong(30)));
         assert_eq!(
-            read(chunked_body(10), 29, POST_TIMEOUTS).await,
+            read_post_body(chunked_body(10), 29, POST_TIMEOUTS).await,
             Err(PostError::TooLong(100)),
             "the length that is logged"
         );
@@ -119,7 +119,7 @@ mod tests {
                 (n < count).then(|| (Ok::<_, Infallible>(Frame::data(Bytes::from_static(b"0"))), n + 1))
             };
             let timeouts = PostTimeouts { idle: step * 3, total: step * 10 };
-            read(StreamBody::new(stream::unfold(0, piece)), 100, timeouts).await.map(|body| body.len())
+            read_post_body(StreamBody::new(stream::unfold(0, piece)), 100, timeouts).await.map(|body| body.len())
         };
         let all = tokio::join!(sent(1, 5), sent(6, 1), sent(1, 100));
         assert_eq!(all, (Ok(5), Err(PostError::TimedOut), Err(PostError::TimedOut)));

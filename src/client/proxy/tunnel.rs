@@ -30,30 +30,30 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::{net::TcpStream, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::limits::file_descriptors::is_reserved;
+use crate::limits::file_descriptors::uses_reserved_fd;
 
 /// Header with the address of the client, for the other node. Accepted from a tunnel only.
 pub(in crate::client) const CLIENT_ADDRESS_HEADER: HeaderName = HeaderName::from_static("moim-client");
 
 /// Timeout for opening a tunnel. A dead process refuses at once, but a busy machine takes its time.
-const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+const TUNNEL_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Largest number of idle tunnels to one node that are kept for the next request. More are closed.
 const IDLE_TUNNELS_MAX: usize = 64;
 /// Time for which an idle tunnel is kept. Shorter than the other node's timeout for the next request.
 const TUNNEL_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Makes a connection to a node's peer port.
-pub type DialFn = Arc<dyn Fn(u64) -> BoxFuture<'static, io::Result<TcpStream>> + Send + Sync>;
+pub type DialPeerFn = Arc<dyn Fn(u64) -> BoxFuture<'static, io::Result<TcpStream>> + Send + Sync>;
 
-pub(super) type Tunnel = SendRequest<Full<Bytes>>;
+pub(super) type PeerHttpTunnel = SendRequest<Full<Bytes>>;
 
 /// Idle tunnels by node, with the time of their last use.
-type IdleTunnels = HashMap<u64, Vec<(Tunnel, Instant)>>;
+type IdleTunnels = HashMap<u64, Vec<(PeerHttpTunnel, Instant)>>;
 
 /// Connection pool: opens tunnels, and keeps idle ones. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct TunnelPool {
-    dial: DialFn,
+    dial: DialPeerFn,
     idle: Arc<Mutex<IdleTunnels>>,
     tasks: TaskTracker,
     stop: CancellationToken,
@@ -61,19 +61,19 @@ pub(super) struct TunnelPool {
 
 impl TunnelPool {
     /// Runs the driver of each tunnel in `tasks`, until `stop` is cancelled.
-    pub fn new(dial: DialFn, tasks: TaskTracker, stop: CancellationToken) -> Self {
+    pub fn new(dial: DialPeerFn, tasks: TaskTracker, stop: CancellationToken) -> Self {
         Self { dial, idle: Arc::default(), tasks, stop }
     }
 
     /// An idle tunnel to a node, or a new one.
-    pub async fn get(&self, to: u64) -> Result<Tunnel, axum::BoxError> {
-        while let Some((tunnel, since)) = self.idle().get_mut(&to).and_then(Vec::pop) {
+    pub async fn get(&self, to: u64) -> Result<PeerHttpTunnel, axum::BoxError> {
+        while let Some((tunnel, since)) = self.lock_idle_tunnels().get_mut(&to).and_then(Vec::pop) {
             if tunnel.is_ready() && since.elapsed() < TUNNEL_IDLE_TIMEOUT {
                 return Ok(tunnel);
             }
         }
-        let stream = timeout(DIAL_TIMEOUT, (self.dial)(to)).await??;
-        if is_reserved(&stream) {
+        let stream = timeout(TUNNEL_DIAL_TIMEOUT, (self.dial)(to)).await??;
+        if uses_reserved_fd(&stream) {
             return Err("there is no descriptor to spare".into());
         }
         enable_keepalive(&stream)?;
@@ -85,8 +85,8 @@ impl TunnelPool {
     }
 
     /// Returns an idle tunnel to the pool.
-    pub fn put_back(&self, to: u64, tunnel: Tunnel) {
-        let mut idle = self.idle();
+    pub fn put_back(&self, to: u64, tunnel: PeerHttpTunnel) {
+        let mut idle = self.lock_idle_tunnels();
         let tunnels = idle.entry(to).or_default();
         tunnels.retain(|(tunnel, since)| !tunnel.is_closed() && since.elapsed() < TUNNEL_IDLE_TIMEOUT);
         if tunnels.len() < IDLE_TUNNELS_MAX {
@@ -95,10 +95,10 @@ impl TunnelPool {
     }
 
     pub fn clear(&self) {
-        self.idle().clear();
+        self.lock_idle_tunnels().clear();
     }
 
-    fn idle(&self) -> MutexGuard<'_, IdleTunnels> {
+    fn lock_idle_tunnels(&self) -> MutexGuard<'_, IdleTunnels> {
         self.idle.lock()
     }
 }
@@ -124,7 +124,7 @@ pub(super) fn prepare_tunnel_request(mut request: Request<Full<Bytes>>, client: 
 
 /// Prepares the head of a response for the client: removes the headers that belong to the tunnel, and the date, which
 /// is written anew.
-pub(super) fn prepare_client_response(mut parts: http::response::Parts) -> http::response::Parts {
+pub(super) fn strip_tunnel_headers(mut parts: http::response::Parts) -> http::response::Parts {
     for name in [header::CONNECTION, header::TRANSFER_ENCODING, header::DATE] {
         parts.headers.remove(name);
     }
@@ -142,13 +142,13 @@ fn enable_keepalive(stream: &TcpStream) -> io::Result<()> {
 /// The body of a response. Its tunnel returns to the pool when the whole body was read.
 pub(super) struct TunnelBody<P> {
     body: Incoming,
-    lease: Option<(TunnelPool, u64, Tunnel)>,
+    lease: Option<(TunnelPool, u64, PeerHttpTunnel)>,
     /// Keeps the request in the proxy's count until the response is read.
     _in_flight: P,
 }
 
 impl<P> TunnelBody<P> {
-    pub fn new(body: Incoming, tunnels: TunnelPool, to: u64, tunnel: Tunnel, in_flight: P) -> Self {
+    pub fn new(body: Incoming, tunnels: TunnelPool, to: u64, tunnel: PeerHttpTunnel, in_flight: P) -> Self {
         Self { body, lease: Some((tunnels, to, tunnel)), _in_flight: in_flight }
     }
 }

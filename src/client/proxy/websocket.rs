@@ -14,7 +14,7 @@ use std::{
 use bytes::Bytes;
 use hyper::upgrade::{Parts, Upgraded};
 use hyper_util::rt::TokioIo;
-use moim_raft::net::{PumpOutcome, pump};
+use moim_raft::net::{StreamCopyEndReason, pump};
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, split},
     net::TcpStream,
@@ -23,15 +23,15 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{InFlightGuard, ProxiedRequest, Proxy, TrafficKind};
+use super::{ProxiedRequest, ProxiedRequestGuard, ProxiedTrafficKind, Proxy};
 use crate::client::transport::{
-    connection::{CLOSE_TIMEOUT, DetachedConnection},
+    connection::{DetachedConnection, GRACEFUL_CLOSE_TIMEOUT},
     stream::ClientStream,
     tls_stream::MaybeTlsSocket,
 };
 
 /// A proxied WebSocket that no proxy serves now: it is detached or inherited. `C` is the connection of its client.
-pub(crate) struct ProxiedWebSocket<C> {
+pub(crate) struct DetachedProxiedWebSocket<C> {
     pub client: C,
     /// Peer of the client's connection.
     pub peer: SocketAddr,
@@ -41,7 +41,7 @@ pub(crate) struct ProxiedWebSocket<C> {
     pub id: String,
 }
 
-impl ProxiedWebSocket<DetachedConnection> {
+impl DetachedProxiedWebSocket<DetachedConnection> {
     /// The descriptors that have to stay open.
     pub fn fds(&self) -> [BorrowedFd<'_>; 2] {
         [self.client.as_fd(), self.tunnel.as_fd()]
@@ -50,11 +50,11 @@ impl ProxiedWebSocket<DetachedConnection> {
 
 impl Proxy {
     /// Proxies a WebSocket that hyper has upgraded on both sides.
-    pub(super) async fn serve_upgraded(
+    pub(super) async fn serve_upgraded_websocket(
         &self,
         downstream: Upgraded,
         upstream: Upgraded,
-        in_flight: InFlightGuard,
+        in_flight: ProxiedRequestGuard,
     ) -> io::Result<()> {
         let (mut client, up) = downcast_upgraded::<ClientStream>(downstream)?;
         let (mut tunnel, down) = downcast_upgraded::<TcpStream>(upstream)?;
@@ -69,23 +69,28 @@ impl Proxy {
     ///
     /// # Errors
     /// When the client's connection is broken already.
-    pub(crate) async fn take_over(
+    pub(crate) async fn serve_inherited_websocket(
         &self,
-        websocket: ProxiedWebSocket<TcpStream>,
+        websocket: DetachedProxiedWebSocket<TcpStream>,
         slot: OwnedSemaphorePermit,
     ) -> io::Result<()> {
-        let ProxiedWebSocket { client, peer, tunnel, to, id } = websocket;
+        let DetachedProxiedWebSocket { client, peer, tunnel, to, id } = websocket;
         let client = ClientStream::new(MaybeTlsSocket::plain(client), peer, Bytes::new(), Some(slot))?;
-        let in_flight = self.register(ProxiedRequest { target_node: to, id, kind: TrafficKind::PlainWebSocket });
+        let in_flight =
+            self.register_in_flight(ProxiedRequest { target_node: to, id, kind: ProxiedTrafficKind::PlainWebSocket });
         self.serve_websocket(client, tunnel, in_flight).await;
         Ok(())
     }
 
     /// Stops all WebSockets, and detaches those without TLS from this process. This cannot be undone. A WebSocket whose
     /// bytes cannot be written before the timeout is left out.
-    pub(crate) async fn detach_websockets(&self, time_max: Duration) -> Vec<ProxiedWebSocket<DetachedConnection>> {
+    pub(crate) async fn detach_websockets(
+        &self,
+        time_max: Duration,
+    ) -> Vec<DetachedProxiedWebSocket<DetachedConnection>> {
         let (detached_tx, mut detached_rx) = mpsc::unbounded_channel();
-        let (mut all, count) = (Vec::new(), self.count_matching(|kind| kind == TrafficKind::PlainWebSocket));
+        let (mut all, count) =
+            (Vec::new(), self.count_in_flight_by_kind(|kind| kind == ProxiedTrafficKind::PlainWebSocket));
         self.0.detached_tx.get_or_init(|| detached_tx);
         self.0.detach_signal.cancel();
         // The count is too high if a client leaves at this moment. The timeout ends the wait then.
@@ -94,7 +99,7 @@ impl Proxy {
         all
     }
 
-    async fn serve_websocket(&self, mut client: ClientStream, mut tunnel: TcpStream, in_flight: InFlightGuard) {
+    async fn serve_websocket(&self, mut client: ClientStream, mut tunnel: TcpStream, in_flight: ProxiedRequestGuard) {
         let has_stopped = tokio::select! {
             has_stopped = copy_both_ways(&mut client, &mut tunnel, &self.0.detach_signal) => has_stopped,
             () = in_flight.watch_ended.cancelled() => false,
@@ -105,7 +110,7 @@ impl Proxy {
         {
             let (peer, to, id) = (connection.peer(), in_flight.target_node, in_flight.session_id());
             // An error means that it is too late. Both connections are closed then.
-            _ = detached_tx.send(ProxiedWebSocket { client, peer, tunnel, to, id });
+            _ = detached_tx.send(DetachedProxiedWebSocket { client, peer, tunnel, to, id });
         }
     }
 }
@@ -117,15 +122,15 @@ fn downcast_upgraded<T: AsyncRead + AsyncWrite + Unpin + 'static>(upgraded: Upgr
     Ok((io.into_inner(), read_buf))
 }
 
-/// Copies bytes until one direction ends. The other direction then has `CLOSE_TIMEOUT` to finish. Returns true if
+/// Copies bytes until one direction ends. The other direction then has `GRACEFUL_CLOSE_TIMEOUT` to finish. Returns true if
 /// `stop` has stopped both instead, and everything that was read is written.
 async fn copy_both_ways(client: &mut ClientStream, tunnel: &mut TcpStream, stop: &CancellationToken) -> bool {
     let ((from_client, to_client), (from_node, to_node)) = (split(client), tunnel.split());
     let (mut up, mut down) =
         (pin!(copy_one_way(from_client, to_node, stop)), pin!(copy_one_way(from_node, to_client, stop)));
     tokio::select! {
-        has_stopped = &mut up => timeout(CLOSE_TIMEOUT, down).await == Ok(true) && has_stopped,
-        has_stopped = &mut down => timeout(CLOSE_TIMEOUT, up).await == Ok(true) && has_stopped,
+        has_stopped = &mut up => timeout(GRACEFUL_CLOSE_TIMEOUT, down).await == Ok(true) && has_stopped,
+        has_stopped = &mut down => timeout(GRACEFUL_CLOSE_TIMEOUT, up).await == Ok(true) && has_stopped,
     }
 }
 
@@ -134,7 +139,7 @@ async fn copy_one_way(
     mut to: impl AsyncWrite + Unpin,
     stop: &CancellationToken,
 ) -> bool {
-    let has_stopped = matches!(pump(&mut from, &mut to, stop).await, Ok(PumpOutcome::Stopped));
+    let has_stopped = matches!(pump(&mut from, &mut to, stop).await, Ok(StreamCopyEndReason::Stopped));
     if !has_stopped {
         // An error means that the other side has ended too.
         _ = to.shutdown().await;

@@ -6,7 +6,7 @@
 //! * `closed` completes for every way in which a connection can end, and stays complete.
 //! * A connection that was detached for another process is never shut down by this one.
 
-mod migration;
+mod pause_and_detach;
 
 use std::{
     net::SocketAddr,
@@ -21,13 +21,13 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Notify, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::migration::DetachedConnection;
+pub(crate) use self::pause_and_detach::DetachedConnection;
 
 use super::{Transport, tls_stream::MaybeTlsSocket};
 use crate::packet::frame::{CLOSE_RESTART_FRAME, close_too_big_frame};
 
 /// Timeout of `close_gracefully` for a peer that reads slowly, or not at all. The connection is cut after it.
-pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+pub const GRACEFUL_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Handle on a client connection, for all code except the connection's own stream.
 #[derive(Clone)]
@@ -46,7 +46,7 @@ impl WeakConnection {
 pub(super) struct ConnectionState {
     socket: Weak<MaybeTlsSocket>,
     peer: SocketAddr,
-    pub(super) write_state: Mutex<WriteState>,
+    pub(super) write_state: Mutex<ConnectionWriteState>,
     opened: Instant,
     /// Milliseconds from `opened` to the last byte that came from the peer.
     last_read_ms: AtomicU64,
@@ -58,11 +58,11 @@ pub(super) struct ConnectionState {
 }
 
 /// Outgoing half of a connection. One lock guards everything that decides whether and how bytes leave.
-pub(super) struct WriteState {
+pub(super) struct ConnectionWriteState {
     pub(super) phase: ConnectionPhase,
     /// Bytes that were accepted from the writer and not yet taken by the kernel. They always end at the end of a frame.
     pub(super) unsent: Vec<u8>,
-    pub(super) handshake: HandshakeProgress,
+    pub(super) handshake: UpgradeResponseState,
     /// Set while the connection is paused: the bytes that were read and not handled, because they belong to the next
     /// packet.
     pub(super) unread: Option<Vec<u8>>,
@@ -89,7 +89,7 @@ pub(super) enum ConnectionPhase {
 /// Reason: if the connection ended between the two, a stock client would wait for the first frame until its connection
 /// attempt times out, which takes 20 s. A client that gets no response at all retries at once.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum HandshakeProgress {
+pub(super) enum UpgradeResponseState {
     /// Nothing is held back.
     #[default]
     Done,
@@ -99,9 +99,9 @@ pub(super) enum HandshakeProgress {
     Held,
 }
 
-impl HandshakeProgress {
+impl UpgradeResponseState {
     /// The progress after the next write.
-    pub(super) fn next(self) -> Self {
+    pub(super) fn after_write(self) -> Self {
         match self {
             Self::Due => Self::Held,
             Self::Held | Self::Done => Self::Done,
@@ -118,8 +118,8 @@ impl ConnectionPhase {
 
 impl Connection {
     pub(super) fn new(socket: &Arc<MaybeTlsSocket>, peer: SocketAddr) -> Self {
-        let (phase, handshake) = (ConnectionPhase::Open, HandshakeProgress::Done);
-        let out = WriteState { phase, unsent: Vec::new(), handshake, unread: None, has_ended: false };
+        let (phase, handshake) = (ConnectionPhase::Open, UpgradeResponseState::Done);
+        let out = ConnectionWriteState { phase, unsent: Vec::new(), handshake, unread: None, has_ended: false };
         Self(Arc::new(ConnectionState {
             socket: Arc::downgrade(socket),
             peer,
@@ -152,7 +152,7 @@ impl Connection {
     }
 
     /// Ends the connection after everything that its stream has accepted was written. A WebSocket also gets a close
-    /// frame (1012). The call then waits for the peer to close too, and cuts the connection after [`CLOSE_TIMEOUT`].
+    /// frame (1012). The call then waits for the peer to close too, and cuts the connection after [`GRACEFUL_CLOSE_TIMEOUT`].
     /// Bytes that the peer sends meanwhile are dropped unread, because they could get no response. Dropping the future
     /// cuts the connection.
     pub async fn close_gracefully(&self) {
@@ -186,9 +186,9 @@ impl Connection {
         }
         out.phase = ConnectionPhase::Closing;
         match std::mem::take(&mut out.handshake) {
-            HandshakeProgress::Done if self.is_upgraded() => out.unsent.extend(frame),
-            HandshakeProgress::Done | HandshakeProgress::Due => {}
-            HandshakeProgress::Held => out.unsent.clear(),
+            UpgradeResponseState::Done if self.is_upgraded() => out.unsent.extend(frame),
+            UpgradeResponseState::Done | UpgradeResponseState::Due => {}
+            UpgradeResponseState::Held => out.unsent.clear(),
         }
         drop(out);
         self.wake_reader();
@@ -214,7 +214,7 @@ impl Connection {
             self.closed().await;
             std::io::Result::Ok(())
         };
-        timeout(CLOSE_TIMEOUT, graceful).await.ok();
+        timeout(GRACEFUL_CLOSE_TIMEOUT, graceful).await.ok();
     }
 
     /// Passes the accepted bytes to the kernel without waiting. Returns true if nothing is left.
@@ -270,7 +270,7 @@ impl Connection {
         WeakConnection(Arc::downgrade(&self.0))
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, WriteState> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, ConnectionWriteState> {
         self.0.write_state.lock()
     }
 
@@ -286,9 +286,9 @@ impl Connection {
     }
 
     /// Holds the next write, the response to a WebSocket handshake, until the first frame follows: see
-    /// [`HandshakeProgress`].
+    /// [`UpgradeResponseState`].
     pub(in crate::client) fn hold_handshake_response(&self) {
-        self.lock().handshake = HandshakeProgress::Due;
+        self.lock().handshake = UpgradeResponseState::Due;
     }
 
     pub(super) fn transport(&self) -> Option<&Transport> {
@@ -301,7 +301,7 @@ impl Connection {
 
     pub(super) fn record_written(&self, bytes: usize) {
         if let Some(transport) = self.transport() {
-            transport.remove_queued(bytes);
+            transport.subtract_queued_bytes(bytes);
         }
     }
 

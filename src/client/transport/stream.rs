@@ -25,17 +25,17 @@ use bytes::Bytes;
 use tokio::{io::AsyncWrite, sync::OwnedSemaphorePermit, time::Sleep};
 
 use super::{
-    connection::{Connection, ConnectionPhase, HandshakeProgress, WriteState},
+    connection::{Connection, ConnectionPhase, ConnectionWriteState, UpgradeResponseState},
     tls_stream::MaybeTlsSocket,
 };
-use crate::workarounds::inbound::InboundFrames;
+use crate::workarounds::inbound::InboundFrameFilter;
 
 /// A client's TCP stream; see the module.
 pub struct ClientStream {
     socket: Arc<MaybeTlsSocket>,
     connection: Connection,
     /// Reads the client's frames, once the connection is a WebSocket.
-    incoming: InboundFrames,
+    incoming: InboundFrameFilter,
     /// True until something was read.
     is_new: bool,
     /// Bytes that the reader gets before anything else.
@@ -43,13 +43,13 @@ pub struct ClientStream {
     /// Delay before the next read, because the client exceeds its rate limit.
     throttle: Option<Pin<Box<Sleep>>>,
     /// Write that waits for the log.
-    held: Option<HeldWrite>,
+    held: Option<WriteAwaitingCommit>,
     /// This connection's slot in the listener's capacity. Released when the descriptor is closed.
     _permit: Option<OwnedSemaphorePermit>,
 }
 
 /// Bytes that may leave when the [commits](crate::client::job_tracker::ClientAppWork::commits) before them are done.
-struct HeldWrite {
+struct WriteAwaitingCommit {
     bytes: usize,
     committed: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,
 }
@@ -71,7 +71,7 @@ impl ClientStream {
         Ok(Self {
             socket,
             connection,
-            incoming: InboundFrames::default(),
+            incoming: InboundFrameFilter::default(),
             is_new,
             buffered: read,
             throttle: None,
@@ -90,8 +90,8 @@ impl ClientStream {
         permit: OwnedSemaphorePermit,
     ) -> io::Result<Self> {
         let mut stream = Self::new(socket, peer, packets, Some(permit))?;
-        stream.incoming = InboundFrames::inherit(unread);
-        stream.connection.pause();
+        stream.incoming = InboundFrameFilter::inherit(unread);
+        stream.connection.pause_reading();
         Ok(stream)
     }
 
@@ -116,9 +116,9 @@ impl ClientStream {
         }
     }
 
-    /// Gives the kernel all unsent bytes, unless they are a handshake response that is [held back](HandshakeProgress).
-    fn poll_drain(&self, cx: &mut Context<'_>, out: &mut WriteState) -> Poll<io::Result<()>> {
-        if out.handshake == HandshakeProgress::Held {
+    /// Gives the kernel all unsent bytes, unless they are a handshake response that is [held back](UpgradeResponseState).
+    fn poll_flush_unsent(&self, cx: &mut Context<'_>, out: &mut ConnectionWriteState) -> Poll<io::Result<()>> {
+        if out.handshake == UpgradeResponseState::Held {
             return Poll::Ready(Ok(()));
         }
         while !out.unsent.is_empty() {
@@ -136,10 +136,10 @@ impl ClientStream {
     }
 
     /// Waits until a write of so many bytes may begin. Returns how many may leave: the writer may have added frames meanwhile.
-    fn poll_committed(&mut self, cx: &mut Context<'_>, bytes: usize) -> Poll<usize> {
+    fn poll_pending_commits(&mut self, cx: &mut Context<'_>, bytes: usize) -> Poll<usize> {
         let commits = self.connection.transport().map(|transport| &transport.app_work().commits);
         if let Some(commits) = commits.filter(|commits| self.held.is_none() && !commits.is_idle()) {
-            self.held = Some(HeldWrite { bytes, committed: Box::pin(commits.wait_for_running()) });
+            self.held = Some(WriteAwaitingCommit { bytes, committed: Box::pin(commits.wait_for_current_jobs()) });
         }
         if let Some(held) = &mut self.held {
             ready!(held.committed.as_mut().poll(cx));
@@ -148,13 +148,18 @@ impl ClientStream {
     }
 
     /// Does the work of `poll_write`. The caller holds the lock.
-    fn poll_write_locked(&self, cx: &mut Context<'_>, out: &mut WriteState, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write_locked(
+        &self,
+        cx: &mut Context<'_>,
+        out: &mut ConnectionWriteState,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         if !out.phase.is_open() || bytes.is_empty() {
             return Poll::Ready(Ok(bytes.len()));
         }
-        ready!(self.poll_drain(cx, out))?;
-        let edited = self.connection.transport().and_then(|transport| transport.edit_frames(bytes));
-        if edited.is_none() && out.handshake == HandshakeProgress::Done {
+        ready!(self.poll_flush_unsent(cx, out))?;
+        let edited = self.connection.transport().and_then(|transport| transport.edit_outbound_frames(bytes));
+        if edited.is_none() && out.handshake == UpgradeResponseState::Done {
             let taken = ready!(self.poll_write_socket(cx, bytes))?;
             out.unsent.extend_from_slice(&bytes[taken..]);
         } else {
@@ -162,8 +167,8 @@ impl ClientStream {
                 Some(edited) if out.unsent.is_empty() => out.unsent = edited,
                 edited => out.unsent.extend_from_slice(edited.as_deref().unwrap_or(bytes)),
             }
-            out.handshake = out.handshake.next();
-            if let Poll::Ready(Err(e)) = self.poll_drain(cx, out) {
+            out.handshake = out.handshake.after_write();
+            if let Poll::Ready(Err(e)) = self.poll_flush_unsent(cx, out) {
                 return Poll::Ready(Err(e));
             }
         }
@@ -173,7 +178,7 @@ impl ClientStream {
 
 impl AsyncWrite for ClientStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let bytes = &bytes[..ready!(self.poll_committed(cx, bytes.len()))];
+        let bytes = &bytes[..ready!(self.poll_pending_commits(cx, bytes.len()))];
         let result = self.poll_write_locked(cx, &mut self.connection.lock(), bytes);
         if let Poll::Ready(Err(_)) = &result {
             self.connection.mark_ended();
@@ -184,7 +189,7 @@ impl AsyncWrite for ClientStream {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut out = self.connection.lock();
         match out.phase {
-            ConnectionPhase::Open | ConnectionPhase::Paused => self.poll_drain(cx, &mut out),
+            ConnectionPhase::Open | ConnectionPhase::Paused => self.poll_flush_unsent(cx, &mut out),
             ConnectionPhase::Closing | ConnectionPhase::Cut | ConnectionPhase::Detached => Poll::Ready(Ok(())),
         }
     }
@@ -194,7 +199,7 @@ impl AsyncWrite for ClientStream {
         if out.phase == ConnectionPhase::Detached {
             return Poll::Ready(Ok(()));
         }
-        ready!(self.poll_drain(cx, &mut out))?;
+        ready!(self.poll_flush_unsent(cx, &mut out))?;
         Poll::Ready(self.socket.shutdown_write())
     }
 }

@@ -16,13 +16,13 @@ use tokio_util::task::TaskTracker;
 
 use super::{CloseSessionFn, PollingIds, Transport};
 use crate::{
-    client::rate_limit::ClientRates,
+    client::rate_limit::ClientRateLimits,
     limits::address_quota::{AddressQuota, QuotaPermit},
 };
 
 /// Largest number of pending sessions, which poll and have not connected to a namespace yet. Enough for half of a
 /// node's clients to arrive at once.
-const PENDING_SESSIONS_MAX: usize = 10_000;
+const PENDING_POLLING_SESSIONS_MAX: usize = 10_000;
 
 /// Transport with which a client begins.
 #[derive(Clone, Copy)]
@@ -51,7 +51,7 @@ pub struct Transports {
     /// Upgrades to a WebSocket that are in progress.
     upgrades: TaskTracker,
     /// Rates at which each client may send.
-    rates: ClientRates,
+    rates: ClientRateLimits,
     /// Quota for sessions that poll and have no namespace yet. Such sessions have no connection that would count
     /// against a limit.
     pending_quota: PendingSessionQuota,
@@ -62,7 +62,7 @@ struct PendingSessionQuota(AddressQuota);
 
 impl Default for PendingSessionQuota {
     fn default() -> Self {
-        Self(AddressQuota::new(PENDING_SESSIONS_MAX))
+        Self(AddressQuota::new(PENDING_POLLING_SESSIONS_MAX))
     }
 }
 
@@ -77,7 +77,7 @@ pub(super) struct TransportTables {
 }
 
 impl Transports {
-    pub fn new(rates: ClientRates) -> Self {
+    pub fn new(rates: ClientRateLimits) -> Self {
         Self { rates, ..Self::default() }
     }
 
@@ -111,7 +111,7 @@ impl Transports {
 
     /// The Engine.IO session that a client's request names, if it began with long-polling: socketioxide's id of it, and its
     /// transport.
-    pub(in crate::client) fn get(&self, secret: Sid) -> Option<(Sid, Transport)> {
+    pub(in crate::client) fn find_polling_session(&self, secret: Sid) -> Option<(Sid, Transport)> {
         self.lock().by_secret.get(&secret).cloned()
     }
 
@@ -145,18 +145,18 @@ impl Transports {
     }
 
     /// Runs an upgrade as a task, which ends with its connection.
-    pub(in crate::client) fn spawn_upgrade(&self, upgrade: impl Future<Output = ()> + Send + 'static) {
+    pub(in crate::client) fn spawn_websocket_upgrade(&self, upgrade: impl Future<Output = ()> + Send + 'static) {
         self.upgrades.spawn(upgrade);
     }
 
     /// Waits until no upgrade is in progress any more. Must be called after the port was closed.
-    pub async fn wait_for_upgrades(&self) {
+    pub async fn wait_for_websocket_upgrades(&self) {
         self.upgrades.close();
         self.upgrades.wait().await;
     }
 
     fn lock(&self) -> MutexGuard<'_, TransportTables> {
-        lock_tables(&self.tables)
+        lock_transport_tables(&self.tables)
     }
 }
 
@@ -174,7 +174,7 @@ impl TransportTables {
     }
 }
 
-pub(super) fn lock_tables(tables: &Mutex<TransportTables>) -> MutexGuard<'_, TransportTables> {
+pub(super) fn lock_transport_tables(tables: &Mutex<TransportTables>) -> MutexGuard<'_, TransportTables> {
     tables.lock()
 }
 
@@ -188,11 +188,11 @@ mod tests {
         let open = || {
             let permit = transports.try_admit_polling([203, 0, 113, 9].into())?;
             let transport = transports.open_for_test();
-            transport.set_pending_permit(permit);
+            transport.set_pending_session_permit(permit);
             Some(transport)
         };
         let all: Vec<Transport> = std::iter::from_fn(open).collect();
-        assert_eq!(all.len(), PENDING_SESSIONS_MAX / 2, "the other half is for other addresses");
+        assert_eq!(all.len(), PENDING_POLLING_SESSIONS_MAX / 2, "the other half is for other addresses");
         all[0].cut();
         assert!(open().is_some(), "one has ended");
         assert!(open().is_none());

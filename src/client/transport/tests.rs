@@ -4,7 +4,7 @@ use tokio::{
 };
 
 use super::{stream::ClientStream, tls_stream::MaybeTlsSocket, *};
-use crate::workarounds::outbound::Substitution;
+use crate::workarounds::outbound::PacketSubstitution;
 
 /// A transport with a WebSocket, the stream that socketioxide writes to, and the client's end.
 async fn websocket_transport() -> (Transport, ClientStream, TcpStream) {
@@ -22,10 +22,16 @@ async fn websocket_transport() -> (Transport, ClientStream, TcpStream) {
 async fn connect_reply_is_still_replaced_while_the_transport_ends() {
     let (transport, mut stream, mut client) = websocket_transport().await;
     let frame = |text: &str| [&[0x81, text.len() as u8], text.as_bytes()].concat();
-    transport.substitute(Substitution::Exact { from: b"40{}".to_vec(), to: b"40{\"pid\":1}".to_vec() });
+    transport.substitute_outbound_packet(PacketSubstitution::Exact {
+        from: b"40{}".to_vec(),
+        to: b"40{\"pid\":1}".to_vec(),
+    });
     // Another task has begun to end the transport, but has not reached the connection yet.
-    assert!(transport.end_once());
-    transport.substitute(Substitution::Exact { from: b"40/a,{}".to_vec(), to: b"40/a,{\"pid\":2}".to_vec() });
+    assert!(transport.mark_ended_and_unregister());
+    transport.substitute_outbound_packet(PacketSubstitution::Exact {
+        from: b"40/a,{}".to_vec(),
+        to: b"40/a,{\"pid\":2}".to_vec(),
+    });
     stream.write_all(&[frame("40{}"), frame("40/a,{}")].concat()).await.unwrap();
     drop(stream);
     let mut seen = Vec::new();
@@ -37,7 +43,7 @@ async fn connect_reply_is_still_replaced_while_the_transport_ends() {
 async fn cut_stops_writes_while_another_caller_ends_the_transport() {
     let (transport, mut stream, mut client) = websocket_transport().await;
     // Another caller has begun to end the transport, but has not reached the connection yet.
-    assert!(transport.end_once());
+    assert!(transport.mark_ended_and_unregister());
     transport.cut();
     stream.write_all(b"44").await.unwrap();
     drop(stream);

@@ -37,18 +37,18 @@ impl MaybeTlsSocket {
         let mut tls = ServerConnection::new(config).map_err(io::Error::other)?;
         while !read.is_empty() {
             tls.read_tls(&mut read)?;
-            process_records(&mut tls, &tcp)?;
+            process_tls_records(&mut tls, &tcp)?;
         }
         loop {
-            match flush_records(&mut tls, &tcp) {
+            match flush_tls_records(&mut tls, &tcp) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => tcp.writable().await?,
                 Err(error) => return Err(error),
                 Ok(()) if !tls.is_handshaking() => break,
                 Ok(()) => {
                     tcp.readable().await?;
-                    match tls.read_tls(&mut RustlsStream(&tcp)) {
+                    match tls.read_tls(&mut TcpIoForRustls(&tcp)) {
                         Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
-                        Ok(_) => process_records(&mut tls, &tcp)?,
+                        Ok(_) => process_tls_records(&mut tls, &tcp)?,
                         Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                         Err(error) => return Err(error),
                     }
@@ -79,8 +79,8 @@ impl MaybeTlsSocket {
                 Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
                 Err(_) => {}
             }
-            tls.read_tls(&mut RustlsStream(&self.tcp))?;
-            process_records(&mut tls, &self.tcp)?;
+            tls.read_tls(&mut TcpIoForRustls(&self.tcp))?;
+            process_tls_records(&mut tls, &self.tcp)?;
         }
     }
 
@@ -90,9 +90,9 @@ impl MaybeTlsSocket {
         let Some(tls) = &self.tls else { return self.tcp.try_write(bytes) };
         let mut tls = tls.lock();
         // One record at a time is written, so that no more than that waits here.
-        flush_records(&mut tls, &self.tcp)?;
+        flush_tls_records(&mut tls, &self.tcp)?;
         let taken = tls.writer().write(&bytes[..bytes.len().min(TLS_RECORD_BYTES)])?;
-        match flush_records(&mut tls, &self.tcp) {
+        match flush_tls_records(&mut tls, &self.tcp) {
             Err(error) if error.kind() != ErrorKind::WouldBlock => Err(error),
             _ => Ok(taken),
         }
@@ -101,7 +101,7 @@ impl MaybeTlsSocket {
     /// Gives all accepted bytes to the kernel.
     pub fn try_flush(&self) -> io::Result<()> {
         match &self.tls {
-            Some(tls) => flush_records(&mut tls.lock(), &self.tcp),
+            Some(tls) => flush_tls_records(&mut tls.lock(), &self.tcp),
             None => Ok(()),
         }
     }
@@ -112,7 +112,7 @@ impl MaybeTlsSocket {
             let mut tls = tls.lock();
             tls.send_close_notify();
             // A failure is harmless, because the client also learns of the end from TCP.
-            flush_records(&mut tls, &self.tcp).ok();
+            flush_tls_records(&mut tls, &self.tcp).ok();
         }
         match socket2::SockRef::from(&self.tcp).shutdown(Shutdown::Write) {
             Err(error) if error.kind() != ErrorKind::NotConnected => Err(error),
@@ -122,11 +122,11 @@ impl MaybeTlsSocket {
 }
 
 /// Processes the TLS bytes that were read.
-fn process_records(tls: &mut ServerConnection, tcp: &TcpStream) -> io::Result<()> {
+fn process_tls_records(tls: &mut ServerConnection, tcp: &TcpStream) -> io::Result<()> {
     let taken = tls.process_new_packets();
     // Sends a response, or an alert that names the error. If the kernel's buffer is full, it goes out with the next
     // bytes.
-    match flush_records(tls, tcp) {
+    match flush_tls_records(tls, tcp) {
         Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
         _ => {}
     }
@@ -134,23 +134,23 @@ fn process_records(tls: &mut ServerConnection, tcp: &TcpStream) -> io::Result<()
 }
 
 /// Gives the encrypted bytes to the kernel.
-fn flush_records(tls: &mut ServerConnection, tcp: &TcpStream) -> io::Result<()> {
+fn flush_tls_records(tls: &mut ServerConnection, tcp: &TcpStream) -> io::Result<()> {
     while tls.wants_write() {
-        tls.write_tls(&mut RustlsStream(tcp))?;
+        tls.write_tls(&mut TcpIoForRustls(tcp))?;
     }
     Ok(())
 }
 
 /// A TCP stream with the traits that rustls uses to read and write.
-struct RustlsStream<'a>(&'a TcpStream);
+struct TcpIoForRustls<'a>(&'a TcpStream);
 
-impl Read for RustlsStream<'_> {
+impl Read for TcpIoForRustls<'_> {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         self.0.try_read(buf)
     }
 }
 
-impl Write for RustlsStream<'_> {
+impl Write for TcpIoForRustls<'_> {
     fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
         self.0.try_write(buf)
     }

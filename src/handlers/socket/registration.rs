@@ -14,8 +14,8 @@ use crate::{
     chat::app::socket_handlers::{OnDisconnect, OnEvent, RegisteredHandlers},
     handlers::{
         DisconnectHandler,
-        event::{EventHandler, boxed_handler},
-        state::find_missing_state,
+        event::{EventHandler, box_event_handler},
+        state_extractor::find_unset_state_extractor,
     },
     socketio::PeerAdapter,
 };
@@ -28,8 +28,8 @@ impl SocketRef {
         H: EventHandler<T>,
         T: 'static,
     {
-        self.check_states::<H, T>();
-        let (event, handler) = (event.into(), boxed_handler(handler));
+        self.check_state_extractors::<H, T>();
+        let (event, handler) = (event.into(), box_event_handler(handler));
         match &self.handlers {
             Some(handlers) => handlers.register(|all| all.by_name.entry(event).or_default().push(handler)),
             None => self.socket.on(event, SessionlessHandler(handler)),
@@ -43,8 +43,8 @@ impl SocketRef {
         H: EventHandler<T>,
         T: 'static,
     {
-        self.check_states::<H, T>();
-        let handler = boxed_handler(handler);
+        self.check_state_extractors::<H, T>();
+        let handler = box_event_handler(handler);
         match &self.handlers {
             Some(handlers) => handlers.register(|all| all.fallback.push(handler)),
             None => self.socket.on_fallback(SessionlessHandler(handler)),
@@ -52,9 +52,11 @@ impl SocketRef {
     }
 
     /// Logs an error if a handler takes a [`State`](crate::State) that does not exist.
-    fn check_states<H: EventHandler<T>, T>(&self) {
-        let missing =
-            self.handlers.as_ref().and_then(|handlers| find_missing_state(&handlers.chat.team.states, &H::takes()));
+    fn check_state_extractors<H: EventHandler<T>, T>(&self) {
+        let missing = self
+            .handlers
+            .as_ref()
+            .and_then(|handlers| find_unset_state_extractor(&handlers.chat.team.states, &H::takes()));
         if let Some(missing) = missing {
             tracing::error!(
                 ns = self.ns(),
@@ -70,7 +72,9 @@ impl SocketRef {
         H: DisconnectHandler<T>,
         T: 'static,
     {
-        self.add_end_handler(Box::new(move |socket, reason| handler.read(socket, reason)), |all| &mut all.disconnect);
+        self.add_disconnect_handler(Box::new(move |socket, reason| handler.read(socket, reason)), |all| {
+            &mut all.disconnect
+        });
     }
 
     /// The same as [`on_disconnect`](Self::on_disconnect), for a handler that begins before all of those.
@@ -79,12 +83,16 @@ impl SocketRef {
         H: DisconnectHandler<T>,
         T: 'static,
     {
-        self.add_end_handler(Box::new(move |socket, reason| handler.read(socket, reason)), |all| {
+        self.add_disconnect_handler(Box::new(move |socket, reason| handler.read(socket, reason)), |all| {
             &mut all.disconnecting
         });
     }
 
-    fn add_end_handler(&self, handler: OnDisconnect, list: fn(&mut RegisteredHandlers) -> &mut Vec<OnDisconnect>) {
+    fn add_disconnect_handler(
+        &self,
+        handler: OnDisconnect,
+        list: fn(&mut RegisteredHandlers) -> &mut Vec<OnDisconnect>,
+    ) {
         match &self.handlers {
             Some(handlers) => handlers.register(|all| list(all).push(handler)),
             None => self.socket.on_disconnect(SessionlessHandler(handler)),

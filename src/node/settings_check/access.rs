@@ -15,7 +15,7 @@ use crate::{
 use parking_lot::Mutex;
 
 /// Settings that are compared by their text. Addresses are not among them, because they may hold a secret.
-const COMPARED_SETTINGS: [&str; 13] = [
+const COMPARED_ACCESS_SETTINGS: [&str; 13] = [
     "auth",
     "can",
     "user-info",
@@ -37,27 +37,28 @@ const SETTINGS_BROADCAST_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Compares the access settings of this node with those of the others.
 #[derive(Default)]
-pub struct AccessComparison {
+pub struct AccessSettingsChecker {
     sent_at: Mutex<Option<Instant>>,
     /// Differences of each other node, by its name, and whether they were received more than once.
     differences: Mutex<HashMap<String, (Vec<String>, bool)>>,
 }
 
-impl AccessComparison {
+impl AccessSettingsChecker {
     /// Broadcasts this node's settings, at most once per `SETTINGS_BROADCAST_INTERVAL`. Call it periodically.
     pub fn broadcast(&self, config: &Config, auth: &Authenticator, hub: &Hub) {
         let mut sent_at = self.sent_at.lock();
         if sent_at.is_none_or(|sent_at| sent_at.elapsed() >= SETTINGS_BROADCAST_INTERVAL) {
             *sent_at = Some(Instant::now());
             // An error means that the lists are too long for a message. Then they are not compared.
-            let notice = PeerNotice::Access { node: config.name.clone(), settings: access_settings(config, auth) };
+            let notice =
+                PeerNotice::Access { node: config.name.clone(), settings: comparable_access_settings(config, auth) };
             hub.tell(TargetNodes::Everywhere, &notice).ok();
         }
     }
 
     /// Compares the settings of another node with this one's. Logs a difference once, when it is received for the
     /// second time, because keys are rotated on one node after the other.
-    pub fn compare(&self, config: &Config, auth: &Authenticator, node: String, theirs: &[(String, String)]) {
+    pub fn compare_with_peer(&self, config: &Config, auth: &Authenticator, node: String, theirs: &[(String, String)]) {
         let differs = |(name, own): (String, String)| {
             let (_, there) = theirs.iter().find(|(known, there)| *known == name && *there != own)?;
             Some(match &*name {
@@ -65,7 +66,7 @@ impl AccessComparison {
                 _ => format!("{name} is \"{own}\" here and \"{there}\" there"),
             })
         };
-        let found: Vec<String> = access_settings(config, auth).into_iter().filter_map(differs).collect();
+        let found: Vec<String> = comparable_access_settings(config, auth).into_iter().filter_map(differs).collect();
         let mut differences = self.differences.lock();
         let before = differences.get(&node).filter(|(before, _)| *before == found);
         if !found.is_empty() && before.is_some_and(|(_, again)| !again) {
@@ -79,8 +80,8 @@ impl AccessComparison {
     }
 }
 
-fn access_settings(config: &Config, auth: &Authenticator) -> Vec<(String, String)> {
-    let compared = COMPARED_SETTINGS.iter().filter_map(|name| keys::find(name).ok());
+fn comparable_access_settings(config: &Config, auth: &Authenticator) -> Vec<(String, String)> {
+    let compared = COMPARED_ACCESS_SETTINGS.iter().filter_map(|name| keys::find(name).ok());
     let shown = compared.map(|key| (key.name.to_owned(), (key.show)(config)));
     shown.chain([(JWT_KEYS_SETTING.to_owned(), auth.fingerprint())]).collect()
 }
@@ -92,12 +93,17 @@ mod tests {
 
     #[test]
     fn node_with_different_rights_is_detected() {
-        let (own, access) = (Config::default(), AccessComparison::default());
+        let (own, access) = (Config::default(), AccessSettingsChecker::default());
         let auth = Authenticator::open(&own).unwrap();
-        assert_eq!(access_settings(&own, &auth).len(), COMPARED_SETTINGS.len() + 1);
+        assert_eq!(comparable_access_settings(&own, &auth).len(), COMPARED_ACCESS_SETTINGS.len() + 1);
         let compare = |rooms: &str| {
             let rights = Rights { rooms: vec![rooms.to_owned()], ..own.rights.clone() };
-            access.compare(&own, &auth, "b".to_owned(), &access_settings(&Config { rights, ..own.clone() }, &auth));
+            access.compare_with_peer(
+                &own,
+                &auth,
+                "b".to_owned(),
+                &comparable_access_settings(&Config { rights, ..own.clone() }, &auth),
+            );
             access.differences.lock()["b"].clone()
         };
         let difference = vec!["rights.rooms is \"*\" here and \"lobby\" there".to_owned()];
@@ -118,10 +124,10 @@ mod tests {
             }
             (Authenticator::open(&config).unwrap(), config)
         };
-        let ((here, config), access) = (open(&[("a", "x"), ("b", "y")]), AccessComparison::default());
+        let ((here, config), access) = (open(&[("a", "x"), ("b", "y")]), AccessSettingsChecker::default());
         let differences = |there: &[(&str, &str)]| {
             let (there, of_it) = open(there);
-            access.compare(&config, &here, "b".to_owned(), &access_settings(&of_it, &there));
+            access.compare_with_peer(&config, &here, "b".to_owned(), &comparable_access_settings(&of_it, &there));
             access.differences.lock()["b"].0.clone()
         };
         assert_eq!(differences(&[("c", "y"), ("d", "x")]), [""; 0]);

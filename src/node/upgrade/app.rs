@@ -15,9 +15,11 @@ use moim_raft::level::Level;
 
 use super::{
     InheritedState, UpgradeRefused,
-    next_settings::NextSettings,
-    program::{self, Program, ProgramCapabilities, TAKE_OVER_CHECK_FLAG, TAKE_OVER_FLAG, TAKE_OVER_SETTINGS_FLAG},
-    record::predecessor_settings,
+    program_check_and_exec::{
+        self, ProgramCapabilities, TAKE_OVER_CHECK_FLAG, TAKE_OVER_FLAG, TAKE_OVER_SETTINGS_FLAG, UpgradableProgram,
+    },
+    record::read_predecessor_settings,
+    successor_settings::SuccessorSettings,
 };
 use crate::{config::Config, node::Node};
 
@@ -26,42 +28,43 @@ use crate::{config::Config, node::Node};
 pub(super) const UPGRADE_ENV_VAR: &str = "_MOIM_UPGRADE";
 
 /// Number of servers in this process.
-static SERVER_COUNT: AtomicUsize = AtomicUsize::new(0);
+static SERVERS_IN_PROCESS: AtomicUsize = AtomicUsize::new(0);
 
 /// The upgrade state of one server of an application.
-pub struct AppUpgrade {
+pub struct AppUpgradeState {
     /// `None` if the program cannot be found.
-    pub program: Option<Program>,
+    pub program: Option<UpgradableProgram>,
     pub inheritance: Option<InheritedState>,
     is_check: bool,
 }
 
-impl AppUpgrade {
+impl AppUpgradeState {
     /// Takes ownership of everything that the predecessor has left. After a rollback, `config` is replaced with the
     /// predecessor's settings.
     ///
     /// # Errors
     /// If the descriptors are not those that a predecessor leaves.
     pub fn from_env(config: &mut Config) -> io::Result<Self> {
-        static ENV_WAS_READ: AtomicBool = AtomicBool::new(false);
-        let flags = env::var(UPGRADE_ENV_VAR).ok().filter(|_| !ENV_WAS_READ.swap(true, Relaxed)).unwrap_or_default();
+        static UPGRADE_ENV_WAS_READ: AtomicBool = AtomicBool::new(false);
+        let flags =
+            env::var(UPGRADE_ENV_VAR).ok().filter(|_| !UPGRADE_ENV_WAS_READ.swap(true, Relaxed)).unwrap_or_default();
         let descriptor = |name: &str| -> Option<RawFd> {
             let ours = flags.strip_prefix(&format!("{} ", process::id()))?;
             ours.split(' ').find_map(|flag| flag.strip_prefix(name)?.strip_prefix('=')?.parse().ok())
         };
         let inheritance = descriptor(TAKE_OVER_FLAG).map(InheritedState::open).transpose()?;
         if let Some(settings) = descriptor(TAKE_OVER_SETTINGS_FLAG) {
-            *config = predecessor_settings(settings)?;
+            *config = read_predecessor_settings(settings)?;
         }
-        let mut program = Program::of_this_process().ok();
+        let mut program = UpgradableProgram::of_this_process().ok();
         program.iter_mut().for_each(|program| program.is_app = true);
-        SERVER_COUNT.fetch_add(1, Relaxed);
+        SERVERS_IN_PROCESS.fetch_add(1, Relaxed);
         Ok(Self { program, inheritance, is_check: flags == format!("{} {TAKE_OVER_CHECK_FLAG}", parent_id()) })
     }
 
     /// Prints this program's capabilities and exits, if the process was started only for the check. Call it after the
     /// settings are validated.
-    pub fn respond_to_check(&self, config: &Config) -> io::Result<()> {
+    pub fn print_capabilities_if_asked(&self, config: &Config) -> io::Result<()> {
         if self.is_check {
             let mut out = io::stdout().lock();
             writeln!(out, "\n{}", serde_json::to_string(&ProgramCapabilities::from_config(config))?)?;
@@ -75,33 +78,34 @@ impl AppUpgrade {
         if let (Some(program), Some(inheritance)) =
             (&self.program, self.inheritance.as_ref().filter(|inheritance| inheritance.can_roll_back()))
         {
-            let error = inheritance.roll_back_with(program, why);
+            let error = inheritance.exec_predecessor(program, why);
             tracing::error!("the former program could not resume: {error}");
         }
     }
 }
 
-impl Drop for AppUpgrade {
+impl Drop for AppUpgradeState {
     fn drop(&mut self) {
-        SERVER_COUNT.fetch_sub(1, Relaxed);
+        SERVERS_IN_PROCESS.fetch_sub(1, Relaxed);
     }
 }
 
 pub(super) fn has_several_servers() -> bool {
-    SERVER_COUNT.load(Relaxed) > 1
+    SERVERS_IN_PROCESS.load(Relaxed) > 1
 }
 
 /// Parses an application's response to the check. It is the last line, because the application may print others first.
-pub(super) fn parse_check_output(
+pub(super) fn parse_app_capabilities(
     mut output: Output,
     level: Option<Level>,
     node: &Node,
-) -> Result<Option<NextSettings>, UpgradeRefused> {
+) -> Result<Option<SuccessorSettings>, UpgradeRefused> {
     if !output.status.success() && String::from_utf8_lossy(&output.stderr).contains(" in use") {
         let why = "opens a port before it calls Builder::build, or has an earlier version of moim";
         return Err(UpgradeRefused::NeedsRestart(why.to_owned()));
     }
     output.stdout = String::from_utf8_lossy(&output.stdout).lines().last().unwrap_or_default().into();
     // The setting `client` is not probed, because the application may serve a port of its own choice.
-    Ok(program::parse_check_output(&output, level)?.map(|next| NextSettings { client: node.config.client, ..next }))
+    Ok(program_check_and_exec::parse_program_capabilities(&output, level)?
+        .map(|next| SuccessorSettings { client: node.config.client, ..next }))
 }

@@ -10,19 +10,19 @@ use tokio::{
     sync::{OwnedSemaphorePermit, mpsc},
 };
 
-use super::record::{ClientRecord, PollingRecord};
+use super::record::{PollingUpgradeRecord, WebSocketUpgradeRecord};
 use crate::{
     chat::connect::inherited_seats::{InheritedSeat, InheritedSeats},
     client::{
         accept::listener::InheritedConnection,
         address_limit::AddressSlot,
-        engineio::inherited::{InheritedPolling, InheritedWebSocket},
+        engineio::inherited_sessions::{InheritedPollingSession, InheritedWebSocket},
     },
     socketio::service::ClientPortService,
 };
 
 /// Resumes inherited clients, and counts those that are served again.
-pub(super) struct ClientResumer<'a> {
+pub(super) struct InheritedClientResumer<'a> {
     /// Position up to which everything has been written to the clients.
     played: Position,
     service: ClientPortService,
@@ -32,36 +32,36 @@ pub(super) struct ClientResumer<'a> {
     resumed_rx: mpsc::UnboundedReceiver<()>,
 }
 
-impl<'a> ClientResumer<'a> {
+impl<'a> InheritedClientResumer<'a> {
     pub fn new(played: Position, service: ClientPortService, serving: &'a mpsc::Sender<InheritedConnection>) -> Self {
         let (resumed_tx, resumed_rx) = mpsc::unbounded_channel();
         Self { played, service, serving, resumed_tx, resumed_rx }
     }
 
     /// Starts resuming polling sessions. Returns when their requests can find them.
-    pub async fn resume_polling(&self, sessions: Vec<PollingRecord>) {
+    pub async fn resume_polling(&self, sessions: Vec<PollingUpgradeRecord>) {
         // Nothing is sent on this channel. It ends when each session has dropped its sender.
         let (unnamed, mut all_named) = mpsc::channel::<()>(1);
-        for PollingRecord { secret, client, unpolled, uri, headers, seats } in sessions {
-            let (opened, unnamed) = (handshake_request(&uri, &headers, seats, self.played), unnamed.clone());
+        for PollingUpgradeRecord { secret, client, unpolled, uri, headers, seats } in sessions {
+            let (opened, unnamed) = (build_resume_handshake(&uri, &headers, seats, self.played), unnamed.clone());
             let (service, resumed_tx) = (self.service.clone(), self.resumed_tx.clone());
             let serve = move |_slot, permit| async move {
                 let (request, namespaces) = opened?;
-                let session = InheritedPolling { secret, client, unpolled, namespaces, request };
+                let session = InheritedPollingSession { secret, client, unpolled, namespaces, request };
                 service.take_over_polling(session, permit, || drop(unnamed)).await.map(|()| _ = resumed_tx.send(()))
             };
-            serve_within_limits(self.serving, client, serve).await;
+            serve_with_connection_slot(self.serving, client, serve).await;
         }
         drop(unnamed);
         all_named.recv().await;
     }
 
     /// Starts resuming WebSockets.
-    pub async fn resume_websockets(&self, clients: impl Iterator<Item = (OwnedFd, ClientRecord)>) {
-        for (fd, ClientRecord { peer, client, unread, uri, headers, seats, relayed_as, .. }) in clients {
+    pub async fn resume_websockets(&self, clients: impl Iterator<Item = (OwnedFd, WebSocketUpgradeRecord)>) {
+        for (fd, WebSocketUpgradeRecord { peer, client, unread, uri, headers, seats, relayed_as, .. }) in clients {
             // A session that began with long-polling is a WebSocket from its beginning now. The order of the keys stays,
             // because it tells clients apart.
-            let opened = handshake_request(
+            let opened = build_resume_handshake(
                 &uri.replace("transport=polling", "transport=websocket"),
                 &headers,
                 seats,
@@ -75,12 +75,12 @@ impl<'a> ClientResumer<'a> {
                 // An error of the channel means that nobody waits for the result any more.
                 service.take_over_websocket(websocket, slot, permit, move || _ = resumed_tx.send(())).await
             };
-            serve_within_limits(self.serving, client, serve).await;
+            serve_with_connection_slot(self.serving, client, serve).await;
         }
     }
 
     /// Waits until each client is served again or closed. Returns the number of those that are served.
-    pub async fn count_resumed(self) -> usize {
+    pub async fn wait_and_count_resumed(self) -> usize {
         let Self { resumed_tx, mut resumed_rx, .. } = self;
         drop(resumed_tx);
         let mut kept = 0;
@@ -92,7 +92,7 @@ impl<'a> ClientResumer<'a> {
 }
 
 /// Runs `serve` on the client port, with a connection slot and a permit for the address of `client`.
-pub(super) async fn serve_within_limits<F: Future<Output = io::Result<()>> + Send + 'static>(
+pub(super) async fn serve_with_connection_slot<F: Future<Output = io::Result<()>> + Send + 'static>(
     serving: &mpsc::Sender<InheritedConnection>,
     client: SocketAddr,
     serve: impl FnOnce(OwnedSemaphorePermit, AddressSlot) -> F + Send + 'static,
@@ -109,7 +109,7 @@ pub(super) fn log_dropped_connection(error: &dyn std::error::Error) {
 }
 
 /// Builds the request that reopens a client's session, and lists the namespaces that the client is in.
-fn handshake_request(
+fn build_resume_handshake(
     uri: &str,
     headers: &[(String, String)],
     seats: Vec<InheritedSeat>,

@@ -12,11 +12,11 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-use super::record::{ClientRecord, PollingRecord};
+use super::record::{PollingUpgradeRecord, WebSocketUpgradeRecord};
 use crate::{
     auth::Rights,
     chat::{
-        app::{AppHandlers, SocketHandlers, handshake::HandshakeAuth},
+        app::{AppHandlers, SocketHandlers, admission_check::HandshakeAuth},
         connect::inherited_seats::InheritedSeat,
         delivery::{graceful_close, seat::Seat, seats::Seats},
     },
@@ -28,10 +28,10 @@ use crate::{
 };
 
 /// Timeout for clients that cannot be kept to receive everything that is due to them.
-pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const UNKEPT_CLIENT_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A client that may be kept.
-pub(super) struct KeptClient {
+pub(super) struct ClientKeptInUpgrade {
     pub transport: Transport,
     /// The client's WebSocket. `None` if it polls.
     connection: Option<Connection>,
@@ -44,15 +44,15 @@ pub(super) struct KeptClient {
     pub is_late: bool,
 }
 
-impl KeptClient {
+impl ClientKeptInUpgrade {
     /// `None` if a client with these seats cannot be kept.
     pub fn new(app: &AppHandlers, transport: &Transport, seats: &[Arc<Seat>], keeps_all_kinds: bool) -> Option<Self> {
         let connection = transport.websocket();
         let can_move = match &connection {
-            Some(websocket) => websocket.is_plain() && (keeps_all_kinds || !transport.is_proxied()),
+            Some(websocket) => websocket.is_unencrypted() && (keeps_all_kinds || !transport.is_proxied()),
             None => keeps_all_kinds && transport.polling_secret().is_some(),
         };
-        let is_kept = can_move && can_keep_client(app, seats);
+        let is_kept = can_move && can_survive_upgrade(app, seats);
         let (transport, seats) = (transport.clone(), Vec::new());
         is_kept.then(|| Self {
             transport,
@@ -72,12 +72,12 @@ impl KeptClient {
         let has_stopped = async {
             match &self.connection {
                 Some(connection) => {
-                    connection.pause();
+                    connection.pause_reading();
                     self.transport.wait_until(|| connection.is_paused()).await;
                 }
-                None => self.transport.pause().await,
+                None => self.transport.pause_polling().await,
             }
-            self.transport.edits_applied().await;
+            self.transport.wait_for_outbound_edits().await;
         };
         self.is_late = timeout(within, has_stopped).await.is_err();
     }
@@ -87,22 +87,22 @@ impl KeptClient {
         let acked = async {
             self.transport.wait_until(|| seats.iter().all(|seat| seat.is_idle())).await;
             for seat in &seats {
-                seat.replay_finished().await;
-                self.command_permits.push(seat.quiesce().await);
+                seat.wait_for_replay_end().await;
+                self.command_permits.push(seat.wait_until_commands_acked().await);
             }
         };
         self.is_late |= timeout(within, acked).await.is_err();
         // The client may have left a namespace whose seat is still in the table.
         seats.retain(|seat| seat.is_live());
-        self.is_paused = !self.is_late && !self.transport.is_closed() && can_keep_client(app, &seats);
+        self.is_paused = !self.is_late && !self.transport.is_closed() && can_survive_upgrade(app, &seats);
         self.seats = seats;
     }
 
     /// Resumes reading from the client and running its commands.
     pub fn resume(&self) {
         match &self.connection {
-            Some(connection) => connection.resume(),
-            None => self.transport.resume(),
+            Some(connection) => connection.resume_reading(),
+            None => self.transport.unpause_polling(),
         }
     }
 
@@ -124,22 +124,23 @@ impl KeptClient {
         let handlers: Vec<_> = self.seats.iter().filter_map(|seat| SocketHandlers::of(&*seat.socket()?)).collect();
         let text = |value: &http::HeaderValue| std::str::from_utf8(value.as_bytes()).ok().map(str::to_owned);
         let headers = request.headers.iter().filter_map(|(name, value)| Some((name.to_string(), text(value)?)));
-        let (client, uri, headers) = (self.transport.peer(), request.uri.to_string(), headers.collect());
+        let (client, uri, headers) = (self.transport.client_address(), request.uri.to_string(), headers.collect());
         let moved = match &self.connection {
             Some(connection) => {
                 let mut moved = timeout(within, self.flush_and_detach(connection)).await.ok()??;
                 let (fd, peer, unread) =
                     (moved.as_fd().as_raw_fd(), connection.peer(), std::mem::take(&mut moved.unread));
-                let relayed_as = self.transport.proxied_id();
+                let relayed_as = self.transport.proxied_session_id();
                 DetachedClient::WebSocket(
                     moved,
-                    ClientRecord { fd, peer, client, unread, uri, headers, seats, relayed_as },
+                    WebSocketUpgradeRecord { fd, peer, client, unread, uri, headers, seats, relayed_as },
                 )
             }
             None => {
-                timeout(within, self.transport.app_work().commits.wait_for_running()).await.ok()?;
-                let (secret, unpolled) = (self.transport.polling_secret()?, service.take_unpolled(&self.transport)?);
-                DetachedClient::Polling(PollingRecord { secret, client, unpolled, uri, headers, seats })
+                timeout(within, self.transport.app_work().commits.wait_for_current_jobs()).await.ok()?;
+                let (secret, unpolled) =
+                    (self.transport.polling_secret()?, service.take_unpolled_packets(&self.transport)?);
+                DetachedClient::Polling(PollingUpgradeRecord { secret, client, unpolled, uri, headers, seats })
             }
         };
         handlers.iter().for_each(|each| each.clear_for_upgrade());
@@ -151,7 +152,7 @@ impl KeptClient {
         self.seats.first()?.wait_until_written().await.ok()?;
         let mut moved = None;
         let has_moved = || {
-            moved = connection.detach();
+            moved = connection.detach_from_process();
             moved.is_some()
         };
         self.transport.wait_until(has_moved).await;
@@ -161,13 +162,13 @@ impl KeptClient {
 
 /// A client that was detached from this process.
 pub(super) enum DetachedClient {
-    WebSocket(DetachedConnection, ClientRecord),
-    Polling(PollingRecord),
+    WebSocket(DetachedConnection, WebSocketUpgradeRecord),
+    Polling(PollingUpgradeRecord),
 }
 
 /// True if a client with these seats can be kept. The application must opt in, because everything that its handlers
 /// hold in memory is lost with this process.
-fn can_keep_client(app: &AppHandlers, seats: &[Arc<Seat>]) -> bool {
+fn can_survive_upgrade(app: &AppHandlers, seats: &[Arc<Seat>]) -> bool {
     !seats.is_empty()
         && !seats
             .iter()
@@ -177,16 +178,22 @@ fn can_keep_client(app: &AppHandlers, seats: &[Arc<Seat>]) -> bool {
 /// Closes the transport of a client that cannot be kept, after its handlers or at `deadline`. Does not wait for the
 /// next poll of a polling client: that would reach only the successor, which responds that the client must open a new
 /// session.
-pub(super) async fn close_client(
+pub(super) async fn close_unkept_client(
     transport: Transport,
     seats: Vec<Arc<Seat>>,
     step_timeout: Duration,
     deadline: Instant,
 ) {
-    _ = timeout_at(deadline, graceful_close::wait_for_handlers(&transport)).await;
+    _ = timeout_at(deadline, graceful_close::wait_for_handlers_and_acks(&transport)).await;
     let _quiet = match transport.is_websocket() {
-        true => timeout(CLOSE_TIMEOUT, graceful_close::close(transport.clone(), seats)).map(|_| Vec::new()).await,
-        false => graceful_close::notify_and_flush(&transport, &seats, step_timeout.min(CLOSE_TIMEOUT)).await,
+        true => {
+            timeout(UNKEPT_CLIENT_CLOSE_TIMEOUT, graceful_close::flush_and_close_transport(transport.clone(), seats))
+                .map(|_| Vec::new())
+                .await
+        }
+        false => {
+            graceful_close::send_drain_notice(&transport, &seats, step_timeout.min(UNKEPT_CLIENT_CLOSE_TIMEOUT)).await
+        }
     };
     transport.cut();
 }

@@ -17,11 +17,11 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 
-pub use self::exec::PendingExec;
+pub use self::exec::PendingUpgradeExec;
 use super::{
     UpgradeRefused, UpgradeResponder,
-    kept_client::{CLOSE_TIMEOUT, KeptClient, close_client},
-    program::Program,
+    kept_client::{ClientKeptInUpgrade, UNKEPT_CLIENT_CLOSE_TIMEOUT, close_unkept_client},
+    program_check_and_exec::UpgradableProgram,
 };
 use crate::{
     chat::{
@@ -33,32 +33,32 @@ use crate::{
 };
 
 /// Timeout for clients that are connecting to enter their namespaces.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const PENDING_CONNECTS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for committing one command. With a slower log, the clients would be paused for too long.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
+const UPGRADE_COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of each step for each client. The time that the log takes for two commands is added to it.
-const CLIENT_STEP_TIMEOUT: Duration = Duration::from_millis(250);
+const CLIENT_PAUSE_STEP_TIMEOUT: Duration = Duration::from_millis(250);
 /// Timeout for the application's handlers and requests. The operator's request waits meanwhile, and so do new clients.
 const APP_WORK_TIMEOUT: Duration = Duration::from_secs(7);
 /// Timeout for syncing the machine's disks, while the clients are still served.
 const DISK_SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for the other nodes to report whether they can keep proxied WebSockets.
-const PEER_TIMEOUT: Duration = Duration::from_secs(1);
-const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const UPGRADE_PEER_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+const UPGRADE_PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Waits until an operator requests an upgrade and every client is paused for it. Refuses each request if there is no
 /// program to replace this process.
-pub async fn wait_for_upgrade(
+pub async fn await_upgrade_and_pause(
     node: &Node,
     mut requests: mpsc::Receiver<UpgradeResponder>,
     listener: Weak<TcpListener>,
-) -> PausedNode<'_> {
+) -> NodePausedForUpgrade<'_> {
     loop {
         let (Some(responder), Some(listener)) = (requests.recv().await, listener.upgrade()) else {
             return std::future::pending().await;
         };
         let begun = match &node.upgrade.program {
-            Some(program) => PausedNode::begin(node, program, listener).await,
+            Some(program) => NodePausedForUpgrade::begin(node, program, listener).await,
             None => Err(UpgradeRefused::NeedsRestart("this process cannot replace itself".to_owned())),
         };
         match begun {
@@ -76,11 +76,11 @@ pub async fn wait_for_upgrade(
 }
 
 /// A node whose clients are paused. Dropping this value resumes them, and undoes the other preparations.
-pub struct PausedNode<'a> {
+pub struct NodePausedForUpgrade<'a> {
     node: &'a Node,
-    program: Program,
+    program: UpgradableProgram,
     listener: Arc<TcpListener>,
-    clients: Vec<KeptClient>,
+    clients: Vec<ClientKeptInUpgrade>,
     /// Timeout of each step for each client.
     step_timeout: Duration,
     silent_since: SystemTime,
@@ -93,28 +93,32 @@ pub struct PausedNode<'a> {
     is_final: bool,
 }
 
-impl<'a> PausedNode<'a> {
+impl<'a> NodePausedForUpgrade<'a> {
     /// # Errors
     /// If the node cannot be upgraded now. Its clients are then served as before.
-    async fn begin(node: &'a Node, program: &Program, listener: Arc<TcpListener>) -> Result<Self, UpgradeRefused> {
+    async fn begin(
+        node: &'a Node,
+        program: &UpgradableProgram,
+        listener: Arc<TcpListener>,
+    ) -> Result<Self, UpgradeRefused> {
         let deadline = Instant::now() + APP_WORK_TIMEOUT;
         node.upgrade.wait_until_resumed().await;
-        ensure_node_ready(node)?;
-        let next = program.check(node, node.store.read(|state| state.level())).await?;
+        ensure_ready_for_upgrade(node)?;
+        let next = program.check_new_version(node, node.store.read(|state| state.level())).await?;
         if let Some(next) = &next {
             next.validate(node).await?;
             node.upgrade.next_admin.send_replace(Some(next.admin).filter(|admin| *admin != node.config.admin));
         }
         take_drain_token(node).await?;
         sync_disks().await;
-        let keeps_all_kinds =
-            next.as_ref().is_some_and(|next| next.keeps_all_kinds) && node.store.can_park_tunnels(PEER_TIMEOUT).await;
+        let keeps_all_kinds = next.as_ref().is_some_and(|next| next.keeps_all_kinds)
+            && node.store.can_park_tunnels(UPGRADE_PEER_REPLY_TIMEOUT).await;
         let mut paused = Self {
             node,
             program: program.clone(),
             listener,
             clients: Vec::new(),
-            step_timeout: CLIENT_STEP_TIMEOUT,
+            step_timeout: CLIENT_PAUSE_STEP_TIMEOUT,
             silent_since: SystemTime::now(),
             closed_count: 0,
             has_next_settings: next.is_some(),
@@ -124,12 +128,14 @@ impl<'a> PausedNode<'a> {
         node.store.transfer_leadership().await;
         // The token is taken once more, to measure the current commit latency.
         let started = Instant::now();
-        timeout(COMMIT_TIMEOUT, take_drain_token(node)).await.unwrap_or_else(|_| Err(too_slow_error()))?;
+        timeout(UPGRADE_COMMIT_TIMEOUT, take_drain_token(node))
+            .await
+            .unwrap_or_else(|_| Err(upgrade_too_slow_error()))?;
         paused.step_timeout += started.elapsed() * 2;
         // Polling clients get their acks only while connections are accepted.
         let mut working = node.chat.transports.all();
         working.retain(|transport| !transport.app_work().handlers.is_idle());
-        wait_for_app_work(deadline, join_all(working.iter().map(graceful_close::wait_for_handlers))).await?;
+        wait_for_app_work(deadline, join_all(working.iter().map(graceful_close::wait_for_handlers_and_acks))).await?;
         node.upgrade.accept_switch.send_replace(false);
         paused.wait_for_connects().await;
         wait_for_app_work(deadline, node.drain.routes.in_flight.wait_until_idle()).await?;
@@ -144,10 +150,10 @@ impl<'a> PausedNode<'a> {
         wait_for_app_work(deadline, node.drain.wait_for_handlers()).await?;
         // The node may have lost its quorum meanwhile. Then no command completes, and the successor could not resume
         // the clients.
-        ensure_node_ready(node)?;
-        let any = |is: fn(&KeptClient) -> bool| paused.clients.iter().any(is);
+        ensure_ready_for_upgrade(node)?;
+        let any = |is: fn(&ClientKeptInUpgrade) -> bool| paused.clients.iter().any(is);
         if any(|client| client.is_late) && !any(|client| client.is_paused) {
-            return Err(too_slow_error());
+            return Err(upgrade_too_slow_error());
         }
         Ok(paused)
     }
@@ -159,10 +165,10 @@ impl<'a> PausedNode<'a> {
         let arrives =
             |seated: &SeatsByTransport, each: &Transport| each.is_websocket() && !seated.contains_key(&each.id());
         let is_seated = |seated: &SeatsByTransport| !chat.transports.all().iter().any(|each| arrives(seated, each));
-        let deadline = Instant::now() + CONNECT_TIMEOUT;
+        let deadline = Instant::now() + PENDING_CONNECTS_TIMEOUT;
         loop {
             // The client port may still accept one more connection.
-            sleep(PAUSE_POLL_INTERVAL).await;
+            sleep(UPGRADE_PAUSE_POLL_INTERVAL).await;
             if Instant::now() > deadline || upgrade.new_connections.is_empty() && is_seated(&seats_by_transport(chat)) {
                 return;
             }
@@ -175,24 +181,24 @@ impl<'a> PausedNode<'a> {
         let (mut seated, mut closing) = (seats_by_transport(chat), Vec::new());
         for transport in chat.transports.all() {
             let seats = seated.remove(&transport.id()).unwrap_or_default();
-            match KeptClient::new(&chat.team, &transport, &seats, self.keeps_all_kinds) {
+            match ClientKeptInUpgrade::new(&chat.team, &transport, &seats, self.keeps_all_kinds) {
                 Some(client) => self.clients.push(client),
-                None => closing.push(close_client(transport, seats, self.step_timeout, deadline)),
+                None => closing.push(close_unkept_client(transport, seats, self.step_timeout, deadline)),
             }
         }
         let proxied_count = || if self.keeps_all_kinds { proxy.tls_websocket_count() } else { proxy.websocket_count() };
         self.closed_count = closing.len() + proxied_count();
         let proxied = async {
             match self.keeps_all_kinds {
-                true => proxy.drain_except_plain().await,
+                true => proxy.drain_non_inheritable().await,
                 false => proxy.drain(iter::repeat_with(Instant::now)).await,
             }
             while proxied_count() > 0 {
-                sleep(PAUSE_POLL_INTERVAL).await;
+                sleep(UPGRADE_PAUSE_POLL_INTERVAL).await;
             }
         };
         // Clients that are still here after that are cut off when the process ends.
-        _ = tokio::join!(join_all(closing), timeout(CLOSE_TIMEOUT, proxied));
+        _ = tokio::join!(join_all(closing), timeout(UNKEPT_CLIENT_CLOSE_TIMEOUT, proxied));
     }
 
     /// Pauses the clients that are kept.
@@ -216,12 +222,12 @@ impl<'a> PausedNode<'a> {
     /// sessions.
     async fn wait_for_session_ends(&self) {
         while self.node.chat.seats.all().iter().any(|seat| seat.has_ended()) {
-            sleep(PAUSE_POLL_INTERVAL).await;
+            sleep(UPGRADE_PAUSE_POLL_INTERVAL).await;
         }
     }
 }
 
-impl Drop for PausedNode<'_> {
+impl Drop for NodePausedForUpgrade<'_> {
     fn drop(&mut self) {
         if self.is_final {
             return;
@@ -231,7 +237,7 @@ impl Drop for PausedNode<'_> {
         let Node { store, health, .. } = self.node;
         // An operator may have begun a drain meanwhile, which needs the token.
         if !health.is_draining() {
-            store.propose(store.undrain_command(store.incarnation()), Ticket::detached());
+            store.propose(store.end_drain_command(store.incarnation()), Ticket::fire_and_forget());
         }
     }
 }
@@ -257,11 +263,11 @@ async fn wait_for_app_work(deadline: Instant, work: impl Future) -> Result<(), U
     timeout_at(deadline, work).await.map(drop).map_err(|_| UpgradeRefused::NotNow(why.to_owned()))
 }
 
-fn too_slow_error() -> UpgradeRefused {
+fn upgrade_too_slow_error() -> UpgradeRefused {
     UpgradeRefused::NotNow("the log, or this machine, is too slow now; try again later".to_owned())
 }
 
-fn ensure_node_ready(node: &Node) -> Result<(), UpgradeRefused> {
+fn ensure_ready_for_upgrade(node: &Node) -> Result<(), UpgradeRefused> {
     match node.health.not_ready_reasons().into_iter().next() {
         None => Ok(()),
         Some(reason) => Err(UpgradeRefused::NotNow(format!("{}; upgrade it when it is ready", reason.why))),

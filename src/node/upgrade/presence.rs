@@ -22,7 +22,8 @@ pub fn emit_presence_changes(node: &Node, before: &OnlineUsers) {
     while !changed.is_empty() {
         let mut touched = FanoutWriter::default();
         for ((ns, user), online) in &changed {
-            let (rooms, profile) = node.store.read(|state| (state.presence_rooms(ns, user), state.profile(ns, user)));
+            let (rooms, profile) =
+                node.store.read(|state| (state.rooms_notified_of_presence(ns, user), state.profile(ns, user)));
             let seen = profile.and_then(|profile| profile.seen).filter(|_| !online);
             let (ns, user, online) = (ns.clone(), user.clone(), *online);
             node.chat.seats.play(Position(0), Effect::Presence { ns, user, rooms, online, seen }, &mut touched);

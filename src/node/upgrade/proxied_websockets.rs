@@ -16,30 +16,31 @@ use serde::{Deserialize, Serialize};
 use tokio::{net::TcpStream, sync::mpsc};
 
 use super::{
-    client_resumer::{log_dropped_connection, serve_within_limits},
-    record::adopt_socket,
+    client_resumer::{log_dropped_connection, serve_with_connection_slot},
+    record::adopt_inherited_socket,
 };
 use crate::{
     client::{
-        accept::listener::InheritedConnection, proxy::ProxiedWebSocket, transport::connection::DetachedConnection,
+        accept::listener::InheritedConnection, proxy::DetachedProxiedWebSocket,
+        transport::connection::DetachedConnection,
     },
     node::Node,
 };
 
 /// Maximum number of tunnels that are reconnected concurrently. Each needs a TLS handshake.
-const CONCURRENT_RESUMES_MAX: usize = 32;
+const TUNNEL_RESUMES_MAX: usize = 32;
 
 /// The part of the record about proxied WebSockets.
 #[derive(Default, Serialize, Deserialize)]
-pub struct ProxyRecord {
+pub struct ProxyUpgradeRecord {
     /// WebSockets that this node proxies.
-    passing: Vec<ProxiedSocketRecord>,
+    passing: Vec<ProxiedSocketUpgradeRecord>,
     /// Parked tunnels, both of these WebSockets and of this node's own sessions.
-    tunnels: Vec<TunnelRecord>,
+    tunnels: Vec<TunnelUpgradeRecord>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-struct ProxiedSocketRecord {
+struct ProxiedSocketUpgradeRecord {
     client: RawFd,
     peer: SocketAddr,
     tunnel: RawFd,
@@ -48,7 +49,7 @@ struct ProxiedSocketRecord {
 }
 
 #[derive(Serialize, Deserialize)]
-struct TunnelRecord {
+struct TunnelUpgradeRecord {
     id: TunnelId,
     node: u64,
     end: RawFd,
@@ -57,7 +58,7 @@ struct TunnelRecord {
 /// Proxied WebSockets and parked tunnels that a process leaves to its successor.
 #[derive(Default)]
 pub(super) struct DetachedProxyState {
-    websockets: Vec<ProxiedWebSocket<DetachedConnection>>,
+    websockets: Vec<DetachedProxiedWebSocket<DetachedConnection>>,
     tunnels: Vec<ParkedTunnel>,
     /// Number of proxied WebSockets that could not be kept.
     pub closed: usize,
@@ -75,20 +76,26 @@ impl DetachedProxyState {
         Self { closed: count.saturating_sub(websockets.len()), websockets, tunnels }
     }
 
-    pub fn record(&self) -> ProxyRecord {
+    pub fn to_upgrade_record(&self) -> ProxyUpgradeRecord {
         let websockets = self.websockets.iter().map(|websocket| {
-            let ([client, tunnel], ProxiedWebSocket { peer, to, id, .. }) =
+            let ([client, tunnel], DetachedProxiedWebSocket { peer, to, id, .. }) =
                 (websocket.fds().map(|fd| fd.as_raw_fd()), websocket);
-            ProxiedSocketRecord { client, peer: *peer, tunnel, to: *to, id: id.clone() }
+            ProxiedSocketUpgradeRecord { client, peer: *peer, tunnel, to: *to, id: id.clone() }
         });
-        let tunnels =
-            self.tunnels.iter().map(|each| TunnelRecord { id: each.id, node: each.node, end: each.end.as_raw_fd() });
-        ProxyRecord { passing: websockets.collect(), tunnels: tunnels.collect() }
+        let tunnels = self.tunnels.iter().map(|each| TunnelUpgradeRecord {
+            id: each.id,
+            node: each.node,
+            end: each.end.as_raw_fd(),
+        });
+        ProxyUpgradeRecord { passing: websockets.collect(), tunnels: tunnels.collect() }
     }
 
     /// The descriptors that have to stay open.
     pub fn fds(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
-        self.websockets.iter().flat_map(ProxiedWebSocket::fds).chain(self.tunnels.iter().map(|each| each.end.as_fd()))
+        self.websockets
+            .iter()
+            .flat_map(DetachedProxiedWebSocket::fds)
+            .chain(self.tunnels.iter().map(|each| each.end.as_fd()))
     }
 }
 
@@ -96,17 +103,19 @@ impl DetachedProxyState {
 #[derive(Default)]
 pub(super) struct InheritedProxyState {
     /// Each WebSocket with the connection of its client, and its tunnel.
-    websockets: Vec<(ProxiedSocketRecord, [OwnedFd; 2])>,
+    websockets: Vec<(ProxiedSocketUpgradeRecord, [OwnedFd; 2])>,
     tunnels: Vec<ParkedTunnel>,
 }
 
 impl InheritedProxyState {
     /// Takes ownership of the descriptors in the record.
-    pub fn adopt(record: &ProxyRecord) -> io::Result<Self> {
-        let websockets =
-            |each: &ProxiedSocketRecord| Ok((each.clone(), [adopt_socket(each.client)?, adopt_socket(each.tunnel)?]));
-        let tunnel =
-            |each: &TunnelRecord| Ok(ParkedTunnel { id: each.id, node: each.node, end: adopt_socket(each.end)? });
+    pub fn adopt(record: &ProxyUpgradeRecord) -> io::Result<Self> {
+        let websockets = |each: &ProxiedSocketUpgradeRecord| {
+            Ok((each.clone(), [adopt_inherited_socket(each.client)?, adopt_inherited_socket(each.tunnel)?]))
+        };
+        let tunnel = |each: &TunnelUpgradeRecord| {
+            Ok(ParkedTunnel { id: each.id, node: each.node, end: adopt_inherited_socket(each.end)? })
+        };
         Ok(Self {
             websockets: record.passing.iter().map(websockets).collect::<io::Result<_>>()?,
             tunnels: record.tunnels.iter().map(tunnel).collect::<io::Result<_>>()?,
@@ -114,7 +123,7 @@ impl InheritedProxyState {
     }
 
     /// Number of WebSockets that this node proxies.
-    pub fn websockets(&self) -> usize {
+    pub fn websocket_count(&self) -> usize {
         self.websockets.len()
     }
 
@@ -126,17 +135,21 @@ impl InheritedProxyState {
 
     /// Resumes proxying the WebSockets, and resumes all tunnels. Returns the number of WebSockets that were lost.
     pub async fn resume(self, node: &Node, serving: &mpsc::Sender<InheritedConnection>) -> usize {
-        for (ProxiedSocketRecord { peer, to, id, .. }, fds) in self.websockets {
+        for (ProxiedSocketUpgradeRecord { peer, to, id, .. }, fds) in self.websockets {
             let proxy = node.proxy.clone();
             let serve = move |slot, permit| async move {
                 let (_permit, [client, tunnel]) = (permit, fds.map(|fd| TcpStream::from_std(fd.into())));
-                proxy.take_over(ProxiedWebSocket { client: client?, peer, tunnel: tunnel?, to, id }, slot).await
+                proxy
+                    .serve_inherited_websocket(
+                        DetachedProxiedWebSocket { client: client?, peer, tunnel: tunnel?, to, id },
+                        slot,
+                    )
+                    .await
             };
-            serve_within_limits(serving, peer, serve).await;
+            serve_with_connection_slot(serving, peer, serve).await;
         }
         let resumed = stream::iter(self.tunnels).map(|tunnel| node.store.resume_tunnel(tunnel));
-        let failed =
-            resumed.buffer_unordered(CONCURRENT_RESUMES_MAX).filter_map(|resumed| future::ready(resumed.err()));
+        let failed = resumed.buffer_unordered(TUNNEL_RESUMES_MAX).filter_map(|resumed| future::ready(resumed.err()));
         failed.map(|error| log_dropped_connection(&error)).count().await
     }
 }

@@ -17,11 +17,11 @@ use rustix::io::{FdFlags, fcntl_setfd};
 use serde::{Deserialize, Serialize};
 use socketioxide::socket::Sid;
 
-use super::{presence::OnlineUsers, proxied_websockets::ProxyRecord};
+use super::{presence::OnlineUsers, proxied_websockets::ProxyUpgradeRecord};
 use crate::{chat::connect::inherited_seats::InheritedSeat, config::Config};
 
 /// Version of the format. A process upgrades only to a program with the same version.
-pub const RECORD_VERSION: u32 = 1;
+pub const UPGRADE_RECORD_VERSION: u32 = 1;
 /// Name of the file in memory. The system shows it as the target of the descriptor.
 const MEMFD_NAME: &str = "moim-handover";
 
@@ -38,14 +38,14 @@ pub struct UpgradeRecord {
     pub closed: usize,
     /// The client port. `None` if it has to be opened again.
     pub listener: Option<RawFd>,
-    pub clients: Vec<ClientRecord>,
+    pub clients: Vec<WebSocketUpgradeRecord>,
     #[serde(default)]
-    pub polling: Vec<PollingRecord>,
+    pub polling: Vec<PollingUpgradeRecord>,
     #[serde(default)]
-    pub relayed: ProxyRecord,
+    pub relayed: ProxyUpgradeRecord,
     /// The predecessor, for a rollback if the successor cannot start.
     #[serde(default)]
-    pub former: Option<PredecessorRecord>,
+    pub former: Option<PredecessorFds>,
     /// Reason why the successor could not start. Set in a rollback, where the reader is the program that served the
     /// clients before.
     #[serde(default)]
@@ -54,20 +54,20 @@ pub struct UpgradeRecord {
 
 /// Descriptors of a program and of its settings.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub struct PredecessorRecord {
+pub struct PredecessorFds {
     program: RawFd,
     settings: RawFd,
 }
 
 /// The program of a process, and its settings as a file in memory.
-pub struct PredecessorProcess {
+pub struct RollbackProgramFiles {
     pub program: OwnedFd,
     pub settings: OwnedFd,
 }
 
 /// One WebSocket.
 #[derive(Serialize, Deserialize)]
-pub struct ClientRecord {
+pub struct WebSocketUpgradeRecord {
     pub fd: RawFd,
     /// Peer of the connection, and the address of the client, which may be behind a balancer.
     pub peer: SocketAddr,
@@ -85,13 +85,13 @@ pub struct ClientRecord {
 
 /// One polling session.
 #[derive(Serialize, Deserialize)]
-pub struct PollingRecord {
+pub struct PollingUpgradeRecord {
     /// Id by which the client's requests name the session.
     pub secret: Sid,
     pub client: SocketAddr,
     /// Packets that the client has not polled yet, as one body.
     pub unpolled: String,
-    /// The same as in a [`ClientRecord`].
+    /// The same as in a [`WebSocketUpgradeRecord`].
     pub uri: String,
     pub headers: Vec<(String, String)>,
     pub seats: Vec<InheritedSeat>,
@@ -113,20 +113,20 @@ impl UpgradeRecord {
     /// # Errors
     /// If the descriptor does not belong to a record, or the record has another format.
     pub fn read(fd: RawFd) -> io::Result<Self> {
-        let mut file = File::from(adopt_fd(fd, MEMFD_NAME)?);
+        let mut file = File::from(adopt_inherited_fd(fd, MEMFD_NAME)?);
         file.seek(SeekFrom::Start(0))?;
         // Read as a whole, because parsing from a reader takes several times as long, and the clients wait.
         let record: Self = serde_json::from_str(&io::read_to_string(file)?)?;
         match record.version {
-            RECORD_VERSION => Ok(record),
+            UPGRADE_RECORD_VERSION => Ok(record),
             other => Err(io::Error::other(format!(
-                "the record has version {other}, and this program knows {RECORD_VERSION}"
+                "the record has version {other}, and this program knows {UPGRADE_RECORD_VERSION}"
             ))),
         }
     }
 }
 
-impl PredecessorProcess {
+impl RollbackProgramFiles {
     /// The program and the settings of this process.
     pub fn current(config: &Config) -> io::Result<Self> {
         let program = File::open("/proc/self/exe")?.into();
@@ -135,13 +135,13 @@ impl PredecessorProcess {
         Ok(Self { program, settings: settings.into() })
     }
 
-    pub fn record(&self) -> PredecessorRecord {
-        PredecessorRecord { program: self.program.as_raw_fd(), settings: self.settings.as_raw_fd() }
+    pub fn to_record_fds(&self) -> PredecessorFds {
+        PredecessorFds { program: self.program.as_raw_fd(), settings: self.settings.as_raw_fd() }
     }
 
     /// Takes ownership of the descriptors in the record.
-    pub fn adopt(PredecessorRecord { program, settings }: PredecessorRecord) -> io::Result<Self> {
-        Ok(Self { program: adopt_fd(program, "/")?, settings: adopt_fd(settings, MEMFD_NAME)? })
+    pub fn adopt(PredecessorFds { program, settings }: PredecessorFds) -> io::Result<Self> {
+        Ok(Self { program: adopt_inherited_fd(program, "/")?, settings: adopt_inherited_fd(settings, MEMFD_NAME)? })
     }
 }
 
@@ -149,8 +149,8 @@ impl PredecessorProcess {
 ///
 /// # Errors
 /// If they are not there, or this program does not know one of them.
-pub fn predecessor_settings(fd: RawFd) -> io::Result<Config> {
-    let mut file = File::from(adopt_fd(fd, MEMFD_NAME)?);
+pub fn read_predecessor_settings(fd: RawFd) -> io::Result<Config> {
+    let mut file = File::from(adopt_inherited_fd(fd, MEMFD_NAME)?);
     file.seek(SeekFrom::Start(0))?;
     let written: BTreeMap<String, String> = serde_json::from_reader(io::BufReader::new(file))?;
     Config::read_back(&written).map_err(io::Error::other)
@@ -167,13 +167,13 @@ fn memory_file() -> io::Result<File> {
 }
 
 /// Takes ownership of an inherited socket.
-pub fn adopt_socket(fd: RawFd) -> io::Result<OwnedFd> {
-    adopt_fd(fd, "socket:")
+pub fn adopt_inherited_socket(fd: RawFd) -> io::Result<OwnedFd> {
+    adopt_inherited_fd(fd, "socket:")
 }
 
 /// Takes ownership of an inherited descriptor, if it is of this kind. Sets close-on-exec, so that child programs do not
 /// inherit it.
-fn adopt_fd(fd: RawFd, kind: &str) -> io::Result<OwnedFd> {
+fn adopt_inherited_fd(fd: RawFd, kind: &str) -> io::Result<OwnedFd> {
     let target = std::fs::read_link(format!("/proc/self/fd/{fd}"))?;
     if !target.to_string_lossy().contains(kind) {
         return Err(io::Error::other(format!("descriptor {fd} is not what the process before this one left")));

@@ -18,18 +18,18 @@ use tokio::{
 };
 
 use super::{
-    UpgradeOutcome,
-    client_resumer::ClientResumer,
+    UpgradeClientImpact,
+    client_resumer::InheritedClientResumer,
     presence,
-    program::Program,
+    program_check_and_exec::UpgradableProgram,
     proxied_websockets::InheritedProxyState,
-    record::{PredecessorProcess, UpgradeRecord, adopt_socket},
+    record::{RollbackProgramFiles, UpgradeRecord, adopt_inherited_socket},
 };
 use crate::{client::accept::listener::InheritedConnection, node::Node, socketio::service::ClientPortService};
 
 /// Timeout for this node to rejoin its cluster. After it, the clients are cut off, and recover on other nodes.
-const REJOIN_TIMEOUT: Duration = Duration::from_secs(5);
-const READY_POLL_INTERVAL: Duration = Duration::from_millis(2);
+const UPGRADE_REJOIN_TIMEOUT: Duration = Duration::from_secs(5);
+const REJOIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Everything that this process has inherited from its predecessor. The node takes it when it can serve the clients.
 /// Until then, a rollback can return it to the predecessor. Clones share it.
@@ -45,7 +45,7 @@ struct InheritedStateInner {
     /// The open, paused connections of clients, in the order of the record.
     sockets: Vec<OwnedFd>,
     proxied: InheritedProxyState,
-    predecessor: Option<PredecessorProcess>,
+    predecessor: Option<RollbackProgramFiles>,
 }
 
 impl InheritedState {
@@ -55,10 +55,11 @@ impl InheritedState {
     /// If the descriptor is not a record, or the record has another format.
     pub fn open(fd: RawFd) -> io::Result<Self> {
         let record = UpgradeRecord::read(fd)?;
-        let listener = record.listener.map(adopt_socket).transpose()?.map(Into::into);
-        let sockets = record.clients.iter().map(|client| adopt_socket(client.fd)).collect::<io::Result<_>>()?;
+        let listener = record.listener.map(adopt_inherited_socket).transpose()?.map(Into::into);
+        let sockets =
+            record.clients.iter().map(|client| adopt_inherited_socket(client.fd)).collect::<io::Result<_>>()?;
         let proxied = InheritedProxyState::adopt(&record.relayed)?;
-        let predecessor = record.former.map(PredecessorProcess::adopt).transpose()?;
+        let predecessor = record.former.map(RollbackProgramFiles::adopt).transpose()?;
         Ok(Self(Arc::new(Mutex::new(Some(InheritedStateInner {
             record,
             listener,
@@ -71,7 +72,7 @@ impl InheritedState {
 
     /// The inherited client port, if it has this address. Otherwise it is closed, because the new one may have the same
     /// number.
-    pub(crate) fn listener(&self, address: SocketAddr) -> Option<TcpListener> {
+    pub(crate) fn client_listener_at(&self, address: SocketAddr) -> Option<TcpListener> {
         let mut inner = self.0.lock();
         let listener = &mut inner.as_mut()?.listener;
         let is_same = |open: &TcpListener| open.local_addr().is_ok_and(|open| open == address || address.port() == 0);
@@ -89,7 +90,7 @@ impl InheritedState {
     }
 
     /// Takes the connections that [`close_listener`](Self::close_listener) has kept.
-    pub(crate) fn take_accepted(&self) -> Vec<TcpStream> {
+    pub(crate) fn take_accepted_connections(&self) -> Vec<TcpStream> {
         let accepted = self.0.lock().as_mut().map(|inner| std::mem::take(&mut inner.accepted)).unwrap_or_default();
         accepted
             .into_iter()
@@ -98,7 +99,7 @@ impl InheritedState {
     }
 
     /// Namespaces that the clients are in.
-    pub(crate) fn namespaces(&self) -> BTreeSet<Namespace> {
+    pub(crate) fn client_namespaces(&self) -> BTreeSet<Namespace> {
         let Some(InheritedStateInner { record, .. }) = &*self.0.lock() else { return BTreeSet::new() };
         let websockets = record.clients.iter().flat_map(|client| &client.seats);
         let polling = record.polling.iter().flat_map(|client| &client.seats);
@@ -113,10 +114,10 @@ impl InheritedState {
     /// Rolls back: replaces this process with its predecessor, which resumes the clients. `why` is reported to the
     /// operator. Returns only if that fails.
     pub fn roll_back(&self, why: &str) -> io::Error {
-        Program::of_this_process().map_or_else(|error| error, |program| self.roll_back_with(&program, why))
+        UpgradableProgram::of_this_process().map_or_else(|error| error, |program| self.exec_predecessor(&program, why))
     }
 
-    pub(super) fn roll_back_with(&self, program: &Program, why: &str) -> io::Error {
+    pub(super) fn exec_predecessor(&self, program: &UpgradableProgram, why: &str) -> io::Error {
         let Some(InheritedStateInner {
             mut record, listener, sockets, proxied, predecessor: Some(predecessor), ..
         }) = self.0.lock().take()
@@ -133,7 +134,7 @@ impl InheritedState {
 }
 
 /// Resumes the inherited connections as soon as this node is in its cluster, and admits new clients.
-pub(crate) async fn take_over_clients(
+pub(crate) async fn resume_inherited_clients(
     node: &Node,
     inheritance: InheritedState,
     service: ClientPortService,
@@ -141,10 +142,10 @@ pub(crate) async fn take_over_clients(
 ) {
     let ready = async {
         while node.health.check_admission().is_err() {
-            sleep(READY_POLL_INTERVAL).await;
+            sleep(REJOIN_POLL_INTERVAL).await;
         }
     };
-    let ready = timeout(REJOIN_TIMEOUT, ready).await;
+    let ready = timeout(UPGRADE_REJOIN_TIMEOUT, ready).await;
     // The predecessor was in its cluster, so the new settings are the reason.
     if let Some(why) = node.store.status().refused.filter(|_| ready.is_err() && inheritance.can_roll_back()) {
         node.upgrade.join_refusal.send_replace(Some(why));
@@ -154,7 +155,7 @@ pub(crate) async fn take_over_clients(
         return;
     };
     let UpgradeRecord { played, online, silent_since, closed, clients, mut polling, failed, .. } = record;
-    let total = clients.len() + polling.len() + proxied.websockets() + closed;
+    let total = clients.len() + polling.len() + proxied.websocket_count() + closed;
     match ready {
         Ok(()) => {
             tracing::info!(clients = clients.len() + polling.len(), "upgrading in place: the clients are resumed")
@@ -169,22 +170,22 @@ pub(crate) async fn take_over_clients(
         }
     }
     let local = async {
-        let resuming = ClientResumer::new(played, service, &serving);
+        let resuming = InheritedClientResumer::new(played, service, &serving);
         // The requests of polling clients wait at the port, and must find their sessions.
         resuming.resume_polling(polling).await;
         node.upgrade.accept_switch.send_replace(true);
         resuming.resume_websockets(sockets.into_iter().zip(clients)).await;
-        let kept = resuming.count_resumed().await;
+        let kept = resuming.wait_and_count_resumed().await;
         if kept > 0 {
             presence::emit_presence_changes(node, &online);
         }
         kept
     };
-    let proxied_count = proxied.websockets();
+    let proxied_count = proxied.websocket_count();
     let (local, lost) = tokio::join!(local, proxied.resume(node, &serving));
     let kept = (local + proxied_count).saturating_sub(lost);
     let silence_ms = silent_since.elapsed().unwrap_or_default().as_millis() as u64;
-    let outcome = UpgradeOutcome { kept, closed: total - kept, silence_ms, failed };
+    let outcome = UpgradeClientImpact { kept, closed: total - kept, silence_ms, failed };
     match &outcome.failed {
         None => tracing::info!(kept, closed = outcome.closed, silence_ms, "upgraded in place"),
         Some(why) => {

@@ -11,7 +11,7 @@ use crate::{client::TransportCounts, observe::health, tls::expiry::CertificateEx
 /// Transports of clients, in the order of [`TransportCounts`].
 const TRANSPORT_LABELS: [&str; 2] = ["websocket", "polling"];
 /// Ports that may have a certificate.
-const PORT_LABELS: [&str; 3] = ["client", "admin", "peer"];
+const TLS_PORT_LABELS: [&str; 3] = ["client", "admin", "peer"];
 
 /// Values that are read at each scrape.
 pub struct GaugeValues {
@@ -24,13 +24,13 @@ pub struct GaugeValues {
     pub store_gauges: StoreGauges,
     /// Number of times that the node was started.
     pub starts: u64,
-    pub certificates: Vec<PortCertificate>,
+    pub certificates: Vec<PortCertificateExpiry>,
 }
 
 /// The certificate of a port that has one.
 #[derive(Clone, Debug)]
-pub struct PortCertificate {
-    /// One of `PORT_LABELS`.
+pub struct PortCertificateExpiry {
+    /// One of `TLS_PORT_LABELS`.
     pub port: &'static str,
     pub expiry: CertificateExpiry,
 }
@@ -75,7 +75,7 @@ impl Gauges {
         let certificates: IntGaugeVec = factory.register(IntGaugeVec::new(certificates, &["port"]));
         // Each label value is used once here, because a value that was never used is missing from the output.
         TRANSPORT_LABELS.iter().for_each(|transport| _ = opened.with_label_values(&[*transport]));
-        PORT_LABELS.iter().for_each(|port| _ = certificates.with_label_values(&[*port]));
+        TLS_PORT_LABELS.iter().for_each(|port| _ = certificates.with_label_values(&[*port]));
         let build = Opts::new("moim_build_info", "1, with the version of this build.");
         let build: IntGaugeVec = factory.register(IntGaugeVec::new(build, &["version"]));
         build.with_label_values(&[crate::VERSION]).set(1);
@@ -122,8 +122,8 @@ impl Gauges {
             raise(&self.opened.with_label_values(&[*transport]), clients.opened[nth]);
             set(&self.connections.with_label_values(&[*transport]), clients.open[nth]);
         }
-        for PortCertificate { port, expiry } in certificates {
-            let end = expiry.end().and_then(|end| end.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
+        for PortCertificateExpiry { port, expiry } in certificates {
+            let end = expiry.expires_at().and_then(|end| end.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
             set(&self.certificates.with_label_values(&[*port]), end.as_secs());
         }
         set(&self.client_queue, clients.queued_bytes);
@@ -131,7 +131,7 @@ impl Gauges {
         set(&self.sockets, *sockets as u64);
         set(&self.ready, u64::from(*ready));
         set(&self.term, status.term);
-        set(&self.leader, u64::from(health::live_leader(status) == Some(status.node)));
+        set(&self.leader, u64::from(health::recently_seen_leader(status) == Some(status.node)));
         set(&self.committed, status.committed);
         set(&self.applied, status.applied);
         set(&self.lag, status.committed.saturating_sub(status.applied));

@@ -32,16 +32,19 @@ impl PeerAdapter {
         opts: BroadcastOptions,
     ) -> Result<(), BroadcastError> {
         let Some(store) = self.hub.store() else { return self.broadcast_local(packet, opts) };
-        let chat_room = self.mistaken_chat_room(store, &opts);
-        match self.broadcast_command(store, &packet, &opts) {
-            Some(command) => _ = store.execute(command).await.map_err(|why| self.report_failure(why.why()))?,
+        let chat_room = self.find_mistargeted_chat_room(store, &opts);
+        match self.stored_broadcast_command(store, &packet, &opts) {
+            Some(command) => {
+                _ = store.propose_and_wait(command).await.map_err(|why| self.report_broadcast_failure(why.why()))?
+            }
             None => {
-                self.send_to_peers(store, &packet, &opts).map_err(|PeerSendError(why)| self.report_failure(&why))?;
+                self.send_to_peers(store, &packet, &opts)
+                    .map_err(|PeerSendError(why)| self.report_broadcast_failure(&why))?;
                 self.broadcast_local(packet, opts)?;
             }
         }
         chat_room.map_or(Ok(()), |room| {
-            Err(self.report_failure(&format!(
+            Err(self.report_broadcast_failure(&format!(
                 "{room:?} is a room of the chat, and no handler has put a socket into a room of that name. \
                  Namespace::send_to_room reaches its members"
             )))
@@ -49,10 +52,11 @@ impl PeerAdapter {
     }
 
     /// The command that stores a broadcast in the log. `None` if the broadcast is not stored.
-    fn broadcast_command(&self, store: &Store, packet: &Packet, opts: &BroadcastOptions) -> Option<Command> {
+    fn stored_broadcast_command(&self, store: &Store, packet: &Packet, opts: &BroadcastOptions) -> Option<Command> {
         let is_transient = opts.has_flag(BroadcastFlags::Volatile) || opts.has_flag(BroadcastFlags::Local);
-        let keep = self.event_retention.filter(|_| !is_transient && store.supports(level::STORED_BROADCASTS))?;
-        let SocketSelection { mut rooms, mut except, all, one } = self.remote_selection(opts);
+        let keep =
+            self.event_retention.filter(|_| !is_transient && store.cluster_supports(level::STORED_BROADCASTS))?;
+        let SocketSelection { mut rooms, mut except, all, one } = self.selection_for_peers(opts);
         rooms.extend(one);
         match all {
             true => except.extend(self.ids.public_sids(opts.sid).iter().map(ToString::to_string)),
@@ -75,19 +79,23 @@ impl PeerAdapter {
             TargetNodes::Everywhere => None,
         };
         let (mut event, volatile) = (PeerEvent::from_packet(packet)?, opts.has_flag(BroadcastFlags::Volatile));
-        if !store.supports(level::OFFSET_RESTORE) {
-            event.json = offsets::append_null(&event.json).unwrap_or(event.json);
+        if !store.cluster_supports(level::OFFSET_RESTORE) {
+            event.json = offsets::append_null_argument(&event.json).unwrap_or(event.json);
         }
-        let notice =
-            peer::encode(&PeerNotice::Broadcast { ns: self.ns(), to: self.remote_selection(opts), volatile, event })?;
+        let notice = peer::encode_peer_message(&PeerNotice::Broadcast {
+            ns: self.ns(),
+            to: self.selection_for_peers(opts),
+            volatile,
+            event,
+        })?;
         store.bus_broadcast(to, &notice).map_err(|why| PeerSendError(why.why().to_owned()))
     }
 
     /// Finds a chat room among the targets of a broadcast that reaches nobody. Chat rooms and socketioxide's rooms are
     /// kept apart, because clients join chat rooms by themselves, and could otherwise listen to any handler.
-    fn mistaken_chat_room(&self, store: &Store, opts: &BroadcastOptions) -> Option<String> {
+    fn find_mistargeted_chat_room(&self, store: &Store, opts: &BroadcastOptions) -> Option<String> {
         // The replicated state has the rooms of sockets from this level on.
-        let ns = Namespace::new(self.local.path().as_str()).filter(|_| store.supports(level::SOCKET_STATE))?;
+        let ns = Namespace::new(self.local.path().as_str()).filter(|_| store.cluster_supports(level::SOCKET_STATE))?;
         let is_chat_room = |state: &State, name: &str| {
             let record = command::Room::new(name).and_then(|room| state.room(&ns, &room));
             record.is_some_and(|record| record.members + record.entered > 0)
@@ -102,9 +110,9 @@ impl PeerAdapter {
         self.local.sockets(local_opts).is_empty().then_some(room)
     }
 
-    fn report_failure(&self, why: &str) -> BroadcastError {
-        static FAILURE_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(10));
-        if FAILURE_LOG_THROTTLE.is_due(self.local.path()) {
+    fn report_broadcast_failure(&self, why: &str) -> BroadcastError {
+        static BROADCAST_ERROR_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(10));
+        if BROADCAST_ERROR_LOG_THROTTLE.is_due(self.local.path()) {
             tracing::warn!(ns = self.ns(), "a handler's broadcast has failed: {why}");
         }
         AdapterError(Box::new(std::io::Error::other(why))).into()

@@ -1,6 +1,6 @@
 //! The hub: this node's adapters, one for each namespace, and their connection to the same adapters of other nodes.
 
-mod requests;
+mod incoming_requests;
 
 use std::{
     collections::HashMap,
@@ -14,28 +14,28 @@ use parking_lot::Mutex;
 use socketioxide::socket::Sid;
 use socketioxide_core::Str;
 
-use super::{PEER_TIMEOUT, acks::AckCollectors};
+use super::{PEER_TIMEOUT, broadcast_acks::AckCollectors};
 use crate::{
     client::{Transport, job_tracker::JobTracker},
     peer,
     peer::{PeerNotice, PeerRequest, PeerResponse, PeerSendError, SocketDescription},
     socketio::{
-        PeerAdapter, QueueLimit, ServerSideHandlers, SocketIo, SocketRef, TargetNodes, lifetimes::SocketLifetimes,
-        namespaces::ServedNamespaces, socket_state::SavedSocket,
+        PeerAdapter, SendQueueLimit, ServerSideEmitHandlers, SocketIo, SocketRef, TargetNodes,
+        lifetimes::SocketLifetimes, namespaces::ServedNamespaces, socket_state::SocketStateSaver,
     },
 };
 
 /// State that all adapters of a node share. Cheap to clone. The default one belongs to a server without other nodes.
 #[derive(Clone, Default)]
-pub struct Hub(Arc<HubInner>);
+pub struct Hub(Arc<AdapterHubInner>);
 
 /// Returns the retention of a namespace's broadcasts, or `None` if it does not keep them.
-pub type RetentionLookup = Box<dyn Fn(&str) -> Option<Duration> + Send + Sync>;
+pub type BroadcastRetentionLookup = Box<dyn Fn(&str) -> Option<Duration> + Send + Sync>;
 
 #[derive(Default)]
-struct HubInner {
+struct AdapterHubInner {
     store: Option<Store>,
-    queue_limit: Option<QueueLimit>,
+    queue_limit: Option<SendQueueLimit>,
     /// Namespaces of this node, including those that match a pattern and that no client has connected to yet.
     served: ServedNamespaces,
     /// The references are weak, because adapters hold the hub.
@@ -43,28 +43,33 @@ struct HubInner {
     /// Lock for adding a namespace, here and in socketioxide.
     add_lock: Mutex<()>,
     ack_collectors: AckCollectors,
-    event_retention: Option<RetentionLookup>,
+    event_retention: Option<BroadcastRetentionLookup>,
     lifetimes: SocketLifetimes,
     work: JobTracker,
     /// The application's handlers of events from other nodes.
-    server_side: OnceLock<ServerSideHandlers>,
+    server_side: OnceLock<ServerSideEmitHandlers>,
     /// The server above the adapters. Weak, because it holds them.
     io: OnceLock<Weak<SocketIo>>,
 }
 
 impl Hub {
-    pub fn new(store: Store, queue_limit: QueueLimit, served: ServedNamespaces, keeps_events: RetentionLookup) -> Self {
-        Self(Arc::new(HubInner {
+    pub fn new(
+        store: Store,
+        queue_limit: SendQueueLimit,
+        served: ServedNamespaces,
+        keeps_events: BroadcastRetentionLookup,
+    ) -> Self {
+        Self(Arc::new(AdapterHubInner {
             store: Some(store),
             queue_limit: Some(queue_limit),
             served,
             event_retention: Some(keeps_events),
-            ..HubInner::default()
+            ..AdapterHubInner::default()
         }))
     }
 
     /// Sets the handlers of events from other nodes. May be called once.
-    pub fn on_server_side(&self, handlers: ServerSideHandlers) {
+    pub fn on_server_side(&self, handlers: ServerSideEmitHandlers) {
         if self.0.server_side.set(handlers).is_err() {
             tracing::error!("second handlers of server-side events were ignored (a bug)");
         }
@@ -87,15 +92,16 @@ impl Hub {
     }
 
     /// See [`ServedNamespaces::pattern_of`].
-    pub(crate) fn pattern_of(&self, ns: &str) -> Option<&str> {
-        self.0.served.pattern_of(ns)
+    pub(crate) fn namespace_pattern_of(&self, ns: &str) -> Option<&str> {
+        self.0.served.matching_pattern(ns)
     }
 
     /// True if another live node serves this namespace. A node that does not respond, or whose version does not know
     /// the request, may serve it, so it counts too.
     pub async fn is_served_elsewhere(&self, ns: &str) -> bool {
         let others = self.others().len();
-        let responses = self.request(TargetNodes::Everywhere, PeerRequest::Serves { ns: ns.to_owned() }).await;
+        let responses =
+            self.request_from_nodes(TargetNodes::Everywhere, PeerRequest::Serves { ns: ns.to_owned() }).await;
         responses.len() < others || responses.iter().any(|(_, response)| *response != PeerResponse::Serves(false))
     }
 
@@ -109,7 +115,7 @@ impl Hub {
         // finds the socket, or the socket finds the new namespace.
         let namespaces = self.0.namespaces.lock();
         let Some(adapter) = namespaces.get(socket.ns()).and_then(Weak::upgrade) else { return false };
-        adapter.ids.register(socket, public, (transport.clone(), SavedSocket::of(socket)));
+        adapter.ids.register(socket, public, (transport.clone(), SocketStateSaver::of(socket)));
         // The socket has joined the room of its sid in its own namespace. This adapter sees that only if the namespace
         // is the same.
         adapter.local.socket_rooms(socket.id).contains(public.as_str())
@@ -121,7 +127,7 @@ impl Hub {
     /// If the notice is too large for the bus.
     pub fn tell(&self, targets: TargetNodes, notice: &PeerNotice) -> Result<(), PeerSendError> {
         let Some(store) = &self.0.store else { return Ok(()) };
-        let bytes = peer::encode(notice)?;
+        let bytes = peer::encode_peer_message(notice)?;
         let sent = match targets {
             TargetNodes::Here => Ok(()),
             TargetNodes::On(node) => store.bus_send_to(node, &bytes),
@@ -132,7 +138,11 @@ impl Hub {
 
     /// Sends a request to all target nodes concurrently. Nodes that do not respond within [`PEER_TIMEOUT`] are left
     /// out.
-    pub(super) async fn request(&self, targets: TargetNodes, request: PeerRequest) -> Vec<(NodeId, PeerResponse)> {
+    pub(super) async fn request_from_nodes(
+        &self,
+        targets: TargetNodes,
+        request: PeerRequest,
+    ) -> Vec<(NodeId, PeerResponse)> {
         self.ask_within(targets, request, PEER_TIMEOUT).await
     }
 
@@ -152,7 +162,7 @@ impl Hub {
         let request = &request;
         let requests = nodes
             .into_iter()
-            .map(|node| async move { Some((node, peer::request(store, node, request, timeout).await?)) });
+            .map(|node| async move { Some((node, peer::send_peer_request(store, node, request, timeout).await?)) });
         join_all(requests).await.into_iter().flatten().collect()
     }
 
@@ -163,7 +173,7 @@ impl Hub {
     pub async fn describe(&self, ns: &str, sids: Vec<String>) -> Result<Vec<SocketDescription>, PeerSendError> {
         let mut all = self.adapter(ns).map(|adapter| adapter.describe_sockets(&sids)).unwrap_or_default();
         let targets = if all.len() == sids.len() { TargetNodes::Here } else { TargetNodes::Everywhere };
-        for (_, response) in self.request(targets, PeerRequest::Describe { ns: ns.to_owned(), sids }).await {
+        for (_, response) in self.request_from_nodes(targets, PeerRequest::Describe { ns: ns.to_owned(), sids }).await {
             match response {
                 PeerResponse::Described(theirs) => all.extend(theirs),
                 PeerResponse::Unknown => {
@@ -205,8 +215,8 @@ impl Hub {
     pub async fn ended_before(&self, epoch: &command::SessionEpoch, last: Option<NodeId>) {
         let targets = last.filter(|node| self.others().contains(node)).map_or(TargetNodes::Here, TargetNodes::On);
         tokio::join!(
-            self.lifetimes().wait_for_earlier(epoch, PEER_TIMEOUT),
-            self.request(targets, PeerRequest::EndedBefore(epoch.clone()))
+            self.lifetimes().wait_for_earlier_sockets(epoch, PEER_TIMEOUT),
+            self.request_from_nodes(targets, PeerRequest::EndedBefore(epoch.clone()))
         );
     }
 
@@ -219,7 +229,7 @@ impl Hub {
         &self.0.work
     }
 
-    pub(super) fn queue_limit(&self) -> Option<&QueueLimit> {
+    pub(super) fn queue_limit(&self) -> Option<&SendQueueLimit> {
         self.0.queue_limit.as_ref()
     }
 
@@ -235,7 +245,7 @@ impl Hub {
         let before = self.0.namespaces.lock().insert(ns.clone(), Arc::downgrade(adapter));
         known();
         if let Some(before) = before.and_then(|before| before.upgrade()) {
-            before.transports(before.ids.socket_ids()).iter().for_each(Transport::cut);
+            before.transports_of_sockets(before.ids.internal_socket_ids()).iter().for_each(Transport::cut);
         }
     }
 

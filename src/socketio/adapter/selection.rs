@@ -18,16 +18,16 @@ pub enum TargetNodes {
 }
 
 /// Converts a node's id to socketioxide's server id.
-pub fn to_server_id(node: NodeId) -> Uid {
+pub fn node_id_to_server_uid(node: NodeId) -> Uid {
     format!("{node:016x}").parse().expect("16 digits are an id")
 }
 
-fn to_node_id(server: Uid) -> Option<NodeId> {
+fn server_uid_to_node_id(server: Uid) -> Option<NodeId> {
     NodeId::from_str_radix(&server.to_string(), 16).ok()
 }
 
 /// The socket, if the selection is a single one: the handler's own, or a remote one by its public sid.
-fn single_socket(opts: &BroadcastOptions) -> Option<Sid> {
+fn single_selected_socket(opts: &BroadcastOptions) -> Option<Sid> {
     (opts.rooms.is_empty() && !opts.has_flag(BroadcastFlags::Broadcast)).then_some(opts.sid).flatten()
 }
 
@@ -36,13 +36,13 @@ impl PeerAdapter {
         if opts.has_flag(BroadcastFlags::Local) {
             return TargetNodes::Here;
         }
-        match (single_socket(opts), opts.server_id) {
+        match (single_selected_socket(opts), opts.server_id) {
             // The selection is the handler's own socket.
             (Some(_), None) => TargetNodes::Here,
-            (Some(sid), Some(server)) => match self.ids.socket_id(sid) {
+            (Some(sid), Some(server)) => match self.ids.internal_socket_id(sid) {
                 Some(_) => TargetNodes::Here,
                 // The client may have moved to another node since the socket was fetched.
-                None => match self.hub.session_node(sid).or(to_node_id(server)) {
+                None => match self.hub.session_node(sid).or(server_uid_to_node_id(server)) {
                     Some(node) if node != self.hub.local_node() => TargetNodes::On(node),
                     _ => TargetNodes::Here,
                 },
@@ -52,20 +52,20 @@ impl PeerAdapter {
     }
 
     /// The selection for other nodes. It leaves out the id of the sending socket, which is on this node.
-    pub(super) fn remote_selection(&self, opts: &BroadcastOptions) -> SocketSelection {
+    pub(super) fn selection_for_peers(&self, opts: &BroadcastOptions) -> SocketSelection {
         let texts = |rooms: &[Room]| rooms.iter().map(|room| room.to_string()).collect();
         SocketSelection {
             rooms: texts(&opts.rooms),
             except: texts(&opts.except),
             all: opts.has_flag(BroadcastFlags::Broadcast),
-            one: single_socket(opts).filter(|_| opts.server_id.is_some()).map(|sid| sid.to_string()),
+            one: single_selected_socket(opts).filter(|_| opts.server_id.is_some()).map(|sid| sid.to_string()),
         }
     }
 
     /// The selection for the local adapter. A single socket's public sid is translated to socketioxide's id.
-    pub(super) fn local_options(&self, mut opts: BroadcastOptions) -> BroadcastOptions {
-        if let Some(sid) = single_socket(&opts)
-            && let Some(socket) = self.ids.socket_id(sid)
+    pub(super) fn local_broadcast_options(&self, mut opts: BroadcastOptions) -> BroadcastOptions {
+        if let Some(sid) = single_selected_socket(&opts)
+            && let Some(socket) = self.ids.internal_socket_id(sid)
         {
             opts.sid = Some(socket);
         }
@@ -94,8 +94,8 @@ mod tests {
     #[test]
     fn node_id_round_trips_through_server_id() {
         for id in [0, 1, 0x0123_4567_89ab_cdef, NodeId::MAX] {
-            assert_eq!(to_node_id(to_server_id(id)), Some(id));
+            assert_eq!(server_uid_to_node_id(node_id_to_server_uid(id)), Some(id));
         }
-        assert_eq!(to_node_id(Uid::new()), None, "an id of socketioxide's own is no node");
+        assert_eq!(server_uid_to_node_id(Uid::new()), None, "an id of socketioxide's own is no node");
     }
 }

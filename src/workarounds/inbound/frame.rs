@@ -7,15 +7,15 @@ use tungstenite::protocol::frame::{
     coding::{Data, OpCode},
 };
 
-use super::{FRAME_BYTES_MAX, ReadStopReason};
+use super::{FORWARDED_FRAME_BYTES_MAX, ReadStopReason};
 use crate::workarounds::{
     connect_tracker::is_connect_or_disconnect,
     event_name,
-    event_name::{NAME_SCAN_BYTES, NameRewrite},
+    event_name::{EventNameRewrite, NAME_SCAN_BYTES},
 };
 
 /// Number of payload bytes that are enough to decide how nearly every message is forwarded.
-const PEEK_BYTES: usize = 64;
+const FRAME_PEEK_BYTES: usize = 64;
 
 /// A frame whose header was read.
 pub struct ClientFrame {
@@ -45,9 +45,10 @@ impl ClientFrame {
     }
 
     /// First bytes of the payload, unmasked, and their number. There are fewer if the others have not arrived yet.
-    pub fn peek(&self, payload: &[u8]) -> ([u8; PEEK_BYTES], usize) {
-        let length = payload.len().min(PEEK_BYTES).min(usize::try_from(self.remaining).unwrap_or(PEEK_BYTES));
-        let mut peeked = [0; PEEK_BYTES];
+    pub fn peek(&self, payload: &[u8]) -> ([u8; FRAME_PEEK_BYTES], usize) {
+        let length =
+            payload.len().min(FRAME_PEEK_BYTES).min(usize::try_from(self.remaining).unwrap_or(FRAME_PEEK_BYTES));
+        let mut peeked = [0; FRAME_PEEK_BYTES];
         let masked = payload[..length].iter().zip(self.mask.iter().cycle());
         peeked.iter_mut().zip(masked).for_each(|(to, (byte, mask))| *to = byte ^ mask);
         (peeked, length)
@@ -58,9 +59,9 @@ impl ClientFrame {
         let is_whole = self.header.is_final && self.remaining == peeked.len() as u64;
         !is_connect_or_disconnect(peeked)
             && match event_name::plan_name_rewrite(peeked) {
-                NameRewrite::Unchanged => true,
-                NameRewrite::Incomplete => is_whole,
-                NameRewrite::Replace { .. } => false,
+                EventNameRewrite::Unchanged => true,
+                EventNameRewrite::Incomplete => is_whole,
+                EventNameRewrite::Replace { .. } => false,
             }
     }
 
@@ -76,7 +77,7 @@ impl ClientFrame {
     }
 
     /// Counts up to `bytes` bytes of payload as forwarded. Returns how many of them belong to the current fragment.
-    pub fn advance(&mut self, bytes: usize) -> usize {
+    pub fn consume_payload(&mut self, bytes: usize) -> usize {
         let length = self.fragment_remaining.min(bytes as u64);
         self.fragment_remaining -= length;
         self.remaining -= length;
@@ -84,17 +85,17 @@ impl ClientFrame {
     }
 
     /// Begins the next fragment of the frame, and returns its header.
-    pub fn next_header(&mut self) -> Vec<u8> {
-        self.fragment_remaining = self.remaining.min(FRAME_BYTES_MAX as u64);
+    pub fn next_fragment_header(&mut self) -> Vec<u8> {
+        self.fragment_remaining = self.remaining.min(FORWARDED_FRAME_BYTES_MAX as u64);
         let is_final = self.header.is_final && self.fragment_remaining == self.remaining;
         let header = FrameHeader { is_final, mask: Some(self.mask), ..self.header.clone() };
         self.header.opcode = OpCode::Data(Data::Continue);
         let mut bytes = Vec::new();
-        write_header(&header, self.fragment_remaining, &mut bytes);
+        write_frame_header(&header, self.fragment_remaining, &mut bytes);
         bytes
     }
 }
 
-pub fn write_header(header: &FrameHeader, length: u64, out: &mut Vec<u8>) {
+pub fn write_frame_header(header: &FrameHeader, length: u64, out: &mut Vec<u8>) {
     header.format(length, out).expect("a Vec takes everything");
 }

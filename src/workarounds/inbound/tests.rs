@@ -12,7 +12,7 @@ const TEXT_OPCODE: u8 = 1;
 const BINARY_OPCODE: u8 = 2;
 const PACKET_BYTES_MAX: u64 = 1 << 20;
 
-fn client_frame(first: u8, payload: &[u8]) -> Vec<u8> {
+fn masked_client_frame(first: u8, payload: &[u8]) -> Vec<u8> {
     let mask = [0x11, 0xee, 0x80, 0x07];
     let header = FrameHeader {
         is_final: first & FIN_BIT != 0,
@@ -21,28 +21,28 @@ fn client_frame(first: u8, payload: &[u8]) -> Vec<u8> {
         ..Default::default()
     };
     let mut bytes = Vec::new();
-    write_header(&header, payload.len() as u64, &mut bytes);
+    write_frame_header(&header, payload.len() as u64, &mut bytes);
     bytes.extend(payload.iter().zip(mask.iter().cycle()).map(|(byte, mask)| byte ^ mask));
     bytes
 }
 
 fn text_frame(payload: &str) -> Vec<u8> {
-    client_frame(FIN_BIT | TEXT_OPCODE, payload.as_bytes())
+    masked_client_frame(FIN_BIT | TEXT_OPCODE, payload.as_bytes())
 }
 
 /// Reads `bytes` in steps of `step`. Returns the bytes that are forwarded, and the heads that are reported.
-fn read_in_steps(bytes: &[u8], step: usize) -> (Vec<u8>, Vec<String>) {
-    let (mut inbound, mut out, mut reported) = (InboundFrames::default(), Vec::new(), Vec::new());
+fn filter_frames_in_chunks(bytes: &[u8], step: usize) -> (Vec<u8>, Vec<String>) {
+    let (mut inbound, mut out, mut reported) = (InboundFrameFilter::default(), Vec::new(), Vec::new());
     for piece in bytes.chunks(step) {
-        match inbound.read(
+        match inbound.filter_bytes(
             piece,
             PACKET_BYTES_MAX,
             |_| false,
             |head| reported.push(String::from_utf8(head.to_vec()).unwrap()),
         ) {
-            ForwardedBytes::Unchanged => out.extend(piece),
-            ForwardedBytes::Replace(instead) => out.extend(instead),
-            ForwardedBytes::TooLong(bytes) => panic!("{bytes} bytes"),
+            FilteredInboundBytes::Unchanged => out.extend(piece),
+            FilteredInboundBytes::Replace(instead) => out.extend(instead),
+            FilteredInboundBytes::TooLong(bytes) => panic!("{bytes} bytes"),
         }
     }
     assert!(inbound.held.capacity() == 0 && inbound.frame.is_none(), "nothing is kept");
@@ -69,7 +69,7 @@ impl Write for MockStream<'_> {
 }
 
 /// Messages that tungstenite reads from frames of at most `frame_max` bytes, without pings and pongs.
-fn decode_messages(bytes: &[u8], frame_max: usize) -> Vec<Message> {
+fn decode_websocket_messages(bytes: &[u8], frame_max: usize) -> Vec<Message> {
     let config = WebSocketConfig::default().max_frame_size(Some(frame_max));
     let mut socket = WebSocket::from_raw_socket(MockStream(bytes), Role::Server, Some(config));
     let read = std::iter::from_fn(|| socket.read().ok());
@@ -83,28 +83,28 @@ fn connect_and_disconnect_are_reported_for_any_fragmentation() {
         text_frame("3"),
         text_frame("40"),
         text_frame(&format!("42[\"message\",\"{}\"]", "40/not,".repeat(20_000))),
-        client_frame(FIN_BIT | BINARY_OPCODE, b"40/binary,"),
+        masked_client_frame(FIN_BIT | BINARY_OPCODE, b"40/binary,"),
         text_frame(""),
         text_frame(&auth),
-        client_frame(FIN_BIT | 9, b"40/ping,"),
+        masked_client_frame(FIN_BIT | 9, b"40/ping,"),
         // A fragmented text message, with a pong between the fragments.
-        client_frame(TEXT_OPCODE, b"4"),
-        client_frame(FIN_BIT | 10, b"40"),
-        client_frame(0, b""),
-        client_frame(0, b"1/ch"),
-        client_frame(FIN_BIT, b"at,"),
+        masked_client_frame(TEXT_OPCODE, b"4"),
+        masked_client_frame(FIN_BIT | 10, b"40"),
+        masked_client_frame(0, b""),
+        masked_client_frame(0, b"1/ch"),
+        masked_client_frame(FIN_BIT, b"at,"),
         // A fragmented binary message.
-        client_frame(BINARY_OPCODE, b"4"),
-        client_frame(FIN_BIT, b"0/no,"),
+        masked_client_frame(BINARY_OPCODE, b"4"),
+        masked_client_frame(FIN_BIT, b"0/no,"),
         text_frame("41"),
     ]
     .concat();
-    let all = decode_messages(&bytes, bytes.len());
+    let all = decode_websocket_messages(&bytes, bytes.len());
     assert_eq!(all.len(), 9);
     for step in [1, 2, 3, 7, 1024, bytes.len()] {
-        let (out, reported) = read_in_steps(&bytes, step);
+        let (out, reported) = filter_frames_in_chunks(&bytes, step);
         assert_eq!(reported, ["40", &auth, "41/chat,", "41"], "in steps of {step}");
-        assert!(decode_messages(&out, FRAME_BYTES_MAX) == all, "in steps of {step}");
+        assert!(decode_websocket_messages(&out, FORWARDED_FRAME_BYTES_MAX) == all, "in steps of {step}");
     }
 }
 
@@ -131,7 +131,7 @@ fn event_names_are_rewritten_for_any_fragmentation() {
     let fragmented: Vec<u8> = sent
         .iter()
         .flat_map(|packet| {
-            let pieces = packet.as_bytes().chunks(11).map(|piece| client_frame(0, piece));
+            let pieces = packet.as_bytes().chunks(11).map(|piece| masked_client_frame(0, piece));
             let mut frames: Vec<_> = pieces.collect();
             frames[0][0] |= TEXT_OPCODE;
             frames.last_mut().unwrap()[0] |= FIN_BIT;
@@ -140,7 +140,11 @@ fn event_names_are_rewritten_for_any_fragmentation() {
         .collect();
     for bytes in [whole, fragmented] {
         for step in [1, 5, 1024, bytes.len()] {
-            assert!(decode_messages(&read_in_steps(&bytes, step).0, FRAME_BYTES_MAX) == wanted, "in steps of {step}");
+            assert!(
+                decode_websocket_messages(&filter_frames_in_chunks(&bytes, step).0, FORWARDED_FRAME_BYTES_MAX)
+                    == wanted,
+                "in steps of {step}"
+            );
         }
     }
 }
@@ -150,56 +154,64 @@ fn an_ordinary_message_is_not_copied() {
     let bytes = [
         text_frame(r#"421["message",{"room":"a","text":"\u00e9"}]"#),
         text_frame("3"),
-        client_frame(FIN_BIT | BINARY_OPCODE, &[7; 10_000]),
+        masked_client_frame(FIN_BIT | BINARY_OPCODE, &[7; 10_000]),
     ]
     .concat();
-    assert_eq!(InboundFrames::default().read(&bytes, PACKET_BYTES_MAX, |_| false, |_| {}), ForwardedBytes::Unchanged);
+    assert_eq!(
+        InboundFrameFilter::default().filter_bytes(&bytes, PACKET_BYTES_MAX, |_| false, |_| {}),
+        FilteredInboundBytes::Unchanged
+    );
 }
 
 #[test]
 fn a_packet_with_its_attachments_is_bounded() {
     let head = r#"452-["file",{"_placeholder":true,"num":0},{"_placeholder":true,"num":1}]"#;
     let after = 1000 - head.len();
-    let tries = |frames: &[Vec<u8>]| InboundFrames::default().read(&frames.concat(), 1000, |_| false, |_| {});
-    let half = client_frame(FIN_BIT | BINARY_OPCODE, &vec![0; after / 2]);
-    assert_eq!(tries(&[text_frame(head), half.clone(), half.clone(), text_frame(head)]), ForwardedBytes::Unchanged);
+    let tries =
+        |frames: &[Vec<u8>]| InboundFrameFilter::default().filter_bytes(&frames.concat(), 1000, |_| false, |_| {});
+    let half = masked_client_frame(FIN_BIT | BINARY_OPCODE, &vec![0; after / 2]);
+    assert_eq!(
+        tries(&[text_frame(head), half.clone(), half.clone(), text_frame(head)]),
+        FilteredInboundBytes::Unchanged
+    );
     assert_eq!(
         tries(&[text_frame(head), half.clone(), half.clone(), half.clone()]),
-        ForwardedBytes::TooLong((head.len() + after / 2 * 3) as u64)
+        FilteredInboundBytes::TooLong((head.len() + after / 2 * 3) as u64)
     );
-    assert_eq!(tries(&[text_frame(&"x".repeat(1000))]), ForwardedBytes::Unchanged);
+    assert_eq!(tries(&[text_frame(&"x".repeat(1000))]), FilteredInboundBytes::Unchanged);
     assert_eq!(
         tries(&[text_frame(&"x".repeat(1001))[..20].to_vec()]),
-        ForwardedBytes::TooLong(1001),
+        FilteredInboundBytes::TooLong(1001),
         "before it has come"
     );
     assert_eq!(
-        tries(&[client_frame(TEXT_OPCODE, &[b'2'; 600]), client_frame(FIN_BIT, &[b'2'; 600])]),
-        ForwardedBytes::TooLong(1200)
+        tries(&[masked_client_frame(TEXT_OPCODE, &[b'2'; 600]), masked_client_frame(FIN_BIT, &[b'2'; 600])]),
+        FilteredInboundBytes::TooLong(1200)
     );
     assert_eq!(
-        tries(&[client_frame(TEXT_OPCODE, b"4"), client_frame(FIN_BIT, &[b'2'; 1000])]),
-        ForwardedBytes::TooLong(1001)
+        tries(&[masked_client_frame(TEXT_OPCODE, b"4"), masked_client_frame(FIN_BIT, &[b'2'; 1000])]),
+        FilteredInboundBytes::TooLong(1001)
     );
 }
 
 #[test]
 fn malformed_frames_pass_unchanged_and_use_bounded_memory() {
-    let mut inbound = InboundFrames::default();
+    let mut inbound = InboundFrameFilter::default();
     let mut seed = 7_u32;
     for _ in 0..100_000 {
         seed = seed.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-        if let ForwardedBytes::TooLong(_) = inbound.read(&seed.to_be_bytes()[..2], PACKET_BYTES_MAX, |_| false, |_| {})
+        if let FilteredInboundBytes::TooLong(_) =
+            inbound.filter_bytes(&seed.to_be_bytes()[..2], PACKET_BYTES_MAX, |_| false, |_| {})
         {
-            inbound = InboundFrames::default();
+            inbound = InboundFrameFilter::default();
         }
-        assert!(inbound.held.len() <= HELD_BYTES_MAX);
+        assert!(inbound.held.len() <= HELD_MESSAGE_HEAD_BYTES_MAX);
     }
     // A client sends empty frames without end.
-    let mut inbound = InboundFrames::default();
-    inbound.read(&client_frame(TEXT_OPCODE, b""), PACKET_BYTES_MAX, |_| false, |_| {});
+    let mut inbound = InboundFrameFilter::default();
+    inbound.filter_bytes(&masked_client_frame(TEXT_OPCODE, b""), PACKET_BYTES_MAX, |_| false, |_| {});
     for _ in 0..10_000 {
-        inbound.read(&client_frame(0, b""), PACKET_BYTES_MAX, |_| false, |_| {});
+        inbound.filter_bytes(&masked_client_frame(0, b""), PACKET_BYTES_MAX, |_| false, |_| {});
     }
     assert!(inbound.is_malformed && inbound.held.is_empty());
     // No correct client sends these frames.
@@ -208,8 +220,11 @@ fn malformed_frames_pass_unchanged_and_use_bounded_memory() {
         &[FIN_BIT | 0x40 | TEXT_OPCODE, 0x82, 0, 0, 0, 0, b'4', b'0'],
         &[FIN_BIT | 3, 0x80, 0, 0, 0, 0],
     ] {
-        let mut inbound = InboundFrames::default();
-        assert_eq!(inbound.read(bytes, PACKET_BYTES_MAX, |_| false, |_| panic!("reported")), ForwardedBytes::Unchanged);
+        let mut inbound = InboundFrameFilter::default();
+        assert_eq!(
+            inbound.filter_bytes(bytes, PACKET_BYTES_MAX, |_| false, |_| panic!("reported")),
+            FilteredInboundBytes::Unchanged
+        );
         assert!(inbound.is_malformed);
     }
 }

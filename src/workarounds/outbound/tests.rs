@@ -1,34 +1,53 @@
 use super::*;
 use crate::packet::frame::text_frame;
 
-const ORIGINAL_REPLY: &[u8] = br#"40{"sid":"AAAAAAAAAAAAAAHs"}"#;
-const NEW_REPLY: &[u8] = br#"40{"sid":"ours","pid":"secret"}"#;
-const ORIGINAL_NS_REPLY: &[u8] = br#"40/g,{"sid":"AAAAAAAAAAAAAAHs"}"#;
-const NEW_NS_REPLY: &[u8] = br#"40/g,{"sid":"other","pid":"secret"}"#;
+const ORIGINAL_CONNECT_REPLY: &[u8] = br#"40{"sid":"AAAAAAAAAAAAAAHs"}"#;
+const REPLACED_CONNECT_REPLY: &[u8] = br#"40{"sid":"ours","pid":"secret"}"#;
+const ORIGINAL_NS_CONNECT_REPLY: &[u8] = br#"40/g,{"sid":"AAAAAAAAAAAAAAHs"}"#;
+const REPLACED_NS_CONNECT_REPLY: &[u8] = br#"40/g,{"sid":"other","pid":"secret"}"#;
 
-fn with_substitutions(list: &[(&[u8], &[u8])]) -> OutboundEditor {
+fn editor_with_substitutions(list: &[(&[u8], &[u8])]) -> OutboundEditor {
     let editor = OutboundEditor::default();
-    list.iter()
-        .for_each(|(from, to)| _ = editor.substitute(Substitution::Exact { from: from.to_vec(), to: to.to_vec() }));
+    list.iter().for_each(|(from, to)| {
+        _ = editor.add_substitution(PacketSubstitution::Exact { from: from.to_vec(), to: to.to_vec() })
+    });
     editor
 }
 
 /// Writes all bodies to one client, with their replacements. Returns the packets that the client reads.
-fn received_packets(bodies: &[Vec<u8>]) -> Vec<Vec<u8>> {
-    let editor = with_substitutions(&[(ORIGINAL_REPLY, NEW_REPLY), (ORIGINAL_NS_REPLY, NEW_NS_REPLY)]);
+fn packets_after_editing(bodies: &[Vec<u8>]) -> Vec<Vec<u8>> {
+    let editor = editor_with_substitutions(&[
+        (ORIGINAL_CONNECT_REPLY, REPLACED_CONNECT_REPLY),
+        (ORIGINAL_NS_CONNECT_REPLY, REPLACED_NS_CONNECT_REPLY),
+    ]);
     let seen = bodies.iter().flat_map(|body| {
-        let body = editor.edit_body(body, || {}).unwrap_or_else(|| body.clone());
-        polling_body::packets(&body).map(<[u8]>::to_vec).collect::<Vec<_>>()
+        let body = editor.edit_polling_body(body, || {}).unwrap_or_else(|| body.clone());
+        polling_body::body_packets(&body).map(<[u8]>::to_vec).collect::<Vec<_>>()
     });
     seen.collect()
 }
 
 #[test]
 fn substitutions_apply_for_any_split_into_bodies() {
-    let inside = [b"42[\"message\",", ORIGINAL_REPLY, b"]"].concat();
-    let packets: [&[u8]; 7] =
-        [b"2", ORIGINAL_NS_REPLY, &inside, b"bAQIDBA==", ORIGINAL_REPLY, b"42[1]", ORIGINAL_REPLY];
-    let wanted: [&[u8]; 7] = [b"2", NEW_NS_REPLY, &inside, b"bAQIDBA==", NEW_REPLY, b"42[1]", ORIGINAL_REPLY];
+    let inside = [b"42[\"message\",", ORIGINAL_CONNECT_REPLY, b"]"].concat();
+    let packets: [&[u8]; 7] = [
+        b"2",
+        ORIGINAL_NS_CONNECT_REPLY,
+        &inside,
+        b"bAQIDBA==",
+        ORIGINAL_CONNECT_REPLY,
+        b"42[1]",
+        ORIGINAL_CONNECT_REPLY,
+    ];
+    let wanted: [&[u8]; 7] = [
+        b"2",
+        REPLACED_NS_CONNECT_REPLY,
+        &inside,
+        b"bAQIDBA==",
+        REPLACED_CONNECT_REPLY,
+        b"42[1]",
+        ORIGINAL_CONNECT_REPLY,
+    ];
     // Each bit says whether a body ends after that packet.
     for split in 0..1_u32 << (packets.len() - 1) {
         let mut bodies = vec![packets[0].to_vec()];
@@ -41,25 +60,36 @@ fn substitutions_apply_for_any_split_into_bodies() {
                 _ => bodies.push(packet.to_vec()),
             }
         }
-        assert_eq!(received_packets(&bodies), wanted, "split {split:b}");
+        assert_eq!(packets_after_editing(&bodies), wanted, "split {split:b}");
     }
 }
 
 #[test]
 fn body_without_a_matching_packet_is_unchanged() {
-    let editor = with_substitutions(&[(ORIGINAL_REPLY, NEW_REPLY), (ORIGINAL_NS_REPLY, NEW_NS_REPLY)]);
-    let near = [ORIGINAL_REPLY, b" "].concat();
-    for body in [&b""[..], b"6", b"2\x1e6", &ORIGINAL_REPLY[..ORIGINAL_REPLY.len() - 1], &near, &ORIGINAL_REPLY[1..]] {
-        assert_eq!(editor.edit_body(body, || {}), None);
+    let editor = editor_with_substitutions(&[
+        (ORIGINAL_CONNECT_REPLY, REPLACED_CONNECT_REPLY),
+        (ORIGINAL_NS_CONNECT_REPLY, REPLACED_NS_CONNECT_REPLY),
+    ]);
+    let near = [ORIGINAL_CONNECT_REPLY, b" "].concat();
+    for body in [
+        &b""[..],
+        b"6",
+        b"2\x1e6",
+        &ORIGINAL_CONNECT_REPLY[..ORIGINAL_CONNECT_REPLY.len() - 1],
+        &near,
+        &ORIGINAL_CONNECT_REPLY[1..],
+    ] {
+        assert_eq!(editor.edit_polling_body(body, || {}), None);
     }
-    assert!(editor.is_pending());
+    assert!(editor.has_pending_edits());
 }
 
 #[test]
 fn the_offset_follows_an_event_with_its_attachments() {
     let editor = OutboundEditor::default();
     editor.offsets.set_initial("/", "m1");
-    let edited = |body: &str| editor.edit_body(body.as_bytes(), || {}).map(|body| String::from_utf8(body).unwrap());
+    let edited =
+        |body: &str| editor.edit_polling_body(body.as_bytes(), || {}).map(|body| String::from_utf8(body).unwrap());
     let after = r#"42["moim:offset","m1" ]"#;
     assert_eq!(edited("42[\"hi\"]\x1e2"), Some(format!("42[\"hi\"]\x1e{after}\x1e2")));
     assert_eq!(edited("451-[{},\"name\"]"), None);
@@ -90,7 +120,7 @@ fn only_sid_and_max_payload_of_an_open_packet_change() {
 
 #[test]
 fn only_a_valid_open_packet_is_rewritten() {
-    for body in [&b""[..], b"0", b"1{}", b"0[]", b"0{\"sid\":7}", b"0{\"sid\":\"short\"}", ORIGINAL_REPLY] {
+    for body in [&b""[..], b"0", b"1{}", b"0[]", b"0{\"sid\":7}", b"0{\"sid\":\"short\"}", ORIGINAL_CONNECT_REPLY] {
         assert_eq!(rewrite_open_packet(body, 1, |sid| sid.to_string()), None);
     }
 }
@@ -101,12 +131,12 @@ fn frames_are_replaced_wherever_they_are_in_a_write() {
     let written =
         [text_frame(b"0{}"), text_frame(b"40{a}"), text_frame(&long), text_frame(b"40/g,{a}"), text_frame(b"42[1]")]
             .concat();
-    let list = with_substitutions(&[(b"40/g,{a}", &long), (b"40{a}", b"40{bbb}"), (b"40/h,{a}", b"-")]);
+    let list = editor_with_substitutions(&[(b"40/g,{a}", &long), (b"40{a}", b"40{bbb}"), (b"40/h,{a}", b"-")]);
     let wanted =
         [text_frame(b"0{}"), text_frame(b"40{bbb}"), text_frame(&long), text_frame(&long), text_frame(b"42[1]")]
             .concat();
     assert_eq!(list.edit_frames(&written, || {}), Some(wanted));
-    assert!(list.is_pending(), "an unused substitution stays pending");
+    assert!(list.has_pending_edits(), "an unused substitution stays pending");
 }
 
 #[test]
@@ -128,13 +158,19 @@ fn the_offset_follows_the_frames_of_attachments() {
 fn the_same_bytes_inside_a_message_are_left_alone() {
     let mut inner = b"451-[".to_vec();
     inner.extend(text_frame(b"40{a}"));
-    assert_eq!(with_substitutions(&[(b"40{a}", b"40{b}")]).edit_frames(&text_frame(&inner), || {}), None);
+    assert_eq!(editor_with_substitutions(&[(b"40{a}", b"40{b}")]).edit_frames(&text_frame(&inner), || {}), None);
 }
 
 #[test]
 fn incomplete_frames_are_left_alone() {
     for cut in 0..text_frame(b"40{a}").len() {
-        assert_eq!(with_substitutions(&[(b"40{a}", b"40{b}")]).edit_frames(&text_frame(b"40{a}")[..cut], || {}), None);
+        assert_eq!(
+            editor_with_substitutions(&[(b"40{a}", b"40{b}")]).edit_frames(&text_frame(b"40{a}")[..cut], || {}),
+            None
+        );
     }
-    assert_eq!(with_substitutions(&[]).edit_frames(&[0x81, 127, 255, 255, 255, 255, 255, 255, 255, 255], || {}), None);
+    assert_eq!(
+        editor_with_substitutions(&[]).edit_frames(&[0x81, 127, 255, 255, 255, 255, 255, 255, 255, 255], || {}),
+        None
+    );
 }

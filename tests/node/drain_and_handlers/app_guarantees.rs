@@ -11,7 +11,7 @@ use super::*;
 type WebSocket = WebSocketStream<TcpStream>;
 
 /// Connects a client, and returns it with the `auth` that resumes its session.
-async fn connect_client(nodes: &TestCluster, node: usize, auth: &Value) -> (WebSocket, Value) {
+async fn connect_resumable_client(nodes: &TestCluster, node: usize, auth: &Value) -> (WebSocket, Value) {
     let mut ws = open_websocket(nodes.addresses(node).client).await;
     send_packet(&mut ws, &format!("40{auth}")).await;
     let reply: Value = serde_json::from_str(&wait_for_packet(&mut ws, "40").await[2..]).expect("JSON");
@@ -26,9 +26,9 @@ async fn emit_with_ack(ws: &mut WebSocket, event: Value) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disconnect_handler_returns_before_the_same_id_connects_on_any_node() {
-    type CallLog = Arc<Mutex<Vec<&'static str>>>;
-    let calls = CallLog::default();
-    let connected = async |socket: SocketRef, State(calls): State<CallLog>| {
+    type HandlerCallLog = Arc<Mutex<Vec<&'static str>>>;
+    let calls = HandlerCallLog::default();
+    let connected = async |socket: SocketRef, State(calls): State<HandlerCallLog>| {
         calls.lock().expect("no panic").push("connect");
         socket.on_disconnect(async move |socket: SocketRef, chat: Namespace| {
             // Simulates calls to a database.
@@ -39,10 +39,10 @@ async fn a_disconnect_handler_returns_before_the_same_id_connects_on_any_node() 
         });
     };
     let nodes = TestCluster::start(3, |server| server.state(calls.clone()).on("/", connected)).await.expect("started");
-    let (first, auth) = connect_client(&nodes, 0, &json!({})).await;
+    let (first, auth) = connect_resumable_client(&nodes, 0, &json!({})).await;
     let mut silent = vec![first];
     for node in [0, 1, 2, 2, 0] {
-        silent.push(connect_client(&nodes, node, &auth).await.0);
+        silent.push(connect_resumable_client(&nodes, node, &auth).await.0);
     }
     drop(silent);
     nodes.stop().await.expect("no failure");
@@ -56,7 +56,7 @@ async fn emit_to_a_chat_room_fails_and_suggests_send_to_room() {
         ack.send(&true).ok();
     };
     let nodes = TestCluster::start(2, |server| server.event("/", "sit", sit)).await.expect("started");
-    let (mut member, _) = connect_client(&nodes, 1, &json!({})).await;
+    let (mut member, _) = connect_resumable_client(&nodes, 1, &json!({})).await;
     assert_eq!(emit_with_ack(&mut member, json!(["join", "lobby"])).await["ok"], true);
     assert_eq!(nodes.cluster(0).namespace("/").send_to_room("lobby", "poll", &(1, 2)).await, Ok(1));
     assert_eq!(wait_for_packet(&mut member, r#"42["poll""#).await, r#"42["poll",1,2]"#);
@@ -86,13 +86,13 @@ async fn all_handlers_of_a_namespace_and_of_a_node_are_called_in_order() {
     let nodes = TestCluster::start(2, |server| server.handlers(module("first")).handlers(module("second")));
     let nodes = nodes.await.expect("started");
     let mut both = async || assert_eq!([calls_rx.recv().await, calls_rx.recv().await], [Some("first"), Some("second")]);
-    let (mut ws, _) = connect_client(&nodes, 0, &json!({})).await;
+    let (mut ws, _) = connect_resumable_client(&nodes, 0, &json!({})).await;
     for packet in [r#"42["hello"]"#, "41"] {
         send_packet(&mut ws, packet).await;
-        timeout(WAIT_TIMEOUT, both()).await.expect("called");
+        timeout(TEST_WAIT_TIMEOUT, both()).await.expect("called");
     }
     nodes.cluster(0).server_side_emit::<()>("hello", &()).await.expect("sent");
-    timeout(WAIT_TIMEOUT, both()).await.expect("called");
+    timeout(TEST_WAIT_TIMEOUT, both()).await.expect("called");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -108,12 +108,12 @@ async fn rooms_joined_through_a_socketioxide_socket_are_recovered() {
         socket.on_disconnect(async |socket: SocketRef| socket.leave_all());
     };
     let mut nodes = TestCluster::start(3, |server| server.on("/", connected)).await.expect("started");
-    let (mut ws, auth) = connect_client(&nodes, 0, &json!({})).await;
+    let (mut ws, auth) = connect_resumable_client(&nodes, 0, &json!({})).await;
     send_packet(&mut ws, r#"42["sit","oak"]"#).await;
     assert_eq!(emit_with_ack(&mut ws, json!(["sits"])).await, true);
     drop(ws);
     nodes.stop_node(0).await.expect("no failure");
-    assert_eq!(emit_with_ack(&mut connect_client(&nodes, 1, &auth).await.0, json!(["sits"])).await, true);
+    assert_eq!(emit_with_ack(&mut connect_resumable_client(&nodes, 1, &auth).await.0, json!(["sits"])).await, true);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -126,6 +126,6 @@ async fn a_wait_for_a_node_that_has_failed_ends_with_the_reason() {
     let (cluster, waits) = (server.cluster(), server.cluster());
     let waiting = tokio::spawn(async move { waits.started().await });
     let why = server.run().await.expect_err("a file is no folder").to_string();
-    assert!(timeout(WAIT_TIMEOUT, waiting).await.expect("it ends").is_err_and(|ended| ended.is_panic()));
+    assert!(timeout(TEST_WAIT_TIMEOUT, waiting).await.expect("it ends").is_err_and(|ended| ended.is_panic()));
     assert!(cluster.try_started().await.is_err_and(|error| error.message.ends_with(&why)));
 }

@@ -11,17 +11,17 @@ use super::*;
 /// TTL of a lost session, after all nodes have restarted.
 const SHORT_SESSION_TTL: Duration = Duration::from_millis(200);
 
-struct AppCluster {
+struct GameTestCluster {
     configs: Vec<Config>,
     handlers: Vec<Handlers>,
-    running: Vec<Option<RunningNode>>,
+    running: Vec<Option<InProcessNode>>,
     /// Node and session of each call of the `on_session_end` handler.
     session_ends: mpsc::UnboundedReceiver<(usize, SessionEnd)>,
     _data: tempfile::TempDir,
 }
 
 /// The handlers of one node. The first `on_session_end` call for the user "slow" never returns.
-fn game_handlers(n: usize, ended: mpsc::UnboundedSender<(usize, SessionEnd)>, slow: Arc<Mutex<bool>>) -> Handlers {
+fn game_app_handlers(n: usize, ended: mpsc::UnboundedSender<(usize, SessionEnd)>, slow: Arc<Mutex<bool>>) -> Handlers {
     Handlers::default()
         .on_connect("/game", async |socket: SocketRef| {
             socket.on("sit", async |socket: SocketRef, game: Namespace, Data::<String>(table), ack: AckSender| {
@@ -42,7 +42,7 @@ fn game_handlers(n: usize, ended: mpsc::UnboundedSender<(usize, SessionEnd)>, sl
         })
 }
 
-impl AppCluster {
+impl GameTestCluster {
     fn new() -> Self {
         let data = tempfile::tempdir().expect("a folder");
         let addresses = ports::reserve_addresses(9);
@@ -57,7 +57,7 @@ impl AppCluster {
             )
         };
         let ((ended, session_ends), slow) = (mpsc::unbounded_channel(), Arc::default());
-        let handlers = (0..3).map(|n| game_handlers(n, ended.clone(), Arc::clone(&slow))).collect();
+        let handlers = (0..3).map(|n| game_app_handlers(n, ended.clone(), Arc::clone(&slow))).collect();
         Self {
             configs: (0..3).map(config).collect(),
             handlers,
@@ -67,20 +67,20 @@ impl AppCluster {
         }
     }
 
-    fn start(&mut self, n: usize) {
-        self.running[n] = Some(RunningNode::with_handlers(self.configs[n].clone(), self.handlers[n].clone()));
+    fn start_node(&mut self, n: usize) {
+        self.running[n] = Some(InProcessNode::with_handlers(self.configs[n].clone(), self.handlers[n].clone()));
     }
 
     async fn wait_ready(&self, n: usize) {
-        http::wait_ready(self.configs[n].client).await;
+        http::wait_for_node_ready(self.configs[n].client).await;
     }
 
-    fn request_stop(&mut self, n: usize) {
+    fn request_node_stop(&mut self, n: usize) {
         self.running[n].as_mut().expect("it runs").request_stop();
     }
 
     async fn wait_stopped(&mut self, n: usize) {
-        let ended = self.running[n].take().expect("it ran").exit_result(WAIT_TIMEOUT).await;
+        let ended = self.running[n].take().expect("it ran").exit_result(TEST_WAIT_TIMEOUT).await;
         assert_eq!(ended.expect("no error"), ExitReason::Shutdown);
     }
 
@@ -106,12 +106,12 @@ impl AppCluster {
     }
 
     async fn next_session_end(&mut self) -> (usize, SessionEnd) {
-        timeout(WAIT_TIMEOUT, self.session_ends.recv()).await.expect("in time").expect("open")
+        timeout(TEST_WAIT_TIMEOUT, self.session_ends.recv()).await.expect("in time").expect("open")
     }
 }
 
 /// Returns the texts of all messages up to and including `last`.
-async fn message_texts_until(ws: &mut WebSocketStream<TcpStream>, last: &str) -> Vec<String> {
+async fn read_message_texts_until(ws: &mut WebSocketStream<TcpStream>, last: &str) -> Vec<String> {
     let mut texts = Vec::new();
     while texts.last().is_none_or(|text| text != last) {
         let event = wait_for_packet(ws, "42/game,[\"message\"").await;
@@ -121,17 +121,17 @@ async fn message_texts_until(ws: &mut WebSocketStream<TcpStream>, last: &str) ->
     texts
 }
 
-fn member_names(game: &Namespace, room: &str) -> Vec<String> {
+fn room_member_names(game: &Namespace, room: &str) -> Vec<String> {
     game.members(room).into_iter().map(|member| member.user).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn app_reaches_all_nodes_and_handles_each_session_end_once() {
-    let mut app = AppCluster::new();
+    let mut app = GameTestCluster::new();
     // A game loop may begin before its node runs.
     let game = app.game_namespace(0);
     let early = tokio::spawn(async move { game.join("ada", "lobby").await });
-    (0..3).for_each(|n| app.start(n));
+    (0..3).for_each(|n| app.start_node(n));
     for n in 0..3 {
         app.wait_ready(n).await;
     }
@@ -143,7 +143,7 @@ async fn app_reaches_all_nodes_and_handles_each_session_end_once() {
     let (mut tab, _) = app.connect_client(1, "ada").await;
     let (mut bob, bob_id) = app.connect_client(2, "bob").await;
     assert_eq!(app.game_namespace(1).join("bob", "lobby").await, Ok(2));
-    assert_eq!(member_names(&app.game_namespace(1), "lobby"), ["ada", "bob"]);
+    assert_eq!(room_member_names(&app.game_namespace(1), "lobby"), ["ada", "bob"]);
     app.game_namespace(2).publish("lobby", "hello").await.expect("sent");
     // A message with the same `mid` from two nodes is one message.
     let goal = json!({ "text": "goal", "mid": "1", "round": 7 });
@@ -151,7 +151,7 @@ async fn app_reaches_all_nodes_and_handles_each_session_end_once() {
     assert_eq!(app.game_namespace(1).publish_as("bob", "lobby", &goal).await.expect("sent"), first);
     app.game_namespace(1).publish("lobby", "over").await.expect("sent");
     for client in [&mut ada, &mut tab, &mut bob] {
-        assert_eq!(message_texts_until(client, "over").await, ["hello", "goal", "over"]);
+        assert_eq!(read_message_texts_until(client, "over").await, ["hello", "goal", "over"]);
     }
     let history = app.game_namespace(1).history("lobby", None, 2);
     assert_eq!(
@@ -206,7 +206,7 @@ async fn app_reaches_all_nodes_and_handles_each_session_end_once() {
     let (down, end) = app.next_session_end().await;
     assert_eq!((end.id.as_str(), end.user.as_str(), end.reason), (&*slow_id, "slow", EndReason::Closed));
     assert_eq!((end.namespace.as_str(), &end.rooms), ("/game", &vec!["lobby".to_owned()]));
-    app.request_stop(down);
+    app.request_node_stop(down);
     let up = (down + 1) % 3;
     let (mut eve, eve_id) = app.connect_client(up, "eve").await;
     send_packet(&mut eve, "41/game,").await;
@@ -219,18 +219,18 @@ async fn app_reaches_all_nodes_and_handles_each_session_end_once() {
     assert_eq!(handled, expected);
     assert!([&one, &two].iter().all(|(n, end)| end.user != "slow" || *n != down));
     app.game_namespace(up).publish("lobby", "one is away").await.expect("sent");
-    app.start(down);
+    app.start_node(down);
     app.wait_ready(down).await;
-    assert_eq!(member_names(&app.game_namespace(down), "lobby"), ["ada", "bob", "slow"]);
+    assert_eq!(room_member_names(&app.game_namespace(down), "lobby"), ["ada", "bob", "slow"]);
 
     // Sessions whose clients do not come back after a stop of all nodes have ended too.
     drop((ada, tab, bob));
-    (0..3).for_each(|n| app.request_stop(n));
+    (0..3).for_each(|n| app.request_node_stop(n));
     for n in 0..3 {
         app.wait_stopped(n).await;
         app.configs[n].session.ttl = SHORT_SESSION_TTL;
     }
-    (0..3).for_each(|n| app.start(n));
+    (0..3).for_each(|n| app.start_node(n));
     let mut users = Vec::new();
     for _ in 0..3 {
         let (_, end) = app.next_session_end().await;
@@ -242,7 +242,7 @@ async fn app_reaches_all_nodes_and_handles_each_session_end_once() {
     assert_eq!(users, ["ada", "ada", "bob"]);
     for n in 0..3 {
         app.wait_ready(n).await;
-        app.request_stop(n);
+        app.request_node_stop(n);
     }
     for n in 0..3 {
         app.wait_stopped(n).await;

@@ -16,15 +16,15 @@ use socketioxide::{
 
 use super::*;
 
-type SocketRegistry = Arc<Mutex<HashMap<Sid, SocketRef>>>;
+type SocketsBySid = Arc<Mutex<HashMap<Sid, SocketRef>>>;
 
 /// Application state in which a handler stores the server's handle.
 #[derive(Clone, Debug)]
-struct AppState {
+struct AppStateWithServerHandle {
     io: SocketIo,
 }
 
-fn named_namespace(io: &SocketIo) -> BroadcastOperators<PeerAdapter> {
+fn named_namespace_operators(io: &SocketIo) -> BroadcastOperators<PeerAdapter> {
     io.of("/named").expect("it is served")
 }
 
@@ -32,32 +32,36 @@ fn namespace_count(io: &socketioxide::SocketIo<PeerAdapter>) -> usize {
     io.nsps().len()
 }
 
-fn join_room<A: Adapter>(socket: &extract::SocketRef<A>, room: &'static str) {
+fn join_room_on_any_adapter<A: Adapter>(socket: &extract::SocketRef<A>, room: &'static str) {
     socket.join(room);
 }
 
-fn is_connected<A: Adapter>(socket: &Socket<A>) -> bool {
+fn is_socket_connected<A: Adapter>(socket: &Socket<A>) -> bool {
     socket.connected()
 }
 
-fn session_id(socket: &SocketRef) -> Sid {
+fn public_sid_of_socket(socket: &SocketRef) -> Sid {
     public_sid(socket).expect("it has a session")
 }
 
-async fn on_named_connect(socket: SocketRef) {
-    join_room(&socket, "table");
+async fn on_named_namespace_connect(socket: SocketRef) {
+    join_room_on_any_adapter(&socket, "table");
     socket.on("tell", async |io: SocketIo, socket: SocketRef, Data::<String>(text)| {
         let main: Vec<SocketRef> = io.to("hall").sockets();
         assert!(main.is_empty() && io.get_socket(socket.id).is_none(), "these are of another namespace");
-        let app = AppState { io };
-        assert!(is_connected(&socket) && namespace_count(&app.io) > 0);
-        named_namespace(&app.io).within("table").emit("told", &(session_id(&socket), text)).await.expect("sent");
+        let app = AppStateWithServerHandle { io };
+        assert!(is_socket_connected(&socket) && namespace_count(&app.io) > 0);
+        named_namespace_operators(&app.io)
+            .within("table")
+            .emit("told", &(public_sid_of_socket(&socket), text))
+            .await
+            .expect("sent");
     });
-    socket.on_disconnect(async |socket: SocketRef, _: DisconnectReason| _ = session_id(&socket));
+    socket.on_disconnect(async |socket: SocketRef, _: DisconnectReason| _ = public_sid_of_socket(&socket));
 }
 
 /// A function that also runs on plain socketioxide.
-async fn on_generic_connect<A: Adapter>(socket: extract::SocketRef<A>) {
+async fn on_connect_with_any_adapter<A: Adapter>(socket: extract::SocketRef<A>) {
     socket.on("add", async |Data::<(i32, i32)>((a, b)), ack: extract::AckSender<A>| {
         ack.send(&(a + b)).expect("connected");
     });
@@ -65,19 +69,19 @@ async fn on_generic_connect<A: Adapter>(socket: extract::SocketRef<A>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn handlers_of_the_first_release_compile_and_run() {
-    let kept = SocketRegistry::default();
+    let kept = SocketsBySid::default();
     let keeps = kept.clone();
     let handlers = Handlers::default()
-        .on_connect("/named", on_named_connect)
+        .on_connect("/named", on_named_namespace_connect)
         .on_connect("/untyped", |socket| async move {
             socket.on("ask", async |ack: AckSender| ack.send(&json!({ "ok": true })).expect("connected"));
         })
         .on_connect("/kept", move |socket| {
-            keeps.lock().expect("no panic").insert(session_id(&socket), socket);
+            keeps.lock().expect("no panic").insert(public_sid_of_socket(&socket), socket);
             std::future::ready(())
         })
-        .on("/generic", on_generic_connect);
-    let node = AppNode::start(handlers).await;
+        .on("/generic", on_connect_with_any_adapter);
+    let node = NodeWithAppHandlers::start(handlers).await;
     let mut ws = node.open_websocket().await;
     // The events of a generic function are not found before it has registered them.
     send_packet(&mut ws, "40/generic,").await;

@@ -30,24 +30,31 @@ async fn emit_with_ack(ws: &mut WebSocketStream<TcpStream>, ns: &str, event: Val
 #[tokio::test(flavor = "multi_thread")]
 async fn events_pass_the_middleware_and_reach_the_handlers_of_their_namespace() {
     #[derive(serde::Deserialize)]
-    struct TeamAuth {
+    struct TeamNameAuthPayload {
         team: String,
     }
     #[derive(Clone)]
     struct TeamName(String);
-    type EventCount = Arc<AtomicU32>;
+    type SharedEventCounter = Arc<AtomicU32>;
 
     let gate = Arc::new(Semaphore::new(0));
     let (ended, mut ends) = mpsc::unbounded_channel();
     let handlers = Handlers::default()
-        .state(EventCount::default())
+        .state(SharedEventCounter::default())
         .state(gate.clone())
-        .on("/game", async move |socket: SocketRef, Data(auth): Data<TeamAuth>, State(gate): State<Arc<Semaphore>>| {
-            socket.on_disconnect(async move |State(count): State<EventCount>| _ = ended.send(count.load(Relaxed)));
-            gate.acquire().await.expect("never closed").forget();
-            socket.extensions.insert(TeamName(auth.team));
-        })
-        .event("/game", "team", async |socket: SocketRef, State(count): State<EventCount>, ack: AckSender| {
+        .on(
+            "/game",
+            async move |socket: SocketRef,
+                        Data(auth): Data<TeamNameAuthPayload>,
+                        State(gate): State<Arc<Semaphore>>| {
+                socket.on_disconnect(async move |State(count): State<SharedEventCounter>| {
+                    _ = ended.send(count.load(Relaxed))
+                });
+                gate.acquire().await.expect("never closed").forget();
+                socket.extensions.insert(TeamName(auth.team));
+            },
+        )
+        .event("/game", "team", async |socket: SocketRef, State(count): State<SharedEventCounter>, ack: AckSender| {
             let TeamName(team) = socket.extensions.get().expect("the connect handler has returned");
             ack.send(&json!({ "team": team, "count": count.fetch_add(1, Relaxed) })).expect("connected");
         })
@@ -62,7 +69,7 @@ async fn events_pass_the_middleware_and_reach_the_handlers_of_their_namespace() 
             _ if event.name == "join" => Err("nobody joins"),
             _ => Ok(()),
         });
-    let node = AppNode::start(handlers).await;
+    let node = NodeWithAppHandlers::start(handlers).await;
     let mut ws = node.open_websocket().await;
     connect_namespace(&mut ws, "/game", r#"{"user":"ada","team":"red"}"#).await;
     send_packet(&mut ws, r#"42/game,1["team",1]"#).await;
@@ -79,7 +86,7 @@ async fn events_pass_the_middleware_and_reach_the_handlers_of_their_namespace() 
     send_packet(&mut ws, r#"42/game,["join","lobby"]"#).await;
     assert!(wait_for_packet(&mut ws, r#"42/game,["moim:error""#).await.contains("nobody joins"), "without an ack");
     send_packet(&mut ws, "41/game,").await;
-    assert_eq!(timeout(WAIT_TIMEOUT, ends.recv()).await.expect("called"), Some(2));
+    assert_eq!(timeout(TEST_WAIT_TIMEOUT, ends.recv()).await.expect("called"), Some(2));
     // A client whose `auth` the handler cannot parse gets an error event.
     connect_namespace(&mut ws, "/game", r#"{"user":"eve"}"#).await;
     assert!(wait_for_packet(&mut ws, r#"42/game,["moim:error""#).await.contains("missing field `team`"));
@@ -93,7 +100,7 @@ async fn a_fallback_handler_gets_the_name_and_the_arguments_of_an_event() {
             ack.send(&json!([event.name, event.data::<(u32, String)>().ok()])).expect("connected");
         });
     });
-    let node = AppNode::start(handlers).await;
+    let node = NodeWithAppHandlers::start(handlers).await;
     let mut ws = node.open_websocket().await;
     connect_namespace(&mut ws, "/any", "").await;
     assert_eq!(emit_with_ack(&mut ws, "/any", json!(["move", 1, "north"])).await, json!(["move", [1, "north"]]));
@@ -106,24 +113,24 @@ async fn missing_handler_state_fails_the_start() {
     let data = tempfile::tempdir().expect("a folder");
     let addresses = ports::reserve_addresses(3).try_into().expect("three");
     let run = |handlers| {
-        RunningNode::with_handlers(
+        InProcessNode::with_handlers(
             in_process::single_node_config("node1", data.path().join("data"), addresses),
             handlers,
         )
     };
-    let error = run(handlers.clone()).exit_result(WAIT_TIMEOUT).await.expect_err("refused").to_string();
+    let error = run(handlers.clone()).exit_result(TEST_WAIT_TIMEOUT).await.expect_err("refused").to_string();
     assert!(error.contains("/game") && error.contains("State<u64>"), "{error}");
     let mut running = run(handlers.state(7_u64));
     running.request_stop();
-    running.exit_result(WAIT_TIMEOUT).await.expect("it starts");
+    running.exit_result(TEST_WAIT_TIMEOUT).await.expect("it starts");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_namespace_may_be_without_the_chat() {
+async fn chat_can_be_disabled_for_a_namespace() {
     // The slash may be left out.
-    const TENANT_NAMESPACE: &str = "t/{tenant}/game";
-    let handlers = Handlers::default().without_chat(TENANT_NAMESPACE).event(
-        TENANT_NAMESPACE,
+    const TENANT_NAMESPACE_PATTERN: &str = "t/{tenant}/game";
+    let handlers = Handlers::default().without_chat(TENANT_NAMESPACE_PATTERN).event(
+        TENANT_NAMESPACE_PATTERN,
         "where",
         async |socket: SocketRef, ack: AckSender| {
             let rights = ["team-1", "news", "other"].map(|room| (socket.may_read(room), socket.may_write(room)));
@@ -131,7 +138,7 @@ async fn a_namespace_may_be_without_the_chat() {
                 .expect("connected");
         },
     );
-    let node = AppNode::with_config(handlers, |config| {
+    let node = NodeWithAppHandlers::with_config(handlers, |config| {
         let patterns = |all: &[&str]| all.iter().map(|pattern| (*pattern).to_owned()).collect();
         config.rights.namespaces = patterns(&["*"]);
         config.rights.rooms = patterns(&["team-*"]);
@@ -145,7 +152,7 @@ async fn a_namespace_may_be_without_the_chat() {
     let rights = json!([[true, true], [true, false], [false, false]]);
     let first = json!([{ "ns": ns, "recovered": false, "rights": rights }]);
     // The ack is the first packet: there is no `ready`.
-    assert_eq!(next_text(&mut ws).await.expect("an ack"), format!("43{ns},7{first}"));
+    assert_eq!(next_websocket_text(&mut ws).await.expect("an ack"), format!("43{ns},7{first}"));
     for event in [json!(["join", "r"]), json!(["message", { "room": "r", "text": 1 }]), json!(["rooms"])] {
         assert_eq!(emit_with_ack(&mut ws, ns, event).await["error"]["code"], "unknown_event");
     }
@@ -182,7 +189,7 @@ async fn sockets_have_their_clients_ids_wherever_a_handler_finds_them() {
             ack.send(&(found, io.sockets().len())).expect("connected");
         },
     );
-    let node = AppNode::start(handlers).await;
+    let node = NodeWithAppHandlers::start(handlers).await;
     let (mut one, mut two) = (node.open_websocket().await, node.open_websocket().await);
     let id = |reply: Value| reply["sid"].as_str().expect("text").to_owned();
     let (first, second) =
@@ -219,7 +226,7 @@ mod generic {
 
     use super::*;
 
-    pub async fn on_socket_connect<A: Adapter>(socket: SocketRef<A>) {
+    pub async fn register_echo_on_connect<A: Adapter>(socket: SocketRef<A>) {
         socket.on("echo", on_echo::<A>);
         socket.on_disconnect(async |_: SocketRef<A>, _: DisconnectReason| {});
     }
@@ -231,7 +238,7 @@ mod generic {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn handlers_for_any_adapter_run_and_leave_no_session_behind() {
-    let node = AppNode::start(Handlers::default().on("/game", generic::on_socket_connect)).await;
+    let node = NodeWithAppHandlers::start(Handlers::default().on("/game", generic::register_echo_on_connect)).await;
     let mut ws = node.connect_client().await;
     connect_namespace(&mut ws, "/game", "").await;
     wait_for_packet(&mut ws, r#"42/game,["ready""#).await;
@@ -244,7 +251,7 @@ async fn handlers_for_any_adapter_run_and_leave_no_session_behind() {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(WAIT_TIMEOUT, ended).await.expect("its session ends");
+    timeout(TEST_WAIT_TIMEOUT, ended).await.expect("its session ends");
     send_packet(&mut ws, r#"421["rooms"]"#).await;
     assert!(wait_for_packet(&mut ws, "431").await.contains(r#""ok":true"#), "the chat still works");
 }

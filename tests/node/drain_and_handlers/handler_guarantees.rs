@@ -17,17 +17,17 @@ use tokio_tungstenite::tungstenite::Message;
 use super::*;
 
 /// The sessions of a namespace, as the admin port shows them.
-pub async fn list_sessions(node: &AppNode, ns: &str) -> Vec<Value> {
+pub async fn list_sessions(node: &NodeWithAppHandlers, ns: &str) -> Vec<Value> {
     let path = format!("/v1/sids?ns={ns}&consistency=linearizable");
     let (status, body) =
-        http::try_request(node.admin, "GET", &path, http::LOCALHOST_HEADER, "").await.expect("a response");
+        http::try_http_request(node.admin, "GET", &path, http::LOCALHOST_HOST_HEADER, "").await.expect("a response");
     assert_eq!(status, 200, "{body}");
     let body: Value = serde_json::from_str(&body).expect("JSON");
     body["sids"].as_array().expect("a list").clone()
 }
 
 /// Connects to a namespace, waits for `ready`, and returns the CONNECT reply.
-async fn connect_namespace(ws: &mut WebSocketStream<TcpStream>, ns: &str, auth: &str) -> Value {
+async fn connect_namespace_and_wait(ws: &mut WebSocketStream<TcpStream>, ns: &str, auth: &str) -> Value {
     send_packet(ws, &format!("40{ns},{auth}")).await;
     let reply = wait_for_packet(ws, &format!("40{ns},")).await;
     wait_for_packet(ws, &format!("42{ns},[\"ready\"")).await;
@@ -63,11 +63,11 @@ async fn app_disconnect_handler_runs_in_addition_to_the_chats() {
         });
         std::future::ready(())
     });
-    let node = AppNode::start(handlers).await;
+    let node = NodeWithAppHandlers::start(handlers).await;
     let mut ws = node.connect_client().await;
     // The client does this more often than one connection may have sessions.
     for n in 0..40 {
-        let reply = connect_namespace(&mut ws, "/game", "").await;
+        let reply = connect_namespace_and_wait(&mut ws, "/game", "").await;
         send_packet(&mut ws, r#"42/game,["say",1]"#).await;
         send_packet(&mut ws, r#"42/game,["say",2]"#).await;
         let (last, reason) = match n % 2 {
@@ -75,7 +75,7 @@ async fn app_disconnect_handler_runs_in_addition_to_the_chats() {
             _ => (r#"42/game,["go"]"#, DisconnectReason::ServerNSDisconnect),
         };
         send_packet(&mut ws, last).await;
-        let end = timeout(WAIT_TIMEOUT, ends.recv()).await.expect("called").expect("open");
+        let end = timeout(TEST_WAIT_TIMEOUT, ends.recv()).await.expect("called").expect("open");
         assert_eq!(end, (reply["sid"].as_str().expect("text").to_owned(), reason, true, vec![1, 2]));
     }
     // The chat still works. This join is behind the end of the last session in the log.
@@ -92,19 +92,19 @@ async fn app_disconnect_handler_runs_in_addition_to_the_chats() {
         sleep(Duration::from_millis(20)).await;
     }
     gate.add_permits(1);
-    let (id, reason, ..) = timeout(WAIT_TIMEOUT, ends.recv()).await.expect("called").expect("open");
+    let (id, reason, ..) = timeout(TEST_WAIT_TIMEOUT, ends.recv()).await.expect("called").expect("open");
     assert_eq!((id.as_str(), reason), (reply["sid"].as_str().expect("text"), DisconnectReason::ClientNSDisconnect));
     // The end of the connection is reported too, and the session waits for its client.
-    connect_namespace(&mut ws, "/game", "").await;
+    connect_namespace_and_wait(&mut ws, "/game", "").await;
     drop(ws);
-    let (_, reason, in_table, _) = timeout(WAIT_TIMEOUT, ends.recv()).await.expect("called").expect("open");
+    let (_, reason, in_table, _) = timeout(TEST_WAIT_TIMEOUT, ends.recv()).await.expect("called").expect("open");
     assert!(in_table && reason != DisconnectReason::ClientNSDisconnect, "{reason:?}");
     assert_eq!(list_sessions(&node, "/game").await.len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn events_reach_their_handlers_in_order_however_long_connecting_takes() {
-    const EVENT_COUNT: usize = 300;
+    const ORDERED_EVENT_COUNT: usize = 300;
     let gate = Arc::new(Semaphore::new(0));
     let opens = gate.clone();
     let handlers = Handlers::default().on_connect("/game", move |socket: SocketRef| {
@@ -118,17 +118,17 @@ async fn events_reach_their_handlers_in_order_however_long_connecting_takes() {
             });
         }
     });
-    let node = AppNode::start(handlers).await;
+    let node = NodeWithAppHandlers::start(handlers).await;
     let mut ws = node.open_websocket().await;
     send_packet(&mut ws, "40/game,").await;
     wait_for_packet(&mut ws, "40/game,").await;
-    for n in 0..EVENT_COUNT {
+    for n in 0..ORDERED_EVENT_COUNT {
         send_packet(&mut ws, &format!(r#"42/game,["move",{n}]"#)).await;
     }
     send_packet(&mut ws, r#"42/game,["slow"]"#).await;
     send_packet(&mut ws, r#"42/game,7["join","lobby"]"#).await;
     gate.add_permits(1);
-    for n in 0..EVENT_COUNT {
+    for n in 0..ORDERED_EVENT_COUNT {
         assert_eq!(wait_for_packet(&mut ws, r#"42/game,["moved""#).await, format!(r#"42/game,["moved",{n}]"#));
     }
     assert!(
@@ -141,7 +141,7 @@ async fn events_reach_their_handlers_in_order_however_long_connecting_takes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn handlers_know_a_socket_by_the_id_that_its_client_has() {
+async fn handlers_see_the_same_socket_id_as_the_client() {
     let handlers = Handlers::default().on_connect("/game", async |socket: SocketRef| {
         socket.emit("you", &json!({ "id": socket.id })).expect("connected");
         socket.join(socket.id.to_string());
@@ -156,14 +156,14 @@ async fn handlers_know_a_socket_by_the_id_that_its_client_has() {
             ack.send(&json!({ "rooms": socket.rooms(), "debug": format!("{socket:?}") })).expect("connected");
         });
     });
-    let node = AppNode::start(handlers).await;
+    let node = NodeWithAppHandlers::start(handlers).await;
     let (mut one, mut two) = (node.open_websocket().await, node.open_websocket().await);
     send_packet(&mut one, "40/game,").await;
     let reply = wait_for_packet(&mut one, "40/game,").await;
     let one_id: Value = serde_json::from_str(&reply["40/game,".len()..]).expect("JSON");
     let one_id = one_id["sid"].as_str().expect("text");
     assert_eq!(wait_for_packet(&mut one, r#"42/game,["you""#).await, format!(r#"42/game,["you",{{"id":"{one_id}"}}]"#));
-    let two_id = connect_namespace(&mut two, "/game", "").await;
+    let two_id = connect_namespace_and_wait(&mut two, "/game", "").await;
     let two_id = two_id["sid"].as_str().expect("text");
     send_packet(&mut two, r#"42/game,0["me"]"#).await;
     assert_eq!(wait_for_packet(&mut two, "43/game,0").await, "43/game,0[true,true]");
@@ -187,11 +187,11 @@ struct RecoveringClient {
 }
 
 impl RecoveringClient {
-    async fn connect(node: &AppNode, auth: Value) -> Self {
+    async fn connect(node: &NodeWithAppHandlers, auth: Value) -> Self {
         Self::connect_to(node, "/game", auth).await
     }
 
-    async fn connect_to(node: &AppNode, ns: &'static str, auth: Value) -> Self {
+    async fn connect_to(node: &NodeWithAppHandlers, ns: &'static str, auth: Value) -> Self {
         let mut ws = node.open_websocket().await;
         let prefix = if ns == "/" { String::new() } else { format!("{ns},") };
         send_packet(&mut ws, &format!("40{prefix}{auth}")).await;
@@ -200,7 +200,7 @@ impl RecoveringClient {
         Self { ws, ns, pid: reply["pid"].as_str().expect("text").to_owned(), offset: None }
     }
 
-    async fn reconnect(self, node: &AppNode) -> Self {
+    async fn reconnect(self, node: &NodeWithAppHandlers) -> Self {
         drop(self.ws);
         let offset = self.offset;
         let back = Self::connect_to(node, self.ns, json!({ "user": "ada", "pid": self.pid, "offset": offset })).await;
@@ -210,7 +210,7 @@ impl RecoveringClient {
     /// The name and arguments of the next event.
     async fn next_event(&mut self) -> Value {
         let packet = loop {
-            let packet = next_text(&mut self.ws).await.expect("it is still there");
+            let packet = next_websocket_text(&mut self.ws).await.expect("it is still there");
             if packet.starts_with("42") || packet.starts_with("45") {
                 break packet;
             }
@@ -242,9 +242,9 @@ async fn a_client_recovers_after_an_event_that_ends_in_a_string() {
             socket.emit("bare", &[(); 0]).expect("connected");
         });
     });
-    let node = AppNode::start(handlers).await;
+    let node = NodeWithAppHandlers::start(handlers).await;
     let mut writer = node.open_websocket().await;
-    connect_namespace(&mut writer, "/game", "").await;
+    connect_namespace_and_wait(&mut writer, "/game", "").await;
     send_packet(&mut writer, r#"42/game,1["join","r"]"#).await;
     wait_for_packet(&mut writer, "43/game,1").await;
     let mut send_message = async |text: &str| {
@@ -322,7 +322,7 @@ async fn every_emit_method_keeps_arguments_and_recovery_intact() {
             socket.emit("answered", &all.len()).expect("connected");
         });
     });
-    let node = AppNode::start(handlers).await;
+    let node = NodeWithAppHandlers::start(handlers).await;
     let mut other = node.connect_client().await;
     let mut ada = RecoveringClient::connect_to(&node, "/", json!({ "user": "ada" })).await;
     ada.wait_for_event("ready").await;
@@ -360,29 +360,29 @@ async fn every_emit_method_keeps_arguments_and_recovery_intact() {
 #[tokio::test(flavor = "multi_thread")]
 async fn app_admits_clients_and_reads_their_identity() {
     #[derive(serde::Deserialize)]
-    struct InviteAuth {
+    struct InviteAuthPayload {
         invite: Option<String>,
     }
-    const TENANT_NAMESPACE: &str = "/t/{tenant}/game";
+    const TENANT_NAMESPACE_PATTERN: &str = "/t/{tenant}/game";
     let handlers = Handlers::default()
-        .admit(TENANT_NAMESPACE, async |client: Handshake| match client.auth::<InviteAuth>() {
-            Ok(InviteAuth { invite: Some(_) }) => Ok(()),
+        .admit(TENANT_NAMESPACE_PATTERN, async |client: Handshake| match client.auth::<InviteAuthPayload>() {
+            Ok(InviteAuthPayload { invite: Some(_) }) => Ok(()),
             _ if client.user == "late" => Err(Refusal::ForNow),
             _ => Err("not invited".into()),
         })
-        .on_connect(TENANT_NAMESPACE, async |socket: SocketRef| {
-            let invite = socket.auth::<InviteAuth>().expect("it was read before").invite;
+        .on_connect(TENANT_NAMESPACE_PATTERN, async |socket: SocketRef| {
+            let invite = socket.auth::<InviteAuthPayload>().expect("it was read before").invite;
             let known = json!({
                 "user": socket.user(), "invite": invite, "recovered": socket.recovered(), "rooms": socket.chat_rooms(),
             });
             socket.emit("known", &known).expect("connected");
         });
-    let node = AppNode::start(handlers).await;
+    let node = NodeWithAppHandlers::start(handlers).await;
     let mut ws = node.open_websocket().await;
     send_packet(&mut ws, r#"40/t/a/game,{"user":"eve"}"#).await;
-    assert_eq!(next_text(&mut ws).await.expect("a refusal"), r#"44/t/a/game,{"message":"not invited"}"#);
+    assert_eq!(next_websocket_text(&mut ws).await.expect("a refusal"), r#"44/t/a/game,{"message":"not invited"}"#);
     send_packet(&mut ws, r#"40/t/a/game,{"user":"late"}"#).await;
-    assert_eq!(next_text(&mut ws).await, None, "its client retries");
+    assert_eq!(next_websocket_text(&mut ws).await, None, "its client retries");
 
     let known = async |ws: &mut WebSocketStream<TcpStream>| -> Value {
         let event = wait_for_packet(ws, r#"42/t/a/game,["known""#).await;

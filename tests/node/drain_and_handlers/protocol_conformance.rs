@@ -14,11 +14,11 @@ use tokio_tungstenite::tungstenite::{self, Message};
 use super::*;
 
 /// Starts a node that echoes events.
-async fn start_echo_node() -> AppNode {
+async fn start_echo_node() -> NodeWithAppHandlers {
     start_echo_node_with(|_| {}).await
 }
 
-async fn start_echo_node_with(change: impl FnOnce(&mut Config)) -> AppNode {
+async fn start_echo_node_with(change: impl FnOnce(&mut Config)) -> NodeWithAppHandlers {
     let handlers = Handlers::default().on_connect("/echo", async |socket: SocketRef| {
         socket.emit("auth", &socket.auth::<Value>().expect("JSON")).expect("connected");
         // The chat has an event of this name too.
@@ -39,13 +39,13 @@ async fn start_echo_node_with(change: impl FnOnce(&mut Config)) -> AppNode {
             socket.emit("answered", &response.expect("an ack")).expect("connected");
         });
     });
-    AppNode::with_config(handlers, change).await
+    NodeWithAppHandlers::with_config(handlers, change).await
 }
 
 const SAMPLE_ATTACHMENTS: [&[u8]; 2] = [&[1, 2, 3], &[4, 5, 6]];
 
 /// Returns a connection to `/echo` with no packets in flight.
-async fn connect_to_echo(node: &AppNode) -> WebSocketStream<TcpStream> {
+async fn connect_to_echo_namespace(node: &NodeWithAppHandlers) -> WebSocketStream<TcpStream> {
     let mut ws = node.open_websocket().await;
     send_packet(&mut ws, "40/echo,").await;
     wait_for_packet(&mut ws, r#"42/echo,["ready""#).await;
@@ -53,14 +53,14 @@ async fn connect_to_echo(node: &AppNode) -> WebSocketStream<TcpStream> {
 }
 
 /// Sends two attachments after `head`, and returns the head of the response, which must have the same attachments.
-async fn echo_attachments(ws: &mut WebSocketStream<TcpStream>, head: &str) -> String {
+async fn assert_attachments_echoed(ws: &mut WebSocketStream<TcpStream>, head: &str) -> String {
     send_packet(ws, head).await;
     for file in SAMPLE_ATTACHMENTS {
         ws.send(Message::binary(file)).await.expect("open");
     }
-    let head = next_text(ws).await.expect("a response");
+    let head = next_websocket_text(ws).await.expect("a response");
     for file in SAMPLE_ATTACHMENTS {
-        let next = client_port::next_message(ws).await.expect("a file").expect("open");
+        let next = client_port::next_non_ping_message(ws).await.expect("a file").expect("open");
         assert_eq!(next, Message::binary(file));
     }
     head
@@ -69,20 +69,26 @@ async fn echo_attachments(ws: &mut WebSocketStream<TcpStream>, head: &str) -> St
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_is_opened_only_by_a_request_that_follows_the_protocol() {
     let node = start_echo_node_with(|config| config.ping = Config::default().ping).await;
-    let base = format!("{}/socket.io/", node.connect_client);
+    let base = format!("{}/socket.io/", node.client_address);
     let websocket = async |query: &str| {
-        let tcp = TcpStream::connect(node.connect_client).await.expect("accepted");
+        let tcp = TcpStream::connect(node.client_address).await.expect("accepted");
         tokio_tungstenite::client_async(format!("ws://{base}?{query}"), tcp).await.map(|(ws, _)| ws)
     };
     let polling = async |method: &str, query: &str| {
-        http::try_request(node.connect_client, method, &format!("/socket.io/?{query}"), http::LOCALHOST_HEADER, "")
-            .await
-            .expect("a response")
+        http::try_http_request(
+            node.client_address,
+            method,
+            &format!("/socket.io/?{query}"),
+            http::LOCALHOST_HOST_HEADER,
+            "",
+        )
+        .await
+        .expect("a response")
     };
     let (status, open) = polling("GET", "EIO=4&transport=polling").await;
     assert_eq!(status, 200);
     let mut ws = websocket("EIO=4&transport=websocket").await.expect("upgraded");
-    let opens = [(open, vec!["websocket"]), (next_text(&mut ws).await.expect("open"), vec![])];
+    let opens = [(open, vec!["websocket"]), (next_websocket_text(&mut ws).await.expect("open"), vec![])];
     for (open, upgrades) in opens {
         let mut open: Value = serde_json::from_str(open.strip_prefix('0').expect("an open packet")).expect("JSON");
         assert!(open["sid"].take().is_string());
@@ -121,7 +127,7 @@ async fn client_stays_connected_while_it_responds_to_pings() {
     send_packet(&mut ws, r#"42/echo,["message",1,"2",{}]"#).await;
     assert_eq!(wait_for_packet(&mut ws, "42/echo,[\"back\"").await, r#"42/echo,["back",1,"2",{}]"#);
     // The client sends no more pongs.
-    wait_closed(&mut ws).await;
+    wait_for_websocket_close(&mut ws).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -129,14 +135,14 @@ async fn events_and_acks_come_back_as_they_were_sent() {
     let node = start_echo_node().await;
     let mut ws = node.open_websocket().await;
     send_packet(&mut ws, "40/random").await;
-    assert_eq!(next_text(&mut ws).await.expect("a response"), r#"44/random,{"message":"Invalid namespace"}"#);
+    assert_eq!(next_websocket_text(&mut ws).await.expect("a response"), r#"44/random,{"message":"Invalid namespace"}"#);
     for (auth, shown) in [("", "{}"), (r#"{"token":"abc"}"#, r#"{"token":"abc"}"#)] {
         let mut ws = node.open_websocket().await;
         send_packet(&mut ws, &format!("40/echo,{auth}")).await;
         assert_eq!(wait_for_packet(&mut ws, "42/echo,[\"auth\"").await, format!(r#"42/echo,["auth",{shown}]"#));
     }
 
-    let mut ws = connect_to_echo(&node).await;
+    let mut ws = connect_to_echo_namespace(&node).await;
     for (sent, response) in [
         (r#"42/echo,["message",1,"2",{"3":[true]}]"#, r#"42/echo,["back",1,"2",{"3":[true]}]"#),
         (r#"42/echo,456["message-ack",1,"2",{"3":[false]}]"#, r#"43/echo,456[1,"2",{"3":[false]}]"#),
@@ -144,12 +150,12 @@ async fn events_and_acks_come_back_as_they_were_sent() {
         (r#"43/echo,1[{"because":1}]"#, r#"42/echo,["answered",{"because":1}]"#),
     ] {
         send_packet(&mut ws, sent).await;
-        assert_eq!(next_text(&mut ws).await.expect("a response"), response);
+        assert_eq!(next_websocket_text(&mut ws).await.expect("a response"), response);
     }
     let files = r#"{"_placeholder":true,"num":0},{"_placeholder":true,"num":1}]"#;
-    let back = echo_attachments(&mut ws, &format!(r#"452-/echo,["files",{files}"#)).await;
+    let back = assert_attachments_echoed(&mut ws, &format!(r#"452-/echo,["files",{files}"#)).await;
     assert_eq!(back, format!(r#"452-/echo,["back",{files}"#));
-    let ack = echo_attachments(&mut ws, &format!(r#"452-/echo,789["files-ack",{files}"#)).await;
+    let ack = assert_attachments_echoed(&mut ws, &format!(r#"452-/echo,789["files-ack",{files}"#)).await;
     assert_eq!(ack, format!("462-/echo,789[{files}"));
 
     // A client that leaves one namespace stays in the other.
@@ -164,9 +170,9 @@ async fn events_and_acks_come_back_as_they_were_sent() {
 async fn a_packet_that_breaks_the_protocol_ends_the_connection() {
     let node = start_echo_node().await;
     for broken in ["abc", "4abc", "42/echo,{}", r#"42/echo,abc["message-ack",1,"2",{}]"#, "1"] {
-        let mut ws = connect_to_echo(&node).await;
+        let mut ws = connect_to_echo_namespace(&node).await;
         send_packet(&mut ws, broken).await;
-        let response = next_text(&mut ws).await;
+        let response = next_websocket_text(&mut ws).await;
         assert_eq!(response, None, "{broken}");
     }
 }
@@ -175,9 +181,10 @@ async fn a_packet_that_breaks_the_protocol_ends_the_connection() {
 async fn events_of_one_post_are_handled_in_their_order() {
     let node = start_echo_node().await;
     let request = async |method: &str, path: &str, body: &str| {
-        let (status, body) = http::try_request(node.connect_client, method, path, http::LOCALHOST_HEADER, body)
-            .await
-            .expect("a response");
+        let (status, body) =
+            http::try_http_request(node.client_address, method, path, http::LOCALHOST_HOST_HEADER, body)
+                .await
+                .expect("a response");
         assert_eq!(status, 200, "{body}");
         body
     };

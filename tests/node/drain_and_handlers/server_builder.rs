@@ -13,7 +13,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{WAIT_TIMEOUT, client_port, http, wait_for_packet};
+use super::{TEST_WAIT_TIMEOUT, client_port, http, wait_for_packet};
 
 /// The settings that a program has to give, and free ports.
 fn minimal_config(data: &TempDir) -> Config {
@@ -51,27 +51,28 @@ async fn app_serves_its_routes_and_handlers_on_one_port() {
 
     // The application's routes are served from the start. The application decides which origins may read them.
     let page = "Host: localhost\r\nOrigin: https://other.example\r\n";
-    let (head, score) = http::request(address, "GET", "/score", page, "").await.expect("a response");
+    let (head, score) = http::send_http_request(address, "GET", "/score", page, "").await.expect("a response");
     assert!(head.starts_with("HTTP/1.1 200") && score.starts_with("127.0.0.1:"), "{head}\n{score}");
     assert!(!head.contains("access-control"), "{head}");
-    let (head, _) = http::request(address, "GET", "/", page, "").await.expect("a response");
+    let (head, _) = http::send_http_request(address, "GET", "/", page, "").await.expect("a response");
     assert!(head.starts_with("HTTP/1.1 404"), "the application has no such page: {head}");
-    let (head, _) = http::request(address, "GET", "/socket.io/socket.io.js", page, "").await.expect("a response");
+    let (head, _) =
+        http::send_http_request(address, "GET", "/socket.io/socket.io.js", page, "").await.expect("a response");
     assert!(head.starts_with("HTTP/1.1 200") && head.contains("access-control-allow-origin: *"), "{head}");
 
-    http::wait_ready(address).await;
+    http::wait_for_node_ready(address).await;
     let tcp = TcpStream::connect(address).await.expect("accepted");
     let url = format!("ws://{address}/socket.io/?EIO=4&transport=websocket");
     let (mut ws, _) = tokio_tungstenite::client_async(url, tcp).await.expect("upgraded");
     client_port::send_packet(&mut ws, "40/game,").await;
     client_port::send_packet(&mut ws, r#"42/game,["add",2,3]"#).await;
     assert_eq!(wait_for_packet(&mut ws, r#"42/game,["sum""#).await, r#"42/game,["sum",5]"#);
-    let (head, _) = http::request(address, "GET", "/bell", page, "").await.expect("a response");
+    let (head, _) = http::send_http_request(address, "GET", "/bell", page, "").await.expect("a response");
     assert!(head.starts_with("HTTP/1.1 200"), "{head}");
     assert_eq!(wait_for_packet(&mut ws, r#"42/game,["bell""#).await, r#"42/game,["bell",1]"#);
 
     drop(stop);
-    let ended = timeout(WAIT_TIMEOUT, running).await.expect("it ends").expect("no panic");
+    let ended = timeout(TEST_WAIT_TIMEOUT, running).await.expect("it ends").expect("no panic");
     assert_eq!(ended, Ok(()));
 }
 
@@ -91,9 +92,9 @@ async fn startup_errors_explain_the_fix() {
     let other = Server::builder(minimal_config(&data)).build().expect("it has ports of its own");
     let (stop, stopped) = oneshot::channel::<()>();
     let first = tokio::spawn(server.with_graceful_shutdown(async { _ = stopped.await }).run());
-    http::wait_ready(taken.client).await;
-    let refused = timeout(WAIT_TIMEOUT, other.run()).await.expect("it ends").expect_err("the folder is in use");
+    http::wait_for_node_ready(taken.client).await;
+    let refused = timeout(TEST_WAIT_TIMEOUT, other.run()).await.expect("it ends").expect_err("the folder is in use");
     assert!(matches!(refused, Error::Unsafe(_)), "{refused}");
     drop(stop);
-    assert_eq!(timeout(WAIT_TIMEOUT, first).await.expect("it ends").expect("no panic"), Ok(()));
+    assert_eq!(timeout(TEST_WAIT_TIMEOUT, first).await.expect("it ends").expect("no panic"), Ok(()));
 }

@@ -1,8 +1,8 @@
 //! Three nodes as child processes, which exit with this process. Each is this test program, started with an environment
 //! that makes it a node.
 
-pub mod client;
-mod handlers;
+mod adapter_test_app;
+pub mod socketio_client;
 
 use std::{net::SocketAddr, process::Stdio, time::Duration};
 
@@ -13,20 +13,20 @@ use tokio::{
     time::timeout,
 };
 
-use self::client::SocketIoClient;
-use crate::harness::{WAIT_TIMEOUT, http, in_process, ports};
+use self::socketio_client::SocketIoTestClient;
+use crate::harness::{TEST_WAIT_TIMEOUT, http, in_process, ports};
 
-const NODE_SETTINGS_VAR: &str = "MOIM_TEST_NODE";
+const CHILD_NODE_SETTINGS_ENV_VAR: &str = "MOIM_TEST_NODE";
 
-pub struct ProcessCluster {
+pub struct ChildProcessCluster {
     nodes: Vec<Option<Child>>,
     settings: Vec<Value>,
-    pub connect_clients: Vec<SocketAddr>,
+    pub client_addresses: Vec<SocketAddr>,
     pub admin_addresses: Vec<SocketAddr>,
     _data: tempfile::TempDir,
 }
 
-impl ProcessCluster {
+impl ChildProcessCluster {
     pub async fn start() -> Self {
         let data = tempfile::tempdir().unwrap();
         let addrs = ports::reserve_addresses(9);
@@ -39,16 +39,16 @@ impl ProcessCluster {
         });
         let settings = settings.collect();
         let mut cluster =
-            Self { nodes: vec![None, None, None], settings, connect_clients: clients, admin_addresses, _data: data };
-        (0..3).for_each(|n| cluster.spawn(n));
+            Self { nodes: vec![None, None, None], settings, client_addresses: clients, admin_addresses, _data: data };
+        (0..3).for_each(|n| cluster.spawn_node(n));
         cluster.wait_ready().await;
         cluster
     }
 
-    fn spawn(&mut self, n: usize) {
+    fn spawn_node(&mut self, n: usize) {
         let child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "processes::node", "--ignored", "--nocapture"])
-            .env(NODE_SETTINGS_VAR, self.settings[n].to_string())
+            .env(CHILD_NODE_SETTINGS_ENV_VAR, self.settings[n].to_string())
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .kill_on_drop(true)
@@ -58,8 +58,8 @@ impl ProcessCluster {
 
     /// Waits until all nodes are ready.
     async fn wait_ready(&self) {
-        for node in &self.connect_clients {
-            http::wait_ready(*node).await;
+        for node in &self.client_addresses {
+            http::wait_for_node_ready(*node).await;
         }
     }
 
@@ -67,33 +67,33 @@ impl ProcessCluster {
     pub async fn stop_node(&mut self, n: usize) {
         let mut node = self.nodes[n].take().unwrap();
         node.stdin.as_mut().unwrap().write_all(b"stop\n").await.unwrap();
-        let ended = timeout(WAIT_TIMEOUT, node.wait()).await.expect("it ends");
+        let ended = timeout(TEST_WAIT_TIMEOUT, node.wait()).await.expect("it ends");
         assert!(ended.unwrap().success());
     }
 
     /// Restarts a node on its data and its ports.
-    pub async fn restart(&mut self, n: usize) {
-        self.spawn(n);
+    pub async fn restart_node(&mut self, n: usize) {
+        self.spawn_node(n);
         self.wait_ready().await;
     }
 
     /// Connects clients to the nodes, round-robin.
-    pub async fn connect_clients(&self, count: usize) -> Vec<SocketIoClient> {
+    pub async fn connect_clients(&self, count: usize) -> Vec<SocketIoTestClient> {
         let mut clients = Vec::new();
         for n in 0..count {
-            clients.push(SocketIoClient::connect(self.connect_clients[n % 3], n % 3).await);
+            clients.push(SocketIoTestClient::connect(self.client_addresses[n % 3], n % 3).await);
         }
         clients
     }
 
-    pub async fn kill(&mut self, n: usize) {
+    pub async fn kill_node(&mut self, n: usize) {
         let mut node = self.nodes[n].take().unwrap();
         node.start_kill().unwrap();
         node.wait().await.unwrap();
     }
 
     /// Pauses the process: its connections stay open, and it does not respond.
-    pub fn pause(&self, n: usize) {
+    pub fn pause_node(&self, n: usize) {
         let id = self.nodes[n].as_ref().unwrap().id().unwrap();
         let done = std::process::Command::new("kill").args(["-STOP", &id.to_string()]).status();
         assert!(done.unwrap().success());
@@ -102,7 +102,7 @@ impl ProcessCluster {
     pub async fn stop(mut self) {
         for n in 0..3 {
             if self.nodes[n].is_some() {
-                self.kill(n).await;
+                self.kill_node(n).await;
             }
         }
     }
@@ -113,7 +113,7 @@ impl ProcessCluster {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run by the tests, as the process of a node"]
 async fn node() {
-    let settings = std::env::var(NODE_SETTINGS_VAR).expect("the tests run this, as the process of a node");
+    let settings = std::env::var(CHILD_NODE_SETTINGS_ENV_VAR).expect("the tests run this, as the process of a node");
     let settings: Value = serde_json::from_str(&settings).unwrap();
     let text = |key: &str| settings[key].as_str().unwrap().to_owned();
     let addresses = ["client", "admin", "peer"].map(|key| text(key).parse().unwrap());
@@ -131,5 +131,5 @@ async fn node() {
             std::process::exit(1);
         }
     });
-    moim::server::run(config, handlers::adapter_handlers(), async { _ = stopped.await }).await.unwrap();
+    moim::server::run(config, adapter_test_app::adapter_test_handlers(), async { _ = stopped.await }).await.unwrap();
 }

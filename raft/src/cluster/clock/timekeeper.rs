@@ -1,7 +1,7 @@
 //! The cluster's time as one node knows it, and the leaps of the wall clocks that it accepts.
 //!
 //! The state's clock advances with the monotonic clock of each node. The wall clocks correct it as long as they differ
-//! by less than [`SKEW_MAX_MS`]. A larger difference is a leap of all of them. One reading does not prove a leap, so
+//! by less than [`CLOCK_SKEW_MAX_MS`]. A larger difference is a leap of all of them. One reading does not prove a leap, so
 //! leaps are debounced:
 //!
 //! | leap | accepted |
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{SKEW_MAX_MS, saturating_millis, signed_stamp};
+use super::{CLOCK_SKEW_MAX_MS, saturating_millis, stamp_to_i64};
 use crate::{
     command::Stamp,
     level,
@@ -41,7 +41,7 @@ pub struct ReplicatedTime {
 
 impl ReplicatedTime {
     pub fn of(state: &State) -> Self {
-        let can_shift = state.supports(level::CLOCK_SHIFTS);
+        let can_shift = state.cluster_supports(level::CLOCK_SHIFTS);
         Self { clock: state.clock(), shift: state.shifts().last(), can_shift }
     }
 }
@@ -103,40 +103,41 @@ impl Timekeeper {
             0 => 0,
             clock => self.wall_offset_ms(log, clock, now),
         };
-        let is_new = self.leap.is_none_or(|leap| leap.off_ms.abs_diff(off_ms) > SKEW_MAX_MS.unsigned_abs());
-        if off_ms.abs() > SKEW_MAX_MS && is_new {
+        let is_new = self.leap.is_none_or(|leap| leap.off_ms.abs_diff(off_ms) > CLOCK_SKEW_MAX_MS.unsigned_abs());
+        if off_ms.abs() > CLOCK_SKEW_MAX_MS && is_new {
             self.leap = Some(ClockLeap { off_ms, first_seen: now });
         }
-        if off_ms.abs() <= SKEW_MAX_MS || (!log.can_shift && self.accepts_leap(off_ms, now)) {
+        if off_ms.abs() <= CLOCK_SKEW_MAX_MS || (!log.can_shift && self.accepts_leap(off_ms, now)) {
             (self.state_clock, self.shift_since, self.read_at) =
                 (wall.saturating_add_signed(-log.shift.ms), log.shift.since, now);
             (self.has_agreed, self.leap) = (true, None);
         }
-        self.leap_ms().filter(|_| is_new)
+        self.pending_leap_ms().filter(|_| is_new)
     }
 
     /// The shift that the log should have, if the wall clocks have leapt and the leap is accepted.
     pub fn due_shift(&mut self, log: ReplicatedTime, now: Instant) -> Option<i64> {
         let clock = self.state_clock(log, now);
         let off_ms = self.wall_offset_ms(log, clock, now);
-        let is_due = log.can_shift && log.clock > 0 && off_ms.abs() > SKEW_MAX_MS && self.accepts_leap(off_ms, now);
+        let is_due =
+            log.can_shift && log.clock > 0 && off_ms.abs() > CLOCK_SKEW_MAX_MS && self.accepts_leap(off_ms, now);
         is_due.then(|| log.shift.ms.saturating_add(off_ms))
     }
 
     /// Length of the leap that is not accepted yet.
-    pub fn leap_ms(&self) -> Option<i64> {
+    pub fn pending_leap_ms(&self) -> Option<i64> {
         self.leap.map(|leap| leap.off_ms).filter(|off_ms| self.has_agreed || off_ms.abs() >= YEAR_MS)
     }
 
     /// True if the first comparison has found a leap that the log does not have yet.
-    pub fn awaits_shift(&mut self, log: ReplicatedTime, now: Instant) -> bool {
+    pub fn is_shift_pending(&mut self, log: ReplicatedTime, now: Instant) -> bool {
         !self.has_agreed && self.due_shift(log, now).is_some()
     }
 
     /// The wall clocks minus the time of day.
     fn wall_offset_ms(&self, log: ReplicatedTime, clock: Stamp, now: Instant) -> i64 {
         let Some((wall, at)) = self.last_wall else { return 0 };
-        signed_stamp(wall + elapsed_ms(at, now)).saturating_sub(signed_stamp(clock).saturating_add(log.shift.ms))
+        stamp_to_i64(wall + elapsed_ms(at, now)).saturating_sub(stamp_to_i64(clock).saturating_add(log.shift.ms))
     }
 
     fn accepts_leap(&self, off_ms: i64, now: Instant) -> bool {
@@ -157,7 +158,7 @@ mod tests {
     const START_TIME_MS: Stamp = 1_700_000_000_000;
 
     /// A cluster with one node, whose log takes what the timekeeper proposes.
-    struct SimulatedCluster {
+    struct TimekeeperSimulation {
         log: ReplicatedTime,
         keeper: Timekeeper,
         now: Instant,
@@ -165,7 +166,7 @@ mod tests {
         wrong_ms: i64,
     }
 
-    impl SimulatedCluster {
+    impl TimekeeperSimulation {
         fn stopped_at(clock: Stamp, wrong_ms: i64) -> Self {
             let now = Instant::now();
             let log = ReplicatedTime { clock, shift: Shift::default(), can_shift: true };
@@ -187,14 +188,14 @@ mod tests {
                 }
             }
             let time = self.keeper.time_of_day(self.log, self.now).expect("a time");
-            (signed_stamp(time) - signed_stamp(START_TIME_MS + elapsed_ms(begun, self.now))) / 1000
+            (stamp_to_i64(time) - stamp_to_i64(START_TIME_MS + elapsed_ms(begun, self.now))) / 1000
         }
     }
 
     #[test]
     fn a_persistent_leap_shifts_the_time_of_day_but_not_the_state_clock() {
         for leap in [HOUR_MS, -HOUR_MS, 30 * 24 * HOUR_MS, 50 * 366 * 24 * HOUR_MS] {
-            let mut cluster = SimulatedCluster::stopped_at(START_TIME_MS, 0);
+            let mut cluster = TimekeeperSimulation::stopped_at(START_TIME_MS, 0);
             let begun = cluster.now;
             assert_eq!(cluster.run_for(10, begun), 0);
             cluster.wrong_ms = leap;
@@ -203,7 +204,7 @@ mod tests {
             assert_eq!(cluster.run_for(40, begun), 0, "{leap}");
             cluster.wrong_ms = leap;
             assert_eq!(cluster.run_for(24, begun), leap / 1000, "{leap}: it has lasted");
-            assert_eq!(signed_stamp(cluster.log.clock) / 1000, signed_stamp(START_TIME_MS) / 1000 + 92, "{leap}");
+            assert_eq!(stamp_to_i64(cluster.log.clock) / 1000, stamp_to_i64(START_TIME_MS) / 1000 + 92, "{leap}");
             cluster.wrong_ms = 0;
             assert_eq!(cluster.run_for(24, begun), 0, "{leap}: and back");
         }
@@ -212,15 +213,15 @@ mod tests {
     #[test]
     fn a_leap_after_a_cluster_restart_is_accepted_at_once_unless_it_is_years() {
         for off in [8 * HOUR_MS, -9 * HOUR_MS] {
-            let mut cluster = SimulatedCluster::stopped_at(START_TIME_MS.saturating_add_signed(-off), 0);
+            let mut cluster = TimekeeperSimulation::stopped_at(START_TIME_MS.saturating_add_signed(-off), 0);
             let begun = cluster.now;
             cluster.keeper.observe_wall_clock(cluster.log, START_TIME_MS, begun);
-            assert!(cluster.keeper.awaits_shift(cluster.log, begun));
+            assert!(cluster.keeper.is_shift_pending(cluster.log, begun));
             assert_eq!(cluster.run_for(2, begun), 0);
-            assert!(!cluster.keeper.awaits_shift(cluster.log, cluster.now));
+            assert!(!cluster.keeper.is_shift_pending(cluster.log, cluster.now));
         }
         // A machine without a battery has the year 1970 until a time server responds.
-        let mut cluster = SimulatedCluster::stopped_at(START_TIME_MS - 60_000, -signed_stamp(START_TIME_MS));
+        let mut cluster = TimekeeperSimulation::stopped_at(START_TIME_MS - 60_000, -stamp_to_i64(START_TIME_MS));
         let begun = cluster.now;
         assert_eq!(cluster.run_for(6, begun), -60);
         cluster.wrong_ms = 0;
@@ -229,12 +230,12 @@ mod tests {
 
     #[test]
     fn small_differences_are_corrected_and_below_level_4_the_stamps_follow_a_leap() {
-        let mut cluster = SimulatedCluster::stopped_at(START_TIME_MS, 4000);
+        let mut cluster = TimekeeperSimulation::stopped_at(START_TIME_MS, 4000);
         let begun = cluster.now;
         assert_eq!(cluster.run_for(2, begun), 4);
         assert_eq!(cluster.log.shift, Shift::default());
         for leap in [HOUR_MS, -HOUR_MS] {
-            let mut cluster = SimulatedCluster::stopped_at(START_TIME_MS, 0);
+            let mut cluster = TimekeeperSimulation::stopped_at(START_TIME_MS, 0);
             cluster.log.can_shift = false;
             let begun = cluster.now;
             cluster.run_for(10, begun);
@@ -248,7 +249,7 @@ mod tests {
     #[test]
     fn frequent_reads_do_not_slow_the_clock() {
         let begun = Instant::now();
-        let (log, mut keeper) = (SimulatedCluster::stopped_at(START_TIME_MS, 0).log, Timekeeper::new(begun));
+        let (log, mut keeper) = (TimekeeperSimulation::stopped_at(START_TIME_MS, 0).log, Timekeeper::new(begun));
         let readings = (0..=100_000).map(|n| keeper.state_clock(log, begun + Duration::from_micros(20 * n)));
         assert_eq!(readings.last(), Some(START_TIME_MS + 2000));
     }

@@ -20,8 +20,8 @@ use crate::{
     disk::identity::{ClusterBinding, ClusterId},
     error::Error,
     net::{
-        CallRequest, HAS_MAJORITY_SUFFIX, Peers,
-        connect::handshake::{AddressOccupant, identify_occupant},
+        CallRequest, Peers, REFUSAL_HAS_MAJORITY_SUFFIX,
+        connect::handshake::{ListenerAtAddress, identify_listener_at_address},
     },
 };
 
@@ -29,10 +29,10 @@ use crate::{
 const JOIN_ADDRESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Number of polls after which an unreachable address counts as having no node.
-const UNREACHABLE_POLLS_MIN: u32 = 10;
+const JOIN_UNREACHABLE_POLLS_MIN: u32 = 10;
 
 /// Facts about a node's own cluster that decide how it reacts to another one.
-pub struct LocalCluster {
+pub struct OwnClusterFacts {
     pub is_alone: bool,
     /// Clusters whose data this one began with.
     pub predecessors: Vec<ClusterId>,
@@ -40,7 +40,7 @@ pub struct LocalCluster {
 
 /// Other clusters to which `--join` leads, as this node reacts to them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ForeignCluster {
+pub struct ForeignClusterStatus {
     /// Reason why this node is not ready; empty if it is.
     pub gives_way: String,
     /// Warning of a node that stays ready; empty if there is none.
@@ -49,7 +49,7 @@ pub struct ForeignCluster {
 
 /// Result of the check whether this node has served clients while no other node refused it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum ServiceHistory {
+enum ServedOrNewcomer {
     /// Not decided yet. Holds the number of polls so far.
     Unknown(u32),
     Served,
@@ -59,15 +59,19 @@ enum ServiceHistory {
 
 impl Formation {
     /// Probes whether these addresses refuse this node: once in a cluster of several nodes, else while it is alone.
-    pub async fn watch_foreign_cluster(self: Arc<Self>, join: Vec<String>, local_cluster: impl Fn() -> LocalCluster) {
+    pub async fn watch_foreign_cluster(
+        self: Arc<Self>,
+        join: Vec<String>,
+        local_cluster: impl Fn() -> OwnClusterFacts,
+    ) {
         let ClusterBinding::Settled { cluster, .. } = self.cluster_binding() else { return };
-        let has_served = self.local.identity().has_served();
+        let has_served = self.local.identity().has_served_clients();
         let (mut warned, mut seniority) =
-            (false, if has_served { ServiceHistory::Served } else { ServiceHistory::Unknown(0) });
+            (false, if has_served { ServedOrNewcomer::Served } else { ServedOrNewcomer::Unknown(0) });
         loop {
-            let refusals = join_all(join.iter().map(|addr| probe_refusal(&self.peers, addr))).await;
+            let refusals = join_all(join.iter().map(|addr| probe_for_refusal_reason(&self.peers, addr))).await;
             let refusals: Vec<String> = refusals.into_iter().flatten().collect();
-            let LocalCluster { is_alone, predecessors } = local_cluster();
+            let OwnClusterFacts { is_alone, predecessors } = local_cluster();
             if !refusals.is_empty() && !warned {
                 tracing::warn!(
                     "--join leads to a node that refuses this one: {}. This node stays in its cluster {cluster}; to have it \
@@ -76,18 +80,18 @@ impl Formation {
                 );
                 warned = true;
             }
-            let served = seniority == ServiceHistory::Served;
+            let served = seniority == ServedOrNewcomer::Served;
             let now = if is_alone {
                 resolve_cluster_conflict(&cluster, &refusals, served, &predecessors)
             } else {
-                ForeignCluster::default()
+                ForeignClusterStatus::default()
             };
             self.foreign_cluster.send_if_modified(|before| std::mem::replace(before, now.clone()) != now);
             if join.is_empty() || !is_alone {
                 return;
             }
-            if let ServiceHistory::Unknown(polls) = seniority {
-                seniority = self.check_service_history(&join, polls + 1).await;
+            if let ServedOrNewcomer::Unknown(polls) = seniority {
+                seniority = self.check_served_or_newcomer(&join, polls + 1).await;
             }
             sleep(JOIN_ADDRESS_POLL_INTERVAL).await;
         }
@@ -95,25 +99,26 @@ impl Formation {
 
     /// Finds out whether this node is the only one at the addresses of `--join`. A refused connection proves that no
     /// node is there; an unreachable address does so only after several polls.
-    async fn check_service_history(&self, join: &[String], polls: u32) -> ServiceHistory {
-        let (me, responses) = (self.local.node(), join_all(join.iter().map(|addr| identify_occupant(addr))).await);
-        let is_other = |response: &AddressOccupant| match response {
-            AddressOccupant::Node(there) => there.node != me,
-            AddressOccupant::Silent => true,
-            AddressOccupant::Nobody | AddressOccupant::Unreachable => false,
+    async fn check_served_or_newcomer(&self, join: &[String], polls: u32) -> ServedOrNewcomer {
+        let (me, responses) =
+            (self.local.node(), join_all(join.iter().map(|addr| identify_listener_at_address(addr))).await);
+        let is_other = |response: &ListenerAtAddress| match response {
+            ListenerAtAddress::Node(there) => there.node != me,
+            ListenerAtAddress::Silent => true,
+            ListenerAtAddress::Nobody | ListenerAtAddress::Unreachable => false,
         };
         if responses.iter().any(is_other) {
-            return ServiceHistory::Newcomer;
+            return ServedOrNewcomer::Newcomer;
         }
-        if polls < UNREACHABLE_POLLS_MIN
-            && responses.iter().any(|response| matches!(response, AddressOccupant::Unreachable))
+        if polls < JOIN_UNREACHABLE_POLLS_MIN
+            && responses.iter().any(|response| matches!(response, ListenerAtAddress::Unreachable))
         {
-            return ServiceHistory::Unknown(polls);
+            return ServedOrNewcomer::Unknown(polls);
         }
-        if let Err(error) = self.local.identity().set_served() {
+        if let Err(error) = self.local.identity().mark_served_clients() {
             tracing::warn!("{}", error.why());
         }
-        ServiceHistory::Served
+        ServedOrNewcomer::Served
     }
 }
 
@@ -123,14 +128,19 @@ fn resolve_cluster_conflict(
     refusals: &[String],
     served: bool,
     predecessors: &[ClusterId],
-) -> ForeignCluster {
-    let lives_on =
-        |why: &&String| why.contains(HAS_MAJORITY_SUFFIX) && predecessors.iter().any(|before| why.contains(before));
+) -> ForeignClusterStatus {
+    let lives_on = |why: &&String| {
+        why.contains(REFUSAL_HAS_MAJORITY_SUFFIX) && predecessors.iter().any(|before| why.contains(before))
+    };
     let counts = if served { refusals.iter().find(lives_on) } else { refusals.first() };
     match (counts, refusals.first()) {
-        (Some(why), _) => ForeignCluster { gives_way: split_brain_message(cluster, why), ..ForeignCluster::default() },
-        (None, Some(why)) => ForeignCluster { warning: newcomer_warning(cluster, why), ..ForeignCluster::default() },
-        (None, None) => ForeignCluster::default(),
+        (Some(why), _) => {
+            ForeignClusterStatus { gives_way: split_brain_message(cluster, why), ..ForeignClusterStatus::default() }
+        }
+        (None, Some(why)) => {
+            ForeignClusterStatus { warning: foreign_newcomer_warning(cluster, why), ..ForeignClusterStatus::default() }
+        }
+        (None, None) => ForeignClusterStatus::default(),
     }
 }
 
@@ -142,7 +152,7 @@ fn split_brain_message(cluster: &str, why: &str) -> String {
     )
 }
 
-fn newcomer_warning(cluster: &str, why: &str) -> String {
+fn foreign_newcomer_warning(cluster: &str, why: &str) -> String {
     format!(
         "this node keeps serving its clients in cluster {cluster}, and --join leads to a node of another one ({why}). Stop that \
          node, move its data folder away and start it again: then it joins this one"
@@ -150,7 +160,7 @@ fn newcomer_warning(cluster: &str, why: &str) -> String {
 }
 
 /// Reason why the node at that address refuses this one; `None` if it does not, or does not respond.
-async fn probe_refusal(peers: &Peers, addr: &str) -> Option<String> {
+async fn probe_for_refusal_reason(peers: &Peers, addr: &str) -> Option<String> {
     match peers.call_addr(addr, &CallRequest::Probe, FORMATION_REQUEST_TIMEOUT).await {
         Err(Error::Refused(why)) => Some(why),
         _ => None,
@@ -164,7 +174,7 @@ mod tests {
     #[test]
     fn a_serving_node_stays_ready_unless_its_predecessor_has_a_majority() {
         let (newcomer, old) = ("b is in clusterb".to_owned(), "b is in clusterx".to_owned());
-        let alive = format!("{old}{HAS_MAJORITY_SUFFIX}");
+        let alive = format!("{old}{REFUSAL_HAS_MAJORITY_SUFFIX}");
         let ready = |why: &String, served| {
             let found =
                 resolve_cluster_conflict("clustera", std::slice::from_ref(why), served, &["clusterx".to_owned()]);
@@ -173,7 +183,7 @@ mod tests {
         };
         assert_eq!([&newcomer, &old, &alive].map(|why| ready(why, true)), [true, true, false]);
         assert_eq!([&newcomer, &old, &alive].map(|why| ready(why, false)), [false; 3]);
-        assert!(ready(&format!("{newcomer}{HAS_MAJORITY_SUFFIX}"), true));
-        assert_eq!(resolve_cluster_conflict("clustera", &[], false, &[]), ForeignCluster::default());
+        assert!(ready(&format!("{newcomer}{REFUSAL_HAS_MAJORITY_SUFFIX}"), true));
+        assert_eq!(resolve_cluster_conflict("clustera", &[], false, &[]), ForeignClusterStatus::default());
     }
 }

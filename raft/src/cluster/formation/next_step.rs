@@ -11,7 +11,7 @@ use crate::{
 
 /// Result of probing all known addresses once. This node is not included.
 #[derive(Default)]
-pub(super) struct ProbeResults {
+pub(super) struct FormationProbeResults {
     pub(super) nodes: BTreeMap<NodeId, ProbeResponse>,
     /// Reasons why the other addresses did not respond.
     pub(super) missing: Vec<String>,
@@ -26,10 +26,10 @@ pub(super) enum FormationStep {
 }
 
 /// Value of `expect` for a node that was started without one: it only joins.
-const EXPECT_JOIN_ONLY: u64 = usize::MAX as u64;
+const EXPECTED_NODES_JOIN_ONLY: u64 = usize::MAX as u64;
 
 /// Chooses the next step.
-pub(super) fn next_formation_step(me: &ProbeResponse, seen: &ProbeResults) -> FormationStep {
+pub(super) fn next_formation_step(me: &ProbeResponse, seen: &FormationProbeResults) -> FormationStep {
     let clusters: BTreeSet<&ClusterId> =
         seen.nodes.values().filter(|node| node.formed).filter_map(|node| node.cluster.as_ref()).collect();
     let mut clusters = clusters.into_iter();
@@ -45,7 +45,7 @@ pub(super) fn next_formation_step(me: &ProbeResponse, seen: &ProbeResults) -> Fo
             ));
         }
         (Some(cluster), None) => return FormationStep::Join { cluster: cluster.clone() },
-        (None, _) if me.formed => return FormationStep::Wait(waiting_message("a node of its cluster", seen)),
+        (None, _) if me.formed => return FormationStep::Wait(formation_wait_message("a node of its cluster", seen)),
         (None, _) => {}
     }
     if let Some(why) = &me.barred {
@@ -54,15 +54,15 @@ pub(super) fn next_formation_step(me: &ProbeResponse, seen: &ProbeResults) -> Fo
     propose_cluster_or_wait(me, seen)
 }
 
-fn propose_cluster_or_wait(me: &ProbeResponse, seen: &ProbeResults) -> FormationStep {
+fn propose_cluster_or_wait(me: &ProbeResponse, seen: &FormationProbeResults) -> FormationStep {
     let expect = me.expect as usize;
-    if me.expect == EXPECT_JOIN_ONLY {
-        let waiting = waiting_message("a cluster to join", seen);
+    if me.expect == EXPECTED_NODES_JOIN_ONLY {
+        let waiting = formation_wait_message("a cluster to join", seen);
         return FormationStep::Wait(format!(
             "{waiting}. To form a new one, start all nodes with the same --expect N, where N is the number of nodes"
         ));
     }
-    if let Some(other) = seen.nodes.values().find(|node| node.expect == EXPECT_JOIN_ONLY) {
+    if let Some(other) = seen.nodes.values().find(|node| node.expect == EXPECTED_NODES_JOIN_ONLY) {
         return FormationStep::Wait(format!(
             "{} was started without --expect, this node with --expect {expect}: use the same number on all nodes",
             other.peer
@@ -86,13 +86,13 @@ fn propose_cluster_or_wait(me: &ProbeResponse, seen: &ProbeResults) -> Formation
         return FormationStep::Wait(format!("{one} and {other} have the same name: give each node its own --name"));
     }
     if found < expect {
-        return FormationStep::Wait(waiting_message(&format!("{} of {expect} nodes", expect - found), seen));
+        return FormationStep::Wait(formation_wait_message(&format!("{} of {expect} nodes", expect - found), seen));
     }
     // If the missing nodes could form a cluster of their own, wait until all nodes are seen: then all of them choose
     // the same members.
     let known = found + seen.missing.len();
     if known >= 2 * expect && !seen.missing.is_empty() {
-        return FormationStep::Wait(waiting_message(
+        return FormationStep::Wait(formation_wait_message(
             &format!("all {known} nodes, because {expect} of them are no majority"),
             seen,
         ));
@@ -104,20 +104,20 @@ fn propose_cluster_or_wait(me: &ProbeResponse, seen: &ProbeResults) -> Formation
     }
 }
 
-fn waiting_message(what: &str, seen: &ProbeResults) -> String {
+fn formation_wait_message(what: &str, seen: &FormationProbeResults) -> String {
     match seen.missing.join("; ") {
         missing if missing.is_empty() => format!("waiting for {what}"),
         missing => format!("waiting for {what}: {missing}"),
     }
 }
 
-pub(super) fn waiting_for_founder_message(cluster: &str, founder: NodeId, seen: &ProbeResults) -> String {
+pub(super) fn waiting_for_founder_message(cluster: &str, founder: NodeId, seen: &FormationProbeResults) -> String {
     match seen.nodes.get(&founder) {
         Some(node) => format!("waiting for {} to form cluster {cluster}", node.peer),
         None => format!(
             "{} (this node has agreed to its cluster {cluster}; if the data of that node is permanently lost, empty this node's \
              data folder, which holds nothing yet)",
-            waiting_message(&format!("the founder, node {founder:016x}"), seen)
+            formation_wait_message(&format!("the founder, node {founder:016x}"), seen)
         ),
     }
 }
@@ -127,30 +127,33 @@ mod tests {
     use super::*;
     use crate::raft::Peer;
 
-    fn unformed_node(id: NodeId, expect: u64) -> ProbeResponse {
+    fn unformed_probe_response(id: NodeId, expect: u64) -> ProbeResponse {
         let peer = Peer { name: format!("n{id}"), addr: format!("127.0.0.1:{id}") };
         ProbeResponse { node: id, peer, cluster: None, formed: false, expect, barred: None, clock_ms: 0 }
     }
 
-    fn formed_node(id: NodeId, cluster: &str) -> ProbeResponse {
-        ProbeResponse { cluster: Some(cluster.to_owned()), formed: true, ..unformed_node(id, 3) }
+    fn formed_probe_response(id: NodeId, cluster: &str) -> ProbeResponse {
+        ProbeResponse { cluster: Some(cluster.to_owned()), formed: true, ..unformed_probe_response(id, 3) }
     }
 
-    fn step_for_probes(
+    fn formation_step_for_probes(
         me: ProbeResponse,
         others: impl IntoIterator<Item = ProbeResponse>,
         missing: usize,
     ) -> FormationStep {
         let nodes = others.into_iter().map(|node| (node.node, node)).collect();
-        next_formation_step(&me, &ProbeResults { nodes, missing: vec!["it does not respond".to_owned(); missing] })
+        next_formation_step(
+            &me,
+            &FormationProbeResults { nodes, missing: vec!["it does not respond".to_owned(); missing] },
+        )
     }
 
-    fn proposed_members(step: FormationStep) -> Vec<NodeId> {
+    fn unwrap_proposed_members(step: FormationStep) -> Vec<NodeId> {
         let FormationStep::Propose { members } = step else { panic!("{step:?}") };
         members.iter().map(|(id, _)| *id).collect()
     }
 
-    fn wait_reason(step: FormationStep) -> String {
+    fn unwrap_wait_reason(step: FormationStep) -> String {
         let FormationStep::Wait(text) = step else { panic!("{step:?}") };
         text
     }
@@ -158,43 +161,67 @@ mod tests {
     #[test]
     fn the_node_with_the_lowest_id_proposes_the_lowest_ids() {
         assert_eq!(
-            proposed_members(step_for_probes(
-                unformed_node(1, 3),
-                [unformed_node(4, 3), unformed_node(2, 3), unformed_node(3, 3)],
+            unwrap_proposed_members(formation_step_for_probes(
+                unformed_probe_response(1, 3),
+                [unformed_probe_response(4, 3), unformed_probe_response(2, 3), unformed_probe_response(3, 3)],
                 0
             )),
             [1, 2, 3]
         );
         assert!(
-            wait_reason(step_for_probes(unformed_node(2, 3), [unformed_node(1, 3), unformed_node(3, 3)], 0))
-                .contains("n1")
+            unwrap_wait_reason(formation_step_for_probes(
+                unformed_probe_response(2, 3),
+                [unformed_probe_response(1, 3), unformed_probe_response(3, 3)],
+                0
+            ))
+            .contains("n1")
         );
-        assert_eq!(proposed_members(step_for_probes(unformed_node(1, 1), [], 0)), [1]);
+        assert_eq!(unwrap_proposed_members(formation_step_for_probes(unformed_probe_response(1, 1), [], 0)), [1]);
     }
 
     /// The nodes that are not seen could form a cluster at the same moment.
     #[test]
     fn nodes_that_are_no_majority_wait_for_all_known_nodes() {
         assert_eq!(
-            proposed_members(step_for_probes(unformed_node(1, 3), [unformed_node(2, 3), unformed_node(3, 3)], 2)),
+            unwrap_proposed_members(formation_step_for_probes(
+                unformed_probe_response(1, 3),
+                [unformed_probe_response(2, 3), unformed_probe_response(3, 3)],
+                2
+            )),
             [1, 2, 3]
         );
         assert!(
-            wait_reason(step_for_probes(unformed_node(1, 3), [unformed_node(2, 3), unformed_node(3, 3)], 3))
-                .contains("all 6 nodes")
+            unwrap_wait_reason(formation_step_for_probes(
+                unformed_probe_response(1, 3),
+                [unformed_probe_response(2, 3), unformed_probe_response(3, 3)],
+                3
+            ))
+            .contains("all 6 nodes")
         );
-        assert!(wait_reason(step_for_probes(unformed_node(1, 1), [], 1)).contains("all 2 nodes"));
-        assert_eq!(proposed_members(step_for_probes(unformed_node(1, 1), [unformed_node(2, 1)], 0)), [1]);
+        assert!(
+            unwrap_wait_reason(formation_step_for_probes(unformed_probe_response(1, 1), [], 1)).contains("all 2 nodes")
+        );
+        assert_eq!(
+            unwrap_proposed_members(formation_step_for_probes(
+                unformed_probe_response(1, 1),
+                [unformed_probe_response(2, 1)],
+                0
+            )),
+            [1]
+        );
     }
 
     #[test]
     fn a_missing_expect_flag_is_reported() {
-        let why =
-            wait_reason(step_for_probes(unformed_node(1, EXPECT_JOIN_ONLY), [unformed_node(2, EXPECT_JOIN_ONLY)], 1));
+        let why = unwrap_wait_reason(formation_step_for_probes(
+            unformed_probe_response(1, EXPECTED_NODES_JOIN_ONLY),
+            [unformed_probe_response(2, EXPECTED_NODES_JOIN_ONLY)],
+            1,
+        ));
         assert!(why.starts_with("waiting for a cluster to join: it does not respond. To form a new one"), "{why}");
-        let why = wait_reason(step_for_probes(
-            unformed_node(1, 3),
-            [unformed_node(2, EXPECT_JOIN_ONLY), unformed_node(3, 3)],
+        let why = unwrap_wait_reason(formation_step_for_probes(
+            unformed_probe_response(1, 3),
+            [unformed_probe_response(2, EXPECTED_NODES_JOIN_ONLY), unformed_probe_response(3, 3)],
             0,
         ));
         assert!(why.starts_with("n2@127.0.0.1:2 was started without --expect"), "{why}");
@@ -203,10 +230,10 @@ mod tests {
     #[test]
     fn duplicate_names_prevent_forming() {
         let named = |id, name: &str| ProbeResponse {
-            peer: Peer { name: name.to_owned(), ..unformed_node(id, 3).peer },
-            ..unformed_node(id, 3)
+            peer: Peer { name: name.to_owned(), ..unformed_probe_response(id, 3).peer },
+            ..unformed_probe_response(id, 3)
         };
-        let why = wait_reason(step_for_probes(named(1, "a"), [named(2, "b"), named(3, "a")], 0));
+        let why = unwrap_wait_reason(formation_step_for_probes(named(1, "a"), [named(2, "b"), named(3, "a")], 0));
         assert_eq!(why, "a@127.0.0.1:1 and a@127.0.0.1:3 have the same name: give each node its own --name");
     }
 
@@ -214,33 +241,64 @@ mod tests {
     fn joining_a_cluster_is_preferred_to_forming_one() {
         let join = FormationStep::Join { cluster: "one".to_owned() };
         assert_eq!(
-            step_for_probes(unformed_node(1, 3), [unformed_node(2, 3), unformed_node(3, 3), formed_node(4, "one")], 0),
+            formation_step_for_probes(
+                unformed_probe_response(1, 3),
+                [unformed_probe_response(2, 3), unformed_probe_response(3, 3), formed_probe_response(4, "one")],
+                0
+            ),
             join
         );
-        assert_eq!(step_for_probes(formed_node(1, "one"), [formed_node(4, "one")], 0), join);
-        assert!(
-            wait_reason(step_for_probes(unformed_node(1, 3), [formed_node(4, "one"), formed_node(5, "two")], 0))
-                .contains("two clusters")
+        assert_eq!(
+            formation_step_for_probes(formed_probe_response(1, "one"), [formed_probe_response(4, "one")], 0),
+            join
         );
         assert!(
-            wait_reason(step_for_probes(formed_node(1, "one"), [formed_node(4, "two")], 0)).contains("another cluster")
+            unwrap_wait_reason(formation_step_for_probes(
+                unformed_probe_response(1, 3),
+                [formed_probe_response(4, "one"), formed_probe_response(5, "two")],
+                0
+            ))
+            .contains("two clusters")
         );
         assert!(
-            wait_reason(step_for_probes(formed_node(1, "one"), [unformed_node(2, 3), unformed_node(3, 3)], 0))
-                .contains("a node of its cluster")
+            unwrap_wait_reason(formation_step_for_probes(
+                formed_probe_response(1, "one"),
+                [formed_probe_response(4, "two")],
+                0
+            ))
+            .contains("another cluster")
+        );
+        assert!(
+            unwrap_wait_reason(formation_step_for_probes(
+                formed_probe_response(1, "one"),
+                [unformed_probe_response(2, 3), unformed_probe_response(3, 3)],
+                0
+            ))
+            .contains("a node of its cluster")
         );
     }
 
     #[test]
-    fn a_barred_node_joins_but_forms_nothing() {
-        let barred = |id| ProbeResponse { barred: Some("lost".to_owned()), ..unformed_node(id, 3) };
-        assert_eq!(wait_reason(step_for_probes(barred(1), [unformed_node(2, 3), unformed_node(3, 3)], 0)), "lost");
+    fn a_node_barred_from_forming_may_still_join_a_cluster() {
+        let barred = |id| ProbeResponse { barred: Some("lost".to_owned()), ..unformed_probe_response(id, 3) };
+        assert_eq!(
+            unwrap_wait_reason(formation_step_for_probes(
+                barred(1),
+                [unformed_probe_response(2, 3), unformed_probe_response(3, 3)],
+                0
+            )),
+            "lost"
+        );
         assert!(
-            wait_reason(step_for_probes(unformed_node(1, 3), [barred(2), unformed_node(3, 3)], 0))
-                .contains("n2@127.0.0.1:2: lost")
+            unwrap_wait_reason(formation_step_for_probes(
+                unformed_probe_response(1, 3),
+                [barred(2), unformed_probe_response(3, 3)],
+                0
+            ))
+            .contains("n2@127.0.0.1:2: lost")
         );
         assert_eq!(
-            step_for_probes(barred(1), [formed_node(2, "one")], 0),
+            formation_step_for_probes(barred(1), [formed_probe_response(2, "one")], 0),
             FormationStep::Join { cluster: "one".to_owned() }
         );
     }

@@ -15,7 +15,7 @@ use std::{
 
 use crate::{
     cluster::{
-        limits::{CAUGHT_UP_LAG_MAX, DEAD_NODE_TIMEOUT, NODE_UP_TIMEOUT, PROMOTION_DELAY},
+        limits::{CAUGHT_UP_LAG_MAX, DEAD_NODE_TIMEOUT, LEARNER_PROMOTION_DELAY, NODE_UP_TIMEOUT},
         majority,
     },
     net::MembershipChange,
@@ -82,7 +82,7 @@ pub(super) fn next_membership_step(view: &MembershipView) -> Option<MembershipSt
     if view.expected_voters.is_none() {
         return Some(MembershipStep::SetExpected(view.voters().len() as u64));
     }
-    view.finish_removal().or_else(|| view.replace_dead()).or_else(|| view.next_promotion())
+    view.plan_unfinished_removal().or_else(|| view.plan_dead_node_replacement()).or_else(|| view.next_promotion())
 }
 
 /// The step that an operator's change needs; `None` if it is done already.
@@ -104,7 +104,7 @@ pub(super) fn plan_membership_change(
 }
 
 /// Reason why a learner has no vote yet; `None` for a voter.
-pub(super) fn member_note(view: &MembershipView, id: NodeId) -> Option<String> {
+pub(super) fn learner_no_vote_reason(view: &MembershipView, id: NodeId) -> Option<String> {
     let seen = view.members.get(&id)?;
     if view.removed.contains(&id) {
         return Some("it is being removed".to_owned());
@@ -160,7 +160,7 @@ pub(super) fn check_node_name_free(view: &MembershipView, id: NodeId, name: &str
 }
 
 /// Remark on a node that has lost an entry which it had acknowledged.
-pub(super) fn lost_entry_note(index: u64) -> String {
+pub(super) fn lost_log_entry_remark(index: u64) -> String {
     format!(
         "its log went back: it does not have entry {index} any more, which it had acknowledged. Was an old copy of its data \
          folder put back? Stop it, and put the newer one back; or move this one aside, start with an empty one, and let the \
@@ -212,7 +212,7 @@ impl MembershipView {
             _ if seen.caught_up => Ok(()),
             Some(lag) if lag < CAUGHT_UP_LAG_MAX => Err(format!(
                 "{name} has caught up; it can have a vote when it has kept up for {} s",
-                PROMOTION_DELAY.as_secs()
+                LEARNER_PROMOTION_DELAY.as_secs()
             )),
             Some(lag) => Err(format!("{name} is catching up, {lag} entries are missing")),
             None => Err(format!("{name} is catching up")),
@@ -220,7 +220,7 @@ impl MembershipView {
     }
 
     /// Checks that a majority of these voters is up and stays up.
-    fn check_quorum(&self, voters: &BTreeSet<NodeId>, without: NodeId) -> Result<(), String> {
+    fn check_majority_stays_up(&self, voters: &BTreeSet<NodeId>, without: NodeId) -> Result<(), String> {
         let draining = self.draining.filter(|id| voters.contains(id));
         let stays = |id: &&NodeId| self.is_up(**id) && draining != Some(**id);
         let (up, need) = (voters.iter().filter(stays).count(), majority(voters.len()));
@@ -251,7 +251,7 @@ impl MembershipView {
     }
 
     /// Completes a removal that was decided, perhaps by an earlier leader.
-    fn finish_removal(&self) -> Option<MembershipStep> {
+    fn plan_unfinished_removal(&self) -> Option<MembershipStep> {
         let gone = |id: &&NodeId| self.removed.contains(id);
         self.members.keys().filter(gone).find_map(|old| {
             let replacement = self.replacement_for(*old).filter(|_| self.is_voter(*old));
@@ -270,7 +270,7 @@ impl MembershipView {
     }
 
     /// Replaces a dead node by an empty one with the same name, once it has been silent for `replace_after`.
-    fn replace_dead(&self) -> Option<MembershipStep> {
+    fn plan_dead_node_replacement(&self) -> Option<MembershipStep> {
         let dead = |id: &NodeId| self.members[id].silent_for >= self.replace_after;
         let voters = self.learners().filter(|new| self.check_promotable(*new).is_ok()).find_map(|new| {
             let old = self.voter_with_same_name(new).filter(dead)?;
@@ -321,7 +321,7 @@ impl MembershipView {
         if self.is_voter(id) {
             let mut rest = self.voters();
             rest.remove(&id);
-            self.check_quorum(&rest, id)?;
+            self.check_majority_stays_up(&rest, id)?;
         }
         Ok(Some(if id == self.me { MembershipStep::TransferLeadership } else { MembershipStep::Remove(id) }))
     }
@@ -354,7 +354,7 @@ impl MembershipView {
         let mut voters = self.voters();
         voters.remove(&old);
         voters.insert(new);
-        self.check_quorum(&voters, old)?;
+        self.check_majority_stays_up(&voters, old)?;
         Ok(Some(if old == self.me { MembershipStep::TransferLeadership } else { MembershipStep::Replace { old, new } }))
     }
 }

@@ -14,14 +14,14 @@ use crate::{
     error::Error,
     raft::{NodeId, Peer},
     store::Store,
-    test_cluster::{StoreCluster, wait_until},
+    test_cluster::{InProcessCluster, wait_until},
 };
 
 /// Four nodes with three voters. Returns the indexes of the leader, the learner, and the voter that the learner is to
 /// replace.
-async fn cluster_with_learner() -> (StoreCluster, usize, usize, usize) {
-    let c = StoreCluster::with_lease(4, 3).await;
-    let leader = c.leader().await;
+async fn cluster_with_learner() -> (InProcessCluster, usize, usize, usize) {
+    let c = InProcessCluster::with_long_lease(4, 3).await;
+    let leader = c.leader_index().await;
     let votes = |i: usize| c.store(leader).status().voters.contains(&c.store(i).node());
     let learner = (0..4).find(|i| !votes(*i)).unwrap();
     let old = (0..4).find(|i| votes(*i) && *i != leader).unwrap();
@@ -32,7 +32,7 @@ async fn cluster_with_learner() -> (StoreCluster, usize, usize, usize) {
 /// The configuration stays joint, and the next leader has to finish the change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_whose_leader_stopped_between_the_two_steps_is_finished_by_the_next() {
-    interrupt_joint_change().await;
+    stop_leader_in_joint_config().await;
 }
 
 /// The removed voter may lead for a while after the change. A node that waits for its end without yielding would block
@@ -43,7 +43,7 @@ fn waiting_for_a_removed_leader_does_not_block_the_runtime() {
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         for _ in 0..3 {
-            runtime.block_on(interrupt_joint_change());
+            runtime.block_on(stop_leader_in_joint_config());
         }
         done.send(()).unwrap();
     });
@@ -69,7 +69,7 @@ async fn append_membership_config(store: &Store, membership: Membership<NodeId, 
     store.membership_manager().consensus.raft.append_membership(membership, EntryPayload::Blank, []).await.unwrap();
 }
 
-async fn interrupt_joint_change() {
+async fn stop_leader_in_joint_config() {
     let (mut c, leader, learner, old) = cluster_with_learner().await;
     let (new_id, old_id, leader_id) = (c.store(learner).node(), c.store(old).node(), c.store(leader).node());
     {
@@ -89,7 +89,7 @@ async fn interrupt_joint_change() {
             2,
             "nobody finishes it while the lock is held"
         );
-        c.stop(leader).await;
+        c.stop_node(leader).await;
     }
     let wanted = BTreeSet::from([
         new_id,
@@ -117,7 +117,7 @@ async fn a_removal_whose_leader_stopped_after_its_first_step_is_finished_by_the_
         wait_until(|| c.running_nodes().all(|node| node.store.read(|state| state.is_removed(old_id)))).await;
         tokio::time::sleep(Duration::from_millis(600)).await;
         assert!(store.status().voters.contains(&old_id));
-        c.stop(leader).await;
+        c.stop_node(leader).await;
     }
     // The removed voter kept voting until it was out. Without it, the one running voter of three could not have made
     // the change.
@@ -149,12 +149,12 @@ async fn a_removed_voter_is_not_expelled_before_its_removal_is_committed() {
     let second = tokio::spawn(async move { raft.append_membership(alone, EntryPayload::Blank, []).await });
     wait_until(|| store.membership_manager().consensus.voter_sets().0.len() == 1).await;
     // The node probes five times in this time whether it was removed.
-    let sent_away = tokio::time::timeout(Duration::from_secs(1), c.store(old).wait_for_fatal()).await;
+    let sent_away = tokio::time::timeout(Duration::from_secs(1), c.store(old).wait_for_fatal_error()).await;
     assert!(sent_away.is_err(), "no other node has the entry yet: {sent_away:?}");
     drop((held, learner));
     second.await.unwrap().unwrap();
     drop(other);
-    assert!(matches!(c.store(old).wait_for_fatal().await, Error::Refused(_)));
+    assert!(matches!(c.store(old).wait_for_fatal_error().await, Error::Refused(_)));
 }
 
 /// Halts the Raft of a node, which then responds to nobody, until the returned sender is dropped.

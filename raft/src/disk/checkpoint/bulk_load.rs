@@ -10,7 +10,7 @@ use std::{
 
 use super::{
     SledCallHeartbeat, SledDirectory,
-    sled_directory::{self, APPLIED_POINT_KEY, SLED_BATCH_PAIRS, SledDb, open_db},
+    sled_directory::{self, APPLIED_POINT_KEY, SLED_BATCH_PAIRS, SledDb, open_sled_db},
 };
 use crate::{
     codec::{self, EnvelopeKind},
@@ -19,27 +19,31 @@ use crate::{
 };
 
 /// Bytes of pairs between two flushes. These pairs are in memory twice until they are flushed.
-const FLUSH_AFTER_BYTES: usize = 16 << 20;
+const BULK_LOAD_FLUSH_BYTES: usize = 16 << 20;
 /// Bytes of pairs after which sled is closed and opened again, because it never frees a leaf that it has written.
 const REOPEN_SLED_AFTER_BYTES: usize = 128 << 20;
 
 /// Loads a snapshot into the directory. The pairs are verified and on disk when this returns; after an error, some of
 /// them may be there. Progress is reported to `heartbeat`.
-pub fn load_snapshot(path: &Path, reader: SnapshotReader, heartbeat: &SledCallHeartbeat) -> Result<SledDirectory> {
+pub fn load_snapshot_into_sled(
+    path: &Path,
+    reader: SnapshotReader,
+    heartbeat: &SledCallHeartbeat,
+) -> Result<SledDirectory> {
     let point = reader.point().clone();
-    let mut loader = BulkLoader::new(path, heartbeat)?;
+    let mut loader = SledBulkLoader::new(path, heartbeat)?;
     reader.for_each(|key, value| {
         if key.first().is_none_or(|table| *table == APPLIED_POINT_KEY[0]) {
             return Err(Error::refused("a snapshot with a key of no table"));
         }
         loader.push(key, value)
     })?;
-    loader.batch.insert(APPLIED_POINT_KEY, codec::encode(EnvelopeKind::Meta, &point)?);
+    loader.batch.insert(APPLIED_POINT_KEY, codec::encode_with_envelope(EnvelopeKind::Meta, &point)?);
     let db = loader.finish()?;
     Ok(SledDirectory { db, path: path.to_path_buf(), point: Some(point) })
 }
 
-struct BulkLoader {
+struct SledBulkLoader {
     /// `None` only while the files are being opened again.
     db: Option<SledDb>,
     path: PathBuf,
@@ -53,9 +57,9 @@ struct BulkLoader {
     has_failed: Cell<bool>,
 }
 
-impl BulkLoader {
+impl SledBulkLoader {
     fn new(path: &Path, heartbeat: &SledCallHeartbeat) -> Result<Self> {
-        let db = Some(open_without_watchdog(path, heartbeat)?);
+        let db = Some(open_sled_without_watchdog(path, heartbeat)?);
         Ok(Self {
             db,
             path: path.to_path_buf(),
@@ -73,11 +77,11 @@ impl BulkLoader {
         let bytes = key.len() + value.len();
         (self.batch_pairs, self.unflushed_bytes, self.bytes_since_open) =
             (self.batch_pairs + 1, self.unflushed_bytes + bytes, self.bytes_since_open + bytes);
-        if self.batch_pairs == SLED_BATCH_PAIRS || self.unflushed_bytes >= FLUSH_AFTER_BYTES {
+        if self.batch_pairs == SLED_BATCH_PAIRS || self.unflushed_bytes >= BULK_LOAD_FLUSH_BYTES {
             self.apply_batch()?;
             self.heartbeat.report_progress();
         }
-        if self.unflushed_bytes >= FLUSH_AFTER_BYTES {
+        if self.unflushed_bytes >= BULK_LOAD_FLUSH_BYTES {
             self.flush()?;
         }
         if self.bytes_since_open >= REOPEN_SLED_AFTER_BYTES {
@@ -111,7 +115,7 @@ impl BulkLoader {
         self.bytes_since_open = 0;
         // The old handle must be dropped first, because it locks the files.
         self.db = None;
-        self.db = Some(open_without_watchdog(&self.path, &self.heartbeat)?);
+        self.db = Some(open_sled_without_watchdog(&self.path, &self.heartbeat)?);
         Ok(())
     }
 
@@ -121,7 +125,7 @@ impl BulkLoader {
     }
 }
 
-impl Drop for BulkLoader {
+impl Drop for SledBulkLoader {
     /// Leaks the handle after a failure. The last handle to be dropped flushes: after a failed flush it would wait
     /// forever, and if it fails itself, sled aborts the process.
     fn drop(&mut self) {
@@ -131,9 +135,9 @@ impl Drop for BulkLoader {
     }
 }
 
-/// Opens sled's files without a timeout, because [`open_db`] waits for every disk of the machine.
-fn open_without_watchdog(path: &Path, heartbeat: &SledCallHeartbeat) -> Result<SledDb> {
-    heartbeat.run_unwatched(|| open_db(path))
+/// Opens sled's files without a timeout, because [`open_sled_db`] waits for every disk of the machine.
+fn open_sled_without_watchdog(path: &Path, heartbeat: &SledCallHeartbeat) -> Result<SledDb> {
+    heartbeat.run_unwatched(|| open_sled_db(path))
 }
 
 fn sled_not_reopened_error() -> Error {

@@ -9,9 +9,9 @@ use std::{
 
 /// The scheduler's statistics of one thread. Any thread may read them.
 #[derive(Clone, Debug, Default)]
-pub struct CpuWait(Arc<OnceLock<File>>);
+pub struct ThreadCpuWait(Arc<OnceLock<File>>);
 
-impl CpuWait {
+impl ThreadCpuWait {
     /// Makes the calling thread the one that is measured.
     pub fn measure_this_thread(&self) {
         if let Ok(file) = File::open("/proc/thread-self/schedstat") {
@@ -41,6 +41,6 @@ mod tests {
     fn wait_time_is_the_second_field_of_schedstat() {
         assert_eq!(parse_schedstat_wait(b"7000000 1500000000 12\n"), Some(Duration::from_millis(1500)));
         assert_eq!(parse_schedstat_wait(b""), None);
-        assert_eq!(CpuWait::default().total(), Duration::ZERO);
+        assert_eq!(ThreadCpuWait::default().total(), Duration::ZERO);
     }
 }

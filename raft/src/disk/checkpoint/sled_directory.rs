@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use super::{AppliedPoint, CheckpointReader, SledCallHeartbeat, SledHealth, bulk_load::load_snapshot};
+use super::{AppliedPoint, CheckpointReader, SledCallHeartbeat, SledHealth, bulk_load::load_snapshot_into_sled};
 use crate::{
     codec::{self, EnvelopeKind},
     disk::{
@@ -19,9 +19,9 @@ use crate::{
     error::{Error, Result},
 };
 
-const CURRENT_POINTER_FILE: &str = "CURRENT";
-const UNUSABLE_MARKER_FILE: &str = "unusable";
-const QUARANTINE_DIR: &str = "aside";
+const CURRENT_SLED_POINTER_FILE: &str = "CURRENT";
+const UNUSABLE_SLED_MARKER_FILE: &str = "unusable";
+const SLED_QUARANTINE_DIR: &str = "aside";
 /// Key of the row that holds the point. No table begins with this byte, so it lies before all pairs and is not one of
 /// them.
 pub const APPLIED_POINT_KEY: &[u8] = &[0];
@@ -63,9 +63,9 @@ impl SledDirectory {
     /// Creates an empty directory.
     fn create(path: PathBuf) -> Result<Self> {
         if path.exists() {
-            remove_if_exists(&path)?;
+            remove_dir_if_exists(&path)?;
         }
-        let db = open_db(&path)?;
+        let db = open_sled_db(&path)?;
         Ok(Self { db, path, point: None })
     }
 
@@ -93,7 +93,7 @@ impl SledDirectory {
 
 /// Converts an error of sled into a fatal error of the node.
 pub fn sled_error(what: &str, path: &Path, error: &io::Error) -> Error {
-    disk::io_error(&format!("{what} the checkpoint"), path, &io::Error::new(error.kind(), sled_error_text(error)))
+    disk::fatal_io_error(&format!("{what} the checkpoint"), path, &io::Error::new(error.kind(), sled_error_text(error)))
 }
 
 /// Text of an error without the source locations that sled puts in front. They are paths on the machine that built
@@ -105,14 +105,14 @@ pub fn sled_error_text(error: &io::Error) -> String {
 
 /// Opens the current directory, or builds a new one if the newest usable snapshot is newer. If there is neither, an
 /// empty one is created.
-pub fn open_or_rebuild(dir: &Path, snapshots: &Snapshots) -> Result<SledDirectory> {
-    fs::create_dir_all(dir).map_err(|e| disk::io_error("create", dir, &e))?;
-    let named = current_directory_path(dir)?;
-    let found = named.as_deref().map(|path| open_if_usable(dir, path)).transpose()?.flatten();
+pub fn open_or_rebuild_sled(dir: &Path, snapshots: &Snapshots) -> Result<SledDirectory> {
+    fs::create_dir_all(dir).map_err(|e| disk::fatal_io_error("create", dir, &e))?;
+    let named = current_sled_dir_path(dir)?;
+    let found = named.as_deref().map(|path| open_sled_dir_if_usable(dir, path)).transpose()?.flatten();
     if found.is_none() {
-        quarantine_directory(dir, named.as_deref())?;
+        quarantine_sled_dir(dir, named.as_deref())?;
     }
-    remove_other_directories(dir, found.as_ref().map(|found| found.path.as_path()))?;
+    remove_other_sled_dirs(dir, found.as_ref().map(|found| found.path.as_path()))?;
     let known = found.as_ref().and_then(|found| found.point.as_ref()?.index());
     for file in snapshots.newest_first() {
         let point = match SnapshotReader::open(&file).map(|reading| reading.point().clone()) {
@@ -123,12 +123,12 @@ pub fn open_or_rebuild(dir: &Path, snapshots: &Snapshots) -> Result<SledDirector
                 continue;
             }
         };
-        match build_from_snapshot(dir, named.as_deref(), &file, &SledCallHeartbeat::default()) {
+        match build_sled_from_snapshot(dir, named.as_deref(), &file, &SledCallHeartbeat::default()) {
             Ok(built) => {
                 tracing::warn!(index = point.index(), "rebuilt the checkpoint from a snapshot");
-                set_current_directory(dir, &built)?;
+                set_current_sled_dir(dir, &built)?;
                 drop(found);
-                remove_other_directories(dir, Some(&built.path))?;
+                remove_other_sled_dirs(dir, Some(&built.path))?;
                 return Ok(built);
             }
             Err(e @ Error::Refused(_)) => {
@@ -143,57 +143,57 @@ pub fn open_or_rebuild(dir: &Path, snapshots: &Snapshots) -> Result<SledDirector
     match found {
         Some(found) => Ok(found),
         None => {
-            let fresh = SledDirectory::create(next_directory_path(dir, named.as_deref()))?;
-            set_current_directory(dir, &fresh)?;
+            let fresh = SledDirectory::create(next_sled_dir_path(dir, named.as_deref()))?;
+            set_current_sled_dir(dir, &fresh)?;
             Ok(fresh)
         }
     }
 }
 
-/// Builds a new directory from a snapshot, verified and on disk. The directory is not used before [`set_current_directory`].
+/// Builds a new directory from a snapshot, verified and on disk. The directory is not used before [`set_current_sled_dir`].
 /// Progress is reported to `heartbeat`.
-pub fn build_from_snapshot(
+pub fn build_sled_from_snapshot(
     dir: &Path,
     before: Option<&Path>,
     file: &Path,
     pulse: &SledCallHeartbeat,
 ) -> Result<SledDirectory> {
     let reading = SnapshotReader::open(file)?;
-    let path = next_directory_path(dir, before);
-    remove_if_exists(&path)?;
-    let built = load_snapshot(&path, reading, pulse);
+    let path = next_sled_dir_path(dir, before);
+    remove_dir_if_exists(&path)?;
+    let built = load_snapshot_into_sled(&path, reading, pulse);
     match &built {
-        Ok(_) => disk::sync_parent(&path)?,
-        Err(_) => remove_if_exists(&path)?,
+        Ok(_) => disk::sync_parent_dir(&path)?,
+        Err(_) => remove_dir_if_exists(&path)?,
     }
     built
 }
 
 /// Makes this directory the current one.
-pub fn set_current_directory(dir: &Path, directory: &SledDirectory) -> Result<()> {
+pub fn set_current_sled_dir(dir: &Path, directory: &SledDirectory) -> Result<()> {
     let name = directory.path.file_name().expect("the path ends in a number").to_string_lossy();
-    disk::write_atomically(&dir.join(CURRENT_POINTER_FILE), name.as_bytes())
+    disk::write_atomically(&dir.join(CURRENT_SLED_POINTER_FILE), name.as_bytes())
 }
 
 /// Records that a directory must not be used again. The next start quarantines it.
-pub fn mark_directory_unusable(path: &Path) {
+pub fn mark_sled_dir_unusable(path: &Path) {
     let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else { return };
-    if let Err(e) = disk::write_atomically(&dir.join(UNUSABLE_MARKER_FILE), name.as_encoded_bytes()) {
+    if let Err(e) = disk::write_atomically(&dir.join(UNUSABLE_SLED_MARKER_FILE), name.as_encoded_bytes()) {
         tracing::error!("the damage could not be recorded for the next start, which will check for it again: {e}");
     }
 }
 
 /// Deletes a directory if it exists.
-pub fn remove_if_exists(path: &Path) -> Result<()> {
+pub fn remove_dir_if_exists(path: &Path) -> Result<()> {
     match fs::remove_dir_all(path) {
-        Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(disk::io_error("remove", path, &e)),
+        Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(disk::fatal_io_error("remove", path, &e)),
         _ => Ok(()),
     }
 }
 
 /// Opens sled's files. sled runs `sync` twice first, so this waits for everything that the machine has not written yet.
 /// Those processes may also keep the lock of a directory that another store of this process has just closed.
-pub fn open_db(path: &Path) -> Result<SledDb> {
+pub fn open_sled_db(path: &Path) -> Result<SledDb> {
     open_sled_files(path).map_err(|e| sled_error("open", path, &e))
 }
 
@@ -210,9 +210,9 @@ fn open_sled_files(path: &Path) -> io::Result<SledDb> {
 ///
 /// # Errors
 /// `Fatal` when the directory may be intact and merely cannot be opened now.
-fn open_if_usable(dir: &Path, path: &Path) -> Result<Option<SledDirectory>> {
+fn open_sled_dir_if_usable(dir: &Path, path: &Path) -> Result<Option<SledDirectory>> {
     let name = path.file_name().map(OsStr::as_encoded_bytes);
-    if fs::read(dir.join(UNUSABLE_MARKER_FILE)).is_ok_and(|marked| Some(marked.as_slice()) == name) {
+    if fs::read(dir.join(UNUSABLE_SLED_MARKER_FILE)).is_ok_and(|marked| Some(marked.as_slice()) == name) {
         tracing::error!("the checkpoint in {} was found damaged and will be rebuilt", path.display());
         return Ok(None);
     }
@@ -220,7 +220,7 @@ fn open_if_usable(dir: &Path, path: &Path) -> Result<Option<SledDirectory>> {
         tracing::error!("there is no checkpoint in {}; it will be rebuilt", path.display());
         return Ok(None);
     }
-    match catch_unwind(AssertUnwindSafe(|| load_directory(path))) {
+    match catch_unwind(AssertUnwindSafe(|| load_sled_dir(path))) {
         Ok(Ok(found)) => return Ok(Some(found)),
         Ok(Err(e @ Error::Fatal(_))) => return Err(e),
         Ok(Err(e)) => tracing::error!("the checkpoint is not usable and will be rebuilt: {e}"),
@@ -232,8 +232,8 @@ fn open_if_usable(dir: &Path, path: &Path) -> Result<Option<SledDirectory>> {
 }
 
 /// Opens the files and reads the point. `Refused` when they are damaged.
-fn load_directory(path: &Path) -> Result<SledDirectory> {
-    let io = |e| classify_open_error(path, &e);
+fn load_sled_dir(path: &Path) -> Result<SledDirectory> {
+    let io = |e| classify_sled_open_error(path, &e);
     let db = open_sled_files(path).map_err(io)?;
     let point = db
         .get(APPLIED_POINT_KEY)
@@ -250,7 +250,7 @@ fn load_directory(path: &Path) -> Result<SledDirectory> {
 
 /// Classifies an error of opening. sled writes when it opens, so a full disk or a missing permission does not mean that
 /// the files are damaged.
-fn classify_open_error(path: &Path, error: &io::Error) -> Error {
+fn classify_sled_open_error(path: &Path, error: &io::Error) -> Error {
     use io::ErrorKind::{PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     let failed = sled_error("open", path, error);
     match error.kind() {
@@ -262,45 +262,45 @@ fn classify_open_error(path: &Path, error: &io::Error) -> Error {
     }
 }
 
-/// The directory that `CURRENT_POINTER_FILE` names. If the file is unreadable there is none, because the contents cannot be trusted.
-pub fn current_directory_path(dir: &Path) -> Result<Option<PathBuf>> {
-    let file = dir.join(CURRENT_POINTER_FILE);
+/// The directory that `CURRENT_SLED_POINTER_FILE` names. If the file is unreadable there is none, because the contents cannot be trusted.
+pub fn current_sled_dir_path(dir: &Path) -> Result<Option<PathBuf>> {
+    let file = dir.join(CURRENT_SLED_POINTER_FILE);
     let number = |name: Vec<u8>| std::str::from_utf8(&name).ok()?.trim().parse::<u64>().ok();
     match fs::read(&file) {
         Ok(name) => Ok(number(name).map(|number| dir.join(number.to_string()))),
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(e) => Err(disk::io_error("read", &file, &e)),
+        Err(e) => Err(disk::fatal_io_error("read", &file, &e)),
     }
 }
 
 /// Renames an unusable directory, so that it can be examined. It replaces the one that was quarantined before.
-fn quarantine_directory(dir: &Path, path: Option<&Path>) -> Result<()> {
+fn quarantine_sled_dir(dir: &Path, path: Option<&Path>) -> Result<()> {
     if let Some(path) = path.filter(|path| path.exists()) {
-        let aside = dir.join(QUARANTINE_DIR);
-        remove_if_exists(&aside)?;
-        fs::rename(path, &aside).map_err(|e| disk::io_error("move aside", path, &e))?;
+        let aside = dir.join(SLED_QUARANTINE_DIR);
+        remove_dir_if_exists(&aside)?;
+        fs::rename(path, &aside).map_err(|e| disk::fatal_io_error("move aside", path, &e))?;
     }
-    match fs::remove_file(dir.join(UNUSABLE_MARKER_FILE)) {
+    match fs::remove_file(dir.join(UNUSABLE_SLED_MARKER_FILE)) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-            Err(disk::io_error("remove", &dir.join(UNUSABLE_MARKER_FILE), &e))
+            Err(disk::fatal_io_error("remove", &dir.join(UNUSABLE_SLED_MARKER_FILE), &e))
         }
         _ => Ok(()),
     }
 }
 
 /// Removes all directories but one: those of an interrupted installation, and those from before the last one.
-pub fn remove_other_directories(dir: &Path, keep: Option<&Path>) -> Result<()> {
-    let entries = fs::read_dir(dir).map_err(|e| disk::io_error("read", dir, &e))?;
+pub fn remove_other_sled_dirs(dir: &Path, keep: Option<&Path>) -> Result<()> {
+    let entries = fs::read_dir(dir).map_err(|e| disk::fatal_io_error("read", dir, &e))?;
     let paths = entries.flatten().map(|entry| entry.path());
     let numbered = |path: &PathBuf| path.file_name().and_then(|name| name.to_str()?.parse::<u64>().ok()).is_some();
     for path in paths.filter(numbered).filter(|path| Some(path.as_path()) != keep) {
-        remove_if_exists(&path)?;
+        remove_dir_if_exists(&path)?;
     }
     Ok(())
 }
 
 /// Path of the next new directory.
-fn next_directory_path(dir: &Path, before: Option<&Path>) -> PathBuf {
+fn next_sled_dir_path(dir: &Path, before: Option<&Path>) -> PathBuf {
     let number = |path: &Path| path.file_name()?.to_str()?.parse::<u64>().ok();
     dir.join((before.and_then(number).unwrap_or(0) + 1).to_string())
 }
@@ -318,7 +318,7 @@ mod tests {
         let temp = tempfile::tempdir().expect("a folder");
         let (dir, snapshots) = (temp.path().join("state"), temp.path().join("snapshots"));
         let snapshots = Snapshots::open(&snapshots).expect("a folder");
-        let path = open_or_rebuild(&dir, &snapshots).expect("an empty one").path;
+        let path = open_or_rebuild_sled(&dir, &snapshots).expect("an empty one").path;
         let lock = fs::File::open(&path).expect("it is there");
         let take = || flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(io::Error::from);
         disk::retry_while_locked(SLED_LOCK_TIMEOUT, take).expect("the lock was released");
@@ -326,8 +326,8 @@ mod tests {
             thread::sleep(Duration::from_millis(100));
             drop(lock);
         });
-        assert_eq!(open_or_rebuild(&dir, &snapshots).expect("it opens").path, path);
-        assert!(!dir.join(QUARANTINE_DIR).exists());
+        assert_eq!(open_or_rebuild_sled(&dir, &snapshots).expect("it opens").path, path);
+        assert!(!dir.join(SLED_QUARANTINE_DIR).exists());
         lock_holder.join().expect("it only sleeps");
     }
 }

@@ -69,13 +69,13 @@ impl SledCallHeartbeat {
         self.0.fetch_add(2, Ordering::Relaxed);
     }
 
-    fn count(&self) -> u64 {
+    fn counter_value(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
 /// Polls the heartbeats of sled's users until the other end of `closed` is dropped.
-pub fn run_watchdog(dir: &Path, health: &SledHealth, timeout: SledTimeouts, closed: &Receiver<()>) {
+pub fn run_sled_watchdog(dir: &Path, health: &SledHealth, timeout: SledTimeouts, closed: &Receiver<()>) {
     let poll_interval = timeout.read / 8;
     let mut calls = [
         WatchedSledCall::new(&health.read_heartbeat, timeout.read),
@@ -87,8 +87,8 @@ pub fn run_watchdog(dir: &Path, health: &SledHealth, timeout: SledTimeouts, clos
         // writer thread's wait is subtracted for readers too, because they may need a lock that it holds.
         let before = mem::replace(&mut waited, health.cpu_wait.total());
         let elapsed = poll_interval.saturating_sub(waited.saturating_sub(before));
-        if let Some(stuck) = find_stuck_call(&mut calls, elapsed, || is_disk_responsive(dir)) {
-            let path = sled_directory::current_directory_path(dir).ok().flatten().unwrap_or_else(|| PathBuf::from(dir));
+        if let Some(stuck) = find_stuck_sled_call(&mut calls, elapsed, || is_disk_responsive(dir)) {
+            let path = sled_directory::current_sled_dir_path(dir).ok().flatten().unwrap_or_else(|| PathBuf::from(dir));
             health.report_damage(&path, &format!("sled has not responded for {stuck:?}"));
             std::process::exit(SLED_FAILURE_EXIT_CODE);
         }
@@ -98,7 +98,7 @@ pub fn run_watchdog(dir: &Path, health: &SledHealth, timeout: SledTimeouts, clos
 /// Adds `elapsed` to the calls, and returns the duration of one that has timed out. The disk is probed from half of the
 /// timeout on. If it has stalled, the durations of all calls are reset: so a call that waited for a disk which has just
 /// recovered does not count as stuck.
-fn find_stuck_call(
+fn find_stuck_sled_call(
     calls: &mut [WatchedSledCall],
     elapsed: Duration,
     probe_disk: impl FnOnce() -> bool,
@@ -130,12 +130,12 @@ struct WatchedSledCall {
 
 impl WatchedSledCall {
     fn new(heartbeat: &SledCallHeartbeat, timeout: Duration) -> Self {
-        Self { heartbeat: heartbeat.clone(), timeout, last_count: heartbeat.count(), stuck_for: Duration::ZERO }
+        Self { heartbeat: heartbeat.clone(), timeout, last_count: heartbeat.counter_value(), stuck_for: Duration::ZERO }
     }
 
     /// Adds time to the current call. Its duration is reset if it has made progress or has ended.
     fn add_elapsed(&mut self, elapsed: Duration) {
-        let now = self.heartbeat.count();
+        let now = self.heartbeat.counter_value();
         let is_waiting = mem::replace(&mut self.last_count, now) == now && !now.is_multiple_of(2);
         self.stuck_for = if is_waiting { self.stuck_for + elapsed } else { Duration::ZERO };
     }
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
     use crate::{
         disk::{
-            checkpoint::{AppliedPoint, Checkpoints, LoadedState, sled_directory::SLED_BATCH_PAIRS},
+            checkpoint::{AppliedPoint, Checkpoints, LoadedCheckpoint, sled_directory::SLED_BATCH_PAIRS},
             snapshot::Snapshots,
         },
         wire::{WireMembership, WireStoredMembership},
@@ -158,7 +158,7 @@ mod tests {
     fn a_call_is_stuck_when_it_makes_no_progress_within_the_limit() {
         let heartbeat = SledCallHeartbeat::default();
         let mut calls = [WatchedSledCall::new(&heartbeat, SLED_CALL_TIMEOUT)];
-        let mut after = |elapsed| find_stuck_call(&mut calls, elapsed, || true);
+        let mut after = |elapsed| find_stuck_sled_call(&mut calls, elapsed, || true);
         assert_eq!([after(SLED_CALL_TIMEOUT), after(SLED_CALL_TIMEOUT)], [None; 2], "there is no call");
         heartbeat.watch_call(|| {
             assert_eq!(after(SLED_CALL_TIMEOUT), None, "the call has just begun");
@@ -186,18 +186,18 @@ mod tests {
         let mut calls =
             [WatchedSledCall::new(&heartbeat, SLED_CALL_TIMEOUT), WatchedSledCall::new(&heartbeat, SLED_CALL_TIMEOUT)];
         heartbeat.watch_call(|| {
-            assert_eq!(find_stuck_call(&mut calls, SLED_CALL_TIMEOUT, || true), None, "the calls have just begun");
-            assert_eq!(find_stuck_call(&mut calls, SLED_CALL_TIMEOUT, || false), None, "the disk has stalled");
+            assert_eq!(find_stuck_sled_call(&mut calls, SLED_CALL_TIMEOUT, || true), None, "the calls have just begun");
+            assert_eq!(find_stuck_sled_call(&mut calls, SLED_CALL_TIMEOUT, || false), None, "the disk has stalled");
             let comes_back = || {
                 heartbeat.report_progress();
                 true
             };
             assert_eq!(
-                find_stuck_call(&mut calls, SLED_CALL_TIMEOUT, comes_back),
+                find_stuck_sled_call(&mut calls, SLED_CALL_TIMEOUT, comes_back),
                 None,
                 "the calls made progress during the test"
             );
-            assert_eq!(find_stuck_call(&mut calls, SLED_CALL_TIMEOUT, || true), Some(SLED_CALL_TIMEOUT));
+            assert_eq!(find_stuck_sled_call(&mut calls, SLED_CALL_TIMEOUT, || true), Some(SLED_CALL_TIMEOUT));
         });
     }
 
@@ -210,15 +210,15 @@ mod tests {
 
     #[tokio::test]
     async fn checkpoint_reports_progress_with_each_batch() {
-        const BATCH_COUNT: u64 = 4;
+        const TEST_CHECKPOINT_BATCHES: u64 = 4;
         let dir = tempfile::tempdir().unwrap();
         let snapshots = Snapshots::open(&dir.path().join("snapshots")).unwrap();
-        let (mut checkpoints, LoadedState { mut kv, .. }) =
+        let (mut checkpoints, LoadedCheckpoint { mut kv, .. }) =
             Checkpoints::open(&dir.path().join("state"), &snapshots).unwrap();
         let health = checkpoints.health();
         health.progress.subscribe().wait_for(|progress| progress.verified).await.unwrap();
-        let before = health.write_heartbeat.count();
-        for n in 0..BATCH_COUNT * SLED_BATCH_PAIRS as u64 {
+        let before = health.write_heartbeat.counter_value();
+        for n in 0..TEST_CHECKPOINT_BATCHES * SLED_BATCH_PAIRS as u64 {
             kv.put([&[0x30][..], &n.to_be_bytes()].concat().into(), [].into());
         }
         let membership =
@@ -226,6 +226,6 @@ mod tests {
         let point = AppliedPoint { applied: None, membership, hash: kv.sum().hash, pairs: kv.sum().pairs };
         checkpoints.checkpoint(kv.freeze(), point);
         checkpoints.wait_idle().await.unwrap();
-        assert!(health.write_heartbeat.count() - before >= 2 * BATCH_COUNT);
+        assert!(health.write_heartbeat.counter_value() - before >= 2 * TEST_CHECKPOINT_BATCHES);
     }
 }

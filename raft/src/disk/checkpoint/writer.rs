@@ -13,9 +13,9 @@ use std::{
 use tokio::sync::oneshot;
 
 use super::{
-    AppliedPoint, LoadedState, SledBytes, SledDirectory, SledHealth,
+    AppliedPoint, LoadedCheckpoint, SledBytes, SledDirectory, SledHealth,
+    checksum_verifier::CheckpointVerifier,
     sled_directory::{self, APPLIED_POINT_KEY, SLED_BATCH_PAIRS},
-    verifier::CheckpointVerifier,
 };
 use crate::{
     codec::{self, EnvelopeKind},
@@ -35,14 +35,14 @@ const DISK_FAILURE_ADVICE: &str =
 
 /// Nice value of this thread: the higher, the lower its priority.
 #[cfg(target_os = "linux")]
-const WRITER_THREAD_NICENESS: i32 = 5;
+const CHECKPOINT_THREAD_NICENESS: i32 = 5;
 
 /// A request to the thread. Requests are executed in order.
 pub enum CheckpointJob {
     Checkpoint(Arc<Overlay>, AppliedPoint),
     Discard(Arc<Overlay>),
     Snapshot(oneshot::Sender<Result<(PathBuf, AppliedPoint)>>),
-    Install { file: PathBuf, expected: Option<WireLogId>, respond: oneshot::Sender<Result<LoadedState>> },
+    Install { file: PathBuf, expected: Option<WireLogId>, respond: oneshot::Sender<Result<LoadedCheckpoint>> },
     Retire(Box<Kv>),
 }
 
@@ -81,7 +81,7 @@ impl CheckpointWriter {
                 Ok(Ok(true)) => {}
                 Ok(Ok(false)) => return,
                 Ok(Err(e @ Error::Refused(_))) => break self.health.report_damage(&self.current.path, e.why()),
-                Ok(Err(e)) => break self.health.fail(&format!("{}. {DISK_FAILURE_ADVICE}", e.why())),
+                Ok(Err(e)) => break self.health.report_failure(&format!("{}. {DISK_FAILURE_ADVICE}", e.why())),
                 Err(_) => break self.health.report_damage(&self.current.path, "sled panicked"),
             }
         }
@@ -98,18 +98,18 @@ impl CheckpointWriter {
             }
             CheckpointJob::Discard(changes) => drop(changes),
             CheckpointJob::Snapshot(respond) => {
-                send_job_result(respond, self.write_snapshot(), |e| matches!(e, Error::Unavailable(_)))?
+                send_checkpoint_job_result(respond, self.write_snapshot(), |e| matches!(e, Error::Unavailable(_)))?
             }
             CheckpointJob::Install { file, expected, respond } => {
                 let done = self.install_snapshot(&file, expected);
                 // `Refused` means that the file was at fault and nothing has changed.
-                send_job_result(respond, done, |e| matches!(e, Error::Refused(_)))?;
+                send_checkpoint_job_result(respond, done, |e| matches!(e, Error::Refused(_)))?;
             }
             CheckpointJob::Retire(before) => {
                 // Dropped before the files are deleted: the last handle flushes, and aborts the process if its files
                 // are gone.
                 drop(before);
-                sled_directory::remove_other_directories(&self.dir(), Some(&self.current.path))?;
+                sled_directory::remove_other_sled_dirs(&self.sled_parent_dir(), Some(&self.current.path))?;
             }
         }
         Ok(())
@@ -136,7 +136,7 @@ impl CheckpointWriter {
                 self.health.write_heartbeat.report_progress();
             }
         }
-        batch.insert(APPLIED_POINT_KEY, codec::encode(EnvelopeKind::Meta, &point)?);
+        batch.insert(APPLIED_POINT_KEY, codec::encode_with_envelope(EnvelopeKind::Meta, &point)?);
         self.current.apply_batch(batch)?;
         self.current.flush()?;
         fail::point("checkpoint-after-flush")?;
@@ -177,32 +177,39 @@ impl CheckpointWriter {
         self.health.progress.send_modify(|progress| progress.verified = true);
     }
 
-    fn dir(&self) -> PathBuf {
+    fn sled_parent_dir(&self) -> PathBuf {
         self.current.path.parent().expect("made below a folder").to_path_buf()
     }
 
     /// Installs a snapshot. A start can continue from the folder after each step: with the old state before
     /// `add_received`, and once the file has its final name, by building the new state again. The old directory stays
     /// until it is retired.
-    fn install_snapshot(&mut self, file: &Path, expected: Option<WireLogId>) -> Result<LoadedState> {
-        let dir = self.dir();
-        let built =
-            sled_directory::build_from_snapshot(&dir, Some(&self.current.path), file, &self.health.write_heartbeat)?;
+    fn install_snapshot(&mut self, file: &Path, expected: Option<WireLogId>) -> Result<LoadedCheckpoint> {
+        let dir = self.sled_parent_dir();
+        let built = sled_directory::build_sled_from_snapshot(
+            &dir,
+            Some(&self.current.path),
+            file,
+            &self.health.write_heartbeat,
+        )?;
         let point = built.point.clone().expect("a built one has its point");
         if point.applied.map(LogId::from) != expected.map(LogId::from) {
             let path = built.path.clone();
             drop(built);
-            sled_directory::remove_if_exists(&path)?;
+            sled_directory::remove_dir_if_exists(&path)?;
             return Err(Error::refused("the snapshot is of another point than its offer said"));
         }
         let kept = self.snapshots.add_received(file, &point)?;
         fail::point("install-before-current")?;
-        sled_directory::set_current_directory(&dir, &built)?;
+        sled_directory::set_current_sled_dir(&dir, &built)?;
         fail::point("install-after-current")?;
         self.current = built;
         self.set_verified();
         tracing::info!(file = %kept.display(), "installed a snapshot");
-        Ok(LoadedState { kv: Kv::on_checkpoint(self.current.reader(&self.health), point.sum()), point: Some(point) })
+        Ok(LoadedCheckpoint {
+            kv: Kv::backed_by_checkpoint(self.current.reader(&self.health), point.sum()),
+            point: Some(point),
+        })
     }
 }
 
@@ -212,14 +219,14 @@ impl CheckpointWriter {
 fn lower_thread_priority() {
     // Other systems would change the priority of the whole process.
     #[cfg(target_os = "linux")]
-    if let Err(e) = rustix::process::nice(WRITER_THREAD_NICENESS) {
+    if let Err(e) = rustix::process::nice(CHECKPOINT_THREAD_NICENESS) {
         tracing::warn!("checkpoints are written with normal priority, because it could not be lowered: {e}");
     }
 }
 
 /// Responds to a request, and returns the error if it is one that ends the thread. The requester gets the error too,
 /// and may end the node first.
-fn send_job_result<T>(
+fn send_checkpoint_job_result<T>(
     respond: oneshot::Sender<Result<T>>,
     done: Result<T>,
     harmless: impl Fn(&Error) -> bool,

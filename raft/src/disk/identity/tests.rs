@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 
 use super::{
-    folder::{DATA_SUBFOLDERS, LOCK_FILE, LOST_AND_FOUND},
+    data_folder::{DATA_FOLDER_LOCK_FILE, DATA_SUBFOLDERS, LOST_AND_FOUND},
     *,
 };
 
@@ -18,7 +18,7 @@ fn an_identity_survives_reopening_and_incarnations_only_grow() {
     let mut identity = Identity::open(&dir).unwrap();
     let node = identity.node();
     assert_eq!((identity.next_incarnation(0).unwrap(), identity.next_incarnation(0).unwrap()), (1, 2));
-    identity.set_binding(settled_binding("abc")).unwrap();
+    identity.set_cluster_binding(settled_binding("abc")).unwrap();
     drop(identity);
     let mut identity = Identity::open(&dir).unwrap();
     assert_eq!((identity.node(), identity.cluster().map(String::as_str)), (node, Some("abc")));
@@ -39,16 +39,16 @@ fn second_process_on_a_folder_is_refused_with_the_reason() {
 fn an_empty_folder_beside_a_marker_may_not_form_but_may_join() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("n1");
-    Identity::open(&dir).unwrap().set_binding(settled_binding("abc")).unwrap();
+    Identity::open(&dir).unwrap().set_cluster_binding(settled_binding("abc")).unwrap();
     fs::remove_dir_all(&dir).unwrap();
     for _ in 0..2 {
         Identity::open(&dir).unwrap().next_incarnation(0).unwrap();
-        let why = Identity::open(&dir).unwrap().check_may_form().unwrap_err().to_string();
+        let why = Identity::open(&dir).unwrap().check_may_form_cluster().unwrap_err().to_string();
         assert!(why.contains("abc") && why.contains("n1.cluster") && why.contains("delete the marker"), "{why}");
     }
     let mut identity = Identity::open(&dir).unwrap();
-    identity.set_binding(settled_binding("abc")).unwrap();
-    identity.check_may_form().unwrap();
+    identity.set_cluster_binding(settled_binding("abc")).unwrap();
+    identity.check_may_form_cluster().unwrap();
 }
 
 /// Reads the identity file, which counts how often the folder was started.
@@ -61,7 +61,7 @@ fn an_old_copy_of_the_folder_is_refused_unless_the_marker_is_deleted() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("n1");
     let mut identity = Identity::open(&dir).unwrap();
-    identity.set_binding(settled_binding("abc")).unwrap();
+    identity.set_cluster_binding(settled_binding("abc")).unwrap();
     identity.next_incarnation(0).unwrap();
     let old = read_identity_file(&dir);
     identity.next_incarnation(0).unwrap();
@@ -88,7 +88,7 @@ fn an_old_copy_of_the_folder_is_refused_unless_the_marker_is_deleted() {
 fn lagging_marker_does_not_refuse_the_folder() {
     let temp = tempfile::tempdir().unwrap();
     let (dir, marker) = (temp.path().join("n1"), temp.path().join("n1.cluster"));
-    Identity::open(&dir).unwrap().set_binding(settled_binding("abc")).unwrap();
+    Identity::open(&dir).unwrap().set_cluster_binding(settled_binding("abc")).unwrap();
     assert_eq!(fs::read_to_string(&marker).unwrap(), "abc\n");
     let before = fs::read(&marker).unwrap();
     Identity::open(&dir).unwrap().next_incarnation(0).unwrap();
@@ -106,7 +106,7 @@ fn the_marker_is_beside_the_folder_however_it_is_named() {
         if *tail == "x/.." {
             fs::create_dir(dir.join(".x")).unwrap();
         }
-        Identity::open(dir.join(tail.replace('x', ".x"))).unwrap().set_binding(settled_binding("abc")).unwrap();
+        Identity::open(dir.join(tail.replace('x', ".x"))).unwrap().set_cluster_binding(settled_binding("abc")).unwrap();
         assert!(temp.path().join(format!("n{i}.cluster")).exists(), "{tail:?}");
         assert!(!dir.join(".cluster").exists());
     }
@@ -116,9 +116,9 @@ fn the_marker_is_beside_the_folder_however_it_is_named() {
 fn a_settled_folder_never_changes_its_cluster() {
     let temp = tempfile::tempdir().unwrap();
     let mut identity = Identity::open(temp.path().join("n1")).unwrap();
-    identity.set_binding(settled_binding("abc")).unwrap();
-    assert!(identity.set_binding(settled_binding("xyz")).is_err());
-    assert!(identity.set_binding(ClusterBinding::Nowhere).is_err());
+    identity.set_cluster_binding(settled_binding("abc")).unwrap();
+    assert!(identity.set_cluster_binding(settled_binding("xyz")).is_err());
+    assert!(identity.set_cluster_binding(ClusterBinding::Nowhere).is_err());
     assert_eq!(identity.cluster().map(String::as_str), Some("abc"));
 }
 
@@ -157,7 +157,7 @@ fn foreign_folder_is_refused_and_left_unchanged() {
 fn folder_with_data_but_no_identity_file_is_refused() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("n1");
-    Identity::open(&dir).unwrap().set_binding(settled_binding("abc")).unwrap();
+    Identity::open(&dir).unwrap().set_cluster_binding(settled_binding("abc")).unwrap();
     fs::remove_file(dir.join(IDENTITY_FILE)).unwrap();
     for name in DATA_SUBFOLDERS {
         let inside = dir.join(name).join("1");
@@ -176,10 +176,10 @@ fn folder_with_data_but_no_identity_file_is_refused() {
 fn only_the_owner_can_read_folder_and_files() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("n1");
-    Identity::open(&dir).unwrap().set_binding(settled_binding("abc")).unwrap();
+    Identity::open(&dir).unwrap().set_cluster_binding(settled_binding("abc")).unwrap();
     let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
     assert_eq!(mode(&dir), 0o700);
-    for path in [dir.join(IDENTITY_FILE), dir.join(LOCK_FILE), folder_marker::path(&dir)] {
+    for path in [dir.join(IDENTITY_FILE), dir.join(DATA_FOLDER_LOCK_FILE), folder_marker::path(&dir)] {
         assert_eq!(mode(&path), 0o600, "{}", path.display());
     }
 }

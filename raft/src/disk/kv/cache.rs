@@ -17,13 +17,13 @@ const CACHED_ROWS_MAX: usize = 65_536;
 const CACHED_VALUE_BYTES_MAX: usize = 256;
 
 #[derive(Debug, Default)]
-pub struct RowCache {
+pub struct CheckpointRowCache {
     rows: HashMap<KeyBytes, SledBytes>,
     /// True while reads must not add entries.
     pub is_read_only: bool,
 }
 
-impl RowCache {
+impl CheckpointRowCache {
     /// The checkpoint's value for the key, which `read` returns if it is not cached.
     pub fn get(&mut self, key: &[u8], read: impl FnOnce() -> Option<SledBytes>) -> Option<SledBytes> {
         if let Some(known) = self.rows.get(key) {

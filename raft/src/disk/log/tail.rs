@@ -2,7 +2,7 @@
 //!
 //! Pure. Invariants:
 //!
-//! * There is an [`EntryLocation`] of 16 bytes for each entry of the log. The entries in memory are the last ones.
+//! * There is an [`LogEntryLocation`] of 16 bytes for each entry of the log. The entries in memory are the last ones.
 //! * Everything is found by index, and ids are never compared. So entries of an older term that replace newer ones are
 //!   read like any others. A truncation removes locations and entries alike.
 //! * An entry is evicted from memory only after it is in the file, and its location then holds its position.
@@ -10,16 +10,16 @@
 use std::collections::VecDeque;
 
 use crate::{
-    disk::wal::{RecordExtent, record::WalPosition},
+    disk::wal::{WalRecordExtent, record::WalPosition},
     raft::{LogEntry, LogId, Vote},
 };
 
 /// Memory overhead of an entry, in addition to its bytes.
-const ENTRY_OVERHEAD_BYTES: u64 = size_of::<LogEntry>() as u64;
+const LOG_ENTRY_OVERHEAD_BYTES: u64 = size_of::<LogEntry>() as u64;
 
 /// Position of an entry in the files. Its length is the difference to the end of the entry before it.
 #[derive(Clone, Copy, Debug)]
-struct EntryLocation {
+struct LogEntryLocation {
     /// Number of the segment; 0 while the entry is queued.
     segment: u32,
     /// Offset in the file. While the entry is queued, the id of its append.
@@ -28,7 +28,7 @@ struct EntryLocation {
     end: u64,
 }
 
-const _: () = assert!(size_of::<EntryLocation>() == 16);
+const _: () = assert!(size_of::<LogEntryLocation>() == 16);
 
 /// One append that is queued for the file.
 #[derive(Clone, Copy, Debug)]
@@ -36,7 +36,7 @@ pub struct QueuedAppend {
     first: u64,
     count: usize,
     append_id: u32,
-    /// Total size of all entries before it, as in [`EntryLocation::end`].
+    /// Total size of all entries before it, as in [`LogEntryLocation::end`].
     start_bytes: u64,
 }
 
@@ -44,7 +44,7 @@ pub struct QueuedAppend {
 #[derive(Debug, Default)]
 pub struct LogReadPlan {
     pub first: u64,
-    pub stored: Vec<RecordExtent>,
+    pub stored: Vec<WalRecordExtent>,
     pub cached: Vec<LogEntry>,
 }
 
@@ -56,9 +56,9 @@ pub struct LogTail {
     last: Option<LogId>,
     /// Index of the first location.
     first: u64,
-    /// Total size of all entries before it, as in [`EntryLocation::end`].
+    /// Total size of all entries before it, as in [`LogEntryLocation::end`].
     bytes_before_first: u64,
-    locations: VecDeque<EntryLocation>,
+    locations: VecDeque<LogEntryLocation>,
     cached: VecDeque<LogEntry>,
     cache_bytes: u64,
     last_append_id: u32,
@@ -81,7 +81,7 @@ impl LogTail {
         }
     }
 
-    pub fn last(&self) -> Option<LogId> {
+    pub fn last_log_id(&self) -> Option<LogId> {
         self.last
     }
 
@@ -98,11 +98,11 @@ impl LogTail {
             self.first = entry.log_id.index;
         }
         self.last_append_id = self.last_append_id.wrapping_add(1);
-        let (first, start, count) = (self.end_index(), self.end_bytes(), entries.len());
+        let (first, start, count) = (self.end_index(), self.cumulative_bytes_at_end(), entries.len());
         let mut end = start;
         for bytes in bytes {
             end += bytes as u64;
-            self.locations.push_back(EntryLocation { segment: 0, offset: self.last_append_id, end });
+            self.locations.push_back(LogEntryLocation { segment: 0, offset: self.last_append_id, end });
         }
         self.last = entries.last().map(|entry| entry.log_id).or(self.last);
         self.cached.extend(entries);
@@ -114,21 +114,22 @@ impl LogTail {
     pub fn mark_written(&mut self, queued: QueuedAppend, position: WalPosition) {
         for index in queued.first.max(self.first)..queued.first + queued.count as u64 {
             let at = (index - self.first) as usize;
-            let start = self.start_bytes(at);
+            let start = self.cumulative_bytes_before(at);
             let Some(location) = self.locations.get_mut(at) else { break };
             if (location.segment, location.offset) == (0, queued.append_id)
                 && let (Ok(segment), Ok(offset)) =
                     (position.segment.try_into(), (position.offset + start - queued.start_bytes).try_into())
             {
-                *location = EntryLocation { segment, offset, ..*location };
+                *location = LogEntryLocation { segment, offset, ..*location };
             }
         }
-        self.evict();
+        self.evict_cached_entries();
     }
 
-    fn evict(&mut self) {
-        while let Some(at) = self.first_cached().filter(|at| self.locations[*at].segment != 0)
-            && self.end_bytes() - self.start_bytes(at) + ENTRY_OVERHEAD_BYTES * self.cached.len() as u64
+    fn evict_cached_entries(&mut self) {
+        while let Some(at) = self.first_cached_offset().filter(|at| self.locations[*at].segment != 0)
+            && self.cumulative_bytes_at_end() - self.cumulative_bytes_before(at)
+                + LOG_ENTRY_OVERHEAD_BYTES * self.cached.len() as u64
                 > self.cache_bytes
         {
             self.cached.pop_front();
@@ -142,10 +143,10 @@ impl LogTail {
         position: WalPosition,
         bytes: usize,
     ) -> Result<(), std::num::TryFromIntError> {
-        let location = EntryLocation {
+        let location = LogEntryLocation {
             segment: position.segment.try_into()?,
             offset: position.offset.try_into()?,
-            end: self.end_bytes() + bytes as u64,
+            end: self.cumulative_bytes_at_end() + bytes as u64,
         };
         if self.locations.is_empty() {
             self.first = index;
@@ -155,12 +156,12 @@ impl LogTail {
     }
 
     /// Extent of the last entry, once the whole file was read.
-    pub fn last_extent(&self) -> Option<RecordExtent> {
-        self.locations.len().checked_sub(1).map(|at| self.extent(at))
+    pub fn last_extent(&self) -> Option<WalRecordExtent> {
+        self.locations.len().checked_sub(1).map(|at| self.record_extent_at(at))
     }
 
     /// Sets the id of the last entry, once the whole file was read. If there is none, the purged id is the last one.
-    pub fn set_last(&mut self, last: Option<LogId>) {
+    pub fn set_last_log_id(&mut self, last: Option<LogId>) {
         self.last = last.or(self.purged);
     }
 
@@ -200,11 +201,11 @@ impl LogTail {
             return LogReadPlan { first, ..LogReadPlan::default() };
         }
         let at = |index: u64| (index - self.first) as usize;
-        let from = self.start_bytes(at(first));
+        let from = self.cumulative_bytes_before(at(first));
         let most = self.locations.partition_point(|location| location.end - from.min(location.end) <= limit);
         let end = at(end).min(most.max(at(first) + 1));
-        let cached_at = self.first_cached().unwrap_or(usize::MAX);
-        let stored = (at(first)..end.min(cached_at)).map(|at| self.extent(at)).collect();
+        let cached_at = self.first_cached_offset().unwrap_or(usize::MAX);
+        let stored = (at(first)..end.min(cached_at)).map(|at| self.record_extent_at(at)).collect();
         let cached = (at(first).max(cached_at)..end).map(|at| self.cached[at - cached_at].clone()).collect();
         LogReadPlan { first, stored, cached }
     }
@@ -217,21 +218,21 @@ impl LogTail {
     /// Size of the entries after `index`, in bytes.
     pub fn bytes_after(&self, index: u64) -> u64 {
         let at = (index + 1).saturating_sub(self.first) as usize;
-        self.end_bytes() - self.start_bytes(at.min(self.locations.len()))
+        self.cumulative_bytes_at_end() - self.cumulative_bytes_before(at.min(self.locations.len()))
     }
 
     /// Size of all entries, in bytes.
     pub fn entry_bytes(&self) -> u64 {
-        self.end_bytes() - self.bytes_before_first
+        self.cumulative_bytes_at_end() - self.bytes_before_first
     }
 
     /// Lowest index from which the entries up to `last` have no more than `bytes` together; `last + 1` if there is
     /// none.
-    pub fn first_index_within(&self, last: u64, bytes: u64) -> u64 {
+    pub fn first_index_within_bytes(&self, last: u64, bytes: u64) -> u64 {
         let at = ((last + 1).saturating_sub(self.first) as usize).min(self.locations.len());
-        let end = self.start_bytes(at);
+        let end = self.cumulative_bytes_before(at);
         // An entry begins where the one before it ends.
-        let fits = |at: usize| end - self.start_bytes(at) <= bytes;
+        let fits = |at: usize| end - self.cumulative_bytes_before(at) <= bytes;
         let (mut low, mut high) = (0, at);
         while low < high {
             let middle = (low + high) / 2;
@@ -244,7 +245,7 @@ impl LogTail {
     }
 
     /// True if the entry at `index` was written and synced, or purged.
-    pub fn is_stored(&self, index: u64) -> bool {
+    pub fn is_entry_durable(&self, index: u64) -> bool {
         match index.checked_sub(self.first) {
             None => true,
             Some(at) => match usize::try_from(at).ok().and_then(|at| self.locations.get(at)) {
@@ -255,7 +256,7 @@ impl LogTail {
     }
 
     /// Number of entries in memory, and number of all entries.
-    pub fn entry_counts(&self) -> (usize, usize) {
+    pub fn cached_and_total_entries(&self) -> (usize, usize) {
         (self.cached.len(), self.locations.len())
     }
 
@@ -263,27 +264,27 @@ impl LogTail {
         self.first + self.locations.len() as u64
     }
 
-    fn end_bytes(&self) -> u64 {
+    fn cumulative_bytes_at_end(&self) -> u64 {
         self.locations.back().map_or(self.bytes_before_first, |location| location.end)
     }
 
     /// Total size of the entries before the one at this position of `locations`.
-    fn start_bytes(&self, at: usize) -> u64 {
+    fn cumulative_bytes_before(&self, at: usize) -> u64 {
         at.checked_sub(1)
             .and_then(|before| self.locations.get(before))
             .map_or(self.bytes_before_first, |location| location.end)
     }
 
     /// Position in `locations` of the first entry that is in memory; `None` if none is.
-    fn first_cached(&self) -> Option<usize> {
+    fn first_cached_offset(&self) -> Option<usize> {
         (!self.cached.is_empty()).then(|| self.locations.len() - self.cached.len())
     }
 
-    fn extent(&self, at: usize) -> RecordExtent {
-        let EntryLocation { segment, offset, end } = self.locations[at];
-        RecordExtent {
+    fn record_extent_at(&self, at: usize) -> WalRecordExtent {
+        let LogEntryLocation { segment, offset, end } = self.locations[at];
+        WalRecordExtent {
             place: WalPosition { segment: segment.into(), offset: offset.into() },
-            bytes: end - self.start_bytes(at),
+            bytes: end - self.cumulative_bytes_before(at),
         }
     }
 }
@@ -308,7 +309,7 @@ mod tests {
         WalPosition { segment, offset }
     }
 
-    fn stored_positions(plan: &LogReadPlan) -> Vec<(u64, u64)> {
+    fn planned_wal_positions(plan: &LogReadPlan) -> Vec<(u64, u64)> {
         plan.stored.iter().map(|extent| (extent.place.segment, extent.place.offset)).collect()
     }
 
@@ -317,15 +318,15 @@ mod tests {
         let mut tail = LogTail::new(0);
         let first = append_blank_entries(&mut tail, 1, 5..8);
         append_blank_entries(&mut tail, 1, 8..9);
-        assert!(tail.is_stored(4) && !tail.is_stored(5));
+        assert!(tail.is_entry_durable(4) && !tail.is_entry_durable(5));
         tail.mark_written(first, wal_position(3, 100));
-        assert_eq!([7, 8, 9].map(|index| tail.is_stored(index)), [true, false, false]);
-        assert_eq!(tail.entry_counts(), (1, 4));
+        assert_eq!([7, 8, 9].map(|index| tail.is_entry_durable(index)), [true, false, false]);
+        assert_eq!(tail.cached_and_total_entries(), (1, 4));
         let plan = tail.plan_read(0, 99, u64::MAX);
-        assert_eq!((plan.first, stored_positions(&plan)), (5, vec![(3, 100), (3, 110), (3, 120)]));
+        assert_eq!((plan.first, planned_wal_positions(&plan)), (5, vec![(3, 100), (3, 110), (3, 120)]));
         assert_eq!(plan.cached, blank_entries(1, 8..9));
-        assert_eq!(stored_positions(&tail.plan_read(6, 99, 15)), [(3, 110)]);
-        assert_eq!(stored_positions(&tail.plan_read(6, 99, 1)), [(3, 110)], "one is always given");
+        assert_eq!(planned_wal_positions(&tail.plan_read(6, 99, 15)), [(3, 110)]);
+        assert_eq!(planned_wal_positions(&tail.plan_read(6, 99, 1)), [(3, 110)], "one is always given");
         assert_eq!(tail.plan_read(9, 99, 1).stored, []);
     }
 
@@ -336,30 +337,36 @@ mod tests {
         tail.truncate(2, Some(blank_entries(3, 1..2)[0].log_id));
         let new = append_blank_entries(&mut tail, 2, 2..4);
         tail.mark_written(old, wal_position(1, 100));
-        assert_eq!(stored_positions(&tail.plan_read(0, 9, u64::MAX)), [(1, 100), (1, 110)]);
+        assert_eq!(planned_wal_positions(&tail.plan_read(0, 9, u64::MAX)), [(1, 100), (1, 110)]);
         assert_eq!(tail.plan_read(0, 9, u64::MAX).cached, blank_entries(2, 2..4));
         tail.mark_written(new, wal_position(2, 500));
-        assert_eq!(stored_positions(&tail.plan_read(0, 9, u64::MAX)), [(1, 100), (1, 110), (2, 500), (2, 510)]);
+        assert_eq!(planned_wal_positions(&tail.plan_read(0, 9, u64::MAX)), [(1, 100), (1, 110), (2, 500), (2, 510)]);
         tail.purge(blank_entries(3, 1..2)[0].log_id);
-        assert_eq!(stored_positions(&tail.plan_read(0, 9, u64::MAX)), [(2, 500), (2, 510)]);
-        assert_eq!(tail.last().unwrap().index, 3);
+        assert_eq!(planned_wal_positions(&tail.plan_read(0, 9, u64::MAX)), [(2, 500), (2, 510)]);
+        assert_eq!(tail.last_log_id().unwrap().index, 3);
     }
 
     #[test]
-    fn bytes_are_counted_back_from_the_end() {
+    fn log_bytes_are_counted_back_from_the_last_entry() {
         let mut tail = LogTail::new(usize::MAX);
         append_blank_entries(&mut tail, 1, 0..10);
         assert_eq!(tail.bytes_after(9), 0);
         assert_eq!(tail.bytes_after(6), 30);
         assert_eq!(tail.bytes_after(99), 0);
-        assert_eq!(tail.first_index_within(9, 35), 7);
-        assert_eq!(tail.first_index_within(9, 30), 7);
-        assert_eq!(tail.first_index_within(7, 30), 5);
-        assert_eq!(tail.first_index_within(9, 0), 10);
-        assert_eq!(tail.first_index_within(9, 1000), 0);
+        assert_eq!(tail.first_index_within_bytes(9, 35), 7);
+        assert_eq!(tail.first_index_within_bytes(9, 30), 7);
+        assert_eq!(tail.first_index_within_bytes(7, 30), 5);
+        assert_eq!(tail.first_index_within_bytes(9, 0), 10);
+        assert_eq!(tail.first_index_within_bytes(9, 1000), 0);
         tail.purge(blank_entries(1, 3..4)[0].log_id);
-        assert_eq!((tail.first_index_within(9, 1000), tail.first_index_within(9, 35), tail.bytes_after(0)), (4, 7, 60));
+        assert_eq!(
+            (tail.first_index_within_bytes(9, 1000), tail.first_index_within_bytes(9, 35), tail.bytes_after(0)),
+            (4, 7, 60)
+        );
         tail.purge(blank_entries(1, 20..21)[0].log_id);
-        assert_eq!((tail.first_index_within(9, 1000), tail.bytes_after(20), tail.next_index()), (21, 0, Some(21)));
+        assert_eq!(
+            (tail.first_index_within_bytes(9, 1000), tail.bytes_after(20), tail.next_index()),
+            (21, 0, Some(21))
+        );
     }
 }

@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::rows::{RowEncoder, SNAPSHOT_PART_BYTES, decode_rows};
+use super::row_encoding::{SNAPSHOT_PART_BYTES, SnapshotRowEncoder, decode_snapshot_rows};
 use crate::{
     codec::{self, ENVELOPE_BODY_BYTES_MAX, ENVELOPE_HEADER_BYTES, EnvelopeKind},
     disk::{self, checkpoint::AppliedPoint, kv::KvChecksum},
@@ -37,10 +37,10 @@ enum SnapshotPart {
 pub fn write_snapshot_file(
     temp_path: &Path,
     point: &AppliedPoint,
-    fill: impl FnOnce(&mut dyn PairSink) -> Result<()>,
+    fill: impl FnOnce(&mut dyn KeyValueSink) -> Result<()>,
 ) -> Result<()> {
     let io = |e| snapshot_write_error("write", temp_path, &e);
-    let mut synced = SyncingWriter {
+    let mut synced = SyncingSnapshotWriter {
         writer: SnapshotWriter::begin(File::create(temp_path).map_err(io)?, point, temp_path)?,
         parts: 0,
     };
@@ -49,17 +49,17 @@ pub fn write_snapshot_file(
 }
 
 /// Receives pairs in key order.
-pub trait PairSink {
+pub trait KeyValueSink {
     fn push(&mut self, key: &[u8], value: &[u8]) -> Result<()>;
 }
 
 /// A snapshot writer that syncs its file as the file grows.
-struct SyncingWriter<'a> {
+struct SyncingSnapshotWriter<'a> {
     writer: SnapshotWriter<'a, File>,
     parts: usize,
 }
 
-impl PairSink for SyncingWriter<'_> {
+impl KeyValueSink for SyncingSnapshotWriter<'_> {
     fn push(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         if self.writer.add(key, value)? {
             self.parts += 1;
@@ -78,13 +78,13 @@ pub struct SnapshotWriter<'a, W> {
     path: &'a Path,
     expected: KvChecksum,
     sum: KvChecksum,
-    rows: RowEncoder,
+    rows: SnapshotRowEncoder,
 }
 
 impl<'a, W: Write> SnapshotWriter<'a, W> {
     pub fn begin(mut out: W, point: &AppliedPoint, path: &'a Path) -> Result<Self> {
         write_snapshot_part(&mut out, &SnapshotPart::Header(point.clone()), path)?;
-        Ok(Self { out, path, expected: point.sum(), sum: KvChecksum::default(), rows: RowEncoder::default() })
+        Ok(Self { out, path, expected: point.sum(), sum: KvChecksum::default(), rows: SnapshotRowEncoder::default() })
     }
 
     /// Adds a pair. Returns true if a part became full and was written.
@@ -113,7 +113,7 @@ impl<'a, W: Write> SnapshotWriter<'a, W> {
     }
 }
 
-impl<W: Write> PairSink for SnapshotWriter<'_, W> {
+impl<W: Write> KeyValueSink for SnapshotWriter<'_, W> {
     fn push(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         self.add(key, value).map(|_| ())
     }
@@ -126,7 +126,7 @@ pub fn snapshot_write_error(what: &str, temp_path: &Path, error: &io::Error) -> 
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
             Error::unavailable(format!("there is no free space for the snapshot {}: {error}", temp_path.display()))
         }
-        _ => disk::io_error(what, temp_path, error),
+        _ => disk::fatal_io_error(what, temp_path, error),
     }
 }
 
@@ -139,7 +139,7 @@ pub struct SnapshotReader {
 
 impl SnapshotReader {
     pub fn open(path: &Path) -> Result<Self> {
-        let file = File::open(path).map_err(|e| disk::io_error("open", path, &e))?;
+        let file = File::open(path).map_err(|e| disk::fatal_io_error("open", path, &e))?;
         Self::of(BufReader::new(file), path)
     }
 
@@ -166,7 +166,7 @@ impl SnapshotReader {
         let (mut sum, mut before) = (KvChecksum::default(), None::<Vec<u8>>);
         let end = loop {
             match read_snapshot_part(&mut self.input, &self.path)? {
-                SnapshotPart::Rows(rows) => decode_rows(&rows, |key, value| {
+                SnapshotPart::Rows(rows) => decode_snapshot_rows(&rows, |key, value| {
                     if before.as_deref().is_some_and(|before| before >= key) {
                         return Err(damaged("keys are out of order"));
                     }
@@ -204,7 +204,7 @@ pub fn verify_snapshot(path: &Path, last: Option<WireLogId>) -> Result<()> {
 }
 
 fn write_snapshot_part(out: &mut impl Write, part: &SnapshotPart, path: &Path) -> Result<()> {
-    let bytes = codec::encode(EnvelopeKind::Snapshot, part)?;
+    let bytes = codec::encode_with_envelope(EnvelopeKind::Snapshot, part)?;
     let length = (bytes.len() as u32).to_be_bytes();
     out.write_all(&length).and_then(|()| out.write_all(&bytes)).map_err(|e| snapshot_write_error("write", path, &e))
 }

@@ -6,7 +6,7 @@ use std::{io, path::Path};
 /// node ever writes.
 const AMPLE_FREE_BYTES: u64 = 4 << 30;
 /// A file system that can still create this many files is never out of files. A node has some hundreds.
-const AMPLE_FREE_FILES: u64 = 10_000;
+const AMPLE_FREE_INODES: u64 = 10_000;
 
 /// A resource that a file system can run out of: bytes, and often files (inodes).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,10 +24,10 @@ impl DiskResource {
         }
     }
 
-    pub fn describe_ample(self) -> String {
+    pub fn describe_ample_threshold(self) -> String {
         match self {
             Self::Bytes => format!("{} GiB are left", AMPLE_FREE_BYTES >> 30),
-            Self::Files => format!("{AMPLE_FREE_FILES} more files can be made"),
+            Self::Files => format!("{AMPLE_FREE_INODES} more files can be made"),
         }
     }
 }
@@ -59,7 +59,7 @@ impl DiskUsage {
             bytes_percent: percent_rounded_up(used, found.f_blocks.saturating_sub(found.f_bfree) + found.f_bavail),
             has_ample_bytes: found.f_bavail.saturating_mul(found.f_frsize) >= more.saturating_add(AMPLE_FREE_BYTES),
             files_percent: percent_rounded_up(files, files + found.f_favail),
-            has_ample_files: found.f_files == 0 || found.f_favail >= AMPLE_FREE_FILES,
+            has_ample_files: found.f_files == 0 || found.f_favail >= AMPLE_FREE_INODES,
         })
     }
 

@@ -25,19 +25,19 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{
-    CommitHint, GROUP_BYTES_MAX, LogFailure, WalJob, WalOptions, WriteProgress,
+    GROUP_BYTES_MAX, LogFailure, PendingCommitPoint, WalJob, WalOptions, WalWriteProgress,
+    log_summary::WalState,
     record::{self, WalPosition, WalRecord},
     recovery::RecoveredLog,
     segment::{self, SegmentHeader},
-    state::WalState,
-    sync_mark::SyncMark,
+    sync_mark::WalSyncMark,
 };
 use crate::fail;
 
 pub struct WalFlusher {
     dir: PathBuf,
     options: WalOptions,
-    mark: SyncMark,
+    mark: WalSyncMark,
     marked_at: Instant,
     state: WalState,
     header: SegmentHeader,
@@ -46,7 +46,7 @@ pub struct WalFlusher {
     end: WalPosition,
     /// End of the file. There are zeros between `end` and this.
     file_end: u64,
-    hint: Arc<Mutex<CommitHint>>,
+    hint: Arc<Mutex<PendingCommitPoint>>,
     /// Number of jobs that were taken from the queue.
     jobs: u64,
     buffer: Vec<u8>,
@@ -60,7 +60,7 @@ impl WalFlusher {
         dir: PathBuf,
         options: WalOptions,
         recovered: RecoveredLog,
-        hint: Arc<Mutex<CommitHint>>,
+        hint: Arc<Mutex<PendingCommitPoint>>,
         bytes: Arc<AtomicU64>,
         failure: Arc<watch::Sender<Option<LogFailure>>>,
     ) -> io::Result<Self> {
@@ -68,9 +68,9 @@ impl WalFlusher {
         mark.set(end)?;
         let (header, file, end) = match open {
             Some((header, file)) => (header, file, end),
-            None => begin_segment(&dir, &mut mark, &mut state, end)?,
+            None => start_next_wal_segment(&dir, &mut mark, &mut state, end)?,
         };
-        bytes.store(state.bytes(), Ordering::Relaxed);
+        bytes.store(state.total_file_bytes(), Ordering::Relaxed);
         let marked = Instant::now();
         Ok(Self {
             dir,
@@ -93,20 +93,20 @@ impl WalFlusher {
     /// Works until the queue is closed and empty.
     pub fn run(mut self, queue: &Receiver<WalJob>) {
         while let Some((mut group, mark_is_due)) = self.next_group(queue) {
-            let failed = self.write_group(&mut group).err().map(|e| self.fail("written", &e));
+            let failed = self.write_group(&mut group).err().map(|e| self.record_failure("written", &e));
             group.into_iter().for_each(|job| job.complete(failed.as_ref()));
-            let failed =
-                failed.or_else(|| self.run_housekeeping(mark_is_due).err().map(|e| self.fail("kept in order", &e)));
+            let failed = failed
+                .or_else(|| self.run_housekeeping(mark_is_due).err().map(|e| self.record_failure("kept in order", &e)));
             if let Some(failure) = failed {
                 return queue.iter().for_each(|job| job.complete(Some(&failure)));
             }
         }
         if let Err(e) = self.trim_preallocated() {
-            self.fail("closed", &e);
+            self.record_failure("closed", &e);
         }
     }
 
-    fn fail(&self, what: &str, error: &io::Error) -> LogFailure {
+    fn record_failure(&self, what: &str, error: &io::Error) -> LogFailure {
         let failure = LogFailure::from(format!(
             "the log in {} cannot be {what}: {error}. Make room or repair the disk, then start this node again: what it has \
              acknowledged is kept",
@@ -146,24 +146,25 @@ impl WalFlusher {
     /// then queues a job too, which wakes this thread.
     fn try_go_idle(&self) -> bool {
         let mut hint = self.hint.lock();
-        hint.flusher_idle = hint.writable(self.progress()).is_none() && self.mark.position() == self.end;
+        hint.flusher_idle = hint.record_if_writable(self.progress()).is_none() && self.mark.position() == self.end;
         hint.flusher_idle
     }
 
-    fn progress(&self) -> WriteProgress {
-        WriteProgress { next_index: self.state.span.next, jobs: self.jobs }
+    fn progress(&self) -> WalWriteProgress {
+        WalWriteProgress { next_index: self.state.span.next, jobs: self.jobs }
     }
 
     /// Writes and syncs the group, with the newest commit point. A commit point alone is written only when the mark is
     /// moved.
     fn write_group(&mut self, group: &mut [WalJob]) -> io::Result<()> {
         let alone = group.iter().all(|job| job.records.is_empty());
-        if alone && (!group.is_empty() || self.hint.lock().writable(self.progress()).is_none()) {
+        if alone && (!group.is_empty() || self.hint.lock().record_if_writable(self.progress()).is_none()) {
             return Ok(());
         }
         if self.end.offset >= self.options.segment_bytes {
             self.trim_preallocated()?;
-            (self.header, self.file, self.end) = begin_segment(&self.dir, &mut self.mark, &mut self.state, self.end)?;
+            (self.header, self.file, self.end) =
+                start_next_wal_segment(&self.dir, &mut self.mark, &mut self.state, self.end)?;
             self.file_end = self.end.offset;
         }
         self.buffer.clear();
@@ -230,7 +231,7 @@ impl WalFlusher {
         if let Some(segment) = self.state.segments.back_mut() {
             segment.bytes = self.end.offset;
         }
-        self.bytes.store(self.state.bytes(), Ordering::Relaxed);
+        self.bytes.store(self.state.total_file_bytes(), Ordering::Relaxed);
         Ok(())
     }
 }
@@ -246,9 +247,9 @@ impl Drop for WalFlusher {
 
 /// Makes a new segment after the one that ends at `end`, which is synced. The mark first moves to the end of the old
 /// segment, and then into the new one before its first group is written. So neither can go missing unnoticed.
-fn begin_segment(
+fn start_next_wal_segment(
     dir: &Path,
-    mark: &mut SyncMark,
+    mark: &mut WalSyncMark,
     state: &mut WalState,
     end: WalPosition,
 ) -> io::Result<(SegmentHeader, File, WalPosition)> {
@@ -256,7 +257,7 @@ fn begin_segment(
     if let Some(old) = state.segments.back_mut() {
         old.bytes = end.offset;
     }
-    let header = SegmentHeader::after(end, state.span);
+    let header = SegmentHeader::for_next_segment(end, state.span);
     let (file, offset) = segment::create_segment(dir, &header, &state.latest)?;
     state.begin_segment(header.number);
     let end = WalPosition { segment: header.number, offset };

@@ -12,16 +12,16 @@ use super::{
 use crate::error::{Error, Result};
 
 /// Largest read that covers several adjacent records. A longer record is read alone.
-const READ_WINDOW_BYTES: u64 = 1 << 20;
+const WAL_READ_WINDOW_BYTES: u64 = 1 << 20;
 
 /// Position of a record, and its size with the header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RecordExtent {
+pub struct WalRecordExtent {
     pub place: WalPosition,
     pub bytes: u64,
 }
 
-impl RecordExtent {
+impl WalRecordExtent {
     fn end(&self) -> u64 {
         self.place.offset + self.bytes
     }
@@ -32,9 +32,9 @@ impl RecordExtent {
 /// # Errors
 /// `Fatal` if the file cannot be read or a record is not what was written there. An error of `decode` is returned as it
 /// is.
-pub fn read_records<T>(
+pub fn read_wal_records<T>(
     dir: &Path,
-    extents: &[RecordExtent],
+    extents: &[WalRecordExtent],
     mut decode: impl FnMut(WalRecord<'_>) -> Result<T>,
 ) -> Result<Vec<T>> {
     let mut out = Vec::with_capacity(extents.len());
@@ -71,8 +71,9 @@ pub fn read_records<T>(
 }
 
 /// Number of `extents` that are read at once: at least one. All of them are in the same segment.
-fn extents_in_read_window(extents: &[RecordExtent]) -> usize {
+fn extents_in_read_window(extents: &[WalRecordExtent]) -> usize {
     let start = extents[0].place.offset;
-    let near = |extent: &&RecordExtent| extent.place.offset >= start && extent.end() - start <= READ_WINDOW_BYTES;
+    let near =
+        |extent: &&WalRecordExtent| extent.place.offset >= start && extent.end() - start <= WAL_READ_WINDOW_BYTES;
     extents.iter().take_while(near).count().max(1)
 }

@@ -21,13 +21,13 @@ pub const HEADER_BYTES: usize = 13;
 /// Longest body that is written or accepted: enough for a body of [`crate::codec`] and an index.
 pub const BODY_BYTES_MAX: usize = crate::codec::ENVELOPE_BODY_BYTES_MAX + 1024;
 /// Kind of the empty record in front of each group. See [`super`].
-pub const KIND_GROUP: u8 = 1;
+pub const RECORD_KIND_GROUP_START: u8 = 1;
 
-const KIND_ENTRY: u8 = 2;
-const KIND_VOTE: u8 = 3;
-const KIND_TRUNCATE: u8 = 4;
-const KIND_PURGE: u8 = 5;
-const KIND_COMMITTED: u8 = 6;
+const RECORD_KIND_ENTRY: u8 = 2;
+const RECORD_KIND_VOTE: u8 = 3;
+const RECORD_KIND_TRUNCATE: u8 = 4;
+const RECORD_KIND_PURGE: u8 = 5;
+const RECORD_KIND_COMMITTED: u8 = 6;
 
 /// One change of the log. The bodies are opaque here. The indexes are not, because they determine which segments are
 /// still needed.
@@ -59,13 +59,13 @@ impl<'a> WalRecord<'a> {
     }
 
     /// Appends the frame to `out`, which will be written at `start`.
-    pub fn frame(&self, out: &mut Vec<u8>, start: SaltedOffset) {
+    pub fn frame(&self, out: &mut Vec<u8>, start: SaltedRecordOffset) {
         match self {
-            Self::Entry { index, body } => append_frame(out, start, KIND_ENTRY, &index.to_be_bytes(), body),
-            Self::Vote(body) => append_frame(out, start, KIND_VOTE, body, &[]),
-            Self::Truncate { next } => append_frame(out, start, KIND_TRUNCATE, &next.to_be_bytes(), &[]),
-            Self::Purge { first, body } => append_frame(out, start, KIND_PURGE, &first.to_be_bytes(), body),
-            Self::Committed(body) => append_frame(out, start, KIND_COMMITTED, body, &[]),
+            Self::Entry { index, body } => append_wal_frame(out, start, RECORD_KIND_ENTRY, &index.to_be_bytes(), body),
+            Self::Vote(body) => append_wal_frame(out, start, RECORD_KIND_VOTE, body, &[]),
+            Self::Truncate { next } => append_wal_frame(out, start, RECORD_KIND_TRUNCATE, &next.to_be_bytes(), &[]),
+            Self::Purge { first, body } => append_wal_frame(out, start, RECORD_KIND_PURGE, &first.to_be_bytes(), body),
+            Self::Committed(body) => append_wal_frame(out, start, RECORD_KIND_COMMITTED, body, &[]),
         }
     }
 
@@ -88,12 +88,12 @@ impl<'a> WalRecord<'a> {
             None => Err(Error::refused(format!("a record of kind {kind} is too short"))),
         };
         Ok(Some(match kind {
-            KIND_GROUP => return Ok(None),
-            KIND_ENTRY => number().map(|(index, body)| Self::Entry { index, body })?,
-            KIND_VOTE => Self::Vote(body.into()),
-            KIND_TRUNCATE => number().map(|(next, _)| Self::Truncate { next })?,
-            KIND_PURGE => number().map(|(first, body)| Self::Purge { first, body })?,
-            KIND_COMMITTED => Self::Committed(body.into()),
+            RECORD_KIND_GROUP_START => return Ok(None),
+            RECORD_KIND_ENTRY => number().map(|(index, body)| Self::Entry { index, body })?,
+            RECORD_KIND_VOTE => Self::Vote(body.into()),
+            RECORD_KIND_TRUNCATE => number().map(|(next, _)| Self::Truncate { next })?,
+            RECORD_KIND_PURGE => number().map(|(first, body)| Self::Purge { first, body })?,
+            RECORD_KIND_COMMITTED => Self::Committed(body.into()),
             _ => return Err(Error::refused(format!("a record of kind {kind}, which only a later version knows"))),
         }))
     }
@@ -101,12 +101,12 @@ impl<'a> WalRecord<'a> {
 
 /// Position of a record as its checksum covers it: the salt of the file, and the offset.
 #[derive(Clone, Copy, Debug)]
-pub struct SaltedOffset {
+pub struct SaltedRecordOffset {
     pub salt: u64,
     pub offset: u64,
 }
 
-impl SaltedOffset {
+impl SaltedRecordOffset {
     pub fn plus(self, bytes: usize) -> Self {
         Self { offset: self.offset + bytes as u64, ..self }
     }
@@ -126,12 +126,12 @@ impl fmt::Display for WalPosition {
 }
 
 /// Appends the empty record with which a group starts.
-pub fn frame_group(out: &mut Vec<u8>, start: SaltedOffset) {
-    append_frame(out, start, KIND_GROUP, &[], &[]);
+pub fn frame_group(out: &mut Vec<u8>, start: SaltedRecordOffset) {
+    append_wal_frame(out, start, RECORD_KIND_GROUP_START, &[], &[]);
 }
 
 /// Appends a frame to `out`, which will be written at `start`. So the length of `out` gives the offset of this record.
-fn append_frame(out: &mut Vec<u8>, start: SaltedOffset, kind: u8, head: &[u8], body: &[u8]) {
+fn append_wal_frame(out: &mut Vec<u8>, start: SaltedRecordOffset, kind: u8, head: &[u8], body: &[u8]) {
     let position = start.plus(out.len());
     let mut crc = crc32fast::Hasher::new();
     crc.update(head);
@@ -141,12 +141,12 @@ fn append_frame(out: &mut Vec<u8>, start: SaltedOffset, kind: u8, head: &[u8], b
     header[4] = kind;
     header[5..].copy_from_slice(&crc.finalize().to_be_bytes());
     out.extend(header);
-    out.extend(header_crc(position, &header).to_be_bytes());
+    out.extend(record_header_crc(position, &header).to_be_bytes());
     out.extend(head);
     out.extend(body);
 }
 
-fn header_crc(position: SaltedOffset, header: &[u8]) -> u32 {
+fn record_header_crc(position: SaltedRecordOffset, header: &[u8]) -> u32 {
     let mut crc = crc32fast::Hasher::new();
     crc.update(&position.salt.to_be_bytes());
     crc.update(&position.offset.to_be_bytes());
@@ -155,10 +155,10 @@ fn header_crc(position: SaltedOffset, header: &[u8]) -> u32 {
 }
 
 /// Kind and body of the frame at the beginning of `bytes`; `None` if no complete frame was written at `position`.
-pub fn parse(bytes: &[u8], position: SaltedOffset) -> Option<(u8, &[u8])> {
+pub fn parse(bytes: &[u8], position: SaltedRecordOffset) -> Option<(u8, &[u8])> {
     let (header, rest) = bytes.split_first_chunk::<HEADER_BYTES>()?;
     let u32_at = |at: usize| u32::from_be_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
-    if u32_at(9) != header_crc(position, &header[..9]) {
+    if u32_at(9) != record_header_crc(position, &header[..9]) {
         return None;
     }
     let body = rest.get(..u32_at(0) as usize)?;
@@ -167,18 +167,17 @@ pub fn parse(bytes: &[u8], position: SaltedOffset) -> Option<(u8, &[u8])> {
 
 /// True if `bytes`, which begin at `position`, contain the first record of a group. Five fixed bytes are compared
 /// first, because that is cheap.
-pub fn has_group_start(bytes: &[u8], position: SaltedOffset) -> bool {
-    bytes
-        .windows(HEADER_BYTES)
-        .enumerate()
-        .any(|(at, header)| header[..5] == [0, 0, 0, 0, KIND_GROUP] && parse(header, position.plus(at)).is_some())
+pub fn contains_wal_group_start(bytes: &[u8], position: SaltedRecordOffset) -> bool {
+    bytes.windows(HEADER_BYTES).enumerate().any(|(at, header)| {
+        header[..5] == [0, 0, 0, 0, RECORD_KIND_GROUP_START] && parse(header, position.plus(at)).is_some()
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const SAMPLE_OFFSET: SaltedOffset = SaltedOffset { salt: 3, offset: 4711 };
+    const SAMPLE_RECORD_OFFSET: SaltedRecordOffset = SaltedRecordOffset { salt: 3, offset: 4711 };
 
     #[test]
     fn a_record_is_read_only_where_it_was_written() {
@@ -191,27 +190,27 @@ mod tests {
         ];
         for record in records {
             let mut out = Vec::new();
-            record.frame(&mut out, SAMPLE_OFFSET);
+            record.frame(&mut out, SAMPLE_RECORD_OFFSET);
             assert_eq!(out.len(), record.bytes());
-            let (kind, body) = parse(&out, SAMPLE_OFFSET).unwrap();
+            let (kind, body) = parse(&out, SAMPLE_RECORD_OFFSET).unwrap();
             assert_eq!(WalRecord::read(kind, body).unwrap(), Some(record));
-            assert_eq!(parse(&out, SaltedOffset { salt: 4, ..SAMPLE_OFFSET }), None);
-            assert_eq!(parse(&out, SAMPLE_OFFSET.plus(1)), None);
+            assert_eq!(parse(&out, SaltedRecordOffset { salt: 4, ..SAMPLE_RECORD_OFFSET }), None);
+            assert_eq!(parse(&out, SAMPLE_RECORD_OFFSET.plus(1)), None);
             for bit in 0..out.len() * 8 {
                 let mut damaged = out.clone();
                 damaged[bit / 8] ^= 1 << (bit % 8);
-                assert_eq!(parse(&damaged, SAMPLE_OFFSET), None, "bit {bit}");
+                assert_eq!(parse(&damaged, SAMPLE_RECORD_OFFSET), None, "bit {bit}");
             }
         }
     }
 
     #[test]
-    fn a_group_is_found_wherever_it_starts() {
+    fn a_wal_group_start_is_found_at_any_offset() {
         let mut out = Vec::new();
-        append_frame(&mut out, SAMPLE_OFFSET, KIND_VOTE, b"some vote", &[]);
-        assert!(!has_group_start(&out, SAMPLE_OFFSET));
-        frame_group(&mut out, SAMPLE_OFFSET);
-        assert!(has_group_start(&out, SAMPLE_OFFSET));
-        assert!(!has_group_start(&out[1..], SAMPLE_OFFSET), "written elsewhere");
+        append_wal_frame(&mut out, SAMPLE_RECORD_OFFSET, RECORD_KIND_VOTE, b"some vote", &[]);
+        assert!(!contains_wal_group_start(&out, SAMPLE_RECORD_OFFSET));
+        frame_group(&mut out, SAMPLE_RECORD_OFFSET);
+        assert!(contains_wal_group_start(&out, SAMPLE_RECORD_OFFSET));
+        assert!(!contains_wal_group_start(&out[1..], SAMPLE_RECORD_OFFSET), "written elsewhere");
     }
 }

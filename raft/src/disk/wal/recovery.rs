@@ -11,17 +11,17 @@ use std::{
 };
 
 use super::{
+    damaged_wal_error,
+    log_summary::WalState,
     record::{self, WalPosition, WalRecord},
-    refuse_damaged_log,
     segment::{self, SegmentHeader},
-    state::WalState,
-    sync_mark::SyncMark,
+    sync_mark::WalSyncMark,
 };
 use crate::error::{Error, Result};
 
 /// A log that is intact and synced up to `end`.
 pub struct RecoveredLog {
-    pub mark: SyncMark,
+    pub mark: WalSyncMark,
     pub state: WalState,
     /// Header and file of the last segment, to which the next record is written. `None` if there is no segment, or if a
     /// crash has left bytes at its end: then a new segment must be made. (After a power cut such bytes can reappear,
@@ -39,7 +39,7 @@ pub fn recover_log(
     mut visit: impl FnMut(WalRecord<'_>, WalPosition) -> Result<()>,
 ) -> Result<RecoveredLog> {
     let mut numbers = list_segments(dir)?;
-    let mark = SyncMark::open(dir, numbers.is_empty())?;
+    let mark = WalSyncMark::open(dir, numbers.is_empty())?;
     if remove_unfinished_segment(dir, &numbers, mark.position())? {
         numbers.pop();
     }
@@ -49,11 +49,11 @@ pub fn recover_log(
             WalPosition { segment: 0, .. } => {
                 Ok(RecoveredLog { mark, state: WalState::default(), open_segment: None, end: WalPosition::default() })
             }
-            at => refuse_damaged_log(dir, format!("it was synced to {at}, but there is no segment")),
+            at => damaged_wal_error(dir, format!("it was synced to {at}, but there is no segment")),
         };
     };
     if !run.contains(&mark.position().segment) && mark.position().segment != 0 {
-        return refuse_damaged_log(dir, format!("it was synced to {}, but that segment is missing", mark.position()));
+        return damaged_wal_error(dir, format!("it was synced to {}, but that segment is missing", mark.position()));
     }
 
     let mut state = None;
@@ -62,14 +62,14 @@ pub fn recover_log(
     // One buffer for all segments, because new memory for each would cost as much as reading it.
     let mut bytes = Vec::new();
     for number in run {
-        read_segment(dir, number, &mut bytes)?;
+        read_wal_segment_bytes(dir, number, &mut bytes)?;
         let Some(header) = SegmentHeader::decode(&bytes, number)? else {
-            return refuse_damaged_log(dir, format!("the header of segment {number} is damaged"));
+            return damaged_wal_error(dir, format!("the header of segment {number} is damaged"));
         };
-        let state = state.get_or_insert_with(|| WalState::from_span(header.span));
+        let state = state.get_or_insert_with(|| WalState::from_index_range(header.span));
         check_segment_continuity(dir, end, &header, state)?;
         state.begin_segment(number);
-        let offset = segment::scan_records(&bytes, &header, dir, |record, offset| {
+        let offset = segment::scan_segment_records(&bytes, &header, dir, |record, offset| {
             state.apply(&record)?;
             visit(record, WalPosition { segment: number, offset })
         })?;
@@ -78,20 +78,20 @@ pub fn recover_log(
         let torn = bytes[offset..].iter().any(|byte| *byte != 0);
         open = (!torn).then_some(header);
         if number == last {
-            check_log_tail(dir, &bytes[offset..], torn, &header, end, mark.position())?;
+            check_torn_wal_tail(dir, &bytes[offset..], torn, &header, end, mark.position())?;
         } else if torn {
-            return refuse_damaged_log(dir, format!("{end} is damaged"));
+            return damaged_wal_error(dir, format!("{end} is damaged"));
         }
         state.segments.back_mut().expect("begun above").bytes = end.offset;
     }
     let state = state.expect("a run has a last segment");
-    if !state.is_complete() {
-        return refuse_damaged_log(
+    if !state.has_seen_all_entries() {
+        return damaged_wal_error(
             dir,
             format!("its oldest file is segment {}, earlier ones are missing", state.segments[0].number),
         );
     }
-    let file = rewrite_log_tail(dir, &bytes, mark.position(), end)
+    let file = truncate_and_resync_wal_tail(dir, &bytes, mark.position(), end)
         .map_err(|e| Error::fatal(format!("cannot rewrite the end of the log at {end}: {e}")))?;
     remove_segments(dir, &numbers)?;
     Ok(RecoveredLog { mark, state, open_segment: open.map(|header| (header, file)), end })
@@ -101,7 +101,7 @@ fn list_segments(dir: &Path) -> Result<Vec<u64>> {
     segment::list_segment_numbers(dir).map_err(|e| Error::fatal(format!("cannot list {}: {e}", dir.display())))
 }
 
-fn read_segment(dir: &Path, number: u64, bytes: &mut Vec<u8>) -> Result<()> {
+fn read_wal_segment_bytes(dir: &Path, number: u64, bytes: &mut Vec<u8>) -> Result<()> {
     bytes.clear();
     let read = File::open(segment::segment_path(dir, number)).and_then(|mut file| file.read_to_end(bytes));
     read.map(|_| ()).map_err(|e| Error::fatal(format!("cannot read segment {number}: {e}")))
@@ -129,19 +129,19 @@ fn first_contiguous_segment(numbers: &[u64]) -> usize {
 /// Checks that a segment follows the one that ends at `end`. If that one was not read, its segment is 0.
 fn check_segment_continuity(dir: &Path, end: WalPosition, header: &SegmentHeader, state: &WalState) -> Result<()> {
     if end.segment != 0 && end.offset != header.previous_len {
-        return refuse_damaged_log(
+        return damaged_wal_error(
             dir,
             format!("it ends at {end}, but {} bytes were synced there", header.previous_len),
         );
     }
     if end.segment != 0 && state.span != header.span {
-        return refuse_damaged_log(dir, format!("segment {} does not continue segment {}", header.number, end.segment));
+        return damaged_wal_error(dir, format!("segment {} does not continue segment {}", header.number, end.segment));
     }
     Ok(())
 }
 
 /// Checks the bytes after the last complete record, which ends at `end`. `torn` is true if they are not all zeros.
-fn check_log_tail(
+fn check_torn_wal_tail(
     dir: &Path,
     tail: &[u8],
     torn: bool,
@@ -150,10 +150,10 @@ fn check_log_tail(
     mark: WalPosition,
 ) -> Result<()> {
     if end < mark {
-        return refuse_damaged_log(dir, format!("it is intact only up to {end}, but it was synced to {mark}"));
+        return damaged_wal_error(dir, format!("it is intact only up to {end}, but it was synced to {mark}"));
     }
-    if record::has_group_start(tail, header.salted_offset(end.offset)) {
-        return refuse_damaged_log(dir, format!("{end} is damaged, and later records show that it was synced"));
+    if record::contains_wal_group_start(tail, header.salted_offset(end.offset)) {
+        return damaged_wal_error(dir, format!("{end} is damaged, and later records show that it was synced"));
     }
     if torn {
         tracing::warn!("log: dropping {} bytes that a crash has left unfinished at {end}", tail.len());
@@ -166,7 +166,12 @@ fn check_log_tail(
 ///
 /// Everything after the mark is written once more. The system may treat its cached pages as written after a failed
 /// sync, so that the next sync succeeds without writing them.
-fn rewrite_log_tail(dir: &Path, bytes: &[u8], mark: WalPosition, end: WalPosition) -> std::io::Result<File> {
+fn truncate_and_resync_wal_tail(
+    dir: &Path,
+    bytes: &[u8],
+    mark: WalPosition,
+    end: WalPosition,
+) -> std::io::Result<File> {
     let file = OpenOptions::new().read(true).write(true).open(segment::segment_path(dir, end.segment))?;
     let synced = if mark.segment == end.segment { mark.offset } else { 0 };
     file.write_all_at(&bytes[synced as usize..end.offset as usize], synced)?;

@@ -17,8 +17,8 @@ use std::{
 };
 
 use super::{
-    record::{self, SaltedOffset, WalPosition, WalRecord},
-    state::{IndexSpan, LatestRecords},
+    log_summary::{LatestVotePurgeCommit, LogIndexRange},
+    record::{self, SaltedRecordOffset, WalPosition, WalRecord},
 };
 use crate::error::{Error, Result};
 
@@ -33,21 +33,21 @@ pub struct SegmentHeader {
     pub number: u64,
     /// Length of the segment before this one, all of it synced; 0 in the first segment.
     pub previous_len: u64,
-    pub span: IndexSpan,
+    pub span: LogIndexRange,
     pub salt: u64,
 }
 
 impl SegmentHeader {
     /// Header for the segment that follows the position `end`.
-    pub fn after(end: WalPosition, span: IndexSpan) -> Self {
+    pub fn for_next_segment(end: WalPosition, span: LogIndexRange) -> Self {
         // The standard library makes the hasher's keys from random numbers.
         let salt = RandomState::new().hash_one(end.segment);
         Self { number: end.segment + 1, previous_len: end.offset, span, salt }
     }
 
     /// Salted offset of a record at `offset` of this segment.
-    pub fn salted_offset(&self, offset: u64) -> SaltedOffset {
-        SaltedOffset { salt: self.salt, offset }
+    pub fn salted_offset(&self, offset: u64) -> SaltedRecordOffset {
+        SaltedRecordOffset { salt: self.salt, offset }
     }
 
     fn encode(&self) -> Vec<u8> {
@@ -69,7 +69,7 @@ impl SegmentHeader {
         }
         match u32_at(8) {
             SEGMENT_FORMAT_VERSION => {
-                let span = IndexSpan { first: u64_at(28), next: u64_at(36) };
+                let span = LogIndexRange { first: u64_at(28), next: u64_at(36) };
                 Ok(Some(Self { number, previous_len: u64_at(20), span, salt: u64_at(44) }))
             }
             other => {
@@ -107,7 +107,7 @@ pub fn list_segment_numbers(dir: &Path) -> io::Result<Vec<u64>> {
 
 /// Creates a segment with its header and the records that must outlive the earlier segments. File and folder are synced
 /// when this returns. Returns the file and its length.
-pub fn create_segment(dir: &Path, header: &SegmentHeader, carry: &LatestRecords) -> io::Result<(File, u64)> {
+pub fn create_segment(dir: &Path, header: &SegmentHeader, carry: &LatestVotePurgeCommit) -> io::Result<(File, u64)> {
     let mut bytes = header.encode();
     carry.records().for_each(|record| record.frame(&mut bytes, header.salted_offset(0)));
     let file = OpenOptions::new().read(true).write(true).create_new(true).open(segment_path(dir, header.number))?;
@@ -124,7 +124,7 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
 
 /// Passes every record to `visit`, in order, with its offset. Returns the offset of the first incomplete record, or the
 /// length of the file.
-pub fn scan_records(
+pub fn scan_segment_records(
     bytes: &[u8],
     header: &SegmentHeader,
     dir: &Path,
@@ -153,7 +153,10 @@ mod tests {
 
     #[test]
     fn a_header_is_read_only_under_its_own_number_and_format() {
-        let header = SegmentHeader::after(WalPosition { segment: 6, offset: 812 }, IndexSpan { first: 3, next: 9 });
+        let header = SegmentHeader::for_next_segment(
+            WalPosition { segment: 6, offset: 812 },
+            LogIndexRange { first: 3, next: 9 },
+        );
         let mut bytes = header.encode();
         assert_eq!(bytes.len(), SEGMENT_HEADER_BYTES);
         assert_eq!(SegmentHeader::decode(&bytes, 7).unwrap(), Some(header));
@@ -167,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn only_segments_are_listed() {
+    fn only_wal_segment_files_are_listed() {
         let dir = tempfile::tempdir().unwrap();
         for name in
             ["0000000000000012.wal", "0000000000000002.wal", "3.wal", "x.wal", "mark", "0000000000000004.wal.old"]

@@ -15,28 +15,28 @@ use std::{
     path::Path,
 };
 
-use super::{record::WalPosition, refuse_damaged_log};
+use super::{damaged_wal_error, record::WalPosition};
 use crate::error::{Error, Result};
 
 const SYNC_MARK_FILE: &str = "mark";
-const MARK_SLOT_BYTES: usize = 28;
+const SYNC_MARK_SLOT_BYTES: usize = 28;
 /// Slots never share a block of the disk.
-const MARK_SLOT_STRIDE: u64 = 4096;
+const SYNC_MARK_SLOT_STRIDE: u64 = 4096;
 
-pub struct SyncMark {
+pub struct WalSyncMark {
     file: File,
     sequence: u64,
     position: WalPosition,
 }
 
-impl SyncMark {
+impl WalSyncMark {
     /// Opens the mark in `dir` and locks it. If there is no log yet (`fresh`), the mark may be created. Otherwise it
     /// must exist and be readable, because without it the log cannot be checked for completeness.
     pub fn open(dir: &Path, fresh: bool) -> Result<Self> {
         let path = dir.join(SYNC_MARK_FILE);
         let opened = OpenOptions::new().read(true).write(true).create(fresh).truncate(false).open(&path);
         let file = match opened {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return refuse_damaged_log(dir, "the mark is missing"),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => return damaged_wal_error(dir, "the mark is missing"),
             other => other.map_err(|e| Error::fatal(format!("cannot open {}: {e}", path.display())))?,
         };
         if file.try_lock().is_err() {
@@ -45,7 +45,7 @@ impl SyncMark {
         match newest_mark_slot(&file) {
             Some((sequence, at)) => Ok(Self { file, sequence, position: at }),
             None if fresh => Ok(Self { file, sequence: 0, position: WalPosition::default() }),
-            None => refuse_damaged_log(dir, "the mark is damaged"),
+            None => damaged_wal_error(dir, "the mark is damaged"),
         }
     }
 
@@ -61,15 +61,15 @@ impl SyncMark {
         }
         self.sequence += 1;
         self.position = at;
-        let mut slot = Vec::with_capacity(MARK_SLOT_BYTES);
+        let mut slot = Vec::with_capacity(SYNC_MARK_SLOT_BYTES);
         [self.sequence, at.segment, at.offset].iter().for_each(|number| slot.extend(number.to_be_bytes()));
         slot.extend(crc32fast::hash(&slot).to_be_bytes());
-        self.file.write_all_at(&slot, self.sequence % 2 * MARK_SLOT_STRIDE)?;
+        self.file.write_all_at(&slot, self.sequence % 2 * SYNC_MARK_SLOT_STRIDE)?;
         self.file.sync_data()
     }
 }
 
-impl Drop for SyncMark {
+impl Drop for WalSyncMark {
     /// Unlocks the log at once. Closing the file alone would not: a process that is just being started holds its parent's
     /// files until it runs its own program.
     fn drop(&mut self) {
@@ -80,11 +80,11 @@ impl Drop for SyncMark {
 
 /// The intact slot with the highest sequence number.
 fn newest_mark_slot(file: &File) -> Option<(u64, WalPosition)> {
-    (0..2).filter_map(|slot| read_mark_slot(file, slot * MARK_SLOT_STRIDE)).max()
+    (0..2).filter_map(|slot| read_mark_slot(file, slot * SYNC_MARK_SLOT_STRIDE)).max()
 }
 
 fn read_mark_slot(file: &File, offset: u64) -> Option<(u64, WalPosition)> {
-    let mut slot = [0; MARK_SLOT_BYTES];
+    let mut slot = [0; SYNC_MARK_SLOT_BYTES];
     file.read_exact_at(&mut slot, offset).ok()?;
     let (numbers, crc) = slot.split_last_chunk::<4>()?;
     let number = |at: usize| numbers[at * 8..].first_chunk().map(|bytes| u64::from_be_bytes(*bytes));
@@ -100,19 +100,19 @@ mod tests {
     fn torn_slot_falls_back_to_the_previous_slot() {
         let dir = tempfile::tempdir().unwrap();
         let position = |offset| WalPosition { segment: 1, offset };
-        let mut mark = SyncMark::open(dir.path(), true).unwrap();
+        let mut mark = WalSyncMark::open(dir.path(), true).unwrap();
         mark.set(position(10)).unwrap();
         mark.set(position(20)).unwrap();
-        assert!(SyncMark::open(dir.path(), false).is_err(), "locked");
+        assert!(WalSyncMark::open(dir.path(), false).is_err(), "locked");
         let in_a_started_process = mark.file.try_clone().unwrap();
-        let torn = mark.sequence % 2 * MARK_SLOT_STRIDE;
+        let torn = mark.sequence % 2 * SYNC_MARK_SLOT_STRIDE;
         mark.file.write_all_at(b"torn", torn).unwrap();
         drop(mark);
-        let mark = SyncMark::open(dir.path(), false).unwrap();
+        let mark = WalSyncMark::open(dir.path(), false).unwrap();
         drop(in_a_started_process);
         assert_eq!(mark.position(), position(10));
         mark.file.set_len(0).unwrap();
         drop(mark);
-        assert!(SyncMark::open(dir.path(), false).is_err(), "damaged");
+        assert!(WalSyncMark::open(dir.path(), false).is_err(), "damaged");
     }
 }

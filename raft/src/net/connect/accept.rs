@@ -3,10 +3,11 @@
 use tokio::{net::TcpStream, time::timeout};
 
 use super::{
-    duplicate_id::verify_process,
+    duplicate_id::check_not_cloned_node,
     handshake::{
-        HANDSHAKE_TIMEOUT, ProofContext, RemoteNode, check_encryption, check_hellos, is_same_cluster, make_hello,
-        receive_handshake_step, receive_hello, remote_from_hello, send_handshake_step, unexpected_step_error,
+        HANDSHAKE_TIMEOUT, HandshakeProofInputs, RemoteNode, check_hellos_compatible, is_same_cluster, make_hello,
+        receive_handshake_step, receive_hello, refuse_plain_if_tls_expected, remote_from_hello, send_handshake_step,
+        unexpected_handshake_error,
     },
     successor_cluster,
 };
@@ -16,7 +17,7 @@ use crate::{
         local::LocalNode,
         protocol::{
             hello::{HandshakeStep, Lane},
-            preamble::Preamble,
+            preamble::PeerPreamble,
         },
         transport::{stream::PeerStream, tls},
     },
@@ -44,29 +45,29 @@ async fn accept_tls_if_offered(local: &LocalNode, stream: TcpStream) -> Result<P
 }
 
 async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Result<RemoteNode> {
-    let theirs = Preamble::read(stream).await?;
-    if theirs != Preamble::Foreign {
+    let theirs = PeerPreamble::read(stream).await?;
+    if theirs != PeerPreamble::Foreign {
         // Sent even when no version is shared, so that the other side can report the mismatch.
-        Preamble::send(stream).await?;
+        PeerPreamble::send(stream).await?;
     }
-    theirs.check()?;
+    theirs.check_version_overlap()?;
     let theirs = receive_hello(stream).await?;
     let mine = make_hello(local, theirs.lane, None)?;
     send_handshake_step(stream, &HandshakeStep::Hello(mine.clone())).await?;
     let HandshakeStep::Proof(proof) = receive_handshake_step(stream).await? else {
-        return Err(unexpected_step_error());
+        return Err(unexpected_handshake_error());
     };
-    let proofs = ProofContext::new(local, stream, &theirs)?;
+    let proofs = HandshakeProofInputs::new(local, stream, &theirs)?;
     let proved = proofs.verify(b"dialer", Some(&mine).filter(|_| !stream.is_encrypted()), &proof);
-    if let (Ok(()), Some(is_alone)) = (&proved, successor_cluster::as_successor_of(local, &theirs)) {
+    if let (Ok(()), Some(is_alone)) = (&proved, successor_cluster::is_alone_if_successor(local, &theirs)) {
         let proof = proofs.prove(successor_cluster::successor_proof_role(is_alone), Some(&mine))?;
         send_handshake_step(stream, &HandshakeStep::Heir { proof, is_alone }).await?;
         return Err(Error::refused(format!("{} belongs to a cluster that was given up for this one", theirs.name)));
     }
     let is_proved = proved.is_ok();
     let agreed = proved
-        .and_then(|()| check_hellos(&mine, &theirs, &theirs.wanted, mine.node))
-        .and_then(|()| check_encryption(local, stream, &mine, &theirs))
+        .and_then(|()| check_hellos_compatible(&mine, &theirs, &theirs.wanted, mine.node))
+        .and_then(|()| refuse_plain_if_tls_expected(local, stream, &mine, &theirs))
         .and_then(|()| local.check_certificate(stream, &theirs.name));
     if let Err(Error::Refused(why)) = &agreed {
         let are_settled = is_proved && mine.settled && theirs.settled;
@@ -84,7 +85,7 @@ async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Re
     // The call lane makes this check with each request instead, because other nodes use that lane to make the check
     // itself.
     if lane != Lane::Call
-        && let Err(e) = verify_process(local, &remote).await
+        && let Err(e) = check_not_cloned_node(local, &remote).await
     {
         send_handshake_step(stream, &HandshakeStep::Refuse(e.why().to_owned())).await?;
         return Err(e);

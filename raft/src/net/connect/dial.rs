@@ -60,7 +60,7 @@ async fn dial_with_backoff(
     if let Some(why) = local.refusals.backoff_reason(&target) {
         return Err(Error::refused(why));
     }
-    let dialed = dial_at(local, addr, lane, wanted).await;
+    let dialed = dial_exact_address(local, addr, lane, wanted).await;
     match &dialed {
         Ok(_) => local.refusals.reset_backoff(&target),
         Err(Error::Refused(why)) => local.refusals.record(target, why),
@@ -70,7 +70,7 @@ async fn dial_with_backoff(
 }
 
 /// Connects to exactly this address, and ignores any backoff.
-pub(super) async fn dial_at(
+pub(super) async fn dial_exact_address(
     local: &LocalNode,
     addr: &str,
     lane: Lane,
@@ -94,7 +94,7 @@ async fn handshake_as_dialer(
     lane: Lane,
     wanted: Option<NodeId>,
 ) -> Result<(PeerStream, RemoteNode)> {
-    let encrypt = local.uses_tls() && !wanted.is_some_and(|node| local.seems_to_lack_tls(node));
+    let encrypt = local.uses_tls() && !wanted.is_some_and(|node| local.peer_seems_to_lack_tls(node));
     let mut stream = match encrypt {
         false => PeerStream::Plain(connected),
         true => match local.tls_config()?.connect(connected).await {
@@ -104,7 +104,7 @@ async fn handshake_as_dialer(
     };
     local.check_certificate(&stream, addr)?;
     let mut hellos = HelloExchange::start(local, &mut stream, lane, wanted).await?;
-    if hellos.needs_tls(local, &stream) {
+    if hellos.should_redial_with_tls(local, &stream) {
         let blocked = |e: Error| {
             let why = "both nodes know TLS, but something between them does not let TLS through";
             Error::refused(format!("{why}: {}", e.why()))
@@ -114,7 +114,7 @@ async fn handshake_as_dialer(
         hellos = HelloExchange::start(local, &mut stream, lane, wanted).await?;
     }
     let remote = hellos.authenticate(local, &mut stream).await?;
-    local.record_encryption(remote.node, stream.is_encrypted());
+    local.record_peer_encryption(remote.node, stream.is_encrypted());
     Ok((stream, remote))
 }
 

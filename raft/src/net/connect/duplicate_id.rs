@@ -17,20 +17,20 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::{dial::dial_at, handshake::RemoteNode};
+use super::{dial::dial_exact_address, handshake::RemoteNode};
 use crate::{
     error::{Error, Result},
     net::{local::LocalNode, protocol::hello::Lane},
 };
 
 /// Timeout for dialing the known address. It is shorter than the time that the new process waits for this node.
-const VERIFY_PROCESS_TIMEOUT: Duration = Duration::from_secs(1);
+const CLONE_CHECK_DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Admits a process if it is the node that it claims to be.
 ///
 /// # Errors
 /// `Refused` when another process is that node.
-pub(in crate::net) async fn verify_process(local: &LocalNode, remote: &RemoteNode) -> Result<()> {
+pub(in crate::net) async fn check_not_cloned_node(local: &LocalNode, remote: &RemoteNode) -> Result<()> {
     // Versions that do not send their process id cannot be checked.
     let Some(process) = remote.process else { return Ok(()) };
     if local.known_processes.is_verified(remote.node, process) {
@@ -41,9 +41,10 @@ pub(in crate::net) async fn verify_process(local: &LocalNode, remote: &RemoteNod
         return Ok(());
     }
     // A node that is no member yet has no original.
-    let Some(addr) = local.addr_of(remote.node) else { return Ok(()) };
+    let Some(addr) = local.peer_address(remote.node) else { return Ok(()) };
     // The connection is closed after the handshake, so the other side never has to verify this node in return.
-    let dialed = timeout(VERIFY_PROCESS_TIMEOUT, dial_at(local, &addr, Lane::Call, Some(remote.node))).await;
+    let dialed =
+        timeout(CLONE_CHECK_DIAL_TIMEOUT, dial_exact_address(local, &addr, Lane::Call, Some(remote.node))).await;
     if let Ok(Ok((_, there))) = dialed
         && there.process != remote.process
     {

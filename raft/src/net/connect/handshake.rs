@@ -43,7 +43,7 @@ use crate::{
             frame,
             hello::{HandshakeStep, Hello, Lane},
             membership::NODE_REMOVED_MESSAGE,
-            preamble::Preamble,
+            preamble::PeerPreamble,
         },
         transport::{secret, stream::PeerStream, tls},
     },
@@ -76,27 +76,27 @@ impl HelloExchange {
     /// The dialer's first step: exchanges preambles and hellos.
     pub async fn start(local: &LocalNode, stream: &mut PeerStream, lane: Lane, wanted: Option<NodeId>) -> Result<Self> {
         let mine = make_hello(local, lane, wanted)?;
-        Preamble::send(stream).await?;
+        PeerPreamble::send(stream).await?;
         send_handshake_step(stream, &HandshakeStep::Hello(mine.clone())).await?;
         if stream.is_encrypted() {
-            let proof = ProofContext::new(local, stream, &mine)?.prove(b"dialer", None)?;
+            let proof = HandshakeProofInputs::new(local, stream, &mine)?.prove(b"dialer", None)?;
             send_handshake_step(stream, &HandshakeStep::Proof(proof)).await?;
         }
-        Preamble::read(stream).await?.check()?;
+        PeerPreamble::read(stream).await?.check_version_overlap()?;
         let theirs = receive_hello(stream).await?;
         Ok(Self { mine, theirs })
     }
 
     /// True if this connection is plain although the other side supports TLS.
-    pub fn needs_tls(&self, local: &LocalNode, stream: &PeerStream) -> bool {
-        check_encryption(local, stream, &self.mine, &self.theirs).is_err()
+    pub fn should_redial_with_tls(&self, local: &LocalNode, stream: &PeerStream) -> bool {
+        refuse_plain_if_tls_expected(local, stream, &self.mine, &self.theirs).is_err()
     }
 
     /// The dialer's second step: completes the exchange of proofs. Returns the node at the other end.
     pub async fn authenticate(self, local: &LocalNode, stream: &mut PeerStream) -> Result<RemoteNode> {
         let Self { mine, theirs } = self;
-        let proofs = ProofContext::new(local, stream, &mine)?;
-        check_encryption(local, stream, &mine, &theirs)?;
+        let proofs = HandshakeProofInputs::new(local, stream, &mine)?;
+        refuse_plain_if_tls_expected(local, stream, &mine, &theirs)?;
         if !stream.is_encrypted() {
             send_handshake_step(stream, &HandshakeStep::Proof(proofs.prove(b"dialer", Some(&theirs))?)).await?;
         }
@@ -104,25 +104,25 @@ impl HelloExchange {
             HandshakeStep::Proof(proof) => proof,
             HandshakeStep::Removed(proof) if is_same_cluster(&mine, &theirs) => {
                 proofs.verify(b"removed", Some(&theirs), &proof)?;
-                local.expel();
+                local.mark_expelled();
                 return Err(Error::refused(NODE_REMOVED_MESSAGE));
             }
             HandshakeStep::Heir { proof, is_alone } => {
                 proofs.verify(successor_cluster::successor_proof_role(is_alone), Some(&theirs), &proof)?;
-                return Err(successor_cluster::yield_to_successor(local, &theirs, is_alone));
+                return Err(successor_cluster::yield_to_successor_cluster(local, &theirs, is_alone));
             }
-            _ => return Err(unexpected_step_error()),
+            _ => return Err(unexpected_handshake_error()),
         };
         proofs.verify(b"listener", Some(&theirs), &proof)?;
-        check_hellos(&mine, &theirs, &mine.wanted, theirs.node)?;
+        check_hellos_compatible(&mine, &theirs, &mine.wanted, theirs.node)?;
         let lane = mine.lane;
         Ok(remote_from_hello(theirs, lane))
     }
 }
 
-/// The kind of listener that [`identify_occupant`] found at an address.
+/// The kind of listener that [`identify_listener_at_address`] found at an address.
 #[derive(Debug)]
-pub(crate) enum AddressOccupant {
+pub(crate) enum ListenerAtAddress {
     Node(RemoteNode),
     /// Something accepts connections and sends nothing, such as a node on a disk that hangs. It may resume later.
     Silent,
@@ -134,11 +134,11 @@ pub(crate) enum AddressOccupant {
 
 /// Exchanges hellos to find out who listens at an address, and disconnects. Nothing is proved, and the cluster's secret
 /// is not needed.
-pub(crate) async fn identify_occupant(addr: &str) -> AddressOccupant {
+pub(crate) async fn identify_listener_at_address(addr: &str) -> ListenerAtAddress {
     let stream = match timeout(HANDSHAKE_TIMEOUT, TcpStream::connect(addr)).await {
         Ok(Ok(stream)) => stream,
-        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return AddressOccupant::Nobody,
-        Ok(Err(_)) | Err(_) => return AddressOccupant::Unreachable,
+        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return ListenerAtAddress::Nobody,
+        Ok(Err(_)) | Err(_) => return ListenerAtAddress::Unreachable,
     };
     let exchange = timeout(HANDSHAKE_TIMEOUT, async {
         let mut stream = PeerStream::Plain(stream);
@@ -147,21 +147,26 @@ pub(crate) async fn identify_occupant(addr: &str) -> AddressOccupant {
         let (lane, name, levels) = (Lane::Call, "a command".to_owned(), level::KNOWN);
         let (cluster, wanted, level) = (None, None, None);
         let mine = Hello { lane, cluster, settled: false, node: 0, name, wanted, levels, level, nonce };
-        Preamble::send(&mut stream).await?;
+        PeerPreamble::send(&mut stream).await?;
         send_handshake_step(&mut stream, &HandshakeStep::Hello(mine)).await?;
-        Preamble::read(&mut stream).await?.check()?;
+        PeerPreamble::read(&mut stream).await?.check_version_overlap()?;
         receive_hello(&mut stream).await.map(|theirs| remote_from_hello(theirs, lane))
     });
     match exchange.await {
-        Ok(Ok(node)) => AddressOccupant::Node(node),
-        Ok(Err(_)) => AddressOccupant::Nobody,
-        Err(_) => AddressOccupant::Silent,
+        Ok(Ok(node)) => ListenerAtAddress::Node(node),
+        Ok(Err(_)) => ListenerAtAddress::Nobody,
+        Err(_) => ListenerAtAddress::Silent,
     }
 }
 
 /// Refuses a plain connection between two nodes that support TLS, and every plain one once the whole cluster supports
 /// it. The result counts only when the hellos are proved: a man in the middle could have changed them.
-pub(super) fn check_encryption(local: &LocalNode, stream: &PeerStream, mine: &Hello, theirs: &Hello) -> Result<()> {
+pub(super) fn refuse_plain_if_tls_expected(
+    local: &LocalNode,
+    stream: &PeerStream,
+    mine: &Hello,
+    theirs: &Hello,
+) -> Result<()> {
     let both = tls::levels_support_tls(mine.levels) && tls::levels_support_tls(theirs.levels);
     if stream.is_encrypted() || !local.uses_tls() || !(both || local.requires_tls()) {
         return Ok(());
@@ -175,15 +180,20 @@ pub(super) fn check_encryption(local: &LocalNode, stream: &PeerStream, mine: &He
 
 /// Checks the rules for a connection, at both ends. `wanted` is the node that the dialer wants, `reached` the one that
 /// responded.
-pub(super) fn check_hellos(mine: &Hello, theirs: &Hello, wanted: &Option<NodeId>, reached: NodeId) -> Result<()> {
+pub(super) fn check_hellos_compatible(
+    mine: &Hello,
+    theirs: &Hello,
+    wanted: &Option<NodeId>,
+    reached: NodeId,
+) -> Result<()> {
     if let Some(wanted) = wanted
         && *wanted != reached
     {
         return Err(Error::refused(format!("node {wanted:016x} is wanted, but node {reached:016x} is here")));
     }
     if mine.cluster == theirs.cluster || theirs.cluster.is_none() || mine.cluster.is_none() {
-        check_level_known(theirs, mine)?;
-        check_level_known(mine, theirs)?;
+        check_cluster_level_known(theirs, mine)?;
+        check_cluster_level_known(mine, theirs)?;
     }
     let name = |cluster: &Option<ClusterId>| cluster.clone().unwrap_or_else(|| "none".to_owned());
     let foreign = || {
@@ -213,7 +223,7 @@ pub(super) fn check_hellos(mine: &Hello, theirs: &Hello, wanted: &Option<NodeId>
 
 /// Checks that `who` knows the level at which `other` sees the cluster. A node that lags behind may see an old level,
 /// so the lower end of the range counts only for a node that has not applied any level yet.
-fn check_level_known(who: &Hello, other: &Hello) -> Result<()> {
+fn check_cluster_level_known(who: &Hello, other: &Hello) -> Result<()> {
     match other.level {
         Some(level) if level > who.levels.max || who.level.is_none() => who.levels.check(level, &who.name),
         _ => Ok(()),
@@ -251,7 +261,7 @@ pub(super) fn remote_from_hello(theirs: Hello, lane: Lane) -> RemoteNode {
 }
 
 /// Inputs of the proofs of one handshake.
-pub(super) struct ProofContext<'a> {
+pub(super) struct HandshakeProofInputs<'a> {
     /// All accepted secrets. The first one is proved.
     secrets: Vec<Vec<u8>>,
     /// See [`PeerStream::channel_binding`].
@@ -259,9 +269,9 @@ pub(super) struct ProofContext<'a> {
     dialer: &'a Hello,
 }
 
-impl<'a> ProofContext<'a> {
+impl<'a> HandshakeProofInputs<'a> {
     pub fn new(local: &LocalNode, stream: &PeerStream, dialer: &'a Hello) -> Result<Self> {
-        Ok(Self { secrets: local.secret.accepted(), binding: stream.channel_binding()?, dialer })
+        Ok(Self { secrets: local.secret.accepted_values(), binding: stream.channel_binding()?, dialer })
     }
 
     fn mac(&self, secret: &[u8], role: &[u8], listener: Option<&Hello>) -> Result<Hmac<Sha256>> {
@@ -296,7 +306,7 @@ pub(super) async fn send_handshake_step(stream: &mut PeerStream, step: &Handshak
 }
 
 pub(super) async fn receive_handshake_step(stream: &mut PeerStream) -> Result<HandshakeStep> {
-    match frame::read(stream, HELLO_BYTES_MAX).await? {
+    match frame::read_peer_frame(stream, HELLO_BYTES_MAX).await? {
         Some(HandshakeStep::Refuse(why)) => Err(Error::refused(why)),
         Some(step) => Ok(step),
         None => Err(Error::unavailable("closed during the handshake")),
@@ -306,10 +316,10 @@ pub(super) async fn receive_handshake_step(stream: &mut PeerStream) -> Result<Ha
 pub(super) async fn receive_hello(stream: &mut PeerStream) -> Result<Hello> {
     match receive_handshake_step(stream).await? {
         HandshakeStep::Hello(hello) => Ok(hello),
-        _ => Err(unexpected_step_error()),
+        _ => Err(unexpected_handshake_error()),
     }
 }
 
-pub(super) fn unexpected_step_error() -> Error {
+pub(super) fn unexpected_handshake_error() -> Error {
     Error::refused("an unexpected step of the handshake")
 }

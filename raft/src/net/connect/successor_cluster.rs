@@ -21,20 +21,20 @@ pub(super) fn successor_proof_role(is_alone: bool) -> &'static [u8] {
 }
 
 /// `Some` if this node's cluster is the successor of a dialer's: true if this node is alone in it.
-pub(super) fn as_successor_of(local: &LocalNode, theirs: &Hello) -> Option<bool> {
+pub(super) fn is_alone_if_successor(local: &LocalNode, theirs: &Hello) -> Option<bool> {
     let cluster =
         theirs.cluster.as_ref().filter(|_| theirs.settled && theirs.levels.supports(level::SUCCESSOR_CLUSTERS))?;
-    let view = local.view()?;
+    let view = local.cluster_view()?;
     (view.succeeds(cluster) == Some(true)).then(|| view.members() == 1)
 }
 
 /// Suffix of a refusal by a node whose cluster has several nodes and a majority.
-pub(crate) const HAS_MAJORITY_SUFFIX: &str = "; that one has its majority";
+pub(crate) const REFUSAL_HAS_MAJORITY_SUFFIX: &str = "; that one has its majority";
 
 /// Extends the reason `why` for which this node refuses a node of another cluster.
 pub(super) fn explain_cluster_mismatch(local: &LocalNode, theirs: &Hello, why: &str) -> String {
     let (here, there) = (local.cluster().unwrap_or_default(), theirs.cluster.clone().unwrap_or_default());
-    let Some(view) = local.view().filter(|_| here != there) else { return why.to_owned() };
+    let Some(view) = local.cluster_view().filter(|_| here != there) else { return why.to_owned() };
     if view.succeeds(&there).is_some() {
         return format!(
             "cluster {there} was restored from a backup as cluster {here}, to which {} belongs: move this node's data folder \
@@ -43,17 +43,17 @@ pub(super) fn explain_cluster_mismatch(local: &LocalNode, theirs: &Hello, why: &
         );
     }
     let has_majority = view.members() > 1 && view.has_quorum();
-    format!("{why}{}", if has_majority { HAS_MAJORITY_SUFFIX } else { "" })
+    format!("{why}{}", if has_majority { REFUSAL_HAS_MAJORITY_SUFFIX } else { "" })
 }
 
 /// Applies the table above on a node of the old cluster. Returns the reason for which the connection ends.
-pub(super) fn yield_to_successor(local: &LocalNode, successor: &Hello, is_alone: bool) -> Error {
+pub(super) fn yield_to_successor_cluster(local: &LocalNode, successor: &Hello, is_alone: bool) -> Error {
     let old = local.cluster().unwrap_or_default();
     let new = successor.cluster.clone().unwrap_or_default();
     let recovered = format!("an operator has recovered cluster {old} as cluster {new} ({})", successor.name);
-    let (members, has_quorum) = local.view().map_or((0, false), |view| (view.members(), view.has_quorum()));
+    let (members, has_quorum) = local.cluster_view().map_or((0, false), |view| (view.members(), view.has_quorum()));
     if members == 0 {
-        return forget_cluster(local).err().unwrap_or_else(|| Error::refused(recovered));
+        return cancel_pending_cluster_join(local).err().unwrap_or_else(|| Error::refused(recovered));
     }
     if is_alone && has_quorum {
         return Error::refused(format!(
@@ -65,12 +65,12 @@ pub(super) fn yield_to_successor(local: &LocalNode, successor: &Hello, is_alone:
     let why = format!(
         "{recovered}, while this node was away. Move its data folder away and start it again: then it joins cluster {new}"
     );
-    local.supersede(&why);
+    local.mark_cluster_superseded(&why);
     Error::refused(why)
 }
 
 /// Leaves a cluster that this node had agreed to join, and of which it holds no data.
-fn forget_cluster(local: &LocalNode) -> Result<()> {
+fn cancel_pending_cluster_join(local: &LocalNode) -> Result<()> {
     let mut identity = local.identity();
     if identity.is_settled() { identity.forget_cluster() } else { Ok(()) }
 }

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn close_disconnects_count_once_and_a_frame_revives_the_node() {
+    fn disconnects_in_quick_succession_count_once_and_a_frame_revives_the_node() {
         let tracker = LivenessTracker::default();
         tracker.record_frame(1);
         assert!(!tracker.get(1).is_gone());

@@ -9,12 +9,12 @@
 //! | `snapshot_progress` | progress of the snapshot that this node is receiving |
 //! | `runtimes` | the runtime on which each task of the network runs |
 
-mod address_hints;
-mod known_processes;
 pub(super) mod liveness;
+mod moved_addresses;
 mod refusals;
 pub(super) mod runtimes;
 pub(super) mod snapshot_progress;
+mod verified_processes;
 
 use std::{
     collections::HashMap,
@@ -26,19 +26,19 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use self::{
-    address_hints::AddressHints,
-    known_processes::KnownProcesses,
     liveness::{Liveness, LivenessTracker},
+    moved_addresses::MovedNodeAddresses,
     refusals::DialRefusals,
-    runtimes::Runtimes,
-    snapshot_progress::SnapshotProgress,
+    runtimes::StoreAndAppRuntimes,
+    snapshot_progress::SnapshotReceiveProgress,
+    verified_processes::VerifiedPeerProcesses,
 };
 use super::transport::{
     certificates::Certificates,
     secret::Secret,
     stream::PeerStream,
     tls::{self, PeerTlsConfig},
-    tunnel::parking::Tunnels,
+    tunnel::parking::TunnelRegistry,
 };
 use crate::{
     disk::identity::{ClusterId, Identity},
@@ -95,12 +95,12 @@ pub struct LocalNode {
     /// True for each node whose last connection was encrypted. Bounded by the ids that this process ever reached.
     last_encrypted: Mutex<HashMap<NodeId, bool>>,
     /// Progress of a snapshot that this node receives.
-    pub(crate) snapshot_progress: Arc<SnapshotProgress>,
+    pub(crate) snapshot_progress: Arc<SnapshotReceiveProgress>,
     pub(super) refusals: DialRefusals,
-    pub(super) address_hints: AddressHints,
-    pub(super) known_processes: KnownProcesses,
-    pub(crate) tunnels: Tunnels,
-    pub(crate) runtimes: Runtimes,
+    pub(super) address_hints: MovedNodeAddresses,
+    pub(super) known_processes: VerifiedPeerProcesses,
+    pub(crate) tunnels: TunnelRegistry,
+    pub(crate) runtimes: StoreAndAppRuntimes,
 }
 
 impl LocalNode {
@@ -129,10 +129,10 @@ impl LocalNode {
             last_encrypted: Mutex::default(),
             snapshot_progress: Arc::default(),
             refusals: DialRefusals::default(),
-            address_hints: AddressHints::default(),
-            known_processes: KnownProcesses::default(),
-            tunnels: Tunnels::default(),
-            runtimes: Runtimes::default(),
+            address_hints: MovedNodeAddresses::default(),
+            known_processes: VerifiedPeerProcesses::default(),
+            tunnels: TunnelRegistry::default(),
+            runtimes: StoreAndAppRuntimes::default(),
         }
     }
 
@@ -148,25 +148,25 @@ impl LocalNode {
     }
 
     /// Liveness of another node, as this one sees it.
-    pub fn liveness(&self, node: NodeId) -> Liveness {
+    pub fn peer_liveness(&self, node: NodeId) -> Liveness {
         self.liveness.get(node)
     }
 
     /// Waits until a connection of another node has ended since the last call. Only one task may wait.
-    pub(crate) async fn wait_for_disconnect(&self) {
+    pub(crate) async fn wait_for_peer_disconnect(&self) {
         self.liveness.disconnected.notified().await;
     }
 
     /// Reason why another node refused this one a moment ago, if one did.
-    pub fn last_refusal(&self) -> Option<String> {
+    pub fn last_refusal_by_peer(&self) -> Option<String> {
         self.refusals.newest_reason()
     }
 
-    pub(super) fn record_frame(&self, from: NodeId) {
+    pub(super) fn record_frame_received(&self, from: NodeId) {
         self.liveness.record_frame(from);
     }
 
-    pub(super) fn record_disconnect(&self, node: NodeId) {
+    pub(super) fn record_peer_disconnect(&self, node: NodeId) {
         self.liveness.record_disconnect(node);
     }
 
@@ -181,7 +181,7 @@ impl LocalNode {
 
     /// Sets the view of the cluster; may be called once. Each handshake reads the view again: a copy would still admit
     /// a node that was removed since.
-    pub fn set_view(&self, view: impl ClusterView) {
+    pub fn set_cluster_view(&self, view: impl ClusterView) {
         if self.view.set(Box::new(view)).is_err() {
             tracing::error!("a second view of the cluster was ignored (a bug)");
         }
@@ -193,7 +193,7 @@ impl LocalNode {
     }
 
     /// True if the cluster's level includes this feature, as far as this node has applied it.
-    fn supports(&self, feature: Level) -> bool {
+    fn cluster_supports(&self, feature: Level) -> bool {
         self.level().unwrap_or(level::BASE) >= feature
     }
 
@@ -204,12 +204,12 @@ impl LocalNode {
 
     /// True if plain connections are refused: either the whole cluster supports TLS, or certificates are required.
     pub(super) fn requires_tls(&self) -> bool {
-        self.uses_tls() && (self.certificates.are_required() || self.supports(level::PEER_TLS))
+        self.uses_tls() && (self.certificates.are_required() || self.cluster_supports(level::PEER_TLS))
     }
 
     /// True if a node seems to run a version without TLS, judged by the last connection to it, or else by the levels
     /// that it announced at its last start.
-    pub(super) fn seems_to_lack_tls(&self, node: NodeId) -> bool {
+    pub(super) fn peer_seems_to_lack_tls(&self, node: NodeId) -> bool {
         if let Some(encrypted) = self.last_encrypted.lock().get(&node) {
             return !encrypted;
         }
@@ -218,7 +218,7 @@ impl LocalNode {
     }
 
     /// Records whether the last connection to a node was encrypted.
-    pub(super) fn record_encryption(&self, node: NodeId, encrypted: bool) {
+    pub(super) fn record_peer_encryption(&self, node: NodeId, encrypted: bool) {
         self.last_encrypted.lock().insert(node, encrypted);
     }
 
@@ -243,7 +243,7 @@ impl LocalNode {
     }
 
     /// Address at which the cluster knows a node.
-    pub(super) fn addr_of(&self, node: NodeId) -> Option<String> {
+    pub(super) fn peer_address(&self, node: NodeId) -> Option<String> {
         self.view.get()?.addr_of(node)
     }
 
@@ -257,7 +257,7 @@ impl LocalNode {
         self.expelled.subscribe()
     }
 
-    pub(crate) fn expel(&self) {
+    pub(crate) fn mark_expelled(&self) {
         self.expelled.send_replace(true);
     }
 
@@ -266,11 +266,11 @@ impl LocalNode {
         self.superseded.subscribe()
     }
 
-    pub(super) fn supersede(&self, why: &str) {
+    pub(super) fn mark_cluster_superseded(&self, why: &str) {
         self.superseded.send_replace(Some(why.to_owned()));
     }
 
-    pub(super) fn view(&self) -> Option<&dyn ClusterView> {
+    pub(super) fn cluster_view(&self) -> Option<&dyn ClusterView> {
         self.view.get().map(AsRef::as_ref)
     }
 

@@ -87,26 +87,26 @@ impl DialRefusals {
 mod tests {
     use super::*;
 
-    fn dial_target(addr: &str) -> DialTarget {
+    fn sample_dial_target(addr: &str) -> DialTarget {
         (addr.to_owned(), Some(7), Lane::Beat)
     }
 
     #[test]
     fn backoff_doubles_up_to_a_limit_and_success_resets_it() {
         let refusals = DialRefusals::default();
-        assert_eq!(refusals.backoff_reason(&dial_target("a")), None);
+        assert_eq!(refusals.backoff_reason(&sample_dial_target("a")), None);
         let backoffs: Vec<Duration> = (0..10)
             .map(|_| {
-                refusals.record(dial_target("a"), "foreign");
-                assert_eq!(refusals.backoff_reason(&dial_target("a")).as_deref(), Some("foreign"));
-                refusals.by_target.lock()[&dial_target("a")].backoff
+                refusals.record(sample_dial_target("a"), "foreign");
+                assert_eq!(refusals.backoff_reason(&sample_dial_target("a")).as_deref(), Some("foreign"));
+                refusals.by_target.lock()[&sample_dial_target("a")].backoff
             })
             .collect();
         assert_eq!((backoffs[0], backoffs[1], backoffs[9]), (DIAL_BACKOFF_MIN, DIAL_BACKOFF_MIN * 2, DIAL_BACKOFF_MAX));
-        assert_eq!(refusals.backoff_reason(&dial_target("b")), None);
+        assert_eq!(refusals.backoff_reason(&sample_dial_target("b")), None);
         assert_eq!(refusals.newest_reason().as_deref(), Some("foreign"));
-        refusals.reset_backoff(&dial_target("a"));
-        assert_eq!((refusals.backoff_reason(&dial_target("a")), refusals.newest_reason()), (None, None));
+        refusals.reset_backoff(&sample_dial_target("a"));
+        assert_eq!((refusals.backoff_reason(&sample_dial_target("a")), refusals.newest_reason()), (None, None));
     }
 
     #[test]
@@ -119,7 +119,7 @@ mod tests {
     fn remembered_refusals_are_bounded() {
         let refusals = DialRefusals::default();
         for n in 0..3 * REMEMBERED_REFUSALS_MAX {
-            refusals.record(dial_target(&n.to_string()), "foreign");
+            refusals.record(sample_dial_target(&n.to_string()), "foreign");
             refusals.should_log(&n.to_string());
         }
         assert!(

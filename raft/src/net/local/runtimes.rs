@@ -4,9 +4,9 @@ use tokio::runtime::Handle;
 
 /// Runtimes for the tasks of the network. Without them, each task runs on the runtime of its caller.
 #[derive(Clone, Default)]
-pub(crate) struct Runtimes(Option<(Handle, Handle)>);
+pub(crate) struct StoreAndAppRuntimes(Option<(Handle, Handle)>);
 
-impl Runtimes {
+impl StoreAndAppRuntimes {
     /// Uses the current runtime for the store, and `app` for the work of the layers above.
     pub fn new(app: Handle) -> Self {
         Self(Some((Handle::current(), app)))

@@ -3,13 +3,13 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 #[derive(Debug, Default)]
-pub(crate) struct SnapshotProgress {
+pub(crate) struct SnapshotReceiveProgress {
     bytes: AtomicU64,
     /// Size of the snapshot; 0 while none is being received.
     size: AtomicU64,
 }
 
-impl SnapshotProgress {
+impl SnapshotReceiveProgress {
     /// Percentage that has arrived. `None` if no snapshot is being received.
     pub fn percent(&self) -> Option<u64> {
         let (bytes, size) = (self.bytes.load(Relaxed), self.size.load(Relaxed));
@@ -22,7 +22,7 @@ impl SnapshotProgress {
 }
 
 /// Reports the progress of a running transfer, and resets it when dropped.
-pub(in crate::net) struct SnapshotProgressGuard<'a>(&'a SnapshotProgress);
+pub(in crate::net) struct SnapshotProgressGuard<'a>(&'a SnapshotReceiveProgress);
 
 impl SnapshotProgressGuard<'_> {
     pub fn set_progress(&self, bytes: u64, size: u64) {
@@ -43,7 +43,7 @@ mod tests {
 
     #[test]
     fn the_progress_is_known_while_the_transfer_runs() {
-        let progress = SnapshotProgress::default();
+        let progress = SnapshotReceiveProgress::default();
         let transfer = progress.begin();
         assert_eq!(progress.percent(), None);
         transfer.set_progress(35, 100);

@@ -45,7 +45,7 @@ pub enum CallRequest {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CallResponse {
-    Forwarded(ForwardResult),
+    Forwarded(BatchForwardResult),
     ReadIndex(FromLeader<u64>),
     Probe(ProbeResponse),
     /// The error is the reason of a refusal.
@@ -63,7 +63,7 @@ pub enum CallResponse {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ForwardResult {
+pub enum BatchForwardResult {
     /// The batch was committed by a quorum at this index of the log.
     Accepted { index: u64 },
     /// See [`FromLeader::NotLeader`].

@@ -19,12 +19,12 @@ use crate::{
 pub const FRAME_BYTES_MAX: usize = ENVELOPE_BODY_BYTES_MAX;
 
 /// Id of a frame that needs no response.
-pub const NO_RESPONSE_ID: u64 = 0;
+pub const ONE_WAY_FRAME_ID: u64 = 0;
 
 /// One message of a multiplexed connection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Frame {
-    /// Chosen by the requester, and repeated in the response. [`NO_RESPONSE_ID`] gets no response.
+    /// Chosen by the requester, and repeated in the response. [`ONE_WAY_FRAME_ID`] gets no response.
     pub id: u64,
     pub what: FrameBody,
 }
@@ -42,11 +42,14 @@ pub enum FrameBody {
 
 /// Encodes a value as one frame.
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>> {
-    codec::encode(EnvelopeKind::Frame, value)
+    codec::encode_with_envelope(EnvelopeKind::Frame, value)
 }
 
 /// Reads the next frame, of at most `max` bytes. `None` when the other side closed the connection between two frames.
-pub async fn read<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin), max: usize) -> Result<Option<T>> {
+pub async fn read_peer_frame<T: DeserializeOwned>(
+    from: &mut (impl AsyncRead + Unpin),
+    max: usize,
+) -> Result<Option<T>> {
     let mut header = [0; ENVELOPE_HEADER_BYTES];
     match from.read_exact(&mut header[..1]).await {
         Ok(_) => {}
@@ -55,7 +58,7 @@ pub async fn read<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin), max:
     }
     from.read_exact(&mut header[1..]).await.map_err(Error::unavailable)?;
     let len = u32::from_be_bytes([header[2], header[3], header[4], header[5]]) as usize;
-    if header[0] != codec::FORMAT_VERSION || header[1] != EnvelopeKind::Frame as u8 {
+    if header[0] != codec::ENVELOPE_FORMAT_VERSION || header[1] != EnvelopeKind::Frame as u8 {
         return Err(Error::refused("this is not a frame"));
     }
     if len > max {
@@ -77,16 +80,16 @@ mod tests {
         let two = Frame { id: 7, what: FrameBody::Failed(true, "later".to_owned()) };
         let bytes = [encode(&one).unwrap(), encode(&two).unwrap()].concat();
         let mut from = &bytes[..];
-        assert_eq!(read(&mut from, FRAME_BYTES_MAX).await.unwrap(), Some(one));
-        assert_eq!(read(&mut from, FRAME_BYTES_MAX).await.unwrap(), Some(two));
-        assert_eq!(read::<Frame>(&mut from, FRAME_BYTES_MAX).await.unwrap(), None);
+        assert_eq!(read_peer_frame(&mut from, FRAME_BYTES_MAX).await.unwrap(), Some(one));
+        assert_eq!(read_peer_frame(&mut from, FRAME_BYTES_MAX).await.unwrap(), Some(two));
+        assert_eq!(read_peer_frame::<Frame>(&mut from, FRAME_BYTES_MAX).await.unwrap(), None);
     }
 
     #[tokio::test]
     async fn a_truncated_frame_is_an_error_at_every_length() {
         let whole = encode(&Frame { id: 1, what: FrameBody::OneWay(Bytes::from_static(b"x")) }).unwrap();
         for n in 1..whole.len() {
-            assert!(read::<Frame>(&mut &whole[..n], FRAME_BYTES_MAX).await.is_err(), "{n}");
+            assert!(read_peer_frame::<Frame>(&mut &whole[..n], FRAME_BYTES_MAX).await.is_err(), "{n}");
         }
     }
 
@@ -94,7 +97,9 @@ mod tests {
     async fn a_declared_length_over_the_bound_is_refused_without_waiting_for_it() {
         let mut bytes = encode(&Frame { id: 1, what: FrameBody::OneWay(Bytes::new()) }).unwrap();
         bytes[2..6].fill(0xff);
-        let Err(Error::Refused(why)) = read::<Frame>(&mut &bytes[..], FRAME_BYTES_MAX).await else { panic!() };
+        let Err(Error::Refused(why)) = read_peer_frame::<Frame>(&mut &bytes[..], FRAME_BYTES_MAX).await else {
+            panic!()
+        };
         assert!(why.contains("4294967295"), "{why}");
     }
 }

@@ -11,18 +11,18 @@ use crate::{
 
 const PREAMBLE_MAGIC: [u8; 8] = *b"moimpeer";
 /// Protocol versions that this program speaks, both included.
-pub const PROTOCOL_VERSIONS: (u16, u16) = (1, 1);
+pub const PEER_PROTOCOL_VERSIONS: (u16, u16) = (1, 1);
 
 /// The first bytes of the other side's handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::net) enum Preamble {
+pub(in crate::net) enum PeerPreamble {
     /// Not a moim node.
     Foreign,
     /// A moim node, and the range of versions that it speaks.
     Moim { min: u16, max: u16 },
 }
 
-impl Preamble {
+impl PeerPreamble {
     fn parse(bytes: [u8; 12]) -> Self {
         match bytes.strip_prefix(&PREAMBLE_MAGIC) {
             Some(&[a, b, c, d]) => Self::Moim { min: u16::from_be_bytes([a, b]), max: u16::from_be_bytes([c, d]) },
@@ -39,20 +39,20 @@ impl Preamble {
     /// Sends this program's preamble.
     pub async fn send(stream: &mut PeerStream) -> Result<()> {
         let mut bytes = PREAMBLE_MAGIC.to_vec();
-        bytes.extend(PROTOCOL_VERSIONS.0.to_be_bytes());
-        bytes.extend(PROTOCOL_VERSIONS.1.to_be_bytes());
+        bytes.extend(PEER_PROTOCOL_VERSIONS.0.to_be_bytes());
+        bytes.extend(PEER_PROTOCOL_VERSIONS.1.to_be_bytes());
         stream.write_all(&bytes).await.map_err(Error::unavailable)?;
         stream.flush().await.map_err(Error::unavailable)
     }
 
     /// Refuses a peer that shares no version with this node. Otherwise both speak the highest shared one.
-    pub fn check(self) -> Result<()> {
+    pub fn check_version_overlap(self) -> Result<()> {
         match self {
             Self::Foreign => Err(Error::refused("this is not a moim peer")),
-            Self::Moim { min, max } if max < PROTOCOL_VERSIONS.0 || min > PROTOCOL_VERSIONS.1 => {
+            Self::Moim { min, max } if max < PEER_PROTOCOL_VERSIONS.0 || min > PEER_PROTOCOL_VERSIONS.1 => {
                 Err(Error::refused(format!(
                     "no common protocol version: {min} to {max} there, {} to {} here",
-                    PROTOCOL_VERSIONS.0, PROTOCOL_VERSIONS.1
+                    PEER_PROTOCOL_VERSIONS.0, PEER_PROTOCOL_VERSIONS.1
                 )))
             }
             Self::Moim { .. } => Ok(()),

@@ -33,7 +33,7 @@ pub(crate) struct WireVoteRequest {
 pub(crate) enum RaftResponse {
     Append(WireAppendResponse),
     Vote { vote: WireVote, granted: bool, last: Option<WireLogId> },
-    Transfer(WireTransferResponse),
+    Transfer(WireTransferLeaderResponse),
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -45,7 +45,7 @@ pub(crate) enum WireAppendResponse {
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) enum WireTransferResponse {
+pub(crate) enum WireTransferLeaderResponse {
     Done,
     VoteChanged { expected: WireVote, actual: WireVote },
     LogNotFlushed { expected: Option<WireLogId>, actual: Option<WireLogId> },
@@ -106,7 +106,7 @@ impl From<&TransferLeaderRequest<TypeConfig>> for RaftRequest {
     }
 }
 
-pub(crate) fn transfer_request_from_wire(
+pub(crate) fn leader_transfer_from_wire(
     from: WireVote,
     to: NodeId,
     last: Option<WireLogId>,
@@ -138,11 +138,11 @@ impl From<VoteResponse<TypeConfig>> for RaftResponse {
 impl From<TransferLeaderResponse<TypeConfig>> for RaftResponse {
     fn from(response: TransferLeaderResponse<TypeConfig>) -> Self {
         Self::Transfer(match response {
-            Ok(()) => WireTransferResponse::Done,
+            Ok(()) => WireTransferLeaderResponse::Done,
             Err(TransferLeaderError::VoteChanged { expected, actual }) => {
-                WireTransferResponse::VoteChanged { expected: (&expected).into(), actual: (&actual).into() }
+                WireTransferLeaderResponse::VoteChanged { expected: (&expected).into(), actual: (&actual).into() }
             }
-            Err(TransferLeaderError::LogNotFlushed { expected, actual }) => WireTransferResponse::LogNotFlushed {
+            Err(TransferLeaderError::LogNotFlushed { expected, actual }) => WireTransferLeaderResponse::LogNotFlushed {
                 expected: log_id_to_wire(&expected),
                 actual: log_id_to_wire(&actual),
             },
@@ -152,7 +152,7 @@ impl From<TransferLeaderResponse<TypeConfig>> for RaftResponse {
 
 impl RaftResponse {
     pub(crate) fn into_append(self) -> Result<AppendEntriesResponse<TypeConfig>> {
-        let Self::Append(wire) = self else { return Err(mismatched_response()) };
+        let Self::Append(wire) = self else { return Err(mismatched_response_error()) };
         Ok(match wire {
             WireAppendResponse::Success => AppendEntriesResponse::Success,
             WireAppendResponse::Partial(last) => AppendEntriesResponse::PartialSuccess(log_id_from_wire(last)),
@@ -162,18 +162,18 @@ impl RaftResponse {
     }
 
     pub(crate) fn into_vote(self) -> Result<VoteResponse<TypeConfig>> {
-        let Self::Vote { vote, granted, last } = self else { return Err(mismatched_response()) };
+        let Self::Vote { vote, granted, last } = self else { return Err(mismatched_response_error()) };
         Ok(VoteResponse::new(Vote::from(vote), log_id_from_wire(last), granted))
     }
 
-    pub(crate) fn into_transfer(self) -> Result<TransferLeaderResponse<TypeConfig>> {
-        let Self::Transfer(wire) = self else { return Err(mismatched_response()) };
+    pub(crate) fn into_leader_transfer(self) -> Result<TransferLeaderResponse<TypeConfig>> {
+        let Self::Transfer(wire) = self else { return Err(mismatched_response_error()) };
         Ok(match wire {
-            WireTransferResponse::Done => Ok(()),
-            WireTransferResponse::VoteChanged { expected, actual } => {
+            WireTransferLeaderResponse::Done => Ok(()),
+            WireTransferLeaderResponse::VoteChanged { expected, actual } => {
                 Err(TransferLeaderError::VoteChanged { expected: expected.into(), actual: actual.into() })
             }
-            WireTransferResponse::LogNotFlushed { expected, actual } => Err(TransferLeaderError::LogNotFlushed {
+            WireTransferLeaderResponse::LogNotFlushed { expected, actual } => Err(TransferLeaderError::LogNotFlushed {
                 expected: log_id_from_wire(expected),
                 actual: log_id_from_wire(actual),
             }),
@@ -182,6 +182,6 @@ impl RaftResponse {
 }
 
 /// Error for a response that does not belong to the request.
-pub(crate) fn mismatched_response() -> Error {
+pub(crate) fn mismatched_response_error() -> Error {
     Error::refused("a response that does not match the request")
 }

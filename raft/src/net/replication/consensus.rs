@@ -54,7 +54,7 @@ impl<SM: RaftStateMachine<TypeConfig>> RaftConsensus<SM> {
 
     /// Checks the file before openraft sees it. An installation that fails would end the state machine, and a file that
     /// was damaged on the sender's disk must not cause that.
-    async fn check_and_install(&self, vote: Vote, meta: SnapshotMeta, file: SnapshotFile) -> Result<Vote>
+    async fn verify_and_install_snapshot(&self, vote: Vote, meta: SnapshotMeta, file: SnapshotFile) -> Result<Vote>
     where
         SM: RaftStateMachine<TypeConfig, SnapshotData = SnapshotFile>,
     {
@@ -106,7 +106,7 @@ where
     fn install(&self, vote: Vote, meta: SnapshotMeta, file: SnapshotFile) -> BoxFuture<'_, Result<Vote>> {
         Box::pin(async move {
             let path = file.path.clone();
-            let installed = self.check_and_install(vote, meta, file).await;
+            let installed = self.verify_and_install_snapshot(vote, meta, file).await;
             // An installed file has another name by now. This deletes one that openraft did not need.
             _ = fs::remove_file(path);
             installed

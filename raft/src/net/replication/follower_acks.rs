@@ -43,7 +43,7 @@ impl FollowerAcks {
         followers.insert(node, FollowerAck { vote: *vote, index: index.max(known), lost_index: None });
     }
 
-    pub fn record_loss(&self, node: NodeId, index: u64) {
+    pub fn record_lost_entry(&self, node: NodeId, index: u64) {
         if let Some(follower) = self.0.lock().get_mut(&node) {
             follower.lost_index = Some(index);
         }
@@ -66,10 +66,10 @@ mod tests {
         acked.record_ack(3, &old, 10);
         acked.record_ack(3, &old, 9);
         assert_eq!((acked.acked_index(3, &old), acked.acked_index(4, &old)), (Some(10), None));
-        acked.record_loss(3, 8);
+        acked.record_lost_entry(3, 8);
         assert_eq!((acked.lost_index(3), acked.acked_index(3, &new), acked.lost_index(3)), (Some(8), None, None));
         acked.record_ack(3, &new, 5);
-        acked.record_loss(3, 5);
+        acked.record_lost_entry(3, 5);
         acked.record_ack(3, &new, 6);
         assert_eq!((acked.acked_index(3, &new), acked.lost_index(3)), (Some(6), None), "it has it again");
     }

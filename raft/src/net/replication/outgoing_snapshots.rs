@@ -2,7 +2,7 @@
 //! that are suspected to be damaged.
 //!
 //! A node that has installed a snapshot continues with the log from its end. So the log is not purged beyond
-//! [`OutgoingSnapshots::oldest_index`] while a snapshot is being sent, and for `TRANSFER_LINGER_TIME` after it: a broken
+//! [`OutgoingSnapshots::oldest_index`] while a snapshot is being sent, and for `SNAPSHOT_TRANSFER_LINGER` after it: a broken
 //! transfer is retried, and openraft learns a little later than this node that a snapshot has arrived.
 //!
 //! Invariant: attempts to one node that follow each other within that time are one transfer, which began with the first
@@ -19,7 +19,7 @@ use crate::raft::NodeId;
 /// Rate limit for all snapshots of this node together. It leaves spare bandwidth on a gigabit link and on a disk.
 pub const SNAPSHOT_BYTES_PER_SECOND: u64 = 50 << 20;
 /// Time for which a transfer still counts after its end.
-const TRANSFER_LINGER_TIME: Duration = Duration::from_secs(10);
+const SNAPSHOT_TRANSFER_LINGER: Duration = Duration::from_secs(10);
 
 /// All transfers that this node sends.
 #[derive(Default)]
@@ -27,7 +27,7 @@ pub struct OutgoingSnapshots(Mutex<OutgoingSnapshotsState>);
 
 #[derive(Default)]
 struct OutgoingSnapshotsState {
-    attempts: Vec<TransferAttempt>,
+    attempts: Vec<SnapshotSendAttempt>,
     count: u64,
     /// End of the time that the bytes sent so far take at the allowed bandwidth.
     busy_until: Option<Instant>,
@@ -35,7 +35,7 @@ struct OutgoingSnapshotsState {
     suspect_index: Option<u64>,
 }
 
-struct TransferAttempt {
+struct SnapshotSendAttempt {
     number: u64,
     target: NodeId,
     /// Last index covered by the snapshot.
@@ -54,7 +54,7 @@ pub struct RunningTransfer {
 
 impl OutgoingSnapshots {
     pub fn begin(self: &Arc<Self>, target: NodeId, index: u64) -> RunningTransfer {
-        let number = self.0.lock().begin(target, index, Instant::now());
+        let number = self.0.lock().begin_attempt(target, index, Instant::now());
         RunningTransfer { transfers: Arc::clone(self), number }
     }
 
@@ -66,7 +66,7 @@ impl OutgoingSnapshots {
 
     /// Last index of a snapshot that another node did not accept although all of it had arrived. Returned once, to
     /// whoever checks the file.
-    pub fn take_suspect(&self) -> Option<u64> {
+    pub fn take_rejected_index(&self) -> Option<u64> {
         self.0.lock().suspect_index.take()
     }
 
@@ -79,33 +79,41 @@ impl OutgoingSnapshots {
 
 impl OutgoingSnapshotsState {
     /// Records a new attempt and returns its number. The new attempt replaces the earlier ones of the same transfer.
-    fn begin(&mut self, target: NodeId, index: u64, now: Instant) -> u64 {
+    fn begin_attempt(&mut self, target: NodeId, index: u64, now: Instant) -> u64 {
         self.prune(now);
         let attempts = self.attempts.extract_if(.., |transfer| transfer.target == target && !transfer.arrived);
         let began = attempts.map(|transfer| transfer.began).min().unwrap_or(now);
         self.count += 1;
-        self.attempts.push(TransferAttempt { number: self.count, target, index, began, ended: None, arrived: false });
+        self.attempts.push(SnapshotSendAttempt {
+            number: self.count,
+            target,
+            index,
+            began,
+            ended: None,
+            arrived: false,
+        });
         self.count
     }
 
-    fn end(&mut self, number: u64, now: Instant) {
+    fn end_attempt(&mut self, number: u64, now: Instant) {
         if let Some(transfer) = self.attempt_mut(number) {
             transfer.ended = Some(now);
         }
     }
 
     /// The attempt with this number; `None` once another one has replaced it.
-    fn attempt_mut(&mut self, number: u64) -> Option<&mut TransferAttempt> {
+    fn attempt_mut(&mut self, number: u64) -> Option<&mut SnapshotSendAttempt> {
         self.attempts.iter_mut().find(|transfer| transfer.number == number)
     }
 
     fn prune(&mut self, now: Instant) {
-        self.attempts.retain(|transfer| transfer.ended.is_none_or(|at| now.duration_since(at) < TRANSFER_LINGER_TIME));
+        self.attempts
+            .retain(|transfer| transfer.ended.is_none_or(|at| now.duration_since(at) < SNAPSHOT_TRANSFER_LINGER));
     }
 
     fn oldest_index(&mut self, timeout: Duration, now: Instant) -> Option<u64> {
         self.prune(now);
-        let counts = |transfer: &&TransferAttempt| now.duration_since(transfer.began) < timeout;
+        let counts = |transfer: &&SnapshotSendAttempt| now.duration_since(transfer.began) < timeout;
         self.attempts.iter().filter(counts).map(|transfer| transfer.index).min()
     }
 
@@ -126,7 +134,7 @@ impl RunningTransfer {
     }
 
     /// Records that the file of the snapshot may be damaged.
-    pub fn mark_suspect(self) {
+    pub fn mark_file_maybe_damaged(self) {
         let mut all = self.transfers.0.lock();
         if let Some(index) = all.attempt_mut(self.number).map(|transfer| transfer.index) {
             all.suspect_index = Some(index);
@@ -136,7 +144,7 @@ impl RunningTransfer {
 
 impl Drop for RunningTransfer {
     fn drop(&mut self) {
-        self.transfers.0.lock().end(self.number, Instant::now());
+        self.transfers.0.lock().end_attempt(self.number, Instant::now());
     }
 }
 
@@ -154,38 +162,42 @@ mod tests {
         drop(old);
         let now = Instant::now();
         let at = |timeout, now| transfers.0.lock().oldest_index(timeout, now);
-        assert_eq!(at(HOUR, now + TRANSFER_LINGER_TIME / 2), Some(7));
-        assert_eq!(at(HOUR, now + TRANSFER_LINGER_TIME * 3 / 2), Some(9));
-        assert_eq!(at(TRANSFER_LINGER_TIME, now + TRANSFER_LINGER_TIME * 3 / 2), None, "it takes too long");
+        assert_eq!(at(HOUR, now + SNAPSHOT_TRANSFER_LINGER / 2), Some(7));
+        assert_eq!(at(HOUR, now + SNAPSHOT_TRANSFER_LINGER * 3 / 2), Some(9));
+        assert_eq!(at(SNAPSHOT_TRANSFER_LINGER, now + SNAPSHOT_TRANSFER_LINGER * 3 / 2), None, "it takes too long");
     }
 
     #[test]
     fn consecutive_retries_are_one_transfer_until_one_arrives() {
         let (mut inner, began) = (OutgoingSnapshotsState::default(), Instant::now());
         let mut now = began;
-        let timeout = TRANSFER_LINGER_TIME * 10;
+        let timeout = SNAPSHOT_TRANSFER_LINGER * 10;
         while now.duration_since(began) < timeout {
-            let number = inner.begin(1, 7, now);
+            let number = inner.begin_attempt(1, 7, now);
             assert_eq!(inner.oldest_index(timeout, now), Some(7));
-            now += TRANSFER_LINGER_TIME / 3;
-            inner.end(number, now);
-            now += TRANSFER_LINGER_TIME / 3;
+            now += SNAPSHOT_TRANSFER_LINGER / 3;
+            inner.end_attempt(number, now);
+            now += SNAPSHOT_TRANSFER_LINGER / 3;
         }
-        let number = inner.begin(1, 7, now);
+        let number = inner.begin_attempt(1, 7, now);
         assert_eq!(inner.oldest_index(timeout, now), None, "it was tried for long enough");
-        let other = inner.begin(2, 8, now);
+        let other = inner.begin_attempt(2, 8, now);
         assert_eq!(inner.oldest_index(timeout, now), Some(8), "a transfer to another node counts by itself");
-        inner.end(other, now);
+        inner.end_attempt(other, now);
 
         inner.attempt_mut(number).unwrap().arrived = true;
-        inner.end(number, now);
-        let number = inner.begin(1, 9, now + TRANSFER_LINGER_TIME / 2);
-        assert_eq!(inner.oldest_index(timeout, now + TRANSFER_LINGER_TIME * 2), Some(9), "the one before has arrived");
-        inner.end(number, now + TRANSFER_LINGER_TIME * 2);
-        let later = now + TRANSFER_LINGER_TIME * 4;
-        inner.begin(1, 10, later);
+        inner.end_attempt(number, now);
+        let number = inner.begin_attempt(1, 9, now + SNAPSHOT_TRANSFER_LINGER / 2);
         assert_eq!(
-            inner.oldest_index(timeout, later + timeout - TRANSFER_LINGER_TIME),
+            inner.oldest_index(timeout, now + SNAPSHOT_TRANSFER_LINGER * 2),
+            Some(9),
+            "the one before has arrived"
+        );
+        inner.end_attempt(number, now + SNAPSHOT_TRANSFER_LINGER * 2);
+        let later = now + SNAPSHOT_TRANSFER_LINGER * 4;
+        inner.begin_attempt(1, 10, later);
+        assert_eq!(
+            inner.oldest_index(timeout, later + timeout - SNAPSHOT_TRANSFER_LINGER),
             Some(10),
             "the one before is long over"
         );
@@ -195,10 +207,10 @@ mod tests {
     fn a_suspect_snapshot_is_reported_once() {
         let transfers = Arc::new(OutgoingSnapshots::default());
         transfers.begin(1, 7).mark_arrived();
-        assert_eq!(transfers.take_suspect(), None);
-        transfers.begin(1, 8).mark_suspect();
+        assert_eq!(transfers.take_rejected_index(), None);
+        transfers.begin(1, 8).mark_file_maybe_damaged();
         drop(transfers.begin(1, 9));
-        assert_eq!((transfers.take_suspect(), transfers.take_suspect()), (Some(8), None));
+        assert_eq!((transfers.take_rejected_index(), transfers.take_rejected_index()), (Some(8), None));
     }
 
     #[test]

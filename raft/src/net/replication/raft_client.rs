@@ -42,24 +42,24 @@ use crate::{
             hello::Lane,
             raft_rpc::{RaftRequest, RaftResponse},
         },
-        rpc::link_slot::LinkSlot,
+        rpc::on_demand_link::OnDemandLink,
     },
-    raft::{BatchPayload, LogEntry, NodeId, Peer, TypeConfig, Vote},
+    raft::{EncodedBatch, LogEntry, NodeId, Peer, TypeConfig, Vote},
 };
 
 /// Payload bytes in one append; the rest goes with the next one, because openraft only limits the number of entries. A
 /// single larger entry is still sent alone: a batch is far below the limit of a frame.
-const APPEND_BYTES_MAX: usize = 16 << 20;
+const APPEND_REQUEST_BYTES_MAX: usize = 16 << 20;
 
 /// Minimum interval between two log lines of one client about a wrong node at its peer's address.
 const WRONG_PEER_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Timeout of one append. It is far longer than the heartbeat interval, because a follower whose disk stalls is slow,
 /// but not gone.
-const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
+const APPEND_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Connections by node and address.
-type LinkSlots = Arc<Mutex<HashMap<(NodeId, String), Arc<LinkSlot>>>>;
+type LinkSlots = Arc<Mutex<HashMap<(NodeId, String), Arc<OnDemandLink>>>>;
 
 /// Present address of each peer. openraft keeps a client for as long as it leads, even when the peer's address changes.
 type PeerAddrs = Arc<Mutex<HashMap<NodeId, String>>>;
@@ -103,7 +103,7 @@ impl PeerClientFactory {
         Arc::clone(&self.transfers)
     }
 
-    fn client(&self, target: NodeId, node: &Peer, lane: Lane) -> PeerClient {
+    fn build_client(&self, target: NodeId, node: &Peer, lane: Lane) -> PeerClient {
         let beat_link = {
             let mut beats = self.beat_links.lock();
             Arc::clone(beats.entry((target, node.addr.clone())).or_default())
@@ -131,15 +131,15 @@ impl RaftNetworkFactory<TypeConfig> for PeerClientFactory {
     type Network = PeerClient;
 
     async fn new_client(&mut self, target: NodeId, node: &Peer) -> PeerClient {
-        self.client(target, node, Lane::Raft)
+        self.build_client(target, node, Lane::Raft)
     }
 
     async fn new_heartbeat_client(&mut self, target: NodeId, node: &Peer) -> PeerClient {
-        self.client(target, node, Lane::Beat)
+        self.build_client(target, node, Lane::Beat)
     }
 
     async fn new_snapshot_client(&mut self, target: NodeId, node: &Peer) -> PeerClient {
-        self.client(target, node, Lane::Bulk)
+        self.build_client(target, node, Lane::Bulk)
     }
 }
 
@@ -155,9 +155,9 @@ pub struct PeerClient {
     /// client.
     lane: Lane,
     /// Connection for entries.
-    append_link: Arc<LinkSlot>,
+    append_link: Arc<OnDemandLink>,
     /// Connection for urgent requests, shared by all clients of this peer.
-    beat_link: Arc<LinkSlot>,
+    beat_link: Arc<OnDemandLink>,
     transfers: Arc<OutgoingSnapshots>,
     logged_at: Option<Instant>,
 }
@@ -176,15 +176,15 @@ impl PeerClient {
     ) -> Result<RaftResponse, RPCError<TypeConfig>> {
         let (lane, slot, within) = match (self.lane, request) {
             (Lane::Raft, RaftRequest::Append { .. }) => {
-                (Lane::Raft, &self.append_link, APPEND_TIMEOUT.max(option.hard_ttl()))
+                (Lane::Raft, &self.append_link, APPEND_REQUEST_TIMEOUT.max(option.hard_ttl()))
             }
             _ => (Lane::Beat, &self.beat_link, option.hard_ttl()),
         };
         let (slot, deadline) = (Arc::clone(slot), Instant::now() + within);
         self.update_addr();
         let link = slot.get_or_dial(&self.local, &self.addr, lane, Some(self.target), within).await.map_err(|e| {
-            self.log_refusal(&e);
-            RPCError::Unreachable(unreachable_error(&e))
+            self.log_wrong_peer(&e);
+            RPCError::Unreachable(peer_unreachable_error(&e))
         })?;
         let body = codec::body(request).map_err(|e| RPCError::Network(NetworkError::new(&e)))?;
         let left = deadline.saturating_duration_since(Instant::now());
@@ -195,15 +195,15 @@ impl PeerClient {
 
     /// Logs that the wrong node responds at the peer's address, so that an operator learns of it. A peer that does not
     /// respond is routine.
-    fn log_refusal(&mut self, error: &Error) {
+    fn log_wrong_peer(&mut self, error: &Error) {
         if let Error::Refused(why) = error
-            && self.should_log()
+            && self.should_log_wrong_peer()
         {
             tracing::warn!(node = format!("{:016x}", self.target), "a peer is not the expected node: {why}");
         }
     }
 
-    fn should_log(&mut self) -> bool {
+    fn should_log_wrong_peer(&mut self) -> bool {
         let due = self.logged_at.is_none_or(|at| at.elapsed() > WRONG_PEER_LOG_INTERVAL);
         if due {
             self.logged_at = Some(Instant::now());
@@ -214,12 +214,12 @@ impl PeerClient {
     /// Records and logs that the follower has lost an entry which it had acknowledged, and returns the error. The
     /// follower gets no more entries, because openraft counts the missing ones as replicated on it.
     fn report_lost_entry(&mut self, index: u64) -> RPCError<TypeConfig> {
-        self.follower_acks.record_loss(self.target, index);
+        self.follower_acks.record_lost_entry(self.target, index);
         let why = format!("it does not have entry {index} any more, which it had acknowledged: its log went back");
-        if self.should_log() {
+        if self.should_log_wrong_peer() {
             tracing::error!(node = format!("{:016x}", self.target), addr = self.addr, "{why}");
         }
-        RPCError::Unreachable(unreachable_error(&Error::unavailable(why)))
+        RPCError::Unreachable(peer_unreachable_error(&Error::unavailable(why)))
     }
 
     async fn send_snapshot(
@@ -232,7 +232,7 @@ impl PeerClient {
         // Registered before the connection is made, or the log could be purged beyond this snapshot meanwhile.
         let running = self.transfers.begin(self.target, snapshot.meta.last_log_id.map_or(0, |id| id.index));
         let dialed = dial(&self.local, &self.addr, Lane::Bulk, Some(self.target)).await;
-        let (mut stream, _) = dialed.inspect_err(|e| self.log_refusal(e)).map_err(|e| unreachable_error(&e))?;
+        let (mut stream, _) = dialed.inspect_err(|e| self.log_wrong_peer(e)).map_err(|e| peer_unreachable_error(&e))?;
         let sent = snapshot_transfer::send_snapshot_file(
             &mut stream,
             vote,
@@ -245,16 +245,16 @@ impl PeerClient {
         match &sent {
             Ok(_) => running.mark_arrived(),
             Err(Error::Unavailable(_)) => {}
-            Err(_) => running.mark_suspect(),
+            Err(_) => running.mark_file_maybe_damaged(),
         }
         sent.map_err(|e| StreamingError::Network(NetworkError::new(&e)))
     }
 }
 
 /// Sends a request without waiting for a response; false when that is not possible now.
-fn try_send_append(slot: &LinkSlot, rpc: &AppendEntriesRequest<TypeConfig>) -> bool {
+fn try_send_append(slot: &OnDemandLink, rpc: &AppendEntriesRequest<TypeConfig>) -> bool {
     let (Some(link), Ok(body)) = (slot.open_link(), codec::body(&RaftRequest::from(rpc))) else { return false };
-    link.try_notify(body.into()).unwrap_or(false)
+    link.try_send_one_way(body.into()).unwrap_or(false)
 }
 
 /// The responses to a stream of appends.
@@ -356,7 +356,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         let reply = self.request(&RaftRequest::from(&rpc), &option).await?;
-        reply.into_transfer().map_err(|e| RPCError::Network(NetworkError::new(&e)))
+        reply.into_leader_transfer().map_err(|e| RPCError::Network(NetworkError::new(&e)))
     }
 }
 
@@ -364,14 +364,14 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
 fn entries_per_append(entries: &[LogEntry]) -> usize {
     let mut bytes = 0;
     let mut fits = |entry: &LogEntry| {
-        if let openraft::EntryPayload::Normal(BatchPayload(payload)) = &entry.payload {
+        if let openraft::EntryPayload::Normal(EncodedBatch(payload)) = &entry.payload {
             bytes += payload.len();
         }
-        bytes <= APPEND_BYTES_MAX
+        bytes <= APPEND_REQUEST_BYTES_MAX
     };
     entries.iter().take_while(|entry| fits(entry)).count().max(1).min(entries.len())
 }
 
-fn unreachable_error(error: &Error) -> Unreachable<TypeConfig> {
+fn peer_unreachable_error(error: &Error) -> Unreachable<TypeConfig> {
     Unreachable::new(error)
 }

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Prefix of the names of incomplete files.
-const PARTIAL_FILE_PREFIX: &str = "incoming-partial-";
+const PARTIAL_SNAPSHOT_PREFIX: &str = "incoming-partial-";
 
 /// Path of a snapshot file, as openraft passes it around. A received file belongs to the code that gets its path, which
 /// renames or deletes it. A file that still has the name under which it arrived is deleted at the next start.
@@ -39,10 +39,10 @@ impl IncomingSnapshot {
     /// of other snapshots.
     pub fn open(dir: &Path, meta: &WireSnapshotMeta, len: u64) -> Result<Self> {
         let (index, term) = meta.last.map_or((0, 0), |id| (id.index, id.term));
-        let name = format!("{PARTIAL_FILE_PREFIX}{index}-{term}-{len}.tmp");
+        let name = format!("{PARTIAL_SNAPSHOT_PREFIX}{index}-{term}-{len}.tmp");
         let path = dir.join(&name);
         let io = |e: io::Error| Error::fatal(format!("cannot create {}: {e}", path.display()));
-        remove_matching_files(dir, |other| other.starts_with(PARTIAL_FILE_PREFIX) && other != name).map_err(io)?;
+        remove_matching_files(dir, |other| other.starts_with(PARTIAL_SNAPSHOT_PREFIX) && other != name).map_err(io)?;
         let mut options = fs::OpenOptions::new();
         let file = options.create(true).truncate(false).read(true).write(true).mode(0o600).open(&path).map_err(io)?;
         if file.metadata().map_err(io)?.len() > len {
@@ -53,9 +53,10 @@ impl IncomingSnapshot {
 
     /// Renames the complete file to a unique name, and returns its path.
     pub fn finish(self) -> Result<SnapshotFile> {
-        static NEXT_FILE_NUMBER: AtomicU64 = AtomicU64::new(0);
-        let path =
-            self.path.with_file_name(format!("incoming-{}.tmp", NEXT_FILE_NUMBER.fetch_add(1, Ordering::Relaxed)));
+        static NEXT_SNAPSHOT_FILE_NUMBER: AtomicU64 = AtomicU64::new(0);
+        let path = self
+            .path
+            .with_file_name(format!("incoming-{}.tmp", NEXT_SNAPSHOT_FILE_NUMBER.fetch_add(1, Ordering::Relaxed)));
         fs::rename(&self.path, &path)
             .map_err(|e| Error::fatal(format!("cannot rename {}: {e}", self.path.display())))?;
         Ok(SnapshotFile { path })
@@ -71,13 +72,13 @@ impl IncomingSnapshot {
 /// Deletes files that transfers left behind when the process was killed. An incomplete snapshot beyond `applied` is
 /// kept: it may be offered again, and its checksum tells whether the bytes are good.
 pub(crate) fn remove_stale_snapshots(dir: &Path, applied: u64) -> io::Result<()> {
-    let useful = |name: &str| partial_file_index(name).is_some_and(|index| index > applied);
+    let useful = |name: &str| partial_snapshot_last_index(name).is_some_and(|index| index > applied);
     remove_matching_files(dir, |name| name.starts_with("incoming-") && name.ends_with(".tmp") && !useful(name))
 }
 
 /// Last index of the snapshot that an incomplete file belongs to.
-fn partial_file_index(name: &str) -> Option<u64> {
-    name.strip_prefix(PARTIAL_FILE_PREFIX)?.split('-').next()?.parse().ok()
+fn partial_snapshot_last_index(name: &str) -> Option<u64> {
+    name.strip_prefix(PARTIAL_SNAPSHOT_PREFIX)?.split('-').next()?.parse().ok()
 }
 
 fn remove_matching_files(dir: &Path, which: impl Fn(&str) -> bool) -> io::Result<()> {
@@ -123,7 +124,7 @@ mod tests {
     #[test]
     fn only_stale_snapshot_files_are_deleted() {
         let temp = tempfile::tempdir().unwrap();
-        let part = |index| format!("{PARTIAL_FILE_PREFIX}{index}-1-10.tmp");
+        let part = |index| format!("{PARTIAL_SNAPSHOT_PREFIX}{index}-1-10.tmp");
         for name in ["incoming-3.tmp", "identity", "incoming-3", "other.tmp", &part(7), &part(8)] {
             fs::write(temp.path().join(name), name).unwrap();
         }

@@ -34,7 +34,7 @@ use crate::{
     disk::check_free_space,
     error::{Error, Result},
     net::{
-        local::snapshot_progress::{SnapshotProgress, SnapshotProgressGuard},
+        local::snapshot_progress::{SnapshotProgressGuard, SnapshotReceiveProgress},
         protocol::frame,
         transport::stream::PeerStream,
     },
@@ -45,15 +45,15 @@ use crate::{
 /// Bytes of the file in one frame.
 const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 /// Largest frame on this lane: a chunk and its envelope.
-const BULK_FRAME_BYTES_MAX: usize = SNAPSHOT_CHUNK_BYTES + 4096;
+const SNAPSHOT_FRAME_BYTES_MAX: usize = SNAPSHOT_CHUNK_BYTES + 4096;
 /// Timeout of the receiver for each read and write.
-const TRANSFER_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval of the `Installing` messages of a receiver.
 const INSTALL_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A message of the transfer. It is sent, so variants may only be added at the end.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum SnapshotMessage {
+pub(crate) enum SnapshotTransferMessage {
     Offer {
         vote: WireVote,
         meta: WireSnapshotMeta,
@@ -96,16 +96,20 @@ pub(crate) async fn send_snapshot_file(
 ) -> Result<Vote> {
     let mut from = File::open(&file.path).map_err(|e| snapshot_file_error("open", &file.path, &e))?;
     let len = from.metadata().map_err(|e| snapshot_file_error("read", &file.path, &e))?.len();
-    write_snapshot_message(stream, &SnapshotMessage::Offer { vote: vote.into(), meta: meta.into(), len }, step_timeout)
-        .await?;
+    write_snapshot_message(
+        stream,
+        &SnapshotTransferMessage::Offer { vote: vote.into(), meta: meta.into(), len },
+        step_timeout,
+    )
+    .await?;
     let (mut offset, mut crc) = match read_snapshot_message(stream, step_timeout).await? {
-        SnapshotMessage::Have { bytes, crc } => {
-            resume_offset(&mut from, len, bytes, crc).await.map_err(|e| snapshot_file_error("read", &file.path, &e))?
-        }
-        SnapshotMessage::Failed(why) => return Err(Error::unavailable(why)),
-        _ => return Err(unexpected_message_error()),
+        SnapshotTransferMessage::Have { bytes, crc } => snapshot_resume_offset(&mut from, len, bytes, crc)
+            .await
+            .map_err(|e| snapshot_file_error("read", &file.path, &e))?,
+        SnapshotTransferMessage::Failed(why) => return Err(Error::unavailable(why)),
+        _ => return Err(snapshot_protocol_error()),
     };
-    write_snapshot_message(stream, &SnapshotMessage::From { offset }, step_timeout).await?;
+    write_snapshot_message(stream, &SnapshotTransferMessage::From { offset }, step_timeout).await?;
     while offset < len {
         let want = (len - offset).min(SNAPSHOT_CHUNK_BYTES as u64) as usize;
         let chunk;
@@ -118,34 +122,39 @@ pub(crate) async fn send_snapshot_file(
         crc.update(&chunk);
         offset += chunk.len() as u64;
         transfers.throttle(chunk.len() as u64).await;
-        write_snapshot_message(stream, &SnapshotMessage::Chunk(chunk.into()), step_timeout).await?;
+        write_snapshot_message(stream, &SnapshotTransferMessage::Chunk(chunk.into()), step_timeout).await?;
     }
-    write_snapshot_message(stream, &SnapshotMessage::End { crc: crc.finalize() }, step_timeout).await?;
+    write_snapshot_message(stream, &SnapshotTransferMessage::End { crc: crc.finalize() }, step_timeout).await?;
     loop {
         match read_snapshot_message(stream, step_timeout).await? {
-            SnapshotMessage::Installing => {}
-            SnapshotMessage::Installed { vote } => return Ok(vote.into()),
-            SnapshotMessage::Failed(why) => {
+            SnapshotTransferMessage::Installing => {}
+            SnapshotTransferMessage::Installed { vote } => return Ok(vote.into()),
+            SnapshotTransferMessage::Failed(why) => {
                 return Err(Error::refused(format!("the snapshot was not installed: {why}")));
             }
-            _ => return Err(unexpected_message_error()),
+            _ => return Err(snapshot_protocol_error()),
         }
     }
 }
 
 /// Offset at which the transfer resumes, and the checksum of the file up to there. The other side has `bytes` bytes
 /// with the checksum `crc`: the transfer resumes after them if the file begins with them, else at 0.
-async fn resume_offset(file: &mut File, len: u64, bytes: u64, crc: u32) -> io::Result<(u64, crc32fast::Hasher)> {
+async fn snapshot_resume_offset(
+    file: &mut File,
+    len: u64,
+    bytes: u64,
+    crc: u32,
+) -> io::Result<(u64, crc32fast::Hasher)> {
     if bytes == 0 || bytes > len {
         return Ok((0, crc32fast::Hasher::new()));
     }
     let file = file.try_clone()?;
-    let ours = run_blocking(move || prefix_checksum(&file, bytes)).await?;
+    let ours = run_blocking(move || file_prefix_checksum(&file, bytes)).await?;
     Ok(if ours.clone().finalize() == crc { (bytes, ours) } else { (0, crc32fast::Hasher::new()) })
 }
 
 /// Checksum of the first bytes of a file.
-fn prefix_checksum(file: &File, bytes: u64) -> io::Result<crc32fast::Hasher> {
+fn file_prefix_checksum(file: &File, bytes: u64) -> io::Result<crc32fast::Hasher> {
     let mut crc = crc32fast::Hasher::new();
     let mut chunk = vec![0; SNAPSHOT_CHUNK_BYTES];
     let mut offset = 0;
@@ -161,7 +170,7 @@ fn prefix_checksum(file: &File, bytes: u64) -> io::Result<crc32fast::Hasher> {
 /// Receives snapshots, one at a time.
 #[derive(Default)]
 pub(crate) struct SnapshotReceiver {
-    progress: Arc<SnapshotProgress>,
+    progress: Arc<SnapshotReceiveProgress>,
     /// Held by the transfer that is running.
     transfer_lock: Mutex<()>,
     /// Term and number of the newest offer, which preempts an older transfer.
@@ -169,15 +178,16 @@ pub(crate) struct SnapshotReceiver {
 }
 
 impl SnapshotReceiver {
-    pub fn new(progress: Arc<SnapshotProgress>) -> Self {
+    pub fn new(progress: Arc<SnapshotReceiveProgress>) -> Self {
         Self { progress, ..Self::default() }
     }
 
     /// Receives one snapshot into `dir`, installs it through `consensus`, and responds to the sender.
     pub async fn receive(&self, stream: &mut PeerStream, dir: &Path, consensus: &dyn Consensus) -> Result<()> {
-        let SnapshotMessage::Offer { vote, meta, len } = read_snapshot_message(stream, TRANSFER_IDLE_TIMEOUT).await?
+        let SnapshotTransferMessage::Offer { vote, meta, len } =
+            read_snapshot_message(stream, SNAPSHOT_IDLE_TIMEOUT).await?
         else {
-            return Err(unexpected_message_error());
+            return Err(snapshot_protocol_error());
         };
         let mut mine = None;
         self.newest_offer.send_if_modified(|(term, number)| {
@@ -192,12 +202,12 @@ impl SnapshotReceiver {
             Some(mine) => self.receive_and_install(stream, dir, consensus, mine, (vote, meta, len)).await,
         };
         let (part, result) = match outcome {
-            Ok(vote) => (SnapshotMessage::Installed { vote: (&vote).into() }, Ok(())),
+            Ok(vote) => (SnapshotTransferMessage::Installed { vote: (&vote).into() }, Ok(())),
             // The connection is gone, so the sender cannot be notified.
             Err(gone @ Error::Unavailable(_)) => return Err(gone),
-            Err(e) => (SnapshotMessage::Failed(e.to_string()), Err(e)),
+            Err(e) => (SnapshotTransferMessage::Failed(e.to_string()), Err(e)),
         };
-        write_snapshot_message(stream, &part, TRANSFER_IDLE_TIMEOUT).await?;
+        write_snapshot_message(stream, &part, SNAPSHOT_IDLE_TIMEOUT).await?;
         result
     }
 
@@ -228,7 +238,10 @@ impl SnapshotReceiver {
             match timeout(INSTALL_KEEPALIVE_INTERVAL, &mut install).await {
                 Ok(installed) => return installed,
                 // An installation that has begun is finished even when the sender is gone.
-                Err(_) => _ = write_snapshot_message(stream, &SnapshotMessage::Installing, TRANSFER_IDLE_TIMEOUT).await,
+                Err(_) => {
+                    _ = write_snapshot_message(stream, &SnapshotTransferMessage::Installing, SNAPSHOT_IDLE_TIMEOUT)
+                        .await
+                }
             }
         }
     }
@@ -244,26 +257,26 @@ async fn receive_snapshot_file(
     let mut to = incoming.file.try_clone().map_err(io)?;
     let have = to.metadata().map_err(io)?.len();
     let mut crc;
-    (to, crc) = run_blocking(move || prefix_checksum(&to, have).map(|crc| (to, crc))).await.map_err(io)?;
+    (to, crc) = run_blocking(move || file_prefix_checksum(&to, have).map(|crc| (to, crc))).await.map_err(io)?;
     write_snapshot_message(
         stream,
-        &SnapshotMessage::Have { bytes: have, crc: crc.clone().finalize() },
-        TRANSFER_IDLE_TIMEOUT,
+        &SnapshotTransferMessage::Have { bytes: have, crc: crc.clone().finalize() },
+        SNAPSHOT_IDLE_TIMEOUT,
     )
     .await?;
-    let mut got = match read_snapshot_message(stream, TRANSFER_IDLE_TIMEOUT).await? {
-        SnapshotMessage::From { offset } if offset == have => have,
-        SnapshotMessage::From { offset: 0 } => {
+    let mut got = match read_snapshot_message(stream, SNAPSHOT_IDLE_TIMEOUT).await? {
+        SnapshotTransferMessage::From { offset } if offset == have => have,
+        SnapshotTransferMessage::From { offset: 0 } => {
             crc = crc32fast::Hasher::new();
             0
         }
-        _ => return Err(unexpected_message_error()),
+        _ => return Err(snapshot_protocol_error()),
     };
     to.set_len(got).map_err(io)?;
     loop {
         progress.set_progress(got, len);
-        match read_snapshot_message(stream, TRANSFER_IDLE_TIMEOUT).await? {
-            SnapshotMessage::Chunk(chunk) => {
+        match read_snapshot_message(stream, SNAPSHOT_IDLE_TIMEOUT).await? {
+            SnapshotTransferMessage::Chunk(chunk) => {
                 let at = got;
                 got += chunk.len() as u64;
                 if got > len {
@@ -272,30 +285,34 @@ async fn receive_snapshot_file(
                 crc.update(&chunk);
                 to = run_blocking(move || to.write_all_at(&chunk, at).map(|()| to)).await.map_err(io)?;
             }
-            SnapshotMessage::End { crc: right } if got == len && crc.clone().finalize() == right => {
+            SnapshotTransferMessage::End { crc: right } if got == len && crc.clone().finalize() == right => {
                 return run_blocking(move || to.sync_all()).await.map_err(io);
             }
-            SnapshotMessage::End { .. } => {
+            SnapshotTransferMessage::End { .. } => {
                 return Err(incoming.discard("the snapshot is damaged: length or checksum differ"));
             }
-            _ => return Err(unexpected_message_error()),
+            _ => return Err(snapshot_protocol_error()),
         }
     }
 }
 
-async fn write_snapshot_message(stream: &mut PeerStream, part: &SnapshotMessage, within: Duration) -> Result<()> {
+async fn write_snapshot_message(
+    stream: &mut PeerStream,
+    part: &SnapshotTransferMessage,
+    within: Duration,
+) -> Result<()> {
     let bytes = frame::encode(part)?;
     let write = async {
         stream.write_all(&bytes).await?;
         stream.flush().await
     };
-    timeout(within, write).await.map_err(|_| transfer_stalled_error(within))?.map_err(Error::unavailable)
+    timeout(within, write).await.map_err(|_| snapshot_stalled_error(within))?.map_err(Error::unavailable)
 }
 
-async fn read_snapshot_message(stream: &mut PeerStream, within: Duration) -> Result<SnapshotMessage> {
-    let part = timeout(within, frame::read(stream, BULK_FRAME_BYTES_MAX))
+async fn read_snapshot_message(stream: &mut PeerStream, within: Duration) -> Result<SnapshotTransferMessage> {
+    let part = timeout(within, frame::read_peer_frame(stream, SNAPSHOT_FRAME_BYTES_MAX))
         .await
-        .map_err(|_| transfer_stalled_error(within))??;
+        .map_err(|_| snapshot_stalled_error(within))??;
     part.ok_or_else(|| Error::unavailable("the other side ended the transfer"))
 }
 
@@ -307,11 +324,11 @@ fn snapshot_file_error(what: &str, path: &Path, error: &io::Error) -> Error {
     Error::fatal(format!("cannot {what} the snapshot {}: {error}", path.display()))
 }
 
-fn transfer_stalled_error(within: Duration) -> Error {
+fn snapshot_stalled_error(within: Duration) -> Error {
     Error::unavailable(format!("the snapshot transfer stood still for {within:?}"))
 }
 
-fn unexpected_message_error() -> Error {
+fn snapshot_protocol_error() -> Error {
     Error::refused("an unexpected part of a snapshot transfer")
 }
 
@@ -323,18 +340,21 @@ mod tests {
 
     use super::*;
 
-    async fn run_receiver_with(len: u64, parts: Vec<SnapshotMessage>) -> Result<Vec<u8>> {
+    async fn receive_scripted_snapshot(len: u64, parts: Vec<SnapshotTransferMessage>) -> Result<Vec<u8>> {
         let temp = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut sender = PeerStream::Plain(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
         let mut receiver = PeerStream::Plain(listener.accept().await.unwrap().0);
-        write_snapshot_message(&mut sender, &SnapshotMessage::From { offset: 0 }, TRANSFER_IDLE_TIMEOUT).await.unwrap();
+        write_snapshot_message(&mut sender, &SnapshotTransferMessage::From { offset: 0 }, SNAPSHOT_IDLE_TIMEOUT)
+            .await
+            .unwrap();
         for part in &parts {
-            write_snapshot_message(&mut sender, part, TRANSFER_IDLE_TIMEOUT).await.unwrap();
+            write_snapshot_message(&mut sender, part, SNAPSHOT_IDLE_TIMEOUT).await.unwrap();
         }
         sender.shutdown().await.unwrap();
         let incoming = IncomingSnapshot::open(temp.path(), &snapshot_meta_at(9), len).unwrap();
-        let got = receive_snapshot_file(&mut receiver, &incoming, len, &SnapshotProgress::default().begin()).await;
+        let got =
+            receive_snapshot_file(&mut receiver, &incoming, len, &SnapshotReceiveProgress::default().begin()).await;
         let stays = matches!(got, Ok(()) | Err(Error::Unavailable(_)));
         let bytes = fs::read(&incoming.path);
         assert!(bytes.is_ok() || !stays);
@@ -352,7 +372,7 @@ mod tests {
     async fn a_transfer_resumes_only_after_a_matching_prefix() {
         let mut file = tempfile::tempfile().unwrap();
         file.write_all_at(b"statestate", 0).unwrap();
-        let mut from = async |bytes, crc| resume_offset(&mut file, 10, bytes, crc).await.unwrap().0;
+        let mut from = async |bytes, crc| snapshot_resume_offset(&mut file, 10, bytes, crc).await.unwrap().0;
         assert_eq!(from(5, crc32fast::hash(b"state")).await, 5);
         assert_eq!(from(5, crc32fast::hash(b"other")).await, 0);
         assert_eq!(from(11, crc32fast::hash(b"statestate!")).await, 0);
@@ -361,21 +381,21 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_complete_and_intact_file_is_accepted() {
-        let chunk = || SnapshotMessage::Chunk(Bytes::from_static(b"state"));
+        let chunk = || SnapshotTransferMessage::Chunk(Bytes::from_static(b"state"));
         let crc = crc32fast::hash(b"statestate");
-        let end = || SnapshotMessage::End { crc };
-        assert_eq!(run_receiver_with(10, vec![chunk(), chunk(), end()]).await.unwrap(), b"statestate");
+        let end = || SnapshotTransferMessage::End { crc };
+        assert_eq!(receive_scripted_snapshot(10, vec![chunk(), chunk(), end()]).await.unwrap(), b"statestate");
         let refused = [
-            (10, vec![chunk(), chunk(), SnapshotMessage::End { crc: crc ^ 1 }]),
+            (10, vec![chunk(), chunk(), SnapshotTransferMessage::End { crc: crc ^ 1 }]),
             (10, vec![chunk(), end()]),
             (9, vec![chunk(), chunk(), end()]),
-            (10, vec![chunk(), SnapshotMessage::Failed(String::new())]),
+            (10, vec![chunk(), SnapshotTransferMessage::Failed(String::new())]),
         ];
         for (len, parts) in refused {
-            assert!(matches!(run_receiver_with(len, parts).await, Err(Error::Refused(_))));
+            assert!(matches!(receive_scripted_snapshot(len, parts).await, Err(Error::Refused(_))));
         }
         assert!(
-            matches!(run_receiver_with(10, vec![chunk(), chunk()]).await, Err(Error::Unavailable(_))),
+            matches!(receive_scripted_snapshot(10, vec![chunk(), chunk()]).await, Err(Error::Unavailable(_))),
             "broken off"
         );
     }

@@ -42,7 +42,7 @@ const VOLATILE_BACKLOG_BYTES_MAX: usize = 4 << 20;
 /// Size of a peer's queue above which it accepts no frame.
 const BUS_BACKLOG_BYTES_MAX: usize = 64 << 20;
 /// Approximate memory that a frame takes in a queue, in addition to its bytes.
-const FRAME_OVERHEAD_BYTES: usize = 64;
+const QUEUED_FRAME_OVERHEAD_BYTES: usize = 64;
 /// Delay before a peer that was not reached is dialed again.
 const BUS_REDIAL_DELAY: Duration = Duration::from_millis(250);
 /// A peer that accepts no frame for this long gets a new connection, because the path may be broken.
@@ -51,11 +51,11 @@ const BUS_SEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// The queues of all peers.
 #[derive(Default)]
 pub(super) struct Bus {
-    peers: Mutex<BTreeMap<NodeId, BusPeer>>,
+    peers: Mutex<BTreeMap<NodeId, BusPeerQueue>>,
     dropped_frames: Arc<AtomicU64>,
 }
 
-struct BusPeer {
+struct BusPeerQueue {
     peer: Peer,
     /// The queue, which `backlog` limits.
     queue: mpsc::UnboundedSender<Bytes>,
@@ -83,7 +83,8 @@ impl Bus {
 
     pub fn send_volatile(&self, to: Option<NodeId>, frame: &Bytes) -> Result<()> {
         check_frame_size(frame, VOLATILE_BYTES_MAX)?;
-        recipient_peers(&self.peers.lock(), to).for_each(|peer| self.push(peer, frame, VOLATILE_BACKLOG_BYTES_MAX));
+        recipient_peers(&self.peers.lock(), to)
+            .for_each(|peer| self.queue_frame(peer, frame, VOLATILE_BACKLOG_BYTES_MAX));
         Ok(())
     }
 
@@ -93,7 +94,7 @@ impl Bus {
         let is_behind = |BusBacklog { bytes, is_unreachable: is_away }: &BusBacklog| {
             bytes.load(Relaxed) > BUS_BACKLOG_BYTES_MAX && !is_away.load(Relaxed)
         };
-        if let Some(BusPeer { peer, .. }) = recipient_peers(&peers, to).find(|peer| is_behind(&peer.backlog)) {
+        if let Some(BusPeerQueue { peer, .. }) = recipient_peers(&peers, to).find(|peer| is_behind(&peer.backlog)) {
             let why = format!(
                 "{} MiB of earlier events wait for the node {}; send more slowly",
                 BUS_BACKLOG_BYTES_MAX >> 20,
@@ -101,7 +102,7 @@ impl Bus {
             );
             return Err(Error::unavailable(why));
         }
-        recipient_peers(&peers, to).for_each(|peer| self.push(peer, frame, BUS_BACKLOG_BYTES_MAX));
+        recipient_peers(&peers, to).for_each(|peer| self.queue_frame(peer, frame, BUS_BACKLOG_BYTES_MAX));
         Ok(())
     }
 
@@ -110,17 +111,17 @@ impl Bus {
     }
 
     /// Queues a frame, unless more than `max` bytes wait already.
-    fn push(&self, peer: &BusPeer, frame: &Bytes, max: usize) {
+    fn queue_frame(&self, peer: &BusPeerQueue, frame: &Bytes, max: usize) {
         if peer.backlog.bytes.load(Relaxed) > max {
             self.dropped_frames.fetch_add(1, Relaxed);
             return;
         }
-        peer.backlog.bytes.fetch_add(FRAME_OVERHEAD_BYTES + frame.len(), Relaxed);
+        peer.backlog.bytes.fetch_add(QUEUED_FRAME_OVERHEAD_BYTES + frame.len(), Relaxed);
         // No error is possible, because the task lives as long as the peer.
         _ = peer.queue.send(frame.clone());
     }
 
-    fn spawn_sender(&self, local: Arc<LocalNode>, node: NodeId, peer: Peer) -> BusPeer {
+    fn spawn_sender(&self, local: Arc<LocalNode>, node: NodeId, peer: Peer) -> BusPeerQueue {
         let (queue, frames) = mpsc::unbounded_channel();
         let backlog = Arc::<BusBacklog>::default();
         let task = tokio::spawn(run_bus_sender(
@@ -131,11 +132,11 @@ impl Bus {
             backlog.clone(),
             self.dropped_frames.clone(),
         ));
-        BusPeer { peer, queue, backlog, _task: AbortOnDropHandle::new(task) }
+        BusPeerQueue { peer, queue, backlog, _task: AbortOnDropHandle::new(task) }
     }
 }
 
-fn recipient_peers(peers: &BTreeMap<NodeId, BusPeer>, to: Option<NodeId>) -> impl Iterator<Item = &BusPeer> {
+fn recipient_peers(peers: &BTreeMap<NodeId, BusPeerQueue>, to: Option<NodeId>) -> impl Iterator<Item = &BusPeerQueue> {
     peers.iter().filter(move |(node, _)| to.is_none_or(|to| to == **node)).map(|(_, peer)| peer)
 }
 
@@ -156,7 +157,7 @@ async fn run_bus_sender(
     backlog: Arc<BusBacklog>,
     dropped: Arc<AtomicU64>,
 ) {
-    let taken = |frame: &Bytes| _ = backlog.bytes.fetch_sub(FRAME_OVERHEAD_BYTES + frame.len(), Relaxed);
+    let taken = |frame: &Bytes| _ = backlog.bytes.fetch_sub(QUEUED_FRAME_OVERHEAD_BYTES + frame.len(), Relaxed);
     let mut link: Option<Link> = None;
     while let Some(frame) = frames.recv().await {
         taken(&frame);

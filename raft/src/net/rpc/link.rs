@@ -31,7 +31,7 @@ use crate::{
     error::{Error, Result},
     fail,
     net::{
-        protocol::frame::{self, FRAME_BYTES_MAX, Frame, FrameBody, NO_RESPONSE_ID},
+        protocol::frame::{self, FRAME_BYTES_MAX, Frame, FrameBody, ONE_WAY_FRAME_ID},
         transport::stream::{BoxReader, BoxWriter, PeerStream},
     },
 };
@@ -66,7 +66,7 @@ impl FrameOutbox {
     /// Queues a frame, and waits for capacity if the queue is full (backpressure).
     pub(crate) async fn send(&self, frame: &Frame) -> Result<()> {
         let bytes = frame::encode(frame)?;
-        let permit = Arc::clone(&self.capacity).acquire_many_owned(queue_permits_for(&bytes)).await;
+        let permit = Arc::clone(&self.capacity).acquire_many_owned(outbox_permits_for_frame(&bytes)).await;
         let _permit = permit.expect("this semaphore is never closed");
         self.queue.send(QueuedFrame { bytes, _permit }).await.map_err(|_| link_closed_error())
     }
@@ -74,14 +74,14 @@ impl FrameOutbox {
     /// Queues a frame without waiting; false if the queue is full.
     pub(crate) fn try_send(&self, frame: &Frame) -> Result<bool> {
         let bytes = frame::encode(frame)?;
-        let Ok(_permit) = Arc::clone(&self.capacity).try_acquire_many_owned(queue_permits_for(&bytes)) else {
+        let Ok(_permit) = Arc::clone(&self.capacity).try_acquire_many_owned(outbox_permits_for_frame(&bytes)) else {
             return Ok(false);
         };
         Ok(self.queue.try_send(QueuedFrame { bytes, _permit }).is_ok())
     }
 }
 
-fn queue_permits_for(bytes: &[u8]) -> u32 {
+fn outbox_permits_for_frame(bytes: &[u8]) -> u32 {
     bytes.len().min(QUEUE_BYTES_MAX) as u32
 }
 
@@ -143,7 +143,7 @@ impl Link {
         let (guard, reader_pending, ended_flag) =
             (closed.clone().drop_guard(), Arc::clone(&pending), Arc::clone(&ended));
         tasks.spawn(async move {
-            if let Err(e) = read_responses(read, &reader_pending).await {
+            if let Err(e) = dispatch_link_responses(read, &reader_pending).await {
                 tracing::debug!("a peer connection ends: {e}");
             }
             ended_flag.store(true, Ordering::Release);
@@ -195,12 +195,12 @@ impl Link {
 
     /// Queues bytes that need no response, and waits for capacity if the queue is full.
     pub async fn send(&self, body: Bytes) -> Result<()> {
-        self.outbox.send(&Frame { id: NO_RESPONSE_ID, what: FrameBody::OneWay(body) }).await
+        self.outbox.send(&Frame { id: ONE_WAY_FRAME_ID, what: FrameBody::OneWay(body) }).await
     }
 
     /// Queues a request that needs no response; false if the queue is full.
-    pub fn try_notify(&self, body: Bytes) -> Result<bool> {
-        self.outbox.try_send(&Frame { id: NO_RESPONSE_ID, what: FrameBody::Request(body) })
+    pub fn try_send_one_way(&self, body: Bytes) -> Result<bool> {
+        self.outbox.try_send(&Frame { id: ONE_WAY_FRAME_ID, what: FrameBody::Request(body) })
     }
 
     fn register_request(&self) -> Result<(u64, oneshot::Receiver<FrameBody>)> {
@@ -235,9 +235,9 @@ impl Drop for PendingRequestGuard<'_> {
     }
 }
 
-async fn read_responses(from: BoxReader, pending: &Mutex<PendingRequests>) -> Result<()> {
+async fn dispatch_link_responses(from: BoxReader, pending: &Mutex<PendingRequests>) -> Result<()> {
     let mut from = BufReader::with_capacity(64 << 10, from);
-    while let Some(Frame { id, what }) = frame::read(&mut from, FRAME_BYTES_MAX).await? {
+    while let Some(Frame { id, what }) = frame::read_peer_frame(&mut from, FRAME_BYTES_MAX).await? {
         let mut pending = pending.lock();
         let response = pending.responders.remove(&id);
         pending.silent_since = (!pending.responders.is_empty()).then(Instant::now);

@@ -9,5 +9,5 @@
 
 pub mod bus;
 pub mod link;
-pub(super) mod link_slot;
+pub(super) mod on_demand_link;
 pub mod peers;

@@ -19,7 +19,7 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 
-use super::{bus::Bus, link_slot::LinkSlot};
+use super::{bus::Bus, on_demand_link::OnDemandLink};
 use crate::{
     codec,
     error::{Error, Result},
@@ -42,7 +42,7 @@ use crate::{
 };
 
 /// Delay before a node that is upgrading in place is dialed again.
-const REDIAL_DELAY: Duration = Duration::from_millis(20);
+const UPGRADING_PEER_REDIAL_DELAY: Duration = Duration::from_millis(20);
 /// Connections for `call`. Closed ones are removed when there are more.
 const CALL_LINKS_MAX: usize = 256;
 
@@ -56,7 +56,7 @@ struct CallTarget {
 /// The other nodes, for the layers above.
 pub struct Peers {
     local: Arc<LocalNode>,
-    links: Mutex<HashMap<CallTarget, Arc<LinkSlot>>>,
+    links: Mutex<HashMap<CallTarget, Arc<OnDemandLink>>>,
     bus: Bus,
     /// Tasks that each run one encrypted tunnel. The layers above limit their number.
     tunnels: Mutex<JoinSet<()>>,
@@ -79,18 +79,18 @@ impl Peers {
         request: &CallRequest,
         within: Duration,
     ) -> Result<CallResponse> {
-        self.call_target(CallTarget { addr: addr.to_owned(), node: Some(node) }, request, within).await
+        self.send_call_to(CallTarget { addr: addr.to_owned(), node: Some(node) }, request, within).await
     }
 
     /// Sends a request to whichever node listens at `addr`.
     pub async fn call_addr(&self, addr: &str, request: &CallRequest, within: Duration) -> Result<CallResponse> {
-        self.call_target(CallTarget { addr: addr.to_owned(), node: None }, request, within).await
+        self.send_call_to(CallTarget { addr: addr.to_owned(), node: None }, request, within).await
     }
 
-    async fn call_target(&self, target: CallTarget, request: &CallRequest, within: Duration) -> Result<CallResponse> {
+    async fn send_call_to(&self, target: CallTarget, request: &CallRequest, within: Duration) -> Result<CallResponse> {
         let body = Bytes::from(codec::body(request)?);
         let deadline = Instant::now() + within;
-        let slot = self.link_slot(&target);
+        let slot = self.on_demand_link_to(&target);
         let link = slot.get_or_dial(&self.local, &target.addr, Lane::Call, target.node, within).await?;
         let response = link.request(body, deadline.saturating_duration_since(Instant::now())).await?;
         codec::from_body(&response)
@@ -103,7 +103,9 @@ impl Peers {
     pub async fn tunnel(&self, node: NodeId, addr: &str) -> Result<TcpStream> {
         let dialed = loop {
             match dial(&self.local, addr, Lane::Tunnel, Some(node)).await {
-                Err(Error::Unavailable(_)) if self.local.tunnels.is_upgrading(node) => sleep(REDIAL_DELAY).await,
+                Err(Error::Unavailable(_)) if self.local.tunnels.is_upgrading(node) => {
+                    sleep(UPGRADING_PEER_REDIAL_DELAY).await
+                }
                 dialed => break dialed?.0,
             }
         };
@@ -171,7 +173,7 @@ impl Peers {
         self.local.address_hints.set_address(node, addr);
     }
 
-    fn link_slot(&self, target: &CallTarget) -> Arc<LinkSlot> {
+    fn on_demand_link_to(&self, target: &CallTarget) -> Arc<OnDemandLink> {
         let mut links = self.links.lock();
         if links.len() >= CALL_LINKS_MAX {
             links.retain(|_, slot| Arc::strong_count(slot) > 1 || slot.open_link().is_some());

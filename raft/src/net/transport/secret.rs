@@ -17,7 +17,7 @@ use parking_lot::RwLock;
 pub use crate::user_file::redacted_path;
 use crate::{
     error::{Error, Result},
-    user_file::{self, BYTE_ORDER_MARK, FileContent, FileWatcher},
+    user_file::{self, BYTE_ORDER_MARK, FileReadResult, FileWatcher},
 };
 
 /// Minimum length of the secret of a new cluster. A dialer sends its proof first, so an attacker who impersonates the
@@ -46,7 +46,7 @@ impl Secret {
     pub fn open(files: Vec<PathBuf>) -> Result<Self> {
         let watcher = FileWatcher::open(files, SECRET_POLL_INTERVAL).with_sighup("the cluster's secret");
         let all = parse_secret_files(watcher.files(), watcher.contents())?;
-        warn_of_extra_text(watcher.files(), &all);
+        warn_of_extra_secret_text(watcher.files(), &all);
         Ok(Self { accepted: Arc::new(RwLock::new(all)), watcher: Arc::new(watcher) })
     }
 
@@ -70,13 +70,13 @@ impl Secret {
 
     /// Refuses a secret that can be guessed, or that everybody knows, for a new cluster.
     pub fn check_strength(&self) -> Result<()> {
-        if self.accepted().iter().any(|secret| is_certificate_or_public_key(secret)) {
+        if self.accepted_values().iter().any(|secret| is_certificate_or_public_key(secret)) {
             return Err(Error::refused(
                 "the cluster's secret is a certificate or a public key, which everybody may know. \"moim token secret > FILE\" \
                  makes a secret, for --cluster-secret-file of every node",
             ));
         }
-        let shortest = self.accepted().iter().map(Vec::len).min().unwrap_or_default();
+        let shortest = self.accepted_values().iter().map(Vec::len).min().unwrap_or_default();
         if self.is_empty() || shortest >= SECRET_LENGTH_MIN {
             return Ok(());
         }
@@ -93,30 +93,30 @@ impl Secret {
 
     /// True if both have the same secrets, in the same order.
     pub fn is_same(&self, other: &Self) -> bool {
-        self.accepted() == other.accepted()
+        self.accepted_values() == other.accepted_values()
     }
 
     /// All accepted secrets. The first one is proved to other nodes.
-    pub(in crate::net) fn accepted(&self) -> Vec<Vec<u8>> {
+    pub(in crate::net) fn accepted_values(&self) -> Vec<Vec<u8>> {
         self.accepted.read().clone()
     }
 
     /// Reloads the secrets when their files change, and at once on SIGHUP. Returns if there are no files.
-    pub(crate) async fn watch(self) {
+    pub(crate) async fn watch_files(self) {
         let explain = |e: Error| format!("{}. The cluster secrets that were read before stay in use", e.why());
         if !self.watcher.files().is_empty() {
             FileWatcher::clone(&self.watcher).run(|contents| self.reload(contents).map_err(explain)).await;
         }
     }
 
-    fn reload(&self, contents: &[FileContent]) -> Result<()> {
+    fn reload(&self, contents: &[FileReadResult]) -> Result<()> {
         let found = parse_secret_files(self.watcher.files(), contents)?;
         if *self.accepted.read() != found {
             tracing::info!(
                 "the cluster's secret has changed. This node uses the first of {} secrets, and accepts all of them",
                 found.len()
             );
-            warn_of_extra_text(self.watcher.files(), &found);
+            warn_of_extra_secret_text(self.watcher.files(), &found);
             *self.accepted.write() = found;
         }
         Ok(())
@@ -135,7 +135,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-fn parse_secret_files(files: &[PathBuf], contents: &[FileContent]) -> Result<Vec<Vec<u8>>> {
+fn parse_secret_files(files: &[PathBuf], contents: &[FileReadResult]) -> Result<Vec<Vec<u8>>> {
     if files.is_empty() {
         return Err(Error::refused("--cluster-secret-file names no file"));
     }
@@ -143,22 +143,22 @@ fn parse_secret_files(files: &[PathBuf], contents: &[FileContent]) -> Result<Vec
 }
 
 /// Reads the secret in a file. The secret is used verbatim, because released nodes compare it byte by byte.
-fn parse_secret_file(file: &Path, content: &FileContent) -> Result<Vec<u8>> {
+fn parse_secret_file(file: &Path, content: &FileReadResult) -> Result<Vec<u8>> {
     let wrong =
         |why: &dyn fmt::Display| Error::refused(format!("--cluster-secret-file {}: {why}", redacted_path(file)));
     let content = content.as_ref().map_err(|e| wrong(e))?;
     let secret = content.trim_ascii();
     match user_file::text(secret) {
-        Ok(text) if user_file::secret_value(&text).is_empty() => Err(wrong(&"it is empty")),
+        Ok(text) if user_file::extract_bare_secret(&text).is_empty() => Err(wrong(&"it is empty")),
         _ => Ok(secret.to_vec()),
     }
 }
 
 /// Warns of files that hold more than a secret, because other nodes may not accept it.
-fn warn_of_extra_text(files: &[PathBuf], secrets: &[Vec<u8>]) {
+fn warn_of_extra_secret_text(files: &[PathBuf], secrets: &[Vec<u8>]) {
     for (file, secret) in files.iter().zip(secrets) {
         let text = user_file::text(secret).unwrap_or_default();
-        if !text.is_empty() && !secret_encodings(user_file::secret_value(&text).as_bytes()).contains(secret) {
+        if !text.is_empty() && !secret_encodings(user_file::extract_bare_secret(&text).as_bytes()).contains(secret) {
             tracing::warn!(
                 "--cluster-secret-file {}: it holds more than the secret, such as a name or a comment. All of it counts as the \
                  secret, so the files of all nodes must be the same",
@@ -177,7 +177,7 @@ fn is_certificate_or_public_key(secret: &[u8]) -> bool {
 /// all of them are accepted.
 pub(in crate::net) fn secret_encodings(secret: &[u8]) -> Vec<Vec<u8>> {
     let text = user_file::text(secret).unwrap_or_default();
-    let value = user_file::secret_value(&text);
+    let value = user_file::extract_bare_secret(&text);
     // Decoding must not turn a long secret into one that can be guessed.
     if value.is_empty() || value.len() < SECRET_LENGTH_MIN.min(secret.len() / 2) {
         return vec![secret.to_vec()];
@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn off_loopback_a_secret_is_needed() {
+    fn a_non_loopback_address_requires_a_secret() {
         for addr in ["127.0.0.1:1", "127.9.9.9:1", "[::1]:1", "[::ffff:127.0.0.1]:1"] {
             Secret::default().check(addr.parse().unwrap()).unwrap();
         }
@@ -234,15 +234,15 @@ mod tests {
         let secret = Secret::open(vec![one.clone(), two.clone()]).unwrap();
         let reload = || secret.reload(&[user_file::read(&one), user_file::read(&two)]);
         let clone = secret.clone();
-        assert_eq!(clone.accepted(), [&b"first\nline"[..], b"second"]);
+        assert_eq!(clone.accepted_values(), [&b"first\nline"[..], b"second"]);
         fs::write(&one, "third").unwrap();
         reload().unwrap();
-        assert_eq!(clone.accepted(), [b"third".to_vec(), b"second".to_vec()]);
+        assert_eq!(clone.accepted_values(), [b"third".to_vec(), b"second".to_vec()]);
         fs::write(&one, "\n").unwrap();
         assert!(reload().unwrap_err().why().contains("it is empty"));
         fs::write(&one, format!("{BYTE_ORDER_MARK}\r\n")).unwrap();
         assert!(reload().unwrap_err().why().contains("it is empty"));
-        assert_eq!(clone.accepted().len(), 2, "the earlier secrets stay");
+        assert_eq!(clone.accepted_values().len(), 2, "the earlier secrets stay");
     }
 
     #[test]

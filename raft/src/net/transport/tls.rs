@@ -40,7 +40,7 @@ use crate::{
 /// First byte of every TLS connection. A plain connection between nodes begins with an `m`.
 pub(in crate::net) const TLS_FIRST_BYTE: u8 = 0x16;
 /// Name in the self-signed certificates. Nothing checks it.
-const CERTIFICATE_NAME: &str = "moim";
+const SELF_SIGNED_CERT_NAME: &str = "moim";
 
 /// True if programs with these levels support TLS.
 pub(in crate::net) fn levels_support_tls(levels: Levels) -> bool {
@@ -57,7 +57,7 @@ impl PeerTlsConfig {
     /// Makes a self-signed certificate, which lives as long as the process and is presented while `certificates` has
     /// none.
     pub fn new(certificates: Certificates) -> Result<Self> {
-        let made = generate_simple_self_signed([CERTIFICATE_NAME.to_owned()]).map_err(Error::fatal)?;
+        let made = generate_simple_self_signed([SELF_SIGNED_CERT_NAME.to_owned()]).map_err(Error::fatal)?;
         let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()));
         let provider = crypto_provider();
         let made = CertifiedKey::from_der(vec![made.cert.into()], key, &provider).map_err(Error::fatal)?;
@@ -81,7 +81,7 @@ impl PeerTlsConfig {
     /// # Errors
     /// `Unavailable` when the other side does not speak TLS 1.3, or the connection has ended.
     pub async fn connect(&self, stream: TcpStream) -> Result<PeerStream> {
-        let name = ServerName::try_from(CERTIFICATE_NAME).map_err(Error::fatal)?;
+        let name = ServerName::try_from(SELF_SIGNED_CERT_NAME).map_err(Error::fatal)?;
         let stream = self.connector.connect(name, stream).await;
         let stream =
             stream.map_err(|e| Error::unavailable(format!("TLS failed ({e}): an old version may run there")))?;
@@ -135,7 +135,7 @@ struct AnyCertificateVerifier {
 }
 
 impl AnyCertificateVerifier {
-    fn verify(
+    fn verify_signature(
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
@@ -177,7 +177,7 @@ impl ServerCertVerifier for AnyCertificateVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verify(message, certificate, signature)
+        self.verify_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -223,7 +223,7 @@ impl ClientCertVerifier for AnyCertificateVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verify(message, certificate, signature)
+        self.verify_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -20,7 +20,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use self::parking::{TUNNEL_RESUME_ACK, TUNNEL_RESUME_TIMEOUT, TunnelCommand, TunnelId, Tunnels};
+use self::parking::{TUNNEL_RESUME_ACK, TUNNEL_RESUME_TIMEOUT, TunnelCommand, TunnelId, TunnelRegistry};
 use super::stream::PeerStream;
 use crate::{
     error::{Error, Result},
@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// Bytes that are copied at once.
-const PUMP_BUFFER_BYTES: usize = 8 << 10;
+const TUNNEL_COPY_BUFFER_BYTES: usize = 8 << 10;
 /// Time that one direction has left once the other one has ended.
 const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval of TCP keepalive probes, and the number of unacknowledged probes that ends the connection.
@@ -55,7 +55,7 @@ pub(in crate::net) async fn loopback_pair() -> Result<(TcpStream, TcpStream)> {
 
 /// Reason why [`pump`] has returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PumpOutcome {
+pub enum StreamCopyEndReason {
     /// The reader has ended.
     Ended,
     /// The token was cancelled. Everything that was read is written.
@@ -70,15 +70,15 @@ pub async fn pump(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
     stop: &CancellationToken,
-) -> io::Result<PumpOutcome> {
-    let (mut buffer, mut stopped) = (Vec::with_capacity(PUMP_BUFFER_BYTES), pin!(stop.cancelled()));
+) -> io::Result<StreamCopyEndReason> {
+    let (mut buffer, mut stopped) = (Vec::with_capacity(TUNNEL_COPY_BUFFER_BYTES), pin!(stop.cancelled()));
     loop {
         buffer.clear();
         tokio::select! {
             biased;
-            () = &mut stopped => return Ok(PumpOutcome::Stopped),
+            () = &mut stopped => return Ok(StreamCopyEndReason::Stopped),
             read = from.read_buf(&mut buffer) => if read? == 0 {
-                return Ok(PumpOutcome::Ended);
+                return Ok(StreamCopyEndReason::Ended);
             },
         }
         to.write_all(&buffer).await?;
@@ -88,7 +88,7 @@ pub async fn pump(
 
 /// Copies bytes between `node` and the layers above until one of them closes.
 pub(in crate::net) async fn run_tunnel(
-    tunnels: &Tunnels,
+    tunnels: &TunnelRegistry,
     node: NodeId,
     id: TunnelId,
     mut there: PeerStream,
@@ -135,7 +135,7 @@ async fn copy_both_ways(
                     stop.cancel();
                 }
                 let inward = inward.inspect(|_| stop.cancel());
-                return matches!(join(inward, outward).await, (Ok(_), Ok(PumpOutcome::Stopped))).then_some(command);
+                return matches!(join(inward, outward).await, (Ok(_), Ok(StreamCopyEndReason::Stopped))).then_some(command);
             }
             _ = &mut outward => {
                 _ = timeout(HALF_CLOSE_TIMEOUT, inward).await;

@@ -9,8 +9,8 @@ use tempfile::TempDir;
 use tokio::net::TcpStream;
 
 use super::{
-    ALL_LANES, CLUSTER_SECRET, FixedLevelsView, NetworkNode, PRE_TLS_LEVELS, crypto_provider, old_dialer, old_hello,
-    refusal_reason, start_member,
+    ALL_LANES, CLUSTER_SECRET, FixedLevelsClusterView, NetworkTestNode, PRE_TLS_LEVELS, crypto_provider,
+    pre_tls_dial_handshake, pre_tls_hello, refusal_reason, start_node_with_secret,
 };
 
 use crate::temp_folder;
@@ -27,11 +27,11 @@ impl TestCertAuthority {
         Self(Issuer::new(params, key), store)
     }
 
-    fn sign(&self, until: i32) -> Arc<CertifiedKey> {
-        self.sign_for("a-node", until)
+    fn issue_certificate(&self, until: i32) -> Arc<CertifiedKey> {
+        self.issue_for_name("a-node", until)
     }
 
-    fn sign_for(&self, name: &str, until: i32) -> Arc<CertifiedKey> {
+    fn issue_for_name(&self, name: &str, until: i32) -> Arc<CertifiedKey> {
         let mut params = CertificateParams::new([name.to_owned()]).unwrap();
         params.not_after = date_time_ymd(until, 1, 1);
         let key = KeyPair::generate().unwrap();
@@ -41,10 +41,10 @@ impl TestCertAuthority {
     }
 }
 
-async fn start_nodes<const N: usize>(temp: &TempDir) -> [NetworkNode; N] {
+async fn start_nodes_with_secret<const N: usize>(temp: &TempDir) -> [NetworkTestNode; N] {
     let mut nodes = Vec::new();
     for n in 0..N {
-        nodes.push(start_member(&temp.path().join(format!("n{n}")), CLUSTER_SECRET).await);
+        nodes.push(start_node_with_secret(&temp.path().join(format!("n{n}")), CLUSTER_SECRET).await);
     }
     nodes.try_into().unwrap_or_else(|_| unreachable!())
 }
@@ -53,10 +53,10 @@ async fn start_nodes<const N: usize>(temp: &TempDir) -> [NetworkNode; N] {
 #[tokio::test]
 async fn certificates_roll_out_node_by_node_and_a_missing_one_is_explained() {
     let (temp, authority) = (temp_folder::temp_dir(), TestCertAuthority::new());
-    let nodes: [NetworkNode; 4] = start_nodes(&temp).await;
-    nodes[1].local.certificates.set(Some(authority.sign(2100)), None).unwrap();
+    let nodes: [NetworkTestNode; 4] = start_nodes_with_secret(&temp).await;
+    nodes[1].local.certificates.set(Some(authority.issue_certificate(2100)), None).unwrap();
     for demanding in &nodes[2..] {
-        demanding.local.certificates.set(Some(authority.sign(2100)), Some(authority.1.clone())).unwrap();
+        demanding.local.certificates.set(Some(authority.issue_certificate(2100)), Some(authority.1.clone())).unwrap();
     }
     for (i, from) in nodes.iter().enumerate() {
         for (j, to) in nodes.iter().enumerate().filter(|(j, _)| *j != i) {
@@ -77,11 +77,11 @@ async fn certificates_roll_out_node_by_node_and_a_missing_one_is_explained() {
 #[tokio::test]
 async fn a_certificate_of_another_authority_or_an_expired_one_is_refused() {
     let (temp, authority) = (temp_folder::temp_dir(), TestCertAuthority::new());
-    let [a, b]: [NetworkNode; 2] = start_nodes(&temp).await;
-    a.local.certificates.set(Some(authority.sign(2100)), Some(authority.1.clone())).unwrap();
+    let [a, b]: [NetworkTestNode; 2] = start_nodes_with_secret(&temp).await;
+    a.local.certificates.set(Some(authority.issue_certificate(2100)), Some(authority.1.clone())).unwrap();
     let cases = [
-        (TestCertAuthority::new().sign(2100), "is of another authority", Lane::Raft),
-        (authority.sign(2001), "has expired", Lane::Beat),
+        (TestCertAuthority::new().issue_certificate(2100), "is of another authority", Lane::Raft),
+        (authority.issue_certificate(2001), "has expired", Lane::Beat),
     ];
     // Each case uses another lane, because a node that was refused backs off on that lane.
     for (shown, why, lane) in cases {
@@ -90,25 +90,26 @@ async fn a_certificate_of_another_authority_or_an_expired_one_is_refused() {
         assert!(refusal_reason(dial(&b.local, &a.addr, lane, Some(a.id)).await).contains(why));
     }
     // A program without TLS has no certificate to present.
-    a.local.set_view(FixedLevelsView(2, PRE_TLS_LEVELS));
+    a.local.set_cluster_view(FixedLevelsClusterView(2, PRE_TLS_LEVELS));
     let mut old = TcpStream::connect(&a.addr).await.unwrap();
-    let why = old_dialer(&mut old, CLUSTER_SECRET, &old_hello(Lane::Raft, PRE_TLS_LEVELS)).await.unwrap_err();
+    let why =
+        pre_tls_dial_handshake(&mut old, CLUSTER_SECRET, &pre_tls_hello(Lane::Raft, PRE_TLS_LEVELS)).await.unwrap_err();
     assert!(why.contains("needs a newer version"), "{why}");
 }
 
 /// An authority that signs certificates of other programs too, as that of a company does.
 #[tokio::test]
-async fn where_names_are_listed_a_certificate_needs_one_of_them() {
+async fn a_certificate_needs_one_of_the_allowed_names_if_any_are_listed() {
     let (temp, authority) = (temp_folder::temp_dir(), TestCertAuthority::new());
-    let [a, b]: [NetworkNode; 2] = start_nodes(&temp).await;
+    let [a, b]: [NetworkTestNode; 2] = start_nodes_with_secret(&temp).await;
     let names = ["a.moim.example", "10.0.0.1"].map(|name| name.try_into().unwrap());
     a.local.certificates.set_names(names.into());
-    let set = |name| a.local.certificates.set(Some(authority.sign_for(name, 2100)), Some(authority.1.clone()));
+    let set = |name| a.local.certificates.set(Some(authority.issue_for_name(name, 2100)), Some(authority.1.clone()));
     assert!(refusal_reason(set("shop.example")).contains("peer-tls.names"), "no other node would accept it");
     set("a.moim.example").unwrap();
     let cases = [("10.0.0.1", Lane::Raft), ("*.moim.example", Lane::Beat), ("shop.example", Lane::Call)];
     for (name, lane) in cases {
-        b.local.certificates.set(Some(authority.sign_for(name, 2100)), None).unwrap();
+        b.local.certificates.set(Some(authority.issue_for_name(name, 2100)), None).unwrap();
         let dialed = dial(&a.local, &b.addr, lane, Some(b.id)).await;
         match name {
             "shop.example" => assert!(refusal_reason(dialed).contains("has none of the names in peer-tls.names")),
@@ -121,16 +122,16 @@ async fn where_names_are_listed_a_certificate_needs_one_of_them() {
 #[tokio::test]
 async fn the_authority_can_be_changed_and_a_node_keeps_no_certificate_that_others_refuse() {
     let (temp, old, new) = (temp_folder::temp_dir(), TestCertAuthority::new(), TestCertAuthority::new());
-    let [a, b]: [NetworkNode; 2] = start_nodes(&temp).await;
+    let [a, b]: [NetworkTestNode; 2] = start_nodes_with_secret(&temp).await;
     let mut both = old.1.clone();
     both.extend(new.1.roots.iter().cloned());
     for (first, second) in [(&old, &old), (&new, &old), (&new, &new)] {
-        a.local.certificates.set(Some(first.sign(2100)), Some(both.clone())).unwrap();
-        b.local.certificates.set(Some(second.sign(2100)), Some(both.clone())).unwrap();
+        a.local.certificates.set(Some(first.issue_certificate(2100)), Some(both.clone())).unwrap();
+        b.local.certificates.set(Some(second.issue_certificate(2100)), Some(both.clone())).unwrap();
         dial(&a.local, &b.addr, Lane::Raft, Some(b.id)).await.unwrap();
         dial(&b.local, &a.addr, Lane::Raft, Some(a.id)).await.unwrap();
     }
-    let why = refusal_reason(a.local.certificates.set(Some(old.sign(2100)), Some(new.1.clone())));
+    let why = refusal_reason(a.local.certificates.set(Some(old.issue_certificate(2100)), Some(new.1.clone())));
     assert!(why.contains("is of another authority"), "{why}");
     dial(&a.local, &b.addr, Lane::Call, Some(b.id)).await.unwrap();
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-pub const HISTORY_SIZE: usize = 8;
+pub const ROOM_HISTORY_SIZE: usize = 8;
 pub const USER_COUNT: u64 = 5;
 pub const ROOM_COUNT: u64 = 4;
 pub const NODE_COUNT: u64 = 3;
@@ -10,7 +10,7 @@ pub const NODE_COUNT: u64 = 3;
 pub const MID_WINDOW_MS: u64 = 2000;
 pub const MIDS_PER_USER: usize = 3;
 /// Largest number of members with which a room is notified of joins, leaves and presence.
-pub const PRESENCE_LIMIT: u64 = 4;
+pub const PRESENCE_MEMBERS_MAX: u64 = 4;
 /// Milliseconds by which a stamp must lie below the clock to set it back at level 3.
 const CLOCK_AHEAD_MAX_MS: u64 = 15_000;
 /// The table of rooms' histories. Member events are counted with it, because the state moves those of an old room
@@ -21,9 +21,9 @@ pub const MEMBER_EVENT_TABLE: u8 = 0x31;
 pub const META_TABLE: u8 = 0x01;
 /// Tables whose rows need a row of another table, each with that table. They hold a session's takeovers and silences,
 /// the end of a dropped span of a user with sessions, and a room's member events.
-pub const DEPENDENT_TABLES: [(u8, u8); 4] = [(0x15, 0x10), (0x16, 0x10), (0x25, 0x12), (0x32, 0x23)];
+pub const TABLE_DEPENDENCIES: [(u8, u8); 4] = [(0x15, 0x10), (0x16, 0x10), (0x25, 0x12), (0x32, 0x23)];
 /// Largest number of takeovers and their period, at level 1 and from level 2 on.
-const TAKEOVER_LIMITS: [(usize, u64); 2] = [(3, 10_000), (10, 20_000)];
+const TAKEOVER_RATE_LIMITS: [(usize, u64); 2] = [(3, 10_000), (10, 20_000)];
 
 /// The last users are guests.
 pub fn is_guest(n: u64) -> bool {
@@ -49,7 +49,7 @@ pub struct ModelSession {
 }
 
 impl ModelSession {
-    pub fn is_silent(&self, room: u64) -> bool {
+    pub fn is_room_silenced(&self, room: u64) -> bool {
         self.silences.iter().any(|silence| silence.0 == room && silence.2 == u64::MAX)
     }
 
@@ -58,7 +58,7 @@ impl ModelSession {
     }
 
     /// Exits a room. Returns true if the session had entered it.
-    fn exit(&mut self, room: u64, position: u64) -> bool {
+    fn exit_room(&mut self, room: u64, position: u64) -> bool {
         let since = self.entered.remove(&room);
         self.exited.extend(since.map(|since| (room, since, position)));
         since.is_some()
@@ -66,7 +66,7 @@ impl ModelSession {
 }
 
 /// An entry, and the users that were members when it was written.
-pub struct ModelEntry {
+pub struct ModelRoomEntry {
     pub position: u64,
     pub room: u64,
     pub summary: String,
@@ -76,15 +76,15 @@ pub struct ModelEntry {
 
 /// Positions of a room's entries that are kept, and the last one that was trimmed.
 #[derive(Clone, Default)]
-struct EntryList {
+struct ModelKeptPositions {
     kept: VecDeque<u64>,
     floor: u64,
 }
 
-impl EntryList {
+impl ModelKeptPositions {
     fn push(&mut self, position: u64) {
         self.kept.push_back(position);
-        if self.kept.len() > HISTORY_SIZE {
+        if self.kept.len() > ROOM_HISTORY_SIZE {
             self.floor = self.kept.pop_front().unwrap();
         }
     }
@@ -92,13 +92,13 @@ impl EntryList {
 
 /// Lists of a room's entries. All of them are in the first one below level 3.
 #[derive(Clone, Default)]
-struct RoomLists {
-    history: EntryList,
-    events: EntryList,
+struct ModelRoomEntryLists {
+    history: ModelKeptPositions,
+    events: ModelKeptPositions,
 }
 
 /// A message that was sent with a `mid`.
-pub struct MidRecord {
+pub struct ModelSentMid {
     pub user: u64,
     pub mid: u64,
     pub room: u64,
@@ -117,14 +117,14 @@ pub struct NaiveModel {
     pub members: BTreeSet<(u64, u64)>,
     /// Users that are present, with the position at which one of their sessions was last attached.
     pub present: BTreeMap<u64, u64>,
-    pub log: Vec<ModelEntry>,
-    lists: BTreeMap<u64, RoomLists>,
+    pub log: Vec<ModelRoomEntry>,
+    lists: BTreeMap<u64, ModelRoomEntryLists>,
     /// Position at which level 3 was set.
     pub split_since: u64,
     /// Leaves, as user, room and position.
     pub leaves: Vec<(u64, u64, u64)>,
     /// Remembered `mid`s, in the order in which they came.
-    pub mids: Vec<MidRecord>,
+    pub mids: Vec<ModelSentMid>,
     /// Number of `mid`s that the leader found too old and forgot.
     pub forgotten_mids: usize,
 }
@@ -135,7 +135,7 @@ impl NaiveModel {
         let (position, lists) = (self.position, self.lists.entry(room).or_default());
         let list = if is_message || self.level < 3 { &mut lists.history } else { &mut lists.events };
         list.push(position);
-        self.log.push(ModelEntry { position, room, summary: what, is_message, members });
+        self.log.push(ModelRoomEntry { position, room, summary: what, is_message, members });
     }
 
     /// Sets the level. Joins and leaves are kept apart from messages since level 3.
@@ -143,7 +143,7 @@ impl NaiveModel {
         if level >= 3 && self.level < 3 {
             self.split_since = self.position;
             let events: BTreeSet<u64> = self.log.iter().filter(|e| !e.is_message).map(|e| e.position).collect();
-            for RoomLists { history, events: apart } in self.lists.values_mut() {
+            for ModelRoomEntryLists { history, events: apart } in self.lists.values_mut() {
                 let is_event = |position: &u64| events.contains(position);
                 apart.kept = history.kept.iter().copied().filter(is_event).collect();
                 apart.floor = history.floor;
@@ -154,7 +154,7 @@ impl NaiveModel {
     }
 
     /// True if joins and leaves are kept apart from messages.
-    pub fn has_split_lists(&self) -> bool {
+    pub fn keeps_member_events_apart(&self) -> bool {
         self.level >= 3
     }
 
@@ -179,7 +179,7 @@ impl NaiveModel {
     /// Returns true if the session was taken over too often. Otherwise records one more takeover.
     pub fn refuse_takeover(&mut self, by: &(u64, u64)) -> bool {
         let Some(seat) = self.session_mut(by).cloned().filter(|seat| self.is_attached(seat)) else { return false };
-        let (now, (max, within)) = (self.clock, TAKEOVER_LIMITS[usize::from(self.level >= 2)]);
+        let (now, (max, within)) = (self.clock, TAKEOVER_RATE_LIMITS[usize::from(self.level >= 2)]);
         let mut taken = seat.takeover_times;
         taken.retain(|at| now.saturating_sub(*at) < within);
         if taken.len() >= max {
@@ -190,7 +190,7 @@ impl NaiveModel {
         false
     }
 
-    pub fn is_mid_expired(&self, mid: &MidRecord) -> bool {
+    pub fn is_mid_expired(&self, mid: &ModelSentMid) -> bool {
         // The `mid` may have been stored under any shift that was in force within the window.
         let first = self.shifts.iter().rposition(|(since, _)| since + MID_WINDOW_MS < self.clock);
         let before = if first.is_none() { Some(0) } else { None };
@@ -210,7 +210,7 @@ impl NaiveModel {
         }
     }
 
-    pub fn remember_mid(&mut self, mid: MidRecord) {
+    pub fn remember_mid(&mut self, mid: ModelSentMid) {
         self.forget_old_mids(mid.user, MIDS_PER_USER - 1);
         self.mids.retain(|known| (known.user, known.mid) != (mid.user, mid.mid));
         self.mids.push(mid);
@@ -223,18 +223,18 @@ impl NaiveModel {
         if let Some(known) = known.filter(|known| !self.is_mid_expired(known)) {
             return known.room == room;
         }
-        if !self.rooms(&seat).contains(&room) {
+        if !self.session_rooms(&seat).contains(&room) {
             return false;
         }
         if let Some(mid) = mid {
-            self.remember_mid(MidRecord { user: seat.user, mid, room, at: self.time_of_day() });
+            self.remember_mid(ModelSentMid { user: seat.user, mid, room, at: self.time_of_day() });
         }
         self.append_entry(room, format!("{}: hello", seat.user), true);
         true
     }
 
     pub fn leave(&mut self, room: u64, user: u64) {
-        if self.level < 3 || self.member_count(room) <= PRESENCE_LIMIT {
+        if self.level < 3 || self.member_count(room) <= PRESENCE_MEMBERS_MAX {
             self.append_entry(room, format!("-{user}"), false);
         }
         self.members.remove(&(room, user));
@@ -259,40 +259,40 @@ impl NaiveModel {
         !seat.lost && self.live_incarnations.get(&seat.node) == Some(&seat.incarnation)
     }
 
-    pub fn is_away(&self, user: u64) -> bool {
+    pub fn is_user_away(&self, user: u64) -> bool {
         self.present.contains_key(&user)
             && !self.sessions.values().any(|seat| seat.user == user && self.is_attached(seat))
     }
 
-    pub fn rooms(&self, seat: &ModelSession) -> BTreeSet<u64> {
+    pub fn session_rooms(&self, seat: &ModelSession) -> BTreeSet<u64> {
         let joined = self.members.iter().filter(|(_, user)| *user == seat.user).map(|(room, _)| *room);
-        joined.filter(|room| !seat.is_silent(*room)).chain(seat.entered.keys().copied()).collect()
+        joined.filter(|room| !seat.is_room_silenced(*room)).chain(seat.entered.keys().copied()).collect()
     }
 
     pub fn kept_entries(&self, room: u64) -> Vec<(u64, String)> {
-        let is_kept = |e: &&ModelEntry| e.room == room && self.is_kept(room, e.position);
+        let is_kept = |e: &&ModelRoomEntry| e.room == room && self.is_entry_kept(room, e.position);
         self.log.iter().filter(is_kept).map(|e| (e.position, e.summary.clone())).collect()
     }
 
-    fn is_kept(&self, room: u64, position: u64) -> bool {
+    fn is_entry_kept(&self, room: u64, position: u64) -> bool {
         let lists = self.lists.get(&room);
         lists.is_some_and(|lists| lists.history.kept.contains(&position) || lists.events.kept.contains(&position))
     }
 
     /// Last entry of a room's history that was trimmed.
-    pub fn floor(&self, room: u64) -> u64 {
+    pub fn history_floor(&self, room: u64) -> u64 {
         self.lists.get(&room).map_or(0, |lists| lists.history.floor)
     }
 
     /// Last join or leave of a room that was trimmed.
-    pub fn events_floor(&self, room: u64) -> u64 {
+    pub fn member_events_floor(&self, room: u64) -> u64 {
         self.lists.get(&room).map_or(0, |lists| lists.events.floor)
     }
 
     /// Number of rows in each table, by the table's byte.
     pub fn row_counts(&self) -> [(u8, usize); 18] {
         let seats = || self.sessions.values();
-        let is_kept = |(_, room, left): &&(u64, u64, u64)| self.is_kept(*room, *left);
+        let is_kept = |(_, room, left): &&(u64, u64, u64)| self.is_entry_kept(*room, *left);
         let gone = |(user, room, _): &&(u64, u64, u64)| !self.members.contains(&(*room, *user));
         let left: BTreeSet<_> =
             self.leaves.iter().filter(is_kept).filter(gone).map(|(user, room, _)| (user, room)).collect();
@@ -321,9 +321,9 @@ impl NaiveModel {
         ]
     }
 
-    pub fn due_entries(&self, seat: &ModelSession, offset: u64, seam: u64) -> Vec<&ModelEntry> {
+    pub fn entries_to_replay(&self, seat: &ModelSession, offset: u64, seam: u64) -> Vec<&ModelRoomEntry> {
         let offset = offset.max(seat.first_position);
-        let is_due = |e: &&ModelEntry| {
+        let is_due = |e: &&ModelRoomEntry| {
             let was_in =
                 |(room, from, to): &(u64, u64, u64)| *room == e.room && *from < e.position && e.position <= *to;
             let is_silent = seat.silences.iter().any(was_in);
@@ -385,14 +385,16 @@ impl NaiveModel {
                 let Some(seat) = self.session_mut(&by) else { return false };
                 seat.end_silence(room, position);
                 let user = seat.user;
-                if self.members.insert((room, user)) && (self.level < 3 || self.member_count(room) <= PRESENCE_LIMIT) {
+                if self.members.insert((room, user))
+                    && (self.level < 3 || self.member_count(room) <= PRESENCE_MEMBERS_MAX)
+                {
                     self.append_entry(room, format!("+{user}"), false);
                 }
             }
             ModelCommand::Leave(by, room) => {
                 let level = self.level;
                 let Some(seat) = self.session_mut(&by) else { return false };
-                let exited = level >= 3 && seat.exit(room, position);
+                let exited = level >= 3 && seat.exit_room(room, position);
                 let user = seat.user;
                 if !self.members.contains(&(room, user)) {
                     return exited;
@@ -408,8 +410,8 @@ impl NaiveModel {
                 let Some(user) = self.session_mut(&by).map(|seat| seat.user) else { return false };
                 let is_member = self.level >= 3 && self.members.contains(&(room, user));
                 let Some(seat) = self.session_mut(&by) else { return false };
-                let exited = seat.exit(room, position);
-                let falls_silent = is_member && !seat.is_silent(room);
+                let exited = seat.exit_room(room, position);
+                let falls_silent = is_member && !seat.is_room_silenced(room);
                 seat.silences.extend(falls_silent.then_some((room, position, u64::MAX)));
                 return exited || falls_silent;
             }
@@ -428,7 +430,7 @@ impl NaiveModel {
             ModelCommand::Down(node) => _ = self.live_incarnations.remove(&node),
             ModelCommand::Offline(users) => {
                 for (user, attached) in users {
-                    if self.is_away(user) && self.present[&user] == attached {
+                    if self.is_user_away(user) && self.present[&user] == attached {
                         self.present.remove(&user);
                     }
                 }

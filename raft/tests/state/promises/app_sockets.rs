@@ -12,18 +12,18 @@ fn to_strings(names: &[&str]) -> Vec<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
 }
 
-impl StateDriver {
+impl StateTestDriver {
     fn change_socket(&mut self, by: &SessionEpoch, change: SocketChange) -> Reply {
-        self.reply_to(Command::ChangeSocket { by: by.clone(), change })
+        self.apply_for_reply(Command::ChangeSocket { by: by.clone(), change })
     }
 
-    fn open_in_rooms(&mut self, name: &str, rooms: &[&str]) -> SessionEpoch {
-        let by = self.open(name, name);
+    fn open_socket_in_rooms(&mut self, name: &str, rooms: &[&str]) -> SessionEpoch {
+        let by = self.open_session(name, name);
         self.change_socket(&by, SocketChange::Join(to_strings(rooms)));
         by
     }
 
-    fn emit(&mut self, rooms: &[&str], except: &[&str], json: &str) -> Position {
+    fn store_broadcast(&mut self, rooms: &[&str], except: &[&str], json: &str) -> Position {
         let broadcast = Broadcast {
             rooms: to_strings(rooms),
             except: to_strings(except),
@@ -33,7 +33,7 @@ impl StateDriver {
         self.apply(Command::Broadcast { ns: test_ns(), broadcast: Box::new(broadcast), keep_ms: HOUR_MS }).position
     }
 
-    fn events_since(&self, by: &SessionEpoch, offset: Position) -> Result<Vec<String>, ReplayFailure> {
+    fn replayed_broadcasts(&self, by: &SessionEpoch, offset: Position) -> Result<Vec<String>, ReplayRefusalReason> {
         let replay = self.state.replay(
             &self.state.session(&by.sid).unwrap(),
             offset,
@@ -46,8 +46,8 @@ impl StateDriver {
 
 #[test]
 fn rooms_and_data_come_back_with_the_session() {
-    let mut s = StateDriver::new();
-    let ada = s.open_in_rooms("ada", &["", "a\0b", "left"]);
+    let mut s = StateTestDriver::new();
+    let ada = s.open_socket_in_rooms("ada", &["", "a\0b", "left"]);
     s.change_socket(&ada, SocketChange::Data("{\"team\":1}".into()));
     s.change_socket(&ada, SocketChange::Leave(to_strings(&["left", "never joined"])));
     s.proposer = 2;
@@ -61,55 +61,55 @@ fn rooms_and_data_come_back_with_the_session() {
 
 #[test]
 fn a_replay_has_exactly_the_events_that_were_due() {
-    let mut s = StateDriver::new();
-    s.open_in_rooms("bob", &["oak", "elm", "ash"]);
-    s.emit(&[], &[], "before the session");
-    let ada = s.open_in_rooms("ada", &["oak"]);
-    s.emit(&["elm"], &[], "before the join");
-    let first = s.emit(&["oak"], &["elm"], "not yet excepted");
+    let mut s = StateTestDriver::new();
+    s.open_socket_in_rooms("bob", &["oak", "elm", "ash"]);
+    s.store_broadcast(&[], &[], "before the session");
+    let ada = s.open_socket_in_rooms("ada", &["oak"]);
+    s.store_broadcast(&["elm"], &[], "before the join");
+    let first = s.store_broadcast(&["oak"], &["elm"], "not yet excepted");
     s.change_socket(&ada, SocketChange::Join(to_strings(&["elm", "oak"])));
-    s.emit(&["oak", "elm"], &[], "two rooms");
-    s.emit(&["oak"], &["elm"], "excepted");
-    s.emit(&[], &[ada.sid.as_str()], "her own");
-    s.emit(&["ash"], &[], "another room");
-    s.emit(&[], &[], "all");
-    s.emit(&[ada.sid.as_str()], &[], "by id");
-    assert_eq!(s.events_since(&ada, ZERO_OFFSET).unwrap(), ["not yet excepted", "two rooms", "all", "by id"]);
-    assert_eq!(s.events_since(&ada, first).unwrap(), ["two rooms", "all", "by id"]);
+    s.store_broadcast(&["oak", "elm"], &[], "two rooms");
+    s.store_broadcast(&["oak"], &["elm"], "excepted");
+    s.store_broadcast(&[], &[ada.sid.as_str()], "her own");
+    s.store_broadcast(&["ash"], &[], "another room");
+    s.store_broadcast(&[], &[], "all");
+    s.store_broadcast(&[ada.sid.as_str()], &[], "by id");
+    assert_eq!(s.replayed_broadcasts(&ada, ZERO_OFFSET).unwrap(), ["not yet excepted", "two rooms", "all", "by id"]);
+    assert_eq!(s.replayed_broadcasts(&ada, first).unwrap(), ["two rooms", "all", "by id"]);
 }
 
 #[test]
 fn a_replay_that_would_lack_an_event_is_refused() {
-    let mut s = StateDriver::new();
-    let [ada, bob, eve] = ["ada", "bob", "eve"].map(|name| s.open_in_rooms(name, &[name]));
-    let last = s.emit(&["ada"], &[], "game over");
+    let mut s = StateTestDriver::new();
+    let [ada, bob, eve] = ["ada", "bob", "eve"].map(|name| s.open_socket_in_rooms(name, &[name]));
+    let last = s.store_broadcast(&["ada"], &[], "game over");
     s.change_socket(&ada, SocketChange::Leave(to_strings(&["ada"])));
-    assert_eq!(s.events_since(&ada, ZERO_OFFSET), Err(ReplayFailure::Trimmed), "the room was left");
-    assert_eq!(s.events_since(&ada, last), Ok(Vec::new()));
+    assert_eq!(s.replayed_broadcasts(&ada, ZERO_OFFSET), Err(ReplayRefusalReason::Trimmed), "the room was left");
+    assert_eq!(s.replayed_broadcasts(&ada, last), Ok(Vec::new()));
 
-    let old = s.emit(&["bob"], &[], "old");
+    let old = s.store_broadcast(&["bob"], &[], "old");
     s.stamp += HOUR_MS + 1;
-    let new = s.emit(&["bob"], &[], "new");
-    assert_eq!(s.events_since(&bob, ZERO_OFFSET), Err(ReplayFailure::Trimmed), "its time is over");
-    assert_eq!(s.events_since(&bob, old).unwrap(), ["new"]);
+    let new = s.store_broadcast(&["bob"], &[], "new");
+    assert_eq!(s.replayed_broadcasts(&bob, ZERO_OFFSET), Err(ReplayRefusalReason::Trimmed), "its time is over");
+    assert_eq!(s.replayed_broadcasts(&bob, old).unwrap(), ["new"]);
     let large = "x".repeat(1 << 20);
-    (0..9).for_each(|_| _ = s.emit(&["bob"], &[], &large));
-    assert_eq!(s.events_since(&bob, new), Err(ReplayFailure::TooLong));
-    (9..64).for_each(|_| _ = s.emit(&["bob"], &[], &large));
-    assert_eq!(s.events_since(&bob, new), Err(ReplayFailure::Trimmed), "64 MiB are kept");
+    (0..9).for_each(|_| _ = s.store_broadcast(&["bob"], &[], &large));
+    assert_eq!(s.replayed_broadcasts(&bob, new), Err(ReplayRefusalReason::TooLong));
+    (9..64).for_each(|_| _ = s.store_broadcast(&["bob"], &[], &large));
+    assert_eq!(s.replayed_broadcasts(&bob, new), Err(ReplayRefusalReason::Trimmed), "64 MiB are kept");
 
-    assert_eq!(s.events_since(&eve, ZERO_OFFSET), Ok(Vec::new()), "her room has lost nothing");
+    assert_eq!(s.replayed_broadcasts(&eve, ZERO_OFFSET), Ok(Vec::new()), "her room has lost nothing");
     s.change_socket(&eve, SocketChange::Overflow);
-    assert_eq!(s.events_since(&eve, s.state.position()), Err(ReplayFailure::Trimmed));
+    assert_eq!(s.replayed_broadcasts(&eve, s.state.position()), Err(ReplayRefusalReason::Trimmed));
 }
 
 #[test]
-fn no_row_outlives_the_sessions() {
-    let mut s = StateDriver::new();
-    let ada = s.open_in_rooms("ada", &["oak"]);
-    let bob = s.open_in_rooms("bob", &["oak", ada.sid.as_str()]);
+fn no_socket_or_broadcast_row_outlives_the_sessions() {
+    let mut s = StateTestDriver::new();
+    let ada = s.open_socket_in_rooms("ada", &["oak"]);
+    let bob = s.open_socket_in_rooms("bob", &["oak", ada.sid.as_str()]);
     for rooms in [&["oak", "empty"][..], &[], &[ada.sid.as_str()], &[bob.sid.as_str()]] {
-        s.emit(rooms, &[], "1");
+        s.store_broadcast(rooms, &[], "1");
     }
     s.apply(Command::Close(bob));
     s.stamp += HOUR_MS + 1;

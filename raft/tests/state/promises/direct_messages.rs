@@ -4,12 +4,12 @@ use moim_raft::{command::DirectMessage, state::Conversation};
 
 use super::*;
 
-impl StateDriver {
+impl StateTestDriver {
     pub(super) fn send_direct(&mut self, by: &SessionEpoch, to: &str, text: &str) -> Result<Room, Refusal> {
         let name = Some(test_room(&format!("moim:{}", self.state.position())));
         let message =
             DirectMessage { to: test_user(to), name, text: text.to_owned(), fields: String::new(), mid: None };
-        match self.reply_to(Command::Direct { by: by.clone(), message: Box::new(message) }) {
+        match self.apply_for_reply(Command::Direct { by: by.clone(), message: Box::new(message) }) {
             Reply::Direct { room: Some(room), .. } => Ok(room),
             Reply::Refused(why) => Err(why),
             other => panic!("{other:?}"),
@@ -19,19 +19,19 @@ impl StateDriver {
 
 #[test]
 fn a_user_can_have_any_number_of_conversations_and_lists_the_newest_thousand() {
-    let mut s = StateDriver::at_newest_level(|limits| limits.rooms_per_user = 1);
-    let customers: Vec<SessionEpoch> = (0..1001).map(|n| s.open(&n.to_string(), &n.to_string())).collect();
+    let mut s = StateTestDriver::at_newest_level(|limits| limits.rooms_per_user = 1);
+    let customers: Vec<SessionEpoch> = (0..1001).map(|n| s.open_session(&n.to_string(), &n.to_string())).collect();
     let rooms: Vec<Room> = customers.iter().map(|by| s.send_direct(by, "desk", "help").unwrap()).collect();
-    let desk = s.open("desk", "desk");
+    let desk = s.open_session("desk", "desk");
     assert_eq!(s.join(&desk, "staff").reply, Reply::Joined { count: 1 });
-    let listed = |s: &StateDriver, nth: usize| s.state.is_member(&test_ns(), &test_user("desk"), &rooms[nth]);
+    let listed = |s: &StateTestDriver, nth: usize| s.state.is_member(&test_ns(), &test_user("desk"), &rooms[nth]);
     assert_eq!([0, 1, 1000].map(|nth| listed(&s, nth)), [false, true, true]);
     assert_eq!(s.send_direct(&customers[0], "desk", "still there?"), Ok(rooms[0].clone()));
     assert_eq!([0, 1, 1000].map(|nth| listed(&s, nth)), [true, false, true]);
     assert_eq!(s.state.rooms_of_user(&test_ns(), &test_user("desk")).len(), 1001);
 
-    assert_eq!(s.reply_to(Command::DeleteUser { user: test_user("desk") }), Reply::Unfinished);
-    while s.reply_to(Command::DeleteUser { user: test_user("desk") }) == Reply::Unfinished {}
+    assert_eq!(s.apply_for_reply(Command::DeleteUser { user: test_user("desk") }), Reply::Unfinished);
+    while s.apply_for_reply(Command::DeleteUser { user: test_user("desk") }) == Reply::Unfinished {}
     let left = Conversation { users: vec![test_user("1000")], guests: Vec::new() };
     assert_eq!(s.state.conversation(&test_ns(), &rooms[1000]), Some(left));
     assert_ne!(
@@ -43,19 +43,19 @@ fn a_user_can_have_any_number_of_conversations_and_lists_the_newest_thousand() {
 
 #[test]
 fn a_user_can_block_a_thousand_others() {
-    let mut s = StateDriver::at_newest_level(|_| {});
-    let by = s.open("ann", "ann");
+    let mut s = StateTestDriver::at_newest_level(|_| {});
+    let by = s.open_session("ann", "ann");
     let mut block =
-        |n: u32, remove| s.reply_to(Command::Block { by: by.clone(), user: test_user(&n.to_string()), remove });
+        |n: u32, remove| s.apply_for_reply(Command::Block { by: by.clone(), user: test_user(&n.to_string()), remove });
     assert!((0..1000).all(|n| block(n, false) == Reply::Done));
     assert_eq!([block(1000, false), block(7, false)], [Reply::Refused(Refusal::TooManyBlocks), Reply::Done]);
     assert_eq!([block(7, true), block(1000, false)], [Reply::Done, Reply::Done]);
 }
 
 #[test]
-fn a_guest_that_has_gone_is_not_made_a_member_again() {
-    let mut s = StateDriver::at_newest_level(|_| {});
-    let (ann, guest) = (s.open("ann", "ann"), s.open_as("guest", "guest-1", true).unwrap());
+fn a_direct_message_does_not_make_a_departed_guest_a_member_again() {
+    let mut s = StateTestDriver::at_newest_level(|_| {});
+    let (ann, guest) = (s.open_session("ann", "ann"), s.try_open_session("guest", "guest-1", true).unwrap());
     let talk = s.send_direct(&ann, "guest-1", "hello").unwrap();
     s.apply(Command::Close(guest));
     assert_eq!(s.send_direct(&ann, "guest-1", "still there?"), Ok(talk.clone()));

@@ -6,14 +6,14 @@ use moim_raft::command::MessageChange;
 
 use super::*;
 
-impl StateDriver {
-    pub(super) fn edit(&mut self, by: &SessionEpoch, name: &str, message: Position, text: &str) -> Reply {
+impl StateTestDriver {
+    pub(super) fn edit_message(&mut self, by: &SessionEpoch, name: &str, message: Position, text: &str) -> Reply {
         let (text, fields) = (text.to_owned(), String::new());
-        self.reply_to(Command::Edit { by: by.clone(), room: test_room(name), message, text, fields })
+        self.apply_for_reply(Command::Edit { by: by.clone(), room: test_room(name), message, text, fields })
     }
 
     pub(super) fn react(&mut self, by: &SessionEpoch, name: &str, message: Position, emoji: &str) -> Reply {
-        self.reply_to(Command::React {
+        self.apply_for_reply(Command::React {
             by: by.clone(),
             room: test_room(name),
             message,
@@ -22,13 +22,13 @@ impl StateDriver {
         })
     }
 
-    pub(super) fn delete(&mut self, by: &SessionEpoch, name: &str, message: Position) -> Reply {
-        self.reply_to(Command::Delete { by: by.clone(), room: test_room(name), message })
+    pub(super) fn delete_message(&mut self, by: &SessionEpoch, name: &str, message: Position) -> Reply {
+        self.apply_for_reply(Command::Delete { by: by.clone(), room: test_room(name), message })
     }
 
     /// Opens a session of this user, and joins the room `r`.
-    pub(super) fn open_member(&mut self, name: &str, who: &str) -> SessionEpoch {
-        let by = self.open(name, who);
+    pub(super) fn open_session_and_join(&mut self, name: &str, who: &str) -> SessionEpoch {
+        let by = self.open_session(name, who);
         self.join(&by, "r");
         by
     }
@@ -36,17 +36,17 @@ impl StateDriver {
 
 /// A client's cache of a room, which it keeps up to date with `since`.
 #[derive(Default)]
-pub(super) struct ClientCache {
+pub(super) struct ClientRoomCache {
     pub since: Position,
     pub messages: BTreeMap<Position, String>,
 }
 
-impl ClientCache {
+impl ClientRoomCache {
     /// Returns true if the cache was too old.
-    pub fn update(&mut self, state: &State, of: &Room, limit: usize) -> bool {
+    pub fn catch_up(&mut self, state: &State, of: &Room, limit: usize) -> bool {
         let (mut was_trimmed, mut seen) = (false, Vec::new());
         loop {
-            let page = state.changes_since(&test_ns(), of, self.since, limit);
+            let page = state.room_changes_since(&test_ns(), of, self.since, limit);
             if page.trimmed {
                 self.messages.clear();
                 was_trimmed = true;
@@ -54,7 +54,7 @@ impl ClientCache {
             for message in &page.messages {
                 assert!(!seen.contains(&message.position), "each message comes once");
                 seen.push(message.position);
-                self.messages.insert(message.position, format_message(state, of, message));
+                self.messages.insert(message.position, format_text_and_reactions(state, of, message));
             }
             page.deleted.iter().for_each(|id| _ = self.messages.remove(id));
             self.since = page.next;
@@ -66,18 +66,18 @@ impl ClientCache {
 }
 
 /// Formats a message's text and its reactions.
-pub(super) fn format_message(state: &State, of: &Room, message: &RoomEntry) -> String {
+pub(super) fn format_text_and_reactions(state: &State, of: &Room, message: &RoomEntry) -> String {
     format!("{} {:?}", summarize_entry(message), state.reactions(&test_ns(), of, message, None).counts)
 }
 
 #[test]
 fn a_thousand_reactions_evict_no_message_and_are_replayed_as_one() {
-    let mut s = StateDriver::at_newest_level(|limits| limits.history_size = 2);
-    let ann = s.open_member("ann", "ann");
+    let mut s = StateTestDriver::at_newest_level(|limits| limits.history_size = 2);
+    let ann = s.open_session_and_join("ann", "ann");
     let plan = s.publish(&ann, "r", "the plan").position;
-    let rows = |s: &StateDriver| s.state.pairs().filter(|(key, _)| (0x33..=0x36).contains(&key[0])).count();
+    let rows = |s: &StateTestDriver| s.state.pairs().filter(|(key, _)| (0x33..=0x36).contains(&key[0])).count();
     for n in 0..1000 {
-        let by = s.open(&n.to_string(), &n.to_string());
+        let by = s.open_session(&n.to_string(), &n.to_string());
         s.enter(&by, "r");
         assert_eq!(s.react(&by, "r", plan, "+1"), Reply::Reacted(vec![("+1".to_owned(), n + 1)]));
     }
@@ -91,8 +91,9 @@ fn a_thousand_reactions_evict_no_message_and_are_replayed_as_one() {
 #[test]
 fn reactions_are_bounded_for_a_message_and_for_a_room() {
     let too_many = Reply::Refused(Refusal::TooManyReactions);
-    let mut s = StateDriver::at_newest_level(|_| {});
-    let users: Vec<SessionEpoch> = (0..26).map(|n| s.open_member(&n.to_string(), &format!("{n:0>127}"))).collect();
+    let mut s = StateTestDriver::at_newest_level(|_| {});
+    let users: Vec<SessionEpoch> =
+        (0..26).map(|n| s.open_session_and_join(&n.to_string(), &format!("{n:0>127}"))).collect();
     let messages: Vec<Position> = (0..18).map(|_| s.publish(&users[0], "r", "m").position).collect();
     for message in &messages[..17] {
         // 512 names of 128 bytes fill a message.
@@ -101,7 +102,7 @@ fn reactions_are_bounded_for_a_message_and_for_a_room() {
         }
         assert_eq!(s.react(&users[25], "r", *message, "19"), too_many);
     }
-    let reactions = |s: &StateDriver, nth: usize| {
+    let reactions = |s: &StateTestDriver, nth: usize| {
         let message = s.state.message(&test_ns(), &test_room("r"), messages[nth]).unwrap();
         s.state.reactions(&test_ns(), &test_room("r"), &message, Some(&test_user(&"0".repeat(127))))
     };
@@ -114,12 +115,12 @@ fn reactions_are_bounded_for_a_message_and_for_a_room() {
 
 #[test]
 fn an_edit_trims_nothing_and_the_room_may_grow_to_twice_its_size() {
-    let mut s = StateDriver::at_newest_level(|limits| limits.history_bytes = 1000);
-    let ann = s.open_member("ann", "ann");
+    let mut s = StateTestDriver::at_newest_level(|limits| limits.history_bytes = 1000);
+    let ann = s.open_session_and_join("ann", "ann");
     let [first, second] = ["a", "b"].map(|text| s.publish(&ann, "r", text).position);
-    assert!(matches!(s.edit(&ann, "r", second, &"x".repeat(1800)), Reply::Edited { .. }));
-    assert_eq!(s.edit(&ann, "r", first, &"x".repeat(100)), Reply::Refused(Refusal::TooLarge));
-    assert!(matches!(s.edit(&ann, "r", first, "c"), Reply::Edited { .. }));
+    assert!(matches!(s.edit_message(&ann, "r", second, &"x".repeat(1800)), Reply::Edited { .. }));
+    assert_eq!(s.edit_message(&ann, "r", first, &"x".repeat(100)), Reply::Refused(Refusal::TooLarge));
+    assert!(matches!(s.edit_message(&ann, "r", first, "c"), Reply::Edited { .. }));
     assert_eq!(s.history_texts("r").len(), 3);
     s.publish(&ann, "r", "next");
     assert_eq!(s.history_texts("r"), ["+ann", "next"]);
@@ -127,11 +128,11 @@ fn an_edit_trims_nothing_and_the_room_may_grow_to_twice_its_size() {
 
 #[test]
 fn changes_that_cannot_be_replayed_name_their_room() {
-    let mut s = StateDriver::at_newest_level(|limits| limits.history_size = 3);
-    let ann = s.open_member("ann", "ann");
+    let mut s = StateTestDriver::at_newest_level(|limits| limits.history_size = 3);
+    let ann = s.open_session_and_join("ann", "ann");
     let [first, second, offset] = ["a", "b", "c"].map(|text| s.publish(&ann, "r", text).position);
-    [first, second].into_iter().for_each(|id| _ = s.edit(&ann, "r", id, "edited"));
-    let replay = |s: &StateDriver, entries| {
+    [first, second].into_iter().for_each(|id| _ = s.edit_message(&ann, "r", id, "edited"));
+    let replay = |s: &StateTestDriver, entries| {
         let (session, limit) = (s.state.session(&ann.sid).unwrap(), ReplayLimit { entries, ..LARGE_REPLAY_LIMIT });
         s.state.replay(&session, offset, s.state.position(), limit).map(|it| (it.changes.len(), it.missed))
     };
@@ -142,54 +143,54 @@ fn changes_that_cannot_be_replayed_name_their_room() {
 
 #[test]
 fn deletions_evict_no_message_and_a_client_that_missed_too_many_is_notified() {
-    let mut s = StateDriver::at_newest_level(|limits| limits.history_size = 2);
-    let ann = s.open_member("ann", "ann");
+    let mut s = StateTestDriver::at_newest_level(|limits| limits.history_size = 2);
+    let ann = s.open_session_and_join("ann", "ann");
     let kept = s.publish(&ann, "r", "kept").position;
-    let mut cache = ClientCache::default();
-    cache.update(&s.state, &test_room("r"), 10);
-    let delete_one = |s: &mut StateDriver| {
+    let mut cache = ClientRoomCache::default();
+    cache.catch_up(&s.state, &test_room("r"), 10);
+    let delete_one = |s: &mut StateTestDriver| {
         let id = s.publish(&ann, "r", "gone").position;
-        assert_eq!(s.delete(&ann, "r", id), Reply::Done);
+        assert_eq!(s.delete_message(&ann, "r", id), Reply::Done);
     };
     (0..1000).for_each(|_| delete_one(&mut s));
-    assert_eq!(s.replay("ann", kept).map(|events| events.len()), Ok(1000));
-    assert!(!s.state.changes_since(&test_ns(), &test_room("r"), cache.since, 10).trimmed);
+    assert_eq!(s.replay_session("ann", kept).map(|events| events.len()), Ok(1000));
+    assert!(!s.state.room_changes_since(&test_ns(), &test_room("r"), cache.since, 10).trimmed);
     delete_one(&mut s);
-    assert_eq!(s.replay("ann", kept), Err(ReplayFailure::Trimmed));
-    assert!(cache.update(&s.state, &test_room("r"), 10) && !cache.update(&s.state, &test_room("r"), 10));
+    assert_eq!(s.replay_session("ann", kept), Err(ReplayRefusalReason::Trimmed));
+    assert!(cache.catch_up(&s.state, &test_room("r"), 10) && !cache.catch_up(&s.state, &test_room("r"), 10));
     assert_eq!(cache.messages.into_keys().collect::<Vec<_>>(), [kept]);
 }
 
 #[test]
 fn a_cache_learns_of_an_older_deletion_and_of_a_deleted_room() {
-    let mut s = StateDriver::new();
+    let mut s = StateTestDriver::new();
     s.apply(Command::SetLevel(3));
-    let ann = s.open_member("ann", "ann");
+    let ann = s.open_session_and_join("ann", "ann");
     let [first, second] = ["a", "b"].map(|text| s.publish(&ann, "r", text).position);
-    let mut cache = ClientCache::default();
-    cache.update(&s.state, &test_room("r"), 10);
+    let mut cache = ClientRoomCache::default();
+    cache.catch_up(&s.state, &test_room("r"), 10);
     s.apply(Command::DeleteEntries { ns: test_ns(), room: test_room("r"), entries: vec![first] });
     s.apply(Command::SetLevel(6));
-    assert!(!cache.update(&s.state, &test_room("r"), 10));
+    assert!(!cache.catch_up(&s.state, &test_room("r"), 10));
     assert_eq!(cache.messages.keys().collect::<Vec<_>>(), [&second]);
 
     s.apply(Command::DeleteRoom { ns: test_ns(), room: test_room("r") });
     s.join(&ann, "r");
     let new = s.publish(&ann, "r", "c").position;
-    assert!(cache.update(&s.state, &test_room("r"), 10));
+    assert!(cache.catch_up(&s.state, &test_room("r"), 10));
     assert_eq!(cache.messages.keys().collect::<Vec<_>>(), [&new]);
     cache.since = Position(u64::MAX);
-    assert!(cache.update(&s.state, &test_room("r"), 10), "an id of another cluster");
+    assert!(cache.catch_up(&s.state, &test_room("r"), 10), "an id of another cluster");
 }
 
 #[test]
 fn a_message_writes_the_same_rows_whatever_its_readers_have_marked() {
     let written = |readers: usize| {
-        let mut s = StateDriver::at_newest_level(|limits| limits.presence_limit = 0);
-        let ann = s.open_member("ann", "ann");
+        let mut s = StateTestDriver::at_newest_level(|limits| limits.presence_limit = 0);
+        let ann = s.open_session_and_join("ann", "ann");
         let message = s.publish(&ann, "r", "first").position;
         for n in 0..readers {
-            s.open_member(&n.to_string(), &n.to_string());
+            s.open_session_and_join(&n.to_string(), &n.to_string());
             s.apply(Command::Read(vec![ReadMark {
                 ns: test_ns(),
                 user: test_user(&n.to_string()),

@@ -6,17 +6,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use moim_raft::command::MessageChange;
 
 use super::{
-    message_changes::{ClientCache, format_message},
+    message_changes::{ClientRoomCache, format_text_and_reactions},
     *,
 };
-use crate::{model::HistoryRng, test_size::test_size};
+use crate::{model::ModelTestRng, test_size::test_size};
 
 const USER_NAMES: [&str; 4] = ["ann", "bob", "cy", "guest"];
-const STEP_COUNT: usize = 300;
+const RANDOM_HISTORY_STEPS: usize = 300;
 
 struct RandomHistoryRun {
-    driver: StateDriver,
-    rng: HistoryRng,
+    driver: StateTestDriver,
+    rng: ModelTestRng,
     sessions: Vec<SessionEpoch>,
     /// Ids of all messages, also of those that are gone.
     message_ids: Vec<(Room, Position)>,
@@ -29,7 +29,7 @@ impl RandomHistoryRun {
 
     fn open_session(&mut self, nth: usize) -> SessionEpoch {
         let name = format!("s{}", self.driver.state.position().0);
-        self.driver.open_as(&name, USER_NAMES[nth], USER_NAMES[nth] == "guest").unwrap()
+        self.driver.try_open_session(&name, USER_NAMES[nth], USER_NAMES[nth] == "guest").unwrap()
     }
 
     fn rooms(&self) -> Vec<Room> {
@@ -72,11 +72,11 @@ impl RandomHistoryRun {
                 Command::Sweep(self.driver.state.stale_rooms(None, 100).0)
             }
         };
-        self.apply_and_compare(command);
+        self.apply_and_compare_uncached(command);
     }
 
     /// Applies a command to the state, and to a copy of it that has no caches.
-    fn apply_and_compare(&mut self, command: Command) {
+    fn apply_and_compare_uncached(&mut self, command: Command) {
         let mut copy = State::load(self.driver.state.pairs().map(|(key, value)| (key.to_vec(), value.to_vec())));
         let batch = self.driver.next_batch(1, vec![command.clone()]);
         let outcome = self.driver.state.apply(&batch);
@@ -92,11 +92,14 @@ impl RandomHistoryRun {
 
     fn kept_messages(&self, of: &Room) -> BTreeMap<Position, String> {
         let (messages, _) = self.driver.state.history(&test_ns(), of, None, None, 100, EntryKind::Message);
-        messages.iter().map(|message| (message.position, format_message(&self.driver.state, of, message))).collect()
+        messages
+            .iter()
+            .map(|message| (message.position, format_text_and_reactions(&self.driver.state, of, message)))
+            .collect()
     }
 
     /// Checks that a cache has exactly the kept messages, from its oldest one on.
-    fn assert_cache(&self, of: &Room, cached: &BTreeMap<Position, String>, may_lack_older: bool) {
+    fn assert_client_cache(&self, of: &Room, cached: &BTreeMap<Position, String>, may_lack_older: bool) {
         let floor = self.driver.state.room(&test_ns(), of).map_or(Position(u64::MAX), |record| record.floor);
         let mut kept = self.kept_messages(of);
         kept.retain(|id, _| !may_lack_older || cached.keys().next().is_some_and(|first| first <= id));
@@ -122,8 +125,8 @@ impl RandomHistoryRun {
             .filter(|replay| replay.missed.is_empty())?;
         for (_, entry) in replay.entries.iter().filter(|(of, _)| *of == test_room("r")) {
             match entry.what {
-                EntryBody::Deleted { message } => _ = messages.remove(&message),
-                EntryBody::Joined | EntryBody::Left => {}
+                RoomEntryBody::Deleted { message } => _ = messages.remove(&message),
+                RoomEntryBody::Joined | RoomEntryBody::Left => {}
                 _ => _ = messages.insert(entry.position, format!("{} []", summarize_entry(entry))),
             }
         }
@@ -141,32 +144,34 @@ impl RandomHistoryRun {
 }
 
 /// Runs one history. Returns the numbers of caches that were too old, of those that were not, and of replays.
-fn run_history(seed: u64) -> [usize; 3] {
-    let driver = StateDriver::at_newest_level(|limits| limits.history_size = 6);
-    let (rng, ids) = (HistoryRng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)), vec![(test_room("r"), Position(1))]);
+fn run_random_history(seed: u64) -> [usize; 3] {
+    let driver = StateTestDriver::at_newest_level(|limits| limits.history_size = 6);
+    let (rng, ids) = (ModelTestRng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)), vec![(test_room("r"), Position(1))]);
     let mut run = RandomHistoryRun { driver, rng, sessions: Vec::new(), message_ids: ids };
     run.sessions = (0..USER_NAMES.len()).map(|nth| run.open_session(nth)).collect();
-    let (mut caches, mut counts) = (BTreeMap::<Room, ClientCache>::new(), [0; 3]);
-    for _ in 0..STEP_COUNT / 15 {
+    let (mut caches, mut counts) = (BTreeMap::<Room, ClientRoomCache>::new(), [0; 3]);
+    for _ in 0..RANDOM_HISTORY_STEPS / 15 {
         let (session, offset, before) =
             (run.sessions[0].clone(), run.driver.state.position(), run.kept_messages(&test_room("r")));
         (0..15).for_each(|_| run.apply_random_command());
         if let Some(messages) = run.messages_after_replay(&session, offset, &before) {
-            run.assert_cache(&test_room("r"), &messages, false);
+            run.assert_client_cache(&test_room("r"), &messages, false);
             counts[2] += 1;
         }
         for of in run.rooms() {
             let (cache, limit) = (caches.entry(of.clone()).or_default(), 1 + run.rng.below(8) as usize);
-            let was_trimmed = cache.update(&run.driver.state, &of, limit);
-            run.assert_cache(&of, &cache.messages, was_trimmed);
+            let was_trimmed = cache.catch_up(&run.driver.state, &of, limit);
+            run.assert_client_cache(&of, &cache.messages, was_trimmed);
             counts[usize::from(!was_trimmed)] += 1;
             // A client reads older messages with `before`.
             cache.messages.extend(run.kept_messages(&of));
         }
     }
-    USER_NAMES.into_iter().for_each(|name| run.apply_and_compare(Command::DeleteUser { user: test_user(name) }));
+    USER_NAMES
+        .into_iter()
+        .for_each(|name| run.apply_and_compare_uncached(Command::DeleteUser { user: test_user(name) }));
     run.driver.stamp += 8 * DAY_MS;
-    run.apply_and_compare(Command::Sweep(run.rooms().into_iter().map(|room| (test_ns(), room)).collect()));
+    run.apply_and_compare_uncached(Command::Sweep(run.rooms().into_iter().map(|room| (test_ns(), room)).collect()));
     let tables: BTreeSet<u8> = run.driver.state.pairs().map(|(key, _)| key[0]).collect();
     assert_eq!(tables, [0x01, 0x02].into(), "seed {seed}: only single values and nodes are left");
     counts
@@ -175,6 +180,6 @@ fn run_history(seed: u64) -> [usize; 3] {
 #[test]
 fn random_changes_reach_caches_and_replays_and_leave_no_rows() {
     let counts =
-        (1..=test_size(20, 400)).map(run_history).reduce(|sum, more| [0, 1, 2].map(|nth| sum[nth] + more[nth]));
+        (1..=test_size(20, 400)).map(run_random_history).reduce(|sum, more| [0, 1, 2].map(|nth| sum[nth] + more[nth]));
     assert!(counts.is_some_and(|counts| counts.iter().all(|count| *count > 20)), "{counts:?}");
 }

@@ -4,8 +4,8 @@ use super::*;
 
 #[test]
 fn a_replay_covers_join_to_leave_inclusive() {
-    let mut s = StateDriver::new();
-    let (me, other) = (s.open("m", "me"), s.open("o", "other"));
+    let mut s = StateTestDriver::new();
+    let (me, other) = (s.open_session("m", "me"), s.open_session("o", "other"));
     s.join(&other, "r");
     let offset = s.publish(&other, "r", "before").position;
     s.join(&me, "r");
@@ -15,58 +15,61 @@ fn a_replay_covers_join_to_leave_inclusive() {
     s.publish(&other, "r", "away");
     s.join(&me, "r");
     s.publish(&other, "r", "3");
-    assert_eq!(s.replay("m", offset).unwrap(), ["r:+me", "r:1", "r:2", "r:-me", "r:+me", "r:3"]);
-    assert_eq!(s.replay("m", middle).unwrap(), ["r:-me", "r:+me", "r:3"]);
-    assert_eq!(s.replay("m", Position(0)), s.replay("m", offset), "nothing from before the session");
+    assert_eq!(s.replay_session("m", offset).unwrap(), ["r:+me", "r:1", "r:2", "r:-me", "r:+me", "r:3"]);
+    assert_eq!(s.replay_session("m", middle).unwrap(), ["r:-me", "r:+me", "r:3"]);
+    assert_eq!(s.replay_session("m", Position(0)), s.replay_session("m", offset), "nothing from before the session");
     let seam = s.state.position();
     s.publish(&other, "r", "above the seam");
-    assert_eq!(s.replay_at("m", middle, seam, LARGE_REPLAY_LIMIT).unwrap(), ["r:-me", "r:+me", "r:3"]);
-    assert_eq!(s.replay_at("m", seam, seam, LARGE_REPLAY_LIMIT).unwrap(), [""; 0]);
-    assert_eq!(s.replay_at("m", Position(seam.0 + 1), seam, LARGE_REPLAY_LIMIT), Err(ReplayFailure::Future));
+    assert_eq!(s.replay_up_to_seam("m", middle, seam, LARGE_REPLAY_LIMIT).unwrap(), ["r:-me", "r:+me", "r:3"]);
+    assert_eq!(s.replay_up_to_seam("m", seam, seam, LARGE_REPLAY_LIMIT).unwrap(), [""; 0]);
+    assert_eq!(
+        s.replay_up_to_seam("m", Position(seam.0 + 1), seam, LARGE_REPLAY_LIMIT),
+        Err(ReplayRefusalReason::Future)
+    );
 }
 
 #[test]
 fn an_offset_from_before_the_session_counts_as_its_first_position() {
-    let mut s = StateDriver::new();
-    let old = s.open("o", "me");
+    let mut s = StateTestDriver::new();
+    let old = s.open_session("o", "me");
     let offset = s.join(&old, "r").position;
     s.publish(&old, "r", "1");
-    s.open("m", "me");
+    s.open_session("m", "me");
     s.publish(&old, "r", "2");
-    assert_eq!(s.replay("m", offset).unwrap(), ["r:2"]);
-    assert_eq!(s.replay("o", offset).unwrap(), ["r:1", "r:2"]);
+    assert_eq!(s.replay_session("m", offset).unwrap(), ["r:2"]);
+    assert_eq!(s.replay_session("o", offset).unwrap(), ["r:1", "r:2"]);
 }
 
 #[test]
-fn a_third_span_drops_the_first_and_replay_from_within_it_is_refused() {
-    let mut s = StateDriver::new();
-    let me = s.open("m", "me");
+fn a_third_membership_span_evicts_the_first_and_replay_from_it_is_refused() {
+    let mut s = StateTestDriver::new();
+    let me = s.open_session("m", "me");
     let first = s.join(&me, "r").position;
     let left = s.leave(&me, "r").position;
     for _ in 0..2 {
         s.join(&me, "r");
         s.leave(&me, "r");
     }
-    assert_eq!(s.replay("m", first), Err(ReplayFailure::Trimmed));
-    assert_eq!(s.replay("m", Position(left.0 - 1)), Err(ReplayFailure::Trimmed));
-    assert_eq!(s.replay("m", left).unwrap(), ["r:+me", "r:-me", "r:+me", "r:-me"]);
+    assert_eq!(s.replay_session("m", first), Err(ReplayRefusalReason::Trimmed));
+    assert_eq!(s.replay_session("m", Position(left.0 - 1)), Err(ReplayRefusalReason::Trimmed));
+    assert_eq!(s.replay_session("m", left).unwrap(), ["r:+me", "r:-me", "r:+me", "r:-me"]);
 }
 
 #[test]
 fn replay_is_refused_when_the_floor_is_above_the_offset() {
-    let mut s = StateDriver::with_limits(|limits| limits.history_size = 3);
-    let me = s.open("m", "me");
+    let mut s = StateTestDriver::with_limits(|limits| limits.history_size = 3);
+    let me = s.open_session("m", "me");
     let joined = s.join(&me, "r").position;
     let published: Vec<Position> = (0..4).map(|i| s.publish(&me, "r", &i.to_string()).position).collect();
     assert_eq!(s.state.room(&test_ns(), &test_room("r")).unwrap().floor, published[0]);
-    assert_eq!(s.replay("m", joined), Err(ReplayFailure::Trimmed));
-    assert_eq!(s.replay("m", published[0]).unwrap(), ["r:1", "r:2", "r:3"]);
+    assert_eq!(s.replay_session("m", joined), Err(ReplayRefusalReason::Trimmed));
+    assert_eq!(s.replay_session("m", published[0]).unwrap(), ["r:1", "r:2", "r:3"]);
 }
 
 #[test]
 fn replay_is_refused_when_a_span_that_was_due_is_trimmed_away() {
-    let mut s = StateDriver::with_limits(|limits| limits.history_size = 3);
-    let (me, other) = (s.open("m", "me"), s.open("o", "other"));
+    let mut s = StateTestDriver::with_limits(|limits| limits.history_size = 3);
+    let (me, other) = (s.open_session("m", "me"), s.open_session("o", "other"));
     s.join(&other, "r");
     s.join(&other, "quiet");
     let offset = s.join(&me, "r").position;
@@ -80,10 +83,10 @@ fn replay_is_refused_when_a_span_that_was_due_is_trimmed_away() {
         None,
         "the forgotten stay has no row"
     );
-    assert_eq!(s.replay("m", offset), Err(ReplayFailure::Trimmed));
-    assert_eq!(s.replay("m", left).unwrap(), [""; 0], "the client has seen the end of the stay");
-    let fresh = s.open("n", "me");
-    assert_eq!(s.replay("n", offset).unwrap(), [""; 0], "a later session misses nothing");
+    assert_eq!(s.replay_session("m", offset), Err(ReplayRefusalReason::Trimmed));
+    assert_eq!(s.replay_session("m", left).unwrap(), [""; 0], "the client has seen the end of the stay");
+    let fresh = s.open_session("n", "me");
+    assert_eq!(s.replay_session("n", offset).unwrap(), [""; 0], "a later session misses nothing");
     let pairs = s.state.pairs().count();
     s.apply(Command::Close(me));
     s.apply(Command::Close(fresh));
@@ -92,40 +95,40 @@ fn replay_is_refused_when_a_span_that_was_due_is_trimmed_away() {
 
 #[test]
 fn a_replay_past_its_limit_is_refused() {
-    let mut s = StateDriver::new();
-    let me = s.open("m", "me");
+    let mut s = StateTestDriver::new();
+    let me = s.open_session("m", "me");
     s.join(&me, "r");
     (0..3).for_each(|_| drop(s.publish(&me, "r", "12345")));
     let seam = s.state.position();
-    let with = |entries, bytes| s.replay_at("m", Position(0), seam, ReplayLimit { entries, bytes });
+    let with = |entries, bytes| s.replay_up_to_seam("m", Position(0), seam, ReplayLimit { entries, bytes });
     assert_eq!(with(4, 15).unwrap().len(), 4);
-    assert_eq!(with(3, 15), Err(ReplayFailure::TooLong));
-    assert_eq!(with(4, 14), Err(ReplayFailure::TooLong));
+    assert_eq!(with(3, 15), Err(ReplayRefusalReason::TooLong));
+    assert_eq!(with(4, 14), Err(ReplayRefusalReason::TooLong));
 }
 
 #[test]
 fn entries_of_an_entered_room_are_replayed_also_if_the_user_joined_later() {
-    let mut s = StateDriver::new();
-    let (me, tab, other) = (s.open("m", "me"), s.open("t", "me"), s.open("o", "other"));
+    let mut s = StateTestDriver::new();
+    let (me, tab, other) = (s.open_session("m", "me"), s.open_session("t", "me"), s.open_session("o", "other"));
     s.join(&other, "r");
     let entered = s.enter(&me, "r").position;
     s.publish(&other, "r", "1");
     s.join(&tab, "r");
     s.publish(&other, "r", "2");
     let seam = s.state.position();
-    assert_eq!(s.replay("m", entered).unwrap(), ["r:1", "r:+me", "r:2"]);
-    assert_eq!(s.replay("t", entered).unwrap(), ["r:+me", "r:2"]);
+    assert_eq!(s.replay_session("m", entered).unwrap(), ["r:1", "r:+me", "r:2"]);
+    assert_eq!(s.replay_session("t", entered).unwrap(), ["r:+me", "r:2"]);
     let exactly = ReplayLimit { entries: 3, bytes: 2 };
-    assert_eq!(s.replay_at("m", entered, seam, exactly).unwrap().len(), 3, "an entry is counted once");
+    assert_eq!(s.replay_up_to_seam("m", entered, seam, exactly).unwrap().len(), 3, "an entry is counted once");
     s.leave(&tab, "r");
     s.publish(&other, "r", "3");
-    assert_eq!(s.replay("m", entered).unwrap(), ["r:1", "r:+me", "r:2", "r:-me", "r:3"]);
+    assert_eq!(s.replay_session("m", entered).unwrap(), ["r:1", "r:+me", "r:2", "r:-me", "r:3"]);
 }
 
 #[test]
 fn entries_missed_before_an_exit_are_still_replayed() {
-    let mut s = StateDriver::new();
-    let (me, other) = (s.open("m", "me"), s.open("o", "other"));
+    let mut s = StateTestDriver::new();
+    let (me, other) = (s.open_session("m", "me"), s.open_session("o", "other"));
     s.join(&other, "r");
     let entered = s.enter(&me, "r").position;
     s.publish(&other, "r", "1");
@@ -133,14 +136,14 @@ fn entries_missed_before_an_exit_are_still_replayed() {
     s.publish(&other, "r", "2");
     s.enter(&me, "r");
     s.publish(&other, "r", "3");
-    assert_eq!(s.replay("m", entered).unwrap(), ["r:1", "r:3"]);
-    assert_eq!(s.replay("m", exited).unwrap(), ["r:3"]);
+    assert_eq!(s.replay_session("m", entered).unwrap(), ["r:1", "r:3"]);
+    assert_eq!(s.replay_session("m", exited).unwrap(), ["r:3"]);
     // Only some exits are kept. The entries that were missed before those can no longer be determined.
     let kept = s.state.position();
     for _ in 0..16 {
         s.enter(&me, "other");
         s.exit(&me, "other");
     }
-    assert_eq!(s.replay("m", entered), Err(ReplayFailure::Trimmed));
-    assert_eq!(s.replay("m", kept).unwrap(), [""; 0]);
+    assert_eq!(s.replay_session("m", entered), Err(ReplayRefusalReason::Trimmed));
+    assert_eq!(s.replay_session("m", kept).unwrap(), [""; 0]);
 }

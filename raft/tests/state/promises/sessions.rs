@@ -4,29 +4,29 @@ use super::*;
 
 #[test]
 fn expire_needs_the_generation_and_a_session_without_a_transport() {
-    let mut s = StateDriver::new();
-    let alice = s.open("a", "alice");
+    let mut s = StateTestDriver::new();
+    let alice = s.open_session("a", "alice");
     assert!(s.apply(Command::Expire(vec![alice.clone()])).effects.is_empty(), "it is attached");
     s.apply(Command::Lost(vec![alice.clone()]));
-    assert_eq!(s.is_attached("a"), Some(false));
+    assert_eq!(s.is_session_attached("a"), Some(false));
     assert_eq!(s.state.lost_sessions(), std::slice::from_ref(&alice));
     assert!(s.apply(Command::Expire(vec![epoch_at_generation(&alice, 2)])).effects.is_empty(), "another generation");
     let gone = s.apply(Command::Expire(vec![alice.clone()]));
     let [Effect::Unseated { holder, why: UnseatReason::Expired, .. }] = &gone.effects[..] else { panic!("{gone:?}") };
     assert_eq!(*holder, alice);
-    assert_eq!(s.is_attached("a"), None);
+    assert_eq!(s.is_session_attached("a"), None);
     assert!(s.state.lost_sessions().is_empty());
 }
 
 #[test]
 fn a_node_start_or_failure_detaches_its_sessions_without_rewriting_them() {
     for by_start in [true, false] {
-        let mut s = StateDriver::new();
+        let mut s = StateTestDriver::new();
         for i in 0..50 {
-            s.open(&format!("s{i}"), &format!("u{i}"));
+            s.open_session(&format!("s{i}"), &format!("u{i}"));
         }
         s.proposer = 2;
-        let elsewhere = s.open("b", "bob");
+        let elsewhere = s.open_session("b", "bob");
         s.state.kv_mut().freeze();
         match by_start {
             true => s.start_node(1),
@@ -34,20 +34,20 @@ fn a_node_start_or_failure_detaches_its_sessions_without_rewriting_them() {
         }
         let changed = s.state.kv().changed_keys();
         assert!(changed <= 5, "{changed} pairs were written");
-        assert!((0..50).all(|i| s.is_attached(&format!("s{i}")) == Some(false)));
-        assert_eq!(s.is_attached("b"), Some(true));
+        assert!((0..50).all(|i| s.is_session_attached(&format!("s{i}")) == Some(false)));
+        assert_eq!(s.is_session_attached("b"), Some(true));
         assert_eq!(s.state.lost_sessions().len(), 50);
         assert!(!s.state.lost_sessions().contains(&elsewhere));
     }
 }
 
 #[test]
-fn the_gap_of_a_session_begins_with_the_end_of_its_own_incarnation() {
-    let mut s = StateDriver::new();
-    let (first, second) = (s.open("a", "alice"), s.open("b", "bob"));
+fn a_sessions_offline_gap_begins_when_its_own_node_incarnation_ends() {
+    let mut s = StateTestDriver::new();
+    let (first, second) = (s.open_session("a", "alice"), s.open_session("b", "bob"));
     s.apply(Command::Lost(vec![second.clone()]));
     s.start_node(1);
-    let bob = s.resume(&second, "b", "bob");
+    let bob = s.resume_session(&second, "b", "bob");
     assert!(matches!(bob, Reply::Seated { generation: 2, .. }));
     s.stamp += 7000;
     s.start_node(1);
@@ -68,10 +68,10 @@ fn the_gap_of_a_session_begins_with_the_end_of_its_own_incarnation() {
 
 #[test]
 fn guests_that_expire_together_leave_one_entry_each() {
-    let mut s = StateDriver::new();
-    let watcher = s.open("w", "watcher");
+    let mut s = StateTestDriver::new();
+    let watcher = s.open_session("w", "watcher");
     let guests: Vec<SessionEpoch> =
-        ["g1", "g2", "g3"].iter().map(|name| s.open_as(name, name, true).unwrap()).collect();
+        ["g1", "g2", "g3"].iter().map(|name| s.try_open_session(name, name, true).unwrap()).collect();
     for room in ["x", "y"] {
         s.join(&watcher, room);
         guests.iter().for_each(|guest| drop(s.join(guest, room)));
@@ -81,7 +81,7 @@ fn guests_that_expire_together_leave_one_entry_each() {
     let expired = s.apply(Command::Expire(guests));
     assert_eq!(expired.position, s.state.position(), "a seat that follows lies above all of it");
     let left = ["x:-g1", "y:-g1", "x:-g2", "y:-g2", "x:-g3", "y:-g3"];
-    assert_eq!(s.replay("w", offset).unwrap(), left);
+    assert_eq!(s.replay_session("w", offset).unwrap(), left);
     for name in ["x", "y"] {
         let record = s.state.room(&test_ns(), &test_room(name)).unwrap();
         assert_eq!(record.entries, s.history_texts(name).len() as u64);
@@ -91,29 +91,33 @@ fn guests_that_expire_together_leave_one_entry_each() {
 
 #[test]
 fn below_level_2_the_fourth_takeover_within_ten_seconds_is_refused() {
-    let mut s = StateDriver::new();
+    let mut s = StateTestDriver::new();
     s.apply(Command::SetLevel(1));
-    let read = s.open("a", "alice");
+    let read = s.open_session("a", "alice");
     for generation in 1..=3 {
         s.proposer = 1 + generation % 2;
         s.stamp += 1000;
-        assert!(matches!(s.take_over(&read, generation), Reply::Seated { .. }));
+        assert!(matches!(s.take_over_session(&read, generation), Reply::Seated { .. }));
     }
     s.stamp += 7999;
-    assert_eq!(s.take_over(&read, 4), Reply::Refused(Refusal::Contested), "the fourth takeover within ten seconds");
+    assert_eq!(
+        s.take_over_session(&read, 4),
+        Reply::Refused(Refusal::Contested),
+        "the fourth takeover within ten seconds"
+    );
     assert!(s.state.is_attached(&s.state.session(&read.sid).unwrap()), "the session stays where it is");
     s.apply(Command::Lost(vec![epoch_at_generation(&read, 4)]));
     assert!(
-        matches!(s.take_over(&read, 4), Reply::Seated { generation: 5, .. }),
+        matches!(s.take_over_session(&read, 4), Reply::Seated { generation: 5, .. }),
         "a lost session can always be resumed"
     );
-    assert_eq!(s.take_over(&read, 5), Reply::Refused(Refusal::Contested));
+    assert_eq!(s.take_over_session(&read, 5), Reply::Refused(Refusal::Contested));
     s.stamp += 1;
     assert!(
-        matches!(s.take_over(&read, 5), Reply::Seated { generation: 6, .. }),
+        matches!(s.take_over_session(&read, 5), Reply::Seated { generation: 6, .. }),
         "the first takeover does not count any more"
     );
-    assert_eq!(s.take_over(&read, 6), Reply::Refused(Refusal::Contested), "the second one still counts");
+    assert_eq!(s.take_over_session(&read, 6), Reply::Refused(Refusal::Contested), "the second one still counts");
     s.apply(Command::Close(epoch_at_generation(&read, 6)));
     assert!(s.state.pairs().all(|(key, _)| key[0] != 0x15), "its takeovers are deleted with the session");
 }
@@ -122,20 +126,23 @@ fn below_level_2_the_fourth_takeover_within_ten_seconds_is_refused() {
 #[test]
 fn a_session_contested_by_two_clients_stays_with_its_current_client() {
     for interval in [500, 1000, 1900] {
-        let mut s = StateDriver::at_level_2();
-        let read = s.open("a", "alice");
+        let mut s = StateTestDriver::at_level_2();
+        let read = s.open_session("a", "alice");
         for generation in 1..=10 {
             s.proposer = 1 + generation % 2;
             s.stamp += interval;
-            assert!(matches!(s.take_over(&read, generation), Reply::Seated { .. }), "{interval}: {generation}");
+            assert!(matches!(s.take_over_session(&read, generation), Reply::Seated { .. }), "{interval}: {generation}");
         }
         s.stamp += interval;
-        assert_eq!(s.take_over(&read, 11), Reply::Refused(Refusal::Contested), "{interval}");
+        assert_eq!(s.take_over_session(&read, 11), Reply::Refused(Refusal::Contested), "{interval}");
         assert!(s.state.is_attached(&s.state.session(&read.sid).unwrap()), "the session stays where it is");
         s.stamp += 20_000 - 10 * interval - 1;
-        assert_eq!(s.take_over(&read, 11), Reply::Refused(Refusal::Contested), "{interval}");
+        assert_eq!(s.take_over_session(&read, 11), Reply::Refused(Refusal::Contested), "{interval}");
         s.stamp += 1;
-        assert!(matches!(s.take_over(&read, 11), Reply::Seated { .. }), "the first takeover does not count any more");
+        assert!(
+            matches!(s.take_over_session(&read, 11), Reply::Seated { .. }),
+            "the first takeover does not count any more"
+        );
     }
 }
 
@@ -143,23 +150,23 @@ fn a_session_contested_by_two_clients_stays_with_its_current_client() {
 /// the dead node, before that is declared down.
 #[test]
 fn a_client_keeps_its_session_while_three_nodes_are_killed_in_a_row() {
-    let mut s = StateDriver::at_level_2();
-    let read = s.open("a", "alice");
+    let mut s = StateTestDriver::at_level_2();
+    let read = s.open_session("a", "alice");
     for generation in 1..=9 {
         s.proposer = 1 + generation % 3;
         s.stamp += if generation % 3 == 1 { 3000 } else { 600 };
-        assert!(matches!(s.take_over(&read, generation), Reply::Seated { .. }), "{generation}");
+        assert!(matches!(s.take_over_session(&read, generation), Reply::Seated { .. }), "{generation}");
     }
 }
 
 /// Nodes of both versions apply the same log, so only the level in the log may decide.
 #[test]
 fn a_takeover_refused_below_level_2_is_accepted_at_level_2() {
-    let mut s = StateDriver::new();
+    let mut s = StateTestDriver::new();
     s.apply(Command::SetLevel(1));
-    let read = s.open("a", "alice");
+    let read = s.open_session("a", "alice");
     for generation in 1..=3 {
-        s.take_over(&read, generation);
+        s.take_over_session(&read, generation);
     }
     let again = Command::Resume {
         read: epoch_at_generation(&read, 4),

@@ -4,8 +4,8 @@ use super::*;
 
 #[test]
 fn an_idle_room_is_swept_when_its_history_expires() {
-    let mut s = StateDriver::with_limits(|limits| limits.history_ttl_ms = 10_000);
-    let (me, tab) = (s.open("m", "me"), s.open("t", "me"));
+    let mut s = StateTestDriver::with_limits(|limits| limits.history_ttl_ms = 10_000);
+    let (me, tab) = (s.open_session("m", "me"), s.open_session("t", "me"));
     s.enter(&tab, "left");
     let missed = s.join(&me, "left").position;
     s.publish(&me, "left", "last words");
@@ -17,7 +17,7 @@ fn an_idle_room_is_swept_when_its_history_expires() {
     let (stale, next) = s.state.stale_rooms(None, 100);
     assert_eq!((stale.clone(), next), (vec![(test_ns(), test_room("left")), (test_ns(), test_room("quiet"))], None));
     assert_eq!(s.state.stale_rooms(None, 1).1, Some((test_ns(), test_room("left"))), "the next call continues there");
-    assert!(matches!(s.reply_to(Command::Sweep(stale)), Reply::Done));
+    assert!(matches!(s.apply_for_reply(Command::Sweep(stale)), Reply::Done));
     assert_eq!(s.state.room(&test_ns(), &test_room("left")), None, "an empty room without history is deleted");
     assert_eq!(s.state.membership_spans(&test_ns(), &test_user("me"), &test_room("left")), None);
     let quiet = s.state.room(&test_ns(), &test_room("quiet")).expect("it has a member");
@@ -31,25 +31,25 @@ fn an_idle_room_is_swept_when_its_history_expires() {
     s.apply(Command::Sweep(s.state.stale_rooms(None, 100).0));
     s.exit(&tab, "entered");
     assert_eq!(s.state.room(&test_ns(), &test_room("entered")), None);
-    assert_eq!(s.replay("t", Position(received.0 - 1)), Err(ReplayFailure::Trimmed));
-    assert_eq!(s.replay("t", received).unwrap(), [""; 0]);
+    assert_eq!(s.replay_session("t", Position(received.0 - 1)), Err(ReplayRefusalReason::Trimmed));
+    assert_eq!(s.replay_session("t", received).unwrap(), [""; 0]);
     // The client is notified that something is missing, also when the room exists again.
-    assert_eq!(s.replay("t", missed), Err(ReplayFailure::Trimmed));
+    assert_eq!(s.replay_session("t", missed), Err(ReplayRefusalReason::Trimmed));
     let again = s.join(&me, "left").position;
-    assert_eq!(s.replay("t", missed), Err(ReplayFailure::Trimmed));
+    assert_eq!(s.replay_session("t", missed), Err(ReplayRefusalReason::Trimmed));
     s.publish(&me, "left", "new");
-    assert_eq!(s.replay("m", again).unwrap(), ["left:new"]);
+    assert_eq!(s.replay_session("m", again).unwrap(), ["left:new"]);
     assert_eq!(s.history_texts("left"), ["+me", "new"]);
 }
 
 #[test]
 fn history_is_trimmed_by_number_bytes_and_age_and_the_newest_stays() {
-    let mut s = StateDriver::with_limits(|limits| {
+    let mut s = StateTestDriver::with_limits(|limits| {
         limits.history_size = 4;
         limits.history_bytes = 4 * 64 + 100;
         limits.history_ttl_ms = 10_000;
     });
-    let me = s.open("m", "me");
+    let me = s.open_session("m", "me");
     s.join(&me, "r");
     (1..=5).for_each(|i| drop(s.publish(&me, "r", &i.to_string())));
     assert_eq!(s.history_texts("r"), ["2", "3", "4", "5"]);
@@ -76,15 +76,15 @@ fn history_is_trimmed_by_number_bytes_and_age_and_the_newest_stays() {
 fn a_shift_of_the_time_of_day_deletes_nothing_early() {
     const WEEK_MS: u64 = 7 * DAY_MS;
     for wrong in [30 * DAY_MS as i64, -30 * DAY_MS as i64] {
-        let mut s = StateDriver::new();
+        let mut s = StateTestDriver::new();
         s.apply(Command::SetLevel(4));
-        let alice = s.open("a", "alice");
+        let alice = s.open_session("a", "alice");
         s.join(&alice, "lobby");
-        let shift = |s: &mut StateDriver, ms| {
+        let shift = |s: &mut StateTestDriver, ms| {
             s.apply(Command::Shift { seen: s.state.shifts().last().since, ms });
             s.stamp += 1;
         };
-        let published = |s: &mut StateDriver, text: &str| {
+        let published = |s: &mut StateTestDriver, text: &str| {
             s.stamp += HOUR_MS;
             (s.publish(&alice, "lobby", text).at as i64 - s.stamp as i64, s.stamp)
         };
@@ -94,7 +94,7 @@ fn a_shift_of_the_time_of_day_deletes_nothing_early() {
         shift(&mut s, 0);
         let (after, last) = published(&mut s, "after");
         assert_eq!([before, meanwhile, after], [0, wrong, 0]);
-        let sweep = |s: &mut StateDriver, stamp| {
+        let sweep = |s: &mut StateTestDriver, stamp| {
             s.stamp = stamp;
             s.apply(Command::Sweep(vec![(test_ns(), test_room("lobby"))]));
             s.history_texts("lobby").into_iter().filter(|text| text != "+alice").collect::<Vec<_>>()
@@ -108,38 +108,43 @@ fn a_shift_of_the_time_of_day_deletes_nothing_early() {
 }
 
 #[test]
-fn a_late_shift_changes_nothing_and_a_ban_lasts_as_long_as_it_should() {
-    let mut s = StateDriver::new();
+fn a_late_clock_shift_changes_nothing_and_bans_keep_their_duration() {
+    let mut s = StateTestDriver::new();
     s.apply(Command::SetLevel(4));
     let for_ms = Some(HOUR_MS);
     s.apply(Command::Ban { user: test_user("eve"), for_ms, reason: String::new() });
     s.apply(Command::Shift { seen: 0, ms: DAY_MS as i64 });
     s.apply(Command::Shift { seen: 0, ms: -5 });
     assert_eq!(s.state.time(), s.stamp + DAY_MS);
-    assert_eq!(s.open_as("e", "eve", false), Err(Refusal::Banned));
+    assert_eq!(s.try_open_session("e", "eve", false), Err(Refusal::Banned));
     s.stamp += HOUR_MS;
-    assert!(s.open_as("e", "eve", false).is_ok());
+    assert!(s.try_open_session("e", "eve", false).is_ok());
 }
 
 #[test]
 fn a_leaders_clock_may_jump_and_the_states_clock_never_goes_back() {
-    let mut s = StateDriver::new();
-    let alice = s.open("a", "alice");
-    let bob = s.open("b", "bob");
+    let mut s = StateTestDriver::new();
+    let alice = s.open_session("a", "alice");
+    let bob = s.open_session("b", "bob");
     s.join(&alice, "lobby");
     s.apply(Command::Lost(vec![bob]));
     let mut clock = s.state.clock();
-    for stamp in
-        [START_TIME + HOUR_MS, START_TIME, START_TIME + DAY_MS, START_TIME - DAY_MS, 0, START_TIME + DAY_MS + 1]
-    {
+    for stamp in [
+        TEST_START_TIME_MS + HOUR_MS,
+        TEST_START_TIME_MS,
+        TEST_START_TIME_MS + DAY_MS,
+        TEST_START_TIME_MS - DAY_MS,
+        0,
+        TEST_START_TIME_MS + DAY_MS + 1,
+    ] {
         s.stamp = stamp;
         let published = s.publish(&alice, "lobby", &stamp.to_string());
         assert!(s.state.clock() >= clock && published.at == s.state.clock());
         clock = s.state.clock();
     }
-    assert_eq!(clock, START_TIME + DAY_MS + 1);
+    assert_eq!(clock, TEST_START_TIME_MS + DAY_MS + 1);
     assert_eq!(
-        (s.is_attached("a"), s.is_attached("b")),
+        (s.is_session_attached("a"), s.is_session_attached("b")),
         (Some(true), Some(false)),
         "sessions do not depend on this clock"
     );

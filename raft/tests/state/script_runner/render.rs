@@ -1,22 +1,22 @@
 //! Replies, effects and entries as text, for the output of the scripts.
 
 use moim_raft::command::{
-    AttachedSession, Effect, EntryBody, MessageChange, Reply, Room, RoomEntry, SessionEpoch, Sid, Stamp,
+    AttachedSession, Effect, MessageChange, Reply, Room, RoomEntry, RoomEntryBody, SessionEpoch, Sid, Stamp,
 };
 
 /// Time at which every script begins.
-pub const START_TIME: Stamp = 1_700_000_000_000;
+pub const SCRIPT_START_TIME: Stamp = 1_700_000_000_000;
 
 pub fn format_time(at: Stamp) -> String {
-    format!("{}s", (at.saturating_sub(START_TIME)) as f64 / 1000.0)
+    format!("{}s", (at.saturating_sub(SCRIPT_START_TIME)) as f64 / 1000.0)
 }
 
-pub fn session_name(sid: &Sid) -> &str {
+pub fn sid_as_text(sid: &Sid) -> &str {
     sid.as_str().trim_end_matches('_')
 }
 
-pub fn format_epoch(epoch: &SessionEpoch) -> String {
-    format!("{}#{}", session_name(&epoch.sid), epoch.generation)
+pub fn format_session_epoch(epoch: &SessionEpoch) -> String {
+    format!("{}#{}", sid_as_text(&epoch.sid), epoch.generation)
 }
 
 pub fn format_rooms(rooms: &[Room]) -> String {
@@ -37,25 +37,25 @@ pub fn format_reply(reply: &Reply) -> String {
     }
 }
 
-pub fn format_entry(entry: &RoomEntry) -> String {
+pub fn format_room_entry(entry: &RoomEntry) -> String {
     let (position, user) = (entry.position.0, entry.user.name().unwrap_or("the server"));
     match &entry.what {
-        EntryBody::Message { text, mid: None } => format!("{position} {user}: {text}"),
-        EntryBody::Message { text, mid: Some(mid) } => format!("{position} {user}: {text} (mid {mid})"),
-        EntryBody::Joined => format!("{position} {user} joined"),
-        EntryBody::Left => format!("{position} {user} left"),
-        EntryBody::Object { text, fields, .. } => format!("{position} {user}: {text} with {fields}"),
-        EntryBody::Deleted { message } => format!("{position} message {} is deleted", message.0),
-        EntryBody::Changed { text, edited: None, .. } => format!("{position} {user}: {text}"),
-        EntryBody::Changed { text, edited: Some(at), .. } => {
+        RoomEntryBody::Message { text, mid: None } => format!("{position} {user}: {text}"),
+        RoomEntryBody::Message { text, mid: Some(mid) } => format!("{position} {user}: {text} (mid {mid})"),
+        RoomEntryBody::Joined => format!("{position} {user} joined"),
+        RoomEntryBody::Left => format!("{position} {user} left"),
+        RoomEntryBody::Object { text, fields, .. } => format!("{position} {user}: {text} with {fields}"),
+        RoomEntryBody::Deleted { message } => format!("{position} message {} is deleted", message.0),
+        RoomEntryBody::Changed { text, edited: None, .. } => format!("{position} {user}: {text}"),
+        RoomEntryBody::Changed { text, edited: Some(at), .. } => {
             format!("{position} {user}: {text} (edited at {})", format_time(*at))
         }
     }
 }
 
-pub fn format_change(change: &MessageChange) -> String {
+pub fn format_message_change(change: &MessageChange) -> String {
     match change {
-        MessageChange::Edited { message, .. } => format_entry(message),
+        MessageChange::Edited { message, .. } => format_room_entry(message),
         MessageChange::Reacted { message, reactions, .. } => {
             format!("message {} has {:?}, own: {:?}", message.0, reactions.counts, reactions.mine)
         }
@@ -65,25 +65,27 @@ pub fn format_change(change: &MessageChange) -> String {
 pub fn format_effect(effect: &Effect) -> String {
     match effect {
         Effect::Seated(attached) => format_attached_session(attached),
-        Effect::Unseated { holder: epoch, why, .. } => format!("{} has no seat any more: {why:?}", format_epoch(epoch)),
+        Effect::Unseated { holder: epoch, why, .. } => {
+            format!("{} has no seat any more: {why:?}", format_session_epoch(epoch))
+        }
         Effect::Member { user, room, joined: true, .. } => format!("{user}'s sessions receive in {room}"),
         Effect::Member { user, room, joined: false, .. } => format!("{user}'s sessions receive no longer in {room}"),
         Effect::Granted { user, room, .. } => format!("{user}'s sessions need no right in {room}"),
-        Effect::Entered { sid, room, entered: true, .. } => format!("{} alone receives in {room}", session_name(sid)),
+        Effect::Entered { sid, room, entered: true, .. } => format!("{} alone receives in {room}", sid_as_text(sid)),
         Effect::Entered { sid, room, entered: false, .. } => {
-            format!("{} alone receives no longer in {room}", session_name(sid))
+            format!("{} alone receives no longer in {room}", sid_as_text(sid))
         }
         Effect::Silenced { sid, room, silenced: true, .. } => {
-            format!("{} alone receives no longer in {room}, where its user stays", session_name(sid))
+            format!("{} alone receives no longer in {room}, where its user stays", sid_as_text(sid))
         }
         Effect::Silenced { sid, room, silenced: false, .. } => {
-            format!("{} receives in {room} again", session_name(sid))
+            format!("{} receives in {room} again", sid_as_text(sid))
         }
-        Effect::Entry { room, entry: what, .. } => format!("to {room}: {}", format_entry(what)),
+        Effect::Entry { room, entry: what, .. } => format!("to {room}: {}", format_room_entry(what)),
         Effect::RoomDeleted { room, entry: what, .. } => {
-            format!("to {}'s sessions in {room}: {}", what.user, format_entry(what))
+            format!("to {}'s sessions in {room}: {}", what.user, format_room_entry(what))
         }
-        Effect::Changed { room, change: what, .. } => format!("to {room}: {}", format_change(what)),
+        Effect::Changed { room, change: what, .. } => format!("to {room}: {}", format_message_change(what)),
         Effect::Marked { mark, .. } => {
             format!("to {}'s sessions: {} is read up to {}", mark.user, mark.room, mark.message.0)
         }
@@ -103,8 +105,11 @@ pub fn format_effect(effect: &Effect) -> String {
 fn format_attached_session(attached: &AttachedSession) -> String {
     let AttachedSession { holder: epoch, node, incarnation, user, rooms: joined, entered, silenced, granted, .. } =
         attached;
-    let mut text =
-        format!("{} of {user} gets a seat on n{node}/{incarnation}, in {}", format_epoch(epoch), format_rooms(joined));
+    let mut text = format!(
+        "{} of {user} gets a seat on n{node}/{incarnation}, in {}",
+        format_session_epoch(epoch),
+        format_rooms(joined)
+    );
     if !entered.is_empty() {
         text += &format!(", entered {}", format_rooms(entered));
     }

@@ -14,28 +14,28 @@ use moim_raft::{
     state::State,
 };
 
-use super::{keys, render};
-use crate::disk_state::DiskState;
+use super::{key_format, render};
+use crate::disk_state_fixture::DiskStateFixture;
 
-pub struct SnapshotScript {
+pub struct SnapshotScriptRunner {
     memory: State,
-    disk: DiskState,
+    disk: DiskStateFixture,
     sequence: u64,
-    newest_snapshot: Option<PathBuf>,
+    newest: Option<PathBuf>,
 }
 
-impl Default for SnapshotScript {
+impl Default for SnapshotScriptRunner {
     fn default() -> Self {
-        Self { memory: State::default(), disk: DiskState::new(), sequence: 0, newest_snapshot: None }
+        Self { memory: State::default(), disk: DiskStateFixture::new(), sequence: 0, newest: None }
     }
 }
 
 type ScriptResult<T> = std::result::Result<T, Box<dyn Error>>;
 
-impl SnapshotScript {
+impl SnapshotScriptRunner {
     fn apply(&mut self, command: Command) {
         self.sequence += 1;
-        let (sequence, stamp) = (self.sequence, render::START_TIME);
+        let (sequence, stamp) = (self.sequence, render::SCRIPT_START_TIME);
         let batch = Batch { node: 1, incarnation: 1, sequence, stamp, commands: vec![command] };
         let outcome = self.memory.apply(&batch);
         self.disk.apply(&batch, &outcome);
@@ -57,18 +57,18 @@ impl SnapshotScript {
     }
 
     /// Compares the states on disk and in memory, and returns their position and hash.
-    fn compare_states(&mut self) -> String {
+    fn compare_disk_and_memory(&mut self) -> String {
         self.disk.assert_equals(&self.memory);
         format!("position {}, hash {:032x}", self.memory.position().0, self.memory.hash())
     }
 
     fn newest_snapshot(&self) -> ScriptResult<&Path> {
-        Ok(self.newest_snapshot.as_deref().ok_or("there is no snapshot yet")?)
+        Ok(self.newest.as_deref().ok_or("there is no snapshot yet")?)
     }
 }
 
 /// Describes the parts of a snapshot file in order, and the pairs in them.
-fn describe_parts(path: &Path) -> ScriptResult<String> {
+fn describe_snapshot_parts(path: &Path) -> ScriptResult<String> {
     let mut lines = Vec::new();
     let bytes = fs::read(path)?;
     let mut rest = &bytes[..];
@@ -82,7 +82,7 @@ fn describe_parts(path: &Path) -> ScriptResult<String> {
     let (index, pairs) = (reading.point().index().unwrap_or(0), reading.point().pairs);
     lines.push(format!("index {index}, {pairs} pairs, hash {:032x}", reading.point().hash));
     reading.for_each(|key, value| {
-        lines.push(format!("  {}: {} bytes", keys::format_key(key), value.len()));
+        lines.push(format!("  {}: {} bytes", key_format::format_state_key(key), value.len()));
         Ok(())
     })?;
     Ok(lines.join("\n"))
@@ -94,19 +94,19 @@ fn describe_snapshot(path: &Path) -> String {
     format!("snapshot of index {} in term {}", numbers[0], numbers[1])
 }
 
-impl Runner for SnapshotScript {
+impl Runner for SnapshotScriptRunner {
     fn run(&mut self, line: &Line) -> ScriptResult<String> {
         let mut args = line.consume_args();
         let mut number = || -> ScriptResult<usize> { Ok(args.next_pos().ok_or("a number is missing")?.value.parse()?) };
         Ok(match line.name.as_str() {
             "say" => {
                 line.args.iter().for_each(|text| self.publish(&text.value));
-                self.compare_states()
+                self.compare_disk_and_memory()
             }
             "snapshot" => {
-                let path = self.disk.snapshot();
+                let path = self.disk.write_snapshot();
                 let name = describe_snapshot(&path);
-                self.newest_snapshot = Some(path);
+                self.newest = Some(path);
                 name
             }
             "files" => {
@@ -115,18 +115,18 @@ impl Runner for SnapshotScript {
                 files.sort();
                 files.iter().map(|path| describe_snapshot(path)).collect::<Vec<_>>().join("\n")
             }
-            "parts" => describe_parts(self.newest_snapshot()?)?,
+            "parts" => describe_snapshot_parts(self.newest_snapshot()?)?,
             "install" => {
                 self.disk.install_snapshot();
-                self.compare_states()
+                self.compare_disk_and_memory()
             }
             "restart" => {
                 self.disk.restart();
-                self.compare_states()
+                self.compare_disk_and_memory()
             }
             "lose-overlay" => {
-                self.disk.lose_overlay();
-                self.compare_states()
+                self.disk.lose_unsaved_changes();
+                self.compare_disk_and_memory()
             }
             // Only a copy is damaged; the file itself stays usable.
             "cut" | "flip" => {

@@ -19,9 +19,9 @@ use moim_raft::{
     state::{Ban, BatchOutcome, EndedSession, State, read::EntryKind, replay::ReplayLimit},
 };
 
-use super::{keys, render};
+use super::{key_format, render};
 
-pub struct StateScript {
+pub struct StateScriptRunner {
     state: State,
     stamp: u64,
     /// Incarnation and last sequence of each node.
@@ -31,11 +31,11 @@ pub struct StateScript {
     away: Vec<AwayUser>,
 }
 
-impl Default for StateScript {
+impl Default for StateScriptRunner {
     fn default() -> Self {
         Self {
             state: State::default(),
-            stamp: render::START_TIME,
+            stamp: render::SCRIPT_START_TIME,
             nodes: BTreeMap::new(),
             last_batch: None,
             away: Vec::new(),
@@ -53,19 +53,19 @@ impl ScriptArguments<'_> {
         Ok(self.0.next_pos().ok_or_else(|| format!("{what} is missing"))?.value.clone())
     }
 
-    fn number(&mut self, what: &str) -> ScriptResult<u64> {
+    fn next_number(&mut self, what: &str) -> ScriptResult<u64> {
         Ok(self.next(what)?.parse()?)
     }
 
-    fn node(&mut self) -> ScriptResult<u64> {
+    fn next_node_id(&mut self) -> ScriptResult<u64> {
         Ok(self.next("a node")?.trim_start_matches('n').parse()?)
     }
 
-    fn room(&mut self) -> ScriptResult<Room> {
+    fn next_room(&mut self) -> ScriptResult<Room> {
         Ok(Room::new(self.next("a room")?).ok_or("not a room")?)
     }
 
-    fn user(&mut self) -> ScriptResult<User> {
+    fn next_user(&mut self) -> ScriptResult<User> {
         parse_user(&self.next("a user")?)
     }
 
@@ -73,7 +73,7 @@ impl ScriptArguments<'_> {
         self.0.rest_pos().iter().any(|word| word.value == name)
     }
 
-    fn lookup(&mut self, key: &str) -> Option<String> {
+    fn named_value(&mut self, key: &str) -> Option<String> {
         self.0.lookup(key).map(|argument| argument.value.clone())
     }
 }
@@ -96,12 +96,12 @@ fn test_pid(name: &str) -> [u8; 32] {
     pid
 }
 
-impl StateScript {
+impl StateScriptRunner {
     /// Parses a session, at its current generation or at the one given by `generation=`.
     fn parse_epoch(&self, args: &mut ScriptArguments) -> ScriptResult<SessionEpoch> {
         let sid = parse_sid(&args.next("a session")?)?;
         let now = self.state.session(&sid).map_or(1, |session| session.generation);
-        let generation: Generation = args.lookup("generation").map_or(Ok(now), |text| text.parse())?;
+        let generation: Generation = args.named_value("generation").map_or(Ok(now), |text| text.parse())?;
         Ok(SessionEpoch { sid, generation })
     }
 
@@ -120,27 +120,28 @@ impl StateScript {
         let in_room =
             |args: &mut ScriptArguments, command: fn(SessionEpoch, Room) -> Command| -> ScriptResult<(u64, Command)> {
                 let by = self.parse_epoch(args)?;
-                Ok((held(&by), command(by, args.room()?)))
+                Ok((held(&by), command(by, args.next_room()?)))
             };
         Ok(Some(match line {
             "down" => {
-                let node = args.node()?;
+                let node = args.next_node_id()?;
                 let now = self.nodes.get(&node).map_or(0, |(incarnation, _)| *incarnation);
-                let incarnation = args.lookup("incarnation").map_or(Ok(now), |text| text.parse())?;
+                let incarnation = args.named_value("incarnation").map_or(Ok(now), |text| text.parse())?;
                 (1, Command::Down { node, incarnation })
             }
-            "remove" => (1, Command::Removed { node: args.node()? }),
+            "remove" => (1, Command::Removed { node: args.next_node_id()? }),
             "open" => {
                 let name = args.next("a session")?;
-                let (user, guest) = (args.user()?, args.flag("guest"));
+                let (user, guest) = (args.next_user()?, args.flag("guest"));
                 (1, Command::Open { sid: parse_sid(&name)?, ns: test_ns(), user, guest, pid: test_pid(&name) })
             }
             "resume" => {
                 let read = self.parse_epoch(args)?;
                 let owner = self.state.session(&read.sid).map(|session| session.user);
-                let user = args.lookup("user").map_or(owner.ok_or("whose?".into()), |name| parse_user(&name))?;
-                let pid = test_pid(&args.lookup("pid").unwrap_or_else(|| render::session_name(&read.sid).to_owned()));
-                let ns = args.lookup("ns").map_or(Some(test_ns()), Namespace::new).ok_or("not a namespace")?;
+                let user = args.named_value("user").map_or(owner.ok_or("whose?".into()), |name| parse_user(&name))?;
+                let pid =
+                    test_pid(&args.named_value("pid").unwrap_or_else(|| render::sid_as_text(&read.sid).to_owned()));
+                let ns = args.named_value("ns").map_or(Some(test_ns()), Namespace::new).ok_or("not a namespace")?;
                 (1, Command::Resume { read, ns, user, pid })
             }
             "keep" => {
@@ -158,9 +159,9 @@ impl StateScript {
             "enter" => in_room(args, |by, room| Command::Enter { by, room })?,
             "exit" => in_room(args, |by, room| Command::Exit { by, room })?,
             "say" => {
-                let (by, room, text) = (self.parse_epoch(args)?, args.room()?, args.next("a text")?);
-                let mid = args.lookup("mid");
-                match args.lookup("fields") {
+                let (by, room, text) = (self.parse_epoch(args)?, args.next_room()?, args.next("a text")?);
+                let mid = args.named_value("mid");
+                match args.named_value("fields") {
                     Some(fields) => (held(&by), Command::PublishObject { by, room, text, fields, mid }),
                     None => (held(&by), Command::Publish { by, room, text, mid }),
                 }
@@ -175,37 +176,37 @@ impl StateScript {
             }
             "take" => (1, Command::TakeEnds(vec![parse_sid(&args.next("a session")?)?])),
             "handled" => (1, Command::ForgetEnds(vec![parse_sid(&args.next("a session")?)?])),
-            "disconnect" => (1, Command::Disconnect { user: args.user()? }),
+            "disconnect" => (1, Command::Disconnect { user: args.next_user()? }),
             "ban" => {
-                let (user, reason) = (args.user()?, args.lookup("reason").unwrap_or_default());
-                let for_ms = args.lookup("for").map(|ms| ms.parse()).transpose()?;
+                let (user, reason) = (args.next_user()?, args.named_value("reason").unwrap_or_default());
+                let for_ms = args.named_value("for").map(|ms| ms.parse()).transpose()?;
                 (1, Command::Ban { user, for_ms, reason })
             }
-            "unban" => (1, Command::Unban { user: args.user()? }),
-            "grant" => (1, Command::Grant { ns: test_ns(), user: args.user()?, room: args.room()? }),
-            "revoke" => (1, Command::Revoke { ns: test_ns(), user: args.user()?, room: args.room()? }),
+            "unban" => (1, Command::Unban { user: args.next_user()? }),
+            "grant" => (1, Command::Grant { ns: test_ns(), user: args.next_user()?, room: args.next_room()? }),
+            "revoke" => (1, Command::Revoke { ns: test_ns(), user: args.next_user()?, room: args.next_room()? }),
             "post" => {
-                let (room, text) = (args.room()?, args.next("a text")?);
-                let user = args.lookup("user").map_or(Ok(User::SERVER), |name| parse_user(&name))?;
-                let (fields, mid) = (args.lookup("fields").unwrap_or_default(), args.lookup("mid"));
+                let (room, text) = (args.next_room()?, args.next("a text")?);
+                let user = args.named_value("user").map_or(Ok(User::SERVER), |name| parse_user(&name))?;
+                let (fields, mid) = (args.named_value("fields").unwrap_or_default(), args.named_value("mid"));
                 (1, Command::Post { ns: test_ns(), room, user, text, fields, mid })
             }
             "delete" => {
-                let room = args.room()?;
-                let mut entries = vec![Position(args.number("a position")?)];
-                while let Ok(position) = args.number("a position") {
+                let room = args.next_room()?;
+                let mut entries = vec![Position(args.next_number("a position")?)];
+                while let Ok(position) = args.next_number("a position") {
                     entries.push(Position(position));
                 }
                 (1, Command::DeleteEntries { ns: test_ns(), room, entries })
             }
-            "delete_room" => (1, Command::DeleteRoom { ns: test_ns(), room: args.room()? }),
-            "delete_user" => (1, Command::DeleteUser { user: args.user()? }),
+            "delete_room" => (1, Command::DeleteRoom { ns: test_ns(), room: args.next_room()? }),
+            "delete_user" => (1, Command::DeleteUser { user: args.next_user()? }),
             "limits" => (1, Command::SetLimits(parse_limits(args)?)),
-            "level" => (1, Command::SetLevel(args.number("a level")? as u16)),
-            "drain" => (args.node()?, Command::TakeDrain { force: args.flag("force") }),
+            "level" => (1, Command::SetLevel(args.next_number("a level")? as u16)),
+            "drain" => (args.next_node_id()?, Command::TakeDrain { force: args.flag("force") }),
             "undrain" => {
-                let node = args.node()?;
-                match args.lookup("incarnation") {
+                let node = args.next_node_id()?;
+                match args.named_value("incarnation") {
                     Some(incarnation) => (1, Command::Undrain { node, incarnation: incarnation.parse()? }),
                     None => (1, Command::EndDrain { node }),
                 }
@@ -226,7 +227,7 @@ impl StateScript {
     }
 
     fn apply(&mut self, name: &str, batch: Batch) -> String {
-        let before = keys::state_pairs(&self.state);
+        let before = key_format::state_kv_pairs(&self.state);
         let outcome = self.state.apply(&batch);
         let mut lines = match outcome {
             BatchOutcome::Skipped(why) => vec![format!("{name}: skipped, {why:?}")],
@@ -240,7 +241,7 @@ impl StateScript {
                 })
                 .collect(),
         };
-        let changes = keys::changed_keys(&before, &keys::state_pairs(&self.state));
+        let changes = key_format::changed_keys(&before, &key_format::state_kv_pairs(&self.state));
         let starts =
             matches!(batch.commands[..], [Command::Started(_) | Command::Down { .. } | Command::Removed { .. }]);
         // Every batch changes its node's sequence and the two counters, so these are left out.
@@ -258,31 +259,31 @@ impl StateScript {
                 render::format_rooms(&self.state.rooms_of_session(&session))
             }
             "sids" => {
-                let sids = self.state.sids_in_room(&test_ns(), &args.room()?);
-                format!("[{}]", sids.iter().map(render::session_name).collect::<Vec<_>>().join(" "))
+                let sids = self.state.sids_in_room(&test_ns(), &args.next_room()?);
+                format!("[{}]", sids.iter().map(render::sid_as_text).collect::<Vec<_>>().join(" "))
             }
-            "members" => join_lines(
-                self.state.members(&test_ns(), &args.room()?, None, 100).iter().map(ToString::to_string).collect(),
+            "members" => join_lines_or_none(
+                self.state.members(&test_ns(), &args.next_room()?, None, 100).iter().map(ToString::to_string).collect(),
             ),
             "history" => {
-                let (found, _) = self.state.history(&test_ns(), &args.room()?, None, None, 100, EntryKind::Any);
-                join_lines(found.iter().map(render::format_entry).collect())
+                let (found, _) = self.state.history(&test_ns(), &args.next_room()?, None, None, 100, EntryKind::Any);
+                join_lines_or_none(found.iter().map(render::format_room_entry).collect())
             }
             "replay" => {
                 let session = self.state.session(&parse_sid(&args.next("a session")?)?).ok_or("no such session")?;
-                let (offset, all) = (args.number("an offset")?, ReplayLimit { entries: 100, bytes: 1 << 20 });
+                let (offset, all) = (args.next_number("an offset")?, ReplayLimit { entries: 100, bytes: 1 << 20 });
                 match self.state.replay(&session, Position(offset), self.state.position(), all) {
                     Ok(replay) => {
                         let entry =
-                            |(room, entry): &(Room, RoomEntry)| format!("{room}: {}", render::format_entry(entry));
+                            |(room, entry): &(Room, RoomEntry)| format!("{room}: {}", render::format_room_entry(entry));
                         let omitted = replay.untold.iter().map(|room| format!("{room}: who came and went is left out"));
-                        join_lines(
+                        join_lines_or_none(
                             replay
                                 .entries
                                 .iter()
                                 .map(entry)
                                 .chain(omitted)
-                                .chain(chat::format_changes(&replay))
+                                .chain(chat::format_replayed_changes(&replay))
                                 .collect(),
                         )
                     }
@@ -297,12 +298,15 @@ impl StateScript {
                         ban.until.map_or("unbanned".to_owned(), render::format_time)
                     )
                 };
-                join_lines(self.state.bans_after(None).map(ban).collect())
+                join_lines_or_none(self.state.bans_after(None).map(ban).collect())
             }
             "entries_of" => {
-                let (found, _) = self.state.scan_user_entries(&args.user()?, None, 100);
-                join_lines(
-                    found.iter().map(|((_, room), entry)| format!("{room}: {}", render::format_entry(entry))).collect(),
+                let (found, _) = self.state.scan_user_entries(&args.next_user()?, None, 100);
+                join_lines_or_none(
+                    found
+                        .iter()
+                        .map(|((_, room), entry)| format!("{room}: {}", render::format_room_entry(entry)))
+                        .collect(),
                 )
             }
             "noted" => {
@@ -313,13 +317,13 @@ impl StateScript {
                 let end = |end: EndedSession| {
                     let taken =
                         end.taken.map_or("nobody".to_owned(), |(node, incarnation)| format!("n{node}/{incarnation}"));
-                    let (session, rooms) = (render::session_name(&end.sid), render::format_rooms(&end.rooms));
+                    let (session, rooms) = (render::sid_as_text(&end.sid), render::format_rooms(&end.rooms));
                     format!("{session} of {} in {rooms}: {:?}, taken by {taken}", end.user, end.why)
                 };
-                join_lines(self.state.session_ends_after(None).map(end).collect())
+                join_lines_or_none(self.state.unhandled_session_ends(None).map(end).collect())
             }
             "deploy" => {
-                let deploy = self.state.last_deploy().ok_or("there was no deploy")?;
+                let deploy = self.state.last_deploy_stats().ok_or("there was no deploy")?;
                 let nodes: Vec<String> = deploy.nodes.iter().map(|drained| format!("n{}", drained.node)).collect();
                 format!(
                     "{}: {} moved, {} recovered, {} lost, {} away, gaps {:?}",
@@ -327,19 +331,19 @@ impl StateScript {
                     deploy.moved,
                     deploy.recovered,
                     deploy.lost,
-                    deploy.away_sessions(),
+                    deploy.unresumed_session_count(),
                     deploy.gaps
                 )
             }
-            "lost" => join_lines(self.state.lost_sessions().iter().map(render::format_epoch).collect()),
-            "online" => self.state.is_online(&test_ns(), &args.user()?).to_string(),
+            "lost" => join_lines_or_none(self.state.lost_sessions().iter().map(render::format_session_epoch).collect()),
+            "online" => self.state.is_online(&test_ns(), &args.next_user()?).to_string(),
             "hash" => format!("{:032x}", self.state.hash()),
             _ => self.run_chat_query(line, args)?,
         })
     }
 }
 
-fn join_lines(names: Vec<String>) -> String {
+fn join_lines_or_none(names: Vec<String>) -> String {
     if names.is_empty() { "none".to_owned() } else { names.join("\n") }
 }
 
@@ -361,36 +365,36 @@ fn parse_limits(args: &mut ScriptArguments) -> ScriptResult<Limits> {
     Ok(limits)
 }
 
-impl Runner for StateScript {
+impl Runner for StateScriptRunner {
     fn run(&mut self, line: &Line) -> ScriptResult<String> {
         let mut args = ScriptArguments(line.consume_args());
         match line.name.as_str() {
             "start" => {
-                let node = args.node()?;
+                let node = args.next_node_id()?;
                 let (incarnation, sequence) = self.nodes.entry(node).or_default();
                 (*incarnation, *sequence) = (*incarnation + 1, 0);
                 return self.propose("start", node, Command::Started(NodeInfo::default()));
             }
             "wait" => {
-                self.stamp += args.number("milliseconds")?;
+                self.stamp += args.next_number("milliseconds")?;
                 return Ok(String::new());
             }
             "back" => {
-                self.stamp -= args.number("milliseconds")?;
+                self.stamp -= args.next_number("milliseconds")?;
                 return Ok(String::new());
             }
             "away" => {
                 self.away = self.state.away_users(&self.state.lost_sessions());
-                return Ok(join_lines(self.away.iter().map(|away| away.user.to_string()).collect()));
+                return Ok(join_lines_or_none(self.away.iter().map(|away| away.user.to_string()).collect()));
             }
             "again" => {
                 let mut batch = self.last_batch.clone().ok_or("there was none before")?;
-                batch.sequence += args.lookup("ahead").map_or(Ok(0), |text| text.parse::<u64>())?;
+                batch.sequence += args.named_value("ahead").map_or(Ok(0), |text| text.parse::<u64>())?;
                 return Ok(self.apply("again", batch));
             }
             _ => {}
         }
-        let from = args.lookup("from").map(|node| node.trim_start_matches('n').parse()).transpose()?;
+        let from = args.named_value("from").map(|node| node.trim_start_matches('n').parse()).transpose()?;
         match self.parse_command(&line.name, &mut args)? {
             Some((node, command)) => self.propose(&line.name, from.unwrap_or(node), command),
             None => self.run_query(&line.name, &mut args),

@@ -18,10 +18,10 @@ use tokio_tungstenite::{
 use crate::cli::CliError;
 
 /// Timeout for an expected packet. The server counts as broken if the packet takes longer.
-pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+pub const PACKET_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes that are read at once. tungstenite fills its buffer with zeros before each read, and its default of 128 KiB took
 /// a third of the clients' time.
-const READ_BUFFER_BYTES: usize = 16 << 10;
+const WEBSOCKET_READ_BYTES: usize = 16 << 10;
 
 /// Address of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub struct ServerUrl {
 }
 
 impl ServerUrl {
-    pub fn is_local(&self) -> bool {
+    pub fn is_loopback(&self) -> bool {
         self.host == "localhost" || self.host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
     }
 }
@@ -50,7 +50,7 @@ pub fn parse_url(text: &str) -> Result<ServerUrl, String> {
 
 /// Server, namespace and user of a connection.
 #[derive(Clone)]
-pub struct ConnectTarget {
+pub struct BenchConnectTarget {
     pub url: ServerUrl,
     pub ns: String,
     pub user: String,
@@ -60,7 +60,7 @@ pub struct ConnectTarget {
 
 /// Data that a client needs to resume its session.
 #[derive(Clone)]
-pub struct RecoveryState {
+pub struct ClientResumeState {
     pub pid: String,
     pub offset: Option<String>,
 }
@@ -85,15 +85,15 @@ pub struct BenchClient {
     stream: WebSocketStream<TcpStream>,
     /// Namespace in front of each packet's content: `/ns,`, or empty for `/`.
     prefix: String,
-    pub target: ConnectTarget,
+    pub target: BenchConnectTarget,
     pid: Option<String>,
     last_ack_id: u64,
 }
 
 /// A packet from the server.
-pub enum BenchPacket {
+pub enum ReceivedBenchPacket {
     /// `["name",…]`.
-    Event(PacketBody),
+    Event(PacketJsonSlice),
     Ack {
         id: u64,
         /// `[result]`.
@@ -103,12 +103,12 @@ pub enum BenchPacket {
 
 /// JSON of a packet, as a part of the received frame. It is not copied, because hundreds of thousands arrive each
 /// second.
-pub struct PacketBody {
+pub struct PacketJsonSlice {
     frame: Utf8Bytes,
     start: usize,
 }
 
-impl std::ops::Deref for PacketBody {
+impl std::ops::Deref for PacketJsonSlice {
     type Target = str;
 
     fn deref(&self) -> &str {
@@ -117,7 +117,7 @@ impl std::ops::Deref for PacketBody {
 }
 
 #[derive(Deserialize, Default)]
-struct ReadyEvent {
+struct ReadyEventPayload {
     #[serde(default)]
     recovered: bool,
 }
@@ -128,8 +128,8 @@ impl BenchClient {
     /// # Errors
     /// `Failed` if the server cannot be reached, refuses, or does not know the events. The text says what to check.
     pub async fn connect(
-        target: ConnectTarget,
-        recovery: Option<RecoveryState>,
+        target: BenchConnectTarget,
+        recovery: Option<ClientResumeState>,
     ) -> Result<(Self, ConnectTiming), CliError> {
         let wrong = |what: &str, error: &dyn std::fmt::Display| {
             CliError::failed(format!(
@@ -138,13 +138,14 @@ impl BenchClient {
             ))
         };
         let begun = Instant::now();
-        let stream = with_timeout(TcpStream::connect((target.url.host.as_str(), target.url.port))).await;
+        let stream = with_packet_timeout(TcpStream::connect((target.url.host.as_str(), target.url.port))).await;
         let stream = stream?.map_err(|e| wrong("cannot connect", &e))?;
         stream.set_nodelay(true).map_err(|e| wrong("cannot connect", &e))?;
         let connected = Instant::now();
         let address = format!("ws://{}:{}/socket.io/?EIO=4&transport=websocket", target.url.host, target.url.port);
-        let config = WebSocketConfig::default().read_buffer_size(READ_BUFFER_BYTES);
-        let upgraded = with_timeout(tokio_tungstenite::client_async_with_config(address, stream, Some(config))).await?;
+        let config = WebSocketConfig::default().read_buffer_size(WEBSOCKET_READ_BYTES);
+        let upgraded =
+            with_packet_timeout(tokio_tungstenite::client_async_with_config(address, stream, Some(config))).await?;
         let (stream, _) = upgraded.map_err(|e| wrong("no WebSocket", &e))?;
         let prefix = if target.ns == "/" { String::new() } else { format!("{},", target.ns) };
         let mut client = Self { stream, prefix, target, pid: None, last_ack_id: 0 };
@@ -155,24 +156,24 @@ impl BenchClient {
         Ok((client, timing))
     }
 
-    async fn connect_namespace(&mut self, recovery: Option<RecoveryState>) -> Result<bool, CliError> {
+    async fn connect_namespace(&mut self, recovery: Option<ClientResumeState>) -> Result<bool, CliError> {
         let mut auth = json!({ "user": self.target.user });
         if let Some(token) = &self.target.token {
             auth["token"] = token.as_str().into();
         }
-        if let Some(RecoveryState { pid, offset }) = recovery {
+        if let Some(ClientResumeState { pid, offset }) = recovery {
             auth["pid"] = pid.into();
             // A client that has received no event yet leaves the offset out, as the stock client does.
             if let Some(offset) = offset {
                 auth["offset"] = offset.into();
             }
         }
-        self.send(format!("40{}{auth}", self.prefix)).await?;
+        self.send_text_frame(format!("40{}{auth}", self.prefix)).await?;
         loop {
-            if let BenchPacket::Event(body) = with_timeout(self.next_packet()).await??
-                && let Some(ready) = first_argument(&body, "ready")
+            if let ReceivedBenchPacket::Event(body) = with_packet_timeout(self.next_packet()).await??
+                && let Some(ready) = first_event_argument(&body, "ready")
             {
-                return Ok(serde_json::from_value::<ReadyEvent>(ready).unwrap_or_default().recovered);
+                return Ok(serde_json::from_value::<ReadyEventPayload>(ready).unwrap_or_default().recovered);
             }
         }
     }
@@ -184,7 +185,7 @@ impl BenchClient {
     pub async fn emit(&mut self, event: &str, payload: &str) -> Result<u64, CliError> {
         self.last_ack_id += 1;
         let id = self.last_ack_id;
-        self.send(format!("42{}{id}[\"{event}\",{payload}]", self.prefix)).await?;
+        self.send_text_frame(format!("42{}{id}[\"{event}\",{payload}]", self.prefix)).await?;
         Ok(id)
     }
 
@@ -192,18 +193,18 @@ impl BenchClient {
     ///
     /// # Errors
     /// Fails if the connection is gone, or if the server does not respond or refuses.
-    pub async fn request(&mut self, event: &str, payload: &str) -> Result<(), CliError> {
+    pub async fn emit_and_await_ok(&mut self, event: &str, payload: &str) -> Result<(), CliError> {
         let wanted = self.emit(event, payload).await?;
         let response = async {
             loop {
-                if let BenchPacket::Ack { id, body } = self.next_packet().await?
+                if let ReceivedBenchPacket::Ack { id, body } = self.next_packet().await?
                     && id == wanted
                 {
                     return Ok::<_, CliError>(body);
                 }
             }
         };
-        let body = with_timeout(response).await??;
+        let body = with_packet_timeout(response).await??;
         if body.contains("\"ok\":true") {
             return Ok(());
         }
@@ -214,7 +215,7 @@ impl BenchClient {
     ///
     /// # Errors
     /// Fails if the connection is gone, or if the server ends the session.
-    pub async fn next_packet(&mut self) -> Result<BenchPacket, CliError> {
+    pub async fn next_packet(&mut self) -> Result<ReceivedBenchPacket, CliError> {
         loop {
             let message = match self.stream.next().await {
                 Some(Ok(message)) => message,
@@ -223,20 +224,20 @@ impl BenchClient {
             };
             let Message::Text(text) = message else { continue };
             if text.as_str() == "2" {
-                self.send("3".to_owned()).await?;
+                self.send_text_frame("3".to_owned()).await?;
             } else if let Some(packet) = self.parse_packet(text)? {
                 return Ok(packet);
             }
         }
     }
 
-    fn parse_packet(&mut self, text: Utf8Bytes) -> Result<Option<BenchPacket>, CliError> {
+    fn parse_packet(&mut self, text: Utf8Bytes) -> Result<Option<ReceivedBenchPacket>, CliError> {
         let (kind, rest) = text.split_at_checked(2).unwrap_or((&text, ""));
         let body = rest.strip_prefix(self.prefix.as_str()).unwrap_or(rest);
         match kind {
             "42" => {
                 let from = text.len() - body.len();
-                Ok(Some(BenchPacket::Event(PacketBody { frame: text, start: from })))
+                Ok(Some(ReceivedBenchPacket::Event(PacketJsonSlice { frame: text, start: from })))
             }
             "43" => Ok(parse_ack(body)),
             "40" => {
@@ -251,11 +252,11 @@ impl BenchClient {
 
     /// Returns the data to resume the session, if the server supports that. `offset` is that of the last event that had
     /// one.
-    pub fn recovery_state(&self, offset: Option<String>) -> Option<RecoveryState> {
-        Some(RecoveryState { pid: self.pid.clone()?, offset })
+    pub fn recovery_state(&self, offset: Option<String>) -> Option<ClientResumeState> {
+        Some(ClientResumeState { pid: self.pid.clone()?, offset })
     }
 
-    async fn send(&mut self, text: String) -> Result<(), CliError> {
+    async fn send_text_frame(&mut self, text: String) -> Result<(), CliError> {
         let sent = self.stream.send(Message::text(text)).await;
         sent.map_err(|error| self.connection_error(&error))
     }
@@ -266,14 +267,14 @@ impl BenchClient {
     }
 }
 
-fn parse_ack(body: &str) -> Option<BenchPacket> {
+fn parse_ack(body: &str) -> Option<ReceivedBenchPacket> {
     let digits = body.bytes().take_while(u8::is_ascii_digit).count();
     let (id, body) = body.split_at(digits);
-    Some(BenchPacket::Ack { id: id.parse().ok()?, body: body.to_owned() })
+    Some(ReceivedBenchPacket::Ack { id: id.parse().ok()?, body: body.to_owned() })
 }
 
 /// Returns the first argument of an event, if the event has this name.
-pub fn first_argument(body: &str, name: &str) -> Option<Value> {
+pub fn first_event_argument(body: &str, name: &str) -> Option<Value> {
     let rest = body.strip_prefix("[\"")?.strip_prefix(name)?;
     if !rest.starts_with('"') {
         return None;
@@ -283,7 +284,7 @@ pub fn first_argument(body: &str, name: &str) -> Option<Value> {
 }
 
 /// Returns the offset of an event: its last argument, if that is a string and there is another argument before it.
-pub fn event_offset(body: &str) -> Option<String> {
+pub fn event_recovery_offset(body: &str) -> Option<String> {
     let mut args: Vec<Value> = serde_json::from_str(body).ok()?;
     if args.len() < 3 {
         return None;
@@ -291,9 +292,10 @@ pub fn event_offset(body: &str) -> Option<String> {
     args.pop()?.as_str().map(str::to_owned)
 }
 
-async fn with_timeout<T>(work: impl Future<Output = T>) -> Result<T, CliError> {
-    let late = || CliError::failed(format!("a server sent nothing for {} s; see its log", RESPONSE_TIMEOUT.as_secs()));
-    timeout(RESPONSE_TIMEOUT, work).await.map_err(|_| late())
+async fn with_packet_timeout<T>(work: impl Future<Output = T>) -> Result<T, CliError> {
+    let late =
+        || CliError::failed(format!("a server sent nothing for {} s; see its log", PACKET_WAIT_TIMEOUT.as_secs()));
+    timeout(PACKET_WAIT_TIMEOUT, work).await.map_err(|_| late())
 }
 
 #[cfg(test)]
@@ -312,15 +314,19 @@ mod tests {
     }
 
     #[test]
-    fn packets_are_read_from_their_text() {
+    fn bench_client_parses_packets_from_text() {
         assert!(
-            matches!(parse_ack("17[{\"ok\":true}]"), Some(BenchPacket::Ack { id: 17, body }) if body == "[{\"ok\":true}]")
+            matches!(parse_ack("17[{\"ok\":true}]"), Some(ReceivedBenchPacket::Ack { id: 17, body }) if body == "[{\"ok\":true}]")
         );
         assert!(parse_ack("[1]").is_none());
         let event = "[\"message\",{\"text\":1},\"m1.abcd.00000000007\"]";
-        assert_eq!(first_argument(event, "message").unwrap()["text"], 1);
-        assert!(first_argument(event, "mess").is_none() && first_argument("[\"ready\"]", "ready").is_none());
-        assert_eq!(event_offset(event).as_deref(), Some("m1.abcd.00000000007"));
-        assert!(event_offset("[\"typing\",{},null]").is_none() && event_offset("[\"x\",\"y\"]").is_none());
+        assert_eq!(first_event_argument(event, "message").unwrap()["text"], 1);
+        assert!(
+            first_event_argument(event, "mess").is_none() && first_event_argument("[\"ready\"]", "ready").is_none()
+        );
+        assert_eq!(event_recovery_offset(event).as_deref(), Some("m1.abcd.00000000007"));
+        assert!(
+            event_recovery_offset("[\"typing\",{},null]").is_none() && event_recovery_offset("[\"x\",\"y\"]").is_none()
+        );
     }
 }

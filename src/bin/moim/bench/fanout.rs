@@ -17,13 +17,13 @@ use tokio::{
     time::{Instant as At, Interval, MissedTickBehavior, interval_at, sleep, sleep_until},
 };
 
-use super::client::BenchPacket;
-use super::figures::{BenchFigures, LatencyHistogram, LatencyRecorder};
-use super::{BenchClient, CommonBenchArgs, PROGRESS_INTERVAL, parse_positive, print_progress};
+use super::client::ReceivedBenchPacket;
+use super::result_figures::{BenchFigures, LatencyHistogram, LatencyRecorder};
+use super::{BENCH_PROGRESS_INTERVAL, BenchClient, CommonBenchArgs, parse_positive, print_progress};
 use crate::cli::CliError;
 
 /// Number of sockets that send. The others only receive.
-const SENDER_COUNT: usize = 10;
+const FANOUT_SENDER_COUNT: usize = 10;
 /// Time after the end of the run in which the last messages can still arrive.
 const DELIVERY_GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// Character before and after the time in a message's text.
@@ -47,7 +47,7 @@ pub struct FanoutBench {
 }
 
 /// Data that all sockets of a run share.
-struct FanoutRun {
+struct FanoutRunState {
     room: String,
     start: Instant,
     end: Instant,
@@ -66,7 +66,7 @@ impl FanoutBench {
         let entered = begun.elapsed();
         let servers = self.common.server_processes();
         let start = Instant::now();
-        let run = Arc::new(FanoutRun {
+        let run = Arc::new(FanoutRunState {
             room,
             start,
             end: start + Duration::from_secs(self.seconds),
@@ -78,10 +78,10 @@ impl FanoutBench {
         });
         let cpu = servers.cpu_seconds();
         let mut tasks = JoinSet::new();
-        let senders = SENDER_COUNT.min(self.sockets);
+        let senders = FANOUT_SENDER_COUNT.min(self.sockets);
         for (number, client) in clients.into_iter().enumerate() {
-            let timer = (number < senders).then(|| self.send_timer(start, number, senders));
-            tasks.spawn(run.clone().run_socket(client, timer));
+            let timer = (number < senders).then(|| self.sender_interval(start, number, senders));
+            tasks.spawn(run.clone().send_and_receive(client, timer));
         }
         run.report_progress().await;
         let (received, cpu) = (run.received.load(Ordering::Relaxed), servers.cpu_seconds() - cpu);
@@ -96,7 +96,7 @@ impl FanoutBench {
         report.add("entered_after_s", entered.as_secs_f64());
         report.add("messages_per_second", sent as f64 / self.seconds as f64);
         report.add("deliveries_per_second", in_time);
-        report.add_latency("", &run.latency);
+        report.add_percentiles("", &run.latency);
         report.add("acked", run.acked.load(Ordering::Relaxed) as f64 / sent as f64);
         report.add("missing", (sent * self.sockets as u64).saturating_sub(arrived) as f64);
         if !servers.is_empty() {
@@ -107,7 +107,7 @@ impl FanoutBench {
 
     /// Returns the timer of one sender. Together the senders keep the rate, and their messages are evenly spread over
     /// time.
-    fn send_timer(&self, start: Instant, number: usize, senders: usize) -> Interval {
+    fn sender_interval(&self, start: Instant, number: usize, senders: usize) -> Interval {
         let every = Duration::from_secs_f64(senders as f64 / self.rate.max(1) as f64);
         let first = start + every * number as u32 / senders as u32;
         let mut timer = interval_at(first.into(), every);
@@ -116,20 +116,24 @@ impl FanoutBench {
     }
 }
 
-impl FanoutRun {
-    async fn run_socket(self: Arc<Self>, mut client: BenchClient, mut timer: Option<Interval>) -> Result<(), CliError> {
+impl FanoutRunState {
+    async fn send_and_receive(
+        self: Arc<Self>,
+        mut client: BenchClient,
+        mut timer: Option<Interval>,
+    ) -> Result<(), CliError> {
         let mut latency = self.latency.recorder();
         let over = sleep_until((self.end + DELIVERY_GRACE_PERIOD).into());
         tokio::pin!(over);
         loop {
             tokio::select! {
-                packet = client.next_packet() => self.record_packet(&packet?, &mut latency),
-                due = next_tick(&mut timer) => {
+                packet = client.next_packet() => self.record_delivery(&packet?, &mut latency),
+                due = next_send_tick(&mut timer) => {
                     if due.into_std() >= self.end {
                         timer = None;
                         continue;
                     }
-                    client.emit("message", &self.message_json(due)).await?;
+                    client.emit("message", &self.timestamped_message(due)).await?;
                     self.sent.fetch_add(1, Ordering::Relaxed);
                 }
                 () = &mut over => return Ok(()),
@@ -137,7 +141,7 @@ impl FanoutRun {
         }
     }
 
-    fn message_json(&self, due: At) -> String {
+    fn timestamped_message(&self, due: At) -> String {
         let stamp = format!(
             "{TIMESTAMP_DELIMITER}{}{TIMESTAMP_DELIMITER}",
             due.into_std().duration_since(self.start).as_micros()
@@ -145,14 +149,14 @@ impl FanoutRun {
         format!("{{\"room\":\"{}\",\"text\":\"{stamp:x<width$}\"}}", self.room, width = self.text_length)
     }
 
-    fn record_packet(&self, packet: &BenchPacket, latency: &mut LatencyRecorder) {
+    fn record_delivery(&self, packet: &ReceivedBenchPacket, latency: &mut LatencyRecorder) {
         match packet {
-            BenchPacket::Ack { body, .. } if body.contains("\"ok\":true") => {
+            ReceivedBenchPacket::Ack { body, .. } if body.contains("\"ok\":true") => {
                 _ = self.acked.fetch_add(1, Ordering::Relaxed)
             }
-            BenchPacket::Ack { .. } => {}
-            BenchPacket::Event(body) => {
-                let Some(due) = parse_due_time(body) else { return };
+            ReceivedBenchPacket::Ack { .. } => {}
+            ReceivedBenchPacket::Event(body) => {
+                let Some(due) = parse_message_send_time(body) else { return };
                 latency.record(self.start.elapsed().saturating_sub(due));
                 self.received.fetch_add(1, Ordering::Relaxed);
             }
@@ -163,7 +167,7 @@ impl FanoutRun {
     async fn report_progress(&self) {
         let mut before = 0;
         while Instant::now() < self.end {
-            sleep(PROGRESS_INTERVAL.min(self.end - Instant::now())).await;
+            sleep(BENCH_PROGRESS_INTERVAL.min(self.end - Instant::now())).await;
             let now = self.received.load(Ordering::Relaxed);
             print_progress(&format!("{} deliveries in the last second", now - before));
             before = now;
@@ -171,7 +175,7 @@ impl FanoutRun {
     }
 }
 
-async fn next_tick(timer: &mut Option<Interval>) -> At {
+async fn next_send_tick(timer: &mut Option<Interval>) -> At {
     match timer {
         Some(timer) => timer.tick().await,
         None => std::future::pending().await,
@@ -180,7 +184,7 @@ async fn next_tick(timer: &mut Option<Interval>) -> At {
 
 /// Returns the time at which a message was due, measured from the start of the run. `None` if the event is not a
 /// message of this bench.
-fn parse_due_time(body: &str) -> Option<Duration> {
+fn parse_message_send_time(body: &str) -> Option<Duration> {
     let (_, rest) = body.split_once(TIMESTAMP_DELIMITER)?;
     Some(Duration::from_micros(rest.split_once(TIMESTAMP_DELIMITER)?.0.parse().ok()?))
 }
@@ -190,11 +194,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn message_contains_its_due_time() {
+    fn bench_message_carries_its_send_time() {
         let start = Instant::now();
         let zero = || AtomicU64::new(0);
         let (latency, room) = (LatencyHistogram::new(), "r".to_owned());
-        let run = FanoutRun {
+        let run = FanoutRunState {
             room,
             start,
             end: start,
@@ -204,10 +208,10 @@ mod tests {
             acked: zero(),
             received: zero(),
         };
-        let message = run.message_json((start + Duration::from_micros(1_234_567)).into());
-        assert_eq!(parse_due_time(&message), Some(Duration::from_micros(1_234_567)));
+        let message = run.timestamped_message((start + Duration::from_micros(1_234_567)).into());
+        assert_eq!(parse_message_send_time(&message), Some(Duration::from_micros(1_234_567)));
         let text = serde_json::from_str::<serde_json::Value>(&message).unwrap()["text"].as_str().unwrap().len();
         assert_eq!(text, 40);
-        assert_eq!(parse_due_time("[\"joined\",{\"user\":\"a\"}]"), None);
+        assert_eq!(parse_message_send_time("[\"joined\",{\"user\":\"a\"}]"), None);
     }
 }

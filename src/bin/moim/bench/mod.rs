@@ -6,12 +6,12 @@
 //! it. A broken limit makes the command exit with 1.
 
 mod client;
-mod connect;
+mod connect_latency;
 mod fanout;
-mod figures;
+mod join_leave;
 mod reconnect_storm;
+mod result_figures;
 mod rolling_restart;
-mod rooms;
 mod server_usage;
 mod tokens;
 
@@ -21,14 +21,14 @@ use clap::{Args, Subcommand};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::cli::{CliError, print_progress, print_stdout};
-use client::{BenchClient, ConnectTarget};
-use figures::{BenchFigures, FigureLimit};
-use server_usage::ServerProcesses;
+use client::{BenchClient, BenchConnectTarget};
+use result_figures::{BenchFigures, BenchThreshold};
+use server_usage::MeasuredServerPids;
 
 /// Largest number of connections that are opened at the same time during setup.
 const CONCURRENT_CONNECTS_MAX: usize = 64;
 /// Interval between two lines of progress.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+const BENCH_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Parses a number of sockets, seconds or the like. Zero is refused, because there would be nothing to measure.
 fn parse_positive<T: FromStr<Err = ParseIntError> + PartialOrd + From<u8>>(text: &str) -> Result<T, String> {
@@ -45,11 +45,11 @@ pub struct BenchCommand {
 #[derive(Subcommand)]
 enum BenchKind {
     /// Connect one after another, or at a rate: time to `ready`, memory of an idle connection
-    Connect(connect::ConnectBench),
+    Connect(connect_latency::ConnectBench),
     /// One room: messages at a steady rate to all of its members
     Fanout(fanout::FanoutBench),
     /// Join and leave, one request at a time on each socket
-    Rooms(rooms::RoomsBench),
+    Rooms(join_leave::JoinLeaveBench),
     /// Cut all connections at once and come back at once
     Storm(reconnect_storm::ReconnectStormBench),
     /// Clients that come back again and again while node after node is restarted
@@ -82,45 +82,48 @@ struct CommonBenchArgs {
     json: bool,
     /// Exit 1 when a figure is larger, such as p99_ms=10
     #[arg(long, value_name = "FIGURE=VALUE")]
-    max: Vec<FigureLimit>,
+    max: Vec<BenchThreshold>,
     /// Exit 1 when a figure is smaller, such as deliveries_per_second=100000
     #[arg(long, value_name = "FIGURE=VALUE")]
-    min: Vec<FigureLimit>,
+    min: Vec<BenchThreshold>,
 }
 
 impl BenchCommand {
     pub async fn run(self) -> Result<(), CliError> {
         match self.kind {
-            BenchKind::Connect(kind) => print_and_check_limits(kind.run().await?, &kind.common),
-            BenchKind::Fanout(kind) => print_and_check_limits(kind.run().await?, &kind.common),
-            BenchKind::Rooms(kind) => print_and_check_limits(kind.run().await?, &kind.common),
-            BenchKind::Storm(kind) => print_and_check_limits(kind.run().await?, &kind.common),
-            BenchKind::RollingRestart(kind) => print_and_check_limits(kind.run().await?, &kind.common),
+            BenchKind::Connect(kind) => print_and_check_figures(kind.run().await?, &kind.common),
+            BenchKind::Fanout(kind) => print_and_check_figures(kind.run().await?, &kind.common),
+            BenchKind::Rooms(kind) => print_and_check_figures(kind.run().await?, &kind.common),
+            BenchKind::Storm(kind) => print_and_check_figures(kind.run().await?, &kind.common),
+            BenchKind::RollingRestart(kind) => print_and_check_figures(kind.run().await?, &kind.common),
         }
     }
 }
 
-fn print_and_check_limits(report: BenchFigures, common: &CommonBenchArgs) -> Result<(), CliError> {
+fn print_and_check_figures(report: BenchFigures, common: &CommonBenchArgs) -> Result<(), CliError> {
     print_stdout(&if common.json { report.to_json() } else { report.to_table() });
     report.check_limits(&common.max, &common.min)
 }
 
 impl CommonBenchArgs {
-    fn server_processes(&self) -> ServerProcesses {
-        ServerProcesses::find(self.url.iter().filter(|url| url.is_local()).map(|url| url.port), &self.pid)
+    fn server_processes(&self) -> MeasuredServerPids {
+        MeasuredServerPids::find_by_ports(
+            self.url.iter().filter(|url| url.is_loopback()).map(|url| url.port),
+            &self.pid,
+        )
     }
 
     /// Returns the target of the socket with this number. Each socket has a user of its own.
-    fn connect_target(&self, number: usize) -> ConnectTarget {
+    fn connect_target(&self, number: usize) -> BenchConnectTarget {
         let user = format!("bench-{}-{number}", std::process::id());
         let token = self.token_key.as_ref();
         let token =
             token.map(|key| key.sign_token(&user, self.token_audience.as_deref(), self.token_issuer.as_deref()));
-        ConnectTarget { url: self.url[number % self.url.len()].clone(), ns: self.ns.clone(), user, token }
+        BenchConnectTarget { url: self.url[number % self.url.len()].clone(), ns: self.ns.clone(), user, token }
     }
 
     /// Opens `count` sockets and waits until each is `ready`.
-    async fn connect(&self, count: usize) -> Result<Vec<BenchClient>, CliError> {
+    async fn connect_clients(&self, count: usize) -> Result<Vec<BenchClient>, CliError> {
         let each = stream::iter(0..count).map(|number| async move {
             let (client, _) = BenchClient::connect(self.connect_target(number), None).await?;
             Ok::<_, CliError>(client)
@@ -135,11 +138,11 @@ impl CommonBenchArgs {
         count: usize,
         room: impl Fn(usize) -> String,
     ) -> Result<Vec<BenchClient>, CliError> {
-        let clients = stream::iter(self.connect(count).await?.into_iter().enumerate());
+        let clients = stream::iter(self.connect_clients(count).await?.into_iter().enumerate());
         let joined = clients.map(|(number, mut client)| {
             let room = serde_json::json!(room(number)).to_string();
             async move {
-                client.request("join", &room).await?;
+                client.emit_and_await_ok("join", &room).await?;
                 Ok::<_, CliError>(client)
             }
         });

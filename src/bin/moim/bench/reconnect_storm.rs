@@ -6,13 +6,13 @@ use clap::Args;
 use futures_util::{FutureExt, future::join_all};
 use tokio::task::unconstrained;
 
-use super::client::{BenchPacket, RecoveryState, event_offset};
-use super::figures::{BenchFigures, LatencyHistogram};
-use super::{BenchClient, CommonBenchArgs, ConnectTarget, parse_positive, print_progress};
+use super::client::{ClientResumeState, ReceivedBenchPacket, event_recovery_offset};
+use super::result_figures::{BenchFigures, LatencyHistogram};
+use super::{BenchClient, BenchConnectTarget, CommonBenchArgs, parse_positive, print_progress};
 use crate::cli::CliError;
 
 /// Number of members of a room. Each join is announced to all of them.
-const ROOM_SIZE: usize = 20;
+const STORM_MEMBERS_PER_ROOM: usize = 20;
 
 #[derive(Args)]
 pub struct ReconnectStormBench {
@@ -26,23 +26,23 @@ pub struct ReconnectStormBench {
 }
 
 /// A client without a connection.
-struct DisconnectedClient {
-    target: ConnectTarget,
-    recovery: Option<RecoveryState>,
+struct DisconnectedBenchClient {
+    target: BenchConnectTarget,
+    recovery: Option<ClientResumeState>,
 }
 
 impl ReconnectStormBench {
     pub async fn run(&self) -> Result<BenchFigures, CliError> {
-        let room = |number| format!("bench-{}-{}", std::process::id(), number / ROOM_SIZE);
+        let room = |number| format!("bench-{}-{}", std::process::id(), number / STORM_MEMBERS_PER_ROOM);
         let mut clients = self.common.connect_and_join(self.sockets, room).await?;
         let servers = self.common.server_processes();
         let cpu = servers.cpu_seconds();
         let (latency, last, mut recovered) = (LatencyHistogram::new(), LatencyHistogram::new(), 0);
         let mut offsets: Vec<Option<String>> = vec![None; self.sockets];
         for round in 1..=self.rounds {
-            let away = cut_connections(std::mem::take(&mut clients), &mut offsets).await;
+            let away = cut_bench_connections(std::mem::take(&mut clients), &mut offsets).await;
             let begun = Instant::now();
-            let back = away.into_iter().map(|away| tokio::spawn(reconnect_client(away, begun, latency.clone())));
+            let back = away.into_iter().map(|away| tokio::spawn(reconnect_bench_client(away, begun, latency.clone())));
             for client in join_all(back).await {
                 let (client, again) = client.map_err(CliError::failed)??;
                 recovered += usize::from(again);
@@ -54,8 +54,8 @@ impl ReconnectStormBench {
         let connects = (self.sockets * self.rounds) as f64;
         let mut report = BenchFigures::new("storm");
         report.add("sockets", self.sockets as f64);
-        report.add_latency("", &latency);
-        report.add_latency("all_", &last);
+        report.add_percentiles("", &latency);
+        report.add_percentiles("all_", &last);
         report.add("recovered", recovered as f64 / connects);
         if !servers.is_empty() {
             report.add("cpu_seconds_per_1000_connects", (servers.cpu_seconds() - cpu) * 1000.0 / connects);
@@ -65,25 +65,31 @@ impl ReconnectStormBench {
 }
 
 /// Cuts all connections. Reads the packets that have arrived first, to find the last offset of each client.
-async fn cut_connections(clients: Vec<BenchClient>, offsets: &mut [Option<String>]) -> Vec<DisconnectedClient> {
+async fn cut_bench_connections(
+    clients: Vec<BenchClient>,
+    offsets: &mut [Option<String>],
+) -> Vec<DisconnectedBenchClient> {
     let mut away = Vec::with_capacity(clients.len());
     for (mut client, seen) in clients.into_iter().zip(offsets) {
         // `unconstrained` lifts tokio's limit on how much a task reads in one go, so that every packet that has arrived
         // is read.
         while let Some(Ok(packet)) = unconstrained(client.next_packet()).now_or_never() {
-            if let BenchPacket::Event(body) = packet {
-                *seen = event_offset(&body).or(seen.take());
+            if let ReceivedBenchPacket::Event(body) = packet {
+                *seen = event_recovery_offset(&body).or(seen.take());
             }
         }
-        away.push(DisconnectedClient { target: client.target.clone(), recovery: client.recovery_state(seen.clone()) });
+        away.push(DisconnectedBenchClient {
+            target: client.target.clone(),
+            recovery: client.recovery_state(seen.clone()),
+        });
         // The client sends no disconnect packet, so the server sees a cut connection.
         drop(client);
     }
     away
 }
 
-async fn reconnect_client(
-    away: DisconnectedClient,
+async fn reconnect_bench_client(
+    away: DisconnectedBenchClient,
     begun: Instant,
     latency: LatencyHistogram,
 ) -> Result<(BenchClient, bool), CliError> {

@@ -20,21 +20,20 @@ use tokio::{task::JoinSet, time::sleep};
 
 use self::reconnecting_client::{ReconnectingClient, RestartBenchState};
 use super::{
-    CommonBenchArgs, ConnectTarget,
-    figures::{BenchFigures, LatencyHistogram},
-    parse_positive, print_progress,
+    BenchConnectTarget, CommonBenchArgs, parse_positive, print_progress,
+    result_figures::{BenchFigures, LatencyHistogram},
 };
-use crate::cli::{AdminArgs, CliError, RestartMethods, restart_all_nodes};
+use crate::cli::{AdminConnectionArgs, CliError, RestartMethods, restart_all_nodes};
 
 /// Time with traffic before the restart and after it. The last messages then get the same time to arrive.
-const EXTRA_TRAFFIC_DURATION: Duration = Duration::from_secs(2);
+const TRAFFIC_TIME_AROUND_RESTART: Duration = Duration::from_secs(2);
 
 #[derive(Args)]
 pub struct RollingRestartBench {
     #[command(flatten)]
     pub common: CommonBenchArgs,
     #[command(flatten)]
-    admin: AdminArgs,
+    admin: AdminConnectionArgs,
     /// Shell command that restarts one node; {name} stands for its name [default: you restart them yourself meanwhile]
     #[arg(long, value_name = "CMD")]
     restart: Option<String>,
@@ -56,35 +55,35 @@ impl RollingRestartBench {
         let command = self.restart.clone().map(|command| RestartMethods { in_place: false, command: Some(command) });
         let in_place = self.in_place.then_some(RestartMethods { in_place: true, command: None });
         let (first, second) = if command.is_some() { (command, in_place) } else { (in_place, None) };
-        let mut report = self.run_round(first).await?;
+        let mut report = self.measure_restart_round(first).await?;
         if second.is_some() {
-            report.append("in_place_", self.run_round(second).await?);
+            report.append_with_prefix("in_place_", self.measure_restart_round(second).await?);
         }
         Ok(report)
     }
 
     /// Runs new clients while every node is restarted with one of these methods, or by somebody else.
-    async fn run_round(&self, methods: Option<RestartMethods>) -> Result<BenchFigures, CliError> {
+    async fn measure_restart_round(&self, methods: Option<RestartMethods>) -> Result<BenchFigures, CliError> {
         let (run, gaps) = (Arc::new(RestartBenchState::default()), LatencyHistogram::new());
         let mut members = JoinSet::new();
         // All clients join before the first message is sent, because each message must reach all members.
         let mut ready = Vec::new();
-        for (number, mut client) in self.common.connect(self.sockets).await?.into_iter().enumerate() {
+        for (number, mut client) in self.common.connect_clients(self.sockets).await?.into_iter().enumerate() {
             let member = self.new_client(run.clone(), number, gaps.clone());
-            client.request("join", &member.room_json()).await?;
+            client.emit_and_await_ok("join", &member.room_name_json()).await?;
             ready.push((member, client));
         }
         for (member, client) in ready {
             members.spawn(member.run(client));
         }
-        sleep(EXTRA_TRAFFIC_DURATION).await;
+        sleep(TRAFFIC_TIME_AROUND_RESTART).await;
         let restarted = match methods {
             Some(methods) => restart_all_nodes(self.admin.clone(), methods, print_progress).await,
             None => self.wait_for_manual_restart(&gaps).await,
         };
-        sleep(EXTRA_TRAFFIC_DURATION).await;
+        sleep(TRAFFIC_TIME_AROUND_RESTART).await;
         run.stop_sending.cancel();
-        sleep(EXTRA_TRAFFIC_DURATION).await;
+        sleep(TRAFFIC_TIME_AROUND_RESTART).await;
         run.finished.cancel();
         let members: Vec<ReconnectingClient> = members.join_all().await;
         restarted?;
@@ -94,7 +93,7 @@ impl RollingRestartBench {
     fn new_client(&self, run: Arc<RestartBenchState>, number: usize, gaps: LatencyHistogram) -> ReconnectingClient {
         let targets = (0..self.common.url.len()).map(|shift| {
             let url = self.common.url[(number + shift) % self.common.url.len()].clone();
-            ConnectTarget { url, ..self.common.connect_target(number) }
+            BenchConnectTarget { url, ..self.common.connect_target(number) }
         });
         let send_interval = Duration::from_secs_f64(self.sockets as f64 / self.rate.max(1) as f64);
         let (targets, received) = (targets.collect(), Vec::new());
@@ -132,7 +131,7 @@ impl RollingRestartBench {
         for member in members {
             let mut times: HashMap<u32, u64> = HashMap::new();
             member.received.iter().for_each(|message| *times.entry(*message).or_default() += 1);
-            for message in acked.iter().filter(|(_, room)| **room == member.room()).map(|(message, _)| message) {
+            for message in acked.iter().filter(|(_, room)| **room == member.room_number()).map(|(message, _)| message) {
                 due += 1;
                 lost += u64::from(!times.contains_key(message));
             }
@@ -145,7 +144,7 @@ impl RollingRestartBench {
         report.add("disconnects", back + away);
         report.add("silence_max_ms", run.silence_ms.load(Ordering::Relaxed) as f64);
         report.add("gaps", back);
-        report.add_latency("gap_", gaps);
+        report.add_percentiles("gap_", gaps);
         report.add("recovered", if back > 0.0 { 1.0 - fresh / back } else { 1.0 });
         report.add("refused_connects", run.refused_connects.load(Ordering::Relaxed) as f64);
         report.add("still_away", away);
@@ -161,25 +160,26 @@ impl RollingRestartBench {
 mod tests {
     use std::time::Instant;
 
-    use super::{reconnecting_client::ROOM_SIZE, *};
+    use super::{reconnecting_client::BENCH_MEMBERS_PER_ROOM, *};
 
     #[derive(clap::Parser)]
-    struct TestCli {
+    struct BenchArgsTestParser {
         #[command(flatten)]
         bench: RollingRestartBench,
     }
 
     #[test]
     fn lost_and_duplicate_messages_are_counted() {
-        let bench = <TestCli as clap::Parser>::parse_from(["bench"]).bench;
+        let bench = <BenchArgsTestParser as clap::Parser>::parse_from(["bench"]).bench;
         let (run, gaps) = (Arc::new(RestartBenchState::default()), LatencyHistogram::new());
         run.acked.lock().extend([(1, 0), (2, 0), (3, 1)]);
         run.new_sessions.store(1, Ordering::Relaxed);
-        (0..4).for_each(|_| gaps.record(EXTRA_TRAFFIC_DURATION));
-        let members = [(0, vec![1, 2, 2]), (1, vec![1]), (ROOM_SIZE, vec![3, 4])].map(|(number, received)| {
-            let member = bench.new_client(run.clone(), number, gaps.clone());
-            ReconnectingClient { received, disconnected_at: (number == 1).then(Instant::now), ..member }
-        });
+        (0..4).for_each(|_| gaps.record(TRAFFIC_TIME_AROUND_RESTART));
+        let members =
+            [(0, vec![1, 2, 2]), (1, vec![1]), (BENCH_MEMBERS_PER_ROOM, vec![3, 4])].map(|(number, received)| {
+                let member = bench.new_client(run.clone(), number, gaps.clone());
+                ReconnectingClient { received, disconnected_at: (number == 1).then(Instant::now), ..member }
+            });
         let report: serde_json::Value =
             serde_json::from_str(&bench.collect_figures(&run, &gaps, &members).to_json()).unwrap();
         let figures = ["acked", "deliveries_due", "lost", "doubled", "gaps", "recovered", "still_away", "disconnects"];

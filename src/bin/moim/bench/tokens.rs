@@ -7,7 +7,7 @@ use moim_raft::user_file;
 use serde_json::json;
 
 /// Validity of a token. Longer than any run.
-const TOKEN_TTL: Duration = Duration::from_secs(24 * 3600);
+const BENCH_TOKEN_TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// A signing key. It has already signed a first token, so it is known to work.
 #[derive(Clone)]
@@ -17,7 +17,7 @@ impl TokenSigner {
     /// # Errors
     /// Fails if the file contains no key that can sign.
     pub fn open(path: &str) -> Result<Self, String> {
-        let key = key_file::read(&user_file::read(path.as_ref())?)?
+        let key = key_file::parse_key_file(&user_file::read(path.as_ref())?)?
             .into_iter()
             .find(|key| token::create(key, &json!({})).is_some());
         key.map(|key| Self(Arc::new(key))).ok_or_else(|| "it takes a secret, or a private key as PEM".to_owned())
@@ -25,7 +25,7 @@ impl TokenSigner {
 
     pub fn sign_token(&self, user: &str, audience: Option<&str>, issuer: Option<&str>) -> String {
         let now = auth::now().as_secs();
-        let mut claims = json!({ "sub": user, "iat": now, "exp": now + TOKEN_TTL.as_secs() });
+        let mut claims = json!({ "sub": user, "iat": now, "exp": now + BENCH_TOKEN_TTL.as_secs() });
         for (name, value) in [("aud", audience), ("iss", issuer)] {
             if let Some(value) = value {
                 claims[name] = value.into();

@@ -13,16 +13,16 @@ use moim_raft::backup::{self, BackupCounts, BackupHeader};
 
 use super::{
     CliError,
-    admin::{AdminArgs, AdminClient},
+    admin_client::{AdminClient, AdminConnectionArgs},
     pluralize, print_stdout,
 };
 use crate::http_request::DownloadTimeouts;
 
 /// Timeouts of the download. The first one is long, because a node writes a snapshot before it responds.
-const DOWNLOAD_TIMEOUTS: DownloadTimeouts =
+const BACKUP_DOWNLOAD_TIMEOUTS: DownloadTimeouts =
     DownloadTimeouts { head: Duration::from_secs(600), chunk: Duration::from_secs(60) };
 /// Interval between two updates of the progress line.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+const PROGRESS_REDRAW_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Args)]
 #[command(after_help = "\
@@ -38,17 +38,17 @@ pub struct BackupCommand {
     #[arg(long)]
     stale: bool,
     #[command(flatten)]
-    admin: AdminArgs,
+    admin: AdminConnectionArgs,
 }
 
 impl BackupCommand {
     pub async fn run(self) -> Result<(), CliError> {
         let (admin, file) = (self.admin.open_client()?, self.file);
-        check_overwrite(&file)?;
-        let unfinished = PartialFile::create(&file)?;
+        refuse_non_backup_overwrite(&file)?;
+        let unfinished = PartialBackupFile::create(&file)?;
         let from = download_backup(&admin, self.stale, &unfinished).await?;
         let about = unfinished.verify()?;
-        unfinished.persist(&file)?;
+        unfinished.rename_to_final(&file)?;
         let size = fs::metadata(&file).map_or(0, |file| file.len());
         print_stdout(&format!(
             "{} has {}, up to position {} of cluster {}: {}, from {from}.\n{}{}",
@@ -56,7 +56,7 @@ impl BackupCommand {
             describe_backup_contents(&about.counts),
             about.position,
             about.cluster,
-            format_size(size),
+            format_byte_size(size),
             omitted_sessions_text(&about.counts),
             stale_backup_warning(&about),
         ));
@@ -65,18 +65,18 @@ impl BackupCommand {
 }
 
 /// Refuses to replace a file that is no backup.
-fn check_overwrite(file: &Path) -> Result<(), CliError> {
+fn refuse_non_backup_overwrite(file: &Path) -> Result<(), CliError> {
     match file.exists() && backup::Backup::open(file).is_err() {
         true => Err(CliError::Usage(format!("{} exists and is no backup: name another file", file.display()))),
         false => Ok(()),
     }
 }
 
-async fn download_backup(admin: &AdminClient, stale: bool, to: &PartialFile) -> Result<String, CliError> {
-    let (mut progress, mut out) = (ProgressLine::begin(), &to.file);
+async fn download_backup(admin: &AdminClient, stale: bool, to: &PartialBackupFile) -> Result<String, CliError> {
+    let (mut progress, mut out) = (DownloadProgressLine::begin(), &to.file);
     // Versions that do not know the parameter refuse it.
     let path = if stale { "/v1/backup?stale=true" } else { "/v1/backup" };
-    let from = admin.download(path, DOWNLOAD_TIMEOUTS, |chunk| {
+    let from = admin.download(path, BACKUP_DOWNLOAD_TIMEOUTS, |chunk| {
         progress.add_bytes(chunk.len());
         out.write_all(chunk).map_err(|error| format!("cannot write {}: {error}", to.path.display()))
     });
@@ -86,12 +86,12 @@ async fn download_backup(admin: &AdminClient, stale: bool, to: &PartialFile) -> 
 }
 
 /// A file under a temporary name, which only this user can read. It is deleted on drop unless it was persisted.
-struct PartialFile {
+struct PartialBackupFile {
     path: PathBuf,
     file: File,
 }
 
-impl PartialFile {
+impl PartialBackupFile {
     fn create(named: &Path) -> Result<Self, CliError> {
         let mut path = named.as_os_str().to_owned();
         path.push(".unfinished");
@@ -112,14 +112,14 @@ impl PartialFile {
         })
     }
 
-    fn persist(&self, named: &Path) -> Result<(), CliError> {
+    fn rename_to_final(&self, named: &Path) -> Result<(), CliError> {
         let folder = named.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let renamed = fs::rename(&self.path, named).and_then(|()| File::open(folder)?.sync_all());
         renamed.map_err(|error| CliError::failed(format!("cannot write {}: {error}", named.display())))
     }
 }
 
-impl Drop for PartialFile {
+impl Drop for PartialBackupFile {
     fn drop(&mut self) {
         // Renamed by now, if everything went well.
         _ = fs::remove_file(&self.path);
@@ -127,13 +127,13 @@ impl Drop for PartialFile {
 }
 
 /// A line on standard error with the number of bytes received so far, if that is a terminal.
-struct ProgressLine {
+struct DownloadProgressLine {
     is_visible: bool,
     bytes: u64,
     last_update: Instant,
 }
 
-impl ProgressLine {
+impl DownloadProgressLine {
     fn begin() -> Self {
         let progress = Self { is_visible: std::io::stderr().is_terminal(), bytes: 0, last_update: Instant::now() };
         progress.show("the node writes a snapshot …");
@@ -142,9 +142,9 @@ impl ProgressLine {
 
     fn add_bytes(&mut self, bytes: usize) {
         self.bytes += bytes as u64;
-        if self.last_update.elapsed() >= PROGRESS_INTERVAL {
+        if self.last_update.elapsed() >= PROGRESS_REDRAW_INTERVAL {
             self.last_update = Instant::now();
-            self.show(&self::format_size(self.bytes));
+            self.show(&self::format_byte_size(self.bytes));
         }
     }
 
@@ -182,7 +182,7 @@ fn omitted_sessions_text(counts: &BackupCounts) -> String {
     }
 }
 
-fn format_size(bytes: u64) -> String {
+fn format_byte_size(bytes: u64) -> String {
     match bytes {
         0..1_048_576 => format!("{} KiB", bytes.div_ceil(1024)),
         _ => format!("{:.1} MiB", bytes as f64 / 1_048_576.0),
@@ -198,6 +198,6 @@ mod tests {
         let counts = BackupCounts { rooms: 1, members: 2, messages: 0, bans: 1, sessions: 1 };
         assert_eq!(describe_backup_contents(&counts), "1 room, 2 memberships, 0 messages, 1 ban");
         assert!(omitted_sessions_text(&counts).starts_with("1 session is"));
-        assert_eq!((format_size(1), format_size(3 << 20)), ("1 KiB".to_owned(), "3.0 MiB".to_owned()));
+        assert_eq!((format_byte_size(1), format_byte_size(3 << 20)), ("1 KiB".to_owned(), "3.0 MiB".to_owned()));
     }
 }

@@ -8,17 +8,17 @@ use moim::config::{
 };
 use moim_raft::user_file;
 
-use super::{CliError, print_stdout, print_wrapped, settings::SettingsArgs};
+use super::{CliError, print_stdout, print_wrapped, setting_flags::SettingsArgs};
 
 #[derive(Args)]
 #[command(after_help = "Examples:\n  moim config init > moim.toml\n  moim config check --config moim.toml")]
 pub struct ConfigCommand {
     #[command(subcommand)]
-    what: ConfigAction,
+    what: ConfigSubcommand,
 }
 
 #[derive(Subcommand)]
-enum ConfigAction {
+enum ConfigSubcommand {
     /// Read everything as "moim serve" would, and report what is wrong
     Check(SettingsArgs),
     /// Show every setting in force and the source of its value
@@ -30,7 +30,7 @@ enum ConfigAction {
 impl ConfigCommand {
     pub fn run(self) -> Result<(), CliError> {
         match self.what {
-            ConfigAction::Check(settings) => {
+            ConfigSubcommand::Check(settings) => {
                 settings
                     .node_config()?
                     .warnings()
@@ -38,14 +38,14 @@ impl ConfigCommand {
                     .for_each(|warning| print_wrapped(&format!("warning: {warning}\n")));
                 print_wrapped("The configuration is valid.\n");
             }
-            ConfigAction::Show(settings) => {
-                let (config, origins) = settings.read()?.explain()?;
+            ConfigSubcommand::Show(settings) => {
+                let (config, origins) = settings.merge_sources()?.explain()?;
                 let line = |(key, origin): &(&Key, Origin)| {
                     format!("{:26} {:28} {origin}\n", key.name, format_setting_value(key, &config))
                 };
                 print_stdout(&origins.iter().map(line).collect::<String>());
             }
-            ConfigAction::Init => print_stdout(&default_config_file()),
+            ConfigSubcommand::Init => print_stdout(&default_config_toml()),
         }
         Ok(())
     }
@@ -63,7 +63,7 @@ fn format_setting_value(key: &Key, config: &Config) -> String {
 
 /// Writes every default, commented out, under its section. The table of keys begins with those that have no section,
 /// because TOML needs them first.
-fn default_config_file() -> String {
+fn default_config_toml() -> String {
     let mut text =
         String::from("# moim's settings with their defaults. Flags and MOIM_ variables win over this file.\n");
     let mut section = "";
@@ -73,12 +73,12 @@ fn default_config_file() -> String {
             section = of;
             text += &format!("\n[{section}]\n");
         }
-        text += &format!("# {}\n# {name} = {}\n", key.help, toml_default(key));
+        text += &format!("# {}\n# {name} = {}\n", key.help, setting_default_as_toml(key));
     }
     text
 }
 
-fn toml_default(key: &Key) -> String {
+fn setting_default_as_toml(key: &Key) -> String {
     if key.many {
         let items = key.default.split(',').filter(|item| !item.is_empty());
         format!("[{}]", items.map(|item| format!("\"{item}\"")).collect::<Vec<_>>().join(", "))
@@ -96,9 +96,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_written_file_holds_every_default() {
+    fn generated_config_file_lists_every_default() {
         let file: String =
-            default_config_file().lines().skip(1).map(|line| line.strip_prefix("# ").unwrap_or(line)).fold(
+            default_config_toml().lines().skip(1).map(|line| line.strip_prefix("# ").unwrap_or(line)).fold(
                 String::new(),
                 |text, line| {
                     if line.starts_with('[') || line.contains(" = ") { text + line + "\n" } else { text }

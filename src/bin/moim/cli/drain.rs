@@ -4,8 +4,8 @@ use clap::Args;
 
 use super::{
     CliError,
-    admin::{AdminArgs, AdminClient, ClusterStatus},
-    node::parse_node_name,
+    admin_client::{AdminClient, AdminConnectionArgs, ClusterStatus},
+    node_membership::parse_node_name,
     print_wrapped,
 };
 
@@ -16,7 +16,7 @@ pub struct DrainCommand {
     #[arg(value_parser = parse_node_name)]
     node: String,
     #[command(flatten)]
-    admin: AdminArgs,
+    admin: AdminConnectionArgs,
 }
 
 #[derive(Args)]
@@ -26,12 +26,12 @@ pub struct UndrainCommand {
     #[arg(value_parser = parse_node_name)]
     node: String,
     #[command(flatten)]
-    admin: AdminArgs,
+    admin: AdminConnectionArgs,
 }
 
 impl DrainCommand {
     pub async fn run(self) -> Result<(), CliError> {
-        let admin = self.admin.open_for_change()?;
+        let admin = self.admin.open_client_for_change()?;
         check_node_exists(&admin.cluster_status().await?, &self.node)?;
         request_drain(&admin, &self.node).await?;
         print_wrapped(&format!(
@@ -44,7 +44,7 @@ impl DrainCommand {
 
 impl UndrainCommand {
     pub async fn run(self) -> Result<(), CliError> {
-        let admin = self.admin.open_for_change()?;
+        let admin = self.admin.open_client_for_change()?;
         check_node_exists(&admin.cluster_status().await?, &self.node)?;
         // Only the node itself can accept clients again. Any other node forwards the request to it.
         admin.post(&format!("/v1/nodes/{}/undrain", self.node)).await?;

@@ -9,14 +9,14 @@ use tokio::time::sleep;
 
 use super::{
     CliError,
-    admin::{AdminArgs, AdminClient},
-    output::{print_or_exit, sanitize_text},
+    admin_client::{AdminClient, AdminConnectionArgs},
+    output::{print_or_exit_if_closed, sanitize_for_terminal},
     print_error,
 };
-use crate::http_request::events::ServerSentEvent;
+use crate::http_request::server_sent_events::ServerSentEvent;
 
 /// Delay before the next node is tried when a node is gone.
-const RECONNECT_DELAY: Duration = Duration::from_millis(200);
+const EVENT_STREAM_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 #[derive(Args)]
 #[command(after_help = "\
@@ -26,7 +26,7 @@ Examples:
   moim events --follow --type message --json | while read -r line; do …; done")]
 pub struct EventsCommand {
     #[command(flatten)]
-    admin: AdminArgs,
+    admin: AdminConnectionArgs,
     /// Continue with new events, also when a node restarts
     #[arg(long, short)]
     follow: bool,
@@ -49,15 +49,15 @@ impl EventsCommand {
         let mut last = String::new();
         let path = |last: &str, follow: bool| format!("/v1/events?type={types}&follow={follow}&after={last}");
         // The first request has no id, so its response has all retained events.
-        print_events(&admin, 0, &path("", false), &mut last, show).await?;
+        print_event_stream(&admin, 0, &path("", false), &mut last, show).await?;
         // A node that restarts ends its response. The others have the same events.
         let all_nodes = match self.follow {
-            true => admin.with_all_nodes(&admin.cluster_status().await?),
+            true => admin.with_discovered_nodes(&admin.cluster_status().await?),
             false => return Ok(()),
         };
         let (mut is_silent, mut first) = (false, 0);
         loop {
-            match print_events(&all_nodes, first, &path(&last, true), &mut last, show).await {
+            match print_event_stream(&all_nodes, first, &path(&last, true), &mut last, show).await {
                 // The others have been up for longer than a restarted node, so they have more events.
                 Ok(ended) => (is_silent, first) = (false, ended + 1),
                 Err(CliError::Failed(why)) if !is_silent => {
@@ -69,13 +69,13 @@ impl EventsCommand {
                 Err(CliError::Failed(_)) => {}
                 Err(other) => return Err(other),
             }
-            sleep(RECONNECT_DELAY).await;
+            sleep(EVENT_STREAM_RETRY_DELAY).await;
         }
     }
 }
 
 /// Prints the events of one response, until it ends.
-async fn print_events(
+async fn print_event_stream(
     admin: &AdminClient,
     first: usize,
     path: &str,
@@ -88,7 +88,7 @@ async fn print_events(
                 event.id.clone_into(last);
             }
             if !event.data.is_empty() {
-                print_or_exit(&show(event));
+                print_or_exit_if_closed(&show(event));
             }
         })
         .await
@@ -107,11 +107,11 @@ fn parse_event_data(event: &ServerSentEvent) -> Value {
 /// Formats an event as one line: time, type and subject.
 fn format_event_line(event: &ServerSentEvent) -> String {
     let data = parse_event_data(event);
-    let text = |name: &str| data[name].as_str().map(sanitize_text).unwrap_or_default();
+    let text = |name: &str| data[name].as_str().map(sanitize_for_terminal).unwrap_or_default();
     let what = match &*event.name {
         "message" | "edited" => {
             let user = if data["user"].is_null() { "the server".to_owned() } else { text("user") };
-            format!("{user} in {}: {}", text("room"), sanitize_text(message_text(&data["text"])))
+            format!("{user} in {}: {}", text("room"), sanitize_for_terminal(message_display_text(&data["text"])))
         }
         "deleted" | "reacted" => format!("a message in {}", text("room")),
         "joined" | "left" => format!("{} {} {}", text("user"), event.name, text("room")),
@@ -125,16 +125,20 @@ fn format_event_line(event: &ServerSentEvent) -> String {
         "gap" => text("why"),
         _ => text("node"),
     };
-    format!("{}  {:<9}  {what}\n", format_time(data["moim"]["edited"].as_u64().or(data["at"].as_u64())), event.name)
+    format!(
+        "{}  {:<9}  {what}\n",
+        format_utc_time_of_day(data["moim"]["edited"].as_u64().or(data["at"].as_u64())),
+        event.name
+    )
 }
 
 /// A message's text, or its JSON if it is not a string.
-fn message_text(text: &Value) -> String {
+fn message_display_text(text: &Value) -> String {
     text.as_str().map_or_else(|| text.to_string(), str::to_owned)
 }
 
 /// Time of the day in UTC.
-fn format_time(at: Option<u64>) -> String {
+fn format_utc_time_of_day(at: Option<u64>) -> String {
     let Some(seconds) = at.map(|ms| ms / 1000 % 86_400) else { return " ".repeat(9) };
     format!("{:02}:{:02}:{:02}Z", seconds / 3600, seconds / 60 % 60, seconds % 60)
 }
@@ -143,21 +147,23 @@ fn format_time(at: Option<u64>) -> String {
 mod tests {
     use super::*;
 
-    fn sample_event(name: &str, data: &str) -> ServerSentEvent {
+    fn sample_server_sent_event(name: &str, data: &str) -> ServerSentEvent {
         ServerSentEvent { id: String::new(), name: name.to_owned(), data: data.to_owned() }
     }
 
     #[test]
-    fn each_event_is_one_line_that_cannot_move_the_cursor() {
-        let message =
-            sample_event("message", r#"{"at":1700000000000,"room":"lobby","user":"a\u001b[2J","text":"two\nlines"}"#);
+    fn event_prints_as_one_line_without_control_characters() {
+        let message = sample_server_sent_event(
+            "message",
+            r#"{"at":1700000000000,"room":"lobby","user":"a\u001b[2J","text":"two\nlines"}"#,
+        );
         assert_eq!(format_event_line(&message), "22:13:20Z  message    a [2J in lobby: two lines\n");
         assert_eq!(
-            format_event_line(&sample_event("draining", r#"{"at":0,"node":"n2"}"#)),
+            format_event_line(&sample_server_sent_event("draining", r#"{"at":0,"node":"n2"}"#)),
             "00:00:00Z  draining   n2\n"
         );
         assert_eq!(
-            format_event_json(&sample_event("up", r#"{"at":0,"node":"n2"}"#)),
+            format_event_json(&sample_server_sent_event("up", r#"{"at":0,"node":"n2"}"#)),
             "{\"at\":0,\"node\":\"n2\",\"type\":\"up\"}\n"
         );
     }

@@ -18,7 +18,7 @@ pub fn chown_data_folder(data: &Path) -> Result<(), CliError> {
         return Ok(());
     }
     let marker = folder_marker::path(data);
-    let changed = find_owner(data).and_then(|owner| match owner {
+    let changed = find_folder_owner(data).and_then(|owner| match owner {
         Some(owner) => {
             [data, &marker].into_iter().filter(|path| path.exists()).try_for_each(|path| chown_recursive(path, owner))
         }
@@ -31,7 +31,7 @@ pub fn chown_data_folder(data: &Path) -> Result<(), CliError> {
 }
 
 /// User and group of the folder, or else of its parent; `None` if both are root's.
-fn find_owner(data: &Path) -> io::Result<Option<(u32, u32)>> {
+fn find_folder_owner(data: &Path) -> io::Result<Option<(u32, u32)>> {
     let data = data.canonicalize()?;
     for dir in data.ancestors().take(2) {
         let found = fs::metadata(dir)?;

@@ -4,27 +4,27 @@
 //! what to do next. The commands know nothing of how a node works: they talk to nodes through the admin
 //! port. Only `restore` and `node recover` open a data folder, while no node uses it.
 
-mod admin;
+mod admin_client;
 mod backup;
 mod config;
 mod drain;
 mod events;
 mod folder_owner;
-mod log;
-mod node;
+mod log_setup;
+mod node_membership;
 mod output;
-mod recover;
+mod recover_cluster;
 mod restore;
 mod rolling_restart;
 mod serve;
-mod settings;
+mod setting_flags;
 mod status;
 mod terminal_screen;
 mod token;
 mod upgrade;
 mod user;
 
-pub use admin::AdminArgs;
+pub use admin_client::AdminConnectionArgs;
 pub use output::{print_progress, print_stdout};
 pub use rolling_restart::{RestartMethods, restart_all_nodes};
 pub use upgrade::upgrade_at_address;
@@ -34,7 +34,7 @@ use std::{fmt, process::ExitCode};
 use clap::{CommandFactory, Parser, Subcommand};
 use moim::config::Problem;
 
-use output::{check_stdout, format_table, pluralize, print_bytes, print_error, print_wrapped};
+use output::{fail_on_stdout_error, format_table, pluralize, print_error, print_wrapped, try_write_stdout};
 
 #[derive(Parser)]
 #[command(name = "moim", version = moim::VERSION, about = "A Socket.IO chat server that is deployed without downtime", after_help = HELP_EXAMPLES, max_term_width = 100)]
@@ -53,7 +53,7 @@ Exit codes: 0 done, 1 failed, 2 wrong usage or settings, 3 refused as unsafe";
 #[derive(Subcommand)]
 enum MoimCommand {
     /// Run a whole cluster on this machine, with a chat page
-    Dev(crate::dev::DevCommand),
+    Dev(crate::dev::DevClusterCommand),
     /// Run one node
     Serve(serve::ServeCommand),
     /// Show the nodes of a cluster
@@ -67,9 +67,9 @@ enum MoimCommand {
     /// Replace a node's program while its clients stay connected
     Upgrade(upgrade::UpgradeCommand),
     /// Show, add, promote, replace or remove nodes
-    Node(node::NodeCommand),
+    Node(node_membership::NodeMembershipCommand),
     /// Disconnect and ban users, or put them into rooms
-    User(user::UserCommand),
+    User(user::UserAdminCommand),
     /// Restart node after node and measure what clients saw
     RollingRestart(rolling_restart::RollingRestartCommand),
     /// Save rooms, members and messages to a file
@@ -109,7 +109,7 @@ impl CliError {
     }
 
     /// Writes the reason to standard error, unless it was already reported, and returns the exit code.
-    fn report(&self) -> u8 {
+    fn print_and_get_exit_code(&self) -> u8 {
         if !matches!(self, Self::Reported(_)) {
             print_error(&self.to_string());
         }
@@ -162,13 +162,13 @@ pub fn main() -> ExitCode {
             return ExitCode::from(1);
         }
     };
-    match runtime.block_on(run_command(cli.command)).and_then(|()| check_stdout()) {
+    match runtime.block_on(run_cli_subcommand(cli.command)).and_then(|()| fail_on_stdout_error()) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => ExitCode::from(failure.report()),
+        Err(failure) => ExitCode::from(failure.print_and_get_exit_code()),
     }
 }
 
-async fn run_command(command: MoimCommand) -> Result<(), CliError> {
+async fn run_cli_subcommand(command: MoimCommand) -> Result<(), CliError> {
     match command {
         MoimCommand::Dev(dev) => dev.run().await,
         MoimCommand::Serve(serve) => serve.run().await,
@@ -189,7 +189,7 @@ async fn run_command(command: MoimCommand) -> Result<(), CliError> {
             // The library panics if it cannot write.
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "moim", &mut script);
-            print_bytes(&script);
+            try_write_stdout(&script);
             Ok(())
         }
     }

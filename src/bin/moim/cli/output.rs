@@ -15,49 +15,49 @@ use terminal_size::terminal_size;
 use super::CliError;
 
 /// Width of the narrowest usual terminal. Lines of text are no longer than this, as long lines are hard to read.
-const LINE_WIDTH_MAX: usize = 80;
+const TERMINAL_LINE_WIDTH_MAX: usize = 80;
 
 /// First error of writing to standard output.
-static STDOUT_ERROR: OnceLock<io::Error> = OnceLock::new();
+static FIRST_STDOUT_ERROR: OnceLock<io::Error> = OnceLock::new();
 
 /// Writes to standard output, unchanged.
 pub fn print_stdout(text: &str) {
-    print_bytes(text.as_bytes());
+    try_write_stdout(text.as_bytes());
 }
 
 /// Writes to standard output. Returns false if nobody reads it any more, or it cannot be written.
-pub fn print_bytes(bytes: &[u8]) -> bool {
+pub fn try_write_stdout(bytes: &[u8]) -> bool {
     let Err(error) = stdout().write_all(bytes).and_then(|()| stdout().flush()) else { return true };
     if error.kind() != io::ErrorKind::BrokenPipe {
-        _ = STDOUT_ERROR.set(error);
+        _ = FIRST_STDOUT_ERROR.set(error);
     }
     false
 }
 
 /// # Errors
 /// Fails if a write to standard output has failed.
-pub fn check_stdout() -> Result<(), CliError> {
+pub fn fail_on_stdout_error() -> Result<(), CliError> {
     let lacks = |error| CliError::failed(format!("standard output cannot be written: {error}"));
-    STDOUT_ERROR.get().map_or(Ok(()), |error| Err(lacks(error)))
+    FIRST_STDOUT_ERROR.get().map_or(Ok(()), |error| Err(lacks(error)))
 }
 
 /// Writes a part of an endless output. Exits the process when nobody reads it any more (`| head`).
-pub fn print_or_exit(text: &str) {
-    if !print_bytes(text.as_bytes()) {
-        exit(check_stdout().map_or_else(|failure| failure.report().into(), |()| 0));
+pub fn print_or_exit_if_closed(text: &str) {
+    if !try_write_stdout(text.as_bytes()) {
+        exit(fail_on_stdout_error().map_or_else(|failure| failure.print_and_get_exit_code().into(), |()| 0));
     }
 }
 
 /// Number of characters that a line of text may have in this terminal.
-pub fn line_width() -> usize {
-    terminal_size().map_or(LINE_WIDTH_MAX, |(columns, _)| usize::from(columns.0).min(LINE_WIDTH_MAX))
+pub fn terminal_line_width() -> usize {
+    terminal_size().map_or(TERMINAL_LINE_WIDTH_MAX, |(columns, _)| usize::from(columns.0).min(TERMINAL_LINE_WIDTH_MAX))
 }
 
 /// Writes sentences and tables for people to standard output. They are wrapped for a terminal. A program gets each
 /// sentence in one line, which it can search.
 pub fn print_wrapped(text: &str) {
     match stdout().is_terminal() {
-        true => print_stdout(&wrap_lines(text, line_width())),
+        true => print_stdout(&wrap_lines(text, terminal_line_width())),
         false => print_stdout(text),
     }
 }
@@ -65,7 +65,7 @@ pub fn print_wrapped(text: &str) {
 /// Writes an error or a remark to standard error.
 pub fn print_error(text: &str) {
     let text = format!("moim: {text}\n");
-    let text = if stderr().is_terminal() { wrap_lines(&text, line_width()) } else { text };
+    let text = if stderr().is_terminal() { wrap_lines(&text, terminal_line_width()) } else { text };
     _ = stderr().write_all(text.as_bytes());
 }
 
@@ -117,7 +117,7 @@ pub fn pluralize(number: u64, noun: &str) -> String {
 
 /// Sanitises users' text for a terminal. Control characters could change what is shown there, and bidirectional marks
 /// could reverse it.
-pub fn sanitize_text(text: impl AsRef<str>) -> String {
+pub fn sanitize_for_terminal(text: impl AsRef<str>) -> String {
     let is_mark = |c: char| matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     text.as_ref().chars().map(|c| if c.is_control() || is_mark(c) { ' ' } else { c }).collect()
 }
@@ -125,7 +125,7 @@ pub fn sanitize_text(text: impl AsRef<str>) -> String {
 /// Formats a table. Each column is as wide as its widest cell.
 pub fn format_table<const N: usize>(headings: [&str; N], rows: &[[String; N]]) -> String {
     let headings = headings.map(str::to_string);
-    let rows: Vec<[String; N]> = rows.iter().map(|row| row.each_ref().map(sanitize_text)).collect();
+    let rows: Vec<[String; N]> = rows.iter().map(|row| row.each_ref().map(sanitize_for_terminal)).collect();
     let all = || std::iter::once(&headings).chain(&rows);
     let widths: Vec<usize> = (0..N).map(|i| all().map(|row| row[i].chars().count()).max().unwrap_or(0)).collect();
     let mut text = String::new();

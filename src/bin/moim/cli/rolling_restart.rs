@@ -4,7 +4,7 @@
 //! outcome stops the command and leaves the cluster as it is then.
 
 mod report;
-mod restart;
+mod restart_one_node;
 
 use std::time::Duration;
 
@@ -13,16 +13,16 @@ use http::Method;
 use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::report::{NodeRestart, print_report};
+use self::report::{NodeRestartReport, print_restart_summary};
 use super::{
     CliError,
-    admin::{AdminArgs, AdminClient, ClusterStatus, NodeStatus, node_readiness},
+    admin_client::{AdminClient, AdminConnectionArgs, ClusterStatus, NodeStatus, node_readiness},
     print_error, print_progress, print_stdout,
-    upgrade::warn_if_irreversible,
+    upgrade::warn_if_upgrade_irreversible,
 };
 
 /// A node counts as caught up if it is fewer log entries behind than this.
-const LAG_ENTRIES_MAX: u64 = 100;
+const CAUGHT_UP_LAG_ENTRIES_MAX: u64 = 100;
 /// Default timeout for a node to drain, and again to come back.
 const DEFAULT_TIMEOUT_SECONDS: u64 = 90;
 
@@ -34,7 +34,7 @@ Examples:
   (\"moim dev\" prints the line for its own cluster)")]
 pub struct RollingRestartCommand {
     #[command(flatten)]
-    admin: AdminArgs,
+    admin: AdminConnectionArgs,
     /// Shell command that restarts one node; {name} stands for its name
     #[arg(long, value_name = "CMD")]
     restart: Option<String>,
@@ -57,13 +57,13 @@ impl RollingRestartCommand {
         };
         let report_progress: fn(&str) =
             if self.json { print_progress } else { |text| print_stdout(&format!("{text}\n")) };
-        let run = Restarter {
+        let run = RollingRestarter {
             admin: self.admin.open_client()?,
             methods,
             timeout: Duration::from_secs(self.timeout),
-            report_progress,
+            progress_sink: report_progress,
         };
-        print_report(&run.restart_nodes().await?, self.json);
+        print_restart_summary(&run.restart_nodes().await?, self.json);
         Ok(())
     }
 }
@@ -81,17 +81,20 @@ pub struct RestartMethods {
 /// # Errors
 /// `Unsafe` if a restart would be unsafe; that node is then untouched. `Failed` at the first other problem.
 pub async fn restart_all_nodes(
-    admin: AdminArgs,
+    admin: AdminConnectionArgs,
     methods: RestartMethods,
     report_progress: fn(&str),
 ) -> Result<(), CliError> {
     let timeout = Duration::from_secs(DEFAULT_TIMEOUT_SECONDS);
-    Restarter { admin: admin.open_client()?, methods, timeout, report_progress }.restart_nodes().await.map(|_| ())
+    RollingRestarter { admin: admin.open_client()?, methods, timeout, progress_sink: report_progress }
+        .restart_nodes()
+        .await
+        .map(|_| ())
 }
 
 const VOTER_ROLE: &str = "voter";
 /// Fewest voters with which the others still have a majority while one restarts.
-const VOTERS_MIN: usize = 3;
+const SAFE_RESTART_VOTERS_MIN: usize = 3;
 
 const RESTART_USAGE: &str = "\
 give the command that restarts a node; {name} stands for its name
@@ -107,19 +110,19 @@ fn next_node_to_restart<'a>(cluster: &'a ClusterStatus, remaining: &[String]) ->
     candidates().find(|node| !node.leader).or_else(|| candidates().next())
 }
 
-struct Restarter {
+struct RollingRestarter {
     admin: AdminClient,
     methods: RestartMethods,
     timeout: Duration,
-    report_progress: fn(&str),
+    progress_sink: fn(&str),
 }
 
-impl Restarter {
+impl RollingRestarter {
     fn report_progress(&self, text: &str) {
-        (self.report_progress)(text);
+        (self.progress_sink)(text);
     }
 
-    async fn restart_nodes(&self) -> Result<Vec<NodeRestart>, CliError> {
+    async fn restart_nodes(&self) -> Result<Vec<NodeRestartReport>, CliError> {
         match &self.methods.command {
             Some(command) if command.trim().is_empty() => return Err(CliError::Usage(RESTART_USAGE.into())),
             Some(command) if !command.contains("{name}") => print_error(
@@ -131,11 +134,11 @@ impl Restarter {
         // Registered here, so that an interrupt between two steps is remembered until the next step sees it.
         let mut interrupts = signal(SignalKind::interrupt()).map_err(CliError::failed)?;
         let mut remaining: Vec<String> =
-            self.healthy_cluster().await?.nodes.into_iter().map(|node| node.name).collect();
-        self.check_settings(&remaining).await?;
+            self.require_healthy_cluster().await?.nodes.into_iter().map(|node| node.name).collect();
+        self.check_node_settings(&remaining).await?;
         let mut steps = Vec::new();
         while !remaining.is_empty() {
-            let cluster = self.healthy_cluster().await?;
+            let cluster = self.require_healthy_cluster().await?;
             let next = next_node_to_restart(&cluster, &remaining).ok_or_else(|| {
                 CliError::failed(format!(
                     "stopped: {} left the cluster in the meantime; see moim status",
@@ -143,7 +146,7 @@ impl Restarter {
                 ))
             })?;
             remaining.retain(|name| *name != next.name);
-            let others = self.admin.without_node(&cluster, &next.name);
+            let others = self.admin.avoiding_node(&cluster, &next.name);
             let done = tokio::select! {
                 biased;
                 _ = interrupts.recv() => Err(restart_stopped_error(&next.name, "it was interrupted")),
@@ -166,13 +169,13 @@ impl Restarter {
     }
 
     /// Returns the cluster's status if every node is ready and caught up, and there is a leader.
-    async fn healthy_cluster(&self) -> Result<ClusterStatus, CliError> {
+    async fn require_healthy_cluster(&self) -> Result<ClusterStatus, CliError> {
         let cluster = self.admin.cluster_status().await?;
         let problems: Vec<String> = cluster
             .nodes
             .iter()
             .filter_map(|node| match node_readiness(node) {
-                Ok(()) if node.lag.unwrap_or(0) < LAG_ENTRIES_MAX => None,
+                Ok(()) if node.lag.unwrap_or(0) < CAUGHT_UP_LAG_ENTRIES_MAX => None,
                 Ok(()) => Some(format!("{} is behind", node.name)),
                 Err(why) => Some(format!("{}: {why}", node.name)),
             })
@@ -190,9 +193,10 @@ impl Restarter {
     }
 
     /// Refuses if a node would not start with its current settings.
-    async fn check_settings(&self, names: &[String]) -> Result<(), CliError> {
+    async fn check_node_settings(&self, names: &[String]) -> Result<(), CliError> {
         for name in names {
-            match self.admin.send_change::<Value>(Method::POST, &format!("/v1/nodes/{name}/check"), None).await {
+            match self.admin.send_change_request::<Value>(Method::POST, &format!("/v1/nodes/{name}/check"), None).await
+            {
                 // `Usage` is the 404 of an earlier version, which cannot check its settings.
                 Ok(_) | Err(CliError::Usage(_)) => {}
                 Err(CliError::Unsafe(why)) => {
@@ -210,13 +214,13 @@ impl Restarter {
         cluster: &ClusterStatus,
         node: &NodeStatus,
         others: &AdminClient,
-    ) -> Result<NodeRestart, CliError> {
+    ) -> Result<NodeRestartReport, CliError> {
         if !self.methods.in_place {
             check_spare_voter(cluster)?;
         }
-        warn_if_irreversible(others, &node.name, self.report_progress).await;
+        warn_if_upgrade_irreversible(others, &node.name, self.progress_sink).await;
         if self.methods.in_place {
-            match self.upgrade(node, others).await {
+            match self.upgrade_and_measure(node, others).await {
                 Ok(step) => return Ok(step),
                 Err(CliError::NeedsRestart(why)) if self.methods.command.is_some() => {
                     self.report_progress(&format!("{why}; it is restarted instead"));
@@ -226,7 +230,7 @@ impl Restarter {
                 Err(failure) => return Err(failure),
             }
         }
-        self.restart(node, others).await
+        self.restart_and_measure(node, others).await
     }
 
     /// Describes the condition of the node at which the command stopped, and how to continue.
@@ -250,7 +254,7 @@ impl Restarter {
 /// can wait.
 fn check_spare_voter(cluster: &ClusterStatus) -> Result<(), CliError> {
     let voters = cluster.nodes.iter().filter(|node| node.role == VOTER_ROLE).count();
-    if voters >= VOTERS_MIN {
+    if voters >= SAFE_RESTART_VOTERS_MIN {
         return Ok(());
     }
     Err(CliError::Unsafe(format!(
@@ -267,21 +271,27 @@ fn restart_stopped_error(name: &str, why: &str) -> CliError {
 mod tests {
     use super::*;
 
-    fn cluster_led_by(leader: &str) -> ClusterStatus {
+    fn sample_status_with_leader(leader: &str) -> ClusterStatus {
         let nodes: Vec<_> =
             ["a", "b", "c"].iter().map(|name| serde_json::json!({ "name": name, "leader": *name == leader })).collect();
         serde_json::from_value(serde_json::json!({ "nodes": nodes })).expect("a response")
     }
 
     #[test]
-    fn the_leader_is_last_wherever_leadership_goes() {
+    fn leader_is_restarted_last_even_if_leadership_moves() {
         let names = |names: &[&str]| names.iter().map(|name| name.to_string()).collect::<Vec<_>>();
         assert_eq!(
-            next_node_to_restart(&cluster_led_by("a"), &names(&["a", "b", "c"])).map(|n| n.name.as_str()),
+            next_node_to_restart(&sample_status_with_leader("a"), &names(&["a", "b", "c"])).map(|n| n.name.as_str()),
             Some("b")
         );
-        assert_eq!(next_node_to_restart(&cluster_led_by("c"), &names(&["a", "c"])).map(|n| n.name.as_str()), Some("a"));
-        assert_eq!(next_node_to_restart(&cluster_led_by("a"), &names(&["a"])).map(|n| n.name.as_str()), Some("a"));
-        assert!(next_node_to_restart(&cluster_led_by("a"), &names(&["d"])).is_none());
+        assert_eq!(
+            next_node_to_restart(&sample_status_with_leader("c"), &names(&["a", "c"])).map(|n| n.name.as_str()),
+            Some("a")
+        );
+        assert_eq!(
+            next_node_to_restart(&sample_status_with_leader("a"), &names(&["a"])).map(|n| n.name.as_str()),
+            Some("a")
+        );
+        assert!(next_node_to_restart(&sample_status_with_leader("a"), &names(&["d"])).is_none());
     }
 }

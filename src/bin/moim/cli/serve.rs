@@ -7,9 +7,9 @@ use moim::{
     config::LogFormat,
     handlers::Handlers,
     node::upgrade::{
-        InheritedState, UpgradeContext,
-        program::{Program, ProgramCapabilities},
-        record::predecessor_settings,
+        InPlaceUpgradeContext, InheritedState,
+        program_check_and_exec::{ProgramCapabilities, UpgradableProgram},
+        record::read_predecessor_settings,
     },
     server,
     server::{Ended, ExitReason, Signals},
@@ -18,7 +18,7 @@ use moim_raft::Error;
 use tokio::sync::oneshot;
 use tracing_appender::non_blocking::WorkerGuard;
 
-use super::{CliError, log, print_stdout, settings::SettingsArgs};
+use super::{CliError, log_setup, print_stdout, setting_flags::SettingsArgs};
 
 #[derive(Args)]
 #[command(after_help = "\
@@ -57,7 +57,7 @@ impl ServeCommand {
         let (mut format, mut log) = (self.settings.log_format(), None);
         let Err(failure) = self.serve(legacy.clone(), &mut format, &mut log).await else { return Ok(()) };
         let Some(legacy) = legacy.filter(InheritedState::can_roll_back) else {
-            return Err(log::log_final_error(failure, format));
+            return Err(log_setup::log_final_error(failure, format));
         };
         // Flushes the buffered log lines before the former program replaces this one.
         drop(log);
@@ -73,14 +73,15 @@ impl ServeCommand {
         log: &mut Option<WorkerGuard>,
     ) -> Result<(), CliError> {
         let config = match self.take_over_settings {
-            Some(fd) => predecessor_settings(fd).map_err(CliError::failed)?,
-            None => std::mem::take(&mut self.settings).node_config().map_err(mark_transient)?,
+            Some(fd) => read_predecessor_settings(fd).map_err(CliError::failed)?,
+            None => std::mem::take(&mut self.settings).node_config().map_err(missing_file_as_transient)?,
         };
         *format = config.log.format;
-        let in_place = UpgradeContext { program: Program::of_this_process().map_err(CliError::failed)?, legacy };
-        let Signals { stop, hurry } = catch_signals(self.parent_stdin)
+        let in_place =
+            InPlaceUpgradeContext { program: UpgradableProgram::of_this_process().map_err(CliError::failed)?, legacy };
+        let Signals { stop, hurry } = catch_stop_signals(self.parent_stdin)
             .map_err(|error| CliError::failed(format!("cannot listen for signals: {error}")))?;
-        *log = Some(log::start_logging(&config.log)?);
+        *log = Some(log_setup::start_logging(&config.log)?);
         let ended = server::run_in_place(config, Handlers::default(), stop, hurry, Some(in_place)).await;
         let exit = match ended {
             Ok(Ended::Upgrade(leaving)) => {
@@ -94,19 +95,19 @@ impl ServeCommand {
             Ok(Ended::Exit(reason)) => Ok(reason),
             Err(error) => Err(error),
         };
-        exit_result(exit)
+        exit_reason_to_result(exit)
     }
 }
 
 /// Gives a transient failure the exit code 1, after which a supervisor restarts the node.
-fn mark_transient(failure: CliError) -> CliError {
+fn missing_file_as_transient(failure: CliError) -> CliError {
     match failure {
         CliError::FileMissing(why) => CliError::Failed(why),
         other => other,
     }
 }
 
-fn exit_result(exit: moim_raft::Result<ExitReason>) -> Result<(), CliError> {
+fn exit_reason_to_result(exit: moim_raft::Result<ExitReason>) -> Result<(), CliError> {
     match exit {
         Ok(ExitReason::Shutdown) => Ok(()),
         Ok(ExitReason::Removed) => Err(CliError::Unsafe(server::REMOVED.to_owned())),
@@ -118,7 +119,7 @@ fn exit_result(exit: moim_raft::Result<ExitReason>) -> Result<(), CliError> {
 }
 
 /// Catches the signals that end a node. The end of standard input ends it too if `parent_stdin` is true.
-fn catch_signals(parent_stdin: bool) -> io::Result<Signals> {
+fn catch_stop_signals(parent_stdin: bool) -> io::Result<Signals> {
     let Signals { stop, hurry } = Signals::catch()?;
     let stop = async move {
         tokio::select! {

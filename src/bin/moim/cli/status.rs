@@ -11,15 +11,15 @@ use tokio::time::sleep;
 
 use super::{
     CliError,
-    admin::{AdminArgs, AdminClient, ClusterStatus, NodeStatus, no_quorum_reason, node_readiness},
+    admin_client::{AdminClient, AdminConnectionArgs, ClusterStatus, NodeStatus, no_quorum_reason, node_readiness},
     format_table,
-    output::{line_width, print_or_exit, wrap_lines},
+    output::{print_or_exit_if_closed, terminal_line_width, wrap_lines},
     print_stdout,
-    terminal_screen::{AlternateScreen, Colour, colour_lines, wait_for_stop_signal},
+    terminal_screen::{AlternateScreen, TerminalColour, colour_lines, wait_for_stop_signal},
 };
 
 /// Interval between two updates of `--watch`.
-const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+const STATUS_WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Args)]
 #[command(after_help = "\
@@ -29,7 +29,7 @@ Examples:
   moim status --check && deploy       exit code 1 without a quorum")]
 pub struct StatusCommand {
     #[command(flatten)]
-    admin: AdminArgs,
+    admin: AdminConnectionArgs,
     /// Print the node's response, as JSON
     #[arg(long)]
     json: bool,
@@ -45,7 +45,7 @@ impl StatusCommand {
     pub async fn run(self) -> Result<(), CliError> {
         let admin = self.admin.open_client()?;
         if self.watch {
-            return watch_status(admin).await;
+            return watch_cluster_status(admin).await;
         }
         let response: Value = admin.get_json("/v1/cluster").await?;
         if self.json {
@@ -56,7 +56,7 @@ impl StatusCommand {
         match (self.json, self.check, no_quorum) {
             (true, ..) | (false, true, None) => {}
             (false, true, Some(why)) => return Err(CliError::failed(why.trim_end())),
-            (false, false, _) => print_status(&cluster),
+            (false, false, _) => print_cluster_status(&cluster),
         }
         // The table already shows the reason.
         if no_quorum.is_some() { Err(CliError::Reported(1)) } else { Ok(()) }
@@ -64,34 +64,36 @@ impl StatusCommand {
 }
 
 /// Writes the table, with colours in a terminal.
-fn print_status(cluster: &ClusterStatus) {
+fn print_cluster_status(cluster: &ClusterStatus) {
     match stdout().is_terminal() {
-        true => print_stdout(&colour_lines(&wrap_lines(&render_status(cluster), line_width()), |line| {
-            line_colour(cluster, line)
-        })),
-        false => print_stdout(&render_status(cluster)),
+        true => {
+            print_stdout(&colour_lines(&wrap_lines(&render_status_table(cluster), terminal_line_width()), |line| {
+                status_line_colour(cluster, line)
+            }))
+        }
+        false => print_stdout(&render_status_table(cluster)),
     }
 }
 
 /// Polls the cluster's status and redraws it in the terminal. Fails over to the other nodes when one is down.
-async fn watch_status(admin: AdminClient) -> Result<(), CliError> {
-    let mut admin = admin.with_all_nodes(&admin.cluster_status().await?);
+async fn watch_cluster_status(admin: AdminClient) -> Result<(), CliError> {
+    let mut admin = admin.with_discovered_nodes(&admin.cluster_status().await?);
     let screen = AlternateScreen::open();
     let polling = async {
         loop {
             let found = admin.cluster_status().await;
             let text = match &found {
-                Ok(cluster) => render_status(cluster),
+                Ok(cluster) => render_status_table(cluster),
                 Err(failure) => format!("{failure}\n"),
             };
             match &screen {
-                Some(screen) => screen.show(&text, |line| line_colour(found.as_ref().ok()?, line)),
-                None => print_or_exit(&format!("{text}\n")),
+                Some(screen) => screen.show(&text, |line| status_line_colour(found.as_ref().ok()?, line)),
+                None => print_or_exit_if_closed(&format!("{text}\n")),
             }
             if let Ok(cluster) = found {
-                admin = admin.with_all_nodes(&cluster);
+                admin = admin.with_discovered_nodes(&cluster);
             }
-            sleep(WATCH_INTERVAL).await;
+            sleep(STATUS_WATCH_INTERVAL).await;
         }
     };
     tokio::select! {
@@ -100,22 +102,23 @@ async fn watch_status(admin: AdminClient) -> Result<(), CliError> {
     }
 }
 
-/// Colour of a line of [`render_status`]'s text. Only the rows of nodes that get no clients have one.
-fn line_colour(cluster: &ClusterStatus, line: usize) -> Option<Colour> {
+/// Colour of a line of [`render_status_table`]'s text. Only the rows of nodes that get no clients have one.
+fn status_line_colour(cluster: &ClusterStatus, line: usize) -> Option<TerminalColour> {
     let node = cluster.nodes.get(line.checked_sub(1)?)?;
     match (node.ready, node.draining) {
-        (_, Some(true)) => Some(Colour::Yellow),
+        (_, Some(true)) => Some(TerminalColour::Yellow),
         (Some(true), _) => None,
-        _ => Some(Colour::Red),
+        _ => Some(TerminalColour::Red),
     }
 }
 
 /// Headings of the table. It fits into 80 columns if names have up to 6 characters, and the version names its commit.
-const TABLE_HEADINGS: [&str; 9] = ["NAME", "ROLE", "LEADER", "READY", "LAG", "SOCKETS", "RELAYED", "VERSION", "UPTIME"];
+const STATUS_TABLE_HEADINGS: [&str; 9] =
+    ["NAME", "ROLE", "LEADER", "READY", "LAG", "SOCKETS", "RELAYED", "VERSION", "UPTIME"];
 
-fn render_status(cluster: &ClusterStatus) -> String {
-    let rows: Vec<_> = cluster.nodes.iter().map(node_row).collect();
-    let mut text = format_table(TABLE_HEADINGS, &rows);
+fn render_status_table(cluster: &ClusterStatus) -> String {
+    let rows: Vec<_> = cluster.nodes.iter().map(node_status_row).collect();
+    let mut text = format_table(STATUS_TABLE_HEADINGS, &rows);
     // Reasons are whole sentences, so they get lines of their own.
     for node in &cluster.nodes {
         if let Err(why) = node_readiness(node) {
@@ -141,7 +144,7 @@ fn render_status(cluster: &ClusterStatus) -> String {
     text + &format!("term {}, applied {}\n", cluster.term, cluster.applied)
 }
 
-fn node_row(node: &NodeStatus) -> [String; 9] {
+fn node_status_row(node: &NodeStatus) -> [String; 9] {
     let unknown = || "-".to_string();
     let number = |value: Option<u64>| value.map_or_else(unknown, |value| value.to_string());
     let ready = match (node.ready, node.draining) {
@@ -183,7 +186,7 @@ mod tests {
             "term": 3, "applied": 90, "nodes": [],
             "diverged": { "index": 88, "wrong": ["n3"], "hashes": { "n1": "0a", "n3": "0b" } },
         });
-        let text = render_status(&serde_json::from_value(cluster).expect("a response"));
+        let text = render_status_table(&serde_json::from_value(cluster).expect("a response"));
         assert!(
             text.contains("ALARM: the nodes have different states at index 88, wrong: n3\n  n1 0a\n  n3 0b\n"),
             "{text}"
@@ -202,7 +205,7 @@ mod tests {
             ],
         }))
         .expect("a response");
-        let text = render_status(&cluster);
+        let text = render_status_table(&cluster);
         let expected = "\
 NAME   ROLE     LEADER  READY  LAG  SOCKETS  RELAYED  VERSION  UPTIME
 node1  voter    *       yes    0    12       3        0.1.0    1m 15s
@@ -216,15 +219,15 @@ term 3, applied 90
         assert_eq!(text, expected);
         let unled = ClusterStatus { nodes: cluster.nodes[1..].to_vec(), ..cluster };
         assert!(
-            render_status(&unled).contains("\nthere is no leader with a quorum now: "),
+            render_status_table(&unled).contains("\nthere is no leader with a quorum now: "),
             "{}",
-            render_status(&unled)
+            render_status_table(&unled)
         );
         let cut_off = ClusterStatus { node: "node2".to_owned(), ..unled };
         assert!(
-            render_status(&cut_off).contains("\nthis node hears none of the others: "),
+            render_status_table(&cut_off).contains("\nthis node hears none of the others: "),
             "{}",
-            render_status(&cut_off)
+            render_status_table(&cut_off)
         );
     }
 }

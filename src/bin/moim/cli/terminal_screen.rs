@@ -7,12 +7,12 @@ use std::{
 
 use super::{
     CliError,
-    output::{line_width, print_or_exit, print_stdout, wrap_lines},
+    output::{print_or_exit_if_closed, print_stdout, terminal_line_width, wrap_lines},
 };
 
 /// Colours of a line.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Colour {
+pub enum TerminalColour {
     Red = 31,
     Yellow = 33,
 }
@@ -31,10 +31,10 @@ impl AlternateScreen {
     }
 
     /// Shows as much of the text as fits.
-    pub fn show(&self, text: &str, colour: impl Fn(usize) -> Option<Colour>) {
+    pub fn show(&self, text: &str, colour: impl Fn(usize) -> Option<TerminalColour>) {
         let (columns, rows) = terminal_size::terminal_size().map_or((80, 24), |(columns, rows)| (columns.0, rows.0));
-        print_or_exit(&redraw_sequence(&colour_lines(
-            &crop_to_terminal(&wrap_lines(text, line_width()), columns.into(), rows.into()),
+        print_or_exit_if_closed(&terminal_redraw_sequence(&colour_lines(
+            &crop_to_terminal(&wrap_lines(text, terminal_line_width()), columns.into(), rows.into()),
             colour,
         )));
     }
@@ -53,12 +53,12 @@ fn crop_to_terminal(text: &str, columns: usize, rows: usize) -> String {
 }
 
 /// Returns the output that overwrites the previous frame line by line, so that nothing flickers.
-fn redraw_sequence(text: &str) -> String {
+fn terminal_redraw_sequence(text: &str) -> String {
     format!("\x1b[H{}\x1b[K\x1b[J", text.replace('\n', "\x1b[K\r\n"))
 }
 
 /// Colours whole lines by their number, unless the operator wants no colours (`NO_COLOR`).
-pub fn colour_lines(text: &str, colour: impl Fn(usize) -> Option<Colour>) -> String {
+pub fn colour_lines(text: &str, colour: impl Fn(usize) -> Option<TerminalColour>) -> String {
     if env::var_os("NO_COLOR").is_some_and(|set| !set.is_empty()) {
         return text.to_owned();
     }
@@ -87,8 +87,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frame_is_cropped_and_overwrites_the_previous_one() {
+    fn terminal_frame_is_cropped_and_overwrites_the_previous_one() {
         assert_eq!(crop_to_terminal("NAME  ROLE\nnode1  voter\nterm 1\n", 6, 2), "NAME  \nnode1 ");
-        assert_eq!(redraw_sequence("a\nb"), "\x1b[Ha\x1b[K\r\nb\x1b[K\x1b[J");
+        assert_eq!(terminal_redraw_sequence("a\nb"), "\x1b[Ha\x1b[K\r\nb\x1b[K\x1b[J");
     }
 }

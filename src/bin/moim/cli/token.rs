@@ -15,10 +15,10 @@ use moim::{
 use moim_raft::{command::User, user_file};
 use serde_json::json;
 
-use super::{CliError, node::parse_node_name, print_stdout};
+use super::{CliError, node_membership::parse_node_name, print_stdout};
 
 /// Longest time for which a token is made: 36,500 days.
-const TTL_SECONDS_MAX: u64 = 36_500 * 24 * 60 * 60;
+const TOKEN_TTL_SECONDS_MAX: u64 = 36_500 * 24 * 60 * 60;
 
 #[derive(Args)]
 #[command(after_help = "\
@@ -29,11 +29,11 @@ Examples:
   moim token admin --role operate --name ada > ada.token    then: tail -1 ada.token >> admin-tokens")]
 pub struct TokenCommand {
     #[command(subcommand)]
-    what: TokenAction,
+    what: TokenSubcommand,
 }
 
 #[derive(Subcommand)]
-enum TokenAction {
+enum TokenSubcommand {
     /// Write a token for a user to standard output
     Create(CreateTokenCommand),
     /// Show the user of a token, or the reason why it is refused
@@ -100,10 +100,10 @@ struct AdminTokenCommand {
 impl TokenCommand {
     pub fn run(self) -> Result<(), CliError> {
         match self.what {
-            TokenAction::Create(create) => create.run(),
-            TokenAction::Check(check) => check.run(),
-            TokenAction::Admin(admin) => admin.run(),
-            TokenAction::Secret => {
+            TokenSubcommand::Create(create) => create.run(),
+            TokenSubcommand::Check(check) => check.run(),
+            TokenSubcommand::Admin(admin) => admin.run(),
+            TokenSubcommand::Secret => {
                 print_stdout(&format!("{}\n", random_secret()?));
                 Ok(())
             }
@@ -148,8 +148,8 @@ impl CheckTokenCommand {
         let keys = read_token_keys(&self.key)?;
         let rules = ClaimRules { issuers: self.issuer, audiences: self.audience, ..ClaimRules::default() };
         let now = auth::now();
-        let identity =
-            token::verify(user_file::secret_value(&token), keys.iter()).and_then(|claims| rules.check(&claims, now));
+        let identity = token::verify_token_signature(user_file::extract_bare_secret(&token), keys.iter())
+            .and_then(|claims| rules.check(&claims, now));
         let identity = identity.map_err(|why| CliError::failed(format!("refused: {why}")))?;
         let left = Duration::from_secs(identity.expires.unwrap_or_default().saturating_sub(now).as_secs());
         print_stdout(&format!(
@@ -178,7 +178,7 @@ fn random_secret() -> Result<String, CliError> {
 }
 
 fn read_token_keys(path: &Path) -> Result<Vec<TokenKey>, CliError> {
-    let keys = user_file::read(path).and_then(|content| key_file::read(&content));
+    let keys = user_file::read(path).and_then(|content| key_file::parse_key_file(&content));
     keys.map_err(|why| CliError::Usage(format!("--key {}: {why}", user_file::redacted_path(path))))
 }
 
@@ -186,7 +186,7 @@ fn read_token_keys(path: &Path) -> Result<Vec<TokenKey>, CliError> {
 /// milliseconds.
 fn parse_ttl(text: &str) -> Result<Duration, String> {
     let ttl = value::duration::parse(text)?;
-    let is_possible = (1..=TTL_SECONDS_MAX).contains(&ttl.as_secs());
+    let is_possible = (1..=TOKEN_TTL_SECONDS_MAX).contains(&ttl.as_secs());
     is_possible.then_some(ttl).ok_or_else(|| "a token is valid for 1s to 36500d".to_owned())
 }
 

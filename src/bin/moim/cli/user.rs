@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use super::{
     CliError,
-    admin::{AdminArgs, AdminClient},
-    output::sanitize_text,
+    admin_client::{AdminClient, AdminConnectionArgs},
+    output::sanitize_for_terminal,
     pluralize, print_stdout,
 };
 
@@ -19,13 +19,13 @@ Examples:
   moim user ban eve --for 1h --reason spam
   moim user disconnect eve --reconnect
   moim user join ada lobby")]
-pub struct UserCommand {
+pub struct UserAdminCommand {
     #[command(subcommand)]
-    what: UserAction,
+    what: UserSubcommand,
 }
 
 #[derive(Subcommand)]
-enum UserAction {
+enum UserSubcommand {
     /// Disconnect a user, and refuse them until the ban ends
     Ban {
         /// The user's name
@@ -37,14 +37,14 @@ enum UserAction {
         #[arg(long, value_name = "TEXT", default_value = "")]
         reason: String,
         #[command(flatten)]
-        admin: AdminArgs,
+        admin: AdminConnectionArgs,
     },
     /// End a ban
     Unban {
         /// The user's name
         name: String,
         #[command(flatten)]
-        admin: AdminArgs,
+        admin: AdminConnectionArgs,
     },
     /// End all sessions of a user
     Disconnect {
@@ -54,16 +54,16 @@ enum UserAction {
         #[arg(long)]
         reconnect: bool,
         #[command(flatten)]
-        admin: AdminArgs,
+        admin: AdminConnectionArgs,
     },
     /// Make a user a member of a room
-    Join(MembershipArgs),
+    Join(RoomMembershipArgs),
     /// Take a user out of a room
-    Leave(MembershipArgs),
+    Leave(RoomMembershipArgs),
 }
 
 #[derive(Args)]
-struct MembershipArgs {
+struct RoomMembershipArgs {
     /// The user's name
     name: String,
     /// The room's name
@@ -72,12 +72,12 @@ struct MembershipArgs {
     #[arg(long, value_name = "NAMESPACE", default_value = "/")]
     ns: String,
     #[command(flatten)]
-    admin: AdminArgs,
+    admin: AdminConnectionArgs,
 }
 
 /// Response to a change of a user: only the fields that are printed.
 #[derive(Deserialize)]
-struct UserChangeResponse {
+struct UserActionResponse {
     #[serde(default)]
     sessions: u64,
     #[serde(default)]
@@ -85,27 +85,27 @@ struct UserChangeResponse {
     warning: Option<String>,
 }
 
-impl UserCommand {
+impl UserAdminCommand {
     pub async fn run(self) -> Result<(), CliError> {
         let summary: String = match self.what {
-            UserAction::Ban { name, time, reason, admin } => {
+            UserSubcommand::Ban { name, time, reason, admin } => {
                 let mut body = json!({ "reason": reason });
                 if let Some(time) = &time {
                     body["for"] = json!(time);
                 }
-                let UserChangeResponse { sessions, warning, .. } =
-                    change_user(&admin.open_for_change()?, &name, "ban", &body).await?;
+                let UserActionResponse { sessions, warning, .. } =
+                    post_user_action(&admin.open_client_for_change()?, &name, "ban", &body).await?;
                 let time = time.map_or_else(|| "until \"moim user unban\"".to_owned(), |time| format!("for {time}"));
                 let warning = warning.map(|warning| format!("\nNote: {warning}.")).unwrap_or_default();
                 format!("{name} is banned {time}; {} ended.{warning}", pluralize(sessions, "session"))
             }
-            UserAction::Unban { name, admin } => {
-                change_user(&admin.open_for_change()?, &name, "unban", &json!({})).await?;
+            UserSubcommand::Unban { name, admin } => {
+                post_user_action(&admin.open_client_for_change()?, &name, "unban", &json!({})).await?;
                 format!("{name} is not banned.")
             }
-            UserAction::Disconnect { name, reconnect, admin } => {
+            UserSubcommand::Disconnect { name, reconnect, admin } => {
                 let body = json!({ "reconnect": reconnect });
-                let changed = change_user(&admin.open_for_change()?, &name, "disconnect", &body).await?;
+                let changed = post_user_action(&admin.open_client_for_change()?, &name, "disconnect", &body).await?;
                 let sessions = pluralize(changed.sessions, "session");
                 match reconnect {
                     true => format!("{name}: {sessions} cut off. The clients come back by themselves."),
@@ -114,40 +114,41 @@ impl UserCommand {
                     }
                 }
             }
-            UserAction::Join(MembershipArgs { name, room, ns, admin }) => {
-                let members = change_membership(&admin.open_for_change()?, &name, "join", &room, &ns).await?.count;
+            UserSubcommand::Join(RoomMembershipArgs { name, room, ns, admin }) => {
+                let members =
+                    change_room_membership(&admin.open_client_for_change()?, &name, "join", &room, &ns).await?.count;
                 format!("{name} is a member of {room}, which has {}.", pluralize(members, "member"))
             }
-            UserAction::Leave(MembershipArgs { name, room, ns, admin }) => {
-                change_membership(&admin.open_for_change()?, &name, "leave", &room, &ns).await?;
+            UserSubcommand::Leave(RoomMembershipArgs { name, room, ns, admin }) => {
+                change_room_membership(&admin.open_client_for_change()?, &name, "leave", &room, &ns).await?;
                 format!("{name} is not in {room} any more.")
             }
         };
-        summary.lines().for_each(|line| print_stdout(&format!("{}\n", sanitize_text(line))));
+        summary.lines().for_each(|line| print_stdout(&format!("{}\n", sanitize_for_terminal(line))));
         Ok(())
     }
 }
 
-async fn change_membership(
+async fn change_room_membership(
     admin: &AdminClient,
     name: &str,
     what: &str,
     room: &str,
     ns: &str,
-) -> Result<UserChangeResponse, CliError> {
-    change_user(admin, name, &format!("{what}?ns={}", percent_encode(ns)), &json!({ "room": room })).await
+) -> Result<UserActionResponse, CliError> {
+    post_user_action(admin, name, &format!("{what}?ns={}", percent_encode(ns)), &json!({ "room": room })).await
 }
 
-async fn change_user(
+async fn post_user_action(
     admin: &AdminClient,
     name: &str,
     what: &str,
     body: &Value,
-) -> Result<UserChangeResponse, CliError> {
+) -> Result<UserActionResponse, CliError> {
     if name.is_empty() {
         return Err(CliError::Usage("the user's name is empty".to_owned()));
     }
-    admin.send_change(Method::POST, &format!("/v1/users/{}/{what}", percent_encode(name)), Some(body)).await
+    admin.send_change_request(Method::POST, &format!("/v1/users/{}/{what}", percent_encode(name)), Some(body)).await
 }
 
 /// Percent-encodes a name for a URL, because it may hold any character.

@@ -29,12 +29,12 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::http_request::fetch_response;
+use crate::http_request::fetch_http_response;
 
 const READY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout of a readiness check. A backend that takes longer is not ready.
 const READY_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const BACKEND_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Value of the `Via` header. It shows the chat page that `moim dev` is in front, which restarts nodes for it.
 const VIA_HEADER_VALUE: HeaderValue = HeaderValue::from_static("1.1 moim-dev");
 
@@ -45,7 +45,7 @@ struct BalancerBackend {
 }
 
 #[derive(Clone)]
-struct Balancer {
+struct DevLoadBalancer {
     backends: Arc<[BalancerBackend]>,
     round_robin: Arc<AtomicUsize>,
     /// Connections to the nodes, and WebSockets.
@@ -60,13 +60,15 @@ pub async fn run_balancer(
     local_routes: Router,
     shutdown: CancellationToken,
 ) {
-    let balancer = Balancer::new(backends, shutdown.clone());
+    let balancer = DevLoadBalancer::new(backends, shutdown.clone());
     for index in 0..balancer.backends.len() {
         let (backends, shutdown) = (balancer.backends.clone(), shutdown.clone());
-        balancer.tasks.spawn(async move { shutdown.run_until_cancelled(poll_readiness(&backends[index])).await });
+        balancer
+            .tasks
+            .spawn(async move { shutdown.run_until_cancelled(poll_backend_readiness(&backends[index])).await });
     }
     let tasks = balancer.tasks.clone();
-    let app = local_routes.fallback_service(Router::new().fallback(forward_request).with_state(balancer));
+    let app = local_routes.fallback_service(Router::new().fallback(forward_to_backend).with_state(balancer));
     let listener = listener.tap_io(|client| _ = client.set_nodelay(true));
     // `serve` only returns an error if the listener fails permanently.
     _ = axum::serve(listener, app).with_graceful_shutdown(shutdown.cancelled_owned()).await;
@@ -74,18 +76,18 @@ pub async fn run_balancer(
     tasks.wait().await;
 }
 
-async fn poll_readiness(backend: &BalancerBackend) {
+async fn poll_backend_readiness(backend: &BalancerBackend) {
     let address = backend.address.to_string();
     let mut tick = interval(READY_CHECK_INTERVAL);
     loop {
         tick.tick().await;
-        let response = fetch_response(Method::GET, &address, "/readyz", READY_CHECK_TIMEOUT).await;
+        let response = fetch_http_response(Method::GET, &address, "/readyz", READY_CHECK_TIMEOUT).await;
         backend.is_ready.store(matches!(response, Ok((StatusCode::OK, _))), Ordering::Relaxed);
     }
 }
 
-async fn forward_request(State(balancer): State<Balancer>, request: Request) -> Response {
-    let mut response = match balancer.connect().await {
+async fn forward_to_backend(State(balancer): State<DevLoadBalancer>, request: Request) -> Response {
+    let mut response = match balancer.connect_to_backend().await {
         Some((index, node)) => balancer.proxy_request(index, node, request).await.unwrap_or_else(|error| {
             (StatusCode::BAD_GATEWAY, format!("the node did not respond: {error}")).into_response()
         }),
@@ -95,7 +97,7 @@ async fn forward_request(State(balancer): State<Balancer>, request: Request) -> 
     response
 }
 
-impl Balancer {
+impl DevLoadBalancer {
     fn new(backends: Vec<SocketAddr>, shutdown: CancellationToken) -> Self {
         let backend =
             |address| BalancerBackend { address, is_ready: AtomicBool::new(false), websockets: AtomicUsize::new(0) };
@@ -104,7 +106,7 @@ impl Balancer {
     }
 
     /// Connects to the ready backend with the fewest WebSockets that accepts. Returns its index too.
-    async fn connect(&self) -> Option<(usize, TcpStream)> {
+    async fn connect_to_backend(&self) -> Option<(usize, TcpStream)> {
         let count = self.backends.len();
         let first = self.round_robin.fetch_add(1, Ordering::Relaxed);
         let mut order: Vec<usize> = (0..count).map(|i| (first + i) % count).collect();
@@ -114,7 +116,7 @@ impl Balancer {
             if !backend.is_ready.load(Ordering::Relaxed) {
                 continue;
             }
-            match timeout(CONNECT_TIMEOUT, TcpStream::connect(backend.address)).await {
+            match timeout(BACKEND_CONNECT_TIMEOUT, TcpStream::connect(backend.address)).await {
                 Ok(Ok(stream)) => return Some((index, stream)),
                 _ => backend.is_ready.store(false, Ordering::Relaxed), // The next check may change it.
             }
@@ -158,7 +160,7 @@ mod tests {
     use super::*;
 
     /// Starts a backend that responds to readiness checks according to `ready`, and to every other request with `word`.
-    async fn spawn_backend(
+    async fn spawn_mock_backend(
         word: &'static str,
         ready: Arc<AtomicBool>,
         tasks: &TaskTracker,
@@ -197,7 +199,7 @@ mod tests {
             let ready: Vec<_> = words.iter().map(|_| Arc::new(AtomicBool::new(true))).collect();
             let mut backends = extra.to_vec();
             for (word, ready) in words.iter().zip(&ready) {
-                backends.push(spawn_backend(word, ready.clone(), &tasks, &stop).await);
+                backends.push(spawn_mock_backend(word, ready.clone(), &tasks, &stop).await);
             }
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
             let address = listener.local_addr().expect("bound").to_string();
@@ -206,7 +208,7 @@ mod tests {
         }
 
         async fn get(&self) -> (u16, String) {
-            let (status, body) = fetch_response(Method::GET, &self.address, "/", Duration::from_secs(5))
+            let (status, body) = fetch_http_response(Method::GET, &self.address, "/", Duration::from_secs(5))
                 .await
                 .expect("the balancer responds");
             (status.as_u16(), String::from_utf8_lossy(&body).into_owned())
@@ -247,7 +249,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn status_is_503_until_a_node_is_ready() {
+    async fn balancer_returns_503_until_a_node_is_ready() {
         let fixture = BalancerFixture::new(&["a"], &[]).await;
         fixture.ready[0].store(false, Ordering::Relaxed);
         fixture.poll_until(|(status, body)| *status == 503 && body == "no node is ready yet").await;
@@ -259,9 +261,9 @@ mod tests {
     #[tokio::test]
     async fn node_that_refuses_connections_is_skipped() {
         let gone = TcpListener::bind("127.0.0.1:0").await.expect("a free port").local_addr().expect("bound");
-        let balancer = Balancer::new(vec![gone], CancellationToken::new());
+        let balancer = DevLoadBalancer::new(vec![gone], CancellationToken::new());
         balancer.backends[0].is_ready.store(true, Ordering::Relaxed);
-        assert!(balancer.connect().await.is_none());
+        assert!(balancer.connect_to_backend().await.is_none());
         assert!(!balancer.backends[0].is_ready.load(Ordering::Relaxed), "and not retried before the next check");
 
         let fixture = BalancerFixture::new(&["a"], &[gone]).await;

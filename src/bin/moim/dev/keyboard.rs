@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 /// The thread that reads ends with the process: the runtime would wait for its own read to return before the process could
 /// end.
 pub fn watch_enter_key() -> Option<mpsc::Receiver<()>> {
-    if !stdin().is_terminal() || !is_in_foreground() {
+    if !stdin().is_terminal() || !is_foreground_process() {
         return None;
     }
     let (pressed, enter) = mpsc::channel(1);
@@ -28,7 +28,7 @@ pub fn watch_enter_key() -> Option<mpsc::Receiver<()>> {
 }
 
 /// True if this process belongs to the group that may read from the terminal.
-fn is_in_foreground() -> bool {
+fn is_foreground_process() -> bool {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // The command's name stands in parentheses and may contain anything, so fields are counted from its end.
     let fields: Vec<&str> = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().collect();

@@ -16,7 +16,7 @@ use std::{
 
 use clap::Args;
 use http::{Method, StatusCode};
-use moim::web::is_refused_by_browsers;
+use moim::web::is_browser_blocked_port;
 use tempfile::TempDir;
 use tokio::{
     net::TcpListener,
@@ -25,22 +25,22 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use self::node::{DevNode, StopTriggers};
+use self::node::{DevNode, DevNodeStopTriggers};
 use crate::{
     cli::{CliError, print_stdout, upgrade_at_address},
-    http_request::fetch_response,
+    http_request::fetch_http_response,
 };
 
 /// Largest number of nodes with which the three ranges of ports do not overlap.
 const NODES_MAX: u16 = 9;
-const READY_TIMEOUT: Duration = Duration::from_secs(30);
+const DEV_CLUSTER_READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
   moim dev                          three nodes; open http://127.0.0.1:3000
   moim dev --nodes 5 --port 4000    clients at 4001…, admin at 4101…, peers at 4201…")]
-pub struct DevCommand {
+pub struct DevClusterCommand {
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=NODES_MAX as i64))]
     nodes: u16,
@@ -49,18 +49,18 @@ pub struct DevCommand {
     port: u16,
 }
 
-impl DevCommand {
+impl DevClusterCommand {
     pub async fn run(self) -> Result<(), CliError> {
         let mut stop = StopSignals::new()?;
         let dashboards = (1..=self.nodes).map(|n| self.port + 100 + n);
-        for port in iter::once(self.port).chain(dashboards).filter(|port| is_refused_by_browsers(*port)) {
+        for port in iter::once(self.port).chain(dashboards).filter(|port| is_browser_blocked_port(*port)) {
             print_stdout(&format!(
                 "Browsers refuse port {port}, so its page does not open there. Choose another --port.\n"
             ));
         }
-        let listener = bind_port(self.port).await?;
+        let listener = bind_loopback_port(self.port).await?;
         for port in (1..=self.nodes).flat_map(|n| [n, 100 + n, 200 + n]).map(|offset| self.port + offset) {
-            bind_port(port).await?;
+            bind_loopback_port(port).await?;
         }
         let folder = tempfile::Builder::new().prefix("moim-dev-").tempdir();
         let folder = folder.map_err(|error| CliError::failed(format!("no temporary folder: {error}; see TMPDIR")))?;
@@ -75,11 +75,11 @@ impl DevCommand {
         }
         let backends = nodes.iter().map(|node| ([127, 0, 0, 1], node.client_port).into()).collect();
         let balancer = CancellationToken::new();
-        let buttons = page_buttons::button_routes(nodes.clone(), self.port);
+        let buttons = page_buttons::dev_node_control_routes(nodes.clone(), self.port);
         let balancer_task = tokio::spawn(balancer::run_balancer(listener, backends, buttons, balancer.clone()));
 
         let outcome = tokio::select! {
-            outcome = run_until_stopped(&nodes, started, self.port, folder.path()) => outcome,
+            outcome = run_dev_until_stopped(&nodes, started, self.port, folder.path()) => outcome,
             () = stop.recv() => Ok(()),
         };
         print_stdout(&format!("Stopping {} nodes; once more Ctrl-C kills them.\n", nodes.len()));
@@ -91,7 +91,7 @@ impl DevCommand {
         }
         balancer.cancel();
         let _ = balancer_task.await;
-        remove_folder(folder, outcome.is_err());
+        remove_dev_data_folder(folder, outcome.is_err());
         outcome
     }
 
@@ -104,7 +104,7 @@ impl DevCommand {
             program: program.to_path_buf(),
             folder: folder.to_path_buf(),
             peer_ports: (1..=self.nodes).map(|n| self.port + 200 + n).collect(),
-            stop: StopTriggers::default(),
+            stop: DevNodeStopTriggers::default(),
         };
         (1..=self.nodes).map(node).collect()
     }
@@ -138,7 +138,7 @@ impl StopSignals {
 }
 
 /// Binds `port` on loopback. All ports are tried before anything is started, so a failure leaves nothing behind.
-async fn bind_port(port: u16) -> Result<TcpListener, CliError> {
+async fn bind_loopback_port(port: u16) -> Result<TcpListener, CliError> {
     TcpListener::bind(("127.0.0.1", port)).await.map_err(|error| match error.kind() {
         io::ErrorKind::AddrInUse => CliError::failed(format!(
             "port {port} is in use; stop what listens there (another \"moim dev\"?) or choose others with --port"
@@ -148,7 +148,7 @@ async fn bind_port(port: u16) -> Result<TcpListener, CliError> {
 }
 
 /// Prints instructions once all nodes are ready. Then waits until the user ends the cluster.
-async fn run_until_stopped(nodes: &[DevNode], started: Instant, port: u16, folder: &Path) -> Result<(), CliError> {
+async fn run_dev_until_stopped(nodes: &[DevNode], started: Instant, port: u16, folder: &Path) -> Result<(), CliError> {
     let ready = async {
         for node in nodes {
             while !is_node_ready(node.client_port).await {
@@ -156,26 +156,26 @@ async fn run_until_stopped(nodes: &[DevNode], started: Instant, port: u16, folde
             }
         }
     };
-    if timeout(READY_TIMEOUT, ready).await.is_err() {
+    if timeout(DEV_CLUSTER_READY_TIMEOUT, ready).await.is_err() {
         let logs: Vec<String> = nodes.iter().map(|node| node.log_path().display().to_string()).collect();
         return Err(CliError::failed(format!(
             "the nodes are not ready after {} s; their logs are kept: {}",
-            READY_TIMEOUT.as_secs(),
+            DEV_CLUSTER_READY_TIMEOUT.as_secs(),
             logs.join(", ")
         )));
     }
     let enter = keyboard::watch_enter_key();
-    print_stdout(&usage_instructions(nodes, started.elapsed(), port, folder, enter.is_some()));
+    print_stdout(&dev_cluster_instructions(nodes, started.elapsed(), port, folder, enter.is_some()));
     if let Some(mut enter) = enter {
         while enter.recv().await.is_some() {
-            upgrade_all_nodes(nodes).await;
+            upgrade_all_dev_nodes(nodes).await;
         }
     }
     std::future::pending().await
 }
 
 /// Upgrades node after node in place. Stops at the first that refuses, because the others would too.
-async fn upgrade_all_nodes(nodes: &[DevNode]) {
+async fn upgrade_all_dev_nodes(nodes: &[DevNode]) {
     for node in nodes {
         match upgrade_at_address(format!("127.0.0.1:{}", node.admin_port)).await {
             Ok(upgraded) => print_stdout(&format!("{upgraded}\n")),
@@ -185,11 +185,12 @@ async fn upgrade_all_nodes(nodes: &[DevNode]) {
 }
 
 async fn is_node_ready(port: u16) -> bool {
-    let response = fetch_response(Method::GET, &format!("127.0.0.1:{port}"), "/readyz", Duration::from_secs(1)).await;
+    let response =
+        fetch_http_response(Method::GET, &format!("127.0.0.1:{port}"), "/readyz", Duration::from_secs(1)).await;
     matches!(response, Ok((StatusCode::OK, _)))
 }
 
-fn usage_instructions(nodes: &[DevNode], took: Duration, port: u16, folder: &Path, has_enter: bool) -> String {
+fn dev_cluster_instructions(nodes: &[DevNode], took: Duration, port: u16, folder: &Path, has_enter: bool) -> String {
     let admin: Vec<String> = nodes.iter().map(|node| format!("127.0.0.1:{}", node.admin_port)).collect();
     let admin = admin.join(",");
     let binary = std::env::current_exe().map_or("moim".into(), |path| path.display().to_string());
@@ -223,7 +224,7 @@ Logs: {folder}/*.log (removed with all data at the end). Ctrl-C stops everything
 }
 
 /// Deletes the data, unless the cluster never became ready: then the user needs its logs.
-fn remove_folder(folder: TempDir, keep: bool) {
+fn remove_dev_data_folder(folder: TempDir, keep: bool) {
     if keep {
         let _ = folder.keep();
     } else if let Err(error) = folder.close() {

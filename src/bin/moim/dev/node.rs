@@ -24,14 +24,14 @@ use tokio_util::sync::CancellationToken;
 use crate::cli::print_stdout;
 
 /// Settings for quick drains: the balancer checks five times a second, and nobody wants to wait after Ctrl-C.
-const SERVE_FLAGS: [&str; 5] =
+const QUICK_DRAIN_FLAGS: [&str; 5] =
     ["--auth=open", "--drain-delay=200ms", "--drain-window=2s", "--drain-deadline=6s", "--parent-stdin"];
 /// Timeout for a node to stop: its drain deadline and a little more.
-const STOP_TIMEOUT: Duration = Duration::from_secs(8);
+const DEV_NODE_STOP_TIMEOUT: Duration = Duration::from_secs(8);
 /// Delay after a crash, so that a node that always crashes does not become a busy loop. A clean exit has none.
 const CRASH_RESTART_DELAY: Duration = Duration::from_secs(2);
 /// Shortest uptime after which an exit counts as a requested restart. A node that exits sooner has ended by itself.
-const CLEAN_UPTIME_MIN: Duration = Duration::from_millis(500);
+const CRASH_UPTIME_THRESHOLD: Duration = Duration::from_millis(500);
 
 /// Name, ports and files of one node.
 #[derive(Clone)]
@@ -46,12 +46,12 @@ pub struct DevNode {
     pub folder: PathBuf,
     /// Peer ports of all nodes.
     pub peer_ports: Vec<u16>,
-    pub stop: StopTriggers,
+    pub stop: DevNodeStopTriggers,
 }
 
 /// Triggers that end the running process of a node. The node is then restarted.
 #[derive(Clone, Default)]
-pub struct StopTriggers {
+pub struct DevNodeStopTriggers {
     /// Stops the node gracefully, as an operator would: it drains first.
     pub graceful: Arc<Notify>,
     /// Kills the node, as `kill -9` does.
@@ -81,24 +81,24 @@ impl DevNode {
                             }
                             () = shutdown.cancelled() => {
                                 drop(stdin);
-                                return wait_or_kill(child).await;
+                                return wait_for_exit_or_kill(child).await;
                             }
                         }
                     }
                 }
                 Err(error) => Err(error),
             };
-            if matches!(&ended, Ok(status) if status.success()) && started.elapsed() > CLEAN_UPTIME_MIN {
+            if matches!(&ended, Ok(status) if status.success()) && started.elapsed() > CRASH_UPTIME_THRESHOLD {
                 print_stdout(&format!("{} stopped cleanly; starting it again\n", self.name));
                 continue;
             }
             print_stdout(&format!(
                 "{} {}; starting it again in {} s\n",
                 self.name,
-                describe_exit(&ended),
+                describe_exit_status(&ended),
                 CRASH_RESTART_DELAY.as_secs()
             ));
-            if let Some(line) = last_line(&self.log_path()) {
+            if let Some(line) = read_last_log_line(&self.log_path()) {
                 print_stdout(&format!("  its log ends: {line}\n"));
             }
             shutdown.run_until_cancelled(sleep(CRASH_RESTART_DELAY)).await;
@@ -123,7 +123,7 @@ impl DevNode {
                 &local(self.peer_port),
             ])
             .args(["--join", &join.join(","), "--expect", &self.peer_ports.len().to_string()])
-            .args(SERVE_FLAGS)
+            .args(QUICK_DRAIN_FLAGS)
             .env_remove("MOIM_CONFIG")
             .env("MOIM_CAN", env::var_os("MOIM_CAN").unwrap_or_else(|| abilities::show(&Ability::ALL).into()))
             .stdin(Stdio::piped())
@@ -140,13 +140,13 @@ impl DevNode {
 }
 
 /// Waits for the node to stop, and kills it if that takes too long.
-async fn wait_or_kill(mut child: Child) {
-    if timeout(STOP_TIMEOUT, child.wait()).await.is_err() {
+async fn wait_for_exit_or_kill(mut child: Child) {
+    if timeout(DEV_NODE_STOP_TIMEOUT, child.wait()).await.is_err() {
         let _ = child.kill().await;
     }
 }
 
-fn describe_exit(ended: &io::Result<ExitStatus>) -> String {
+fn describe_exit_status(ended: &io::Result<ExitStatus>) -> String {
     match ended {
         Ok(status) => format!("ended ({status})"),
         Err(error) => format!("could not be started ({error})"),
@@ -154,7 +154,7 @@ fn describe_exit(ended: &io::Result<ExitStatus>) -> String {
 }
 
 /// The last line of a file. Only its end is read, because logs can be long.
-fn last_line(path: &Path) -> Option<String> {
+fn read_last_log_line(path: &Path) -> Option<String> {
     use std::io::{Read, Seek, SeekFrom};
     let mut file = File::open(path).ok()?;
     let length = file.metadata().ok()?.len();

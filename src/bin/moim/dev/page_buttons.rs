@@ -17,12 +17,12 @@ use super::{is_node_ready, node::DevNode};
 use crate::cli::upgrade_at_address;
 
 /// Timeout of a button's wait for the previously stopped node to become ready.
-const READY_TIMEOUT: Duration = Duration::from_secs(20);
+const PREVIOUS_NODE_READY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for a stopped node to become unready.
-const UNREADY_TIMEOUT: Duration = Duration::from_secs(5);
+const STOPPED_NODE_UNREADY_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
-struct PageButtons {
+struct NodeControlButtons {
     nodes: Arc<[DevNode]>,
     /// Origins of the chat page.
     origins: Arc<[String]>,
@@ -31,15 +31,15 @@ struct PageButtons {
 }
 
 /// `POST /dev/nodes/{name}/restart`, `/kill` and `/upgrade`, for pages that came from this `port`.
-pub fn button_routes(nodes: Vec<DevNode>, port: u16) -> Router {
+pub fn dev_node_control_routes(nodes: Vec<DevNode>, port: u16) -> Router {
     let origins = ["127.0.0.1", "localhost"].map(|host| format!("http://{host}:{port}"));
-    let buttons = PageButtons { nodes: nodes.into(), origins: origins.into(), action_lock: Arc::default() };
-    Router::new().route("/dev/nodes/{name}/{what}", post(handle_button)).with_state(buttons)
+    let buttons = NodeControlButtons { nodes: nodes.into(), origins: origins.into(), action_lock: Arc::default() };
+    Router::new().route("/dev/nodes/{name}/{what}", post(handle_node_control_button)).with_state(buttons)
 }
 
 /// Handles a button, one node at a time: if two of three were down, nobody could write. Returns the text for the page.
-async fn handle_button(
-    State(buttons): State<PageButtons>,
+async fn handle_node_control_button(
+    State(buttons): State<NodeControlButtons>,
     Path((name, what)): Path<(String, String)>,
     headers: HeaderMap,
 ) -> Result<String, (StatusCode, String)> {
@@ -62,7 +62,7 @@ async fn handle_button(
             wait_for_readiness(node, true).await;
         }
     };
-    if timeout(READY_TIMEOUT, all_ready).await.is_err() {
+    if timeout(PREVIOUS_NODE_READY_TIMEOUT, all_ready).await.is_err() {
         return error(StatusCode::SERVICE_UNAVAILABLE, "another node is not back yet; its log says why");
     }
     let Some(end) = end else {
@@ -71,7 +71,7 @@ async fn handle_button(
     };
     end.notify_waiters();
     // The next button must not find this node still ready.
-    _ = timeout(UNREADY_TIMEOUT, wait_for_readiness(node, false)).await;
+    _ = timeout(STOPPED_NODE_UNREADY_TIMEOUT, wait_for_readiness(node, false)).await;
     Ok(String::new())
 }
 
@@ -81,7 +81,7 @@ async fn wait_for_readiness(node: &DevNode, ready: bool) {
     }
 }
 
-impl PageButtons {
+impl NodeControlButtons {
     /// Checks that the request comes from the chat page. A browser names the page's origin in every POST. Other sites
     /// are refused, and also other host names that point at this machine.
     fn is_from_chat_page(&self, headers: &HeaderMap) -> bool {
@@ -98,7 +98,7 @@ mod tests {
     #[test]
     fn only_requests_from_the_chat_page_are_accepted() {
         let origins = ["http://127.0.0.1:3000".to_owned(), "http://localhost:3000".to_owned()];
-        let buttons = PageButtons { nodes: Arc::new([]), origins: origins.into(), action_lock: Arc::default() };
+        let buttons = NodeControlButtons { nodes: Arc::new([]), origins: origins.into(), action_lock: Arc::default() };
         let is_accepted = |origin: &'static str, host: &'static str| {
             let named = [(header::ORIGIN, origin), (header::HOST, host)];
             let named = named.into_iter().filter(|(_, value)| !value.is_empty());

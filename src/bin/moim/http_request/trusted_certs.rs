@@ -15,17 +15,17 @@ use rustls::{
 };
 
 /// TLS configuration from the command line. It is set before the first request.
-static TLS_CONFIG: OnceLock<Arc<ClientConfig>> = OnceLock::new();
+static CLI_TLS_CONFIG: OnceLock<Arc<ClientConfig>> = OnceLock::new();
 
 /// Uses this TLS configuration for all later connections of the command.
-pub fn set_tls_config(given: Arc<ClientConfig>) {
+pub fn set_cli_tls_config(given: Arc<ClientConfig>) {
     // A second call is ignored, because its value comes from the same command line.
-    _ = TLS_CONFIG.set(given);
+    _ = CLI_TLS_CONFIG.set(given);
 }
 
 /// The TLS configuration from the command line. `None` if the machine's certificates apply.
-pub fn tls_config() -> Option<ClientConfig> {
-    TLS_CONFIG.get().map(|given| ClientConfig::clone(given))
+pub fn cli_tls_config() -> Option<ClientConfig> {
+    CLI_TLS_CONFIG.get().map(|given| ClientConfig::clone(given))
 }
 
 /// Makes a TLS configuration that trusts the certificates in a file, and no others.

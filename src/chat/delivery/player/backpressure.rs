@@ -5,7 +5,7 @@
 //! the player waits after an entry that made queues half full, until they are below that again.
 //!
 //! Invariants:
-//! - A client that does not read delays the others by at most [`WRITER_WAIT_TIMEOUT`] when it fills its queue. All such
+//! - A client that does not read delays the others by at most [`BACKPRESSURE_WAIT_TIMEOUT`] when it fills its queue. All such
 //!   clients together cost a fraction of the player's time ([`BUDGET_REFILL_DIVISOR`]), plus the accumulated budget.
 
 use std::{sync::Arc, time::Duration};
@@ -16,25 +16,25 @@ use crate::chat::delivery::seat::Seat;
 
 /// Timeout of a single wait. Writers and clients may wait this long for a CPU on a busy machine. The other clients
 /// hardly notice it.
-const WRITER_WAIT_TIMEOUT: Duration = Duration::from_millis(200);
+const BACKPRESSURE_WAIT_TIMEOUT: Duration = Duration::from_millis(200);
 /// The player earns waiting time at the rate of its other time divided by this.
 const BUDGET_REFILL_DIVISOR: u32 = 4;
 /// Maximum waiting time that can accumulate.
-const WAIT_BUDGET_MAX: Duration = Duration::from_millis(500);
+const BACKPRESSURE_BUDGET_MAX: Duration = Duration::from_millis(500);
 
 /// Token bucket for the time that the player may spend on waiting.
-pub struct WaitBudget {
+pub struct BackpressureBudget {
     balance: Duration,
     since: Instant,
 }
 
-impl WaitBudget {
+impl BackpressureBudget {
     pub fn new(now: Instant) -> Self {
-        Self { balance: WAIT_BUDGET_MAX, since: now }
+        Self { balance: BACKPRESSURE_BUDGET_MAX, since: now }
     }
 
     /// Waits until each of these seats has half of its queue free or has ended, or until the timeout.
-    pub async fn wait_for_writers(&mut self, half_full: &[Arc<Seat>]) {
+    pub async fn wait_for_seat_capacity(&mut self, half_full: &[Arc<Seat>]) {
         if half_full.is_empty() {
             return;
         }
@@ -52,10 +52,10 @@ impl WaitBudget {
     /// Refills the budget, and returns the timeout of a wait that begins now. The time since the last wait was spent on
     /// playing.
     fn next_timeout(&mut self, now: Instant) -> Duration {
-        self.balance =
-            (self.balance + now.saturating_duration_since(self.since) / BUDGET_REFILL_DIVISOR).min(WAIT_BUDGET_MAX);
+        self.balance = (self.balance + now.saturating_duration_since(self.since) / BUDGET_REFILL_DIVISOR)
+            .min(BACKPRESSURE_BUDGET_MAX);
         self.since = now;
-        WRITER_WAIT_TIMEOUT.min(self.balance)
+        BACKPRESSURE_WAIT_TIMEOUT.min(self.balance)
     }
 
     /// Deducts a wait that ends now from the budget.
@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn waits_for_stalled_clients_stay_within_the_budget() {
         let mut now = Instant::now();
-        let mut budget = WaitBudget::new(now);
+        let mut budget = BackpressureBudget::new(now);
         let mut wait = |work: u64| {
             now += Duration::from_millis(work);
             let longest = budget.next_timeout(now);

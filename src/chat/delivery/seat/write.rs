@@ -2,69 +2,69 @@
 
 use serde_json::value::RawValue;
 
-use super::{LiveSocket, QueueChange, Seat, SeatGone, SeatPacket, SeatStage};
+use super::{LiveSeatSocket, Seat, SeatGone, SeatPacket, SeatStage, SeatWriteOutcome};
 use crate::{
-    chat::wire::server_events::PlayedEvent,
-    socketio::{Ack, EncodedEvent, OutletError, SocketOutlet},
+    chat::wire::server_events::EventEncodings,
+    socketio::{AckHandle, EncodedEvent, OutletError, SocketOutlet},
     workarounds::{burst::BurstCache, flush_marker},
 };
 
 /// Maximum number of packets that may wait for a socket. `queue_bytes_max` limits their bytes. The seat is evicted if
 /// either limit is exceeded.
-const WAITING_PACKETS_MAX: usize = 16_384;
+const SEAT_WAITING_PACKETS_MAX: usize = 16_384;
 /// Maximum number of events that a seat holds before it writes them.
-const HELD_EVENTS_MAX: usize = 256;
+const SEAT_BATCHED_EVENTS_MAX: usize = 256;
 
 impl Seat {
     /// Writes an event of the log.
-    pub fn write_event(&self, event: &PlayedEvent) -> Result<QueueChange, SeatGone> {
+    pub fn write_event(&self, event: &EventEncodings) -> Result<SeatWriteOutcome, SeatGone> {
         self.write(SeatPacket::Event(event.clone()))
     }
 
     /// Writes an event that the player makes but that is not an entry of the log. It is ordered with the other packets,
     /// and is not replayed.
-    pub fn write_unlogged(&self, event: &EncodedEvent) -> Result<QueueChange, SeatGone> {
+    pub fn write_unlogged(&self, event: &EncodedEvent) -> Result<SeatWriteOutcome, SeatGone> {
         self.write(SeatPacket::Unlogged(event.clone()))
     }
 
     /// Writes an event of the log, or holds it briefly for a batch. Writing twenty packets at once takes little longer
     /// than writing one.
-    pub fn batch_event(&self, event: &PlayedEvent) -> Result<QueueChange, SeatGone> {
-        self.hold_event(self.encoding_of(event)).map_or_else(|| self.write_event(event), Ok)
+    pub fn batch_event(&self, event: &EventEncodings) -> Result<SeatWriteOutcome, SeatGone> {
+        self.hold_event(self.choose_event_encoding(event)).map_or_else(|| self.write_event(event), Ok)
     }
 
     /// The same as [`Seat::write_unlogged`], but the event may be held briefly for a batch.
-    pub fn batch_unlogged(&self, event: &EncodedEvent) -> Result<QueueChange, SeatGone> {
+    pub fn batch_unlogged(&self, event: &EncodedEvent) -> Result<SeatWriteOutcome, SeatGone> {
         self.hold_event(event).map_or_else(|| self.write_unlogged(event), Ok)
     }
 
     /// Holds an event. `None` if the seat is not live, or its batch is full.
-    fn hold_event(&self, event: &EncodedEvent) -> Option<QueueChange> {
-        let SeatStage::Live(LiveSocket { batched_events: held, .. }) = &mut *self.stage.lock() else { return None };
-        (held.len() < HELD_EVENTS_MAX).then(|| {
+    fn hold_event(&self, event: &EncodedEvent) -> Option<SeatWriteOutcome> {
+        let SeatStage::Live(LiveSeatSocket { batched_events: held, .. }) = &mut *self.stage.lock() else { return None };
+        (held.len() < SEAT_BATCHED_EVENTS_MAX).then(|| {
             held.push(event.clone());
-            if held.len() == 1 { QueueChange::Held } else { QueueChange::Unchanged }
+            if held.len() == 1 { SeatWriteOutcome::Held } else { SeatWriteOutcome::Unchanged }
         })
     }
 
     /// Writes the events that the seat holds.
-    pub fn flush(&self) -> Result<QueueChange, SeatGone> {
+    pub fn flush(&self) -> Result<SeatWriteOutcome, SeatGone> {
         self.flush_sharing_burst(&mut BurstCache::default())
     }
 
     /// The same as [`Seat::flush`]. The seat shares the `last` burst if it holds the same events.
-    pub fn flush_sharing_burst(&self, last: &mut BurstCache) -> Result<QueueChange, SeatGone> {
-        self.write_all(None, last)
+    pub fn flush_sharing_burst(&self, last: &mut BurstCache) -> Result<SeatWriteOutcome, SeatGone> {
+        self.write_held_then_packet(None, last)
     }
 
     /// Writes an ack.
-    pub fn write_ack(&self, ack: Ack, body: Box<RawValue>) -> Result<QueueChange, SeatGone> {
+    pub fn write_ack(&self, ack: AckHandle, body: Box<RawValue>) -> Result<SeatWriteOutcome, SeatGone> {
         self.write(SeatPacket::Ack(ack, body))
     }
 
-    /// Writes an ack that may be larger than the queue's limit. Call it after [`Seat::replay_finished`] and
+    /// Writes an ack that may be larger than the queue's limit. Call it after [`Seat::wait_for_replay_end`] and
     /// [`Seat::wait_for_capacity`].
-    pub fn write_page(&self, ack: Ack, body: &RawValue) -> Result<(), SeatGone> {
+    pub fn write_large_ack(&self, ack: AckHandle, body: &RawValue) -> Result<(), SeatGone> {
         let mut stage = self.stage.lock();
         let written = match &mut *stage {
             SeatStage::Live(live) => {
@@ -87,7 +87,7 @@ impl Seat {
     }
 
     /// Writes an event that is not in the log, on a best-effort basis.
-    pub fn write_notice(&self, event: &EncodedEvent) {
+    pub fn write_best_effort_event(&self, event: &EncodedEvent) {
         // An error needs no handling: the socket is closed then anyway.
         if self.is_live() {
             _ = self.write_unlogged(event);
@@ -100,36 +100,41 @@ impl Seat {
         let transport = self.transport().ok_or(SeatGone)?;
         let socket = self.socket().filter(|socket| socket.connected() && transport.is_websocket()).ok_or(SeatGone)?;
         self.flush()?;
-        transport.substitute(flush_marker::removal_substitution(self.ns.as_str()));
+        transport.substitute_outbound_packet(flush_marker::flush_marker_removal(self.ns.as_str()));
         socket.emit(flush_marker::FLUSH_MARKER_EVENT, &[(); 0]).map_err(|_| SeatGone)?;
-        transport.edits_applied().await;
+        transport.wait_for_outbound_edits().await;
         Ok(())
     }
 
-    fn write(&self, packet: SeatPacket) -> Result<QueueChange, SeatGone> {
-        self.write_all(Some(packet), &mut BurstCache::default())
+    fn write(&self, packet: SeatPacket) -> Result<SeatWriteOutcome, SeatGone> {
+        self.write_held_then_packet(Some(packet), &mut BurstCache::default())
     }
 
     /// Writes the held events, then this packet.
-    fn write_all(&self, packet: Option<SeatPacket>, last: &mut BurstCache) -> Result<QueueChange, SeatGone> {
+    fn write_held_then_packet(
+        &self,
+        packet: Option<SeatPacket>,
+        last: &mut BurstCache,
+    ) -> Result<SeatWriteOutcome, SeatGone> {
         let mut stage = self.stage.lock();
         let written = match &mut *stage {
             SeatStage::Gone => return Err(SeatGone),
             SeatStage::Live(live) => {
-                let is_above = |live: &LiveSocket| live.outlet.transport().queued_bytes() > self.half_queue_bytes();
+                let is_above = |live: &LiveSeatSocket| live.outlet.transport().queued_bytes() > self.half_queue_bytes();
                 let was_above = is_above(live);
                 let held = self.send_held(live, last);
                 let written =
                     held.and_then(|()| packet.map_or(Ok(()), |packet| self.send_packet(&live.outlet, packet)));
-                written
-                    .map(|()| if is_above(live) && !was_above { QueueChange::HalfFull } else { QueueChange::Unchanged })
+                written.map(|()| {
+                    if is_above(live) && !was_above { SeatWriteOutcome::HalfFull } else { SeatWriteOutcome::Unchanged }
+                })
             }
             SeatStage::Waiting { queue, bytes, .. } => {
-                let Some(packet) = packet else { return Ok(QueueChange::Unchanged) };
+                let Some(packet) = packet else { return Ok(SeatWriteOutcome::Unchanged) };
                 *bytes += self.packet_bytes(&packet);
                 queue.push_back(packet);
-                let fits = *bytes <= self.bounds.queue_bytes_max && queue.len() <= WAITING_PACKETS_MAX;
-                fits.then_some(QueueChange::Unchanged).ok_or_else(|| {
+                let fits = *bytes <= self.bounds.queue_bytes_max && queue.len() <= SEAT_WAITING_PACKETS_MAX;
+                fits.then_some(SeatWriteOutcome::Unchanged).ok_or_else(|| {
                     self.cut_slow_client("more messages arrived since it reconnected than its queue can hold")
                 })
             }
@@ -140,7 +145,7 @@ impl Seat {
         written
     }
 
-    fn send_held(&self, live: &mut LiveSocket, last: &mut BurstCache) -> Result<(), SeatGone> {
+    fn send_held(&self, live: &mut LiveSeatSocket, last: &mut BurstCache) -> Result<(), SeatGone> {
         live.outlet
             .send_events(&std::mem::take(&mut live.batched_events), last)
             .map_err(|lost| self.handle_write_error(lost))
@@ -148,7 +153,7 @@ impl Seat {
 
     pub(super) fn send_packet(&self, outlet: &SocketOutlet, packet: SeatPacket) -> Result<(), SeatGone> {
         let done = match packet {
-            SeatPacket::Event(event) => outlet.send_event(self.encoding_of(&event)),
+            SeatPacket::Event(event) => outlet.send_event(self.choose_event_encoding(&event)),
             SeatPacket::Unlogged(event) => outlet.send_event(&event),
             SeatPacket::Ack(ack, body) => outlet.send_ack(ack, &body),
         };

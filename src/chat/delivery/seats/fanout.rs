@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use crate::{
     chat::{
-        delivery::seat::{QueueChange, Seat, SeatGone},
-        wire::server_events::PlayedEvent,
+        delivery::seat::{Seat, SeatGone, SeatWriteOutcome},
+        wire::server_events::EventEncodings,
     },
     socketio::EncodedEvent,
     workarounds::burst::BurstCache,
@@ -17,7 +17,7 @@ use crate::{
 /// Minimum number of this node's seats in a room for its events to be batched.
 const LARGE_ROOM_SEATS_MIN: usize = 32;
 /// Maximum size of the batched messages, in bytes.
-const BATCH_BYTES_MAX: usize = 32 << 10;
+const FANOUT_BATCH_BYTES_MAX: usize = 32 << 10;
 
 /// Writes events to seats, and tracks the seats that the player has to flush or wait for.
 #[derive(Default)]
@@ -35,44 +35,44 @@ pub struct FanoutWriter {
 impl FanoutWriter {
     /// Writes one packet to each seat. A seat that cannot accept it ends itself, and its loss is reported later
     /// ([`Seats::abandoned`](super::Seats::abandoned)).
-    pub(super) fn write(
+    pub(super) fn write_to_seats(
         &mut self,
         seats: Vec<Arc<Seat>>,
-        mut write: impl FnMut(&Seat) -> Result<QueueChange, SeatGone>,
+        mut write: impl FnMut(&Seat) -> Result<SeatWriteOutcome, SeatGone>,
     ) {
         for seat in seats {
             match write(&seat) {
-                Ok(QueueChange::HalfFull) => self.half_full.push(seat),
-                Ok(QueueChange::Held) => self.holding.push(seat),
-                Ok(QueueChange::Unchanged) | Err(SeatGone) => {}
+                Ok(SeatWriteOutcome::HalfFull) => self.half_full.push(seat),
+                Ok(SeatWriteOutcome::Held) => self.holding.push(seat),
+                Ok(SeatWriteOutcome::Unchanged) | Err(SeatGone) => {}
             }
         }
     }
 
     /// Writes a message of this size, or adds it to the batch. A burst fills only a small part of a seat's `queue`, so
     /// that the player can wait for slow writers in between.
-    pub(super) fn write_message(&mut self, seats: Vec<Arc<Seat>>, event: &PlayedEvent, bytes: usize, queue: usize) {
-        let bytes_max = BATCH_BYTES_MAX.min(queue / 8);
+    pub(super) fn write_message(&mut self, seats: Vec<Arc<Seat>>, event: &EventEncodings, bytes: usize, queue: usize) {
+        let bytes_max = FANOUT_BATCH_BYTES_MAX.min(queue / 8);
         if self.batched_bytes + bytes > bytes_max {
             self.flush_messages();
         }
         if seats.len() < LARGE_ROOM_SEATS_MIN || bytes > bytes_max || !(self.may_gather || self.batched_bytes > 0) {
-            return self.write(seats, |seat| seat.write_event(event));
+            return self.write_to_seats(seats, |seat| seat.write_event(event));
         }
         self.batched_bytes += bytes;
-        self.write(seats, |seat| seat.batch_event(event));
+        self.write_to_seats(seats, |seat| seat.batch_event(event));
     }
 
     /// Writes an event of the log that is not a message.
-    pub(super) fn write_non_message(&mut self, seats: Vec<Arc<Seat>>, event: &PlayedEvent) {
+    pub(super) fn write_non_message(&mut self, seats: Vec<Arc<Seat>>, event: &EventEncodings) {
         let write = if seats.len() >= LARGE_ROOM_SEATS_MIN { Seat::batch_event } else { Seat::write_event };
-        self.write(seats, |seat| write(seat, event));
+        self.write_to_seats(seats, |seat| write(seat, event));
     }
 
     /// Writes an event that is not in the log.
     pub(super) fn write_unlogged(&mut self, seats: Vec<Arc<Seat>>, event: &EncodedEvent) {
         let write = if seats.len() >= LARGE_ROOM_SEATS_MIN { Seat::batch_unlogged } else { Seat::write_unlogged };
-        self.write(seats, |seat| write(seat, event));
+        self.write_to_seats(seats, |seat| write(seat, event));
     }
 
     /// Writes the events that the seats hold, if there are messages among them.
@@ -86,6 +86,6 @@ impl FanoutWriter {
     pub fn flush(&mut self) {
         let (holding, mut last) = (std::mem::take(&mut self.holding), BurstCache::default());
         self.batched_bytes = 0;
-        self.write(holding, |seat| seat.flush_sharing_burst(&mut last));
+        self.write_to_seats(holding, |seat| seat.flush_sharing_burst(&mut last));
     }
 }

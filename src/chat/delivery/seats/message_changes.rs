@@ -24,7 +24,7 @@ impl Seats {
             self.in_room(ns, room).into_iter().partition(|seat| Some(&seat.user) == reactor);
         for (seats, with_mine) in [(reactor_seats, true), (others, false)] {
             if !seats.is_empty() {
-                fanout.write_non_message(seats, &self.encoder.encode_change(room, at, change, with_mine));
+                fanout.write_non_message(seats, &self.encoder.encode_message_change(room, at, change, with_mine));
             }
         }
     }
@@ -43,6 +43,6 @@ impl Seats {
         let seats = records.map(|record| record.seat.clone()).collect();
         drop(tables);
         let event = self.encoder.encode_read_mark(&room, position, message);
-        fanout.write(seats, |seat| seat.write_event(&event));
+        fanout.write_to_seats(seats, |seat| seat.write_event(&event));
     }
 }

@@ -6,7 +6,7 @@ use moim_raft::command::{
     AttachedSession, Effect, Namespace, Position, Room, RoomEntry, SessionEpoch, Sid, Stamp, UnseatReason, User,
 };
 
-use super::{FanoutWriter, Seats, tables::SeatRooms};
+use super::{FanoutWriter, Seats, tables::SeatWithRooms};
 use crate::chat::{
     delivery::{
         message_trace,
@@ -19,7 +19,7 @@ impl Seats {
     /// Plays one effect. Seats whose queue became half full, or that hold events now, are recorded in `fanout`.
     pub fn play(&self, position: Position, effect: Effect, fanout: &mut FanoutWriter) {
         match effect {
-            Effect::Entry { ns, room, entry } => self.play_entry(&ns, &room, &entry, fanout),
+            Effect::Entry { ns, room, entry } => self.play_room_entry(&ns, &room, &entry, fanout),
             Effect::Presence { ns, user, rooms, online, seen } => {
                 rooms.iter().for_each(|room| self.play_presence(&ns, room, &user, online, seen, fanout));
             }
@@ -34,10 +34,10 @@ impl Seats {
             Effect::Granted { ns, user, room } => self.grant_room(&ns, &user, &room),
             Effect::RoomDeleted { ns, room, entry } => self.play_room_deletion(&ns, &room, &entry, fanout),
             Effect::Entered { sid, ns, room, entered } => {
-                self.update_room_set(&sid, &ns, &room, entered, |record| &mut record.entered);
+                self.add_or_remove_seat_room(&sid, &ns, &room, entered, |record| &mut record.entered);
             }
             Effect::Silenced { sid, ns, room, silenced } => {
-                self.update_room_set(&sid, &ns, &room, silenced, |record| &mut record.silenced);
+                self.add_or_remove_seat_room(&sid, &ns, &room, silenced, |record| &mut record.silenced);
             }
             Effect::SocketRooms { sid, rooms, joined } => self.update_socket_rooms(&sid, rooms, joined),
             Effect::Broadcast { ns, broadcast } => self.play_broadcast(position, &ns, &broadcast, fanout),
@@ -69,7 +69,7 @@ impl Seats {
             tables.by_room.entry((ns.clone(), room)).or_default().insert(sid.clone(), seat.clone());
         }
         tables.by_user.entry((ns, user)).or_default().insert(sid.clone());
-        let record = SeatRooms { seat, member_of, entered, silenced, granted, rights };
+        let record = SeatWithRooms { seat, member_of, entered, silenced, granted, rights };
         tables.seats.insert(sid, record);
     }
 
@@ -134,18 +134,18 @@ impl Seats {
             tables.update_room_index(&sid, ns, room);
         }
         drop(tables);
-        let event = self.encoder.encode_entry(room, entry);
-        fanout.write(receivers, |seat| seat.write_event(&event));
+        let event = self.encoder.encode_room_entry(room, entry);
+        fanout.write_to_seats(receivers, |seat| seat.write_event(&event));
     }
 
     /// Adds a room to one of a seat's sets, or removes it.
-    fn update_room_set(
+    fn add_or_remove_seat_room(
         &self,
         sid: &Sid,
         ns: &Namespace,
         room: &Room,
         add: bool,
-        set: impl FnOnce(&mut SeatRooms) -> &mut HashSet<Room>,
+        set: impl FnOnce(&mut SeatWithRooms) -> &mut HashSet<Room>,
     ) {
         let mut tables = self.tables.lock();
         let Some(record) = tables.seats.get_mut(sid) else { return };
@@ -158,9 +158,9 @@ impl Seats {
         tables.update_room_index(sid, ns, room);
     }
 
-    fn play_entry(&self, ns: &Namespace, room: &Room, entry: &RoomEntry, fanout: &mut FanoutWriter) {
+    fn play_room_entry(&self, ns: &Namespace, room: &Room, entry: &RoomEntry, fanout: &mut FanoutWriter) {
         let seats = self.in_room(ns, room);
-        message_trace::log_sent(entry, seats.len());
+        message_trace::trace_message_delivered(entry, seats.len());
         if seats.is_empty() {
             return;
         }
@@ -168,7 +168,7 @@ impl Seats {
             self.delivered.inc_by(seats.len() as u64);
         }
         // The event is encoded once for all seats.
-        let event = self.encoder.encode_entry(room, entry);
+        let event = self.encoder.encode_room_entry(room, entry);
         match entry.what.message() {
             Some(_) => {
                 fanout.write_message(seats, &event, event.with_offset.wire_bytes(ns.as_str()), self.queue_bytes_max)

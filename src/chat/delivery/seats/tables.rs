@@ -7,7 +7,7 @@ use std::{
 
 use moim_raft::command::{Namespace, Room, Sid, User};
 
-use super::broadcast::SocketRooms;
+use super::stored_broadcasts::SocketRoomIndex;
 use crate::{auth::Rights, chat::delivery::seat::Seat};
 
 /// The seats and their indexes. `by_room` has each seat in exactly the rooms in which it receives.
@@ -15,10 +15,10 @@ use crate::{auth::Rights, chat::delivery::seat::Seat};
 pub struct SeatTables {
     /// Sessions that are being attached to this node.
     pub pending_attaches: HashMap<Sid, PendingAttach>,
-    pub seats: HashMap<Sid, SeatRooms>,
+    pub seats: HashMap<Sid, SeatWithRooms>,
     pub by_user: HashMap<(Namespace, User), HashSet<Sid>>,
     pub by_room: HashMap<(Namespace, Room), BTreeMap<Sid, Arc<Seat>>>,
-    pub socket_rooms: SocketRooms,
+    pub socket_rooms: SocketRoomIndex,
 }
 
 /// A session that is being attached to this node.
@@ -31,7 +31,7 @@ pub struct PendingAttach {
 }
 
 /// A seat and its rooms: those of its user, and those that only this session has entered.
-pub struct SeatRooms {
+pub struct SeatWithRooms {
     pub seat: Arc<Seat>,
     pub member_of: HashSet<Room>,
     pub entered: HashSet<Room>,
@@ -42,7 +42,7 @@ pub struct SeatRooms {
     pub rights: Arc<Rights>,
 }
 
-impl SeatRooms {
+impl SeatWithRooms {
     pub fn receives_in(&self, room: &Room) -> bool {
         let is_in = self.entered.contains(room) || self.member_of.contains(room) && !self.silenced.contains(room);
         is_in && self.may_read(room)
@@ -58,7 +58,7 @@ impl SeatRooms {
 }
 
 impl SeatTables {
-    pub fn remove(&mut self, sid: &Sid) -> Option<SeatRooms> {
+    pub fn remove(&mut self, sid: &Sid) -> Option<SeatWithRooms> {
         let record = self.seats.remove(sid)?;
         let Seat { ns, user, .. } = &*record.seat;
         for room in record.rooms() {

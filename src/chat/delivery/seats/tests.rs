@@ -24,7 +24,7 @@ fn disconnected_seat_stays_visible_to_a_pending_attach() {
         gap_ms: None,
         is_kept: false,
     };
-    let expected = seats.expect_attach(&epoch.sid, &Arc::default());
+    let expected = seats.register_pending_attach(&epoch.sid, &Arc::default());
     seats.play(Position(1), Effect::Seated(attached), &mut fanout);
     seats.play(Position(2), disconnected, &mut fanout);
     assert!(seats.is_empty());

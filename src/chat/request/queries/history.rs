@@ -63,20 +63,21 @@ struct HistoryPage {
 }
 
 impl EventWorker {
-    pub(in crate::chat::request) async fn history(
+    pub(in crate::chat::request) async fn query_history(
         &self,
         payload: &EventPayload<'_>,
     ) -> Result<Box<RawValue>, ChatRefusal> {
-        let room = self.joined_room(payload)?;
-        Ok(server_events::ok_ack(&self.history_page(&room, HistoryRange::read(payload)?, payload.limit()?).await))
+        let room = self.require_joined_room(payload)?;
+        Ok(server_events::ok_ack(&self.history_page(&room, HistoryRange::read(payload)?, payload.page_size()?).await))
     }
 
     /// The history of the conversation with another user. Both of its users may read it, also after they have left.
-    pub(in crate::chat::request) async fn direct_history(
+    pub(in crate::chat::request) async fn query_direct_history(
         &self,
         payload: &EventPayload<'_>,
     ) -> Result<Box<RawValue>, ChatRefusal> {
-        let (to, range, limit) = (self.other_user(payload, "to")?, HistoryRange::read(payload)?, payload.limit()?);
+        let (to, range, limit) =
+            (self.parse_other_user(payload, "to")?, HistoryRange::read(payload)?, payload.page_size()?);
         let (room, now) = self
             .chat
             .store
@@ -108,7 +109,7 @@ impl EventWorker {
         });
         let messages = messages
             .iter()
-            .map(|(reactions, entry)| server_events::message_with_reactions(room, entry, reactions))
+            .map(|(reactions, entry)| server_events::message_json_with_reactions(room, entry, reactions))
             .collect();
         HistoryPage { messages, ..page }
     }
@@ -145,7 +146,7 @@ fn read_history_page(
             (older, HistoryPage { more, newer: Some(newer), ..page })
         }
         HistoryRange::Since(since) => {
-            let found = state.changes_since(ns, room, since, limit);
+            let found = state.room_changes_since(ns, room, since, limit);
             let deleted = Some(found.deleted.iter().map(Position::to_string).collect());
             let next = Some(found.next.to_string());
             (found.messages, HistoryPage { deleted, next, more: found.more, trimmed: found.trimmed, ..page })

@@ -29,13 +29,13 @@ const PREVIEW_BYTES_MAX: usize = 1024;
 
 #[derive(Serialize)]
 struct RoomsPage {
-    rooms: Vec<RoomDetails>,
+    rooms: Vec<RoomListEntry>,
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<String>,
 }
 
 #[derive(Serialize)]
-struct RoomDetails {
+struct RoomListEntry {
     room: Room,
     #[serde(flatten)]
     direct: Option<ConversationPartner>,
@@ -72,14 +72,18 @@ impl From<RoomEntry> for LastMessage {
 }
 
 impl EventWorker {
-    pub(in crate::chat::request) async fn rooms(
+    pub(in crate::chat::request) async fn query_rooms(
         &self,
         payload: &EventPayload<'_>,
     ) -> Result<Box<RawValue>, ChatRefusal> {
-        if payload.is_true("details") { self.room_details(payload).await } else { Ok(self.room_names()) }
+        if payload.is_field_true("details") {
+            self.query_room_details(payload).await
+        } else {
+            Ok(self.query_room_names())
+        }
     }
 
-    fn room_names(&self) -> Box<RawValue> {
+    fn query_room_names(&self) -> Box<RawValue> {
         let mut rooms: Vec<Room> = self.chat.seats.rooms(&self.seat.holder).into_iter().collect();
         rooms.sort_unstable();
         server_events::ok_ack(&json!({ "rooms": self.chat.non_direct_room_names(&self.seat.ns, &rooms) }))
@@ -87,13 +91,15 @@ impl EventWorker {
 
     /// Lists the rooms, the one with the newest message first. A room without messages is sorted by the time of the
     /// join.
-    async fn room_details(&self, payload: &EventPayload<'_>) -> Result<Box<RawValue>, ChatRefusal> {
-        let (before, limit) = (payload.message_id("before")?, payload.limit_or(PAGE_SIZE_MAX)?);
+    async fn query_room_details(&self, payload: &EventPayload<'_>) -> Result<Box<RawValue>, ChatRefusal> {
+        let (before, limit) = (payload.message_id("before")?, payload.page_size_or(PAGE_SIZE_MAX)?);
         let (chat, ns, user) = (&self.chat, &self.seat.ns, &self.seat.user);
         chat.marks.flush_user(&chat.store, ns, user).await;
         let rooms = chat.seats.readable_rooms(&self.seat.holder);
         let mut sorted = self
-            .read_in_batches(&rooms, ROOM_SORT_BATCH, |state, room| (self.sort_position(state, room), room.clone()))
+            .read_in_batches(&rooms, ROOM_SORT_BATCH, |state, room| {
+                (self.room_sort_position(state, room), room.clone())
+            })
             .await;
         sorted.retain(|(position, _)| before.is_none_or(|before| *position < before));
         sorted.sort_unstable_by_key(|(position, _)| Reverse(*position));
@@ -116,7 +122,7 @@ impl EventWorker {
     }
 
     /// Position by which a room is sorted.
-    fn sort_position(&self, state: &State, room: &Room) -> Position {
+    fn room_sort_position(&self, state: &State, room: &Room) -> Position {
         let (ns, user) = (&self.seat.ns, &self.seat.user);
         let entered = || {
             let session = state.session(&self.seat.holder.sid)?;
@@ -125,7 +131,7 @@ impl EventWorker {
         state.newest_message(ns, room).or_else(|| state.joined_at(ns, user, room)).or_else(entered).unwrap_or_default()
     }
 
-    fn describe_room(&self, state: &State, room: &Room) -> RoomDetails {
+    fn describe_room(&self, state: &State, room: &Room) -> RoomListEntry {
         let (ns, user) = (&self.seat.ns, &self.seat.user);
         let direct = state.conversation(ns, room).map(|conversation| {
             // The presence and profile of a user who has left or blocked the conversation are hidden.
@@ -133,10 +139,10 @@ impl EventWorker {
             ConversationPartner {
                 with: conversation.other_user(user).cloned(),
                 online: member.is_some_and(|other| state.is_online(ns, other)),
-                profile: member.map(|other| self.profile(state, other)).unwrap_or_default(),
+                profile: member.map(|other| self.public_profile_of(state, other)).unwrap_or_default(),
             }
         });
-        RoomDetails {
+        RoomListEntry {
             room: room.clone(),
             direct,
             last: state.newest_message(ns, room).and_then(|id| state.message(ns, room, id)).map(LastMessage::from),

@@ -42,11 +42,12 @@ pub struct PublicProfile {
 }
 
 impl EventWorker {
-    pub(in crate::chat::request) fn users(&self, payload: &EventPayload) -> Result<Box<RawValue>, ChatRefusal> {
-        let (room, after, limit) = (self.joined_room(payload)?, payload.user("after")?, payload.limit()?);
-        let (ns, wants_nodes, named) = (&self.seat.ns, payload.is_true("nodes"), payload.user_names()?);
+    pub(in crate::chat::request) fn query_users(&self, payload: &EventPayload) -> Result<Box<RawValue>, ChatRefusal> {
+        let (room, after, limit) =
+            (self.require_joined_room(payload)?, payload.user_field("after")?, payload.page_size()?);
+        let (ns, wants_nodes, named) = (&self.seat.ns, payload.is_field_true("nodes"), payload.user_names()?);
         let named =
-            named.map(|names| names.into_iter().map(|name| self.chat.resolve_user(name)).collect::<BTreeSet<_>>());
+            named.map(|names| names.into_iter().map(|name| self.chat.canonical_user(name)).collect::<BTreeSet<_>>());
         let page = self.chat.store.read(|state| {
             let mut names = match named {
                 Some(named) => named
@@ -61,7 +62,7 @@ impl EventWorker {
             let present = |user: User| UserPresence {
                 online: state.is_online(ns, &user),
                 nodes: wants_nodes.then(|| node_names_of_user(state, ns, &user)),
-                profile: self.profile(state, &user),
+                profile: self.public_profile_of(state, &user),
                 user,
             };
             UsersPage { users: names.into_iter().map(present).collect(), next }
@@ -70,7 +71,7 @@ impl EventWorker {
     }
 
     /// A user's profile; empty unless the setting `user-info` publishes profiles.
-    pub(super) fn profile(&self, state: &State, user: &User) -> PublicProfile {
+    pub(super) fn public_profile_of(&self, state: &State, user: &User) -> PublicProfile {
         let profile = self.chat.auth.info.as_ref().and_then(|_| state.profile(&self.seat.ns, user));
         profile.map_or_else(PublicProfile::default, |profile| PublicProfile {
             info: RawValue::from_string(profile.info).ok().filter(|info| info.get() != "null"),

@@ -1,7 +1,7 @@
 use super::*;
 
 fn parse_test_message(json: &str, bytes_max: usize) -> Result<IncomingMessage, ChatRefusal> {
-    EventPayload::new("message", Some(json), &|room| room).message(bytes_max).map(|(_, message)| message)
+    EventPayload::new("message", Some(json), &|room| room).room_message(bytes_max).map(|(_, message)| message)
 }
 
 fn refusal_code_and_text(refused: Result<IncomingMessage, ChatRefusal>) -> (&'static str, String) {
@@ -56,7 +56,7 @@ fn room_is_the_payload_or_a_field_of_it() {
 
 #[test]
 fn pages_have_a_limit() {
-    let limit = |json: &str| EventPayload::new("users", Some(json), &|room| room).limit().ok();
+    let limit = |json: &str| EventPayload::new("users", Some(json), &|room| room).page_size().ok();
     let limits = [r#"{}"#, r#"{"limit":null}"#, r#"{"limit":7}"#, r#"{"limit":"7"}"#, r#"{"limit":5000}"#].map(limit);
     assert_eq!(limits, [Some(100), Some(100), Some(7), Some(7), Some(1000)]);
     for wrong in ["0", "-1", "1.5", r#""many""#, "[]"] {

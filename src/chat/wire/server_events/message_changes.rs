@@ -3,13 +3,13 @@
 use moim_raft::command::{MessageChange, Position, Reactions, Room, RoomEntry, Stamp, User};
 use serde::{Serialize, Serializer};
 
-use super::{EventEncoder, PlayedEvent, message_with_reactions, to_raw_json};
+use super::{EventEncoder, EventEncodings, message_json_with_reactions, to_raw_json};
 use crate::socketio::EncodedEvent;
 
 /// The member `moim` of a message: everything that the server adds after it was sent. Clients could never send this name, so
 /// none of them can forge it.
 #[derive(Serialize)]
-pub struct MessageMetadata<'a> {
+pub struct EditAndReactionMetadata<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     edited: Option<Stamp>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -18,7 +18,7 @@ pub struct MessageMetadata<'a> {
     mine: Option<&'a [String]>,
 }
 
-impl<'a> MessageMetadata<'a> {
+impl<'a> EditAndReactionMetadata<'a> {
     /// `None` for a message that has neither an edit nor a reaction.
     pub fn of(entry: &RoomEntry, reactions: &'a Reactions) -> Option<Self> {
         let (edited, any) = (entry.what.edited_at(), Some(reactions).filter(|all| !all.counts.is_empty()));
@@ -51,29 +51,29 @@ struct ReactionEvent<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     mine: Option<&'a [String]>,
     #[serde(flatten)]
-    cause: Option<ReactionCause<'a>>,
+    cause: Option<UserReactionChange<'a>>,
 }
 
 #[derive(Serialize)]
-struct ReactionCause<'a> {
+struct UserReactionChange<'a> {
     user: &'a User,
     emoji: &'a str,
     removed: bool,
 }
 
 /// Name and body of the event for a change. `with_mine` is true for the user for whom its reactions were read.
-pub fn change_event(
+pub fn message_change_event(
     room: &Room,
     change: &MessageChange,
     with_mine: bool,
 ) -> (&'static str, Box<serde_json::value::RawValue>) {
     match change {
         MessageChange::Edited { message, reactions } => {
-            ("moim:edited", message_with_reactions(room, message, reactions))
+            ("moim:edited", message_json_with_reactions(room, message, reactions))
         }
         MessageChange::Reacted { message, reactions, cause } => {
             let cause =
-                cause.as_ref().map(|it| ReactionCause { user: &it.user, emoji: &it.emoji, removed: it.removed });
+                cause.as_ref().map(|it| UserReactionChange { user: &it.user, emoji: &it.emoji, removed: it.removed });
             let (id, mine) = (message.to_string(), reactions.mine.as_deref().filter(|_| with_mine));
             (
                 "moim:reacted",
@@ -84,22 +84,28 @@ pub fn change_event(
 }
 
 /// Notifies a client that some edits and reactions of a room are not replayed.
-pub fn missed_event(room: &Room) -> EncodedEvent {
+pub fn missed_changes_event(room: &Room) -> EncodedEvent {
     EncodedEvent::new("moim:missed", &[&to_raw_json(&serde_json::json!({ "room": room }))])
 }
 
 impl EventEncoder {
-    /// Encodes a [`change_event`] for the receivers of its room.
-    pub fn encode_change(&self, room: &Room, position: Position, made: &MessageChange, with_mine: bool) -> PlayedEvent {
-        let (name, body) = change_event(room, made, with_mine);
+    /// Encodes a [`message_change_event`] for the receivers of its room.
+    pub fn encode_message_change(
+        &self,
+        room: &Room,
+        position: Position,
+        made: &MessageChange,
+        with_mine: bool,
+    ) -> EventEncodings {
+        let (name, body) = message_change_event(room, made, with_mine);
         self.encode_logged(name, &body, position)
     }
 
     /// Encodes a read mark for the sessions of its user.
-    pub fn encode_read_mark(&self, room: &Room, position: Position, message: Position) -> PlayedEvent {
+    pub fn encode_read_mark(&self, room: &Room, position: Position, message: Position) -> EventEncodings {
         self.encode_logged(
             "moim:read",
-            &to_raw_json(&super::MessageId { room: room.as_str(), id: message.to_string() }),
+            &to_raw_json(&super::MessageDeletedEvent { room: room.as_str(), id: message.to_string() }),
             position,
         )
     }

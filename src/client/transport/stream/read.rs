@@ -16,9 +16,9 @@ use super::ClientStream;
 use crate::{
     client::{
         transport::connection::ConnectionPhase,
-        warnings::{warn_if_proxy_header, warn_wrong_parser},
+        warnings::{warn_if_proxy_header, warn_wrong_socketio_parser},
     },
-    workarounds::inbound::ForwardedBytes,
+    workarounds::inbound::FilteredInboundBytes,
 };
 
 impl ClientStream {
@@ -66,7 +66,7 @@ impl ClientStream {
     }
 
     /// Waits until the delay of the rate limit is over, or the connection is about to end.
-    fn poll_throttle(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_rate_limit_delay(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.throttle.is_none() {
             return Poll::Ready(());
         }
@@ -87,7 +87,7 @@ impl ClientStream {
         if out.phase != ConnectionPhase::Paused {
             return Poll::Ready(());
         }
-        out.unread = Some(self.incoming.held().to_vec());
+        out.unread = Some(self.incoming.held_bytes().to_vec());
         drop(out);
         if let Some(transport) = self.connection.transport() {
             transport.0.progress.notify_waiters();
@@ -120,24 +120,25 @@ impl ClientStream {
         let transport = self.connection.transport()?;
         let mut is_valid = true;
         let is_paused = self.phase() == ConnectionPhase::Paused;
-        let is_early = |head: &[u8]| is_paused || transport.editor().connects.is_early(head);
-        let on_packet = |head: &[u8]| is_valid &= transport.editor().connects.record_inbound(head);
-        let forwarding = self.incoming.read(bytes, transport.packet_max() as u64, is_early, on_packet);
-        self.throttle =
-            transport.count_received(self.incoming.take_packets(), bytes.len()).map(|delay| Box::pin(sleep(delay)));
-        transport.app_work().record_acks(self.incoming.take_acks());
+        let is_early = |head: &[u8]| is_paused || transport.outbound_editor().connects.precedes_connect_reply(head);
+        let on_packet = |head: &[u8]| is_valid &= transport.outbound_editor().connects.record_inbound(head);
+        let forwarding = self.incoming.filter_bytes(bytes, transport.packet_bytes_max() as u64, is_early, on_packet);
+        self.throttle = transport
+            .count_received(self.incoming.take_packet_count(), bytes.len())
+            .map(|delay| Box::pin(sleep(delay)));
+        transport.app_work().record_acks(self.incoming.take_ack_count());
         if !is_valid {
             self.connection.cut();
         }
-        if self.incoming.has_stray_binary() && transport.editor().connects.is_empty() {
-            warn_wrong_parser(self.connection.peer());
+        if self.incoming.has_stray_binary() && transport.outbound_editor().connects.is_empty() {
+            warn_wrong_socketio_parser(self.connection.peer());
         }
         match forwarding {
-            ForwardedBytes::Unchanged => None,
-            ForwardedBytes::Replace(instead) => Some(instead.into()),
-            ForwardedBytes::TooLong(bytes) => {
+            FilteredInboundBytes::Unchanged => None,
+            FilteredInboundBytes::Replace(instead) => Some(instead.into()),
+            FilteredInboundBytes::TooLong(bytes) => {
                 transport.record_oversized(bytes);
-                self.connection.reject_oversized(transport.packet_max());
+                self.connection.reject_oversized(transport.packet_bytes_max());
                 Some(Bytes::new())
             }
         }
@@ -148,7 +149,7 @@ impl AsyncRead for ClientStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         loop {
             let before = buf.filled().len();
-            ready!(self.poll_throttle(cx));
+            ready!(self.poll_rate_limit_delay(cx));
             let phase = self.phase();
             if !self.buffered.is_empty() && phase.is_open() {
                 self.copy_buffered(buf);
@@ -158,10 +159,13 @@ impl AsyncRead for ClientStream {
                 ready!(self.poll_resumed(cx));
                 continue;
             }
-            if phase == ConnectionPhase::Open && self.incoming.is_early() {
+            if phase == ConnectionPhase::Open && self.incoming.holds_early_packet() {
                 self.register_waker(cx);
                 self.buffered = self.process_incoming(&[]).unwrap_or_default();
-                match self.incoming.is_early() && self.buffered.is_empty() && self.phase() == ConnectionPhase::Open {
+                match self.incoming.holds_early_packet()
+                    && self.buffered.is_empty()
+                    && self.phase() == ConnectionPhase::Open
+                {
                     true => return Poll::Pending,
                     false => continue,
                 }

@@ -8,15 +8,15 @@ use tokio::{
 use super::*;
 use crate::{
     client::{Transport, Transports},
-    packet::frame::{masked_frame, text_frame},
-    workarounds::outbound::Substitution,
+    packet::frame::{masked_text_frame, text_frame},
+    workarounds::outbound::PacketSubstitution,
 };
 
 /// A WebSocket, its client, and its transport.
 async fn websocket_pair() -> (ClientStream, TcpStream, Transport) {
     let (stream, client) = stream_pair().await;
     let transport = Transports::default().open_for_test();
-    assert!(transport.attach_websocket(&stream.connection(), transport.peer(), false));
+    assert!(transport.attach_websocket(&stream.connection(), transport.client_address(), false));
     (stream, client, transport)
 }
 
@@ -36,7 +36,7 @@ async fn small_writes_are_not_held_back() {
 #[tokio::test]
 async fn one_frame_of_a_multi_frame_write_is_replaced() {
     let (mut stream, mut client, transport) = websocket_pair().await;
-    transport.substitute(Substitution::Exact { from: b"40{1}".to_vec(), to: b"40{22}".to_vec() });
+    transport.substitute_outbound_packet(PacketSubstitution::Exact { from: b"40{1}".to_vec(), to: b"40{22}".to_vec() });
     let written = [text_frame(b"0{}"), text_frame(b"40{1}"), text_frame(b"42[]")].concat();
     assert_eq!(stream.write(&written).await.unwrap(), written.len());
     stream.write_all(&text_frame(b"40{1}")).await.unwrap();
@@ -54,7 +54,7 @@ async fn one_frame_of_a_multi_frame_write_is_replaced() {
 async fn large_write_is_accepted_and_counts_as_queued_until_sent() {
     let (mut stream, mut client, transport) = websocket_pair().await;
     let many = vec![7; 8 << 20];
-    transport.add_queued(many.len());
+    transport.add_queued_bytes(many.len());
     assert_eq!(stream.write(&many).await.unwrap(), many.len());
     assert!(transport.queued_bytes() > 0, "more than the kernel's buffers hold");
     let (flushed, read) = tokio::join!(stream.flush(), async {
@@ -152,7 +152,7 @@ async fn graceful_close_writes_accepted_bytes_and_then_1012() {
 }
 
 /// Reads until `wanted` has come, with spare capacity for more.
-async fn expect_read(stream: &mut ClientStream, wanted: &[u8]) {
+async fn expect_stream_bytes(stream: &mut ClientStream, wanted: &[u8]) {
     let mut seen = Vec::with_capacity(1024);
     while seen.len() < wanted.len() {
         assert_ne!(stream.read_buf(&mut seen).await.unwrap(), 0);
@@ -164,23 +164,23 @@ async fn expect_read(stream: &mut ClientStream, wanted: &[u8]) {
 async fn connection_detaches_between_two_packets_and_loses_no_byte() {
     let (mut stream, mut client, transport) = websocket_pair().await;
     let connection = stream.connection();
-    let event = masked_frame(br#"451-["file",{"_placeholder":true,"num":0}]"#);
-    let mut attachment = masked_frame(b"bytes");
+    let event = masked_text_frame(br#"451-["file",{"_placeholder":true,"num":0}]"#);
+    let mut attachment = masked_text_frame(b"bytes");
     attachment[0] = 0x82;
-    let next = [masked_frame(br#"42["a"]"#), masked_frame(br#"42["b"]"#)].concat();
+    let next = [masked_text_frame(br#"42["a"]"#), masked_text_frame(br#"42["b"]"#)].concat();
     client.write_all(&event).await.unwrap();
-    expect_read(&mut stream, &event).await;
-    connection.pause();
-    assert!(connection.detach().is_none(), "an attachment is missing");
+    expect_stream_bytes(&mut stream, &event).await;
+    connection.pause_reading();
+    assert!(connection.detach_from_process().is_none(), "an attachment is missing");
     client.write_all(&[&attachment[..], &next[..10]].concat()).await.unwrap();
-    expect_read(&mut stream, &attachment).await;
+    expect_stream_bytes(&mut stream, &attachment).await;
     stream.write_all(&text_frame(b"43[]")).await.unwrap();
     let detached = tokio::select! {
         read = stream.read_u8() => panic!("it reads {read:?} while it is paused"),
         detached = async {
             loop {
                 let progress = transport.0.progress.notified();
-                match connection.detach() {
+                match connection.detach_from_process() {
                     Some(detached) => break detached,
                     None => progress.await,
                 }
@@ -196,17 +196,17 @@ async fn connection_detaches_between_two_packets_and_loses_no_byte() {
     let (slots, transport) = (Arc::new(tokio::sync::Semaphore::new(1)), Transports::default().open_for_test());
     let socket = MaybeTlsSocket::plain(TcpStream::from_std(tcp).unwrap());
     let slot = slots.try_acquire_owned().unwrap();
-    let connects = Bytes::from(masked_frame(b"40"));
+    let connects = Bytes::from(masked_text_frame(b"40"));
     let peer = connection.peer();
     let mut stream = ClientStream::from_inherited(socket, peer, connects.clone(), next[..10].to_vec(), slot).unwrap();
     let connection = stream.connection();
     assert!(transport.attach_websocket(&connection, peer, false));
-    expect_read(&mut stream, &connects).await;
+    expect_stream_bytes(&mut stream, &connects).await;
     client.write_all(&next[10..]).await.unwrap();
     let early = tokio::time::timeout(std::time::Duration::from_millis(20), stream.read_u8()).await;
     assert!(early.is_err(), "the client is read before its CONNECT has a reply");
-    connection.resume();
-    expect_read(&mut stream, &next).await;
+    connection.resume_reading();
+    expect_stream_bytes(&mut stream, &next).await;
     stream.write_all(&text_frame(b"42[3]")).await.unwrap();
     drop(stream);
     let mut seen = Vec::new();
@@ -218,16 +218,16 @@ async fn connection_detaches_between_two_packets_and_loses_no_byte() {
 async fn resumed_connection_delivers_the_held_bytes() {
     let (mut stream, mut client, transport) = websocket_pair().await;
     let connection = stream.connection();
-    connection.pause();
-    client.write_all(&masked_frame(br#"42["a"]"#)).await.unwrap();
+    connection.pause_reading();
+    client.write_all(&masked_text_frame(br#"42["a"]"#)).await.unwrap();
     tokio::select! {
         read = stream.read_u8() => panic!("it reads {read:?} while it is paused"),
         () = transport.0.progress.notified() => {}
     }
     assert!(connection.is_paused());
-    connection.resume();
-    assert!(!connection.is_paused() && connection.detach().is_none());
-    expect_read(&mut stream, &masked_frame(br#"42["a"]"#)).await;
+    connection.resume_reading();
+    assert!(!connection.is_paused() && connection.detach_from_process().is_none());
+    expect_stream_bytes(&mut stream, &masked_text_frame(br#"42["a"]"#)).await;
 }
 
 #[tokio::test]

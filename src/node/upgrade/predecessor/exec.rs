@@ -10,17 +10,17 @@ use std::{
 use futures_util::future::join_all;
 use tokio::{net::TcpListener, time::timeout};
 
-use super::{PEER_TIMEOUT, PausedNode};
+use super::{NodePausedForUpgrade, UPGRADE_PEER_REPLY_TIMEOUT};
 use crate::{
     client::transport::connection::DetachedConnection,
     node::{
         Node,
         upgrade::{
-            kept_client::{DetachedClient, KeptClient},
-            program::Program,
+            kept_client::{ClientKeptInUpgrade, DetachedClient},
+            program_check_and_exec::UpgradableProgram,
             proxied_websockets::DetachedProxyState,
             record,
-            record::{PredecessorProcess, UpgradeRecord},
+            record::{RollbackProgramFiles, UpgradeRecord},
         },
     },
     socketio::service::ClientPortService,
@@ -30,20 +30,20 @@ use crate::{
 const PLAYER_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A node that has ended, and the connections that it leaves open for its successor.
-pub struct PendingExec {
-    program: Program,
+pub struct PendingUpgradeExec {
+    program: UpgradableProgram,
     record: Box<UpgradeRecord>,
     listener: Arc<TcpListener>,
     clients: Vec<DetachedConnection>,
     proxied: DetachedProxyState,
     /// This process, for a rollback if the successor cannot start.
-    predecessor: Option<PredecessorProcess>,
+    predecessor: Option<RollbackProgramFiles>,
 }
 
-impl PendingExec {
+impl PendingUpgradeExec {
     /// Replaces this process with the successor. Returns only if no program can be run.
     pub fn exec_successor(mut self) -> io::Error {
-        self.record.former = self.predecessor.as_ref().map(PredecessorProcess::record);
+        self.record.former = self.predecessor.as_ref().map(RollbackProgramFiles::to_record_fds);
         let predecessor =
             self.predecessor.iter().flat_map(|predecessor| [predecessor.program.as_fd(), predecessor.settings.as_fd()]);
         let clients = self.clients.iter().map(DetachedConnection::as_fd).chain(self.proxied.fds());
@@ -55,14 +55,14 @@ impl PendingExec {
     }
 }
 
-impl PausedNode<'_> {
+impl NodePausedForUpgrade<'_> {
     /// Stops the player and detaches all connections from this process. This cannot be undone. Clients that are not
     /// paused are cut off.
-    pub async fn detach_clients(mut self, service: &ClientPortService) -> PendingExec {
+    pub async fn detach_clients(mut self, service: &ClientPortService) -> PendingUpgradeExec {
         self.is_final = true;
         let Node { store, chat, upgrade, .. } = self.node;
         let stopped = timeout(PLAYER_STOP_TIMEOUT, upgrade.stop_player(store)).await.ok();
-        let is_paused = |client: &&KeptClient| client.is_paused && stopped.is_some();
+        let is_paused = |client: &&ClientKeptInUpgrade| client.is_paused && stopped.is_some();
         self.clients.iter().filter(|client| !is_paused(client)).for_each(|client| client.transport.cut());
         let moving =
             self.clients.iter().filter(is_paused).map(|client| client.detach(&chat.seats, service, self.step_timeout));
@@ -83,7 +83,7 @@ impl PausedNode<'_> {
                 DetachedProxyState::detach(
                     self.node,
                     tunnels.map(|(moved, _)| moved.tcp()).collect(),
-                    self.step_timeout + PEER_TIMEOUT,
+                    self.step_timeout + UPGRADE_PEER_REPLY_TIMEOUT,
                 )
                 .await
             }
@@ -92,7 +92,7 @@ impl PausedNode<'_> {
         tracing::info!(clients = kept, "upgrading in place: the new program takes over the clients");
         let (played, online) = stopped.unwrap_or_default();
         let record = Box::new(UpgradeRecord {
-            version: record::RECORD_VERSION,
+            version: record::UPGRADE_RECORD_VERSION,
             played,
             online,
             silent_since: self.silent_since,
@@ -100,13 +100,14 @@ impl PausedNode<'_> {
             listener: Some(self.listener.as_raw_fd()),
             clients,
             polling,
-            relayed: proxied.record(),
+            relayed: proxied.to_upgrade_record(),
             former: None,
             failed: None,
         });
         // A successor of an earlier version does not report its settings, and cannot roll back.
-        let predecessor = self.has_next_settings.then(|| PredecessorProcess::current(&self.node.config).ok()).flatten();
-        PendingExec {
+        let predecessor =
+            self.has_next_settings.then(|| RollbackProgramFiles::current(&self.node.config).ok()).flatten();
+        PendingUpgradeExec {
             program: self.program.clone(),
             record,
             listener: self.listener.clone(),

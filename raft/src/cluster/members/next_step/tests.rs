@@ -2,10 +2,10 @@
 
 use super::*;
 
-const REPLACE_DEAD_AFTER: Duration = Duration::from_secs(600);
+const DEAD_NODE_REPLACE_DELAY: Duration = Duration::from_secs(600);
 
 /// Voters 1 to 3, named n1 to n3, all up. Node 1 leads, and three voters are expected.
-fn three_voters() -> MembershipView {
+fn view_with_three_voters() -> MembershipView {
     let mut view = MembershipView {
         me: 1,
         voter_sets: vec![BTreeSet::from([1, 2, 3])],
@@ -13,7 +13,7 @@ fn three_voters() -> MembershipView {
         removed: BTreeSet::new(),
         expected_voters: Some(3),
         draining: None,
-        replace_after: REPLACE_DEAD_AFTER,
+        replace_after: DEAD_NODE_REPLACE_DELAY,
     };
     for id in 1..=3 {
         view.add_member(id, &format!("n{id}"));
@@ -51,26 +51,30 @@ fn plan_replacement(view: &MembershipView, old: NodeId, new: NodeId) -> Result<O
 
 #[test]
 fn a_healthy_cluster_needs_no_membership_step() {
-    let mut view = three_voters();
+    let mut view = view_with_three_voters();
     assert_eq!(next_membership_step(&view), None);
-    assert_eq!(member_note(&view, 1), None);
-    view.set_down(3, REPLACE_DEAD_AFTER * 2);
+    assert_eq!(learner_no_vote_reason(&view, 1), None);
+    view.set_down(3, DEAD_NODE_REPLACE_DELAY * 2);
     assert_eq!(next_membership_step(&view), None, "only an operator may remove a dead voter");
     view.add_member(4, "n4");
     assert_eq!(next_membership_step(&view), None, "as many as expected vote");
-    assert!(member_note(&view, 4).unwrap().contains("moim node promote n4"), "{:?}", member_note(&view, 4));
+    assert!(
+        learner_no_vote_reason(&view, 4).unwrap().contains("moim node promote n4"),
+        "{:?}",
+        learner_no_vote_reason(&view, 4)
+    );
 }
 
 #[test]
 fn the_number_of_voters_that_formed_the_cluster_is_stored_first() {
-    let mut view = MembershipView { expected_voters: None, ..three_voters() };
+    let mut view = MembershipView { expected_voters: None, ..view_with_three_voters() };
     view.add_member(4, "n4");
     assert_eq!(next_membership_step(&view), Some(MembershipStep::SetExpected(3)));
 }
 
 #[test]
 fn a_joint_configuration_is_left_before_anything_else() {
-    let mut view = MembershipView { expected_voters: None, ..three_voters() };
+    let mut view = MembershipView { expected_voters: None, ..view_with_three_voters() };
     view.add_member(4, "n4");
     view.voter_sets.push(BTreeSet::from([1, 2, 4]));
     assert_eq!(next_membership_step(&view), Some(MembershipStep::LeaveJoint));
@@ -79,7 +83,7 @@ fn a_joint_configuration_is_left_before_anything_else() {
 
 #[test]
 fn a_learner_is_promoted_when_caught_up_and_only_up_to_the_expected_number() {
-    let mut view = three_voters();
+    let mut view = view_with_three_voters();
     view.remove_voter(3);
     view.add_member(4, "n4");
     view.add_member(5, "n5");
@@ -95,12 +99,16 @@ fn a_learner_is_promoted_when_caught_up_and_only_up_to_the_expected_number() {
         let mut view = view.clone();
         change(view.members.get_mut(&4).unwrap());
         assert_eq!(next_membership_step(&view), Some(MembershipStep::Promote(5)));
-        assert!(member_note(&view, 4).unwrap().contains(why), "{:?}", member_note(&view, 4));
+        assert!(learner_no_vote_reason(&view, 4).unwrap().contains(why), "{:?}", learner_no_vote_reason(&view, 4));
         assert!(plan_membership_change(&view, &MembershipChange::Promote { node: 4 }).unwrap_err().contains(why));
     }
     view.voter_sets[0].insert(4);
     assert_eq!(next_membership_step(&view), None);
-    assert!(member_note(&view, 5).unwrap().contains("3 were expected"), "{:?}", member_note(&view, 5));
+    assert!(
+        learner_no_vote_reason(&view, 5).unwrap().contains("3 were expected"),
+        "{:?}",
+        learner_no_vote_reason(&view, 5)
+    );
     assert_eq!(
         plan_membership_change(&view, &MembershipChange::Promote { node: 5 }),
         Ok(Some(MembershipStep::Promote(5))),
@@ -112,14 +120,14 @@ fn a_learner_is_promoted_when_caught_up_and_only_up_to_the_expected_number() {
 
 #[test]
 fn a_learner_replaces_a_dead_voter_of_its_name_after_the_timeout_or_on_request() {
-    let mut view = three_voters();
+    let mut view = view_with_three_voters();
     view.add_member(9, "n3");
     assert_eq!(next_membership_step(&view), None);
-    assert!(member_note(&view, 9).unwrap().contains("a voter that is up has the name n3 too (id 3)"));
+    assert!(learner_no_vote_reason(&view, 9).unwrap().contains("a voter that is up has the name n3 too (id 3)"));
     assert!(plan_replacement(&view, 3, 9).unwrap_err().contains("stop one of the two"));
-    view.set_down(3, REPLACE_DEAD_AFTER / 2);
+    view.set_down(3, DEAD_NODE_REPLACE_DELAY / 2);
     assert_eq!(next_membership_step(&view), None, "it may only be restarting");
-    let why = member_note(&view, 9).unwrap();
+    let why = learner_no_vote_reason(&view, 9).unwrap();
     assert!(why.contains("down for 600 s (now 300 s)") && why.contains("moim node replace n3"), "{why}");
     assert_eq!(plan_replacement(&view, 3, 9), Ok(Some(MembershipStep::Replace { old: 3, new: 9 })));
     assert!(
@@ -127,9 +135,9 @@ fn a_learner_replaces_a_dead_voter_of_its_name_after_the_timeout_or_on_request()
             .unwrap_err()
             .contains("moim node replace n3")
     );
-    view.set_down(3, REPLACE_DEAD_AFTER);
+    view.set_down(3, DEAD_NODE_REPLACE_DELAY);
     assert_eq!(next_membership_step(&view), Some(MembershipStep::Replace { old: 3, new: 9 }));
-    assert_eq!(member_note(&view, 9).unwrap(), "it becomes a voter now");
+    assert_eq!(learner_no_vote_reason(&view, 9).unwrap(), "it becomes a voter now");
     view.members.get_mut(&9).unwrap().caught_up = false;
     assert_eq!(next_membership_step(&view), None);
     assert!(plan_replacement(&view, 3, 9).unwrap_err().contains("kept up for 3 s"));
@@ -138,8 +146,8 @@ fn a_learner_replaces_a_dead_voter_of_its_name_after_the_timeout_or_on_request()
 /// If a voter is missing, a learner with another name is promoted. One with the dead voter's name waits to replace it.
 #[test]
 fn a_learner_of_a_voters_name_is_never_a_second_voter() {
-    let mut view = MembershipView { expected_voters: Some(4), ..three_voters() };
-    view.set_down(3, REPLACE_DEAD_AFTER / 2);
+    let mut view = MembershipView { expected_voters: Some(4), ..view_with_three_voters() };
+    view.set_down(3, DEAD_NODE_REPLACE_DELAY / 2);
     view.add_member(9, "n3");
     assert_eq!(next_membership_step(&view), None);
     view.add_member(10, "n4");
@@ -148,7 +156,7 @@ fn a_learner_of_a_voters_name_is_never_a_second_voter() {
 
 #[test]
 fn a_node_name_is_free_when_no_live_node_has_it() {
-    let mut view = three_voters();
+    let mut view = view_with_three_voters();
     assert!(check_node_name_free(&view, 9, "n4").is_ok() && check_node_name_free(&view, 3, "n3").is_ok());
     assert!(check_node_name_free(&view, 9, "n3").unwrap_err().contains("has the name n3 (id 3)"));
     view.set_down(3, Duration::from_millis(900));
@@ -159,18 +167,18 @@ fn a_node_name_is_free_when_no_live_node_has_it() {
 
 #[test]
 fn a_dead_learner_is_removed_when_another_node_has_its_name() {
-    let mut view = three_voters();
+    let mut view = view_with_three_voters();
     view.add_member(9, "n4");
-    view.set_down(9, REPLACE_DEAD_AFTER);
+    view.set_down(9, DEAD_NODE_REPLACE_DELAY);
     assert_eq!(next_membership_step(&view), None, "it may come back");
     view.add_member(10, "n4");
     assert_eq!(next_membership_step(&view), Some(MembershipStep::Remove(9)));
-    assert!(member_note(&view, 10).unwrap().contains("promote"));
+    assert!(learner_no_vote_reason(&view, 10).unwrap().contains("promote"));
 }
 
 #[test]
 fn a_removal_that_would_lose_the_quorum_is_refused() {
-    let mut view = three_voters();
+    let mut view = view_with_three_voters();
     assert_eq!(plan_removal(&view, 3), Ok(Some(MembershipStep::Remove(3))));
     view.set_down(3, Duration::from_secs(30));
     let why = plan_removal(&view, 2).unwrap_err();
@@ -186,8 +194,8 @@ fn a_removal_that_would_lose_the_quorum_is_refused() {
 }
 
 #[test]
-fn a_node_that_is_being_drained_is_not_relied_on() {
-    let view = MembershipView { draining: Some(3), ..three_voters() };
+fn a_removal_that_needs_a_draining_node_for_the_quorum_is_refused() {
+    let view = MembershipView { draining: Some(3), ..view_with_three_voters() };
     let why = plan_removal(&view, 2).unwrap_err();
     assert!(why.contains("without n2, n3 would be needed") && why.contains("moim undrain n3"), "{why}");
     assert_eq!(plan_removal(&view, 3), Ok(Some(MembershipStep::Remove(3))), "its clients were moved away first");
@@ -196,7 +204,7 @@ fn a_node_that_is_being_drained_is_not_relied_on() {
 /// A voter was started before its disk was mounted, joined as a new node, and was then started on its disk.
 #[test]
 fn an_orphaned_learner_is_removed_when_its_voter_is_back() {
-    let mut view = three_voters();
+    let mut view = view_with_three_voters();
     view.add_member(9, "n3");
     view.set_down(9, Duration::from_secs(2));
     assert_eq!(next_membership_step(&view), None, "it may only be slow");
@@ -208,7 +216,7 @@ fn an_orphaned_learner_is_removed_when_its_voter_is_back() {
 
 #[test]
 fn a_leader_transfers_leadership_before_its_own_removal() {
-    let mut view = three_voters();
+    let mut view = view_with_three_voters();
     assert_eq!(plan_removal(&view, 1), Ok(Some(MembershipStep::TransferLeadership)));
     view.add_member(4, "n4");
     assert_eq!(plan_replacement(&view, 1, 4), Ok(Some(MembershipStep::TransferLeadership)));
@@ -218,10 +226,10 @@ fn a_leader_transfers_leadership_before_its_own_removal() {
 
 #[test]
 fn a_removal_that_was_decided_is_finished_by_whoever_leads() {
-    let mut view = three_voters();
+    let mut view = view_with_three_voters();
     view.removed.insert(3);
     assert_eq!(next_membership_step(&view), Some(MembershipStep::Remove(3)));
-    assert_eq!(member_note(&view, 3).unwrap(), "it is being removed");
+    assert_eq!(learner_no_vote_reason(&view, 3).unwrap(), "it is being removed");
     view.add_member(9, "n3");
     assert_eq!(next_membership_step(&view), Some(MembershipStep::Replace { old: 3, new: 9 }));
     view.removed.insert(9);
@@ -230,7 +238,7 @@ fn a_removal_that_was_decided_is_finished_by_whoever_leads() {
         Some(MembershipStep::Remove(3)),
         "the learner that would replace it is removed too"
     );
-    view.set_down(2, REPLACE_DEAD_AFTER);
+    view.set_down(2, DEAD_NODE_REPLACE_DELAY);
     assert_eq!(next_membership_step(&view), Some(MembershipStep::Remove(9)), "a learner can always go");
     view.add_member(10, "n10");
     view.removed.remove(&9);

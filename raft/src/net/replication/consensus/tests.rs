@@ -7,15 +7,15 @@ use openraft::storage::RaftStateMachine;
 use super::*;
 use crate::{
     disk::snapshot,
-    test_cluster::{StoreCluster, publish_command, wait_until},
+    test_cluster::{InProcessCluster, publish_command, wait_until},
 };
 
 /// A running cluster, its newest snapshot as openraft describes it, and a copy of the file as a follower would receive
 /// it.
-async fn cluster_with_snapshot() -> (StoreCluster, usize, Vote, SnapshotMeta, PathBuf) {
-    let c = StoreCluster::with_voters(2, 2).await;
-    let (leader, follower) = (c.leader().await, 1 - c.leader().await);
-    let by = c.node(leader).open_in_lobby("ann").await;
+async fn cluster_with_snapshot() -> (InProcessCluster, usize, Vote, SnapshotMeta, PathBuf) {
+    let c = InProcessCluster::with_voters(2, 2).await;
+    let (leader, follower) = (c.leader_index().await, 1 - c.leader_index().await);
+    let by = c.node(leader).open_lobby_session("ann").await;
     c.node(leader).execute_with_retry(publish_command(&by, "hello")).await;
     c.assert_converged().await;
     let store = c.store(leader);
@@ -30,7 +30,7 @@ async fn cluster_with_snapshot() -> (StoreCluster, usize, Vote, SnapshotMeta, Pa
     (c, follower, vote, snapshot.meta, file)
 }
 
-fn snapshot_receiver(c: &StoreCluster, node: usize) -> impl Consensus {
+fn snapshot_receiver(c: &InProcessCluster, node: usize) -> impl Consensus {
     RaftConsensus::new(
         c.store(node).membership_manager().consensus.raft.clone(),
         LeaderContact::default(),

@@ -69,13 +69,13 @@ pub(super) enum TunnelCommand {
 
 /// The encrypted tunnels of this node.
 #[derive(Default)]
-pub(crate) struct Tunnels {
-    open: Mutex<HashMap<TunnelId, OpenTunnel>>,
+pub(crate) struct TunnelRegistry {
+    open: Mutex<HashMap<TunnelId, RegisteredTunnel>>,
     /// Time at which each node last announced an upgrade in place. Bounded by the ids of the cluster.
     upgrading: Mutex<HashMap<NodeId, Instant>>,
 }
 
-struct OpenTunnel {
+struct RegisteredTunnel {
     node: NodeId,
     end: TunnelEnd,
     commands: mpsc::Sender<TunnelCommand>,
@@ -89,7 +89,7 @@ pub(in crate::net) struct ParkingTunnel {
 }
 
 /// Keeps a tunnel in the table until it is dropped.
-pub(super) struct TunnelRegistration<'a>(&'a Tunnels, TunnelId);
+pub(super) struct TunnelRegistration<'a>(&'a TunnelRegistry, TunnelId);
 
 impl Drop for TunnelRegistration<'_> {
     fn drop(&mut self) {
@@ -103,7 +103,7 @@ pub(in crate::net) fn tunnel_id(stream: &PeerStream) -> Result<TunnelId> {
     id.ok_or_else(|| Error::fatal("a hash is shorter than the id of a tunnel"))
 }
 
-impl Tunnels {
+impl TunnelRegistry {
     /// Adds a tunnel whose bytes for the layers above are written to `here`.
     pub(super) fn register(
         &self,
@@ -114,14 +114,14 @@ impl Tunnels {
         // A tunnel has one order to park and one to resume at most.
         let (commands, received) = mpsc::channel(2);
         let end = (here.peer_addr()?, here.local_addr()?);
-        self.open.lock().insert(id, OpenTunnel { node, end, commands });
+        self.open.lock().insert(id, RegisteredTunnel { node, end, commands });
         Ok((TunnelRegistration(self, id), received))
     }
 
     /// Commands these tunnels to park as soon as their other nodes do.
     pub(in crate::net) fn begin_parking(&self, ends: &HashSet<TunnelEnd>) -> Vec<ParkingTunnel> {
         let open = self.open.lock();
-        let leave = |(id, tunnel): (&TunnelId, &OpenTunnel)| {
+        let leave = |(id, tunnel): (&TunnelId, &RegisteredTunnel)| {
             let (successor, end) = oneshot::channel();
             tunnel.commands.try_send(TunnelCommand::Detach(successor)).ok()?;
             Some(ParkingTunnel { id: *id, node: tunnel.node, end })

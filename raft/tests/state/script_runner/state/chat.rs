@@ -5,43 +5,45 @@ use moim_raft::{
     state::replay::Replay,
 };
 
-use super::{ScriptArguments, ScriptResult, StateScript, join_lines, render, test_ns};
+use super::{ScriptArguments, ScriptResult, StateScriptRunner, join_lines_or_none, render, test_ns};
 
 impl ScriptArguments<'_> {
-    fn position(&mut self) -> ScriptResult<Position> {
-        self.number("a position").map(Position)
+    fn next_position(&mut self) -> ScriptResult<Position> {
+        self.next_number("a position").map(Position)
     }
 }
 
-impl StateScript {
+impl StateScriptRunner {
     pub(super) fn parse_chat_command(&self, line: &str, args: &mut ScriptArguments) -> ScriptResult<Option<Command>> {
         Ok(Some(match line {
             "edit" => {
-                let (by, room, message) = (self.parse_epoch(args)?, args.room()?, args.position()?);
+                let (by, room, message) = (self.parse_epoch(args)?, args.next_room()?, args.next_position()?);
                 Command::Edit { by, room, message, text: args.next("a text")?, fields: String::new() }
             }
             "delete_own" => {
-                Command::Delete { by: self.parse_epoch(args)?, room: args.room()?, message: args.position()? }
+                Command::Delete { by: self.parse_epoch(args)?, room: args.next_room()?, message: args.next_position()? }
             }
             "react" => {
-                let (by, room, message) = (self.parse_epoch(args)?, args.room()?, args.position()?);
+                let (by, room, message) = (self.parse_epoch(args)?, args.next_room()?, args.next_position()?);
                 Command::React { by, room, message, emoji: args.next("an emoji")?, remove: args.flag("remove") }
             }
             "read" => Command::Read(vec![ReadMark {
                 ns: test_ns(),
-                user: args.user()?,
-                room: args.room()?,
-                message: args.position()?,
+                user: args.next_user()?,
+                room: args.next_room()?,
+                message: args.next_position()?,
             }]),
             "direct" => {
-                let (by, to, text) = (self.parse_epoch(args)?, args.user()?, args.next("a text")?);
-                let name = args.lookup("name").and_then(moim_raft::command::Room::new);
-                let message = DirectMessage { to, name, text, fields: String::new(), mid: args.lookup("mid") };
+                let (by, to, text) = (self.parse_epoch(args)?, args.next_user()?, args.next("a text")?);
+                let name = args.named_value("name").and_then(moim_raft::command::Room::new);
+                let message = DirectMessage { to, name, text, fields: String::new(), mid: args.named_value("mid") };
                 Command::Direct { by, message: Box::new(message) }
             }
-            "block" => Command::Block { by: self.parse_epoch(args)?, user: args.user()?, remove: args.flag("remove") },
+            "block" => {
+                Command::Block { by: self.parse_epoch(args)?, user: args.next_user()?, remove: args.flag("remove") }
+            }
             "describe" => Command::Describe { by: self.parse_epoch(args)?, info: Some(args.next("an info")?) },
-            "rejoin" => Command::Rejoin { by: self.parse_epoch(args)?, room: args.room()? },
+            "rejoin" => Command::Rejoin { by: self.parse_epoch(args)?, room: args.next_room()? },
             _ => return Ok(None),
         }))
     }
@@ -49,15 +51,17 @@ impl StateScript {
     pub(super) fn run_chat_query(&self, line: &str, args: &mut ScriptArguments) -> ScriptResult<String> {
         Ok(match line {
             "since" => {
-                let page = self.state.changes_since(&test_ns(), &args.room()?, args.position()?, 100);
+                let page = self.state.room_changes_since(&test_ns(), &args.next_room()?, args.next_position()?, 100);
                 let deleted = page.deleted.iter().map(|id| format!("message {} is deleted", id.0));
-                join_lines(page.messages.iter().map(render::format_entry).chain(deleted).collect())
+                join_lines_or_none(page.messages.iter().map(render::format_room_entry).chain(deleted).collect())
             }
-            "unread" => format!("{} unread", self.state.unread_count(&test_ns(), &args.user()?, &args.room()?)),
+            "unread" => {
+                format!("{} unread", self.state.unread_count(&test_ns(), &args.next_user()?, &args.next_room()?))
+            }
             "stale" => format!("{} stale rooms", self.state.stale_rooms(None, 100).0.len()),
             "profile" => {
-                let profile = self.state.profile(&test_ns(), &args.user()?);
-                join_lines(
+                let profile = self.state.profile(&test_ns(), &args.next_user()?);
+                join_lines_or_none(
                     profile
                         .iter()
                         .map(|it| format!("{}, seen at {:?}", it.info, it.seen.map(render::format_time)))
@@ -70,11 +74,11 @@ impl StateScript {
 }
 
 /// Formats the changes and marks of a replay.
-pub fn format_changes(replay: &Replay) -> impl Iterator<Item = String> {
+pub fn format_replayed_changes(replay: &Replay) -> impl Iterator<Item = String> {
     let changes = replay
         .changes
         .iter()
-        .map(|(room, at, change)| format!("{room}: at {}: {}", at.0, render::format_change(change)));
+        .map(|(room, at, change)| format!("{room}: at {}: {}", at.0, render::format_message_change(change)));
     changes.chain(
         replay
             .marks

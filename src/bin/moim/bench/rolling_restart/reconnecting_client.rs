@@ -14,19 +14,19 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::super::{
-    BenchClient, ConnectTarget,
-    client::{BenchPacket, RecoveryState, event_offset},
-    figures::LatencyHistogram,
+    BenchClient, BenchConnectTarget,
+    client::{ClientResumeState, ReceivedBenchPacket, event_recovery_offset},
+    result_figures::LatencyHistogram,
 };
 
 /// Number of members of a room.
-pub const ROOM_SIZE: usize = 20;
+pub const BENCH_MEMBERS_PER_ROOM: usize = 20;
 /// Character before and after the number and the time in a message's text.
 const TIMESTAMP_DELIMITER: char = '~';
-/// First delay of the exponential backoff before a reconnect. Each failed attempt doubles it, up to `BACKOFF_MAX`. The
+/// First delay of the exponential backoff before a reconnect. Each failed attempt doubles it, up to `RECONNECT_BACKOFF_MAX`. The
 /// jitter is a random factor from 0.5 to 1.5.
-const BACKOFF_MIN: Duration = Duration::from_millis(50);
-const BACKOFF_MAX: Duration = Duration::from_millis(500);
+const RECONNECT_BACKOFF_MIN: Duration = Duration::from_millis(50);
+const RECONNECT_BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// Data that all clients of a run share.
 #[derive(Default)]
@@ -47,10 +47,10 @@ pub struct RestartBenchState {
 pub struct ReconnectingClient {
     pub run: Arc<RestartBenchState>,
     pub number: usize,
-    pub targets: Vec<ConnectTarget>,
+    pub targets: Vec<BenchConnectTarget>,
     pub gaps: LatencyHistogram,
     pub send_interval: Duration,
-    pub recovery: Option<RecoveryState>,
+    pub recovery: Option<ClientResumeState>,
     /// Time at which the client lost its connection. `None` while it is connected.
     pub disconnected_at: Option<Instant>,
     /// Numbers of the received messages.
@@ -58,12 +58,12 @@ pub struct ReconnectingClient {
 }
 
 impl ReconnectingClient {
-    pub fn room(&self) -> usize {
-        self.number / ROOM_SIZE
+    pub fn room_number(&self) -> usize {
+        self.number / BENCH_MEMBERS_PER_ROOM
     }
 
-    pub fn room_json(&self) -> String {
-        format!("\"bench-{}-{}\"", std::process::id(), self.room())
+    pub fn room_name_json(&self) -> String {
+        format!("\"bench-{}-{}\"", std::process::id(), self.room_number())
     }
 
     pub async fn run(mut self, mut client: BenchClient) -> Self {
@@ -72,7 +72,7 @@ impl ReconnectingClient {
         let mut joined = true;
         loop {
             let connected = async {
-                if !joined && client.request("join", &self.room_json()).await.is_err() {
+                if !joined && client.emit_and_await_ok("join", &self.room_name_json()).await.is_err() {
                     return;
                 }
                 self.exchange_messages(&mut client).await;
@@ -100,18 +100,18 @@ impl ReconnectingClient {
         loop {
             tokio::select! {
                 packet = client.next_packet() => match packet {
-                    Ok(BenchPacket::Event(body)) => self.record_event(&body),
-                    Ok(BenchPacket::Ack { id, body }) => {
+                    Ok(ReceivedBenchPacket::Event(body)) => self.record_event(&body),
+                    Ok(ReceivedBenchPacket::Ack { id, body }) => {
                         if let Some(message) = unacked.remove(&id).filter(|_| body.contains("\"ok\":true")) {
                             let mut acked = self.run.acked.lock();
-                            acked.insert(message, self.room());
+                            acked.insert(message, self.room_number());
                         }
                     }
                     Err(_) => return,
                 },
                 _ = timer.tick(), if !stop_sending.is_cancelled() => {
                     let message = self.run.next_message.fetch_add(1, Ordering::Relaxed);
-                    let payload = format!("{{\"room\":{},\"text\":\"{TIMESTAMP_DELIMITER}{message} {}{TIMESTAMP_DELIMITER}\"}}", self.room_json(), now_ms());
+                    let payload = format!("{{\"room\":{},\"text\":\"{TIMESTAMP_DELIMITER}{message} {}{TIMESTAMP_DELIMITER}\"}}", self.room_name_json(), process_elapsed_ms());
                     match client.emit("message", &payload).await {
                         Ok(id) => _ = unacked.insert(id, message),
                         Err(_) => return,
@@ -122,19 +122,19 @@ impl ReconnectingClient {
     }
 
     fn record_event(&mut self, body: &str) {
-        if let Some(offset) = event_offset(body) {
+        if let Some(offset) = event_recovery_offset(body) {
             let pid = self.recovery.take().map(|last| last.pid).unwrap_or_default();
-            self.recovery = Some(RecoveryState { pid, offset: Some(offset) });
+            self.recovery = Some(ClientResumeState { pid, offset: Some(offset) });
         }
         if let Some((message, sent_ms)) = parse_bench_message(body) {
             self.received.push(message);
-            self.run.silence_ms.fetch_max(now_ms().saturating_sub(sent_ms), Ordering::Relaxed);
+            self.run.silence_ms.fetch_max(process_elapsed_ms().saturating_sub(sent_ms), Ordering::Relaxed);
         }
     }
 
     /// Reconnects. Returns the connection, and true if the session was recovered.
     async fn reconnect(&mut self) -> (BenchClient, bool) {
-        let mut backoff = BACKOFF_MIN;
+        let mut backoff = RECONNECT_BACKOFF_MIN;
         for attempt in 1.. {
             sleep(backoff.mul_f64(0.5 + f64::from(getrandom::u32().unwrap_or(0)) / f64::from(u32::MAX))).await;
             let target = self.targets[attempt % self.targets.len()].clone();
@@ -148,7 +148,7 @@ impl ReconnectingClient {
                 }
                 Err(_) => {
                     self.run.refused_connects.fetch_add(1, Ordering::Relaxed);
-                    backoff = (backoff * 2).min(BACKOFF_MAX);
+                    backoff = (backoff * 2).min(RECONNECT_BACKOFF_MAX);
                 }
             }
         }
@@ -157,9 +157,9 @@ impl ReconnectingClient {
 }
 
 /// Time in this process, in milliseconds.
-fn now_ms() -> u64 {
-    static START_TIME: LazyLock<Instant> = LazyLock::new(Instant::now);
-    START_TIME.elapsed().as_millis() as u64
+fn process_elapsed_ms() -> u64 {
+    static PROCESS_START_TIME: LazyLock<Instant> = LazyLock::new(Instant::now);
+    PROCESS_START_TIME.elapsed().as_millis() as u64
 }
 
 /// Returns the number of a message and the time at which it was sent. `None` if the event is not a message of this bench.

@@ -1,0 +1,55 @@
+//! Cost of a command without a cluster: encoding, decoding and applying on one thread.
+
+use std::time::Instant;
+
+use moim_raft::{
+    codec::{self, EnvelopeKind},
+    command::{Batch, Command, NodeInfo},
+    state::State,
+};
+
+use crate::load_generator;
+
+/// Number of commands in a batch, about as many as 256 proposers make.
+const COMMANDS_PER_BATCH: u64 = 128;
+
+/// Microseconds per command.
+pub struct CommandCpuCost {
+    pub encode: f64,
+    pub decode: f64,
+    pub apply: f64,
+}
+
+/// Measures joins of 8192 users, in the same order as [`load::measure_join_cpu_cost`].
+pub fn measure_join_cpu_cost(batches: u64) -> CommandCpuCost {
+    let mut state = State::default();
+    let mut sequence = 1;
+    let mut batch = |commands| {
+        let batch = Batch { node: 1, incarnation: 1, sequence, stamp: sequence, commands };
+        sequence += 1;
+        batch
+    };
+    state.apply(&batch(vec![Command::Started(NodeInfo::default())]));
+    state.apply(&batch(vec![Command::SetLimits(Default::default())]));
+    state.apply(&batch((0..8192).map(load_generator::open_session_command).collect()));
+    let mut cost = CommandCpuCost { encode: 0.0, decode: 0.0, apply: 0.0 };
+    for nth in 0..batches {
+        let one = |n: u64| load_generator::join_room_command(n % 8192, n / 8192);
+        let commands = batch((nth * COMMANDS_PER_BATCH..(nth + 1) * COMMANDS_PER_BATCH).map(one).collect());
+        let encoded = add_elapsed_us(&mut cost.encode, || {
+            codec::encode_with_envelope(EnvelopeKind::Batch, &commands).expect("it is plain data")
+        });
+        let decoded: Batch =
+            add_elapsed_us(&mut cost.decode, || codec::decode(EnvelopeKind::Batch, &encoded).expect("as it was"));
+        add_elapsed_us(&mut cost.apply, || state.apply(&decoded));
+    }
+    let commands = (batches * COMMANDS_PER_BATCH) as f64;
+    CommandCpuCost { encode: cost.encode / commands, decode: cost.decode / commands, apply: cost.apply / commands }
+}
+
+fn add_elapsed_us<T>(sum: &mut f64, work: impl FnOnce() -> T) -> T {
+    let begun = Instant::now();
+    let done = work();
+    *sum += begun.elapsed().as_secs_f64() * 1e6;
+    done
+}

@@ -1,0 +1,221 @@
+//! Load for a node, proposed inside its own process as chat handlers do.
+
+use std::{
+    fmt,
+    ops::Range,
+    time::{Duration, Instant},
+};
+
+use moim_raft::{
+    Store,
+    command::{Command, Namespace, Refusal, Reply, Room, SessionEpoch, Sid, User},
+};
+use tokio::{sync::oneshot, task::JoinSet, time::sleep};
+
+/// Number of concurrent calls while sessions are opened and resumed.
+const CONCURRENT_SESSION_CALLS: u64 = 512;
+/// Number of losses in one command, as when many transports end at once.
+const LOST_SESSIONS_PER_COMMAND: usize = 1000;
+/// Number of rooms. Each user joins them in a different order.
+const ROOM_COUNT: u64 = 5000;
+/// Delay before a write that was not accepted is retried.
+const WRITE_RETRY_DELAY: Duration = Duration::from_millis(2);
+
+/// Results of many proposers.
+pub struct LoadStats {
+    done: u64,
+    failed: u64,
+    duration: Duration,
+    /// Duration of each call in microseconds, sorted.
+    latencies_us: Vec<u32>,
+}
+
+impl LoadStats {
+    fn latency_quantile_us(&self, q: f64) -> u32 {
+        let at = ((self.latencies_us.len() as f64 * q) as usize).min(self.latencies_us.len().saturating_sub(1));
+        self.latencies_us.get(at).copied().unwrap_or(0)
+    }
+}
+
+impl fmt::Display for LoadStats {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let rate = self.done as f64 / self.duration.as_secs_f64();
+        let (p50, p99, max) =
+            (self.latency_quantile_us(0.5), self.latency_quantile_us(0.99), self.latency_quantile_us(1.0));
+        write!(f, "done={} failed={} rate={rate:.0} p50={p50} p99={p99} max={max}", self.done, self.failed)
+    }
+}
+
+/// Opens these sessions, each with its own user.
+pub async fn open_sessions(store: &Store, sessions: Range<u64>) -> String {
+    propose_per_session(store, sessions, open_session_command).await
+}
+
+/// Resumes the sessions for the first time.
+pub async fn resume_sessions(store: &Store, sessions: Range<u64>) -> String {
+    let command =
+        |i| Command::Resume { read: nth_session_epoch(i), ns: bench_namespace(), user: nth_user(i), pid: nth_pid(i) };
+    propose_per_session(store, sessions, command).await
+}
+
+/// Records that the sessions have lost their transports.
+pub async fn mark_sessions_lost(store: &Store, sessions: Range<u64>) -> String {
+    let begun = Instant::now();
+    let all: Vec<SessionEpoch> = sessions.map(nth_session_epoch).collect();
+    for slice in all.chunks(LOST_SESSIONS_PER_COMMAND) {
+        propose_with_retry(store, Command::Lost(slice.to_vec())).await;
+    }
+    format!("ms={} failed=0", begun.elapsed().as_millis())
+}
+
+async fn propose_per_session(
+    store: &Store,
+    sessions: Range<u64>,
+    command: impl Fn(u64) -> Command + Copy + Send + 'static,
+) -> String {
+    let begun = Instant::now();
+    let mut callers = JoinSet::new();
+    for nth in 0..CONCURRENT_SESSION_CALLS {
+        let (store, mine) =
+            (store.clone(), sessions.clone().skip(nth as usize).step_by(CONCURRENT_SESSION_CALLS as usize));
+        callers.spawn(async move {
+            let mut failed = 0_u64;
+            for i in mine {
+                match propose_with_retry(&store, command(i)).await {
+                    // `Moved` after a retry means that an earlier attempt had succeeded.
+                    (Reply::Seated { .. }, _) | (Reply::Refused(Refusal::Moved), true) => {}
+                    (reply, _) => {
+                        eprintln!("session {i}: {reply:?}");
+                        failed += 1;
+                    }
+                }
+            }
+            failed
+        });
+    }
+    let failed: u64 = callers.join_all().await.iter().sum();
+    format!("ms={} failed={failed}", begun.elapsed().as_millis())
+}
+
+/// Proposes a command until it is accepted. Also returns true if it was retried.
+async fn propose_with_retry(store: &Store, command: Command) -> (Reply, bool) {
+    let mut retried = false;
+    loop {
+        match store.propose_and_wait(command.clone()).await {
+            Ok(applied) => return (applied.reply, retried),
+            Err(_) => sleep(WRITE_RETRY_DELAY).await,
+        }
+        retried = true;
+    }
+}
+
+/// Runs proposers that share the sessions. Each joins its users to one room after another. The first tenth of the time
+/// is not counted.
+pub async fn measure_join_load(store: &Store, sessions: Range<u64>, proposers: u64, time: Duration) -> LoadStats {
+    let (from, until) = (Instant::now() + time / 10, Instant::now() + time);
+    let mut callers = JoinSet::new();
+    for nth in 0..proposers {
+        let (store, mine) = (store.clone(), sessions.clone().skip(nth as usize).step_by(proposers as usize));
+        callers.spawn(run_join_proposer(store, mine.collect(), from, until));
+    }
+    let mut stats = LoadStats { done: 0, failed: 0, duration: until - from, latencies_us: Vec::new() };
+    for (took, failed) in callers.join_all().await {
+        stats.done += took.len() as u64;
+        stats.failed += failed;
+        stats.latencies_us.extend(took);
+    }
+    stats.latencies_us.sort_unstable();
+    stats
+}
+
+async fn run_join_proposer(store: Store, users: Vec<u64>, from: Instant, until: Instant) -> (Vec<u32>, u64) {
+    let (mut took, mut failed) = (Vec::new(), 0);
+    for round in 0.. {
+        for &user in &users {
+            let begun = Instant::now();
+            if begun >= until {
+                return (took, failed);
+            }
+            let done = store.propose_and_wait(join_room_command(user, round)).await;
+            if begun < from || Instant::now() > until {
+                continue;
+            }
+            match done {
+                Ok(applied) if matches!(applied.reply, Reply::Joined { .. }) => {
+                    took.push(begun.elapsed().as_micros() as u32)
+                }
+                _ => failed += 1,
+            }
+        }
+    }
+    (took, failed)
+}
+
+/// A client that writes without a pause, retries writes that were not accepted, and records its longest wait.
+pub struct WriteStallProbe {
+    stop: oneshot::Sender<()>,
+    done: oneshot::Receiver<String>,
+}
+
+impl WriteStallProbe {
+    pub fn start(store: Store, session: u64) -> Self {
+        let ((stop, mut stopped), (result, done)) = (oneshot::channel(), oneshot::channel());
+        tokio::spawn(async move {
+            let (mut written, mut gap, mut last) = (0_u64, Duration::ZERO, Instant::now());
+            while stopped.try_recv().is_err() {
+                // Joining a room again counts as a write, and is idempotent.
+                let command = Command::Join { by: nth_session_epoch(session), room: nth_room(session) };
+                match store.propose_and_wait(command).await {
+                    Ok(_) => {
+                        gap = gap.max(last.elapsed());
+                        last = Instant::now();
+                        written += 1;
+                    }
+                    Err(_) => sleep(WRITE_RETRY_DELAY).await,
+                }
+            }
+            _ = result.send(format!("written={written} gap={}", gap.as_micros()));
+        });
+        Self { stop, done }
+    }
+
+    pub async fn stop(self) -> String {
+        _ = self.stop.send(());
+        self.done.await.unwrap_or_default()
+    }
+}
+
+pub fn open_session_command(i: u64) -> Command {
+    Command::Open { sid: nth_sid(i), ns: bench_namespace(), user: nth_user(i), guest: false, pid: nth_pid(i) }
+}
+
+/// The `round`-th join of a user, which is to a different room each time.
+pub fn join_room_command(user: u64, round: u64) -> Command {
+    Command::Join { by: nth_session_epoch(user), room: nth_room(user + round * 613) }
+}
+
+fn bench_namespace() -> Namespace {
+    Namespace::new("/").expect("a name")
+}
+
+fn nth_user(i: u64) -> User {
+    User::new(format!("user-{i:07}")).expect("a name")
+}
+
+fn nth_room(i: u64) -> Room {
+    Room::new(format!("room-{}", i % ROOM_COUNT)).expect("a name")
+}
+
+fn nth_session_epoch(i: u64) -> SessionEpoch {
+    SessionEpoch { sid: nth_sid(i), generation: 1 }
+}
+
+fn nth_sid(i: u64) -> Sid {
+    Sid::parse(&format!("{i:020}")).expect("20 digits")
+}
+
+fn nth_pid(i: u64) -> [u8; 32] {
+    let mut pid = [0; 32];
+    pid[..8].copy_from_slice(&i.to_le_bytes());
+    pid
+}

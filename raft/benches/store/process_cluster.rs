@@ -1,0 +1,251 @@
+//! Three nodes as processes on loopback, controlled by the parent.
+
+use std::{
+    collections::HashMap,
+    io::{BufRead, BufReader, Write},
+    path::{Path, PathBuf},
+    process::{Child, ChildStdin, ChildStdout, Command, Stdio},
+    thread::sleep,
+    time::{Duration, Instant},
+};
+
+use tempfile::TempDir;
+
+use crate::{
+    child_node::{CLUSTER_SECRET_VAR, DATA_DIR_VAR, LISTEN_ADDR_VAR},
+    delayed_link,
+};
+
+/// Timeout of each wait. Nothing here takes that long, even on a busy machine.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Ticks per second in the kernel's process accounting, on every Linux.
+const CPU_TICKS_PER_SECOND: f64 = 100.0;
+
+pub struct BenchCluster {
+    dir: TempDir,
+    /// Address at which each node listens, and the one that the others use.
+    listen: Vec<String>,
+    peers: Vec<String>,
+    nodes: Vec<BenchNodeProcess>,
+    /// Secret of the nodes. They encrypt their links if there is one.
+    secret: &'static str,
+    /// Number of sessions that were opened so far. The next ones get higher numbers.
+    sessions: u64,
+}
+
+struct BenchNodeProcess {
+    child: Child,
+    input: ChildStdin,
+    output: BufReader<ChildStdout>,
+}
+
+/// The numbers in a node's response, by name.
+pub type BenchNodeFigures = HashMap<String, f64>;
+
+impl BenchCluster {
+    /// Starts the nodes and waits until all have started and one leads. The data is below cargo's target folder,
+    /// because `/tmp` may not be on a disk.
+    pub fn start(size: usize) -> Self {
+        Self::start_with_link_delay(size, Duration::ZERO)
+    }
+
+    /// Like `start`, with encrypted links.
+    pub fn start_encrypted(size: usize) -> Self {
+        Self::start_with_link_options(size, Duration::ZERO, "a secret that is long enough for a cluster")
+    }
+
+    /// Like `start`, with a delay between the nodes.
+    pub fn start_with_link_delay(size: usize, delay: Duration) -> Self {
+        Self::start_with_link_options(size, delay, "")
+    }
+
+    fn start_with_link_options(size: usize, delay: Duration, secret: &'static str) -> Self {
+        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder for the data");
+        let mut cluster = Self { dir, listen: Vec::new(), peers: Vec::new(), nodes: Vec::new(), secret, sessions: 0 };
+        for i in 0..size {
+            let mut node = cluster.spawn_node(i, "127.0.0.1:0");
+            let address = node.read_line();
+            cluster.peers.push(delayed_link::start_delay_proxy(address.clone(), delay));
+            cluster.listen.push(address);
+            cluster.nodes.push(node);
+        }
+        (0..size).for_each(|i| cluster.send_addresses(i));
+        cluster.wait_until_ready();
+        cluster
+    }
+
+    /// Sends a node its own address and those of the others.
+    fn send_addresses(&mut self, i: usize) {
+        let peers = format!("{} {}", self.peers[i], self.peers.join(","));
+        self.nodes[i].write_line(&peers);
+    }
+
+    fn data_dir(&self, i: usize) -> PathBuf {
+        self.dir.path().join(format!("node-{i}"))
+    }
+
+    fn spawn_node(&self, i: usize, listen: &str) -> BenchNodeProcess {
+        let mut command = Command::new(std::env::current_exe().expect("this program"));
+        command.env(DATA_DIR_VAR, self.data_dir(i)).env(LISTEN_ADDR_VAR, listen).env(CLUSTER_SECRET_VAR, self.secret);
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("a child starts");
+        let (input, output) = (child.stdin.take().expect("piped"), child.stdout.take().expect("piped"));
+        BenchNodeProcess { child, input, output: BufReader::new(output) }
+    }
+
+    pub fn wait_until_ready(&mut self) {
+        let begun = Instant::now();
+        while !(0..self.nodes.len()).all(|i| self.request_figures(i, "status")["started"] == 1.0)
+            || self.find_leader().is_none()
+        {
+            assert!(begun.elapsed() < WAIT_TIMEOUT, "the cluster does not become ready");
+            sleep(Duration::from_millis(50));
+        }
+    }
+
+    fn find_leader(&mut self) -> Option<usize> {
+        (0..self.nodes.len()).find(|i| self.request_figures(*i, "status")["leads"] == 1.0)
+    }
+
+    pub fn leader(&mut self) -> usize {
+        self.wait_until_ready();
+        self.find_leader().expect("it has just settled")
+    }
+
+    /// A node that does not lead.
+    pub fn follower(&mut self) -> usize {
+        (self.leader() + 1) % self.nodes.len()
+    }
+
+    pub fn request_figures(&mut self, i: usize, request: &str) -> BenchNodeFigures {
+        self.nodes[i].write_line(request);
+        let line = self.nodes[i].read_line();
+        let pair = |word: &str| word.split_once('=').and_then(|(name, n)| Some((name.to_owned(), n.parse().ok()?)));
+        line.split_whitespace().map(|word| pair(word).unwrap_or_else(|| panic!("{request}: {line}"))).collect()
+    }
+
+    /// Opens new sessions on a node. Returns the number of the first.
+    pub fn open_sessions(&mut self, node: usize, count: u64) -> u64 {
+        let from = self.sessions;
+        self.sessions += count;
+        let opened = self.request_figures(node, &format!("open {from} {count}"));
+        assert_eq!(opened["failed"], 0.0, "sessions were not opened");
+        from
+    }
+
+    /// CPU time that all nodes have used together.
+    pub fn cpu_time(&self) -> CpuTimeByThread {
+        let mut all = CpuTimeByThread::default();
+        self.nodes.iter().for_each(|node| all.add_process(node.child.id()));
+        all
+    }
+
+    pub fn kill(&mut self, i: usize) {
+        self.nodes[i].child.kill().expect("it runs");
+        self.nodes[i].child.wait().expect("it has ended");
+    }
+
+    pub fn is_running(&mut self, i: usize) -> bool {
+        self.nodes[i].child.try_wait().is_ok_and(|ended| ended.is_none())
+    }
+
+    pub fn restart(&mut self, i: usize) {
+        let mut node = self.spawn_node(i, &self.listen[i]);
+        node.read_line();
+        self.nodes[i] = node;
+        self.send_addresses(i);
+        self.wait_until_ready();
+    }
+
+    /// Stops all nodes, and checks that they have the same state.
+    pub fn compare_states_and_stop(mut self) {
+        assert!(self.states_match(), "the nodes' states differ");
+    }
+
+    /// Waits until all nodes have applied as much as the first of them, and compares their hashes.
+    fn states_match(&mut self) -> bool {
+        let begun = Instant::now();
+        let index = (0..self.nodes.len()).map(|i| self.request_figures(i, "status")["applied"]).fold(0.0, f64::max);
+        while (0..self.nodes.len()).any(|i| self.request_figures(i, "status")["applied"] < index) {
+            assert!(begun.elapsed() < WAIT_TIMEOUT, "a node does not catch up");
+            sleep(Duration::from_millis(50));
+        }
+        let hashes: Vec<f64> =
+            (0..self.nodes.len()).map(|i| self.request_figures(i, &format!("hash {index}"))["hash"]).collect();
+        hashes[0] != 0.0 && hashes.windows(2).all(|pair| pair[0] == pair[1])
+    }
+}
+
+impl BenchNodeProcess {
+    fn write_line(&mut self, line: &str) {
+        writeln!(self.input, "{line}").and_then(|()| self.input.flush()).expect("the node listens");
+    }
+
+    fn read_line(&mut self) -> String {
+        let mut line = String::new();
+        let read = self.output.read_line(&mut line).expect("the node responds");
+        assert!(read > 0, "a node has ended by itself");
+        line.trim().to_owned()
+    }
+}
+
+impl Drop for BenchNodeProcess {
+    fn drop(&mut self) {
+        _ = self.child.kill();
+        _ = self.child.wait();
+    }
+}
+
+/// CPU seconds by the purpose of the threads.
+#[derive(Clone, Copy, Default)]
+pub struct CpuTimeByThread {
+    log: f64,
+    checkpoint: f64,
+    other: f64,
+}
+
+impl CpuTimeByThread {
+    fn add_process(&mut self, pid: u32) {
+        let (mut log, mut checkpoint) = (0.0, 0.0);
+        for task in std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
+            match std::fs::read_to_string(task.path().join("comm")).unwrap_or_default().trim() {
+                "log" => log += cpu_seconds_from_stat(&task.path().join("stat")),
+                "checkpoint" => checkpoint += cpu_seconds_from_stat(&task.path().join("stat")),
+                _ => {}
+            }
+        }
+        self.log += log;
+        self.checkpoint += checkpoint;
+        self.other += process_cpu_seconds(pid) - log - checkpoint;
+    }
+
+    pub fn since(&self, before: &Self) -> Self {
+        let (log, checkpoint) = (self.log - before.log, self.checkpoint - before.checkpoint);
+        Self { log, checkpoint, other: self.other - before.other }
+    }
+
+    /// Seconds of all threads.
+    pub fn total(&self) -> f64 {
+        self.log + self.checkpoint + self.other
+    }
+
+    /// Formats the microseconds per call, for this many calls.
+    pub fn format_per_call(&self, count: f64) -> String {
+        let each = |seconds: f64| seconds * 1e6 / count;
+        let all = each(self.total());
+        let (log, checkpoint) = (each(self.log), each(self.checkpoint));
+        format!("{all:.1} us ({log:.1} in the log's thread, {checkpoint:.1} in the checkpoint's)")
+    }
+}
+
+/// CPU seconds of a process and its threads.
+pub fn process_cpu_seconds(pid: u32) -> f64 {
+    cpu_seconds_from_stat(Path::new(&format!("/proc/{pid}/stat")))
+}
+
+fn cpu_seconds_from_stat(file: &Path) -> f64 {
+    let stat = std::fs::read_to_string(file).unwrap_or_default();
+    // The name of the command is in parentheses and may contain anything. `utime` and `stime` are fields 12 and 13
+    // after it.
+    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
+    fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>() / CPU_TICKS_PER_SECOND
+}

@@ -1,0 +1,188 @@
+//! The file of a backup.
+//!
+//! ```text
+//! moim backup 1⏎                 name, and number of the format
+//! [length][envelope: header]     origin and contents
+//! [a snapshot]                   the durable rows of the state, in parts of a megabyte, each with its checksum
+//! ```
+//!
+//! Invariants: a file that is truncated, damaged or of a newer format is refused when it is read to its end, and each
+//! reader does that before it writes anything. The formats of released versions stay readable forever: a change is a
+//! new number in the first line.
+
+use std::{
+    fs::File,
+    io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write},
+    path::{Path, PathBuf},
+};
+
+use serde::{Deserialize, Serialize};
+
+use super::durable_rows::{BackupCounts, DurableRows};
+use crate::{
+    codec::{self, EnvelopeKind},
+    command::{Position, Stamp},
+    disk::{
+        checkpoint::AppliedPoint,
+        identity::ClusterId,
+        snapshot::{SnapshotReader, SnapshotWriter},
+    },
+    error::{Error, Result},
+    level::{KNOWN, Level},
+    wire::{WireMembership, WireStoredMembership},
+};
+
+/// Start of the first line, before the number of the format.
+const BACKUP_MAGIC_PREFIX: &str = "moim backup ";
+const BACKUP_FORMAT_VERSION: u32 = 1;
+/// Bytes of the longest first line.
+const MAGIC_LINE_BYTES_MAX: u64 = 32;
+/// Bytes of the longest [`BackupHeader`].
+const BACKUP_HEADER_BYTES_MAX: u32 = 4096;
+
+/// Origin and contents of a backup. They are stored, so a change needs a new format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupHeader {
+    pub cluster: ClusterId,
+    /// Program that wrote the file, followed by " (stale)" if the newest data may be missing.
+    pub version: String,
+    /// Wall clock time at which the backup was begun.
+    pub made_at: Stamp,
+    /// Time of day of the last command.
+    pub clock: Stamp,
+    /// Last position that the backup contains.
+    pub position: Position,
+    pub level: Option<Level>,
+    pub counts: BackupCounts,
+}
+
+/// Suffix of the version in a backup that one node has written without contacting the others.
+pub const STALE_BACKUP_VERSION_SUFFIX: &str = " (stale)";
+
+impl BackupHeader {
+    /// True if the newest data may be missing, because the backup was taken without a quorum.
+    pub fn is_stale(&self) -> bool {
+        self.version.ends_with(STALE_BACKUP_VERSION_SUFFIX)
+    }
+}
+
+/// Writes a backup. `durable` must be the result of scanning the same snapshot.
+pub(super) fn write_backup<W: Write>(
+    mut out: W,
+    about: &BackupHeader,
+    durable: &DurableRows,
+    snapshot: SnapshotReader,
+) -> Result<W> {
+    let about = codec::encode_with_envelope(EnvelopeKind::Backup, about)?;
+    let length = (about.len() as u32).to_be_bytes();
+    let parts = [format!("{BACKUP_MAGIC_PREFIX}{BACKUP_FORMAT_VERSION}\n").as_bytes(), &length, &about].concat();
+    out.write_all(&parts).map_err(|e| Error::unavailable(format!("the receiver of the backup has gone: {e}")))?;
+    let mut writer = SnapshotWriter::begin(out, &applied_point_without_log(durable), Path::new("the backup"))?;
+    durable.copy_to(snapshot, &mut writer)?;
+    writer.finish()
+}
+
+/// Point of a snapshot that has rows alone, because a backup contains no log and no nodes.
+fn applied_point_without_log(durable: &DurableRows) -> AppliedPoint {
+    let membership = WireStoredMembership { id: None, membership: WireMembership { voters: vec![], nodes: vec![] } };
+    AppliedPoint { applied: None, membership, hash: durable.checksum().hash, pairs: durable.checksum().pairs }
+}
+
+/// A backup whose header was read.
+#[derive(Debug)]
+pub struct Backup {
+    path: PathBuf,
+    pub about: BackupHeader,
+    /// Offset at which the snapshot begins.
+    rows_offset: u64,
+}
+
+impl Backup {
+    /// Reads the header.
+    ///
+    /// # Errors
+    /// `Refused` when the file cannot be read, is no backup, damaged, or from a newer version.
+    pub fn open(path: &Path) -> Result<Self> {
+        let failed = |e: io::Error| Error::refused(format!("cannot read {}: {e}", path.display()));
+        let mut input = BufReader::new(File::open(path).map_err(failed)?);
+        let line = read_magic_line(&mut input).map_err(failed)?;
+        let Some(format) = line.as_deref().and_then(|line| line.strip_prefix(BACKUP_MAGIC_PREFIX)?.parse::<u32>().ok())
+        else {
+            return Err(Error::refused(format!(
+                "{} is no backup of moim. Name a file that \"moim backup\" has written, as it was written",
+                path.display()
+            )));
+        };
+        if format != BACKUP_FORMAT_VERSION {
+            return Err(backup_too_new_error(
+                path,
+                &format!("its format is {format}, and this version reads {BACKUP_FORMAT_VERSION}"),
+            ));
+        }
+        let about: BackupHeader =
+            read_backup_header(&mut input).map_err(|why| damaged_backup_error(&format!("{} {why}", path.display())))?;
+        if let Some(level) = about.level.filter(|level| *level > KNOWN.max) {
+            return Err(backup_too_new_error(
+                path,
+                &format!("its cluster was at level {level}, and this version knows {}", KNOWN.max),
+            ));
+        }
+        let rows_at = input.stream_position().map_err(failed)?;
+        Ok(Self { path: path.to_owned(), about, rows_offset: rows_at })
+    }
+
+    /// Reads the whole file.
+    ///
+    /// # Errors
+    /// `Refused` when it is damaged or cut short.
+    pub fn check(&self) -> Result<()> {
+        self.summarize_rows().map(|_| ())
+    }
+
+    /// Reads the whole file, and returns a summary of its rows.
+    pub(super) fn summarize_rows(&self) -> Result<DurableRows> {
+        let found = self.open_rows().and_then(DurableRows::scan_snapshot).map_err(|e| damaged_backup_error(e.why()))?;
+        // The header has a checksum of its own, so this only fails if two backups were mixed.
+        match found.last_command_position()? == self.about.position {
+            true => Ok(found),
+            false => Err(damaged_backup_error(&format!("{} has the header of another backup", self.path.display()))),
+        }
+    }
+
+    pub(super) fn open_rows(&self) -> Result<SnapshotReader> {
+        let failed = |e: io::Error| Error::refused(format!("cannot read {}: {e}", self.path.display()));
+        let mut input = BufReader::new(File::open(&self.path).map_err(failed)?);
+        input.seek(SeekFrom::Start(self.rows_offset)).map_err(failed)?;
+        SnapshotReader::of(input, &self.path)
+    }
+}
+
+/// Reads the first line without its line feed; `None` if there is no short one.
+fn read_magic_line(input: &mut impl BufRead) -> io::Result<Option<String>> {
+    let mut line = Vec::new();
+    input.take(MAGIC_LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
+    Ok(line.strip_suffix(b"\n").and_then(|line| std::str::from_utf8(line).ok()).map(str::to_owned))
+}
+
+fn read_backup_header(input: &mut impl Read) -> Result<BackupHeader, String> {
+    let mut length = [0; 4];
+    input.read_exact(&mut length).map_err(|_| "is cut short")?;
+    let length = u32::from_be_bytes(length);
+    if length > BACKUP_HEADER_BYTES_MAX {
+        return Err("is damaged: its header is too long".to_owned());
+    }
+    let mut bytes = vec![0; length as usize];
+    input.read_exact(&mut bytes).map_err(|_| "is cut short")?;
+    codec::decode(EnvelopeKind::Backup, &bytes).map_err(|e| format!("is damaged: {}", e.why()))
+}
+
+fn damaged_backup_error(why: &str) -> Error {
+    Error::refused(format!("{why}. Copy the backup again from where it was made, or take an earlier one"))
+}
+
+fn backup_too_new_error(path: &Path, why: &str) -> Error {
+    Error::refused(format!(
+        "the backup {} was written by a newer version of moim: {why}. Restore it with that version, or a later one",
+        path.display()
+    ))
+}

@@ -1,0 +1,231 @@
+//! Recovers the last node of a cluster whose majority is permanently lost: the node starts a new cluster with all its
+//! data.
+//!
+//! Invariants:
+//!
+//! - Nothing changes in the folder while another voter responds.
+//! - The new cluster has every entry of the log, whether this node knew it to be committed or not: the lost majority may have
+//!   acknowledged it.
+//! - The old files are only read, until the new node is complete. The log is applied to a copy, because an entry that
+//!   was never committed must not get into the old node's state.
+
+use std::{path::Path, pin::pin, sync::Arc};
+
+use futures_util::{
+    FutureExt, StreamExt, TryStreamExt,
+    future::{BoxFuture, LocalBoxFuture, join_all},
+};
+use openraft::{
+    EntryPayload,
+    storage::{RaftLogReader, RaftStateMachine},
+};
+use serde::de::DeserializeOwned;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    durable_rows::{BackupCounts, DurableRows},
+    new_cluster::{check_space_for_node, create_cluster_from_rows},
+};
+use crate::{
+    cluster::clock::wall_clock,
+    codec::{self, EnvelopeKind},
+    command::{Batch, Command, Stamp},
+    disk::{
+        checkpoint::Checkpoints,
+        identity::{self, ClusterBinding, ClusterId},
+        kv::Kv,
+        log::Log,
+        snapshot::{SnapshotReader, Snapshots},
+        space::DiskThresholds,
+        successor_node::SuccessorNode,
+    },
+    error::{Error, Result},
+    keys,
+    level::KNOWN,
+    machine::StateMachine,
+    net::connect::handshake::{ListenerAtAddress, identify_listener_at_address},
+    observe::MetricsObserverHandle,
+    propose::Proposals,
+    raft::{EncodedBatch, LogId, NodeId, Peer, StoredMembership},
+    state::{Predecessor, Shifts, decode_state_value},
+    store::node_files::NodeFiles,
+};
+
+/// A stopped node whose cluster may have lost its majority. Its folder is locked.
+pub struct SurvivingNode {
+    files: NodeFiles,
+    pub cluster: ClusterId,
+    /// The other nodes of the cluster, as this node knew them last.
+    pub others: Vec<OldClusterPeer>,
+    /// Name and address of this node.
+    pub me: Peer,
+    /// Index of the last entry of its log, and the time of its last command.
+    pub last: (u64, Stamp),
+}
+
+/// Another node of the old cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OldClusterPeer {
+    pub id: NodeId,
+    pub peer: Peer,
+    pub voter: bool,
+}
+
+/// A new cluster, begun with everything that its first node held.
+#[derive(Debug)]
+pub struct RecoveredCluster {
+    pub cluster: ClusterId,
+    pub counts: BackupCounts,
+}
+
+impl SurvivingNode {
+    /// Opens the folder as the node itself would.
+    ///
+    /// # Errors
+    /// `Refused` when there is no node of a cluster in it, the node runs, or its files are damaged.
+    pub fn open(data: &Path) -> BoxFuture<'_, Result<Self>> {
+        async move {
+            if !data.join(identity::IDENTITY_FILE).exists() {
+                return Err(Error::refused(format!("there is no node in {}. Name its data folder", data.display())));
+            }
+            let files = NodeFiles::open(data, DiskThresholds::default(), &MetricsObserverHandle::default()).await?;
+            let ClusterBinding::Settled { cluster, .. } = files.identity.cluster_binding().clone() else {
+                return Err(Error::refused(format!(
+                    "the node in {} was in no cluster yet, and holds nothing",
+                    data.display()
+                )));
+            };
+            let applied = files.initial_state.point.as_ref();
+            let mut members = match applied {
+                Some(point) => StoredMembership::try_from(point.membership.clone())?.membership().clone(),
+                None => Default::default(),
+            };
+            let mut clock: Stamp = read_meta_row(&files.initial_state.kv, "clock")?;
+            let mut shift = read_meta_row::<Shifts>(&files.initial_state.kv, "shifts")?.last().ms;
+            let mut index = applied.and_then(|point| point.index()).unwrap_or_default();
+            let mut log = files.log.clone();
+            let entries = log.entries_stream(index + u64::from(applied.is_some())..).await;
+            let mut entries = pin!(entries);
+            while let Some(entry) = entries.next().await {
+                let entry = entry.map_err(Error::fatal)?;
+                index = entry.log_id.index;
+                match entry.payload {
+                    EntryPayload::Membership(newer) => members = newer,
+                    EntryPayload::Normal(EncodedBatch(batch)) => {
+                        let batch: Batch = codec::decode(EnvelopeKind::Batch, &batch)?;
+                        clock = clock.max(batch.stamp);
+                        for command in &batch.commands {
+                            if let Command::Shift { ms, .. } = command {
+                                shift = *ms;
+                            }
+                        }
+                    }
+                    EntryPayload::Blank => {}
+                }
+            }
+            let me = files.identity.node();
+            let voters: Vec<NodeId> = members.voter_ids().collect();
+            if !voters.contains(&me) && members.get_node(&me).is_none() {
+                return Err(Error::refused(format!(
+                    "the node in {} has not received anything from its cluster {cluster} yet, and holds nothing",
+                    data.display()
+                )));
+            }
+            let nodes = members.nodes().filter(|(id, _)| **id != me);
+            let others = nodes
+                .map(|(id, peer)| OldClusterPeer { id: *id, peer: peer.clone(), voter: voters.contains(id) })
+                .collect();
+            let known = members.get_node(&me).cloned().unwrap_or_default();
+            let last = (index, clock.saturating_add_signed(shift));
+            Ok(Self { files, cluster, others, me: known, last })
+        }
+        .boxed()
+    }
+
+    /// Returns the other nodes that respond at their last known address, or accept connections there without
+    /// responding.
+    pub fn reachable_nodes(&self) -> LocalBoxFuture<'_, Vec<OldClusterPeer>> {
+        async move {
+            let probes = join_all(self.others.iter().map(|other| async move {
+                // Another node may run at that address by now.
+                let is_up = match identify_listener_at_address(&other.peer.addr).await {
+                    ListenerAtAddress::Node(there) => there.node == other.id,
+                    ListenerAtAddress::Silent => true,
+                    ListenerAtAddress::Nobody | ListenerAtAddress::Unreachable => false,
+                };
+                is_up.then(|| other.clone())
+            }));
+            probes.await.into_iter().flatten().collect()
+        }
+        .boxed_local()
+    }
+
+    /// Makes the folder that of the first node of a new cluster. Call it only if no other voter can ever come back.
+    ///
+    /// # Errors
+    /// `Refused` while another voter responds. The folder is unchanged after any error.
+    pub fn recover(self) -> LocalBoxFuture<'static, Result<RecoveredCluster>> {
+        async move {
+            if let Some(up) = self.reachable_nodes().await.into_iter().find(|other| other.voter) {
+                return Err(Error::refused(format!("{} is up, and votes", up.peer)));
+            }
+            let NodeFiles { identity, space: _, log, snapshots, mut checkpoints, initial_state: before } = self.files;
+            let folder = identity.folder();
+            let size =
+                snapshots.newest_header().and_then(|(path, _)| path.metadata().ok()).map_or(0, |file| file.len());
+            check_space_for_node(&folder.path, size + log.entry_bytes())?;
+            // The checkpoint holds committed entries only, so a snapshot of it changes nothing for the old node.
+            let newest = snapshots.newest_header().and_then(|(_, point)| point.index());
+            if before.point.as_ref().and_then(|point| point.index()) > newest {
+                checkpoints.snapshot().await.map_err(Error::fatal)??;
+            }
+            drop(before);
+            checkpoints.close();
+            let successor = SuccessorNode::prepare(folder)?;
+            let scratch = successor.dir.join("replay");
+            std::fs::create_dir(&scratch).map_err(|e| crate::disk::fatal_io_error("create", &scratch, &e))?;
+            let open_state = replay_log_onto_snapshot(&log, snapshots, &scratch).await?;
+            log.close().await?;
+            let mut durable = DurableRows::scan_snapshot(open_state()?)?;
+            let (position, time) = (durable.last_command_position()?, durable.last_command_time()?);
+            durable.add_predecessor(Predecessor::new(self.cluster, position, time, wall_clock(), true))?;
+            let rows = open_state()?;
+            std::fs::remove_dir_all(&scratch).map_err(|e| crate::disk::fatal_io_error("remove", &scratch, &e))?;
+            let cluster = create_cluster_from_rows(successor, &durable, rows, self.me).await?;
+            Ok(RecoveredCluster { cluster, counts: durable.counts })
+        }
+        .boxed_local()
+    }
+}
+
+/// Reads a row of the table `meta`.
+fn read_meta_row<T: DeserializeOwned + Default>(kv: &Kv, name: &str) -> Result<T> {
+    Ok(kv.get(&keys::meta_row_key(name)).map(|row| decode_state_value(&row)).transpose()?.unwrap_or_default())
+}
+
+/// Applies the whole log to the newest snapshot, in a separate folder. Returns a function that opens the resulting
+/// state; it can be called repeatedly while the file exists.
+async fn replay_log_onto_snapshot(
+    log: &Log,
+    snapshots: Snapshots,
+    scratch: &Path,
+) -> Result<impl Fn() -> Result<SnapshotReader> + use<>> {
+    let state = scratch.join("state");
+    let opening = tokio::task::spawn_blocking(move || Checkpoints::open(&state, &snapshots));
+    let (checkpoints, found) = opening.await.map_err(Error::fatal)??;
+    let applied = found.point.as_ref().and_then(|point| point.applied).map(LogId::from);
+    // Nobody plays what is applied here, and apply does not wait for a player once the node is stopping.
+    let (feed, stop) = (mpsc::channel(1).0, CancellationToken::new());
+    stop.cancel();
+    let written = Snapshots::open(&scratch.join("snapshots"))?;
+    let (mut machine, gone) =
+        StateMachine::open(0, KNOWN, checkpoints, found, written, Arc::new(Proposals::default()), feed, stop)?;
+    let mut log = log.clone();
+    let entries = log.entries_stream(applied.map_or(0, |id| id.index + 1)..).await;
+    machine.apply(pin!(entries.map_ok(|entry| (entry, None)))).await.map_err(Error::fatal)?;
+    let (path, _) = machine.snapshot().await?;
+    drop(machine);
+    _ = gone.await;
+    Ok(move || SnapshotReader::open(&path))
+}

@@ -1,0 +1,204 @@
+//! Retention: when a snapshot is written, and how much of the log is kept behind it.
+//!
+//! A snapshot is due when a start would have too much log to apply: after `max(64 MiB, half of the last snapshot)`. A
+//! number of entries counts too. So snapshots cost at most twice what the log costs, and a small cluster rarely writes
+//! one. The snapshots of the nodes are staggered by their ids.
+//!
+//! Invariants:
+//!
+//! * Purged entries are in a snapshot file that is synced and has its final name. (openraft only checks the snapshot
+//!   that it knows; this module also checks the folder.)
+//! * The log reaches back to the older of the two snapshots that are kept, or to its beginning while there is only one,
+//!   unless that is very far. If the newest snapshot and the checkpoint are both damaged, a start continues from there.
+//! * Trailing entries stay behind each snapshot, so that a restarted node catches up from the log and needs no
+//!   snapshot.
+//! * While a snapshot is being sent to a node, no other one is written, and the log after it is kept; so is the log
+//!   that a reachable node still needs. Otherwise a slow node would never catch up, because each snapshot would be too
+//!   old when it arrives. There is a limit to this in time and in bytes.
+//! * A damaged snapshot is not sent forever. When a node does not accept one, its file is checked, and written again if
+//!   it is damaged.
+//! * A snapshot is not begun without enough free space: it would fail, and use the space that the log needs. The log
+//!   grows until there is space again or the disk counts as full (see `space`).
+
+mod policy;
+
+use std::{future, sync::Arc, time::Duration};
+
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, MissedTickBehavior, interval},
+};
+
+use self::policy::{LOG_HELD_FOR_PEERS_BYTES_MAX, LogStats, RetentionPolicy, TRAILING_LOG_BYTES};
+use super::{limits::FOLLOWER_LOG_HOLD_TIMEOUT, raft_handle::RaftHandle};
+use crate::{
+    command::NodeId,
+    disk::{
+        check_free_space,
+        checkpoint::AppliedPoint,
+        log::Log,
+        snapshot::{self, Snapshots},
+    },
+    error::{Error, Result},
+    net::OutgoingSnapshots,
+};
+
+/// The log is not held for a snapshot transfer that takes longer than this.
+const SNAPSHOT_SEND_LOG_HOLD_MAX: Duration = Duration::from_secs(15 * 60);
+const RETENTION_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Time after which a snapshot is requested again if the first request had no result.
+const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(60);
+/// Interval before the same snapshot file is verified again. The node that did not accept it may be at fault.
+const SNAPSHOT_VERIFY_INTERVAL: Duration = Duration::from_secs(60);
+/// Interval between two warnings about a lack of free space.
+const SPACE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+pub(crate) struct LogRetention {
+    pub node: NodeId,
+    pub consensus: RaftHandle,
+    pub log: Log,
+    pub snapshots: Snapshots,
+    pub transfers: Arc<OutgoingSnapshots>,
+    /// Number of entries after which a snapshot is due, however few bytes they have. The log keeps no more entries than
+    /// that behind the newest snapshot, except for those that another node needs.
+    pub snapshot_every: u64,
+}
+
+/// The snapshot files, as they were when Raft learned of the newest one.
+#[derive(Clone, Copy)]
+struct SnapshotFilesSummary {
+    /// Last index of the newest snapshot that Raft knows.
+    newest: u64,
+    bytes: u64,
+    /// Last index of the snapshot before it.
+    older: Option<u64>,
+}
+
+/// Earlier actions and findings, each with its time.
+#[derive(Default)]
+struct LogRetentionHistory {
+    files: Option<SnapshotFilesSummary>,
+    /// Applied index at which a snapshot was last requested.
+    last_request: Option<(u64, Instant)>,
+    /// Last index of the snapshot whose file was last checked.
+    last_verified: Option<(u64, Instant)>,
+    /// Time of the last warning about a lack of free space.
+    last_warning: Option<Instant>,
+}
+
+impl LogRetention {
+    pub async fn run(self) {
+        let policy = RetentionPolicy { snapshot_every: self.snapshot_every };
+        let mut tick = interval(RETENTION_CHECK_INTERVAL);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut state = LogRetentionHistory::default();
+        loop {
+            tick.tick().await;
+            if let Some(index) = self.transfers.take_rejected_index() {
+                self.verify_snapshot(index, &mut state).await;
+            }
+            let stats = self.log_stats(&mut state.files);
+            if policy.is_snapshot_due(&stats) {
+                self.request_snapshot(&stats, &mut state).await;
+            }
+            if let Some(upto) = policy.last_index_to_purge(&stats) {
+                tracing::debug!(upto, look = ?stats, "the log is purged");
+                // An error means that Raft has stopped, which is reported elsewhere.
+                _ = self.consensus.raft.trigger().purge_log(upto).await;
+            }
+        }
+    }
+
+    /// Requests a snapshot, unless one is being written or free space is lacking.
+    async fn request_snapshot(&self, stats: &LogStats, state: &mut LogRetentionHistory) {
+        let waiting = state
+            .last_request
+            .is_some_and(|(at, when)| stats.snapshot < Some(at) && when.elapsed() < SNAPSHOT_RETRY_DELAY);
+        if waiting {
+            return;
+        }
+        match check_free_space(self.snapshots.dir(), stats.snapshot_bytes + stats.bytes_since_snapshot) {
+            Ok(()) => {
+                state.last_request = Some((stats.applied, Instant::now()));
+                _ = self.consensus.raft.trigger().snapshot().await;
+            }
+            Err(why) if state.last_warning.is_none_or(|when| when.elapsed() >= SPACE_WARNING_INTERVAL) => {
+                state.last_warning = Some(Instant::now());
+                tracing::warn!("a snapshot is due but cannot be written, so the log grows: {}", why.why());
+            }
+            Err(_) => {}
+        }
+    }
+
+    /// Checks the snapshot with this last index, because another node did not accept it.
+    async fn verify_snapshot(&self, index: u64, state: &mut LogRetentionHistory) {
+        if state.last_verified.is_some_and(|(at, when)| at == index && when.elapsed() < SNAPSHOT_VERIFY_INTERVAL) {
+            return;
+        }
+        state.last_verified = Some((index, Instant::now()));
+        if let Err(e) = self.repair_snapshot(index).await {
+            tracing::warn!("the damaged snapshot is not replaced: {}", e.why());
+        }
+    }
+
+    /// Writes another snapshot if the newest one, which has this last index, is damaged.
+    async fn repair_snapshot(&self, index: u64) -> Result<()> {
+        let newest = self.snapshots.newest_header().filter(|(_, point)| point.index() == Some(index));
+        let Some((path, AppliedPoint { applied, .. })) = newest else { return Ok(()) };
+        let file = path.clone();
+        let checked = spawn_blocking(move || snapshot::verify_snapshot(&file, applied)).await.map_err(Error::fatal)?;
+        let Err(why) = checked else { return Ok(()) };
+        tracing::error!("the newest snapshot is damaged. A new one is written: {}", why.why());
+        let bytes = path.metadata().map_or(0, |found| found.len()) + self.log.bytes_after(index);
+        check_free_space(self.snapshots.dir(), bytes)?;
+        let written = self.consensus.raft.with_state_machine(|machine| Box::pin(future::ready(machine.snapshot())));
+        let (repaired, _) = written.await.map_err(Error::unavailable)?.await?;
+        // Moved away only now, because openraft ends a node that has no snapshot to send.
+        if repaired != path { self.snapshots.quarantine(&path) } else { Ok(()) }
+    }
+
+    fn log_stats(&self, files: &mut Option<SnapshotFilesSummary>) -> LogStats {
+        let metrics = self.consensus.metrics();
+        let known = metrics.snapshot.map(|id| id.index);
+        if let Some(newest) = known.filter(|index| files.is_none_or(|files| files.newest != *index)) {
+            *files = self
+                .snapshot_files()
+                .filter(|files| files.newest >= newest)
+                .map(|files| SnapshotFilesSummary { newest, ..files });
+        }
+        let snapshot = files.map(|files| files.newest);
+        let purged = metrics.purged.map(|id| id.index);
+        let sending = self.transfers.oldest_index(SNAPSHOT_SEND_LOG_HOLD_MAX);
+        let behind = metrics.replication.iter().flatten().filter(|(node, _)| {
+            **node != self.node
+                && self.consensus.last_response_of(**node).is_some_and(|at| at.elapsed() < FOLLOWER_LOG_HOLD_TIMEOUT)
+        });
+        // Nodes that need purged entries are waiting for a snapshot, which `sending` covers.
+        let matched = behind.filter_map(|(_, matched)| matched.map(|id| id.index)).filter(|at| Some(*at) >= purged);
+        // A start without an older snapshot can only continue from the beginning of the log.
+        let spare = files.map(|files| files.older.map_or(0, |index| index + 1));
+        let held = sending.into_iter().chain(matched).map(|index| index + 1).chain(spare);
+        let members = self.consensus.members();
+        let rank = members.iter().filter(|(node, _)| *node < self.node).count();
+        LogStats {
+            applied: metrics.last_applied.map_or(0, |id| id.index),
+            snapshot,
+            snapshot_bytes: files.map_or(0, |files| files.bytes),
+            purged,
+            bytes_since_snapshot: snapshot.map_or_else(|| self.log.entry_bytes(), |index| self.log.bytes_after(index)),
+            keep_from: snapshot.map_or(0, |index| self.log.first_index_within_bytes(index, TRAILING_LOG_BYTES)),
+            held_from: held
+                .filter(|first| self.log.bytes_after(first.saturating_sub(1)) < LOG_HELD_FOR_PEERS_BYTES_MAX)
+                .min(),
+            is_sending: sending.is_some(),
+            node_rank: (rank as u64, members.len() as u64),
+        }
+    }
+
+    fn snapshot_files(&self) -> Option<SnapshotFilesSummary> {
+        let mut headers = self.snapshots.headers();
+        let (path, point) = headers.next()?;
+        let older = headers.next().and_then(|(_, point)| point.index());
+        Some(SnapshotFilesSummary { newest: point.index()?, bytes: path.metadata().ok()?.len(), older })
+    }
+}

@@ -1,0 +1,143 @@
+//! The policy for snapshots and purges, as functions of the state of the log.
+
+/// A snapshot is due after this many bytes of log, or after half the size of the last snapshot if that is more.
+pub const SNAPSHOT_AFTER_LOG_BYTES: u64 = 64 << 20;
+/// Log that is kept behind a snapshot, in bytes and in entries. The smaller one counts.
+pub const TRAILING_LOG_BYTES: u64 = 64 << 20;
+pub const TRAILING_LOG_ENTRIES: u64 = 200_000;
+/// Largest part of the log that is kept for other nodes, and for the older snapshot. A node that is further behind gets
+/// a snapshot.
+pub const LOG_HELD_FOR_PEERS_BYTES_MAX: u64 = 1 << 30;
+
+/// State of the log. Indexes name the last entry that is included.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LogStats {
+    pub applied: u64,
+    /// Last index of the newest snapshot.
+    pub snapshot: Option<u64>,
+    pub snapshot_bytes: u64,
+    /// Last index that was purged.
+    pub purged: Option<u64>,
+    pub bytes_since_snapshot: u64,
+    /// Lowest index from which the log up to the snapshot has no more than [`TRAILING_LOG_BYTES`].
+    pub keep_from: u64,
+    /// First entry that must be kept, for another node or to continue from the older snapshot.
+    pub held_from: Option<u64>,
+    pub is_sending: bool,
+    /// Rank of this node among all nodes by id, and the number of nodes.
+    pub node_rank: (u64, u64),
+}
+
+/// The policy, with its one setting.
+#[derive(Clone, Copy, Debug)]
+pub struct RetentionPolicy {
+    /// Number of entries that bounds both the log before a snapshot and the log behind it. It matters for many tiny
+    /// entries, each of which takes memory, and for tests.
+    pub snapshot_every: u64,
+}
+
+impl RetentionPolicy {
+    pub fn is_snapshot_due(self, stats: &LogStats) -> bool {
+        let (rank, nodes) = stats.node_rank;
+        // The threshold of the last node is up to 1.5 times that of the first.
+        let staggered = |bound: u64| bound + bound / 2 * rank / nodes.max(1);
+        let entries = stats.snapshot.map_or(stats.applied, |snapshot| stats.applied.saturating_sub(snapshot));
+        let bytes = SNAPSHOT_AFTER_LOG_BYTES.max(stats.snapshot_bytes / 2);
+        let long = stats.bytes_since_snapshot >= staggered(bytes) || entries >= staggered(self.snapshot_every);
+        let may = !stats.is_sending || stats.bytes_since_snapshot >= LOG_HELD_FOR_PEERS_BYTES_MAX;
+        entries > 0 && long && may
+    }
+
+    /// Last entry to purge; `None` if there is nothing to purge.
+    pub fn last_index_to_purge(self, stats: &LogStats) -> Option<u64> {
+        let snapshot = stats.snapshot?;
+        let entries = TRAILING_LOG_ENTRIES.min(self.snapshot_every);
+        let first = stats.keep_from.max((snapshot + 1).saturating_sub(entries)).min(snapshot + 1);
+        let upto = first.min(stats.held_from.unwrap_or(first)).checked_sub(1)?;
+        stats.purged.is_none_or(|purged| upto > purged).then_some(upto)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SNAPSHOT_BY_BYTES_POLICY: RetentionPolicy = RetentionPolicy { snapshot_every: 1 << 30 };
+
+    #[test]
+    fn a_snapshot_is_due_by_bytes_of_log_and_large_ones_are_rarer() {
+        let stats = |since, size| LogStats {
+            applied: 900,
+            snapshot: Some(100),
+            bytes_since_snapshot: since,
+            snapshot_bytes: size,
+            node_rank: (0, 3),
+            ..LogStats::default()
+        };
+        assert!(!SNAPSHOT_BY_BYTES_POLICY.is_snapshot_due(&stats(SNAPSHOT_AFTER_LOG_BYTES - 1, 0)));
+        assert!(SNAPSHOT_BY_BYTES_POLICY.is_snapshot_due(&stats(SNAPSHOT_AFTER_LOG_BYTES, 0)));
+        assert!(!SNAPSHOT_BY_BYTES_POLICY.is_snapshot_due(&stats(SNAPSHOT_AFTER_LOG_BYTES, 1 << 30)));
+        assert!(SNAPSHOT_BY_BYTES_POLICY.is_snapshot_due(&stats(1 << 29, 1 << 30)));
+        assert!(RetentionPolicy { snapshot_every: 800 }.is_snapshot_due(&stats(1, 0)));
+        assert!(!RetentionPolicy { snapshot_every: 801 }.is_snapshot_due(&stats(1, 0)));
+        let nothing_new = LogStats { applied: 100, ..stats(SNAPSHOT_AFTER_LOG_BYTES, 0) };
+        assert!(!SNAPSHOT_BY_BYTES_POLICY.is_snapshot_due(&nothing_new));
+    }
+
+    #[test]
+    fn snapshots_of_nodes_are_staggered() {
+        let due = |rank, bytes| {
+            SNAPSHOT_BY_BYTES_POLICY.is_snapshot_due(&LogStats {
+                applied: 9,
+                bytes_since_snapshot: bytes,
+                node_rank: (rank, 3),
+                ..LogStats::default()
+            })
+        };
+        assert!(
+            due(0, SNAPSHOT_AFTER_LOG_BYTES)
+                && !due(1, SNAPSHOT_AFTER_LOG_BYTES)
+                && !due(2, SNAPSHOT_AFTER_LOG_BYTES + SNAPSHOT_AFTER_LOG_BYTES / 6)
+        );
+        assert!((0..3).all(|rank| due(rank, SNAPSHOT_AFTER_LOG_BYTES * 3 / 2)));
+    }
+
+    #[test]
+    fn a_transfer_defers_the_next_snapshot_up_to_a_limit() {
+        let stats =
+            |since| LogStats { applied: 9, bytes_since_snapshot: since, is_sending: true, ..LogStats::default() };
+        assert!(!SNAPSHOT_BY_BYTES_POLICY.is_snapshot_due(&stats(LOG_HELD_FOR_PEERS_BYTES_MAX - 1)));
+        assert!(SNAPSHOT_BY_BYTES_POLICY.is_snapshot_due(&stats(LOG_HELD_FOR_PEERS_BYTES_MAX)));
+    }
+
+    #[test]
+    fn a_purge_keeps_trailing_and_held_entries() {
+        let stats =
+            LogStats { applied: 5000, snapshot: Some(4000), keep_from: 3000, purged: Some(10), ..LogStats::default() };
+        assert_eq!(SNAPSHOT_BY_BYTES_POLICY.last_index_to_purge(&stats), Some(2999));
+        assert_eq!(RetentionPolicy { snapshot_every: 300 }.last_index_to_purge(&stats), Some(3700));
+        assert_eq!(SNAPSHOT_BY_BYTES_POLICY.last_index_to_purge(&LogStats { held_from: Some(51), ..stats }), Some(50));
+        assert_eq!(SNAPSHOT_BY_BYTES_POLICY.last_index_to_purge(&LogStats { held_from: Some(11), ..stats }), None);
+        assert_eq!(
+            SNAPSHOT_BY_BYTES_POLICY.last_index_to_purge(&LogStats { held_from: Some(0), purged: None, ..stats }),
+            None,
+            "nor its first entry"
+        );
+        assert_eq!(
+            SNAPSHOT_BY_BYTES_POLICY.last_index_to_purge(&LogStats { held_from: Some(4500), ..stats }),
+            Some(2999)
+        );
+        assert_eq!(SNAPSHOT_BY_BYTES_POLICY.last_index_to_purge(&LogStats { purged: Some(2999), ..stats }), None);
+        assert_eq!(SNAPSHOT_BY_BYTES_POLICY.last_index_to_purge(&LogStats { snapshot: None, ..stats }), None);
+        assert_eq!(
+            SNAPSHOT_BY_BYTES_POLICY.last_index_to_purge(&LogStats { keep_from: 0, ..stats }),
+            None,
+            "the whole log is small"
+        );
+        // Even if nothing had to be kept, the log is purged no further than the snapshot reaches.
+        assert_eq!(
+            RetentionPolicy { snapshot_every: 0 }.last_index_to_purge(&LogStats { keep_from: 9999, ..stats }),
+            Some(4000)
+        );
+    }
+}

@@ -1,0 +1,136 @@
+//! The handler for requests of other nodes.
+
+use std::{
+    future,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{FutureExt, future::BoxFuture};
+use tokio::{net::TcpStream, sync::mpsc};
+
+use super::{
+    batch_sender::stamp_and_append_batch, clock::Clock, failover::Failover, formation::Formation,
+    members::MembershipManager, raft_handle::RaftHandle,
+};
+use crate::{
+    codec::{self, EnvelopeKind},
+    command::{Batch, NodeId},
+    error::{Error, Result},
+    machine::Replica,
+    net::{BatchForwardResult, CallHandler, CallRequest, CallResponse, FromLeader, LocalNode, PeerApp, RemoteNode},
+    raft::Peer,
+};
+
+/// Timeout for forwarding a join to the leader. It is shorter than the timeout of the joining node.
+const FORWARD_JOIN_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Responds to the requests of other nodes.
+pub(crate) struct PeerCallHandler {
+    pub local: Arc<LocalNode>,
+    pub consensus: RaftHandle,
+    pub clock: Arc<Clock>,
+    pub formation: Arc<Formation>,
+    pub replica: Arc<Replica>,
+    pub members: Arc<MembershipManager>,
+    pub failover: Arc<Failover>,
+    pub bus: mpsc::Sender<Bytes>,
+    pub tunnels: mpsc::Sender<TcpStream>,
+    /// Handles requests to the layers above, once they have set it.
+    pub request_handler: Arc<OnceLock<CallHandler>>,
+}
+
+impl PeerCallHandler {
+    async fn respond(&self, from: RemoteNode, request: CallRequest) -> Result<CallResponse> {
+        Ok(match request {
+            CallRequest::Forward { batch } => {
+                let batch: Batch = codec::decode(EnvelopeKind::Batch, &batch)?;
+                if batch.node != from.node {
+                    return Err(Error::refused("a batch of another node"));
+                }
+                self.check_caller_is_member(&from)?;
+                let appended = stamp_and_append_batch(&self.consensus, &self.clock, batch).await;
+                CallResponse::Forwarded(match appended {
+                    Ok(index) => BatchForwardResult::Accepted { index },
+                    Err(Error::Unavailable(_)) => BatchForwardResult::NotLeader { leader: None },
+                    Err(e) => return Err(e),
+                })
+            }
+            CallRequest::ReadIndex => CallResponse::ReadIndex(match self.consensus.read_index().await {
+                Ok(index) => FromLeader::Leader(index),
+                Err(_) => FromLeader::not_leader(),
+            }),
+            CallRequest::Ask(payload) => match self.request_handler.get() {
+                Some(handler) => CallResponse::Ask(handler(payload).await),
+                None => return Err(Error::unavailable("this node is still starting")),
+            },
+            CallRequest::Hashes => CallResponse::Hashes(self.replica.hashes()),
+            CallRequest::Join { id, peer } if id == from.node => CallResponse::Join(self.handle_join(id, peer).await),
+            CallRequest::Join { id, peer } => {
+                self.check_caller_is_member(&from)?;
+                CallResponse::Join(self.members.admit_learner(id, peer).await)
+            }
+            CallRequest::Change(change) => {
+                self.check_caller_is_member(&from)?;
+                CallResponse::Changed(self.members.execute_change(&change).await?)
+            }
+            CallRequest::Members => CallResponse::Members(self.members.list()),
+            CallRequest::HasLost { term } => CallResponse::Lost(self.failover.confirm_leader_loss(term).await),
+            CallRequest::ParkTunnels(ids) => {
+                self.check_caller_is_member(&from)?;
+                self.local.tunnels.park_for_upgrade(from.node, &ids);
+                CallResponse::Parking
+            }
+            CallRequest::Probe | CallRequest::Form { .. } => {
+                let result = self.formation.handle_peer_request(&from, &request).await;
+                result.ok_or_else(|| Error::refused("a request that this version does not know"))?
+            }
+        })
+    }
+}
+
+impl PeerCallHandler {
+    /// Adds a node to the cluster, or forwards the request to the leader, because the joining node may not know where
+    /// the leader is. A request is forwarded at most once.
+    async fn handle_join(&self, id: NodeId, peer: Peer) -> FromLeader<std::result::Result<(), String>> {
+        // A node that was given a list of all nodes may also send the request to itself.
+        if id != self.members.node && self.consensus.member_by_id(id).is_some_and(|known| known.addr != peer.addr) {
+            self.members.leader.peers.set_address_hint(id, &peer.addr);
+        }
+        let admitted = self.members.admit_learner(id, peer.clone()).await;
+        let other_leads = self.consensus.leader().is_some_and(|(leader, _)| ![id, self.members.node].contains(&leader));
+        if !other_leads || matches!(admitted, FromLeader::Leader(_)) {
+            return admitted;
+        }
+        let request = || Ok(CallRequest::Join { id, peer });
+        let read = |response| match response {
+            CallResponse::Join(result) => Some(result),
+            _ => None,
+        };
+        let forwarded =
+            self.members.leader.request(FORWARD_JOIN_TIMEOUT, future::ready(Ok(admitted)), request, read).await;
+        forwarded.map_or_else(|_| FromLeader::not_leader(), FromLeader::Leader)
+    }
+
+    fn check_caller_is_member(&self, from: &RemoteNode) -> Result<()> {
+        let known = self.consensus.member_by_id(from.node).map(|_| ());
+        known.ok_or_else(|| Error::refused("only a node of this cluster may make this request"))
+    }
+}
+
+impl PeerApp for PeerCallHandler {
+    fn call(&self, from: RemoteNode, request: CallRequest) -> BoxFuture<'_, Result<CallResponse>> {
+        self.respond(from, request).boxed()
+    }
+
+    fn bus(&self, _from: NodeId, bytes: Bytes) -> BoxFuture<'_, ()> {
+        // An error means that the layers above have stopped.
+        self.bus.send(bytes).map(drop).boxed()
+    }
+
+    fn tunnel(&self, stream: TcpStream) {
+        // If the channel is full, the tunnel is dropped, which closes it for the other end too.
+        _ = self.tunnels.try_send(stream);
+    }
+}

@@ -1,0 +1,277 @@
+//! The handle on openraft: the leader, the last contact with each node, and the index up to which a read must wait.
+//!
+//! Metrics are always copied. A borrowed value would block Raft.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use openraft::{
+    Raft, ReadPolicy, ServerState, SnapshotPolicy,
+    async_runtime::{instant::Instant as _, watch::WatchReceiver as _},
+    errors::{ChangeMembershipError, ClientWriteError, RaftError},
+    metrics::RaftServerMetrics,
+    type_config::alias::{InstantOf, WatchReceiverOf},
+};
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use super::limits::{HEARTBEAT_PAUSE_DURATION, HEARTBEAT_PAUSE_THRESHOLD};
+use crate::{
+    command::NodeId,
+    disk::space::SpaceMonitor,
+    error::{Error, Result},
+    machine::StateMachine,
+    net::LeaderContact,
+    raft::{LogId, Peer, TypeConfig},
+};
+
+/// Handle on Raft. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct RaftHandle {
+    pub raft: Raft<TypeConfig, StateMachine>,
+    /// Free space on the disk. Nothing is appended while the disk is full.
+    pub space: SpaceMonitor,
+    leader_contact: LeaderContact,
+    node: NodeId,
+    /// True while this leader pauses its heartbeats, because no quorum responds and others have to elect a new leader.
+    quiet: Arc<AtomicBool>,
+}
+
+type RaftMetrics = openraft::RaftMetrics<TypeConfig>;
+
+impl RaftHandle {
+    pub fn new(
+        raft: Raft<TypeConfig, StateMachine>,
+        leader_contact: LeaderContact,
+        node: NodeId,
+        space: SpaceMonitor,
+    ) -> Self {
+        Self { raft, space, leader_contact, node, quiet: Arc::default() }
+    }
+
+    /// The id of this node.
+    pub fn own_node_id(&self) -> NodeId {
+        self.node
+    }
+
+    pub fn metrics(&self) -> RaftMetrics {
+        self.raft.metrics().borrow_watched().clone()
+    }
+
+    pub fn leader(&self) -> Option<(NodeId, Peer)> {
+        let metrics = self.raft.server_metrics().borrow_watched().clone();
+        let id = metrics.current_leader?;
+        let peer = metrics.membership_config.membership().get_node(&id)?.clone();
+        Some((id, peer))
+    }
+
+    /// Watches which node leads, as far as this node knows.
+    pub fn watch_leader(&self) -> LeaderWatch {
+        LeaderWatch(self.raft.server_metrics())
+    }
+
+    pub fn member_by_id(&self, id: NodeId) -> Option<Peer> {
+        self.metrics().membership_config.membership().get_node(&id).cloned()
+    }
+
+    /// True if `id` is not in the *committed* configuration. The newest one does not count: committing it may still
+    /// need the vote of `id`.
+    pub fn is_outside_committed_config(&self, id: NodeId) -> bool {
+        let metrics = self.metrics();
+        let mut members = metrics.committed_membership_config.membership().nodes().peekable();
+        members.peek().is_some() && members.all(|(member, _)| *member != id)
+    }
+
+    pub fn members(&self) -> Vec<(NodeId, Peer)> {
+        let metrics = self.metrics();
+        metrics.membership_config.membership().nodes().map(|(id, peer)| (*id, peer.clone())).collect()
+    }
+
+    pub fn voters(&self) -> Vec<(NodeId, Peer)> {
+        let metrics = self.metrics();
+        let membership = metrics.membership_config.membership();
+        membership.voter_ids().filter_map(|id| Some((id, membership.get_node(&id)?.clone()))).collect()
+    }
+
+    /// Current term if this node leads, else `None`.
+    pub fn leading_term(&self) -> Option<u64> {
+        let metrics = self.metrics();
+        (metrics.state == ServerState::Leader).then_some(metrics.current_term)
+    }
+
+    /// Time of the last contact: on a leader, the last response of a quorum; on others, the last message of a leader.
+    pub fn last_cluster_contact(&self) -> Option<Instant> {
+        let metrics = self.metrics();
+        match metrics.state {
+            // A single voter is its own quorum.
+            ServerState::Leader if metrics.membership_config.membership().voter_ids().eq([self.node]) => {
+                Some(Instant::now())
+            }
+            ServerState::Leader => metrics.last_quorum_acked.map(|at| to_tokio_instant(*at)),
+            _ => self.leader_contact.last(),
+        }
+    }
+
+    /// Time at which a node last responded to this leader.
+    pub fn last_response_of(&self, node: NodeId) -> Option<Instant> {
+        self.metrics().heartbeat?.get(&node).copied().flatten().map(|at| to_tokio_instant(*at))
+    }
+
+    /// Number of entries that each other member lacks, as far as this leader knows them.
+    pub fn replication_lags(&self) -> BTreeMap<NodeId, u64> {
+        let metrics = self.metrics();
+        let last = metrics.last_log_index.unwrap_or(0);
+        let known = metrics.replication.unwrap_or_default().into_iter();
+        known.filter_map(|(id, matched)| Some((id, last.saturating_sub(matched?.index)))).collect()
+    }
+
+    /// Sets of voters in force, and the log entry that set them. A joint configuration has two sets.
+    pub fn voter_sets(&self) -> (Vec<BTreeSet<NodeId>>, Option<LogId>) {
+        let membership = self.metrics().membership_config;
+        (membership.membership().get_joint_config().clone(), *membership.log_id())
+    }
+
+    /// Index up to which this leader has committed, after a quorum confirmed that it leads.
+    pub async fn read_index(&self) -> Result<u64> {
+        // openraft would confirm the leadership with a heartbeat, and this leader's heartbeats are paused.
+        if self.quiet.load(Ordering::Relaxed) {
+            return Err(Error::unavailable("no quorum responds to this node"));
+        }
+        let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
+        let linearizer = linearizer.map_err(|_| Error::unavailable("no quorum confirms that this node leads"))?;
+        Ok(linearizer.read_log_id().index())
+    }
+
+    /// Sends heartbeats at this interval while this node leads. Returns when Raft has stopped. A leader to which no
+    /// quorum responds alternately pauses and resumes them, so that nodes which receive its heartbeats but cannot reach
+    /// it can elect another leader.
+    pub async fn run_heartbeat_loop(self, period: Duration) {
+        let mut ticker = interval(period);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut last_ack = Instant::now();
+        loop {
+            ticker.tick().await;
+            last_ack = match self.leading_term() {
+                Some(_) => self.last_cluster_contact().map_or(last_ack, |at| at.max(last_ack)),
+                None => Instant::now(),
+            };
+            let quiet = should_pause_heartbeats(last_ack.elapsed());
+            self.quiet.store(quiet, Ordering::Relaxed);
+            // Does nothing on a node that does not lead.
+            if !quiet && self.raft.trigger().heartbeat().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Waits until Raft has stopped by itself, and returns the reason.
+    pub async fn wait_until_stopped(&self) -> String {
+        // openraft drops the senders of its metrics when it stops, so an error here means that it has stopped. The full
+        // metrics, which have the reason, change with every log entry; waiting on them would wake this task each time.
+        let mut server_metrics = self.raft.server_metrics();
+        while server_metrics.changed().await.is_ok() {}
+        self.metrics().running_state.err().map_or_else(|| "Raft has ended".to_owned(), |e| e.to_string())
+    }
+}
+
+/// Translates openraft's error for a write that did not happen. The text may reach an operator, and openraft's own text
+/// speaks of requests that have to be forwarded.
+pub(crate) fn map_write_error(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Error {
+    match error {
+        RaftError::Fatal(e) => Error::fatal(e),
+        RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => Error::unavailable("not the leader"),
+        RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => {
+            Error::unavailable("the leader changed meanwhile; it may be done all the same")
+        }
+        RaftError::APIError(
+            ClientWriteError::PreconditionFailed(_)
+            | ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)),
+        ) => Error::unavailable("another change of the nodes is under way"),
+        RaftError::APIError(e) => Error::unavailable(e),
+    }
+}
+
+/// True if a leader pauses its heartbeats after this time without a response from a quorum.
+fn should_pause_heartbeats(since_ack: Duration) -> bool {
+    since_ack
+        .checked_sub(HEARTBEAT_PAUSE_THRESHOLD)
+        .is_some_and(|time| (time.as_millis() / HEARTBEAT_PAUSE_DURATION.as_millis()).is_multiple_of(2))
+}
+
+fn to_tokio_instant(at: InstantOf<TypeConfig>) -> Instant {
+    Instant::now() - at.elapsed()
+}
+
+/// Watch on the current leader. It uses the part of Raft's metrics that does not change with every entry.
+pub(crate) struct LeaderWatch(WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>);
+
+impl LeaderWatch {
+    pub fn current(&self) -> Option<NodeId> {
+        self.0.borrow_watched().current_leader
+    }
+
+    /// Waits until `wanted` is true of the leader. Never returns once Raft has ended.
+    pub async fn wait_for(&mut self, wanted: impl Fn(&Option<NodeId>) -> bool) {
+        loop {
+            if wanted(&self.current()) {
+                return;
+            }
+            if self.0.changed().await.is_err() {
+                std::future::pending().await
+            }
+        }
+    }
+}
+
+/// Settings of openraft. `election` is the base election timeout, see [`super::limits::ELECTION_TIMEOUT`]. Snapshots
+/// and purges are left to [`crate::cluster::retention`], because openraft can only count entries.
+pub fn raft_config(election: Duration) -> Result<openraft::Config> {
+    let election = election.as_millis() as u64;
+    let raft = openraft::Config {
+        cluster_name: "moim".to_owned(),
+        // openraft uses this as the timeout of a heartbeat, and a late response does not count for the quorum. So it is
+        // as long as openraft allows; the heartbeats themselves are sent by [`RaftHandle::run_heartbeat_loop`].
+        heartbeat_interval: election * 9 / 10,
+        enable_heartbeat: false,
+        election_timeout_min: election,
+        election_timeout_max: election * 2,
+        // An isolated node must not raise everybody's term, and a restarted leader must be elected again.
+        enable_pre_vote: Some(true),
+        enable_leader_restore: Some(false),
+        allow_log_reversion: None,
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: u64::MAX,
+        max_payload_entries: 512,
+        // Send a single proposal to the followers as soon as the log has accepted it.
+        broadcast_submitted_on_append: Some(true),
+        install_snapshot_timeout: 20_000,
+        ..openraft::Config::default()
+    };
+    raft.validate().map_err(|e| Error::refused(format!("Raft's settings: {e}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::errors::ForwardToLeader;
+
+    use super::*;
+
+    #[test]
+    fn a_leader_without_a_quorum_pauses_its_heartbeats_periodically() {
+        let quiet = [0, 2, 3, 4, 5, 6, 7, 8, 9].map(|seconds| should_pause_heartbeats(Duration::from_secs(seconds)));
+        assert_eq!(quiet, [false, false, true, true, false, false, true, true, false]);
+    }
+
+    #[test]
+    fn write_errors_do_not_mention_forwarding() {
+        for write in [ClientWriteError::ForwardToLeader, ClientWriteError::LogEntryDiscarded] {
+            let error = map_write_error(RaftError::APIError(write(ForwardToLeader::empty())));
+            assert!(matches!(&error, Error::Unavailable(why) if !why.contains("forward")), "{error}");
+        }
+    }
+}

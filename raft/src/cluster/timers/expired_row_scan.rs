@@ -1,0 +1,89 @@
+//! A cyclic scan of a table, to find rows that grow old while nothing happens to them.
+//!
+//! Each step reads some rows, and the next step continues after them. The scan restarts after the last row, and on a
+//! new leader. The old rows are proposed for removal, and the next step waits until that was applied or has failed.
+//! This backpressure keeps a busy cluster from getting more work. A full scan takes one second for each 2,000 rows, and
+//! longer if many of them are old.
+
+use crate::propose::{PendingTicketCounter, Ticket};
+
+/// Number of rows that are read under the state's lock at a time, and named by one command.
+pub const TABLE_SCAN_BATCH_ROWS: usize = 100;
+/// Number of batches in one step. There are ten steps per second.
+const SCAN_BATCHES_PER_STEP: usize = 2;
+
+/// Progress of one scan. `T` is the key of a row.
+pub struct ExpiredRowScan<T> {
+    cursor: Option<T>,
+    pending: PendingTicketCounter,
+}
+
+impl<T> Default for ExpiredRowScan<T> {
+    fn default() -> Self {
+        Self { cursor: None, pending: PendingTicketCounter::default() }
+    }
+}
+
+impl<T> ExpiredRowScan<T> {
+    /// Makes one step. `find_old` returns which of the next [`TABLE_SCAN_BATCH_ROWS`] rows after a given one are old, and the row
+    /// after which to continue.
+    pub fn advance(&mut self, find_old: impl Fn(Option<&T>) -> (Vec<T>, Option<T>), propose: impl Fn(Vec<T>, Ticket)) {
+        if !self.pending.is_empty() {
+            return;
+        }
+        for _ in 0..SCAN_BATCHES_PER_STEP {
+            let (old, next) = find_old(self.cursor.as_ref());
+            self.cursor = next;
+            if !old.is_empty() {
+                propose(old, self.pending.new_ticket());
+            }
+            if self.cursor.is_none() {
+                return;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use super::*;
+
+    /// Rows 0 to 549, of which every second one is old.
+    fn fake_expired_row_page(after: Option<&usize>) -> (Vec<usize>, Option<usize>) {
+        let rows = after.map_or(0, |after| after + 1)..550;
+        let next = rows.start + TABLE_SCAN_BATCH_ROWS - 1;
+        (rows.take(TABLE_SCAN_BATCH_ROWS).filter(|row| row % 2 == 0).collect(), Some(next).filter(|next| *next < 550))
+    }
+
+    #[test]
+    fn a_scan_waits_for_its_proposals_and_restarts_after_the_last_row() {
+        let (mut scan, proposed) = (ExpiredRowScan::default(), RefCell::new(Vec::new()));
+        let mut step = || {
+            scan.advance(fake_expired_row_page, |old, ticket| proposed.borrow_mut().push((old, ticket)));
+            proposed.borrow().iter().map(|(old, _)| old[0]).collect::<Vec<_>>()
+        };
+        assert_eq!(step(), [0, 100]);
+        assert_eq!(step(), [0, 100], "they are in flight");
+        proposed.borrow_mut().pop();
+        assert_eq!(step(), [0], "one still is");
+        for first in [vec![200, 300], vec![400, 500], vec![0, 100]] {
+            proposed.borrow_mut().clear();
+            assert_eq!(step(), first);
+        }
+    }
+
+    #[test]
+    fn a_scan_that_finds_nothing_continues_at_the_next_step() {
+        let (mut scan, cursors) = (ExpiredRowScan::default(), RefCell::new(Vec::new()));
+        let nothing = |after: Option<&usize>| {
+            cursors.borrow_mut().push(after.copied());
+            (Vec::new(), fake_expired_row_page(after).1)
+        };
+        for _ in 0..4 {
+            scan.advance(nothing, |_, _| panic!("nothing was found"));
+        }
+        assert_eq!(cursors.into_inner(), [None, Some(99), Some(199), Some(299), Some(399), Some(499), None, Some(99)]);
+    }
+}

@@ -1,0 +1,76 @@
+//! Verifies the checksum of the pairs that a start used unchecked: in the background, one batch at a time between
+//! checkpoints.
+//!
+//! Pairs are read in key order and added to a sum. A checkpoint also changes the sum for keys that were read already;
+//! the other keys are read later, with their new values. So at the end the sum is that of the newest point.
+
+use std::time::{Duration, Instant};
+
+use super::sled_directory::{self, SledDirectory};
+use crate::{
+    disk::kv::KvChecksum,
+    error::{Error, Result},
+};
+
+/// Number of pairs in one batch.
+const CHECKPOINT_VERIFY_BATCH_ROWS: usize = 4096;
+/// Throttle: verification takes one part in this many of the thread's time.
+const VERIFY_DUTY_CYCLE_DIVISOR: u32 = 4;
+
+pub struct CheckpointVerifier {
+    sum: KvChecksum,
+    /// The sum contains all keys before this one.
+    cursor: Vec<u8>,
+    pub delay: Duration,
+}
+
+impl CheckpointVerifier {
+    pub fn new() -> Self {
+        Self { sum: KvChecksum::default(), cursor: Vec::new(), delay: Duration::ZERO }
+    }
+
+    /// Updates the sum for a change. Must be called before the change reaches sled.
+    pub fn record_change(&mut self, current: &SledDirectory, key: &[u8], value: Option<&[u8]>) -> Result<()> {
+        if *key >= *self.cursor {
+            return Ok(());
+        }
+        if let Some(old) = current.db.get(key).map_err(|e| sled_directory::sled_error("read", &current.path, &e))? {
+            self.sum.remove(key, &old);
+        }
+        if let Some(value) = value {
+            self.sum.add(key, value);
+        }
+        Ok(())
+    }
+
+    /// Reads the next batch. Returns true at the end, if the pairs match the checksum.
+    ///
+    /// # Errors
+    /// `Refused` if they do not.
+    pub fn verify_batch(&mut self, current: &SledDirectory) -> Result<bool> {
+        let began = Instant::now();
+        let mut rows = if self.cursor.is_empty() { current.rows() } else { current.rows_from(&self.cursor) };
+        for _ in 0..CHECKPOINT_VERIFY_BATCH_ROWS {
+            let Some((key, value)) =
+                rows.next().transpose().map_err(|e| Error::refused(sled_directory::sled_error_text(&e)))?
+            else {
+                return self.compare_final_checksum(current);
+            };
+            self.sum.add(&key, &value);
+            self.cursor.clear();
+            self.cursor.extend_from_slice(&key);
+            // The lowest key after the one that was just read.
+            self.cursor.push(0);
+        }
+        self.delay = began.elapsed() * (VERIFY_DUTY_CYCLE_DIVISOR - 1);
+        Ok(false)
+    }
+
+    fn compare_final_checksum(&self, current: &SledDirectory) -> Result<bool> {
+        let expected = current.point.as_ref().map(super::AppliedPoint::sum).unwrap_or_default();
+        match self.sum == expected {
+            true => Ok(true),
+            false => Err(Error::refused(format!("{} pairs do not add up to its hash", self.sum.pairs))),
+        }
+    }
+}

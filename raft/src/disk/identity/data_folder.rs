@@ -1,0 +1,220 @@
+//! A data folder: the checks that a path is usable as one, its lock, and its marker.
+
+use std::{
+    fs::{self, File, OpenOptions},
+    io,
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use tokio::task::spawn_blocking;
+
+use super::{IDENTITY_FILE, data_folder_error};
+use crate::{
+    disk::{
+        self,
+        folder_marker::{self, FolderMarker},
+        successor_node::{self, SUCCESSOR_READY_DIR, SUCCESSOR_STAGING_DIR},
+    },
+    error::{Error, Result},
+};
+
+pub(super) const DATA_FOLDER_LOCK_FILE: &str = "lock";
+/// Timeout for acquiring the lock of a folder.
+const FOLDER_LOCK_TIMEOUT: Duration = Duration::from_millis(500);
+/// Timeout for the previous process to exit, when a node starts.
+const PREDECESSOR_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// `lost+found`: some file systems create it in their root. Ignored.
+pub(super) const LOST_AND_FOUND: &str = "lost+found";
+/// Names that may exist in a folder without an identity file: those that a node creates, and that of a file system.
+const DATA_FOLDER_ALLOWED_NAMES: [&str; 8] = [
+    DATA_FOLDER_LOCK_FILE,
+    "reserve",
+    "log",
+    "state",
+    "snapshots",
+    LOST_AND_FOUND,
+    SUCCESSOR_READY_DIR,
+    SUCCESSOR_STAGING_DIR,
+];
+/// Subfolders that a node creates after its identity file.
+pub(super) const DATA_SUBFOLDERS: [&str; 3] = ["log", "state", "snapshots"];
+
+/// A data folder that this process holds exclusively until the value is dropped.
+#[derive(Debug)]
+pub(crate) struct DataFolder {
+    pub path: PathBuf,
+    pub marker: Arc<FolderMarker>,
+    lock: File,
+}
+
+impl DataFolder {
+    /// Locks the folder, which is created if it is missing, and finishes installing a successor node that is ready in
+    /// it.
+    ///
+    /// # Errors
+    /// `Refused` when another process uses the folder, it belongs to something else, or no marker can be created beside it.
+    pub fn acquire(path: impl Into<PathBuf>) -> Result<Self> {
+        let path = path_ending_in_name(path.into())?;
+        refuse_foreign_folder(&path)?;
+        folder_marker::check_folder_marker_writable(&path)?;
+        create_private_folder(&path).map_err(|e| data_folder_error(&path, "make", &e))?;
+        let lock = acquire_folder_lock(&path)?;
+        let marker = Arc::new(FolderMarker::open(&path)?);
+        successor_node::finish_successor_install(&path, &marker)?;
+        Ok(Self { path, marker, lock })
+    }
+
+    /// Unlocks the folder, once nothing in this process writes to it any more. Dropping does the same.
+    pub fn unlock(&self) {
+        if let Err(e) = self.lock.unlock() {
+            tracing::warn!("the lock of {} ends with this process only: {e}", self.path.display());
+        }
+    }
+}
+
+impl Drop for DataFolder {
+    fn drop(&mut self) {
+        self.unlock();
+    }
+}
+
+/// Waits until no other process uses the folder: the previous process may still be exiting.
+///
+/// # Errors
+/// `Unavailable` if the folder is still in use after [`PREDECESSOR_EXIT_TIMEOUT`].
+pub(crate) async fn wait_until_folder_unlocked(dir: &Path) -> Result<()> {
+    // Opening the folder reports all other errors.
+    let Ok(lock) = OpenOptions::new().write(true).open(dir.join(DATA_FOLDER_LOCK_FILE)) else { return Ok(()) };
+    let free = move || {
+        disk::retry_while_locked(PREDECESSOR_EXIT_TIMEOUT, || lock.try_lock().map_err(io::Error::from))
+            .and_then(|()| lock.unlock())
+    };
+    match spawn_blocking(free).await {
+        Ok(Err(e)) if e.kind() == io::ErrorKind::WouldBlock => Err(Error::unavailable(folder_in_use_message(dir))),
+        _ => Ok(()),
+    }
+}
+
+fn folder_in_use_message(dir: &Path) -> String {
+    format!("another process is using the data folder {}; each node needs its own folder", dir.display())
+}
+
+/// Checks that a new node may be made in a folder, and writes nothing.
+///
+/// # Errors
+/// `Refused` when it is not empty.
+pub(crate) fn check_folder_empty(path: &Path) -> Result<()> {
+    const EMPTY_FOLDER_IGNORED_NAMES: [&str; 3] = [DATA_FOLDER_LOCK_FILE, LOST_AND_FOUND, SUCCESSOR_STAGING_DIR];
+    let names = list_file_names(path)?;
+    let Some(found) = names.iter().find(|name| !EMPTY_FOLDER_IGNORED_NAMES.contains(&name.as_str())) else {
+        return folder_marker::check_folder_marker_writable(path);
+    };
+    let what = match names.iter().any(|name| name == IDENTITY_FILE) {
+        true => "the data of a node".to_owned(),
+        false => found.clone(),
+    };
+    Err(Error::refused(format!(
+        "{} is not empty: it holds {what}. Name a folder that is empty or is not there yet",
+        path.display()
+    )))
+}
+
+/// Deletes an unfinished successor node, if the folder has a node to continue with.
+///
+/// # Errors
+/// `Refused` when it has none: a backup was being restored into an empty folder.
+pub(super) fn discard_unfinished_successor(path: &Path, has_node: bool) -> Result<()> {
+    let unfinished = path.join(SUCCESSOR_STAGING_DIR);
+    match unfinished.exists() {
+        false => Ok(()),
+        true if has_node => successor_node::discard_staged_successor(path),
+        true => Err(Error::refused(format!(
+            "a backup was being restored into {} and that was not finished: restore it again, or delete {}",
+            path.display(),
+            unfinished.display()
+        ))),
+    }
+}
+
+/// Lists the file names in a folder; none if the folder is missing.
+fn list_file_names(path: &Path) -> Result<Vec<String>> {
+    let failed = |e: io::Error| data_folder_error(path, "list", &e);
+    let files = match fs::read_dir(path) {
+        Ok(files) => files.collect::<io::Result<Vec<_>>>().map_err(failed)?,
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Vec::new(),
+        Err(e) => return Err(failed(e)),
+    };
+    Ok(files.iter().map(|file| file.file_name().to_string_lossy().into_owned()).collect())
+}
+
+/// Refuses a folder that holds other people's files, before anything is written or locked there; and one that has lost
+/// its identity file, because its log needs the old id.
+fn refuse_foreign_folder(dir: &Path) -> Result<()> {
+    let names = list_file_names(dir)?;
+    let is_ours = |name: &&String| {
+        name.starts_with(IDENTITY_FILE) || name.starts_with('.') || DATA_FOLDER_ALLOWED_NAMES.contains(&name.as_str())
+    };
+    if names.iter().any(|name| name == IDENTITY_FILE || name == SUCCESSOR_READY_DIR) {
+        return Ok(());
+    }
+    if let Some(other) = names.iter().find(|name| !is_ours(name)) {
+        return Err(Error::refused(format!(
+            "{} is no data folder: it holds {other}. Name one that is empty or is not there yet",
+            dir.display()
+        )));
+    }
+    // An empty subfolder may be a mount point.
+    let left = DATA_SUBFOLDERS.iter().map(|name| dir.join(name)).find(|path| folder_has_files(path));
+    left.map_or(Ok(()), |left| Err(missing_identity_error(dir, &left)))
+}
+
+fn folder_has_files(dir: &Path) -> bool {
+    fs::read_dir(dir).is_ok_and(|files| files.flatten().any(|file| file.file_name() != LOST_AND_FOUND))
+}
+
+/// Error for a folder with data but no identity file. A node with a new id would not know its cluster, and would not be
+/// bound by the votes in this folder.
+fn missing_identity_error(dir: &Path, left: &Path) -> Error {
+    Error::refused(format!(
+        "the data folder {} has lost its file {IDENTITY_FILE}, which says whose it is; {} is still there. Put the file back; or move the \
+         whole folder aside and start with an empty one: then the node joins its cluster (--join) as a new one",
+        dir.display(),
+        left.display()
+    ))
+}
+
+/// Creates the folder. Only its owner may read it, because it holds users' messages. A mounted volume may belong to
+/// another user who lets this one write; its mode cannot be changed then, and is the operator's choice.
+fn create_private_folder(dir: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    match fs::set_permissions(dir, fs::Permissions::from_mode(0o700)) {
+        Err(e) if e.kind() == io::ErrorKind::PermissionDenied => {
+            let mode = fs::metadata(dir)?.permissions().mode() & 0o777;
+            tracing::info!("{} belongs to another user; its mode stays {mode:o}", dir.display());
+            Ok(())
+        }
+        done => done,
+    }
+}
+
+/// Returns a path to the folder that ends in a name, because the marker is named after it. `.` and `..` are no names.
+fn path_ending_in_name(dir: PathBuf) -> Result<PathBuf> {
+    match dir.file_name() {
+        Some(_) => Ok(dir),
+        None => dir.canonicalize().map_err(|e| data_folder_error(&dir, "find", &e)),
+    }
+}
+
+fn acquire_folder_lock(dir: &Path) -> Result<File> {
+    let file =
+        OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(dir.join(DATA_FOLDER_LOCK_FILE));
+    let file = file.map_err(|e| data_folder_error(dir, "open the lock in", &e))?;
+    match disk::retry_while_locked(FOLDER_LOCK_TIMEOUT, || file.try_lock().map_err(io::Error::from)) {
+        Ok(()) => Ok(file),
+        Err(e) if e.kind() == io::ErrorKind::WouldBlock => Err(Error::refused(folder_in_use_message(dir))),
+        Err(e) => Err(data_folder_error(dir, "lock", &e)),
+    }
+}

@@ -1,0 +1,103 @@
+//! Encoding of the pairs in one part of a file: in key order, with prefix compression against the previous key.
+
+use bytes::Bytes;
+
+use crate::error::{Error, Result};
+
+/// A part is closed after this many bytes of rows.
+pub const SNAPSHOT_PART_BYTES: usize = 1 << 20;
+
+/// The rows of a part that is being written.
+#[derive(Default)]
+pub struct SnapshotRowEncoder {
+    bytes: Vec<u8>,
+    last_key: Vec<u8>,
+}
+
+impl SnapshotRowEncoder {
+    pub fn push(&mut self, key: &[u8], value: &[u8]) {
+        let shared = self.last_key.iter().zip(key).take_while(|(a, b)| a == b).count();
+        for number in [shared, key.len() - shared] {
+            put_varint(&mut self.bytes, number);
+        }
+        self.bytes.extend_from_slice(&key[shared..]);
+        put_varint(&mut self.bytes, value.len());
+        self.bytes.extend_from_slice(value);
+        self.last_key.truncate(shared);
+        self.last_key.extend_from_slice(&key[shared..]);
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Returns the encoded rows. The next key is written in full, because it begins a new part.
+    pub fn finish_part(&mut self) -> Bytes {
+        self.last_key.clear();
+        std::mem::replace(&mut self.bytes, Vec::with_capacity(SNAPSHOT_PART_BYTES + (SNAPSHOT_PART_BYTES >> 2))).into()
+    }
+}
+
+/// Passes the rows of one part to `each`. The error `None` means that the bytes are malformed.
+pub fn decode_snapshot_rows(
+    mut rows: &[u8],
+    mut each: impl FnMut(&[u8], &[u8]) -> Result<()>,
+) -> std::result::Result<(), Option<Error>> {
+    let mut key = Vec::new();
+    while !rows.is_empty() {
+        let shared = take_varint(&mut rows).filter(|shared| *shared <= key.len()).ok_or(None)?;
+        key.truncate(shared);
+        key.extend_from_slice(take_length_prefixed_bytes(&mut rows).ok_or(None)?);
+        each(&key, take_length_prefixed_bytes(&mut rows).ok_or(None)?).map_err(Some)?;
+    }
+    Ok(())
+}
+
+/// Writes a varint: seven bits per byte, the lowest first.
+fn put_varint(to: &mut Vec<u8>, mut number: usize) {
+    while number >= 0x80 {
+        to.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    to.push(number as u8);
+}
+
+fn take_varint(from: &mut &[u8]) -> Option<usize> {
+    let mut number = 0;
+    for shift in (0..28).step_by(7) {
+        let (&byte, rest) = from.split_first()?;
+        *from = rest;
+        number |= usize::from(byte & 0x7f) << shift;
+        if byte & 0x80 == 0 {
+            return Some(number);
+        }
+    }
+    None
+}
+
+fn take_length_prefixed_bytes<'a>(from: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = take_varint(from)?;
+    let (bytes, rest) = from.split_at_checked(length)?;
+    *from = rest;
+    Some(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn damaged_part_never_panics_the_reader() {
+        let mut rows = SnapshotRowEncoder::default();
+        for n in 0..20_u32 {
+            rows.push(&[&b"a prefix that all of them share "[..], &n.to_be_bytes()].concat(), &vec![7; n as usize]);
+        }
+        let whole = rows.finish_part();
+        for bit in 0..whole.len().min(400) * 8 {
+            let mut damaged = whole.to_vec();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            _ = decode_snapshot_rows(&damaged, |_, _| Ok(()));
+        }
+        assert!((1..whole.len()).filter(|n| decode_snapshot_rows(&whole[..*n], |_, _| Ok(())).is_ok()).count() < 20);
+    }
+}

@@ -1,0 +1,86 @@
+//! A shared link that is dialed on demand: it is open, is being dialed, or does not exist.
+//!
+//! Invariant: dialing continues when the caller stops waiting for it. Many requests live for a fraction of a second, and
+//! a handshake over a slow path takes longer. If each request began a new one, no handshake would ever finish.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::{sync::Mutex, task::JoinSet, time::timeout};
+
+use super::link::Link;
+use crate::{
+    error::{Error, Result},
+    net::{connect::dial::dial, local::LocalNode, protocol::hello::Lane},
+    raft::NodeId,
+};
+
+/// One connection to one node on one lane, for all who send requests over it. Dropping it ends the connection and the
+/// dialing.
+#[derive(Default)]
+pub(crate) struct OnDemandLink(Mutex<OnDemandLinkState>);
+
+#[derive(Default)]
+struct OnDemandLinkState {
+    link: Option<Arc<Link>>,
+    dialing: JoinSet<Result<Link>>,
+}
+
+impl OnDemandLink {
+    /// The link, if it is open and nobody is making a new one.
+    pub fn open_link(&self) -> Option<Arc<Link>> {
+        self.0.try_lock().ok()?.link.clone().filter(|link| !link.is_closed())
+    }
+
+    /// Returns the open link, or dials one for at most `within`. `target` is `None` if any node may respond.
+    ///
+    /// # Errors
+    /// `Unavailable` when there is none in time (dialing continues) or the other side cannot be reached. `Refused` when
+    /// the wrong node responds.
+    pub async fn get_or_dial(
+        &self,
+        local: &Arc<LocalNode>,
+        addr: &str,
+        lane: Lane,
+        target: Option<NodeId>,
+        within: Duration,
+    ) -> Result<Arc<Link>> {
+        let link = async { self.0.lock().await.get_or_dial(local, addr, lane, target).await };
+        let timed_out = |_| Error::unavailable(format!("{addr} does not answer within {within:?}"));
+        timeout(within, link).await.map_err(timed_out)?
+    }
+}
+
+impl OnDemandLinkState {
+    async fn get_or_dial(
+        &mut self,
+        local: &Arc<LocalNode>,
+        addr: &str,
+        lane: Lane,
+        target: Option<NodeId>,
+    ) -> Result<Arc<Link>> {
+        // Dialing that ended after its caller had stopped waiting.
+        if let Some(Ok(Ok(link))) = self.dialing.try_join_next() {
+            self.link = Some(Arc::new(link));
+        }
+        if let Some(link) = &self.link {
+            if !link.is_closed() {
+                return Ok(Arc::clone(link));
+            }
+            // Raft's connections are always in use, so their end is noticed at once. A call connection may have ended
+            // long ago, which says nothing about the node's liveness now.
+            if let Some(node) = target.filter(|_| lane != Lane::Call && link.was_ended()) {
+                local.record_peer_disconnect(node);
+            }
+            self.link = None;
+        }
+        if self.dialing.is_empty() {
+            let (runtime, local, addr) = (local.runtimes.store_runtime(), Arc::clone(local), addr.to_owned());
+            let task = async move { Ok(Link::new(dial(&local, &addr, lane, target).await?.0)) };
+            self.dialing.spawn_on(task, &runtime);
+        }
+        match self.dialing.join_next().await {
+            Some(Ok(dialed)) => Ok(Arc::clone(self.link.insert(Arc::new(dialed?)))),
+            _ => Err(Error::unavailable(format!("dialing {addr} was given up"))),
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! Deletions by operators: of messages, of rooms, and of everything that names a user. Added in level 3.
+//!
+//! Invariants:
+//! - A deleted message leaves a tombstone: an entry with only its id. The tombstone is replayed like a message, so
+//!   clients that were disconnected learn of the deletion too. It is in the history below level 6, and in a separate
+//!   list since.
+//! - A deletion does not count as a loss: it never makes a replay incomplete.
+//! - One command deletes a bounded number of rows of a room, because apply waits for it.
+
+use std::ops::Bound;
+
+use super::{MembershipSpans, RoomName, State, decode_state_value_or_panic};
+use crate::{
+    command::{Effect, Namespace, Position, Refusal, Reply, Room, RoomEntry, RoomEntryBody, Sid, User},
+    disk::kv::KeyBytes,
+    keys::{self, Table},
+    level,
+};
+
+/// Largest number of rows that one command deletes of a room, or of a user's conversations.
+const DELETE_BATCH_ROWS: usize = 500;
+
+/// Cursor of a scan for a user's entries or reactions.
+#[derive(Clone, Debug)]
+pub struct UserEntryScanCursor(KeyBytes);
+
+impl State {
+    /// Deletes messages, and notifies the room of each. Deletes joins and leaves without a notification.
+    pub(super) fn delete_room_entries(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        entries: &[Position],
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let mut record = self.room(ns, room).ok_or(Refusal::NotFound)?;
+        self.migrate_member_events(ns, room, &mut record);
+        self.put_row(keys::room_row_key(ns, room), &record);
+        let (mut messages, mut member_events) = (0, 0);
+        for position in entries {
+            if self.delete_message(ns, room, *position) {
+                // Each entry needs a position of its own, also when one command writes several.
+                self.position.0 += u64::from(messages > 0);
+                messages += 1;
+                match self.cluster_supports(level::DELETIONS) {
+                    true => self.add_tombstone(ns, room, *position, effects),
+                    false => {
+                        _ = self.append_room_entry(
+                            ns,
+                            room,
+                            &User::SERVER,
+                            RoomEntryBody::Deleted { message: *position },
+                            |_| {},
+                            effects,
+                        )
+                    }
+                }
+            } else if self.delete_member_event(ns, room, *position) {
+                member_events += 1;
+            }
+        }
+        if messages + member_events == 0 {
+            return Err(Refusal::NotFound);
+        }
+        let record = self.room_record_or_new(ns, room);
+        self.put_room(ns, room, &record);
+        Ok(Reply::Done)
+    }
+
+    /// Returns false if there is no such message.
+    fn delete_message(&mut self, ns: &Namespace, room: &Room, position: Position) -> bool {
+        let Some((message, mut record)) = self.message(ns, room, position).zip(self.room(ns, room)) else {
+            return false;
+        };
+        self.remove_room_entry(ns, room, &mut record.trim_counters_mut(), &message);
+        self.put_row(keys::room_row_key(ns, room), &record);
+        true
+    }
+
+    /// Returns false if there is no such join or leave.
+    fn delete_member_event(&mut self, ns: &Namespace, room: &Room, position: Position) -> bool {
+        let entry: Option<RoomEntry> = self.get_row(&keys::room_entry_key(Table::MemberEvents, ns, room, position));
+        let Some((event, mut events)) = entry.zip(self.member_event_counts(ns, room)) else { return false };
+        self.remove_room_entry(ns, room, &mut events.trim_counters_mut(), &event);
+        self.put_row(keys::member_event_counts_key(ns, room), &events);
+        if event.what == RoomEntryBody::Left {
+            self.drop_ended_membership_spans(ns, room, &event.user, position, position);
+        }
+        true
+    }
+
+    /// Deletes a room: first its members and former members, so that no replay needs the entries, then the entries.
+    pub(super) fn delete_room(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let rejoinable =
+            self.sids_under_key_prefix(&keys::per_room_key(Table::RejoinRights, ns, room), DELETE_BATCH_ROWS);
+        let mut record = match self.room(ns, room) {
+            None if rejoinable.is_empty() => return Err(Refusal::NotFound),
+            record => record.unwrap_or_default(),
+        };
+        self.migrate_member_events(ns, room, &mut record);
+        let mut left = DELETE_BATCH_ROWS - rejoinable.len();
+        rejoinable.iter().for_each(|sid| _ = self.remove_rejoin_right(ns, room, sid));
+        for user in self.members(ns, room, None, left) {
+            left -= 1;
+            record.members -= 1;
+            self.kv.delete(&keys::room_member_key(ns, room, &user));
+            self.delete_membership_rows(ns, &user, room);
+            effects.push(self.room_deleted_effect(ns, room, user));
+        }
+        for sid in self.sids_under_key_prefix(&keys::entered_sessions_key_prefix(ns, room), left) {
+            left -= 1;
+            record.entered -= 1;
+            self.kv.delete(&keys::entered_session_key(ns, room, &sid));
+            let Some(mut session) = self.session(&sid) else { continue };
+            session.entered.retain(|(entered, _)| entered != room);
+            self.put_session(&session);
+            effects.push(self.room_deleted_effect(ns, room, session.user));
+        }
+        for sid in self.sids_under_key_prefix(&keys::silenced_sessions_key_prefix(ns, room), left) {
+            left -= 1;
+            self.kv.delete(&keys::silenced_session_key(ns, room, &sid));
+            let mut silences = self.silenced_ranges(&sid);
+            silences.retain(|silence| silence.room != *room);
+            self.put_row(keys::session_silences_key(&sid), &silences);
+        }
+        let past = keys::room_entries_key_prefix(Table::LeaveIndex, ns, room);
+        let past: Vec<(KeyBytes, User)> = self
+            .kv
+            .scan(&past)
+            .take(left)
+            .map(|(key, user)| (KeyBytes::from_slice(&key), decode_state_value_or_panic(&user)))
+            .collect();
+        for (row, user) in past {
+            left -= 1;
+            self.kv.delete(&row);
+            self.kv.delete(&keys::former_member_key(ns, &user, room));
+        }
+        self.remove_oldest_entries_while(ns, room, &mut record.trim_counters_mut(), &mut left, |_, _| true);
+        let mut events = self.member_event_counts(ns, room).unwrap_or_default();
+        self.remove_oldest_entries_while(ns, room, &mut events.trim_counters_mut(), &mut left, |_, _| true);
+        if let Some(mut changes) = self.room_change_counts(ns, room) {
+            self.remove_oldest_entries_while(ns, room, &mut changes.trim_counters_mut(), &mut left, |_, _| true);
+            self.put_room_change_counts(ns, room, &changes);
+        }
+        if left == 0 {
+            self.put_row(keys::room_row_key(ns, room), &record);
+            self.put_row(keys::member_event_counts_key(ns, room), &events);
+            return Ok(Reply::Unfinished);
+        }
+        // The floor is not recorded, unlike that of an emptied room, because it would then count as a loss.
+        self.delete_room_records(ns, room);
+        if self.cluster_supports(level::DELETIONS) {
+            self.put_row(keys::meta_row_key("room deleted"), &self.position.clone());
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Position at which a room was last deleted.
+    pub(super) fn last_room_deletion_position(&self) -> Position {
+        self.get_row(&keys::meta_row_key("room deleted")).unwrap_or_default()
+    }
+
+    fn room_deleted_effect(&self, ns: &Namespace, room: &Room, user: User) -> Effect {
+        let entry = RoomEntry { position: self.position, at: self.time(), user, what: RoomEntryBody::Left };
+        Effect::RoomDeleted { ns: ns.clone(), room: room.clone(), entry }
+    }
+
+    fn sids_under_key_prefix(&self, prefix: &[u8], limit: usize) -> Vec<Sid> {
+        let rows = self.kv.scan(prefix).take(limit);
+        rows.filter_map(|(key, _)| Sid::parse(keys::last_text_in_key(prefix, &key)?)).collect()
+    }
+
+    /// Deletes everything that the state stores about a user, except entries of rooms, reactions, a ban and the blocks of others.
+    pub(super) fn delete_user(&mut self, user: &User, effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
+        self.disconnect_user(user, effects)?;
+        let mut left = DELETE_BATCH_ROWS;
+        for ns in self.namespaces_in_tables(&[Table::Rooms, Table::UserSessions, Table::Blocks]) {
+            for room in self.rooms_of_user(&ns, user) {
+                self.position.0 += 1;
+                self.remove_member(&ns, user, &room, effects);
+            }
+            for (room, MembershipSpans { spans, .. }) in self.all_membership_spans(&ns, user) {
+                let ends = spans.iter().filter_map(|span| span.left);
+                ends.for_each(|left| _ = self.kv.delete(&keys::leave_index_key(&ns, &room, left)));
+                self.kv.delete(&keys::former_member_key(&ns, user, &room));
+            }
+            self.kv.delete(&keys::dropped_spans_key(&ns, user));
+            self.kv.delete(&keys::per_user_key(Table::Blocks, &ns, user));
+            self.remove_from_conversations(&ns, user, &mut left);
+        }
+        self.delete_all_mids(user);
+        Ok(if left == 0 { Reply::Unfinished } else { Reply::Done })
+    }
+
+    /// Scans the next `limit` entries of all rooms for the user's messages, joins and leaves. Returns them, and a
+    /// cursor if there may be more.
+    pub fn scan_user_entries(
+        &self,
+        user: &User,
+        after: Option<&UserEntryScanCursor>,
+        limit: usize,
+    ) -> (Vec<(RoomName, RoomEntry)>, Option<UserEntryScanCursor>) {
+        self.scan_room_rows([Table::History, Table::MemberEvents], after, limit, |_, value| {
+            Some(decode_state_value_or_panic::<RoomEntry>(value)).filter(|entry| entry.user == *user)
+        })
+    }
+
+    /// Passes the next `limit` rows of a range of tables to `find`. Their keys must begin with a room.
+    pub(super) fn scan_room_rows<T>(
+        &self,
+        [first, last]: [Table; 2],
+        after: Option<&UserEntryScanCursor>,
+        limit: usize,
+        find: impl Fn(&[u8], &[u8]) -> Option<T>,
+    ) -> (Vec<(RoomName, T)>, Option<UserEntryScanCursor>) {
+        let first = [first as u8];
+        let from =
+            after.map_or(Bound::Included(&first[..]), |UserEntryScanCursor(key)| Bound::Excluded(key.as_slice()));
+        let rows = self.kv.scan_from(&[], from).take_while(|(key, _)| key[0] <= last as u8).take(limit);
+        let (mut found, mut cursor) = (Vec::new(), None);
+        for (nth, (key, value)) in (1..).zip(rows) {
+            found.extend(find(&key, &value).and_then(|one| Some((keys::room_from_entry_key(&key)?, one))));
+            cursor = (nth == limit).then(|| UserEntryScanCursor(KeyBytes::from_slice(&key)));
+        }
+        (found, cursor)
+    }
+}

@@ -1,0 +1,148 @@
+//! The first steps of a node after its start: it finds its cluster, catches up, and then sends its proposals to the
+//! leader.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+
+use super::{LIST_MEMBERS_TIMEOUT, Store};
+use crate::{
+    cluster::{
+        batch_sender::BatchSender,
+        formation::{Formation, FormationOutcome},
+        majority,
+    },
+    error::{Error, Result},
+    net::{CallRequest, CallResponse, FromLeader},
+    raft::Peer,
+};
+
+/// Delay between two attempts to catch up.
+const CATCH_UP_RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Timeout of a liveness probe of another voter.
+const VOTER_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+
+impl Store {
+    /// Runs the node until it stops, and then reports the reason.
+    pub(super) async fn run_node(self, formation: Arc<Formation>, join: Vec<String>, sender: BatchSender) {
+        let why = match self.is_removed() {
+            true => sender.wait_for_expulsion().await,
+            false => match self.form_or_join_cluster(&formation, &join).await {
+                Ok(()) => sender.run().await,
+                Err(e) => e,
+            },
+        };
+        // No task sends proposals any more, so waiting and later proposals fail at once.
+        self.0.proposals.refuse(&why.to_string());
+        self.0.fatal.send_replace(Some(why));
+    }
+
+    async fn form_or_join_cluster(&self, formation: &Formation, join: &[String]) -> Result<()> {
+        if let FormationOutcome::Found { cluster, members } = formation.run(join).await? {
+            tracing::info!(%cluster, voters = members.len(), "forming the cluster");
+            let members: BTreeMap<_, Peer> = members.into_iter().collect();
+            match self.0.consensus.raft.initialize(members).await {
+                Ok(()) => {}
+                // Raft was initialised by an earlier try.
+                Err(openraft::errors::RaftError::APIError(_)) => {}
+                Err(e) => return Err(Error::fatal(e)),
+            }
+        }
+        // A node must not serve an older state than before its restart. openraft's own check for that needs a log
+        // without an uncommitted end, which may never happen under load.
+        while let Err(e) = self.catch_up(join).await {
+            // The leader may know a better reason, and without one the missing nodes are the reason.
+            let why = match (self.snapshot_receive_progress(), self.leader_remark_on_this_node().await) {
+                (Some(why), _) | (None, Some(why)) => why,
+                (None, None) => self.describe_missing_voters().await.unwrap_or_else(|| e.why().to_owned()),
+            };
+            // A reason that differs only in its numbers is not logged again.
+            let words = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
+            if words(&self.0.startup_note.send_replace(why.clone())) != words(&why) {
+                tracing::warn!("this node is still catching up with the log: {why}");
+            }
+            tokio::time::sleep(CATCH_UP_RETRY_DELAY).await;
+        }
+        self.0.startup_note.send_replace(String::new());
+        // Compare clocks before anybody can take this node for ready.
+        self.0.clock.compare_clocks().await;
+        Ok(())
+    }
+
+    async fn catch_up(&self, join: &[String]) -> Result<()> {
+        self.announce_address(join).await?;
+        self.linearizable().await
+    }
+
+    /// Notifies the leader of this node's name and address if the cluster knows other ones, because the node was
+    /// started with new settings. Other nodes that receive the request use the new address meanwhile.
+    ///
+    /// # Errors
+    /// `Refused` with the leader's reason; `Unavailable` when no leader was found.
+    async fn announce_address(&self, join: &[String]) -> Result<()> {
+        let (me, peer) = (self.node(), &self.0.local.peer);
+        let Some(known) = self.0.consensus.member_by_id(me).filter(|known| known != peer) else { return Ok(()) };
+        // The first node of a restored cluster has neither name nor address until it starts.
+        let known = if known.name.is_empty() { "one without a name".to_owned() } else { known.to_string() };
+        let moved = |()| tracing::info!("this node has moved. The cluster now knows it as {peer} instead of {known}");
+        let mut refusals = BTreeSet::new();
+        if let FromLeader::Leader(admitted) = self.0.members.admit_learner(me, peer.clone()).await {
+            return admitted.map(moved).map_err(Error::refused);
+        }
+        let others = self.0.consensus.members().into_iter().filter(|(id, _)| *id != me).map(|(_, other)| other.addr);
+        let addrs: BTreeSet<String> = others.chain(join.iter().cloned()).collect();
+        let request = CallRequest::Join { id: me, peer: peer.clone() };
+        for addr in addrs {
+            match self.0.peers.call_addr(&addr, &request, LIST_MEMBERS_TIMEOUT).await {
+                Ok(CallResponse::Join(FromLeader::Leader(admitted))) => {
+                    return admitted.map(moved).map_err(Error::refused);
+                }
+                Ok(_) => {}
+                Err(e) => _ = refusals.insert(format!("; {}", e.why())),
+            }
+        }
+        let refusals: String = refusals.into_iter().collect();
+        Err(Error::unavailable(format!(
+            "the cluster knows this node as {known}, and no leader could be notified that it is {peer} now{refusals}"
+        )))
+    }
+
+    /// Progress of the snapshot with which a new node begins.
+    fn snapshot_receive_progress(&self) -> Option<String> {
+        let percent = self.0.local.snapshot_progress.percent()?;
+        Some(format!("it receives a snapshot of the cluster, of which {percent} % have arrived"))
+    }
+
+    /// The leader's note on this node, if it is a voter. The reason why a learner waits is reported elsewhere.
+    async fn leader_remark_on_this_node(&self) -> Option<String> {
+        let members = self.members().await.ok()?;
+        members.into_iter().find(|member| member.node == self.node() && member.voter)?.note
+    }
+
+    /// Names the voters that do not respond, or that refuse this node, if there is no majority without them.
+    async fn describe_missing_voters(&self) -> Option<String> {
+        let (me, voters) = (self.node(), self.0.consensus.voters());
+        let probes = voters.iter().filter(|(id, _)| *id != me).map(async |(id, peer)| {
+            let response = self.0.peers.call(*id, &peer.addr, &CallRequest::Probe, VOTER_PROBE_TIMEOUT).await;
+            response.err().map(|error| (peer, error))
+        });
+        let missing: Vec<_> = join_all(probes).await.into_iter().flatten().collect();
+        let need = majority(voters.len());
+        if voters.is_empty() || voters.len() - missing.len() >= need {
+            return None;
+        }
+        let refused = missing.iter().find_map(|(peer, error)| match error {
+            Error::Refused(why) => Some(format!("{peer} refuses this node: {why}")),
+            _ => None,
+        });
+        refused.or_else(|| {
+            let missing: Vec<String> = missing.iter().map(|(peer, _)| peer.to_string()).collect();
+            let (all, missing) = (voters.len(), missing.join(", "));
+            Some(format!("{need} of {all} voters must run, and these do not answer: {missing}; start them too"))
+        })
+    }
+}

@@ -1,0 +1,117 @@
+//! The data folder of a released version must open forever, with its contents. `tests/golden/folder-1` is one, with an
+//! identity, a log whose beginning is purged, and snapshots. Everything that is derived from them is left out.
+//!
+//! `MOIM_GOLDEN=write cargo test --test cluster folder_golden` rewrites it, as long as its format was not released.
+
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+};
+
+use moim_raft::{
+    Secret, Store, StoreConfig,
+    command::{Command, Limits, NodeInfo, Reply, User},
+    level::KNOWN,
+};
+use tokio::{
+    net::TcpListener,
+    time::{Duration, timeout},
+};
+
+use crate::harness::{InProcessNode, TEST_WAIT_TIMEOUT, lobby_room, ports, publish_command, test_ns, wait_until};
+
+/// Number of messages, each in its own entry: enough that the log is purged behind a snapshot.
+const GOLDEN_MESSAGE_COUNT: usize = 40;
+
+async fn open_node_on_folder(data: &Path) -> InProcessNode {
+    let listener = TcpListener::bind(ports::reserve_address()).await.unwrap();
+    let info = NodeInfo { name: "n1".to_owned(), peer: "127.0.0.1:3200".to_owned(), ..NodeInfo::default() };
+    let config = StoreConfig {
+        data: data.to_owned(),
+        info,
+        join: Vec::new(),
+        expect: 1,
+        secret: Secret::default(),
+        certificates: Default::default(),
+        limits: Limits::default(),
+        node_timeout: Duration::from_secs(5),
+        session_ttl: Duration::from_secs(120),
+        presence_grace: Duration::from_secs(20),
+        replace_after: Duration::from_secs(600),
+        heartbeat: Duration::from_millis(50),
+        election: Duration::from_millis(250),
+        snapshot_every: 10,
+        disk: Default::default(),
+    };
+    let (store, feeds) = Store::open(config, listener).await.expect("the folder opens");
+    let node = InProcessNode::new(store, feeds);
+    let mut started = node.store.started();
+    timeout(TEST_WAIT_TIMEOUT, started.wait_for(|started| *started)).await.expect("it starts").unwrap();
+    node
+}
+
+fn golden_data_folder_path() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/folder-1")
+}
+
+fn nth_message_text(n: usize) -> String {
+    format!("\"message {n}\"")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_data_folder_of_the_first_version_opens_with_its_contents() {
+    if env::var_os("MOIM_GOLDEN").is_some_and(|what| what == "write") {
+        write_golden().await;
+    }
+    let known = fs::read_to_string(golden_data_folder_path().join("known")).unwrap();
+    let (index, hash) = known.trim().split_once(' ').expect("an index and a hash");
+    let temp = tempfile::tempdir().unwrap();
+    let data = temp.path().join("n1");
+    copy_dir(&golden_data_folder_path().join("data"), &data);
+    let node = open_node_on_folder(&data).await;
+    let found = node.store.hash_at(Some(index.parse().unwrap())).expect("it came by that index");
+    assert_eq!(format!("{:032x}", found.1), hash);
+    assert_eq!(node.lobby_texts(), (0..GOLDEN_MESSAGE_COUNT).map(nth_message_text).collect::<Vec<_>>());
+    node.store.read(|state| {
+        assert_eq!(state.members(&test_ns(), &lobby_room(), None, 9), [User::new("bob").unwrap()]);
+        assert!(state.level() >= Some(1));
+    });
+    // The node does not only read the folder. It also continues from there, like any node of this version.
+    wait_until(|| node.store.status().level == Some(KNOWN.max)).await;
+    let by = node.open_lobby_session("carol").await;
+    node.execute_with_retry(publish_command(&by, "\"after\"")).await;
+    node.store.close().await.unwrap();
+}
+
+async fn write_golden() {
+    let temp = tempfile::tempdir().unwrap();
+    let data = temp.path().join("n1");
+    let node = open_node_on_folder(&data).await;
+    let (ann, bob) = (node.open_lobby_session("ann").await, node.open_lobby_session("bob").await);
+    for n in 0..GOLDEN_MESSAGE_COUNT {
+        let mid = Some(format!("mid {n}"));
+        let publish = Command::Publish { by: ann.clone(), room: lobby_room(), text: nth_message_text(n), mid };
+        assert!(matches!(node.execute_with_retry(publish).await.reply, Reply::Published { .. }));
+    }
+    node.execute_with_retry(Command::Enter { by: bob.clone(), room: lobby_room() }).await;
+    node.execute_with_retry(Command::Leave { by: ann.clone(), room: lobby_room() }).await;
+    node.execute_with_retry(Command::Lost(vec![ann])).await;
+    let snapshots = || fs::read_dir(data.join("snapshots")).unwrap().count();
+    wait_until(|| snapshots() > 0).await;
+    node.store.close().await.unwrap();
+    let (index, hash) = node.store.hash_at(None).unwrap();
+    _ = fs::remove_dir_all(golden_data_folder_path());
+    copy_dir(&data, &golden_data_folder_path().join("data"));
+    // The checkpoint is derived from the rest, and built again.
+    _ = fs::remove_dir_all(golden_data_folder_path().join("data/state"));
+    _ = fs::remove_file(golden_data_folder_path().join("data/reserve"));
+    fs::write(golden_data_folder_path().join("known"), format!("{index} {hash:032x}\n")).unwrap();
+}
+
+fn copy_dir(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for file in fs::read_dir(from).unwrap().map(|file| file.unwrap().path()) {
+        let to = to.join(file.file_name().unwrap());
+        if file.is_dir() { copy_dir(&file, &to) } else { _ = fs::copy(&file, &to).unwrap() }
+    }
+}

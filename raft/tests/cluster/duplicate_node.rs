@@ -1,0 +1,110 @@
+//! A copy of a data folder that is started beside its original, so that two processes claim to be the same node.
+
+use std::{fs, path::Path};
+
+use moim_raft::command::SessionEpoch;
+use tokio::{net::TcpListener, time::timeout};
+
+use crate::harness::{InProcessCluster, InProcessNode, TEST_WAIT_TIMEOUT, ports, publish_command, wait_until};
+
+/// Index of the copy among the nodes. The third node is the original.
+const COPIED_NODE_INDEX: usize = 3;
+
+fn copy_dir(from: &Path, to: &Path) {
+    fs::create_dir(to).unwrap();
+    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        let target = to.join(entry.file_name());
+        match entry.file_type().unwrap().is_dir() {
+            true => copy_dir(&entry.path(), &target),
+            false => _ = fs::copy(entry.path(), target).unwrap(),
+        }
+    }
+}
+
+/// Creates a cluster of three. Its last node is stopped, and has a copy with the same name.
+async fn cluster_with_copied_node() -> (InProcessCluster, SessionEpoch) {
+    let mut c = InProcessCluster::new(3).await;
+    let by = c.node(0).open_lobby_session("client").await;
+    c.node(0).execute_with_retry(publish_command(&by, "before")).await;
+    c.assert_converged().await;
+    c.stop_node(2).await;
+    c.names.push(c.names[2].clone());
+    c.levels.push(c.levels[2]);
+    copy_dir(&c.data_dir(2), &c.data_dir(COPIED_NODE_INDEX));
+    (c, by)
+}
+
+/// Creates a cluster in which the original runs again, and has data that its copy lacks.
+async fn cluster_with_stale_copy() -> InProcessCluster {
+    let (mut c, by) = cluster_with_copied_node().await;
+    c.reopen_node(2).await;
+    c.wait_started().await;
+    c.node(1).execute_with_retry(publish_command(&by, "after")).await;
+    c.assert_converged().await;
+    c
+}
+
+/// Starts the copy. It advertises `addr`, or else the address at which it listens.
+async fn start_copied_node(c: &mut InProcessCluster, addr: Option<String>) -> InProcessNode {
+    let listener = TcpListener::bind(ports::reserve_address()).await.unwrap();
+    let listens = listener.local_addr().unwrap().to_string();
+    c.addrs.push(addr.unwrap_or_else(|| listens.clone()));
+    c.listen_addrs.push(listens);
+    c.try_open_node(COPIED_NODE_INDEX, listener).await.expect("it searches for its cluster")
+}
+
+fn is_refused_as_duplicate(node: &InProcessNode) -> bool {
+    let refused = node.store.status().refused;
+    refused.is_some_and(|why| why.contains("runs at") && why.contains("copy of its data folder"))
+}
+
+/// The other nodes are stopped one after the other, while the copy claims to be its original.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_of_a_running_node_is_refused_by_all_peers() {
+    let mut c = cluster_with_stale_copy().await;
+    let (original, addr) = (c.store(2).node(), c.addrs[2].clone());
+    let copy = start_copied_node(&mut c, None).await;
+    wait_until(|| is_refused_as_duplicate(&copy)).await;
+    for away in [0, 1] {
+        c.stop_node(away).await;
+        // Two of three nodes are left and need each other. The vote of the copy would count as much as the original's.
+        let by = c.node(2).open_lobby_session(&format!("client{away}")).await;
+        c.node(1 - away).execute_with_retry(publish_command(&by, format!("without {away}"))).await;
+        c.reopen_node(away).await;
+        c.wait_started().await;
+    }
+    assert!(!*copy.store.started().borrow() && is_refused_as_duplicate(&copy), "{:?}", copy.store.status());
+    for node in c.running_nodes() {
+        let peers = node.store.status().peers;
+        assert!(peers.iter().any(|(id, peer)| *id == original && peer.addr == addr), "{peers:?}");
+        wait_until(|| node.lobby_texts() == ["before", "after", "without 0", "without 1"]).await;
+    }
+    c.assert_converged().await;
+    copy.store.close().await.unwrap();
+}
+
+/// A machine was cloned, so the copy also advertises the address of the original.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_that_claims_the_address_of_its_original_is_refused() {
+    let mut c = cluster_with_stale_copy().await;
+    let addr = c.addrs[2].clone();
+    let copy = start_copied_node(&mut c, Some(addr)).await;
+    wait_until(|| is_refused_as_duplicate(&copy)).await;
+    assert!(!*copy.store.started().borrow());
+    c.assert_converged().await;
+    copy.store.close().await.unwrap();
+}
+
+/// A folder was moved by copying it, and the original is started again by mistake.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_original_is_refused_once_its_copy_has_become_the_node() {
+    let (mut c, by) = cluster_with_copied_node().await;
+    let copy = start_copied_node(&mut c, None).await;
+    timeout(TEST_WAIT_TIMEOUT, copy.store.started().wait_for(|started| *started)).await.expect("it has moved").unwrap();
+    c.nodes.push(Some(copy));
+    c.reopen_node(2).await;
+    wait_until(|| is_refused_as_duplicate(c.node(2))).await;
+    c.node(COPIED_NODE_INDEX).execute_with_retry(publish_command(&by, "after")).await;
+    c.stop_node(2).await;
+    c.assert_converged().await;
+}

@@ -1,0 +1,141 @@
+//! Full disks. A node without space for a checkpoint exits with one clear line for its operator. A node without space
+//! for a snapshot continues, because a snapshot only shortens the log.
+
+use std::{fs, path::Path, sync::mpsc, thread};
+
+use moim_raft::{
+    Error,
+    disk::{
+        checkpoint::{AppliedPoint, Checkpoints, LoadedCheckpoint},
+        kv::Kv,
+        snapshot::Snapshots,
+    },
+    wire::{WireMembership, WireStoredMembership},
+};
+
+use crate::{
+    harness::{ENTRIES_PER_SNAPSHOT, InProcessCluster, TEST_WAIT_TIMEOUT, publish_command, wait_until},
+    mount::Mount,
+};
+
+/// Enough space for an empty checkpoint and little more.
+const SMALL_DISK_SIZE: &str = "1m";
+const KV_PAIR_COUNT: u64 = 2000;
+
+/// Bytes that do not compress.
+fn random_bytes(seed: u64) -> Vec<u8> {
+    let step = |state: &mut u64| {
+        *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        Some((*state >> 33) as u8)
+    };
+    std::iter::repeat_n((), 1000).scan(seed, |state, ()| step(state)).collect()
+}
+
+/// A state with many pairs that no checkpoint contains, and their point.
+fn uncheckpointed_state(state: &Path, snapshots: &Snapshots) -> (Checkpoints, Kv, AppliedPoint) {
+    let (checkpoints, LoadedCheckpoint { mut kv, .. }) = Checkpoints::open(state, snapshots).unwrap();
+    (0..KV_PAIR_COUNT).for_each(|n| kv.put([&[0x30][..], &n.to_be_bytes()].concat().into(), random_bytes(n).into()));
+    let membership = WireStoredMembership { id: None, membership: WireMembership { voters: vec![], nodes: vec![] } };
+    let point = AppliedPoint { applied: None, membership, hash: kv.sum().hash, pairs: kv.sum().pairs };
+    (checkpoints, kv, point)
+}
+
+#[tokio::test]
+async fn a_checkpoint_on_a_full_disk_fails_with_a_one_line_error() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = match Mount::tmpfs(dir.path().join("small"), SMALL_DISK_SIZE) {
+        Ok(disk) => disk,
+        Err(why) => return eprintln!("SKIPPED, needs root: {why}"),
+    };
+    let snapshots = Snapshots::open(&dir.path().join("snapshots")).unwrap();
+    let (mut checkpoints, mut kv, point) = uncheckpointed_state(&disk.path.join("state"), &snapshots);
+    checkpoints.checkpoint(kv.freeze(), point);
+    let why = checkpoints.wait_idle().await.unwrap_err().to_string();
+    assert!(why.starts_with("fatal: cannot write the checkpoint"), "{why}");
+    assert!(why.contains("os error 28") && why.contains("Make room"), "{why}");
+    assert!(!why.contains(".rs") && !why.contains('\n'), "{why}");
+}
+
+#[tokio::test]
+async fn a_start_on_a_full_disk_fails_and_leaves_the_checkpoint_intact() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = match Mount::tmpfs(dir.path().join("small"), "8m") {
+        Ok(disk) => disk,
+        Err(why) => return eprintln!("SKIPPED, needs root: {why}"),
+    };
+    let (state, snapshots) = (disk.path.join("state"), Snapshots::open(&dir.path().join("snapshots")).unwrap());
+    let (mut checkpoints, mut kv, point) = uncheckpointed_state(&state, &snapshots);
+    checkpoints.checkpoint(kv.freeze(), point.clone());
+    checkpoints.wait_idle().await.unwrap();
+    drop((checkpoints, kv));
+    let ballast = disk.path.join("ballast");
+    fs::write(&ballast, vec![1; 16 << 20]).unwrap_err();
+
+    let why = Checkpoints::open(&state, &snapshots).err().expect("the disk is full").to_string();
+    assert!(why.starts_with("fatal: cannot open the checkpoint"), "{why}");
+    assert!(why.contains("os error 28") && why.contains("Make room") && !why.contains('\n'), "{why}");
+    // The file is truncated, not removed: a child process that is being spawned holds it open, and would keep its space
+    // in use for a moment.
+    fs::write(&ballast, "").unwrap();
+    let (_base, found) = Checkpoints::open(&state, &snapshots).unwrap();
+    assert_eq!(found.point, Some(point));
+}
+
+#[test]
+fn a_full_disk_during_a_checkpoint_rebuild_fails_the_start() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = match Mount::tmpfs(dir.path().join("small"), SMALL_DISK_SIZE) {
+        Ok(disk) => disk,
+        Err(why) => return eprintln!("SKIPPED, needs root: {why}"),
+    };
+    let snapshots = Snapshots::open(&dir.path().join("snapshots")).unwrap();
+    let (mut checkpoints, mut kv, point) = uncheckpointed_state(&dir.path().join("state"), &snapshots);
+    checkpoints.checkpoint(kv.freeze(), point);
+    checkpoints.snapshot().blocking_recv().unwrap().expect("there is free space");
+
+    let (state, (sender, receiver)) = (disk.path.join("state"), mpsc::channel());
+    let start = thread::spawn(move || sender.send(Checkpoints::open(&state, &snapshots).err()));
+    let why = receiver.recv_timeout(TEST_WAIT_TIMEOUT).expect("it ends").expect("the disk is full").to_string();
+    assert!(why.starts_with("fatal: cannot write the checkpoint") && why.contains("os error 28"), "{why}");
+    start.join().unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn a_snapshot_on_a_full_disk_leaves_no_file_and_succeeds_once_there_is_space() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = match Mount::tmpfs(dir.path().join("small"), SMALL_DISK_SIZE) {
+        Ok(disk) => disk,
+        Err(why) => return eprintln!("SKIPPED, needs root: {why}"),
+    };
+    let snapshots = Snapshots::open(&disk.path).unwrap();
+    let (mut checkpoints, mut kv, point) = uncheckpointed_state(&dir.path().join("state"), &snapshots);
+    checkpoints.checkpoint(kv.freeze(), point.clone());
+    let refused = checkpoints.snapshot().await.unwrap();
+    assert!(matches!(&refused, Err(Error::Unavailable(why)) if why.contains("os error 28")), "{refused:?}");
+    assert_eq!(fs::read_dir(&disk.path).unwrap().count(), 0);
+    disk.resize("8m");
+    let (path, of) = checkpoints.snapshot().await.unwrap().expect("there is free space");
+    assert!(path.exists() && of == point);
+    assert_eq!(checkpoints.health().failed(), None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_without_space_for_a_snapshot_continues_and_writes_it_later() {
+    let mut c = InProcessCluster::new(1).await;
+    let by = c.node(0).open_lobby_session("client").await;
+    c.stop_node(0).await;
+    let snapshots = c.data_dir(0).join("snapshots");
+    let disk = match Mount::tmpfs(snapshots.clone(), "168k") {
+        Ok(disk) => disk,
+        Err(why) => return eprintln!("SKIPPED, needs root: {why}"),
+    };
+    c.reopen_node(0).await;
+    c.wait_started().await;
+    for n in 0..ENTRIES_PER_SNAPSHOT * 3 {
+        c.node(0).execute_with_retry(publish_command(&by, format!("{n} {}", "x".repeat(1000)))).await;
+    }
+    assert_eq!(fs::read_dir(&snapshots).unwrap().count(), 0, "one was begun");
+    disk.resize("128m");
+    wait_until(|| fs::read_dir(&snapshots).unwrap().count() > 0).await;
+    c.stop_node(0).await;
+}

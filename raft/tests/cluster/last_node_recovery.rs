@@ -1,0 +1,141 @@
+//! Recovering the last node of a cluster. Nothing that it holds is lost, and there are never two live clusters.
+
+use std::{fs, path::Path};
+
+use moim_raft::{Error, backup::SurvivingNode};
+use tokio::time::timeout;
+
+use crate::harness::{InProcessCluster, TEST_WAIT_TIMEOUT, publish_command, wait_until};
+
+/// Starts three nodes, and makes the first one the leader.
+async fn three_node_cluster() -> InProcessCluster {
+    let c = InProcessCluster::new(3).await;
+    wait_until(|| c.store(0).status().level == Some(moim_raft::level::KNOWN.max)).await;
+    let first = c.store(0).node();
+    while c.leader_index().await != 0 {
+        c.store(c.leader_index().await).transfer_leadership_to(first).await;
+    }
+    c
+}
+
+async fn recover_as_last_node(data: &Path) {
+    SurvivingNode::open(data).await.unwrap().recover().await.unwrap();
+}
+
+/// Waits until a node stops by itself with a refusal, and returns the reason.
+async fn wait_for_refusal_stop(c: &InProcessCluster, i: usize) -> String {
+    match timeout(TEST_WAIT_TIMEOUT, c.store(i).wait_for_fatal_error()).await.expect("it ends") {
+        Error::Refused(why) => why,
+        other => panic!("{other}"),
+    }
+}
+
+fn copy_dir(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for file in fs::read_dir(from).unwrap().map(|file| file.unwrap().path()) {
+        let to = to.join(file.file_name().unwrap());
+        if file.is_dir() { copy_dir(&file, &to) } else { _ = fs::copy(&file, &to).unwrap() }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_recovered_last_node_keeps_its_whole_log_and_the_others_join_it() {
+    let mut c = three_node_cluster().await;
+    let ann = c.node(0).open_lobby_session("ann").await;
+    c.node(0).execute_with_retry(publish_command(&ann, "1")).await;
+    c.stop_node(2).await;
+    // Only the leader has this message in its log. The other nodes could have acknowledged it before they were lost, so
+    // it must be kept.
+    let two = "2".repeat(10_000);
+    let pending = loop {
+        c.stop_node(1).await;
+        let (uncertain, publish_two) = (c.store(0), publish_command(&ann, two.clone()));
+        let log_bytes = || c.store(0).status().log_bytes;
+        let with_two = log_bytes() + two.len() as u64;
+        let pending = tokio::spawn(async move { uncertain.propose_and_wait(publish_two).await });
+        wait_until(|| log_bytes() >= with_two || pending.is_finished()).await;
+        if !pending.is_finished() {
+            break pending;
+        }
+        // On a busy machine the leader may notice first that it is alone, and refuse the message.
+        c.reopen_node(1).await;
+        c.wait_started().await;
+    };
+    // The second node has lost its disk, and is configured to join the remaining one.
+    fs::remove_dir_all(c.data_dir(1)).unwrap();
+    c.reopen_node(1).await;
+    let (old, lost) = (c.store(0).cluster(), c.store(1));
+    wait_until(|| lost.cluster() == old).await;
+    c.stop_node(0).await;
+    assert!(pending.await.unwrap().is_err());
+
+    let aside = c.data_dir(0).with_file_name("aside");
+    copy_dir(&c.data_dir(0), &aside);
+    let node = SurvivingNode::open(&c.data_dir(0)).await.unwrap();
+    assert_eq!(
+        (node.others.len(), node.reachable_nodes().await),
+        (2, vec![]),
+        "another node is at the second one's address"
+    );
+    node.recover().await.unwrap();
+    c.reopen_node(0).await;
+    c.wait_started().await;
+    assert_eq!(c.node(0).lobby_texts(), ["1", &two]);
+    assert_ne!(c.store(0).cluster(), old);
+    wait_until(|| lost.cluster() == c.store(0).cluster()).await;
+
+    // The third one comes back with its disk.
+    c.reopen_node(2).await;
+    let why = wait_for_refusal_stop(&c, 2).await;
+    assert!(
+        why.contains("has recovered cluster") && why.contains("Move its data folder away and start it again"),
+        "{why}"
+    );
+    c.wipe_and_restart(2).await;
+    c.wait_started().await;
+    c.wait_for_voters(c.running_nodes().map(|node| node.store.node()).collect::<Vec<_>>()).await;
+    c.assert_converged().await;
+
+    c.stop_node(0).await;
+    fs::remove_dir_all(c.data_dir(0)).unwrap();
+    fs::rename(&aside, c.data_dir(0)).unwrap();
+    let Err(Error::Refused(why)) = SurvivingNode::open(&c.data_dir(0)).await.map(|_| ()) else {
+        panic!("it must be refused")
+    };
+    assert!(why.contains("is a copy of a node that was given up"), "{why}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_is_not_recovered_while_it_runs_or_another_voter_does() {
+    let mut c = three_node_cluster().await;
+    let refused = async |data: &Path| match SurvivingNode::open(data).await {
+        Ok(node) => node.recover().await.unwrap_err().to_string(),
+        Err(e) => e.to_string(),
+    };
+    assert!(refused(&c.data_dir(0)).await.contains("another process is using the data folder"));
+    let old = c.store(0).cluster();
+    c.stop_node(0).await;
+    c.stop_node(1).await;
+    assert!(refused(&c.data_dir(0)).await.contains("is up, and votes"));
+    assert!(refused(&c.data_dir(0).with_file_name("nowhere")).await.contains("there is no node in"));
+    c.reopen_node(0).await;
+    c.wait_started().await;
+    assert_eq!(c.store(0).cluster(), old, "nothing has changed");
+}
+
+/// The majority was not lost: it was only down, and comes back. Only one of the two clusters may have clients.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovered_node_yields_to_a_live_majority() {
+    let mut c = three_node_cluster().await;
+    for i in 0..3 {
+        c.stop_node(i).await;
+    }
+    recover_as_last_node(&c.data_dir(0)).await;
+    c.reopen_node(1).await;
+    c.reopen_node(2).await;
+    c.store(1).started().wait_for(|started| *started).await.unwrap();
+    c.reopen_node(0).await;
+    wait_until(|| c.store(0).status().elsewhere.contains("there would be two chats")).await;
+    // The majority serves clients as before.
+    c.node(1).open_lobby_session("ann").await;
+}

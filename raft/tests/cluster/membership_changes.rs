@@ -1,0 +1,482 @@
+//! Membership changes: promotions, replacements and removals of nodes.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    time::{Duration, Instant},
+};
+
+use moim_raft::{Error, MembershipChange, NodeId, Store, command::Command};
+use tokio::time::timeout;
+
+use crate::fault_link_setup::cluster_with_fault_links;
+use crate::fault_proxy::LinkMode;
+use crate::harness::{
+    self, InProcessCluster, NODE_REPLACE_DELAY, TEST_WAIT_TIMEOUT, publish_command, test_sid, wait_until,
+};
+
+fn node_ids(c: &InProcessCluster, nodes: impl IntoIterator<Item = usize>) -> Vec<NodeId> {
+    nodes.into_iter().map(|i| c.store(i).node()).collect()
+}
+
+async fn try_change_members(by: &Store, change: MembershipChange) -> Result<(), String> {
+    match by.change_members(&change).await {
+        Ok(()) => Ok(()),
+        Err(Error::Refused(why)) => Err(why),
+        Err(e) => panic!("{change:?}: {e}"),
+    }
+}
+
+/// Retries a change until it succeeds, because a node that has just started has not caught up yet.
+async fn change_members_with_retry(by: &Store, wanted: MembershipChange) {
+    let done = async {
+        while try_change_members(by, wanted.clone()).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    let text = try_change_members(by, wanted.clone()).await;
+    assert!(timeout(TEST_WAIT_TIMEOUT, done).await.is_ok(), "{wanted:?}: {text:?}");
+}
+
+/// Waits until the store reports that its node was removed.
+async fn wait_until_node_removed(store: &Store) {
+    let why = timeout(TEST_WAIT_TIMEOUT, store.wait_for_fatal_error()).await.expect("it cannot continue");
+    assert!(matches!(&why, Error::Refused(text) if text.contains("removed") && text.contains("folder")), "{why}");
+    assert!(store.is_removed());
+}
+
+fn learner_indexes(c: &InProcessCluster) -> Vec<usize> {
+    let voters = c.running_nodes().next().unwrap().store.status().voters;
+    (0..c.nodes.len()).filter(|i| c.nodes[*i].is_some() && !voters.contains(&c.store(*i).node())).collect()
+}
+
+fn voter_indexes(c: &InProcessCluster) -> Vec<usize> {
+    let learners = learner_indexes(c);
+    (0..c.nodes.len()).filter(|i| c.nodes[*i].is_some() && !learners.contains(i)).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn learners_are_promoted_automatically_only_up_to_the_expected_voters() {
+    let mut c = InProcessCluster::with_voters(5, 3).await;
+    assert_eq!(learner_indexes(&c).len(), 2, "more nodes than expected, and the rest learn");
+    wait_until(|| learner_indexes(&c).iter().all(|i| c.store(*i).status().learner.contains("3 were expected"))).await;
+    let leader = c.leader_index().await;
+    let gone = voter_indexes(&c).into_iter().find(|i| *i != leader).unwrap();
+    let spare = learner_indexes(&c);
+    try_change_members(&c.store(spare[0]), MembershipChange::Remove { node: c.store(gone).node() }).await.unwrap();
+    wait_until_node_removed(&c.store(gone)).await;
+    c.stop_node(gone).await;
+    let promoted = async {
+        while voter_indexes(&c).len() < 3 {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    timeout(TEST_WAIT_TIMEOUT, promoted).await.expect("a learner takes the free voter slot");
+    let left = learner_indexes(&c);
+    assert_eq!(left.len(), 1);
+    // Only an operator adds voters beyond the expected number.
+    try_change_members(&c.store(left[0]), MembershipChange::Promote { node: c.store(left[0]).node() }).await.unwrap();
+    c.wait_for_voters(node_ids(&c, (0..5).filter(|i| *i != gone))).await;
+    wait_until(|| c.store(left[0]).status().learner.is_empty()).await;
+    c.assert_converged().await;
+}
+
+/// A learner that is far behind must not become a voter, because it would delay every commit.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lagging_learner_is_promoted_only_after_it_has_kept_up_for_a_while() {
+    let mut c = InProcessCluster::with_voters(4, 3).await;
+    let (leader, learner) = (c.leader_index().await, learner_indexes(&c)[0]);
+    let by = c.node(leader).open_lobby_session("client").await;
+    let (id, store) = (c.store(learner).node(), c.store(leader));
+    c.stop_node(learner).await;
+    // One at a time, so that each is an entry of its own.
+    for n in 0..1100 {
+        c.node(leader).execute_with_retry(publish_command(&by, n.to_string())).await;
+    }
+    let promote = || try_change_members(&store, MembershipChange::Promote { node: id });
+    let missed = async {
+        while !promote().await.unwrap_err().contains(&format!("n{learner} has not been heard of")) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(TEST_WAIT_TIMEOUT, missed).await.expect("the leader misses it");
+    let back = Instant::now();
+    let mut refusals = Vec::new();
+    let promoted = async {
+        while let Err(why) = promote().await {
+            refusals.push(why);
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    // The requests run while the learner starts, because a slow start may end after the learner has caught up.
+    tokio::join!(c.reopen_node(learner), timeout(TEST_WAIT_TIMEOUT, promoted)).1.expect("promoted in the end");
+    // The reason depends on what takes longest: the start, the entries, or the time for which it has to keep up.
+    let is_right = |why: &String| ["not started", "catching up", "kept up"].iter().any(|reason| why.contains(reason));
+    assert!(refusals.iter().any(is_right), "{:?}", refusals.last());
+    assert!(back.elapsed() >= Duration::from_secs(3), "after {:?}", back.elapsed());
+    c.wait_for_voters(node_ids(&c, 0..4)).await;
+}
+
+/// A node that lost its disk cannot keep its id. With the same name and an empty disk it is a new node, and reports why
+/// it is a learner. The test wipes the disk twice in a row.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wiped_node_joins_as_a_learner_with_a_new_id_and_replaces_its_old_id() {
+    let mut c = InProcessCluster::new(3).await;
+    let lost = (c.leader_index().await + 1) % 3;
+    let keeps = (lost + 1) % 3;
+    let by = c.node(keeps).open_lobby_session("client").await;
+    c.node(keeps).execute_with_retry(publish_command(&by, "before")).await;
+    for round in 0..2 {
+        let old = c.store(lost).node();
+        let down = Instant::now();
+        c.wipe_and_restart(lost).await;
+        let new = c.store(lost).node();
+        assert_ne!(old, new);
+        // The dead id is still a voter.
+        wait_until(|| {
+            let status = c.store(lost).status();
+            status.learner.contains("moim node replace") && status.voters.contains(&old)
+        })
+        .await;
+        let why = c.store(lost).status().learner;
+        assert!(why.contains(&format!("n{lost}")) && why.contains(&old.to_string()), "{why}");
+        c.wait_for_voters([c.store(lost).node(), c.store(keeps).node(), c.store((lost + 2) % 3).node()]).await;
+        assert!(down.elapsed() >= NODE_REPLACE_DELAY, "replaced after {:?}", down.elapsed());
+        for node in c.running_nodes() {
+            wait_until(|| node.store.read(|state| state.is_removed(old))).await;
+        }
+        wait_until(|| c.store(lost).status().learner.is_empty()).await;
+        c.node(keeps).execute_with_retry(publish_command(&by, format!("after {round}"))).await;
+        c.assert_converged().await;
+    }
+    assert_eq!(c.node(lost).lobby_texts(), ["before", "after 0", "after 1"]);
+    // The new voter counts: the cluster works with any one of the others gone.
+    let gone = c.leader_index().await;
+    let gone = if gone == lost { keeps } else { gone };
+    c.stop_node(gone).await;
+    let other = (0..3).find(|i| *i != gone && *i != lost).unwrap();
+    c.node(other).open_session("after", "after").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_operator_can_replace_a_dead_node_at_once() {
+    let mut c = InProcessCluster::new(3).await;
+    // The automatic replacement would come only after an hour.
+    c.replace_after = Duration::from_secs(3600);
+    for i in 0..3 {
+        c.stop_node(i).await;
+        c.reopen_node(i).await;
+    }
+    c.wait_started().await;
+    let lost = (c.leader_index().await + 1) % 3;
+    let keeps = (lost + 1) % 3;
+    let old = c.store(lost).node();
+    c.wipe_and_restart(lost).await;
+    c.wait_started().await;
+    let new = c.store(lost).node();
+    change_members_with_retry(&c.store(keeps), MembershipChange::Replace { old, new }).await;
+    c.wait_for_voters(node_ids(&c, 0..3)).await;
+    assert!(c.store(keeps).status().peers.iter().all(|(id, _)| *id != old));
+    assert_eq!(
+        try_change_members(&c.store(keeps), MembershipChange::Replace { old, new }).await,
+        Ok(()),
+        "a second request succeeds at once"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn removing_the_leader_transfers_leadership_first() {
+    let c = InProcessCluster::new(3).await;
+    let leader = c.leader_index().await;
+    let others = [(leader + 1) % 3, (leader + 2) % 3];
+    c.node(leader).open_session("client", "client").await;
+    let attached = |i: usize| {
+        c.store(i).read(|state| state.session(&test_sid("client")).map(|session| state.is_attached(&session)))
+    };
+    assert_eq!(attached(leader), Some(true));
+    let before = c.store(leader).status().term;
+    try_change_members(&c.store(others[0]), MembershipChange::Remove { node: c.store(leader).node() }).await.unwrap();
+    wait_until_node_removed(&c.store(leader)).await;
+    let two = node_ids(&c, others);
+    for i in others {
+        wait_until(|| c.store(i).status().voters.iter().all(|id| two.contains(id))).await;
+        // The sessions of the removed node expire like those of a node that is down.
+        wait_until(|| attached(i) == Some(false)).await;
+    }
+    assert!(c.store(others[0]).status().term > before);
+    // There is one voter less, and both that are left are needed.
+    let why = try_change_members(&c.store(others[0]), MembershipChange::Remove { node: 1 }).await.unwrap_err();
+    assert!(why.contains("no such node"), "{why}");
+    c.node(others[1]).open_session("another", "another").await;
+}
+
+/// The next leader has to observe for itself that the learner keeps up, before it can promote it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_request_is_enough_to_replace_the_leader() {
+    let c = InProcessCluster::with_voters(4, 3).await;
+    let (leader, learner) = (c.leader_index().await, learner_indexes(&c)[0]);
+    wait_until(|| c.store(learner).status().learner.contains("3 were expected")).await;
+    let (old, new) = (c.store(leader).node(), c.store(learner).node());
+    assert_eq!(try_change_members(&c.store(learner), MembershipChange::Replace { old, new }).await, Ok(()));
+    wait_until_node_removed(&c.store(leader)).await;
+    wait_until(|| c.store(learner).status().voters.contains(&new)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_voters_shrink_to_one_although_the_quorum_needs_the_removed_one() {
+    let c = InProcessCluster::new(2).await;
+    let leader = c.leader_index().await;
+    let other = 1 - leader;
+    try_change_members(&c.store(other), MembershipChange::Remove { node: c.store(other).node() }).await.unwrap();
+    wait_until_node_removed(&c.store(other)).await;
+    let only = c.store(leader).node();
+    wait_until(|| c.store(leader).status().voters.iter().eq([&only])).await;
+    c.node(leader).open_session("client", "client").await;
+    let why = try_change_members(&c.store(leader), MembershipChange::Remove { node: only }).await.unwrap_err();
+    assert!(why.contains("only voter"), "{why}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removal_that_would_lose_the_quorum_is_refused_but_the_dead_node_can_be_removed() {
+    let mut c = InProcessCluster::new(3).await;
+    let leader = c.leader_index().await;
+    let (dead, alive) = ((leader + 1) % 3, (leader + 2) % 3);
+    let dead_id = c.store(dead).node();
+    c.stop_node(dead).await;
+    let store = c.store(alive);
+    let why = loop {
+        match try_change_members(&store, MembershipChange::Remove { node: 0 }).await {
+            Err(_) => {}
+            Ok(()) => panic!("nobody has that id"),
+        }
+        let members = store.members().await.expect("there is a leader");
+        if members.iter().any(|member| member.node == dead_id && member.silent_ms > 1000) {
+            break try_change_members(&store, MembershipChange::Remove { node: store.node() }).await.unwrap_err();
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    };
+    assert!(why.contains("1 of 2 voters would be up, and 2 are needed"), "{why}");
+    try_change_members(&store, MembershipChange::Remove { node: dead_id }).await.unwrap();
+    c.wait_for_voters(node_ids(&c, [leader, alive])).await;
+    assert!(c.store(leader).read(|state| state.is_removed(dead_id)));
+}
+
+/// The folder of a removed node is put back. It must not take part again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_old_folder_of_a_removed_node_is_refused_and_an_empty_one_is_a_new_node() {
+    let mut c = InProcessCluster::new(3).await;
+    let leader = c.leader_index().await;
+    let gone = (leader + 1) % 3;
+    let old = c.store(gone).node();
+    c.stop_node(gone).await; // It misses its removal.
+    change_members_with_retry(&c.store(leader), MembershipChange::Remove { node: old }).await;
+    let before = c.store(leader).status().term;
+    c.reopen_node(gone).await;
+    wait_until_node_removed(&c.store(gone)).await;
+    c.stop_node(gone).await;
+    let peers = c.store(leader).status().peers;
+    assert!(peers.len() == 2 && peers.iter().all(|(id, _)| *id != old));
+    fs::remove_dir_all(c.data_dir(gone)).unwrap();
+    c.reopen_node(gone).await;
+    c.wait_started().await;
+    assert_ne!(c.store(gone).node(), old);
+    // A voter slot is free, so the node is promoted automatically.
+    c.wait_for_voters(node_ids(&c, 0..3)).await;
+    assert_eq!(c.store(leader).status().term, before, "nobody's election was disturbed");
+}
+
+/// A removed node that was cut off keeps requesting votes. It is notified of its removal, and disturbs no other node.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_was_removed_while_it_was_cut_off_changes_no_term_when_it_is_back() {
+    let (c, links) = cluster_with_fault_links(3).await;
+    let leader = c.leader_index().await;
+    let away = (leader + 1) % 3;
+    let id = c.store(away).node();
+    links.set_all_of(away, LinkMode::Hold);
+    change_members_with_retry(&c.store(leader), MembershipChange::Remove { node: id }).await;
+    let term = c.store(leader).status().term;
+    // The removed node keeps requesting votes while it has no contact with a leader. That must not disturb the others
+    // later.
+    wait_until(|| c.store(away).status().silent_for.is_some_and(|silent| silent > Duration::from_secs(2))).await;
+    links.heal();
+    wait_until_node_removed(&c.store(away)).await;
+    let other = (leader + 2) % 3;
+    for i in [leader, other] {
+        let status = c.store(i).status();
+        assert_eq!((status.term, status.leader), (term, Some(c.store(leader).node())));
+    }
+    assert!(c.store(away).propose_and_wait(Command::EndDrain { node: 0 }).await.is_err());
+    c.node(other).open_session("client", "client").await;
+}
+
+/// The second of two concurrent changes waits for the first, and is validated against its result.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_removals_are_serialized() {
+    let c = InProcessCluster::with_voters(5, 5).await;
+    let leader = c.leader_index().await;
+    let gone = [(leader + 1) % 5, (leader + 2) % 5];
+    let (one, two) = (c.store(gone[0]).node(), c.store(gone[1]).node());
+    // The two changes are requested at different nodes.
+    let (a, b) = (c.store(leader), c.store((leader + 3) % 5));
+    let (first, second) = tokio::join!(
+        try_change_members(&a, MembershipChange::Remove { node: one }),
+        try_change_members(&b, MembershipChange::Remove { node: two })
+    );
+    assert_eq!((first, second), (Ok(()), Ok(())));
+    for i in gone {
+        wait_until_node_removed(&c.store(i)).await;
+    }
+    let left: Vec<usize> = (0..5).filter(|i| !gone.contains(i)).collect();
+    let wanted = node_ids(&c, left.clone());
+    for i in left {
+        wait_until(|| c.store(i).status().voters.iter().all(|id| wanted.contains(id))).await;
+        assert_eq!(c.store(i).read(|state| state.expected_voters()), Some(5));
+    }
+}
+
+/// The nodes listen at each other's addresses. Both ends of a connection check which node they have reached.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_with_swapped_ports_replicate_nothing_and_report_it() {
+    let mut c = InProcessCluster::new(3).await;
+    let by = c.node(0).open_lobby_session("client").await;
+    c.node(0).execute_with_retry(publish_command(&by, "before")).await;
+    let right = c.listen_addrs.clone();
+    for rotation in [1, 0] {
+        for i in 0..3 {
+            c.stop_node(i).await;
+        }
+        c.listen_addrs = right.clone();
+        c.listen_addrs.rotate_left(rotation);
+        for i in 0..3 {
+            c.reopen_node(i).await;
+        }
+        if rotation == 0 {
+            break;
+        }
+        // Node 0 listens at the address of node 1.
+        wait_until(|| c.store(2).status().peers.len() == 3).await;
+        let (wanted, here) = (c.store(1).node(), c.store(0).node());
+        let response = c.store(2).request_node(wanted, bytes::Bytes::new(), TEST_WAIT_TIMEOUT).await;
+        let why = response.unwrap_err().to_string();
+        assert!(why.contains(&format!("node {wanted:016x} is wanted, but node {here:016x} is here")), "{why}");
+        wait_until(|| c.running_nodes().all(|node| node.store.status().refused.is_some())).await;
+        for node in c.running_nodes() {
+            let status = node.store.status();
+            assert!(status.silent_for.is_none() && !status.started, "{status:?}");
+            assert!(node.store.linearizable().await.is_err());
+        }
+    }
+    c.wait_started().await;
+    c.assert_converged().await;
+    assert_eq!(c.node(2).lobby_texts(), ["before"]);
+}
+
+/// A restarted node must not serve an older state: everything that was acknowledged to it is there when it serves
+/// again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restarted_node_serves_nothing_older_than_it_served_before() {
+    let mut c = InProcessCluster::new(3).await;
+    for i in 0..3 {
+        let by = c.node(i).open_lobby_session(&format!("client{i}")).await;
+        c.node(i).execute_with_retry(publish_command(&by, format!("mine {i}"))).await;
+        let served = c.store(i).read(|state| state.position());
+        c.stop_node(i).await;
+        c.reopen_node(i).await;
+        let mut started = c.store(i).started();
+        timeout(TEST_WAIT_TIMEOUT, started.wait_for(|started| *started)).await.expect("it starts").unwrap();
+        // This is the first read that the node can serve.
+        let (position, texts) = c.store(i).read(|state| (state.position(), harness::lobby_texts(state)));
+        assert!(position > served && texts.contains(&format!("mine {i}")), "{position} after {served}: {texts:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_with_a_duplicate_name_reports_it_and_waits_until_the_first_is_gone() {
+    let mut c = InProcessCluster::new(3).await;
+    let taken = (c.leader_index().await + 1) % 3;
+    let second = c.add_node(&format!("n{taken}")).await;
+    wait_until(|| c.store(second).status().waiting.contains(&format!("has the name n{taken}"))).await;
+    let why = c.store(second).status().waiting;
+    assert!(why.contains(&c.store(taken).node().to_string()) && why.contains("--name"), "{why}");
+    assert_eq!(c.store(taken).status().peers.len(), 3);
+    // The old node is stopped, as the message recommends.
+    c.stop_node(taken).await;
+    c.wait_started().await;
+    wait_until(|| c.store(second).status().learner.contains("moim node replace")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restarted_nodes_new_name_or_address_is_recorded() {
+    let mut c = InProcessCluster::new(3).await;
+    let by = c.node(0).open_lobby_session("client").await;
+    for round in 0..2 {
+        // The first round moves the leader.
+        let moved = (c.leader_index().await + round) % 3;
+        c.stop_node(moved).await;
+        c.names[moved] = format!("moved{round}");
+        c.reopen_at_new_addrs(&[moved]).await;
+        c.wait_started().await;
+        let (node, addr) = (c.store(moved).node(), c.addrs[moved].clone());
+        for node_of in c.running_nodes() {
+            wait_until(|| {
+                let peers = node_of.store.status().peers;
+                peers.iter().any(|(id, peer)| *id == node && peer.addr == addr && peer.name == format!("moved{round}"))
+            })
+            .await;
+        }
+        assert_eq!(c.store(moved).status().voters.len(), 3);
+        c.node((moved + 1) % 3).execute_with_retry(publish_command(&by, format!("after {round}"))).await;
+        c.assert_converged().await;
+    }
+    // A node cannot take the name of another one that is up.
+    let renamed = (c.leader_index().await + 1) % 3;
+    c.stop_node(renamed).await;
+    let (before, taken) = (c.names[renamed].clone(), c.names[(renamed + 1) % 3].clone());
+    c.names[renamed] = taken;
+    c.reopen_node(renamed).await;
+    wait_until(|| c.store(renamed).status().entering.contains("a node that is up has the name")).await;
+    c.stop_node(renamed).await;
+    c.names[renamed] = before;
+    c.reopen_node(renamed).await;
+    c.wait_started().await;
+    c.assert_converged().await;
+}
+
+/// The new addresses cannot be stored while there is no leader. The nodes find each other because each announces its
+/// own address.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_majority_that_changes_addresses_at_once_reconnects() {
+    let mut c = InProcessCluster::new(3).await;
+    // Cases: all three nodes move; two move, and one of them led; one moves while another is down.
+    for (moved, down) in [(3, 0), (2, 0), (1, 1)] {
+        let leader = c.leader_index().await;
+        let stopped: Vec<usize> = (0..moved + down).map(|i| (leader + i) % 3).collect();
+        for i in &stopped {
+            c.stop_node(*i).await;
+        }
+        c.reopen_at_new_addrs(&stopped[..moved]).await;
+        c.wait_started().await;
+        let wrote = c.running_nodes().next().expect("most run");
+        wrote.open_lobby_session(&format!("client{moved}")).await;
+        for i in &stopped[moved..] {
+            c.reopen_node(*i).await;
+        }
+        c.wait_started().await;
+        for node in c.running_nodes() {
+            let known = || node.store.status().peers.into_iter().map(|(_, peer)| peer.addr).collect::<BTreeSet<_>>();
+            wait_until(|| known() == c.addrs.iter().cloned().collect()).await;
+        }
+        c.assert_converged().await;
+    }
+}
+
+/// The leader has moved, or was never in the `join` list.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_joins_without_knowing_the_leaders_address() {
+    let mut c = InProcessCluster::new(3).await;
+    let leader = c.leader_index().await;
+    let addr = std::mem::replace(&mut c.addrs[leader], "127.0.0.1:1".to_owned());
+    let new = c.add_node("n3").await;
+    wait_until(|| c.store(new).status().started).await;
+    assert!(c.store(new).status().peers.iter().any(|(_, peer)| peer.addr == addr));
+}

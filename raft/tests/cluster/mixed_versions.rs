@@ -1,0 +1,191 @@
+//! Mixed versions: a cluster rises to a higher level when its last node knows that level, and never falls. Other
+//! versions are simulated by this program announcing other levels.
+
+use bytes::Bytes;
+use moim_raft::{
+    Error, codec,
+    codec::EnvelopeKind,
+    command::{Command, Limits},
+    disk::log::{Log, WalOptions},
+    level::{KNOWN, Level, Levels},
+    wire::{WireEntry, WireLogId, WirePayload},
+};
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use tokio::{net::TcpListener, time::timeout};
+
+use crate::harness::{
+    InProcessCluster, InProcessNode, TEST_WAIT_TIMEOUT, lobby_room, ports, publish_command, wait_until,
+};
+
+const FIRST_RELEASE_LEVELS: Levels = Levels { min: 1, max: 1 };
+const CURRENT_RELEASE_LEVELS: Levels = KNOWN;
+const NEXT_RELEASE_LEVELS: Levels = Levels { max: KNOWN.max + 1, ..KNOWN };
+
+fn cluster_level(node: &InProcessNode) -> Option<Level> {
+    node.store.status().level
+}
+
+async fn restart_with_levels(c: &mut InProcessCluster, i: usize, levels: Levels) {
+    c.stop_node(i).await;
+    c.levels[i] = levels;
+    c.reopen_node(i).await;
+    c.wait_started().await;
+}
+
+/// Waits until the leader has compared the levels and its decision has been applied. The limits serve as a probe: each
+/// check of the leader first restores its configured limits, if the cluster has others.
+async fn wait_for_level_check(c: &InProcessCluster) {
+    let node = c.running_nodes().next().expect("a node that runs");
+    let ours = node.store.read(|state| state.limits().clone());
+    for _ in 0..2 {
+        let others = Limits { history_size: ours.history_size + 1, ..ours.clone() };
+        node.execute_with_retry(Command::SetLimits(others)).await;
+        wait_until(|| node.store.read(|state| *state.limits() == ours)).await;
+    }
+}
+
+async fn wait_for_cluster_level(c: &InProcessCluster, wanted: Level) {
+    wait_until(|| c.running_nodes().all(|node| cluster_level(node) == Some(wanted))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rolling_upgrade_ends_at_the_higher_level_and_an_old_node_stays_out_of_it() {
+    let mut c = InProcessCluster::new(3).await;
+    wait_for_cluster_level(&c, CURRENT_RELEASE_LEVELS.max).await;
+    for i in 0..2 {
+        restart_with_levels(&mut c, i, NEXT_RELEASE_LEVELS).await;
+        wait_for_level_check(&c).await;
+        assert!(
+            c.running_nodes().all(|node| cluster_level(node) == Some(CURRENT_RELEASE_LEVELS.max)),
+            "one node does not know the next level yet"
+        );
+    }
+    // Each node can go back to the old version until the last one has the new one.
+    restart_with_levels(&mut c, 0, CURRENT_RELEASE_LEVELS).await;
+    restart_with_levels(&mut c, 0, NEXT_RELEASE_LEVELS).await;
+    restart_with_levels(&mut c, 2, NEXT_RELEASE_LEVELS).await;
+    wait_for_cluster_level(&c, NEXT_RELEASE_LEVELS.max).await;
+    let by = c.node(0).open_lobby_session("client").await;
+    c.node(1).execute_with_retry(publish_command(&by, "after")).await;
+    c.assert_converged().await;
+
+    // Now no node can go back. The old version refuses its own folder.
+    c.stop_node(2).await;
+    c.levels[2] = CURRENT_RELEASE_LEVELS;
+    let listener = ports::listen(&c.listen_addrs[2]).await;
+    let Err(Error::Refused(why)) = c.try_open_node(2, listener).await else { panic!("must be refused") };
+    assert!(why.contains("at level 7, but this node knows levels 1 to 6 only: it needs a newer version"), "{why}");
+
+    // The old version cannot join with an empty folder either.
+    let listener = TcpListener::bind(ports::reserve_address()).await.unwrap();
+    c.listen_addrs.push(listener.local_addr().unwrap().to_string());
+    c.addrs.push(c.listen_addrs[3].clone());
+    c.levels.push(CURRENT_RELEASE_LEVELS);
+    c.names.push("n3".to_owned());
+    let late = c.try_open_node(3, listener).await.expect("it searches for its cluster");
+    wait_until(|| late.store.status().waiting.contains("at level 7, but n3 knows levels 1 to 6 only")).await;
+    assert!(c.running_nodes().all(|node| node.store.status().peers.len() == 3));
+    late.store.close().await.unwrap();
+    drop(late);
+
+    // The new version starts on the same folders.
+    c.levels = vec![NEXT_RELEASE_LEVELS; 4];
+    c.nodes.push(None);
+    for i in [2, 3] {
+        c.reopen_node(i).await;
+    }
+    c.wait_started().await;
+    wait_for_cluster_level(&c, NEXT_RELEASE_LEVELS.max).await;
+    c.assert_converged().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_learner_of_an_older_version_holds_the_cluster_level_back() {
+    let mut c = InProcessCluster::new(2).await;
+    let listener = TcpListener::bind(ports::reserve_address()).await.unwrap();
+    c.listen_addrs.push(listener.local_addr().unwrap().to_string());
+    c.addrs.push(c.listen_addrs[2].clone());
+    c.levels.push(CURRENT_RELEASE_LEVELS);
+    c.names.push("n2".to_owned());
+    let learner = c.try_open_node(2, listener).await.expect("it joins");
+    c.nodes.push(Some(learner));
+    c.wait_started().await;
+    for i in 0..2 {
+        restart_with_levels(&mut c, i, NEXT_RELEASE_LEVELS).await;
+    }
+    wait_for_level_check(&c).await;
+    assert!(c.running_nodes().all(|node| cluster_level(node) == Some(CURRENT_RELEASE_LEVELS.max)));
+    restart_with_levels(&mut c, 2, NEXT_RELEASE_LEVELS).await;
+    wait_for_cluster_level(&c, NEXT_RELEASE_LEVELS.max).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn level_2_commands_are_proposed_only_from_level_2_on() {
+    let mut c = InProcessCluster::with_levels(FIRST_RELEASE_LEVELS, 2, 2).await;
+    c.limits.mid_window_ms = 300;
+    restart_with_levels(&mut c, 0, FIRST_RELEASE_LEVELS).await;
+    restart_with_levels(&mut c, 1, KNOWN).await;
+    let by = c.node(0).open_lobby_session("client").await;
+    let mid = Some("mid".to_owned());
+    c.node(0)
+        .execute_with_retry(Command::Publish { by: by.clone(), room: lobby_room(), text: "once".to_owned(), mid })
+        .await;
+    let old = |c: &InProcessCluster| c.store(1).read(|state| state.users_with_old_mids(None, 9).0.len());
+    let ages = async {
+        while old(&c) == 0 {
+            // Each message advances the state's clock.
+            c.node(0).execute_with_retry(publish_command(&by, "and no more")).await;
+        }
+    };
+    timeout(TEST_WAIT_TIMEOUT, ages).await.expect("the `mid` grows old");
+    wait_for_level_check(&c).await;
+    assert_eq!((cluster_level(c.node(1)), old(&c)), (Some(1), 1), "a cluster at level 1 must not forget it");
+    let node = c.store(1).node();
+    assert_eq!(c.store(1).end_drain_command(1), Command::EndDrain { node });
+    restart_with_levels(&mut c, 0, KNOWN).await;
+    wait_for_cluster_level(&c, KNOWN.max).await;
+    wait_until(|| old(&c) == 0).await;
+    wait_until(|| c.store(1).end_drain_command(1) == Command::Undrain { node, incarnation: 1 }).await;
+    c.assert_converged().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_applies_an_unknown_level_stops_with_an_explanation() {
+    let c = InProcessCluster::new(1).await;
+    let _ = c.store(0).propose_and_wait(Command::SetLevel(NEXT_RELEASE_LEVELS.max)).await;
+    let why =
+        timeout(TEST_WAIT_TIMEOUT, c.store(0).wait_for_fatal_error()).await.expect("it cannot continue").to_string();
+    assert!(why.starts_with("fatal: the cluster is at level 7, but this node knows levels 1 to 6 only"), "{why}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_applies_an_unknown_command_stops_with_an_explanation() {
+    let mut c = InProcessCluster::new(1).await;
+    let by = c.node(0).open_lobby_session("client").await;
+    c.node(0).execute_with_retry(publish_command(&by, "before")).await;
+    c.stop_node(0).await;
+    let index = append_unknown_command(&c).await;
+    c.reopen_node(0).await;
+    let why =
+        timeout(TEST_WAIT_TIMEOUT, c.store(0).wait_for_fatal_error()).await.expect("it cannot continue").to_string();
+    let expected = format!("fatal: entry {index} of the log was made by a newer version of moim");
+    assert!(why.starts_with(&expected) && why.contains("Start that version on this data folder"), "{why}");
+    assert_eq!(c.node(0).lobby_texts(), ["before"]);
+}
+
+/// Appends an entry to the log of the one stopped node, as a later version would write it. Returns its index.
+async fn append_unknown_command(c: &InProcessCluster) -> u64 {
+    let mut log = Log::open(&c.data_dir(0).join("log"), WalOptions::default()).unwrap();
+    let last = WireLogId::from(&log.get_log_state().await.unwrap().last_log_id.expect("it has entries"));
+    // A batch with one command of an unknown number.
+    let batch = codec::encode_with_envelope(
+        EnvelopeKind::Batch,
+        &(last.node, 1_u64, 1_000_000_u64, 0_u64, [200_u8].as_slice()),
+    )
+    .unwrap();
+    let id = WireLogId { index: last.index + 1, ..last };
+    let entry = WireEntry { id, payload: WirePayload::Normal(Bytes::from(batch)) };
+    log.append([entry.try_into().unwrap()], IOFlushed::noop()).await.unwrap();
+    log.close().await.unwrap();
+    id.index
+}

@@ -1,0 +1,654 @@
+//! Three stores in one process: the guarantees of a cluster whose nodes stop, restart, change leaders and lag behind.
+
+use std::{
+    collections::HashMap,
+    fs,
+    path::Path,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use moim_raft::{
+    Error, Store, Ticket,
+    command::{Command, Effect, Limits, Position, Reply, SessionEpoch, Sid, UnseatReason, User},
+    disk::folder_marker,
+    state::AppliedCommand,
+};
+use tokio::time::timeout;
+
+use crate::{
+    harness::{
+        ENTRIES_PER_SNAPSHOT, InProcessCluster, InProcessNode, PRESENCE_GRACE, TEST_WAIT_TIMEOUT, lobby_room,
+        lobby_texts, ports, publish_command, test_ns, test_sid, wait_until,
+    },
+    test_size::test_size,
+};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn three_nodes_form_a_cluster_and_play_commands_in_the_same_order() {
+    let c = InProcessCluster::new(3).await;
+    assert!(
+        c.running_nodes()
+            .all(|node| node.store.cluster() == c.store(0).cluster() && node.store.status().voters.len() == 3)
+    );
+    let mut clients = Vec::new();
+    for i in 0..3 {
+        clients.push(c.node(i).open_lobby_session(&format!("client{i}")).await);
+    }
+    let start = c.node(2).execute_with_retry(publish_command(&clients[2], "go")).await.position;
+    let proposers = (0..3).map(|i| {
+        let (store, by) = (c.store(i), clients[i].clone());
+        tokio::spawn(async move {
+            for n in 0..20 {
+                let done =
+                    store.propose_and_wait(publish_command(&by, format!("{i}:{n}"))).await.expect("a quorum is there");
+                assert!(matches!(done.reply, Reply::Published { position, .. } if position == done.position));
+                // The proposer reads its own writes.
+                assert!(store.read(lobby_texts).contains(&format!("{i}:{n}")));
+            }
+        })
+    });
+    for proposer in proposers.collect::<Vec<_>>() {
+        proposer.await.unwrap();
+    }
+    c.assert_converged().await;
+    let end = c.store(0).read(|state| state.position());
+    let played = |i: usize| {
+        let played = c.node(i).played.lock().unwrap();
+        played.iter().filter(|a| a.position >= start).map(|a| format!("{a:?}")).collect::<Vec<_>>()
+    };
+    wait_until(|| (0..3).all(|i| c.node(i).played.lock().unwrap().last().is_some_and(|last| last.position >= end)))
+        .await;
+    assert!(played(0).len() > 60);
+    assert!(played(0) == played(1) && played(1) == played(2));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_first_leader_stores_the_limits_also_when_they_are_the_defaults() {
+    let c = InProcessCluster::new(3).await;
+    wait_until(|| (0..3).all(|i| c.store(i).read(|state| *state.limits() == Limits::default()))).await;
+}
+
+/// Presence changes that a node has played, in order: the user, and whether it is online.
+fn played_presence_events(node: &InProcessNode) -> Vec<(String, bool)> {
+    let played = node.played.lock().unwrap();
+    let effects = played.iter().flat_map(|applied| &applied.effects);
+    let presence = effects.filter_map(|effect| match effect {
+        Effect::Presence { user, online, .. } => Some((user.to_string(), *online)),
+        _ => None,
+    });
+    presence.collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_user_goes_offline_after_the_grace_period_but_not_on_a_node_restart() {
+    let mut c = InProcessCluster::new(3).await;
+    let leader = c.leader_index().await;
+    let (stays, restarted) = ((leader + 1) % 3, (leader + 2) % 3);
+    let back = c.node(restarted).open_lobby_session("back").await;
+    let gone = c.node(stays).open_lobby_session("gone").await;
+    c.stop_node(restarted).await;
+    c.reopen_node(restarted).await;
+    c.wait_started().await;
+    let resume = c.node(restarted).resume_session_command(&back, "back");
+    assert!(matches!(c.node(restarted).execute_with_retry(resume).await.reply, Reply::Seated { generation: 2, .. }));
+    let lost = Instant::now();
+    c.node(stays).execute_with_retry(Command::Lost(vec![gone])).await;
+    wait_until(|| c.running_nodes().all(|node| !played_presence_events(node).is_empty())).await;
+    assert!(lost.elapsed() >= PRESENCE_GRACE);
+    let online = |name: &str| c.store(0).read(|state| state.is_online(&test_ns(), &User::new(name).unwrap()));
+    wait_until(|| !online("gone")).await;
+    assert!(online("back"));
+    // This took longer than the leader needs for a user that was lost with its node.
+    assert!(c.running_nodes().all(|node| played_presence_events(node) == [("gone".to_owned(), false)]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_ticket_completes_once_when_its_command_is_played() {
+    let c = InProcessCluster::new(3).await;
+    let by = c.node(0).open_lobby_session("client").await;
+    let node = c.node(0);
+    node.playing.send_replace(false);
+    let completions = Arc::new(AtomicUsize::new(0));
+    for n in 0..20 {
+        let completions = completions.clone();
+        let ticket = Ticket::new(move |outcome| {
+            assert!(outcome.is_ok());
+            completions.fetch_add(1, Ordering::SeqCst);
+        });
+        node.store.propose(publish_command(&by, n.to_string()), ticket);
+    }
+    wait_until(|| node.lobby_texts().len() == 20).await;
+    assert_eq!(completions.load(Ordering::SeqCst), 0, "applied is not played");
+    node.playing.send_replace(true);
+    wait_until(|| completions.load(Ordering::SeqCst) == 20).await;
+    node.execute_with_retry(publish_command(&by, "after")).await;
+    assert_eq!(completions.load(Ordering::SeqCst), 20);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_feed_puts_backpressure_on_apply_and_loses_nothing() {
+    let c = InProcessCluster::new(3).await;
+    let leader = c.leader_index().await;
+    let slow = (leader + 1) % 3;
+    let by = c.node(leader).open_lobby_session("client").await;
+    let start = c.node(slow).execute_with_retry(Command::EndDrain { node: 0 }).await.position;
+    c.node(slow).playing.send_replace(false);
+    for n in 0..400 {
+        c.store(leader)
+            .propose_and_wait(publish_command(&by, n.to_string()))
+            .await
+            .expect("the other two are a quorum");
+    }
+    let applied = c.node(slow).lobby_texts().len();
+    assert!((1..=300).contains(&applied), "{applied} of 400 were applied without a player");
+    c.node(slow).playing.send_replace(true);
+    wait_until(|| c.node(slow).lobby_texts().len() == 400).await;
+    c.assert_converged().await;
+    let end = c.store(slow).read(|state| state.position());
+    wait_until(|| c.node(slow).played.lock().unwrap().last().unwrap().position >= end).await;
+    let played: Vec<u64> = c.node(slow).played.lock().unwrap().iter().map(|a| a.position.0).collect();
+    let since: Vec<u64> = played.into_iter().filter(|p| *p >= start.0).collect();
+    assert_eq!(since, (start.0..=end.0).collect::<Vec<_>>());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_batch_delayed_by_a_slow_player_is_logged_only_once() {
+    let c = InProcessCluster::new(3).await;
+    let leader = c.leader_index().await;
+    let slow = (leader + 1) % 3;
+    let (by, local_session) =
+        (c.node(leader).open_lobby_session("client").await, c.node(slow).open_lobby_session("own").await);
+    c.node(slow).playing.send_replace(false);
+    for n in 0..300 {
+        c.store(leader)
+            .propose_and_wait(publish_command(&by, n.to_string()))
+            .await
+            .expect("the other two are a quorum");
+    }
+    let outcomes = Arc::new(AtomicUsize::new(0));
+    let (store, captured) = (c.store(slow), outcomes.clone());
+    store.propose(
+        publish_command(&local_session, "mine"),
+        Ticket::new(move |_| _ = captured.fetch_add(1, Ordering::SeqCst)),
+    );
+    wait_until(|| c.node(leader).lobby_texts().last().is_some_and(|last| last == "mine")).await;
+    let before = c.store(leader).status().committed;
+    // This is longer than the timeout for a leader's response.
+    tokio::time::sleep(Duration::from_millis(4500)).await;
+    assert_eq!(c.store(leader).status().committed, before);
+    c.node(slow).playing.send_replace(true);
+    wait_until(|| outcomes.load(Ordering::SeqCst) == 1).await;
+    c.node(slow).execute_with_retry(publish_command(&local_session, "after")).await;
+    c.assert_converged().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_leader_sweeps_rooms_that_everybody_left() {
+    let mut c = InProcessCluster::new(1).await;
+    c.limits.history_ttl_ms = 300;
+    c.stop_node(0).await;
+    c.reopen_node(0).await;
+    c.wait_started().await;
+    let by = c.node(0).open_lobby_session("client").await;
+    c.node(0).execute_with_retry(publish_command(&by, "last words")).await;
+    c.node(0).execute_with_retry(Command::Leave { by, room: lobby_room() }).await;
+    assert!(c.store(0).read(|state| state.room(&test_ns(), &lobby_room()).is_some()));
+    let swept = async {
+        while c.store(0).read(|state| state.room(&test_ns(), &lobby_room()).is_some()) {
+            // The clock of the state advances with the log.
+            c.node(0).execute_with_retry(Command::EndDrain { node: 0 }).await;
+        }
+    };
+    timeout(TEST_WAIT_TIMEOUT, swept).await.expect("nobody can read it any more");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sessions_that_are_lost_together_expire_soon_and_not_all_in_one_command() {
+    let sessions: usize = test_size(3000, 6000);
+    let c = InProcessCluster::new(1).await;
+    let sid = |n: usize| Sid::parse(&format!("{n:020}")).unwrap();
+    let opened = (0..sessions).map(|n| {
+        let mut pid = [0; 32];
+        pid[..8].copy_from_slice(&n.to_be_bytes());
+        let user = User::new(n.to_string()).unwrap();
+        c.node(0).execute_with_retry(Command::Open { sid: sid(n), ns: test_ns(), user, guest: false, pid })
+    });
+    futures_util::future::join_all(opened).await;
+    let lost = (0..sessions).map(|n| SessionEpoch { sid: sid(n), generation: 1 }).collect();
+    c.node(0).execute_with_retry(Command::Lost(lost)).await;
+    let expired = |applied: &AppliedCommand| {
+        let ends = applied.effects.iter().filter(|e| matches!(e, Effect::Unseated { why: UnseatReason::Expired, .. }));
+        Some(ends.count()).filter(|ends| *ends > 0)
+    };
+    let played = || c.node(0).played.lock().unwrap().iter().filter_map(expired).collect::<Vec<_>>();
+    wait_until(|| played().iter().sum::<usize>() == sessions).await;
+    assert_eq!(played(), vec![1000; sessions / 1000]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_closes_although_nobody_reads_its_feed() {
+    let mut c = InProcessCluster::new(3).await;
+    let by = c.node(0).open_lobby_session("client").await;
+    c.node(1).playing.send_replace(false);
+    for n in 0..400 {
+        c.node(0).execute_with_retry(publish_command(&by, n.to_string())).await;
+    }
+    let waiting = tokio::spawn({
+        let (store, by) = (c.store(1), by.clone());
+        async move { store.propose_and_wait(publish_command(&by, "mine")).await.map(|_| ()) }
+    });
+    let (store, playing) = (c.store(1), c.node(1).playing.clone());
+    timeout(TEST_WAIT_TIMEOUT, store.close()).await.expect("closes in time").unwrap();
+    drop(store);
+    playing.send_replace(true);
+    assert!(timeout(TEST_WAIT_TIMEOUT, waiting).await.expect("the ticket completes").unwrap().is_err());
+    c.nodes[1] = None;
+    c.reopen_node(1).await;
+    c.wait_started().await;
+    wait_until(|| c.node(1).lobby_texts() == c.node(0).lobby_texts()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_continue_without_one_node_and_it_catches_up() {
+    let mut c = InProcessCluster::new(3).await;
+    for stopped in [c.leader_index().await, (c.leader_index().await + 1) % 3] {
+        let other = (stopped + 1) % 3;
+        let by = c.node(other).open_lobby_session(&format!("client{stopped}")).await;
+        c.node(stopped).execute_with_retry(Command::EndDrain { node: 0 }).await;
+        c.stop_node(stopped).await;
+        for n in 0..10 {
+            c.node(other).execute_with_retry(publish_command(&by, n.to_string())).await;
+        }
+        c.store(other).linearizable().await.expect("two are a quorum");
+        let end = c.store(other).read(|state| state.position());
+        c.reopen_node(stopped).await;
+        c.wait_started().await;
+        assert!(c.store(stopped).read(|state| state.position()) > end, "started after it had caught up");
+        c.assert_converged().await;
+        assert_eq!(c.node(stopped).lobby_texts(), c.node(other).lobby_texts());
+        let first = c.node(stopped).played.lock().unwrap().first().map(|applied| applied.position);
+        assert!(first.is_none_or(|first| first > end), "what was applied before the start is not played");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_without_a_quorum_acknowledges_and_confirms_nothing() {
+    let mut c = InProcessCluster::new(3).await;
+    let by = c.node(0).open_lobby_session("client").await;
+    let leader = c.leader_index().await;
+    let alone = c.nodes.iter().position(|node| node.as_ref().unwrap().store.node() == c.store(leader).node()).unwrap();
+    for other in (0..3).filter(|i| *i != alone) {
+        c.stop_node(other).await;
+    }
+    let store = c.store(alone);
+    for n in 0..3 {
+        let result = store.propose_and_wait(publish_command(&by, format!("lost {n}"))).await;
+        assert!(matches!(result, Err(Error::Unavailable(_))), "{result:?}");
+    }
+    assert!(store.linearizable().await.is_err());
+    // The node knows by now that there is no quorum, so no proposal waits for a response.
+    let refused = async {
+        while !matches!(store.propose_and_wait(publish_command(&by, "lost")).await, Err(Error::Unavailable(why)) if why == "there is no quorum")
+        {
+        }
+    };
+    timeout(TEST_WAIT_TIMEOUT, refused).await.expect("refused at once");
+    let back = (0..3).find(|i| c.nodes[*i].is_none()).unwrap();
+    c.reopen_node(back).await;
+    c.wait_started().await;
+    let node = c.node(back);
+    node.open_lobby_session("another").await;
+    wait_until(|| *store.started().borrow()).await;
+    assert!(timeout(TEST_WAIT_TIMEOUT, async { while store.linearizable().await.is_err() {} }).await.is_ok());
+    c.node(alone).execute_with_retry(Command::EndDrain { node: 0 }).await;
+    c.assert_converged().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_state_survives_a_full_restart_and_nothing_is_played_again() {
+    let mut c = InProcessCluster::new(3).await;
+    let by = c.node(0).open_lobby_session("client").await;
+    for n in 0..50 {
+        c.node(0).execute_with_retry(publish_command(&by, n.to_string())).await;
+    }
+    c.assert_converged().await;
+    let (incarnations, before) =
+        (c.running_nodes().map(|n| n.store.incarnation()).collect::<Vec<_>>(), c.node(0).lobby_texts());
+    for damage in
+        [CheckpointDamage::None, CheckpointDamage::Removed, CheckpointDamage::CurrentFile, CheckpointDamage::DataFiles]
+    {
+        let end = (0..3).map(|i| c.store(i).read(|state| state.position())).max().unwrap();
+        for i in 0..3 {
+            c.stop_node(i).await;
+        }
+        damage.inflict(&c.data_dir(1).join("state"));
+        for i in 0..3 {
+            c.reopen_node(i).await;
+        }
+        c.wait_started().await;
+        c.assert_converged().await;
+        for node in c.running_nodes() {
+            assert_eq!(node.lobby_texts(), before);
+            let attached = node.store.read(|state| state.session(&test_sid("client")).map(|s| state.is_attached(&s)));
+            assert!(!attached.unwrap_or(false), "its node's incarnation is over");
+            let played = node.played.lock().unwrap();
+            assert!(played.iter().all(|applied| applied.position > end), "{damage:?}");
+        }
+    }
+    let after = c.running_nodes().map(|n| n.store.incarnation());
+    assert!(after.zip(incarnations).all(|(after, before)| after >= before + 4));
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum CheckpointDamage {
+    None,
+    Removed,
+    CurrentFile,
+    DataFiles,
+}
+
+impl CheckpointDamage {
+    fn inflict(self, dir: &std::path::Path) {
+        match self {
+            Self::None => {}
+            Self::Removed => fs::remove_dir_all(dir).unwrap(),
+            Self::CurrentFile => fs::write(dir.join("CURRENT"), b"\xff\xfe").unwrap(),
+            Self::DataFiles => {
+                let number = fs::read_to_string(dir.join("CURRENT")).unwrap();
+                let mut files = list_files_recursively(&dir.join(number.trim()));
+                assert!(!files.is_empty());
+                for file in files.drain(..) {
+                    let mut bytes = fs::read(&file).unwrap();
+                    let middle = bytes.len() / 2;
+                    bytes.iter_mut().skip(middle).take(64).for_each(|byte| *byte ^= 0x55);
+                    fs::write(&file, bytes).unwrap();
+                }
+            }
+        }
+    }
+}
+
+fn list_files_recursively(dir: &std::path::Path) -> Vec<std::path::PathBuf> {
+    let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    entries.flat_map(|path| if path.is_dir() { list_files_recursively(&path) } else { vec![path] }).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_of_2000_proposals_takes_effect_once_and_in_order_over_two_leader_changes() {
+    const PROPOSALS_PER_NODE: usize = 667;
+    let c = InProcessCluster::new(3).await;
+    let outcomes: ProposalOutcomes = Arc::default();
+    let mut proposers = Vec::new();
+    for i in 0..3 {
+        let by = c.node(i).open_lobby_session(&format!("client{i}")).await;
+        let (store, outcomes) = (c.store(i), outcomes.clone());
+        proposers.push(tokio::spawn(propose_numbered_messages(store, by, i, PROPOSALS_PER_NODE, outcomes)));
+    }
+    for _ in 0..2 {
+        let leader = c.leader_index().await;
+        wait_until(|| outcomes.lock().unwrap().len() > 300).await;
+        c.store(leader).transfer_leadership().await;
+        let status: Vec<_> = c
+            .running_nodes()
+            .map(|n| {
+                let s = n.store.status();
+                (s.node, s.leader, s.term)
+            })
+            .collect();
+        assert_ne!(c.leader_index().await, leader, "{status:?}");
+        eprintln!("{} outcomes when {leader} had transferred leadership {status:?}", outcomes.lock().unwrap().len());
+    }
+    for proposer in proposers {
+        proposer.await.unwrap();
+    }
+    c.assert_converged().await;
+    // The history keeps the last 1,000 messages, and the players have recorded all.
+    for i in 0..3 {
+        let end = c.store(i).read(|state| state.position());
+        wait_until(|| c.node(i).played.lock().unwrap().last().unwrap().position >= end).await;
+    }
+    let played = c.node(0).played.lock().unwrap();
+    let messages: Vec<(Position, String)> =
+        played.iter().flat_map(|a| &a.effects).filter_map(lobby_message_of_effect).collect();
+    let outcomes = outcomes.lock().unwrap();
+    for (_, why) in outcomes.iter().filter_map(|(text, result)| Some((text, result.as_ref().err()?))) {
+        // A planned change of leader is no reason to refuse a proposal, but a machine may be too busy for a quorum.
+        assert!(["quorum", "declared down", "outcome is not known"].iter().any(|busy| why.contains(busy)), "{why}");
+    }
+    // A proposal that was refused may still have taken effect.
+    let has_effect = |text: &String| outcomes[text].is_ok() || messages.iter().any(|(_, published)| published == text);
+    for i in 0..3 {
+        let mine = messages.iter().map(|(_, text)| text).filter(|text| text.starts_with(&format!("{i}:")));
+        let expected = (0..PROPOSALS_PER_NODE).map(|n| format!("{i}:{n}")).filter(has_effect);
+        assert_eq!(mine.cloned().collect::<Vec<_>>(), expected.collect::<Vec<_>>());
+    }
+    let is_there = |(position, text): &(Position, String)| outcomes[text].as_ref().is_ok_and(|at| at == position);
+    assert!(
+        messages.iter().all(|published| outcomes[&published.1].is_err() || is_there(published)),
+        "the ack names the position"
+    );
+}
+
+/// The outcome of each proposal by its text: its position, or the reason why it was refused.
+type ProposalOutcomes = Arc<Mutex<HashMap<String, Result<Position, String>>>>;
+
+fn lobby_message_of_effect(effect: &moim_raft::command::Effect) -> Option<(Position, String)> {
+    use moim_raft::command::{Effect, RoomEntryBody};
+    match effect {
+        Effect::Entry { entry, room, .. } if *room == lobby_room() => match &entry.what {
+            RoomEntryBody::Message { text, .. } => Some((entry.position, text.clone())),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+/// Proposes numbered messages, with up to 32 in flight.
+async fn propose_numbered_messages(
+    store: Store,
+    by: moim_raft::command::SessionEpoch,
+    i: usize,
+    count: usize,
+    outcomes: ProposalOutcomes,
+) {
+    let window = Arc::new(tokio::sync::Semaphore::new(32));
+    for n in 0..count {
+        let permit = window.clone().acquire_owned().await.unwrap();
+        let (text, outcomes) = (format!("{i}:{n}"), outcomes.clone());
+        let captured = text.clone();
+        let ticket = Ticket::new(move |outcome| {
+            let result = outcome.map(|applied| applied.position).map_err(|why| why.to_string());
+            outcomes.lock().unwrap().insert(captured, result);
+            drop(permit);
+        });
+        store.propose(publish_command(&by, text), ticket);
+    }
+    drop(timeout(TEST_WAIT_TIMEOUT, window.acquire_many(32)).await.expect("all tickets complete"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_was_away_for_longer_than_the_log_reaches_back_gets_a_snapshot() {
+    let mut c = InProcessCluster::new(3).await;
+    let leader = c.leader_index().await;
+    let away = (leader + 1) % 3;
+    let by = c.node(leader).open_lobby_session("client").await;
+    c.stop_node(away).await;
+    for n in 0..ENTRIES_PER_SNAPSHOT * 4 {
+        // One at a time, so that each is an entry of its own.
+        c.node(leader).execute_with_retry(publish_command(&by, n.to_string())).await;
+    }
+    // A leader keeps the entries that a node still needs, if it had contact with that node a moment ago. A follower has
+    // purged them already.
+    c.replace_leader(leader).await;
+    c.reopen_node(away).await;
+    c.wait_started().await;
+    c.assert_converged().await;
+    // The log alone was not enough to catch up. The player learns of the snapshot after apply.
+    wait_until(|| c.node(away).installed_snapshots.load(Ordering::SeqCst) == 1).await;
+    assert_eq!(c.node(away).lobby_texts(), c.node(leader).lobby_texts());
+    // The node works on the installed snapshot: its proposals take effect, and its next start continues from there.
+    let local_session = c.node(away).open_lobby_session("own").await;
+    c.node(away).execute_with_retry(publish_command(&local_session, "after")).await;
+    c.stop_node(away).await;
+    c.reopen_node(away).await;
+    c.wait_started().await;
+    c.assert_converged().await;
+    assert_eq!(c.node(away).installed_snapshots.load(Ordering::SeqCst), 0);
+    assert!(c.node(away).lobby_texts().contains(&"after".to_owned()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_node_reports_it_and_proposes_nothing_more() {
+    let c = InProcessCluster::new(3).await;
+    let removed = (c.leader_index().await + 1) % 3;
+    let (store, other) = (c.store(removed), c.node((removed + 1) % 3));
+    c.node(removed).open_session("client", "client").await;
+    other.execute_with_retry(Command::Removed { node: store.node() }).await;
+    let why = store.propose_and_wait(Command::EndDrain { node: 0 }).await;
+    assert!(why.is_err(), "{why:?}");
+    let why = timeout(TEST_WAIT_TIMEOUT, store.wait_for_fatal_error()).await.expect("it cannot continue");
+    assert!(why.to_string().contains("removed"), "{why}");
+    assert_eq!(other.store.read(|state| state.nodes().len()), 2);
+    let attached = other.store.read(|state| state.session(&test_sid("client")).map(|s| state.is_attached(&s)));
+    assert_ne!(attached, Some(true), "its sessions count down, or their time is over already, like any lost ones");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_whose_log_is_gone_is_refused_and_not_taken_for_a_new_one() {
+    let mut cluster = InProcessCluster::new(1).await;
+    cluster.wait_started().await;
+    cluster.stop_node(0).await;
+    let (log, aside) = (cluster.data_dir(0).join("log"), cluster.data_dir(0).with_extension("aside"));
+    std::fs::rename(&log, &aside).unwrap();
+    for emptied in [false, true] {
+        if emptied {
+            std::fs::create_dir(&log).unwrap();
+        }
+        let listener = tokio::net::TcpListener::bind(ports::reserve_address()).await.unwrap();
+        let Err(why) = cluster.try_open_node(0, listener).await else { panic!("it votes again") };
+        let why = why.to_string();
+        assert!(why.starts_with("refused: the log in ") && why.contains("move the whole data folder away"), "{why}");
+    }
+    std::fs::remove_dir(&log).unwrap();
+    std::fs::rename(&aside, &log).unwrap();
+    cluster.reopen_node(0).await;
+    cluster.wait_started().await;
+}
+
+/// The node's next incarnation number was used before, by a start that its folder does not know.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_with_an_old_identity_file_starts_with_an_unused_incarnation() {
+    let mut cluster = InProcessCluster::new(3).await;
+    cluster.wait_started().await;
+    let identity = cluster.data_dir(0).join("identity");
+    let old = std::fs::read(&identity).unwrap();
+    cluster.stop_node(0).await;
+    cluster.reopen_node(0).await;
+    cluster.wait_started().await;
+    cluster.stop_node(0).await;
+    let before = cluster.store(1).status().applied;
+    std::fs::write(&identity, old).unwrap();
+    std::fs::remove_file(folder_marker::path(&cluster.data_dir(0))).unwrap();
+    cluster.reopen_node(0).await;
+    cluster.wait_started().await;
+    assert_eq!(cluster.store(0).incarnation(), 3);
+    let entries = cluster.store(1).status().applied - before;
+    assert!(entries < 100, "{entries} entries for one start");
+    cluster.assert_converged().await;
+}
+
+/// Copies a folder, and replaces the target if it exists.
+fn copy_dir(from: &Path, to: &Path) {
+    _ = fs::remove_dir_all(to);
+    fs::create_dir(to).unwrap();
+    for file in fs::read_dir(from).unwrap() {
+        let file = file.unwrap().path();
+        let to = to.join(file.file_name().unwrap());
+        if file.is_dir() { copy_dir(&file, &to) } else { _ = fs::copy(&file, &to).unwrap() }
+    }
+}
+
+async fn expect_node_open_error(cluster: &InProcessCluster, i: usize) -> String {
+    let listener = ports::listen(&cluster.listen_addrs[i]).await;
+    match cluster.try_open_node(i, listener).await {
+        Ok(_) => panic!("it votes with less than it acknowledged"),
+        Err(why) => why.to_string(),
+    }
+}
+
+/// The old copy and another node that lagged behind would be a majority that lacks acknowledged commands.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_copy_of_a_data_folder_does_not_start() {
+    let mut c = InProcessCluster::new(1).await;
+    let data = c.data_dir(0);
+    let [early, running, last] = ["early", "running", "last"].map(|name| data.with_extension(name));
+    c.stop_node(0).await;
+    copy_dir(&data, &early);
+    c.reopen_node(0).await;
+    let by = c.node(0).open_lobby_session("client").await;
+    copy_dir(&data, &running);
+    for n in 0..10 {
+        c.node(0).execute_with_retry(publish_command(&by, format!("acknowledged {n}"))).await;
+    }
+    c.stop_node(0).await;
+    copy_dir(&data, &last);
+    copy_dir(&early, &data);
+    let why = expect_node_open_error(&c, 0).await;
+    assert!(why.starts_with("refused: ") && why.contains("it was started 1 times, the node 2 times"), "{why}");
+    copy_dir(&running, &data);
+    let why = expect_node_open_error(&c, 0).await;
+    assert!(why.contains("its log ends at") && why.contains("moim node replace") && why.contains(".cluster"), "{why}");
+    copy_dir(&last, &data);
+    c.reopen_node(0).await;
+    c.wait_started().await;
+    assert_eq!(c.node(0).lobby_texts().len(), 10);
+    c.stop_node(0).await;
+    // An operator can still start the copy by deleting the marker.
+    copy_dir(&running, &data);
+    fs::remove_file(folder_marker::path(&data)).unwrap();
+    c.reopen_node(0).await;
+    c.wait_started().await;
+    assert!(c.node(0).lobby_texts().is_empty());
+}
+
+/// The leader notices the old copy if there is no marker.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_with_a_reverted_log_is_refused_until_its_current_log_is_restored() {
+    let mut c = InProcessCluster::new(3).await;
+    let leader = c.leader_index().await;
+    let (follower, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let data = c.data_dir(follower);
+    let [old, new] = ["old", "new"].map(|name| data.with_extension(name));
+    let by = c.node(leader).open_lobby_session("client").await;
+    c.assert_converged().await;
+    c.stop_node(follower).await;
+    copy_dir(&data, &old);
+    c.reopen_node(follower).await;
+    c.wait_started().await;
+    for n in 0..10 {
+        c.node(leader).execute_with_retry(publish_command(&by, format!("acknowledged {n}"))).await;
+    }
+    c.assert_converged().await;
+    c.stop_node(follower).await;
+    copy_dir(&data, &new);
+    copy_dir(&old, &data);
+    fs::remove_file(folder_marker::path(&data)).unwrap();
+    c.reopen_node(follower).await;
+    wait_until(|| c.store(follower).status().entering.contains("its log went back")).await;
+    assert!(!c.store(follower).status().started);
+    assert_eq!(c.store(leader).status().leader, Some(c.store(leader).node()), "it still leads");
+    let members = c.store(other).members().await.unwrap();
+    let note = members.into_iter().find(|member| member.node == c.store(follower).node()).unwrap().note.unwrap();
+    assert!(note.contains("had acknowledged") && note.contains("moim node replace"), "{note}");
+    c.node(other).execute_with_retry(publish_command(&by, "the others continue")).await;
+    c.stop_node(follower).await;
+    copy_dir(&new, &data);
+    c.reopen_node(follower).await;
+    c.wait_started().await;
+    c.assert_converged().await;
+    assert!(c.store(leader).members().await.unwrap().iter().all(|member| member.note.is_none()));
+}

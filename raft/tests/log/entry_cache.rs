@@ -1,0 +1,156 @@
+//! Memory of the log: its newest entries, within a limit. The others are read from the files and verified.
+
+use std::{fs, ops::Range, path::Path, sync::mpsc};
+
+use futures_util::TryStreamExt;
+use moim_raft::{
+    disk::log::{Log, WalOptions},
+    error::Error,
+    raft::LogEntry,
+};
+use openraft::storage::{RaftLogReader, RaftLogStorage};
+
+use crate::{
+    common::{self, LogContents, LogTestRig, entry, options, queue_append, segments},
+    temp_folder,
+};
+
+const ENTRY_CACHE_BYTES: usize = 4 << 10;
+
+fn small_cache_options() -> WalOptions {
+    WalOptions { cache_bytes: ENTRY_CACHE_BYTES, ..options(2000) }
+}
+
+fn expected_entries(term: u64, indexes: Range<u64>) -> Vec<LogEntry> {
+    indexes.map(|index| entry(term, index)).collect()
+}
+
+#[tokio::test]
+async fn memory_is_bounded_and_evicted_entries_are_read_back() {
+    let dir = temp_folder::temp_dir();
+    let mut log = Log::open(dir.path(), small_cache_options()).unwrap();
+    for index in 0..1000 {
+        queue_append(&mut log, 1, index..index + 1).await.unwrap().await.unwrap().unwrap();
+    }
+    let (cached, all) = log.counts();
+    assert_eq!(all, 1000);
+    assert!((1..ENTRY_CACHE_BYTES / 40).contains(&cached), "{cached} entries in memory");
+    assert_eq!(log.try_get_log_entries(..).await.unwrap(), expected_entries(1, 0..1000));
+    for start in (0..1000).step_by(77) {
+        assert_eq!(
+            log.try_get_log_entries(start..start + 90).await.unwrap(),
+            expected_entries(1, start..(start + 90).min(1000))
+        );
+        assert_eq!(log.limited_get_log_entries(start, start + 1).await.unwrap(), expected_entries(1, start..start + 1));
+    }
+}
+
+#[tokio::test]
+async fn reopened_log_indexes_all_entries_but_caches_none() {
+    let dir = temp_folder::temp_dir();
+    let mut log = Log::open(dir.path(), small_cache_options()).unwrap();
+    for index in 0..300 {
+        queue_append(&mut log, 1, index..index + 1).await.unwrap().await.unwrap().unwrap();
+    }
+    drop(log);
+    let mut log = Log::open(dir.path(), small_cache_options()).unwrap();
+    assert_eq!(log.counts(), (0, 300));
+    assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(common::log_id(1, 299)));
+    assert_eq!(log.try_get_log_entries(..).await.unwrap(), expected_entries(1, 0..300));
+}
+
+/// The last entry was truncated at the end, so only the file knows the term of the one before it.
+#[tokio::test]
+async fn a_log_that_ends_in_a_truncation_knows_its_last_id_after_a_start() {
+    let dir = temp_folder::temp_dir();
+    let mut rig = LogTestRig::new(Log::open(dir.path(), small_cache_options()).unwrap());
+    rig.append(2, 0..5).await;
+    rig.append(7, 5..90).await;
+    rig.truncate(5).await;
+    rig.vote(8).await;
+    assert_eq!(rig.log.get_log_state().await.unwrap().last_log_id, Some(common::log_id(2, 4)));
+    let LogTestRig { log, expected: written } = rig;
+    drop(log);
+    let mut log = Log::open(dir.path(), small_cache_options()).unwrap();
+    assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(common::log_id(2, 4)));
+    assert_eq!(LogContents::read_from(&log).await, written);
+}
+
+/// Apply reads the whole log after a start: in parts, each of which begins after the last one.
+#[tokio::test]
+async fn apply_reads_a_long_log_in_parts() {
+    let dir = temp_folder::temp_dir();
+    let mut log = Log::open(dir.path(), WalOptions { segment_bytes: 3 << 20, ..small_cache_options() }).unwrap();
+    let big = |index| {
+        let payload = moim_raft::wire::WirePayload::Normal(vec![index as u8; 1 << 20].into());
+        let id = moim_raft::wire::WireLogId { term: 1, node: 1, index };
+        moim_raft::wire::WireEntry { id, payload }.try_into().unwrap()
+    };
+    for index in 0..14 {
+        log.append([big(index)], openraft::storage::IOFlushed::noop()).await.unwrap();
+    }
+    assert!(log.limited_get_log_entries(3, 14).await.unwrap().len() < 5);
+    let all: Vec<LogEntry> = log.entries_stream(3..14).await.try_collect().await.unwrap();
+    assert!(all == (3..14).map(big).collect::<Vec<LogEntry>>());
+    let none: Vec<LogEntry> = log.entries_stream(14..).await.try_collect().await.unwrap();
+    assert!(none.is_empty());
+}
+
+/// A conflict is resolved while both versions of an entry still wait for the disk.
+#[tokio::test]
+async fn entries_that_replace_queued_entries_are_read_from_the_file() {
+    let dir = temp_folder::temp_dir();
+    // Dropped after the gate, because the log waits for the sync that waits at the gate.
+    let mut log;
+    let (open_gate, gate) = mpsc::channel::<()>();
+    let gate = std::sync::Mutex::new(gate);
+    let sync = move |file: &fs::File| {
+        let _ = gate.lock().unwrap().recv();
+        file.sync_data()
+    };
+    let options = WalOptions { cache_bytes: 0, sync: std::sync::Arc::new(sync), ..options(300) };
+    log = Log::open(dir.path(), options).unwrap();
+    drop(queue_append(&mut log, 1, 0..4).await.unwrap());
+    drop(queue_append(&mut log, 3, 4..20).await.unwrap());
+    log.truncate_after(Some(common::log_id(3, 8))).await.unwrap();
+    drop(queue_append(&mut log, 2, 9..12).await.unwrap());
+    log.truncate_after(Some(common::log_id(3, 5))).await.unwrap();
+    let last = queue_append(&mut log, 4, 6..15).await.unwrap();
+    let whole = [expected_entries(1, 0..4), expected_entries(3, 4..6), expected_entries(4, 6..15)].concat();
+    assert_eq!(log.try_get_log_entries(..).await.unwrap(), whole, "from memory");
+    drop(open_gate);
+    last.await.unwrap().unwrap();
+    assert_eq!(log.counts(), (0, 15));
+    assert_eq!(log.try_get_log_entries(..).await.unwrap(), whole, "from the file");
+}
+
+/// Flips every bit of an entry in the middle of an open log.
+#[tokio::test]
+async fn a_stored_entry_that_is_not_what_was_written_is_fatal() {
+    let dir = temp_folder::temp_dir();
+    let closed = dir.path().join("log");
+    let mut log = Log::open(&closed, options(1 << 20)).unwrap();
+    queue_append(&mut log, 1, 0..10).await.unwrap().await.unwrap().unwrap();
+    log.close().await.unwrap();
+    drop(log);
+    let file = segments(&closed).remove(0);
+    let whole = fs::read(&file).unwrap();
+    let at = whole.windows(4).position(|four| four == b"1/5 ").unwrap();
+    for bit in (at - 26) * 8..(at + 4) * 8 {
+        let mut log = Log::open(&closed, options(1 << 20)).unwrap();
+        assert_eq!(log.try_get_log_entries(5..6).await.unwrap(), expected_entries(1, 5..6));
+        flip_bit_in_file(&file, &whole, bit);
+        let error = log.try_get_log_entries(3..8).await.unwrap_err();
+        assert!(error.to_string().contains("cannot be read back"), "bit {bit}: {error}");
+        assert!(matches!(log.wait_for_failure().await, Error::Fatal(why) if why.contains("damaged")));
+        assert!(queue_append(&mut log, 1, 10..11).await.is_err(), "nothing is written after it");
+        drop::<Log>(log);
+        fs::write(&file, &whole).unwrap();
+    }
+}
+
+fn flip_bit_in_file(file: &Path, whole: &[u8], bit: usize) {
+    let mut damaged = whole.to_vec();
+    damaged[bit / 8] ^= 1 << (bit % 8);
+    fs::write(file, damaged).unwrap();
+}

@@ -1,0 +1,440 @@
+//! Forming a cluster: in whatever order nodes start and stop, there is one cluster.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::PathBuf,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use moim_raft::{
+    cluster::formation::{Formation, FormationOutcome},
+    disk::{
+        folder_marker,
+        identity::{ClusterBinding, Identity},
+    },
+    error::{Error, Result},
+    net::{CallRequest, CallResponse, Lane, RemoteNode},
+    raft::{NodeId, Peer},
+};
+use tempfile::TempDir;
+use tokio::{task::JoinHandle, time::timeout};
+
+use crate::{node_fixture::NetworkTestNode, ports, temp_folder};
+
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+const CLUSTER_SECRET: &str = "a secret that is long enough for a new cluster";
+
+/// Folder, address and id of a node, which stay the same over restarts.
+#[derive(Clone)]
+struct NodeFolderAndAddress {
+    dir: PathBuf,
+    addr: String,
+    id: NodeId,
+}
+
+/// A running node that is forming a cluster.
+struct FormingNode {
+    node: NetworkTestNode,
+    formation: JoinHandle<Result<FormationOutcome>>,
+}
+
+/// Makes `n` setups, ordered by the ids of their nodes.
+fn make_node_setups(temp: &TempDir, n: usize) -> Vec<NodeFolderAndAddress> {
+    let mut setups: Vec<NodeFolderAndAddress> = (0..n)
+        .map(|i| {
+            let dir = temp.path().join(format!("n{i}"));
+            let id = Identity::open(&dir).unwrap().node();
+            NodeFolderAndAddress { dir, addr: ports::reserve_address().to_string(), id }
+        })
+        .collect();
+    setups.sort_by_key(|setup| setup.id);
+    setups
+}
+
+fn node_setup_addresses(setups: &[&NodeFolderAndAddress]) -> Vec<String> {
+    setups.iter().map(|setup| setup.addr.clone()).collect()
+}
+
+impl FormingNode {
+    async fn start(setup: &NodeFolderAndAddress, join: &[String], expect: usize) -> FormingNode {
+        let node = NetworkTestNode::start(&setup.dir, &setup.addr, CLUSTER_SECRET, expect).await;
+        let formation = spawn_formation(&node, join);
+        FormingNode { node, formation }
+    }
+
+    /// Waits for the outcome. The node then adds learners, as a leader would.
+    async fn wait_for_formation(&mut self) -> FormationOutcome {
+        let ended = timeout(WAIT_TIMEOUT, &mut self.formation).await;
+        let text = self.node.formation.waiting().borrow().clone();
+        let outcome = ended.unwrap_or_else(|_| panic!("still {text}")).unwrap().unwrap();
+        self.node.app.leads.store(true, Ordering::SeqCst);
+        outcome
+    }
+
+    async fn wait_for_status(&self, what: &str) -> String {
+        let mut waiting = self.node.formation.waiting();
+        let text = timeout(WAIT_TIMEOUT, waiting.wait_for(|text| text.contains(what))).await;
+        text.unwrap_or_else(|_| panic!("waits for {:?}", *self.node.formation.waiting().borrow())).unwrap().clone()
+    }
+
+    async fn stop(self) {
+        if !self.formation.is_finished() {
+            self.formation.abort();
+            let _ = self.formation.await;
+        }
+        self.node.stop().await;
+    }
+
+    fn cluster_binding(&self) -> ClusterBinding {
+        self.node.local.identity().cluster_binding().clone()
+    }
+}
+
+fn spawn_formation(node: &NetworkTestNode, join: &[String]) -> JoinHandle<Result<FormationOutcome>> {
+    let (former, join): (Arc<Formation>, _) = (Arc::clone(&node.formation), join.to_vec());
+    tokio::spawn(async move { former.run(&join).await })
+}
+
+fn formed_cluster_id(outcome: &FormationOutcome) -> &str {
+    match outcome {
+        FormationOutcome::Found { cluster, .. } | FormationOutcome::Member { cluster } => cluster,
+    }
+}
+
+/// Waits for all nodes and checks that they are in one cluster with one founder. Returns the ids of its members.
+async fn assert_one_cluster_formed(nodes: &mut [FormingNode]) -> (String, Vec<NodeId>) {
+    let outcomes = futures_util::future::join_all(nodes.iter_mut().map(FormingNode::wait_for_formation)).await;
+    let clusters: BTreeSet<&str> = outcomes.iter().map(formed_cluster_id).collect();
+    assert_eq!(clusters.len(), 1, "{outcomes:?}");
+    let mut founded = outcomes.iter().filter_map(|outcome| match outcome {
+        FormationOutcome::Found { members, .. } => Some(members.iter().map(|(id, _)| *id).collect::<Vec<_>>()),
+        FormationOutcome::Member { .. } => None,
+    });
+    let members = founded.next().expect("one founder");
+    assert!(founded.next().is_none(), "{outcomes:?}");
+    let cluster = formed_cluster_id(&outcomes[0]).to_owned();
+    for forming in nodes {
+        assert!(matches!(forming.cluster_binding(), ClusterBinding::Settled { cluster: held, .. } if held == cluster));
+        let text = fs::read_to_string(folder_marker::path(forming.node.local.dir())).unwrap();
+        assert_eq!(text.lines().next(), Some(cluster.as_str()));
+    }
+    (cluster, members)
+}
+
+#[tokio::test]
+async fn three_nodes_form_one_cluster_in_every_order_of_starts() {
+    for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+        let temp = temp_folder::temp_dir();
+        let setups = make_node_setups(&temp, 3);
+        let join = node_setup_addresses(&setups.iter().collect::<Vec<_>>());
+        let mut nodes = Vec::new();
+        for i in order {
+            nodes.push(FormingNode::start(&setups[i], &join, 3).await);
+            if nodes.len() < 3 {
+                nodes.last().unwrap().wait_for_status(&format!("waiting for {} of 3 nodes: ", 3 - nodes.len())).await;
+            }
+        }
+        let (_, members) = assert_one_cluster_formed(&mut nodes).await;
+        assert_eq!(members, setups.iter().map(|setup| setup.id).collect::<Vec<_>>());
+    }
+}
+
+#[tokio::test]
+async fn a_waiting_node_names_the_missing_node() {
+    let temp = temp_folder::temp_dir();
+    let setups = make_node_setups(&temp, 3);
+    let join = node_setup_addresses(&setups.iter().collect::<Vec<_>>());
+    let _a = FormingNode::start(&setups[0], &join, 3).await;
+    let b = FormingNode::start(&setups[1], &join, 3).await;
+    let text = b.wait_for_status("waiting for 1 of 3").await;
+    assert_eq!(text, format!("waiting for 1 of 3 nodes: {} does not answer", setups[2].addr));
+}
+
+/// Each of the three nodes is stopped when one member has accepted the proposal and the other has not, and is started
+/// again.
+#[tokio::test]
+async fn a_restart_during_formation_continues_with_the_same_cluster() {
+    for stopped in 0..3 {
+        let temp = temp_folder::temp_dir();
+        let setups = make_node_setups(&temp, 3);
+        let join = node_setup_addresses(&setups.iter().collect::<Vec<_>>());
+        let mut nodes = Vec::new();
+        for (i, setup) in setups.iter().enumerate() {
+            nodes.push(FormingNode::start(setup, &join, 3).await);
+            nodes[i].node.app.rejects_form.store(i == 2, Ordering::SeqCst);
+        }
+        nodes[1].wait_for_status("to form cluster").await; // It has agreed; the third has not.
+        let ClusterBinding::Proposed { cluster: proposed, founder, .. } = nodes[1].cluster_binding() else { panic!() };
+        assert_eq!(founder, setups[0].id);
+        nodes.remove(stopped).stop().await;
+        for forming in &nodes {
+            forming.node.app.rejects_form.store(false, Ordering::SeqCst);
+        }
+        nodes.push(FormingNode::start(&setups[stopped], &join, 3).await);
+        let (cluster, members) = assert_one_cluster_formed(&mut nodes).await;
+        assert_eq!((cluster, members.len()), (proposed, 3));
+    }
+}
+
+#[tokio::test]
+async fn a_founder_stopped_before_raft_init_founds_the_same_cluster() {
+    let temp = temp_folder::temp_dir();
+    let setup = make_node_setups(&temp, 1).remove(0);
+    let mut forming = FormingNode::start(&setup, &[], 1).await;
+    let first = forming.wait_for_formation().await;
+    assert!(matches!(&first, FormationOutcome::Found { members, .. } if members.len() == 1));
+    forming.stop().await;
+    let mut forming = FormingNode::start(&setup, &[], 1).await;
+    assert_eq!(forming.wait_for_formation().await, first);
+    forming.node.raft.initialized.store(true, Ordering::SeqCst);
+    let again = spawn_formation(&forming.node, &[]).await.unwrap().unwrap();
+    assert_eq!(again, FormationOutcome::Member { cluster: formed_cluster_id(&first).to_owned() });
+}
+
+/// The second founder has a lower id, knows all nodes, and appears while the first one is forming.
+#[tokio::test]
+async fn a_lower_id_founder_that_starts_during_formation_makes_no_second_cluster() {
+    for _ in 0..5 {
+        let temp = temp_folder::temp_dir();
+        let setups = make_node_setups(&temp, 4);
+        let three = node_setup_addresses(&[&setups[1], &setups[2], &setups[3]]);
+        let four = node_setup_addresses(&setups.iter().collect::<Vec<_>>());
+        let mut nodes = Vec::new();
+        for setup in &setups[1..] {
+            nodes.push(FormingNode::start(setup, &three, 3).await);
+        }
+        nodes.push(FormingNode::start(&setups[0], &four, 3).await);
+        assert_one_cluster_formed(&mut nodes).await;
+    }
+}
+
+/// Two founders that do not know each other both need the same node.
+#[tokio::test]
+async fn two_founders_that_share_only_one_member_make_one_cluster() {
+    for round in 0..6 {
+        let temp = temp_folder::temp_dir();
+        let setups = make_node_setups(&temp, 5);
+        let one = node_setup_addresses(&[&setups[0], &setups[2], &setups[4]]);
+        let two = node_setup_addresses(&[&setups[1], &setups[3], &setups[4]]);
+        let mut nodes = Vec::new();
+        for i in [0, 2, 1, 3] {
+            nodes.push(FormingNode::start(&setups[i], if i % 2 == 0 { &one } else { &two }, 3).await);
+        }
+        // The shared node starts last, when both founders are waiting for it.
+        nodes.push(FormingNode::start(&setups[4], if round % 2 == 0 { &one } else { &two }, 3).await);
+        let (_, members) = assert_one_cluster_formed(&mut nodes).await;
+        assert!(members.contains(&setups[4].id) && members.len() == 3);
+    }
+}
+
+/// As above, but the shared node is bound to a proposal that cannot be completed. No other founder may take the node.
+#[tokio::test]
+async fn a_bound_node_accepts_no_other_founder() {
+    let temp = temp_folder::temp_dir();
+    let setups = make_node_setups(&temp, 5);
+    let one = node_setup_addresses(&[&setups[0], &setups[2], &setups[4]]);
+    let two = node_setup_addresses(&[&setups[1], &setups[3], &setups[4]]);
+    let first = FormingNode::start(&setups[0], &one, 3).await;
+    let deaf = FormingNode::start(&setups[2], &one, 3).await;
+    deaf.node.app.rejects_form.store(true, Ordering::SeqCst);
+    let shared = FormingNode::start(&setups[4], &one, 3).await;
+    shared.wait_for_status("to form cluster").await;
+    first.stop().await; // It may or may not have been told that all have agreed.
+    let second = FormingNode::start(&setups[1], &two, 3).await;
+    let third = FormingNode::start(&setups[3], &two, 3).await;
+    second.wait_for_status("has agreed to cluster").await;
+    let text = shared.wait_for_status("waiting for the founder").await;
+    assert!(text.contains("empty this node's data folder"), "{text}");
+    // The founder comes back, and completes its cluster. The others join it.
+    deaf.node.app.rejects_form.store(false, Ordering::SeqCst);
+    let first = FormingNode::start(&setups[0], &one, 3).await;
+    let (_, members) = assert_one_cluster_formed(&mut [first, deaf, shared, second, third]).await;
+    assert_eq!(members, [setups[0].id, setups[2].id, setups[4].id]);
+}
+
+/// Binds the node to the cluster of another founder, of which only this message exists.
+async fn bind_to_other_founder(of: &FormingNode, cluster: &str) {
+    let peer = |name: &str| Peer { name: name.into(), addr: "127.0.0.1:1".into() };
+    let members = vec![(1, peer("founder")), (of.node.id, peer("this")), (NodeId::MAX, peer("third"))];
+    let from = RemoteNode { node: 1, name: "founder".into(), cluster: None, lane: Lane::Call, process: None };
+    let request = CallRequest::Form { cluster: cluster.into(), members };
+    assert_eq!(of.node.formation.handle_peer_request(&from, &request).await, Some(CallResponse::Form(Ok(()))));
+}
+
+/// All members have accepted. But while the last response was in flight, the founder itself accepted another proposal.
+#[tokio::test]
+async fn a_founder_does_not_settle_a_proposal_that_it_abandoned() {
+    let temp = temp_folder::temp_dir();
+    let setups = make_node_setups(&temp, 3);
+    let join = node_setup_addresses(&setups.iter().collect::<Vec<_>>());
+    let second = FormingNode::start(&setups[1], &join, 3).await;
+    let third = FormingNode::start(&setups[2], &join, 3).await;
+    third.node.app.delay_ms.store(500, Ordering::SeqCst);
+    let founder = FormingNode::start(&setups[0], &join, 3).await;
+    wait_until(|| {
+        matches!(third.cluster_binding(), ClusterBinding::Proposed { .. })
+            && matches!(second.cluster_binding(), ClusterBinding::Proposed { .. })
+    })
+    .await;
+    bind_to_other_founder(&founder, "other").await;
+    founder.wait_for_status("waiting for the founder").await;
+    assert!(
+        matches!(founder.cluster_binding(), ClusterBinding::Proposed { founder: 1, .. })
+            && !founder.formation.is_finished()
+    );
+}
+
+/// A node saw a formed cluster, and accepts a proposal before it acts on that.
+#[tokio::test]
+async fn a_node_bound_meanwhile_ignores_an_earlier_probe() {
+    let temp = temp_folder::temp_dir();
+    let setups = make_node_setups(&temp, 1);
+    let formed = NetworkTestNode::start_in_cluster(&temp.path().join("formed"), "formed", CLUSTER_SECRET).await;
+    formed.app.delay_ms.store(500, Ordering::SeqCst);
+    let forming = FormingNode::start(&setups[0], std::slice::from_ref(&formed.addr), 3).await;
+    wait_until(|| formed.app.formation_requests.load(Ordering::SeqCst) == 1).await; // The response is delayed by half a second.
+    bind_to_other_founder(&forming, "other").await;
+    forming.wait_for_status("waiting for the founder").await;
+    assert!(
+        matches!(forming.cluster_binding(), ClusterBinding::Proposed { founder: 1, .. }),
+        "{:?}",
+        forming.cluster_binding()
+    );
+}
+
+async fn wait_until(done: impl Fn() -> bool) {
+    let polled = async {
+        while !done() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(WAIT_TIMEOUT, polled).await.expect("the condition is met in time");
+}
+
+#[tokio::test]
+async fn a_short_secret_forms_no_cluster_but_joins_one() {
+    let temp = temp_folder::temp_dir();
+    let setups = make_node_setups(&temp, 2);
+    let alone = NetworkTestNode::start(&setups[0].dir, &setups[0].addr, "short", 1).await;
+    let refused = timeout(WAIT_TIMEOUT, spawn_formation(&alone, &[])).await.unwrap().unwrap().unwrap_err();
+    assert!(refused.why().contains("has 5 characters"), "{refused}");
+
+    let formed = NetworkTestNode::start_in_cluster(&temp.path().join("formed"), "formed", "short").await;
+    formed.app.leads.store(true, Ordering::SeqCst);
+    let joins = NetworkTestNode::start(&setups[1].dir, &setups[1].addr, "short", 1).await;
+    let outcome =
+        timeout(WAIT_TIMEOUT, spawn_formation(&joins, std::slice::from_ref(&formed.addr))).await.unwrap().unwrap();
+    assert_eq!(outcome.unwrap(), FormationOutcome::Member { cluster: "formed".to_owned() });
+}
+
+#[tokio::test]
+async fn with_surplus_nodes_the_lowest_ids_form_and_the_others_join() {
+    let temp = temp_folder::temp_dir();
+    let setups = make_node_setups(&temp, 6);
+    let join = node_setup_addresses(&setups.iter().collect::<Vec<_>>());
+    let mut nodes = Vec::new();
+    for setup in &setups[..5] {
+        nodes.push(FormingNode::start(setup, &join, 3).await);
+    }
+    // Three nodes are no majority of six. While one is missing, the others could form a cluster without these.
+    nodes[4].wait_for_status("waiting for all 6 nodes").await;
+    nodes.push(FormingNode::start(&setups[5], &join, 3).await);
+    let (_, members) = assert_one_cluster_formed(&mut nodes).await;
+    assert_eq!(members, setups[..3].iter().map(|setup| setup.id).collect::<Vec<_>>());
+    let joined: BTreeSet<NodeId> =
+        nodes.iter().flat_map(|forming| forming.node.app.joined.lock().unwrap().clone()).collect();
+    assert!(setups[3..].iter().all(|setup| joined.contains(&setup.id)));
+}
+
+/// Four nodes form a cluster of three, and any of them is killed and restarted at any moment.
+#[tokio::test]
+async fn random_restarts_while_forming_make_one_cluster() {
+    for seed in 0..8_u64 {
+        let temp = temp_folder::temp_dir();
+        let setups = make_node_setups(&temp, 4);
+        let join = node_setup_addresses(&setups.iter().collect::<Vec<_>>());
+        let mut random = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+        let mut next = |below: u64| {
+            random ^= random << 13;
+            random ^= random >> 7;
+            random ^= random << 17;
+            random % below
+        };
+        let mut nodes = Vec::new();
+        for setup in &setups {
+            nodes.push(FormingNode::start(setup, &join, 3).await);
+        }
+        for _ in 0..4 {
+            tokio::time::sleep(Duration::from_millis(next(120))).await;
+            let forming = nodes.remove(next(4) as usize);
+            let setup = setups.iter().find(|setup| setup.id == forming.node.id).unwrap();
+            forming.stop().await;
+            nodes.push(FormingNode::start(setup, &join, 3).await);
+        }
+        assert_one_cluster_formed(&mut nodes).await;
+    }
+}
+
+#[tokio::test]
+async fn nodes_that_lost_their_data_folders_form_no_cluster_but_may_join_one() {
+    let temp = temp_folder::temp_dir();
+    let setups = make_node_setups(&temp, 3);
+    let join = node_setup_addresses(&setups.iter().collect::<Vec<_>>());
+    let mut nodes = Vec::new();
+    for setup in &setups {
+        nodes.push(FormingNode::start(setup, &join, 3).await);
+    }
+    let (cluster, _) = assert_one_cluster_formed(&mut nodes).await;
+    for forming in nodes {
+        forming.stop().await;
+    }
+    // None of the three disks is mounted after a restart.
+    let kept = temp.path().join("kept");
+    fs::rename(&setups[0].dir, &kept).unwrap();
+    for setup in &setups[1..] {
+        fs::remove_dir_all(&setup.dir).unwrap();
+    }
+    let mut nodes = Vec::new();
+    for setup in &setups {
+        let forming = FormingNode::start(setup, &join, 3).await;
+        forming.wait_for_status(&format!("belonged to cluster {cluster}. Restore the folder")).await;
+        nodes.push(forming);
+    }
+    assert!(nodes.iter().all(|forming| forming.cluster_binding() == ClusterBinding::Nowhere));
+    // One disk is mounted again. The other two nodes join its cluster as new ones.
+    nodes.remove(0).stop().await;
+    fs::remove_dir_all(&setups[0].dir).unwrap();
+    fs::rename(&kept, &setups[0].dir).unwrap();
+    let first = FormingNode::start(&setups[0], &join, 3).await;
+    first.node.raft.initialized.store(true, Ordering::SeqCst);
+    first.node.app.leads.store(true, Ordering::SeqCst);
+    for forming in &mut nodes {
+        assert_eq!(forming.wait_for_formation().await, FormationOutcome::Member { cluster: cluster.clone() });
+    }
+}
+
+#[tokio::test]
+async fn a_single_node_that_lost_its_data_folder_is_refused_with_advice() {
+    let temp = temp_folder::temp_dir();
+    let setup = make_node_setups(&temp, 1).remove(0);
+    let mut forming = FormingNode::start(&setup, &[], 1).await;
+    forming.wait_for_formation().await;
+    forming.stop().await;
+    fs::remove_dir_all(&setup.dir).unwrap();
+    let forming = FormingNode::start(&setup, &[], 1).await;
+    let Err(Error::Refused(why)) = forming.formation.await.unwrap() else { panic!("must be refused") };
+    assert!(["Restore", "join that cluster", "delete the marker"].iter().all(|way| why.contains(way)), "{why}");
+}
+
+#[tokio::test]
+async fn differing_expected_voter_counts_are_reported() {
+    let temp = temp_folder::temp_dir();
+    let setups = make_node_setups(&temp, 2);
+    let join = node_setup_addresses(&setups.iter().collect::<Vec<_>>());
+    let a = FormingNode::start(&setups[0], &join, 2).await;
+    let _b = FormingNode::start(&setups[1], &join, 3).await;
+    let text = a.wait_for_status("was started with").await;
+    assert!(text.contains("was started with --expect 3, this node with --expect 2"), "{text}");
+}

@@ -1,0 +1,229 @@
+//! Nodes with a real network, and a Raft that only records its requests.
+#![allow(dead_code)] // Each test file uses its part.
+
+use std::{
+    path::Path,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use moim_raft::{
+    cluster::formation::Formation,
+    disk::identity::{ClusterBinding, Identity},
+    error::{Error, Result},
+    net::{
+        CallRequest, CallResponse, Consensus, FromLeader, LocalNode, PeerApp, Peers, RemoteNode, Secret, SnapshotFile,
+        serve,
+    },
+    raft::{NodeId, Peer, SnapshotMeta, TypeConfig, Vote},
+};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
+};
+use tokio::{
+    net::TcpStream,
+    sync::{Semaphore, mpsc},
+    task::JoinHandle,
+};
+use tokio_util::sync::CancellationToken;
+
+use crate::ports;
+
+/// Records its requests and agrees to everything.
+#[derive(Default)]
+pub struct RecordingRaft {
+    pub initialized: AtomicBool,
+    pub appended: Mutex<Vec<AppendEntriesRequest<TypeConfig>>>,
+    pub votes: Mutex<Vec<(bool, VoteRequest<TypeConfig>)>>,
+    pub installed: Mutex<Vec<(SnapshotMeta, SnapshotFile)>>,
+    /// If true, appends without entries get no response.
+    pub stalls_empty_appends: AtomicBool,
+}
+
+impl Consensus for RecordingRaft {
+    fn append(
+        &self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+    ) -> BoxFuture<'_, Result<AppendEntriesResponse<TypeConfig>>> {
+        let responds = !(rpc.entries.is_empty() && self.stalls_empty_appends.load(Ordering::SeqCst));
+        self.appended.lock().unwrap().push(rpc);
+        Box::pin(async move {
+            if !responds {
+                std::future::pending::<()>().await;
+            }
+            Ok(AppendEntriesResponse::Success)
+        })
+    }
+
+    fn vote(&self, rpc: VoteRequest<TypeConfig>) -> BoxFuture<'_, Result<VoteResponse<TypeConfig>>> {
+        self.votes.lock().unwrap().push((false, rpc.clone()));
+        Box::pin(async move { Ok(VoteResponse::new(rpc.vote, rpc.last_log_id, true)) })
+    }
+
+    fn pre_vote(&self, rpc: VoteRequest<TypeConfig>) -> BoxFuture<'_, Result<VoteResponse<TypeConfig>>> {
+        self.votes.lock().unwrap().push((true, rpc.clone()));
+        Box::pin(async move { Ok(VoteResponse::new(rpc.vote, rpc.last_log_id, false)) })
+    }
+
+    fn transfer(
+        &self,
+        rpc: TransferLeaderRequest<TypeConfig>,
+    ) -> BoxFuture<'_, Result<TransferLeaderResponse<TypeConfig>>> {
+        let expected = *rpc.from_leader();
+        Box::pin(async move {
+            Ok(Err(openraft::raft::TransferLeaderError::VoteChanged { expected, actual: Vote::new(99, 1) }))
+        })
+    }
+
+    fn install(&self, vote: Vote, meta: SnapshotMeta, file: SnapshotFile) -> BoxFuture<'_, Result<Vote>> {
+        self.installed.lock().unwrap().push((meta, file));
+        Box::pin(async move { Ok(vote) })
+    }
+
+    fn initialized(&self) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async { Ok(self.initialized.load(Ordering::SeqCst)) })
+    }
+}
+
+/// Responds to `Ask("<ms> …")` with the same bytes after that many milliseconds. Frames of the bus go to a channel.
+pub struct EchoPeerApp {
+    pub formation: Arc<Formation>,
+    pub bus: mpsc::UnboundedSender<(NodeId, Bytes)>,
+    pub tunnels: mpsc::UnboundedSender<TcpStream>,
+    /// If true, this node adds learners, as a leader would.
+    pub leads: AtomicBool,
+    pub joined: Mutex<Vec<NodeId>>,
+    /// If true, `Form` gets `Unavailable`, as from a node that stops at that moment.
+    pub rejects_form: AtomicBool,
+    /// Milliseconds between making a response about forming and sending it.
+    pub delay_ms: AtomicU64,
+    /// Number of requests about forming that got a response or will get one.
+    pub formation_requests: AtomicU64,
+    /// `Ask("gate")` gets its response once there is a permit.
+    pub gate: Semaphore,
+}
+
+impl PeerApp for EchoPeerApp {
+    fn call(&self, from: RemoteNode, request: CallRequest) -> BoxFuture<'_, Result<CallResponse>> {
+        Box::pin(async move {
+            if self.rejects_form.load(Ordering::SeqCst) && matches!(request, CallRequest::Form { .. }) {
+                return Err(Error::unavailable("deaf"));
+            }
+            if let Some(response) = self.formation.handle_peer_request(&from, &request).await {
+                self.formation_requests.fetch_add(1, Ordering::SeqCst);
+                tokio::time::sleep(Duration::from_millis(self.delay_ms.load(Ordering::SeqCst))).await;
+                return Ok(response);
+            }
+            match request {
+                CallRequest::Ask(bytes) => {
+                    let text = String::from_utf8_lossy(&bytes);
+                    if text == "gate" {
+                        _ = self.gate.acquire().await;
+                    }
+                    let ms = text.split(' ').next().and_then(|ms| ms.parse().ok()).unwrap_or(0);
+                    tokio::time::sleep(Duration::from_millis(ms)).await;
+                    Ok(CallResponse::Ask(bytes))
+                }
+                CallRequest::Join { id, .. } if self.leads.load(Ordering::SeqCst) => {
+                    self.joined.lock().unwrap().push(id);
+                    Ok(CallResponse::Join(FromLeader::Leader(Ok(()))))
+                }
+                CallRequest::Join { .. } => Ok(CallResponse::Join(FromLeader::NotLeader { leader: None })),
+                other => Err(Error::refused(format!("{other:?} is not for this test"))),
+            }
+        })
+    }
+
+    fn bus(&self, from: NodeId, bytes: Bytes) -> BoxFuture<'_, ()> {
+        let _ = self.bus.send((from, bytes));
+        Box::pin(async {})
+    }
+
+    fn tunnel(&self, stream: TcpStream) {
+        let _ = self.tunnels.send(stream);
+    }
+}
+
+pub struct NetworkTestNode {
+    pub id: NodeId,
+    pub addr: String,
+    pub local: Arc<LocalNode>,
+    pub peers: Arc<Peers>,
+    pub raft: Arc<RecordingRaft>,
+    pub app: Arc<EchoPeerApp>,
+    pub formation: Arc<Formation>,
+    pub bus: mpsc::UnboundedReceiver<(NodeId, Bytes)>,
+    pub tunnels: mpsc::UnboundedReceiver<TcpStream>,
+    stop: CancellationToken,
+    task: JoinHandle<()>,
+}
+
+impl NetworkTestNode {
+    /// Starts a node on the data folder `dir` that listens on `addr` (port 0 for any free port).
+    pub async fn start(dir: &Path, addr: &str, secret: &str, expect: usize) -> NetworkTestNode {
+        Self::start_with_identity(Identity::open(dir).unwrap(), addr, Secret::new(secret), expect).await
+    }
+
+    /// Starts a node that is in `cluster` already.
+    pub async fn start_in_cluster(dir: &Path, cluster: &str, secret: &str) -> NetworkTestNode {
+        Self::start_in_cluster_at(dir, &ports::reserve_address().to_string(), cluster, secret).await
+    }
+
+    pub async fn start_in_cluster_at(dir: &Path, addr: &str, cluster: &str, secret: &str) -> NetworkTestNode {
+        Self::start_with_secret(dir, addr, cluster, Secret::new(secret)).await
+    }
+
+    pub async fn start_with_secret(dir: &Path, addr: &str, cluster: &str, secret: Secret) -> NetworkTestNode {
+        let mut identity = Identity::open(dir).unwrap();
+        identity
+            .set_cluster_binding(ClusterBinding::Settled { cluster: cluster.to_owned(), founding: Vec::new() })
+            .unwrap();
+        Self::start_with_identity(identity, addr, secret, 3).await
+    }
+
+    async fn start_with_identity(identity: Identity, addr: &str, secret: Secret, expect: usize) -> NetworkTestNode {
+        let listener = ports::listen(addr).await;
+        let addr = listener.local_addr().unwrap().to_string();
+        let name = identity.dir().file_name().unwrap().to_string_lossy().into_owned();
+        let peer = Peer { name, addr: addr.clone() };
+        let local = Arc::new(LocalNode::new(identity, peer, secret));
+        let peers = Arc::new(Peers::new(Arc::clone(&local)));
+        let raft = Arc::new(RecordingRaft::default());
+        let formation = Arc::new(Formation::new(Arc::clone(&local), Arc::clone(&peers), raft.clone(), expect));
+        let (bus_in, bus) = mpsc::unbounded_channel();
+        let (tunnels_in, tunnels) = mpsc::unbounded_channel();
+        let app = Arc::new(EchoPeerApp {
+            formation: Arc::clone(&formation),
+            bus: bus_in,
+            tunnels: tunnels_in,
+            leads: AtomicBool::new(false),
+            joined: Mutex::default(),
+            rejects_form: AtomicBool::new(false),
+            delay_ms: AtomicU64::new(0),
+            formation_requests: AtomicU64::new(0),
+            gate: Semaphore::new(0),
+        });
+        let stop = CancellationToken::new();
+        let task = tokio::spawn(serve(listener, Arc::clone(&local), raft.clone(), app.clone(), stop.clone()));
+        NetworkTestNode { id: local.node(), addr, local, peers, raft, app, formation, bus, tunnels, stop, task }
+    }
+
+    /// Stops the node like a crash: no peer is notified.
+    pub async fn stop(self) {
+        self.stop.cancel();
+        self.task.await.unwrap();
+        // The end of a process also unlocks its folder. Here, a connection that is being made keeps the node's `LocalNode` for a moment.
+        self.local.identity().unlock();
+    }
+
+    pub async fn call_peer(&self, of: &NetworkTestNode, text: &str, within: Duration) -> Result<CallResponse> {
+        let request = CallRequest::Ask(Bytes::copy_from_slice(text.as_bytes()));
+        self.peers.call(of.id, &of.addr, &request, within).await
+    }
+}

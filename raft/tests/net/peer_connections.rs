@@ -1,0 +1,586 @@
+//! The network between nodes, over real loopback connections.
+
+use std::{
+    fs,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use moim_raft::{
+    error::Error,
+    net::{
+        CallRequest, CallResponse, Lane, PeerClientFactory, PeerStream, SnapshotFile, connect::accept::accept, dial,
+    },
+    raft::{EncodedBatch, LogId, Peer, SnapshotMeta, TypeConfig, Vote},
+};
+use openraft::{
+    EntryPayload,
+    entry::RaftEntry,
+    errors::{RPCError, ReplicationClosed, StreamingError},
+    network::{RPCOption, RaftNetworkFactory, RaftNetworkV2},
+    raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest},
+    storage::Snapshot,
+};
+use tempfile::TempDir;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+    time::{Instant, timeout},
+};
+
+use crate::node_fixture::NetworkTestNode;
+use crate::ports;
+use crate::temp_folder;
+
+const ONE_SECOND: Duration = Duration::from_secs(1);
+/// Timeout of each wait. It only ends a test that hangs.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+
+fn default_rpc_option() -> RPCOption {
+    RPCOption::new(WAIT_TIMEOUT)
+}
+
+fn refusal_reason<T>(result: Result<T, Error>) -> String {
+    match result {
+        Err(Error::Refused(why)) => why,
+        Err(other) => panic!("not refused but {other}"),
+        Ok(_) => panic!("not refused"),
+    }
+}
+
+fn peer_info(of: &NetworkTestNode) -> Peer {
+    Peer { name: "peer".into(), addr: of.addr.clone() }
+}
+
+async fn start_node_pair(temp: &TempDir) -> (NetworkTestNode, NetworkTestNode) {
+    let a = NetworkTestNode::start_in_cluster(&temp.path().join("a"), "one", "secret").await;
+    let b = NetworkTestNode::start_in_cluster(&temp.path().join("b"), "one", "secret").await;
+    (a, b)
+}
+
+fn log_id(index: u64) -> LogId {
+    moim_raft::wire::WireLogId { term: 1, node: 0, index }.into()
+}
+
+fn append_entries_request(payloads: &[Bytes]) -> AppendEntriesRequest<TypeConfig> {
+    let entries = payloads.iter().zip(5..).map(|(payload, index)| {
+        openraft::Entry::new(log_id(index), EntryPayload::Normal(EncodedBatch(payload.clone())))
+    });
+    AppendEntriesRequest {
+        vote: Vote::new_committed(1, 7),
+        prev_log_id: Some(log_id(4)),
+        entries: entries.collect(),
+        leader_commit: Some(log_id(3)),
+    }
+}
+
+#[tokio::test]
+async fn a_wrong_secret_is_refused_on_every_lane() {
+    let temp = temp_folder::temp_dir();
+    let a = NetworkTestNode::start_in_cluster(&temp.path().join("a"), "one", "secret").await;
+    for (name, secret) in [("b", "wrong"), ("c", "")] {
+        let b = NetworkTestNode::start_in_cluster(&temp.path().join(name), "one", secret).await;
+        for lane in [Lane::Raft, Lane::Beat, Lane::Call, Lane::Bulk, Lane::Bus, Lane::Tunnel] {
+            assert!(refusal_reason(dial(&b.local, &a.addr, lane, Some(a.id)).await).contains("secrets differ"));
+            assert!(refusal_reason(dial(&a.local, &b.addr, lane, Some(b.id)).await).contains("secrets differ"));
+        }
+    }
+    assert!(a.raft.appended.lock().unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn a_byte_order_mark_does_not_change_the_secret() {
+    let temp = temp_folder::temp_dir();
+    let a = NetworkTestNode::start_in_cluster(&temp.path().join("a"), "one", "secret").await;
+    let b = NetworkTestNode::start_in_cluster(&temp.path().join("b"), "one", "\u{feff}secret").await;
+    dial(&b.local, &a.addr, Lane::Call, Some(a.id)).await.unwrap();
+    dial(&a.local, &b.addr, Lane::Call, Some(b.id)).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_foreign_cluster_is_refused_in_both_directions_with_both_names() {
+    let temp = temp_folder::temp_dir();
+    let a = NetworkTestNode::start_in_cluster(&temp.path().join("a"), "one", "secret").await;
+    let b = NetworkTestNode::start_in_cluster(&temp.path().join("b"), "two", "secret").await;
+    for lane in [Lane::Raft, Lane::Beat, Lane::Call, Lane::Bulk, Lane::Bus, Lane::Tunnel] {
+        for (from, to) in [(&a, &b), (&b, &a)] {
+            let why = refusal_reason(dial(&from.local, &to.addr, lane, None).await);
+            assert!(why.contains("one") && why.contains("two"), "{why}");
+        }
+    }
+}
+
+/// The new address of a node is only a hint: it is tried first, and forgotten if the node is not reached there.
+#[tokio::test]
+async fn a_moved_node_is_dialed_at_its_new_address_then_at_its_old_one() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_node_pair(&temp).await;
+    let nobody = "127.0.0.1:1";
+    assert!(matches!(dial(&a.local, nobody, Lane::Raft, Some(b.id)).await, Err(Error::Unavailable(_))));
+    a.peers.set_address_hint(b.id, &b.addr);
+    for lane in [Lane::Raft, Lane::Beat, Lane::Call, Lane::Bulk, Lane::Bus, Lane::Tunnel] {
+        assert_eq!(dial(&a.local, nobody, lane, Some(b.id)).await.unwrap().1.node, b.id);
+    }
+    for wrong in [nobody, &a.addr] {
+        a.peers.set_address_hint(b.id, wrong);
+        assert_eq!(dial(&a.local, &b.addr, Lane::Raft, Some(b.id)).await.unwrap().1.node, b.id, "{wrong}");
+    }
+    // The node was not reached there. If it is there after all, it announces the address again.
+    a.peers.set_address_hint(b.id, &b.addr);
+    let (id, addr, folder) = (b.id, b.addr.clone(), temp.path().join("b"));
+    b.stop().await;
+    assert!(dial(&a.local, nobody, Lane::Raft, Some(id)).await.is_err());
+    let b = NetworkTestNode::start_in_cluster_at(&folder, &addr, "one", "secret").await;
+    assert!(dial(&a.local, nobody, Lane::Raft, Some(id)).await.is_err());
+    a.peers.set_address_hint(b.id, &b.addr);
+    assert_eq!(dial(&a.local, nobody, Lane::Raft, Some(id)).await.unwrap().1.node, b.id);
+}
+
+/// A node of another cluster is refused, and backs off however often its caller retries.
+#[tokio::test]
+async fn a_refused_dialer_backs_off_and_keeps_retrying() {
+    let temp = temp_folder::temp_dir();
+    let a = NetworkTestNode::start_in_cluster(&temp.path().join("a"), "one", "secret").await;
+    let b = NetworkTestNode::start_in_cluster(&temp.path().join("b"), "two", "secret").await;
+    let (proxy, dials) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::new(AtomicUsize::new(0)));
+    let (addr, behind, counted) = (proxy.local_addr().unwrap().to_string(), b.addr.clone(), dials.clone());
+    let mut network = PeerClientFactory::new(Arc::clone(&a.local));
+    let forwarding = tokio::spawn(async move {
+        loop {
+            let (mut dialer, _) = proxy.accept().await.unwrap();
+            counted.fetch_add(1, Ordering::SeqCst);
+            let mut node = TcpStream::connect(&behind).await.unwrap();
+            tokio::spawn(async move { _ = tokio::io::copy_bidirectional(&mut dialer, &mut node).await });
+        }
+    });
+    let there = Peer { name: "peer".into(), addr: addr.clone() };
+    let mut client = network.new_heartbeat_client(b.id, &there).await;
+    let (began, mut tries) = (Instant::now(), 0);
+    while dials.load(Ordering::SeqCst) < 5 {
+        let sent = client.append_entries(append_entries_request(&[]), default_rpc_option()).await;
+        let Err(RPCError::Unreachable(why)) = sent else { panic!("{sent:?}") };
+        assert!(why.to_string().contains("different clusters"), "{why}");
+        tries += 1;
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    // Dials come after 0, 100, 300, 700 and 1500 ms, or later.
+    assert!(began.elapsed() >= ONE_SECOND, "5 dials for {tries} requests in {:?}", began.elapsed());
+    assert!(
+        a.local.last_refusal_by_peer().is_some_and(|why| why.contains("different clusters")),
+        "{:?}",
+        a.local.last_refusal_by_peer()
+    );
+
+    // The right node is there now.
+    forwarding.abort();
+    _ = forwarding.await;
+    let c = NetworkTestNode::start_in_cluster_at(&temp.path().join("c"), &addr, "one", "secret").await;
+    dial(&a.local, &addr, Lane::Beat, Some(c.id)).await.expect("another node is dialed without backoff");
+    let began = Instant::now();
+    while let Err(why) = dial(&a.local, &addr, Lane::Beat, Some(b.id)).await {
+        if why.to_string().contains("is wanted") {
+            break;
+        }
+        assert!(began.elapsed() < WAIT_TIMEOUT, "{why}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+#[tokio::test]
+async fn a_node_without_a_cluster_may_use_only_the_call_lane() {
+    let temp = temp_folder::temp_dir();
+    let a = NetworkTestNode::start_in_cluster(&temp.path().join("a"), "one", "secret").await;
+    let b = NetworkTestNode::start(&temp.path().join("b"), &ports::reserve_address().to_string(), "secret", 3).await;
+    dial(&b.local, &a.addr, Lane::Call, None).await.unwrap();
+    for lane in [Lane::Raft, Lane::Beat, Lane::Bulk, Lane::Bus, Lane::Tunnel] {
+        assert!(refusal_reason(dial(&b.local, &a.addr, lane, Some(a.id)).await).contains("different clusters"));
+    }
+}
+
+#[tokio::test]
+async fn a_node_is_never_its_own_peer() {
+    let temp = temp_folder::temp_dir();
+    let (a, _b) = start_node_pair(&temp).await;
+    assert!(refusal_reason(dial(&a.local, &a.addr, Lane::Raft, None).await).contains("both ends"));
+}
+
+/// The addresses of two nodes are mixed up. Nothing reaches the wrong one.
+#[tokio::test]
+async fn a_dialer_detects_another_node_at_the_expected_address() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_node_pair(&temp).await;
+    let c = NetworkTestNode::start_in_cluster(&temp.path().join("c"), "one", "secret").await;
+    let mut network = PeerClientFactory::new(Arc::clone(&a.local));
+    for (wanted, there) in [(&b, &c), (&c, &b)] {
+        let why = refusal_reason(dial(&a.local, &there.addr, Lane::Raft, Some(wanted.id)).await);
+        assert!(why.contains(&format!("{:016x} is wanted", wanted.id)), "{why}");
+        let mut client = network.new_client(wanted.id, &peer_info(there)).await;
+        let sent = client.append_entries(append_entries_request(&[]), default_rpc_option()).await;
+        assert!(matches!(sent, Err(RPCError::Unreachable(_))), "{sent:?}");
+        assert!(there.raft.appended.lock().unwrap().is_empty());
+        let called = a.peers.call(wanted.id, &there.addr, &CallRequest::Probe, ONE_SECOND).await;
+        assert!(refusal_reason(called).contains("is wanted"));
+    }
+}
+
+#[tokio::test]
+async fn another_protocol_version_is_refused_and_named_at_both_ends() {
+    let temp = temp_folder::temp_dir();
+    let (a, _b) = start_node_pair(&temp).await;
+    // A later version connects to us.
+    let mut stream = TcpStream::connect(&a.addr).await.unwrap();
+    stream.write_all(b"moimpeer\x00\x07\x00\x09").await.unwrap();
+    let mut response = Vec::new();
+    timeout(WAIT_TIMEOUT, stream.read_to_end(&mut response)).await.unwrap().unwrap();
+    assert_eq!(response, b"moimpeer\x00\x01\x00\x01");
+    // We connect to a later version.
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addr = listener.local_addr().unwrap().to_string();
+    let future = tokio::spawn(async move {
+        let mut open = Vec::new();
+        // The first connection begins with TLS, which it does not know either.
+        for _ in 0..2 {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            stream.write_all(b"moimpeer\x00\x07\x00\x09").await.unwrap();
+            open.push(stream);
+        }
+        open
+    });
+    let why = refusal_reason(dial(&a.local, &addr, Lane::Raft, None).await);
+    assert!(why.contains("7 to 9 there, 1 to 1 here"), "{why}");
+    future.await.unwrap();
+}
+
+#[tokio::test]
+async fn a_connection_that_sends_garbage_is_closed_without_a_response() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_node_pair(&temp).await;
+    for garbage in [&b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"[..], &[0; 64], &[0xff; 64]] {
+        let mut stream = TcpStream::connect(&a.addr).await.unwrap();
+        stream.write_all(garbage).await.unwrap();
+        let mut response = Vec::new();
+        let _ = timeout(WAIT_TIMEOUT, stream.read_to_end(&mut response)).await.expect("closed in time");
+        assert!(response.is_empty(), "{response:?}");
+    }
+    b.call_peer(&a, "0", WAIT_TIMEOUT).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_4_gib_frame_length_is_refused_before_and_after_the_handshake() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_node_pair(&temp).await;
+    let declared = [1, 5, 0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0];
+    let mut unauthenticated = TcpStream::connect(&a.addr).await.unwrap();
+    unauthenticated.write_all(&[&b"moimpeer\x00\x01\x00\x01"[..], &declared].concat()).await.unwrap();
+    let (mut authenticated, _) = dial(&b.local, &a.addr, Lane::Call, Some(a.id)).await.unwrap();
+    authenticated.write_all(&declared).await.unwrap();
+    for mut stream in [PeerStream::Plain(unauthenticated), authenticated] {
+        let closed = timeout(WAIT_TIMEOUT, stream.read_to_end(&mut Vec::new())).await;
+        assert!(closed.is_ok(), "it waits for the bytes");
+    }
+    b.call_peer(&a, "0", WAIT_TIMEOUT).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_silent_handshake_times_out_at_both_ends() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_node_pair(&temp).await;
+    let mut silent = TcpStream::connect(&a.addr).await.unwrap();
+    let closes = async { timeout(WAIT_TIMEOUT, silent.read_to_end(&mut Vec::new())).await.is_ok() };
+    // A listener that never responds.
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addr = listener.local_addr().unwrap().to_string();
+    let (closed, dialed) = tokio::join!(closes, dial(&b.local, &addr, Lane::Raft, None));
+    assert!(closed && matches!(dialed, Err(Error::Unavailable(_))));
+}
+
+/// Sends 300 requests over one connection. The first one gets its response last.
+#[tokio::test]
+async fn responses_out_of_order_reach_their_callers() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_node_pair(&temp).await;
+    let first = a.call_peer(&b, "gate", WAIT_TIMEOUT);
+    let others = (1..300_u64).map(|n| {
+        let (a, b) = (&a, &b);
+        async move {
+            let text = format!("{} request {n}", (300 - n) / 10);
+            let CallResponse::Ask(response) = a.call_peer(b, &text, WAIT_TIMEOUT).await.unwrap() else { panic!() };
+            assert_eq!(response, text.as_bytes());
+        }
+    });
+    let others = async {
+        futures_util::future::join_all(others).await;
+        b.app.gate.add_permits(1);
+    };
+    let (response, ()) = tokio::join!(first, others);
+    assert_eq!(response.unwrap(), CallResponse::Ask(Bytes::from_static(b"gate")));
+}
+
+#[tokio::test]
+async fn a_call_times_out_at_its_deadline_and_a_broken_link_reconnects() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_node_pair(&temp).await;
+    let late = a.call_peer(&b, "gate", Duration::from_millis(100)).await;
+    assert!(matches!(late, Err(Error::Unavailable(_))), "it gets no response");
+    a.call_peer(&b, "0", WAIT_TIMEOUT).await.unwrap();
+    let (dir, addr) = (temp.path().join("b"), b.addr.clone());
+    b.stop().await;
+    drop(late);
+    // A node is restarted at the same address. The next call reaches the new process, or the one after it does.
+    let b = restart_node(&dir, &addr).await;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while a.call_peer(&b, "0", ONE_SECOND).await.is_err() {
+        assert!(Instant::now() < deadline);
+    }
+}
+
+/// The dialer's bytes are held back until its first call has ended.
+#[tokio::test]
+async fn a_handshake_that_outlasts_its_call_is_reused_by_the_next_call() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_node_pair(&temp).await;
+    let proxy = TcpListener::bind(ports::reserve_address()).await.unwrap();
+    let addr = proxy.local_addr().unwrap().to_string();
+    let call = |within| a.peers.call(b.id, &addr, &CallRequest::Probe, within);
+    let (late, held) = tokio::join!(call(Duration::from_millis(1)), proxy.accept());
+    assert!(late.is_err_and(|why| why.to_string().contains("does not answer within 1ms")));
+    let (mut dialer, mut node) = (held.unwrap().0, TcpStream::connect(&b.addr).await.unwrap());
+    drop(proxy); // No further connection is accepted.
+    let forwarding = tokio::spawn(async move { tokio::io::copy_bidirectional(&mut dialer, &mut node).await });
+    assert!(matches!(call(WAIT_TIMEOUT).await, Ok(CallResponse::Probe(_))));
+    forwarding.abort();
+}
+
+async fn restart_node(dir: &std::path::Path, addr: &str) -> NetworkTestNode {
+    NetworkTestNode::start(dir, addr, "secret", 3).await
+}
+
+#[tokio::test]
+async fn raft_requests_and_responses_arrive_unchanged() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_node_pair(&temp).await;
+    let mut network = PeerClientFactory::new(Arc::clone(&a.local));
+    let mut client = network.new_client(b.id, &peer_info(&b)).await;
+    let rpc = append_entries_request(&[Bytes::from_static(b"x"), Bytes::from(vec![7; 100_000])]);
+    let reply = client.append_entries(rpc.clone(), default_rpc_option()).await.unwrap();
+    assert_eq!(reply, AppendEntriesResponse::Success);
+    let got = b.raft.appended.lock().unwrap().pop().unwrap();
+    assert_eq!((got.vote, got.prev_log_id, got.leader_commit), (rpc.vote, rpc.prev_log_id, rpc.leader_commit));
+    assert_eq!(got.entries, rpc.entries);
+
+    let mut beat = network.new_heartbeat_client(b.id, &peer_info(&b)).await;
+    beat.append_entries(append_entries_request(&[]), default_rpc_option()).await.unwrap();
+    let mut rpc = VoteRequest::<TypeConfig>::new(Vote::new(3, a.id), Some(log_id(9)));
+    rpc.leadership_transfer = true;
+    assert!(beat.vote(rpc.clone(), default_rpc_option()).await.unwrap().vote_granted);
+    assert!(!beat.pre_vote(rpc.clone(), default_rpc_option()).await.unwrap().vote_granted, "a default would grant it");
+    assert_eq!(*b.raft.votes.lock().unwrap(), [(false, rpc.clone()), (true, rpc)]);
+    let from = Vote::new_committed(2, a.id);
+    let transferred =
+        beat.transfer_leader(TransferLeaderRequest::new(from, b.id, None), default_rpc_option()).await.unwrap();
+    let changed = openraft::raft::TransferLeaderError::VoteChanged { expected: from, actual: Vote::new(99, 1) };
+    assert_eq!(transferred, Err(changed));
+}
+
+/// Every second write would need two round trips if the leader waited for a response to each new commit index.
+#[tokio::test]
+async fn entries_do_not_wait_for_the_response_to_a_commit_index() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_node_pair(&temp).await;
+    let mut client = PeerClientFactory::new(Arc::clone(&a.local)).new_client(b.id, &peer_info(&b)).await;
+    let (entry, committed) = (append_entries_request(&[Bytes::from_static(b"x")]), append_entries_request(&[]));
+    let mut responses = async |requests: Vec<_>| {
+        let responses = client.stream_append(stream::iter(requests), default_rpc_option()).await.unwrap();
+        responses.map(|response| response.unwrap().unwrap()).collect::<Vec<_>>().await
+    };
+    // The first request always waits for its response, because it finds out which entries the peer has.
+    assert_eq!(responses(vec![committed.clone(), committed.clone()]).await, [Some(log_id(4))]);
+    b.raft.stalls_empty_appends.store(true, Ordering::SeqCst);
+    let requests = vec![entry.clone(), committed.clone(), committed, entry];
+    assert_eq!(responses(requests).await, [Some(log_id(5)); 2]);
+    assert_eq!(b.raft.appended.lock().unwrap().len(), 6);
+}
+
+/// openraft only limits the number of entries in an append.
+#[tokio::test]
+async fn entries_over_the_byte_limit_are_sent_in_several_requests() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_node_pair(&temp).await;
+    let mut client = PeerClientFactory::new(Arc::clone(&a.local)).new_client(b.id, &peer_info(&b)).await;
+    let entries = vec![Bytes::from(vec![1; 6 << 20]); 7];
+    let reply = client.append_entries(append_entries_request(&entries), RPCOption::new(30 * ONE_SECOND)).await.unwrap();
+    assert_eq!(reply, AppendEntriesResponse::PartialSuccess(Some(log_id(6))));
+    assert_eq!(b.raft.appended.lock().unwrap()[0].entries.len(), 2);
+}
+
+#[tokio::test]
+async fn a_stopped_peer_is_unreachable() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_node_pair(&temp).await;
+    let (id, at) = (b.id, peer_info(&b));
+    b.stop().await;
+    let mut client = PeerClientFactory::new(Arc::clone(&a.local)).new_heartbeat_client(id, &at).await;
+    let reply = client.append_entries(append_entries_request(&[]), default_rpc_option()).await;
+    assert!(matches!(reply, Err(RPCError::Unreachable(_))), "{reply:?}");
+}
+
+fn make_patterned_snapshot(
+    temp: &TempDir,
+    len: usize,
+) -> (Vec<u8>, Snapshot<openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>, u64, Peer, SnapshotFile>) {
+    let bytes: Vec<u8> = (0..len).map(|n| (n as u32).wrapping_mul(2_654_435_761).to_le_bytes()[3]).collect();
+    let path = temp.path().join("snapshot");
+    fs::write(&path, &bytes).unwrap();
+    let meta = SnapshotMeta { last_log_id: Some(log_id(812)), ..Default::default() };
+    (bytes, Snapshot { meta, snapshot: SnapshotFile { path } })
+}
+
+fn count_incoming_snapshots(node: &NetworkTestNode) -> usize {
+    let names = fs::read_dir(node.local.dir()).unwrap().map(|entry| entry.unwrap().file_name());
+    names.filter(|name| name.to_string_lossy().starts_with("incoming-")).count()
+}
+
+#[tokio::test]
+async fn a_snapshot_of_20_mib_arrives_byte_for_byte() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_node_pair(&temp).await;
+    let mut client = PeerClientFactory::new(Arc::clone(&a.local)).new_snapshot_client(b.id, &peer_info(&b)).await;
+    for len in [20 << 20, 0, 1, (1 << 20) + 1] {
+        let (bytes, snapshot) = make_patterned_snapshot(&temp, len);
+        let meta = snapshot.meta.clone();
+        let vote = Vote::new_committed(4, a.id);
+        let never = std::future::pending::<ReplicationClosed>();
+        let reply = client.full_snapshot(vote, snapshot, never, RPCOption::new(20 * ONE_SECOND)).await.unwrap();
+        assert_eq!(reply.vote, vote);
+        let (got_meta, file) = b.raft.installed.lock().unwrap().pop().unwrap();
+        assert_eq!(got_meta, meta);
+        assert!(fs::read(&file.path).unwrap() == bytes, "{len}");
+        fs::remove_file(file.path).unwrap();
+    }
+    assert_eq!(count_incoming_snapshots(&b), 0);
+}
+
+/// A snapshot without enough free disk space is refused, because a failed installation would end the node.
+#[tokio::test]
+async fn a_snapshot_is_refused_without_enough_free_space() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_node_pair(&temp).await;
+    let (_, snapshot) = make_patterned_snapshot(&temp, 1);
+    // The file is sparse: it takes no disk space here, but would on the receiver.
+    fs::File::options().write(true).open(&snapshot.snapshot.path).unwrap().set_len(4 << 40).unwrap();
+    let mut client = PeerClientFactory::new(Arc::clone(&a.local)).new_snapshot_client(b.id, &peer_info(&b)).await;
+    let never = std::future::pending::<ReplicationClosed>();
+    let option = RPCOption::new(WAIT_TIMEOUT);
+    let sent = timeout(WAIT_TIMEOUT, client.full_snapshot(Vote::new_committed(4, a.id), snapshot, never, option)).await;
+    let error = sent.expect("nothing of it is waited for").unwrap_err();
+    assert!(error.to_string().contains("not accepted: it may take 8388608 MiB"), "{error}");
+    assert_eq!((count_incoming_snapshots(&b), b.raft.installed.lock().unwrap().len()), (0, 0));
+}
+
+#[tokio::test]
+async fn a_cancelled_snapshot_is_not_installed_and_the_next_one_replaces_it() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_node_pair(&temp).await;
+    let mut client = PeerClientFactory::new(Arc::clone(&a.local)).new_snapshot_client(b.id, &peer_info(&b)).await;
+    let (_, snapshot) = make_patterned_snapshot(&temp, 20 << 20);
+    let dir = b.local.dir().to_owned();
+    // The transfer is cancelled after part of it has arrived.
+    let cancel = async move {
+        while !fs::read_dir(&dir).unwrap().any(|entry| {
+            let entry = entry.unwrap();
+            entry.file_name().to_string_lossy().starts_with("incoming-") && entry.metadata().unwrap().len() > 0
+        }) {
+            tokio::task::yield_now().await;
+        }
+        ReplicationClosed::new("no longer leader")
+    };
+    let sent = client.full_snapshot(Vote::new_committed(4, a.id), snapshot, cancel, default_rpc_option()).await;
+    assert!(matches!(sent, Err(StreamingError::Closed(_))), "{sent:?}");
+    assert_eq!(count_incoming_snapshots(&b), 1, "the partial file is kept");
+    assert!(b.raft.installed.lock().unwrap().is_empty());
+    let (bytes, mut snapshot) = make_patterned_snapshot(&temp, 3 << 20);
+    snapshot.meta.last_log_id = Some(log_id(900));
+    let never = std::future::pending::<ReplicationClosed>();
+    client.full_snapshot(Vote::new_committed(4, a.id), snapshot, never, default_rpc_option()).await.unwrap();
+    let (_, file) = b.raft.installed.lock().unwrap().pop().unwrap();
+    assert!(fs::read(&file.path).unwrap() == bytes);
+    fs::remove_file(file.path).unwrap();
+    assert_eq!(count_incoming_snapshots(&b), 0);
+}
+
+#[tokio::test]
+async fn the_bus_delivers_in_order() {
+    let temp = temp_folder::temp_dir();
+    let (a, mut b) = start_node_pair(&temp).await;
+    a.peers.set_peers([(a.id, peer_info(&a)), (b.id, peer_info(&b))]);
+    for n in 0..500_u32 {
+        a.peers.bus_send(None, &Bytes::copy_from_slice(&n.to_be_bytes())).unwrap();
+    }
+    for n in 0..500_u32 {
+        let (from, bytes) = timeout(WAIT_TIMEOUT, b.bus.recv()).await.unwrap().unwrap();
+        assert_eq!((from, &bytes[..]), (a.id, &n.to_be_bytes()[..]));
+    }
+    assert_eq!(a.peers.bus_dropped(), 0);
+}
+
+#[tokio::test]
+async fn a_bus_broadcast_is_delivered_or_refused_but_never_dropped() {
+    let temp = temp_folder::temp_dir();
+    let (a, mut b) = start_node_pair(&temp).await;
+    a.peers.set_peers([(b.id, peer_info(&b))]);
+    // Nothing is sent before this test waits, so the queue fills.
+    let (small, large) = (Bytes::from_static(b"small"), Bytes::from(vec![1; 1 << 20]));
+    let frames = std::iter::repeat_n(small, 10_000).chain(std::iter::repeat_n(large, 100));
+    let taken: Vec<Bytes> = frames.filter(|frame| a.peers.bus_broadcast(None, frame).is_ok()).collect();
+    assert_eq!(taken.len(), 10_000 + 64);
+    for frame in taken {
+        assert!(timeout(WAIT_TIMEOUT, b.bus.recv()).await.unwrap().unwrap().1 == frame);
+    }
+    assert_eq!(a.peers.bus_dropped(), 0);
+}
+
+/// A peer accepts the connection and never reads. Nobody waits while 200 MB are offered to it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_bus_drops_and_counts_frames_without_blocking() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_node_pair(&temp).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addr = listener.local_addr().unwrap().to_string();
+    let stuck = tokio::spawn({
+        let local = Arc::clone(&b.local);
+        async move {
+            let (stream, _) = listener.accept().await.unwrap();
+            let _open = accept(&local, stream).await.unwrap();
+            std::future::pending::<()>().await;
+        }
+    });
+    a.peers.set_peers([(b.id, Peer { name: "stuck".into(), addr })]);
+    let frame = Bytes::from(vec![1; 50_000]);
+    for _ in 0..4000 {
+        a.peers.bus_send(None, &frame).unwrap();
+        tokio::task::yield_now().await;
+    }
+    assert!(a.peers.bus_dropped() > 1000, "{}", a.peers.bus_dropped());
+    assert!(a.peers.bus_send(None, &Bytes::from(vec![0; 70_000])).is_err(), "a frame over the bound");
+    stuck.abort();
+}
+
+#[tokio::test]
+async fn a_tunnel_is_a_plain_stream_of_bytes_for_as_long_as_both_hold_it() {
+    let temp = temp_folder::temp_dir();
+    let (a, mut b) = start_node_pair(&temp).await;
+    let mut here = a.peers.tunnel(b.id, &b.addr).await.unwrap();
+    let mut there = timeout(WAIT_TIMEOUT, b.tunnels.recv()).await.unwrap().unwrap();
+    here.write_all(b"GET / HTTP/1.1").await.unwrap();
+    let mut seen = [0; 14];
+    there.read_exact(&mut seen).await.unwrap();
+    assert_eq!(&seen, b"GET / HTTP/1.1", "from its first byte on");
+    drop(there);
+    assert_eq!(here.read(&mut seen).await.unwrap(), 0);
+    assert!(refusal_reason(a.peers.tunnel(b.id + 1, &b.addr).await).contains("is wanted"), "another node is there");
+}

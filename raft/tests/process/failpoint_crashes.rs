@@ -1,0 +1,177 @@
+//! A node that dies at a failpoint, as leader or as follower: nothing acknowledged is lost, and the node comes back.
+//!
+//! `MOIM_TEST_NIGHTLY=1 cargo test --test process crash` tries each point in both roles.
+
+use std::{os::unix::process::ExitStatusExt, time::Instant};
+
+use crate::{
+    child_handle::parse_key_value,
+    fleet::{FleetOptions, ProcessFleet},
+    load_generator::WriteLoadOptions,
+    seeded_rng::FaultRng,
+    test_size::test_size,
+};
+
+/// Signal that ends a process that aborts.
+const SIGABRT: i32 = 6;
+/// Number of entries after which a snapshot is written. It is small, so that there is one every other second.
+const ENTRIES_PER_SNAPSHOT: u64 = 50;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum CrashVictimRole {
+    Leader,
+    Follower,
+}
+
+/// A fleet in which one node after another dies.
+struct FailpointCrashRun {
+    fleet: ProcessFleet,
+    random: FaultRng,
+}
+
+impl FailpointCrashRun {
+    async fn new() -> Self {
+        let load = WriteLoadOptions { proposers: 2, pause_ms: 30, ..WriteLoadOptions::default() };
+        let fleet =
+            ProcessFleet::new(FleetOptions { load, snapshot_every: ENTRIES_PER_SNAPSHOT, ..FleetOptions::default() })
+                .await;
+        Self { fleet, random: FaultRng::new(0) }
+    }
+
+    async fn pick_victim(&mut self, role: CrashVictimRole) -> usize {
+        let leader = self.fleet.leader().await;
+        match role {
+            CrashVictimRole::Leader => leader,
+            CrashVictimRole::Follower => (leader + 1 + self.random.below(2) as usize) % 3,
+        }
+    }
+
+    async fn arm_failpoint(&self, i: usize, point: &str, nth: u64) {
+        self.fleet.node(i).request(&format!("arm {point} {nth} kill")).await.expect("it accepts the request");
+    }
+
+    /// Crashes one node under load.
+    async fn crash_one_node(&mut self, point: &str, role: CrashVictimRole, within: u64) {
+        self.fleet.start_all_loads().await;
+        self.fleet.wait_for_acks(20).await;
+        let (victim, nth) = (self.pick_victim(role).await, 1 + self.random.below(within));
+        self.arm_failpoint(victim, point, nth).await;
+        self.restart_after_crash(victim, point, &format!("{role:?}, time {nth}")).await;
+    }
+
+    /// Crashes two nodes, and then kills the third. So the acknowledged writes exist on disks alone.
+    async fn crash_all_nodes(&mut self, point: &str) {
+        self.fleet.start_all_loads().await;
+        self.fleet.wait_for_acks(20).await;
+        let spared = self.random.below(3) as usize;
+        let victims: Vec<usize> = (0..3).filter(|i| *i != spared).collect();
+        for victim in &victims {
+            let nth = 1 + self.random.below(40);
+            self.arm_failpoint(*victim, point, nth).await;
+        }
+        for victim in &victims {
+            self.assert_crashed_at(*victim, point, "All").await;
+        }
+        self.fleet.kill(spared).await;
+        for i in 0..3 {
+            self.fleet.start_node(i).await.unwrap_or_else(|why| panic!("{point} All: does not start: {why}"));
+        }
+        self.assert_recovered(point, "All").await;
+    }
+
+    /// Crashes a node while it votes for itself, as the next leader, or for another node.
+    async fn crash_during_vote(&mut self, point: &str, role: CrashVictimRole) {
+        self.fleet.start_all_loads().await;
+        self.fleet.wait_for_acks(20).await;
+        let leader = self.fleet.leader().await;
+        let (victim, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        self.arm_failpoint(victim, point, 1).await;
+        let to = self.fleet.ids[if role == CrashVictimRole::Leader { victim } else { other }];
+        // The response depends on which node dies when.
+        _ = self.fleet.node(leader).request(&format!("transfer {to}")).await;
+        self.restart_after_crash(victim, point, &format!("{role:?}")).await;
+    }
+
+    /// Crashes a node while it installs a snapshot.
+    async fn crash_during_install(&mut self, point: &str) {
+        let leader = self.fleet.leader().await;
+        let (victim, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        self.fleet.kill(victim).await;
+        self.fleet.start_all_loads().await;
+        let status = self.fleet.node(leader).request("status").await.unwrap();
+        let goal = parse_key_value::<u64>(&status, "committed") + 4 * ENTRIES_PER_SNAPSHOT;
+        self.fleet
+            .poll_until(leader, "status", |status| parse_key_value::<u64>(status, "committed") >= goal, Instant::now())
+            .await;
+        // A leader keeps the log that an absent node needs. A follower has purged it already.
+        self.fleet.node(leader).request(&format!("transfer {}", self.fleet.ids[other])).await.unwrap();
+        self.fleet.spawn_process(victim).await;
+        self.arm_failpoint(victim, point, 1).await;
+        self.fleet.open_node_store(victim).await.expect("it opens");
+        self.restart_after_crash(victim, point, "Follower").await;
+    }
+
+    /// Waits for the victim to crash, continues without it, and restarts it.
+    async fn restart_after_crash(&mut self, victim: usize, point: &str, how: &str) {
+        self.assert_crashed_at(victim, point, how).await;
+        self.fleet.wait_for_acks(50).await;
+        self.fleet.start_node(victim).await.unwrap_or_else(|why| panic!("{point} {how}: does not start: {why}"));
+        self.assert_recovered(point, how).await;
+    }
+
+    /// Checks that the node died at this point. Otherwise the run proves nothing.
+    async fn assert_crashed_at(&mut self, victim: usize, point: &str, how: &str) {
+        let status = self.fleet.wait_for_exit(victim).await;
+        let hits = std::mem::take(&mut self.fleet.ledger.lock().unwrap().failpoint_hits);
+        let hit = hits.contains(&(victim, point.to_owned()));
+        assert!(hit && status.signal() == Some(SIGABRT), "{point} {how}: {status}, hit: {hits:?}");
+        self.fleet.ledger.lock().unwrap().failpoint_hits.extend(hits.into_iter().filter(|(i, _)| *i != victim));
+    }
+
+    async fn assert_recovered(&mut self, point: &str, how: &str) {
+        let healed = self.fleet.wait_started().await;
+        self.fleet.stop_all_loads().await;
+        self.fleet.assert_converged().await;
+        eprintln!("{point} {how}: {} acknowledged, recovered after {healed:?}", self.fleet.ack_count());
+    }
+}
+
+/// The roles in which a failpoint is tested. Leader and follower alternate, or both are tested at each failpoint if
+/// `MOIM_TEST_NIGHTLY` is set. Only a lagging node installs snapshots.
+fn roles_for_failpoint(nth: usize, point: &str) -> Vec<CrashVictimRole> {
+    if point.starts_with("install-") {
+        vec![CrashVictimRole::Follower]
+    } else if is_nightly() {
+        vec![CrashVictimRole::Leader, CrashVictimRole::Follower]
+    } else {
+        vec![[CrashVictimRole::Leader, CrashVictimRole::Follower][nth % 2]]
+    }
+}
+
+fn is_nightly() -> bool {
+    test_size(false, true)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_is_killed_at_a_failpoint_loses_nothing() {
+    let mut crashes = FailpointCrashRun::new().await;
+    for (nth, point) in moim_raft::fail::FAILPOINTS.into_iter().enumerate() {
+        for role in roles_for_failpoint(nth, point) {
+            match point {
+                "vote-before-save" | "vote-after-save" => crashes.crash_during_vote(point, role).await,
+                "install-before-current" | "install-after-current" => crashes.crash_during_install(point).await,
+                "checkpoint-before-batch"
+                | "checkpoint-after-flush"
+                | "snapshot-before-rename"
+                | "snapshot-after-rename"
+                | "purge" => crashes.crash_one_node(point, role, 1).await,
+                _ => crashes.crash_one_node(point, role, 40).await,
+            }
+        }
+        // An entry that is acknowledged before it is synced is lost here.
+        if point == "log-after-write" || is_nightly() && point.starts_with("log-") {
+            crashes.crash_all_nodes(point).await;
+        }
+    }
+    crashes.fleet.close().await;
+}

@@ -1,0 +1,247 @@
+//! Large snapshots between processes. Only the node that needs one is affected, memory does not grow with them, and a
+//! process that dies in the middle leaves nothing that looks like a complete snapshot.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
+
+use tokio::time::sleep;
+
+use crate::{
+    child_handle::{WAIT_TIMEOUT, find_key_value, parse_key_value},
+    fault_proxy::LinkMode,
+    fleet::{FleetOptions, ProcessFleet},
+    load_generator::WriteLoadOptions,
+    test_size::test_size,
+};
+
+const MIB: u64 = 1 << 20;
+/// Size of each message that fills the state.
+const FILLER_MESSAGE_BYTES: u64 = 8 << 10;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Three nodes. One was down while the others wrote so much that it needs a snapshot.
+struct FleetWithLaggingNode {
+    fleet: ProcessFleet,
+    /// The node that was down.
+    lagging: usize,
+    leader: usize,
+    other: usize,
+    /// Index that the lagging node had applied.
+    applied: u64,
+}
+
+impl FleetWithLaggingNode {
+    async fn new(state_bytes: u64, snapshot_every: u64) -> Self {
+        let load = WriteLoadOptions { proposers: 2, pause_ms: 30, ..WriteLoadOptions::default() };
+        let mut fleet = ProcessFleet::new(FleetOptions { load, snapshot_every, ..FleetOptions::default() }).await;
+        let old = fleet.leader().await;
+        let (lagging, leader) = ((old + 1) % 3, (old + 2) % 3);
+        let applied = parse_key_value(&fleet.node(lagging).request("status").await.unwrap(), "applied");
+        fleet.kill(lagging).await;
+        for _ in 0..state_bytes / (2 * MIB) {
+            fleet.node(old).request(&format!("fill {} {FILLER_MESSAGE_BYTES}", 2 * MIB)).await.expect("it is taken");
+        }
+        // The log of a former follower is purged already. A leader would have kept the entries that a node still needs,
+        // if it had contact with that node a moment ago.
+        fleet.make_leader(leader).await;
+        Self { fleet, lagging, leader, other: old, applied }
+    }
+
+    /// Limits the bandwidth to the lagging node.
+    fn limit_bandwidth(&self, bytes_per_second: Option<u64>) {
+        for from in [self.leader, self.other] {
+            self.fleet.links().set_bandwidth(from, self.lagging, bytes_per_second);
+        }
+    }
+
+    /// The file of a snapshot that the node is receiving, and its current size.
+    fn partial_snapshot(&self) -> Option<(PathBuf, u64)> {
+        let mut files = list_files(&self.fleet.data_dirs[self.lagging]).into_iter();
+        let found = files.find(|path| file_name(path).starts_with("incoming-partial-"))?;
+        // The file may be renamed at this moment.
+        let bytes = found.metadata().ok()?.len();
+        Some((found, bytes))
+    }
+
+    async fn wait_for_snapshot_bytes(&self, bytes: u64) {
+        let began = Instant::now();
+        while self.partial_snapshot().is_none_or(|(_, arrived)| arrived < bytes) {
+            assert!(began.elapsed() < WAIT_TIMEOUT, "no snapshot comes");
+            sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    /// Waits until the node has installed a received snapshot. That takes longer for a larger snapshot and on a busy
+    /// machine, so the timeout applies only to a node that has stopped writing.
+    async fn wait_for_install(&self) {
+        let (mut stored, mut since) = (0, Instant::now());
+        while self.status_field::<u64>(self.lagging, "applied").await <= self.applied {
+            let now = folder_size_bytes(&self.fleet.data_dirs[self.lagging]);
+            if now > stored {
+                (stored, since) = (now, Instant::now());
+            }
+            assert!(since.elapsed() < WAIT_TIMEOUT, "the installation stands still at {stored} bytes");
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Snapshot files of a node, complete or not.
+    fn snapshot_files(&self, i: usize) -> Vec<PathBuf> {
+        list_files(&self.fleet.data_dirs[i].join("snapshots"))
+    }
+
+    /// Waits until the leader and the lagging node have each received another message from the other.
+    async fn wait_for_heartbeats(&self) {
+        let (now, id) = (Instant::now(), self.fleet.ids[self.lagging].to_string());
+        let is_recent = |silent: &str| silent.parse().is_ok_and(|ms| Duration::from_millis(ms) < now.elapsed());
+        let leader = |members: &str| {
+            let mut all =
+                find_key_value(members, "silent").unwrap_or_default().split(',').filter_map(|one| one.split_once(':'));
+            all.any(|(node, silent)| node == id && is_recent(silent))
+        };
+        self.fleet.poll_until(self.leader, "members", leader, now).await;
+        self.fleet
+            .poll_until(self.lagging, "status", |status| find_key_value(status, "silent").is_some_and(is_recent), now)
+            .await;
+    }
+
+    /// Checks that the node ends up with the state of the others, and that no incomplete file is left.
+    async fn assert_caught_up(mut self) {
+        self.fleet.assert_converged().await;
+        assert!(
+            self.status_field::<u64>(self.lagging, "applied").await > self.applied && self.partial_snapshot().is_none()
+        );
+        assert!(!self.snapshot_files(self.lagging).is_empty(), "it came from the log");
+        self.fleet.close().await;
+    }
+
+    async fn status_field<T: std::str::FromStr>(&self, i: usize, key: &str) -> T {
+        parse_key_value(&self.fleet.node(i).request("status").await.unwrap(), key)
+    }
+}
+
+fn list_files(dir: &Path) -> Vec<PathBuf> {
+    fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect()
+}
+
+/// Size of all files in a folder and below it. Files that are removed meanwhile do not count.
+fn folder_size_bytes(dir: &Path) -> u64 {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let bytes = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(found) if found.is_dir() => folder_size_bytes(&entry.path()),
+        found => found.map_or(0, |file| file.len()),
+    };
+    entries.map(bytes).sum()
+}
+
+fn file_name(path: &Path) -> &str {
+    path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
+}
+
+/// Memory of a process, as the kernel reports it.
+fn process_memory_bytes(pid: u32, what: &str) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    let line = status.lines().find(|line| line.starts_with(what)).unwrap();
+    line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() << 10
+}
+
+/// Resets the peak memory (`VmHWM`) of a process.
+fn reset_peak_memory(pid: u32) {
+    fs::write(format!("/proc/{pid}/clear_refs"), "5").unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_large_snapshot_is_streamed_and_disturbs_no_elections_or_commits() {
+    let state = test_size(48, 176) * MIB;
+    let mut b = FleetWithLaggingNode::new(state, 40).await;
+    b.limit_bandwidth(Some(2 * MIB));
+    // A checkpoint that is still to be written would take memory while the snapshot is sent. A snapshot comes after it.
+    b.fleet.node(b.leader).request("snapshot").await.expect("there is free space");
+    let sender = b.fleet.node(b.leader).pid;
+    reset_peak_memory(sender);
+    let (held, term) = (process_memory_bytes(sender, "VmRSS"), b.status_field::<u64>(b.leader, "term").await);
+    b.fleet.start_node(b.lagging).await.unwrap();
+    b.wait_for_snapshot_bytes(1).await;
+    let receiver = b.fleet.node(b.lagging).pid;
+    let empty = process_memory_bytes(receiver, "VmRSS");
+
+    // While a node sends a snapshot it writes no other one, which would take memory too.
+    b.fleet.start_all_loads().await;
+    for mib in 1..=5 {
+        b.limit_bandwidth(Some(2 * MIB));
+        b.wait_for_snapshot_bytes(mib * MIB).await;
+        // The rest of the snapshot takes minutes now, so it cannot end before the others have written, however busy the machine is.
+        b.limit_bandwidth(Some(MIB / 4));
+        b.fleet.wait_for_acks(50).await;
+        b.wait_for_heartbeats().await;
+    }
+    assert!(b.partial_snapshot().is_some(), "all of this comes before the end of the snapshot");
+    b.fleet.stop_all_loads().await;
+    b.limit_bandwidth(Some(30 * MIB));
+    let mut received = 0;
+    while b.partial_snapshot().is_some() {
+        received = process_memory_bytes(receiver, "VmHWM").saturating_sub(empty);
+        sleep(POLL_INTERVAL).await;
+    }
+    let more = process_memory_bytes(sender, "VmHWM").saturating_sub(held);
+    eprintln!("{} MiB, sent with {} MiB more and received with {}", state / MIB, more / MIB, received / MIB);
+    // The memory of an installation is measured in `state/memory.rs`.
+    assert!(more < state / 2 && received < state / 2, "{} and {} MiB more", more / MIB, received / MIB);
+    b.limit_bandwidth(None);
+    b.wait_for_install().await;
+    b.fleet.assert_converged().await;
+    assert_eq!(b.status_field::<u64>(b.leader, "term").await, term, "somebody stood for election");
+    b.fleet.close().await;
+}
+
+/// Creates a fleet whose snapshot takes long enough over a throttled link to be interrupted.
+async fn small_lagging_fleet() -> FleetWithLaggingNode {
+    let b = FleetWithLaggingNode::new(16 * MIB, 20).await;
+    b.limit_bandwidth(Some(MIB));
+    b
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_receiver_killed_mid_transfer_installs_no_partial_snapshot() {
+    let mut b = small_lagging_fleet().await;
+    b.fleet.start_node(b.lagging).await.unwrap();
+    for round in 1..3 {
+        b.wait_for_snapshot_bytes(round * 2 * MIB).await;
+        b.fleet.kill(b.lagging).await;
+        let (part, bytes) = b.partial_snapshot().expect("the partial file stays while the node is down");
+        let whole = b.snapshot_files(b.leader).iter().map(|path| path.metadata().unwrap().len()).max().unwrap();
+        assert!((round * 2 * MIB..whole).contains(&bytes), "{bytes} of {whole}");
+        let before = b.snapshot_files(b.lagging);
+
+        // The node has its old state, and is now cut off from the others.
+        b.fleet.links().set_all_of(b.lagging, LinkMode::Hold);
+        b.fleet.start_node(b.lagging).await.unwrap();
+        assert!(b.status_field::<u64>(b.lagging, "applied").await <= b.applied);
+        assert_eq!(b.partial_snapshot(), Some((part, bytes)), "it may be offered again");
+        assert_eq!(b.snapshot_files(b.lagging), before, "a part is no snapshot");
+        b.fleet.links().heal();
+    }
+    b.limit_bandwidth(None);
+    b.assert_caught_up().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sender_killed_mid_transfer_is_replaced_by_another() {
+    let mut b = small_lagging_fleet().await;
+    b.fleet.start_node(b.lagging).await.unwrap();
+    b.wait_for_snapshot_bytes(2 * MIB).await;
+    let (part, _) = b.partial_snapshot().unwrap();
+    b.fleet.kill(b.leader).await;
+    assert!(b.status_field::<u64>(b.lagging, "applied").await <= b.applied, "a partial snapshot is not installed");
+    // There is one complete file at the end, whichever leader sends which snapshot next.
+    b.fleet.start_load(b.other).await;
+    b.limit_bandwidth(None);
+    b.fleet.wait_for_acks(20).await;
+    assert!(!part.exists(), "a partial file is left");
+    b.fleet.start_node(b.leader).await.unwrap();
+    b.fleet.stop_all_loads().await;
+    b.assert_caught_up().await;
+}

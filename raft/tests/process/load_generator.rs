@@ -1,0 +1,224 @@
+//! Load inside a node: proposers that make one write after another and report each outcome.
+//!
+//! A proposer has its own session, user and room. Its writes are numbered, so the history of its room shows what was
+//! lost, doubled or out of order. When its session has ended, because its node was declared down, a new proposer with
+//! another name replaces it.
+
+use std::{
+    fmt,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use moim_raft::{
+    Error, Store,
+    command::{Command, Refusal, Reply, Room, SessionEpoch},
+    state::AppliedCommand,
+};
+use tokio::{task::JoinSet, time::sleep};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    child_handle::{find_key_value, parse_key_value},
+    child_node::{open_session, print_to_parent},
+};
+
+/// Delay before a proposer continues after a write that was not accepted.
+pub const WRITE_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Number of rooms that a proposer of joins uses.
+const ROOM_COUNT: u64 = 100;
+
+/// Arguments of the `load` request: `proposers=8 pause=0 write=publish|join acks=yes|no`.
+#[derive(Clone, Copy, Debug)]
+pub struct WriteLoadOptions {
+    pub proposers: usize,
+    /// Milliseconds between a response and the next write.
+    pub pause_ms: u64,
+    /// Joins and leaves rooms instead of sending messages. These writes cannot be counted afterwards, so they are for
+    /// benches.
+    pub joins: bool,
+    /// True if each outcome is reported to the parent.
+    pub acks: bool,
+}
+
+impl Default for WriteLoadOptions {
+    fn default() -> Self {
+        Self { proposers: 4, pause_ms: 0, joins: false, acks: true }
+    }
+}
+
+impl fmt::Display for WriteLoadOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (write, acks) = (if self.joins { "join" } else { "publish" }, if self.acks { "yes" } else { "no" });
+        write!(f, "proposers={} pause={} write={write} acks={acks}", self.proposers, self.pause_ms)
+    }
+}
+
+impl WriteLoadOptions {
+    pub fn parse(args: &str) -> Self {
+        Self {
+            proposers: parse_key_value(args, "proposers"),
+            pause_ms: parse_key_value(args, "pause"),
+            joins: find_key_value(args, "write") == Some("join"),
+            acks: find_key_value(args, "acks") != Some("no"),
+        }
+    }
+}
+
+/// Result of a load, printed as `acked= unknown= refused= seconds= p50= p99= max= gap=` (in microseconds; `gap` is the
+/// longest time without an acknowledgement).
+#[derive(Default)]
+pub struct WriteLoadStats {
+    latencies_us: Vec<u32>,
+    unknown: u64,
+    refused: u64,
+    seconds: f64,
+    longest_gap: Duration,
+    last_ack: Option<Instant>,
+}
+
+impl WriteLoadStats {
+    fn record(&mut self, outcome: &moim_raft::Result<AppliedCommand>, began: Instant) {
+        match outcome {
+            Ok(applied) if matches!(applied.reply, Reply::Refused(_)) => self.refused += 1,
+            Ok(_) => {
+                let now = Instant::now();
+                self.latencies_us.push(u32::try_from((now - began).as_micros()).unwrap_or(u32::MAX));
+                self.longest_gap = self.longest_gap.max(self.last_ack.map_or(Duration::ZERO, |last| now - last));
+                self.last_ack = Some(now);
+            }
+            Err(_) => self.unknown += 1,
+        }
+    }
+}
+
+impl fmt::Display for WriteLoadStats {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut micros = self.latencies_us.clone();
+        micros.sort_unstable();
+        let at = |quantile: f64| micros.get((micros.len() as f64 * quantile) as usize).or(micros.last()).unwrap_or(&0);
+        write!(
+            f,
+            "acked={} unknown={} refused={} seconds={:.3} p50={} p99={} max={} gap={}",
+            micros.len(),
+            self.unknown,
+            self.refused,
+            self.seconds,
+            at(0.5),
+            at(0.99),
+            micros.last().unwrap_or(&0),
+            self.longest_gap.as_micros()
+        )
+    }
+}
+
+/// A load that is running.
+pub struct RunningWriteLoad {
+    stop: CancellationToken,
+    proposers: JoinSet<()>,
+    stats: Arc<Mutex<WriteLoadStats>>,
+    began: Instant,
+}
+
+impl RunningWriteLoad {
+    pub fn start(store: Store, node: String, load: WriteLoadOptions) -> Self {
+        // Makes names unique within a process. The incarnation makes them unique between processes.
+        static LOAD_RUN_COUNTER: AtomicU64 = AtomicU64::new(0);
+        let number = LOAD_RUN_COUNTER.fetch_add(1, Ordering::Relaxed);
+        let (stop, stats, mut proposers) =
+            (CancellationToken::new(), Arc::<Mutex<WriteLoadStats>>::default(), JoinSet::new());
+        for i in 0..load.proposers {
+            let (store, stats, stop, node) = (store.clone(), stats.clone(), stop.clone(), node.clone());
+            proposers.spawn(async move {
+                for life in 0.. {
+                    if stop.is_cancelled() {
+                        return;
+                    }
+                    let name = format!("p.{node}.{}.{number}.{i}.{life}", store.incarnation());
+                    if run_proposer(&store, &name, load, &stats, &stop).await.is_err() {
+                        sleep(WRITE_RETRY_DELAY).await;
+                    }
+                }
+            });
+        }
+        Self { stop, proposers, stats, began: Instant::now() }
+    }
+
+    /// Number of acknowledged writes so far.
+    pub fn ack_count(&self) -> usize {
+        self.stats.lock().unwrap().latencies_us.len()
+    }
+
+    /// Waits until each proposer knows the outcome of its last write.
+    pub async fn stop(self) -> WriteLoadStats {
+        self.stop.cancel();
+        self.proposers.join_all().await;
+        let mut stats = std::mem::take(&mut *self.stats.lock().unwrap());
+        stats.seconds = self.began.elapsed().as_secs_f64();
+        stats
+    }
+}
+
+/// Runs one proposer until it is stopped or its session has ended.
+async fn run_proposer(
+    store: &Store,
+    name: &str,
+    load: WriteLoadOptions,
+    stats: &Mutex<WriteLoadStats>,
+    stop: &CancellationToken,
+) -> moim_raft::Result<()> {
+    let (sid, _) = open_session(store, name).await?;
+    let (by, room) = (SessionEpoch { sid, generation: 1 }, Room::new(name).expect("a short name"));
+    if !load.joins {
+        store.propose_and_wait(Command::Join { by: by.clone(), room: room.clone() }).await?;
+    }
+    for n in 0_u64.. {
+        if stop.is_cancelled() {
+            return Ok(());
+        }
+        let command = if load.joins {
+            let (by, room) = (by.clone(), Room::new(format!("r{}", n % ROOM_COUNT)).expect("a short name"));
+            if (n / ROOM_COUNT).is_multiple_of(2) { Command::Join { by, room } } else { Command::Leave { by, room } }
+        } else {
+            Command::Publish { by: by.clone(), room: room.clone(), text: n.to_string(), mid: None }
+        };
+        let began = Instant::now();
+        let outcome = store.propose_and_wait(command).await;
+        let line = match &outcome {
+            Ok(applied) => match applied.reply {
+                Reply::Refused(_) => format!("refused {name} {n}"),
+                _ => format!("ack {name} {n} {}", applied.position.0),
+            },
+            Err(Error::Unavailable(_)) => format!("unknown {name} {n}"),
+            Err(why) => format!("trouble {name} {n} {why}"),
+        };
+        stats.lock().unwrap().record(&outcome, began);
+        if load.acks || line.starts_with("trouble") {
+            print_to_parent(line);
+        }
+        match outcome {
+            Ok(applied) if matches!(applied.reply, Reply::Refused(Refusal::Moved)) => return Ok(()),
+            Ok(_) => {}
+            Err(Error::Unavailable(_)) => sleep(WRITE_RETRY_DELAY).await,
+            Err(why) => return Err(why),
+        }
+        if load.pause_ms > 0 {
+            sleep(Duration::from_millis(load.pause_ms)).await;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn load_arguments_round_trip() {
+        let load = WriteLoadOptions { proposers: 3, pause_ms: 7, joins: true, acks: false };
+        assert_eq!(WriteLoadOptions::parse(&load.to_string()).to_string(), load.to_string());
+    }
+}

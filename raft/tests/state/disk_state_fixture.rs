@@ -1,0 +1,172 @@
+//! A state in its own folder, with the log from which it was made.
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use moim_raft::{
+    command::Batch,
+    disk::{
+        checkpoint::{AppliedPoint, Checkpoints, LoadedCheckpoint, SledTimeouts},
+        snapshot::{SnapshotReader, Snapshots},
+    },
+    raft::LogId,
+    state::{BatchOutcome, State},
+    wire::{WireLogId, WireMembership, WireStoredMembership},
+};
+use tempfile::TempDir;
+
+use crate::temp_folder;
+
+pub struct DiskStateFixture {
+    dir: PathBuf,
+    snapshots: Snapshots,
+    checkpoints: Option<Checkpoints>,
+    pub state: State,
+    thawed: u64,
+    /// All applied batches, with their outcomes.
+    log: Vec<(Batch, BatchOutcome)>,
+    applied: usize,
+    timeouts: SledTimeouts,
+    /// Deleted after everything that uses it.
+    _temporary: Option<TempDir>,
+}
+
+impl DiskStateFixture {
+    pub fn new() -> Self {
+        let dir = temp_folder::temp_dir();
+        let mut disk = Self::open(dir.path(), Vec::new(), SledTimeouts::default());
+        disk._temporary = Some(dir);
+        disk
+    }
+
+    /// Opens the state in `dir`, and applies the rest of the log.
+    pub fn open(dir: &Path, log: Vec<(Batch, BatchOutcome)>, timeouts: SledTimeouts) -> Self {
+        temp_folder::disable_sync_command();
+        let snapshots = Snapshots::open(&dir.join("snapshots")).unwrap();
+        let (checkpoints, found) = Checkpoints::open_with_timeouts(&dir.join("state"), &snapshots, timeouts).unwrap();
+        let (dir, state) = (dir.to_path_buf(), State::default());
+        let mut disk = Self {
+            dir,
+            _temporary: None,
+            snapshots,
+            checkpoints: Some(checkpoints),
+            state,
+            thawed: 0,
+            log,
+            applied: 0,
+            timeouts,
+        };
+        disk.replay_from_loaded(found);
+        disk
+    }
+
+    fn checkpoints(&mut self) -> &mut Checkpoints {
+        self.checkpoints.as_mut().expect("open between two calls")
+    }
+
+    pub fn apply(&mut self, batch: &Batch, expected: &BatchOutcome) {
+        self.log.push((batch.clone(), expected.clone()));
+        self.replay_log();
+    }
+
+    /// Applies the log from the current state to its end.
+    fn replay_log(&mut self) {
+        for (batch, expected) in &self.log[self.applied..] {
+            assert_eq!(self.state.apply(batch), *expected);
+        }
+        self.applied = self.log.len();
+    }
+
+    fn applied_log_id(&self) -> WireLogId {
+        WireLogId { index: self.applied as u64, term: 1, node: 1 }
+    }
+
+    fn applied_point(&self) -> AppliedPoint {
+        let membership =
+            WireStoredMembership { id: None, membership: WireMembership { voters: vec![], nodes: vec![] } };
+        let sum = self.state.kv().sum();
+        AppliedPoint { applied: Some(self.applied_log_id()), membership, hash: sum.hash, pairs: sum.pairs }
+    }
+
+    /// Begins a checkpoint without waiting for it.
+    pub fn begin_checkpoint(&mut self) {
+        let point = self.applied_point();
+        let changes = self.state.kv_mut().freeze();
+        self.checkpoints().checkpoint(changes, point);
+    }
+
+    /// Drops the changes of written checkpoints, even while another one is being written.
+    pub fn discard_written_changes(&mut self) {
+        while self.thawed < self.checkpoints().written() {
+            self.thawed += 1;
+            let written = self.state.kv_mut().pop_frozen_overlay().expect("as many as were frozen");
+            self.checkpoints().discard(written);
+        }
+    }
+
+    /// Writes a snapshot, and checks that it is of the current state.
+    pub fn write_snapshot(&mut self) -> PathBuf {
+        self.begin_checkpoint();
+        let (path, point) = self.checkpoints().snapshot().blocking_recv().unwrap().unwrap();
+        assert_eq!(point, self.applied_point());
+        path
+    }
+
+    /// Installs the newest snapshot as if it came from a peer, and applies the rest of the log.
+    pub fn install_snapshot(&mut self) {
+        self.write_snapshot();
+        let Some(file) = self.snapshots.newest_first().pop() else { return };
+        let received = self.dir.join("received");
+        std::fs::copy(&file, &received).unwrap();
+        let id = SnapshotReader::open(&file).unwrap().point().applied.map(LogId::from);
+        let found = self.checkpoints().install(&received, id).blocking_recv().unwrap().unwrap();
+        self.thawed = self.checkpoints().written();
+        let before = std::mem::take(self.state.kv_mut());
+        self.replay_from_loaded(found);
+        self.checkpoints().retire(before);
+    }
+
+    /// Stops cleanly and starts again.
+    pub fn restart(&mut self) {
+        self.begin_checkpoint();
+        self.reopen();
+    }
+
+    /// Loses all changes for which no checkpoint was begun.
+    pub fn lose_unsaved_changes(&mut self) {
+        self.reopen();
+    }
+
+    fn reopen(&mut self) {
+        self.checkpoints = None;
+        self.state = State::default();
+        let opened = Checkpoints::open_with_timeouts(&self.dir.join("state"), &self.snapshots, self.timeouts);
+        let (checkpoints, found) = opened.unwrap();
+        (self.checkpoints, self.thawed) = (Some(checkpoints), 0);
+        self.replay_from_loaded(found);
+    }
+
+    fn replay_from_loaded(&mut self, found: LoadedCheckpoint) {
+        self.state = State::from_kv(found.kv);
+        self.applied = found.point.and_then(|point| point.index()).unwrap_or(0) as usize;
+        self.replay_log();
+    }
+
+    pub fn assert_equals(&mut self, other: &State) {
+        assert_eq!(self.state.kv().sum(), other.kv().sum());
+        let (ours, theirs) = (self.state.pairs(), other.pairs());
+        assert!(ours.map(|(k, v)| (k.to_vec(), v.to_vec())).eq(theirs.map(|(k, v)| (k.to_vec(), v.to_vec()))));
+        assert_eq!(self.wait_for_verification(), None);
+    }
+
+    /// Waits until the checkpoint is verified or has failed. Returns the message with which a node would exit, if any.
+    pub fn wait_for_verification(&mut self) -> Option<String> {
+        let health = self.checkpoints().health();
+        while !health.is_verified() && health.failed().is_none() {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        health.failed()
+    }
+}

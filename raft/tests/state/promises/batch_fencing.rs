@@ -1,0 +1,113 @@
+//! Batches: which of them take effect, and how a start or a removal of a node fences off its earlier ones.
+
+use super::*;
+
+#[test]
+fn a_batch_takes_effect_once_and_in_sequence() {
+    let mut s = StateTestDriver::new();
+    let alice = s.open_session("a", "alice");
+    s.join(&alice, "lobby");
+    let publish = |text: &str| {
+        vec![Command::Publish { by: alice.clone(), room: test_room("lobby"), text: text.to_owned(), mid: None }]
+    };
+    let (first, second) = (s.next_batch(1, publish("1")), s.next_batch(1, publish("2")));
+    let before = (s.state.position(), s.state.hash());
+    assert_eq!(s.state.apply(&second), BatchOutcome::Skipped(BatchSkipReason::TooEarly));
+    assert_eq!((s.state.position(), s.state.hash()), before, "a skipped batch changes nothing");
+    assert!(matches!(s.state.apply(&first), BatchOutcome::Applied(_)));
+    assert_eq!(s.state.apply(&first), BatchOutcome::Skipped(BatchSkipReason::Repeated));
+    assert!(matches!(s.state.apply(&second), BatchOutcome::Applied(_)));
+    assert_eq!(s.state.apply(&second), BatchOutcome::Skipped(BatchSkipReason::Repeated));
+    assert_eq!(s.state.apply(&first), BatchOutcome::Skipped(BatchSkipReason::Repeated));
+    assert_eq!(s.history_texts("lobby"), ["+alice", "1", "2"]);
+}
+
+#[test]
+fn a_batch_of_an_incarnation_that_is_not_live_does_nothing() {
+    let mut s = StateTestDriver::new();
+    let alice = s.open_session("a", "alice");
+    let late = s.next_batch(1, vec![Command::Join { by: alice, room: test_room("lobby") }]);
+    let unknown = Batch { node: 9, ..late.clone() };
+    assert_eq!(s.state.apply(&unknown), BatchOutcome::Skipped(BatchSkipReason::NotLive));
+    s.proposer = 2;
+    s.apply(Command::Down { node: 1, incarnation: 1 });
+    let before = s.state.hash();
+    assert_eq!(s.state.apply(&late), BatchOutcome::Skipped(BatchSkipReason::NotLive));
+    s.start_node(1);
+    assert_eq!(s.state.apply(&late), BatchOutcome::Skipped(BatchSkipReason::NotLive));
+    assert_ne!(s.state.hash(), before, "the start has changed the state");
+    assert!(s.history_texts("lobby").is_empty());
+}
+
+#[test]
+fn a_node_start_takes_effect_once_and_incarnations_never_decrease() {
+    let mut s = StateTestDriver::new();
+    let started = |incarnation| Batch {
+        node: 1,
+        incarnation,
+        sequence: 1,
+        stamp: TEST_START_TIME_MS,
+        commands: vec![Command::Started(NodeInfo::default())],
+    };
+    assert_eq!(s.state.apply(&started(1)), BatchOutcome::Skipped(BatchSkipReason::Repeated));
+    assert!(matches!(s.state.apply(&started(4)), BatchOutcome::Applied(_)));
+    assert_eq!(s.state.apply(&started(3)), BatchOutcome::Skipped(BatchSkipReason::NotLive));
+    s.proposer = 2;
+    s.apply(Command::Removed { node: 1 });
+    assert_eq!(
+        s.state.apply(&started(5)),
+        BatchOutcome::Skipped(BatchSkipReason::NotLive),
+        "a removed id does not come back"
+    );
+}
+
+/// A node can be removed before its first start.
+#[test]
+fn a_node_id_removed_before_its_first_start_is_never_used() {
+    let mut s = StateTestDriver::new();
+    s.apply(Command::Removed { node: 77 });
+    assert!(s.state.is_removed(77) && s.state.removed_nodes().contains(&77));
+    assert!(s.state.nodes().iter().all(|node| node.id != 77));
+    let commands = vec![Command::Started(NodeInfo::default())];
+    let first = Batch { node: 77, incarnation: 1, sequence: 1, stamp: TEST_START_TIME_MS, commands };
+    assert_eq!(s.state.apply(&first), BatchOutcome::Skipped(BatchSkipReason::NotLive));
+    let (hash, ended) = (s.state.hash(), s.state.node(77).map(|node| node.ended));
+    s.proposer += 1;
+    s.apply(Command::Removed { node: 77 });
+    assert_ne!(s.state.hash(), hash, "the command took a position");
+    assert_eq!(s.state.node(77).map(|node| node.ended), ended, "a second time changes nothing");
+}
+
+#[test]
+fn every_command_adds_one_position_also_a_refused_one() {
+    let mut s = StateTestDriver::new();
+    let alice = s.open_session("a", "alice");
+    let p = s.state.position().0;
+    let done = s.apply_all(vec![
+        Command::Leave { by: alice.clone(), room: test_room("nowhere") },
+        Command::Join { by: alice.clone(), room: test_room("lobby") },
+        Command::Exit { by: epoch_at_generation(&alice, 7), room: test_room("lobby") },
+    ]);
+    assert_eq!(done.iter().map(|a| a.position.0).collect::<Vec<_>>(), [p + 1, p + 2, p + 3]);
+    assert_eq!(done[0].reply, Reply::Refused(Refusal::NotMember));
+    assert_eq!(done[2].reply, Reply::Refused(Refusal::Moved));
+}
+
+#[test]
+fn without_stored_limits_nothing_is_bounded_whatever_a_versions_defaults_are() {
+    assert_eq!(*State::default().limits(), Limits::UNBOUNDED);
+    assert_eq!(
+        *State::load(State::default().pairs().map(|(k, v)| (k.to_vec(), v.to_vec()))).limits(),
+        Limits::UNBOUNDED
+    );
+    let mut s = StateTestDriver { state: State::default(), stamp: TEST_START_TIME_MS, nodes: [(0, 0); 4], proposer: 1 };
+    s.start_node(1);
+    let defaults = Limits::default();
+    for n in 0..=defaults.sessions_per_user {
+        s.open_session(&n.to_string(), "u");
+    }
+    s.apply(Command::SetLimits(defaults.clone()));
+    assert_eq!(s.try_open_session("more", "u", false), Err(Refusal::TooManySessions));
+    let pairs = s.state.pairs().map(|(key, value)| (key.to_vec(), value.to_vec()));
+    assert_eq!(*State::load(pairs).limits(), defaults, "limits are stored even if they are the defaults");
+}

@@ -1,0 +1,83 @@
+//! `mid`s make a publish idempotent: a repeated message is recognised. Old `mid`s are forgotten.
+
+use super::*;
+
+#[test]
+fn a_publish_with_the_same_mid_is_idempotent() {
+    let mut s = StateTestDriver::new();
+    let (one, two) = (s.open_session("a", "alice"), s.open_session("b", "alice"));
+    let bob = s.open_session("c", "bob");
+    for epoch in [&one, &bob] {
+        s.join(epoch, "lobby");
+        s.join(epoch, "other");
+    }
+    let first = s.publish_with_mid(&one, "lobby", "hello", Some("m"));
+    s.stamp += 5000;
+    let again = s.publish_with_mid(&two, "lobby", "hello", Some("m"));
+    assert_eq!(first.reply, Reply::Published { position: first.position, at: TEST_START_TIME_MS });
+    assert_eq!(again.reply, first.reply);
+    assert!(again.effects.is_empty());
+    for (room, text) in [("lobby", "hullo"), ("other", "hello")] {
+        let reply = s.publish_with_mid(&one, room, text, Some("m")).reply;
+        assert_eq!(reply, Reply::Refused(Refusal::MidReused));
+    }
+    assert!(
+        matches!(s.publish_with_mid(&bob, "lobby", "mine", Some("m")).reply, Reply::Published { .. }),
+        "another user's `mid` is another one"
+    );
+    assert_eq!(s.history_texts("lobby"), ["+alice", "+bob", "hello", "mine"]);
+    s.leave(&one, "lobby");
+    assert_eq!(s.publish_with_mid(&two, "lobby", "hello", Some("m")).reply, first.reply, "the first one was accepted");
+}
+
+#[test]
+fn the_mids_of_inactive_users_are_forgotten_after_their_window() {
+    let mut s = StateTestDriver::at_level_2();
+    let (alice, bob) = (s.open_session("a", "alice"), s.open_session("b", "bob"));
+    for by in [&alice, &bob] {
+        s.join(by, "lobby");
+        s.publish_with_mid(by, "lobby", "1", Some("1"));
+    }
+    s.stamp += 300_000;
+    let second = s.publish_with_mid(&bob, "lobby", "2", Some("2"));
+    assert_eq!(s.state.users_with_old_mids(None, 100), (vec![], None));
+    s.stamp += 300_001;
+    s.join(&alice, "clock");
+    let both = vec![test_user("alice"), test_user("bob")];
+    assert_eq!(s.state.users_with_old_mids(None, 100), (both.clone(), None));
+    assert_eq!(s.state.users_with_old_mids(None, 1), (both[..1].to_vec(), Some(test_user("alice"))));
+    assert_eq!(s.state.users_with_old_mids(Some(&test_user("alice")), 1), (both[1..].to_vec(), Some(test_user("bob"))));
+    assert_eq!(s.state.users_with_old_mids(Some(&test_user("bob")), 1), (vec![], None));
+    assert_eq!(s.apply_for_reply(Command::ForgetMids(both.clone())), Reply::Done);
+    assert_eq!(mid_row_counts(&s), [1, 1, 1], "only bob's second one is left");
+    assert_eq!(s.publish_with_mid(&bob, "lobby", "2", Some("2")).reply, second.reply, "and it is still recognised");
+    // A late command does not forget `mid`s that were stored in the meantime.
+    s.publish_with_mid(&alice, "lobby", "3", Some("3"));
+    s.apply(Command::ForgetMids(both.clone()));
+    assert_eq!(mid_row_counts(&s), [2, 2, 2]);
+    s.stamp += 600_001;
+    s.apply(Command::ForgetMids([both, vec![test_user("nobody")]].concat()));
+    assert_eq!(mid_row_counts(&s), [0, 0, 0]);
+}
+
+#[test]
+fn one_command_forgets_a_bounded_number_of_mids_and_the_next_continues() {
+    let mut s = StateTestDriver::at_level_2();
+    let alice = s.open_session("a", "alice");
+    let bob = s.open_session("b", "bob");
+    for (by, count) in [(&alice, 700), (&bob, 700)] {
+        s.join(by, "lobby");
+        (0..count).for_each(|n| _ = s.publish_with_mid(by, "lobby", "x", Some(&n.to_string())));
+    }
+    s.stamp += 600_001;
+    s.join(&alice, "clock");
+    for left in [[400, 400, 1], [0, 0, 0]] {
+        s.apply(Command::ForgetMids(vec![test_user("alice"), test_user("bob")]));
+        assert_eq!(mid_row_counts(&s), left);
+    }
+}
+
+/// Number of rows in the tables of `mid`s, of their order, and of users that have some.
+fn mid_row_counts(s: &StateTestDriver) -> [usize; 3] {
+    [0x40, 0x41, 0x42].map(|table| s.state.pairs().filter(|(key, _)| key[0] == table).count())
+}

@@ -1,0 +1,96 @@
+//! Keys of the state as text.
+
+use std::collections::BTreeMap;
+
+use moim_raft::state::State;
+
+/// Byte and name of each table, and the parts of its keys: `t`ext, `n`umber, the `r`est.
+const TABLE_KEY_LAYOUTS: &[(u8, &str, &str)] = &[
+    (0x01, "meta", "t"),
+    (0x02, "nodes", "n"),
+    (0x10, "sessions", "t"),
+    (0x11, "pids", "r"),
+    (0x12, "of user", "tt"),
+    (0x13, "of node", "nnt"),
+    (0x14, "lost", "t"),
+    (0x15, "taken", "t"),
+    (0x16, "silences", "t"),
+    (0x17, "notes", "t"),
+    (0x18, "awaited", "t"),
+    (0x19, "ends", "t"),
+    (0x1a, "returns of", "t"),
+    (0x20, "members", "ttt"),
+    (0x21, "left", "ttt"),
+    (0x22, "past", "ttn"),
+    (0x23, "rooms", "tt"),
+    (0x24, "entered", "ttt"),
+    (0x25, "dropped", "tt"),
+    (0x26, "joined", "tt"),
+    (0x27, "silenced", "ttt"),
+    (0x28, "granted", "tt"),
+    (0x29, "marks", "ttt"),
+    (0x2a, "pairs", "ttt"),
+    (0x2b, "conversations", "tt"),
+    (0x2c, "conversations of", "tt"),
+    (0x2d, "blocks", "tt"),
+    (0x2e, "returns", "ttt"),
+    (0x30, "history", "ttn"),
+    (0x31, "member events", "ttn"),
+    (0x32, "member events of", "tt"),
+    (0x33, "changed", "ttn"),
+    (0x34, "changes", "ttn"),
+    (0x35, "changes of", "tt"),
+    (0x36, "deletions", "ttn"),
+    (0x40, "mids", "tr"),
+    (0x41, "mid order", "tn"),
+    (0x42, "mids of", "t"),
+    (0x50, "present", "tt"),
+    (0x51, "profiles", "tt"),
+    (0x60, "bans", "t"),
+    (0x61, "ban ends", "nt"),
+];
+
+/// Formats a key as its table and its parts. The namespace is left out, because it is always the same.
+pub fn format_state_key(key: &[u8]) -> String {
+    let (table, mut rest) = key.split_first().expect("a table");
+    let (_, name, parts) = TABLE_KEY_LAYOUTS.iter().find(|(byte, ..)| byte == table).expect("a table of this list");
+    let mut words = vec![(*name).to_owned()];
+    for part in parts.chars() {
+        let length = match part {
+            't' => rest.iter().position(|byte| *byte == 0).expect("a text ends"),
+            'n' => 8,
+            _ => rest.len(),
+        };
+        let (bytes, after) = rest.split_at(length);
+        words.push(match part {
+            'n' => u64::from_be_bytes(bytes.try_into().expect("eight bytes")).to_string(),
+            _ => String::from_utf8_lossy(bytes).trim_matches(['_', '\0']).to_owned(),
+        });
+        rest = after.get(usize::from(part == 't')..).unwrap_or_default();
+    }
+    assert!(rest.is_empty(), "{key:?} has more parts than its table");
+    words.retain(|word| word != "/");
+    words.join(" ")
+}
+
+pub type KvPairs = BTreeMap<Vec<u8>, Vec<u8>>;
+
+pub fn state_kv_pairs(state: &State) -> KvPairs {
+    state.pairs().map(|(key, value)| (key.to_vec(), value.to_vec())).collect()
+}
+
+/// Lists the keys that were added, changed and deleted.
+pub fn changed_keys(before: &KvPairs, after: &KvPairs) -> Vec<String> {
+    let mut changes = Vec::new();
+    for (key, value) in after {
+        match before.get(key) {
+            None => changes.push(format!("+ {}", format_state_key(key))),
+            Some(old) if old != value => changes.push(format!("~ {}", format_state_key(key))),
+            Some(_) => {}
+        }
+    }
+    changes.extend(
+        before.keys().filter(|key| !after.contains_key(*key)).map(|key| format!("- {}", format_state_key(key))),
+    );
+    changes
+}

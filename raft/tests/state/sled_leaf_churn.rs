@@ -1,0 +1,65 @@
+//! Checkpoints that empty sled's leaves again and again, during reads.
+//!
+//! sled's batches were seen to leave empty leaves behind, and later versions fix a deadlock between two batches that
+//! merge such leaves. Therefore one thread does all writes, and keys are removed one by one. If sled still hangs, the
+//! watchdog ends the process, and with it this test.
+
+use std::time::Duration;
+
+use moim_raft::{
+    disk::{
+        checkpoint::{AppliedPoint, Checkpoints, LoadedCheckpoint, SledTimeouts},
+        kv::Kv,
+        snapshot::Snapshots,
+    },
+    wire::{WireLogId, WireMembership, WireStoredMembership},
+};
+
+use crate::{temp_folder, test_size::test_size};
+
+/// Number of pairs that are added, and deleted, in a round. They fill a dozen leaves.
+const KV_PAIRS_PER_ROUND: u64 = 1500;
+/// Number of rounds for which a pair stays.
+const KV_PAIR_LIFETIME_ROUNDS: u64 = 3;
+
+fn churn_key(round: u64, n: u64) -> Vec<u8> {
+    // These keys lie between pairs that stay permanently, so that leaves are emptied next to full ones.
+    [&[0x30][..], &(round % 7).to_be_bytes(), &round.to_be_bytes(), &n.to_be_bytes()].concat()
+}
+
+fn checkpoint_point(kv: &Kv, index: u64) -> AppliedPoint {
+    let membership = WireStoredMembership { id: None, membership: WireMembership { voters: vec![], nodes: vec![] } };
+    let applied = Some(WireLogId { index, term: 1, node: 1 });
+    AppliedPoint { applied, membership, hash: kv.sum().hash, pairs: kv.sum().pairs }
+}
+
+#[test]
+fn repeatedly_emptied_sled_leaves_block_neither_writers_nor_readers() {
+    let dir = temp_folder::temp_dir();
+    let snapshots = Snapshots::open(&dir.path().join("snapshots")).unwrap();
+    let timeouts = SledTimeouts { read: Duration::from_secs(5), write: Duration::from_secs(20) };
+    let (mut checkpoints, LoadedCheckpoint { mut kv, .. }) =
+        Checkpoints::open_with_timeouts(&dir.path().join("state"), &snapshots, timeouts).unwrap();
+    let mut reads = 0;
+    for round in 0..test_size(40, 150) {
+        (0..KV_PAIRS_PER_ROUND).for_each(|n| kv.put(churn_key(round, n).into(), n.to_be_bytes().into()));
+        if let Some(old) = round.checked_sub(KV_PAIR_LIFETIME_ROUNDS) {
+            assert!((0..KV_PAIRS_PER_ROUND).all(|n| kv.delete(&churn_key(old, n))));
+        }
+        let point = checkpoint_point(&kv, round + 1);
+        checkpoints.checkpoint(kv.freeze(), point);
+        // Reads through the changes that are being written, as apply and all readers do.
+        loop {
+            let n = reads % KV_PAIRS_PER_ROUND;
+            assert!(kv.has(&churn_key(round, n)));
+            assert_eq!(kv.scan_from(&[0x30], std::ops::Bound::Unbounded).take(300).count(), 300);
+            reads += 1;
+            assert_eq!(checkpoints.health().failed(), None);
+            if !checkpoints.is_busy() {
+                break;
+            }
+        }
+        checkpoints.discard(kv.pop_frozen_overlay().unwrap());
+    }
+    assert_eq!(kv.iter().count() as u64, KV_PAIRS_PER_ROUND * KV_PAIR_LIFETIME_ROUNDS);
+}

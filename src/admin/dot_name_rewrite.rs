@@ -1,0 +1,48 @@
+//! Path rewriting for names that a path cannot contain. HTTP clients remove the segments `.` and `..` from a path, also
+//! when they are encoded. Such a name is given as `?name=`, and the path has `-` instead: `/v1/rooms/-?name=..`.
+
+use axum::extract::{Query, Request};
+use http::{Uri, uri::PathAndQuery};
+
+/// Substitutes the name from the query for the `-` in the path.
+pub async fn fill_path_name_from_query(mut request: Request) -> Request {
+    if let Some(filled) = uri_with_name_from_query(request.uri()) {
+        *request.uri_mut() = filled;
+    }
+    request
+}
+
+/// Returns the URI with the name substituted, or `None` if the request stays as it is.
+fn uri_with_name_from_query(uri: &Uri) -> Option<Uri> {
+    let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(uri).ok()?;
+    let (_, name) = pairs.into_iter().find(|(key, _)| key == "name")?;
+    let (before, after) =
+        uri.path().split_once("/-").filter(|(_, after)| after.is_empty() || after.starts_with('/'))?;
+    let name: String = name.bytes().map(|byte| format!("%{byte:02X}")).collect();
+    let others = uri.query()?.split('&').filter(|pair| !pair.starts_with("name="));
+    let path = format!("{before}/{name}{after}?{}", others.collect::<Vec<_>>().join("&"));
+    let mut parts = uri.clone().into_parts();
+    parts.path_and_query = Some(PathAndQuery::try_from(path).ok()?);
+    Uri::from_parts(parts).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn name_from_the_query_replaces_the_dash_in_the_path() {
+        let fill = |uri: &str| uri_with_name_from_query(&uri.parse().expect("a URI")).map(|uri| uri.to_string());
+        let expected = |uri: &str| Some(uri.to_owned());
+        assert_eq!(fill("/v1/rooms/-?name=.."), expected("/v1/rooms/%2E%2E?"));
+        assert_eq!(
+            fill("/v1/rooms/-/messages?limit=2&name=a%2Fb&ns=/"),
+            expected("/v1/rooms/%61%2F%62/messages?limit=2&ns=/")
+        );
+        for as_it_is in
+            ["/v1/rooms/-", "/v1/rooms/a?name=b", "/v1/rooms/-a?name=b", "/v1/rooms?name=b", "/v1/rooms/-?ns=/"]
+        {
+            assert_eq!(fill(as_it_is), None, "{as_it_is}");
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Code that all mutating routes share: parsing the request's body, writing the command to the log, and the response.
+
+use std::sync::Arc;
+
+use axum::{
+    Extension, Json,
+    extract::{FromRequest, Request},
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+use http::StatusCode;
+use moim_raft::{
+    command::{Command, Refusal},
+    state::AppliedCommand,
+};
+use schemars::JsonSchema;
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::request_response::AdminFailure;
+use crate::{chat::external::commit_change::ExternalChangeError, node::Node};
+
+/// Type of a request's body.
+pub trait BodyWithExample: DeserializeOwned + JsonSchema {
+    /// A valid body, for error messages and the OpenAPI document.
+    const EXAMPLE: &'static str;
+}
+
+/// Extractor for a JSON body. An empty body counts as an empty object, so it suffices for types whose fields are all
+/// optional.
+pub struct JsonBody<T>(pub T);
+
+impl<T: BodyWithExample> FromRequest<Arc<Node>> for JsonBody<T> {
+    type Rejection = AdminFailure;
+
+    async fn from_request(request: Request, node: &Arc<Node>) -> Result<Self, AdminFailure> {
+        let body = Bytes::from_request(request, node).await;
+        let body = body.map_err(|e| AdminFailure::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", e.body_text()))?;
+        let json = if body.is_empty() { b"{}" } else { body.trim_ascii() };
+        let wrong = |why: String| AdminFailure::bad_request(format!("the body is, for example, {}: {why}", T::EXAMPLE));
+        // serde would accept an array as a struct with positional fields.
+        if !json.starts_with(b"{") {
+            return Err(wrong("this one is no JSON object".to_owned()));
+        }
+        serde_json::from_slice(json).map(Self).map_err(|why| wrong(why.to_string()))
+    }
+}
+
+/// Details of a change that its path does not contain, for the audit log. They travel as an extension of the response.
+#[derive(Clone)]
+pub struct AuditDetail(pub String);
+
+/// Response to a successful change: `{ ok: true, … }`.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Done")]
+pub struct MutationResponse<T = EmptyResponseData> {
+    /// Always true: an error has another form.
+    ok: bool,
+    #[serde(flatten)]
+    data: T,
+    #[serde(skip)]
+    detail: String,
+}
+
+/// No further data.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Nothing")]
+pub struct EmptyResponseData {}
+
+impl<T> MutationResponse<T> {
+    pub fn new(data: T) -> Self {
+        Self { ok: true, data, detail: String::new() }
+    }
+
+    /// Adds details for the audit log.
+    pub fn with_audit_detail(self, detail: impl Into<String>) -> Self {
+        Self { detail: detail.into(), ..self }
+    }
+}
+
+impl<T: Serialize> IntoResponse for MutationResponse<T> {
+    fn into_response(mut self) -> Response {
+        let detail = AuditDetail(std::mem::take(&mut self.detail));
+        (Extension(detail), Json(self)).into_response()
+    }
+}
+
+/// Refuses a change that would not be safe or has no target.
+pub fn change_refused_error(why: impl Into<String>) -> AdminFailure {
+    AdminFailure::new(StatusCode::CONFLICT, "refused", why)
+}
+
+/// Writes a command to the log and waits until this node has played it. Refuses if some node runs a version that does
+/// not know the command.
+pub async fn propose_and_await_play(node: &Node, command: Command) -> Result<AppliedCommand, AdminFailure> {
+    Ok(node.chat.commit_external_change(command).await?)
+}
+
+impl From<ExternalChangeError> for AdminFailure {
+    fn from(why: ExternalChangeError) -> Self {
+        let message = why.to_string();
+        match why {
+            ExternalChangeError::Refused(Refusal::NotFound) => Self::not_found(message),
+            ExternalChangeError::Refused(Refusal::MidReused) => Self::new(StatusCode::CONFLICT, "mid_reused", message),
+            ExternalChangeError::Refused(_) | ExternalChangeError::NotKnown(_) => change_refused_error(message),
+            ExternalChangeError::Unavailable(_) => Self::service_unavailable(message),
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! HMAC secrets for tokens, and texts that must not be mistaken for one.
+//!
+//! Anybody who knows a secret can sign tokens. So a text that is public, or stands for something else, is refused:
+//! people write a public key, its URL or its fingerprint into the file in many forms.
+
+use std::path::Path;
+
+use base64::{
+    Engine,
+    alphabet::{STANDARD, URL_SAFE},
+    engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
+};
+use moim_raft::user_file::{self, Der};
+
+use super::token_key::TokenKey;
+
+const LENIENT_BASE64: GeneralPurposeConfig = GeneralPurposeConfig::new()
+    .with_decode_padding_mode(DecodePaddingMode::Indifferent)
+    .with_decode_allow_trailing_bits(true);
+const BASE64_DECODERS: [GeneralPurpose; 2] =
+    [GeneralPurpose::new(&STANDARD, LENIENT_BASE64), GeneralPurpose::new(&URL_SAFE, LENIENT_BASE64)];
+/// Extensions of file names. Secrets in base 64 contain no dot.
+const KEY_FILE_EXTENSIONS: [&str; 9] = [".pem", ".key", ".pub", ".crt", ".cer", ".der", ".json", ".txt", ".secret"];
+/// Prime numbers that divide most random numbers, but no modulus.
+const RSA_CHECK_SMALL_PRIMES: [u32; 14] = [3, 5, 7, 11, 13, 17, 19, 23, 29, 31, 37, 41, 43, 47];
+
+const MISSING_PEM_HEADER_ERROR: &str =
+    "it holds a key without its first and last line, such as -----BEGIN PUBLIC KEY-----";
+
+/// Returns the keys for a file that holds one line of text. There are two if quotes or a name are around the secret: some
+/// backends sign with the whole line, others without them.
+///
+/// # Errors
+/// The cause, as the end of a sentence that begins with the file's name. It contains nothing of the text.
+pub fn parse_hmac_secrets(text: &str) -> Result<Vec<TokenKey>, String> {
+    let (whole, secret) = (text.trim(), user_file::extract_bare_secret(text));
+    let is_line = |text: &str| !text.contains(char::is_control);
+    if secret.is_empty() {
+        return Err("it is empty".to_owned());
+    }
+    if secret.contains("secret-") && secret.ends_with("-bits-long") {
+        return Err(
+            "it holds the sample secret of jwt.io, which everybody knows; \"moim token secret\" makes one".to_owned()
+        );
+    }
+    if let Some(why) = why_text_is_no_secret(secret) {
+        return Err(format!(
+            "{why}. If it is a secret all the same, write it as {{ \"kty\": \"oct\", \"k\": \"the secret in base 64\" }}"
+        ));
+    }
+    if !is_line(secret) {
+        return Err("it is neither a secret, which is one line of text, nor PEM, nor a JWK".to_owned());
+    }
+    let inner = TokenKey::secret(secret.as_bytes());
+    match whole != secret && is_line(whole) {
+        true => Ok([TokenKey::secret(whole.as_bytes())?].into_iter().chain(inner.ok()).collect()),
+        false => Ok(vec![inner?]),
+    }
+}
+
+/// Reason why a text is no secret, as the end of a sentence that begins with the file's name.
+fn why_text_is_no_secret(text: &str) -> Option<&'static str> {
+    let is_file = || {
+        KEY_FILE_EXTENSIONS.iter().any(|ending| text.ends_with(ending))
+            || text.starts_with('/') && Path::new(text).exists()
+    };
+    let packed: String = text.split_whitespace().collect();
+    match () {
+        () if text.contains("://") => Some("it holds an address: write the address itself into jwt.keys"),
+        () if text.starts_with("ssh-")
+            || text.split_whitespace().nth(1).is_some_and(|word| word.starts_with("AAAA")) =>
+        {
+            Some("it holds a key of SSH; \"ssh-keygen -e -m PKCS8 -f FILE\" writes its public half as PEM")
+        }
+        () if text.starts_with('<') => Some("it holds a key as XML, and must hold PEM or a JWK"),
+        () if text.starts_with("eyJ") && text.matches('.').count() == 2 => {
+            Some("it holds a token, and must hold the key that signs tokens")
+        }
+        () if is_file() => Some("it holds the name of another file: write that name into jwt.keys"),
+        () if looks_like_key_fingerprint(text) => Some("it holds the fingerprint of a key, and must hold the key"),
+        () => decode_hex_and_base64(&packed).find_map(|bytes| why_bytes_are_no_secret(&bytes)),
+    }
+}
+
+/// True for a hash with its algorithm's name in front, or in pairs of hex digits.
+fn looks_like_key_fingerprint(text: &str) -> bool {
+    let is_pair = |pair: &str| pair.len() == 2 && pair.chars().all(|c| c.is_ascii_hexdigit());
+    text.starts_with("SHA256:") || text.contains(':') && text.split(':').all(is_pair)
+}
+
+/// Decodes a text as hex and as base 64, and returns each result. The text may be truncated.
+fn decode_hex_and_base64(text: &str) -> impl Iterator<Item = Vec<u8>> {
+    let whole = text.trim_end_matches('=');
+    let from_base64 = BASE64_DECODERS.iter().filter_map(move |alphabet| {
+        alphabet.decode(whole).or_else(|_| alphabet.decode(&whole[..whole.len() / 4 * 4])).ok()
+    });
+    let digits: Option<Vec<u8>> = text.chars().map(|c| c.to_digit(16).map(|digit| digit as u8)).collect();
+    let from_hex = digits.map(|digits| digits.chunks_exact(2).map(|pair| pair[0] << 4 | pair[1]).collect());
+    from_hex.into_iter().chain(from_base64)
+}
+
+/// Reason why a text with these bytes is no secret.
+fn why_bytes_are_no_secret(bytes: &[u8]) -> Option<&'static str> {
+    let text = bytes.trim_ascii_start();
+    match () {
+        () if Der::detect(bytes).is_some() => Some(MISSING_PEM_HEADER_ERROR),
+        () if text.starts_with(b"{\"") || text.starts_with(b"-----BEGIN") => {
+            Some("it holds a key in base 64: \"base64 -d FILE > NEW\" decodes it")
+        }
+        () if looks_like_rsa_modulus(bytes) => Some("it holds a part of an RSA key, and must hold PEM or a JWK"),
+        () => None,
+    }
+}
+
+/// True if these bytes are probably the modulus of an RSA key. A random secret of the same length is mistaken for one
+/// with a chance of 7 %.
+fn looks_like_rsa_modulus(bytes: &[u8]) -> bool {
+    let divides = |prime: &u32| bytes.iter().fold(0, |rest, byte| (rest << 8 | u32::from(*byte)) % prime) == 0;
+    matches!(bytes, [0x80..=0xff, .., last] if last % 2 == 1)
+        && matches!(bytes.len(), 256 | 384 | 512)
+        && !RSA_CHECK_SMALL_PRIMES.iter().any(divides)
+}

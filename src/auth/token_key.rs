@@ -1,0 +1,224 @@
+//! A key for tokens: its algorithms, signature verification, and signing if the private key is known.
+
+use ring::{
+    digest::{SHA256, digest},
+    hmac,
+    rand::SystemRandom,
+    rsa::PublicKeyComponents,
+    signature::{self, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RsaKeyPair, UnparsedPublicKey},
+};
+
+/// Smallest size of a secret in bytes, which is the size of its HMAC (RFC 7518, 3.2).
+pub const HMAC_SECRET_BYTES_MIN: usize = 32;
+const RSA_BITS_MIN: usize = 2048;
+
+/// Algorithms of secrets. Java's jjwt chooses one by the length of the secret.
+const HMAC_ALGORITHMS: [(&str, hmac::Algorithm); 3] =
+    [("HS256", hmac::HMAC_SHA256), ("HS384", hmac::HMAC_SHA384), ("HS512", hmac::HMAC_SHA512)];
+/// Algorithms of RSA keys: name, parameters for verifying, and encoding for signing.
+const RSA_ALGORITHMS: [(&str, &signature::RsaParameters, &dyn signature::RsaEncoding); 6] = [
+    ("RS256", &signature::RSA_PKCS1_2048_8192_SHA256, &signature::RSA_PKCS1_SHA256),
+    ("RS384", &signature::RSA_PKCS1_2048_8192_SHA384, &signature::RSA_PKCS1_SHA384),
+    ("RS512", &signature::RSA_PKCS1_2048_8192_SHA512, &signature::RSA_PKCS1_SHA512),
+    ("PS256", &signature::RSA_PSS_2048_8192_SHA256, &signature::RSA_PSS_SHA256),
+    ("PS384", &signature::RSA_PSS_2048_8192_SHA384, &signature::RSA_PSS_SHA384),
+    ("PS512", &signature::RSA_PSS_2048_8192_SHA512, &signature::RSA_PSS_SHA512),
+];
+
+/// First 8 bytes of a key's fingerprint, which identify the key of a client's token later.
+pub type ShortKeyFingerprint = u64;
+
+/// A key that verifies tokens. The kind of key decides between HMAC and public-key algorithms, never the token.
+/// Otherwise anybody could sign tokens with the bytes of a public key as the secret (algorithm confusion).
+pub struct TokenKey {
+    /// The `kid` by which tokens name it. Only a JWK has one.
+    pub id: Option<String>,
+    fingerprint: Vec<u8>,
+    /// True if the key is published at a URL. A login service may sign tokens for many applications with it.
+    pub is_published: bool,
+    /// The only algorithm that the key is for. `None` if it accepts every algorithm of its kind.
+    only_algorithm: Option<&'static str>,
+    public: VerifyingKey,
+    private: Option<PrivateKey>,
+}
+
+enum VerifyingKey {
+    Secret(Vec<u8>),
+    Rsa(PublicKeyComponents<Vec<u8>>),
+    /// Uncompressed point.
+    P256(Vec<u8>),
+    Ed25519(Vec<u8>),
+}
+
+/// The private half of a key pair.
+pub enum PrivateKey {
+    Rsa(RsaKeyPair),
+    P256(EcdsaKeyPair),
+    Ed25519(Ed25519KeyPair),
+}
+
+impl TokenKey {
+    /// # Errors
+    /// If the secret is so short that it can be guessed.
+    pub fn secret(secret: &[u8]) -> Result<Self, String> {
+        match secret.len() {
+            HMAC_SECRET_BYTES_MIN.. => Ok(Self::new(VerifyingKey::Secret(secret.to_vec()))),
+            bytes => Err(format!(
+                "the secret has {bytes} bytes, and must have {HMAC_SECRET_BYTES_MIN} or more; \"moim token secret\" makes one"
+            )),
+        }
+    }
+
+    /// An RSA key from its modulus and exponent, big-endian.
+    pub fn rsa(n: &[u8], e: &[u8]) -> Result<Self, String> {
+        let [n, e] = [n, e].map(|number| number.iter().copied().skip_while(|byte| *byte == 0).collect::<Vec<u8>>());
+        let bits = n.len() * 8 - n.first().map_or(0, |byte| byte.leading_zeros() as usize);
+        if bits < RSA_BITS_MIN {
+            return Err(format!("the RSA key has {bits} bits, and must have {RSA_BITS_MIN} or more"));
+        }
+        Ok(Self::new(VerifyingKey::Rsa(PublicKeyComponents { n, e })))
+    }
+
+    /// A key on the curve P-256 from its uncompressed point.
+    pub fn p256(point: &[u8]) -> Result<Self, String> {
+        match point {
+            [4, coordinates @ ..] if coordinates.len() == 64 => Ok(Self::new(VerifyingKey::P256(point.to_vec()))),
+            _ => Err("the point of the P-256 key is damaged or compressed".to_owned()),
+        }
+    }
+
+    pub fn ed25519(bytes: &[u8]) -> Result<Self, String> {
+        match bytes.len() {
+            32 => Ok(Self::new(VerifyingKey::Ed25519(bytes.to_vec()))),
+            _ => Err("the Ed25519 key is damaged".to_owned()),
+        }
+    }
+
+    pub fn pair(private: PrivateKey) -> Result<Self, String> {
+        let public = match &private {
+            PrivateKey::Rsa(pair) => {
+                let PublicKeyComponents { n, e }: PublicKeyComponents<Vec<u8>> = pair.public().into();
+                Self::rsa(&n, &e)
+            }
+            PrivateKey::P256(pair) => Self::p256(pair.public_key().as_ref()),
+            PrivateKey::Ed25519(pair) => Self::ed25519(pair.public_key().as_ref()),
+        }?;
+        Ok(Self { private: Some(private), ..public })
+    }
+
+    fn new(public: VerifyingKey) -> Self {
+        let fingerprint = key_fingerprint(&public);
+        Self { id: None, fingerprint, is_published: false, only_algorithm: None, public, private: None }
+    }
+
+    pub fn is_secret(&self) -> bool {
+        matches!(self.public, VerifyingKey::Secret(_))
+    }
+
+    /// The same key with this `kid`.
+    pub fn with_key_id(self, id: Option<String>) -> Self {
+        Self { id, ..self }
+    }
+
+    /// Restricts the key to one of its algorithms. Returns `None` if the algorithm is not for this kind of key.
+    pub fn limited_to(self, algorithm: &str) -> Option<Self> {
+        let only = self.algorithms().find(|name| *name == algorithm)?;
+        Some(Self { only_algorithm: Some(only), ..self })
+    }
+
+    /// Names of its algorithms in the header of a token (RFC 7518, 3.1).
+    fn algorithms(&self) -> impl Iterator<Item = &'static str> + use<> {
+        let names: Vec<&'static str> = match &self.public {
+            VerifyingKey::Secret(_) => HMAC_ALGORITHMS.iter().map(|(name, _)| *name).collect(),
+            VerifyingKey::Rsa(_) => RSA_ALGORITHMS.iter().map(|(name, ..)| *name).collect(),
+            VerifyingKey::P256(_) => vec!["ES256"],
+            VerifyingKey::Ed25519(_) => vec!["EdDSA"],
+        };
+        let only = self.only_algorithm;
+        names.into_iter().filter(move |name| only.is_none_or(|only| only == *name))
+    }
+
+    /// Name of the algorithm with which it signs.
+    pub fn algorithm(&self) -> &'static str {
+        self.algorithms().next().unwrap_or_default()
+    }
+
+    /// True if the key verifies tokens with this algorithm.
+    pub fn accepts_algorithm(&self, algorithm: &str) -> bool {
+        self.algorithms().any(|name| name == algorithm)
+    }
+
+    /// Bytes by which nodes compare their keys. They do not reveal a secret.
+    pub fn fingerprint(&self) -> Vec<u8> {
+        self.fingerprint.clone()
+    }
+
+    pub fn short_fingerprint(&self) -> ShortKeyFingerprint {
+        self.fingerprint.iter().take(8).fold(0, |prefix, byte| prefix << 8 | ShortKeyFingerprint::from(*byte))
+    }
+
+    /// True if the signature of `text` is this key's, made with this algorithm.
+    pub fn has_signed(&self, algorithm: &str, text: &[u8], signature: &[u8]) -> bool {
+        let checked = match &self.public {
+            _ if !self.accepts_algorithm(algorithm) => return false,
+            VerifyingKey::Secret(secret) => hmac::verify(&hmac_key(algorithm, secret), text, signature),
+            VerifyingKey::Rsa(key) => key.verify(rsa_algorithm(algorithm).1, text, signature),
+            VerifyingKey::P256(point) => {
+                UnparsedPublicKey::new(&signature::ECDSA_P256_SHA256_FIXED, point).verify(text, signature)
+            }
+            VerifyingKey::Ed25519(key) => UnparsedPublicKey::new(&signature::ED25519, key).verify(text, signature),
+        };
+        checked.is_ok()
+    }
+
+    /// Signs `text`. Returns `None` if this is only a public key.
+    pub fn sign(&self, text: &[u8]) -> Option<Vec<u8>> {
+        if let VerifyingKey::Secret(secret) = &self.public {
+            return Some(hmac::sign(&hmac_key(self.algorithm(), secret), text).as_ref().to_vec());
+        }
+        match self.private.as_ref()? {
+            PrivateKey::Rsa(pair) => {
+                let mut signature = vec![0; pair.public().modulus_len()];
+                let signed = pair.sign(rsa_algorithm(self.algorithm()).2, &SystemRandom::new(), text, &mut signature);
+                signed.ok().map(|()| signature)
+            }
+            PrivateKey::P256(pair) => {
+                pair.sign(&SystemRandom::new(), text).ok().map(|signature| signature.as_ref().to_vec())
+            }
+            PrivateKey::Ed25519(pair) => Some(pair.sign(text).as_ref().to_vec()),
+        }
+    }
+
+    /// Deletes the private half. Returns true if there was one.
+    pub fn forget_private(&mut self) -> bool {
+        self.private.take().is_some()
+    }
+}
+
+fn key_fingerprint(public: &VerifyingKey) -> Vec<u8> {
+    match public {
+        // No token has this text, so the result is not the signature of any token.
+        VerifyingKey::Secret(secret) => {
+            hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), b"fingerprint").as_ref().to_vec()
+        }
+        VerifyingKey::Rsa(PublicKeyComponents { n, e }) => digest(&SHA256, &[&n[..], e].concat()).as_ref().to_vec(),
+        VerifyingKey::P256(bytes) | VerifyingKey::Ed25519(bytes) => digest(&SHA256, bytes).as_ref().to_vec(),
+    }
+}
+
+fn hmac_key(algorithm: &str, secret: &[u8]) -> hmac::Key {
+    let hash = HMAC_ALGORITHMS.iter().find(|(name, _)| *name == algorithm).unwrap_or(&HMAC_ALGORITHMS[0]).1;
+    hmac::Key::new(hash, secret)
+}
+
+fn rsa_algorithm(
+    algorithm: &str,
+) -> (&'static str, &'static signature::RsaParameters, &'static dyn signature::RsaEncoding) {
+    RSA_ALGORITHMS.into_iter().find(|(name, ..)| *name == algorithm).unwrap_or(RSA_ALGORITHMS[0])
+}
+
+/// Parses a P-256 key pair from PKCS #8.
+pub fn parse_p256_key_pair(pkcs8: &[u8]) -> Result<PrivateKey, ring::error::KeyRejected> {
+    EcdsaKeyPair::from_pkcs8(&signature::ECDSA_P256_SHA256_FIXED_SIGNING, pkcs8, &SystemRandom::new())
+        .map(PrivateKey::P256)
+}

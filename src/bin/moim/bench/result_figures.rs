@@ -1,0 +1,221 @@
+//! Results of a run: named figures, shown as a table or as JSON, and checked against limits.
+
+use std::{str::FromStr, sync::Arc, time::Duration};
+
+use hdrhistogram::Histogram;
+use parking_lot::Mutex;
+use serde_json::{Map, Value};
+
+use crate::cli::CliError;
+
+/// Largest latency in the histogram, in microseconds. A longer one is counted as this.
+const HISTOGRAM_LATENCY_MAX_US: u64 = 120_000_000;
+/// Number of latencies that a task collects before it locks the shared histogram.
+const LATENCY_BATCH_SIZE: usize = 512;
+
+/// Figures, in the order in which they are shown. Each name contains its unit, if there is one.
+pub struct BenchFigures {
+    bench: &'static str,
+    figures: Vec<(String, f64)>,
+}
+
+impl BenchFigures {
+    pub fn new(bench: &'static str) -> Self {
+        Self { bench, figures: Vec::new() }
+    }
+
+    pub fn add(&mut self, name: impl Into<String>, value: f64) {
+        self.figures.push((name.into(), value));
+    }
+
+    /// Adds the figures of another report, with `prefix` before their names.
+    pub fn append_with_prefix(&mut self, prefix: &str, other: Self) {
+        self.figures.extend(other.figures.into_iter().map(|(name, value)| (format!("{prefix}{name}"), value)));
+    }
+
+    /// Adds p50, p90, p99 and the maximum of a histogram, in milliseconds. Adds nothing if the histogram is empty.
+    pub fn add_percentiles(&mut self, prefix: &str, latency: &LatencyHistogram) {
+        let histogram = latency.0.lock();
+        if histogram.is_empty() {
+            return;
+        }
+        let ms = |us: u64| us as f64 / 1000.0;
+        for (name, quantile) in [("p50", 0.5), ("p90", 0.9), ("p99", 0.99)] {
+            self.add(format!("{prefix}{name}_ms"), ms(histogram.value_at_quantile(quantile)));
+        }
+        self.add(format!("{prefix}max_ms"), ms(histogram.max()));
+    }
+
+    pub fn to_json(&self) -> String {
+        let mut object = Map::new();
+        object.insert("bench".into(), self.bench.into());
+        object.extend(self.figures.iter().map(|(name, value)| (name.clone(), Value::from(*value))));
+        format!("{:#}\n", Value::Object(object))
+    }
+
+    pub fn to_table(&self) -> String {
+        let width = self.figures.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
+        self.figures
+            .iter()
+            .map(|(name, value)| format!("{name:width$}  {}\n", format_significant_digits(*value)))
+            .collect()
+    }
+
+    /// Checks that every limit is kept.
+    ///
+    /// # Errors
+    /// `Usage` for a limit on a figure that this bench does not have. `Failed` with the name of each broken limit.
+    pub fn check_limits(&self, max: &[BenchThreshold], min: &[BenchThreshold]) -> Result<(), CliError> {
+        let mut broken = Vec::new();
+        for (limits, word) in [(max, "above"), (min, "below")] {
+            for limit in limits {
+                let value = self.value_of(&limit.figure)?;
+                if (word == "above" && value > limit.value) || (word == "below" && value < limit.value) {
+                    broken.push(format!(
+                        "{} is {}, {word} {}",
+                        limit.figure,
+                        format_significant_digits(value),
+                        format_significant_digits(limit.value)
+                    ));
+                }
+            }
+        }
+        if broken.is_empty() { Ok(()) } else { Err(CliError::failed(broken.join("; "))) }
+    }
+
+    fn value_of(&self, name: &str) -> Result<f64, CliError> {
+        let found = self.figures.iter().find(|(known, _)| known == name).map(|(_, value)| *value);
+        found.ok_or_else(|| {
+            let names: Vec<&str> = self.figures.iter().map(|(name, _)| name.as_str()).collect();
+            CliError::Usage(format!("there is no figure {name} here; there are {}", names.join(", ")))
+        })
+    }
+}
+
+/// Formats a number with about three significant digits.
+fn format_significant_digits(value: f64) -> String {
+    match value.abs() {
+        0.0 => "0".into(),
+        ..0.01 => format!("{value:.5}"),
+        ..1.0 => format!("{value:.3}"),
+        ..100.0 => format!("{value:.2}"),
+        _ => format!("{value:.0}"),
+    }
+}
+
+/// A limit, written `figure=value`.
+#[derive(Clone, Debug)]
+pub struct BenchThreshold {
+    figure: String,
+    value: f64,
+}
+
+impl FromStr for BenchThreshold {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (figure, value) = text.split_once('=').ok_or("a limit is written FIGURE=VALUE, such as p99_ms=10")?;
+        let value = value.parse().map_err(|_| format!("{value:?} is not a number"))?;
+        Ok(Self { figure: figure.to_owned(), value })
+    }
+}
+
+/// Histogram of latencies that many tasks share.
+#[derive(Clone)]
+pub struct LatencyHistogram(Arc<Mutex<Histogram<u64>>>);
+
+impl LatencyHistogram {
+    pub fn new() -> Self {
+        let histogram = Histogram::new_with_bounds(1, HISTOGRAM_LATENCY_MAX_US, 3).expect("these bounds are right");
+        Self(Arc::new(Mutex::new(histogram)))
+    }
+
+    /// Number of recorded latencies.
+    pub fn count(&self) -> u64 {
+        self.0.lock().len()
+    }
+
+    pub fn record(&self, latency: Duration) {
+        self.0.lock().saturating_record(to_micros(latency));
+    }
+
+    /// Makes a recorder for one task.
+    pub fn recorder(&self) -> LatencyRecorder {
+        LatencyRecorder { shared: self.clone(), batch: Vec::with_capacity(LATENCY_BATCH_SIZE) }
+    }
+}
+
+/// Recorder of one task. It adds latencies to the shared histogram in batches, so that tasks rarely wait for the lock.
+/// The last batch is added when the recorder is dropped.
+pub struct LatencyRecorder {
+    shared: LatencyHistogram,
+    batch: Vec<u64>,
+}
+
+impl LatencyRecorder {
+    pub fn record(&mut self, latency: Duration) {
+        self.batch.push(to_micros(latency));
+        if self.batch.len() == LATENCY_BATCH_SIZE {
+            self.flush();
+        }
+    }
+
+    fn flush(&mut self) {
+        let mut histogram = self.shared.0.lock();
+        self.batch.drain(..).for_each(|us| histogram.saturating_record(us));
+    }
+}
+
+impl Drop for LatencyRecorder {
+    fn drop(&mut self) {
+        self.flush();
+    }
+}
+
+fn to_micros(latency: Duration) -> u64 {
+    u64::try_from(latency.as_micros()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sample_bench_figures() -> BenchFigures {
+        let latency = LatencyHistogram::new();
+        let mut recorder = latency.recorder();
+        (1..=1000).for_each(|ms| recorder.record(Duration::from_millis(ms)));
+        drop(recorder);
+        let mut report = BenchFigures::new("test");
+        report.add("rate", 120_034.4);
+        report.add_percentiles("", &latency);
+        report
+    }
+
+    #[test]
+    fn latencies_of_all_recorders_are_in_the_report() {
+        let json: Value = serde_json::from_str(&sample_bench_figures().to_json()).unwrap();
+        let near = |name: &str, ms: f64| assert!((json[name].as_f64().unwrap() / ms - 1.0).abs() < 0.01, "{json}");
+        near("p50_ms", 500.0);
+        near("p99_ms", 990.0);
+        near("max_ms", 1000.0);
+        assert!(
+            sample_bench_figures().to_table().starts_with("rate    120034\n"),
+            "{}",
+            sample_bench_figures().to_table()
+        );
+    }
+
+    #[test]
+    fn broken_bench_limit_fails_and_unknown_figure_is_a_usage_error() {
+        let limit = |text: &str| vec![text.parse::<BenchThreshold>().unwrap()];
+        assert!(sample_bench_figures().check_limits(&limit("p99_ms=2000"), &limit("rate=1")).is_ok());
+        assert!(
+            matches!(sample_bench_figures().check_limits(&limit("p99_ms=10"), &[]), Err(CliError::Failed(why)) if why.contains("p99_ms"))
+        );
+        assert!(matches!(sample_bench_figures().check_limits(&[], &limit("rate=1e9")), Err(CliError::Failed(_))));
+        assert!(
+            matches!(sample_bench_figures().check_limits(&limit("p98_ms=10"), &[]), Err(CliError::Usage(why)) if why.contains("p99_ms"))
+        );
+        assert!("p99_ms".parse::<BenchThreshold>().is_err() && "p99_ms=fast".parse::<BenchThreshold>().is_err());
+    }
+}

@@ -1,0 +1,311 @@
+//! Client of the admin port for all commands. Any node can respond for the cluster, so the first one that responds is
+//! used.
+
+mod args;
+mod cluster_status;
+
+use std::{fmt, time::Duration};
+
+use bytes::Bytes;
+use http::{HeaderValue, Method, StatusCode};
+use http_body_util::BodyExt;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+pub use self::{
+    args::AdminConnectionArgs,
+    cluster_status::{
+        ClusterStatus, NO_LEADER_TABLE_NOTE, NodeStatus, UpgradeClientImpact, describe_upgrade_outcome,
+        is_unique_admin_address, no_quorum_reason, node_readiness,
+    },
+};
+use super::CliError;
+use crate::http_request::{
+    DownloadTimeouts, HttpRequestOptions, download_body, fetch_http_with_options,
+    server_sent_events::{self, ServerSentEvent},
+    start_http_request,
+};
+
+/// Timeout of a request. A node itself waits up to 500 ms for the other nodes, so this leaves a margin for a busy one.
+const ADMIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout of a change of the cluster's nodes, which may need a leadership transfer first.
+const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Error code of a node that permanently refuses an upgrade in place.
+const NEEDS_RESTART_ERROR_CODE: &str = "needs_restart";
+
+/// Client of a cluster's admin ports: the addresses of its nodes, and the token.
+pub struct AdminClient {
+    addresses: Vec<String>,
+    /// Value of the `Authorization` header.
+    authorization: Option<HeaderValue>,
+}
+
+/// Formats the addresses as another command takes them after `--admin`.
+impl fmt::Display for AdminClient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.addresses.join(","))
+    }
+}
+
+impl AdminClient {
+    /// Returns a client for one node that requires no token.
+    pub fn for_address(address: String) -> Self {
+        Self { addresses: vec![address], authorization: None }
+    }
+
+    /// Returns a client for the same cluster that also tries a node's new address.
+    pub fn with_extra_address(&self, address: &str) -> Self {
+        let address = format!("{}{address}", self.url_scheme());
+        let addresses = self.addresses.iter().cloned().chain([address]).collect();
+        Self { addresses, authorization: self.authorization.clone() }
+    }
+
+    /// Scheme for the addresses that nodes report, which are host and port only. If one given address uses TLS, the
+    /// others are assumed to use it too.
+    fn url_scheme(&self) -> &'static str {
+        if self.addresses.iter().any(|address| address.starts_with("https://")) { "https://" } else { "" }
+    }
+
+    /// True if the client has only one address, so a response can only come from there.
+    pub fn has_one_address(&self) -> bool {
+        self.addresses.len() == 1
+    }
+
+    pub async fn cluster_status(&self) -> Result<ClusterStatus, CliError> {
+        self.get_json("/v1/cluster").await
+    }
+
+    /// Reads JSON from the first node that responds.
+    pub async fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, CliError> {
+        let (status, body, address) = self.request(Method::GET, path).await?;
+        if !status.is_success() {
+            return Err(CliError::failed(format!(
+                "{address} responds to GET {path} with {}",
+                describe_http_error(status, &body)
+            )));
+        }
+        serde_json::from_slice(&body).map_err(|error| {
+            CliError::failed(format!(
+                "{address} responds to GET {path} with something that moim's admin port would not send: {error}"
+            ))
+        })
+    }
+
+    /// Sends `POST path`. Status 409 means that the cluster refuses; the error then has its reason.
+    pub async fn post(&self, path: &str) -> Result<(), CliError> {
+        let (status, body, address) = self.request(Method::POST, path).await?;
+        check_http_status(status, &body, || format!("{address} responds to POST {path}"))
+    }
+
+    /// Sends a change with the longer timeout and an optional body, and returns the response. Status 404 means that
+    /// there is no node of that name.
+    pub async fn send_change_request<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<T, CliError> {
+        let sent = body.map(|body| body.to_string()).unwrap_or_default();
+        let (status, body, address) =
+            self.send_with_failover(method.clone(), path, sent.into(), MEMBERSHIP_CHANGE_TIMEOUT).await?;
+        if status == StatusCode::NOT_FOUND {
+            return Err(CliError::Usage(
+                error_response_field(&body, "message").unwrap_or(format!("{address} knows no {method} {path}")),
+            ));
+        }
+        check_http_status(status, &body, || format!("{address} responds to {method} {path}"))?;
+        serde_json::from_slice(&body).map_err(|error| {
+            CliError::failed(format!("{address} responds to {method} {path} with an unexpected body: {error}"))
+        })
+    }
+
+    /// Returns the first response. The next node is tried only if the previous one did not respond, never after a
+    /// refusal.
+    async fn request(&self, method: Method, path: &str) -> Result<(StatusCode, bytes::Bytes, &str), CliError> {
+        self.send_with_failover(method, path, Bytes::new(), ADMIN_REQUEST_TIMEOUT).await
+    }
+
+    async fn send_with_failover(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<(StatusCode, Bytes, &str), CliError> {
+        let mut tried = Vec::new();
+        let extra = HttpRequestOptions { body, authorization: self.authorization.clone() };
+        for address in &self.addresses {
+            match fetch_http_with_options(method.clone(), address, path, extra.clone(), timeout).await {
+                Ok((status, body)) => return Ok((status, body, address)),
+                Err(why) => tried.push(why),
+            }
+        }
+        Err(no_node_responded_error(&tried))
+    }
+
+    /// Passes the events of one node to `on_event` until its response ends, and returns the index of that node. The
+    /// node at index `first` is tried first, then those after it.
+    pub async fn stream_events(
+        &self,
+        first: usize,
+        path: &str,
+        mut on_event: impl FnMut(&ServerSentEvent),
+    ) -> Result<usize, CliError> {
+        let mut tried = Vec::new();
+        for number in (first..).take(self.addresses.len()) {
+            let address = &self.addresses[number % self.addresses.len()];
+            let extra =
+                HttpRequestOptions { authorization: self.authorization.clone(), ..HttpRequestOptions::default() };
+            let read = async {
+                let response = start_http_request(Method::GET, address, path, extra).await?;
+                match response.status() {
+                    StatusCode::OK => {
+                        server_sent_events::read_event_stream(response, &mut on_event).await.map(|()| None)
+                    }
+                    status => {
+                        let body = response.into_body().collect().await.map_err(|error| error.to_string())?.to_bytes();
+                        Ok(Some((status, describe_http_error(status, &body))))
+                    }
+                }
+            };
+            match read.await {
+                Ok(None) => return Ok(number),
+                Ok(Some((StatusCode::SERVICE_UNAVAILABLE, why))) => tried.push(format!("{address}: {why}")),
+                Ok(Some((_, refused))) => return Err(CliError::Usage(format!("{address} responds with {refused}"))),
+                Err(why) => tried.push(format!("{address}: {why}")),
+            }
+        }
+        Err(no_node_responded_error(&tried))
+    }
+
+    /// Returns a client that tries the given addresses first, and then those that the cluster's nodes report.
+    pub fn with_discovered_nodes(&self, cluster: &ClusterStatus) -> Self {
+        let Self { addresses: known, authorization } = self.avoiding_node(cluster, "");
+        let others = known.into_iter().filter(|address| !self.addresses.contains(address));
+        Self { addresses: self.addresses.iter().cloned().chain(others).collect(), authorization }
+    }
+
+    /// Streams a response of any length to `on_chunk`, from the first node that sends one. Returns that node's address.
+    pub async fn download(
+        &self,
+        path: &str,
+        timeouts: DownloadTimeouts,
+        mut on_chunk: impl FnMut(&[u8]) -> Result<(), String>,
+    ) -> Result<&str, CliError> {
+        let (mut begun, mut tried) = (false, Vec::new());
+        for address in &self.addresses {
+            let write_chunk = |bytes: &[u8]| {
+                begun = true;
+                on_chunk(bytes)
+            };
+            match download_body(address, path, self.authorization.clone(), timeouts, write_chunk).await {
+                Ok((StatusCode::OK, _)) => return Ok(address),
+                // Another node may have a quorum, or more capacity.
+                Ok((status, body)) => {
+                    tried.push(format!("{address} responds to GET {path} with {}", describe_http_error(status, &body)))
+                }
+                Err(why) if begun => return Err(CliError::Failed(why)),
+                Err(why) => tried.push(why),
+            }
+        }
+        Err(CliError::Failed(tried.join("; ")))
+    }
+
+    /// Returns a client for the same cluster that prefers the addresses reported by its nodes to those that were given.
+    /// The node `avoid` is left out if its address is known, unless there is no other.
+    pub fn avoiding_node(&self, cluster: &ClusterStatus, avoid: &str) -> Self {
+        let of = |wanted: bool| cluster.nodes.iter().filter(move |node| (node.name == avoid) != wanted);
+        let scheme = self.url_scheme();
+        let known = |wanted: bool| {
+            let named = of(wanted).filter_map(|node| node.admin.as_deref());
+            named
+                .filter(|address| is_unique_admin_address(cluster, address))
+                .map(|address| format!("{scheme}{address}"))
+        };
+        let avoided: Vec<String> = known(false).collect();
+        let mut addresses: Vec<String> = known(true).collect();
+        for address in &self.addresses {
+            if !avoided.contains(address) && !addresses.contains(address) {
+                addresses.push(address.clone());
+            }
+        }
+        if addresses.is_empty() {
+            addresses = avoided;
+        }
+        Self { addresses, authorization: self.authorization.clone() }
+    }
+}
+
+fn no_node_responded_error(tried: &[String]) -> CliError {
+    CliError::failed(format!(
+        "no node responds ({}). Give a node's address with --admin HOST:PORT; a cluster of \"moim dev\" has 127.0.0.1:3101",
+        tried.join("; ")
+    ))
+}
+
+/// Turns the status of a response into a result. Status 409 means that the cluster refuses.
+fn check_http_status(status: StatusCode, body: &[u8], context: impl Fn() -> String) -> Result<(), CliError> {
+    let why = || error_response_field(body, "message").unwrap_or("the cluster gives no reason".into());
+    match status {
+        status if status.is_success() => Ok(()),
+        StatusCode::CONFLICT
+            if error_response_field(body, "code").is_some_and(|code| code == NEEDS_RESTART_ERROR_CODE) =>
+        {
+            Err(CliError::NeedsRestart(why()))
+        }
+        StatusCode::CONFLICT => Err(CliError::Unsafe(why())),
+        StatusCode::BAD_REQUEST => Err(CliError::Usage(why())),
+        status => Err(CliError::failed(format!("{} with {}", context(), describe_http_error(status, body)))),
+    }
+}
+
+fn describe_http_error(status: StatusCode, body: &[u8]) -> String {
+    match error_response_field(body, "message") {
+        Some(message) => format!("{}: {message}", status.as_u16()),
+        None if status == StatusCode::NOT_FOUND => format!("{status}: is that the admin port of a node?"),
+        None => status.to_string(),
+    }
+}
+
+/// Extracts the `code` or the `message` of `{ error: { code, message } }`.
+fn error_response_field(body: &[u8], which: &str) -> Option<String> {
+    let value: Value = serde_json::from_slice(body).ok()?;
+    Some(value.get("error")?.get(which)?.as_str()?.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bad_request_is_a_usage_error_and_a_wrong_port_is_named() {
+        let body = br#"{ "error": { "code": "bad_request", "message": "for must be longer than 0s" } }"#;
+        let refused = check_http_status(StatusCode::BAD_REQUEST, body, String::new);
+        assert!(matches!(refused, Err(CliError::Usage(why)) if why == "for must be longer than 0s"));
+        assert!(describe_http_error(StatusCode::NOT_FOUND, b"").contains("is that the admin port of a node?"));
+    }
+
+    #[test]
+    fn reported_addresses_come_first_and_the_avoided_node_is_left_out() {
+        let addresses = ["127.0.0.1:1", "127.0.0.1:2"].map(str::to_string).to_vec();
+        let admin = AdminClient { addresses, authorization: None };
+        let nodes = |a: &str, b: &str| {
+            let nodes = serde_json::json!([{ "name": "a", "admin": a }, { "name": "b", "admin": b }]);
+            serde_json::from_value::<ClusterStatus>(serde_json::json!({ "nodes": nodes })).expect("a response")
+        };
+        let named = nodes("127.0.0.1:1", "127.0.0.1:3");
+        assert_eq!(admin.avoiding_node(&named, "a").addresses, ["127.0.0.1:3", "127.0.0.1:2"]);
+        assert_eq!(admin.avoiding_node(&named, "b").addresses, ["127.0.0.1:1", "127.0.0.1:2"]);
+        let unnamed = nodes("0.0.0.0:3100", "0.0.0.0:3100");
+        assert_eq!(admin.avoiding_node(&unnamed, "a").addresses, admin.addresses, "what was given is all there is");
+        let alone = AdminClient { addresses: vec!["127.0.0.1:1".to_owned()], authorization: None };
+        let one = serde_json::json!({ "nodes": [{ "name": "a", "admin": "127.0.0.1:1" }] });
+        let one = serde_json::from_value(one).expect("a response");
+        assert_eq!(alone.avoiding_node(&one, "a").addresses, ["127.0.0.1:1"], "there is no other");
+        let secure = AdminClient { addresses: vec!["https://node1:3100".to_owned()], authorization: None };
+        assert_eq!(secure.avoiding_node(&named, "a").addresses, ["https://127.0.0.1:3", "https://node1:3100"]);
+        let loopback = nodes("127.0.0.1:3100", "127.0.0.1:3100");
+        assert_eq!(admin.avoiding_node(&loopback, "a").addresses, admin.addresses, "each on its own machine");
+    }
+}

@@ -1,0 +1,106 @@
+//! Command-line flags for all settings. They override the environment, which overrides the file.
+
+use std::path::PathBuf;
+
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, parser::ValueSource};
+use moim::config::{
+    Config, LogFormat, Problem, Settings,
+    keys::{KEYS, Key},
+    value::log_format,
+};
+
+use super::CliError;
+
+/// `--config` and one flag for each setting.
+#[derive(Default)]
+pub struct SettingsArgs {
+    file: Option<PathBuf>,
+    flags: Vec<(&'static Key, String)>,
+}
+
+impl SettingsArgs {
+    /// Merges the file, the environment and the flags. Later ones override earlier ones.
+    pub fn merge_sources(self) -> Result<Settings, Problem> {
+        let settings = self.file.map_or_else(|| Ok(Settings::default()), |file| Settings::default().open(&file))?;
+        settings.environment_of(std::env::vars_os())?.flags(self.flags)
+    }
+
+    /// Returns settings with which a node can start. `moim serve` and `moim config check` both use this.
+    pub fn node_config(self) -> Result<Config, CliError> {
+        let is_missing = self.file.as_ref().is_some_and(|file| !file.exists());
+        let config = self
+            .merge_sources()
+            .and_then(Settings::finish)
+            .map_err(|problem| settings_problem_to_error(problem, is_missing))?;
+        if config.auth.is_none() {
+            return Err(CliError::Usage(
+                "choose how users are known: --auth open believes every client (for development), \
+                 --auth jwt checks signed tokens, --auth hook calls your backend"
+                    .into(),
+            ));
+        }
+        moim::node::check_config_and_files(&config)
+            .map_err(|problem| settings_problem_to_error(problem, config.names_missing_file()))?;
+        Ok(config)
+    }
+
+    /// Format of the log according to flags and environment only, because the configuration may be unreadable.
+    pub fn log_format(&self) -> LogFormat {
+        let flag = self.flags.iter().find(|(key, _)| key.name == "log.format").map(|(_, text)| text.clone());
+        let named = flag.or_else(|| std::env::var("MOIM_LOG_FORMAT").ok());
+        named.and_then(|text| log_format::parse(&text).ok()).unwrap_or(LogFormat::Text)
+    }
+}
+
+fn settings_problem_to_error(problem: Problem, is_file_missing: bool) -> CliError {
+    if is_file_missing { CliError::FileMissing(problem.to_string()) } else { problem.into() }
+}
+
+impl Args for SettingsArgs {
+    fn augment_args(command: Command) -> Command {
+        let file = Arg::new("config")
+            .long("config")
+            .value_name("FILE")
+            .value_parser(clap::value_parser!(PathBuf))
+            .help("TOML file; flags and MOIM_… variables win over it");
+        KEYS.iter().fold(command.arg(file), |command, key| command.arg(clap_arg_for_setting(key)))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+/// Makes the flag of a setting. Its value is parsed later, by the code that parses values from all sources.
+fn clap_arg_for_setting(key: &'static Key) -> Arg {
+    let default = if key.default.is_empty() { String::new() } else { format!(" [default: {}]", key.default) };
+    let heading = match key.name.split_once('.') {
+        None => "Main settings",
+        Some(_) => "Further settings",
+    };
+    Arg::new(key.name)
+        .long(key.flag())
+        .value_name(key.kind)
+        .action(ArgAction::Set)
+        .allow_hyphen_values(true)
+        .help_heading(heading)
+        .help(format!("{}{default}", key.help))
+}
+
+impl FromArgMatches for SettingsArgs {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let given = KEYS
+            .iter()
+            .filter(|key| matches.value_source(key.name) == Some(ValueSource::CommandLine))
+            .filter_map(|key| Some((key, matches.get_one::<String>(key.name)?.clone())))
+            .collect();
+        // An empty variable counts as not set, like those of all settings.
+        let named = || std::env::var_os("MOIM_CONFIG").filter(|name| !name.is_empty()).map(PathBuf::from);
+        Ok(Self { file: matches.get_one::<PathBuf>("config").cloned().or_else(named), flags: given })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}

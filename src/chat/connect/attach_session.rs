@@ -1,0 +1,264 @@
+//! Attaches a client to a session: to its earlier one, with everything that it missed, or to a new one.
+
+mod resume;
+
+use std::sync::Arc;
+
+use futures_util::future::join;
+use moim_raft::{
+    command::{Command, NodeId, PidHash, Position, Refusal, Reply, SessionEpoch, Sid, User},
+    state::{Session, State},
+};
+use sha2::{Digest, Sha256};
+
+use super::{
+    identity::{IdentifiedClient, PID_CHARS},
+    transport_loss::TransportLoss,
+};
+use crate::{
+    chat::{
+        Chat,
+        delivery::seat::Seat,
+        wire::{
+            random::{random_bytes, random_text},
+            server_events::EventEncodings,
+        },
+    },
+    client::Transport,
+};
+
+/// Maximum number of attempts to resume a session. An attempt fails if another connection resumes the session first.
+const RESUME_ATTEMPTS_MAX: usize = 8;
+
+/// Reason why a client cannot be attached now. Transient reasons must not reach the client as a permanent refusal,
+/// because a stock client would not reconnect.
+pub enum AttachError {
+    /// A transient failure. The caller must cut the transport, so that the client retries.
+    Cut(&'static str),
+    /// The user has as many connections as one user may have. Some of them may belong to clients that are gone, which
+    /// the server has not noticed yet.
+    TooManySessions,
+    /// The user is banned, for this reason. Only this refusal is permanent.
+    Banned(String),
+}
+
+/// A session that is attached to this node and waits for its socket.
+pub struct SessionAwaitingSocket {
+    pub seat: Arc<Seat>,
+    pub pid: String,
+    /// Position up to which the client has received everything.
+    pub received_up_to: Position,
+    /// Entries that the client missed.
+    pub replay: Vec<EventEncodings>,
+    /// An event for each room whose member events or changes cannot be replayed.
+    pub gaps: Vec<EventEncodings>,
+    /// Time and cause of the loss of its transport. `None` if there was none.
+    pub transport_loss: Option<TransportLoss>,
+    /// True if the connection was inherited in an upgrade in place, which the client must not notice.
+    pub is_inherited: bool,
+    pub former: FormerSession,
+    /// Node that had the session before.
+    pub last_node: Option<NodeId>,
+}
+
+/// Earlier session that a client's new one replaces. It ends once the new one has its client, see
+/// [`Chat::end_former_session`].
+pub enum FormerSession {
+    None,
+    /// This session was resumed, but its replay would be incomplete.
+    Resumed(SessionEpoch),
+    /// The client cannot recover, so its earlier session is unknown. A lost session of its user is assumed to be it.
+    Lost,
+}
+
+/// Outcome of the attempt to resume a client's earlier session.
+pub(super) enum ResumeOutcome {
+    Recovered(Box<SessionAwaitingSocket>),
+    /// The session was resumed, but its replay would be incomplete. The caller has to end this session and open a new
+    /// one.
+    ReplayIncomplete(SessionEpoch),
+    /// There is no such session, or this client may not resume it.
+    NotResumed,
+}
+
+impl Chat {
+    /// Resumes the client's earlier session if that is possible, and opens a new one otherwise.
+    pub(super) async fn resume_or_open_session(
+        &self,
+        client: &IdentifiedClient,
+        transport: &Transport,
+    ) -> Result<SessionAwaitingSocket, AttachError> {
+        let resumed = match &client.pid {
+            Some(pid) => self.resume_session(client, pid, transport).await?,
+            None => ResumeOutcome::NotResumed,
+        };
+        match resumed {
+            ResumeOutcome::Recovered(attachment) => {
+                let seat = &attachment.seat;
+                self.store_session_data(&seat.holder, &seat.user, client)
+                    .await
+                    .inspect_err(|_| self.release_seat(seat))?;
+                Ok(*attachment)
+            }
+            ResumeOutcome::NotResumed => {
+                let former = if client.recovery { FormerSession::None } else { FormerSession::Lost };
+                Ok(SessionAwaitingSocket { former, ..self.open_session(client, transport).await? })
+            }
+            ResumeOutcome::ReplayIncomplete(epoch) => {
+                let opened = self.open_session(client, transport).await;
+                if let Err(AttachError::TooManySessions) = opened {
+                    // The old session counts as one of the user's connections. So it has to end before the new one can
+                    // open.
+                    self.store
+                        .propose_and_wait(Command::Close(epoch))
+                        .await
+                        .map_err(|_| AttachError::Cut("no quorum"))?;
+                    return self.open_session(client, transport).await;
+                }
+                Ok(SessionAwaitingSocket { former: FormerSession::Resumed(epoch), ..opened? })
+            }
+        }
+    }
+
+    async fn open_session(
+        &self,
+        client: &IdentifiedClient,
+        transport: &Transport,
+    ) -> Result<SessionAwaitingSocket, AttachError> {
+        if self.is_at_user_limit(&client.ns, &client.user) {
+            return Err(AttachError::TooManySessions);
+        }
+        let sid = Sid::from_random(random_bytes());
+        let pid = random_text::<PID_CHARS>();
+        let command = Command::Open {
+            sid: sid.clone(),
+            ns: client.ns.clone(),
+            user: client.user.clone(),
+            guest: client.guest,
+            pid: if client.recovery { pid_hash(&pid) } else { placeholder_pid_hash(&sid) },
+        };
+        let _expected = self.seats.register_pending_attach(&sid, &client.rights);
+        // A new session has generation 1, so the commands that complete it can follow in the same batch. The log refuses them
+        // if it refuses the session.
+        let epoch = SessionEpoch { sid: sid.clone(), generation: 1 };
+        let (opened, completed) =
+            join(self.store.propose_and_wait(command), self.store_session_data(&epoch, &client.user, client)).await;
+        let applied = opened.map_err(|_| AttachError::Cut("no quorum"))?;
+        match applied.reply {
+            Reply::Seated { generation, .. } => {
+                let seat = self.bind_seat(SessionEpoch { sid, generation }, client, transport)?;
+                completed.inspect_err(|_| self.release_seat(&seat))?;
+                // The profile may have ended with the user's last session, after it was compared.
+                if self.auth.info.is_some() {
+                    self.store_profile(&seat.holder, &seat.ns, &seat.user, client.info.as_deref(), client.guest).await;
+                }
+                let (received_up_to, replay, gaps, former) = (seat.seam, Vec::new(), Vec::new(), FormerSession::None);
+                Ok(SessionAwaitingSocket {
+                    seat,
+                    pid,
+                    received_up_to,
+                    transport_loss: None,
+                    replay,
+                    gaps,
+                    is_inherited: false,
+                    former,
+                    last_node: None,
+                })
+            }
+            Reply::Refused(Refusal::TooManySessions) => Err(AttachError::TooManySessions),
+            Reply::Refused(Refusal::Banned) => Err(AttachError::Banned(self.ban_reason(&client.user))),
+            other => {
+                tracing::error!("the log gave an unexpected reply to a new session: {other:?}");
+                Err(AttachError::Cut("an unexpected reply"))
+            }
+        }
+    }
+
+    /// Stores a session's additional data: the request to track its end, the backend's note, and its user's profile.
+    /// All commands are proposed before the first one is awaited, so that they share a commit.
+    async fn store_session_data(
+        &self,
+        epoch: &SessionEpoch,
+        user: &User,
+        client: &IdentifiedClient,
+    ) -> Result<(), AttachError> {
+        self.store_backend_note(epoch, client.session_note.as_ref());
+        let profile_stored = self.store_profile(epoch, &client.ns, user, client.info.as_deref(), client.guest);
+        let (awaited, ()) = join(self.track_session_end(client.ns.as_str(), epoch), profile_stored).await;
+        awaited.map_err(|_| AttachError::Cut("no quorum"))
+    }
+
+    /// Ends the session that the one of `seat` replaces. The seat must have been claimed: a session that ends before that is
+    /// closed at once, and without the former one its user would be offline, although the client is about to return.
+    pub(super) async fn end_former_session(&self, seat: &Seat, former: FormerSession) {
+        match former {
+            FormerSession::None => {}
+            FormerSession::Resumed(epoch) => self.end_session(epoch),
+            FormerSession::Lost => self.end_unrecoverable_session(seat).await,
+        }
+    }
+
+    /// Ends this user's oldest lost session whose client cannot recover, assuming that this client is the one that
+    /// returns. The session is resumed first, so that a deploy counts its client as recovered and not as lost.
+    async fn end_unrecoverable_session(&self, seat: &Seat) {
+        let lost = |state: &State| {
+            let mut sessions = state.sessions_of(&seat.ns, &seat.user);
+            sessions.retain(|session| session.pid == placeholder_pid_hash(&session.sid) && !state.is_attached(session));
+            sessions.into_iter().min_by_key(|session| session.first)
+        };
+        for _ in 0..RESUME_ATTEMPTS_MAX {
+            let Some(Session { sid, ns, user, pid, generation, .. }) = self.store.read(lost) else { return };
+            let read = SessionEpoch { sid: sid.clone(), generation };
+            match self
+                .store
+                .propose_and_wait(Command::Resume { read, ns, user, pid })
+                .await
+                .map(|applied| applied.reply)
+            {
+                Ok(Reply::Seated { generation, .. }) => return self.end_session(SessionEpoch { sid, generation }),
+                // Another client of this user has ended it first.
+                Ok(Reply::Refused(Refusal::Moved | Refusal::UnknownSession)) => {}
+                _ => return,
+            }
+        }
+    }
+
+    fn ban_reason(&self, user: &User) -> String {
+        let ban = self.store.read(|state| state.active_ban(user));
+        let reason = ban.map(|ban| ban.reason).filter(|reason| !reason.is_empty());
+        reason.unwrap_or_else(|| "an operator has banned this user".to_owned())
+    }
+
+    /// Returns the seat that the player made, and binds it to the client's transport.
+    fn bind_seat(
+        &self,
+        epoch: SessionEpoch,
+        client: &IdentifiedClient,
+        transport: &Transport,
+    ) -> Result<Arc<Seat>, AttachError> {
+        let seat = self.seats.get(&epoch).ok_or(AttachError::Cut("its seat is gone"))?;
+        // Two connections of one session may arrive at the same time with different tokens. The seat may then have the
+        // rights of the other one.
+        let has_other_rights = || self.seats.rights(&seat.holder).is_none_or(|rights| rights != client.rights);
+        if !seat.is_disconnected() && has_other_rights() {
+            self.release_seat(&seat);
+            return Err(AttachError::Cut("it has the rights of another connection"));
+        }
+        seat.bind_transport(transport, client.recovery);
+        if transport.is_closed() {
+            self.release_seat(&seat);
+            return Err(AttachError::Cut("it has gone"));
+        }
+        Ok(seat)
+    }
+}
+
+pub(super) fn pid_hash(pid: &str) -> PidHash {
+    Sha256::digest(pid.as_bytes()).into()
+}
+
+/// Placeholder for the pid hash of a session whose client gets no pid. No client can send its preimage, because that
+/// does not have the length of a pid.
+fn placeholder_pid_hash(sid: &Sid) -> PidHash {
+    pid_hash(&format!("no pid: {sid}"))
+}

@@ -1,0 +1,85 @@
+//! Gives a seat its socket, and writes the replay and then all waiting packets to it.
+
+use super::{LiveSeatSocket, Seat, SeatGone, SeatPacket, SeatStage};
+use crate::{
+    chat::wire::server_events::EventEncodings,
+    socketio::{EncodedEvent, SocketOutlet},
+};
+
+impl Seat {
+    /// Claims the seat for the task that will give it its socket. Only the first call succeeds.
+    pub fn claim(&self) -> Result<(), SeatGone> {
+        match &mut *self.stage.lock() {
+            SeatStage::Waiting { claimed, .. } if !*claimed => {
+                *claimed = true;
+                Ok(())
+            }
+            _ => Err(SeatGone),
+        }
+    }
+
+    /// Attaches the socket, after [`Seat::claim`]. Writes `ready` if there is one, then the replay, then the packets
+    /// that were queued meanwhile, no faster than the stream sends them (backpressure). Then the seat is live.
+    pub async fn attach_socket(
+        &self,
+        outlet: SocketOutlet,
+        ready: Option<&EncodedEvent>,
+        replay: Vec<EventEncodings>,
+    ) -> Result<(), SeatGone> {
+        if matches!(*self.stage.lock(), SeatStage::Gone) {
+            return Err(SeatGone);
+        }
+        if self.write_replay(&outlet, ready, replay).await.is_err() {
+            self.vacate();
+            return Err(SeatGone);
+        }
+        self.flush_queue_and_go_live(outlet).await
+    }
+
+    async fn write_replay(
+        &self,
+        outlet: &SocketOutlet,
+        ready: Option<&EncodedEvent>,
+        replay: Vec<EventEncodings>,
+    ) -> Result<(), SeatGone> {
+        ready.map_or(Ok(()), |ready| outlet.send_event(ready)).map_err(|_| SeatGone)?;
+        for packet in replay.into_iter().map(SeatPacket::Event) {
+            outlet.transport().wait_until_drained(self.queue_limit_for_packet(&packet)).await;
+            self.send_packet(outlet, packet)?;
+        }
+        Ok(())
+    }
+
+    /// Maximum queue size at which this packet may be added: half the limit, less if the packet needs more than the
+    /// other half.
+    fn queue_limit_for_packet(&self, packet: &SeatPacket) -> usize {
+        self.half_queue_bytes().min(self.bounds.queue_bytes_max.saturating_sub(self.packet_bytes(packet)))
+    }
+
+    /// Moves the queued packets to the socket in batches, so that the player can add more in between. The last batch
+    /// makes the seat live.
+    async fn flush_queue_and_go_live(&self, outlet: SocketOutlet) -> Result<(), SeatGone> {
+        loop {
+            let threshold = {
+                let mut stage = self.stage.lock();
+                let SeatStage::Waiting { queue, bytes, .. } = &mut *stage else { return Err(SeatGone) };
+                let fits =
+                    |packet: &mut SeatPacket| outlet.transport().queued_bytes() <= self.queue_limit_for_packet(packet);
+                while let Some(packet) = queue.pop_front_if(fits) {
+                    *bytes -= self.packet_bytes(&packet).min(*bytes);
+                    if self.send_packet(&outlet, packet).is_err() {
+                        self.mark_gone(stage);
+                        return Err(SeatGone);
+                    }
+                }
+                let Some(next) = queue.front() else {
+                    *stage = SeatStage::Live(LiveSeatSocket { outlet, batched_events: Vec::new() });
+                    self.stage_changed.notify_waiters();
+                    return Ok(());
+                };
+                self.queue_limit_for_packet(next)
+            };
+            outlet.transport().wait_until_drained(threshold).await;
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Handles the token of a connected client. The client can renew it. When the token expires, the connection is closed.
+//! A stock client then reconnects with the result of its `auth` function, and continues its session.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::EventWorker;
+use crate::{
+    auth::{AuthMode, TokenRefusal},
+    chat::{
+        Chat,
+        delivery::{graceful_close, seat::Seat},
+        wire::{
+            payload::EventPayload,
+            refusal::{ChatRefusal, UNREADABLE_KEYS_REFUSAL},
+        },
+    },
+};
+
+impl Chat {
+    /// Closes the connections of clients whose token was signed with a key that was removed from its file. Never ends.
+    pub async fn close_clients_on_key_removal(&self) {
+        loop {
+            self.auth.wait_for_key_removal().await;
+            let is_void = |seat: &Arc<Seat>| seat.signing_key().is_some_and(|key| !self.auth.has_key(key));
+            let void = self.seats.transports().into_iter().filter(|(_, seats)| seats.iter().any(is_void));
+            let closing: Vec<_> =
+                void.map(|(transport, seats)| graceful_close::flush_and_close_transport(transport, seats)).collect();
+            tracing::info!(
+                clients = closing.len(),
+                "a key was taken out of jwt.keys: its clients have to connect again"
+            );
+            join_all(closing).await;
+        }
+    }
+}
+
+impl EventWorker {
+    /// Accepts a new token of the same user.
+    pub(super) async fn renew_token(&mut self, payload: &EventPayload<'_>) -> Result<Value, ChatRefusal> {
+        let token = payload.token()?;
+        let AuthMode::Tokens(tokens) = &self.chat.auth.mode else {
+            return Err(payload.bad_request("this server asks for no tokens (its setting auth is not jwt)"));
+        };
+        let identity = tokens.check(&token, self.chat.cluster_time()).await.map_err(|why| match why {
+            TokenRefusal::NoKeys => UNREADABLE_KEYS_REFUSAL,
+            why => ChatRefusal::bad_token(why),
+        })?;
+        if self.chat.canonical_user(identity.user) != self.seat.user {
+            return Err(ChatRefusal::bad_token("it belongs to another user, who needs a separate connection"));
+        }
+        if !identity.rights.namespaces.matches(self.seat.ns.as_str()) {
+            return Err(ChatRefusal::bad_token(TokenRefusal::Namespace));
+        }
+        self.chat.seats.set_rights(&self.seat.holder, identity.rights.clone());
+        self.rights = identity.rights;
+        self.seat.set_token_expiry_and_key(identity.expires, identity.key);
+        self.chat
+            .store_profile(&self.seat.holder, &self.seat.ns, &self.seat.user, identity.info.as_deref(), false)
+            .await;
+        Ok(json!({ "expires": identity.expires.map(|expires| expires.as_secs()) }))
+    }
+
+    /// Waits until the client's token has expired, so that a new connection with it would be refused.
+    pub(super) async fn wait_for_token_expiry(&self) {
+        let Some(expires) = self.seat.expires() else { return std::future::pending().await };
+        loop {
+            // The time left is recalculated after the wait, because the wall clock may have been changed.
+            match self.chat.auth.time_left(expires, self.chat.cluster_time()) {
+                Duration::ZERO => return,
+                left => sleep(left).await,
+            }
+        }
+    }
+
+    /// Closes the client's connection gracefully, with all its namespaces, as a planned stop of the node does.
+    pub(super) async fn close_connection(&self) {
+        if let Some(transport) = self.seat.transport() {
+            tracing::debug!(peer = %transport.client_address(), "a client's token has expired: it has to connect again");
+            let seats = self.chat.seats.on_transport(&transport);
+            graceful_close::flush_and_close_transport(transport, seats).await;
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! Admission control: responses that the client port gives by itself, to health probes and to clients that the node
+//! cannot admit now.
+
+use std::{net::IpAddr, sync::Arc};
+
+use axum::body::Body;
+use bytes::Bytes;
+use http::{HeaderValue, Request, Response, StatusCode, Uri, header::RETRY_AFTER};
+
+use super::balancer_probes::BalancerProbes;
+use crate::client::request::{RejectedHandshakeMarker, is_websocket_handshake, opens_session};
+
+/// A check of the node. Its error is the reason in one word.
+pub type HealthCheckFn = Arc<dyn Fn() -> Result<(), &'static str> + Send + Sync>;
+
+/// Checks of the node that the client port needs.
+#[derive(Clone)]
+pub struct AdmissionGate {
+    /// Succeeds if a new Engine.IO session may be opened. Fails while the node is starting or has no quorum. A session
+    /// that exists already may always be upgraded.
+    pub admit: HealthCheckFn,
+    /// `GET /readyz`: succeeds if a balancer should send clients.
+    pub ready: HealthCheckFn,
+    /// `GET /livez`: succeeds unless the process should be restarted.
+    pub live: HealthCheckFn,
+    /// True for a connection beyond the node's capacity. It is served one request, and only a liveness probe can
+    /// succeed.
+    pub is_full: bool,
+    /// Record of the balancers that probe `/readyz`.
+    pub balancers: BalancerProbes,
+}
+
+/// True if a request is a liveness or readiness probe.
+pub(super) fn is_health_probe(uri: &Uri) -> bool {
+    ["/livez", "/readyz"].contains(&uri.path())
+}
+
+impl AdmissionGate {
+    /// Responds to health probes, and to requests that may not open a session now. `None` means that the request
+    /// continues.
+    pub(super) fn respond_to_probe_or_reject<B>(
+        &self,
+        request: &mut Request<B>,
+        from: IpAddr,
+    ) -> Option<Response<Body>> {
+        match request.uri().path() {
+            "/livez" => return Some(health_response((self.live)(), "live")),
+            _ if self.is_full => return Some(health_response(Err("full"), "")),
+            "/readyz" => {
+                self.balancers.record_probe(from);
+                return Some(health_response((self.ready)(), "ready"));
+            }
+            _ if opens_session(request.uri()) => {}
+            _ => return None,
+        }
+        session_rejection_response(request, (self.admit)().err()?)
+    }
+}
+
+/// Header of a balancer that retries a request on the next node after status 503. Such a balancer needs no health
+/// checks.
+const BALANCER_RETRY_HEADER: &str = "x-moim-passes-on";
+
+/// Rejects a client whose session cannot be opened now. A WebSocket handshake is only marked here, and `engineio`
+/// responds to it, unless its balancer retries on the next node.
+pub(super) fn session_rejection_response<B>(request: &mut Request<B>, reason: &'static str) -> Option<Response<Body>> {
+    if is_websocket_handshake(request.headers()) && !request.headers().contains_key(BALANCER_RETRY_HEADER) {
+        request.extensions_mut().insert(RejectedHandshakeMarker);
+        return None;
+    }
+    Some(health_response(Err(reason), ""))
+}
+
+fn health_response(check: Result<(), &'static str>, ok_body: &'static str) -> Response<Body> {
+    let Err(reason) = check else { return Response::new(Body::from(Bytes::from_static(ok_body.as_bytes()))) };
+    let mut response = Response::new(Body::from(reason));
+    *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+    response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
+    response
+}

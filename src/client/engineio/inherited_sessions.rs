@@ -1,0 +1,96 @@
+//! WebSockets that are inherited from the predecessor in an [upgrade in place](crate::node::upgrade).
+//!
+//! socketioxide takes a WebSocket that is open already, but it begins a new session for it. So it gets a CONNECT for
+//! each namespace that the client is in, and the replies are removed on their way out. The client notices nothing.
+//! Nothing that the client sends is read before all of these CONNECTs have their replies.
+
+mod polling;
+
+use std::{io, net::SocketAddr, time::Duration};
+
+use http::Request;
+use socketioxide::socket::Sid;
+use tokio::{net::TcpStream, sync::OwnedSemaphorePermit, time::timeout};
+use tower::Service;
+
+pub(crate) use self::polling::InheritedPollingSession;
+use super::EngineIoRouter;
+use crate::{
+    client::{
+        address_limit::AddressSlot,
+        transport::{
+            PollingIds, Transport, TransportGuard, connection::CutConnectionOnDrop, stream::ClientStream,
+            table::InitialTransport, tls_stream::MaybeTlsSocket,
+        },
+    },
+    packet::frame,
+    workarounds::{outbound::PacketSubstitution, synthetic_client::connect_packet},
+};
+
+/// Timeout for the replies to all CONNECTs. Each waits for the log. The connection is cut after the timeout, because
+/// another node can then serve the client sooner.
+const CONNECT_REPLY_TIMEOUT: Duration = Duration::from_secs(7);
+
+/// A WebSocket that the predecessor has opened.
+pub(crate) struct InheritedWebSocket {
+    pub tcp: TcpStream,
+    /// Peer of the connection, and the address of the client, which may be behind a balancer.
+    pub peer: SocketAddr,
+    pub client: SocketAddr,
+    /// Bytes that the predecessor has read and not handled.
+    pub unread: Vec<u8>,
+    /// Namespaces that the client is in.
+    pub namespaces: Vec<String>,
+    /// The request that opened the client's session.
+    pub request: Request<()>,
+    /// Id by which another node names the session, if that node proxies the WebSocket.
+    pub proxied_id: Option<Sid>,
+}
+
+impl<S> EngineIoRouter<S>
+where
+    S: Service<(ClientStream, Request<()>), Response = ()>,
+{
+    /// Serves the WebSocket until it ends. `slot` and `address_slot` count it against the limits. `on_resumed` is
+    /// called when reading from the client resumes.
+    ///
+    /// # Errors
+    /// When the connection is broken already, or the CONNECT replies time out.
+    pub(crate) async fn take_over_websocket(
+        mut self,
+        websocket: InheritedWebSocket,
+        slot: OwnedSemaphorePermit,
+        address_slot: AddressSlot,
+        on_resumed: impl FnOnce(),
+    ) -> io::Result<()> {
+        let InheritedWebSocket { tcp, peer, client, unread, namespaces, mut request, proxied_id } = websocket;
+        let connects: Vec<Vec<u8>> = namespaces.iter().map(|ns| connect_packet(ns)).collect();
+        let packets: Vec<u8> = connects.iter().flat_map(|packet| frame::masked_text_frame(packet)).collect();
+        let stream = ClientStream::from_inherited(MaybeTlsSocket::plain(tcp), peer, packets.into(), unread, slot)?;
+        let connection = stream.connection();
+        let _cut = CutConnectionOnDrop(&connection);
+        let transport: Transport =
+            self.transports.open(InitialTransport::Inherited, client, self.max_payload, self.close_session.clone());
+        transport.set_address_slot(Some(address_slot));
+        transport.outbound_editor().add_substitution(PacketSubstitution::DropOpen);
+        connects.iter().for_each(|packet| _ = transport.outbound_editor().connects.record_inbound(packet));
+        transport.attach_websocket(&connection, client, proxied_id.is_some());
+        if let Some(secret) = proxied_id {
+            // socketioxide's internal id is not known here, and only a polling session needs it.
+            transport.register_polling_ids(PollingIds { secret, internal: Sid::new() });
+        }
+        request.extensions_mut().insert(TransportGuard::new(transport.clone()));
+        // The result is not needed, because the stream is dropped if socketioxide does not take it.
+        _ = self.inner.call((stream, request)).await;
+        timeout(CONNECT_REPLY_TIMEOUT, transport.wait_for_outbound_edits()).await?;
+        connection.resume_reading();
+        if !transport.is_closed() {
+            on_resumed();
+        }
+        tokio::select! {
+            () = connection.closed() => {}
+            () = connection.close_when_rejected() => {}
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,135 @@
+//! Moves polling sessions from the predecessor to the successor in an upgrade in place.
+//!
+//! Such a session has no connection to keep. The predecessor takes the packets that its client has not polled yet. The
+//! successor opens a session under the same id, connects it to its namespaces, and gives the client those packets
+//! first.
+
+use std::{convert::Infallible, io, net::SocketAddr};
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use http::{Method, Request, Response};
+use http_body_util::Full;
+use socketioxide::socket::Sid;
+use tokio::{task::unconstrained, time::timeout};
+use tower::Service;
+
+use super::CONNECT_REPLY_TIMEOUT;
+use crate::{
+    client::{
+        address_limit::AddressSlot,
+        engineio::EngineIoRouter,
+        transport::{PollingIds, Transport, TransportGuard, table::InitialTransport},
+    },
+    packet::polling_body,
+    workarounds::{
+        outbound::rewrite_open_packet,
+        synthetic_client::{connect_packet, send_to_socketioxide, session_ended_error, synthetic_polling_request},
+    },
+};
+
+/// A polling session that the predecessor has opened.
+pub(crate) struct InheritedPollingSession {
+    /// Id by which the client's requests name the session.
+    pub secret: Sid,
+    pub client: SocketAddr,
+    /// Packets that the client has not polled yet, as one body.
+    pub unpolled: String,
+    /// Namespaces that the client is in.
+    pub namespaces: Vec<String>,
+    /// The request that opened the session.
+    pub request: Request<()>,
+}
+
+impl<S, B> EngineIoRouter<S>
+where
+    S: Service<Request<Full<Bytes>>, Response = Response<B>, Error = Infallible> + Clone,
+    B: http_body::Body<Data = Bytes>,
+{
+    /// Takes all packets that the client of a [paused](Transport::pause) session has not polled yet, as one body.
+    /// `None` if the session has ended.
+    pub(crate) fn take_unpolled_packets(&self, transport: &Transport) -> Option<String> {
+        let (mut engine, internal) = (self.inner.clone(), transport.socketioxide_sid()?);
+        // The poll completes at once if there are any packets.
+        let queued = unconstrained(send_to_socketioxide(
+            &mut engine,
+            synthetic_polling_request(Method::GET, internal, Bytes::new()),
+        ))
+        .now_or_never();
+        let bodies = [transport.take_backlog().unwrap_or_default(), queued.unwrap_or(Ok(Bytes::new())).ok()?];
+        let body = polling_body::join_packets(bodies.iter().map(|body| &body[..]));
+        let is_open = !transport.is_closed()
+            && polling_body::body_packets(&body).all(|packet| packet != polling_body::CLOSE_PACKET);
+        String::from_utf8(transport.edit_poll_response_body(&body).unwrap_or(body)).ok().filter(|_| is_open)
+    }
+
+    /// Resumes the session. `on_registered` is called as soon as its requests find it; they wait until this function
+    /// returns.
+    ///
+    /// # Errors
+    /// When the session has ended, or the CONNECT replies time out.
+    pub(crate) async fn take_over_polling(
+        mut self,
+        session: InheritedPollingSession,
+        address_slot: AddressSlot,
+        on_registered: impl FnOnce(),
+    ) -> io::Result<()> {
+        let transport = self.transports.open(
+            InitialTransport::Inherited,
+            session.client,
+            self.max_payload,
+            self.close_session.clone(),
+        );
+        transport.set_address_slot(Some(address_slot));
+        let resumed =
+            timeout(CONNECT_REPLY_TIMEOUT, self.restore_polling_session(&transport, session, on_registered)).await;
+        let resumed = resumed.unwrap_or_else(|late| Err(late.into()));
+        match resumed {
+            Ok(()) => transport.unpause_polling(),
+            Err(_) => transport.cut(),
+        }
+        resumed
+    }
+
+    async fn restore_polling_session(
+        &mut self,
+        transport: &Transport,
+        session: InheritedPollingSession,
+        on_registered: impl FnOnce(),
+    ) -> io::Result<()> {
+        let InheritedPollingSession { secret, unpolled, namespaces, mut request, .. } = session;
+        request.extensions_mut().insert(TransportGuard::new(transport.clone()));
+        let open = send_to_socketioxide(&mut self.inner, request.map(|()| Full::default())).await?;
+        let (internal, _) =
+            rewrite_open_packet(&open, self.max_payload, |sid| sid.to_string()).ok_or_else(session_ended_error)?;
+        transport.register_inherited_ids(PollingIds { secret, internal });
+        on_registered();
+        let (editor, connects) =
+            (transport.outbound_editor(), namespaces.iter().map(|ns| connect_packet(ns)).collect::<Vec<_>>());
+        connects.iter().for_each(|packet| _ = editor.connects.record_inbound(packet));
+        let connects = polling_body::join_packets(connects.iter().map(Vec::as_slice));
+        send_to_socketioxide(&mut self.inner, synthetic_polling_request(Method::POST, internal, connects.into()))
+            .await?;
+        // An empty body would count as one packet.
+        transport.add_queued_bytes(if unpolled.is_empty() {
+            0
+        } else {
+            polling_body::body_size_as_frames(unpolled.as_bytes())
+        });
+        // The CONNECT replies are polled here, and become empty packets. Events may come with them.
+        let mut bodies = vec![unpolled.into_bytes()];
+        while editor.has_pending_edits() {
+            let body =
+                send_to_socketioxide(&mut self.inner, synthetic_polling_request(Method::GET, internal, Bytes::new()))
+                    .await?;
+            if transport.is_closed() || body.is_empty() {
+                return Err(session_ended_error());
+            }
+            bodies.push(transport.edit_poll_response_body(&body).unwrap_or_else(|| body.into()));
+        }
+        transport.set_poll_backlog(
+            polling_body::join_packets(bodies.iter().flat_map(|body| polling_body::body_packets(body))).into(),
+        );
+        Ok(())
+    }
+}

@@ -1,0 +1,94 @@
+//! Responds to WebSocket handshakes as Socket.IO's own server does. If a client cannot be admitted now, its WebSocket
+//! is accepted and then closed at once.
+//!
+//! Reason for accepting it first: a stock client with `tryAllTransports` takes any other refusal for a network without
+//! WebSockets. The client then continues with long-polling for as long as it is connected. A WebSocket that was open
+//! for a moment makes every client retry from the start, perhaps at another node.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use http::{
+    HeaderMap, HeaderValue, Response, StatusCode,
+    header::{CONNECTION, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, UPGRADE},
+};
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt, copy, sink},
+    time::timeout,
+};
+use tungstenite::handshake::derive_accept_key;
+
+use crate::packet::frame::{CLOSE_RESTART_FRAME, text_frame};
+
+/// Timeout from the handshake until the client closes the connection.
+const REJECTED_WEBSOCKET_TIMEOUT: Duration = Duration::from_secs(5);
+/// Engine.IO's OPEN packet with a placeholder for the id, because no session is created.
+const PLACEHOLDER_OPEN_PACKET: &[u8] =
+    br#"0{"sid":"none","upgrades":[],"pingInterval":25000,"pingTimeout":20000,"maxPayload":1000000}"#;
+
+/// Builds the response with status 101 and its headers. Returns `None` if the request has no key.
+pub(super) fn websocket_accept_response(request: &HeaderMap) -> Option<Response<Body>> {
+    let key = derive_accept_key(request.get(SEC_WEBSOCKET_KEY)?.as_bytes());
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    let headers = response.headers_mut();
+    headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
+    headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+    headers.insert(SEC_WEBSOCKET_ACCEPT, key.try_into().ok()?);
+    choose_subprotocol(request, headers);
+    Some(response)
+}
+
+/// Chooses the first of the protocols that the client names, if any. Browsers close the connection if none is chosen.
+pub(super) fn choose_subprotocol(request: &HeaderMap, response: &mut HeaderMap) {
+    let named = request.get(SEC_WEBSOCKET_PROTOCOL).and_then(|names| names.to_str().ok());
+    let first = named.and_then(|names| names.split(',').next()).map(str::trim).filter(|name| !name.is_empty());
+    if let Some(Ok(name)) = first.map(HeaderValue::from_str) {
+        response.insert(SEC_WEBSOCKET_PROTOCOL, name);
+    }
+}
+
+/// Opens a WebSocket that was just accepted, and closes it at once.
+pub(super) async fn open_and_close_websocket(upgrade: OnUpgrade) {
+    let close = async {
+        let mut io = TokioIo::new(upgrade.await.ok()?);
+        io.write_all(&[&text_frame(PLACEHOLDER_OPEN_PACKET), &CLOSE_RESTART_FRAME[..]].concat()).await.ok()?;
+        io.shutdown().await.ok()?;
+        // Bytes from the client are read and dropped until it closes. Closing earlier would reset the connection, and
+        // the client could lose the response.
+        copy(&mut io.take(1 << 20), &mut sink()).await.ok()
+    };
+    timeout(REJECTED_WEBSOCKET_TIMEOUT, close).await.ok();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_protocol_is_chosen() {
+        for (named, chosen) in [
+            (None, None),
+            (Some("v1.token"), Some("v1.token")),
+            (Some(" a , b"), Some("a")),
+            (Some(""), None),
+            (Some(",a"), None),
+        ] {
+            let mut request = HeaderMap::new();
+            request.insert(SEC_WEBSOCKET_KEY, HeaderValue::from_static("dGhlIHNhbXBsZSBub25jZQ=="));
+            if let Some(named) = named {
+                request.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(named));
+            }
+            let response = websocket_accept_response(&request).unwrap();
+            // The example of RFC 6455, section 1.3.
+            assert_eq!(response.headers()[SEC_WEBSOCKET_ACCEPT], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
+            assert_eq!(
+                response.headers().get(SEC_WEBSOCKET_PROTOCOL).map(HeaderValue::as_bytes),
+                chosen.map(str::as_bytes)
+            );
+        }
+        assert!(websocket_accept_response(&HeaderMap::new()).is_none());
+    }
+}

@@ -1,0 +1,114 @@
+//! Upgrade from long-polling to a WebSocket. This module responds to the probe, and socketioxide gets the WebSocket
+//! once the client has chosen it.
+//!
+//! ```text
+//! client  2probe ─▶   ◀─ 3probe   (its poll is released, so it can stop polling)   5 ─▶   from here on socketioxide
+//! ```
+//!
+//! socketioxide alone would respond to every poll with a noop from the moment when a WebSocket is offered, and would
+//! end the session if the upgrade failed. A client behind a proxy that lets the upgrade pass and swallows its frames
+//! would never receive anything. Therefore the session continues to poll until the client sends `5`, and a WebSocket
+//! that fails earlier costs nothing else.
+//!
+//! There is one exception, in which the session loses its transport. The stock client waits for its poll to end once it
+//! has received `3probe`. If it loses the WebSocket while it waits, it neither polls nor sends until its ping times
+//! out, 45 s later. So the wait is kept short, and a poll that still waits when the WebSocket is lost ends with
+//! "session unknown": the client reconnects at once and recovers. A client that had not received `3probe` would have
+//! continued to poll, but it reconnects as well.
+//!
+//! The WebSocket stays open for a while when the session ends after `3probe`, for the same reason: the client may be
+//! waiting for the response to a post, and can notice the end only after it has chosen.
+
+use std::{io, pin::pin, time::Duration};
+
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    time::{sleep, timeout},
+};
+
+use crate::{
+    client::transport::{Transport, connection::GRACEFUL_CLOSE_TIMEOUT},
+    packet::frame,
+    workarounds::probe_replay::ProbeReplayingWebSocket,
+};
+
+/// Timeout from the offer of the WebSocket to the client's choice. Socket.IO's own server waits as long.
+const WEBSOCKET_UPGRADE_TIMEOUT: Duration = Duration::from_secs(10);
+/// First delay before the client's poll is released again, while the client is about to choose. The backoff is
+/// exponential: each delay is twice the one before.
+const POLL_RELEASE_BACKOFF_MIN: Duration = Duration::from_millis(1);
+/// Largest delay of the backoff, which keeps a client that never receives `3probe` from polling in a busy loop.
+const POLL_RELEASE_BACKOFF_MAX: Duration = Duration::from_millis(100);
+
+const UPGRADE_PROBE_PING: &[u8] = b"2probe";
+const UPGRADE_PROBE_PONG: &[u8] = b"3probe";
+const UPGRADE_PACKET: &[u8] = b"5";
+
+/// Responds to the probe, and waits for the upgrade packet. Returns the WebSocket as if nobody had read from it yet.
+///
+/// # Errors
+/// When the client sends something else, sends nothing for too long, or disconnects.
+pub(super) async fn wait_for_websocket_upgrade<I>(
+    mut io: I,
+    transport: &Transport,
+) -> io::Result<ProbeReplayingWebSocket<I>>
+where
+    I: AsyncRead + AsyncWrite + Unpin,
+{
+    let chosen = timeout(WEBSOCKET_UPGRADE_TIMEOUT, async {
+        let probed = async {
+            let ping = expect_frame(&mut io, UPGRADE_PROBE_PING).await?;
+            // The client polls until it receives `3probe`, and perhaps not after that. So it must first poll its whole
+            // backlog.
+            transport.wait_for_empty_backlog().await;
+            io::Result::Ok(ping)
+        };
+        let ping = tokio::select! {
+            biased;
+            () = transport.wait_until_ending() => Err(io::ErrorKind::NotConnected.into()),
+            ping = probed => ping,
+        }?;
+        let choice = async {
+            io.write_all(&frame::text_frame(UPGRADE_PROBE_PONG)).await?;
+            io.flush().await?;
+            let mut choice = pin!(expect_frame(&mut io, UPGRADE_PACKET));
+            let mut backoff = POLL_RELEASE_BACKOFF_MIN;
+            loop {
+                transport.end_poll_with_noop();
+                tokio::select! {
+                    choice = &mut choice => return choice,
+                    () = sleep(backoff) => backoff = (backoff * 2).min(POLL_RELEASE_BACKOFF_MAX),
+                }
+            }
+        };
+        let choice = async {
+            tokio::select! {
+                choice = choice => choice,
+                // The client may be about to choose: see the module.
+                () = async { transport.wait_until_ending().await; sleep(GRACEFUL_CLOSE_TIMEOUT).await } => Err(io::ErrorKind::TimedOut.into()),
+            }
+        };
+        match choice.await {
+            Ok(choice) => Ok([ping, choice].concat()),
+            Err(e) => {
+                // The client may be waiting for its poll to end: see the module.
+                if e.kind() != io::ErrorKind::InvalidData && transport.has_waiting_poll() {
+                    transport.cut();
+                }
+                Err(e)
+            }
+        }
+    });
+    let received = chosen.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
+    Ok(ProbeReplayingWebSocket::new(io, received.into(), frame::text_frame(UPGRADE_PROBE_PONG).len()))
+}
+
+/// Reads the next frame, which must have this payload.
+async fn expect_frame<I: AsyncRead + Unpin>(io: &mut I, payload: &[u8]) -> io::Result<Vec<u8>> {
+    let mut frame = vec![0; frame::masked_frame_bytes(payload.len())];
+    io.read_exact(&mut frame).await?;
+    match frame::unmask_text_frame(&frame).as_deref() {
+        Some(unmasked) if unmasked == payload => Ok(frame),
+        _ => Err(io::ErrorKind::InvalidData.into()),
+    }
+}

@@ -1,0 +1,89 @@
+//! Moves a WebSocket to another process: the connection pauses between two packets, and is then detached from this
+//! process. `client/engineio/inherited_sessions.rs` takes it over in the successor.
+
+use std::{
+    os::fd::{AsFd, BorrowedFd},
+    sync::Arc,
+};
+
+use tokio::net::TcpStream;
+
+use super::{Connection, ConnectionPhase, ConnectionWriteState, MaybeTlsSocket};
+
+/// A connection that was detached from this process. The descriptor stays open as long as this value exists.
+pub(crate) struct DetachedConnection {
+    socket: Arc<MaybeTlsSocket>,
+    /// Bytes that were read from the connection, and that its next owner has to handle first.
+    pub unread: Vec<u8>,
+}
+
+impl DetachedConnection {
+    pub fn tcp(&self) -> &TcpStream {
+        &self.socket.tcp
+    }
+}
+
+impl AsFd for DetachedConnection {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.socket.tcp.as_fd()
+    }
+}
+
+impl Connection {
+    /// True if the connection is not encrypted by this process.
+    pub(crate) fn is_unencrypted(&self) -> bool {
+        self.0.socket.upgrade().is_some_and(|socket| socket.is_plain())
+    }
+
+    /// Lets the reader finish its current packet, and then read no further. Writing continues.
+    pub(crate) fn pause_reading(&self) {
+        self.change_phase(ConnectionPhase::Open, ConnectionPhase::Paused);
+    }
+
+    /// Ends a [`pause_reading`](Self::pause_reading).
+    pub(crate) fn resume_reading(&self) {
+        self.change_phase(ConnectionPhase::Paused, ConnectionPhase::Open);
+    }
+
+    fn change_phase(&self, from: ConnectionPhase, to: ConnectionPhase) {
+        let mut out = self.lock();
+        if out.phase == from {
+            out.phase = to;
+            out.unread = None;
+            drop(out);
+            self.wake_reader();
+        }
+    }
+
+    /// True if a [`pause_reading`](Self::pause_reading) has taken effect: everything that was read is handled, and nothing more is
+    /// read.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.lock().unread.is_some()
+    }
+
+    /// Detaches the connection from this process, unnoticed by the peer. `None` if it is not paused, if bytes still
+    /// wait to be written, or if it is encrypted.
+    pub(crate) fn detach_from_process(&self) -> Option<DetachedConnection> {
+        self.detach_with_unread_bytes(|out| if out.phase == ConnectionPhase::Paused { out.unread.take() } else { None })
+    }
+
+    /// The same as [`detach_from_process`](Self::detach_from_process), for a connection whose bytes are only forwarded. It needs no pause, but
+    /// nobody may read it any more.
+    pub(crate) fn detach_proxied(&self) -> Option<DetachedConnection> {
+        self.detach_with_unread_bytes(|out| (out.phase == ConnectionPhase::Open).then(Vec::new))
+    }
+
+    fn detach_with_unread_bytes(
+        &self,
+        unread: impl FnOnce(&mut ConnectionWriteState) -> Option<Vec<u8>>,
+    ) -> Option<DetachedConnection> {
+        let socket = self.0.socket.upgrade().filter(|socket| socket.is_plain())?;
+        let mut out = self.lock();
+        if !out.unsent.is_empty() {
+            return None;
+        }
+        let unread = unread(&mut out)?;
+        out.phase = ConnectionPhase::Detached;
+        Some(DetachedConnection { socket, unread })
+    }
+}

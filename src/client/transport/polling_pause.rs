@@ -1,0 +1,74 @@
+//! Pauses a polling session during an upgrade in place: it accepts no requests while it moves to the successor.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use socketioxide::socket::Sid;
+use tokio::time::sleep;
+
+use super::{PollingIds, Transport};
+
+/// Interval between two checks of whether the client's requests have ended.
+const PAUSE_IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Reason why a session accepts no requests.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::client) enum PollingPauseReason {
+    /// The session leaves this process. Its requests are for the successor.
+    Detaching,
+    /// The session is inherited from the predecessor. Its requests wait.
+    Restoring,
+}
+
+impl Transport {
+    /// Id by which requests name the session, if it polls and has no WebSocket on offer.
+    pub(crate) fn polling_secret(&self) -> Option<Sid> {
+        let state = self.lock();
+        state.ids.filter(|_| state.websocket.is_none() && !state.is_websocket_offered).map(|ids| ids.secret)
+    }
+
+    /// Accepts no further request, ends the waiting poll with a noop, and waits until a post in progress has its
+    /// response.
+    pub(crate) async fn pause_polling(&self) {
+        self.lock().pause = Some(PollingPauseReason::Detaching);
+        let is_busy = || {
+            let state = self.lock();
+            !state.ended && (state.is_polling || state.is_posting)
+        };
+        while is_busy() {
+            // Repeated, because a poll that has just begun may not wait for this yet.
+            self.end_poll_with_noop();
+            sleep(PAUSE_IDLE_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Registers the ids of an inherited session. Its requests wait until it is [resumed](Self::unpause_polling).
+    pub(in crate::client) fn register_inherited_ids(&self, ids: PollingIds) {
+        self.lock().pause = Some(PollingPauseReason::Restoring);
+        self.register_polling_ids(ids);
+    }
+
+    /// Accepts requests again.
+    pub(crate) fn unpause_polling(&self) {
+        self.lock().pause = None;
+        self.0.progress.notify_waiters();
+    }
+
+    /// Waits while the session is being restored. If `until_resumed` is true, also waits while it is detaching.
+    pub(in crate::client) async fn wait_until_restored(&self, until_resumed: bool) {
+        self.wait_until(|| {
+            self.lock().pause.is_none_or(|reason| reason == PollingPauseReason::Detaching && !until_resumed)
+        })
+        .await;
+    }
+
+    /// socketioxide's internal id of the session.
+    pub(in crate::client) fn socketioxide_sid(&self) -> Option<Sid> {
+        self.lock().ids.map(|ids| ids.internal)
+    }
+
+    /// Sets the packets that the next polls get before any others.
+    pub(in crate::client) fn set_poll_backlog(&self, body: Bytes) {
+        self.lock().backlog = body;
+    }
+}

@@ -1,0 +1,164 @@
+//! State of a polling client's requests: its polls, its posts, and the upgrade to a WebSocket.
+
+use bytes::Bytes;
+use socketioxide::socket::Sid;
+
+use super::{Transport, TransportState};
+use crate::{packet::polling_body, workarounds::burst::BurstQueue};
+
+/// Largest number of packets in the response to one poll. python-engineio accepts no more, and discards a longer
+/// response as a whole.
+const POLL_PACKETS_MAX: usize = 16;
+
+/// Reason why a poll, a post or an upgrade is not accepted.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::client) enum PollingError {
+    /// The transport has ended.
+    Ended,
+    /// Another request of the same kind is in progress. The order of two overlapping posts is unknown.
+    Overlapping,
+    /// The transport is a WebSocket by now.
+    Upgraded,
+    /// The session is moving to the successor.
+    Paused,
+}
+
+impl Transport {
+    /// Begins an upgrade.
+    pub(in crate::client) fn begin_websocket_upgrade(&self) -> Result<WebSocketUpgradeGuard, PollingError> {
+        let mut state = self.lock();
+        state.ensure_polling()?;
+        try_mark_request_in_progress(&mut state.is_websocket_offered).map(|()| WebSocketUpgradeGuard(self.clone()))
+    }
+
+    /// Begins a poll.
+    pub(in crate::client) fn begin_poll(&self) -> Result<PollGuard, PollingError> {
+        let mut state = self.lock();
+        state.ensure_polling()?;
+        try_mark_request_in_progress(&mut state.is_polling).map(|()| PollGuard { transport: self.clone(), done: false })
+    }
+
+    /// Returns as many packets of `body` as every client can read in one poll, and keeps the others as the backlog for
+    /// the next poll. A client that is about to upgrade gets all of them, because it may not poll again.
+    pub(in crate::client) fn defer_excess_packets(&self, body: Bytes) -> Bytes {
+        let mut state = self.lock();
+        if state.is_websocket_offered || state.ended {
+            return body;
+        }
+        let (now, backlog) = polling_body::split_body_after_packets(body, POLL_PACKETS_MAX);
+        state.backlog = backlog;
+        now
+    }
+
+    /// Takes the backlog: the packets that are left from the last poll.
+    pub(in crate::client) fn take_backlog(&self) -> Option<Bytes> {
+        let backlog = std::mem::take(&mut self.lock().backlog);
+        self.0.progress.notify_waiters();
+        Some(backlog).filter(|backlog| !backlog.is_empty())
+    }
+
+    /// Waits until the client has polled its whole backlog, or the transport has ended.
+    pub(in crate::client) async fn wait_for_empty_backlog(&self) {
+        self.wait_until(|| self.lock().backlog.is_empty()).await;
+    }
+
+    /// True if a poll is waiting for its response.
+    pub fn has_waiting_poll(&self) -> bool {
+        self.lock().is_polling
+    }
+
+    /// Id by which requests name the session, if another node proxies its WebSocket. That node needs it when it stops.
+    pub(crate) fn proxied_session_id(&self) -> Option<Sid> {
+        self.lock().ids.filter(|_| self.is_proxied()).map(|ids| ids.secret)
+    }
+
+    /// Storage for this client's bursts. `None` as long as a poll may get the next packets.
+    pub(crate) fn burst_queue(&self) -> Option<&BurstQueue> {
+        let state = self.lock();
+        (state.websocket.is_some() && !state.is_polling).then(|| &self.0.editor.bursts)
+    }
+
+    /// Sets the packet that ends a waiting poll when the transport ends. Meant for a client that has caused the end
+    /// itself, and will not reconnect by itself. Must be called before the transport has ended.
+    pub(in crate::client) fn set_final_poll_packet(&self, packet: &'static [u8]) {
+        self.lock().final_packet = Some(packet);
+    }
+
+    /// See [`set_final_poll_packet`](Self::set_final_poll_packet).
+    pub(in crate::client) fn final_poll_packet(&self) -> Option<&'static [u8]> {
+        self.lock().final_packet
+    }
+
+    /// Begins to read a post.
+    pub(in crate::client) fn begin_post(&self) -> Result<PollingPostGuard, PollingError> {
+        let mut state = self.lock();
+        if state.pause.is_some() {
+            return Err(PollingError::Paused);
+        }
+        try_mark_request_in_progress(&mut state.is_posting).map(|()| PollingPostGuard(self.clone()))
+    }
+}
+
+impl TransportState {
+    /// Checks that the session accepts polls and an upgrade to a WebSocket.
+    fn ensure_polling(&self) -> Result<(), PollingError> {
+        match () {
+            () if self.ended => Err(PollingError::Ended),
+            () if self.websocket.is_some() => Err(PollingError::Upgraded),
+            () if self.pause.is_some() => Err(PollingError::Paused),
+            () => Ok(()),
+        }
+    }
+}
+
+/// Marks a request as in progress, unless another one of its kind is.
+fn try_mark_request_in_progress(is_in_progress: &mut bool) -> Result<(), PollingError> {
+    if std::mem::replace(is_in_progress, true) { Err(PollingError::Overlapping) } else { Ok(()) }
+}
+
+/// Guard of one poll, from its arrival until the body of the response was taken. The transport is cut if this is
+/// dropped earlier, because the client has gone or has missed packets.
+pub(in crate::client) struct PollGuard {
+    transport: Transport,
+    done: bool,
+}
+
+impl PollGuard {
+    pub fn transport(&self) -> &Transport {
+        &self.transport
+    }
+
+    /// Marks the poll as done. Another one may begin.
+    pub fn done(&mut self) {
+        if !std::mem::replace(&mut self.done, true) {
+            self.transport.lock().is_polling = false;
+        }
+    }
+}
+
+impl Drop for PollGuard {
+    fn drop(&mut self) {
+        if !self.done {
+            self.transport.cut();
+        }
+    }
+}
+
+/// Guard of a post in progress. Dropped when the post has its response or its client has gone.
+pub(in crate::client) struct PollingPostGuard(Transport);
+
+impl Drop for PollingPostGuard {
+    fn drop(&mut self) {
+        self.0.lock().is_posting = false;
+    }
+}
+
+/// Guard of an upgrade to a WebSocket that the client has not chosen yet. Another upgrade can begin after this is
+/// dropped.
+pub(in crate::client) struct WebSocketUpgradeGuard(Transport);
+
+impl Drop for WebSocketUpgradeGuard {
+    fn drop(&mut self) {
+        self.0.lock().is_websocket_offered = false;
+    }
+}

@@ -1,0 +1,104 @@
+//! The packets that wait for a transport's client: their size, for backpressure, and their edits.
+
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use super::Transport;
+use crate::workarounds::outbound::{OutboundEditor, PacketSubstitution};
+
+/// Size of the packets that were given to socketioxide and that the kernel has not taken yet.
+#[derive(Default)]
+pub(super) struct SendQueueSize {
+    bytes: AtomicUsize,
+    /// Bytes that may wait beyond the limit of the queue, until it is empty again.
+    extra_allowance: AtomicUsize,
+}
+
+impl Transport {
+    /// Counts a packet that is about to be given to socketioxide. Count only packets that will be written, and never too many
+    /// bytes: bytes that are never written would stay in the count forever.
+    pub fn add_queued_bytes(&self, bytes: usize) {
+        self.0.queue.bytes.fetch_add(bytes, Relaxed);
+    }
+
+    /// Removes bytes from the count, because they were written or socketioxide did not accept their packet.
+    pub fn subtract_queued_bytes(&self, bytes: usize) {
+        self.0.queue.bytes.fetch_update(Relaxed, Relaxed, |queued| Some(queued.saturating_sub(bytes))).ok();
+        self.0.progress.notify_waiters();
+    }
+
+    /// Number of counted bytes that the kernel has not taken yet. Packets that nobody counted (a ping, a CONNECT reply) make it a
+    /// few bytes too small until the queue is next empty.
+    pub fn queued_bytes(&self) -> usize {
+        self.0.queue.bytes.load(Relaxed)
+    }
+
+    /// True if a packet of `bytes` may be queued under this limit. `extra` raises the limit until the queue is empty again.
+    pub fn has_capacity(&self, bytes: usize, limit: usize, extra: usize) -> bool {
+        let queue = &self.0.queue;
+        match self.queued_bytes() {
+            // An empty queue accepts a packet of any size. Otherwise a packet above the limit could never be sent.
+            0 => {
+                queue.extra_allowance.store(extra, Relaxed);
+                true
+            }
+            queued => {
+                if extra > 0 {
+                    queue.extra_allowance.fetch_max(extra, Relaxed);
+                }
+                queued + bytes <= limit.saturating_add(queue.extra_allowance.load(Relaxed))
+            }
+        }
+    }
+
+    /// Waits until at most `max` bytes are queued, or the transport has ended.
+    pub async fn wait_until_drained(&self, max: usize) {
+        self.wait_until(|| self.queued_bytes() <= max).await;
+    }
+
+    /// Replaces a packet when it is written, on any connection. Must be called before the packet can be written.
+    ///
+    /// The substitution holds until the connection itself is cut, which is a moment after the transport has ended. Otherwise a
+    /// client could get socketioxide's own reply to its CONNECT in between, and would lose the `pid` of its session.
+    pub fn substitute_outbound_packet(&self, substitution: PacketSubstitution) {
+        self.lock().pending_permit = None;
+        if !self.0.editor.add_substitution(substitution) {
+            self.cut();
+        }
+    }
+
+    /// Waits until all substitutions are written and all CONNECTs have their reply, or the transport has ended.
+    pub(crate) async fn wait_for_outbound_edits(&self) {
+        self.wait_until(|| !self.0.editor.has_pending_edits()).await;
+    }
+
+    /// Records that the server has removed the client from this namespace, so that the client may connect to it again.
+    pub fn forget_namespace(&self, ns: &str) {
+        self.0.editor.connects.remove_namespace(ns);
+    }
+
+    /// Sets the initial offset in a namespace, for a client that can recover. Must be called before its CONNECT reply
+    /// is written.
+    pub fn set_initial_offset(&self, ns: &str, offset: &str) {
+        self.0.editor.offsets.set_initial(ns, offset);
+    }
+
+    pub(in crate::client) fn outbound_editor(&self) -> &OutboundEditor {
+        &self.0.editor
+    }
+
+    /// Returns the WebSocket frames to write instead of `frames`. `None` if nothing changes.
+    pub(super) fn edit_outbound_frames(&self, frames: &[u8]) -> Option<Vec<u8>> {
+        self.0.editor.edit_frames(frames, || self.wake_edit_waiters())
+    }
+
+    /// Returns the body to write to a polling client instead of `body`. `None` if nothing changes.
+    pub(in crate::client) fn edit_poll_response_body(&self, body: &[u8]) -> Option<Vec<u8>> {
+        self.0.editor.edit_polling_body(body, || self.wake_edit_waiters())
+    }
+
+    /// Wakes the tasks that wait for a CONNECT reply or for a substitution.
+    fn wake_edit_waiters(&self) {
+        self.0.reader_waker.wake();
+        self.0.progress.notify_waiters();
+    }
+}

@@ -1,0 +1,72 @@
+//! Endpoints of the application's services: parsing their URLs, and checking the settings `hook`.
+
+use std::net::IpAddr;
+
+use http::{HeaderName, Uri, header, uri::Scheme};
+
+use super::Config;
+use crate::client::AllowedOrigins;
+
+/// Parses a URL from a setting.
+///
+/// # Errors
+/// Describes what is wrong with the URL, as the end of a sentence that begins with the setting.
+pub fn parse_url_setting(text: &str) -> Result<Uri, String> {
+    let uri: Uri = text.parse().map_err(|_| "is no address; write https://HOST/PATH".to_owned())?;
+    let is_http = uri.scheme() == Some(&Scheme::HTTP) || uri.scheme() == Some(&Scheme::HTTPS);
+    match uri.authority() {
+        Some(authority) if is_http && authority.as_str().contains('@') => {
+            Err("has a user or password in front of the host, which is not sent; a query such as ?key=… is".to_owned())
+        }
+        Some(authority) if is_http && authority.port_u16().is_none() && authority.as_str() != authority.host() => {
+            Err("has a port that is no number up to 65535".to_owned())
+        }
+        Some(_) if is_http => Ok(uri),
+        _ => Err("is no address; write https://HOST/PATH".to_owned()),
+    }
+}
+
+/// Checks the settings, and returns the backend's URL and the names of the headers that it gets.
+///
+/// # Errors
+/// Describes what is wrong with the settings, and what to do.
+pub fn parse_hook_settings(config: &Config) -> Result<(Uri, Vec<HeaderName>), String> {
+    if config.hook.url.is_empty() {
+        return Err(
+            "--auth hook needs the address of your backend, which says who a client is: --hook-url https://HOST/PATH"
+                .into(),
+        );
+    }
+    let url = parse_url_setting(&config.hook.url).map_err(|why| format!("hook.url {why}"))?;
+    let names =
+        config.hook.headers.iter().map(|text| {
+            text.parse::<HeaderName>().map_err(|_| format!("hook.headers: \"{text}\" is no name of a header"))
+        });
+    let headers = names.collect::<Result<Vec<_>, _>>()?;
+    match headers.iter().find(|name| BROWSER_CREDENTIAL_HEADERS.contains(name)) {
+        Some(name) if AllowedOrigins::new(&config.origins) == Ok(AllowedOrigins::Any) => Err(format!(
+            "browsers send the header \"{name}\" for pages of every origin, so with origins = * any page could act as its \
+             visitor: name your pages in --origins, or take \"{name}\" out of --hook-headers"
+        )),
+        _ => Ok((url, headers)),
+    }
+}
+
+/// True if nobody can read a request to this URL in transit: it is encrypted, or stays on this machine.
+pub fn is_https_or_loopback(uri: &Uri) -> bool {
+    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+    let is_here = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+    uri.scheme() == Some(&Scheme::HTTPS) || is_here
+}
+
+/// Headers that browsers send by themselves, for pages of every origin.
+const BROWSER_CREDENTIAL_HEADERS: [HeaderName; 2] = [header::COOKIE, header::AUTHORIZATION];
+
+/// True if the backend gets a header that browsers send by themselves.
+pub fn forwards_browser_credentials(config: &Config) -> bool {
+    config
+        .hook
+        .headers
+        .iter()
+        .any(|name| BROWSER_CREDENTIAL_HEADERS.iter().any(|ambient| name.eq_ignore_ascii_case(ambient.as_str())))
+}

@@ -1,0 +1,267 @@
+//! Selections of sockets, as application handlers see them. They wrap socketioxide's, but identify sockets by the ids
+//! that clients have.
+
+use std::{fmt, time::Duration};
+
+use serde::Serialize;
+use socketioxide::{
+    BroadcastError, EmitWithAckError, SendError,
+    ack::AckStream,
+    operators,
+    socket::{RemoteSocket, Sid},
+};
+use socketioxide_core::adapter::{Room, RoomParam};
+
+use super::{FetchedSocket, SocketRef};
+use crate::{
+    peer::PeerSendError,
+    socketio::{Hub, PeerAdapter, service, service::DEFAULT_CLIENT_ACK_TIMEOUT},
+};
+
+/// Sockets on all nodes that an event goes to. The functions are those of socketioxide's
+/// [`BroadcastOperators`](operators::BroadcastOperators).
+#[derive(Clone)]
+pub struct BroadcastOperators(pub(super) operators::BroadcastOperators<PeerAdapter>, pub(super) Option<Hub>);
+
+/// Options for sending an event to one socket. The functions are those of socketioxide's
+/// [`ConfOperators`](operators::ConfOperators).
+#[derive(Clone)]
+pub struct ConfOperators<'a>(
+    pub(super) operators::ConfOperators<'a, PeerAdapter>,
+    pub(super) Option<&'a SocketRef>,
+    /// Timeout of an ack.
+    pub(super) Duration,
+);
+
+/// Defines the methods that select sockets. Each delegates to socketioxide.
+macro_rules! selector_methods {
+    () => {
+        /// Selects the sockets in any of these rooms, except the sender.
+        pub fn to(self, rooms: impl RoomParam) -> BroadcastOperators {
+            let hub = self.hub();
+            BroadcastOperators(self.0.to(rooms), hub)
+        }
+
+        /// Selects the sockets in any of these rooms, with the sender.
+        pub fn within(self, rooms: impl RoomParam) -> BroadcastOperators {
+            let hub = self.hub();
+            BroadcastOperators(self.0.within(rooms), hub)
+        }
+
+        /// Leaves out the sockets in any of these rooms.
+        pub fn except(self, rooms: impl RoomParam) -> BroadcastOperators {
+            let hub = self.hub();
+            BroadcastOperators(self.0.except(rooms), hub)
+        }
+
+        /// Leaves out the sockets of other nodes.
+        pub fn local(self) -> BroadcastOperators {
+            let hub = self.hub();
+            BroadcastOperators(self.0.local(), hub)
+        }
+
+        /// Selects all sockets of the namespace, except the sender.
+        pub fn broadcast(self) -> BroadcastOperators {
+            let hub = self.hub();
+            BroadcastOperators(self.0.broadcast(), hub)
+        }
+
+        /// Allows the event to be dropped for a socket that is busy.
+        #[must_use]
+        pub fn volatile(mut self) -> Self {
+            self.0 = self.0.volatile();
+            self
+        }
+    };
+}
+
+impl BroadcastOperators {
+    selector_methods!();
+
+    /// Sets the timeout of acks.
+    #[must_use]
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self(self.0.timeout(timeout), self.1)
+    }
+
+    fn hub(&self) -> Option<Hub> {
+        self.1.clone()
+    }
+
+    /// Name of the namespace.
+    pub fn ns_path(&self) -> &str {
+        self.0.ns_path()
+    }
+
+    /// Emits an event. A tuple is several arguments, and `[(); 0]` is none.
+    ///
+    /// # Errors
+    /// Nobody gets the event if it cannot be encoded, cannot be sent to all nodes, or names only rooms of the chat. If single
+    /// sockets of this node cannot take it, all others get it nevertheless.
+    pub fn emit<T: ?Sized + Serialize>(
+        self,
+        event: impl AsRef<str>,
+        data: &T,
+    ) -> impl Future<Output = Result<(), BroadcastError>> + Send {
+        self.0.emit(event, data)
+    }
+
+    /// Emits an event, and returns the acks as they come, each with the socket's id.
+    ///
+    /// # Errors
+    /// If the data cannot be encoded.
+    pub fn emit_with_ack<T: ?Sized + Serialize, V>(
+        self,
+        event: impl AsRef<str>,
+        data: &T,
+    ) -> impl Future<Output = Result<AckStream<V, PeerAdapter>, EmitWithAckError>> + Send {
+        self.0.emit_with_ack(event, data)
+    }
+
+    /// The sockets that are on this node.
+    pub fn sockets(self) -> Vec<SocketRef> {
+        self.0.sockets().into_iter().map(SocketRef::from).collect()
+    }
+
+    /// The socket that has this `id`, if it is on this node.
+    pub fn get_socket(&self, id: Sid) -> Option<SocketRef> {
+        self.clone().within(id).sockets().into_iter().find(|socket| socket.id == id)
+    }
+
+    /// The sockets on all nodes.
+    ///
+    /// # Errors
+    /// If the request cannot be sent to the other nodes.
+    pub async fn fetch_sockets(self) -> Result<Vec<RemoteSocket<PeerAdapter>>, PeerSendError> {
+        self.0.fetch_sockets().await
+    }
+
+    /// The sockets on all nodes, each with its user, address, rooms and data.
+    ///
+    /// # Errors
+    /// If the request cannot be sent to the other nodes.
+    pub async fn fetch_sockets_with_data(self) -> Result<Vec<FetchedSocket>, PeerSendError> {
+        let ns = self.ns_path().to_owned();
+        let hub =
+            self.1.ok_or_else(|| PeerSendError("select the sockets with moim's SocketRef or SocketIo".to_owned()))?;
+        FetchedSocket::fetch_details(&hub, &ns, self.0.fetch_sockets().await?).await
+    }
+
+    /// The rooms of these sockets.
+    ///
+    /// # Errors
+    /// If the request cannot be sent to the other nodes.
+    pub async fn rooms(self) -> Result<Vec<Room>, PeerSendError> {
+        self.0.rooms().await
+    }
+
+    /// Puts the sockets into these rooms.
+    ///
+    /// # Errors
+    /// If the other nodes cannot be notified.
+    pub fn join(self, rooms: impl RoomParam) -> impl Future<Output = Result<(), PeerSendError>> + Send {
+        self.0.join(rooms)
+    }
+
+    /// Takes the sockets out of these rooms.
+    ///
+    /// # Errors
+    /// If the other nodes cannot be notified.
+    pub fn leave(self, rooms: impl RoomParam) -> impl Future<Output = Result<(), PeerSendError>> + Send {
+        self.0.leave(rooms)
+    }
+
+    /// Disconnects the sockets from the namespace. Stock clients do not come back by themselves.
+    ///
+    /// # Errors
+    /// If the other nodes or a socket of this node cannot be notified.
+    pub async fn disconnect(self) -> Result<(), BroadcastError> {
+        self.0.disconnect().await
+    }
+}
+
+impl ConfOperators<'_> {
+    selector_methods!();
+
+    /// Sets the timeout of the ack.
+    #[must_use]
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self(self.0.timeout(timeout), self.1, timeout)
+    }
+
+    fn hub(&self) -> Option<Hub> {
+        self.1?.hub()
+    }
+
+    /// Emits an event to the socket. A tuple is several arguments, and `[(); 0]` is none.
+    ///
+    /// # Errors
+    /// If the data cannot be encoded, the client's queue is full, or the client has gone.
+    pub fn emit<T: ?Sized + Serialize>(self, event: impl AsRef<str>, data: &T) -> Result<(), SendError> {
+        self.0.emit(event, data)
+    }
+
+    /// Emits an event to the socket, and returns its ack.
+    ///
+    /// # Errors
+    /// The same as for `emit`.
+    pub fn emit_with_ack<T: ?Sized + Serialize, V>(
+        self,
+        event: impl AsRef<str>,
+        data: &T,
+    ) -> Result<AckStream<V>, SendError> {
+        if let Some(transport) =
+            self.1.filter(|socket| socket.connected()).and_then(|socket| service::transport_of_socket(socket))
+        {
+            transport.app_work().expect_ack(self.2);
+        }
+        self.0.emit_with_ack(event, data)
+    }
+
+    /// Puts the socket into these rooms.
+    pub fn join(self, rooms: impl RoomParam) {
+        match self.1 {
+            Some(socket) => socket.join(rooms),
+            None => self.0.join(rooms),
+        }
+    }
+
+    /// Takes the socket out of these rooms.
+    pub async fn leave(self, rooms: impl RoomParam) {
+        match self.1 {
+            Some(socket) => socket.leave(rooms),
+            None => self.0.leave(rooms).await,
+        }
+    }
+}
+
+impl fmt::Debug for BroadcastOperators {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BroadcastOperators").field("ns", &self.ns_path()).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for ConfOperators<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl From<operators::BroadcastOperators<PeerAdapter>> for BroadcastOperators {
+    fn from(operators: operators::BroadcastOperators<PeerAdapter>) -> Self {
+        Self(operators, None)
+    }
+}
+
+/// Conversion for functions that take socketioxide's own type.
+impl From<BroadcastOperators> for operators::BroadcastOperators<PeerAdapter> {
+    fn from(operators: BroadcastOperators) -> Self {
+        operators.0
+    }
+}
+
+impl<'a> From<operators::ConfOperators<'a, PeerAdapter>> for ConfOperators<'a> {
+    fn from(operators: operators::ConfOperators<'a, PeerAdapter>) -> Self {
+        Self(operators, None, DEFAULT_CLIENT_ACK_TIMEOUT)
+    }
+}

@@ -1,0 +1,85 @@
+//! Events from node to node, like those of `io.serverSideEmit` in Socket.IO's own server.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use moim_raft::NodeId;
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{CallError, Handlers};
+use crate::{
+    chat::Chat,
+    peer::{PeerRequest, PeerResponse},
+    socketio::TargetNodes,
+};
+
+/// Timeout for the responses of the other nodes.
+const SERVER_SIDE_EMIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum size of an event's data.
+const SERVER_SIDE_EMIT_BYTES_MAX: usize = 1 << 20;
+
+impl Handlers {
+    /// Responds to an event that other nodes send with [`Cluster::server_side_emit`](super::Cluster::server_side_emit).
+    ///
+    /// ```no_run
+    /// # let players = std::sync::Arc::new(std::sync::atomic::AtomicU32::new(0));
+    /// # use {moim::handlers::Handlers, std::sync::atomic::Ordering::Relaxed};
+    /// let handlers = Handlers::default().on_server_side("players", move |(): ()| {
+    ///     let players = players.clone();
+    ///     async move { players.load(Relaxed) }
+    /// });
+    /// ```
+    pub fn on_server_side<D, A, F, Fut>(mut self, event: &str, handler: F) -> Self
+    where
+        D: DeserializeOwned,
+        A: Serialize,
+        F: Fn(D) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = A> + Send + 'static,
+    {
+        self.server_side.on(event, handler);
+        self
+    }
+}
+
+/// The responses of the other nodes to an event, in the order of their names. A node that has no handler for the event,
+/// such as one that runs an older program, is in neither list.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Answers<A> {
+    /// Each node's name and its response.
+    pub answers: Vec<(String, A)>,
+    /// Names of the nodes that should have responded and did not.
+    pub missing: Vec<String>,
+}
+
+impl<A: DeserializeOwned> Answers<A> {
+    /// Sends an event to all other live nodes. `data` is JSON.
+    pub(super) async fn collect_from_other_nodes(chat: &Chat, event: &str, data: String) -> Result<Self, CallError> {
+        if data.len() > SERVER_SIDE_EMIT_BYTES_MAX {
+            let why =
+                format!("the data has {} bytes as JSON, and {SERVER_SIDE_EMIT_BYTES_MAX} can be sent", data.len());
+            return Err(CallError::refused("too_large", why));
+        }
+        let me = chat.store.node();
+        let nodes = chat.store.read(|state| state.nodes());
+        let request = PeerRequest::ServerSide { event: event.to_owned(), data };
+        let responses = chat.hub.ask_within(TargetNodes::Everywhere, request, SERVER_SIDE_EMIT_TIMEOUT).await;
+        let mut responses: BTreeMap<NodeId, PeerResponse> = responses.into_iter().collect();
+        let mut all = Self { answers: Vec::new(), missing: Vec::new() };
+        for node in nodes.into_iter().filter(|node| node.live && node.id != me) {
+            let name = node.info.name;
+            match responses.remove(&node.id) {
+                Some(PeerResponse::Unknown) => {}
+                Some(PeerResponse::ServerSide(Some(json))) => match serde_json::from_str(&json) {
+                    Ok(response) => all.answers.push((name, response)),
+                    Err(why) => {
+                        tracing::warn!(event, node = name, %why, "another node's response does not have the type that the caller expects");
+                        all.missing.push(name);
+                    }
+                },
+                _ => all.missing.push(name),
+            }
+        }
+        all.answers.sort_by(|(one, _), (other, _)| one.cmp(other));
+        all.missing.sort_unstable();
+        Ok(all)
+    }
+}

@@ -1,0 +1,80 @@
+//! Values that all handlers of a program share.
+
+use std::{
+    any::type_name,
+    fmt,
+    ops::{Deref, DerefMut},
+    sync::Arc,
+};
+
+use socketioxide::socket::Socket;
+
+use super::extractor_macro::from_socket;
+use crate::{
+    chat::app::{SocketHandlers, state_map::AppStateMap},
+    socketio::PeerAdapter,
+};
+
+/// A copy of the value that was given to [`Handlers::state`](super::Handlers::state), as an argument of a handler.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct State<T>(pub T);
+
+/// The first of these types that is a [`State`] without a value, or socketioxide's own `State`, which has none here. The types
+/// are known by their names alone, because extractors are of any type.
+pub fn find_unset_state_extractor<'a>(states: &AppStateMap, types: &[&'a str]) -> Option<&'a str> {
+    let any = type_name::<State<()>>().trim_end_matches("()>");
+    let is_foreign = |name: &str| name.starts_with("socketioxide::extract::state::State<");
+    types.iter().copied().find(|name| is_foreign(name) || name.starts_with(any) && !states.has(name))
+}
+
+/// Error of a [`State`] extractor whose type has no value.
+#[derive(Debug)]
+pub struct MissingStateError(&'static str);
+
+impl fmt::Display for MissingStateError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the server has no state of the type {}; give it one with `state(value)`", self.0)
+    }
+}
+
+impl std::error::Error for MissingStateError {}
+
+impl<T: Clone + 'static> State<T> {
+    fn of_socket(socket: &Socket<PeerAdapter>) -> Result<Self, MissingStateError> {
+        let value = SocketHandlers::of(socket).and_then(|handlers| handlers.chat.team.states.get());
+        value.map(Self).ok_or(MissingStateError(type_name::<T>()))
+    }
+}
+
+from_socket!({T: Clone + 'static} State<T>, MissingStateError, socket => Self::of_socket(socket));
+
+impl<T> Deref for State<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.0
+    }
+}
+
+impl<T> DerefMut for State<T> {
+    fn deref_mut(&mut self) -> &mut T {
+        &mut self.0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn state_without_a_value_is_reported_as_missing() {
+        let mut states = AppStateMap::default();
+        states.set::<State<u64>, u64>(7);
+        let known = type_name::<State<u64>>();
+        assert_eq!(find_unset_state_extractor(&states, &["u8", known]), None);
+        // socketioxide's own extractor compiles here, but never finds a value.
+        for missing in [type_name::<State<u8>>(), "socketioxide::extract::state::State<u64>"] {
+            assert_eq!(super::find_unset_state_extractor(&states, &[known, missing]), Some(missing));
+        }
+    }
+}

@@ -1,0 +1,256 @@
+//! The program of this process: checks that its new version can take over, and execs it.
+
+use std::{
+    ffi::OsString,
+    fs::File,
+    io,
+    os::{
+        fd::{AsFd, AsRawFd, BorrowedFd},
+        unix::{fs::MetadataExt, process::CommandExt},
+    },
+    path::{Path, PathBuf},
+    process::{Command, Output, Stdio},
+    time::Duration,
+};
+
+use moim_raft::{
+    codec,
+    level::{KNOWN, Level, Levels},
+};
+use rustix::io::{FdFlags, fcntl_setfd};
+use sd_notify::NotifyState;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::{
+    UpgradeRefused, app,
+    record::{self, RollbackProgramFiles},
+    successor_settings::SuccessorSettings,
+};
+use crate::{config::Config, node::Node};
+
+/// Flag that passes the predecessor's record to a program.
+pub(super) const TAKE_OVER_FLAG: &str = "--take-over";
+/// Flag that makes a program check the settings and print its [`ProgramCapabilities`].
+pub(super) const TAKE_OVER_CHECK_FLAG: &str = "--take-over-check";
+/// Flag that passes the predecessor's settings to a program, which uses them instead of the current ones.
+pub(super) const TAKE_OVER_SETTINGS_FLAG: &str = "--take-over-settings";
+/// Timeout of the new program's check.
+const SUCCESSOR_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The program that this process runs, and its arguments.
+#[derive(Clone, Debug)]
+pub struct UpgradableProgram {
+    path: PathBuf,
+    arguments: Vec<OsString>,
+    /// True for an [application](super::app).
+    pub(super) is_app: bool,
+}
+
+/// Formats and levels that a program supports. The predecessor compares them with its own before it is replaced.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProgramCapabilities {
+    /// Version of the [record].
+    record: u32,
+    /// Format of the data folder.
+    format: u8,
+    levels: Levels,
+    /// Settings with which the program would run. Earlier versions do not report them.
+    #[serde(default)]
+    settings: Option<SuccessorSettings>,
+}
+
+impl ProgramCapabilities {
+    /// The capabilities of this program, with the settings that it was started with.
+    pub fn from_config(config: &Config) -> Self {
+        let settings = Some(SuccessorSettings::from_config(config));
+        Self { record: record::UPGRADE_RECORD_VERSION, format: codec::ENVELOPE_FORMAT_VERSION, levels: KNOWN, settings }
+    }
+
+    /// Checks that the program can take over from this one. `level` is the cluster's current level.
+    fn check_compatible(&self, level: Option<Level>) -> Result<(), UpgradeRefused> {
+        let Self { record, format, levels, .. } = self;
+        if let Some(level) = level.filter(|level| !levels.contains(*level)) {
+            let why = format!("is a version that does not understand this cluster's data any more (level {level})");
+            return Err(UpgradeRefused::NotNow(why));
+        }
+        match (*record, *format) == (record::UPGRADE_RECORD_VERSION, codec::ENVELOPE_FORMAT_VERSION) {
+            true => Ok(()),
+            false => Err(incompatible_version_error()),
+        }
+    }
+}
+
+impl UpgradableProgram {
+    /// The program as it was called, so that a symlink or a replaced file leads to the new version. Must be called
+    /// before the working directory changes.
+    ///
+    /// # Errors
+    /// When the program cannot be found.
+    pub fn of_this_process() -> io::Result<Self> {
+        let mut all = std::env::args_os();
+        let called = PathBuf::from(all.next().unwrap_or_default());
+        let path = match called.components().count() {
+            1 => find_program_in_path(&called).map_or_else(std::env::current_exe, Ok)?,
+            _ => logical_current_dir()?.join(called),
+        };
+        let is_ours = |argument: &OsString| argument.to_string_lossy().starts_with(TAKE_OVER_FLAG);
+        Ok(Self { path, arguments: all.filter(|argument| !is_ours(argument)).collect(), is_app: false })
+    }
+
+    /// Checks that the program on disk starts with the current settings, and can continue the work of this process.
+    /// Returns these settings, if the program reports them. `level` is the cluster's current level.
+    ///
+    /// # Errors
+    /// Returns the reason if it cannot.
+    pub(super) async fn check_new_version(
+        &self,
+        node: &Node,
+        level: Option<Level>,
+    ) -> Result<Option<SuccessorSettings>, UpgradeRefused> {
+        if self.is_app && app::has_several_servers() {
+            return Err(UpgradeRefused::NeedsRestart("this process runs several servers".to_owned()));
+        }
+        let mut command = tokio::process::Command::from(self.command(&self.path, &[TAKE_OVER_CHECK_FLAG.to_owned()]));
+        command.stdin(Stdio::null()).kill_on_drop(true);
+        let result = match timeout(SUCCESSOR_CHECK_TIMEOUT, command.output()).await {
+            Ok(Ok(output)) if self.is_app => app::parse_app_capabilities(output, level, node),
+            Ok(Ok(output)) => parse_program_capabilities(&output, level),
+            Ok(Err(error)) => Err(UpgradeRefused::NotNow(format!("cannot be run: {error}"))),
+            Err(_) => {
+                Err(UpgradeRefused::NotNow(format!("does not respond within {} s", SUCCESSOR_CHECK_TIMEOUT.as_secs())))
+            }
+        };
+        let named = |why| format!("{} {why}", self.path.display());
+        result.map_err(|refused| match refused {
+            UpgradeRefused::Settings(why) => UpgradeRefused::Settings(named(why)),
+            UpgradeRefused::NotNow(why) => UpgradeRefused::NotNow(named(why)),
+            UpgradeRefused::NeedsRestart(why) => UpgradeRefused::NeedsRestart(named(why)),
+        })
+    }
+
+    /// Replaces this process. The successor gets `record`, and every descriptor in `kept`. If the program cannot be run,
+    /// the one that runs now is run again. Returns only if that fails too.
+    pub(super) fn exec_successor(&self, record: &File, kept: &[BorrowedFd<'_>]) -> io::Error {
+        if let Err(error) = clear_cloexec(kept.iter().copied().chain([record.as_fd()])) {
+            return error;
+        }
+        notify_systemd_reloading();
+        let run = |program: &Path| self.command(program, &[format!("{TAKE_OVER_FLAG}={}", record.as_raw_fd())]).exec();
+        let error = run(&self.path);
+        eprintln!("moim: {} cannot be run: {error}; the former program resumes", self.path.display());
+        run(Path::new("/proc/self/exe"))
+    }
+
+    /// Rolls back: replaces this process with the `predecessor`'s program and settings. Both are descriptors, which
+    /// stay open like those in `kept`. Returns only if that fails.
+    pub(super) fn roll_back(
+        &self,
+        predecessor: &RollbackProgramFiles,
+        record: &File,
+        kept: &[BorrowedFd<'_>],
+    ) -> io::Error {
+        let RollbackProgramFiles { program, settings } = predecessor;
+        if let Err(error) = clear_cloexec(kept.iter().copied().chain([record.as_fd(), settings.as_fd()])) {
+            return error;
+        }
+        notify_systemd_reloading();
+        let flags = [
+            format!("{TAKE_OVER_FLAG}={}", record.as_raw_fd()),
+            format!("{TAKE_OVER_SETTINGS_FLAG}={}", settings.as_raw_fd()),
+        ];
+        self.command(Path::new(&format!("/proc/self/fd/{}", program.as_raw_fd())), &flags).exec()
+    }
+
+    /// The command that runs `program` as this one was called, with these additional flags.
+    fn command(&self, program: &Path, flags: &[String]) -> Command {
+        let mut command = Command::new(program);
+        command.arg0(&self.path).args(&self.arguments);
+        match self.is_app {
+            true => command.env(app::UPGRADE_ENV_VAR, format!("{} {}", std::process::id(), flags.join(" "))),
+            false => command.args(flags),
+        };
+        command
+    }
+}
+
+/// Clears close-on-exec, so that the next program inherits these descriptors.
+fn clear_cloexec<'a>(kept: impl Iterator<Item = BorrowedFd<'a>>) -> io::Result<()> {
+    for fd in kept {
+        fcntl_setfd(fd, FdFlags::empty())?;
+    }
+    Ok(())
+}
+
+/// The working directory as the shell names it. A symlink in that path may lead to the folder of a new release by the
+/// time of an upgrade.
+fn logical_current_dir() -> io::Result<PathBuf> {
+    let id = |folder: &Path| folder.metadata().map(|folder| (folder.dev(), folder.ino())).ok();
+    let named = std::env::var_os("PWD").map(PathBuf::from).filter(|named| named.is_absolute());
+    match named.filter(|named| id(named).is_some() && id(named) == id(Path::new("."))) {
+        Some(named) => Ok(named),
+        None => std::env::current_dir(),
+    }
+}
+
+/// Parses the new program's response to [`TAKE_OVER_CHECK_FLAG`].
+pub(super) fn parse_program_capabilities(
+    output: &Output,
+    level: Option<Level>,
+) -> Result<Option<SuccessorSettings>, UpgradeRefused> {
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    match (output.status.success(), serde_json::from_slice::<ProgramCapabilities>(&output.stdout)) {
+        (true, Ok(capabilities)) => capabilities.check_compatible(level).map(|()| capabilities.settings),
+        (true, Err(_)) => Err(UpgradeRefused::NotNow("is not moim, or not a whole one".to_owned())),
+        // Versions without the upgrade in place print this.
+        (false, _) if stderr.contains(&format!("unexpected argument '{TAKE_OVER_CHECK_FLAG}'")) => {
+            Err(incompatible_version_error())
+        }
+        (false, _) => {
+            let stderr = stderr.trim().trim_start_matches("moim: ");
+            let why = if stderr.is_empty() { output.status.to_string() } else { stderr.to_owned() };
+            Err(UpgradeRefused::Settings(format!("does not start with the settings of this node: {why}")))
+        }
+    }
+}
+
+fn incompatible_version_error() -> UpgradeRefused {
+    UpgradeRefused::NeedsRestart("is a version that cannot take over from this one".to_owned())
+}
+
+/// Notifies systemd that this process is reloading. The successor reports when it is ready.
+fn notify_systemd_reloading() {
+    let notified = NotifyState::monotonic_usec_now().and_then(|now| sd_notify::notify(&[NotifyState::Reloading, now]));
+    if let Err(error) = notified {
+        eprintln!("moim: systemd could not be notified that this process is replaced: {error}");
+    }
+}
+
+/// Finds a program that was called by its name alone.
+fn find_program_in_path(name: &Path) -> Option<PathBuf> {
+    let folders = std::env::var_os("PATH")?;
+    std::env::split_paths(&folders).map(|folder| folder.join(name)).find(|path| path.is_file())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn successor_must_support_record_format_and_level() {
+        let capabilities = |record, format, max| ProgramCapabilities {
+            record,
+            format,
+            levels: Levels { min: 1, max },
+            settings: None,
+        };
+        let (record, format) = (record::UPGRADE_RECORD_VERSION, codec::ENVELOPE_FORMAT_VERSION);
+        assert!(capabilities(record, format, 3).check_compatible(Some(3)).is_ok());
+        assert!(capabilities(record, format, 3).check_compatible(None).is_ok());
+        // A restart would not help here.
+        assert!(matches!(capabilities(record, format, 2).check_compatible(Some(3)), Err(UpgradeRefused::NotNow(_))));
+        for other in [capabilities(record + 1, format, 3), capabilities(record, format + 1, 3)] {
+            assert!(matches!(other.check_compatible(Some(3)), Err(UpgradeRefused::NeedsRestart(_))));
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! Collects the acks of a broadcast from the sockets of other nodes.
+//!
+//! ```text
+//! A ── Gather ──▶ B            emits to its sockets, and lists those whose acks are pending
+//! A ── Acks ────▶ B ── acks so far ──▶ A      repeated until none is pending
+//! ```
+//!
+//! Node A long-polls for the acks. Node B responds within `ACK_LONG_POLL_TIMEOUT`, even if no ack has arrived. So A detects
+//! a dead node within one request timeout, however long clients may take, and the acks of that node's sockets become
+//! errors in the stream.
+
+use std::{
+    collections::{HashMap, HashSet, VecDeque},
+    time::Duration,
+};
+
+use futures_util::{
+    FutureExt, StreamExt,
+    stream::{self, BoxStream},
+};
+use moim_raft::NodeId;
+use parking_lot::Mutex;
+use socketioxide::{AckError, socket::Sid};
+use socketioxide_core::{Value, adapter::BroadcastOptions, packet::Packet};
+use tokio::time::{Instant, timeout};
+
+use crate::{
+    client::job_tracker::JobGuard,
+    peer::{AckOutcome, PeerRequest, PeerResponse},
+    socketio::{Hub, PeerAdapter, TargetNodes},
+};
+
+/// Timeout after which a poll gets a response even if no ack has arrived.
+const ACK_LONG_POLL_TIMEOUT: Duration = Duration::from_millis(200);
+/// Largest number of acks in one response.
+const ACKS_PER_RESPONSE_MAX: usize = 256;
+/// Largest number of broadcasts whose acks a node collects for other nodes. A further one is not sent to its sockets.
+const ACK_COLLECTORS_MAX: usize = 4096;
+/// Time after which a collector that is no longer polled expires. Expired ones are evicted when the table is full.
+const ACK_COLLECTOR_TTL: Duration = Duration::from_secs(10);
+
+type BoxAckStream = BoxStream<'static, (Sid, Result<Value, AckError>)>;
+
+/// The broadcasts whose acks this node collects for other nodes.
+#[derive(Default)]
+pub struct AckCollectors(Mutex<AckCollectorTable>);
+
+#[derive(Default)]
+struct AckCollectorTable {
+    last_id: u64,
+    by_id: HashMap<u64, AckCollector>,
+}
+
+struct AckCollector {
+    acks: BoxAckStream,
+    /// Deadline for the next poll.
+    expires_at: Instant,
+}
+
+impl AckCollectors {
+    fn has_capacity(&self) -> bool {
+        let mut table = self.0.lock();
+        if table.by_id.len() >= ACK_COLLECTORS_MAX {
+            let now = Instant::now();
+            table.by_id.retain(|_, collector| collector.expires_at > now);
+        }
+        table.by_id.len() < ACK_COLLECTORS_MAX
+    }
+
+    fn insert(&self, acks: BoxAckStream) -> u64 {
+        let mut table = self.0.lock();
+        table.last_id += 1;
+        let id = table.last_id;
+        table.by_id.insert(id, AckCollector { acks, expires_at: Instant::now() + ACK_COLLECTOR_TTL });
+        id
+    }
+
+    /// Returns the acks that have arrived since the last poll.
+    pub async fn next_batch(&self, id: u64) -> PeerResponse {
+        // The stream is removed from the table while it is read. If the request is cancelled, the stream is dropped
+        // with this future.
+        let collector = self.0.lock().by_id.remove(&id);
+        let Some(AckCollector { mut acks, .. }) = collector else { return PeerResponse::Unknown };
+        let mut received = Vec::new();
+        let mut next = timeout(ACK_LONG_POLL_TIMEOUT, acks.next()).await;
+        let more = loop {
+            match next {
+                Err(_) => break true,
+                Ok(None) => break false,
+                Ok(Some((sid, result))) => received.push((sid.to_string(), AckOutcome::from(result))),
+            }
+            if received.len() == ACKS_PER_RESPONSE_MAX {
+                break true;
+            }
+            match acks.next().now_or_never() {
+                Some(item) => next = Ok(item),
+                None => break true,
+            }
+        };
+        if more {
+            let collector = AckCollector { acks, expires_at: Instant::now() + ACK_COLLECTOR_TTL };
+            self.0.lock().by_id.insert(id, collector);
+        }
+        PeerResponse::Acks { acks: received, more }
+    }
+}
+
+impl PeerAdapter {
+    /// Emits to this node's sockets. The acks carry the sockets' public sids.
+    pub(super) fn emit_with_ack_local(
+        &self,
+        packet: Packet,
+        opts: BroadcastOptions,
+        timeout: Duration,
+    ) -> BoxAckStream {
+        let opts = self.local_broadcast_options(opts);
+        self.charge_queue_limits(&packet, &opts);
+        for transport in self.transports_of_sockets(self.local.sockets(opts.clone())) {
+            transport.app_work().expect_ack(timeout);
+        }
+        let (acks, _) = self.local.broadcast_with_ack(packet, opts, Some(timeout));
+        let ids = self.ids.clone();
+        // A socket that has ended no longer has a public sid, but its ack still counts.
+        acks.map(move |(socket, result)| (ids.public_sids([socket]).first().copied().unwrap_or(Sid::ZERO), result))
+            .boxed()
+    }
+
+    pub(super) fn start_collector(&self, packet: Packet, opts: BroadcastOptions, timeout: Duration) -> PeerResponse {
+        if !self.hub.ack_collectors().has_capacity() {
+            return PeerResponse::Unknown;
+        }
+        let sids = self.local_sids(opts.clone()).iter().map(Sid::to_string).collect();
+        let id = self.hub.ack_collectors().insert(self.emit_with_ack_local(packet, opts, timeout));
+        PeerResponse::Gathering { id, sids }
+    }
+}
+
+struct RemoteAckPoller {
+    hub: Hub,
+    node: NodeId,
+    id: u64,
+    pending: HashSet<Sid>,
+    received: VecDeque<(Sid, Result<Value, AckError>)>,
+    has_more: bool,
+    /// Makes a planned stop of this node wait for the acks.
+    _job: JobGuard,
+}
+
+/// Returns a stream that polls another node for the acks that it collects.
+pub fn remote_ack_stream(hub: Hub, node: NodeId, id: u64, sids: Vec<String>) -> BoxAckStream {
+    let pending = sids.iter().filter_map(|sid| sid.parse().ok()).collect();
+    let poller =
+        RemoteAckPoller { _job: hub.work().begin(), hub, node, id, pending, received: VecDeque::new(), has_more: true };
+    stream::unfold(poller, |mut poller| async {
+        while poller.has_more && poller.received.is_empty() {
+            poller.fetch_batch().await;
+        }
+        Some((poller.received.pop_front()?, poller))
+    })
+    .boxed()
+}
+
+impl RemoteAckPoller {
+    async fn fetch_batch(&mut self) {
+        let responses =
+            self.hub.request_from_nodes(TargetNodes::On(self.node), PeerRequest::Acks { id: self.id }).await;
+        if let Some((_, PeerResponse::Acks { acks, more })) = responses.into_iter().next() {
+            for (sid, acked) in acks {
+                let sid = sid.parse().unwrap_or(Sid::ZERO);
+                self.pending.remove(&sid);
+                self.received.push_back((sid, acked.into()));
+            }
+            self.has_more = more;
+        } else {
+            // The node is gone, and its sockets with it.
+            self.received.extend(self.pending.drain().map(|sid| (sid, AckOutcome::Gone.into())));
+            self.has_more = false;
+        }
+    }
+}

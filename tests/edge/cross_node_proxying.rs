@@ -1,0 +1,336 @@
+//! Proxying of requests for sessions of another node, between two client ports in one process: which node gets them,
+//! how often, and what remains when one of the two is gone.
+
+use std::{
+    collections::HashMap,
+    net::SocketAddr,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use futures_util::FutureExt;
+use moim::{
+    client::{
+        ClientPortLimits, Proxy, TrustedProxies,
+        proxy::{DialPeerFn, ProxyCallbacks},
+    },
+    limits::capacity::ConnectionCapacity,
+    socketio::{EncodedEvent, SocketOutlet, SocketRef, service},
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+    sync::mpsc,
+    time::timeout,
+};
+use tokio_tungstenite::tungstenite::client::IntoClientRequest;
+
+use crate::harness::client_port::*;
+
+/// For each node: the address at which it accepts tunnels, and the number of tunnels that were opened to it.
+type TunnelAddressesAndCounts = Arc<Mutex<HashMap<u64, (SocketAddr, usize)>>>;
+
+fn new_tunnel_proxy(me: u64, peers: &TunnelAddressesAndCounts) -> Proxy {
+    let (dialed, checked) = (peers.clone(), peers.clone());
+    let dial: DialPeerFn = Arc::new(move |to| {
+        let address = dialed.lock().unwrap().get_mut(&to).map(|(address, count)| {
+            *count += 1;
+            *address
+        });
+        async move { TcpStream::connect(address.expect("only nodes that are up are dialed")).await }.boxed()
+    });
+    Proxy::new(ProxyCallbacks {
+        node_id: me,
+        dial,
+        is_up: Arc::new(move |node| checked.lock().unwrap().contains_key(&node)),
+        close_transport: Arc::new(|transport| async move { transport.close_gracefully().await }.boxed()),
+    })
+}
+
+async fn start_proxying_node(
+    tag: u64,
+    peers: &TunnelAddressesAndCounts,
+    limits: ClientPortLimits,
+) -> (ClientPortFixture, Proxy) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    peers.lock().unwrap().insert(tag, (listener.local_addr().unwrap(), 0));
+    let (feed, tunnels) = mpsc::channel(16);
+    tokio::spawn(async move { while feed.send(listener.accept().await.unwrap().0).await.is_ok() {} });
+    let proxy = new_tunnel_proxy(tag, peers);
+    let node =
+        ClientPortFixture::with_proxy(limits, service::SocketIoSettings::default(), proxy.clone(), tunnels).await;
+    node.add_namespace("/");
+    (node, proxy)
+}
+
+async fn start_proxying_node_pair() -> (ClientPortFixture, Proxy, ClientPortFixture, TunnelAddressesAndCounts) {
+    let peers = TunnelAddressesAndCounts::default();
+    let (a, proxy) = start_proxying_node(1, &peers, ClientPortLimits::default()).await;
+    let (b, _) = start_proxying_node(2, &peers, ClientPortLimits::default()).await;
+    (a, proxy, b, peers)
+}
+
+/// Opens a session of `node`, waits for its `ready`, and returns the path of its requests.
+async fn open_ready_polling_session(node: &ClientPortFixture) -> String {
+    let path = node.open_polling_session().await;
+    node.post(&path, "40").await;
+    poll_for_packet(node, &path, "42").await;
+    path
+}
+
+fn unknown_sid_response() -> (u16, String) {
+    (400, UNKNOWN_SID_BODY.to_owned())
+}
+
+/// Sends a GET to node `to` through a tunnel, as another node would.
+async fn get_through_tunnel(peers: &TunnelAddressesAndCounts, to: u64, path: &str) -> (u16, String) {
+    let address = peers.lock().unwrap()[&to].0;
+    let mut tunnel = TcpStream::connect(address).await.unwrap();
+    let head = format!("GET {path} HTTP/1.1\r\nhost: x\r\nmoim-client: 192.0.2.7:99\r\nconnection: close\r\n\r\n");
+    tunnel.write_all(head.as_bytes()).await.unwrap();
+    read_http_response(&mut tunnel).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn polls_posts_and_upgrades_are_proxied_to_the_sessions_node() {
+    let (a, proxy, b, peers) = start_proxying_node_pair().await;
+    let path = b.open_polling_session().await;
+    a.post(&path, "40").await;
+    // On a busy machine `ready` comes in a later poll than the reply.
+    let mut packets = a.poll_packets(&path).await;
+    while !packets.iter().any(|packet| packet.starts_with("42")) {
+        packets.extend(a.poll_packets(&path).await);
+    }
+    assert_eq!(packets[0], r#"40{"sid":"ours","pid":"secret"}"#);
+    assert_eq!((a.transports.len(), b.transports.len()), (0, 1));
+    for _ in 0..50 {
+        a.post(&path, "3").await;
+    }
+    assert!(peers.lock().unwrap()[&2].1 < 10, "tunnels are used again");
+    let mut ws =
+        a.try_open_websocket(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.expect("upgraded");
+    send_packet(&mut ws, "2probe").await;
+    assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
+    send_packet(&mut ws, "5").await;
+    send_packet(&mut ws, "41").await;
+    connect_until_ready(&mut ws, "").await;
+    let transport = b.transports.all().pop().unwrap();
+    assert!(transport.is_proxied() && transport.is_websocket());
+    assert_eq!(transport.client_address(), ws.get_ref().local_addr().unwrap(), "the client's address came along");
+    assert_eq!((proxy.websocket_count(), b.transports.proxied_count()), (1, 1));
+    drop(ws);
+    timeout(TEST_WAIT_TIMEOUT, transport.closed()).await.expect("it closes when its client does");
+    wait_until("no longer counted", || proxy.is_empty()).await;
+    proxy.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_address_from_a_balancer_is_forwarded() {
+    let peers = TunnelAddressesAndCounts::default();
+    let proxies = TrustedProxies::new(&["127.0.0.1/32".parse().unwrap()], "x-forwarded-for", false).unwrap();
+    let (a, _) = start_proxying_node(1, &peers, ClientPortLimits { proxies, ..ClientPortLimits::default() }).await;
+    let (b, _) = start_proxying_node(2, &peers, ClientPortLimits::default()).await;
+    let path = b.open_polling_session().await;
+    let url = format!("ws://{}{}", a.address, path.replace("polling", "websocket"));
+    let mut request = url.into_client_request().unwrap();
+    request.headers_mut().insert("x-forwarded-for", "203.0.113.9:50123".parse().unwrap());
+    let tcp = TcpStream::connect(&a.address).await.unwrap();
+    let (mut ws, _) = tokio_tungstenite::client_async(request, tcp).await.expect("upgraded");
+    send_packet(&mut ws, "2probe").await;
+    assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
+    send_packet(&mut ws, "5").await;
+    let transport = b.transports.all().pop().unwrap();
+    wait_until("upgraded", || transport.is_websocket()).await;
+    assert_eq!(transport.client_address().to_string(), "203.0.113.9:50123");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ignored_connect_is_detected_on_the_sessions_node() {
+    let (a, _, b, _) = start_proxying_node_pair().await;
+    let path = open_ready_polling_session(&b).await;
+    a.post(&path, "41\x1e40").await;
+    poll_for_packet(&a, &path, "42").await;
+    assert_eq!(a.request("POST", &path, "40").await, unknown_sid_response());
+    wait_until("no transport is left", || b.transports.is_empty()).await;
+    let path = open_ready_polling_session(&b).await;
+    let mut ws =
+        a.try_open_websocket(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.expect("upgraded");
+    send_packet(&mut ws, "2probe").await;
+    assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
+    for packet in ["5", "41", "40"] {
+        send_packet(&mut ws, packet).await;
+    }
+    assert!(next_websocket_text(&mut ws).await.unwrap().starts_with("40{"));
+    send_packet(&mut ws, "40").await;
+    while next_websocket_text(&mut ws).await.is_some() {}
+    wait_until("no transport is left", || b.transports.is_empty()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn proxied_request_is_not_proxied_again() {
+    let (_a, _, b, peers) = start_proxying_node_pair().await;
+    let path = open_ready_polling_session(&b).await;
+    assert_eq!(get_through_tunnel(&peers, 1, &path).await, unknown_sid_response(), "for a session of another node");
+    assert_eq!(peers.lock().unwrap()[&2].1, 0, "no tunnel was opened");
+    let open = get_through_tunnel(&peers, 1, "/socket.io/?EIO=4&transport=polling").await;
+    assert_eq!(open, (400, r#"{"code":3,"message":"Bad request"}"#.to_owned()), "no session is opened either");
+    assert_eq!(b.request("DELETE", &path, "").await.0, 400, "only a node may release a proxied session");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_address_header_is_trusted_only_from_a_tunnel() {
+    let (a, ..) = start_proxying_node_pair().await;
+    let (sent, mut seen) = mpsc::unbounded_channel();
+    a.io.ns("/peer", async move |socket: SocketRef| {
+        sent.send(service::transport_of_socket(&socket).unwrap().client_address()).ok();
+    });
+    let mut tcp = TcpStream::connect(&a.address).await.unwrap();
+    let head = "GET /socket.io/?EIO=4&transport=polling HTTP/1.1\r\nhost: x\r\nmoim-client: 192.0.2.7:99\r\n";
+    tcp.write_all(format!("{head}connection: close\r\n\r\n").as_bytes()).await.unwrap();
+    let me = tcp.local_addr().unwrap();
+    let open: serde_json::Value = serde_json::from_str(&read_http_response(&mut tcp).await.1[1..]).unwrap();
+    let path = format!("/socket.io/?EIO=4&transport=polling&sid={}", open["sid"].as_str().unwrap());
+    a.post(&path, "40/peer,").await;
+    assert_eq!(timeout(TEST_WAIT_TIMEOUT, seen.recv()).await.unwrap(), Some(me));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_disconnect_cancels_its_proxied_poll() {
+    let (a, proxy, b, _) = start_proxying_node_pair().await;
+    let path = open_ready_polling_session(&b).await;
+    let waiting = a.start_request("GET", &path, "").await;
+    wait_until("proxied", || proxy.len() == 1).await;
+    wait_for_pending_poll(&b).await;
+    drop(waiting);
+    wait_until("the session's node detects the loss", || b.transports.is_empty()).await;
+    wait_until("nothing is left", || proxy.is_empty()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leaving_node_releases_its_proxied_clients() {
+    let (a, proxy, b, _) = start_proxying_node_pair().await;
+    let path = open_ready_polling_session(&b).await;
+    let mut waiting = a.start_request("GET", &path, "").await;
+    let websocket = open_ready_polling_session(&b).await;
+    let mut ws = a.try_open_websocket(&websocket.replace("/socket.io/?EIO=4&transport=polling", "")).await.unwrap();
+    send_packet(&mut ws, "2probe").await;
+    next_websocket_text(&mut ws).await.unwrap();
+    send_packet(&mut ws, "5").await;
+    wait_until("both", || proxy.len() == 2 && b.transports.proxied_count() == 1).await;
+    let release_all = async {
+        while !proxy.is_empty() {
+            proxy.drain(std::iter::repeat(tokio::time::Instant::now())).await;
+        }
+    };
+    let (_, poll, last) = tokio::join!(release_all, read_http_response(&mut waiting), next_websocket_text(&mut ws));
+    assert_eq!(poll, (200, "6".to_owned()), "polls again, elsewhere");
+    assert_eq!(last, None, "closed by its own node");
+    wait_until("only the one that polls lives", || b.transports.len() == 1).await;
+    b.post(&path, "3").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn session_on_a_dead_or_unresponsive_node_is_unknown() {
+    let (a, _, b, peers) = start_proxying_node_pair().await;
+    let path = open_ready_polling_session(&b).await;
+    // This node accepts tunnels and never responds.
+    let unresponsive = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let real = peers.lock().unwrap().insert(2, (unresponsive.local_addr().unwrap(), 0)).unwrap();
+    let held = tokio::spawn(async move {
+        let mut all = Vec::new();
+        loop {
+            all.push(unresponsive.accept().await.unwrap());
+        }
+    });
+    assert_eq!(a.get(&path).await, unknown_sid_response());
+    held.abort();
+    // Now the node is not there at all.
+    assert_eq!(a.get(&path).await, unknown_sid_response());
+    peers.lock().unwrap().remove(&2);
+    assert_eq!(a.get(&path).await, unknown_sid_response());
+    // The node is back.
+    peers.lock().unwrap().insert(2, real);
+    a.post(&path, "3").await;
+    // The node dies while a poll waits.
+    let mut waiting = a.start_request("GET", &path, "").await;
+    wait_for_pending_poll(&b).await;
+    b.shutdown.cancel();
+    assert_eq!(read_http_response(&mut waiting).await, unknown_sid_response());
+}
+
+/// The proxying node is blocked by backpressure, because the client does not read. So it does not notice that the
+/// session's node has closed the connection.
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+async fn stalled_client_is_disconnected_by_the_proxying_node_too() {
+    let peers = TunnelAddressesAndCounts::default();
+    let (a, proxy) = start_proxying_node(
+        1,
+        &peers,
+        ClientPortLimits { stall_timeout: Duration::from_secs(1), ..ClientPortLimits::default() },
+    )
+    .await;
+    let (b, _) = start_proxying_node(2, &peers, ClientPortLimits::default()).await;
+    let hub = b.hub.clone();
+    b.io.ns("/flood", async move |socket: SocketRef| {
+        let transport = service::transport_of_socket(&socket).unwrap();
+        let outlet = SocketOutlet::new(&hub, socket, transport).unwrap().with_limit(200_000);
+        let filler = EncodedEvent::from_json("message", format!("\"{}\"", "x".repeat(10_000))).unwrap();
+        let mut stuck = false;
+        while outlet.send_event(&filler).is_ok() {
+            stuck = stuck
+                || timeout(Duration::from_millis(300), outlet.transport().wait_until_drained(100_000)).await.is_err();
+        }
+    });
+    let path = b.open_polling_session().await;
+    let mut ws =
+        a.try_open_websocket(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.expect("upgraded");
+    send_packet(&mut ws, "2probe").await;
+    assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
+    send_packet(&mut ws, "5").await;
+    send_packet(&mut ws, "40/flood,").await;
+    wait_until("the session's node disconnects it", || b.transports.is_empty()).await;
+    wait_until("the proxying node too", || proxy.is_empty()).await;
+    drop(ws);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tunnels_count_among_a_nodes_connections() {
+    let peers = TunnelAddressesAndCounts::default();
+    let (a, _) = start_proxying_node(1, &peers, ClientPortLimits::default()).await;
+    let (b, _) = start_proxying_node(
+        2,
+        &peers,
+        ClientPortLimits { capacity: ConnectionCapacity::new(4, Default::default()), ..ClientPortLimits::default() },
+    )
+    .await;
+    let path = open_ready_polling_session(&b).await;
+    let mut others = Vec::new();
+    let fill = async {
+        while others.len() < 4 {
+            let mut tcp = TcpStream::connect(&b.address).await.unwrap();
+            tcp.write_all(b"GET /readyz HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
+            let mut status = [0; 12];
+            // A slot becomes free a moment after the response.
+            if tcp.read_exact(&mut status).await.is_ok() && status.ends_with(b"200") {
+                others.push(tcp);
+            }
+        }
+    };
+    timeout(TEST_WAIT_TIMEOUT, fill).await.expect("capacity for all of them");
+    // The response is "full", or "unknown" if the refusal came before the request was written. Either makes the client
+    // reconnect.
+    assert!([400, 503].contains(&a.get(&path).await.0));
+    drop(others);
+    let again = async { while a.request("POST", &path, "3").await.0 != 200 {} };
+    timeout(TEST_WAIT_TIMEOUT, again).await.expect("slots become free");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn oversized_post_is_rejected_before_proxying() {
+    let (a, _, b, peers) = start_proxying_node_pair().await;
+    let path = open_ready_polling_session(&b).await;
+    let large = "x".repeat(service::SocketIoSettings::default().max_payload + 1);
+    assert_eq!(a.request("POST", &path, &large).await.0, 413);
+    assert_eq!(peers.lock().unwrap()[&2].1, 0);
+}

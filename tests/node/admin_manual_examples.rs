@@ -1,0 +1,75 @@
+//! Test of the admin port's manual: each example is sent to a node, and the response must have the shape that the
+//! manual shows.
+
+use futures_util::SinkExt;
+use serde_json::{Value, json};
+use tokio_tungstenite::tungstenite::Message;
+
+use crate::{
+    harness::http,
+    single_node_fixture::{SingleNodeFixture, wait_for_packet},
+};
+
+const ADMIN_MANUAL: &str = include_str!("../../src/admin/README.md");
+
+/// An example of the manual: a request with its body, and the response to it.
+struct AdminManualExample<'a> {
+    method: &'a str,
+    path: &'a str,
+    body: &'a str,
+    response: &'a str,
+}
+
+/// Reads the examples of the manual. Each is a block of HTTP, followed by a block of JSON.
+fn parse_admin_manual_examples() -> impl Iterator<Item = AdminManualExample<'static>> {
+    ADMIN_MANUAL.split("```http\n").skip(1).map(|text| {
+        let (request, rest) = text.split_once("```").expect("the request ends");
+        let (line, body) = request.split_once('\n').expect("a line");
+        let (method, path) = line.split_once(' ').expect("a method and a path");
+        let response = rest.trim_start().strip_prefix("```json\n").expect("a response follows");
+        AdminManualExample { method, path, body, response: response.split_once("```").expect("the response ends").0 }
+    })
+}
+
+/// Returns the shape of a value: its keys and the types of its leaves. A list has the shape of its first element.
+/// `null` matches anything.
+fn json_shape(value: &Value, other: &Value) -> Value {
+    match (value, other) {
+        (Value::Null, _) | (_, Value::Null) => Value::Null,
+        (Value::Object(fields), _) => fields
+            .iter()
+            .map(|(key, field)| (key.clone(), json_shape(field, other.get(key).unwrap_or(field))))
+            .collect(),
+        (Value::Array(all), _) => {
+            all.first().map(|first| json_shape(first, other.get(0).unwrap_or(first))).into_iter().collect()
+        }
+        (Value::String(_), _) => json!("text"),
+        (Value::Number(_), _) => json!("number"),
+        (Value::Bool(_), _) => json!("true or false"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_manual_example_gets_the_documented_response() {
+    let node = SingleNodeFixture::start().await;
+    let mut ada = node.connect_client("ada", &["lobby"]).await;
+    ada.send(Message::text(r#"421["message",{"room":"lobby","text":"hello"}]"#)).await.expect("sent");
+    wait_for_packet(&mut ada, "431[").await;
+    let history = node.admin_get_json("/v1/rooms/lobby/messages?limit=1").await;
+    let id = history["messages"][0]["id"].as_str().expect("an id");
+    let sids = node.admin_get_json("/v1/sids").await;
+    let sid = sids["sids"][0]["sid"].as_str().expect("a sid");
+    let mut count = 0;
+    for AdminManualExample { method, path, body, response } in parse_admin_manual_examples() {
+        let path = path.replace("{sid}", sid).replace("{id}", id);
+        let (_, text) = http::try_http_request(node.admin, method, &path, http::LOCALHOST_HOST_HEADER, body)
+            .await
+            .expect("a response");
+        let seen: Value = serde_json::from_str(&text).unwrap_or_else(|_| panic!("{path} is not JSON: {text}"));
+        let shown: Value = serde_json::from_str(&response.replace("{sid}", sid)).expect("the page shows JSON");
+        assert_eq!(json_shape(&seen, &shown), json_shape(&shown, &seen), "{method} {path}");
+        count += 1;
+    }
+    assert!(count > 10, "{count} examples");
+    node.stop().await;
+}

@@ -1,0 +1,353 @@
+//! Limits on clients. Each is reached by one client that does too much, while the tests check how other clients are
+//! affected.
+
+use std::{net::SocketAddr, time::Duration};
+
+use futures_util::SinkExt;
+use moim::{
+    client::{self, AddressConnectionLimit, TrustedProxies},
+    config::Config,
+};
+use serde_json::Value;
+use tokio::{
+    io::AsyncWriteExt,
+    net::TcpStream,
+    time::{Instant, sleep, timeout},
+};
+use tokio_tungstenite::{
+    WebSocketStream,
+    tungstenite::{Message, client::IntoClientRequest},
+};
+
+use crate::harness::{
+    TEST_WAIT_TIMEOUT,
+    client_port::{
+        self, connect_until_ready, next_non_ping_message, next_websocket_text, read_http_response, send_packet,
+    },
+    http,
+    in_process::{self, InProcessNode},
+    ports,
+};
+
+type WebSocket = WebSocketStream<TcpStream>;
+
+/// A whole node with these limits.
+struct NodeWithLimits {
+    client_address: SocketAddr,
+    admin: SocketAddr,
+    _running: InProcessNode,
+    _data: tempfile::TempDir,
+}
+
+impl NodeWithLimits {
+    async fn start(change: impl FnOnce(&mut Config)) -> Self {
+        let data = tempfile::tempdir().expect("a folder");
+        let [client, admin, peer] = ports::reserve_addresses(3).try_into().expect("three");
+        let mut config = in_process::single_node_config("node1", data.path().join("data"), [client, admin, peer]);
+        change(&mut config);
+        let running = InProcessNode::start(config);
+        http::wait_for_node_ready(client).await;
+        Self { client_address: client, admin, _running: running, _data: data }
+    }
+
+    async fn open_websocket(&self) -> WebSocket {
+        let url = format!("ws://{}/socket.io/?EIO=4&transport=websocket", self.client_address);
+        let tcp = TcpStream::connect(self.client_address).await.expect("accepted");
+        let (mut ws, _) = tokio_tungstenite::client_async(url, tcp).await.expect("upgraded");
+        assert!(next_websocket_text(&mut ws).await.expect("open").starts_with("0{"));
+        ws
+    }
+
+    async fn connect_client(&self) -> WebSocket {
+        let mut ws = self.open_websocket().await;
+        connect_until_ready(&mut ws, "").await;
+        ws
+    }
+
+    /// Number of times that a limit was reached.
+    async fn limit_hit_count(&self, limit: &str) -> u64 {
+        let (_, metrics) = http::try_http_request(self.admin, "GET", "/metrics", http::LOCALHOST_HOST_HEADER, "")
+            .await
+            .expect("metrics");
+        let line = format!("moim_limits_reached_total{{limit=\"{limit}\"}} ");
+        metrics.lines().find_map(|found| found.strip_prefix(&line)).expect("it is there").parse().expect("a number")
+    }
+}
+
+/// Sends the same event `count` times at once, and returns the acks.
+async fn flood_events(ws: &mut WebSocket, count: usize) -> Vec<Value> {
+    for n in 0..count {
+        ws.feed(Message::text(format!("42{n}[\"rooms\"]"))).await.unwrap();
+    }
+    ws.flush().await.unwrap();
+    let mut acks = Vec::new();
+    while acks.len() < count {
+        let packet = next_websocket_text(ws).await.expect("it stays connected");
+        if let Some(ack) = packet.strip_prefix("43") {
+            let (_, response) = ack.split_at(ack.find('[').expect("an ack has arguments"));
+            acks.push(serde_json::from_str::<Value>(response).unwrap()[0].take());
+        }
+    }
+    acks
+}
+
+/// Waits for a packet that contains `word`.
+async fn wait_for_packet_containing(ws: &mut WebSocket, word: &str) {
+    while !next_websocket_text(ws).await.expect("admitted after waiting").contains(word) {}
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn event_flood_is_throttled_and_then_rate_limited() {
+    let node = NodeWithLimits::start(|config| config.limits.events = 100).await;
+    let (mut loud, mut quiet) = (node.connect_client().await, node.connect_client().await);
+    let began = Instant::now();
+    let acks = flood_events(&mut loud, 1800).await;
+    assert!(began.elapsed() > Duration::from_secs(2), "500 at once, then 400 a second: {:?}", began.elapsed());
+    let (ok, refused): (Vec<Value>, Vec<Value>) = acks.into_iter().partition(|response| response["ok"] == true);
+    assert!(ok.len() >= 1000 && !refused.is_empty(), "{} and {}", ok.len(), refused.len());
+    assert!(
+        refused
+            .iter()
+            .all(|response| response["error"]["code"] == "rate_limited" && response["error"]["retry"] == true)
+    );
+    assert!(node.limit_hit_count("events").await > 0);
+    let calm = async {
+        while flood_events(&mut loud, 1).await[0]["ok"] != true {
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    timeout(TEST_WAIT_TIMEOUT, calm).await.expect("it is served again once it has slowed down");
+    let without_end = async {
+        loop {
+            flood_events(&mut loud, 100).await;
+        }
+    };
+    tokio::select! {
+        () = without_end => {}
+        acks = flood_events(&mut quiet, 1) => assert_eq!(acks[0]["ok"], true, "its neighbour is served meanwhile"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn burst_of_events_buffered_offline_is_accepted() {
+    let node = NodeWithLimits::start(|_| {}).await;
+    let acks = flood_events(&mut node.connect_client().await, 3000).await;
+    assert!(acks.iter().all(|response| response["ok"] == true));
+    assert_eq!(node.limit_hit_count("events").await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_sends_too_many_bytes_is_read_more_slowly() {
+    let node = NodeWithLimits::start(|config| config.limits.bytes = 200 << 10).await;
+    let mut ws = node.connect_client().await;
+    send_packet(&mut ws, r#"421["join","a"]"#).await;
+    while !next_websocket_text(&mut ws).await.unwrap().starts_with("431") {}
+    let (began, long) = (Instant::now(), "x".repeat(50 << 10));
+    for n in 0..12 {
+        ws.feed(Message::text(format!("4210{n}[\"message\",{{\"room\":\"a\",\"text\":\"{long}\"}}]"))).await.unwrap();
+    }
+    ws.flush().await.unwrap();
+    while !next_websocket_text(&mut ws).await.expect("nothing is refused").starts_with("431011[{\"ok\":true") {}
+    assert!(
+        began.elapsed() > Duration::from_millis(1900),
+        "200 KiB at once, 400 in two seconds: {:?}",
+        began.elapsed()
+    );
+    assert!(node.limit_hit_count("bytes").await > 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn history_quota_limits_a_user_except_in_rooms_with_full_history() {
+    let node = NodeWithLimits::start(|config| {
+        config.limits.history_per_user = 64 << 10;
+        config.history.size = 20;
+    })
+    .await;
+    let mut ws = node.connect_client().await;
+    let text_of = "x".repeat(1 << 10);
+    for room in ["a", "b", "c", "d"] {
+        send_packet(&mut ws, &format!("420[\"join\",\"{room}\"]")).await;
+        wait_for_packet_containing(&mut ws, "430").await;
+    }
+    let mut send_message = async |room: &str| {
+        send_packet(&mut ws, &format!("421[\"message\",{{\"room\":\"{room}\",\"text\":\"{text_of}\"}}]")).await;
+        loop {
+            let packet = next_websocket_text(&mut ws).await.expect("connected");
+            if let Some(response) = packet.strip_prefix("431") {
+                return response.contains("\"ok\":true");
+            }
+        }
+    };
+    let mut taken = Vec::new();
+    for room in ["a", "b", "c", "d"] {
+        let mut count = 0;
+        for _ in 0..30 {
+            count += usize::from(send_message(room).await);
+        }
+        taken.push(count);
+    }
+    assert_eq!(taken[..2], [30, 30], "older messages are evicted there");
+    assert!(taken[3] < 20, "{taken:?}");
+    assert!(send_message("a").await, "a full room");
+    assert!(node.limit_hit_count("history-per-user").await > 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn localhost_is_served_on_ipv6_too() {
+    if std::net::TcpListener::bind("[::1]:0").is_err() {
+        return eprintln!("this machine has no IPv6");
+    }
+    let node = NodeWithLimits::start(|_| {}).await;
+    let (status, body) = http::try_http_request(
+        ([0, 0, 0, 0, 0, 0, 0, 1], node.client_address.port()).into(),
+        "GET",
+        "/livez",
+        http::LOCALHOST_HOST_HEADER,
+        "",
+    )
+    .await
+    .expect("a response");
+    assert_eq!((status, body.as_str()), (200, "live"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connect_rate_limit_admits_returning_clients_first() {
+    let node = NodeWithLimits::start(|config| config.limits.handshakes = 5).await;
+    let mut ws = node.open_websocket().await;
+    send_packet(&mut ws, "40").await;
+    let reply: Value = serde_json::from_str(&next_websocket_text(&mut ws).await.unwrap()[2..]).unwrap();
+    // The session of a client that leaves before its `ready` is closed at once.
+    assert!(next_websocket_text(&mut ws).await.unwrap().contains("ready"));
+    drop(ws);
+    let began = Instant::now();
+    let mut new_clients = Vec::new();
+    for _ in 0..20 {
+        let mut ws = node.open_websocket().await;
+        send_packet(&mut ws, "40").await;
+        new_clients.push(ws);
+    }
+    let mut returning = node.open_websocket().await;
+    send_packet(&mut returning, &format!("40{{\"pid\":{}}}", reply["pid"])).await;
+    let last = new_clients.last_mut().expect("somebody waits");
+    tokio::select! {
+        biased;
+        () = wait_for_packet_containing(&mut returning, "\"recovered\":true") => {}
+        () = wait_for_packet_containing(last, "ready") => panic!("a new client came before the one that returns"),
+    }
+    for ws in &mut new_clients {
+        wait_for_packet_containing(ws, "ready").await;
+    }
+    assert!(began.elapsed() > Duration::from_secs(2), "{:?}", began.elapsed());
+    assert!(node.limit_hit_count("handshakes").await >= 10);
+}
+
+/// Balancers and operators notice a full node, and a supervisor does not restart it.
+#[tokio::test(flavor = "multi_thread")]
+async fn full_node_is_not_ready_but_live() {
+    let node = NodeWithLimits::start(|config| config.limits.connections = 2).await;
+    let clients = [node.connect_client().await, node.connect_client().await];
+    let get = async |at: SocketAddr, path: &str| {
+        http::try_http_request(at, "GET", path, http::LOCALHOST_HOST_HEADER, "").await.expect("a response")
+    };
+    let full = async |at| get(at, "/readyz").await == (503, "full".to_owned());
+    let both = async { while !(full(node.client_address).await && full(node.admin).await) {} };
+    timeout(TEST_WAIT_TIMEOUT, both).await.expect("both ports report it");
+    assert_eq!(get(node.client_address, "/livez").await, (200, "live".to_owned()));
+    let cluster: Value = serde_json::from_str(&get(node.admin, "/v1/cluster").await.1).expect("JSON");
+    let [warnings, ready] = ["warnings", "ready"].map(|field| &cluster["nodes"][0][field]);
+    assert!(ready == true && warnings[0].as_str().is_some_and(|why| why.contains("limits.connections")), "{cluster}");
+    assert!(node.limit_hit_count("connections").await >= 1);
+    drop(clients);
+    http::wait_for_node_ready(node.client_address).await;
+}
+
+const POLLING_HANDSHAKE_PATH: &str = "/socket.io/?EIO=4&transport=polling";
+
+/// Starts a client port behind a balancer of this machine. Each client address may have two sessions.
+async fn start_address_limited_port(speaks_proxy: bool) -> client_port::ClientPortFixture {
+    let proxies = TrustedProxies::new(&["127.0.0.0/8".parse().unwrap()], "x-forwarded-for", speaks_proxy).unwrap();
+    client_port::ClientPortFixture::start(client::ClientPortLimits {
+        proxies,
+        address_limit: AddressConnectionLimit::new(2, Default::default()),
+        ..Default::default()
+    })
+    .await
+}
+
+async fn send_polling_handshake(node: &client_port::ClientPortFixture, before: &str, address: &str) -> TcpStream {
+    let mut tcp = TcpStream::connect(&node.address).await.unwrap();
+    let request =
+        format!("{before}GET {POLLING_HANDSHAKE_PATH} HTTP/1.1\r\nhost: x\r\nx-forwarded-for: {address}\r\n\r\n");
+    tcp.write_all(request.as_bytes()).await.unwrap();
+    tcp
+}
+
+/// Reads the status of a response. The connection stays open.
+async fn read_http_status(tcp: &mut TcpStream) -> String {
+    let mut start = [0; 12];
+    tokio::io::AsyncReadExt::read_exact(tcp, &mut start).await.unwrap();
+    String::from_utf8(start[9..].to_vec()).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sessions_are_limited_per_forwarded_address() {
+    let node = start_address_limited_port(false).await;
+    for (address, wanted) in
+        [("203.0.113.9", "200"), ("203.0.113.9", "200"), ("203.0.113.9", "503"), ("203.0.113.8", "200")]
+    {
+        assert_eq!(read_http_status(&mut send_polling_handshake(&node, "", address).await).await, wanted, "{address}");
+    }
+    // The server accepts the WebSocket and then closes it. A refused upgrade would make the client use long-polling
+    // permanently.
+    let mut request =
+        format!("ws://{}/socket.io/?EIO=4&transport=websocket", node.address).into_client_request().unwrap();
+    request.headers_mut().insert("x-forwarded-for", "203.0.113.9".parse().unwrap());
+    let tcp = TcpStream::connect(&node.address).await.unwrap();
+    let (mut ws, _) = tokio_tungstenite::client_async(request, tcp).await.expect("upgraded");
+    assert!(next_websocket_text(&mut ws).await.unwrap().starts_with("0{"));
+    assert!(
+        matches!(next_non_ping_message(&mut ws).await, Some(Ok(Message::Close(Some(frame)))) if u16::from(frame.code) == 1012)
+    );
+    // A slot becomes free when its session ends.
+    node.transports.all().iter().for_each(|transport| transport.cut());
+    let again = async {
+        while read_http_status(&mut send_polling_handshake(&node, "", "203.0.113.9").await).await != "200" {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(TEST_WAIT_TIMEOUT, again).await.expect("free again");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connections_are_limited_per_proxy_protocol_address() {
+    let node = start_address_limited_port(true).await;
+    let header = "PROXY TCP4 203.0.113.9 127.0.0.1 50123 3000\r\n";
+    let (mut one, mut two) =
+        (send_polling_handshake(&node, header, "").await, send_polling_handshake(&node, header, "").await);
+    assert_eq!([read_http_status(&mut one).await, read_http_status(&mut two).await], ["200", "200"]);
+    assert_eq!(
+        read_http_response(&mut send_polling_handshake(&node, header, "").await).await,
+        (503, "full".to_owned())
+    );
+    drop(one);
+    let again = async {
+        while read_http_status(&mut send_polling_handshake(&node, header, "").await).await != "200" {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(TEST_WAIT_TIMEOUT, again).await.expect("free again");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unconfigured_balancer_is_not_limited_as_one_client() {
+    let limit = AddressConnectionLimit::new(2, Default::default());
+    let node =
+        client_port::ClientPortFixture::start(client::ClientPortLimits { address_limit: limit, ..Default::default() })
+            .await;
+    let mut all = Vec::new();
+    for _ in 0..10 {
+        let mut tcp = send_polling_handshake(&node, "", "203.0.113.9").await;
+        assert_eq!(read_http_status(&mut tcp).await, "200");
+        all.push(tcp);
+    }
+}

@@ -1,0 +1,231 @@
+//! A small Socket.IO client: events, acks both ways, attachments.
+
+use std::{
+    collections::HashMap,
+    net::SocketAddr,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
+    },
+};
+
+use futures_util::{SinkExt, StreamExt};
+use serde_json::{Value, json};
+use tokio::{
+    sync::{Notify, mpsc, oneshot, watch},
+    time::timeout,
+};
+use tokio_tungstenite::tungstenite::Message;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::adapter_test_app::ADAPTER_NAMESPACE;
+use crate::harness::{TEST_WAIT_TIMEOUT, http};
+
+pub struct SocketIoTestClient {
+    pub sid: String,
+    /// Secret with which the session can be resumed.
+    pub pid: String,
+    pub node: usize,
+    shared: Arc<TestClientSharedState>,
+    next_ack_id: AtomicU64,
+    _task: AbortOnDropHandle<()>,
+}
+
+struct TestClientSharedState {
+    send_queue: mpsc::UnboundedSender<Message>,
+    events: Mutex<Vec<(String, Value)>>,
+    attachments: Mutex<Vec<Vec<u8>>>,
+    acks: Mutex<HashMap<u64, oneshot::Sender<Value>>>,
+    acking: AtomicBool,
+    paused: watch::Sender<bool>,
+    disconnected: AtomicBool,
+    changed: Notify,
+}
+
+impl SocketIoTestClient {
+    pub async fn connect(address: SocketAddr, node: usize) -> Self {
+        Self::connect_with_auth(address, node, &json!({})).await
+    }
+
+    /// Connects with this as the handshake's `auth`.
+    pub async fn connect_with_auth(address: SocketAddr, node: usize, auth: &Value) -> Self {
+        http::connect_with_retry(async || Self::try_to_connect(address, node, auth).await).await
+    }
+
+    async fn try_to_connect(address: SocketAddr, node: usize, auth: &Value) -> Option<Self> {
+        let url = format!("ws://{address}/socket.io/?EIO=4&transport=websocket");
+        let (ws, _) = tokio_tungstenite::connect_async(url).await.ok()?;
+        let (mut to, mut from) = ws.split();
+        let (send_queue, mut outgoing) = mpsc::unbounded_channel();
+        let shared = Arc::new(TestClientSharedState {
+            send_queue,
+            events: Mutex::default(),
+            attachments: Mutex::default(),
+            acks: Mutex::default(),
+            acking: true.into(),
+            paused: watch::Sender::new(false),
+            disconnected: false.into(),
+            changed: Notify::new(),
+        });
+        let incoming = shared.clone();
+        let (sid_sender, sid) = oneshot::channel();
+        let mut sid_sender = Some(sid_sender);
+        let task = tokio::spawn(async move {
+            let (mut me, mut pid) = (String::new(), String::new());
+            loop {
+                tokio::select! {
+                    Some(message) = outgoing.recv() => if to.send(message).await.is_err() { break },
+                    message = incoming.next_message(&mut from) => match message {
+                        Some(Ok(Message::Text(text))) => {
+                            if let Some(connected) = text.strip_prefix(&format!("40{ADAPTER_NAMESPACE},")) {
+                                let reply: Value = serde_json::from_str(connected).unwrap();
+                                me = reply["sid"].as_str().unwrap().to_owned();
+                                pid = reply["pid"].as_str().unwrap().to_owned();
+                            }
+                            incoming.handle_packet(&text, &me);
+                            if text.contains("[\"ready\"") && let Some(sender) = sid_sender.take() {
+                                sender.send((me.clone(), pid.clone())).ok();
+                            }
+                        }
+                        Some(Ok(Message::Binary(bytes))) => {
+                            incoming.attachments.lock().unwrap().push(bytes.to_vec());
+                            incoming.changed.notify_waiters();
+                        }
+                        Some(Ok(_)) => {}
+                        Some(Err(_)) | None => break,
+                    },
+                }
+            }
+            incoming.disconnected.store(true, SeqCst);
+            incoming.changed.notify_waiters();
+        });
+        shared.send_queue.send(Message::text(format!("40{ADAPTER_NAMESPACE},{auth}"))).ok()?;
+        let (sid, pid) = sid.await.ok()?;
+        Some(Self { sid, pid, node, shared, next_ack_id: AtomicU64::new(0), _task: AbortOnDropHandle::new(task) })
+    }
+
+    /// Sets whether the client acknowledges events.
+    pub fn set_auto_ack(&self, acking: bool) {
+        self.shared.acking.store(acking, SeqCst);
+    }
+
+    /// Pauses or resumes reading.
+    pub fn set_reading_paused(&self, paused: bool) {
+        self.shared.paused.send_replace(paused);
+    }
+
+    pub async fn emit(&self, name: &str, arg: Value) {
+        self.shared.send_queue.send(Message::text(format!("42{ADAPTER_NAMESPACE},{}", json!([name, arg])))).unwrap();
+    }
+
+    /// Emits an event with an ack. The receiver gets the ack's arguments.
+    pub async fn emit_with_ack(&self, name: &str, arg: Value) -> oneshot::Receiver<Value> {
+        let id = self.next_ack_id.fetch_add(1, SeqCst);
+        let (sender, receiver) = oneshot::channel();
+        self.shared.acks.lock().unwrap().insert(id, sender);
+        self.shared
+            .send_queue
+            .send(Message::text(format!("42{ADAPTER_NAMESPACE},{id}{}", json!([name, arg]))))
+            .unwrap();
+        receiver
+    }
+
+    pub async fn emit_and_await_ack(&self, name: &str, arg: Value) -> Value {
+        let receiver = self.emit_with_ack(name, arg).await;
+        timeout(TEST_WAIT_TIMEOUT, receiver).await.unwrap_or_else(|_| panic!("{name} was not acknowledged")).unwrap()
+    }
+
+    /// Waits for the next event of this name and returns its arguments.
+    pub async fn expect_event(&self, name: &str) -> Value {
+        self.wait_for(name, || {
+            let mut events = self.shared.events.lock().unwrap();
+            let at = events.iter().position(|(incoming, _)| incoming == name)?;
+            Some(events.remove(at).1)
+        })
+        .await
+    }
+
+    pub async fn next_attachment(&self) -> Vec<u8> {
+        self.wait_for("an attachment", || self.shared.attachments.lock().unwrap().pop()).await
+    }
+
+    pub async fn wait_disconnected(&self) {
+        self.wait_for("disconnected", || self.is_disconnected().then_some(())).await;
+    }
+
+    pub fn is_disconnected(&self) -> bool {
+        self.shared.disconnected.load(SeqCst)
+    }
+
+    /// Takes all events of this name that have come so far.
+    pub fn take_events(&self, name: &str) -> Vec<Value> {
+        let mut events = self.shared.events.lock().unwrap();
+        let (taken, rest) = std::mem::take(&mut *events).into_iter().partition(|(incoming, _)| incoming == name);
+        *events = rest;
+        taken.into_iter().map(|(_, args)| args).collect()
+    }
+
+    async fn wait_for<T>(&self, what: &str, mut found: impl FnMut() -> Option<T>) -> T {
+        let waits = async {
+            loop {
+                let changed = self.shared.changed.notified();
+                let mut changed = std::pin::pin!(changed);
+                changed.as_mut().enable();
+                if let Some(found) = found() {
+                    return found;
+                }
+                changed.await;
+            }
+        };
+        timeout(TEST_WAIT_TIMEOUT, waits).await.unwrap_or_else(|_| panic!("{}: {what} did not come", self.sid))
+    }
+}
+
+impl TestClientSharedState {
+    /// The next packet from the server, unless reading is paused.
+    async fn next_message<S: futures_util::Stream + Unpin>(&self, from: &mut S) -> Option<S::Item> {
+        self.paused.subscribe().wait_for(|paused| !paused).await.ok()?;
+        from.next().await
+    }
+
+    fn handle_packet(&self, text: &str, me: &str) {
+        if text == "2" {
+            self.send_queue.send(Message::text("3")).ok();
+        } else if text == format!("41{ADAPTER_NAMESPACE},") {
+            self.disconnected.store(true, SeqCst);
+        } else if let Some((kind, id, args)) = parse_socketio_packet(text) {
+            match kind {
+                '2' | '5' => self.handle_event(id, args, me),
+                '3' => {
+                    let waiting = id.and_then(|id| self.acks.lock().unwrap().remove(&id));
+                    if let Some(waiting) = waiting {
+                        waiting.send(args.into()).ok();
+                    }
+                }
+                _ => {}
+            }
+        }
+        self.changed.notify_waiters();
+    }
+
+    fn handle_event(&self, id: Option<u64>, mut args: Vec<Value>, me: &str) {
+        let name = args.remove(0).as_str().unwrap().to_owned();
+        self.events.lock().unwrap().push((name, args.into()));
+        if let Some(id) = id
+            && self.acking.load(SeqCst)
+        {
+            self.send_queue
+                .send(Message::text(format!("43{ADAPTER_NAMESPACE},{id}{}", json!([format!("ack from {me}")]))))
+                .ok();
+        }
+    }
+}
+
+/// Kind, ack id and arguments of a packet of this namespace.
+fn parse_socketio_packet(text: &str) -> Option<(char, Option<u64>, Vec<Value>)> {
+    let packet = text.strip_prefix('4')?;
+    let kind = packet.chars().next()?;
+    let (_, rest) = packet[1..].split_once(&format!("{ADAPTER_NAMESPACE},"))?;
+    let digits = rest.len() - rest.trim_start_matches(|c: char| c.is_ascii_digit()).len();
+    Some((kind, rest[..digits].parse().ok(), serde_json::from_str(&rest[digits..]).ok()?))
+}

@@ -1,0 +1,116 @@
+//! Files that people write or copy: each setting takes them in the form that an editor, a shell or a secret store gives them.
+
+use std::{fs, path::Path};
+
+use moim::{config::Settings, node};
+use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, PKCS_ECDSA_P256_SHA256};
+
+use super::layers::for_each_source_file;
+
+/// Source files that read only files of moim itself or of the system, and so need no tolerant reader.
+const RAW_FILE_READ_ALLOWLIST: [&str; 11] = [
+    "raft/src/user_file.rs",
+    "raft/src/disk/",
+    "raft/src/net/replication/snapshot_transfer.rs",
+    "raft/src/backup/",
+    "raft/src/golden/",
+    "src/node/upgrade/record.rs",
+    "src/config/mod.rs",
+    "src/bin/moim/cli/backup.rs",
+    "src/bin/moim/dev/node.rs",
+    "src/bin/moim/dev/keyboard.rs",
+    "src/bin/moim/bench/server_usage.rs",
+];
+
+/// A form that a text may have in a file, and the function that gives it that form.
+type FileFormatVariant = (&'static str, fn(&str) -> Vec<u8>);
+
+const TEXT_ENCODING_VARIANTS: [FileFormatVariant; 4] = [
+    ("clean", |text| text.into()),
+    ("a byte-order mark", |text| format!("\u{feff}{text}").into()),
+    ("line ends of Windows", |text| text.replace('\n', "\r\n").into()),
+    ("UTF-16 of PowerShell", |text| {
+        format!("\u{feff}{text}").replace('\n', "\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect()
+    }),
+];
+const PEM_FORMAT_VARIANTS: [FileFormatVariant; 3] = [
+    ("line ends as text, in quotes", |text| format!("\"{}\"\n", text.replace('\n', "\\n")).into()),
+    ("a block of YAML", |text| format!("file: |\n  {}", text.replace('\n', "\n  ")).into()),
+    ("one line", |text| text.replace('\n', " ").into()),
+];
+const SECRET_FILE_VARIANTS: [FileFormatVariant; 3] = [
+    ("quotes", |text| format!("\"{}\"\n", text.trim()).into()),
+    ("a name before it", |text| format!("SECRET={text}").into()),
+    ("a comment before it", |text| format!("# of the chat\n{text}").into()),
+];
+
+#[test]
+fn every_setting_accepts_its_file_in_each_form() {
+    let folder = tempfile::tempdir().unwrap();
+    let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::new(Vec::new()).unwrap());
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let authority = params.self_signed(&key).unwrap().pem();
+    let (by, key) = (Issuer::new(params, key), KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap());
+    let certificate = CertificateParams::new(["localhost".to_owned()]).unwrap().signed_by(&key, &by).unwrap().pem();
+    let (key, public, secret) = (key.serialize_pem(), key.public_key_pem(), "5ec4e7".repeat(8) + "\n");
+    let operator = format!("ada operate sha256:{}\n", "0a".repeat(32));
+    let files = [
+        ("tls.cert", &certificate, &PEM_FORMAT_VARIANTS[..]),
+        ("tls.key", &key, &PEM_FORMAT_VARIANTS),
+        ("admin-tls.cert", &certificate, &PEM_FORMAT_VARIANTS),
+        ("admin-tls.key", &key, &PEM_FORMAT_VARIANTS),
+        ("peer-tls.cert", &certificate, &PEM_FORMAT_VARIANTS),
+        ("peer-tls.key", &key, &PEM_FORMAT_VARIANTS),
+        ("peer-tls.ca", &authority, &PEM_FORMAT_VARIANTS),
+        ("jwt.keys", &public, &PEM_FORMAT_VARIANTS),
+        ("jwt.keys", &secret, &SECRET_FILE_VARIANTS),
+        ("cluster-secret-file", &secret, &SECRET_FILE_VARIANTS),
+        ("admin-tokens-file", &operator, &[]),
+    ];
+    let path = |name: &str| folder.path().join(name);
+    for (name, clean, _) in &files {
+        fs::write(path(name), clean).unwrap();
+    }
+    let settings: String = files.iter().skip(1).map(|(name, ..)| name).filter(|name| **name != "jwt.keys").fold(
+        format!("auth = \"jwt\"\njwt.keys = [{:?}]\ntls.cert = {:?}\n", path("jwt.keys"), path("tls.cert")),
+        |text, name| format!("{text}{name} = {:?}\n", path(name)),
+    );
+    let check = || {
+        let config = Settings::default().open(&path("moim.toml")).and_then(Settings::finish)?;
+        node::check_config_and_files(&config)
+    };
+    for (form, write) in TEXT_ENCODING_VARIANTS {
+        fs::write(path("moim.toml"), write(&settings)).unwrap();
+        assert_eq!(check(), Ok(()), "the settings with {form}");
+    }
+    for (name, clean, forms) in files {
+        for (form, write) in TEXT_ENCODING_VARIANTS.iter().chain(forms) {
+            fs::write(path(name), write(clean)).unwrap();
+            assert_eq!(check(), Ok(()), "{name} with {form}");
+        }
+        fs::write(path(name), "nothing of use").unwrap();
+        if name != "cluster-secret-file" {
+            let why = check().expect_err(name).to_string();
+            assert!(why.contains(path(name).to_str().unwrap()), "{why}");
+        }
+        fs::write(path(name), clean).unwrap();
+    }
+}
+
+#[test]
+fn user_files_have_a_single_reader() {
+    let mut wrong = Vec::new();
+    for root in ["src", "raft/src"] {
+        for_each_source_file(Path::new(root), &mut |path, text| {
+            let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+            let reads = ["fs::read(", "fs::read_to_string(", "File::open(", "pem_file_iter(", "from_pem_file("];
+            let is_exempt = RAW_FILE_READ_ALLOWLIST
+                .iter()
+                .any(|reader| path.starts_with(reader) || path.to_string_lossy().starts_with(reader));
+            if !is_exempt && reads.iter().any(|read| text.contains(read)) {
+                wrong.push(path.display().to_string());
+            }
+        });
+    }
+    assert_eq!(wrong, [""; 0], "read these files with moim_raft::user_file, or add them to RAW_READERS");
+}
