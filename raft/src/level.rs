@@ -35,74 +35,89 @@ pub type Level = u16;
 /// The level that every version knows. Its commands may be proposed before any level was set.
 pub const BASE: Level = 1;
 
-/// A session may be taken over more often before that is refused.
-pub const MORE_TAKEOVERS: Level = 2;
-/// The leader deletes `mid`s that are past their window.
-pub const MID_EXPIRY: Level = 2;
-/// The end of a drain is fenced by an incarnation, so a late command cannot end a newer drain.
-pub const FENCED_UNDRAIN: Level = 2;
-/// A peer handshake names the process of each node.
-pub const PROCESS_IDS: Level = 2;
+/// Declares the constant of each feature and derives `HIGHEST` from them, so that [`KNOWN`] includes a new level by itself.
+macro_rules! features {
+    ($($(#[$doc:meta])* $name:ident = $level:literal;)*) => {
+        $($(#[$doc])* pub const $name: Level = $level;)*
 
-/// Joins and leaves are stored apart from messages, and not at all in large rooms.
-pub const MEMBER_EVENTS: Level = 3;
-/// A message has other fields beside its text.
-pub const MESSAGE_FIELDS: Level = 3;
-/// A session stores a note of the server.
-pub const SESSION_NOTES: Level = 3;
-/// The end of a session is stored until one node has handled it.
-pub const SESSION_ENDS: Level = 3;
-/// One session can leave a room in which its user stays.
-pub const SESSION_ONLY: Level = 3;
-/// The limit on a user's sessions counts only those without a transport.
-pub const LOST_SESSION_LIMIT: Level = 3;
-/// Operators disconnect and ban users.
-pub const BANS: Level = 3;
-/// Operators add and remove members.
-pub const GRANTS: Level = 3;
-/// Operators and applications post messages.
-pub const POSTED_MESSAGES: Level = 3;
-/// Operators delete messages, rooms and users.
-pub const OPERATOR_DELETIONS: Level = 3;
-/// An upgrade in place keeps a session together with its connection.
-pub const KEPT_SESSIONS: Level = 3;
-/// The state records the last deploy.
-pub const DEPLOY_RECORD: Level = 3;
-/// The state's clock is set back if it was ahead. [`CLOCK_SHIFTS`] replaces this.
-pub const CLOCK_RESET: Level = 3;
-/// Nodes encrypt their connections.
-pub const PEER_TLS: Level = 3;
-/// A recovered cluster notifies the nodes of the old one that it has replaced it.
-pub const SUCCESSOR_CLUSTERS: Level = 3;
-/// A node restores a client's offset after any event that ends in a string.
-pub const OFFSET_RESTORE: Level = 3;
+        const HIGHEST: Level = {
+            let mut highest = BASE;
+            $(if $name > highest { highest = $name })*
+            highest
+        };
+    };
+}
 
-/// The time of day is stored apart from the state's clock, so that a wrong wall clock deletes nothing.
-pub const CLOCK_SHIFTS: Level = 4;
+features! {
+    /// A session may be taken over more often before that is refused.
+    MORE_TAKEOVERS = 2;
+    /// The leader deletes `mid`s that are past their window.
+    MID_EXPIRY = 2;
+    /// The end of a drain is fenced by an incarnation, so a late command cannot end a newer drain.
+    FENCED_UNDRAIN = 2;
+    /// A peer handshake names the process of each node.
+    PROCESS_IDS = 2;
 
-/// A session stores the rooms and the data that application handlers gave its socket.
-pub const SOCKET_STATE: Level = 5;
-/// Broadcasts of application handlers can be stored and replayed.
-pub const STORED_BROADCASTS: Level = 5;
+    /// Joins and leaves are stored apart from messages, and not at all in large rooms.
+    MEMBER_EVENTS = 3;
+    /// A message has other fields beside its text.
+    MESSAGE_FIELDS = 3;
+    /// A session stores a note of the server.
+    SESSION_NOTES = 3;
+    /// The end of a session is stored until one node has handled it.
+    SESSION_ENDS = 3;
+    /// One session can leave a room in which its user stays.
+    SESSION_ONLY = 3;
+    /// The limit on a user's sessions counts only those without a transport.
+    LOST_SESSION_LIMIT = 3;
+    /// Operators disconnect and ban users.
+    BANS = 3;
+    /// Operators add and remove members.
+    GRANTS = 3;
+    /// Operators and applications post messages.
+    POSTED_MESSAGES = 3;
+    /// Operators delete messages, rooms and users.
+    OPERATOR_DELETIONS = 3;
+    /// An upgrade in place keeps a session together with its connection.
+    KEPT_SESSIONS = 3;
+    /// The state records the last deploy.
+    DEPLOY_RECORD = 3;
+    /// The state's clock is set back if it was ahead. [`CLOCK_SHIFTS`] replaces this.
+    CLOCK_RESET = 3;
+    /// Nodes encrypt their connections.
+    PEER_TLS = 3;
+    /// A recovered cluster notifies the nodes of the old one that it has replaced it.
+    SUCCESSOR_CLUSTERS = 3;
+    /// A node restores a client's offset after any event that ends in a string.
+    OFFSET_RESTORE = 3;
 
-/// `ready` lists the abilities of a client.
-pub const ABILITIES: Level = 6;
-/// Authors edit their messages.
-pub const EDITS: Level = 6;
-/// Authors delete their messages, and deletions are stored apart from messages.
-pub const DELETIONS: Level = 6;
-/// Members react to messages.
-pub const REACTIONS: Level = 6;
-/// Members mark messages as read.
-pub const READ_MARKS: Level = 6;
-/// Users write to each other, and block each other.
-pub const DIRECT_MESSAGES: Level = 6;
-/// Users have profiles that others see.
-pub const PROFILES: Level = 6;
-/// A session may return to a granted room that it has left.
-pub const REJOIN: Level = 6;
-/// A room with a member keeps its newest message, however old that is.
-pub const KEEP_NEWEST_MESSAGE: Level = 6;
+    /// The time of day is stored apart from the state's clock, so that a wrong wall clock deletes nothing.
+    CLOCK_SHIFTS = 4;
+
+    /// A session stores the rooms and the data that application handlers gave its socket.
+    SOCKET_STATE = 5;
+    /// Broadcasts of application handlers can be stored and replayed.
+    STORED_BROADCASTS = 5;
+
+    /// `ready` lists the abilities of a client.
+    ABILITIES = 6;
+    /// Authors edit their messages.
+    EDITS = 6;
+    /// Authors delete their messages, and deletions are stored apart from messages.
+    DELETIONS = 6;
+    /// Members react to messages.
+    REACTIONS = 6;
+    /// Members mark messages as read.
+    READ_MARKS = 6;
+    /// Users write to each other, and block each other.
+    DIRECT_MESSAGES = 6;
+    /// Users have profiles that others see.
+    PROFILES = 6;
+    /// A session may return to a granted room that it has left.
+    REJOIN = 6;
+    /// A room with a member keeps its newest message, however old that is.
+    KEEP_NEWEST_MESSAGE = 6;
+}
 
 /// A range of levels, both ends included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -112,7 +127,7 @@ pub struct Levels {
 }
 
 /// Levels that this program knows.
-pub const KNOWN: Levels = Levels { min: BASE, max: 6 };
+pub const KNOWN: Levels = Levels { min: BASE, max: HIGHEST };
 
 impl Default for Levels {
     fn default() -> Self {

@@ -215,8 +215,8 @@ pub enum Command {
 /// Priority of a command in its node's queue. Commands keep their order only within a lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommandPriorityLane {
-    /// Commands that attach sessions or run the cluster. They go first, so that a returning client does not wait behind a flood
-    /// of messages.
+    /// Commands that open, describe or end sessions, run the cluster, or carry an operator's moderation. They go first, so
+    /// that a returning client or a ban does not wait behind a flood of messages.
     Priority,
     /// Messages, and every other command that must not overtake an earlier event of its client.
     Normal,
@@ -235,22 +235,22 @@ struct CommandProperties {
 impl Command {
     /// Lowest level of the cluster at which this command may be proposed.
     pub fn level(&self) -> Level {
-        self.level_lane_and_size().level
+        self.properties().level
     }
 
     /// Lane in which this command waits for a batch.
     pub fn priority_lane(&self) -> CommandPriorityLane {
-        self.level_lane_and_size().lane
+        self.properties().lane
     }
 
     /// Size of this command in a batch, roughly.
     pub fn estimated_bytes(&self) -> usize {
-        COMMAND_BASE_BYTES + self.level_lane_and_size().payload_bytes
+        COMMAND_BASE_BYTES + self.properties().payload_bytes
     }
 
     /// The table of commands. It has no wildcard, so a command without a row does not compile.
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
-    fn level_lane_and_size(&self) -> CommandProperties {
+    fn properties(&self) -> CommandProperties {
         use level::*;
         let priority =
             |level, payload_bytes| CommandProperties { level, lane: CommandPriorityLane::Priority, payload_bytes };

@@ -1,11 +1,12 @@
 //! Golden files: everything that released versions have written and sent must stay readable forever.
 //!
 //! `tests/golden/<level>/` has a file for each type that is stored or sent, with each of its variants as `Debug` text
-//! and as bytes. Every file of every level must decode to that text, and encode to those bytes again. The files of the
-//! newest level must also be complete: a variant without a sample fails the test.
+//! and as bytes. A level leaves out the types that it has not changed. Every file of every level must decode to that
+//! text, and encode to those bytes again. The newest file of a type must also be complete: a variant without a sample
+//! fails the test.
 //!
-//! `MOIM_GOLDEN=write cargo test --lib golden` writes the files of the current level. Once a level is released, its
-//! files are never written again: a change of their bytes needs a new variant, a new level, and a new folder.
+//! `MOIM_GOLDEN=write cargo test --lib golden` writes the files that have changed, for the highest level. It refuses to
+//! write those of a released level: a change of their bytes needs a new variant and a new level.
 
 mod chat;
 mod fuzz;
@@ -23,6 +24,8 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{codec, error::Result, level};
 
+/// The highest level that a release has. Raise it with each release.
+const RELEASED_LEVEL: level::Level = 6;
 /// Number of bytes in one line of hex digits.
 const HEX_BYTES_PER_LINE: usize = 48;
 /// Types that golden files print under the name that they were released with.
@@ -80,12 +83,10 @@ impl<T: Debug, E: Fn(&T) -> Vec<u8>, D: Fn(&[u8]) -> Result<T>> GoldenCase<T, E,
     fn check(self) {
         let text: String =
             self.samples.iter().map(|sample| format_golden_sample(sample, &(self.encode)(sample))).collect();
-        let now = golden_dir().join(level::KNOWN.max.to_string());
-        let path = now.join(format!("{}.txt", self.name));
         if env::var_os("MOIM_GOLDEN").is_some_and(|what| what == "write") {
-            fs::create_dir_all(&now).expect("a folder");
-            fs::write(&path, &text).expect("a golden file");
+            write_golden_file(&golden_dir(), self.name, level::KNOWN.max, &text);
         }
+        let path = newest_golden_path(&golden_dir(), self.name, level::KNOWN.max);
         let written = read_golden_file(self.name, &path);
         assert!(
             written == text,
@@ -113,6 +114,25 @@ impl<T: Debug, E: Fn(&T) -> Vec<u8>, D: Fn(&[u8]) -> Result<T>> GoldenCase<T, E,
             }
         }
     }
+}
+
+/// The file of a type at this level, or else at the nearest level below it.
+fn newest_golden_path(dir: &Path, name: &str, level: level::Level) -> PathBuf {
+    let path = |level: level::Level| dir.join(format!("{level}/{name}.txt"));
+    (level::BASE..=level).rev().map(path).find(|path| path.exists()).unwrap_or(path(level))
+}
+
+/// Writes the file of a type at this level, unless its newest file has this text already.
+fn write_golden_file(dir: &Path, name: &str, level: level::Level, text: &str) {
+    if fs::read_to_string(newest_golden_path(dir, name, level)).is_ok_and(|written| written == text) {
+        return;
+    }
+    assert!(
+        level > RELEASED_LEVEL,
+        "{name}: level {level} is released; give the feature a new one in raft/src/level.rs"
+    );
+    fs::create_dir_all(dir.join(level.to_string())).expect("a folder");
+    fs::write(dir.join(format!("{level}/{name}.txt")), text).expect("a golden file");
 }
 
 fn read_golden_file(name: &str, path: &Path) -> String {
@@ -174,4 +194,20 @@ fn a_forgotten_variant_is_noticed() {
     let missing = std::panic::catch_unwind(|| read_golden_file("grown", Path::new("no such file")));
     let why = missing.expect_err("there is no such file").downcast::<String>().expect("a text");
     assert!(why.contains("grown has no golden file: write it with"), "{why}");
+}
+
+#[test]
+fn only_changed_files_of_an_unreleased_level_are_written() {
+    let folder = tempfile::tempdir().unwrap();
+    let (dir, next) = (folder.path(), RELEASED_LEVEL + 1);
+    let released = dir.join(format!("{RELEASED_LEVEL}/command.txt"));
+    fs::create_dir(released.parent().unwrap()).unwrap();
+    fs::write(&released, "old").unwrap();
+
+    assert!(std::panic::catch_unwind(|| write_golden_file(dir, "command", RELEASED_LEVEL, "new")).is_err());
+    write_golden_file(dir, "command", next, "old");
+    assert_eq!(newest_golden_path(dir, "command", next), released);
+    write_golden_file(dir, "command", next, "new");
+    assert_eq!(read_golden_file("command", &newest_golden_path(dir, "command", next)), "new");
+    assert_eq!(read_golden_file("command", &released), "old");
 }
