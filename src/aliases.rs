@@ -442,6 +442,20 @@ impl PendingUpgradeExec {
     #[doc(hidden)] pub fn replace(self) -> io::Error { self.exec_successor() }
 }
 
+impl crate::chat::ChatSettings {
+    #[doc(hidden)]
+    pub fn abilities(&self) -> Vec<&'static str> {
+        self.usable_abilities(|_| true)
+    }
+}
+
+impl ChatRefusal {
+    #[doc(hidden)]
+    pub fn bad_request(event: &str, wrong: impl Display) -> Self {
+        Self::bad_payload(event, EventKind::named(event), wrong)
+    }
+}
+
 impl Rights {
     #[doc(hidden)]
     pub fn may_send(&self, event: &str, room: &str) -> bool {

@@ -247,13 +247,14 @@ impl Chat {
             return self.release_seat(&seat);
         };
         let outlet = outlet.with_limit(self.settings.queue_bytes_max);
+        let is_supported = |level| self.store.cluster_supports(level);
         let ready = server_events::ready(&server_events::ReadyPayload {
             user: seat.user.as_str(),
             sid: seat.holder.sid.as_str(),
             rooms: self.non_direct_room_names(&seat.ns, &seat.rooms),
             recovered: resumed.is_some(),
             node: &self.settings.node_name,
-            can: self.store.cluster_supports(level::ABILITIES).then(|| self.settings.abilities()),
+            can: is_supported(level::ABILITIES).then(|| self.settings.usable_abilities(is_supported)),
         });
         let has_chat = app.is_none_or(|app| !app.of.without_chat);
         let replayed = replay.len();

@@ -31,22 +31,29 @@
 //!
 //! ## Adding an event
 //!
-//! These are the steps for an event that changes the state and is sent to a room, such as `pin`. After the first line of a step, the
-//! compiler asks for the rest. An event that only reads needs steps 5 and 6 alone.
+//! These are the steps for an event that changes the state and is sent to a room, such as `pin`. An event that only reads
+//! needs steps 5 and 6 alone. Steps 1, 2, 3 and 5 each begin with a declaration. The compiler or a test then asks for
+//! everything else in this table.
 //!
 //! | | file | add |
 //! | --- | --- | --- |
-//! | 1 | `raft/src/level.rs` | a constant for the feature. If the highest level is released, raise `KNOWN` and use the new level |
-//! | 2 | `raft/src/command/mod.rs` | a variant at the end of `Command`, and its row in `declaration`: level, lane and size |
+//! | 1 | `raft/src/level.rs` | a row for the feature. If the highest level is released, use the next one |
+//! | 2 | `raft/src/command/mod.rs` | a variant at the end of `Command`, and its row in `properties`: level, lane and size |
 //! | 3 | `raft/src/command/effect.rs` | a variant of `Effect`: what the player needs to know |
-//! | 4 | `raft/src/state/dispatch.rs` | the arm that applies the command. Its function stands in the feature's file in `state/`, and a new kind of key in `raft/src/keys.rs` |
+//! | 4 | `raft/src/state/dispatch.rs` | the arm that applies the command |
 //! | 5 | `src/protocol/client_events.rs` | a row with the name, right, ability, level and example, and the `Ability` if it is new |
 //! | 6 | `src/chat/request/dispatch.rs` | the arm that reads the payload and makes the command |
 //! | 7 | `src/chat/delivery/seats/play.rs` | the arm that writes the effect to the seats. `wire/server_events.rs` has the encoders |
-//! | 8 | `raft/src/golden/chat.rs` | a sample of the command. `MOIM_GOLDEN=write cargo test --lib golden` then writes its bytes |
+//! | 8 | `src/observe/events.rs` | the arm that decides whether operators see the effect in `/v1/events` |
+//! | 9 | `raft/src/golden/chat.rs` | a sample of the command. `MOIM_GOLDEN=write cargo test --lib golden` then writes its bytes |
+//! | 10 | `README.md` and `moim.d.ts` in this folder | the event. A new ability also goes into the help of `can` in `src/config/keys.rs` |
 //!
-//! Tests fail until the sample exists, and until `README.md` and `moim.d.ts` in this folder name the event. A client that was away gets
-//! an event only if the state keeps it for `raft/src/state/replay.rs`, and `connect/replay.rs` encodes it.
+//! No check asks for the following, because they depend on the feature:
+//!
+//! - A new table stands in `raft/src/keys.rs`, and its functions in a file of `raft/src/state/`. Its rows must be deleted with their
+//!   room, message or user: see `delete_room_records` and `operator_deletions.rs` in that folder. A backup has every new table, unless
+//!   a list in `raft/src/backup/durable_rows.rs` says otherwise.
+//! - A client that was away gets the event only if the state keeps it for `raft/src/state/replay.rs`, and `connect/replay.rs` encodes it.
 
 pub(crate) mod app;
 #[doc(hidden)]
@@ -61,6 +68,7 @@ use std::{sync::Arc, time::Duration};
 use moim_raft::{
     Store,
     command::{Namespace, Room, User},
+    level::Level,
     state::Conversation,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -127,9 +135,10 @@ pub struct ChatSettings {
 }
 
 impl ChatSettings {
-    /// Names of the abilities that clients can use, for `ready`. An event that is relayed is not the chat's.
-    pub fn abilities(&self) -> Vec<&'static str> {
-        let is_usable = |ability: &Ability| self.can.contains(ability) && ability.has_unrelayed_event(&self.relay);
+    /// Names of the abilities that clients can use, for `ready`. An event is not usable if it is relayed, or unless its
+    /// level `is_supported`.
+    pub(crate) fn usable_abilities(&self, is_supported: impl Fn(Level) -> bool) -> Vec<&'static str> {
+        let is_usable = |it: &Ability| self.can.contains(it) && it.has_usable_event(&self.relay, &is_supported);
         Ability::ALL.into_iter().filter(is_usable).map(Ability::as_str).collect()
     }
 }

@@ -69,7 +69,7 @@ impl EventWorker {
         let (name, payload) = event_name_and_payload(&json);
         let (chat, ns) = (self.chat.clone(), self.seat.ns.clone());
         let canonical_room = |room| chat.canonical_room(&ns, room);
-        let payload = EventPayload::new(&name, payload, &canonical_room);
+        let payload = EventPayload::new(&name, payload, &chat.settings.relay, &canonical_room);
         match self.check_event(&payload, is_binary).await {
             Ok(kind) => self.dispatch_by_kind(kind, &payload, ack).await,
             Err(refused) => self.send_ack(&name, ack, Err(refused)).await,
@@ -79,7 +79,7 @@ impl EventWorker {
     /// Validates an event, and returns its kind if the server accepts it from this client.
     async fn check_event(&self, payload: &EventPayload<'_>, is_binary: bool) -> Result<EventKind, ChatRefusal> {
         let (name, settings) = (payload.event_name(), &self.chat.settings);
-        let kind = EventKind::classify(name, payload.is_direct(), &settings.relay);
+        let kind = payload.kind();
         if !self.is_chat_enabled() && kind != Some(EventKind::Token) {
             return Err(ChatRefusal::no_handler(name));
         }

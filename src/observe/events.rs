@@ -72,6 +72,8 @@ pub enum ClusterEventKind {
 }
 
 impl ClusterEventKind {
+    /// The event that operators see for an effect. The match has no wildcard, so a new effect needs a decision here.
+    #[deny(clippy::wildcard_enum_match_arm)]
     fn from_effect(effect: &Effect) -> Option<Self> {
         Some(match effect {
             Effect::Seated(attached) => Self::Attached {
@@ -97,7 +99,14 @@ impl ClusterEventKind {
             Effect::Up { node, .. } => Self::Up(*node),
             Effect::Down { node, .. } => Self::Down(*node),
             Effect::Draining { node, draining } => Self::Draining(*node, *draining),
-            _ => return None,
+            Effect::Member { .. }
+            | Effect::Entered { .. }
+            | Effect::Granted { .. }
+            | Effect::Silenced { .. }
+            | Effect::Presence { .. }
+            | Effect::SocketRooms { .. }
+            | Effect::Broadcast { .. }
+            | Effect::Marked { .. } => return None,
         })
     }
 

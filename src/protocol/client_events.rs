@@ -153,11 +153,13 @@ impl Ability {
         }
     }
 
-    /// True if the setting `relay` leaves an event of this ability to the chat.
-    pub(crate) fn has_unrelayed_event(self, relay: &[String]) -> bool {
-        let is_kept =
-            |kind: EventKind| EventKind::classify(kind.spec().name, kind.spec().is_direct, relay) == Some(kind);
-        EventKind::ALL.iter().any(|kind| kind.spec().ability == Some(self) && is_kept(*kind))
+    /// True if this ability has an event that the setting `relay` leaves to the chat, and whose level `is_supported`.
+    pub(crate) fn has_usable_event(self, relay: &[String], is_supported: impl Fn(Level) -> bool) -> bool {
+        EventKind::ALL.iter().any(|&kind| {
+            let spec = kind.spec();
+            let is_relayed = EventKind::classify(spec.name, spec.is_direct, relay) != Some(kind);
+            spec.ability == Some(self) && !is_relayed && is_supported(spec.level)
+        })
     }
 }
 
@@ -197,8 +199,26 @@ mod tests {
         let relay = ["cursor", "edit", "block", "moim:token"].map(str::to_owned);
         let kinds = relay.each_ref().map(|name| EventKind::classify(name, false, &relay).unwrap());
         assert_eq!(kinds, [EventKind::Relayed, EventKind::Relayed, EventKind::Relayed, EventKind::Token]);
-        let left: Vec<_> = Ability::ALL.into_iter().filter(|ability| !ability.has_unrelayed_event(&relay)).collect();
+        let left: Vec<_> =
+            Ability::ALL.into_iter().filter(|ability| !ability.has_usable_event(&relay, |_| true)).collect();
         assert_eq!(left, [Ability::Edit]);
+    }
+
+    #[test]
+    fn an_ability_is_usable_from_the_level_of_its_events() {
+        let is_usable_at = |level| Ability::React.has_usable_event(&[], |needed| needed <= level);
+        assert_eq!([level::REACTIONS - 1, level::REACTIONS].map(is_usable_at), [false, true]);
+    }
+
+    #[test]
+    fn each_ability_is_in_the_help_and_in_the_types() {
+        let line = |text: &'static str, start| text.lines().find(|line| line.trim().starts_with(start)).unwrap();
+        let help = line(include_str!("../config/keys.rs"), r#""can" ="#).split_once(": some of").unwrap().1;
+        let types = line(include_str!("../chat/moim.d.ts"), "export type Ability");
+        for name in Ability::ALL.map(Ability::as_str) {
+            assert!(help.contains(&format!(" {name}")), "{name} is not in the help of `can` in src/config/keys.rs");
+            assert!(types.contains(&format!("\"{name}\"")), "{name} is not in `Ability` in src/chat/moim.d.ts");
+        }
     }
 
     #[test]

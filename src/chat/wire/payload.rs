@@ -7,7 +7,10 @@ use moim_raft::command::{EMOJI_BYTES_MAX, MID_CHARS_MAX, Position, Room, User};
 use serde_json::value::RawValue;
 
 use super::refusal::ChatRefusal;
-use crate::json::{self, RawJsonObject, minify_json};
+use crate::{
+    json::{self, RawJsonObject, minify_json},
+    protocol::EventKind,
+};
 
 /// Number of entries or users in one page, if the client sets no limit.
 const PAGE_SIZE_DEFAULT: usize = 100;
@@ -23,6 +26,8 @@ const RESERVED_FIELD_PREFIX: &str = "moim";
 /// The first argument of an event.
 pub struct EventPayload<'a> {
     event: &'a str,
+    /// The setting `relay`.
+    relay: &'a [String],
     /// `None` when there is no argument, or `null`.
     json: Option<&'a str>,
     object: Option<RawJsonObject<'a>>,
@@ -41,13 +46,23 @@ pub struct IncomingMessage {
 }
 
 impl<'a> EventPayload<'a> {
-    pub fn new(event: &'a str, json: Option<&'a str>, canonical_room: &'a (dyn Fn(Room) -> Room + Sync)) -> Self {
+    pub fn new(
+        event: &'a str,
+        json: Option<&'a str>,
+        relay: &'a [String],
+        canonical_room: &'a (dyn Fn(Room) -> Room + Sync),
+    ) -> Self {
         let json = json.filter(|json| *json != "null");
-        Self { event, json, object: json.and_then(RawJsonObject::read), canonical_room }
+        Self { event, relay, json, object: json.and_then(RawJsonObject::read), canonical_room }
     }
 
     pub fn event_name(&self) -> &'a str {
         self.event
+    }
+
+    /// The row of this event in the table. `None` if the event is neither the chat's nor relayed.
+    pub fn kind(&self) -> Option<EventKind> {
+        EventKind::classify(self.event, self.is_direct(), self.relay)
     }
 
     pub fn is_too_deep(&self) -> bool {
@@ -205,7 +220,7 @@ impl<'a> EventPayload<'a> {
     }
 
     pub fn bad_request(&self, wrong: impl Display) -> ChatRefusal {
-        ChatRefusal::bad_request(self.event, wrong)
+        ChatRefusal::bad_payload(self.event, self.kind(), wrong)
     }
 }
 

@@ -88,9 +88,9 @@ const fn static_refusal(code: &'static str, message: &'static str, retry: bool) 
 }
 
 impl ChatRefusal {
-    /// Refuses a payload that is invalid for `event`. The message shows a valid example.
-    pub fn bad_request(event: &str, wrong: impl Display) -> Self {
-        let payload = EventKind::named(event).unwrap_or(EventKind::Relayed).spec().example;
+    /// Refuses a payload that is invalid for `event`. The message shows the example of its `kind`.
+    pub(crate) fn bad_payload(event: &str, kind: Option<EventKind>, wrong: impl Display) -> Self {
+        let payload = kind.unwrap_or(EventKind::Relayed).spec().example;
         let example =
             format!("socket.emit({}{}{payload})", quote_client_text(event), if payload.is_empty() { "" } else { ", " });
         Self::new("bad_request", format!("{wrong}; this event is sent like this: {example}"))

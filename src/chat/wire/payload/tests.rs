@@ -1,7 +1,7 @@
 use super::*;
 
 fn parse_test_message(json: &str, bytes_max: usize) -> Result<IncomingMessage, ChatRefusal> {
-    EventPayload::new("message", Some(json), &|room| room).room_message(bytes_max).map(|(_, message)| message)
+    EventPayload::new("message", Some(json), &[], &|room| room).room_message(bytes_max).map(|(_, message)| message)
 }
 
 fn refusal_code_and_text(refused: Result<IncomingMessage, ChatRefusal>) -> (&'static str, String) {
@@ -49,17 +49,28 @@ fn refusal_names_the_invalid_field() {
 #[test]
 fn room_is_the_payload_or_a_field_of_it() {
     for json in [r#""42""#, "42", r#"{"room":42}"#, r#"{"room":"42","only":"session"}"#] {
-        assert_eq!(EventPayload::new("join", Some(json), &|room| room).room().unwrap().as_str(), "42", "{json}");
+        assert_eq!(EventPayload::new("join", Some(json), &[], &|room| room).room().unwrap().as_str(), "42", "{json}");
     }
-    assert_eq!(EventPayload::new("join", Some(r#""""#), &|room| room).room().unwrap_err().code, "room_name");
+    assert_eq!(EventPayload::new("join", Some(r#""""#), &[], &|room| room).room().unwrap_err().code, "room_name");
 }
 
 #[test]
 fn pages_have_a_limit() {
-    let limit = |json: &str| EventPayload::new("users", Some(json), &|room| room).page_size().ok();
+    let limit = |json: &str| EventPayload::new("users", Some(json), &[], &|room| room).page_size().ok();
     let limits = [r#"{}"#, r#"{"limit":null}"#, r#"{"limit":7}"#, r#"{"limit":"7"}"#, r#"{"limit":5000}"#].map(limit);
     assert_eq!(limits, [Some(100), Some(100), Some(7), Some(7), Some(1000)]);
     for wrong in ["0", "-1", "1.5", r#""many""#, "[]"] {
         assert_eq!(limit(&format!(r#"{{"limit":{wrong}}}"#)), None, "{wrong}");
     }
+}
+
+#[test]
+fn a_refusal_shows_the_example_of_the_form_that_was_sent() {
+    let example = |event, json, relay: &[String]| {
+        let refusal = EventPayload::new(event, json, relay, &|room| room).bad_request("wrong");
+        refusal.message.split_once("socket.emit").unwrap().1.to_owned()
+    };
+    assert_eq!(example("blocks", None, &[]), r#"("blocks")"#);
+    assert_eq!(example("blocks", None, &["blocks".to_owned()]), r#"("blocks", { room: "lobby" })"#);
+    assert_eq!(example("message", Some(r#"{"to":"bob"}"#), &[]), r#"("message", { to: "bob", text: "hello" })"#);
 }
