@@ -174,7 +174,7 @@ impl Keyring {
             self.reload_key_files(contents);
             Ok(())
         };
-        tokio::join!(self.watcher.clone().run(reload), self.refresh_endpoints());
+        tokio::join!(self.watcher.clone().run(reload, |error| tracing::warn!("{error}")), self.refresh_endpoints());
     }
 
     /// Fetches the URLs whenever their keys are too old. Returns if there is no URL.

@@ -161,7 +161,7 @@ impl Operators {
                 format!("admin-tokens-file: {file}: {why}. The tokens that it named before stay valid")
             })
         };
-        self.watcher.clone().run(reload).await;
+        self.watcher.clone().run(reload, |error| tracing::warn!("{error}")).await;
     }
 
     /// Replaces the operators with those in the file's new text. An invalid text changes nothing.

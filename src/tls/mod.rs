@@ -115,10 +115,11 @@ async fn watch_certificate(
     expiry: &CertificateExpiry,
     reload: impl Fn(&[String]) -> Result<(), String>,
 ) {
-    let reloading = watcher.clone().run(|contents| {
+    let reload_or_keep = |contents: &[FileReadResult]| {
         let reloaded = watched_files_as_pem(watcher, contents).and_then(|texts| reload(&texts));
         reloaded.map_err(|why| format!("{why}; the old certificate stays in use"))
-    });
+    };
+    let reloading = watcher.clone().run(reload_or_keep, |error| tracing::warn!("{error}"));
     let reminding = async {
         loop {
             tokio::time::sleep(EXPIRY_WARNING_INTERVAL).await;

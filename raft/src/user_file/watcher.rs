@@ -47,8 +47,10 @@ impl FileWatcher {
         &self.contents
     }
 
-    /// Calls `reload` with the contents of all files whenever one of them changes, and logs its error. Never returns.
-    pub async fn run(mut self, mut reload: impl FnMut(&[FileReadResult]) -> Result<(), String>) {
+    /// Calls `reload` with the contents of all files whenever one of them changes. Never returns.
+    ///
+    /// `warn` gets each error of `reload` once. The caller logs it, so that a log filter for the caller's module shows it.
+    pub async fn run(mut self, mut reload: impl FnMut(&[FileReadResult]) -> Result<(), String>, warn: fn(&str)) {
         if self.files.is_empty() {
             return pending().await;
         }
@@ -66,7 +68,7 @@ impl FileWatcher {
                 tracing::info!("SIGHUP: {subject} is the same as before");
             }
             if let Some(error) = self.reload_if_changed(contents, is_signaled, &mut reload) {
-                tracing::warn!("{error}");
+                warn(&error);
             }
         }
     }
@@ -165,7 +167,7 @@ mod tests {
         fs::write(&file, "new").unwrap();
         let (sender, mut reloads) = mpsc::unbounded_channel();
         tokio::select! {
-            () = watcher.run(|contents| sender.send(contents.to_vec()).map_err(|e| e.to_string())) => panic!("it has ended"),
+            () = watcher.run(|contents| sender.send(contents.to_vec()).map_err(|e| e.to_string()), |error| panic!("{error}")) => panic!("it has ended"),
             reloaded = tokio::time::timeout(Duration::from_secs(60), reloads.recv()) => {
                 assert_eq!(reloaded, Ok(Some(vec![Ok("new".into())])));
             }

@@ -105,7 +105,9 @@ impl Secret {
     pub(crate) async fn watch_files(self) {
         let explain = |e: Error| format!("{}. The cluster secrets that were read before stay in use", e.why());
         if !self.watcher.files().is_empty() {
-            FileWatcher::clone(&self.watcher).run(|contents| self.reload(contents).map_err(explain)).await;
+            FileWatcher::clone(&self.watcher)
+                .run(|contents| self.reload(contents).map_err(explain), |error| tracing::warn!("{error}"))
+                .await;
         }
     }
 
