@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 /// Size limit of a response. A longer one is an error: nothing that the commands request comes near this size.
 const HTTP_RESPONSE_BYTES_MAX: usize = 16 << 20;
+const DOWNLOAD_TIMED_OUT: &str = "timed out waiting for data";
 
 /// Sends a request to `address` (`host:port`). Returns status and body, or a one-line reason why there is no response.
 pub async fn fetch_http_response(
@@ -65,28 +66,41 @@ pub async fn download_body(
     timeouts: DownloadTimeouts,
     mut on_chunk: impl FnMut(&[u8]) -> Result<(), String>,
 ) -> Result<(StatusCode, Bytes), String> {
-    let silent = |_| "timed out waiting for data".to_owned();
     let exchange = async {
-        let options = HttpRequestOptions { body: Bytes::new(), authorization };
-        let response =
-            timeout(timeouts.head, start_http_request(Method::GET, address, path, options)).await.map_err(silent)??;
-        if response.status() != StatusCode::OK {
-            return timeout(timeouts.chunk, read_status_and_body(response, HTTP_RESPONSE_BYTES_MAX))
-                .await
-                .map_err(silent)?;
-        }
-        let mut body = response.into_body();
-        while let Some(frame) = timeout(timeouts.chunk, body.frame()).await.map_err(silent)? {
+        let mut body = match start_download(address, path, authorization, timeouts.head).await? {
+            Ok(response) => response.into_body(),
+            Err(refusal) => return Ok(refusal),
+        };
+        while let Some(frame) = timeout(timeouts.chunk, body.frame()).await.map_err(|_| DOWNLOAD_TIMED_OUT)? {
             let frame = frame.map_err(|error| format!("the response was cut off: {error}"))?;
             frame.data_ref().map_or(Ok(()), |bytes| on_chunk(bytes))?;
         }
         Ok((StatusCode::OK, Bytes::new()))
     };
-    exchange.await.map_err(|why| format!("{address}: {why}"))
+    exchange.await.map_err(|why: String| format!("{address}: {why}"))
+}
+
+/// Sends a `GET` whose response may have any length. Returns that response once its head has arrived, if the status is
+/// 200. For any other status, the inner error has the status and the whole body.
+pub async fn start_download(
+    address: &str,
+    path: &str,
+    authorization: Option<HeaderValue>,
+    head_timeout: Duration,
+) -> Result<Result<Response<Incoming>, (StatusCode, Bytes)>, String> {
+    let options = HttpRequestOptions { body: Bytes::new(), authorization };
+    let exchange = async {
+        let response = start_http_request(Method::GET, address, path, options).await?;
+        match response.status() {
+            StatusCode::OK => Ok(Ok(response)),
+            _ => read_status_and_body(response, HTTP_RESPONSE_BYTES_MAX).await.map(Err),
+        }
+    };
+    timeout(head_timeout, exchange).await.map_err(|_| DOWNLOAD_TIMED_OUT)?
 }
 
 /// Sends a request on a connection of its own, and returns the response as soon as its head has arrived.
-pub async fn start_http_request(
+async fn start_http_request(
     method: Method,
     address: &str,
     path: &str,

@@ -8,7 +8,6 @@ use std::{fmt, time::Duration};
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, StatusCode};
-use http_body_util::BodyExt;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -23,7 +22,7 @@ use super::CliError;
 use crate::http_request::{
     DownloadTimeouts, HttpRequestOptions, download_body, fetch_http_with_options,
     server_sent_events::{self, ServerSentEvent},
-    start_http_request,
+    start_download,
 };
 
 /// Timeout of a request. A node itself waits up to 500 ms for the other nodes, so this leaves a margin for a busy one.
@@ -31,6 +30,8 @@ const ADMIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of a change of the cluster's nodes, which may need a leadership transfer first.
 const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Timeout for the head of an event stream. A node that lags first waits until it has the last event that the reader has.
+const EVENT_STREAM_HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Error code of a node that permanently refuses an upgrade in place.
 const NEEDS_RESTART_ERROR_CODE: &str = "needs_restart";
 
@@ -145,28 +146,28 @@ impl AdminClient {
     }
 
     /// Passes the events of one node to `on_event` until its response ends, and returns the index of that node. The
-    /// node at index `first` is tried first, then those after it.
+    /// node at index `first` is tried first, then those after it. Each request continues after `last_id`, the id of the
+    /// last event so far.
     pub async fn stream_events(
         &self,
         first: usize,
         path: &str,
+        last_id: &mut String,
         mut on_event: impl FnMut(&ServerSentEvent),
     ) -> Result<usize, CliError> {
         let mut tried = Vec::new();
         for number in (first..).take(self.addresses.len()) {
-            let address = &self.addresses[number % self.addresses.len()];
-            let extra =
-                HttpRequestOptions { authorization: self.authorization.clone(), ..HttpRequestOptions::default() };
+            let (address, path) = (&self.addresses[number % self.addresses.len()], format!("{path}&after={last_id}"));
+            let on_event = |event: &ServerSentEvent| {
+                if !event.id.is_empty() {
+                    last_id.clone_from(&event.id);
+                }
+                on_event(event);
+            };
             let read = async {
-                let response = start_http_request(Method::GET, address, path, extra).await?;
-                match response.status() {
-                    StatusCode::OK => {
-                        server_sent_events::read_event_stream(response, &mut on_event).await.map(|()| None)
-                    }
-                    status => {
-                        let body = response.into_body().collect().await.map_err(|error| error.to_string())?.to_bytes();
-                        Ok(Some((status, describe_http_error(status, &body))))
-                    }
+                match start_download(address, &path, self.authorization.clone(), EVENT_STREAM_HEAD_TIMEOUT).await? {
+                    Ok(response) => server_sent_events::read_event_stream(response, on_event).await.map(|()| None),
+                    Err((status, body)) => Ok(Some((status, describe_http_error(status, &body)))),
                 }
             };
             match read.await {
@@ -276,6 +277,11 @@ fn error_response_field(body: &[u8], which: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use tokio::{
+        io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+        net::TcpListener,
+    };
+
     use super::*;
 
     #[test]
@@ -284,6 +290,42 @@ mod tests {
         let refused = check_http_status(StatusCode::BAD_REQUEST, body, String::new);
         assert!(matches!(refused, Err(CliError::Usage(why)) if why == "for must be longer than 0s"));
         assert!(describe_http_error(StatusCode::NOT_FOUND, b"").contains("is that the admin port of a node?"));
+    }
+
+    /// Serves one request with `body` and closes the connection. The response is cut off unless it `is_complete`. Returns
+    /// the request's first line.
+    async fn serve_events(listener: &TcpListener, body: &str, is_complete: bool) -> String {
+        let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            assert_ne!(stream.read_line(&mut head).await.unwrap(), 0);
+        }
+        let length = body.len() + usize::from(!is_complete);
+        stream
+            .write_all(format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n{body}").as_bytes())
+            .await
+            .unwrap();
+        head.lines().next().unwrap().to_owned()
+    }
+
+    #[tokio::test]
+    async fn events_continue_after_the_last_one_when_a_node_dies_or_hangs() {
+        let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let [dying, hanging, healthy] = [bind().await, bind().await, bind().await];
+        let addresses = [&dying, &hanging, &healthy].map(|node| node.local_addr().unwrap().to_string()).to_vec();
+        let (admin, mut last_id, mut seen) =
+            (AdminClient { addresses, authorization: None }, "1".to_owned(), Vec::new());
+        let read = admin.stream_events(0, "/v1/events?type=", &mut last_id, |event| seen.push(event.data.clone()));
+        let all = async {
+            tokio::join!(
+                read,
+                serve_events(&dying, "id: 2\ndata: a\n\n", false),
+                serve_events(&healthy, "id: 3\ndata: b\n\n", true),
+            )
+        };
+        let (node, first, second) = tokio::time::timeout(Duration::from_secs(120), all).await.unwrap();
+        assert_eq!((node.ok(), seen), (Some(2), vec!["a".to_owned(), "b".to_owned()]));
+        assert_eq!([first, second], ["1", "2"].map(|id| format!("GET /v1/events?type=&after={id} HTTP/1.1")));
     }
 
     #[test]

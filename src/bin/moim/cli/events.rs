@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use super::{
     CliError,
-    admin_client::{AdminClient, AdminConnectionArgs},
+    admin_client::AdminConnectionArgs,
     output::{print_or_exit_if_closed, sanitize_for_terminal},
     print_error,
 };
@@ -45,11 +45,15 @@ impl EventsCommand {
             true => format_event_json as fn(&ServerSentEvent) -> String,
             false => format_event_line,
         };
-        let types = self.types.join(",");
-        let mut last = String::new();
-        let path = |last: &str, follow: bool| format!("/v1/events?type={types}&follow={follow}&after={last}");
+        let print = |event: &ServerSentEvent| {
+            if !event.data.is_empty() {
+                print_or_exit_if_closed(&show(event));
+            }
+        };
+        let path = |follow: bool| format!("/v1/events?type={}&follow={follow}", self.types.join(","));
         // The first request has no id, so its response has all retained events.
-        print_event_stream(&admin, 0, &path("", false), &mut last, show).await?;
+        let mut last_id = String::new();
+        admin.stream_events(0, &path(false), &mut last_id, print).await?;
         // A node that restarts ends its response. The others have the same events.
         let all_nodes = match self.follow {
             true => admin.with_discovered_nodes(&admin.cluster_status().await?),
@@ -57,7 +61,7 @@ impl EventsCommand {
         };
         let (mut is_silent, mut first) = (false, 0);
         loop {
-            match print_event_stream(&all_nodes, first, &path(&last, true), &mut last, show).await {
+            match all_nodes.stream_events(first, &path(true), &mut last_id, print).await {
                 // The others have been up for longer than a restarted node, so they have more events.
                 Ok(ended) => (is_silent, first) = (false, ended + 1),
                 Err(CliError::Failed(why)) if !is_silent => {
@@ -72,26 +76,6 @@ impl EventsCommand {
             sleep(EVENT_STREAM_RETRY_DELAY).await;
         }
     }
-}
-
-/// Prints the events of one response, until it ends.
-async fn print_event_stream(
-    admin: &AdminClient,
-    first: usize,
-    path: &str,
-    last: &mut String,
-    show: fn(&ServerSentEvent) -> String,
-) -> Result<usize, CliError> {
-    admin
-        .stream_events(first, path, |event| {
-            if !event.id.is_empty() {
-                event.id.clone_into(last);
-            }
-            if !event.data.is_empty() {
-                print_or_exit_if_closed(&show(event));
-            }
-        })
-        .await
 }
 
 fn format_event_json(event: &ServerSentEvent) -> String {
