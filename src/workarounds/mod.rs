@@ -15,7 +15,7 @@
 //! | `outbound` | sends a close packet after a timeout or an invalid packet, and python-socketio then does not reconnect; has one `max_payload` for polls, posts and the OPEN packet | removes the close packet, rewrites the OPEN packet, and applies `connect_reply`, `offsets`, `burst` and `flush_marker` | a session can end without that packet; separate limits; a hook for outbound packets |
 //! | `inbound` | reads with tungstenite, whose buffer grows to the longest frame and never shrinks | splits long frames, and applies `event_name` and `connect_tracker` to a WebSocket | tungstenite shrinks its buffer; a hook for inbound packets |
 //! | `connect_tracker` | ignores a second CONNECT to a namespace; closes the connection if an event arrives while the connect middleware runs | cuts the transport, unless the CONNECT repeats a pending one, so that the client reconnects; on a WebSocket, holds the event until the CONNECT reply | it closes the transport as Socket.IO's own server does, and queues early events |
-//! | `probe_replay` | responds to every poll with a noop once a WebSocket is offered, and ends the session if the upgrade fails | handles the probe itself (`client::engineio::upgrade`), and replays it once the client has switched | a session keeps polling until the upgrade packet |
+//! | `probe_replay` | responds to every poll with a noop once a WebSocket is offered, and ends the session if the upgrade fails | handles the probe itself (`client::engineio::websocket_upgrade`), and replays it once the client has switched | a session keeps polling until the upgrade packet |
 //! | `synthetic_client` | has no function that ends a single Engine.IO session, takes its queued packets, or puts a socket into a namespace | sends close packets, polls and CONNECTs on the client's behalf | functions that close, export and import a session |
 //! | `request_copy` | keeps the first request, and with it hyper's read buffer, for the whole session | copies the headers and the URI first | it makes that copy itself |
 //! | `dynamic_namespaces` | never removes a namespace of a pattern by itself, not even that of a refused client | counts, limits and evicts them | empty namespaces are removed, like `cleanupEmptyChildNamespaces` |
@@ -24,13 +24,19 @@
 //! The five rows with bold text recognise a packet by a marker or by its exact bytes. Only that row's module defines
 //! these bytes.
 //!
-//! Four more workarounds need the state of a higher layer, so they are in that layer:
+//! The other workarounds need the state of a higher layer, so they are in that layer:
 //!
 //! | module | socketioxide | moim | upstream change that would end this |
 //! | --- | --- | --- | --- |
 //! | `chat::request::inbox`, `chat::app::socket_handlers` | spawns a task for each event, drops an event that arrives before its handler is registered, and has one handler for each event name | registers one synchronous fallback handler, and keeps its own queue and its own registry | handlers begin in order, and several may be registered |
+//! | `chat::request::inbox` | removes a socket from its namespace only after an asynchronous disconnect handler has returned, and ignores a CONNECT until then | handles a deliberate disconnect synchronously | the socket is removed before its handler runs |
+//! | `chat::app::socket_handlers` | may end a socket twice at once, and then removes its rooms before the first disconnect handler has read them | reads the saved rooms instead | a socket ends once |
+//! | `chat::delivery::seat_cleanup` | has one disconnect handler for each socket, so a generic application handler replaces the chat's | finds such sockets later, and ends their sessions | several handlers may be registered |
+//! | `handlers::socket` | keeps the rooms that an ended socket joins forever | ignores that join | `join` checks that the socket is connected |
+//! | `socketio::service` | keeps a packet that exceeds a poll's limit for the next poll, and loses it in an upgrade | sets a limit that is never reached | the upgrade sends that packet |
+//! | `socketio::adapter` | returns no error if the one socket of a broadcast has ended | checks before and after that the socket is connected | it returns `Closed` |
 //! | `socketio::outlet` | drops a packet if the queue is full, and the error of a broadcast does not name the socket | writes to each socket separately, and nothing after a lost packet | an error that names the socket |
-//! | `socketio::lifetimes::end_reason` | reports a closed transport if a client closes quickly after the server's DISCONNECT | records the server's call, and corrects the reason | the reason is set before the packet is sent |
+//! | `socketio::lifetimes` | reports a closed transport if a client closes quickly after the server's DISCONNECT | records the server's call, and corrects the reason | the reason is set before the packet is sent |
 //! | `socketio::adapter::hub` | creates a dynamic namespace twice if two clients open it at once | cuts the sockets of the first one, which reconnect | a namespace is created under a lock |
 
 pub mod arguments;

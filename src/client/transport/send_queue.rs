@@ -60,6 +60,7 @@ impl Transport {
     /// The substitution holds until the connection itself is cut, which is a moment after the transport has ended. Otherwise a
     /// client could get socketioxide's own reply to its CONNECT in between, and would lose the `pid` of its session.
     pub fn substitute_outbound_packet(&self, substitution: PacketSubstitution) {
+        // The client's CONNECT has its reply now, so its session no longer counts towards the quota of pending ones.
         self.lock().pending_permit = None;
         if !self.0.editor.add_substitution(substitution) {
             self.cut();
