@@ -78,7 +78,7 @@ impl IntoResponse for AdminFailure {
     }
 }
 
-/// Query parameters of a request. [`super::query_guard`] has already checked their keys.
+/// Query parameters of a request. [`super::query_key_check`] has already checked their keys.
 pub struct QueryParams(HashMap<String, String>);
 
 impl QueryParams {

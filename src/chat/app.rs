@@ -4,7 +4,7 @@
 //! | file | purpose |
 //! | --- | --- |
 //! | `socket_handlers` | the handlers of one socket |
-//! | `handshake`, `middleware` | a client that connects, and an event, before they are admitted |
+//! | `admission_check`, `middleware` | a client that connects, and an event, before they are admitted |
 //! | `session_end` | calls the handler of a session that has ended permanently |
 //! | `state_map` | values that all handlers share |
 

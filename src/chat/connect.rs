@@ -20,7 +20,7 @@
 //! | `identity`, `authenticate` | reads the identity that the client claims, and verifies it |
 //! | `connect_rate`, `user_limit` | limits on connects per second, and on the connections of one user |
 //! | `admission` | runs the application's admission checks |
-//! | `attach` | opens a session, or resumes the client's earlier one |
+//! | `attach_session` | opens a session, or resumes the client's earlier one |
 //! | `replay`, `transport_loss` | the events that a returning client missed; the time and cause of its absence |
 //! | `inherited_seats` | sessions that are inherited with their connection in an upgrade in place |
 

@@ -9,7 +9,7 @@
 //! | `app_event` | dispatches an event to the application's handler, if there is one |
 //! | this one | checks an event against its row in the [table of events](crate::protocol::EventKind) |
 //! | `dispatch` | the action for each kind of event |
-//! | `queries`, `read_marks`, `token`, `profile` | the actions that are more than one command |
+//! | `queries`, `read_marks`, `token_renewal`, `store_profile` | the actions that are more than one command |
 //! | `ack_body`, `ack_writer` | the content of a command's ack; writes acks and `moim:error` events |
 //! | `history_quota` | limits the history that one user adds |
 

@@ -7,7 +7,7 @@
 //! | `http_connection` | serves the requests of one connection, and checks each before its response |
 //! | `origins` | the origin check (CORS) of web pages that want to connect |
 //! | `idle_connections` | connections that wait for a request; some are evicted when a node fills up |
-//! | `admission` | responses to health probes, and to clients that cannot be admitted now |
+//! | `health_and_admission` | responses to health probes, and to clients that cannot be admitted now |
 //! | `balancer_probes` | the interval at which balancers probe |
 
 pub mod balancer_probes;

@@ -4,9 +4,9 @@
 //! | --- | --- |
 //! | `health` | decides whether the node may get clients, and names the reason if not |
 //! | `metrics` | counters and times for Prometheus |
-//! | `vitals` | the numbers that matter first during an incident |
-//! | `events`, `session_report` | recent events of the cluster, and sessions that were opened and resumed |
-//! | `timeline` | number of clients of each node in the last minutes |
+//! | `latency_and_disk` | the numbers that matter first during an incident |
+//! | `events`, `session_attach_history` | recent events of the cluster, and sessions that were opened and resumed |
+//! | `client_count_timeline` | number of clients of each node in the last minutes |
 //! | `log` | the filter and the format of the log |
 //! | `status_log` | log lines about the state of the cluster |
 

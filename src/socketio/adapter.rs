@@ -5,7 +5,7 @@
 //! | `emit` | on the bus, or through the log | see `broadcast` |
 //! | `join`, `leave`, `disconnect` | as a request | returns when all nodes that respond have done it |
 //! | `fetch_sockets`, `rooms` | as a request | nodes that do not respond within [`PEER_TIMEOUT`] are left out, without an error |
-//! | `emit_with_ack` | as a request; the acks are then polled | see `acks` |
+//! | `emit_with_ack` | as a request; the acks are then polled | see `broadcast_acks` |
 //!
 //! Invariants:
 //! - No caller waits longer than [`PEER_TIMEOUT`] for a node that does not respond.

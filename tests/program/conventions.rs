@@ -5,7 +5,7 @@
 //! | An irreversible step needs proof | the table in `src/lib.rs` names each such step and its evidence | `raft/tests/state/promises/trimming.rs`, `tests/clients/clocks.test.mjs` |
 //! | Each address has a quota of what unauthenticated clients can use up | `limits::address_quota` | `tests/clients/small.test.mjs` |
 //! | Text that is not understood is refused | `auth::claims`, `auth::rights` | `src/auth/tests.rs` |
-//! | A right ends with its source | `auth::operators`, `chat::request::token` | `tests/node/admin_access.rs` |
+//! | A right ends with its source | `auth::operators`, `chat::request::token_renewal` | `tests/node/admin_access.rs` |
 //! | Files that people write have one reader | `moim_raft::user_file` | `tests/program/user_file_formats.rs` |
 //! | A signal that is hidden in a packet has one module | `workarounds` | its unit tests |
 //! | Code asks for a level by the name of a feature | `moim_raft::level` | `raft/tests/cluster/mixed_versions.rs` |
@@ -131,8 +131,13 @@ fn feature_levels_are_compared_only_through_supports() {
     assert_eq!(files_with_banned_patterns(&[">= feature"], &allowed), [""; 0]);
     for root in ["src", "raft/src"] {
         for_each_source_file(Path::new(root), &mut |path, text| {
-            let compares = ["> level::", ">= level::", "< level::", "<= level::"].iter().any(|it| text.contains(it));
-            assert!(!compares, "{}: write supports(level::FEATURE)", path.display());
+            let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default().replace("moim_raft::", "");
+            let compares = ["<", "<=", ">", ">="].iter().any(|operator| {
+                let forms = [format!(" {operator} level::"), format!("proposal_level() {operator} ")];
+                forms.iter().any(|form| text.contains(form))
+            });
+            let is_allowed = allowed.iter().any(|allowed| path.starts_with(allowed));
+            assert!(!compares || is_allowed, "{}: write cluster_supports(level::FEATURE)", path.display());
         });
     }
 }

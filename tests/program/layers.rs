@@ -39,11 +39,13 @@ fn no_module_imports_from_a_higher_layer() {
         for_each_source_file(Path::new(folder), &mut |file, text| {
             let module = module_path_of_file(file);
             let Some(own) = layers.layer_of(&module) else { return };
-            let upward = used_module_paths(text, &module).into_iter().filter(|path| layers.layer_of(path) > Some(own));
+            // An import of the whole folder would give access to every layer under a name that this check does not follow.
+            let is_upward = |path: &ModulePath| *path == layers.module || layers.layer_of(path) > Some(own);
+            let upward = used_module_paths(text, &module).into_iter().filter(is_upward);
             wrong.extend(upward.map(|path| format!("{} uses {}", file.display(), path.join("::"))));
         });
     }
-    assert_eq!(wrong, [""; 0], "see LAYERS in tests/program/layers.rs");
+    assert_eq!(wrong, [""; 0], "see MODULE_LAYER_ORDER in tests/program/layers.rs");
 }
 
 #[test]
@@ -57,7 +59,7 @@ fn each_module_has_a_layer() {
         found.dedup();
         let mut listed: Vec<_> = order.split_whitespace().collect();
         listed.sort();
-        assert_eq!(found, listed, "{folder} differs from LAYERS in tests/program/layers.rs");
+        assert_eq!(found, listed, "{folder} differs from MODULE_LAYER_ORDER in tests/program/layers.rs");
     }
 }
 
@@ -66,13 +68,13 @@ fn layer_check_parses_every_form_of_use_statement() {
     let text = "use crate::{\n    admin::{self, Role as Other},\n    node::Node,\n};\n\
                 use super::super::wire::*;\n\
                 // crate::comment::is_left_out\n\
-                pub(in crate::visibility) fn f() { crate::web::routes(self::inner::X) }\n\
+                pub(in crate::visibility) fn f() { get(\"http://a\"); crate::web::routes(self::inner::X) }\n\
                 #[doc(hidden)]\npub use crate::aliases::chat::*;\n\
                 #[cfg(test)]\nmod tests {\n    use crate::test::Only;\n}\n";
     let paths = used_module_paths(text, &module_path_of_file(Path::new("src/chat/connect/attach_session.rs")));
     assert_eq!(
         paths.iter().map(|path| path.join("::")).collect::<Vec<_>>(),
-        ["admin", "admin::Role", "node::Node", "chat::wire", "web::routes", "chat::connect::attach::inner::X"]
+        ["admin", "admin::Role", "node::Node", "chat::wire", "web::routes", "chat::connect::attach_session::inner::X"]
     );
 }
 
@@ -136,7 +138,7 @@ fn module_path_of_file(file: &Path) -> ModulePath {
 fn used_module_paths(text: &str, module: &[String]) -> Vec<ModulePath> {
     let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let lines = text.lines().filter(|line| !line.contains("pub use crate::aliases::"));
-    let code: Vec<_> = lines.map(|line| line.split("//").next().unwrap_or_default()).collect();
+    let code: Vec<_> = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
     let code = code.join("\n").replace("pub(in crate", "pub(in ");
     let (mut rest, mut paths) = (code.as_str(), Vec::new());
     while let Some(start) = ["crate::", "super::", "self::"].iter().filter_map(|root| rest.find(root)).min() {

@@ -7,15 +7,15 @@
 //! | `leadership` | which nodes may lead, and leadership transfer |
 //! | `failover` | an early election when the leader's process has ended |
 //! | `leader_client` | requests that only the leader can serve, from any node |
-//! | `consensus` | the handle on openraft: the leader, the last contact with each node, reads |
+//! | `raft_handle` | the handle on openraft: the leader, the last contact with each node, reads |
 //! | `timers` | the leader's timers: nodes that are down, sessions that expire, users that are offline |
 //! | `condition_timer` | how long a node has been silent, or another condition has held |
 //! | [`clock`] | whether a node's wall clock can be trusted |
 //! | [`divergence`] | whether all nodes have the same state |
 //! | [`limits`] | the timeouts by which a node counts as up, cut off, dead or behind |
 //! | `batch_sender` | the task that sends this node's batches of commands to the leader |
-//! | `call_handler` | the handler for requests of other nodes |
-//! | `retention` | when a snapshot is written, and how much of the log is kept behind it |
+//! | `peer_call_handler` | the handler for requests of other nodes |
+//! | `log_retention` | when a snapshot is written, and how much of the log is kept behind it |
 
 pub(crate) mod batch_sender;
 pub mod clock;

@@ -229,7 +229,7 @@ impl LeaderWatch {
 }
 
 /// Settings of openraft. `election` is the base election timeout, see [`super::limits::ELECTION_TIMEOUT`]. Snapshots
-/// and purges are left to [`crate::cluster::retention`], because openraft can only count entries.
+/// and purges are left to [`crate::cluster::log_retention`], because openraft can only count entries.
 pub fn raft_config(election: Duration) -> Result<openraft::Config> {
     let election = election.as_millis() as u64;
     let raft = openraft::Config {

@@ -11,7 +11,7 @@
 //! DATA.cluster      beside the folder: shows whether the folder was lost   folder_marker
 //! ```
 //!
-//! `cluster::retention` decides when a snapshot is written and how much of the log is kept behind it.
+//! `cluster::log_retention` decides when a snapshot is written and how much of the log is kept behind it.
 
 pub mod checkpoint;
 mod file_helpers;

@@ -91,7 +91,7 @@ impl Hub {
         self.0.served.contains(ns)
     }
 
-    /// See [`ServedNamespaces::pattern_of`].
+    /// See [`ServedNamespaces::matching_pattern`].
     pub(crate) fn namespace_pattern_of(&self, ns: &str) -> Option<&str> {
         self.0.served.matching_pattern(ns)
     }

@@ -4,8 +4,8 @@
 //! | --- | --- |
 //! | `liveness` | when each peer last sent a frame, and when one of its connections last ended |
 //! | `refusals` | backoff for addresses that refused this node; throttling of log lines about refusals |
-//! | `address_hints` | new addresses of peers that the cluster has not recorded yet |
-//! | `known_processes` | the process that was verified for each node id |
+//! | `moved_addresses` | new addresses of peers that the cluster has not recorded yet |
+//! | `verified_processes` | the process that was verified for each node id |
 //! | `snapshot_progress` | progress of the snapshot that this node is receiving |
 //! | `runtimes` | the runtime on which each task of the network runs |
 
@@ -231,7 +231,7 @@ impl LocalNode {
         Ok(self.tls_config.get_or_init(|| made))
     }
 
-    /// Checks the certificate that the node `other` has presented. A plain connection passes: `check_encryption` in the
+    /// Checks the certificate that the node `other` has presented. A plain connection passes: `refuse_plain_if_tls_expected` in the
     /// handshake decides on those.
     pub(super) fn check_certificate(&self, stream: &PeerStream, other: &str) -> Result<()> {
         match stream {

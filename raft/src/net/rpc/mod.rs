@@ -3,7 +3,7 @@
 //! | file | holds |
 //! | --- | --- |
 //! | [`link`] | many concurrent requests, multiplexed over one connection |
-//! | `link_slot` | a shared link that is dialed on demand |
+//! | `on_demand_link` | a shared link that is dialed on demand |
 //! | [`bus`] | one-way frames of the layers above, with a queue for each peer |
 //! | [`peers`] | the client for the layers above: calls, the bus and tunnels |
 
