@@ -356,8 +356,8 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
         solution: "envelopes with format, kind, length and checksum; enums grow at their end; golden files for ever",
         tests: &[
             ("src/golden/mod.rs", "a_forgotten_variant_is_noticed"),
-            ("src/golden/storage.rs", "golden_commands"),
-            ("src/golden/net.rs", "golden_calls"),
+            ("src/golden/storage.rs", "commands_match_golden_files"),
+            ("src/golden/net.rs", "peer_calls_match_golden_files"),
             ("tests/cluster/data_folder_golden.rs", "the_data_folder_of_the_first_version_opens_with_its_contents"),
             ("tests/log/golden.rs", "the_log_of_format_1_opens"),
         ],
