@@ -58,7 +58,7 @@ pub fn bind_configured_port(name: &str, address: SocketAddr) -> Result<TcpListen
 /// holds it, so only the IP address is probed.
 ///
 /// # Errors
-/// The same as for [`open`].
+/// The same as for [`bind_configured_port`].
 pub fn check_port_can_be_bound(name: &str, address: SocketAddr, is_ours: bool) -> Result<()> {
     let port = if is_ours { 0 } else { address.port() };
     let tried = listen_with_retry(SocketAddr::new(address.ip(), port));

@@ -160,7 +160,7 @@ impl InboundFrameFilter {
         if self.is_between_packets() { std::mem::take(&mut self.acks) } else { 0 }
     }
 
-    /// True if the next packet is held because it arrived too early: see [`read`](Self::read).
+    /// True if the next packet is held because it arrived too early: see [`Self::filter_bytes`].
     pub fn holds_early_packet(&self) -> bool {
         self.is_early
     }

@@ -292,7 +292,7 @@ impl State {
         &mut self.kv
     }
 
-    /// Reads the value under a key. Only [`State::put`] writes values, and their checksums are verified when they come
+    /// Reads the value under a key. Only [`State::put_row`] writes values, and their checksums are verified when they come
     /// from a disk or a peer. So a value that does not decode is a bug, and this panics: continuing would fork the
     /// state.
     fn get_row<T: DeserializeOwned>(&self, key: &[u8]) -> Option<T> {
@@ -304,7 +304,7 @@ impl State {
         self.kv.put(key, value);
     }
 
-    /// The same as [`State::put`], for a key that is known to be absent.
+    /// The same as [`State::put_row`], for a key that is known to be absent.
     fn put_new_row<T: Serialize>(&mut self, key: KeyBytes, value: &T) {
         let value = self.encode_reusing_scratch(value);
         self.kv.put_new(key, value);

@@ -217,7 +217,7 @@ async fn open_child_node(words: &str, listener: TcpListener) -> moim_raft::Resul
     });
     // A node with the same name on another disk counts its incarnations from 1 again.
     let name = format!("{name}.{:x}", store.node());
-    Ok(ChildNode { store, name: name, load, writes: AtomicU64::new(0), fatal_watcher: guard })
+    Ok(ChildNode { store, name, load, writes: AtomicU64::new(0), fatal_watcher: guard })
 }
 
 /// Completes the tickets of all commands, and does nothing else.

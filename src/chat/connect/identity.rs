@@ -51,7 +51,7 @@ pub struct IdentifiedClient {
     pub pid: Option<String>,
     /// The offset of the last event that it received.
     pub offset: Option<String>,
-    /// True if it gets a `pid` and offsets: see [`can_recover`].
+    /// True if it gets a `pid` and offsets: see [`client_supports_recovery`].
     pub recovery: bool,
     pub arrived_at: Instant,
 }

@@ -81,7 +81,7 @@ impl ClientStream {
     }
 
     /// Takes over a WebSocket of the predecessor. The reader gets `packets`, and then nothing until the connection is
-    /// [resumed](Connection::resume). Then it gets `unread`, and after that what the client sends.
+    /// [resumed](Connection::resume_reading). Then it gets `unread`, and after that what the client sends.
     pub(in crate::client) fn from_inherited(
         socket: MaybeTlsSocket,
         peer: SocketAddr,

@@ -16,7 +16,7 @@ use crate::{
     node::{Node, loaded_settings, ports},
 };
 
-/// Settings that the new program reports in its [check](super::program).
+/// Settings that the new program reports in its [check](super::program_check_and_exec).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SuccessorSettings {
     pub data: PathBuf,

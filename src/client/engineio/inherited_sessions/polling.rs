@@ -46,7 +46,7 @@ where
     S: Service<Request<Full<Bytes>>, Response = Response<B>, Error = Infallible> + Clone,
     B: http_body::Body<Data = Bytes>,
 {
-    /// Takes all packets that the client of a [paused](Transport::pause) session has not polled yet, as one body.
+    /// Takes all packets that the client of a [paused](Transport::pause_polling) session has not polled yet, as one body.
     /// `None` if the session has ended.
     pub(crate) fn take_unpolled_packets(&self, transport: &Transport) -> Option<String> {
         let (mut engine, internal) = (self.inner.clone(), transport.socketioxide_sid()?);
