@@ -26,8 +26,8 @@ use crate::{
         external::{commit_change::ExternalChangeError, emit::EmitRequest, post_message::ExternalMessage},
         request::{
             app_event::{AppHandlerEvent, SocketEnd},
+            event_queue::ClientEvent,
             history_quota::HistoryQuota,
-            inbox::ClientEvent,
             read_marks::PendingReadMarks,
         },
         wire::{
@@ -38,8 +38,8 @@ use crate::{
     client::{Transport, TrustedProxies},
     node::upgrade::PendingUpgradeExec,
     protocol::EventKind,
-    socketio::{AckHandle, EncodedEvent, SocketOutlet},
-    workarounds::burst::BurstCache,
+    socketio::{AckHandle, EncodedEvent, SocketSink},
+    workarounds::preframed_events::BurstCache,
 };
 use http::HeaderMap;
 use moim_raft::{
@@ -157,13 +157,13 @@ pub mod chat {
             socket_handlers::SocketHandlers as Own, start_handler_eagerly as begin,
         };
         pub mod arguments {
-            pub use crate::workarounds::arguments::read;
+            pub use crate::workarounds::event_argument_count::read;
         }
         pub mod call {
             pub use crate::chat::request::app_event::{AppHandlerEvent as Call, SocketEnd};
         }
         pub mod ended {
-            pub use crate::{SessionEnd, chat::app::session_end::OnSessionEnd as OnEnd, handlers::EndReason};
+            pub use crate::{SessionEnd, chat::app::session_end_dispatch::OnSessionEnd as OnEnd, handlers::EndReason};
         }
         pub mod handshake {
             pub use crate::{
@@ -181,7 +181,7 @@ pub mod chat {
             };
         }
         pub mod states {
-            pub use crate::chat::app::state_map::AppStateMap as States;
+            pub use crate::chat::app::shared_handler_state::AppStateMap as States;
         }
     }
     pub mod trace {
@@ -212,7 +212,7 @@ pub mod client {
             transport::{connection, stream, table as transports},
         },
         packet::{frame, polling_body as rewrite},
-        workarounds::event_name,
+        workarounds::event_name_escapes,
     };
     pub mod session {
         pub mod transport {
@@ -220,7 +220,7 @@ pub mod client {
         }
     }
     pub mod work {
-        pub use crate::client::job_tracker::JobTracker as Work;
+        pub use crate::client::pending_work_tracker::JobTracker as Work;
     }
 }
 
@@ -252,7 +252,7 @@ pub mod socketio_adapter {
 }
 
 pub mod socketio_lifetimes {
-    pub use crate::socketio::lifetimes::SocketLifetimes as Lifetimes;
+    pub use crate::socketio::socket_disconnect::SocketLifetimes as Lifetimes;
 }
 
 pub mod tls {
@@ -365,7 +365,7 @@ impl Seat {
     #[doc(hidden)] pub async fn quiet(&self) -> OwnedSemaphorePermit { self.wait_until_commands_acked().await }
     #[doc(hidden)] pub fn reserve(&self, transport: &Transport, recovery: bool) { self.bind_transport(transport, recovery) }
     #[doc(hidden)] pub async fn settled(&self) { self.wait_for_replay_end().await }
-    #[doc(hidden)] pub async fn take(&self, outlet: SocketOutlet, ready: Option<&EncodedEvent>, replay: Vec<EventEncodings>) -> Result<(), SeatGone> { self.attach_socket(outlet, ready, replay).await }
+    #[doc(hidden)] pub async fn take(&self, sink: SocketSink, ready: Option<&EncodedEvent>, replay: Vec<EventEncodings>) -> Result<(), SeatGone> { self.attach_socket(sink, ready, replay).await }
     #[doc(hidden)] pub fn volatile(&self, event: &EncodedEvent) { self.write_volatile(event) }
     #[doc(hidden)] pub async fn written(&self) -> Result<(), SeatGone> { self.wait_until_written().await }
 }

@@ -70,11 +70,11 @@
 //! ```text
 //! client ─▶ client::transport ─▶ socketioxide ─▶ chat::request ─▶ Store::propose ─▶ log ─▶ apply   (raft/, on every node)
 //!                                                                                            │
-//! client ◀─ client::transport ◀─ socketioxide ◀─ socketio::outlet ◀─ seat ◀─ seats ◀─ player ◀─┘   (chat::delivery)
+//! client ◀─ client::transport ◀─ socketioxide ◀─ socketio::socket_sink ◀─ seat ◀─ seats ◀─ player ◀─┘   (chat::delivery)
 //! ```
 //!
 //! The sender's ack is written when its own node plays the message, so it comes after the message itself. Messages that
-//! wait for the player reach a large room as one burst, which is framed once for all sockets (`workarounds::burst`). The
+//! wait for the player reach a large room as one burst, which is framed once for all sockets (`workarounds::preframed_events`). The
 //! store has threads of its own, so that Raft never waits behind clients (`server::store_runtime`).
 //!
 //! # Path of a client that returns
@@ -103,7 +103,7 @@
 //! | The cluster's level rises | every member has announced that it knows the level | it stays |
 //! | An earlier secret, key or certificate ends | an operator has taken it out of its file | a broken or missing file changes nothing |
 //!
-//! `tests/program/conventions.rs` finds new code that takes such steps.
+//! `tests/program/source_conventions.rs` finds new code that takes such steps.
 //!
 //! # Modules
 //!

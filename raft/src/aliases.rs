@@ -193,7 +193,9 @@ pub mod net {
         pub use crate::Certificates;
     }
     pub mod consensus {
-        pub use crate::net::{Consensus, LeaderContact as Heard, RaftConsensus, replication::consensus::SnapshotCheck};
+        pub use crate::net::{
+            Consensus, LeaderContact as Heard, RaftConsensus, replication::raft_rpc_handler::SnapshotCheck,
+        };
     }
     pub mod frame {
         pub use crate::net::protocol::frame::{

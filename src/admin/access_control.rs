@@ -14,7 +14,9 @@ use axum::{
 };
 use http::{HeaderMap, Method, StatusCode, header};
 
-use super::{dashboard, loopback_guard, mutation_helpers::AuditDetail, request_response::AdminFailure, routes};
+use super::{
+    dashboard_page_and_cors, loopback_guard, mutation_helpers::AuditDetail, request_response::AdminFailure, routes,
+};
 use crate::{
     auth::operators::{Operator, Role},
     node::Node,
@@ -75,13 +77,15 @@ impl AdminCaller {
 pub async fn authorize_admin_request(State(node): State<Arc<Node>>, mut request: Request, next: Next) -> Response {
     let path = request.extensions().get::<MatchedPath>().map_or("", MatchedPath::as_str);
     let needed = routes::required_role(request.method(), path);
-    let origin = dashboard::cluster_page_origin(&node, request.headers());
+    let origin = dashboard_page_and_cors::cluster_page_origin(&node, request.headers());
     let caller = match identify_admin_caller(&node, &request, origin.is_some()) {
         Ok(caller) => caller,
         Err(why) => return AdminFailure::new(StatusCode::FORBIDDEN, "forbidden", why).into_response(),
     };
-    if let Some(origin) = origin.clone().filter(|_| dashboard::is_preflight(request.method(), request.headers())) {
-        return dashboard::preflight_response(origin);
+    if let Some(origin) =
+        origin.clone().filter(|_| dashboard_page_and_cors::is_preflight(request.method(), request.headers()))
+    {
+        return dashboard_page_and_cors::preflight_response(origin);
     }
     let allowed = needed.map_or(Ok(()), |role| caller.require_role(role));
     let change = AuditedRequest::of(&request).filter(|_| !matches!(caller, AdminCaller::Unauthenticated));
@@ -103,7 +107,7 @@ pub async fn authorize_admin_request(State(node): State<Arc<Node>>, mut request:
         change.log(&caller, &response);
     }
     if let Some(origin) = origin {
-        dashboard::add_cors_headers(&mut response, origin);
+        dashboard_page_and_cors::add_cors_headers(&mut response, origin);
     }
     response
 }

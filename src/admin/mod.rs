@@ -12,7 +12,7 @@ mod backup;
 mod client_count_history;
 mod cluster_membership;
 mod connection_limit;
-mod dashboard;
+mod dashboard_page_and_cors;
 mod deploy_summary;
 mod dot_name_rewrite;
 mod emit;

@@ -11,7 +11,8 @@ use axum::{
 use http::{Method, StatusCode};
 
 use super::{
-    access_control, backup, client_count_history, cluster_membership, dashboard, dot_name_rewrite, emit, event_stream,
+    access_control, backup, client_count_history, cluster_membership, dashboard_page_and_cors, dot_name_rewrite, emit,
+    event_stream,
     handler_schemas::{HandlerWithSchemas, delete_route_with_schemas, get_route_with_schemas, post_route_with_schemas},
     messages, node_actions, openapi, query_key_check,
     request_response::AdminFailure,
@@ -91,7 +92,7 @@ const DELETE: Method = Method::DELETE;
 /// `README.md`, so a new route needs an example there.
 #[rustfmt::skip]
 pub static ROUTES: &[Route] = &[
-    monitoring_route("/", None, "The dashboard, a page for browsers.", || get_route_with_schemas(dashboard::serve_dashboard)),
+    monitoring_route("/", None, "The dashboard, a page for browsers.", || get_route_with_schemas(dashboard_page_and_cors::serve_dashboard)),
     monitoring_route("/livez", None, "Liveness probe: succeeds while the process should keep running.", || get_route_with_schemas(status::livez)),
     monitoring_route("/readyz", None, "Readiness probe: whether the node may get clients, or in a word why not.",
         || get_route_with_schemas(status::readyz)),

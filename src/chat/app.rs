@@ -5,14 +5,14 @@
 //! | --- | --- |
 //! | `socket_handlers` | the handlers of one socket |
 //! | `admission_check`, `middleware` | a client that connects, and an event, before they are admitted |
-//! | `session_end` | calls the handler of a session that has ended permanently |
-//! | `state_map` | values that all handlers share |
+//! | `session_end_dispatch` | calls the handler of a session that has ended permanently |
+//! | `shared_handler_state` | values that all handlers share |
 
 pub mod admission_check;
 pub mod middleware;
-pub mod session_end;
+pub mod session_end_dispatch;
+pub mod shared_handler_state;
 pub mod socket_handlers;
-pub mod state_map;
 
 use std::{collections::BTreeMap, panic::AssertUnwindSafe, sync::Arc};
 
@@ -21,8 +21,8 @@ use socketioxide::{handler::Value, socket::Socket};
 
 pub use self::socket_handlers::SocketHandlers;
 use self::{
-    admission_check::AdmissionCheck, middleware::Middleware, session_end::OnSessionEnd, socket_handlers::OnEvent,
-    state_map::AppStateMap,
+    admission_check::AdmissionCheck, middleware::Middleware, session_end_dispatch::OnSessionEnd,
+    shared_handler_state::AppStateMap, socket_handlers::OnEvent,
 };
 use crate::socketio::{
     PeerAdapter,

@@ -16,12 +16,12 @@
 //!
 //! | file | purpose |
 //! | --- | --- |
-//! | `register` | registers the middleware and the handler in socketioxide's namespaces |
+//! | `namespace_registration` | registers the middleware and the handler in socketioxide's namespaces |
 //! | `identity`, `authenticate` | reads the identity that the client claims, and verifies it |
 //! | `connect_rate`, `user_limit` | limits on connects per second, and on the connections of one user |
 //! | `admission` | runs the application's admission checks |
 //! | `attach_session` | opens a session, or resumes the client's earlier one |
-//! | `replay`, `transport_loss` | the events that a returning client missed; the time and cause of its absence |
+//! | `replay`, `transport_loss_cause` | the events that a returning client missed; the time and cause of its absence |
 //! | `inherited_seats` | sessions that are inherited with their connection in an upgrade in place |
 
 mod admission;
@@ -30,9 +30,9 @@ mod authenticate;
 pub(super) mod connect_rate;
 pub(super) mod identity;
 pub(crate) mod inherited_seats;
-mod register;
+mod namespace_registration;
 mod replay;
-mod transport_loss;
+mod transport_loss_cause;
 mod user_limit;
 
 use std::{convert::Infallible, panic::AssertUnwindSafe, sync::Arc, time::Duration};
@@ -47,8 +47,8 @@ use socketioxide::{
 };
 use tokio::time::timeout;
 
-pub(crate) use self::register::register_namespace;
-pub use self::register::register_unserved_fallback;
+pub(crate) use self::namespace_registration::register_namespace;
+pub use self::namespace_registration::register_unserved_fallback;
 use self::{
     attach_session::{AttachError, SessionAwaitingSocket},
     identity::IdentifiedClient,
@@ -57,12 +57,12 @@ use super::{
     Chat,
     app::{SocketHandlers, admission_check::AdmittedData, socket_handlers::ConnectPhase},
     delivery::seat::{Seat, SeatGone},
-    request::inbox,
-    wire::{connect_error::ConnectRefusal, random::random_bytes, refusal, refusal::ChatRefusal, server_events},
+    request::event_queue,
+    wire::{connect_error::ConnectRefusal, random_ids::random_bytes, refusal, refusal::ChatRefusal, server_events},
 };
 use crate::{
     client::Transport,
-    socketio::{PeerAdapter, SocketOutlet, SocketRef, SocketStateSaver, lifetimes, service},
+    socketio::{PeerAdapter, SocketRef, SocketSink, SocketStateSaver, service, socket_disconnect},
     workarounds::connect_reply,
 };
 
@@ -175,7 +175,7 @@ impl Chat {
         }
         transport.substitute_outbound_packet(connect_reply::connect_reply_substitution(socket.ns(), socket.id, reply));
         attachment.seat.set_token_expiry_and_key(client.expires, client.signing_key);
-        inbox::register_socket_handlers(self, socket, transport, attachment.seat.clone(), client.rights.clone());
+        event_queue::register_socket_handlers(self, socket, transport, attachment.seat.clone(), client.rights.clone());
         socket.extensions.insert(AdmissionOutcomeCell::new(AdmissionOutcome::Seat(attachment)));
         Ok(())
     }
@@ -241,12 +241,12 @@ impl Chat {
         };
         // Stored broadcasts are replayed before the connect handlers emit new ones, as in Socket.IO's own server.
         let later = connecting.take_if(|_| app.as_ref().is_some_and(|app| app.of.keeps_events));
-        let outlet = handle(connecting).await.then(|| SocketOutlet::new(&self.hub, socket.clone(), transport));
-        let Some(outlet) = outlet.flatten() else {
+        let sink = handle(connecting).await.then(|| SocketSink::new(&self.hub, socket.clone(), transport));
+        let Some(sink) = sink.flatten() else {
             seat.evict();
             return self.release_seat(&seat);
         };
-        let outlet = outlet.with_limit(self.settings.queue_bytes_max);
+        let sink = sink.with_limit(self.settings.queue_bytes_max);
         let is_supported = |level| self.store.cluster_supports(level);
         let ready = server_events::ready(&server_events::ReadyPayload {
             user: seat.user.as_str(),
@@ -259,7 +259,7 @@ impl Chat {
         let has_chat = app.is_none_or(|app| !app.of.without_chat);
         let replayed = replay.len();
         replay.extend(gaps);
-        match (seat.attach_socket(outlet, Some(&ready).filter(|_| !is_inherited && has_chat), replay).await, resumed) {
+        match (seat.attach_socket(sink, Some(&ready).filter(|_| !is_inherited && has_chat), replay).await, resumed) {
             (Err(SeatGone), _) => return self.end_unseated_socket(&seat, socket),
             (Ok(()), Some(loss)) => self.metrics.record_session_resumed(loss.cause, loss.since.elapsed(), replayed),
             (Ok(()), None) => {}
@@ -272,9 +272,9 @@ impl Chat {
 
     async fn reject_and_close(&self, socket: SocketRef, refused: &ChatRefusal) {
         let Some(transport) = service::transport_of_socket(&socket) else { return };
-        if let Some(outlet) = SocketOutlet::new(&self.hub, socket, transport.clone()) {
+        if let Some(sink) = SocketSink::new(&self.hub, socket, transport.clone()) {
             // An error means that the transport has ended, so there is nobody to notify.
-            _ = outlet.send_event(&server_events::error(None, refused));
+            _ = sink.send_event(&server_events::error(None, refused));
             _ = timeout(REFUSAL_FLUSH_TIMEOUT, transport.wait_until_drained(0)).await;
         }
         transport.close_gracefully().await;
@@ -285,7 +285,7 @@ impl Chat {
     fn end_unseated_socket(&self, seat: &Seat, socket: SocketRef) {
         if seat.is_disconnected() {
             // An error means that the socket has ended already.
-            _ = lifetimes::disconnect_permanently(socket);
+            _ = socket_disconnect::disconnect_permanently(socket);
         } else if service::transport_of_socket(&socket).is_none_or(|transport| transport.is_closed()) {
             self.release_seat(seat);
         }

@@ -5,7 +5,7 @@
 //! | `player` | plays the applied commands, in order |
 //! | `seats` | the seats of this node by session, user and room, and the effects that are played to them |
 //! | `seat` | the queue between the player and one socket |
-//! | `volatile` | events that bypass the log |
+//! | `volatile_events` | events that bypass the log |
 //! | `graceful_close` | closes a transport gracefully, without losing an ack |
 //! | `seat_cleanup`, `lost_sessions` | ends seats without a socket, and reports their sessions to the log |
 //! | `message_trace` | log lines that trace one message |
@@ -17,4 +17,4 @@ pub mod player;
 pub mod seat;
 mod seat_cleanup;
 pub mod seats;
-mod volatile;
+mod volatile_events;

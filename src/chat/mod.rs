@@ -45,14 +45,14 @@
 //! | 6 | `src/chat/request/dispatch.rs` | the arm that reads the payload and makes the command |
 //! | 7 | `src/chat/delivery/seats/play.rs` | the arm that writes the effect to the seats. `wire/server_events.rs` has the encoders |
 //! | 8 | `src/observe/events.rs` | the arm that decides whether operators see the effect in `/v1/events` |
-//! | 9 | `raft/src/golden/chat.rs` | a sample of the command. `MOIM_GOLDEN=write cargo test --lib golden` then writes its bytes |
+//! | 9 | `raft/src/golden/chat_samples.rs` | a sample of the command. `MOIM_GOLDEN=write cargo test --lib golden` then writes its bytes |
 //! | 10 | `README.md` and `moim.d.ts` in this folder | the event. A new ability also goes into the help of `can` in `src/config/keys.rs` |
 //!
 //! No check asks for the following, because they depend on the feature:
 //!
 //! - A new table stands in `raft/src/keys.rs`, and its functions in a file of `raft/src/state/`. Its rows must be deleted with their
 //!   room, message or user: see `delete_room_records` and `operator_deletions.rs` in that folder. A backup has every new table, unless
-//!   a list in `raft/src/backup/durable_rows.rs` says otherwise.
+//!   a list in `raft/src/backup/rows_to_back_up.rs` says otherwise.
 //! - A client that was away gets the event only if the state keeps it for `raft/src/state/replay.rs`, and `connect/replay.rs` encodes it.
 
 pub(crate) mod app;

@@ -5,7 +5,7 @@
 //!
 //! | file | purpose |
 //! | --- | --- |
-//! | `inbox` | queues the events of one socket for its worker |
+//! | `event_queue` | queues the events of one socket for its worker |
 //! | `app_event` | dispatches an event to the application's handler, if there is one |
 //! | this one | checks an event against its row in the [table of events](crate::protocol::EventKind) |
 //! | `dispatch` | the action for each kind of event |
@@ -17,8 +17,8 @@ mod ack_body;
 mod ack_writer;
 pub mod app_event;
 mod dispatch;
+pub(crate) mod event_queue;
 pub mod history_quota;
-pub(crate) mod inbox;
 mod queries;
 pub mod read_marks;
 mod store_profile;
@@ -36,7 +36,7 @@ use serde_json::value::RawValue;
 use self::{
     ack_body::AckEchoedFields,
     ack_writer::AckWriter,
-    inbox::{ClientEvent, event_name_and_payload},
+    event_queue::{ClientEvent, event_name_and_payload},
 };
 use super::{
     Chat,

@@ -5,11 +5,11 @@
 //! | `payload`, `names` | reads the payload of a client's event; names of rooms and users in an operator's request |
 //! | `server_events` | encodes the events and acks that clients get |
 //! | `refusal`, `connect_error` | the refusals of an event, and those of a CONNECT |
-//! | `random` | random ids and secrets |
+//! | `random_ids` | random ids and secrets |
 
 pub mod connect_error;
 pub(crate) mod names;
 pub(super) mod payload;
-pub(super) mod random;
+pub(super) mod random_ids;
 pub mod refusal;
 pub mod server_events;

@@ -19,7 +19,7 @@
 
 pub(crate) mod inherited_sessions;
 mod long_poll;
-mod polling;
+mod polling_requests;
 mod post_body;
 mod websocket_handshake;
 mod websocket_upgrade;
@@ -44,7 +44,7 @@ use tower::Service;
 use self::post_body::{POST_TIMEOUTS, PostError};
 use super::{
     address::ClientAddress,
-    polling_id,
+    polling_id, protocol_mismatch_warnings,
     proxy::{NODE_UPGRADING_HTTP_STATUS, Proxy},
     request::{
         BAD_PROTOCOL_VERSION_ERROR, ENGINEIO_BAD_REQUEST_ERROR, EngineIoOperation, EngineIoRequest, ProxiedMarker,
@@ -56,13 +56,12 @@ use super::{
         connection::Connection,
         table::{InitialTransport, Transports},
     },
-    warnings,
 };
 use crate::workarounds::{
-    outbound::{PacketSubstitution, rewrite_open_packet},
-    probe_replay::ProbeReplayingWebSocket,
+    outbound_packet_editor::{PacketSubstitution, rewrite_open_packet},
     request_copy::deep_copy_request_head,
     synthetic_client::{engineio_session_uri, post_close_packet},
+    upgrade_probe_replay::ProbeReplayingWebSocket,
 };
 
 /// WebSocket that a polling client has switched to, with the request that names its session for socketioxide.
@@ -111,7 +110,7 @@ where
         let (id, node, secret, operation) = match parse_engineio_request(&parts) {
             Err(refusal) => {
                 if refusal == BAD_PROTOCOL_VERSION_ERROR {
-                    warnings::warn_old_engineio_version(client);
+                    protocol_mismatch_warnings::warn_old_engineio_version(client);
                 }
                 return refusal.response();
             }

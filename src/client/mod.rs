@@ -13,20 +13,20 @@
 //! | [`transport`] | one record for each Engine.IO session, and the connections that carry it |
 //! | `request`, [`polling_id`] | the operation of an Engine.IO request; the id of a polling session, which names its node |
 //! | `address_limit`, [`rate_limit`] | limit on the connections of one address; rate limits of one client |
-//! | [`address`], `warnings` | the client's true address; log lines about clients that can never connect |
-//! | [`job_tracker`] | work in progress that a planned stop, or the next packet, has to wait for |
+//! | [`address`], `protocol_mismatch_warnings` | the client's true address; log lines about clients that can never connect |
+//! | [`pending_work_tracker`] | work in progress that a planned stop, or the next packet, has to wait for |
 
 pub mod accept;
 pub mod address;
 pub(crate) mod address_limit;
 pub mod engineio;
-pub mod job_tracker;
+pub mod pending_work_tracker;
 pub mod polling_id;
+mod protocol_mismatch_warnings;
 pub mod proxy;
 pub mod rate_limit;
 pub(crate) mod request;
 pub mod transport;
-mod warnings;
 
 pub use self::{
     accept::{

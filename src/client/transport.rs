@@ -48,7 +48,7 @@ use self::{
 };
 use super::{
     address_limit::AddressSlot,
-    job_tracker::ClientAppWork,
+    pending_work_tracker::ClientAppWork,
     rate_limit::{ClientRateLimiter, ClientRateLimits},
 };
 use crate::{
@@ -56,7 +56,7 @@ use crate::{
         address_quota::{QuotaPermit, ip_to_quota_network},
         log_throttle::LogThrottle,
     },
-    workarounds::outbound::OutboundEditor,
+    workarounds::outbound_packet_editor::OutboundEditor,
 };
 
 /// Largest size of a packet from an unauthenticated client, which is in no namespace yet. A token and other data of a

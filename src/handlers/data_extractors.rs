@@ -15,7 +15,7 @@ use socketioxide::{
     socket::Socket,
 };
 
-use crate::workarounds::arguments;
+use crate::workarounds::event_argument_count;
 
 /// The arguments of an event, or the `auth` of a connection. A tuple is several arguments, and any other type is the first one.
 ///
@@ -33,7 +33,7 @@ macro_rules! extractor {
             type Error = $error;
 
             fn from_message_parts(_: &Arc<Socket<A>>, event: &mut Value, _: &Option<i64>) -> Result<Self, $error> {
-                $wrap(arguments::read(event)).map(Self)
+                $wrap(event_argument_count::read(event)).map(Self)
             }
         }
 

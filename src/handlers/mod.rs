@@ -84,10 +84,10 @@ use self::{event::box_event_handler, state_extractor::find_unset_state_extractor
 pub use crate::chat::app::{
     admission_check::{Handshake, Refusal},
     middleware::Event,
-    session_end::{EndReason, SessionEnd},
+    session_end_dispatch::{EndReason, SessionEnd},
 };
 use crate::{
-    chat::app::{AppHandlers, NamespaceHandlers, middleware::Middleware, state_map::AppStateMap},
+    chat::app::{AppHandlers, NamespaceHandlers, middleware::Middleware, shared_handler_state::AppStateMap},
     socketio::ServerSideEmitHandlers,
 };
 
@@ -281,7 +281,7 @@ impl Handlers {
     }
 
     /// The handlers as the chat calls them.
-    pub(crate) fn to_app_handlers(&self) -> &AppHandlers {
+    pub(crate) fn app_handlers(&self) -> &AppHandlers {
         &self.app
     }
 

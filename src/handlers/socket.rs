@@ -206,7 +206,7 @@ impl SocketRef {
     /// # Errors
     /// If the client's queue is full.
     pub fn disconnect(self) -> Result<(), SocketError> {
-        socketio::lifetimes::disconnect_permanently(self.socket)
+        socketio::socket_disconnect::disconnect_permanently(self.socket)
     }
 }
 

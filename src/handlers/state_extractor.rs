@@ -11,7 +11,7 @@ use socketioxide::socket::Socket;
 
 use super::extractor_macro::from_socket;
 use crate::{
-    chat::app::{SocketHandlers, state_map::AppStateMap},
+    chat::app::{SocketHandlers, shared_handler_state::AppStateMap},
     socketio::PeerAdapter,
 };
 

@@ -40,7 +40,7 @@ impl LoadedSettings {
             admin_tls: config.admin_tls.open("admin-tls").map_err(Problem::new)?,
             peer_tls: config.peer_tls.open().map_err(Problem::new)?,
             secret: read_cluster_secrets(config.cluster_secret_file.as_deref()).map_err(|e| Problem::new(e.why()))?,
-            namespaces: ServedNamespaces::new(handlers.to_app_handlers().served_namespaces(&config.namespaces))
+            namespaces: ServedNamespaces::new(handlers.app_handlers().served_namespaces(&config.namespaces))
                 .map_err(|why| Problem::new(format!("namespaces: {why}")))?,
         })
     }

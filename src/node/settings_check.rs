@@ -4,7 +4,7 @@
 //! different settings would not be noticed until it leads, and a smaller `history.size` would then delete messages. So
 //! such a node logs each difference once, as long as another node leads.
 
-mod access;
+mod admission_settings;
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::{
     observe::health,
 };
 
-pub use access::AccessSettingsChecker;
+pub use admission_settings::AccessSettingsChecker;
 
 /// Settings that [`Limits`] contains.
 const STATE_LIMIT_SETTINGS: [&str; 8] = [

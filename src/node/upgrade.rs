@@ -24,14 +24,14 @@
 //! polling sessions, as long as one node runs a version that cannot keep them.
 
 pub(crate) mod app;
+mod client_pause_and_detach;
 mod client_resumer;
-mod kept_client;
 mod predecessor;
 mod presence;
 pub mod program_check_and_exec;
 mod proxied_websockets;
-pub mod record;
 mod successor;
+pub mod successor_record;
 mod successor_settings;
 
 pub use predecessor::PendingUpgradeExec;

@@ -57,7 +57,7 @@ impl Node {
         let seats = Arc::new(Seats::new(store.node(), queue_bytes_max, encoder.clone(), &metrics));
         // A lost connection may stay unnoticed for the time of a ping, and its session lives on after that.
         let (app, keep) =
-            (handlers.to_app_handlers().clone(), config.ping.interval + config.ping.timeout + config.session.ttl);
+            (handlers.app_handlers().clone(), config.ping.interval + config.ping.timeout + config.session.ttl);
         let keeps_events = Box::new(move |ns: &str| app.for_namespace(ns)?.keeps_events.then_some(keep));
         let hub = Hub::new(store.clone(), SendQueueLimit { queue_bytes_max, slow }, namespaces, keeps_events);
         let observing = metrics.clone();
@@ -84,7 +84,7 @@ impl Node {
             marks: Default::default(),
             encoder,
             hub,
-            team: handlers.to_app_handlers().clone(),
+            team: handlers.app_handlers().clone(),
             metrics,
             settings,
             turns: Default::default(),

@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{
     admin,
-    chat::app::session_end::run_session_end_handlers,
+    chat::app::session_end_dispatch::run_session_end_handlers,
     client,
     client::ConnectionSources,
     config::Config,

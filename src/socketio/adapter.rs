@@ -11,7 +11,7 @@
 //! - No caller waits longer than [`PEER_TIMEOUT`] for a node that does not respond.
 //! - `fetch_sockets` and acks identify sockets by their public sids, because socketioxide's id of a socket changes with
 //!   each connection and means nothing on another node. The node that holds a socket translates its sid
-//!   (`workarounds::public_ids`). Each socket is in a room named after its public sid. A remote socket is looked up in
+//!   (`workarounds::public_socket_ids`). Each socket is in a room named after its public sid. A remote socket is looked up in
 //!   the replicated state, so its sid stays valid when its client moves to another node.
 //!
 //! The rooms in this module are socketioxide's. Each is known to the nodes of its sockets, and is saved with their
@@ -44,7 +44,7 @@ use super::socket_state::{SocketData, SocketStateSaver};
 use crate::{
     client::Transport,
     peer::{PeerEvent, PeerRequest, PeerResponse, PeerSendError, SocketDescription},
-    workarounds::public_ids::PublicSidMap,
+    workarounds::public_socket_ids::PublicSidMap,
 };
 
 #[doc(hidden)]
@@ -259,7 +259,7 @@ impl PeerAdapter {
         moved.iter().for_each(|saved| saved.save_room_change(&rooms, joins));
     }
 
-    /// Disconnects the selected sockets of this node; see [`corrected_disconnect_reason`](super::lifetimes::corrected_disconnect_reason).
+    /// Disconnects the selected sockets of this node; see [`corrected_disconnect_reason`](super::socket_disconnect::corrected_disconnect_reason).
     fn disconnect_local(&self, opts: BroadcastOptions) -> Result<(), Vec<SocketError>> {
         let opts = self.local_broadcast_options(opts);
         self.saved_socket_states(self.local.sockets(opts.clone())).iter().for_each(|saved| saved.mark_disconnected());

@@ -9,11 +9,11 @@ use super::{Hub, PeerAdapter, SocketIo, SocketRef};
 use crate::{
     client::{Proxy, Transport, Transports, engineio::EngineIoRouter, transport::TransportGuard},
     packet::SOCKET_IO_PATH,
-    workarounds::{event_name, inbound::FORWARDED_FRAME_BYTES_MAX},
+    workarounds::{event_name_escapes, inbound_websocket_filter::FORWARDED_FRAME_BYTES_MAX},
 };
 
 /// Largest number of packets in socketioxide's queue of one connection. It is so large that the limit in bytes
-/// (`outlet`) is reached first. The outlet is poisoned if there are more.
+/// (`socket_sink`) is reached first. The sink is poisoned if there are more.
 pub const SEND_QUEUE_PACKETS_MAX: usize = 32_768;
 
 /// Bytes that are read from a WebSocket at once. Each connection has a buffer of this size. Larger frames are read in
@@ -78,7 +78,7 @@ pub fn build_client_port_service(
         .transports([TransportType::Polling, TransportType::Websocket])
         .max_buffer_size(SEND_QUEUE_PACKETS_MAX)
         .max_payload(POLL_RESPONSE_BYTES_MAX)
-        .ws_max_message_size(settings.max_payload + event_name::NAME_REWRITE_EXTRA_BYTES_MAX)
+        .ws_max_message_size(settings.max_payload + event_name_escapes::NAME_REWRITE_EXTRA_BYTES_MAX)
         .ws_max_frame_size(FORWARDED_FRAME_BYTES_MAX)
         .ws_read_buffer_size(WEBSOCKET_READ_BUFFER_BYTES)
         .ping_interval(settings.ping_interval)

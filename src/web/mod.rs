@@ -3,9 +3,9 @@
 
 mod blocked_ports;
 mod chat_page;
-mod client;
-pub mod dashboard;
+pub mod dashboard_bundle;
 mod inlined_page;
+mod socketio_client_bundle;
 
 use axum::{Router, routing::get};
 
@@ -13,10 +13,10 @@ pub use blocked_ports::is_browser_blocked_port;
 
 /// Routes of the client port if the application has its own routes: the Socket.IO client, then `app`.
 pub fn client_port_routes_with_app(app: Router) -> Router {
-    client::client_library_routes().fallback_service(app)
+    socketio_client_bundle::client_library_routes().fallback_service(app)
 }
 
 /// Routes of the client port.
 pub fn client_port_routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
-    client::client_library_routes().route("/", get(chat_page::serve_chat_page))
+    socketio_client_bundle::client_library_routes().route("/", get(chat_page::serve_chat_page))
 }

@@ -6,7 +6,7 @@
 use serde_json::json;
 use socketioxide::socket::Sid;
 
-use super::outbound::PacketSubstitution;
+use super::outbound_packet_editor::PacketSubstitution;
 use crate::packet::head::NamespacePrefix;
 
 /// Replaces socketioxide's reply to the socket `socket`. An empty `reply` removes it.

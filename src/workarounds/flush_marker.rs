@@ -3,7 +3,7 @@
 
 use serde_json::json;
 
-use super::outbound::PacketSubstitution;
+use super::outbound_packet_editor::PacketSubstitution;
 use crate::packet::head::NamespacePrefix;
 
 /// Name of the event. It has no arguments.

@@ -8,8 +8,8 @@ use std::{
 use moim::{
     client::{ClientPortLimits, polling_id},
     limits::capacity::ConnectionCapacity,
-    socketio::{AckHandle, EncodedEvent, OutletError, SocketOutlet, SocketRef, service},
-    workarounds::outbound::{PENDING_SUBSTITUTIONS_MAX, PacketSubstitution},
+    socketio::{AckHandle, EncodedEvent, SocketRef, SocketSink, SocketSinkError, service},
+    workarounds::outbound_packet_editor::{PENDING_SUBSTITUTIONS_MAX, PacketSubstitution},
 };
 use moim_raft::command::Sid;
 use serde_json::value::RawValue;
@@ -263,13 +263,13 @@ async fn events_acks_and_volatiles_arrive_as_they_were_encoded_and_are_all_count
     let hub = node.hub.clone();
     node.io.ns("/group-chat", async move |socket: SocketRef| {
         let transport = service::transport_of_socket(&socket).unwrap();
-        let outlet = Arc::new(SocketOutlet::new(&hub, socket.clone(), transport).unwrap());
+        let sink = Arc::new(SocketSink::new(&hub, socket.clone(), transport).unwrap());
         socket.on("ask", async move |ack: AckHandle| {
-            outlet.send_event(&message()).unwrap();
-            outlet.send_ack(ack, &RawValue::from_string(r#"{"ok":true}"#.to_owned()).unwrap()).unwrap();
+            sink.send_event(&message()).unwrap();
+            sink.send_ack(ack, &RawValue::from_string(r#"{"ok":true}"#.to_owned()).unwrap()).unwrap();
             // This would wait for ever if more bytes were counted than are written.
-            outlet.transport().wait_until_drained(0).await;
-            outlet.send_volatile(&EncodedEvent::from_json("typing", "{}".to_owned()).unwrap());
+            sink.transport().wait_until_drained(0).await;
+            sink.send_volatile(&EncodedEvent::from_json("typing", "{}".to_owned()).unwrap());
         });
         socket.emit("ready", &1).ok();
     });
@@ -299,28 +299,28 @@ async fn nothing_is_delivered_after_a_queue_overflow() {
             gone.send(()).ok();
         });
         let transport = service::transport_of_socket(&socket).unwrap();
-        let outlet = Arc::new(SocketOutlet::new(&hub, socket.clone(), transport).unwrap().with_limit(200_000));
+        let sink = Arc::new(SocketSink::new(&hub, socket.clone(), transport).unwrap().with_limit(200_000));
         let done = done.clone();
         socket.on("go", async move |ack: AckHandle| {
             let filler = "x".repeat(10_000);
             let (mut sent, mut stuck) = (0, false);
             let why = loop {
                 let json = format!(r#"{{"n":{sent},"f":"{filler}"}}"#);
-                match outlet.send_event(&EncodedEvent::from_json("message", json).unwrap()) {
+                match sink.send_event(&EncodedEvent::from_json("message", json).unwrap()) {
                     Ok(()) => sent += 1,
                     Err(why) => break why,
                 }
                 if !stuck {
-                    stuck = timeout(Duration::from_millis(200), outlet.transport().wait_until_drained(100_000))
+                    stuck = timeout(Duration::from_millis(200), sink.transport().wait_until_drained(100_000))
                         .await
                         .is_err();
                 }
             };
             let small = EncodedEvent::from_json("message", r#"{"n":"after the gap"}"#.to_owned()).unwrap();
-            assert_eq!(outlet.send_event(&small), Err(why));
-            assert_eq!(outlet.send_ack(ack, &RawValue::from_string("true".to_owned()).unwrap()), Err(why));
-            outlet.send_volatile(&small);
-            done.send((sent, why, outlet.close_reason())).ok();
+            assert_eq!(sink.send_event(&small), Err(why));
+            assert_eq!(sink.send_ack(ack, &RawValue::from_string("true".to_owned()).unwrap()), Err(why));
+            sink.send_volatile(&small);
+            done.send((sent, why, sink.close_reason())).ok();
         });
         socket.emit("ready", &1).ok();
     });
@@ -329,7 +329,7 @@ async fn nothing_is_delivered_after_a_queue_overflow() {
     send_packet(&mut ws, r#"421["go"]"#).await;
     // The client reads nothing until the server has stopped sending because the queue is full.
     let (sent, why, lost) = timeout(TEST_WAIT_TIMEOUT, result.recv()).await.unwrap().unwrap();
-    assert_eq!((why, lost), (OutletError::Full, Some(OutletError::Full)));
+    assert_eq!((why, lost), (SocketSinkError::Full, Some(SocketSinkError::Full)));
     timeout(TEST_WAIT_TIMEOUT, ended.recv())
         .await
         .expect("socketioxide disconnects it, though its writer was stuck")
@@ -386,10 +386,10 @@ async fn recreating_a_namespace_disconnects_its_clients() {
 #[tokio::test(flavor = "multi_thread")]
 async fn leaving_one_namespace_keeps_the_connection_open() {
     let node = ClientPortFixture::start_default().await;
-    let (outlets, mut made) = mpsc::unbounded_channel();
+    let (sinks, mut made) = mpsc::unbounded_channel();
     let (left, mut gone) = mpsc::unbounded_channel();
     for path in ["/", "/group-chat"] {
-        let (outlets, left) = (outlets.clone(), left.clone());
+        let (sinks, left) = (sinks.clone(), left.clone());
         let hub = node.hub.clone();
         node.io.ns(path, async move |socket: SocketRef| {
             let left = left.clone();
@@ -397,7 +397,7 @@ async fn leaving_one_namespace_keeps_the_connection_open() {
                 left.send(()).ok();
             });
             let transport = service::transport_of_socket(&socket).unwrap();
-            outlets.send(SocketOutlet::new(&hub, socket, transport).unwrap()).ok();
+            sinks.send(SocketSink::new(&hub, socket, transport).unwrap()).ok();
         });
     }
     let mut ws = node.open_websocket().await;
@@ -408,8 +408,8 @@ async fn leaving_one_namespace_keeps_the_connection_open() {
     send_packet(&mut ws, "41/group-chat,").await;
     timeout(TEST_WAIT_TIMEOUT, gone.recv()).await.unwrap().unwrap();
     let event = EncodedEvent::from_json("message", "1".to_owned()).unwrap();
-    assert_eq!(leaves.send_event(&event), Err(OutletError::Closed));
-    assert_eq!(leaves.close_reason(), Some(OutletError::Closed));
+    assert_eq!(leaves.send_event(&event), Err(SocketSinkError::Closed));
+    assert_eq!(leaves.close_reason(), Some(SocketSinkError::Closed));
     assert_eq!(leaves.transport().queued_bytes(), 0, "nobody waits for bytes that were not written");
     stays.send_event(&event).unwrap();
     assert!(next_websocket_text(&mut ws).await.unwrap().starts_with("40{"));

@@ -15,7 +15,7 @@ use moim::{
         proxy::{DialPeerFn, ProxyCallbacks},
     },
     limits::capacity::ConnectionCapacity,
-    socketio::{EncodedEvent, SocketOutlet, SocketRef, service},
+    socketio::{EncodedEvent, SocketRef, SocketSink, service},
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -274,12 +274,12 @@ async fn stalled_client_is_disconnected_by_the_proxying_node_too() {
     let hub = b.hub.clone();
     b.io.ns("/flood", async move |socket: SocketRef| {
         let transport = service::transport_of_socket(&socket).unwrap();
-        let outlet = SocketOutlet::new(&hub, socket, transport).unwrap().with_limit(200_000);
+        let sink = SocketSink::new(&hub, socket, transport).unwrap().with_limit(200_000);
         let filler = EncodedEvent::from_json("message", format!("\"{}\"", "x".repeat(10_000))).unwrap();
         let mut stuck = false;
-        while outlet.send_event(&filler).is_ok() {
+        while sink.send_event(&filler).is_ok() {
             stuck = stuck
-                || timeout(Duration::from_millis(300), outlet.transport().wait_until_drained(100_000)).await.is_err();
+                || timeout(Duration::from_millis(300), sink.transport().wait_until_drained(100_000)).await.is_err();
         }
     });
     let path = b.open_polling_session().await;

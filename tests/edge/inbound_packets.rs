@@ -7,7 +7,7 @@ use futures_util::{SinkExt, StreamExt};
 use moim::{
     client::ClientPortLimits,
     socketio::{AckSender, SocketRef, service},
-    workarounds::event_name::strip_event_name_mark,
+    workarounds::event_name_escapes::strip_event_name_mark,
 };
 use serde_json::Value;
 use socketioxide::{extract::Data, handler::Value as Arguments};

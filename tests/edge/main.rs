@@ -8,7 +8,7 @@ mod connect_packets;
 mod connections;
 mod cors_and_keep_alive;
 mod cross_node_proxying;
-mod hostile;
+mod hostile_clients;
 mod inbound_packets;
 mod mutated_input;
 mod polling;

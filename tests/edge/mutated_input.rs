@@ -13,7 +13,7 @@ use moim::{
         polling_body,
     },
     socketio::{AckSender, SocketRef},
-    workarounds::event_name,
+    workarounds::event_name_escapes,
 };
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 use tokio_tungstenite::tungstenite::Message;
@@ -91,8 +91,8 @@ fn rewriting_any_packet_preserves_the_framing() {
     for seed in fuzz_seeds(PARSER_FUZZ_CASE_COUNT) {
         let mut random = FuzzRng::new(seed);
         let packet = random.mutated_packet();
-        event_name::strip_event_name_mark(&packet);
-        event_name::plan_name_rewrite(packet.as_bytes());
+        event_name_escapes::strip_event_name_mark(&packet);
+        event_name_escapes::plan_name_rewrite(packet.as_bytes());
         let (old, new) = (packet.as_bytes(), b"40{\"sid\":\"ours\"}");
         let edit = |found: FramedPacket<'_>| match found {
             FramedPacket::Text(found) if found == old => Some(PacketEdit::Replace(new.to_vec())),
@@ -112,8 +112,8 @@ fn rewriting_any_packet_preserves_the_framing() {
             "seed {seed}"
         );
         polling_body::edit_body_packets(body.as_bytes(), edit);
-        event_name::rewrite_event_names_in_post(body.clone().into());
-        moim::workarounds::outbound::strip_close_packet(body.clone().into());
+        event_name_escapes::rewrite_event_names_in_post(body.clone().into());
+        moim::workarounds::outbound_packet_editor::strip_close_packet(body.clone().into());
         let (first, rest) = polling_body::split_body_after_packets(body.clone().into(), 1 + random.below(4));
         let joined = if rest.is_empty() { first.to_vec() } else { [&first[..], b"\x1e", &rest[..]].concat() };
         assert_eq!(String::from_utf8_lossy(&joined), body, "seed {seed}");

@@ -4,7 +4,7 @@ use std::{pin::pin, sync::atomic::Ordering::SeqCst, time::Duration};
 
 use moim::{
     client::{ClientPortLimits, polling_id},
-    socketio::{EncodedEvent, OutletError, SocketOutlet, SocketRef, service},
+    socketio::{EncodedEvent, SocketRef, SocketSink, SocketSinkError, service},
 };
 use tokio::{sync::mpsc, time::timeout};
 
@@ -308,16 +308,16 @@ async fn client_that_does_not_poll_is_cut_at_the_queue_limit() {
     let hub = node.hub.clone();
     node.io.ns("/", async move |socket: SocketRef| {
         let transport = service::transport_of_socket(&socket).unwrap();
-        let outlet = SocketOutlet::new(&hub, socket, transport).unwrap().with_limit(200_000);
+        let sink = SocketSink::new(&hub, socket, transport).unwrap().with_limit(200_000);
         let filler = EncodedEvent::from_json("message", format!("\"{}\"", "x".repeat(10_000))).unwrap();
-        let sent = (0..1000).take_while(|_| outlet.send_event(&filler).is_ok()).count();
-        done.send((sent, outlet.close_reason())).ok();
+        let sent = (0..1000).take_while(|_| sink.send_event(&filler).is_ok()).count();
+        done.send((sent, sink.close_reason())).ok();
     });
     let path = node.open_polling_session().await;
     node.post(&path, "40").await;
     let (sent, lost) = timeout(TEST_WAIT_TIMEOUT, result.recv()).await.unwrap().unwrap();
     assert!((15..=20).contains(&sent), "{sent}");
-    assert_eq!(lost, Some(OutletError::Full));
+    assert_eq!(lost, Some(SocketSinkError::Full));
     assert_eq!(node.get(&path).await, (400, UNKNOWN_SID_BODY.to_owned()));
 }
 

@@ -15,7 +15,7 @@ use moim::{
     client::{
         AdmissionGate, BalancerProbes, ClientPortLimits, ConnectionSources, Proxy, Transports, serve_client_port,
     },
-    socketio::{EncodedEvent, Hub, SocketIo, SocketOutlet, SocketRef, service},
+    socketio::{EncodedEvent, Hub, SocketIo, SocketRef, SocketSink, service},
     workarounds::connect_reply,
 };
 use socketioxide::handler::ConnectHandler;
@@ -107,8 +107,8 @@ impl ClientPortFixture {
         let hub = self.hub.clone();
         self.io.ns("/", async move |socket: SocketRef| {
             let transport = service::transport_of_socket(&socket).unwrap();
-            let outlet = SocketOutlet::new(&hub, socket, transport.clone()).unwrap();
-            outlet.send_event(&EncodedEvent::from_json("moim:drain", r#"{"within":1}"#.to_owned()).unwrap()).unwrap();
+            let sink = SocketSink::new(&hub, socket, transport.clone()).unwrap();
+            sink.send_event(&EncodedEvent::from_json("moim:drain", r#"{"within":1}"#.to_owned()).unwrap()).unwrap();
             // This would wait for ever if fewer bytes were counted as written than as queued.
             transport.wait_until_drained(0).await;
             transport.close_gracefully().await;

@@ -5,7 +5,7 @@
 pub mod binary;
 pub mod client_port;
 pub mod http;
-pub mod in_process;
+pub mod in_process_node;
 #[path = "../../raft/tests/common/ports.rs"]
 pub mod ports;
 

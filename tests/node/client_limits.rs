@@ -25,7 +25,7 @@ use crate::harness::{
         self, connect_until_ready, next_non_ping_message, next_websocket_text, read_http_response, send_packet,
     },
     http,
-    in_process::{self, InProcessNode},
+    in_process_node::{self, InProcessNode},
     ports,
 };
 
@@ -43,7 +43,7 @@ impl NodeWithLimits {
     async fn start(change: impl FnOnce(&mut Config)) -> Self {
         let data = tempfile::tempdir().expect("a folder");
         let [client, admin, peer] = ports::reserve_addresses(3).try_into().expect("three");
-        let mut config = in_process::single_node_config("node1", data.path().join("data"), [client, admin, peer]);
+        let mut config = in_process_node::single_node_config("node1", data.path().join("data"), [client, admin, peer]);
         change(&mut config);
         let running = InProcessNode::start(config);
         http::wait_for_node_ready(client).await;

@@ -28,7 +28,7 @@ use crate::harness::{
     TEST_WAIT_TIMEOUT,
     client_port::{self, connect_until_ready, next_websocket_text, send_packet},
     http,
-    in_process::{self, InProcessNode},
+    in_process_node::{self, InProcessNode},
     ports,
 };
 
@@ -53,7 +53,7 @@ impl NodeWithAppHandlers {
         let data = tempfile::tempdir().expect("a folder");
         let [client, admin, peer] = ports::reserve_addresses(3).try_into().expect("three");
         let mut config: Config =
-            in_process::single_node_config("node1", data.path().join("data"), [client, admin, peer]);
+            in_process_node::single_node_config("node1", data.path().join("data"), [client, admin, peer]);
         config.drain.window = LONG_DRAIN_WINDOW;
         config.drain.deadline = LONG_DRAIN_WINDOW * 2;
         change(&mut config);

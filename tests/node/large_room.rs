@@ -24,7 +24,7 @@ use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async, tungsten
 
 use crate::harness::{
     TEST_WAIT_TIMEOUT, http,
-    in_process::{self, InProcessNode},
+    in_process_node::{self, InProcessNode},
     ports,
 };
 
@@ -177,7 +177,7 @@ async fn join_cost_is_bounded_in_a_room_of_20_000() {
         }
     }
 
-    let mut running = InProcessNode::start(in_process::single_node_config("one", folder, [client, admin, peer]));
+    let mut running = InProcessNode::start(in_process_node::single_node_config("one", folder, [client, admin, peer]));
     http::wait_for_node_ready(admin).await;
 
     let mut watcher = ChatTestClient::connect(client, "watcher").await;

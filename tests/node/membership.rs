@@ -11,7 +11,7 @@ use tokio::{
 
 use crate::harness::{
     TEST_WAIT_TIMEOUT, http,
-    in_process::{self, InProcessNode},
+    in_process_node::{self, InProcessNode},
     ports::reserve_addresses,
 };
 
@@ -45,7 +45,7 @@ impl MembershipTestCluster {
     fn add_node(&mut self, name: &str, addresses: &[SocketAddr], expect: Option<usize>) {
         let data = tempfile::tempdir().expect("a folder");
         let [peer, client, admin] = addresses.try_into().expect("three");
-        let alone = in_process::single_node_config(name, data.path().join("data"), [client, admin, peer]);
+        let alone = in_process_node::single_node_config(name, data.path().join("data"), [client, admin, peer]);
         let running = InProcessNode::start(Config { join: self.peers.clone(), expect, ..alone });
         self.nodes.push(MembershipTestNode { name: name.to_owned(), admin, running, _data: data });
     }

@@ -16,7 +16,7 @@ use crate::{
         TEST_WAIT_TIMEOUT,
         client_port::{connect_until_ready, next_websocket_text, send_packet},
         http,
-        in_process::{self, InProcessNode},
+        in_process_node::{self, InProcessNode},
         ports::reserve_addresses,
     },
 };
@@ -46,7 +46,7 @@ async fn node_that_cannot_reach_its_leader_is_not_ready_and_disconnects_clients(
         links.set_target(i, &peer.to_string());
         let name = format!("node{i}");
         let mut config: Config =
-            in_process::single_node_config(&name, folder.path().join(&name), [client, admin, peer]);
+            in_process_node::single_node_config(&name, folder.path().join(&name), [client, admin, peer]);
         (config.advertise_peer, config.join) = (Some(links.addrs[i].clone()), links.addrs.clone());
         (config.expect, config.node.isolation) = (Some(3), Duration::from_secs(6));
         running.push(InProcessNode::start(config));

@@ -11,7 +11,7 @@ use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, tungstenite::Message};
 use crate::harness::{
     TEST_WAIT_TIMEOUT,
     http::{self, LOCALHOST_HOST_HEADER},
-    in_process::{self, InProcessNode},
+    in_process_node::{self, InProcessNode},
     ports,
 };
 
@@ -44,7 +44,7 @@ impl SingleNodeFixture {
     pub async fn with_config(change: impl FnOnce(&mut Config)) -> Self {
         let data = tempfile::tempdir().expect("a folder");
         let [client, admin, peer] = ports::reserve_addresses(3).try_into().expect("three");
-        let mut config = in_process::single_node_config("node1", data.path().join("data"), [client, admin, peer]);
+        let mut config = in_process_node::single_node_config("node1", data.path().join("data"), [client, admin, peer]);
         change(&mut config);
         let running = InProcessNode::start(config);
         let node = Self { admin, client_address: client, running, _data: data };

@@ -4,7 +4,7 @@
 //! The limits of `raft-log` are set so that its cache evicts nothing, which avoids its known bugs. `MOIM_TEST_SEED=<n>` runs
 //! one seed.
 
-#[path = "../../raft/tests/log/common.rs"]
+#[path = "../../raft/tests/log/log_test_rig.rs"]
 mod common;
 
 use std::{

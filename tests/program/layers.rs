@@ -15,9 +15,12 @@ const MODULE_LAYER_ORDER: [(&str, &str); 6] = [
     ("src/chat", "wire delivery app request connect external"),
     (
         "src/client",
-        "job_tracker warnings address rate_limit address_limit polling_id request transport proxy engineio accept",
+        "pending_work_tracker protocol_mismatch_warnings address rate_limit address_limit polling_id request transport proxy engineio accept",
     ),
-    ("src/socketio", "namespaces queue_limit server_side socket_state lifetimes adapter outlet service"),
+    (
+        "src/socketio",
+        "namespaces queue_limit server_side_handlers socket_state socket_disconnect adapter socket_sink service",
+    ),
     (
         "raft/src",
         "user_file error codec level raft command fail wire disk keys net observe state propose machine cluster store \
@@ -35,7 +38,7 @@ type ModulePath = Vec<String>;
 fn no_module_imports_from_a_higher_layer() {
     let mut wrong = Vec::new();
     for (folder, order) in MODULE_LAYER_ORDER {
-        let layers = FolderModuleLayers::read(folder, order);
+        let layers = FolderModuleLayers::from_root_module(folder, order);
         for_each_source_file(Path::new(folder), &mut |file, text| {
             let module = module_path_of_file(file);
             let Some(own) = layers.layer_of(&module) else { return };
@@ -80,7 +83,7 @@ fn layer_check_parses_every_form_of_use_statement() {
 
 #[test]
 fn a_re_export_has_the_layer_of_its_module() {
-    let layers = FolderModuleLayers::read("src/client", "transport accept");
+    let layers = FolderModuleLayers::from_root_module("src/client", "transport accept");
     let layer_of = |name: &str| layers.layer_of(&["client".to_owned(), name.to_owned()]);
     assert_eq!(["Transport", "accept", "AllowedOrigins", "Unknown"].map(layer_of), [Some(0), Some(1), Some(1), None]);
 }
@@ -94,7 +97,7 @@ struct FolderModuleLayers {
 }
 
 impl FolderModuleLayers {
-    fn read(folder: &str, order: &'static str) -> Self {
+    fn from_root_module(folder: &str, order: &'static str) -> Self {
         let root = ["mod.rs", "lib.rs"].map(|name| Path::new(folder).join(name)).into_iter().find(|file| file.exists());
         let root = root.expect("a mod.rs or a lib.rs");
         let (module, order) = (module_path_of_file(&root), order.split_whitespace().collect::<Vec<_>>());

@@ -4,9 +4,9 @@
 mod harness;
 
 mod cli;
-mod conventions;
 mod full_disk;
 mod layers;
 mod rolling_restart;
 mod serve;
+mod source_conventions;
 mod user_file_formats;

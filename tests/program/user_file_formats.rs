@@ -14,7 +14,7 @@ const RAW_FILE_READ_ALLOWLIST: [&str; 11] = [
     "raft/src/net/replication/snapshot_transfer.rs",
     "raft/src/backup/",
     "raft/src/golden/",
-    "src/node/upgrade/record.rs",
+    "src/node/upgrade/successor_record.rs",
     "src/config/mod.rs",
     "src/bin/moim/cli/backup.rs",
     "src/bin/moim/dev/node.rs",

@@ -15,7 +15,7 @@
 mod child_node;
 mod command_cpu_cost;
 mod delayed_link;
-mod etcd;
+mod etcd_comparison;
 mod load_generator;
 mod process_cluster;
 mod raw_io_baseline;
@@ -23,7 +23,7 @@ mod report;
 
 use std::{path::Path, thread::sleep, time::Duration};
 
-use etcd::EtcdCluster;
+use etcd_comparison::EtcdCluster;
 use process_cluster::BenchCluster;
 use raw_io_baseline::BaselineTiming;
 use report::{

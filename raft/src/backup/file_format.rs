@@ -18,7 +18,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::durable_rows::{BackupCounts, DurableRows};
+use super::rows_to_back_up::{BackupCounts, DurableRows};
 use crate::{
     codec::{self, EnvelopeKind},
     command::{Position, Stamp},

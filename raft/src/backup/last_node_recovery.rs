@@ -24,8 +24,8 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    durable_rows::{BackupCounts, DurableRows},
     new_cluster::{check_space_for_node, create_cluster_from_rows},
+    rows_to_back_up::{BackupCounts, DurableRows},
 };
 use crate::{
     cluster::clock::wall_clock,
@@ -33,12 +33,12 @@ use crate::{
     command::{Batch, Command, Stamp},
     disk::{
         checkpoint::Checkpoints,
+        data_folder_replacement::SuccessorNode,
         identity::{self, ClusterBinding, ClusterId},
         kv::Kv,
         log::Log,
         snapshot::{SnapshotReader, Snapshots},
         space::DiskThresholds,
-        successor_node::SuccessorNode,
     },
     error::{Error, Result},
     keys,

@@ -12,23 +12,23 @@
 //!   left out (`durable_rows`).
 //! - A new cluster has a new id, and its positions continue far above the old ones. So no id names two messages, and a
 //!   client's offset in the old cluster is never mistaken for one in the new cluster ([`Predecessor`]).
-//! - A folder holds the old node or the new one, never half of each (`disk::successor_node`).
+//! - A folder holds the old node or the new one, never half of each (`disk::data_folder_replacement`).
 //!
 //! [`Predecessor`]: crate::state::Predecessor
 
-mod durable_rows;
 mod file_format;
 mod last_node_recovery;
 mod new_cluster;
-mod online;
+mod online_backup;
 mod restore;
+mod rows_to_back_up;
 
 pub use self::{
-    durable_rows::BackupCounts,
     file_format::{Backup, BackupHeader},
     last_node_recovery::{OldClusterPeer, RecoveredCluster, SurvivingNode},
-    online::TakenBackup,
+    online_backup::TakenBackup,
     restore::{RestoredBackup, restore},
+    rows_to_back_up::BackupCounts,
 };
 
 #[doc(hidden)]

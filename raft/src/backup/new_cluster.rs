@@ -5,16 +5,16 @@ use std::path::Path;
 
 use openraft::storage::RaftLogStorage;
 
-use super::durable_rows::DurableRows;
+use super::rows_to_back_up::DurableRows;
 use crate::{
     codec::{self, EnvelopeKind},
     disk::{
         self,
         checkpoint::{AppliedPoint, Checkpoints},
+        data_folder_replacement::SuccessorNode,
         identity::{self, ClusterId, StoredIdentity, new_cluster_id},
         log::Log,
         snapshot::{SnapshotReader, Snapshots},
-        successor_node::SuccessorNode,
         wal,
     },
     error::{Error, Result},

@@ -14,11 +14,11 @@ use super::{
 use crate::{
     cluster::clock::wall_clock,
     disk::{
+        data_folder_replacement::SuccessorNode,
         identity::{
             ClusterId,
             data_folder::{DataFolder, check_folder_empty},
         },
-        successor_node::SuccessorNode,
     },
     error::{Error, Result},
     net::{

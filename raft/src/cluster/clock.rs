@@ -9,7 +9,7 @@
 //! disagree, no clock counts as wrong. A stamp follows the monotonic clock, so the stamps do not leap with the wall
 //! clocks.
 
-mod timekeeper;
+mod cluster_time;
 
 use std::{
     collections::BTreeSet,
@@ -17,9 +17,9 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
+use cluster_time::{CLOCK_LEAP_DEBOUNCE, ReplicatedTime, Timekeeper};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use timekeeper::{CLOCK_LEAP_DEBOUNCE, ReplicatedTime, Timekeeper};
 use tokio::time::{Instant, sleep};
 
 use super::{limits::CLOCK_CHECK_INTERVAL, majority, raft_handle::RaftHandle};

@@ -29,7 +29,7 @@
 //!
 //! [`Identity::check_may_form`]: crate::disk::identity::Identity::may_form
 
-mod foreign_cluster;
+mod join_to_other_cluster;
 mod next_step;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -37,7 +37,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use tokio::{sync::watch, time::sleep};
 
-pub use self::foreign_cluster::{ForeignClusterStatus, OwnClusterFacts};
+pub use self::join_to_other_cluster::{ForeignClusterStatus, OwnClusterFacts};
 use self::next_step::{FormationProbeResults, FormationStep, next_formation_step, waiting_for_founder_message};
 use super::clock::wall_clock;
 use crate::{

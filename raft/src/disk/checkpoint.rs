@@ -21,10 +21,10 @@
 
 mod bulk_load;
 mod checksum_verifier;
-mod cpu_wait;
 mod reader;
 mod sled_directory;
-mod watchdog;
+mod sled_watchdog;
+mod thread_scheduling_delay;
 mod writer;
 
 use std::{
@@ -42,7 +42,7 @@ use tokio::sync::{oneshot, watch as latest};
 
 pub use reader::{CheckpointReader, SledBytes};
 pub use sled_directory::LEAF_PAIRS;
-pub use watchdog::SledTimeouts;
+pub use sled_watchdog::SledTimeouts;
 
 use super::{
     kv::{Kv, KvChecksum, Overlay},
@@ -53,9 +53,9 @@ use crate::{
     raft::LogId,
     wire::{WireLogId, WireStoredMembership},
 };
-use cpu_wait::ThreadCpuWait;
 use sled_directory::SledDirectory;
-use watchdog::SledCallHeartbeat;
+use sled_watchdog::SledCallHeartbeat;
+use thread_scheduling_delay::ThreadCpuWait;
 use writer::{CheckpointJob, CheckpointWriter};
 
 #[doc(hidden)]
@@ -296,7 +296,7 @@ fn spawn_sled_watchdog(
     let (dir, health) = (dir.to_path_buf(), health.clone());
     let thread = std::thread::Builder::new()
         .name("checkpoint watch".to_owned())
-        .spawn(move || watchdog::run_sled_watchdog(&dir, &health, timeouts, &closed))
+        .spawn(move || sled_watchdog::run_sled_watchdog(&dir, &health, timeouts, &closed))
         .map_err(|e| Error::fatal(format!("cannot start the thread that watches checkpoints: {e}")))?;
     Ok((open, thread))
 }

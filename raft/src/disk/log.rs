@@ -14,7 +14,7 @@
 //! only the position of an older entry, in 16 bytes. The entry itself is read from its file, and its checksum is
 //! verified. A wrong checksum is fatal, like a failed write.
 
-mod tail;
+mod in_memory_tail;
 
 use std::{
     fmt::Debug,
@@ -32,7 +32,7 @@ use openraft::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
-use self::tail::{LogReadPlan, LogTail};
+use self::in_memory_tail::{LogReadPlan, LogTail};
 use super::wal::{
     self, Wal, WalJobCallback, WalQueuePermit,
     record::{WalPosition, WalRecord},

@@ -14,6 +14,7 @@
 //! `cluster::log_retention` decides when a snapshot is written and how much of the log is kept behind it.
 
 pub mod checkpoint;
+pub(crate) mod data_folder_replacement;
 mod file_helpers;
 pub mod folder_marker;
 pub mod identity;
@@ -21,7 +22,6 @@ pub mod kv;
 pub mod log;
 pub mod snapshot;
 pub mod space;
-pub(crate) mod successor_node;
 pub mod wal;
 
 pub(crate) use file_helpers::{

@@ -202,7 +202,7 @@ struct PendingCommitPoint {
 
 impl PendingCommitPoint {
     /// The commit point, if it may be written now.
-    fn record_if_writable(&self, file: WalWriteProgress) -> Option<&WalRecord<'static>> {
+    fn writable_record(&self, file: WalWriteProgress) -> Option<&WalRecord<'static>> {
         self.committed.as_ref().filter(|(from, _)| file.has_reached(*from)).map(|(_, record)| record)
     }
 
@@ -371,9 +371,9 @@ mod tests {
         };
         // The second case: the file still has entries of an earlier term, which a queued job will truncate.
         for early in [progress(4, 3), progress(9, 2)] {
-            assert!(hint.record_if_writable(early).is_none() && hint.take_writable(early).is_none());
+            assert!(hint.writable_record(early).is_none() && hint.take_writable(early).is_none());
         }
-        assert!(hint.record_if_writable(progress(5, 3)).is_some() && hint.take_writable(progress(5, 3)).is_some());
-        assert!(hint.record_if_writable(progress(5, 3)).is_none() && hint.take_writable(progress(5, 3)).is_none());
+        assert!(hint.writable_record(progress(5, 3)).is_some() && hint.take_writable(progress(5, 3)).is_some());
+        assert!(hint.writable_record(progress(5, 3)).is_none() && hint.take_writable(progress(5, 3)).is_none());
     }
 }

@@ -8,10 +8,10 @@
 //! `MOIM_GOLDEN=write cargo test --lib golden` writes the files that have changed, for the highest level. It refuses to
 //! write those of a released level: a change of their bytes needs a new variant and a new level.
 
-mod chat;
+mod chat_samples;
 mod fuzz;
-mod net;
-mod storage;
+mod peer_message_samples;
+mod storage_samples;
 
 use std::{
     env,

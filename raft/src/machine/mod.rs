@@ -9,7 +9,7 @@
 //! - Installing a snapshot skips entries; the feed reports that with [`Play::Installed`].
 //! - The changes that no checkpoint holds yet are bounded: apply waits while the checkpoints are far behind.
 
-mod replica;
+mod applied_state;
 
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
@@ -24,7 +24,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-pub use self::replica::Replica;
+pub use self::applied_state::Replica;
 use crate::{
     command::NodeId,
     disk::{

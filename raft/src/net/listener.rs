@@ -26,13 +26,13 @@ use super::{
         hello::Lane,
         raft_rpc::{RaftRequest, RaftResponse, append_request_from_wire, leader_transfer_from_wire},
     },
-    replication::{consensus::Consensus, snapshot_transfer::SnapshotReceiver},
+    replication::{raft_rpc_handler::Consensus, snapshot_transfer::SnapshotReceiver},
     rpc::link::{FrameOutbox, run_frame_writer},
     transport::{
         stream::PeerStream,
         tunnel::{
             self,
-            parking::{self, TunnelId},
+            upgrade_in_place::{self, TunnelId},
         },
     },
 };
@@ -140,7 +140,8 @@ impl PeerServer {
                     encrypted => {
                         let (here, other_end) = tunnel::loopback_pair().await?;
                         self.app.tunnel(here);
-                        let (id, runtime) = (parking::tunnel_id(&encrypted)?, self.local.runtimes.app_runtime());
+                        let (id, runtime) =
+                            (upgrade_in_place::tunnel_id(&encrypted)?, self.local.runtimes.app_runtime());
                         let carry = async move {
                             tunnel::run_tunnel(&self.local.tunnels, remote.node, id, encrypted, other_end).await
                         };

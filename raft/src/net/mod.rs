@@ -45,7 +45,7 @@ pub mod replication;
 pub mod rpc;
 pub mod transport;
 
-pub(crate) use connect::successor_cluster::REFUSAL_HAS_MAJORITY_SUFFIX;
+pub(crate) use connect::recovered_cluster_notice::REFUSAL_HAS_MAJORITY_SUFFIX;
 pub use connect::{dial::dial, handshake::RemoteNode};
 pub use listener::{PeerApp, serve};
 pub(crate) use local::runtimes::StoreAndAppRuntimes;
@@ -56,23 +56,22 @@ pub use protocol::{
     hello::Lane,
     membership::{Member, MembershipChange},
 };
+pub(crate) use replication::{follower_acks::FollowerAcks, snapshot_file::remove_stale_snapshots};
 pub use replication::{
-    consensus::{Consensus, RaftConsensus},
     leader_contact::LeaderContact,
     outgoing_snapshots::OutgoingSnapshots,
     raft_client::PeerClientFactory,
+    raft_rpc_handler::{Consensus, RaftConsensus},
     snapshot_file::SnapshotFile,
 };
-pub(crate) use replication::{follower_acks::FollowerAcks, snapshot_file::remove_stale_snapshots};
 pub use rpc::peers::Peers;
 pub use transport::{
     certificates::Certificates,
     secret::Secret,
     stream::PeerStream,
     tunnel::{
-        StreamCopyEndReason,
-        parking::{ParkedTunnel, TUNNEL_RESUME_TIMEOUT, TunnelEnd, TunnelId},
-        pump,
+        StreamCopyEndReason, pump,
+        upgrade_in_place::{ParkedTunnel, TUNNEL_RESUME_TIMEOUT, TunnelEnd, TunnelId},
     },
 };
 

@@ -23,21 +23,22 @@
 //! session expires and a disconnected user goes offline (the leader's monotonic clock, `cluster::timers`).
 
 mod canonical_names;
-mod changes_since;
 pub mod clock_shifts;
 mod deduplication;
 mod deploy_stats;
 mod direct_messages;
 mod dispatch;
+mod ended_session_records;
+mod former_member_negative_cache;
 mod history_sweep;
 mod history_trim;
 pub mod listing;
 mod member_events;
 mod message_changes;
+mod message_changes_since;
 mod message_publishing;
 mod moderation;
 mod name_set;
-mod never_left_cache;
 mod node_incarnations;
 mod oldest_entry_cache;
 mod operator_deletions;
@@ -52,7 +53,6 @@ pub mod replay;
 mod room_membership;
 mod session;
 mod session_cache;
-mod session_ends;
 mod session_note;
 mod silenced_rooms;
 mod socket_state;
@@ -60,16 +60,17 @@ mod stored_broadcasts;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-pub use changes_since::RoomChangesPage;
 pub use clock_shifts::Shifts;
 pub use deduplication::{MidRecord, MidSummary};
 pub use deploy_stats::{Deploy, DrainedNode};
 pub use direct_messages::Conversation;
+pub use ended_session_records::EndedSession;
+use former_member_negative_cache::NeverLeftCache;
 pub use member_events::MemberEventCounts;
 pub use message_changes::{MessageChanges, RoomChanges};
+pub use message_changes_since::RoomChangesPage;
 pub use moderation::Ban;
 pub use name_set::NameSet;
-use never_left_cache::NeverLeftCache;
 pub use node_incarnations::Node;
 use oldest_entry_cache::OldestEntryCache;
 pub use operator_deletions::UserEntryScanCursor;
@@ -80,7 +81,6 @@ pub use read_marks::{StoredReadMark, UNREAD_MAX};
 pub use room_membership::{MembershipSpan, MembershipSpans, RoomName, RoomRecord};
 pub use session::Session;
 use session_cache::SessionCache;
-pub use session_ends::EndedSession;
 pub use silenced_rooms::SilencedRange;
 pub use stored_broadcasts::{AudienceRecord, BroadcastTotals, StoredBroadcast};
 

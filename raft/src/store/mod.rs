@@ -1,14 +1,14 @@
 //! The interface of the store: open it, propose, read, follow the feed, close it.
 
-mod background_tasks;
 mod cluster_join;
 mod gauges;
 pub(crate) mod node_files;
 mod on_demand_snapshot;
 mod open;
+mod task_tracker;
 #[cfg(test)]
 mod tests;
-mod tunnel_parking;
+mod tunnel_upgrade_in_place;
 
 use std::{
     collections::BTreeSet,
@@ -30,8 +30,8 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-use self::background_tasks::StoreTasks;
 pub use self::gauges::StoreGauges;
+use self::task_tracker::StoreTasks;
 pub use crate::net::CallHandler;
 use crate::{
     cluster::{

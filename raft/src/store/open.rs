@@ -12,7 +12,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Feeds, Store, StoreConfig, StoreInner, background_tasks::StoreTasks, node_files::NodeFiles};
+use super::{Feeds, Store, StoreConfig, StoreInner, node_files::NodeFiles, task_tracker::StoreTasks};
 use crate::{
     cluster::{
         batch_sender::BatchSender,

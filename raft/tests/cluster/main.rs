@@ -5,9 +5,9 @@ mod fault_link_setup;
 mod fault_proxy;
 mod harness;
 #[allow(dead_code, reason = "only file systems in memory are used here")]
-#[path = "../process/mount.rs"]
+#[path = "../process/test_file_systems.rs"]
 mod mount;
-#[path = "../common/test_size.rs"]
+#[path = "../common/nightly_test_sizes.rs"]
 mod test_size;
 
 mod backup;
@@ -21,7 +21,7 @@ mod log_retention;
 mod membership_changes;
 mod mixed_versions;
 mod partition;
-mod pitfalls;
+mod replication_pitfalls;
 mod scale_out;
 mod snapshot_damage;
 mod store_guarantees;

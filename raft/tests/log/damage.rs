@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use tokio::task::JoinSet;
 
 use crate::{
-    common::{self, LogContents, LogTestRig, options, segments},
+    log_test_rig::{self, LogContents, LogTestRig, options, segments},
     temp_folder,
 };
 
@@ -356,10 +356,10 @@ async fn sync_mark_catches_up_when_the_log_is_idle() {
     };
     let before = caught_up(0).await;
     // Nothing is written any more, and nobody would wake the thread for this.
-    rig.log.save_committed(Some(common::log_id(1, 2))).await.unwrap();
+    rig.log.save_committed(Some(log_test_rig::log_id(1, 2))).await.unwrap();
     caught_up(before).await;
     let killed = temp_folder::temp_dir();
     copy_folder(dir.path(), &killed.path().join("copy")).unwrap();
     let mut again = Log::open(&killed.path().join("copy"), quick()).unwrap();
-    assert_eq!(again.read_committed().await.unwrap(), Some(common::log_id(1, 2)));
+    assert_eq!(again.read_committed().await.unwrap(), Some(log_test_rig::log_id(1, 2)));
 }

@@ -11,7 +11,7 @@ use moim_raft::{
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 
 use crate::{
-    common::{self, LogContents, LogTestRig, entry, options, queue_append, segments},
+    log_test_rig::{self, LogContents, LogTestRig, entry, options, queue_append, segments},
     temp_folder,
 };
 
@@ -55,7 +55,7 @@ async fn reopened_log_indexes_all_entries_but_caches_none() {
     drop(log);
     let mut log = Log::open(dir.path(), small_cache_options()).unwrap();
     assert_eq!(log.counts(), (0, 300));
-    assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(common::log_id(1, 299)));
+    assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(log_test_rig::log_id(1, 299)));
     assert_eq!(log.try_get_log_entries(..).await.unwrap(), expected_entries(1, 0..300));
 }
 
@@ -68,11 +68,11 @@ async fn a_log_that_ends_in_a_truncation_knows_its_last_id_after_a_start() {
     rig.append(7, 5..90).await;
     rig.truncate(5).await;
     rig.vote(8).await;
-    assert_eq!(rig.log.get_log_state().await.unwrap().last_log_id, Some(common::log_id(2, 4)));
+    assert_eq!(rig.log.get_log_state().await.unwrap().last_log_id, Some(log_test_rig::log_id(2, 4)));
     let LogTestRig { log, expected: written } = rig;
     drop(log);
     let mut log = Log::open(dir.path(), small_cache_options()).unwrap();
-    assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(common::log_id(2, 4)));
+    assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(log_test_rig::log_id(2, 4)));
     assert_eq!(LogContents::read_from(&log).await, written);
 }
 
@@ -112,9 +112,9 @@ async fn entries_that_replace_queued_entries_are_read_from_the_file() {
     log = Log::open(dir.path(), options).unwrap();
     drop(queue_append(&mut log, 1, 0..4).await.unwrap());
     drop(queue_append(&mut log, 3, 4..20).await.unwrap());
-    log.truncate_after(Some(common::log_id(3, 8))).await.unwrap();
+    log.truncate_after(Some(log_test_rig::log_id(3, 8))).await.unwrap();
     drop(queue_append(&mut log, 2, 9..12).await.unwrap());
-    log.truncate_after(Some(common::log_id(3, 5))).await.unwrap();
+    log.truncate_after(Some(log_test_rig::log_id(3, 5))).await.unwrap();
     let last = queue_append(&mut log, 4, 6..15).await.unwrap();
     let whole = [expected_entries(1, 0..4), expected_entries(3, 4..6), expected_entries(4, 6..15)].concat();
     assert_eq!(log.try_get_log_entries(..).await.unwrap(), whole, "from memory");

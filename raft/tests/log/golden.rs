@@ -6,7 +6,7 @@ use moim_raft::disk::log::Log;
 use openraft::storage::RaftLogStorage;
 
 use crate::{
-    common::{self, LogContents, LogTestRig, options, segments},
+    log_test_rig::{self, LogContents, LogTestRig, options, segments},
     temp_folder,
 };
 
@@ -36,7 +36,7 @@ async fn the_log_of_format_1_opens() {
 
     let mut log = Log::open(copied.path(), options(400)).unwrap();
     assert_eq!(LogContents::read_from(&log).await, rig.expected);
-    assert_eq!(log.read_committed().await.unwrap(), Some(common::log_id(2, 14)));
+    assert_eq!(log.read_committed().await.unwrap(), Some(log_test_rig::log_id(2, 14)));
     assert!(segments(copied.path()).len() > 1);
 }
 

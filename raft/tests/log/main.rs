@@ -1,6 +1,6 @@
 //! Tests of the log: the contents of its files, the effect of damage to them, and its system calls.
 
-mod common;
+mod log_test_rig;
 #[path = "../common/temp_folder.rs"]
 mod temp_folder;
 

@@ -12,7 +12,7 @@ use moim_raft::disk::log::Log;
 use openraft::storage::RaftLogStorage;
 
 use crate::{
-    common::{self, LogContents, LogTestRig, options, queue_append},
+    log_test_rig::{self, LogContents, LogTestRig, options, queue_append},
     temp_folder,
 };
 
@@ -43,7 +43,7 @@ async fn child_that_writes() {
         }
         println!("acknowledged {index}");
         if index % 16 == 15 {
-            log.purge(common::log_id(1, index - 8)).await.unwrap();
+            log.purge(log_test_rig::log_id(1, index - 8)).await.unwrap();
         }
     }
     let _ = log.close().await;

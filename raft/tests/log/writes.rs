@@ -21,7 +21,7 @@ use moim_raft::{
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 
 use crate::{
-    common::{self, LogContents, LogTestRig, entry, options, queue_append, segments},
+    log_test_rig::{self, LogContents, LogTestRig, entry, options, queue_append, segments},
     temp_folder,
 };
 
@@ -97,7 +97,7 @@ async fn first_failed_sync_fails_all_pending_and_later_writes() {
 
     let LogTestRig { log, expected: written } = rig;
     drop(log);
-    let found = LogContents::read_from(&Log::open(dir.path(), common::options(1 << 20)).unwrap()).await;
+    let found = LogContents::read_from(&Log::open(dir.path(), log_test_rig::options(1 << 20)).unwrap()).await;
     assert!(written.is_prefix_of(&found), "{found:?}");
 }
 
@@ -263,13 +263,13 @@ async fn commit_point_survives_reopening_and_costs_no_sync() {
     let mut log = Log::open(dir.path(), options).unwrap();
     queue_append(&mut log, 1, 0..9).await.unwrap().await.unwrap().unwrap();
     for index in 0..9 {
-        log.save_committed(Some(common::log_id(1, index))).await.unwrap();
+        log.save_committed(Some(log_test_rig::log_id(1, index))).await.unwrap();
     }
     queue_append(&mut log, 1, 9..10).await.unwrap().await.unwrap().unwrap();
     assert_eq!(syncs.load(Ordering::SeqCst), 2);
     drop(log);
-    let mut log = Log::open(dir.path(), common::options(1 << 20)).unwrap();
-    assert_eq!(log.read_committed().await.unwrap(), Some(common::log_id(1, 8)));
+    let mut log = Log::open(dir.path(), log_test_rig::options(1 << 20)).unwrap();
+    assert_eq!(log.read_committed().await.unwrap(), Some(log_test_rig::log_id(1, 8)));
 }
 
 #[tokio::test]

@@ -20,8 +20,8 @@ use tokio::time::sleep;
 use crate::{
     child_handle::parse_key_value,
     fault_proxy::LinkMode,
-    fleet::{FleetOptions, ProcessFleet},
     load_generator::WriteLoadOptions,
+    process_cluster::{FleetOptions, ProcessFleet},
     seeded_rng::FaultRng,
 };
 

@@ -6,8 +6,8 @@ use std::{os::unix::process::ExitStatusExt, time::Instant};
 
 use crate::{
     child_handle::parse_key_value,
-    fleet::{FleetOptions, ProcessFleet},
     load_generator::WriteLoadOptions,
+    process_cluster::{FleetOptions, ProcessFleet},
     seeded_rng::FaultRng,
     test_size::test_size,
 };

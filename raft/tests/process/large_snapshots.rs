@@ -12,8 +12,8 @@ use tokio::time::sleep;
 use crate::{
     child_handle::{WAIT_TIMEOUT, find_key_value, parse_key_value},
     fault_proxy::LinkMode,
-    fleet::{FleetOptions, ProcessFleet},
     load_generator::WriteLoadOptions,
+    process_cluster::{FleetOptions, ProcessFleet},
     test_size::test_size,
 };
 
@@ -188,7 +188,7 @@ async fn a_large_snapshot_is_streamed_and_disturbs_no_elections_or_commits() {
     }
     let more = process_memory_bytes(sender, "VmHWM").saturating_sub(held);
     eprintln!("{} MiB, sent with {} MiB more and received with {}", state / MIB, more / MIB, received / MIB);
-    // The memory of an installation is measured in `state/memory.rs`.
+    // The memory of an installation is measured in `state/snapshot_memory_use.rs`.
     assert!(more < state / 2 && received < state / 2, "{} and {} MiB more", more / MIB, received / MIB);
     b.limit_bandwidth(None);
     b.wait_for_install().await;

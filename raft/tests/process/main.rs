@@ -4,24 +4,24 @@ mod bulk_writer;
 mod child_handle;
 mod child_node;
 mod fault_proxy;
-mod fleet;
 mod load_generator;
-mod mount;
 #[path = "../common/ports.rs"]
 mod ports;
+mod process_cluster;
 mod seeded_rng;
 #[path = "../common/temp_folder.rs"]
 mod temp_folder;
-#[path = "../common/test_size.rs"]
+mod test_file_systems;
+#[path = "../common/nightly_test_sizes.rs"]
 mod test_size;
 mod write_ledger;
 
 mod chaos;
 mod disk_faults;
 mod failpoint_crashes;
+mod harness_self_tests;
 mod large_snapshots;
-mod power;
-mod processes;
+mod power_cuts;
 
 /// Runs a node, if this process was started as one. See [`child_handle`].
 #[test]

@@ -6,7 +6,7 @@
 
 use std::{fs, path::Path};
 
-use crate::script_runner::{snapshot::SnapshotScriptRunner, state::StateScriptRunner};
+use crate::script_runner::{snapshot_scripts::SnapshotScriptRunner, state_machine_scripts::StateScriptRunner};
 
 fn run_golden_scripts<R: goldenscript::Runner>(folder: &str, runner: impl Fn() -> R) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts").join(folder);

@@ -4,13 +4,13 @@ mod disk_state_fixture;
 mod script_runner;
 #[path = "../common/temp_folder.rs"]
 mod temp_folder;
-#[path = "../common/test_size.rs"]
+#[path = "../common/nightly_test_sizes.rs"]
 mod test_size;
 
-mod damage;
 mod golden_scripts;
-mod memory;
+mod invariants;
 mod model;
 mod openraft_suite;
-mod promises;
+mod sled_file_damage;
 mod sled_leaf_churn;
+mod snapshot_memory_use;

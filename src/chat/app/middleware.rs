@@ -28,7 +28,7 @@ impl Event {
     /// # Errors
     /// If they cannot be deserialized as `T`.
     pub fn data<T: DeserializeOwned>(&self) -> Result<T, ParserError> {
-        crate::workarounds::arguments::read(&self.data)
+        crate::workarounds::event_argument_count::read(&self.data)
     }
 
     /// All arguments of the event. A binary one is an object that names its attachment; [`data`](Self::data) reads its bytes.

@@ -33,8 +33,8 @@ use crate::{
         delivery::seat::Seat,
         wire::{refusal::ChatRefusal, server_events::ERROR_EVENT},
     },
-    client::{Transport, job_tracker::JobGuard},
-    socketio::{PeerAdapter, SocketRef, SocketStateSaver, lifetimes, lifetimes::SocketLifetimeGuard},
+    client::{Transport, pending_work_tracker::JobGuard},
+    socketio::{PeerAdapter, SocketRef, SocketStateSaver, socket_disconnect, socket_disconnect::SocketLifetimeGuard},
 };
 
 pub type OnEvent =
@@ -119,7 +119,7 @@ impl ConnectPhase {
             tracing::warn!(ns = socket.ns(), user = %seat.user, "a client is disconnected: {message}");
             // An error means that the client has gone already.
             _ = socket.emit(ERROR_EVENT, &json!({ "code": code, "message": message }));
-            _ = lifetimes::disconnect_permanently(socket.clone().into());
+            _ = socket_disconnect::disconnect_permanently(socket.clone().into());
         }
     }
 }

@@ -13,14 +13,14 @@ use sha2::{Digest, Sha256};
 
 use super::{
     identity::{IdentifiedClient, PID_CHARS},
-    transport_loss::TransportLoss,
+    transport_loss_cause::TransportLoss,
 };
 use crate::{
     chat::{
         Chat,
         delivery::seat::Seat,
         wire::{
-            random::{random_bytes, random_text},
+            random_ids::{random_bytes, random_text},
             server_events::EventEncodings,
         },
     },

@@ -13,7 +13,7 @@ use serde_json::value::RawValue;
 use crate::{
     auth,
     auth::{Authenticator, Identity, Rights, ShortKeyFingerprint, TokenRefusal, TokenVerifier, hook::AuthHookRequest},
-    chat::wire::{connect_error::ConnectRefusal, random::random_text},
+    chat::wire::{connect_error::ConnectRefusal, random_ids::random_text},
     client::request,
     json,
     json::RawJsonObject,

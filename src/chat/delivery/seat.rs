@@ -33,7 +33,7 @@ use crate::{
     auth::ShortKeyFingerprint,
     chat::wire::server_events::EventEncodings,
     client::Transport,
-    socketio::{AckHandle, EncodedEvent, SocketOutlet, SocketRef, lifetimes},
+    socketio::{AckHandle, EncodedEvent, SocketRef, SocketSink, socket_disconnect},
 };
 
 /// Maximum number of commands of one socket that are in the log's queue at once. Further ones wait in the socket's own
@@ -74,7 +74,7 @@ enum SeatStage {
 
 /// The socket of a live seat.
 struct LiveSeatSocket {
-    outlet: SocketOutlet,
+    sink: SocketSink,
     /// Events that are held briefly for batching. They are written before the next packet, which preserves the order.
     batched_events: Vec<EncodedEvent>,
 }
@@ -291,7 +291,7 @@ impl Seat {
         self.stage_changed.notify_waiters();
         match stage {
             // The stage is not locked here, because the socket's disconnect handler locks it.
-            SeatStage::Live(live) => _ = lifetimes::disconnect_permanently(live.outlet.socket().clone()),
+            SeatStage::Live(live) => _ = socket_disconnect::disconnect_permanently(live.sink.socket().clone()),
             SeatStage::Waiting { .. } => {}
             SeatStage::Gone => self.cut_transport(),
         }
@@ -322,7 +322,7 @@ impl Seat {
     /// The seat's socket. `None` unless the seat is live.
     pub fn socket(&self) -> Option<SocketRef> {
         match &*self.stage.lock() {
-            SeatStage::Live(live) => Some(live.outlet.socket().clone()),
+            SeatStage::Live(live) => Some(live.sink.socket().clone()),
             _ => None,
         }
     }
@@ -334,7 +334,7 @@ impl Seat {
 
     /// True if the socket has ended while its transport is still open.
     pub fn has_left_namespace(&self) -> bool {
-        let has_ended = |live: &LiveSeatSocket| !live.outlet.socket().connected();
+        let has_ended = |live: &LiveSeatSocket| !live.sink.socket().connected();
         !self.is_transport_closed() && matches!(&*self.stage.lock(), SeatStage::Live(live) if has_ended(live))
     }
 

@@ -10,7 +10,7 @@ use socketioxide::{
 
 use super::{
     EventWorker,
-    inbox::{ClientEvent, event_name_and_payload},
+    event_queue::{ClientEvent, event_name_and_payload},
 };
 use crate::{
     chat::{
@@ -23,7 +23,7 @@ use crate::{
     },
     limits::log_throttle::LogThrottle,
     socketio::{AckHandle, PeerAdapter, SocketStateSaver},
-    workarounds::event_name,
+    workarounds::event_name_escapes,
 };
 
 /// An event as socketioxide delivers it, which may have an application handler.
@@ -56,7 +56,7 @@ impl AppHandlerEvent {
 
     fn name(&self) -> String {
         match &self.data {
-            Value::Str(text, _) => event_name_and_payload(&event_name::strip_event_name_mark(text)).0,
+            Value::Str(text, _) => event_name_and_payload(&event_name_escapes::strip_event_name_mark(text)).0,
             Value::Bytes(_) => String::new(),
         }
     }
@@ -64,7 +64,7 @@ impl AppHandlerEvent {
 
 fn unmark_event_name(data: Value) -> Value {
     match data {
-        Value::Str(text, attachments) => match event_name::strip_event_name_mark(&text) {
+        Value::Str(text, attachments) => match event_name_escapes::strip_event_name_mark(&text) {
             Cow::Borrowed(_) => Value::Str(text, attachments),
             Cow::Owned(text) => Value::Str(text.into(), attachments),
         },

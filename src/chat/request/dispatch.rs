@@ -13,7 +13,7 @@ use super::{EventWorker, ack_body::AckEchoedFields};
 use crate::{
     chat::wire::{
         payload::{EventPayload, IncomingMessage},
-        random::random_bytes,
+        random_ids::random_bytes,
         refusal::{ChatRefusal, HISTORY_QUOTA_EXCEEDED, SESSION_ONLY_UNSUPPORTED},
         server_events,
     },

@@ -18,8 +18,8 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::listener::{ClientPortLimits, reject_as_full};
 use crate::client::{
     address_limit::{AddressLimitReached, AddressSlot},
+    protocol_mismatch_warnings::warn_if_proxy_header,
     transport::{stream::ClientStream, tls_stream::MaybeTlsSocket},
-    warnings::warn_if_proxy_header,
 };
 
 /// Largest length of a PROXY header in bytes. Version 2 may carry many fields that are not read here.

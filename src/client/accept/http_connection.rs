@@ -26,11 +26,11 @@ use crate::{
     client::{
         address::{ClientAddress, TrustedProxies},
         address_limit::{AddressConnectionLimit, AddressLimitReached, AddressSlot},
-        job_tracker::JobTracker,
+        pending_work_tracker::JobTracker,
+        protocol_mismatch_warnings::BALANCER_LOG_THROTTLE,
         proxy::tunnel,
         request::{ProxiedMarker, is_poll, opens_session},
         transport::connection::Connection,
-        warnings::BALANCER_LOG_THROTTLE,
     },
     limits::{address_quota::ip_to_quota_network, log_throttle::LogThrottle},
     packet::SOCKET_IO_PATH,

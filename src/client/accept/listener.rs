@@ -36,7 +36,7 @@ use crate::{
     client::{
         address::TrustedProxies,
         address_limit::{AddressConnectionLimit, AddressSlot},
-        job_tracker::JobTracker,
+        pending_work_tracker::JobTracker,
     },
     limits::{address_quota::AddressQuota, capacity::ConnectionCapacity},
     tls::PortTls,

@@ -24,7 +24,7 @@ use crate::{
         },
     },
     packet::frame,
-    workarounds::{outbound::PacketSubstitution, synthetic_client::connect_packet},
+    workarounds::{outbound_packet_editor::PacketSubstitution, synthetic_client::connect_packet},
 };
 
 /// Timeout for the replies to all CONNECTs. Each waits for the log. The connection is cut after the timeout, because

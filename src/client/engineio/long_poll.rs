@@ -30,7 +30,7 @@ use crate::{
         transport::{PollGuard, Transport, connection::Connection},
     },
     packet::polling_body,
-    workarounds::outbound::strip_close_packet,
+    workarounds::outbound_packet_editor::strip_close_packet,
 };
 
 /// Responds to a poll with the response of `inner`, unless something else ends the wait first.

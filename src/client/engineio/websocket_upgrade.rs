@@ -29,7 +29,7 @@ use tokio::{
 use crate::{
     client::transport::{Transport, connection::GRACEFUL_CLOSE_TIMEOUT},
     packet::frame,
-    workarounds::probe_replay::ProbeReplayingWebSocket,
+    workarounds::upgrade_probe_replay::ProbeReplayingWebSocket,
 };
 
 /// Timeout from the offer of the WebSocket to the client's choice. Socket.IO's own server waits as long.

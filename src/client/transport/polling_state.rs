@@ -4,7 +4,7 @@ use bytes::Bytes;
 use socketioxide::socket::Sid;
 
 use super::{Transport, TransportState};
-use crate::{packet::polling_body, workarounds::burst::BurstQueue};
+use crate::{packet::polling_body, workarounds::preframed_events::BurstQueue};
 
 /// Largest number of packets in the response to one poll. python-engineio accepts no more, and discards a longer
 /// response as a whole.

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use super::Transport;
-use crate::workarounds::outbound::{OutboundEditor, PacketSubstitution};
+use crate::workarounds::outbound_packet_editor::{OutboundEditor, PacketSubstitution};
 
 /// Size of the packets that were given to socketioxide and that the kernel has not taken yet.
 #[derive(Default)]

@@ -28,7 +28,7 @@ use super::{
     connection::{Connection, ConnectionPhase, ConnectionWriteState, UpgradeResponseState},
     tls_stream::MaybeTlsSocket,
 };
-use crate::workarounds::inbound::InboundFrameFilter;
+use crate::workarounds::inbound_websocket_filter::InboundFrameFilter;
 
 /// A client's TCP stream; see the module.
 pub struct ClientStream {
@@ -48,7 +48,7 @@ pub struct ClientStream {
     _permit: Option<OwnedSemaphorePermit>,
 }
 
-/// Bytes that may leave when the [commits](crate::client::job_tracker::ClientAppWork::commits) before them are done.
+/// Bytes that may leave when the [commits](crate::client::pending_work_tracker::ClientAppWork::commits) before them are done.
 struct WriteAwaitingCommit {
     bytes: usize,
     committed: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,

@@ -4,7 +4,7 @@ use tokio::{
 };
 
 use super::{stream::ClientStream, tls_stream::MaybeTlsSocket, *};
-use crate::workarounds::outbound::PacketSubstitution;
+use crate::workarounds::outbound_packet_editor::PacketSubstitution;
 
 /// A transport with a WebSocket, the stream that socketioxide writes to, and the client's end.
 async fn websocket_transport() -> (Transport, ClientStream, TcpStream) {

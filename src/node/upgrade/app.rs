@@ -18,7 +18,7 @@ use super::{
     program_check_and_exec::{
         self, ProgramCapabilities, TAKE_OVER_CHECK_FLAG, TAKE_OVER_FLAG, TAKE_OVER_SETTINGS_FLAG, UpgradableProgram,
     },
-    record::read_predecessor_settings,
+    successor_record::read_predecessor_settings,
     successor_settings::SuccessorSettings,
 };
 use crate::{config::Config, node::Node};

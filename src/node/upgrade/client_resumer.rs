@@ -10,7 +10,7 @@ use tokio::{
     sync::{OwnedSemaphorePermit, mpsc},
 };
 
-use super::record::{PollingUpgradeRecord, WebSocketUpgradeRecord};
+use super::successor_record::{PollingUpgradeRecord, WebSocketUpgradeRecord};
 use crate::{
     chat::connect::inherited_seats::{InheritedSeat, InheritedSeats},
     client::{

@@ -20,7 +20,7 @@ use tokio::{
 pub use self::exec::PendingUpgradeExec;
 use super::{
     UpgradeRefused, UpgradeResponder,
-    kept_client::{ClientKeptInUpgrade, UNKEPT_CLIENT_CLOSE_TIMEOUT, close_unkept_client},
+    client_pause_and_detach::{ClientKeptInUpgrade, UNKEPT_CLIENT_CLOSE_TIMEOUT, close_unkept_client},
     program_check_and_exec::UpgradableProgram,
 };
 use crate::{

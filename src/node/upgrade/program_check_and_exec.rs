@@ -24,7 +24,7 @@ use tokio::time::timeout;
 
 use super::{
     UpgradeRefused, app,
-    record::{self, RollbackProgramFiles},
+    successor_record::{self, RollbackProgramFiles},
     successor_settings::SuccessorSettings,
 };
 use crate::{config::Config, node::Node};
@@ -64,7 +64,12 @@ impl ProgramCapabilities {
     /// The capabilities of this program, with the settings that it was started with.
     pub fn from_config(config: &Config) -> Self {
         let settings = Some(SuccessorSettings::from_config(config));
-        Self { record: record::UPGRADE_RECORD_VERSION, format: codec::ENVELOPE_FORMAT_VERSION, levels: KNOWN, settings }
+        Self {
+            record: successor_record::UPGRADE_RECORD_VERSION,
+            format: codec::ENVELOPE_FORMAT_VERSION,
+            levels: KNOWN,
+            settings,
+        }
     }
 
     /// Checks that the program can take over from this one. `level` is the cluster's current level.
@@ -74,7 +79,7 @@ impl ProgramCapabilities {
             let why = format!("is a version that does not understand this cluster's data any more (level {level})");
             return Err(UpgradeRefused::NotNow(why));
         }
-        match (*record, *format) == (record::UPGRADE_RECORD_VERSION, codec::ENVELOPE_FORMAT_VERSION) {
+        match (*record, *format) == (successor_record::UPGRADE_RECORD_VERSION, codec::ENVELOPE_FORMAT_VERSION) {
             true => Ok(()),
             false => Err(incompatible_version_error()),
         }
@@ -244,7 +249,7 @@ mod tests {
             levels: Levels { min: 1, max },
             settings: None,
         };
-        let (record, format) = (record::UPGRADE_RECORD_VERSION, codec::ENVELOPE_FORMAT_VERSION);
+        let (record, format) = (successor_record::UPGRADE_RECORD_VERSION, codec::ENVELOPE_FORMAT_VERSION);
         assert!(capabilities(record, format, 3).check_compatible(Some(3)).is_ok());
         assert!(capabilities(record, format, 3).check_compatible(None).is_ok());
         // A restart would not help here.

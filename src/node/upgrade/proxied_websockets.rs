@@ -17,7 +17,7 @@ use tokio::{net::TcpStream, sync::mpsc};
 
 use super::{
     client_resumer::{log_dropped_connection, serve_with_connection_slot},
-    record::adopt_inherited_socket,
+    successor_record::adopt_inherited_socket,
 };
 use crate::{
     client::{

@@ -23,7 +23,7 @@ use super::{
     presence,
     program_check_and_exec::UpgradableProgram,
     proxied_websockets::InheritedProxyState,
-    record::{RollbackProgramFiles, UpgradeRecord, adopt_inherited_socket},
+    successor_record::{RollbackProgramFiles, UpgradeRecord, adopt_inherited_socket},
 };
 use crate::{client::accept::listener::InheritedConnection, node::Node, socketio::service::ClientPortService};
 

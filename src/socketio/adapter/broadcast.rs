@@ -22,7 +22,7 @@ use crate::{
     peer,
     peer::{PeerEvent, PeerNotice, PeerSendError, SocketSelection},
     socketio::{PeerAdapter, TargetNodes},
-    workarounds::offsets,
+    workarounds::recovery_offset,
 };
 
 impl PeerAdapter {
@@ -80,7 +80,7 @@ impl PeerAdapter {
         };
         let (mut event, volatile) = (PeerEvent::from_packet(packet)?, opts.has_flag(BroadcastFlags::Volatile));
         if !store.cluster_supports(level::OFFSET_RESTORE) {
-            event.json = offsets::append_null_argument(&event.json).unwrap_or(event.json);
+            event.json = recovery_offset::append_null_argument(&event.json).unwrap_or(event.json);
         }
         let notice = peer::encode_peer_message(&PeerNotice::Broadcast {
             ns: self.ns(),

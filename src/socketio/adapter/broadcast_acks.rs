@@ -25,7 +25,7 @@ use socketioxide_core::{Value, adapter::BroadcastOptions, packet::Packet};
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    client::job_tracker::JobGuard,
+    client::pending_work_tracker::JobGuard,
     peer::{AckOutcome, PeerRequest, PeerResponse},
     socketio::{Hub, PeerAdapter, TargetNodes},
 };

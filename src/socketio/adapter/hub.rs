@@ -16,12 +16,12 @@ use socketioxide_core::Str;
 
 use super::{PEER_TIMEOUT, broadcast_acks::AckCollectors};
 use crate::{
-    client::{Transport, job_tracker::JobTracker},
+    client::{Transport, pending_work_tracker::JobTracker},
     peer,
     peer::{PeerNotice, PeerRequest, PeerResponse, PeerSendError, SocketDescription},
     socketio::{
         PeerAdapter, SendQueueLimit, ServerSideEmitHandlers, SocketIo, SocketRef, TargetNodes,
-        lifetimes::SocketLifetimes, namespaces::ServedNamespaces, socket_state::SocketStateSaver,
+        namespaces::ServedNamespaces, socket_disconnect::SocketLifetimes, socket_state::SocketStateSaver,
     },
 };
 

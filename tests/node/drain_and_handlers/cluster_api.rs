@@ -50,7 +50,7 @@ impl GameTestCluster {
         let config = |n: usize| Config {
             join: join.clone(),
             expect: Some(3),
-            ..in_process::single_node_config(
+            ..in_process_node::single_node_config(
                 &format!("node{n}"),
                 data.path().join(n.to_string()),
                 [addresses[n], addresses[n + 3], addresses[n + 6]],

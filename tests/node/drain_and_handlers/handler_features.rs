@@ -114,7 +114,7 @@ async fn missing_handler_state_fails_the_start() {
     let addresses = ports::reserve_addresses(3).try_into().expect("three");
     let run = |handlers| {
         InProcessNode::with_handlers(
-            in_process::single_node_config("node1", data.path().join("data"), addresses),
+            in_process_node::single_node_config("node1", data.path().join("data"), addresses),
             handlers,
         )
     };

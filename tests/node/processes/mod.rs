@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use self::socketio_client::SocketIoTestClient;
-use crate::harness::{TEST_WAIT_TIMEOUT, http, in_process, ports};
+use crate::harness::{TEST_WAIT_TIMEOUT, http, in_process_node, ports};
 
 const CHILD_NODE_SETTINGS_ENV_VAR: &str = "MOIM_TEST_NODE";
 
@@ -117,7 +117,7 @@ async fn node() {
     let settings: Value = serde_json::from_str(&settings).unwrap();
     let text = |key: &str| settings[key].as_str().unwrap().to_owned();
     let addresses = ["client", "admin", "peer"].map(|key| text(key).parse().unwrap());
-    let mut config = in_process::single_node_config(&text("name"), text("data").into(), addresses);
+    let mut config = in_process_node::single_node_config(&text("name"), text("data").into(), addresses);
     config.join = serde_json::from_value(settings["join"].clone()).unwrap();
     config.expect = Some(3);
     config.drain.window = Duration::from_millis(200);

@@ -15,8 +15,8 @@ use super::{IDENTITY_FILE, data_folder_error};
 use crate::{
     disk::{
         self,
+        data_folder_replacement::{self, SUCCESSOR_READY_DIR, SUCCESSOR_STAGING_DIR},
         folder_marker::{self, FolderMarker},
-        successor_node::{self, SUCCESSOR_READY_DIR, SUCCESSOR_STAGING_DIR},
     },
     error::{Error, Result},
 };
@@ -63,7 +63,7 @@ impl DataFolder {
         create_private_folder(&path).map_err(|e| data_folder_error(&path, "make", &e))?;
         let lock = acquire_folder_lock(&path)?;
         let marker = Arc::new(FolderMarker::open(&path)?);
-        successor_node::finish_successor_install(&path, &marker)?;
+        data_folder_replacement::finish_successor_install(&path, &marker)?;
         Ok(Self { path, marker, lock })
     }
 
@@ -130,7 +130,7 @@ pub(super) fn discard_unfinished_successor(path: &Path, has_node: bool) -> Resul
     let unfinished = path.join(SUCCESSOR_STAGING_DIR);
     match unfinished.exists() {
         false => Ok(()),
-        true if has_node => successor_node::discard_staged_successor(path),
+        true if has_node => data_folder_replacement::discard_staged_successor(path),
         true => Err(Error::refused(format!(
             "a backup was being restored into {} and that was not finished: restore it again, or delete {}",
             path.display(),

@@ -146,7 +146,7 @@ impl WalFlusher {
     /// then queues a job too, which wakes this thread.
     fn try_go_idle(&self) -> bool {
         let mut hint = self.hint.lock();
-        hint.flusher_idle = hint.record_if_writable(self.progress()).is_none() && self.mark.position() == self.end;
+        hint.flusher_idle = hint.writable_record(self.progress()).is_none() && self.mark.position() == self.end;
         hint.flusher_idle
     }
 
@@ -158,7 +158,7 @@ impl WalFlusher {
     /// moved.
     fn write_group(&mut self, group: &mut [WalJob]) -> io::Result<()> {
         let alone = group.iter().all(|job| job.records.is_empty());
-        if alone && (!group.is_empty() || self.hint.lock().record_if_writable(self.progress()).is_none()) {
+        if alone && (!group.is_empty() || self.hint.lock().writable_record(self.progress()).is_none()) {
             return Ok(());
         }
         if self.end.offset >= self.options.segment_bytes {

@@ -9,7 +9,7 @@ use super::{
         receive_handshake_step, receive_hello, refuse_plain_if_tls_expected, remote_from_hello, send_handshake_step,
         unexpected_handshake_error,
     },
-    successor_cluster,
+    recovered_cluster_notice,
 };
 use crate::{
     error::{Error, Result},
@@ -59,8 +59,8 @@ async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Re
     };
     let proofs = HandshakeProofInputs::new(local, stream, &theirs)?;
     let proved = proofs.verify(b"dialer", Some(&mine).filter(|_| !stream.is_encrypted()), &proof);
-    if let (Ok(()), Some(is_alone)) = (&proved, successor_cluster::is_alone_if_successor(local, &theirs)) {
-        let proof = proofs.prove(successor_cluster::successor_proof_role(is_alone), Some(&mine))?;
+    if let (Ok(()), Some(is_alone)) = (&proved, recovered_cluster_notice::is_alone_if_successor(local, &theirs)) {
+        let proof = proofs.prove(recovered_cluster_notice::successor_proof_role(is_alone), Some(&mine))?;
         send_handshake_step(stream, &HandshakeStep::Heir { proof, is_alone }).await?;
         return Err(Error::refused(format!("{} belongs to a cluster that was given up for this one", theirs.name)));
     }
@@ -71,8 +71,11 @@ async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Re
         .and_then(|()| local.check_certificate(stream, &theirs.name));
     if let Err(Error::Refused(why)) = &agreed {
         let are_settled = is_proved && mine.settled && theirs.settled;
-        let why =
-            if are_settled { successor_cluster::explain_cluster_mismatch(local, &theirs, why) } else { why.clone() };
+        let why = if are_settled {
+            recovered_cluster_notice::explain_cluster_mismatch(local, &theirs, why)
+        } else {
+            why.clone()
+        };
         send_handshake_step(stream, &HandshakeStep::Refuse(why)).await?;
     }
     agreed?;

@@ -32,7 +32,7 @@ use hmac::{Hmac, Mac};
 use sha2::Sha256;
 use tokio::{io::AsyncWriteExt, net::TcpStream, time::timeout};
 
-use super::successor_cluster;
+use super::recovered_cluster_notice;
 use crate::{
     disk::identity::{ClusterId, ProcessToken},
     error::{Error, Result},
@@ -108,8 +108,8 @@ impl HelloExchange {
                 return Err(Error::refused(NODE_REMOVED_MESSAGE));
             }
             HandshakeStep::Heir { proof, is_alone } => {
-                proofs.verify(successor_cluster::successor_proof_role(is_alone), Some(&theirs), &proof)?;
-                return Err(successor_cluster::yield_to_successor_cluster(local, &theirs, is_alone));
+                proofs.verify(recovered_cluster_notice::successor_proof_role(is_alone), Some(&theirs), &proof)?;
+                return Err(recovered_cluster_notice::yield_to_successor_cluster(local, &theirs, is_alone));
             }
             _ => return Err(unexpected_handshake_error()),
         };

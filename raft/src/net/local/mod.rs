@@ -38,7 +38,7 @@ use super::transport::{
     secret::Secret,
     stream::PeerStream,
     tls::{self, PeerTlsConfig},
-    tunnel::parking::TunnelRegistry,
+    tunnel::upgrade_in_place::TunnelRegistry,
 };
 use crate::{
     disk::identity::{ClusterId, Identity},

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::membership::{Member, MembershipChange};
 use crate::{
     disk::identity::{ClusterId, FoundingMembers},
-    net::transport::tunnel::parking::TunnelId,
+    net::transport::tunnel::upgrade_in_place::TunnelId,
     raft::{NodeId, Peer},
 };
 

@@ -57,7 +57,7 @@ pub(crate) enum HandshakeStep {
     /// removal.
     Removed([u8; 32]),
     /// The listener's cluster is the successor of the dialer's, which an operator has abandoned. See
-    /// `connect::successor_cluster`.
+    /// `connect::recovered_cluster_notice`.
     Heir {
         proof: [u8; 32],
         is_alone: bool,

@@ -4,16 +4,16 @@
 //! | --- | --- |
 //! | [`snapshot_file`] | the file of a snapshot, complete or still being received |
 //! | [`leader_contact`] | when this node last accepted a request of a leader |
-//! | [`consensus`] | openraft's receiving side |
+//! | [`raft_rpc_handler`] | openraft's receiving side |
 //! | [`outgoing_snapshots`] | the rate limit of snapshots, and the part of the log that is kept for them |
 //! | `snapshot_transfer` | resumable transfer of a snapshot on the `bulk` lane |
 //! | `follower_acks` | detection of a follower that has lost entries which it acknowledged |
 //! | [`raft_client`] | openraft's sending side |
 
-pub mod consensus;
 pub(super) mod follower_acks;
 pub mod leader_contact;
 pub mod outgoing_snapshots;
 pub mod raft_client;
+pub mod raft_rpc_handler;
 pub mod snapshot_file;
 pub(crate) mod snapshot_transfer;

@@ -26,8 +26,8 @@ use tokio::{
 };
 
 use super::{
-    consensus::Consensus,
     outgoing_snapshots::OutgoingSnapshots,
+    raft_rpc_handler::Consensus,
     snapshot_file::{IncomingSnapshot, SnapshotFile},
 };
 use crate::{

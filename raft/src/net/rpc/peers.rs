@@ -34,7 +34,7 @@ use crate::{
             stream::PeerStream,
             tunnel::{
                 self,
-                parking::{self, ParkedTunnel, ParkingTunnel, TunnelEnd, TunnelId},
+                upgrade_in_place::{self, ParkedTunnel, ParkingTunnel, TunnelEnd, TunnelId},
             },
         },
     },
@@ -114,7 +114,7 @@ impl Peers {
             encrypted => encrypted,
         };
         let (here, other_end) = tunnel::loopback_pair().await?;
-        self.spawn_tunnel(node, parking::tunnel_id(&encrypted)?, encrypted, other_end)?;
+        self.spawn_tunnel(node, upgrade_in_place::tunnel_id(&encrypted)?, encrypted, other_end)?;
         Ok(here)
     }
 
@@ -160,7 +160,7 @@ impl Peers {
             there.flush().await?;
             there.read_u8().await
         };
-        timeout(parking::TUNNEL_RESUME_TIMEOUT, resumed)
+        timeout(upgrade_in_place::TUNNEL_RESUME_TIMEOUT, resumed)
             .await
             .map_err(Error::unavailable)?
             .map_err(Error::unavailable)?;

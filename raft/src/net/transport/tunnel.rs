@@ -6,7 +6,7 @@
 //!
 //! Invariant: when either side closes, so does the other. The only exception is a tunnel that is [parked](parking).
 
-pub(in crate::net) mod parking;
+pub(in crate::net) mod upgrade_in_place;
 
 use std::{io, pin::pin, time::Duration};
 
@@ -20,7 +20,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use self::parking::{TUNNEL_RESUME_ACK, TUNNEL_RESUME_TIMEOUT, TunnelCommand, TunnelId, TunnelRegistry};
+use self::upgrade_in_place::{TUNNEL_RESUME_ACK, TUNNEL_RESUME_TIMEOUT, TunnelCommand, TunnelId, TunnelRegistry};
 use super::stream::PeerStream;
 use crate::{
     error::{Error, Result},

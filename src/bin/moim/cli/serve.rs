@@ -9,7 +9,7 @@ use moim::{
     node::upgrade::{
         InPlaceUpgradeContext, InheritedState,
         program_check_and_exec::{ProgramCapabilities, UpgradableProgram},
-        record::read_predecessor_settings,
+        successor_record::read_predecessor_settings,
     },
     server,
     server::{Ended, ExitReason, Signals},

@@ -3,7 +3,7 @@
 use super::{LiveSeatSocket, Seat, SeatGone, SeatPacket, SeatStage};
 use crate::{
     chat::wire::server_events::EventEncodings,
-    socketio::{EncodedEvent, SocketOutlet},
+    socketio::{EncodedEvent, SocketSink},
 };
 
 impl Seat {
@@ -22,30 +22,30 @@ impl Seat {
     /// that were queued meanwhile, no faster than the stream sends them (backpressure). Then the seat is live.
     pub async fn attach_socket(
         &self,
-        outlet: SocketOutlet,
+        sink: SocketSink,
         ready: Option<&EncodedEvent>,
         replay: Vec<EventEncodings>,
     ) -> Result<(), SeatGone> {
         if matches!(*self.stage.lock(), SeatStage::Gone) {
             return Err(SeatGone);
         }
-        if self.write_replay(&outlet, ready, replay).await.is_err() {
+        if self.write_replay(&sink, ready, replay).await.is_err() {
             self.vacate();
             return Err(SeatGone);
         }
-        self.flush_queue_and_go_live(outlet).await
+        self.flush_queue_and_go_live(sink).await
     }
 
     async fn write_replay(
         &self,
-        outlet: &SocketOutlet,
+        sink: &SocketSink,
         ready: Option<&EncodedEvent>,
         replay: Vec<EventEncodings>,
     ) -> Result<(), SeatGone> {
-        ready.map_or(Ok(()), |ready| outlet.send_event(ready)).map_err(|_| SeatGone)?;
+        ready.map_or(Ok(()), |ready| sink.send_event(ready)).map_err(|_| SeatGone)?;
         for packet in replay.into_iter().map(SeatPacket::Event) {
-            outlet.transport().wait_until_drained(self.queue_limit_for_packet(&packet)).await;
-            self.send_packet(outlet, packet)?;
+            sink.transport().wait_until_drained(self.queue_limit_for_packet(&packet)).await;
+            self.send_packet(sink, packet)?;
         }
         Ok(())
     }
@@ -58,28 +58,28 @@ impl Seat {
 
     /// Moves the queued packets to the socket in batches, so that the player can add more in between. The last batch
     /// makes the seat live.
-    async fn flush_queue_and_go_live(&self, outlet: SocketOutlet) -> Result<(), SeatGone> {
+    async fn flush_queue_and_go_live(&self, sink: SocketSink) -> Result<(), SeatGone> {
         loop {
             let threshold = {
                 let mut stage = self.stage.lock();
                 let SeatStage::Waiting { queue, bytes, .. } = &mut *stage else { return Err(SeatGone) };
                 let fits =
-                    |packet: &mut SeatPacket| outlet.transport().queued_bytes() <= self.queue_limit_for_packet(packet);
+                    |packet: &mut SeatPacket| sink.transport().queued_bytes() <= self.queue_limit_for_packet(packet);
                 while let Some(packet) = queue.pop_front_if(fits) {
                     *bytes -= self.packet_bytes(&packet).min(*bytes);
-                    if self.send_packet(&outlet, packet).is_err() {
+                    if self.send_packet(&sink, packet).is_err() {
                         self.mark_gone(stage);
                         return Err(SeatGone);
                     }
                 }
                 let Some(next) = queue.front() else {
-                    *stage = SeatStage::Live(LiveSeatSocket { outlet, batched_events: Vec::new() });
+                    *stage = SeatStage::Live(LiveSeatSocket { sink, batched_events: Vec::new() });
                     self.stage_changed.notify_waiters();
                     return Ok(());
                 };
                 self.queue_limit_for_packet(next)
             };
-            outlet.transport().wait_until_drained(threshold).await;
+            sink.transport().wait_until_drained(threshold).await;
         }
     }
 }

@@ -5,8 +5,8 @@ use serde_json::value::RawValue;
 use super::{LiveSeatSocket, Seat, SeatGone, SeatPacket, SeatStage, SeatWriteOutcome};
 use crate::{
     chat::wire::server_events::EventEncodings,
-    socketio::{AckHandle, EncodedEvent, OutletError, SocketOutlet},
-    workarounds::{burst::BurstCache, flush_marker},
+    socketio::{AckHandle, EncodedEvent, SocketSink, SocketSinkError},
+    workarounds::{flush_marker, preframed_events::BurstCache},
 };
 
 /// Maximum number of packets that may wait for a socket. `queue_bytes_max` limits their bytes. The seat is evicted if
@@ -69,7 +69,7 @@ impl Seat {
         let written = match &mut *stage {
             SeatStage::Live(live) => {
                 let held = self.send_held(live, &mut BurstCache::default());
-                held.and_then(|()| live.outlet.send_large_ack(ack, body).map_err(|lost| self.handle_write_error(lost)))
+                held.and_then(|()| live.sink.send_large_ack(ack, body).map_err(|lost| self.handle_write_error(lost)))
             }
             _ => return Err(SeatGone),
         };
@@ -82,7 +82,7 @@ impl Seat {
     /// Sends an event that may be lost. A seat without a socket drops it.
     pub fn write_volatile(&self, event: &EncodedEvent) {
         if let SeatStage::Live(live) = &*self.stage.lock() {
-            live.outlet.send_volatile(event);
+            live.sink.send_volatile(event);
         }
     }
 
@@ -120,11 +120,10 @@ impl Seat {
         let written = match &mut *stage {
             SeatStage::Gone => return Err(SeatGone),
             SeatStage::Live(live) => {
-                let is_above = |live: &LiveSeatSocket| live.outlet.transport().queued_bytes() > self.half_queue_bytes();
+                let is_above = |live: &LiveSeatSocket| live.sink.transport().queued_bytes() > self.half_queue_bytes();
                 let was_above = is_above(live);
                 let held = self.send_held(live, last);
-                let written =
-                    held.and_then(|()| packet.map_or(Ok(()), |packet| self.send_packet(&live.outlet, packet)));
+                let written = held.and_then(|()| packet.map_or(Ok(()), |packet| self.send_packet(&live.sink, packet)));
                 written.map(|()| {
                     if is_above(live) && !was_above { SeatWriteOutcome::HalfFull } else { SeatWriteOutcome::Unchanged }
                 })
@@ -146,25 +145,25 @@ impl Seat {
     }
 
     fn send_held(&self, live: &mut LiveSeatSocket, last: &mut BurstCache) -> Result<(), SeatGone> {
-        live.outlet
+        live.sink
             .send_events(&std::mem::take(&mut live.batched_events), last)
             .map_err(|lost| self.handle_write_error(lost))
     }
 
-    pub(super) fn send_packet(&self, outlet: &SocketOutlet, packet: SeatPacket) -> Result<(), SeatGone> {
+    pub(super) fn send_packet(&self, sink: &SocketSink, packet: SeatPacket) -> Result<(), SeatGone> {
         let done = match packet {
-            SeatPacket::Event(event) => outlet.send_event(self.choose_event_encoding(&event)),
-            SeatPacket::Unlogged(event) => outlet.send_event(&event),
-            SeatPacket::Ack(ack, body) => outlet.send_ack(ack, &body),
+            SeatPacket::Event(event) => sink.send_event(self.choose_event_encoding(&event)),
+            SeatPacket::Unlogged(event) => sink.send_event(&event),
+            SeatPacket::Ack(ack, body) => sink.send_ack(ack, &body),
         };
         done.map_err(|lost| self.handle_write_error(lost))
     }
 
-    /// Handles an error of the outlet. A slow client is counted once, because its seat ends with the first error.
-    fn handle_write_error(&self, lost: OutletError) -> SeatGone {
+    /// Handles an error of the sink. A slow client is counted once, because its seat ends with the first error.
+    fn handle_write_error(&self, lost: SocketSinkError) -> SeatGone {
         match lost {
-            OutletError::Full => self.cut_slow_client("its queue is full"),
-            OutletError::Closed => SeatGone,
+            SocketSinkError::Full => self.cut_slow_client("its queue is full"),
+            SocketSinkError::Closed => SeatGone,
         }
     }
 

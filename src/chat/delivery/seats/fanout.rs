@@ -11,7 +11,7 @@ use crate::{
         wire::server_events::EventEncodings,
     },
     socketio::EncodedEvent,
-    workarounds::burst::BurstCache,
+    workarounds::preframed_events::BurstCache,
 };
 
 /// Minimum number of this node's seats in a room for its events to be batched.

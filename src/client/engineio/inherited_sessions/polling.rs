@@ -23,7 +23,7 @@ use crate::{
     },
     packet::polling_body,
     workarounds::{
-        outbound::rewrite_open_packet,
+        outbound_packet_editor::rewrite_open_packet,
         synthetic_client::{connect_packet, send_to_socketioxide, session_ended_error, synthetic_polling_request},
     },
 };

@@ -15,10 +15,10 @@ use tokio::{
 use super::ClientStream;
 use crate::{
     client::{
+        protocol_mismatch_warnings::{warn_if_proxy_header, warn_wrong_socketio_parser},
         transport::connection::ConnectionPhase,
-        warnings::{warn_if_proxy_header, warn_wrong_socketio_parser},
     },
-    workarounds::inbound::FilteredInboundBytes,
+    workarounds::inbound_websocket_filter::FilteredInboundBytes,
 };
 
 impl ClientStream {

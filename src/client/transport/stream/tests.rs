@@ -9,7 +9,7 @@ use super::*;
 use crate::{
     client::{Transport, Transports},
     packet::frame::{masked_text_frame, text_frame},
-    workarounds::outbound::PacketSubstitution,
+    workarounds::outbound_packet_editor::PacketSubstitution,
 };
 
 /// A WebSocket, its client, and its transport.

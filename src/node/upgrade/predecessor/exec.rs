@@ -16,11 +16,11 @@ use crate::{
     node::{
         Node,
         upgrade::{
-            kept_client::{ClientKeptInUpgrade, DetachedClient},
+            client_pause_and_detach::{ClientKeptInUpgrade, DetachedClient},
             program_check_and_exec::UpgradableProgram,
             proxied_websockets::DetachedProxyState,
-            record,
-            record::{RollbackProgramFiles, UpgradeRecord},
+            successor_record,
+            successor_record::{RollbackProgramFiles, UpgradeRecord},
         },
     },
     socketio::service::ClientPortService,
@@ -92,7 +92,7 @@ impl NodePausedForUpgrade<'_> {
         tracing::info!(clients = kept, "upgrading in place: the new program takes over the clients");
         let (played, online) = stopped.unwrap_or_default();
         let record = Box::new(UpgradeRecord {
-            version: record::UPGRADE_RECORD_VERSION,
+            version: successor_record::UPGRADE_RECORD_VERSION,
             played,
             online,
             silent_since: self.silent_since,

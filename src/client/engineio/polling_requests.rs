@@ -15,13 +15,15 @@ use tower::Service;
 use super::{EngineIoRouter, UpgradedWebSocket, empty_response, long_poll, websocket_handshake, websocket_upgrade};
 use crate::{
     client::{
+        protocol_mismatch_warnings,
         proxy::NODE_UPGRADING_HTTP_STATUS,
         request::{ENGINEIO_BAD_REQUEST_ERROR, UNKNOWN_SID_ERROR},
         transport::{PollingError, Transport, connection::Connection},
-        warnings,
     },
     packet::{head::is_ack_packet, polling_body},
-    workarounds::{connect_tracker::packet_start_for_tracker, event_name, synthetic_client::engineio_session_uri},
+    workarounds::{
+        connect_tracker::packet_start_for_tracker, event_name_escapes, synthetic_client::engineio_session_uri,
+    },
 };
 
 impl<S, B> EngineIoRouter<S>
@@ -67,7 +69,7 @@ where
         }
         let connects = &transport.outbound_editor().connects;
         if body.starts_with(b"b") && connects.is_empty() {
-            warnings::warn_wrong_socketio_parser(transport.client_address());
+            protocol_mismatch_warnings::warn_wrong_socketio_parser(transport.client_address());
         }
         if !transport.is_websocket()
             && !polling_body::body_packets(&body)
@@ -79,7 +81,7 @@ where
         let has_close = polling_body::body_packets(&body).any(|packet| packet == polling_body::CLOSE_PACKET);
         let delay = transport.count_received(polling_body::body_packets(&body).count(), body.len());
         let acks = polling_body::body_packets(&body).filter(|packet| is_ack_packet(packet)).count();
-        let body = event_name::rewrite_event_names_in_post(body);
+        let body = event_name_escapes::rewrite_event_names_in_post(body);
         let Ok(response) = self.inner.call(Request::from_parts(parts, Full::new(body))).await;
         transport.app_work().record_acks(acks);
         if has_close {

@@ -5,8 +5,8 @@ use std::{io::Write, path::Path};
 use futures_util::{FutureExt, future::BoxFuture};
 
 use super::{
-    durable_rows::DurableRows,
     file_format::{BackupHeader, STALE_BACKUP_VERSION_SUFFIX, write_backup},
+    rows_to_back_up::DurableRows,
 };
 use crate::{
     cluster::clock::wall_clock,

@@ -18,7 +18,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::AppHandlers;
-use crate::{chat::Chat, client::job_tracker::JobGuard};
+use crate::{chat::Chat, client::pending_work_tracker::JobGuard};
 
 /// Interval between two polls for ended sessions.
 const SESSION_END_POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -19,7 +19,7 @@ use moim_raft::{
     state::{Ban, BatchOutcome, EndedSession, State, read::EntryKind, replay::ReplayLimit},
 };
 
-use super::{key_format, render};
+use super::{key_format, output_format};
 
 pub struct StateScriptRunner {
     state: State,
@@ -35,7 +35,7 @@ impl Default for StateScriptRunner {
     fn default() -> Self {
         Self {
             state: State::default(),
-            stamp: render::SCRIPT_START_TIME,
+            stamp: output_format::SCRIPT_START_TIME,
             nodes: BTreeMap::new(),
             last_batch: None,
             away: Vec::new(),
@@ -139,8 +139,9 @@ impl StateScriptRunner {
                 let read = self.parse_epoch(args)?;
                 let owner = self.state.session(&read.sid).map(|session| session.user);
                 let user = args.named_value("user").map_or(owner.ok_or("whose?".into()), |name| parse_user(&name))?;
-                let pid =
-                    test_pid(&args.named_value("pid").unwrap_or_else(|| render::sid_as_text(&read.sid).to_owned()));
+                let pid = test_pid(
+                    &args.named_value("pid").unwrap_or_else(|| output_format::sid_as_text(&read.sid).to_owned()),
+                );
                 let ns = args.named_value("ns").map_or(Some(test_ns()), Namespace::new).ok_or("not a namespace")?;
                 (1, Command::Resume { read, ns, user, pid })
             }
@@ -234,10 +235,10 @@ impl StateScriptRunner {
             BatchOutcome::Applied(commands) => commands
                 .iter()
                 .flat_map(|done| {
-                    let reply = format!("{} {name}: {}", done.position.0, render::format_reply(&done.reply));
-                    [reply]
-                        .into_iter()
-                        .chain(done.effects.iter().map(|effect| format!("  » {}", render::format_effect(effect))))
+                    let reply = format!("{} {name}: {}", done.position.0, output_format::format_reply(&done.reply));
+                    [reply].into_iter().chain(
+                        done.effects.iter().map(|effect| format!("  » {}", output_format::format_effect(effect))),
+                    )
                 })
                 .collect(),
         };
@@ -256,26 +257,27 @@ impl StateScriptRunner {
         Ok(match line {
             "rooms" => {
                 let session = self.state.session(&parse_sid(&args.next("a session")?)?).ok_or("no such session")?;
-                render::format_rooms(&self.state.rooms_of_session(&session))
+                output_format::format_rooms(&self.state.rooms_of_session(&session))
             }
             "sids" => {
                 let sids = self.state.sids_in_room(&test_ns(), &args.next_room()?);
-                format!("[{}]", sids.iter().map(render::sid_as_text).collect::<Vec<_>>().join(" "))
+                format!("[{}]", sids.iter().map(output_format::sid_as_text).collect::<Vec<_>>().join(" "))
             }
             "members" => join_lines_or_none(
                 self.state.members(&test_ns(), &args.next_room()?, None, 100).iter().map(ToString::to_string).collect(),
             ),
             "history" => {
                 let (found, _) = self.state.history(&test_ns(), &args.next_room()?, None, None, 100, EntryKind::Any);
-                join_lines_or_none(found.iter().map(render::format_room_entry).collect())
+                join_lines_or_none(found.iter().map(output_format::format_room_entry).collect())
             }
             "replay" => {
                 let session = self.state.session(&parse_sid(&args.next("a session")?)?).ok_or("no such session")?;
                 let (offset, all) = (args.next_number("an offset")?, ReplayLimit { entries: 100, bytes: 1 << 20 });
                 match self.state.replay(&session, Position(offset), self.state.position(), all) {
                     Ok(replay) => {
-                        let entry =
-                            |(room, entry): &(Room, RoomEntry)| format!("{room}: {}", render::format_room_entry(entry));
+                        let entry = |(room, entry): &(Room, RoomEntry)| {
+                            format!("{room}: {}", output_format::format_room_entry(entry))
+                        };
                         let omitted = replay.untold.iter().map(|room| format!("{room}: who came and went is left out"));
                         join_lines_or_none(
                             replay
@@ -295,7 +297,7 @@ impl StateScriptRunner {
                     format!(
                         "{user}: {:?} until {}",
                         ban.reason,
-                        ban.until.map_or("unbanned".to_owned(), render::format_time)
+                        ban.until.map_or("unbanned".to_owned(), output_format::format_time)
                     )
                 };
                 join_lines_or_none(self.state.bans_after(None).map(ban).collect())
@@ -305,7 +307,7 @@ impl StateScriptRunner {
                 join_lines_or_none(
                     found
                         .iter()
-                        .map(|((_, room), entry)| format!("{room}: {}", render::format_room_entry(entry)))
+                        .map(|((_, room), entry)| format!("{room}: {}", output_format::format_room_entry(entry)))
                         .collect(),
                 )
             }
@@ -317,7 +319,8 @@ impl StateScriptRunner {
                 let end = |end: EndedSession| {
                     let taken =
                         end.taken.map_or("nobody".to_owned(), |(node, incarnation)| format!("n{node}/{incarnation}"));
-                    let (session, rooms) = (render::sid_as_text(&end.sid), render::format_rooms(&end.rooms));
+                    let (session, rooms) =
+                        (output_format::sid_as_text(&end.sid), output_format::format_rooms(&end.rooms));
                     format!("{session} of {} in {rooms}: {:?}, taken by {taken}", end.user, end.why)
                 };
                 join_lines_or_none(self.state.unhandled_session_ends(None).map(end).collect())
@@ -335,7 +338,9 @@ impl StateScriptRunner {
                     deploy.gaps
                 )
             }
-            "lost" => join_lines_or_none(self.state.lost_sessions().iter().map(render::format_session_epoch).collect()),
+            "lost" => {
+                join_lines_or_none(self.state.lost_sessions().iter().map(output_format::format_session_epoch).collect())
+            }
             "online" => self.state.is_online(&test_ns(), &args.next_user()?).to_string(),
             "hash" => format!("{:032x}", self.state.hash()),
             _ => self.run_chat_query(line, args)?,

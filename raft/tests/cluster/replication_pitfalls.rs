@@ -25,7 +25,7 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
         tests: &[
             ("tests/cluster/store_guarantees.rs", "the_state_survives_a_full_restart_and_nothing_is_played_again"),
             ("tests/log/writes.rs", "a_killed_process_loses_nothing_acknowledged"),
-            ("tests/process/power.rs", "acknowledged_writes_survive_power_cuts"),
+            ("tests/process/power_cuts.rs", "acknowledged_writes_survive_power_cuts"),
         ],
     },
     ReplicationPitfall {
@@ -36,7 +36,7 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
             ("tests/log/damage.rs", "the_log_is_complete_after_a_close_and_after_a_kill"),
             ("tests/state/openraft_suite.rs", "openrafts_suite_passes"),
             ("tests/process/failpoint_crashes.rs", "a_node_that_is_killed_at_a_failpoint_loses_nothing"),
-            ("tests/process/power.rs", "acknowledged_writes_survive_power_cuts"),
+            ("tests/process/power_cuts.rs", "acknowledged_writes_survive_power_cuts"),
         ],
     },
     ReplicationPitfall {
@@ -74,7 +74,7 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
     ReplicationPitfall {
         problem: "a leader that restarts keeps leading without an election",
         solution: "openraft's leader restore is off",
-        tests: &[("tests/cluster/pitfalls.rs", "a_leader_that_restarts_is_elected_again")],
+        tests: &[("tests/cluster/replication_pitfalls.rs", "a_leader_that_restarts_is_elected_again")],
     },
     ReplicationPitfall {
         problem: "a wiped disk comes back under its old id",
@@ -127,7 +127,7 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
         tests: &[
             ("tests/cluster/membership_changes.rs", "a_restarted_nodes_new_name_or_address_is_recorded"),
             ("tests/cluster/membership_changes.rs", "nodes_with_swapped_ports_replicate_nothing_and_report_it"),
-            ("tests/cluster/pitfalls.rs", "dangerous_openraft_features_are_not_used"),
+            ("tests/cluster/replication_pitfalls.rs", "dangerous_openraft_features_are_not_used"),
         ],
     },
     ReplicationPitfall {
@@ -221,7 +221,7 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
         problem: "a large snapshot is completely in memory",
         solution: "it is a file that is read and written in parts, and sled is opened anew while it is filled",
         tests: &[
-            ("tests/state/memory.rs", "a_large_snapshot_is_built_and_installed_in_a_fraction_of_its_size"),
+            ("tests/state/snapshot_memory_use.rs", "a_large_snapshot_is_built_and_installed_in_a_fraction_of_its_size"),
             ("tests/process/large_snapshots.rs", "a_large_snapshot_is_streamed_and_disturbs_no_elections_or_commits"),
         ],
     },
@@ -230,7 +230,7 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
         solution: "one thread writes, keys are removed one by one, and a watchdog ends a process in which sled hangs",
         tests: &[
             ("tests/state/sled_leaf_churn.rs", "repeatedly_emptied_sled_leaves_block_neither_writers_nor_readers"),
-            ("src/disk/checkpoint/watchdog.rs", "a_call_is_stuck_when_it_makes_no_progress_within_the_limit"),
+            ("src/disk/checkpoint/sled_watchdog.rs", "a_call_is_stuck_when_it_makes_no_progress_within_the_limit"),
         ],
     },
     ReplicationPitfall {
@@ -247,7 +247,7 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
         tests: &[
             ("tests/cluster/store_guarantees.rs", "the_state_survives_a_full_restart_and_nothing_is_played_again"),
             ("tests/state/model.rs", "random_histories_agree_with_a_naive_model_whatever_happens_to_the_disk"),
-            ("tests/state/damage.rs", "the_state_is_recovered_after_any_damage_to_any_checkpoint_file"),
+            ("tests/state/sled_file_damage.rs", "the_state_is_recovered_after_any_damage_to_any_checkpoint_file"),
         ],
     },
     ReplicationPitfall {
@@ -277,9 +277,9 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
         problem: "a read by lease is stale after a pause or a jump of the clock",
         solution: "reads use the read index, and never a lease",
         tests: &[
-            ("tests/cluster/pitfalls.rs", "dangerous_openraft_features_are_not_used"),
+            ("tests/cluster/replication_pitfalls.rs", "dangerous_openraft_features_are_not_used"),
             ("tests/cluster/store_guarantees.rs", "a_node_without_a_quorum_acknowledges_and_confirms_nothing"),
-            ("tests/process/processes.rs", "a_leader_that_was_paused_serves_no_stale_read"),
+            ("tests/process/harness_self_tests.rs", "a_leader_that_was_paused_serves_no_stale_read"),
         ],
     },
     ReplicationPitfall {
@@ -301,8 +301,8 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
                 "tests/cluster/store_guarantees.rs",
                 "each_of_2000_proposals_takes_effect_once_and_in_order_over_two_leader_changes",
             ),
-            ("tests/state/promises/batch_fencing.rs", "a_batch_takes_effect_once_and_in_sequence"),
-            ("tests/state/promises/idempotent_publish.rs", "a_publish_with_the_same_mid_is_idempotent"),
+            ("tests/state/invariants/batch_fencing.rs", "a_batch_takes_effect_once_and_in_sequence"),
+            ("tests/state/invariants/idempotent_publish.rs", "a_publish_with_the_same_mid_is_idempotent"),
         ],
     },
     ReplicationPitfall {
@@ -319,7 +319,7 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
     ReplicationPitfall {
         problem: "borrowed metrics block Raft",
         solution: "they are copied where they are read",
-        tests: &[("tests/cluster/pitfalls.rs", "borrowed_metrics_are_released_in_the_same_statement")],
+        tests: &[("tests/cluster/replication_pitfalls.rs", "borrowed_metrics_are_released_in_the_same_statement")],
     },
     ReplicationPitfall {
         problem: "a node keeps serving reads after Raft has stopped permanently",
@@ -344,10 +344,10 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
         solution: "a node's end detaches its sessions by one write; they expire, and old rooms are swept",
         tests: &[
             (
-                "tests/state/promises/sessions.rs",
+                "tests/state/invariants/sessions.rs",
                 "a_node_start_or_failure_detaches_its_sessions_without_rewriting_them",
             ),
-            ("tests/state/promises/sessions.rs", "expire_needs_the_generation_and_a_session_without_a_transport"),
+            ("tests/state/invariants/sessions.rs", "expire_needs_the_generation_and_a_session_without_a_transport"),
             ("tests/cluster/store_guarantees.rs", "the_leader_sweeps_rooms_that_everybody_left"),
         ],
     },
@@ -356,8 +356,8 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
         solution: "envelopes with format, kind, length and checksum; enums grow at their end; golden files for ever",
         tests: &[
             ("src/golden/mod.rs", "a_forgotten_variant_is_noticed"),
-            ("src/golden/storage.rs", "commands_match_golden_files"),
-            ("src/golden/net.rs", "peer_calls_match_golden_files"),
+            ("src/golden/storage_samples.rs", "commands_match_golden_files"),
+            ("src/golden/peer_message_samples.rs", "peer_calls_match_golden_files"),
             ("tests/cluster/data_folder_golden.rs", "the_data_folder_of_the_first_version_opens_with_its_contents"),
             ("tests/log/golden.rs", "the_log_of_format_1_opens"),
         ],

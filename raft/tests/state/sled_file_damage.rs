@@ -143,7 +143,7 @@ fn start_until_recovered(dir: &Path) -> (usize, String) {
     for nth in 1..=2 {
         let mut start = process::Command::new(std::env::current_exe().unwrap());
         let start = start
-            .args(["--exact", "damage::one_start"])
+            .args(["--exact", "sled_file_damage::one_start"])
             .env(STATE_FOLDER_VAR, dir)
             .stdout(Stdio::null())
             .stderr(Stdio::null());

@@ -13,9 +13,9 @@ use serde_json::Value;
 use socketioxide::socket::Sid;
 
 use super::{
-    burst::{self, BurstQueue},
     connect_tracker::ConnectTracker,
-    offsets::OffsetTracker,
+    preframed_events::{self, BurstQueue},
+    recovery_offset::OffsetTracker,
 };
 use crate::packet::{
     frame::{self, FramedPacket, PacketEdit},
@@ -76,7 +76,7 @@ impl OutboundEditor {
         let wake = self.has_pending_edits().then_some(&wake);
         frame::edit_framed_packets(frames, |packet| match packet {
             FramedPacket::Text(CLOSE_PACKET) => Some(PacketEdit::Replace(Vec::new())),
-            FramedPacket::Text(text) if let Some(number) = burst::parse_burst_placeholder(text) => {
+            FramedPacket::Text(text) if let Some(number) = preframed_events::parse_burst_placeholder(text) => {
                 Some(self.expand_burst(number))
             }
             packet => self.edit(packet, wake),

@@ -10,7 +10,7 @@ use axum::{extract::State, response::Response};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 
 use super::handler_schemas::HtmlResponse;
-use crate::{node::Node, web::dashboard};
+use crate::{node::Node, web::dashboard_bundle};
 
 /// `GET /`
 pub async fn serve_dashboard(State(node): State<Arc<Node>>) -> HtmlResponse {
@@ -20,7 +20,7 @@ pub async fn serve_dashboard(State(node): State<Arc<Node>>) -> HtmlResponse {
     let is_plain =
         |address: &&String| address.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | ':'));
     let others: Vec<&str> = addresses.iter().filter(is_plain).map(String::as_str).collect();
-    HtmlResponse(dashboard::DASHBOARD_PAGE.response(&others.join(" ")))
+    HtmlResponse(dashboard_bundle::DASHBOARD_PAGE.response(&others.join(" ")))
 }
 
 /// Admin addresses of the cluster's nodes, as operators reach them.

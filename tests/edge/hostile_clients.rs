@@ -117,7 +117,7 @@ async fn exchange_tcp_bytes(node: &ClientPortFixture, bytes: &[u8]) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_else_notices_what_one_client_sends() {
-    if rerun_in_subprocess("hostile::nobody_else_notices_what_one_client_sends") {
+    if rerun_in_subprocess("hostile_clients::nobody_else_notices_what_one_client_sends") {
         return;
     }
     let mut server = ServerWithBystander::start(ClientPortLimits::default(), long_ping_timeout_settings()).await;
@@ -291,7 +291,7 @@ async fn compression_is_never_negotiated() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_that_open_and_leave_or_say_little_keep_nothing_and_nobody_out() {
-    if rerun_in_subprocess("hostile::clients_that_open_and_leave_or_say_little_keep_nothing_and_nobody_out") {
+    if rerun_in_subprocess("hostile_clients::clients_that_open_and_leave_or_say_little_keep_nothing_and_nobody_out") {
         return;
     }
     let settings =

@@ -2,7 +2,7 @@
 
 use super::{
     check_golden_body,
-    storage::{sample_message_fields, sample_namespace, sample_room, sample_session_epoch, sample_user},
+    storage_samples::{sample_message_fields, sample_namespace, sample_room, sample_session_epoch, sample_user},
 };
 use crate::{
     command::{Command, DirectMessage, Position, ReadMark},

@@ -14,7 +14,7 @@ use moim_raft::{
     state::State,
 };
 
-use super::{key_format, render};
+use super::{key_format, output_format};
 use crate::disk_state_fixture::DiskStateFixture;
 
 pub struct SnapshotScriptRunner {
@@ -35,7 +35,7 @@ type ScriptResult<T> = std::result::Result<T, Box<dyn Error>>;
 impl SnapshotScriptRunner {
     fn apply(&mut self, command: Command) {
         self.sequence += 1;
-        let (sequence, stamp) = (self.sequence, render::SCRIPT_START_TIME);
+        let (sequence, stamp) = (self.sequence, output_format::SCRIPT_START_TIME);
         let batch = Batch { node: 1, incarnation: 1, sequence, stamp, commands: vec![command] };
         let outcome = self.memory.apply(&batch);
         self.disk.apply(&batch, &outcome);

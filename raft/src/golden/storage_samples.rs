@@ -135,7 +135,7 @@ fn sample_commands() -> Vec<Command> {
         },
     ]
     .into_iter()
-    .chain(super::chat::sample_chat_commands())
+    .chain(super::chat_samples::sample_chat_commands())
     .collect()
 }
 

@@ -1,7 +1,7 @@
 //! Filters the bytes that a client sends on its WebSocket, before tungstenite reads them.
 //!
 //! The bytes pass unchanged, except for two things:
-//! * An event whose name socketioxide could not read is rewritten ([`event_name`]).
+//! * An event whose name socketioxide could not read is rewritten ([`event_name_escapes`]).
 //! * A long frame is split into fragments. tungstenite's buffer grows to the longest frame that it reads and never
 //!   shrinks, so one large message would cost its size in memory for as long as the client is connected.
 //!
@@ -23,8 +23,8 @@ use tungstenite::protocol::frame::{
 use self::frame::{ClientFrame, write_frame_header};
 use super::{
     connect_tracker::is_connect_or_disconnect,
-    event_name,
-    event_name::{EventNameRewrite, NAME_SCAN_BYTES},
+    event_name_escapes,
+    event_name_escapes::{EventNameRewrite, NAME_SCAN_BYTES},
 };
 use crate::packet::head::{SocketIoPacketHead, is_ack_packet};
 
@@ -253,7 +253,7 @@ impl InboundFrameFilter {
         if is_connect_or_disconnect(&head) {
             on_tracked(&head);
         }
-        if let EventNameRewrite::Replace { bytes, replacement } = event_name::plan_name_rewrite(&head) {
+        if let EventNameRewrite::Replace { bytes, replacement } = event_name_escapes::plan_name_rewrite(&head) {
             head.splice(..bytes, replacement);
         }
         let header = FrameHeader {
@@ -285,7 +285,7 @@ fn attachment_count(head: &[u8]) -> usize {
 
 /// True if the start of a packet is enough to decide how the packet is forwarded.
 fn is_packet_head_sufficient(head: &[u8]) -> bool {
-    !is_connect_or_disconnect(head) && event_name::plan_name_rewrite(head) != EventNameRewrite::Incomplete
+    !is_connect_or_disconnect(head) && event_name_escapes::plan_name_rewrite(head) != EventNameRewrite::Incomplete
 }
 
 /// A copy-on-write buffer: the bytes are copied only if a range of them is replaced.

@@ -70,12 +70,12 @@ pub(super) enum TunnelCommand {
 /// The encrypted tunnels of this node.
 #[derive(Default)]
 pub(crate) struct TunnelRegistry {
-    open: Mutex<HashMap<TunnelId, RegisteredTunnel>>,
+    open: Mutex<HashMap<TunnelId, OpenTlsTunnelEntry>>,
     /// Time at which each node last announced an upgrade in place. Bounded by the ids of the cluster.
     upgrading: Mutex<HashMap<NodeId, Instant>>,
 }
 
-struct RegisteredTunnel {
+struct OpenTlsTunnelEntry {
     node: NodeId,
     end: TunnelEnd,
     commands: mpsc::Sender<TunnelCommand>,
@@ -114,14 +114,14 @@ impl TunnelRegistry {
         // A tunnel has one order to park and one to resume at most.
         let (commands, received) = mpsc::channel(2);
         let end = (here.peer_addr()?, here.local_addr()?);
-        self.open.lock().insert(id, RegisteredTunnel { node, end, commands });
+        self.open.lock().insert(id, OpenTlsTunnelEntry { node, end, commands });
         Ok((TunnelRegistration(self, id), received))
     }
 
     /// Commands these tunnels to park as soon as their other nodes do.
     pub(in crate::net) fn begin_parking(&self, ends: &HashSet<TunnelEnd>) -> Vec<ParkingTunnel> {
         let open = self.open.lock();
-        let leave = |(id, tunnel): (&TunnelId, &RegisteredTunnel)| {
+        let leave = |(id, tunnel): (&TunnelId, &OpenTlsTunnelEntry)| {
             let (successor, end) = oneshot::channel();
             tunnel.commands.try_send(TunnelCommand::Detach(successor)).ok()?;
             Some(ParkingTunnel { id: *id, node: tunnel.node, end })

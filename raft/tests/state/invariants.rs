@@ -1,4 +1,4 @@
-//! Promises of the state machine that need arithmetic or many sessions. The golden scripts test all others
+//! Invariants of the state machine that need arithmetic or many sessions. The golden scripts test all others
 //! (`golden_scripts.rs`).
 
 mod app_sockets;

@@ -26,14 +26,14 @@ use crate::{
     chat::{Chat, app::SocketHandlers, delivery::seat::Seat},
     client::Transport,
     json,
-    socketio::{AckHandle, PeerAdapter, SocketRef, lifetimes},
-    workarounds::event_name,
+    socketio::{AckHandle, PeerAdapter, SocketRef, socket_disconnect},
+    workarounds::event_name_escapes,
 };
 
 /// Maximum number of events of one socket that may wait. Further ones are refused.
-const INBOX_EVENTS_MAX: usize = 16_384;
+const EVENT_QUEUE_EVENTS_MAX: usize = 16_384;
 /// Maximum total size of one socket's unprocessed events, in bytes.
-const INBOX_BYTES_MAX: usize = 8 << 20;
+const EVENT_QUEUE_BYTES_MAX: usize = 8 << 20;
 
 /// An event as the client sent it.
 pub struct ClientEvent {
@@ -48,7 +48,7 @@ impl ClientEvent {
         let Ok(ack) = AckHandle::from_message_parts(socket, &mut data, &id);
         let (json, is_binary) = match data {
             Value::Str(text, attachments) => {
-                (event_name::strip_event_name_mark(&text).into_owned(), attachments.is_some())
+                (event_name_escapes::strip_event_name_mark(&text).into_owned(), attachments.is_some())
             }
             Value::Bytes(_) => (String::new(), true),
         };
@@ -70,7 +70,7 @@ pub fn event_name_and_payload(json: &str) -> (String, Option<&str>) {
 }
 
 /// A job in the queue. Its data is boxed, because the queue of an idle socket reserves memory for 32 jobs.
-enum EventInboxItem {
+enum EventQueueItem {
     Event(Box<ClientEvent>),
     /// An event that may have an application handler.
     AppEvent(Box<AppHandlerEvent>),
@@ -89,12 +89,12 @@ pub fn register_socket_handlers(
     seat: Arc<Seat>,
     rights: Arc<Rights>,
 ) {
-    let (queue, jobs) = mpsc::channel(INBOX_EVENTS_MAX);
+    let (queue, jobs) = mpsc::channel(EVENT_QUEUE_EVENTS_MAX);
     let acks = Arc::new(AckWriter::new(seat.clone()));
     let app = (!chat.team.is_empty()).then(|| SocketHandlers::new(socket, chat, &seat, transport));
     let worker = EventWorker { chat: chat.clone(), seat: seat.clone(), acks: acks.clone(), rights, app: app.clone() };
     chat.tasks.spawn(run_event_worker(worker, jobs, transport.clone()));
-    socket.on_fallback(EventInbox {
+    socket.on_fallback(EventQueue {
         transport: transport.clone(),
         seat: seat.clone(),
         queue: queue.clone(),
@@ -106,7 +106,7 @@ pub fn register_socket_handlers(
 
 /// Processes the queued events. Ends when the socket is gone, which drops the queue's sender. The futures of the jobs
 /// are boxed, because otherwise the task of every idle socket would reserve memory for them.
-async fn run_event_worker(mut worker: EventWorker, mut jobs: mpsc::Receiver<EventInboxItem>, transport: Transport) {
+async fn run_event_worker(mut worker: EventWorker, mut jobs: mpsc::Receiver<EventQueueItem>, transport: Transport) {
     let seat = worker.seat.clone();
     let finish_event = |size| {
         if seat.end_event(size) {
@@ -123,13 +123,13 @@ async fn run_event_worker(mut worker: EventWorker, mut jobs: mpsc::Receiver<Even
         };
         match job {
             None => return,
-            Some(EventInboxItem::Close) => worker.chat.end_session(worker.seat.holder.clone()),
-            Some(EventInboxItem::Event(event)) => {
+            Some(EventQueueItem::Close) => worker.chat.end_session(worker.seat.holder.clone()),
+            Some(EventQueueItem::Event(event)) => {
                 let size = event.size();
                 Box::pin(worker.process_event(*event)).await;
                 finish_event(size);
             }
-            Some(EventInboxItem::AppEvent(call)) => {
+            Some(EventQueueItem::AppEvent(call)) => {
                 let size = call.bytes();
                 let next = Box::pin(worker.dispatch_app_event(*call)).await;
                 finish_event(size);
@@ -137,30 +137,30 @@ async fn run_event_worker(mut worker: EventWorker, mut jobs: mpsc::Receiver<Even
                     break;
                 }
             }
-            Some(EventInboxItem::End(end)) => return end.call_disconnect_handlers(),
+            Some(EventQueueItem::End(end)) => return end.call_disconnect_handlers(),
         }
     }
     Box::pin(worker.close_connection()).await;
     while let Some(job) = jobs.recv().await {
         match job {
-            EventInboxItem::Close => worker.chat.end_session(worker.seat.holder.clone()),
-            EventInboxItem::End(end) => return end.call_disconnect_handlers(),
-            EventInboxItem::Event(_) | EventInboxItem::AppEvent(_) => {}
+            EventQueueItem::Close => worker.chat.end_session(worker.seat.holder.clone()),
+            EventQueueItem::End(end) => return end.call_disconnect_handlers(),
+            EventQueueItem::Event(_) | EventQueueItem::AppEvent(_) => {}
         }
     }
 }
 
 /// The handler of a socket's events.
-struct EventInbox {
+struct EventQueue {
     transport: Transport,
     seat: Arc<Seat>,
-    queue: mpsc::Sender<EventInboxItem>,
+    queue: mpsc::Sender<EventQueueItem>,
     acks: Arc<AckWriter>,
     /// The application's handlers, if the socket may have any.
     app: Option<Arc<SocketHandlers>>,
 }
 
-impl MessageHandler<PeerAdapter, EventInbox> for EventInbox {
+impl MessageHandler<PeerAdapter, EventQueue> for EventQueue {
     fn call(&self, socket: Arc<Socket<PeerAdapter>>, data: Value, id: Option<i64>) {
         if let Some(app) = &self.app {
             // An event whose ack could no longer be written is not started, so that the client can retry it.
@@ -170,25 +170,25 @@ impl MessageHandler<PeerAdapter, EventInbox> for EventInbox {
             return;
         }
         let event = ClientEvent::new(&socket, data, id);
-        if self.seat.begin_event(event.size()) > INBOX_BYTES_MAX || !self.transport.admit_event() {
+        if self.seat.begin_event(event.size()) > EVENT_QUEUE_BYTES_MAX || !self.transport.admit_event() {
             return self.reject_event(event);
         }
-        if let Err(TrySendError::Full(EventInboxItem::Event(event))) =
-            self.queue.try_send(EventInboxItem::Event(Box::new(event)))
+        if let Err(TrySendError::Full(EventQueueItem::Event(event))) =
+            self.queue.try_send(EventQueueItem::Event(Box::new(event)))
         {
             self.reject_event(*event);
         }
     }
 }
 
-impl EventInbox {
+impl EventQueue {
     /// Queues an event that may have an application handler. `limits.events` does not apply to it, unless it turns out
     /// to be a chat event.
     fn queue_app_event(&self, call: AppHandlerEvent) {
         let size = call.bytes();
-        let fits = self.seat.begin_event(size) <= INBOX_BYTES_MAX;
+        let fits = self.seat.begin_event(size) <= EVENT_QUEUE_BYTES_MAX;
         let refused = match fits.then(|| self.queue.try_reserve()) {
-            Some(Ok(permit)) => return permit.send(EventInboxItem::AppEvent(Box::new(call))),
+            Some(Ok(permit)) => return permit.send(EventQueueItem::AppEvent(Box::new(call))),
             Some(Err(TrySendError::Closed(()))) => return,
             Some(Err(TrySendError::Full(()))) | None => call.into_client_event(),
         };
@@ -210,7 +210,7 @@ struct DisconnectListener {
     chat: Chat,
     transport: Transport,
     seat: Arc<Seat>,
-    queue: mpsc::Sender<EventInboxItem>,
+    queue: mpsc::Sender<EventQueueItem>,
     app: Option<Arc<SocketHandlers>>,
 }
 
@@ -221,7 +221,7 @@ impl DisconnectListener {
         app.save_final_rooms(socket);
         let end = SocketEnd { own: app.clone(), socket: socket.clone(), reason };
         match self.queue.try_reserve() {
-            Ok(permit) => permit.send(EventInboxItem::End(Box::new(end))),
+            Ok(permit) => permit.send(EventQueueItem::End(Box::new(end))),
             // Application code is not called here, because the task that has ended the socket may hold a lock.
             Err(_) => _ = self.chat.tasks.spawn(async { end.call_disconnect_handlers() }),
         }
@@ -236,7 +236,7 @@ impl DisconnectHandler<PeerAdapter, DisconnectListener> for DisconnectListener {
         remove: fn(Arc<Socket<PeerAdapter>>),
     ) {
         let (chat, seat) = (self.chat.clone(), self.seat.clone());
-        let reason = lifetimes::corrected_disconnect_reason(&socket, reason);
+        let reason = socket_disconnect::corrected_disconnect_reason(&socket, reason);
         // The client or a handler has called `disconnect()`. Both are permanent, but only for this namespace.
         if matches!(reason, DisconnectReason::ClientNSDisconnect | DisconnectReason::ServerNSDisconnect) {
             seat.vacate();
@@ -246,7 +246,7 @@ impl DisconnectHandler<PeerAdapter, DisconnectListener> for DisconnectListener {
             if reason == DisconnectReason::ServerNSDisconnect {
                 self.transport.forget_namespace(socket.ns());
             }
-            if self.queue.try_send(EventInboxItem::Close).is_err() {
+            if self.queue.try_send(EventQueueItem::Close).is_err() {
                 chat.release_seat(&seat);
             }
             self.queue_app_handler(&socket, reason);

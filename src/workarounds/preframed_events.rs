@@ -15,7 +15,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use socketioxide_core::Str;
 
-use super::offsets;
+use super::recovery_offset;
 use crate::packet::{
     frame,
     head::{NamespacePrefix, PacketKind, SocketIoPacketHead},
@@ -39,14 +39,14 @@ impl FramedEventBurst {
         let bytes = events.clone().map(|json| frame::unmasked_frame_bytes(head.len() + json.len())).sum();
         let (mut frames, mut last_offset) = (Vec::with_capacity(bytes), None);
         for json in events {
-            if offsets::ends_in_string(json.as_bytes()) {
+            if recovery_offset::ends_in_string(json.as_bytes()) {
                 return None;
             }
             frame::write_text_frame_header(&mut frames, u16::try_from(head.len() + json.len()).ok()?);
             let start = frames.len();
             frames.extend_from_slice(head.as_bytes());
             frames.extend_from_slice(json.as_bytes());
-            if offsets::ends_in_offset(json.as_bytes()) {
+            if recovery_offset::ends_in_offset(json.as_bytes()) {
                 last_offset = Some(start..frames.len());
             }
         }
@@ -133,7 +133,7 @@ pub fn parse_burst_placeholder(packet: &[u8]) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workarounds::outbound::OutboundEditor;
+    use crate::workarounds::outbound_packet_editor::OutboundEditor;
 
     fn text_frames(packets: &[&str]) -> Vec<u8> {
         packets.iter().flat_map(|packet| frame::text_frame(packet.as_bytes())).collect()

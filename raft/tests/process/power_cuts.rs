@@ -15,16 +15,16 @@ use tokio::time::sleep;
 
 use crate::{
     fault_proxy::LinkMode,
-    fleet::{FleetOptions, ProcessFleet},
     load_generator::WriteLoadOptions,
-    mount::{self, DiskImage},
+    process_cluster::{FleetOptions, ProcessFleet},
     seeded_rng::FaultRng,
     temp_folder,
+    test_file_systems::{self, DiskImage},
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_survive_power_cuts() {
-    if let Some(why) = mount::skip_reason() {
+    if let Some(why) = test_file_systems::skip_reason() {
         return eprintln!("{why}");
     }
     let cuts = std::env::var("MOIM_TEST_POWER_CUTS").map_or(6, |text| text.parse().expect("a number"));
@@ -103,7 +103,7 @@ impl PowerCutRun {
         sleep(Duration::from_millis(self.random.below(200))).await;
 
         victims.iter().for_each(|i| self.fleet.node(*i).signal("STOP"));
-        let cuts: Vec<mount::PowerCutImage> =
+        let cuts: Vec<test_file_systems::PowerCutImage> =
             victims.iter().map(|i| self.disks[*i].as_ref().unwrap().cut_power()).collect();
         for (i, cut) in victims.iter().zip(cuts) {
             self.fleet.kill(*i).await;

@@ -5,7 +5,7 @@ use moim_raft::{
     state::replay::Replay,
 };
 
-use super::{ScriptArguments, ScriptResult, StateScriptRunner, join_lines_or_none, render, test_ns};
+use super::{ScriptArguments, ScriptResult, StateScriptRunner, join_lines_or_none, output_format, test_ns};
 
 impl ScriptArguments<'_> {
     fn next_position(&mut self) -> ScriptResult<Position> {
@@ -53,7 +53,7 @@ impl StateScriptRunner {
             "since" => {
                 let page = self.state.room_changes_since(&test_ns(), &args.next_room()?, args.next_position()?, 100);
                 let deleted = page.deleted.iter().map(|id| format!("message {} is deleted", id.0));
-                join_lines_or_none(page.messages.iter().map(render::format_room_entry).chain(deleted).collect())
+                join_lines_or_none(page.messages.iter().map(output_format::format_room_entry).chain(deleted).collect())
             }
             "unread" => {
                 format!("{} unread", self.state.unread_count(&test_ns(), &args.next_user()?, &args.next_room()?))
@@ -64,7 +64,7 @@ impl StateScriptRunner {
                 join_lines_or_none(
                     profile
                         .iter()
-                        .map(|it| format!("{}, seen at {:?}", it.info, it.seen.map(render::format_time)))
+                        .map(|it| format!("{}, seen at {:?}", it.info, it.seen.map(output_format::format_time)))
                         .collect(),
                 )
             }
@@ -78,7 +78,7 @@ pub fn format_replayed_changes(replay: &Replay) -> impl Iterator<Item = String> 
     let changes = replay
         .changes
         .iter()
-        .map(|(room, at, change)| format!("{room}: at {}: {}", at.0, render::format_message_change(change)));
+        .map(|(room, at, change)| format!("{room}: at {}: {}", at.0, output_format::format_message_change(change)));
     changes.chain(
         replay
             .marks

@@ -10,8 +10,8 @@ use tungstenite::protocol::frame::{
 use super::{FORWARDED_FRAME_BYTES_MAX, ReadStopReason};
 use crate::workarounds::{
     connect_tracker::is_connect_or_disconnect,
-    event_name,
-    event_name::{EventNameRewrite, NAME_SCAN_BYTES},
+    event_name_escapes,
+    event_name_escapes::{EventNameRewrite, NAME_SCAN_BYTES},
 };
 
 /// Number of payload bytes that are enough to decide how nearly every message is forwarded.
@@ -58,7 +58,7 @@ impl ClientFrame {
     pub fn can_pass_unchanged(&self, peeked: &[u8]) -> bool {
         let is_whole = self.header.is_final && self.remaining == peeked.len() as u64;
         !is_connect_or_disconnect(peeked)
-            && match event_name::plan_name_rewrite(peeked) {
+            && match event_name_escapes::plan_name_rewrite(peeked) {
                 EventNameRewrite::Unchanged => true,
                 EventNameRewrite::Incomplete => is_whole,
                 EventNameRewrite::Replace { .. } => false,

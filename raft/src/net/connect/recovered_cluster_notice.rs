@@ -7,7 +7,7 @@
 //! | --- | --- | --- |
 //! | was never admitted to the old cluster | forgets it, and joins the new one | the same |
 //! | has no quorum | stops | stops |
-//! | has a quorum: the old cluster was not lost | continues; the new node is not ready (`formation::foreign_cluster`) | stops |
+//! | has a quorum: the old cluster was not lost | continues; the new node is not ready (`formation::join_to_other_cluster`) | stops |
 
 use crate::{
     error::{Error, Result},

@@ -1,4 +1,4 @@
-//! The outlet: writes to one socket. Events are encoded once and counted in bytes.
+//! A socket sink: writes to one socket. Events are encoded once and counted in bytes.
 //!
 //! Invariant: once a packet for a socket could not be queued, nothing more is written to it, acks included.
 //! Its transport is cut at once, with all of its namespaces, unless the client itself has left. The client recovers
@@ -23,13 +23,13 @@ use super::{AckSender, Hub, PeerAdapter, SocketRef, queue_limit::large_broadcast
 use crate::{
     client::Transport,
     workarounds::{
-        burst::BurstCache,
-        offsets,
         packet_size::{predict_event_wire_size, predict_packet_wire_size},
+        preframed_events::BurstCache,
+        recovery_offset,
     },
 };
 
-/// Default limit for the bytes that wait for one socket's transport (`limits.queue-bytes`). The outlet is poisoned if
+/// Default limit for the bytes that wait for one socket's transport (`limits.queue-bytes`). The sink is poisoned if
 /// there are more.
 pub const DEFAULT_SEND_QUEUE_BYTES: usize = 1024 * 1024;
 
@@ -55,13 +55,13 @@ impl EncodedEvent {
 
     /// An event with one argument, followed by the client's new offset.
     pub fn with_offset(name: &str, body: &RawValue, offset: &str) -> Self {
-        Self(offsets::append_offset_argument(format_args!("[\"{name}\",{body}"), offset).into(), None)
+        Self(recovery_offset::append_offset_argument(format_args!("[\"{name}\",{body}"), offset).into(), None)
     }
 
     /// A handler's broadcast, which is encoded already. An offset becomes its last argument.
     pub fn broadcast(json: &str, attachments: &[Bytes], offset: Option<&str>) -> Self {
         let json = match json.strip_suffix(']').zip(offset) {
-            Some((start, offset)) => offsets::append_offset_argument(start, offset),
+            Some((start, offset)) => recovery_offset::append_offset_argument(start, offset),
             None => json.to_owned(),
         };
         Self(json.into(), Some(Arc::new(attachments.iter().cloned().collect())))
@@ -75,9 +75,9 @@ impl EncodedEvent {
         Ok(Self::new(name, &[&RawValue::from_string(json)?]))
     }
 
-    /// The event with a `null` as its last argument, if it ends in a string: see `workarounds::offsets`.
+    /// The event with a `null` as its last argument, if it ends in a string: see `workarounds::recovery_offset`.
     pub fn with_trailing_null(&self) -> Option<Self> {
-        offsets::append_null_argument(&self.0).map(|json| Self(json.into(), self.1.clone()))
+        recovery_offset::append_null_argument(&self.0).map(|json| Self(json.into(), self.1.clone()))
     }
 
     /// Size of the event on a WebSocket in this namespace.
@@ -114,37 +114,37 @@ impl AckHandle {
 
 /// Reason why nothing more is written to a socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OutletError {
+pub enum SocketSinkError {
     /// The queue was full, because the client reads too slowly.
     Full,
     /// The transport had ended, or the client had left the namespace.
     Closed,
 }
 
-impl fmt::Display for OutletError {
+impl fmt::Display for SocketSinkError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            OutletError::Full => "the socket's queue is full",
-            OutletError::Closed => "the socket is closed",
+            SocketSinkError::Full => "the socket's queue is full",
+            SocketSinkError::Closed => "the socket is closed",
         })
     }
 }
 
-impl std::error::Error for OutletError {}
+impl std::error::Error for SocketSinkError {}
 
 /// Writer of one socket. It writes every packet that must keep its order, and must be neither lost nor duplicated.
-pub struct SocketOutlet {
+pub struct SocketSink {
     socket: SocketRef,
     /// Adapter of the socket's namespace. It accepts packets that are text already.
     adapter: Arc<PeerAdapter>,
     transport: Transport,
     limit: usize,
     /// Locked while a packet is queued, so that no other packet follows one that has failed.
-    error: Mutex<Option<OutletError>>,
+    error: Mutex<Option<SocketSinkError>>,
 }
 
-impl SocketOutlet {
-    /// Makes an outlet with a limit of [`DEFAULT_SEND_QUEUE_BYTES`]. The socket must be connected, so call it in the connect
+impl SocketSink {
+    /// Makes a sink with a limit of [`DEFAULT_SEND_QUEUE_BYTES`]. The socket must be connected, so call it in the connect
     /// handler. `None` if this hub does not know the socket's namespace.
     pub fn new(hub: &Hub, socket: SocketRef, transport: Transport) -> Option<Self> {
         let adapter = hub.adapter(socket.ns())?;
@@ -160,9 +160,9 @@ impl SocketOutlet {
     /// Queues an event.
     ///
     /// # Errors
-    /// If the event could not be queued, now or earlier. The outlet is poisoned then, and its transport is cut if the
+    /// If the event could not be queued, now or earlier. The sink is poisoned then, and its transport is cut if the
     /// queue was full.
-    pub fn send_event(&self, event: &EncodedEvent) -> Result<(), OutletError> {
+    pub fn send_event(&self, event: &EncodedEvent) -> Result<(), SocketSinkError> {
         let bytes = event.wire_bytes(self.socket.ns());
         self.enqueue(bytes, if event.1.is_some() { large_broadcast_allowance(bytes) } else { 0 }, || {
             self.adapter.send_to_local_socket(
@@ -172,11 +172,11 @@ impl SocketOutlet {
         })
     }
 
-    /// Queues events in their order, as one [burst](crate::workarounds::burst) if that is possible.
+    /// Queues events in their order, as one [burst](crate::workarounds::preframed_events) if that is possible.
     ///
     /// # Errors
-    /// The same as for [`SocketOutlet::send_event`].
-    pub fn send_events(&self, events: &[EncodedEvent], last: &mut BurstCache) -> Result<(), OutletError> {
+    /// The same as for [`SocketSink::send_event`].
+    pub fn send_events(&self, events: &[EncodedEvent], last: &mut BurstCache) -> Result<(), SocketSinkError> {
         if events.len() > 1
             && let Some(bursts) = self.transport.burst_queue()
             && events.iter().all(|event| event.1.is_none())
@@ -194,15 +194,15 @@ impl SocketOutlet {
     /// Queues the ack of an event, with `data`. Does nothing if the client did not request one.
     ///
     /// # Errors
-    /// The same as for [`SocketOutlet::send_event`].
-    pub fn send_ack(&self, ack: AckHandle, data: &RawValue) -> Result<(), OutletError> {
+    /// The same as for [`SocketSink::send_event`].
+    pub fn send_ack(&self, ack: AckHandle, data: &RawValue) -> Result<(), SocketSinkError> {
         let Some(bytes) = self.ack_bytes(&ack, data) else { return Ok(()) };
         self.enqueue(bytes, 0, || write_ack(ack, data))
     }
 
-    /// The same as [`SocketOutlet::send_ack`], for an ack of any size. The ack gets extra capacity until the queue is empty.
+    /// The same as [`SocketSink::send_ack`], for an ack of any size. The ack gets extra capacity until the queue is empty.
     /// So a client is not cut for the size of a response that it requested.
-    pub fn send_large_ack(&self, ack: AckHandle, data: &RawValue) -> Result<(), OutletError> {
+    pub fn send_large_ack(&self, ack: AckHandle, data: &RawValue) -> Result<(), SocketSinkError> {
         let Some(bytes) = self.ack_bytes(&ack, data) else { return Ok(()) };
         self.enqueue(bytes, bytes, || write_ack(ack, data))
     }
@@ -221,24 +221,24 @@ impl SocketOutlet {
         }
     }
 
-    /// Ends the outlet: nothing more is written, and the transport is cut.
+    /// Ends the sink: nothing more is written, and the transport is cut.
     pub fn close(&self) {
         let mut error = self.error.lock();
-        error.get_or_insert(OutletError::Closed);
+        error.get_or_insert(SocketSinkError::Closed);
         self.transport.cut();
     }
 
-    /// Reason why nothing more is written; `None` while the outlet works.
-    pub fn close_reason(&self) -> Option<OutletError> {
+    /// Reason why nothing more is written; `None` while the sink works.
+    pub fn close_reason(&self) -> Option<SocketSinkError> {
         *self.error.lock()
     }
 
-    /// The outlet's transport, whose progress callers can wait for.
+    /// The sink's transport, whose progress callers can wait for.
     pub fn transport(&self) -> &Transport {
         &self.transport
     }
 
-    /// The outlet's socket.
+    /// The sink's socket.
     pub fn socket(&self) -> &SocketRef {
         &self.socket
     }
@@ -248,7 +248,7 @@ impl SocketOutlet {
         bytes: usize,
         extra: usize,
         emit: impl FnOnce() -> Result<(), SocketError>,
-    ) -> Result<(), OutletError> {
+    ) -> Result<(), SocketSinkError> {
         let mut error = self.error.lock();
         if let Some(error) = *error {
             return Err(error);
@@ -257,7 +257,7 @@ impl SocketOutlet {
             Ok(()) => Ok(()),
             Err(why) => {
                 *error = Some(why);
-                if why == OutletError::Full {
+                if why == SocketSinkError::Full {
                     self.transport.cut();
                 }
                 Err(why)
@@ -270,12 +270,12 @@ impl SocketOutlet {
         bytes: usize,
         extra: usize,
         emit: impl FnOnce() -> Result<(), SocketError>,
-    ) -> Result<(), OutletError> {
+    ) -> Result<(), SocketSinkError> {
         if self.transport.is_closed() {
-            return Err(OutletError::Closed);
+            return Err(SocketSinkError::Closed);
         }
         if !self.transport.has_capacity(bytes, self.limit, extra) {
-            return Err(OutletError::Full);
+            return Err(SocketSinkError::Full);
         }
         // The bytes are counted first, because the packet may be written and subtracted before this task continues.
         self.transport.add_queued_bytes(bytes);
@@ -285,9 +285,9 @@ impl SocketOutlet {
             // queue is next empty.
             SocketError::Closed => {
                 self.transport.subtract_queued_bytes(bytes);
-                OutletError::Closed
+                SocketSinkError::Closed
             }
-            SocketError::InternalChannelFull => OutletError::Full,
+            SocketError::InternalChannelFull => SocketSinkError::Full,
         })
     }
 }

@@ -12,7 +12,7 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-use super::record::{PollingUpgradeRecord, WebSocketUpgradeRecord};
+use super::successor_record::{PollingUpgradeRecord, WebSocketUpgradeRecord};
 use crate::{
     auth::Rights,
     chat::{

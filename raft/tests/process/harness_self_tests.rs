@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use crate::{
     child_handle::{NodeProcess, WAIT_TIMEOUT, parse_key_value},
     fault_proxy::LinkMode,
-    fleet::{FleetOptions, ProcessFleet},
     load_generator::WriteLoadOptions,
+    process_cluster::{FleetOptions, ProcessFleet},
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -125,7 +125,7 @@ async fn process_parent() {
 fn a_node_dies_with_its_parent_also_while_it_is_stopped() {
     for what in ["leave", "stop"] {
         let parent = std::process::Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "processes::process_parent", "--nocapture"])
+            .args(["--exact", "harness_self_tests::process_parent", "--nocapture"])
             .env(PARENT_MODE_VAR, what)
             // The node also has this pipe, so it stays open as long as the node exists.
             .stderr(std::process::Stdio::inherit())

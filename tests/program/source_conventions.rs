@@ -2,7 +2,7 @@
 //!
 //! | convention | implemented in | also tested in |
 //! | --- | --- | --- |
-//! | An irreversible step needs proof | the table in `src/lib.rs` names each such step and its evidence | `raft/tests/state/promises/trimming.rs`, `tests/clients/clocks.test.mjs` |
+//! | An irreversible step needs proof | the table in `src/lib.rs` names each such step and its evidence | `raft/tests/state/invariants/trimming.rs`, `tests/clients/clocks.test.mjs` |
 //! | Each address has a quota of what unauthenticated clients can use up | `limits::address_quota` | `tests/clients/small.test.mjs` |
 //! | Text that is not understood is refused | `auth::claims`, `auth::rights` | `src/auth/tests.rs` |
 //! | A right ends with its source | `auth::operators`, `chat::request::token_renewal` | `tests/node/admin_access.rs` |
@@ -20,7 +20,7 @@ const PERMANENT_REFUSAL_FILES: [&str; 5] = [
     "src/chat/connect/admission.rs",
     "src/chat/connect/authenticate.rs",
     "src/chat/connect/identity.rs",
-    "src/chat/connect/register.rs",
+    "src/chat/connect/namespace_registration.rs",
 ];
 
 /// Pools that do not go through `limits::address_quota`, with the reason.
@@ -103,10 +103,10 @@ fn only_listed_files_read_the_wall_clock() {
 fn magic_strings_appear_only_in_their_workaround_module() {
     for (signal, module) in [
         (r#"{{\"sid\":"#, "connect_reply"),
-        (r#""\" ]""#, "offsets"),
-        (r#"= " ]""#, "burst"),
+        (r#""\" ]""#, "recovery_offset"),
+        (r#"= " ]""#, "preframed_events"),
         ("moim:last", "flush_marker"),
-        (r"\u{7f}", "event_name"),
+        (r"\u{7f}", "event_name_escapes"),
     ] {
         assert_eq!(
             files_with_banned_patterns(&[signal], &[&format!("src/workarounds/{module}.rs")]),

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{
     GoldenCase, check_golden_body, check_golden_variants,
-    storage::{sample_log_entries, sample_log_id, sample_peer, sample_snapshot_meta, sample_vote},
+    storage_samples::{sample_log_entries, sample_log_id, sample_peer, sample_snapshot_meta, sample_vote},
 };
 use crate::{
     codec,
