@@ -50,7 +50,7 @@ pub struct UpgradableProgram {
 /// Formats and levels that a program supports. The predecessor compares them with its own before it is replaced.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProgramCapabilities {
-    /// Version of the [record].
+    /// Version of the [record](successor_record).
     record: u32,
     /// Format of the data folder.
     format: u8,

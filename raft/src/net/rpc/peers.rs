@@ -126,7 +126,7 @@ impl Peers {
         Ok(())
     }
 
-    /// [Parks](parking) the encrypted ones of these tunnels, and notifies all `nodes` of this node's upgrade in place.
+    /// [Parks](upgrade_in_place) the encrypted ones of these tunnels, and notifies all `nodes` of this node's upgrade in place.
     /// Returns the tunnels that were parked in time, and whether all nodes have responded.
     pub(crate) async fn park_tunnels(
         &self,

@@ -4,7 +4,7 @@
 //! takes effect at once. So when the connection to the other node is encrypted, they get one end of a loopback
 //! connection instead, and a task copies bytes between its other end and the other node.
 //!
-//! Invariant: when either side closes, so does the other. The only exception is a tunnel that is [parked](parking).
+//! Invariant: when either side closes, so does the other. The only exception is a tunnel that is [parked](upgrade_in_place).
 
 pub(in crate::net) mod upgrade_in_place;
 
