@@ -214,7 +214,7 @@ pub enum Command {
 
 /// Priority of a command in its node's queue. Commands keep their order only within a lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CommandPriorityLane {
+pub enum CommandLane {
     /// Commands that open, describe or end sessions, run the cluster, or carry an operator's moderation. They go first, so
     /// that a returning client or a ban does not wait behind a flood of messages.
     Priority,
@@ -227,7 +227,7 @@ pub(crate) const COMMAND_BASE_BYTES: usize = 96;
 
 struct CommandProperties {
     level: Level,
-    lane: CommandPriorityLane,
+    lane: CommandLane,
     /// Size of the parts that have no small bound, such as texts and lists.
     payload_bytes: usize,
 }
@@ -239,12 +239,12 @@ impl Command {
     }
 
     /// Lane in which this command waits for a batch.
-    pub fn priority_lane(&self) -> CommandPriorityLane {
+    pub fn lane(&self) -> CommandLane {
         self.properties().lane
     }
 
-    /// Size of this command in a batch, roughly.
-    pub fn estimated_bytes(&self) -> usize {
+    /// Approximate size of this command in a batch, in bytes.
+    pub fn size(&self) -> usize {
         COMMAND_BASE_BYTES + self.properties().payload_bytes
     }
 
@@ -252,10 +252,8 @@ impl Command {
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     fn properties(&self) -> CommandProperties {
         use level::*;
-        let priority =
-            |level, payload_bytes| CommandProperties { level, lane: CommandPriorityLane::Priority, payload_bytes };
-        let normal =
-            |level, payload_bytes| CommandProperties { level, lane: CommandPriorityLane::Normal, payload_bytes };
+        let priority = |level, payload_bytes| CommandProperties { level, lane: CommandLane::Priority, payload_bytes };
+        let normal = |level, payload_bytes| CommandProperties { level, lane: CommandLane::Normal, payload_bytes };
         match self {
             // The cluster.
             Self::Started(_) | Self::Down { .. } | Self::Removed { .. } => priority(BASE, 0),

@@ -1,6 +1,6 @@
 //! The queue of commands that wait for the next batch of a node.
 //!
-//! The queue has two [lanes](CommandPriorityLane), each in order. Both lanes together are bounded.
+//! The queue has two [lanes](CommandLane), each in order. Both lanes together are bounded.
 
 use std::collections::VecDeque;
 
@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::Ticket;
 use crate::{
-    command::{COMMAND_BASE_BYTES, Command, CommandPriorityLane},
+    command::{COMMAND_BASE_BYTES, Command, CommandLane},
     error::Error,
     level::Level,
 };
@@ -47,7 +47,7 @@ impl ProposalQueue {
 
     /// Reason why a cluster of that level does not accept this command now, if there is one.
     pub fn refusal_reason(&self, command: &Command, level: Level) -> Option<Error> {
-        if command.estimated_bytes() > BATCH_BYTES_MAX {
+        if command.size() > BATCH_BYTES_MAX {
             return Some(Error::refused(format!("a command of more than {BATCH_BYTES_MAX} bytes")));
         }
         let needs = command.level();
@@ -63,10 +63,10 @@ impl ProposalQueue {
 
     /// Adds a command for which there is no [`ProposalQueue::refusal_reason`].
     pub fn push(&mut self, command: Command, ticket: Ticket) {
-        self.bytes += command.estimated_bytes();
-        let lane = match command.priority_lane() {
-            CommandPriorityLane::Priority => &mut self.priority,
-            CommandPriorityLane::Normal => &mut self.normal,
+        self.bytes += command.size();
+        let lane = match command.lane() {
+            CommandLane::Priority => &mut self.priority,
+            CommandLane::Normal => &mut self.normal,
         };
         lane.push_back(Proposal { command, ticket, since: Instant::now() });
     }
@@ -76,7 +76,7 @@ impl ProposalQueue {
         let (mut commands, mut tickets, mut bytes) = (Vec::new(), Vec::new(), 0);
         while commands.len() < BATCH_COMMANDS_MAX && bytes < BATCH_BYTES_MAX {
             let Some(proposal) = self.priority.pop_front().or_else(|| self.normal.pop_front()) else { break };
-            bytes += proposal.command.estimated_bytes();
+            bytes += proposal.command.size();
             commands.push(proposal.command);
             tickets.push(proposal.ticket);
         }
@@ -89,7 +89,7 @@ impl ProposalQueue {
         let mut dropped = Vec::new();
         for lane in [&mut self.priority, &mut self.normal] {
             while let Some(proposal) = lane.pop_front_if(|proposal| late(proposal.since)) {
-                self.bytes -= proposal.command.estimated_bytes();
+                self.bytes -= proposal.command.size();
                 dropped.push(proposal.ticket);
             }
         }
