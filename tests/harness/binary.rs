@@ -29,8 +29,10 @@ pub fn rerun_in_subprocess(test: &str) -> bool {
     }
     let mut command = Command::new(std::env::current_exe().expect("a program"));
     command.args(["--exact", test, "--nocapture"]).env(TEST_SUBPROCESS_ENV_VAR, "1").stdin(Stdio::null());
-    let (code, error) = run_for_exit_code_and_stderr(command);
-    assert_eq!(code, Some(0), "{error}");
+    let Output { status, stdout, stderr } = command.output().expect("the test program runs");
+    assert!(status.success(), "{}", String::from_utf8_lossy(&stderr));
+    // A name that matches no test is a success too.
+    assert!(String::from_utf8_lossy(&stdout).contains(" 1 passed;"), "there is no test {test}");
     true
 }
 

@@ -183,6 +183,8 @@ fn a_large_snapshot_stays_out_of_memory_and_out_of_the_way_of_heartbeats() {
     let mut child = std::process::Command::new(std::env::current_exe().unwrap());
     let done = child.args(["--exact", test, "--nocapture"]).env(CHILD_PROCESS_VAR, "1").output().unwrap();
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+    // A name that matches no test is a success too.
+    assert!(String::from_utf8_lossy(&done.stdout).contains(" 1 passed;"), "there is no test {test}");
 }
 
 async fn send_snapshot_and_heartbeats() {
