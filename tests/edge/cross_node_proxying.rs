@@ -27,7 +27,7 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 
 use crate::harness::client_port::*;
 
-/// For each node: the address at which it accepts tunnels, and the number of tunnels that were opened to it.
+/// The address at which each node accepts tunnels, and the number of tunnels that were opened to it.
 type TunnelAddressesAndCounts = Arc<Mutex<HashMap<u64, (SocketAddr, usize)>>>;
 
 fn new_tunnel_proxy(me: u64, peers: &TunnelAddressesAndCounts) -> Proxy {

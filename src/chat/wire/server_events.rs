@@ -117,9 +117,10 @@ pub fn to_raw_json(value: &impl Serialize) -> Box<RawValue> {
 /// An event in its two encodings for sockets.
 #[derive(Clone)]
 pub struct EventEncodings {
-    /// For clients that can recover. Ends in the offset if the event is in the log, and never in a string otherwise.
+    /// The encoding for clients that can recover. It ends in the offset if the event is in the log, and never in a string
+    /// otherwise.
     pub with_offset: EncodedEvent,
-    /// For all other clients.
+    /// The encoding for all other clients.
     pub plain: EncodedEvent,
 }
 
