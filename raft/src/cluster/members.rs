@@ -280,6 +280,7 @@ impl MembershipManager {
     fn view_if_leader(&self) -> Option<(MembershipView, Option<LogId>)> {
         let leading = self.state.leading.lock();
         let (leading, now) = (leading.as_ref()?, Instant::now());
+        let responses = self.consensus.last_responses(leading.term)?;
         let (configs, config_id) = self.consensus.voter_sets();
         let (live, removed, expected, draining) = self.replica.read(|state| {
             let live: BTreeSet<NodeId> = state.nodes().iter().filter(|node| node.live).map(|node| node.id).collect();
@@ -288,7 +289,7 @@ impl MembershipManager {
         let lags = self.consensus.replication_lags();
         let seen = |(id, peer): (NodeId, Peer)| {
             let me = id == self.node;
-            let last_response = self.consensus.last_response_of(id);
+            let last_response = responses.get(&id).copied();
             let seen = MemberStatus {
                 name: peer.name,
                 lag: if me { Some(0) } else { lags.get(&id).copied() },

@@ -117,9 +117,15 @@ impl RaftHandle {
         }
     }
 
-    /// Time at which a node last responded to this leader.
+    /// Time at which a node last responded to this leader. Use [`Self::last_responses`] to decide that a node is silent.
     pub fn last_response_of(&self, node: NodeId) -> Option<Instant> {
         self.metrics().heartbeat?.get(&node).copied().flatten().map(|at| to_tokio_instant(*at))
+    }
+
+    /// Time at which each node last responded to this leader, or `None` if this node no longer leads in `term`. A leader
+    /// forgets all responses when it steps down, which can happen at any moment and must not count as silence.
+    pub fn last_responses(&self, term: u64) -> Option<BTreeMap<NodeId, Instant>> {
+        last_responses_in_term(self.metrics(), term)
     }
 
     /// Number of entries that each other member lacks, as far as this leader knows them.
@@ -203,6 +209,11 @@ fn should_pause_heartbeats(since_ack: Duration) -> bool {
         .is_some_and(|time| (time.as_millis() / HEARTBEAT_PAUSE_DURATION.as_millis()).is_multiple_of(2))
 }
 
+fn last_responses_in_term(metrics: RaftMetrics, term: u64) -> Option<BTreeMap<NodeId, Instant>> {
+    let responses = metrics.heartbeat.filter(|_| metrics.current_term == term)?;
+    Some(responses.into_iter().filter_map(|(node, at)| Some((node, to_tokio_instant(*at?)))).collect())
+}
+
 fn to_tokio_instant(at: InstantOf<TypeConfig>) -> Instant {
     Instant::now() - at.elapsed()
 }
@@ -265,6 +276,18 @@ mod tests {
     fn a_leader_without_a_quorum_pauses_its_heartbeats_periodically() {
         let quiet = [0, 2, 3, 4, 5, 6, 7, 8, 9].map(|seconds| should_pause_heartbeats(Duration::from_secs(seconds)));
         assert_eq!(quiet, [false, false, true, true, false, false, true, true, false]);
+    }
+
+    #[test]
+    fn a_former_leader_does_not_know_which_nodes_are_silent() {
+        let responded = |current_term, heartbeat| {
+            let metrics = RaftMetrics { current_term, heartbeat, ..RaftMetrics::new_initial(1) };
+            last_responses_in_term(metrics, 7).map(|responses| responses.into_keys().collect::<Vec<_>>())
+        };
+        let heartbeat = BTreeMap::from([(2, Some(InstantOf::<TypeConfig>::now().into())), (3, None)]);
+        assert_eq!(responded(7, Some(heartbeat.clone())), Some(vec![2]));
+        assert_eq!(responded(7, None), None, "it has stepped down");
+        assert_eq!(responded(9, Some(heartbeat)), None, "it was elected again");
     }
 
     #[test]

@@ -180,11 +180,12 @@ impl ClusterTimers {
     }
 
     fn declare_nodes_down(&self, leading: &LeaderTimers, now: Instant) {
+        let Some(responses) = self.consensus.last_responses(leading.term) else { return };
         for node in self.replica.read(|state| state.nodes()) {
             if node.id == self.local.node() || !node.live {
                 continue;
             }
-            let last_response = self.consensus.last_response_of(node.id);
+            let last_response = responses.get(&node.id).copied();
             let timeout = self.node_timeout
                 / if self.has_node_disconnected(node.id, last_response, now) { GONE_NODE_TIMEOUT_DIVISOR } else { 1 };
             if time_since_node_contact(last_response, leading.since, now) >= timeout {
