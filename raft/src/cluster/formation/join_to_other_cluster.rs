@@ -17,6 +17,7 @@ use tokio::time::sleep;
 
 use super::{FORMATION_REQUEST_TIMEOUT, Formation};
 use crate::{
+    command::NodeId,
     disk::identity::{ClusterBinding, ClusterId},
     error::Error,
     net::{
@@ -48,7 +49,7 @@ pub struct ForeignClusterStatus {
 }
 
 /// Result of the check whether this node has served clients while no other node refused it.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ServedOrNewcomer {
     /// Not decided yet. Holds the number of polls so far.
     Unknown(u32),
@@ -91,33 +92,45 @@ impl Formation {
                 return;
             }
             if let ServedOrNewcomer::Unknown(polls) = seniority {
-                seniority = self.check_served_or_newcomer(&join, polls + 1).await;
+                seniority = self.check_served_or_newcomer(&join, !refusals.is_empty(), polls + 1).await;
             }
             sleep(JOIN_ADDRESS_POLL_INTERVAL).await;
         }
     }
 
-    /// Finds out whether this node is the only one at the addresses of `--join`. A refused connection proves that no
-    /// node is there; an unreachable address does so only after several polls.
-    async fn check_served_or_newcomer(&self, join: &[String], polls: u32) -> ServedOrNewcomer {
-        let (me, responses) =
-            (self.local.node(), join_all(join.iter().map(|addr| identify_listener_at_address(addr))).await);
-        let is_other = |response: &ListenerAtAddress| match response {
-            ListenerAtAddress::Node(there) => there.node != me,
-            ListenerAtAddress::Silent => true,
-            ListenerAtAddress::Nobody | ListenerAtAddress::Unreachable => false,
-        };
-        if responses.iter().any(is_other) {
-            return ServedOrNewcomer::Newcomer;
-        }
-        if polls < JOIN_UNREACHABLE_POLLS_MIN
-            && responses.iter().any(|response| matches!(response, ListenerAtAddress::Unreachable))
+    /// Finds out whether this node is the only one at the addresses of `--join`, and stores the mark if it is.
+    async fn check_served_or_newcomer(&self, join: &[String], was_refused: bool, polls: u32) -> ServedOrNewcomer {
+        let listeners = join_all(join.iter().map(|addr| identify_listener_at_address(addr))).await;
+        let seniority = decide_served_or_newcomer(self.local.node(), was_refused, &listeners, polls);
+        if seniority == ServedOrNewcomer::Served
+            && let Err(error) = self.local.identity().mark_served_clients()
         {
-            return ServedOrNewcomer::Unknown(polls);
-        }
-        if let Err(error) = self.local.identity().mark_served_clients() {
             tracing::warn!("{}", error.why());
         }
+        seniority
+    }
+}
+
+/// Decides from one poll whether another node was there first. A refusal proves that, also if the node that sent it has
+/// stopped since. A refused connection proves that no node is there; an unreachable address does so only after several
+/// polls.
+fn decide_served_or_newcomer(
+    me: NodeId,
+    was_refused: bool,
+    listeners: &[ListenerAtAddress],
+    polls: u32,
+) -> ServedOrNewcomer {
+    let is_other = |listener: &ListenerAtAddress| match listener {
+        ListenerAtAddress::Node(there) => there.node != me,
+        ListenerAtAddress::Silent => true,
+        ListenerAtAddress::Nobody | ListenerAtAddress::Unreachable => false,
+    };
+    let is_unreachable = |listener: &ListenerAtAddress| matches!(listener, ListenerAtAddress::Unreachable);
+    if was_refused || listeners.iter().any(is_other) {
+        ServedOrNewcomer::Newcomer
+    } else if polls < JOIN_UNREACHABLE_POLLS_MIN && listeners.iter().any(is_unreachable) {
+        ServedOrNewcomer::Unknown(polls)
+    } else {
         ServedOrNewcomer::Served
     }
 }
@@ -170,6 +183,17 @@ async fn probe_for_refusal_reason(peers: &Peers, addr: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_refused_node_is_the_newcomer_also_if_the_other_node_has_stopped_since() {
+        let decide = |was_refused, listener, polls| decide_served_or_newcomer(1, was_refused, &[listener], polls);
+        assert_eq!(decide(true, ListenerAtAddress::Nobody, 1), ServedOrNewcomer::Newcomer);
+        assert_eq!(decide(false, ListenerAtAddress::Silent, 1), ServedOrNewcomer::Newcomer);
+        assert_eq!(decide(false, ListenerAtAddress::Nobody, 1), ServedOrNewcomer::Served);
+        assert_eq!(decide(false, ListenerAtAddress::Unreachable, 1), ServedOrNewcomer::Unknown(1));
+        let polls = JOIN_UNREACHABLE_POLLS_MIN;
+        assert_eq!(decide(false, ListenerAtAddress::Unreachable, polls), ServedOrNewcomer::Served);
+    }
 
     #[test]
     fn a_serving_node_stays_ready_unless_its_predecessor_has_a_majority() {
