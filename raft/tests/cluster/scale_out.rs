@@ -37,7 +37,8 @@ async fn two_single_node_clusters_report_the_conflict_until_one_joins_the_other(
         // Both are up now. If the other one were down at the first check, this one would serve.
         wait_until(|| elsewhere(c).contains("two chats")).await;
     }
-    assert!(elsewhere(&kept).contains("two chats"), "also after the other was away for a moment");
+    // A poll during the other node's restart found no conflict. The next one must report it again.
+    wait_until(|| elsewhere(&kept).contains("two chats")).await;
     let cluster = kept.store(0).status().cluster;
     other.wipe_and_restart(0).await;
     other.wait_started().await;
