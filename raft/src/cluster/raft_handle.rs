@@ -92,6 +92,13 @@ impl RaftHandle {
         metrics.membership_config.membership().nodes().map(|(id, peer)| (*id, peer.clone())).collect()
     }
 
+    /// Waits until the metrics have a configuration, or Raft has stopped. They have none for a moment after each start,
+    /// even if one is stored.
+    pub async fn wait_until_members_are_known(&self) {
+        let has_members = |metrics: &RaftMetrics| metrics.membership_config.membership().nodes().next().is_some();
+        _ = self.raft.wait(None).metrics(has_members, "the members are known").await;
+    }
+
     pub fn voters(&self) -> Vec<(NodeId, Peer)> {
         let metrics = self.metrics();
         let membership = metrics.membership_config.membership();

@@ -251,18 +251,11 @@ impl StartedRaftParts {
             node_info: config.info,
             started: started_now,
         };
-        // `--join` mostly names nodes of this node's own cluster. They are not probed here: if one of them refuses this
-        // node, that is reported elsewhere.
-        let known = consensus.members();
-        let is_member = |addr: &String| known.iter().any(|(_, peer)| peer.addr == *addr);
-        let others = config.join.iter().filter(|addr| !is_member(addr)).cloned().collect();
-        let (of_cluster, state) = (consensus.clone(), replica.clone());
-        let local_cluster = move || OwnClusterFacts {
-            is_alone: of_cluster.members().len() == 1,
-            predecessors: state
-                .read(|state| state.predecessors().iter().map(|before| before.cluster.clone()).collect()),
-        };
-        tasks.spawn(formation.clone().watch_foreign_cluster(others, local_cluster));
+        // This is checked before `run_node` can form a cluster, so that the order of the two tasks decides nothing.
+        if local.identity().is_settled() {
+            let (formation, join) = (formation.clone(), config.join.clone());
+            tasks.spawn(watch_join_addresses(formation, join, consensus.clone(), replica.clone()));
+        }
         let store = Store(Arc::new(StoreInner {
             wait_reason: formation.waiting(),
             foreign_cluster: formation.foreign_cluster_status(),
@@ -290,6 +283,24 @@ impl StartedRaftParts {
         store.0.tasks.spawn(store.clone().run_node(formation, config.join, sender));
         (store, Feeds { plays, bus, tunnels })
     }
+}
+
+/// Watches whether `--join` leads to another cluster. `--join` mostly names nodes of this node's own cluster. They are
+/// not probed here: if one of them refuses this node, that is reported elsewhere.
+async fn watch_join_addresses(
+    formation: Arc<Formation>,
+    mut join: Vec<String>,
+    consensus: RaftHandle,
+    replica: Arc<Replica>,
+) {
+    consensus.wait_until_members_are_known().await;
+    let members = consensus.members();
+    join.retain(|addr| members.iter().all(|(_, peer)| peer.addr != *addr));
+    let own_cluster = move || OwnClusterFacts {
+        is_alone: matches!(consensus.members()[..], [(only, _)] if only == consensus.own_node_id()),
+        predecessors: replica.read(|state| state.predecessors().iter().map(|before| before.cluster.clone()).collect()),
+    };
+    formation.watch_foreign_cluster(join, own_cluster).await;
 }
 
 /// The cluster as this node's connections see it.
