@@ -55,7 +55,10 @@ async fn emit_to_a_chat_room_fails_and_suggests_send_to_room() {
         socket.join("lobby");
         ack.send(&true).ok();
     };
-    let nodes = TestCluster::start(2, |server| server.event("/", "sit", sit)).await.expect("started");
+    // The client sends no pongs, and encoding the large event below may take long on a busy machine.
+    let mut config = Config::default();
+    config.ping.timeout = TEST_WAIT_TIMEOUT;
+    let nodes = TestCluster::start_with(config, 2, |server| server.event("/", "sit", sit)).await.expect("started");
     let (mut member, _) = connect_resumable_client(&nodes, 1, &json!({})).await;
     assert_eq!(emit_with_ack(&mut member, json!(["join", "lobby"])).await["ok"], true);
     assert_eq!(nodes.cluster(0).namespace("/").send_to_room("lobby", "poll", &(1, 2)).await, Ok(1));
