@@ -44,6 +44,7 @@ use tower::Service;
 use self::post_body::{POST_TIMEOUTS, PostError};
 use super::{
     address::ClientAddress,
+    library_quirks::needs_close_frame,
     polling_id, protocol_mismatch_warnings,
     proxy::{NODE_UPGRADING_HTTP_STATUS, Proxy},
     request::{
@@ -182,6 +183,9 @@ where
         let Some((sid, transport)) = found else {
             return self.proxy.forward(node, &id, Request::from_parts(parts, Full::new(body)), client).await;
         };
+        if operation == EngineIoOperation::Upgrade && !transport.is_websocket() {
+            transport.outbound_editor().set_needs_close_frame(needs_close_frame(&parts.uri, &parts.headers));
+        }
         parts.uri =
             engineio_session_uri(if operation == EngineIoOperation::Upgrade { "websocket" } else { "polling" }, sid);
         match operation {
@@ -213,6 +217,7 @@ where
         transport.set_address_slot(parts.extensions.remove());
         transport.outbound_editor().add_substitution(PacketSubstitution::MaxPayload(self.max_payload));
         parts.extensions.insert(TransportGuard::new(transport.clone()));
+        transport.outbound_editor().set_needs_close_frame(needs_close_frame(&parts.uri, &parts.headers));
         transport.attach_websocket(connection, client, false);
         let mut protocol = HeaderMap::new();
         websocket_handshake::choose_subprotocol(&parts.headers, &mut protocol);
@@ -256,7 +261,9 @@ where
             return ENGINEIO_BAD_REQUEST_ERROR.response();
         };
         connection.hold_handshake_response();
-        self.transports.spawn_websocket_upgrade(websocket_handshake::open_and_close_websocket(upgrade));
+        let with_close_frame = needs_close_frame(&parts.uri, &parts.headers);
+        self.transports
+            .spawn_websocket_upgrade(websocket_handshake::open_and_close_websocket(upgrade, with_close_frame));
         response
     }
 }

@@ -291,8 +291,8 @@ impl Transport {
         }
     }
 
-    /// Ends the transport after everything that it was given was written: with a WebSocket close (1012), or with
-    /// "session unknown" as the response to a poll. Packets that the client sends meanwhile are ignored, because they
+    /// Ends the transport after everything that it was given was written: it closes the WebSocket, or responds
+    /// to a poll with "session unknown". Packets that the client sends meanwhile are ignored, because they
     /// could not be acked. A client that does not read everything within [`GRACEFUL_CLOSE_TIMEOUT`] is cut. Dropping the future
     /// cuts the transport.
     pub async fn close_gracefully(&self) {

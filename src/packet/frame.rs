@@ -21,6 +21,8 @@ pub fn close_too_big_frame(max: usize) -> Vec<u8> {
 const TEXT_FRAME_FIRST_BYTE: u8 = 0x81;
 /// First byte of a whole binary frame: FIN and opcode 2.
 const BINARY_FRAME_FIRST_BYTE: u8 = 0x82;
+/// First byte of a close frame: FIN and opcode 8.
+const CLOSE_FRAME_FIRST_BYTE: u8 = 0x88;
 
 /// Length on the wire of an unmasked frame with `payload` bytes of payload, header included.
 pub const fn unmasked_frame_bytes(payload: usize) -> usize {
@@ -88,6 +90,8 @@ pub fn unmask_text_frame(frame: &[u8]) -> Option<Vec<u8>> {
 pub enum FramedPacket<'a> {
     Text(&'a [u8]),
     Attachment,
+    /// A close frame without a code, which is no packet. socketioxide writes one when it ends a session.
+    EmptyCloseFrame,
 }
 
 /// A change to an outbound packet.
@@ -112,6 +116,7 @@ pub fn edit_framed_packets(written: &[u8], edit: impl Fn(FramedPacket<'_>) -> Op
         let change = match written[at] {
             TEXT_FRAME_FIRST_BYTE => edit(FramedPacket::Text(&written[at + header..end])),
             BINARY_FRAME_FIRST_BYTE => edit(FramedPacket::Attachment),
+            CLOSE_FRAME_FIRST_BYTE if length == header => edit(FramedPacket::EmptyCloseFrame),
             _ => None,
         };
         if let Some(change) = change {

@@ -5,7 +5,10 @@
 //!
 //! Close packets are removed. socketioxide writes one when it ends a session itself: after a ping timeout, a connect
 //! timeout, or a packet that it cannot parse. python-socketio would then never reconnect. When only the connection
-//! ends, every client reconnects.
+//! ends, every client reconnects. socketioxide's close frame is removed too, unless the client needs it: the Java and C#
+//! clients stop reading at a close frame, and do not report it.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -50,6 +53,7 @@ impl PacketSubstitution {
 #[derive(Default)]
 pub struct OutboundEditor {
     substitutions: Mutex<Vec<PacketSubstitution>>,
+    needs_close_frame: AtomicBool,
     pub(crate) connects: ConnectTracker,
     pub(crate) offsets: OffsetTracker,
     pub(crate) bursts: BurstQueue,
@@ -65,6 +69,15 @@ impl OutboundEditor {
         substitutions.len() < PENDING_SUBSTITUTIONS_MAX
     }
 
+    /// Sets whether the client's WebSocket ends with a close frame. By default, only its TCP connection ends.
+    pub(crate) fn set_needs_close_frame(&self, needs_close_frame: bool) {
+        self.needs_close_frame.store(needs_close_frame, Relaxed);
+    }
+
+    pub(crate) fn needs_close_frame(&self) -> bool {
+        self.needs_close_frame.load(Relaxed)
+    }
+
     /// True if a substitution is pending, or a CONNECT has no reply yet.
     pub fn has_pending_edits(&self) -> bool {
         !self.substitutions.lock().is_empty() || self.connects.has_pending_connect()
@@ -76,6 +89,7 @@ impl OutboundEditor {
         let wake = self.has_pending_edits().then_some(&wake);
         frame::edit_framed_packets(frames, |packet| match packet {
             FramedPacket::Text(CLOSE_PACKET) => Some(PacketEdit::Replace(Vec::new())),
+            FramedPacket::EmptyCloseFrame => (!self.needs_close_frame()).then(|| PacketEdit::Replace(Vec::new())),
             FramedPacket::Text(text) if let Some(number) = preframed_events::parse_burst_placeholder(text) => {
                 Some(self.expand_burst(number))
             }

@@ -202,8 +202,9 @@ pub fn parse_user(name: &str) -> Result<User, ConnectRefusal> {
 /// that takes one argument with two.
 fn client_supports_recovery(csr: Option<&str>, first_request: &Uri) -> bool {
     match csr {
-        Some("true") => true,
-        Some("false") => false,
+        // The `auth` of the Java client can hold only strings.
+        Some("true" | r#""true""#) => true,
+        Some("false" | r#""false""#) => false,
         _ => !request::is_transport_param_first(first_request),
     }
 }
@@ -270,8 +271,9 @@ mod tests {
             let uri: Uri = format!("/socket.io/?{query}").parse().unwrap();
             assert_eq!(client_supports_recovery(None, &uri), expected, "{client}");
             assert_eq!(client_supports_recovery(Some("null"), &uri), expected, "{client}");
-            assert!(client_supports_recovery(Some("true"), &uri), "{client}, which says that it can");
-            assert!(!client_supports_recovery(Some("false"), &uri), "{client}, which does not want to");
+            for (csr, expected) in [("true", true), ("false", false), (r#""true""#, true), (r#""false""#, false)] {
+                assert_eq!(client_supports_recovery(Some(csr), &uri), expected, "{client} with {csr}");
+            }
         }
     }
 }

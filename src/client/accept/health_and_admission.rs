@@ -8,7 +8,10 @@ use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode, Uri, header::RETRY_AFTER};
 
 use super::balancer_probes::BalancerProbes;
-use crate::client::request::{RejectedHandshakeMarker, is_websocket_handshake, opens_session};
+use crate::client::{
+    library_quirks::needs_http_rejection,
+    request::{RejectedHandshakeMarker, is_websocket_handshake, opens_session},
+};
 
 /// A check of the node. Its error is the reason in one word.
 pub type HealthCheckFn = Arc<dyn Fn() -> Result<(), &'static str> + Send + Sync>;
@@ -62,9 +65,11 @@ impl AdmissionGate {
 const BALANCER_RETRY_HEADER: &str = "x-moim-passes-on";
 
 /// Rejects a client whose session cannot be opened now. A WebSocket handshake is only marked here, and `engineio`
-/// responds to it, unless its balancer retries on the next node.
+/// responds to it, unless its balancer or its library needs status 503 in order to retry.
 pub(super) fn session_rejection_response<B>(request: &mut Request<B>, reason: &'static str) -> Option<Response<Body>> {
-    if is_websocket_handshake(request.headers()) && !request.headers().contains_key(BALANCER_RETRY_HEADER) {
+    let headers = request.headers();
+    if is_websocket_handshake(headers) && !headers.contains_key(BALANCER_RETRY_HEADER) && !needs_http_rejection(headers)
+    {
         request.extensions_mut().insert(RejectedHandshakeMarker);
         return None;
     }

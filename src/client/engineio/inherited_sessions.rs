@@ -18,6 +18,7 @@ use super::EngineIoRouter;
 use crate::{
     client::{
         address_limit::AddressSlot,
+        library_quirks::needs_close_frame,
         transport::{
             PollingIds, Transport, TransportGuard, connection::CutConnectionOnDrop, stream::ClientStream,
             table::InitialTransport, tls_stream::MaybeTlsSocket,
@@ -73,6 +74,7 @@ where
             self.transports.open(InitialTransport::Inherited, client, self.max_payload, self.close_session.clone());
         transport.set_address_slot(Some(address_slot));
         transport.outbound_editor().add_substitution(PacketSubstitution::DropOpen);
+        transport.outbound_editor().set_needs_close_frame(needs_close_frame(request.uri(), request.headers()));
         connects.iter().for_each(|packet| _ = transport.outbound_editor().connects.record_inbound(packet));
         transport.attach_websocket(&connection, client, proxied_id.is_some());
         if let Some(secret) = proxied_id {

@@ -3,7 +3,7 @@
 //!
 //! Reason for accepting it first: a stock client with `tryAllTransports` takes any other refusal for a network without
 //! WebSockets. The client then continues with long-polling for as long as it is connected. A WebSocket that was open
-//! for a moment makes every client retry from the start, perhaps at another node.
+//! for a moment makes it retry from the start, perhaps at another node. C# is the exception: see `library_quirks`.
 
 use std::time::Duration;
 
@@ -51,10 +51,11 @@ pub(super) fn choose_subprotocol(request: &HeaderMap, response: &mut HeaderMap) 
 }
 
 /// Opens a WebSocket that was just accepted, and closes it at once.
-pub(super) async fn open_and_close_websocket(upgrade: OnUpgrade) {
+pub(super) async fn open_and_close_websocket(upgrade: OnUpgrade, with_close_frame: bool) {
+    let close_frame: &[u8] = if with_close_frame { &CLOSE_RESTART_FRAME } else { &[] };
     let close = async {
         let mut io = TokioIo::new(upgrade.await.ok()?);
-        io.write_all(&[&text_frame(PLACEHOLDER_OPEN_PACKET), &CLOSE_RESTART_FRAME[..]].concat()).await.ok()?;
+        io.write_all(&[&text_frame(PLACEHOLDER_OPEN_PACKET), close_frame].concat()).await.ok()?;
         io.shutdown().await.ok()?;
         // Bytes from the client are read and dropped until it closes. Closing earlier would reset the connection, and
         // the client could lose the response.

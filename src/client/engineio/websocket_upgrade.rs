@@ -5,6 +5,8 @@
 //! client  2probe ─▶   ◀─ 3probe   (its poll is released, so it can stop polling)   5 ─▶   from here on socketioxide
 //! ```
 //!
+//! The C# client sends `5` without a probe, and Socket.IO's own server accepts that. So the probe is optional.
+//!
 //! socketioxide alone would respond to every poll with a noop from the moment when a WebSocket is offered, and would
 //! end the session if the upgrade failed. A client behind a proxy that lets the upgrade pass and swallows its frames
 //! would never receive anything. Therefore the session continues to poll until the client sends `5`, and a WebSocket
@@ -44,7 +46,8 @@ const UPGRADE_PROBE_PING: &[u8] = b"2probe";
 const UPGRADE_PROBE_PONG: &[u8] = b"3probe";
 const UPGRADE_PACKET: &[u8] = b"5";
 
-/// Responds to the probe, and waits for the upgrade packet. Returns the WebSocket as if nobody had read from it yet.
+/// Responds to the probe if there is one, and waits for the upgrade packet. Returns the WebSocket as socketioxide
+/// expects it: with a probe and an upgrade packet that nobody has read yet.
 ///
 /// # Errors
 /// When the client sends something else, sends nothing for too long, or disconnects.
@@ -57,21 +60,25 @@ where
 {
     let chosen = timeout(WEBSOCKET_UPGRADE_TIMEOUT, async {
         let probed = async {
-            let ping = expect_frame(&mut io, UPGRADE_PROBE_PING).await?;
+            let first = read_packet(&mut io, &[UPGRADE_PACKET, UPGRADE_PROBE_PING]).await?;
             // The client polls until it receives `3probe`, and perhaps not after that. So it must first poll its whole
             // backlog.
             transport.wait_for_empty_backlog().await;
-            io::Result::Ok(ping)
+            io::Result::Ok(first)
         };
-        let ping = tokio::select! {
+        let first = tokio::select! {
             biased;
             () = transport.wait_until_ending() => Err(io::ErrorKind::NotConnected.into()),
-            ping = probed => ping,
+            first = probed => first,
         }?;
+        if first == UPGRADE_PACKET {
+            transport.end_poll_with_noop();
+            return Ok(());
+        }
         let choice = async {
             io.write_all(&frame::text_frame(UPGRADE_PROBE_PONG)).await?;
             io.flush().await?;
-            let mut choice = pin!(expect_frame(&mut io, UPGRADE_PACKET));
+            let mut choice = pin!(read_packet(&mut io, &[UPGRADE_PACKET]));
             let mut backoff = POLL_RELEASE_BACKOFF_MIN;
             loop {
                 transport.end_poll_with_noop();
@@ -89,7 +96,7 @@ where
             }
         };
         match choice.await {
-            Ok(choice) => Ok([ping, choice].concat()),
+            Ok(_) => Ok(()),
             Err(e) => {
                 // The client may be waiting for its poll to end: see the module.
                 if e.kind() != io::ErrorKind::InvalidData && transport.has_waiting_poll() {
@@ -99,16 +106,24 @@ where
             }
         }
     });
-    let received = chosen.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
+    chosen.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
+    let received = [UPGRADE_PROBE_PING, UPGRADE_PACKET].map(frame::masked_text_frame).concat();
     Ok(ProbeReplayingWebSocket::new(io, received.into(), frame::text_frame(UPGRADE_PROBE_PONG).len()))
 }
 
-/// Reads the next frame, which must have this payload.
-async fn expect_frame<I: AsyncRead + Unpin>(io: &mut I, payload: &[u8]) -> io::Result<Vec<u8>> {
-    let mut frame = vec![0; frame::masked_frame_bytes(payload.len())];
-    io.read_exact(&mut frame).await?;
-    match frame::unmask_text_frame(&frame).as_deref() {
-        Some(unmasked) if unmasked == payload => Ok(frame),
-        _ => Err(io::ErrorKind::InvalidData.into()),
+/// Reads the next frame, and no byte beyond it. Its payload must be one of `expected`, which is ordered by length.
+async fn read_packet<I: AsyncRead + Unpin>(io: &mut I, expected: &[&'static [u8]]) -> io::Result<&'static [u8]> {
+    let mut frame = Vec::new();
+    for packet in expected {
+        let read = frame.len();
+        frame.resize(frame::masked_frame_bytes(packet.len()), 0);
+        io.read_exact(&mut frame[read..]).await?;
+        match frame::unmask_text_frame(&frame) {
+            Some(payload) if payload == *packet => return Ok(packet),
+            Some(_) => break,
+            // The frame may be a longer one.
+            None => {}
+        }
     }
+    Err(io::ErrorKind::InvalidData.into())
 }

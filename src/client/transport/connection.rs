@@ -152,11 +152,12 @@ impl Connection {
     }
 
     /// Ends the connection after everything that its stream has accepted was written. A WebSocket also gets a close
-    /// frame (1012). The call then waits for the peer to close too, and cuts the connection after [`GRACEFUL_CLOSE_TIMEOUT`].
-    /// Bytes that the peer sends meanwhile are dropped unread, because they could get no response. Dropping the future
-    /// cuts the connection.
+    /// frame (1012) if its client needs one (`library_quirks`). The call then waits for the peer to close too, and cuts
+    /// the connection after [`GRACEFUL_CLOSE_TIMEOUT`]. Bytes that the peer sends meanwhile are dropped unread, because
+    /// they could get no response. Dropping the future cuts the connection.
     pub async fn close_gracefully(&self) {
-        if self.begin_close(&CLOSE_RESTART_FRAME) {
+        let needs_frame = self.transport().is_some_and(|transport| transport.outbound_editor().needs_close_frame());
+        if self.begin_close(if needs_frame { &CLOSE_RESTART_FRAME } else { &[] }) {
             self.finish_close().await;
         }
     }
