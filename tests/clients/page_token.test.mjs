@@ -26,7 +26,7 @@ test("with a token", withCluster({ nodes: 1, auth: "jwt", settings }, async ({ c
     await assert.rejects(bench("--token-key", join(folder, "none")), ({ code }) => code === 2);
   });
 
-  if (!CHROMIUM) return;
+  if (!CHROMIUM) return step("the chat page", (t) => t.skip("needs chromium"));
   const browser = await startBrowser();
   cleanup(() => browser.close());
   const page = await browser.newPage();

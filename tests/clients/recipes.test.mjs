@@ -30,7 +30,7 @@ writeFileSync(file("notify.mjs"), "export const notify = (user, { id }) => conso
 const skip = POSTGRES || process.env.MOIM_TEST_DEV === "1" ? false : "needs PostgreSQL (Debian: apt install postgresql)";
 
 test("push and archive miss nothing while nodes are restarted and killed", { skip }, withCluster({ settings: CAN_ALL }, async ({ cluster, cleanup }) => {
-  const [balancer, db] = await Promise.all([Haproxy.start(cluster), startPostgres()]);
+  const [balancer, db] = [await Haproxy.start(cluster), await startPostgres()];
   cleanup(() => Promise.all([balancer.close(), db.close()]));
   const env = { ...db.env, MOIM_NODES: cluster.nodes.map(({ admin }) => `http://127.0.0.1:${admin}`).join() };
   function run(name) {
@@ -91,9 +91,14 @@ test("a picture by its link, and a component in a private room", withCluster({ n
     for (const picture of [undefined, 7, "javascript:alert(1)", `${storage.url}/../other`]) assert.equal(shown({ picture }), null);
   });
 
-  await step("the served types check the component, and find a wrong event", async () => {
+  await step("the served types check the component and the README's client, and find a wrong event", async () => {
     writeFileSync(file("moim.d.ts"), (await http(node.client, "/socket.io/moim.d.ts")).text);
     writeFileSync(file("room.tsx"), codeOf("README.md", "tsx")[0]);
+    writeFileSync(file("readme.ts"), `
+      import { io } from "socket.io-client";
+      import type { ChatSocket } from "./moim";
+      declare const token: string;
+      ${codeOf("../../README.md", "js")[0].replace("const socket", "$&: ChatSocket")}`);
     writeFileSync(file("wrong.ts"), `
       import { io } from "socket.io-client";
       import type { ChatSocket } from "./moim";
@@ -101,12 +106,18 @@ test("a picture by its link, and a component in a private room", withCluster({ n
       const list = await socket.emitWithAck("rooms", { details: true });
       if (list.ok) list.rooms[0].unread.toFixed();
       socket.emit("message", { to: "bob", text: "hello" });
+      const { ok, rooms } = await socket.timeout(5000).emitWithAck("rooms");
+      if (ok) rooms[0].trim();
+      // @ts-expect-error
+      rooms[0].trim();
+      socket.timeout(5000).emit("blocks", (error, { users }) => error.message + users?.length);
+      socket.timeout(5000).emit("join", "lobby", (error, { room }) => error.message + room);
       // @ts-expect-error
       socket.emit("react", { room: "lobby", id: "000000000mk" });
       // @ts-expect-error
       socket.on("moim:edited", ({ emoji }) => emoji);`);
     const options = ["--strict", "--jsx", "react-jsx", "--target", "es2022", "--module", "preserve"];
-    const { status, stdout } = spawnSync(file("node_modules/.bin/tsc"), [...options, "room.tsx", "wrong.ts"], { cwd: project, encoding: "utf8" });
+    const { status, stdout } = spawnSync(file("node_modules/.bin/tsc"), [...options, "room.tsx", "readme.ts", "wrong.ts"], { cwd: project, encoding: "utf8" });
     assert.deepEqual([status, stdout], [0, ""]);
   });
 
