@@ -30,7 +30,7 @@ pub(super) fn needs_close_frame(uri: &Uri, headers: &HeaderMap) -> bool {
 
 /// True if this client has to be rejected with an HTTP status, and not with a WebSocket that is closed at once.
 ///
-/// C# 4 never retries after a WebSocket that ends before the reply to its CONNECT. Its handshake has neither an
+/// C# never retries after a WebSocket that ends before the reply to its CONNECT. Its handshake has neither an
 /// `Origin` nor extensions. Each runtime of the JavaScript client sends one of the two.
 pub(super) fn needs_http_rejection(headers: &HeaderMap) -> bool {
     !headers.contains_key(ORIGIN) && !headers.contains_key(SEC_WEBSOCKET_EXTENSIONS)

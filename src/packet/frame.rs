@@ -18,7 +18,7 @@ pub fn close_too_big_frame(max: usize) -> Vec<u8> {
 }
 
 /// First byte of a whole text frame: FIN and opcode 1.
-const TEXT_FRAME_FIRST_BYTE: u8 = 0x81;
+pub(crate) const TEXT_FRAME_FIRST_BYTE: u8 = 0x81;
 /// First byte of a whole binary frame: FIN and opcode 2.
 const BINARY_FRAME_FIRST_BYTE: u8 = 0x82;
 /// First byte of a close frame: FIN and opcode 8.
@@ -84,6 +84,14 @@ pub fn unmask_text_frame(frame: &[u8]) -> Option<Vec<u8>> {
     let is_valid =
         header[0] == TEXT_FRAME_FIRST_BYTE && payload.len() < 126 && usize::from(header[1]) == 0x80 | payload.len();
     is_valid.then(|| payload.iter().zip(mask.iter().cycle()).map(|(byte, mask)| byte ^ mask).collect())
+}
+
+/// Parses the first two bytes of one frame of a client's text message. Returns the length of its payload, and true if it
+/// ends the message. `None` for any other frame, and for one with 126 bytes of payload or more.
+pub(crate) fn parse_text_fragment_header([first, second]: [u8; 2], begins_message: bool) -> Option<(usize, bool)> {
+    let opcode = u8::from(begins_message);
+    let length = second.checked_sub(0x80).filter(|length| *length < 126)?;
+    (first & 0x7f == opcode).then_some((length.into(), first & 0x80 != 0))
 }
 
 /// A packet as a frame carries it.

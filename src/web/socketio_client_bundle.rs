@@ -15,6 +15,8 @@ use axum::{
 };
 use flate2::read::GzDecoder;
 
+use crate::client::gzip::accepts_gzip;
+
 /// The `ETag`s of a file's plain form and of its compressed form. Both name the client's version.
 const CLIENT_LIBRARY_ETAGS: [&str; 2] = ["\"4.8.4\"", "\"4.8.4-gzip\""];
 
@@ -91,14 +93,6 @@ fn etag_matches(headers: &HeaderMap) -> bool {
     let known = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|tags| tags.to_str().ok());
     let mut tags = known.flat_map(|tags| tags.split(',')).map(str::trim);
     tags.any(|tag| tag == "*" || CLIENT_LIBRARY_ETAGS.contains(&tag.strip_prefix("W/").unwrap_or(tag)))
-}
-
-fn accepts_gzip(headers: &HeaderMap) -> bool {
-    let encodings = headers.get(header::ACCEPT_ENCODING).and_then(|encodings| encodings.to_str().ok());
-    encodings.into_iter().flat_map(|encodings| encodings.split(',')).any(|encoding| {
-        let (name, weight) = encoding.split_once(";q=").unwrap_or((encoding, "1"));
-        name.trim() == "gzip" && weight.trim().parse().is_ok_and(|weight: f32| weight > 0.0)
-    })
 }
 
 #[cfg(test)]

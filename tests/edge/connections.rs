@@ -20,7 +20,7 @@ use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
 };
-use tokio_tungstenite::tungstenite::{Message, client::IntoClientRequest};
+use tokio_tungstenite::tungstenite::{Error as WebSocketError, Message, client::IntoClientRequest};
 
 use crate::harness::client_port::*;
 
@@ -102,12 +102,15 @@ async fn drain_rejects_new_handshakes_and_keeps_sessions() {
     assert_eq!(node.get(path).await, (503, "draining".to_owned()));
     // The WebSocket is opened for a moment. A stock client with `tryAllTransports` would stay on long-polling after any
     // other refusal.
-    let mut rejected = node.open_websocket().await;
+    let mut rejected = node.open_browser_websocket().await;
     send_packet(&mut rejected, "40").await;
     match next_non_ping_message(&mut rejected).await {
         Some(Ok(Message::Close(Some(frame)))) => assert_eq!(u16::from(frame.code), 1012),
         other => panic!("{other:?}"),
     }
+    // A client that is not JavaScript gets the status.
+    let rejected = node.try_open_websocket("").await;
+    assert!(matches!(rejected, Err(WebSocketError::Http(response)) if response.status() == 503));
     assert_eq!(node.transports.len(), 1);
     // An existing session is still served.
     connect_until_ready(&mut ws, "/group-chat,").await;
@@ -239,16 +242,18 @@ async fn lost_websocket_is_detected_from_its_stream() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn graceful_close_sends_queued_packets_then_code_1012() {
+async fn graceful_close_sends_queued_packets_and_only_to_a_browser_code_1012() {
     let node = ClientPortFixture::start_default().await;
     node.drain_on_connect();
-    let mut ws = node.open_websocket().await;
-    send_packet(&mut ws, "40").await;
-    assert!(next_websocket_text(&mut ws).await.unwrap().starts_with("40{"));
-    assert_eq!(next_websocket_text(&mut ws).await.unwrap(), r#"42["moim:drain",{"within":1}]"#);
-    match next_non_ping_message(&mut ws).await {
-        Some(Ok(Message::Close(Some(frame)))) => assert_eq!(u16::from(frame.code), 1012),
-        other => panic!("{other:?}"),
+    for (mut ws, is_browser) in [(node.open_browser_websocket().await, true), (node.open_websocket().await, false)] {
+        send_packet(&mut ws, "40").await;
+        assert!(next_websocket_text(&mut ws).await.unwrap().starts_with("40{"));
+        assert_eq!(next_websocket_text(&mut ws).await.unwrap(), r#"42["moim:drain",{"within":1}]"#);
+        match next_non_ping_message(&mut ws).await {
+            Some(Ok(Message::Close(Some(frame)))) if is_browser => assert_eq!(u16::from(frame.code), 1012),
+            Some(Err(WebSocketError::Protocol(_))) if !is_browser => {}
+            other => panic!("{other:?}"),
+        }
     }
 }
 

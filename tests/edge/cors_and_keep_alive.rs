@@ -33,12 +33,15 @@ async fn cors_headers_are_sent_on_success_and_on_refusal() {
     for (path, status) in [(POLLING_HANDSHAKE_PATH, "200"), ("/socket.io/?EIO=3&transport=polling", "400")] {
         let response = fetch_response_head(&node, "GET", path, page).await;
         assert!(response.starts_with(&format!("http/1.1 {status}")), "{response}");
-        assert!(response.contains("access-control-allow-origin: *"), "{response}");
-        assert!(!response.contains("allow-credentials"), "{response}");
+        assert!(response.contains("access-control-allow-origin: http://localhost:5173"), "{response}");
+        assert!(response.contains("allow-credentials: true") && response.contains("vary: origin"), "{response}");
     }
     node.admit.store(false, std::sync::atomic::Ordering::SeqCst);
     let response = fetch_response_head(&node, "GET", POLLING_HANDSHAKE_PATH, page).await;
-    assert!(response.starts_with("http/1.1 503") && response.contains("allow-origin: *"), "{response}");
+    assert!(
+        response.starts_with("http/1.1 503") && response.contains("allow-origin: http://localhost:5173"),
+        "{response}"
+    );
     // A browser first sends a preflight request if a page adds its own headers.
     let preflight =
         format!("{page}access-control-request-method: GET\r\naccess-control-request-headers: authorization\r\n");

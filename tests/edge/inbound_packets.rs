@@ -216,8 +216,8 @@ async fn aborted_session_ends_without_a_close_packet() {
     // The reasons: no pong, no CONNECT in time, an event of a namespace that the session is not in, and an invalid
     // packet.
     let silent: [&[&str]; 4] = [&["40"], &["3"], &["40", "42/other,[\"a\"]"], &["40", "42[rubbish"]];
-    for packets in silent {
-        let mut ws = node.open_websocket().await;
+    for (packets, is_browser) in silent.into_iter().flat_map(|packets| [(packets, true), (packets, false)]) {
+        let mut ws = if is_browser { node.open_browser_websocket().await } else { node.open_websocket().await };
         for packet in packets {
             send_packet(&mut ws, packet).await;
         }
@@ -226,7 +226,7 @@ async fn aborted_session_ends_without_a_close_packet() {
             assert_ne!(message, Message::text("1"), "{packets:?}");
             last = Some(message);
         }
-        assert!(matches!(last, Some(Message::Close(_))), "{packets:?}: {last:?}");
+        assert_eq!(matches!(last, Some(Message::Close(_))), is_browser, "{packets:?}: {last:?}");
     }
     for packets in silent {
         let path = node.open_polling_session().await;

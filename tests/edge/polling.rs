@@ -6,7 +6,12 @@ use moim::{
     client::{ClientPortLimits, polling_id},
     socketio::{EncodedEvent, SocketRef, SocketSink, SocketSinkError, service},
 };
-use tokio::{sync::mpsc, time::timeout};
+use socketioxide::extract::Data;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    sync::mpsc,
+    time::timeout,
+};
 
 use crate::harness::client_port::*;
 
@@ -55,6 +60,36 @@ async fn upgrade_releases_the_poll_and_continues_on_the_websocket() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn large_poll_response_is_compressed_for_a_client_that_accepts_gzip() {
+    let node = ClientPortFixture::start_default().await;
+    node.io.ns("/", async |socket: SocketRef| {
+        socket.on("say", async |socket: SocketRef, Data::<usize>(bytes)| {
+            socket.emit("said", &"a".repeat(bytes)).unwrap()
+        });
+        socket.emit("ready", &1).ok();
+    });
+    let path = node.open_polling_session().await;
+    node.post(&path, "40").await;
+    poll_for_packet(&node, &path, "42").await;
+    for (bytes, accepted, is_compressed) in [(5000, "gzip, br", true), (5000, "identity", false), (50, "gzip", false)] {
+        node.post(&path, &format!(r#"42["say",{bytes}]"#)).await;
+        let mut tcp = tokio::net::TcpStream::connect(&node.address).await.unwrap();
+        let request =
+            format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\naccept-encoding: {accepted}\r\n\r\n");
+        tcp.write_all(request.as_bytes()).await.unwrap();
+        let mut response = Vec::new();
+        tcp.read_to_end(&mut response).await.unwrap();
+        let (head, body) = response.split_at(response.windows(4).position(|end| end == b"\r\n\r\n").unwrap() + 4);
+        assert_eq!(String::from_utf8_lossy(head).contains("content-encoding: gzip"), is_compressed, "{accepted}");
+        let text = match is_compressed {
+            true => std::io::read_to_string(flate2::read::GzDecoder::new(body)),
+            false => std::io::read_to_string(body),
+        };
+        assert_eq!(text.unwrap(), format!(r#"42["said","{}"]"#, "a".repeat(bytes)));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn failed_upgrade_leaves_the_session_polling() {
     let node = ClientPortFixture::start_default().await;
     node.io.ns("/", async |socket: SocketRef| {
@@ -66,7 +101,7 @@ async fn failed_upgrade_leaves_the_session_polling() {
     poll_for_packet(&node, &path, "42").await;
     let upgrade = path.replace("/socket.io/?EIO=4&transport=polling", "");
     let mut frames: Vec<&[&str]> = vec![&[], &["2"], &["2probe"], &["2probe", "3"], &["2probe", "50"]];
-    frames.extend([&["5"][..], &["2probe", "2probe"]]);
+    frames.extend([&["50"][..], &["2probes"], &["2probe", "2probe"]]);
     for frames in frames {
         // Another upgrade may begin as soon as the last one is over.
         let offered = async {

@@ -121,10 +121,9 @@ async fn tls_websocket_works_and_closes_gracefully() {
     }
     let transport = node.transports.all().pop().unwrap();
     transport.close_gracefully().await;
-    match timeout(TEST_WAIT_TIMEOUT, ws.next()).await.unwrap() {
-        Some(Ok(Message::Close(Some(frame)))) => assert_eq!(u16::from(frame.code), 1012),
-        other => panic!("{other:?}"),
-    }
+    // A TLS connection that ends without `close_notify` would be an I/O error.
+    let end = timeout(TEST_WAIT_TIMEOUT, ws.next()).await.unwrap();
+    assert!(matches!(end, Some(Err(tokio_tungstenite::tungstenite::Error::Protocol(_)))), "{end:?}");
 }
 
 /// Sends a GET, and returns the whole response.

@@ -144,6 +144,21 @@ impl ClientPortFixture {
         tokio_tungstenite::client_async(url, tcp).await.map(|(ws, _)| ws)
     }
 
+    /// Opens a WebSocket with the headers of a browser.
+    pub async fn open_browser_websocket(&self) -> WebSocketStream<TcpStream> {
+        let tcp = TcpStream::connect(&self.address).await.unwrap();
+        let (mut ws, _) = tokio_tungstenite::client_async(self.browser_handshake(), tcp).await.expect("upgraded");
+        assert!(next_websocket_text(&mut ws).await.unwrap().starts_with("0{"), "OPEN comes first");
+        ws
+    }
+
+    pub fn browser_handshake(&self) -> tungstenite::ClientRequestBuilder {
+        let url = format!("ws://{}/socket.io/?EIO=4&transport=websocket", self.address);
+        tungstenite::ClientRequestBuilder::new(url.parse().unwrap())
+            .with_header("origin", "https://app.example")
+            .with_header("user-agent", "Mozilla/5.0")
+    }
+
     /// Status and body of a GET.
     pub async fn get(&self, path: &str) -> (u16, String) {
         self.request("GET", path, "").await

@@ -14,10 +14,7 @@ use tokio::{
     net::TcpStream,
     time::{Instant, sleep, timeout},
 };
-use tokio_tungstenite::{
-    WebSocketStream,
-    tungstenite::{Message, client::IntoClientRequest},
-};
+use tokio_tungstenite::{WebSocketStream, tungstenite::Message};
 
 use crate::harness::{
     TEST_WAIT_TIMEOUT,
@@ -299,9 +296,7 @@ async fn sessions_are_limited_per_forwarded_address() {
     }
     // The server accepts the WebSocket and then closes it. A refused upgrade would make the client use long-polling
     // permanently.
-    let mut request =
-        format!("ws://{}/socket.io/?EIO=4&transport=websocket", node.address).into_client_request().unwrap();
-    request.headers_mut().insert("x-forwarded-for", "203.0.113.9".parse().unwrap());
+    let request = node.browser_handshake().with_header("x-forwarded-for", "203.0.113.9");
     let tcp = TcpStream::connect(&node.address).await.unwrap();
     let (mut ws, _) = tokio_tungstenite::client_async(request, tcp).await.expect("upgraded");
     assert!(next_websocket_text(&mut ws).await.unwrap().starts_with("0{"));

@@ -15,7 +15,7 @@ const MODULE_LAYER_ORDER: [(&str, &str); 6] = [
     ("src/chat", "wire delivery app request connect external"),
     (
         "src/client",
-        "pending_work_tracker protocol_mismatch_warnings address rate_limit address_limit polling_id request library_quirks transport proxy engineio accept",
+        "pending_work_tracker protocol_mismatch_warnings address rate_limit address_limit polling_id request gzip library_quirks transport proxy engineio accept",
     ),
     (
         "src/socketio",

@@ -4,7 +4,10 @@
 use std::{convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use axum::body::Body;
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header::CONNECTION};
+use http::{
+    HeaderMap, HeaderValue, Request, Response, StatusCode,
+    header::{CONNECTION, VARY},
+};
 use hyper::{body::Incoming, server::conn::http1, service::Service as _};
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
@@ -133,7 +136,9 @@ where
                 None => service.call(request).await?,
             };
             drop(setup_token);
-            if let OriginVerdict::Allowed(headers) = verdict {
+            if let OriginVerdict::Allowed(mut headers) = verdict {
+                // `Vary` is a list, and the response may have one already.
+                headers.remove(VARY).into_iter().for_each(|vary| _ = response.headers_mut().append(VARY, vary));
                 response.headers_mut().extend(headers);
             }
             if peer_kind != ConnectionOpenerKind::Node && response.status() != StatusCode::SWITCHING_PROTOCOLS {

@@ -4,10 +4,9 @@
 //! allows that origin (CORS). Browsers make no such check for a WebSocket, so the server refuses the upgrade itself.
 //! Clients that are not browsers send no `Origin`, or one of the server itself, and are allowed.
 //!
-//! | setting | response to a page |
-//! | --- | --- |
-//! | `*` | every page may read it, without credentials (cookies) |
-//! | a list | a page may read it, with credentials, if its origin is listed or is the server's own |
+//! With the setting `*` every page is allowed; with a list, the listed origins and the server's own. An allowed page may
+//! send credentials (`withCredentials`). That gives a foreign page nothing: its WebSocket carries cookies in any case, and
+//! the settings refuse `*` where cookies decide who a client is.
 
 use std::time::Duration;
 
@@ -80,14 +79,11 @@ impl AllowedOrigins {
     /// Checks the origin of a request.
     pub fn check(&self, headers: &HeaderMap, context: SameOriginCheckContext) -> OriginVerdict {
         let Some(origin) = headers.get(header::ORIGIN) else { return OriginVerdict::Allowed(HeaderMap::new()) };
-        let Self::Listed(listed) = self else {
-            return OriginVerdict::Allowed(
-                [(header::ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"))].into_iter().collect(),
-            );
-        };
-        let text = with_http_scheme(&origin.to_str().unwrap_or_default().to_ascii_lowercase());
-        if !listed.contains(&text) && !is_same_origin(&text, headers, context) {
-            return OriginVerdict::Refused;
+        if let Self::Listed(listed) = self {
+            let text = with_http_scheme(&origin.to_str().unwrap_or_default().to_ascii_lowercase());
+            if !listed.contains(&text) && !is_same_origin(&text, headers, context) {
+                return OriginVerdict::Refused;
+            }
         }
         let headers = [
             (header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone()),
@@ -214,7 +210,7 @@ mod tests {
     #[test]
     fn every_page_may_connect_unless_some_are_listed() {
         for origin in ["http://localhost:5173", "https://evil.example", "null"] {
-            assert_eq!(cors_headers_for_origin(&["*"], Some(origin)).as_deref(), Some("* -"));
+            assert_eq!(cors_headers_for_origin(&["*"], Some(origin)), Some(format!("{origin} true")));
         }
         let listed = ["https://app.example", "http://LOCALHOST:5173", "capacitor://localhost"];
         for (origin, allowed) in [

@@ -18,7 +18,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::{
     HeaderValue, Response, StatusCode,
-    header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE},
+    header::{CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE},
 };
 use http_body::{Frame, SizeHint};
 use http_body_util::BodyExt;
@@ -26,6 +26,7 @@ use http_body_util::BodyExt;
 use super::post_body::PostError;
 use crate::{
     client::{
+        gzip,
         request::{ENGINEIO_BAD_REQUEST_ERROR, UNKNOWN_SID_ERROR},
         transport::{PollGuard, Transport, connection::Connection},
     },
@@ -37,6 +38,7 @@ use crate::{
 pub(super) async fn respond_to_long_poll<B>(
     mut guard: PollGuard,
     connection: &Connection,
+    accepts_gzip: bool,
     inner: impl Future<Output = Result<Response<B>, Infallible>>,
 ) -> Response<Body>
 where
@@ -44,7 +46,7 @@ where
 {
     let transport = guard.transport().clone();
     if let Some(body) = transport.take_backlog() {
-        return poll_response_with_packets(guard, body);
+        return poll_response_with_packets(guard, body, accepts_gzip);
     }
     tokio::select! {
         biased;
@@ -66,7 +68,7 @@ where
             }
             // socketioxide ends a session with a close packet, or with an empty body for the poll.
             match strip_close_packet(body).filter(|body| !body.is_empty()) {
-                Some(body) => poll_response_with_packets(guard, body),
+                Some(body) => poll_response_with_packets(guard, body, accepts_gzip),
                 None => cut_transport_and_respond(guard),
             }
         }
@@ -76,12 +78,19 @@ where
     }
 }
 
-fn poll_response_with_packets(guard: PollGuard, body: Bytes) -> Response<Body> {
+fn poll_response_with_packets(guard: PollGuard, body: Bytes, accepts_gzip: bool) -> Response<Body> {
     let body = guard.transport().defer_excess_packets(body);
     let transport = guard.transport().clone();
     let count = polling_body::body_size_as_frames(&body);
-    let edited = transport.edit_poll_response_body(&body);
-    let response = guarded_poll_response(guard, edited.map_or(body, Bytes::from));
+    let body = transport.edit_poll_response_body(&body).map_or(body, Bytes::from);
+    let response = match accepts_gzip.then(|| gzip::compress(&body)).flatten() {
+        Some(compressed) => {
+            let mut response = guarded_poll_response(guard, compressed.into());
+            response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+            response
+        }
+        None => guarded_poll_response(guard, body),
+    };
     transport.subtract_queued_bytes(count);
     response
 }

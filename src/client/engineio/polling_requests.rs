@@ -15,6 +15,7 @@ use tower::Service;
 use super::{EngineIoRouter, UpgradedWebSocket, empty_response, long_poll, websocket_handshake, websocket_upgrade};
 use crate::{
     client::{
+        gzip::accepts_gzip,
         protocol_mismatch_warnings,
         proxy::NODE_UPGRADING_HTTP_STATUS,
         request::{ENGINEIO_BAD_REQUEST_ERROR, UNKNOWN_SID_ERROR},
@@ -43,8 +44,11 @@ where
         connection: &Connection,
         proxied: bool,
     ) -> Response<Body> {
+        let accepts_gzip = accepts_gzip(request.headers());
         match transport.begin_poll() {
-            Ok(guard) => long_poll::respond_to_long_poll(guard, connection, self.inner.call(request)).await,
+            Ok(guard) => {
+                long_poll::respond_to_long_poll(guard, connection, accepts_gzip, self.inner.call(request)).await
+            }
             Err(PollingError::Ended) => UNKNOWN_SID_ERROR.response(),
             Err(PollingError::Upgraded) => ENGINEIO_BAD_REQUEST_ERROR.response(),
             Err(PollingError::Paused) if proxied => empty_response(NODE_UPGRADING_HTTP_STATUS),

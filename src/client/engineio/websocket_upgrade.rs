@@ -41,6 +41,8 @@ const WEBSOCKET_UPGRADE_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_RELEASE_BACKOFF_MIN: Duration = Duration::from_millis(1);
 /// Largest delay of the backoff, which keeps a client that never receives `3probe` from polling in a busy loop.
 const POLL_RELEASE_BACKOFF_MAX: Duration = Duration::from_millis(100);
+/// Largest number of frames in one packet of the upgrade. The Go client sends each packet in three.
+const FRAGMENTS_MAX: usize = 8;
 
 const UPGRADE_PROBE_PING: &[u8] = b"2probe";
 const UPGRADE_PROBE_PONG: &[u8] = b"3probe";
@@ -111,18 +113,23 @@ where
     Ok(ProbeReplayingWebSocket::new(io, received.into(), frame::text_frame(UPGRADE_PROBE_PONG).len()))
 }
 
-/// Reads the next frame, and no byte beyond it. Its payload must be one of `expected`, which is ordered by length.
+/// Reads the next message, and no byte beyond it. It must be one of the `expected` packets.
 async fn read_packet<I: AsyncRead + Unpin>(io: &mut I, expected: &[&'static [u8]]) -> io::Result<&'static [u8]> {
-    let mut frame = Vec::new();
-    for packet in expected {
-        let read = frame.len();
-        frame.resize(frame::masked_frame_bytes(packet.len()), 0);
-        io.read_exact(&mut frame[read..]).await?;
-        match frame::unmask_text_frame(&frame) {
-            Some(payload) if payload == *packet => return Ok(packet),
-            Some(_) => break,
-            // The frame may be a longer one.
-            None => {}
+    let mut packet = Vec::new();
+    for fragment in 0..FRAGMENTS_MAX {
+        let mut frame = vec![0; frame::masked_frame_bytes(0)];
+        io.read_exact(&mut frame).await?;
+        let header = frame::parse_text_fragment_header([frame[0], frame[1]], fragment == 0);
+        let Some((bytes, is_last)) = header.filter(|(bytes, _)| packet.len() + bytes <= UPGRADE_PROBE_PING.len())
+        else {
+            break;
+        };
+        frame.resize(frame::masked_frame_bytes(bytes), 0);
+        io.read_exact(&mut frame[frame::masked_frame_bytes(0)..]).await?;
+        frame[0] = frame::TEXT_FRAME_FIRST_BYTE;
+        packet.extend(frame::unmask_text_frame(&frame).unwrap_or_default());
+        if is_last {
+            return expected.iter().copied().find(|known| *known == packet).ok_or(io::ErrorKind::InvalidData.into());
         }
     }
     Err(io::ErrorKind::InvalidData.into())

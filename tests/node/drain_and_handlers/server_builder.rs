@@ -58,7 +58,8 @@ async fn app_serves_its_routes_and_handlers_on_one_port() {
     assert!(head.starts_with("HTTP/1.1 404"), "the application has no such page: {head}");
     let (head, _) =
         http::send_http_request(address, "GET", "/socket.io/socket.io.js", page, "").await.expect("a response");
-    assert!(head.starts_with("HTTP/1.1 200") && head.contains("access-control-allow-origin: *"), "{head}");
+    assert!(head.starts_with("HTTP/1.1 200") && head.contains("allow-origin: https://other.example"), "{head}");
+    assert!(head.contains("vary: Origin") && head.to_lowercase().contains("vary: accept-encoding"), "{head}");
 
     http::wait_for_node_ready(address).await;
     let tcp = TcpStream::connect(address).await.expect("accepted");

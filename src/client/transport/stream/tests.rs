@@ -96,7 +96,7 @@ async fn handshake_response_is_sent_with_the_first_frame_or_not_at_all() {
         let mut expected = Vec::new();
         if has_frame {
             stream.write_all(&text_frame(b"0{}")).await.unwrap();
-            expected = [b"101", &text_frame(b"0{}")[..], &crate::packet::frame::CLOSE_RESTART_FRAME].concat();
+            expected = [b"101", &text_frame(b"0{}")[..]].concat();
         }
         let mut seen = Vec::new();
         let reads = async {
@@ -136,7 +136,8 @@ async fn a_cut_wakes_a_reader_and_a_writer_that_wait() {
 
 #[tokio::test]
 async fn graceful_close_writes_accepted_bytes_and_then_1012() {
-    let (mut stream, mut client, _) = websocket_pair().await;
+    let (mut stream, mut client, transport) = websocket_pair().await;
+    transport.outbound_editor().set_needs_close_frame(true);
     let connection = stream.connection();
     let many = text_frame(&[b'x'; 60_000]).repeat(100);
     assert_eq!(stream.write(&many).await.unwrap(), many.len());
