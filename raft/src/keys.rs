@@ -15,6 +15,7 @@
 //! | node sessions | node, incarnation, sid | generation |
 //! | lost sessions | sid | generation |
 //! | takeovers | sid | times at which the session was taken over while it was attached |
+//! | deploy marks | sid | [`crate::state::DeployMark`]: how the session counts in the last deploy |
 //! | session silences | sid | [`crate::state::SilencedRange`]s: the rooms of its user that only this session has exited |
 //! | session notes | sid | the server's note on the session; opaque to the store |
 //! | awaited ends | sid | marks a session whose end is to be stored |
@@ -85,6 +86,7 @@ pub enum Table {
     AwaitedEnds = 0x18,
     EndedSessions = 0x19,
     SessionRejoins = 0x1a,
+    DeployMarks = 0x1b,
     Members = 0x20,
     FormerMembers = 0x21,
     LeaveIndex = 0x22,
@@ -194,6 +196,10 @@ pub fn lost_session_key(sid: &Sid) -> KeyBytes {
 
 pub fn session_takeovers_key(sid: &Sid) -> KeyBytes {
     TableKeyBuilder::new(Table::Takeovers).push_text(sid.as_str()).finish()
+}
+
+pub fn deploy_mark_key(sid: &Sid) -> KeyBytes {
+    TableKeyBuilder::new(Table::DeployMarks).push_text(sid.as_str()).finish()
 }
 
 pub fn session_note_key(sid: &Sid) -> KeyBytes {

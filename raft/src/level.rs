@@ -117,6 +117,9 @@ features! {
     REJOIN = 6;
     /// A room with a member keeps its newest message, however old that is.
     KEEP_NEWEST_MESSAGE = 6;
+
+    /// The deploy record counts clients that return with a new session, and those whose proxy was drained.
+    DEPLOY_MARKS = 7;
 }
 
 /// A range of levels, both ends included.

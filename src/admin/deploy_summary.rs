@@ -13,17 +13,20 @@ pub struct DeploySummary {
     /// Names of the nodes in the order of their restarts.
     nodes: Vec<String>,
     /// Start time, in milliseconds since the Unix epoch.
-    at: Stamp,
+    pub at: Stamp,
     took_ms: u64,
     /// True while one of the nodes is draining or restarting.
     running: bool,
     /// Sessions that lost their connection because of the deploy: `recovered` + `lost` + `away`.
-    moved: u64,
-    recovered: u64,
-    lost: u64,
+    pub moved: u64,
+    pub recovered: u64,
+    pub lost: u64,
     away: u64,
     /// Time without a connection. `null` if no client had to wait.
     gap_ms: Option<DeployGapPercentiles>,
+    /// Histogram of these times, in ascending order: pairs of milliseconds and the number of clients.
+    #[serde(default)]
+    pub gaps: Vec<[u64; 2]>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -51,7 +54,13 @@ impl DeploySummary {
             lost: deploy.lost,
             away: deploy.unresumed_session_count(),
             gap_ms: deploy_gap_percentiles(&deploy),
+            gaps: deploy.gaps.iter().map(|(ms, clients)| [*ms, *clients]).collect(),
         })
+    }
+
+    /// Exact length of the longest gap. The histogram rounds it down.
+    pub fn longest_gap_ms(&self) -> Option<u64> {
+        self.gap_ms.as_ref().map(|gap| gap.max)
     }
 }
 

@@ -7,7 +7,8 @@ use std::{borrow::Cow, collections::BTreeMap};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{deploy_summary::DeploySummary, peer_requests::NodeVitals};
+pub use super::deploy_summary::DeploySummary;
+use super::peer_requests::NodeVitals;
 use crate::node::upgrade::UpgradeClientImpact;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]

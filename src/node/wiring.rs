@@ -155,6 +155,7 @@ fn proxy_callbacks(chat: &Chat, for_work: Duration) -> proxy::ProxyCallbacks {
         is_up: Arc::new(move |node| reading.read(|state| state.node(node)).is_some_and(|node| node.live)),
         close_transport: Arc::new(move |transport| {
             let seats = leaving.seats.on_transport(&transport);
+            leaving.report_drained_proxy(&seats);
             graceful_close::close_after_handlers(transport, seats, Instant::now() + for_work).boxed()
         }),
     }

@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// Tables of nodes and sessions. A new table that is not named here is part of each backup.
-const BACKUP_EXCLUDED_TABLES: [Table; 22] = [
+const BACKUP_EXCLUDED_TABLES: [Table; 23] = [
     Table::Nodes,
     Table::Sessions,
     Table::Pids,
@@ -35,6 +35,7 @@ const BACKUP_EXCLUDED_TABLES: [Table; 22] = [
     Table::NodeSessions,
     Table::LostSessions,
     Table::Takeovers,
+    Table::DeployMarks,
     Table::SessionSilences,
     Table::SessionNotes,
     Table::AwaitedEnds,

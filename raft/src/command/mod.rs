@@ -210,6 +210,12 @@ pub enum Command {
     /// Joins like [`Command::Join`], for a session whose own rights do not cover the room. The session needs a grant, a
     /// rejoin right, or a user who belongs to the conversation.
     Rejoin { by: SessionEpoch, room: Room },
+    /// Reports that these sessions are about to lose their transport, because the node that proxies it drains. It changes
+    /// only the [deploy record](crate::state::Deploy).
+    ProxyDrained(Vec<SessionEpoch>),
+    /// Reports that this user has connected without resuming a session. If one of its sessions has moved in the last
+    /// deploy, that one counts as recovered. It changes only the [deploy record](crate::state::Deploy).
+    Returned { ns: Namespace, user: User },
 }
 
 /// Priority of a command in its node's queue. Commands keep their order only within a lane.
@@ -275,6 +281,8 @@ impl Command {
             Self::Note { note, .. } => priority(SESSION_NOTES, note.len()),
             Self::Describe { info, .. } => priority(PROFILES, info.as_ref().map_or(0, String::len)),
             Self::Lost(sessions) | Self::Expire(sessions) => priority(BASE, sessions.len() * 32),
+            Self::ProxyDrained(sessions) => priority(DEPLOY_MARKS, sessions.len() * 32),
+            Self::Returned { .. } => priority(DEPLOY_MARKS, 0),
             Self::Close(_) => normal(BASE, 0),
             Self::AwaitEnd(_) => priority(SESSION_ENDS, 0),
             Self::TakeEnds(sids) | Self::ForgetEnds(sids) => priority(SESSION_ENDS, sids.len() * 24),

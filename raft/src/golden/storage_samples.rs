@@ -24,9 +24,9 @@ use crate::{
     level::Levels,
     raft::Peer,
     state::{
-        AudienceRecord, Ban, BroadcastTotals, Deploy, DrainToken, DrainedNode, EndedSession, MemberEventCounts,
-        MembershipSpan, MembershipSpans, MidRecord, MidSummary, NameSet, Node, Predecessor, RoomRecord, Session,
-        Shifts, SilencedRange, StoredBroadcast, clock_shifts::Shift,
+        AudienceRecord, Ban, BroadcastTotals, Deploy, DeployMark, DrainToken, DrainedNode, EndedSession,
+        MemberEventCounts, MembershipSpan, MembershipSpans, MidRecord, MidSummary, NameSet, Node, Predecessor,
+        RoomRecord, Session, Shifts, SilencedRange, StoredBroadcast, clock_shifts::Shift,
     },
     wire::{WireEntry, WireLogId, WireMembership, WirePayload, WireSnapshotMeta, WireStoredMembership, WireVote},
 };
@@ -136,6 +136,10 @@ fn sample_commands() -> Vec<Command> {
     ]
     .into_iter()
     .chain(super::chat_samples::sample_chat_commands())
+    .chain([
+        Command::ProxyDrained(vec![sample_session_epoch()]),
+        Command::Returned { ns: sample_namespace(), user: sample_user() },
+    ])
     .collect()
 }
 
@@ -422,6 +426,8 @@ fn state_values_match_golden_files() {
         longest_ms: Some(131),
     };
     check_golden_body("state_deploy", vec![Deploy::default(), deploy]);
+    let at = 1_700_000_000_000;
+    check_golden_variants("state_deploy_mark", vec![DeployMark::ProxyDrained(at), DeployMark::Returned(at)]);
     check_golden_body("state_limits", vec![sample_limits()]);
     let mut shifts = Shifts::default();
     shifts.add(Shift { since: 1_700_000_000_000, ms: -3_600_000 });

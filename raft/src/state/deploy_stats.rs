@@ -10,9 +10,13 @@
 //! Invariants:
 //! - A deploy continues with the next node, and is replaced when another deploy begins: when one of its nodes drains
 //!   again in a later incarnation, or at the first drain after it was idle for [`DEPLOY_IDLE_TIMEOUT_MS`].
-//! - A session has *moved* if it lost its transport on a draining node. It is *recovered* if it was resumed, and *lost*
-//!   if it ended first. It is *away* until one of the two happens: `moved = recovered + lost + away`. A session that is
-//!   [inherited](crate::command::Command::Keep) in an upgrade in place has not moved.
+//! - A session has *moved* if it lost its transport because its node drained, or the node that proxied it. It is
+//!   *recovered* if its client is back, and *lost* if it ended first. It is *away* until one of the two happens:
+//!   `moved = recovered + lost + away`. A session that is [inherited](crate::command::Command::Keep) in an upgrade in place
+//!   has not moved.
+//! - A client that returns without a `pid` does not say which session it had. So any moved session of its user is
+//!   [marked](DeployMark) as recovered, and is not ended: it may belong to another device. If that device resumes it, the
+//!   mark passes to the user's next moved session.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Proposer, Session, State};
 use crate::{
-    command::{Incarnation, NodeId, Stamp},
+    command::{Incarnation, Namespace, NodeId, Refusal, Reply, SessionEpoch, Sid, Stamp, User},
     keys, level,
 };
 
@@ -52,6 +56,15 @@ pub struct DrainedNode {
     pub since: Stamp,
 }
 
+/// Exception to the rule that a session has moved if its own node drained. Added in level 7.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DeployMark {
+    /// The node that proxied it began to release it at this time. It moves, although its own node does not drain.
+    ProxyDrained(Stamp),
+    /// Its user returned with a new session at this time. It is counted as recovered, and must not be counted again.
+    Returned(Stamp),
+}
+
 impl Deploy {
     /// Percentile of the gaps of the recovered sessions, by nearest rank. It is exact to one part in 64.
     pub fn gap_ms(&self, percent: u64) -> Option<u64> {
@@ -73,10 +86,20 @@ impl Deploy {
         !again && now.saturating_sub(self.changed) < DEPLOY_IDLE_TIMEOUT_MS
     }
 
+    /// True if this time is not before the deploy's first drain.
+    fn has_begun_by(&self, time: Stamp) -> bool {
+        self.nodes.first().is_some_and(|first| first.since <= time)
+    }
+
     /// True if the session lost its transport while its node was draining.
     fn was_session_drained(&self, session: &Session, lost: Stamp) -> bool {
         let mut nodes = self.nodes.iter();
         nodes.any(|at| (at.node, at.incarnation) == (session.node, session.incarnation) && at.since <= lost)
+    }
+
+    fn record_recovery(&mut self, gap_ms: Option<u64>) {
+        self.recovered += 1;
+        gap_ms.into_iter().for_each(|ms| self.record_resume_gap(ms));
     }
 
     fn record_resume_gap(&mut self, ms: u64) {
@@ -120,20 +143,58 @@ impl State {
     /// Records the loss of these sessions' transports.
     pub(super) fn record_drained_sessions(&mut self, lost: &[Session]) {
         let Some(mut deploy) = self.last_deploy_stats() else { return };
-        let moved = lost.iter().filter(|session| deploy.was_session_drained(session, self.clock)).count() as u64;
+        let moved = lost.iter().filter(|session| self.counts_in_deploy(&deploy, session)).count() as u64;
         if moved > 0 {
             deploy.moved += moved;
             self.put_deploy(deploy);
         }
     }
 
+    /// Marks attached sessions as moving, because the node that proxies them drains.
+    pub(super) fn record_drained_proxy(&mut self, epochs: &[SessionEpoch]) -> Result<Reply, Refusal> {
+        let Some(deploy) = self.drain_token().and_then(|_| self.last_deploy_stats()) else { return Ok(Reply::Done) };
+        for epoch in epochs {
+            let is_attached = self.session_at_epoch(epoch).is_ok_and(|session| self.is_attached(&session));
+            if is_attached && self.deploy_mark(&deploy, &epoch.sid).is_none() {
+                self.put_row(keys::deploy_mark_key(&epoch.sid), &DeployMark::ProxyDrained(self.clock));
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Counts one moved session of this user as recovered, if there is one.
+    pub(super) fn record_return(&mut self, ns: &Namespace, user: &User) -> Result<Reply, Refusal> {
+        if let Some(session) = self.session_awaiting_return(ns, user) {
+            let gap_ms = self.lost_since(&session).map(|lost_at| self.clock.saturating_sub(lost_at));
+            self.record_drained_outcome(&session, |deploy| deploy.record_recovery(gap_ms));
+            self.put_row(keys::deploy_mark_key(&session.sid), &DeployMark::Returned(self.clock));
+        }
+        Ok(Reply::Done)
+    }
+
+    /// The session that [`Returned`](crate::command::Command::Returned) would count: the one that has been away for
+    /// longest. An attached session that is about to move counts too, because a client may return before the loss is recorded.
+    pub fn session_awaiting_return(&self, ns: &Namespace, user: &User) -> Option<Session> {
+        let deploy = self.last_deploy_stats()?;
+        if deploy.unresumed_session_count() == 0 && self.clock.saturating_sub(deploy.changed) >= DEPLOY_IDLE_TIMEOUT_MS
+        {
+            return None;
+        }
+        let is_draining = self.drain_token().is_some();
+        let mut sessions = self.sessions_of(ns, user);
+        sessions
+            .retain(|session| (is_draining || !self.is_attached(session)) && self.counts_in_deploy(&deploy, session));
+        sessions.into_iter().min_by_key(|session| (self.lost_since(session).unwrap_or(Stamp::MAX), session.first))
+    }
+
     /// Records that a session was resumed. `before` is its previous record. A resume may come before the loss is
     /// recorded.
     pub(super) fn record_deploy_session_resume(&mut self, before: &Session, gap_ms: Option<u64>) {
-        self.record_drained_outcome(before, |deploy| {
-            deploy.recovered += 1;
-            gap_ms.into_iter().for_each(|ms| deploy.record_resume_gap(ms));
-        });
+        match self.last_deploy_stats().and_then(|deploy| self.deploy_mark(&deploy, &before.sid)) {
+            // The return that was counted for this session was that of another device.
+            Some(DeployMark::Returned(_)) => _ = self.record_return(&before.ns, &before.user),
+            _ => self.record_drained_outcome(before, |deploy| deploy.record_recovery(gap_ms)),
+        }
     }
 
     /// Records the end of a session. It counts as lost if it was away.
@@ -145,7 +206,7 @@ impl State {
 
     fn record_drained_outcome(&mut self, session: &Session, record: impl FnOnce(&mut Deploy)) {
         let Some(mut deploy) = self.last_deploy_stats() else { return };
-        if !deploy.was_session_drained(session, self.lost_since(session).unwrap_or(self.clock)) {
+        if !self.counts_in_deploy(&deploy, session) {
             return;
         }
         if session.lost_at.is_none() {
@@ -153,6 +214,21 @@ impl State {
         }
         record(&mut deploy);
         self.put_deploy(deploy);
+    }
+
+    /// True if the loss of this session's transport belongs to the deploy, and its outcome is not counted yet.
+    fn counts_in_deploy(&self, deploy: &Deploy, session: &Session) -> bool {
+        match self.deploy_mark(deploy, &session.sid) {
+            Some(DeployMark::ProxyDrained(_)) => true,
+            Some(DeployMark::Returned(_)) => false,
+            None => deploy.was_session_drained(session, self.lost_since(session).unwrap_or(self.clock)),
+        }
+    }
+
+    /// The session's mark, unless that is from an earlier deploy.
+    fn deploy_mark(&self, deploy: &Deploy, sid: &Sid) -> Option<DeployMark> {
+        let mark = self.get_row(&keys::deploy_mark_key(sid));
+        mark.filter(|(DeployMark::ProxyDrained(at) | DeployMark::Returned(at))| deploy.has_begun_by(*at))
     }
 
     fn put_deploy(&mut self, deploy: Deploy) {

@@ -77,6 +77,8 @@ impl State {
             Command::Block { by, user, remove } => self.set_user_blocked(by, user, *remove, effects),
             Command::Describe { by, info } => self.set_profile(by, info.as_ref()),
             Command::Rejoin { by, room } => self.rejoin_granted_room(by, room, effects),
+            Command::ProxyDrained(epochs) => self.record_drained_proxy(epochs),
+            Command::Returned { ns, user } => self.record_return(ns, user),
         }
     }
 }

@@ -62,7 +62,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 pub use clock_shifts::Shifts;
 pub use deduplication::{MidRecord, MidSummary};
-pub use deploy_stats::{Deploy, DrainedNode};
+pub use deploy_stats::{Deploy, DeployMark, DrainedNode};
 pub use direct_messages::Conversation;
 pub use ended_session_records::EndedSession;
 use former_member_negative_cache::NeverLeftCache;

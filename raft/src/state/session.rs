@@ -184,6 +184,7 @@ impl State {
         effects.push(session.unseated_effect(UnseatReason::Resumed));
         self.kv.delete(&keys::node_session_key(session.node, session.incarnation, &session.sid));
         self.kv.delete(&keys::lost_session_key(&session.sid));
+        self.kv.delete(&keys::deploy_mark_key(&session.sid));
         session.node = by.node;
         session.incarnation = by.incarnation;
         session.generation += 1;
@@ -316,6 +317,7 @@ impl State {
         sids.remove(session.sid.as_str());
         self.put_set_or_delete_empty(keys::user_sessions_key(&session.ns, &session.user), &sids);
         self.kv.delete(&keys::lost_session_key(&session.sid));
+        self.kv.delete(&keys::deploy_mark_key(&session.sid));
         self.kv.delete(&keys::session_takeovers_key(&session.sid));
         self.kv.delete(&keys::pid_row_key(&session.pid));
         self.session_cache.invalidate(&session.sid);

@@ -21,6 +21,10 @@ const FIRST_RELEASE_LEVELS: Levels = Levels { min: 1, max: 1 };
 const CURRENT_RELEASE_LEVELS: Levels = KNOWN;
 const NEXT_RELEASE_LEVELS: Levels = Levels { max: KNOWN.max + 1, ..KNOWN };
 
+fn next_level_is_unknown_to(who: &str) -> String {
+    format!("at level {}, but {who} knows levels 1 to {} only", NEXT_RELEASE_LEVELS.max, KNOWN.max)
+}
+
 fn cluster_level(node: &InProcessNode) -> Option<Level> {
     node.store.status().level
 }
@@ -74,7 +78,7 @@ async fn a_rolling_upgrade_ends_at_the_higher_level_and_an_old_node_stays_out_of
     c.levels[2] = CURRENT_RELEASE_LEVELS;
     let listener = ports::listen(&c.listen_addrs[2]).await;
     let Err(Error::Refused(why)) = c.try_open_node(2, listener).await else { panic!("must be refused") };
-    assert!(why.contains("at level 7, but this node knows levels 1 to 6 only: it needs a newer version"), "{why}");
+    assert!(why.contains(&format!("{}: it needs a newer version", next_level_is_unknown_to("this node"))), "{why}");
 
     // The old version cannot join with an empty folder either.
     let listener = TcpListener::bind(ports::reserve_address()).await.unwrap();
@@ -83,7 +87,7 @@ async fn a_rolling_upgrade_ends_at_the_higher_level_and_an_old_node_stays_out_of
     c.levels.push(CURRENT_RELEASE_LEVELS);
     c.names.push("n3".to_owned());
     let late = c.try_open_node(3, listener).await.expect("it searches for its cluster");
-    wait_until(|| late.store.status().waiting.contains("at level 7, but n3 knows levels 1 to 6 only")).await;
+    wait_until(|| late.store.status().waiting.contains(&next_level_is_unknown_to("n3"))).await;
     assert!(c.running_nodes().all(|node| node.store.status().peers.len() == 3));
     late.store.close().await.unwrap();
     drop(late);
@@ -155,7 +159,7 @@ async fn a_node_that_applies_an_unknown_level_stops_with_an_explanation() {
     let _ = c.store(0).propose_and_wait(Command::SetLevel(NEXT_RELEASE_LEVELS.max)).await;
     let why =
         timeout(TEST_WAIT_TIMEOUT, c.store(0).wait_for_fatal_error()).await.expect("it cannot continue").to_string();
-    assert!(why.starts_with("fatal: the cluster is at level 7, but this node knows levels 1 to 6 only"), "{why}");
+    assert!(why.starts_with(&format!("fatal: the cluster is {}", next_level_is_unknown_to("this node"))), "{why}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

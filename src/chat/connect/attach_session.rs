@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use futures_util::future::join;
 use moim_raft::{
+    Ticket,
     command::{Command, NodeId, PidHash, Position, Refusal, Reply, SessionEpoch, Sid, User},
+    level,
     state::{Session, State},
 };
 use sha2::{Digest, Sha256};
@@ -61,14 +63,17 @@ pub struct SessionAwaitingSocket {
     pub last_node: Option<NodeId>,
 }
 
-/// Earlier session that a client's new one replaces. It ends once the new one has its client, see
-/// [`Chat::end_former_session`].
+/// Earlier session that a client's new one replaces, see [`Chat::end_former_session`].
 pub enum FormerSession {
     None,
-    /// This session was resumed, but its replay would be incomplete.
+    /// This session was resumed, but its replay would be incomplete. It ends.
     Resumed(SessionEpoch),
-    /// The client cannot recover, so its earlier session is unknown. A lost session of its user is assumed to be it.
+    /// The client cannot recover, so its earlier session is unknown. A lost session of its user that cannot be recovered
+    /// is assumed to be it, and ends.
     Lost,
+    /// The client gets a `pid`, but has not resumed a session. It may be new, or its library may never send the `pid`.
+    /// No session ends, because another device may still resume it.
+    Unknown,
 }
 
 /// Outcome of the attempt to resume a client's earlier session.
@@ -101,7 +106,7 @@ impl Chat {
                 Ok(*attachment)
             }
             ResumeOutcome::NotResumed => {
-                let former = if client.recovery { FormerSession::None } else { FormerSession::Lost };
+                let former = if client.recovery { FormerSession::Unknown } else { FormerSession::Lost };
                 Ok(SessionAwaitingSocket { former, ..self.open_session(client, transport).await? })
             }
             ResumeOutcome::ReplayIncomplete(epoch) => {
@@ -195,6 +200,16 @@ impl Chat {
             FormerSession::None => {}
             FormerSession::Resumed(epoch) => self.end_session(epoch),
             FormerSession::Lost => self.end_unrecoverable_session(seat).await,
+            FormerSession::Unknown => self.report_return(seat),
+        }
+    }
+
+    /// Tells the deploy record that this user is back, if one of its sessions has moved.
+    fn report_return(&self, seat: &Seat) {
+        let has_moved = |state: &State| state.session_awaiting_return(&seat.ns, &seat.user).is_some();
+        if self.store.cluster_supports(level::DEPLOY_MARKS) && self.store.read(has_moved) {
+            let returned = Command::Returned { ns: seat.ns.clone(), user: seat.user.clone() };
+            self.store.propose(returned, Ticket::fire_and_forget());
         }
     }
 
@@ -207,7 +222,9 @@ impl Chat {
             sessions.into_iter().min_by_key(|session| session.first)
         };
         for _ in 0..RESUME_ATTEMPTS_MAX {
-            let Some(Session { sid, ns, user, pid, generation, .. }) = self.store.read(lost) else { return };
+            let Some(Session { sid, ns, user, pid, generation, .. }) = self.store.read(lost) else {
+                return self.report_return(seat);
+            };
             let read = SessionEpoch { sid: sid.clone(), generation };
             match self
                 .store

@@ -1,8 +1,11 @@
 //! Ends seats that have no socket any more.
 
+use std::sync::Arc;
+
 use moim_raft::{
     Ticket,
     command::{Command, SessionEpoch},
+    level,
 };
 
 use super::seat::Seat;
@@ -25,6 +28,14 @@ impl Chat {
                 // The client may also have timed out. Then it reconnects.
                 None => self.losses.report(seat.holder.clone()),
             }
+        }
+    }
+
+    /// Tells the deploy record that these seats are about to be closed, because the node that proxies them drains.
+    pub fn report_drained_proxy(&self, seats: &[Arc<Seat>]) {
+        if !seats.is_empty() && self.store.cluster_supports(level::DEPLOY_MARKS) {
+            let epochs = seats.iter().map(|seat| seat.holder.clone()).collect();
+            self.store.propose(Command::ProxyDrained(epochs), Ticket::fire_and_forget());
         }
     }
 

@@ -19,6 +19,7 @@ const TABLE_KEY_LAYOUTS: &[(u8, &str, &str)] = &[
     (0x18, "awaited", "t"),
     (0x19, "ends", "t"),
     (0x1a, "returns of", "t"),
+    (0x1b, "deploy mark", "t"),
     (0x20, "members", "ttt"),
     (0x21, "left", "ttt"),
     (0x22, "past", "ttn"),

@@ -150,6 +150,8 @@ impl StateScriptRunner {
                 (held(&by), Command::Keep(by))
             }
             "lose" => (1, Command::Lost(self.parse_epochs(args)?)),
+            "unproxy" => (1, Command::ProxyDrained(self.parse_epochs(args)?)),
+            "return" => (1, Command::Returned { ns: test_ns(), user: args.next_user()? }),
             "expire" => (1, Command::Expire(self.parse_epochs(args)?)),
             "close" => {
                 let by = self.parse_epoch(args)?;

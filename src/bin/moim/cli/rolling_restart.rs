@@ -3,6 +3,7 @@
 //! The next node is restarted only when the last one is ready in a later incarnation and has caught up. Any other
 //! outcome stops the command and leaves the cluster as it is then.
 
+mod client_moves;
 mod report;
 mod restart_one_node;
 
@@ -13,7 +14,10 @@ use http::Method;
 use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::report::{NodeRestartReport, print_restart_summary};
+use self::{
+    client_moves::MoveCursor,
+    report::{NodeRestartReport, print_restart_summary},
+};
 use super::{
     CliError,
     admin_client::{AdminClient, AdminConnectionArgs, ClusterStatus, NodeStatus, node_readiness},
@@ -23,6 +27,7 @@ use super::{
 
 /// A node counts as caught up if it is fewer log entries behind than this.
 const CAUGHT_UP_LAG_ENTRIES_MAX: u64 = 100;
+const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Default timeout for a node to drain, and again to come back.
 const DEFAULT_TIMEOUT_SECONDS: u64 = 90;
 
@@ -133,9 +138,10 @@ impl RollingRestarter {
         }
         // Registered here, so that an interrupt between two steps is remembered until the next step sees it.
         let mut interrupts = signal(SignalKind::interrupt()).map_err(CliError::failed)?;
-        let mut remaining: Vec<String> =
-            self.require_healthy_cluster().await?.nodes.into_iter().map(|node| node.name).collect();
+        let cluster = self.require_healthy_cluster().await?;
+        let mut remaining: Vec<String> = cluster.nodes.iter().map(|node| node.name.clone()).collect();
         self.check_node_settings(&remaining).await?;
+        let mut cursor = MoveCursor::now(&self.admin, &cluster).await?;
         let mut steps = Vec::new();
         while !remaining.is_empty() {
             let cluster = self.require_healthy_cluster().await?;
@@ -150,7 +156,7 @@ impl RollingRestarter {
             let done = tokio::select! {
                 biased;
                 _ = interrupts.recv() => Err(restart_stopped_error(&next.name, "it was interrupted")),
-                done = self.upgrade_or_restart(&cluster, next, &others) => done,
+                done = self.upgrade_or_restart(&cluster, next, &others, &mut cursor) => done,
             };
             let step = match done {
                 // Only a failed step needs a description of the node's condition, because an unsafe one was not started.
@@ -214,13 +220,14 @@ impl RollingRestarter {
         cluster: &ClusterStatus,
         node: &NodeStatus,
         others: &AdminClient,
+        cursor: &mut MoveCursor,
     ) -> Result<NodeRestartReport, CliError> {
         if !self.methods.in_place {
             check_spare_voter(cluster)?;
         }
         warn_if_upgrade_irreversible(others, &node.name, self.progress_sink).await;
         if self.methods.in_place {
-            match self.upgrade_and_measure(node, others).await {
+            match self.upgrade_and_measure(node, others, cursor).await {
                 Ok(step) => return Ok(step),
                 Err(CliError::NeedsRestart(why)) if self.methods.command.is_some() => {
                     self.report_progress(&format!("{why}; it is restarted instead"));
@@ -230,7 +237,7 @@ impl RollingRestarter {
                 Err(failure) => return Err(failure),
             }
         }
-        self.restart_and_measure(node, others).await
+        self.restart_and_measure(node, others, cursor).await
     }
 
     /// Describes the condition of the node at which the command stopped, and how to continue.

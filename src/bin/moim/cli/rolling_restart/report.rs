@@ -3,29 +3,24 @@
 use std::fmt;
 
 use serde::Serialize;
+use serde_json::{Value, json};
 
-use super::super::{
-    admin_client::{UpgradeClientImpact, describe_upgrade_outcome},
-    output::pluralize,
-    print_stdout,
+use super::{
+    super::{
+        admin_client::{UpgradeClientImpact, describe_upgrade_outcome},
+        output::pluralize,
+        print_stdout,
+    },
+    client_moves::ClientMoves,
 };
 
 /// Restart of one node, as its clients noticed it.
-#[derive(Serialize)]
 pub struct NodeRestartReport {
-    pub node: String,
-    pub moved: u64,
-    pub recovered: u64,
-    /// Clients of the node that had not reconnected when the command continued.
-    pub away: u64,
+    node: String,
+    moves: ClientMoves,
     /// Duration of the whole step, including the drain.
-    pub took_ms: u64,
-    #[serde(skip)]
-    pub gaps_ms: Vec<u64>,
-    #[serde(rename = "gap_ms")]
-    gap: Option<ReconnectGapPercentiles>,
+    took_ms: u64,
     /// Effect on the clients if the node was upgraded in place.
-    #[serde(skip_serializing_if = "Option::is_none")]
     in_place: Option<UpgradeClientImpact>,
 }
 
@@ -38,37 +33,48 @@ struct ReconnectGapPercentiles {
 
 impl NodeRestartReport {
     /// A node that was restarted.
-    pub fn from_measurements(
-        node: &str,
-        moved: u64,
-        recovered: u64,
-        away: u64,
-        gaps_ms: Vec<u64>,
-        took_ms: u64,
-    ) -> Self {
-        let gap = reconnect_gap_percentiles(&gaps_ms);
-        Self { node: node.to_owned(), moved, recovered, away, took_ms, gaps_ms, gap, in_place: None }
+    pub fn new(node: &str, moves: ClientMoves, took_ms: u64) -> Self {
+        Self { node: node.to_owned(), moves, took_ms, in_place: None }
     }
 
     /// Marks the node as upgraded in place. The clients that moved are then those that could not be kept.
     pub fn in_place(self, upgraded: UpgradeClientImpact) -> Self {
         Self { in_place: Some(upgraded), ..self }
     }
+
+    /// The numbers that the JSON report has for each node, and for all together.
+    fn totals_json(&self) -> Value {
+        let Self { moves, took_ms, .. } = self;
+        json!({
+            "moved": moves.moved, "recovered": moves.recovered, "lost": moves.lost, "away": moves.away(),
+            "gap_ms": reconnect_gap_percentiles(moves), "took_ms": took_ms,
+        })
+    }
+
+    fn to_json(&self) -> Value {
+        let mut json = self.totals_json();
+        json["node"] = json!(self.node);
+        if let Some(upgraded) = &self.in_place {
+            json["in_place"] = json!(upgraded);
+        }
+        json
+    }
 }
 
 impl fmt::Display for NodeRestartReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { node, moved, recovered, away, took_ms, gap, in_place, .. } = self;
+        let Self { node, moves, took_ms, in_place } = self;
         write!(f, "{node}: ")?;
         if let Some(upgraded) = in_place {
             f.write_str(&describe_upgrade_outcome(upgraded))?;
         } else {
-            write!(f, "{} moved, {recovered} recovered, ", pluralize(*moved, "client"))?;
-            match away {
-                0 => write!(f, "0 lost, ")?,
-                _ => write!(f, "{away} not back yet, ")?,
+            write!(f, "{} moved, {} recovered, ", pluralize(moves.moved, "client"), moves.recovered)?;
+            match (moves.lost, moves.away()) {
+                (lost, 0) => write!(f, "{lost} lost, ")?,
+                (0, away) => write!(f, "{away} not back yet, ")?,
+                (lost, away) => write!(f, "{lost} lost, {away} not back yet, ")?,
             }
-            match gap {
+            match reconnect_gap_percentiles(moves) {
                 Some(ReconnectGapPercentiles { p50, p99, max }) => {
                     write!(f, "gap p50 {p50} ms, p99 {p99} ms, max {max} ms")?
                 }
@@ -82,10 +88,8 @@ impl fmt::Display for NodeRestartReport {
 /// Writes the effect of all steps together.
 pub fn print_restart_summary(steps: &[NodeRestartReport], json: bool) {
     if json {
-        let NodeRestartReport { moved, recovered, away, gap, took_ms, .. } = sum_restart_reports("all", steps);
-        let report = serde_json::json!({
-            "nodes": steps, "moved": moved, "recovered": recovered, "away": away, "gap_ms": gap, "took_ms": took_ms,
-        });
+        let mut report = sum_restart_reports("all", steps).totals_json();
+        report["nodes"] = steps.iter().map(NodeRestartReport::to_json).collect();
         print_stdout(&format!("{report:#}\n"));
         return;
     }
@@ -102,13 +106,10 @@ pub fn print_restart_summary(steps: &[NodeRestartReport], json: bool) {
 
 /// Sums the steps into one. Its silence is the longest of all.
 fn sum_restart_reports<'a>(name: &str, steps: impl IntoIterator<Item = &'a NodeRestartReport>) -> NodeRestartReport {
-    let mut all = NodeRestartReport::from_measurements(name, 0, 0, 0, Vec::new(), 0);
+    let mut all = NodeRestartReport::new(name, ClientMoves::default(), 0);
     for step in steps {
-        all.moved += step.moved;
-        all.recovered += step.recovered;
-        all.away += step.away;
+        all.moves.add(&step.moves);
         all.took_ms += step.took_ms;
-        all.gaps_ms.extend(&step.gaps_ms);
         if let Some(UpgradeClientImpact { kept, closed, silence_ms, .. }) = &step.in_place {
             let upgraded = all.in_place.get_or_insert_default();
             upgraded.kept += kept;
@@ -116,31 +117,30 @@ fn sum_restart_reports<'a>(name: &str, steps: impl IntoIterator<Item = &'a NodeR
             upgraded.silence_ms = upgraded.silence_ms.max(*silence_ms);
         }
     }
-    all.gap = reconnect_gap_percentiles(&all.gaps_ms);
     all
 }
 
-/// Nearest-rank percentiles. `None` if no client moved.
-fn reconnect_gap_percentiles(gaps_ms: &[u64]) -> Option<ReconnectGapPercentiles> {
-    let mut sorted = gaps_ms.to_vec();
+/// Nearest-rank percentiles. `None` if no client had to wait.
+fn reconnect_gap_percentiles(moves: &ClientMoves) -> Option<ReconnectGapPercentiles> {
+    let mut sorted = moves.gaps_ms.clone();
     sorted.sort_unstable();
     let rank = |percent: usize| sorted.get((sorted.len() * percent).div_ceil(100).max(1) - 1).copied();
-    Some(ReconnectGapPercentiles { p50: rank(50)?, p99: rank(99)?, max: *sorted.last()? })
+    Some(ReconnectGapPercentiles { p50: rank(50)?, p99: rank(99)?, max: moves.longest_gap_ms? })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn moves([moved, recovered, lost]: [u64; 3], gaps_ms: &[u64]) -> ClientMoves {
+        ClientMoves { moved, recovered, lost, gaps_ms: gaps_ms.to_vec(), longest_gap_ms: gaps_ms.iter().copied().max() }
+    }
+
     #[test]
     fn restart_report_shows_the_longest_pause_of_all_nodes() {
         let upgraded = |kept, silence_ms| {
-            NodeRestartReport::from_measurements("a", 1, 1, 0, vec![9], 1000).in_place(UpgradeClientImpact {
-                kept,
-                closed: 1,
-                silence_ms,
-                failed: None,
-            })
+            let impact = UpgradeClientImpact { kept, closed: 1, silence_ms, failed: None };
+            NodeRestartReport::new("a", moves([1, 1, 0], &[9]), 1000).in_place(impact)
         };
         let text = sum_restart_reports("all", &[upgraded(7, 300), upgraded(8, 200)]).to_string();
         assert_eq!(text, "all: 15 connections kept, 2 closed, silent for 300 ms, took 2.0 s");
@@ -148,19 +148,27 @@ mod tests {
 
     #[test]
     fn report_counts_clients_that_have_not_reconnected() {
-        let text = |away| {
-            sum_restart_reports("all", &[NodeRestartReport::from_measurements("a", 2, 2, away, vec![5, 9], 0)])
-                .to_string()
-        };
-        assert_eq!(text(0), "all: 2 clients moved, 2 recovered, 0 lost, gap p50 5 ms, p99 9 ms, max 9 ms, took 0.0 s");
-        assert!(text(3).starts_with("all: 2 clients moved, 2 recovered, 3 not back yet, gap"));
+        let text = |counts| NodeRestartReport::new("a", moves(counts, &[5, 9]), 0).to_string();
+        let all_back = "a: 2 clients moved, 2 recovered, 0 lost, gap p50 5 ms, p99 9 ms, max 9 ms, took 0.0 s";
+        assert_eq!(text([2, 2, 0]), all_back);
+        assert!(text([5, 2, 0]).starts_with("a: 5 clients moved, 2 recovered, 3 not back yet, gap"));
+        assert!(text([5, 2, 1]).starts_with("a: 5 clients moved, 2 recovered, 1 lost, 2 not back yet, gap"));
+    }
+
+    #[test]
+    fn client_that_returns_during_the_next_restart_is_back_in_the_sum() {
+        let steps = [[2, 1, 0], [2, 3, 0]].map(|counts| NodeRestartReport::new("a", moves(counts, &[]), 0));
+        assert!(
+            sum_restart_reports("all", &steps).to_string().starts_with("all: 4 clients moved, 4 recovered, 0 lost")
+        );
     }
 
     #[test]
     fn gap_percentiles_use_the_nearest_rank() {
-        assert_eq!(reconnect_gap_percentiles(&[]), None);
-        assert_eq!(reconnect_gap_percentiles(&[7]), Some(ReconnectGapPercentiles { p50: 7, p99: 7, max: 7 }));
+        let percentiles = |gaps_ms: &[u64]| reconnect_gap_percentiles(&moves([0; 3], gaps_ms));
+        assert_eq!(percentiles(&[]), None);
+        assert_eq!(percentiles(&[7]), Some(ReconnectGapPercentiles { p50: 7, p99: 7, max: 7 }));
         let hundred: Vec<u64> = (1..=100).rev().collect();
-        assert_eq!(reconnect_gap_percentiles(&hundred), Some(ReconnectGapPercentiles { p50: 50, p99: 99, max: 100 }));
+        assert_eq!(percentiles(&hundred), Some(ReconnectGapPercentiles { p50: 50, p99: 99, max: 100 }));
     }
 }

@@ -1,14 +1,7 @@
 //! The ordinary restart of a node: drains it, runs the operator's command, and measures what its clients saw.
-//!
-//! The clients' interruptions are read from the replicated log of a node that is not being restarted, because a restarted
-//! node's own counts begin at zero.
 
-use std::{
-    process::Stdio,
-    time::{Duration, Instant},
-};
+use std::{process::Stdio, time::Instant};
 
-use serde::Deserialize;
 use tokio::{process::Command, time::sleep};
 
 use super::{
@@ -19,40 +12,11 @@ use super::{
         output::pluralize,
         upgrade::upgrade_node,
     },
-    CAUGHT_UP_LAG_ENTRIES_MAX, RollingRestarter, VOTER_ROLE,
+    CAUGHT_UP_LAG_ENTRIES_MAX, RESTART_POLL_INTERVAL, RollingRestarter, VOTER_ROLE,
+    client_moves::MoveCursor,
     report::NodeRestartReport,
     restart_stopped_error,
 };
-
-const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Timeout for clients that have not resumed their session when their node is already back. It is needed because a
-/// client may have left permanently.
-const LATE_RESUME_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Response to `GET /v1/gaps?after=<position>`: the sessions that came back after that position, according to the
-/// responding node's log.
-#[derive(Default, Deserialize)]
-struct SessionGapsResponse {
-    /// Last position that this response covers. The next request continues after it.
-    position: u64,
-    gaps: Vec<SessionGapRow>,
-    /// Number of sessions that were resumed.
-    resumed: u64,
-    /// Number of clients that had to open a new session.
-    #[serde(default)]
-    fresh: u64,
-}
-
-#[derive(Deserialize)]
-struct SessionGapRow {
-    ms: u64,
-}
-
-impl SessionGapsResponse {
-    fn gaps_ms(&self) -> Vec<u64> {
-        self.gaps.iter().map(|gap| gap.ms).collect()
-    }
-}
 
 impl RollingRestarter {
     /// Takes one node out of service, restarts it, and measures what its clients saw.
@@ -60,21 +24,13 @@ impl RollingRestarter {
         &self,
         node: &NodeStatus,
         others: &AdminClient,
+        cursor: &mut MoveCursor,
     ) -> Result<NodeRestartReport, CliError> {
         let command = self.shell_command_for(&node.name)?;
-        let (started, position) = (Instant::now(), fetch_command_position(others).await?);
+        let started = Instant::now();
         self.drain_and_restart(others, node, &command).await?;
-        let had = node.sockets.unwrap_or(0) as u64;
-        let seen = self.wait_for_moved_sessions(others, position, had).await?;
-        let (took_ms, moved) = (started.elapsed().as_millis() as u64, seen.resumed + seen.fresh);
-        Ok(NodeRestartReport::from_measurements(
-            &node.name,
-            moved,
-            seen.resumed,
-            had.saturating_sub(moved),
-            seen.gaps_ms(),
-            took_ms,
-        ))
+        let moves = cursor.advance(others, node.sockets.unwrap_or(0) as u64).await?;
+        Ok(NodeRestartReport::new(&node.name, moves, started.elapsed().as_millis() as u64))
     }
 
     /// Upgrades one node in place, and measures what those of its clients saw that could not be kept.
@@ -82,15 +38,13 @@ impl RollingRestarter {
         &self,
         node: &NodeStatus,
         others: &AdminClient,
+        cursor: &mut MoveCursor,
     ) -> Result<NodeRestartReport, CliError> {
-        let (started, position) = (Instant::now(), fetch_command_position(others).await?);
+        let started = Instant::now();
         let (_, upgraded) = upgrade_node(others, node).await?;
         let took_ms = started.elapsed().as_millis() as u64;
-        let moved = upgraded.closed as u64;
-        let seen = self.wait_for_moved_sessions(others, position, moved).await?;
-        let away = moved.saturating_sub(seen.resumed + seen.fresh);
-        Ok(NodeRestartReport::from_measurements(&node.name, moved, seen.resumed, away, seen.gaps_ms(), took_ms)
-            .in_place(upgraded))
+        let moves = cursor.advance(others, upgraded.closed as u64).await?;
+        Ok(NodeRestartReport::new(&node.name, moves, took_ms).in_place(upgraded))
     }
 
     async fn drain_and_restart(&self, others: &AdminClient, node: &NodeStatus, command: &str) -> Result<(), CliError> {
@@ -151,29 +105,6 @@ impl RollingRestarter {
             sleep(RESTART_POLL_INTERVAL).await;
         }
     }
-
-    /// Returns the sessions that moved since `position`. Waits until there are `expected` of them, but no longer than
-    /// `LATE_RESUME_TIMEOUT`.
-    async fn wait_for_moved_sessions(
-        &self,
-        others: &AdminClient,
-        position: u64,
-        expected: u64,
-    ) -> Result<SessionGapsResponse, CliError> {
-        let deadline = Instant::now() + LATE_RESUME_TIMEOUT;
-        loop {
-            let gaps: SessionGapsResponse = others.get_json(&format!("/v1/gaps?after={position}")).await?;
-            if gaps.resumed + gaps.fresh >= expected || Instant::now() >= deadline {
-                return Ok(gaps);
-            }
-            sleep(RESTART_POLL_INTERVAL).await;
-        }
-    }
-}
-
-/// Returns the position of the last command. A log index would skip sessions, because it also counts other entries.
-async fn fetch_command_position(others: &AdminClient) -> Result<u64, CliError> {
-    Ok(others.get_json::<SessionGapsResponse>("/v1/gaps?after=0").await?.position)
 }
 
 async fn run_restart_shell_command(name: &str, command: &str) -> Result<(), CliError> {
