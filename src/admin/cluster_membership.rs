@@ -115,11 +115,12 @@ async fn fetch_members_from_leader(node: &Node) -> Result<Vec<Member>, AdminFail
 /// Request to promote a node to voter. The node replaces the voter `replace`, if that is given.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "Wanted")]
+#[schemars(rename = "Wanted", extend("oneOf" = [{ "required": ["name"] }, { "required": ["id"] }]))]
 pub struct PromoteRequest {
     name: Option<String>,
     id: Option<String>,
     #[serde(default = "default_role")]
+    #[schemars(extend("enum" = ["voter"]))]
     role: String,
     replace: Option<String>,
 }

@@ -154,9 +154,11 @@ pub struct PostMessageRequest {
     /// Sender, who need not be a member. If it is missing, the message comes from the server, and its `user` is `null`.
     user: Option<UncheckedName>,
     /// Object with other members of the message, which are delivered beside its text.
+    #[schemars(with = "Option<serde_json::Map<String, serde_json::Value>>")]
     fields: Option<Box<RawValue>>,
     /// Idempotency key of up to 64 characters, unique for the sender. A retry with the same `mid` makes no second
     /// message.
+    #[schemars(length(min = 1, max = moim_raft::command::MID_CHARS_MAX))]
     mid: Option<String>,
 }
 

@@ -24,6 +24,7 @@ mod messages;
 mod mutation_helpers;
 mod node_actions;
 mod openapi;
+mod openapi_parameters;
 mod peer_requests;
 mod query_key_check;
 mod request_response;

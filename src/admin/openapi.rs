@@ -18,39 +18,13 @@ use serde_json::{Map, Value, json};
 
 use super::{
     handler_schemas::{ContentSpec, HandlerResponse},
+    openapi_parameters::openapi_parameters,
     routes::{ROUTES, Route},
 };
 use crate::auth::operators::Role;
 
 /// The manual, whose examples are tested against a node.
 const ADMIN_MANUAL: &str = include_str!("README.md");
-
-/// Path parameters: name, example and description.
-const OPENAPI_PATH_PARAMS: [(&str, &str, &str); 5] = [
-    ("room", "lobby", "A room. Any name can be given, percent-encoded. For `.` and `..` write `-` and add `?name=..`."),
-    ("user", "ada", "A user. Any name can be given, percent-encoded. For `.` and `..` write `-` and add `?name=..`."),
-    ("sid", "b0HnAqZ4tKcWx1_R", "Id of a session, as `socket.id` has it."),
-    ("name", "node1", "A node's name. Its id is taken too where two nodes have the same name."),
-    ("id", "00000000007", "Id of a message."),
-];
-
-/// Query parameters: name, type and description.
-const OPENAPI_QUERY_PARAMS: [(&str, &str, &str); 14] = [
-    ("after", "string", "The list continues after this name, sid, id or position: `next` of the previous page."),
-    ("before", "string", "Only entries before the message with this id."),
-    ("consistency", "string", "`linearizable` waits until the response is as new as everything acknowledged before."),
-    ("follow", "boolean", "False ends the response after the events that are known now. The default is true."),
-    ("force", "boolean", "Drains although another node does, or the quorum would be lost."),
-    ("index", "integer", "An index of the log."),
-    ("limit", "integer", "Largest number of rows, from 1 to 1000. The default is 100."),
-    ("node", "string", "Only sessions on this node."),
-    ("ns", "string", "Socket.IO namespace. The default is `/`."),
-    ("prefix", "string", "Only names that begin with this text."),
-    ("stale", "boolean", "Uses the state of the responding node, even if it has no quorum."),
-    ("type", "string", "Only events of these types, separated by commas."),
-    ("user", "string", "Only sessions of this user."),
-    ("verbose", "boolean", "One line for each reason."),
-];
 
 /// An error response that several routes have in common.
 struct OpenApiCommonError {
@@ -206,7 +180,9 @@ fn openapi_operation(
         let example: Option<Value> = body.example.and_then(|example| serde_json::from_str(example).ok());
         let mut content = self::openapi_content(&body);
         content[body.media_type]["example"] = json!(example);
-        operation["requestBody"] = json!({ "content": content });
+        // A missing body counts as an empty object.
+        let is_required = body.schema.iter().any(|schema| schema.get("required").or(schema.get("oneOf")).is_some());
+        operation["requestBody"] = json!({ "content": content, "required": is_required });
     }
     operation
 }
@@ -244,20 +220,6 @@ fn openapi_operation_tag(route: &Route) -> &str {
     if route.path.starts_with("/v1/") { route_path_segments(route).next().unwrap_or_default() } else { "node" }
 }
 
-fn openapi_parameters(route: &Route) -> Vec<Value> {
-    let names = route_path_segments(route).filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
-    let names = names.filter_map(|name| OPENAPI_PATH_PARAMS.iter().find(|(known, ..)| *known == name));
-    let in_path = names.map(|(name, example, about)| {
-        let schema = json!({ "type": "string" });
-        json!({ "name": name, "in": "path", "required": true, "schema": schema, "example": example, "description": about })
-    });
-    let keys = route.query_keys().iter().filter_map(|key| OPENAPI_QUERY_PARAMS.iter().find(|(known, ..)| known == key));
-    let in_query = keys.map(
-        |(name, kind, about)| json!({ "name": name, "in": "query", "schema": { "type": kind }, "description": about }),
-    );
-    in_path.chain(in_query).collect()
-}
-
 /// An example response from the manual.
 struct ManualResponseExample {
     method: &'static str,
@@ -292,15 +254,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_path_and_query_parameter_is_described() {
+    fn every_route_has_a_summary() {
         for route in ROUTES {
-            let names = route.path.matches('{').count();
-            assert_eq!(
-                openapi_parameters(route).len(),
-                names + route.query_keys().len(),
-                "{}: see NAMES and KEYS",
-                route.path
-            );
             assert!(route.summary.ends_with('.'), "{}: a sentence says what it is for", route.path);
         }
     }

@@ -22,8 +22,8 @@ use tokio::task::yield_now;
 use crate::{chat::wire::names::main_namespace, node::Node, socketio::invalid_name_message};
 
 /// Rows of a page if the request has no `limit`.
-const PAGE_ROWS_DEFAULT: usize = 100;
-const PAGE_ROWS_MAX: usize = 1000;
+pub(super) const PAGE_ROWS_DEFAULT: usize = 100;
+pub(super) const PAGE_ROWS_MAX: usize = 1000;
 /// Largest number of rows that one read of the state scans, because apply waits meanwhile.
 pub const STATE_SCAN_BATCH_ROWS: usize = 100;
 /// Largest number of batches that one page scans. A page that reaches this is short, and its `next` says where to
@@ -207,6 +207,7 @@ pub struct AdminReadResponse<T> {
     /// Log index that the data is at least as new as.
     pub applied: u64,
     /// `local` or `linearizable`, as requested.
+    #[schemars(extend("enum" = ["local", "linearizable"]))]
     pub consistency: &'static str,
     #[serde(flatten)]
     pub data: T,

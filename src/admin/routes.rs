@@ -137,7 +137,7 @@ pub static ROUTES: &[Route] = &[
     read_only_route("/v1/state", &["ns", "consistency"], "The maps of a whole namespace.", || get_route_with_schemas(state_dump::dump_state)),
     read_only_route("/v1/state/hash", &["index", "consistency"], "Hash of the state, which is equal on all nodes.",
         || get_route_with_schemas(state_dump::get_state_hash)),
-    privileged_read_route("/v1/backup", &["stale"], "A backup: rooms, members, messages and bans of the cluster, as a file.", || get_route_with_schemas(backup::download_backup)),
+    privileged_read_route("/v1/backup", &["stale"], "A backup: rooms, members, messages, reactions, read marks, blocks and bans of the cluster, as a file.", || get_route_with_schemas(backup::download_backup)),
     mutating_route(POST, "/v1/emit", &[], "Sends an event that is not kept.",
         || post_route_with_schemas(emit::emit_event).with_body_limit(emit::EMIT_BODY_BYTES_MAX)),
     mutating_route(POST, "/v1/snapshot", &[], "Writes a snapshot of the state on this node.", || post_route_with_schemas(snapshot::take_snapshot)),

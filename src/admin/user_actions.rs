@@ -68,9 +68,11 @@ pub async fn disconnect_user(
 pub struct BanRequest {
     /// Length of the ban, such as `10m` or `7d`. The ban has no end if this is missing.
     #[serde(rename = "for")]
+    #[schemars(pattern(r"^( *[0-9]+ *(ms|s|sec|m|min|h|d|w|((milli)?second|minute|hour|day|week)s?))+ *$"))]
     time: Option<String>,
     /// Text for the user.
     #[serde(default)]
+    #[schemars(length(max = BAN_REASON_BYTES_MAX))]
     reason: String,
 }
 

@@ -195,6 +195,25 @@ test("api", withCluster({ settings }, async ({ cluster, step }) => {
     }
   });
 
+  await step("the description allows exactly those values of a query that a node accepts", async () => {
+    const { paths } = (await ask(one, "get", "/openapi.json")).json;
+    const ajv = new Ajv({ strict: false });
+    const samples = {
+      integer: [-1, 0, 1, 1000, 1001],
+      string: ["7", "local", "joined,left", "00000000007", "b0HnAqZ4tKcWx1_R", "a\n", "x".repeat(128), "x".repeat(129)],
+      boolean: [],
+    };
+    for (const [path, { get }] of Object.entries(paths)) {
+      for (const { name, schema } of get?.parameters.filter((each) => each.in === "query") ?? []) {
+        const filled = path.replace(/{(\w+)}/g, (_, part) => get.parameters.find((each) => each.name === part).example);
+        for (const value of samples[schema.type]) {
+          const { status } = await ask(one, "get", `${filled}?${name}=${encodeURIComponent(value)}`);
+          assert.equal(ajv.validate(schema, value), status !== 400, `${path}?${name}=${value}: ${status}`);
+        }
+      }
+    }
+  });
+
   await step("a linearizable read on a leader that was paused sees what others acknowledged meanwhile", async () => {
     await cluster.allReady();
     const old = await cluster.leader();

@@ -43,16 +43,18 @@ pub struct EmitRequest {
     ns: Namespace,
     /// Chat rooms. Every socket that receives messages in them gets the event.
     #[serde(default, deserialize_with = "names::deserialize_rooms")]
-    #[schemars(with = "Vec<UncheckedName>")]
+    #[schemars(with = "Vec<UncheckedName>", length(max = EMIT_TARGETS_MAX))]
     rooms: Vec<Room>,
     #[serde(default, deserialize_with = "names::deserialize_users")]
-    #[schemars(with = "Vec<UncheckedName>")]
+    #[schemars(with = "Vec<UncheckedName>", length(max = EMIT_TARGETS_MAX))]
     users: Vec<User>,
     #[serde(default)]
+    #[schemars(length(max = EMIT_TARGETS_MAX))]
     sids: Vec<Sid>,
     /// Every socket of the namespace. Left out if false, so that a node of an earlier version reads the other requests.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     all: bool,
+    #[schemars(length(min = 1))]
     event: String,
     /// Arguments: any JSON, sent on unchanged.
     #[serde(default)]

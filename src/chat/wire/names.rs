@@ -1,6 +1,6 @@
 //! Names of users and rooms in request bodies. A whole number counts as its digits, as it does in clients' events.
 
-use moim_raft::command::{Namespace, Room, User};
+use moim_raft::command::{NAME_BYTES_MAX, Namespace, Room, User};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, de::Error};
 use serde_json::value::RawValue;
@@ -28,8 +28,17 @@ impl JsonSchema for UncheckedName {
     }
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({ "type": ["string", "integer"] })
+        let safe = (1_i64 << 53) - 1;
+        json_schema!({ "anyOf": [name_schema(), { "type": "integer", "minimum": -safe, "maximum": safe }] })
     }
+}
+
+/// JSON schema of the name of a room, user or namespace.
+pub(crate) fn name_schema() -> serde_json::Value {
+    serde_json::json!({
+        "type": "string", "minLength": 1, "maxLength": NAME_BYTES_MAX, "pattern": r"^[^\x00-\x1f\x7f-\x9f]*$",
+        "description": format!("At most {NAME_BYTES_MAX} bytes of UTF-8, without control characters."),
+    })
 }
 
 /// Reads a list of rooms.
