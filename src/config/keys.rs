@@ -66,6 +66,12 @@ pub fn find_variable(name: &str) -> Result<&'static Key, String> {
     find_setting_or_suggest(name, env_var_name)
 }
 
+/// The flag that is meant by one of another program: `--client` for `--port`.
+pub fn flag_for_synonym(flag: &str) -> Option<String> {
+    let write = |name: &str| format!("--{}", name.replace('.', "-"));
+    SETTING_NAME_SYNONYMS.iter().find(|(other, _)| write(other) == flag).map(|(_, meant)| write(meant))
+}
+
 /// The key whose name is written as `text`, or else the text that is probably meant.
 fn find_setting_or_suggest(text: &str, write: fn(&str) -> String) -> Result<&'static Key, String> {
     if let Some(key) = KEYS.iter().find(|key| write(key.name) == text) {
@@ -111,7 +117,7 @@ macro_rules! keys {
 keys! {
     "name" = "", name as name "NAME": "This node's name, unique in its cluster [default: the host name, and the client port if it is not 3000]";
     "data" = "data", data as path "DIR": "Folder for this node's log, snapshots and state";
-    "client" = "0.0.0.0:3000", client as address "ADDR": "Address for chat clients";
+    "client" = "0.0.0.0:3000", client as public_address "ADDR": "Address for chat clients, or only its port";
     "admin" = "127.0.0.1:3100", admin as address "ADDR": "Address for operators";
     "advertise-admin" = "", advertise_admin as host_port "HOST:PORT": "Address at which operators reach --admin, if that is another one";
     "admin-tokens-file" = "", admin_tokens_file as path_or_none "FILE": "Operators and the hashes of their tokens, from \"moim token admin\"; needed when --admin is not loopback";
@@ -122,19 +128,19 @@ keys! {
     "cluster-secret-file" = "", cluster_secret_file as paths_or_none "FILE,…": "Secret that all nodes share; needed when --peer is not loopback. If there are several, the node proves the first and accepts all";
     "auth" = "", auth as auth "open|jwt|hook": "Way to identify users: by the client's own claim (open), by a signed token (jwt), or by your backend (hook)";
     "namespaces" = "/,/normal-chat,/group-chat", namespaces as list "NS,…": "Namespaces that clients may connect to; a pattern such as /t/{tenant}/chat stands for up to 1000";
-    "origins" = "*", origins as list "ORIGIN,…": "Origins whose pages may connect, such as https://chat.example; * allows all, without cookies [default with --auth hook: the server's own]";
+    "origins" = "*", origins as list "ORIGIN,…": "Origins whose pages may connect, such as https://chat.example; * allows all [default with --auth hook: the server's own]";
     "trusted-proxies" = "", trusted_proxies as networks "NETWORK,…": "Balancers in front, such as 10.0.0.0/8, whose reports of a client's address are trusted";
     "forwarded-header" = "x-forwarded-for", forwarded_header as text "NAME": "Header to which these balancers add a client's address";
     "proxy-protocol" = "false", proxy_protocol as switch "true|false": "True if connections from trusted proxies begin with a PROXY header (version 1 or 2)";
     "relay" = "", relay as list "EVENT,…": "Events that are relayed to a room unchanged and are not stored";
-    "can" = "react,read", can as abilities "WORD,…": "Further things that clients may do: some of edit, delete, react, read and direct, or none";
+    "can" = "react,read", can as abilities "ABILITY,…": "Further things that clients may do: some of edit, delete, react, read and direct, or all, or none";
     "user-info" = "", user_info as claim_or_none "NAME": "Claim of a token, or field of your backend's response, that other members may see; they then also see when the user was last online";
     "tls.cert" = "", tls.cert as path_or_none "FILE": "Certificate of the client port in PEM, with those that signed it; reloaded when it changes";
-    "tls.key" = "", tls.key as path_or_none "FILE": "Its private key";
+    "tls.key" = "", tls.key as path_or_none "FILE": "Private key of tls.cert";
     "admin-tls.cert" = "", admin_tls.cert as path_or_none "FILE": "Certificate of the admin port";
-    "admin-tls.key" = "", admin_tls.key as path_or_none "FILE": "Its private key";
+    "admin-tls.key" = "", admin_tls.key as path_or_none "FILE": "Private key of admin-tls.cert";
     "peer-tls.cert" = "", peer_tls.cert as path_or_none "FILE": "Certificate that this node shows the other nodes, besides the secret";
-    "peer-tls.key" = "", peer_tls.key as path_or_none "FILE": "Its private key";
+    "peer-tls.key" = "", peer_tls.key as path_or_none "FILE": "Private key of peer-tls.cert";
     "peer-tls.ca" = "", peer_tls.ca as path_or_none "FILE": "Authorities that must have signed the certificates of other nodes; set it once all nodes have theirs";
     "peer-tls.names" = "", peer_tls.names as list "NAME,…": "Names of which each node's certificate must have one, where the authority signs those of other programs too";
 

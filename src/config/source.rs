@@ -11,6 +11,7 @@ use toml::{
 use super::{
     Auth, Config,
     keys::{self, KEYS, Key},
+    value,
 };
 
 /// Reason why a configuration cannot be used, and what to do about it. Exit code 2.
@@ -92,7 +93,8 @@ impl Settings {
             let text = toml_value_to_flag_text(key, value)
                 .map_err(|why| Problem::new(format!("{}: {name}: {why}", at(offset))))?;
             let location = at(value.span().start);
-            keys::apply_setting(&mut self.config, key, &text, &format!("{location}: {name}"))?;
+            let apply = if value.get_ref().is_array() { keys::apply_setting } else { apply_typed_text };
+            apply(&mut self.config, key, &text, &format!("{location}: {name}"))?;
             self.origins.insert(key.name, Origin::File(location));
         }
         Ok(self)
@@ -117,7 +119,7 @@ impl Settings {
                 )));
             }
             if !text.is_empty() {
-                keys::apply_setting(&mut self.config, key, text, &name)?;
+                apply_typed_text(&mut self.config, key, text, &name)?;
                 self.origins.insert(key.name, Origin::Variable(name));
             }
         }
@@ -128,7 +130,7 @@ impl Settings {
     pub fn flags(mut self, given: impl IntoIterator<Item = (&'static Key, String)>) -> Result<Self, Problem> {
         for (key, text) in given {
             let flag = format!("--{}", key.flag());
-            keys::apply_setting(&mut self.config, key, &text, &flag)?;
+            apply_typed_text(&mut self.config, key, &text, &flag)?;
             self.origins.insert(key.name, Origin::Flag(flag));
         }
         Ok(self)
@@ -203,6 +205,20 @@ impl Config {
         }
         Ok(config)
     }
+}
+
+/// Sets `key` to a value that was written as one text, in which a list may have brackets by mistake. `[]` is an empty list,
+/// except where that could allow more than was meant.
+fn apply_typed_text(config: &mut Config, key: &Key, text: &str, origin: &str) -> Result<(), Problem> {
+    let text = match text {
+        _ if !key.many => Ok(text),
+        "[]" if ACCESS_CONTROL_SETTINGS.contains(&key.name) => {
+            Err("[] may mean all or none; give it a value, or leave it out for the default".to_owned())
+        }
+        "[]" => Ok(""),
+        _ => value::list::refuse_brackets(text).map(|()| text),
+    };
+    keys::apply_setting(config, key, text.map_err(|why| Problem::new(format!("{origin}: {why}")))?, origin)
 }
 
 type TomlValue<'i> = Spanned<DeValue<'i>>;

@@ -390,3 +390,54 @@ fn peer_tls_needs_certificate_key_and_cluster_secret() {
     assert!(config_error_for_flags([("peer-tls.names", "a")]).contains("with peer-tls.ca"));
     assert!(config_error_for_flags([("peer-tls.cert", "a"), ("peer-tls.key", "a")]).contains("--cluster-secret-file"));
 }
+
+fn with_flag(name: &str, text: &str) -> Result<Config, Problem> {
+    Settings::default().flags([(keys::find(name).expect("a key"), text.to_owned())])?.into_unchecked()
+}
+
+#[test]
+fn values_are_accepted_as_people_type_them() {
+    for (name, typed, meant) in [
+        ("client", "7690", "0.0.0.0:7690"),
+        ("client", ":7690", "0.0.0.0:7690"),
+        ("client", "localhost:7690", "127.0.0.1:7690"),
+        ("client", "[::1]:7690", "[::1]:7690"),
+        ("admin", "7691", "127.0.0.1:7691"),
+        ("peer", "7692", "127.0.0.1:7692"),
+        ("can", "all", "edit,delete,react,read,direct"),
+        ("relay", "[]", ""),
+        ("join", "[::1]:3200", "[::1]:3200"),
+        ("rights.rooms", "[a],[b]", "[a],[b]"),
+        ("rights.rooms", "[vip],", "[vip]"),
+    ] {
+        assert_eq!(with_flag(name, typed).expect(typed).written()[name], meant);
+    }
+    for typed in ["", "70000", "localhost", "::1", "chat.example:3000"] {
+        assert!(with_flag("client", typed).is_err(), "{typed}");
+    }
+    assert!(with_flag("admin", ":3100").is_err());
+}
+
+#[test]
+fn list_in_brackets_is_refused_from_every_source() {
+    for key in KEYS.iter().filter(|key| key.many) {
+        for typed in ["[a b-*]", r#"["a", "b-*"]"#, "[a,b-*]"] {
+            let problems = [
+                with_flag(key.name, typed).err(),
+                Settings::default().environment([(key.variable(), typed.to_owned())]).err(),
+                Settings::default().file("moim.toml", &format!("{} = '{typed}'", key.name)).err(),
+            ];
+            for problem in problems.map(|problem| problem.expect(key.name).to_string()) {
+                assert!(problem.contains(r#"with commas alone: "a,b-*""#), "{problem}");
+            }
+        }
+    }
+    assert!(with_flag("rights.namespaces", "[]").is_err(), "an empty list would allow all");
+}
+
+#[test]
+fn name_in_brackets_is_kept_in_an_array_and_in_an_upgrade() {
+    let settings = Settings::default().file("moim.toml", r#"rights.rooms = ["[vip]"]"#);
+    let config = settings.and_then(Settings::into_unchecked).expect("valid");
+    assert_eq!(Config::read_back(&config.written()).expect("valid").rights.rooms, ["[vip]"]);
+}

@@ -125,18 +125,40 @@ pub mod count_or_none {
     }
 }
 
-/// An address to listen on: IP and port.
+/// An address to listen on: `IP:PORT`, `localhost:PORT`, or a port alone for loopback.
 pub mod address {
-    use std::net::SocketAddr;
+    use std::net::{Ipv4Addr, SocketAddr};
 
     pub fn parse(text: &str) -> Result<SocketAddr, String> {
-        text.parse().map_err(|_| {
-            format!("\"{text}\" is no address to listen on; write IP:PORT, such as 127.0.0.1:3000 or [::]:3000")
+        parse_with_default_host(text, Ipv4Addr::LOCALHOST)
+    }
+
+    pub(super) fn parse_with_default_host(text: &str, default: Ipv4Addr) -> Result<SocketAddr, String> {
+        let whole = match text.trim().split_once(':') {
+            None => format!("{default}:{}", text.trim()),
+            // `:3000` may come from an unset variable, so it must not open a port that is private by default.
+            Some(("", port)) if default.is_unspecified() => format!("{default}:{port}"),
+            Some((host, port)) if host.eq_ignore_ascii_case("localhost") => format!("{}:{port}", Ipv4Addr::LOCALHOST),
+            Some(_) => text.trim().to_owned(),
+        };
+        whole.parse().map_err(|_| {
+            format!("\"{text}\" is no address to listen on; write PORT or IP:PORT, such as 127.0.0.1:3000 or [::]:3000")
         })
     }
 
     pub fn show(value: &SocketAddr) -> String {
         value.to_string()
+    }
+}
+
+/// Like [`address`], but a port alone is on all interfaces.
+pub mod public_address {
+    use std::net::{Ipv4Addr, SocketAddr};
+
+    pub use super::address::show;
+
+    pub fn parse(text: &str) -> Result<SocketAddr, String> {
+        super::address::parse_with_default_host(text, Ipv4Addr::UNSPECIFIED)
     }
 }
 
@@ -178,6 +200,21 @@ pub mod list {
 
     pub fn show(value: &[String]) -> String {
         value.join(",")
+    }
+
+    /// Refuses a list in brackets, as JSON and Helm write one. The brackets would become part of the names.
+    pub fn refuse_brackets(text: &str) -> Result<(), String> {
+        let inner = text.trim().strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+        // `[a],[b]` is two names.
+        let is_list = |inner: &&str| inner.find(']').is_none_or(|close| inner[..close].contains('['));
+        let Some(inner) = inner.filter(is_list) else { return Ok(()) };
+        let separator = if inner.contains([',', '"', '\'']) { ',' } else { ' ' };
+        let items: Vec<&str> = inner.split(separator).map(|item| item.trim().trim_matches(['"', '\''])).collect();
+        Err(format!(
+            "{text} is a list in brackets; write it with commas alone: \"{}\". If the brackets belong to a name, add a comma \
+             at the end",
+            items.join(",")
+        ))
     }
 }
 
@@ -241,14 +278,15 @@ pub mod claim_or_none {
     }
 }
 
-/// Abilities of clients: `edit,delete`, or `none`.
+/// Abilities of clients: `edit,delete`, `all` or `none`.
 pub mod abilities {
     use crate::config::Ability;
 
     pub fn parse(text: &str) -> Result<Vec<Ability>, String> {
-        match text.trim() {
+        match text.trim().to_ascii_lowercase().as_str() {
+            "all" => Ok(Ability::ALL.to_vec()),
             "none" => Ok(Vec::new()),
-            text => super::list::parse(text)?.iter().map(|word| word.parse()).collect(),
+            _ => super::list::parse(text)?.iter().map(|word| word.parse()).collect(),
         }
     }
 

@@ -176,7 +176,7 @@ impl FromStr for Ability {
         let found = Self::ALL.into_iter().find(|ability| ability.as_str().eq_ignore_ascii_case(text));
         found.ok_or_else(|| {
             let all = Self::ALL.map(Self::as_str).join(", ");
-            format!("\"{text}\" is nothing that clients can do; choose some of {all}, or write none")
+            format!("\"{text}\" is nothing that clients can do; choose some of {all}, or write only all or none")
         })
     }
 }

@@ -4,8 +4,10 @@
 mod harness;
 
 mod cli;
+mod cli_help;
 mod full_disk;
 mod layers;
+mod reference_pages;
 mod rolling_restart;
 mod serve;
 mod source_conventions;

@@ -26,7 +26,7 @@ const PROGRESS_REDRAW_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Args)]
 #[command(after_help = "\
-It holds rooms, members, messages and bans as of now, from the whole cluster. The chat keeps running.
+It holds rooms, members, messages, reactions, read marks, blocks and bans as of now, from the whole cluster. The chat keeps running.
 
 Examples:
   moim backup chat.backup --admin 127.0.0.1:3101

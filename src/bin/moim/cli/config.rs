@@ -8,7 +8,7 @@ use moim::config::{
 };
 use moim_raft::user_file;
 
-use super::{CliError, print_stdout, print_wrapped, setting_flags::SettingsArgs};
+use super::{CliError, print_error, print_stdout, print_wrapped, setting_flags::SettingsArgs};
 
 #[derive(Args)]
 #[command(after_help = "Examples:\n  moim config init > moim.toml\n  moim config check --config moim.toml")]
@@ -31,14 +31,16 @@ impl ConfigCommand {
     pub fn run(self) -> Result<(), CliError> {
         match self.what {
             ConfigSubcommand::Check(settings) => {
-                settings
-                    .node_config()?
-                    .warnings()
-                    .iter()
-                    .for_each(|warning| print_wrapped(&format!("warning: {warning}\n")));
-                print_wrapped("The configuration is valid.\n");
+                let warn = |warning: &str| print_wrapped(&format!("warning: {warning}\n"));
+                let unread = settings.unread_file_warning();
+                settings.node_config()?.warnings().iter().map(String::as_str).chain(unread).for_each(warn);
+                print_wrapped(match unread {
+                    Some(_) => "The configuration is valid without that file.\n",
+                    None => "The configuration is valid.\n",
+                });
             }
             ConfigSubcommand::Show(settings) => {
+                settings.unread_file_warning().into_iter().for_each(print_error);
                 let (config, origins) = settings.merge_sources()?.explain()?;
                 let line = |(key, origin): &(&Key, Origin)| {
                     format!("{:26} {:28} {origin}\n", key.name, format_setting_value(key, &config))

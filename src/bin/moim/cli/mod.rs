@@ -6,6 +6,7 @@
 
 mod admin_client;
 mod backup;
+mod completions;
 mod config;
 mod drain;
 mod events;
@@ -22,6 +23,7 @@ mod status;
 mod terminal_screen;
 mod token;
 mod upgrade;
+mod usage_tips;
 mod user;
 
 pub use admin_client::AdminConnectionArgs;
@@ -45,8 +47,8 @@ struct Cli {
 
 const HELP_EXAMPLES: &str = "\
 Examples:
-  moim serve --auth open              one node, alone
-  moim status --admin 127.0.0.1:3101  how a cluster is
+  moim dev                three nodes and a chat page, for a first try
+  moim serve --auth open  one node, alone
 
 Exit codes: 0 done, 1 failed, 2 wrong usage or settings, 3 refused as unsafe";
 
@@ -154,7 +156,8 @@ impl From<Problem> for CliError {
 
 /// Parses the command line, runs the command, and returns its exit code.
 pub fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let command = std::env::args_os().nth(1).unwrap_or_default();
+    let cli = Cli::try_parse().unwrap_or_else(|error| usage_tips::with_tip(error, &command.to_string_lossy()).exit());
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -186,10 +189,7 @@ async fn run_cli_subcommand(command: MoimCommand) -> Result<(), CliError> {
         MoimCommand::Token(token) => token.run(),
         MoimCommand::Config(config) => config.run(),
         MoimCommand::Completions { shell } => {
-            // The library panics if it cannot write.
-            let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Cli::command(), "moim", &mut script);
-            try_write_stdout(&script);
+            try_write_stdout(&completions::completion_script(shell, Cli::command()));
             Ok(())
         }
     }
@@ -208,7 +208,8 @@ mod tests {
     fn every_help_text_fits_a_terminal() {
         let mut all = vec![Cli::command()];
         while let Some(mut command) = all.pop() {
-            let help = command.clone().term_width(80).render_help().to_string();
+            let mut narrow = command.clone().term_width(80);
+            let help = format!("{}{}", narrow.render_help(), narrow.render_long_help());
             let long: Vec<&str> = help.lines().filter(|line| line.chars().count() > 80).collect();
             assert!(long.is_empty(), "{}: {long:#?}", command.get_name());
             all.extend(command.get_subcommands_mut().map(|inner| inner.clone()));

@@ -22,8 +22,8 @@ use super::{CliError, log_setup, print_stdout, setting_flags::SettingsArgs};
 
 #[derive(Args)]
 #[command(after_help = "\
-Each setting can be a flag, a variable (--drain-window is MOIM_DRAIN_WINDOW) or a key of the file (window in [drain]);
-the first of these wins. SIGTERM moves the clients away and stops.
+Each setting can be a flag, a variable (--drain-window is MOIM_DRAIN_WINDOW) or a key of the file (window in [drain]); \
+the first of these wins. --help lists all settings. SIGTERM moves the clients away and stops.
 
 Examples:
   moim serve --auth open
@@ -72,6 +72,7 @@ impl ServeCommand {
         format: &mut LogFormat,
         log: &mut Option<WorkerGuard>,
     ) -> Result<(), CliError> {
+        let unread = self.settings.unread_file_warning();
         let config = match self.take_over_settings {
             Some(fd) => read_predecessor_settings(fd).map_err(CliError::failed)?,
             None => std::mem::take(&mut self.settings).node_config().map_err(missing_file_as_transient)?,
@@ -82,6 +83,7 @@ impl ServeCommand {
         let Signals { stop, hurry } = catch_stop_signals(self.parent_stdin)
             .map_err(|error| CliError::failed(format!("cannot listen for signals: {error}")))?;
         *log = Some(log_setup::start_logging(&config.log)?);
+        unread.into_iter().for_each(|warning| tracing::warn!("{warning}"));
         let ended = server::run_in_place(config, Handlers::default(), stop, hurry, Some(in_place)).await;
         let exit = match ended {
             Ok(Ended::Upgrade(leaving)) => {

@@ -1,6 +1,6 @@
 //! Command-line flags for all settings. They override the environment, which overrides the file.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, parser::ValueSource};
 use moim::config::{
@@ -10,6 +10,10 @@ use moim::config::{
 };
 
 use super::CliError;
+
+/// Settings that `-h` shows: those of a first cluster. `--help` shows all.
+const SHORT_HELP_SETTINGS: [&str; 11] =
+    ["name", "data", "client", "admin", "peer", "join", "expect", "cluster-secret-file", "auth", "can", "jwt.keys"];
 
 /// `--config` and one flag for each setting.
 #[derive(Default)]
@@ -25,19 +29,25 @@ impl SettingsArgs {
         settings.environment_of(std::env::vars_os())?.flags(self.flags)
     }
 
+    /// Warning about a `moim.toml` in the working directory, if no file is named. Its user probably expects it to be read.
+    pub fn unread_file_warning(&self) -> Option<&'static str> {
+        (self.file.is_none() && Path::new("moim.toml").is_file())
+            .then_some("no file was read, but there is a moim.toml here: add --config moim.toml")
+    }
+
     /// Returns settings with which a node can start. `moim serve` and `moim config check` both use this.
     pub fn node_config(self) -> Result<Config, CliError> {
         let is_missing = self.file.as_ref().is_some_and(|file| !file.exists());
+        let unread = self.unread_file_warning().map(|warning| format!("; {warning}")).unwrap_or_default();
         let config = self
             .merge_sources()
             .and_then(Settings::finish)
             .map_err(|problem| settings_problem_to_error(problem, is_missing))?;
         if config.auth.is_none() {
-            return Err(CliError::Usage(
+            return Err(CliError::Usage(format!(
                 "choose how users are known: --auth open believes every client (for development), \
-                 --auth jwt checks signed tokens, --auth hook calls your backend"
-                    .into(),
-            ));
+                 --auth jwt checks signed tokens, --auth hook calls your backend{unread}"
+            )));
         }
         moim::node::check_config_and_files(&config)
             .map_err(|problem| settings_problem_to_error(problem, config.names_missing_file()))?;
@@ -60,6 +70,7 @@ impl Args for SettingsArgs {
     fn augment_args(command: Command) -> Command {
         let file = Arg::new("config")
             .long("config")
+            .short('c')
             .value_name("FILE")
             .value_parser(clap::value_parser!(PathBuf))
             .help("TOML file; flags and MOIM_… variables win over it");
@@ -78,13 +89,17 @@ fn clap_arg_for_setting(key: &'static Key) -> Arg {
         None => "Main settings",
         Some(_) => "Further settings",
     };
-    Arg::new(key.name)
+    let arg = Arg::new(key.name)
         .long(key.flag())
         .value_name(key.kind)
         .action(ArgAction::Set)
-        .allow_hyphen_values(true)
         .help_heading(heading)
-        .help(format!("{}{default}", key.help))
+        .hide_short_help(!SHORT_HELP_SETTINGS.contains(&key.name))
+        .help(format!("{}{default}", key.help));
+    match key.is_switch() {
+        true => arg.num_args(0..=1).default_missing_value("true"),
+        false => arg.allow_hyphen_values(true),
+    }
 }
 
 impl FromArgMatches for SettingsArgs {

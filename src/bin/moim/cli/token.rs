@@ -123,6 +123,8 @@ impl CreateTokenCommand {
         }
         for (name, patterns) in [("rooms", self.rooms), ("read", self.read), ("namespaces", self.namespaces)] {
             if let Some(patterns) = patterns {
+                value::list::refuse_brackets(&patterns.join(","))
+                    .map_err(|why| CliError::Usage(format!("--{name}: {why}")))?;
                 // The command line turns an empty flag into one empty pattern, but the user means none.
                 claims[name] = patterns.into_iter().filter(|pattern| !pattern.is_empty()).collect();
             }

@@ -96,12 +96,15 @@ fn bearer_header(token: &str) -> Result<HeaderValue, CliError> {
 }
 
 /// Returns an address to connect to, without the trailing slash that a browser adds. A node that listens on every
-/// address is reached through loopback.
+/// address is reached through loopback, and so is a port alone.
 ///
 /// # Errors
-/// `Usage` if the address lacks its host or its port.
+/// `Usage` if the address has no port, or an empty host.
 fn normalize_admin_address(address: &str) -> Result<String, CliError> {
     let address = address.trim_end_matches('/');
+    if let Ok(port) = address.parse() {
+        return Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port)).to_string());
+    }
     let host_port = address.split_once("://").map_or(address, |(_, host_port)| host_port).rsplit_once(':');
     if host_port.is_none_or(|(host, port)| host.is_empty() || port.parse::<u16>().is_err()) {
         return Err(invalid_address_error(address));

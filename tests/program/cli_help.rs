@@ -1,0 +1,78 @@
+//! The help that the command line gives a newcomer: help screens, tips, warnings and completions.
+
+use std::process::Command;
+
+use moim::config::keys::KEYS;
+
+use crate::harness::binary::moim_command;
+
+/// Standard output and standard error of a command, as one line.
+fn printed(command: &mut Command) -> String {
+    let output = command.output().expect("it runs");
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+fn moim(args: &[&str]) -> String {
+    printed(&mut moim_command(args))
+}
+
+#[test]
+fn first_example_is_moim_dev() {
+    assert!(moim(&["--help"]).contains("Examples: moim dev"));
+}
+
+#[test]
+fn short_help_is_short_and_long_help_has_every_setting() {
+    let short = String::from_utf8(moim_command(&["serve", "-h"]).output().expect("it runs").stdout).expect("text");
+    assert!(short.lines().count() <= 45 && short.contains("--auth") && short.contains("'--help'"), "{short}");
+    let long = moim(&["serve", "--help"]);
+    KEYS.iter().for_each(|key| assert!(long.contains(&format!("--{} ", key.flag())), "{}", key.name));
+}
+
+#[test]
+fn words_of_other_servers_get_a_tip() {
+    for (args, tip) in
+        [(&["start"][..], "'moim dev'"), (&["stop"], "SIGTERM"), (&["serve", "--port", "1"], "'--client'")]
+    {
+        let text = moim(args);
+        assert!(text.contains(tip) && !text.contains("similar"), "{text}");
+    }
+}
+
+#[test]
+fn boolean_flag_needs_no_value() {
+    let shown = moim(&["config", "show", "--jwt-guests", "--jwt-plain-http", "false"]);
+    assert!(shown.contains("jwt.guests true --") && shown.contains("jwt.plain-http false --"), "{shown}");
+}
+
+#[test]
+fn configuration_file_that_was_not_read_is_named() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let is_named = |args: &[&str]| printed(moim_command(args).current_dir(&folder)).contains("add --config moim.toml");
+    let commands = [&["config", "check", "--auth", "open"][..], &["config", "check"], &["config", "show"], &["serve"]];
+    assert_eq!(commands.map(is_named), [false; 4]);
+    std::fs::write(folder.path().join("moim.toml"), "auth = \"open\"").expect("written");
+    assert_eq!(commands.map(is_named), [true; 4]);
+    assert_eq!(
+        printed(moim_command(&["config", "check", "-c", "moim.toml"]).current_dir(&folder)),
+        "The configuration is valid."
+    );
+}
+
+#[test]
+fn bash_completes_values() {
+    const COMPLETE: &str = r#"source <("$0" completions bash); COMP_WORDS=(moim "$@"); COMP_CWORD=$#
+        _moim moim "${COMP_WORDS[$#]}" "${COMP_WORDS[$#-1]}" 2>/dev/null; echo "${COMPREPLY[@]}""#;
+    for (line, expected) in [
+        ("serve --auth ", "open jwt hook"),
+        ("serve --can d", "delete direct"),
+        ("config check --log-format ", "text json"),
+        ("token admin --role o", "operate"),
+        ("events --type mes", "message"),
+        ("serve --config Cargo.t", "Cargo.toml"),
+    ] {
+        let mut bash = Command::new("bash");
+        bash.args(["-c", COMPLETE, env!("CARGO_BIN_EXE_moim")]).args(line.split(' '));
+        assert_eq!(printed(&mut bash), expected, "{line}");
+    }
+}
