@@ -7,12 +7,13 @@ use axum::response::Response;
 use super::inlined_page::InlinedHtmlPage;
 
 /// Styles and scripts, in the order in which `index.html` names them.
-const CHAT_PAGE_ASSETS: [(&str, &str); 16] = [
+const CHAT_PAGE_ASSETS: [(&str, &str); 17] = [
     ("base.css", include_str!("base.css")),
     ("chat.css", include_str!("chat.css")),
     ("socket.io.min.js", include_str!("socket.io.min.js")),
     ("dom.js", include_str!("dom.js")),
     ("view.js", include_str!("view.js")),
+    ("message_focus.js", include_str!("message_focus.js")),
     ("user.js", include_str!("user.js")),
     ("token.js", include_str!("token.js")),
     ("room.js", include_str!("room.js")),

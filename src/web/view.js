@@ -68,6 +68,7 @@ class MessageList {
     const [shown, before] = [[entry.text, entry.moim, quote], this.items.get(entry)];
     if (before?.shown.every((part, nth) => part === shown[nth])) return before.item;
     const item = entry.note === undefined ? messageItem(entry, quote) : element("li", "note", entry.note);
+    for (const control of item.querySelectorAll("button, a")) control.tabIndex = -1; // see message_focus.js
     const focused = [...(before?.item.querySelectorAll("button") ?? [])].indexOf(document.activeElement);
     if (focused >= 0) queueMicrotask(() => (item.querySelectorAll("button")[focused] ?? item.querySelector("button")).focus());
     this.items.set(entry, { item, shown });
@@ -87,6 +88,8 @@ function messageItem(message, quote) {
   if (at) who.append(Object.assign(button("⋯", () => offerActions(message), "more"), { ariaLabel: "React, reply and more" }));
   const body = element("div", "text", ...linked(asText(text)));
   body.dir = "auto";
+  // Korean lines break at spaces. Chinese and Japanese have none, so they keep the browser's rule.
+  body.classList.toggle("korean", /\p{Script=Hangul}/u.test(body.textContent));
   const reactions = Object.entries(moim?.reactions ?? {}).map(([emoji, count]) =>
     Object.assign(button(`${emoji} ${count}`, () => react(message, emoji)), { ariaPressed: String(moim.mine?.includes(emoji) ?? false) }));
   const parts = [who, quote && element("div", "quote", quote), body, reactions.length > 0 && element("div", "reactions", ...reactions)];

@@ -28,7 +28,7 @@ async function open(browser, address, options) {
   return { page, errors, shows };
 }
 
-test("the dashboard", { skip }, withCluster({}, async ({ cluster, step, cleanup }) => {
+test("the dashboard", { skip }, withCluster({ settings: { can: "all" } }, async ({ cluster, step, cleanup }) => {
   const browser = await startBrowser();
   cleanup(() => browser.close());
   let load;
@@ -100,6 +100,17 @@ test("the dashboard", { skip }, withCluster({}, async ({ cluster, step, cleanup 
     assert.match((await read(cluster.nodes[0], "after=00000000001")).text, /^event: gap\n/);
     assert.match((await read(cluster.nodes[0], "after=zzzzzzzzzzz")).text, /^event: gap\n/, "an id of another cluster");
     assert.deepEqual([(await read(cluster.nodes[0], "after=1")).status, (await read(cluster.nodes[0], "type=messages")).status], [400, 400]);
+  });
+
+  await step("a direct conversation has the names of its users", async () => {
+    const ada = await Client.ready(cluster.nodes[0].url, { user: "ada" });
+    await ada.ok("message", { to: "<b>bob", text: "hello" });
+    const { page, errors, shows } = await open(browser, admin(cluster.nodes[0]));
+    await shows("#found", /(<b>bob ↔ ada|ada ↔ <b>bob) \(direct\)/);
+    await page.getByText("Users", { exact: true }).click();
+    await page.getByRole("button", { name: "ada", exact: true }).click();
+    await shows("#found .details", /<b>bob.*\(direct\)/);
+    assert.deepEqual(errors, []);
   });
 
   await step("a message is sent to a room, and a user is found and disconnected", async () => {

@@ -106,5 +106,47 @@ test("an everyday chat on the page", { skip }, withCluster({ nodes: 1, settings 
     await bob.page.evaluate("location.hash = '@cy'");
     await has(bob, "#block, .text", ["unblock", "buy now"]);
   });
+
+  await step("the messages are one tab stop, and arrow keys reach their buttons and links", async () => {
+    await cy.ok("join", "keys");
+    const texts = ["first https://example.org/", "second", "third"];
+    for (const text of texts) await say("keys", text);
+    await ada.page.evaluate("location.hash = 'keys'");
+    await has(ada, ".text", texts);
+    const press = async (...keys) => { for (const key of keys) await ada.page.keyboard.press(key); };
+    await ada.page.focus("#text");
+    await press("Shift+Tab");
+    assert.equal(await ada.focused(), "messages");
+    await press("ArrowUp", "ArrowUp", "ArrowUp", "ArrowRight");
+    await has(ada, ":focus", ["https://example.org/"]);
+    await press("ArrowDown", "Enter");
+    await ada.shows("#actions-title", "cy: second");
+    await press("Escape", "Tab");
+    assert.equal(await ada.focused(), "text");
+  });
+
+  await step("a Korean line breaks between words", async () => {
+    const text = "오늘 점심은 회사 앞에서 만나겠습니다 ".repeat(12).trim();
+    await say("keys", text);
+    const linesOfWords = await ada.page.locator(".text", { hasText: text }).evaluate(({ firstChild, ownerDocument }) =>
+      [...firstChild.data.matchAll(/\S+/g)].map(({ 0: word, index }) => {
+        const range = ownerDocument.createRange();
+        range.setStart(firstChild, index);
+        range.setEnd(firstChild, index + word.length);
+        return [...range.getClientRects()].map(({ top }) => top);
+      }));
+    assert.ok(new Set(linesOfWords.flat()).size > 1, "the text has several lines");
+    assert.deepEqual(linesOfWords.filter((lines) => lines.length > 1), []);
+  });
+
+  await step("a page of another origin connects with credentials", async () => {
+    const page = await browser.newPage();
+    await page.goto(`http://127.0.0.1:${node.admin}/livez`);
+    await page.addScriptTag({ url: `${node.url}/socket.io/socket.io.js` });
+    const outcome = await page.evaluate((url) => new Promise((resolve) => {
+      globalThis.io(url, { withCredentials: true, auth: { user: "dan" } }).on("ready", ({ user }) => resolve(user)).on("connect_error", ({ message }) => resolve(message));
+    }), node.url);
+    assert.equal(outcome, "dan");
+  });
   assert.deepEqual([ada, bob].flatMap(({ errors }) => errors).filter((error) => !error.includes("ERR_INTERNET_DISCONNECTED")), []);
 }));

@@ -10,22 +10,41 @@ function place(kind, name, rest = "") {
   return /^\.\.?$/.test(name) ? path`/v1/${kind}/-` + `${rest}?name=${name}&` : path`/v1/${kind}/${name}` + `${rest}?`;
 }
 
+/**
+ * The name under which a room is shown: a direct conversation has those of its users.
+ * @param {{ room: string, direct?: string[] }} row
+ */
+const roomLabel = ({ room, direct }) => (direct?.length ? `${direct.join(" ↔ ")} (direct)` : room);
+
+/**
+ * The labels of rooms, as one text. Each direct conversation needs a request, so only `PAGE` of them are named.
+ * @param {string[]} rooms
+ * @param {string} ns
+ */
+async function roomLabels(rooms, ns) {
+  const [named, direct] = [false, true].map((wanted) => rooms.filter((room) => room.startsWith("moim:") === wanted));
+  const rows = await Promise.all(direct.slice(0, PAGE).map((room) => source.read(place("rooms", room) + path`ns=${ns}&limit=1`)));
+  const rest = direct.length > PAGE ? [count(direct.length - PAGE, "more direct conversation")] : [];
+  return [...named, ...rows.map(roomLabel), ...rest].join(", ") || "no rooms";
+}
+
 /// The kinds of things: headings, what the search field takes, the rows of an answer, and the details of one row.
 const KINDS = {
   rooms: {
     hint: "Room's name begins with …",
     headings: ["Room", "Members", "Sessions", "Entries"],
-    rows: ({ rooms }) => rooms.map(({ room, members, sids, entries }) => ({ name: room, cells: [members, sids, entries] })),
+    rows: ({ rooms }) => rooms.map((row) => ({ name: row.room, label: roomLabel(row), cells: [row.members, row.sids, row.entries] })),
     details: async (room, ns) => {
-      const { users } = await source.read(place("rooms", room) + path`ns=${ns}&limit=50`);
+      const { users, direct } = await source.read(place("rooms", room) + path`ns=${ns}&limit=50`);
+      const label = roomLabel({ room, direct });
       const people = users.map(({ user, online }) => element("li", online ? "online" : "", element("bdi", "", user)));
       const send = action("Send a message…", {
-        title: `Send a message to ${room}`,
+        title: `Send a message to ${label}`,
         text: "It comes from the server, and stays in the room's history.",
         input: true,
         run: async (text) => {
           await source.change(place("rooms", room, "/messages") + path`ns=${ns}`, { text });
-          return `Sent to ${room}.`;
+          return `Sent to ${label}.`;
         },
       });
       return [element("ul", "people", ...people), ...(mayChange ? [send] : [])];
@@ -37,8 +56,9 @@ const KINDS = {
     rows: ({ users }) => users.map(({ user, rooms, sids, online }) => ({ name: user, cells: [rooms, sids, online ? "online" : "offline"] })),
     details: async (user) => {
       const { namespaces, banned } = await source.read(place("users", user));
-      const lines = namespaces.flatMap(({ ns, rooms, sids }) => [
-        element("p", "", `In ${ns}: `, element("bdi", "", rooms.join(", ") || "no rooms")),
+      const labels = await Promise.all(namespaces.map(({ ns, rooms }) => roomLabels(rooms, ns)));
+      const lines = namespaces.flatMap(({ ns, sids }, nth) => [
+        element("p", "", `In ${ns}: `, element("bdi", "", labels[nth])),
         ...sids.map(({ sid, node, attached }) => element("p", "", element("code", "", sid), attached ? ` on ${node}` : " away")),
       ]);
       if (banned) lines.push(element("p", "bad", `Banned${banned.reason ? `: ${banned.reason}` : ""}`));
@@ -50,9 +70,9 @@ const KINDS = {
     headings: ["Session", "User", "Node", "State"],
     rows: ({ sids }) => sids.map(({ sid, user, node, attached }) => ({ name: sid, cells: [user, node, attached ? "connected" : "away"] })),
     details: async (sid) => {
-      const { user, rooms, transport, generation } = await source.read(path`/v1/sids/${sid}`);
+      const { user, ns, rooms, transport, generation } = await source.read(path`/v1/sids/${sid}`);
       const moves = generation === 1 ? "has never moved" : `has moved ${count(generation - 1, "time")}`;
-      return [element("p", "", `${transport ?? "no connection"}, ${moves}`), element("p", "", "Receives in ", element("bdi", "", rooms.join(", ") || "no rooms")), ...disconnect(user)];
+      return [element("p", "", `${transport ?? "no connection"}, ${moves}`), element("p", "", "Receives in ", element("bdi", "", await roomLabels(rooms, ns))), ...disconnect(user)];
     },
   },
 };
@@ -119,8 +139,8 @@ class Search {
     const focused = document.activeElement?.getAttribute("data-name");
     $("query").placeholder = kind.hint;
     $("found").tHead.replaceChildren(element("tr", "", ...kind.headings.map((heading) => element("th", "", heading))));
-    $("found").tBodies[0].replaceChildren(...rows.flatMap(({ name, cells }) => {
-      const button = element("button", "", element("bdi", "", name));
+    $("found").tBodies[0].replaceChildren(...rows.flatMap(({ name, label = name, cells }) => {
+      const button = element("button", "", element("bdi", "", label));
       Object.assign(button, { type: "button", ariaExpanded: String(name === open) });
       button.dataset.name = name;
       button.onclick = () => {
