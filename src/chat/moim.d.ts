@@ -27,7 +27,8 @@ export interface Refusal {
   error: { code: ErrorCode; message: string; retry: boolean };
 }
 
-export type Answer<T = unknown> = ({ ok: true; error?: undefined } & T) | Refusal;
+/** An ack. The fields of `T` are undefined in a refusal, so an ack can be destructured before `ok` is tested. */
+export type Answer<T = unknown> = ({ ok: true; error?: undefined } & T) | (Refusal & { [Field in keyof T]?: undefined });
 
 export type Message<Text = string, Fields = unknown> = Fields & {
   room: string;
@@ -142,15 +143,23 @@ export interface ServerEvents<Text = string, Fields = unknown> {
   "moim:offset": () => void;
 }
 
-/** Calls that `ClientEvents` cannot describe: events without an acknowledgement, and events without a request. */
-interface ShortCalls<Text, Fields> {
+/**
+ * Calls that `ClientEvents` cannot describe: events without an acknowledgement, and events without a request. `Failure` is the
+ * argument that a timeout puts before the answer.
+ */
+interface ShortCalls<Text, Fields, Failure extends unknown[] = []> {
   emit<Event extends keyof Requests>(event: Event, request: Requests<Text, Fields>[Event][0]): unknown;
-  emit(event: "rooms", ack: (answer: Answer<{ rooms: string[] }>) => void): unknown;
-  emit(event: "blocks", ack: (answer: Answer<{ users: string[] }>) => void): unknown;
+  emit(event: "rooms", ack: (...args: [...Failure, Answer<{ rooms: string[] }>]) => void): unknown;
+  emit(event: "blocks", ack: (...args: [...Failure, Answer<{ users: string[] }>]) => void): unknown;
   emitWithAck(event: "rooms"): Promise<Answer<{ rooms: string[] }>>;
   emitWithAck(event: "blocks"): Promise<Answer<{ users: string[] }>>;
   readonly volatile: this;
 }
 
-export type ChatSocket<Text = string, Fields = unknown> = ShortCalls<Text, Fields> &
-  Socket<ServerEvents<Text, Fields>, ClientEvents<Text, Fields>>;
+type TypedSocket<Text, Fields> = Socket<ServerEvents<Text, Fields>, ClientEvents<Text, Fields>>;
+
+interface TimedCalls<Text, Fields> {
+  timeout(ms: number): ShortCalls<Text, Fields, [Error]> & ReturnType<TypedSocket<Text, Fields>["timeout"]>;
+}
+
+export type ChatSocket<Text = string, Fields = unknown> = ShortCalls<Text, Fields> & TimedCalls<Text, Fields> & TypedSocket<Text, Fields>;
