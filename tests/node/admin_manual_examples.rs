@@ -68,6 +68,9 @@ async fn each_manual_example_gets_the_documented_response() {
         let seen: Value = serde_json::from_str(&text).unwrap_or_else(|_| panic!("{path} is not JSON: {text}"));
         let shown: Value = serde_json::from_str(&response.replace("{sid}", sid)).expect("the page shows JSON");
         assert_eq!(json_shape(&seen, &shown), json_shape(&shown, &seen), "{method} {path}");
+        for level in ["/level", "/nodes/0/max_level"].iter().filter_map(|field| shown.pointer(field)) {
+            assert_eq!(level, moim_raft::level::KNOWN.max, "{path}");
+        }
         count += 1;
     }
     assert!(count > 10, "{count} examples");
