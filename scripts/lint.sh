@@ -1,17 +1,23 @@
 #!/usr/bin/env bash
 # Finds faults in the JavaScript and in the shell scripts, as clippy does in the Rust. Needs `npm ci` in tests/clients.
+#
+#   scripts/lint.sh [shell|javascript]      # both unless one is named
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-command -v shellcheck >/dev/null || {
-  echo "lint.sh: missing: shellcheck. On Debian: apt-get install shellcheck" >&2
-  exit 2
-}
 PATH="$PWD/tests/clients/node_modules/.bin:$PATH"
 
 failed=0
-# A shell script is known by its first line, because some have no name that ends in .sh.
-git grep -lzE --untracked '^#!.*\b(ba)?sh\b' | xargs -0 shellcheck || failed=1
-eslint --config tests/clients/eslint.config.mjs tests src/web || failed=1
-for page in src/web src/web/dashboard; do tsc --project "$page/jsconfig.json" || failed=1; done
+if [ "${1-}" != javascript ]; then
+  command -v shellcheck >/dev/null || {
+    echo "lint.sh: missing: shellcheck. On Debian: apt-get install shellcheck" >&2
+    exit 2
+  }
+  # A shell script is known by its first line, because some have no name that ends in .sh.
+  git grep -lzE --untracked '^#!.*\b(ba)?sh\b' | xargs -0 shellcheck || failed=1
+fi
+if [ "${1-}" != shell ]; then
+  eslint --config tests/clients/eslint.config.mjs tests src/web || failed=1
+  for page in src/web src/web/dashboard; do tsc --project "$page/jsconfig.json" || failed=1; done
+fi
 exit "$failed"

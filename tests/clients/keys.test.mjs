@@ -11,6 +11,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { Client, unique } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
+import { skipWithout } from "./harness/installed.mjs";
 import { Ledger } from "./harness/ledger.mjs";
 import { publish } from "./harness/load.mjs";
 import { freePort } from "./harness/ports.mjs";
@@ -72,14 +73,15 @@ class LoginService {
   }
 }
 
-const login = await LoginService.start();
-after(() => login.close());
+const skip = skipWithout("openssl");
+const login = skip ? undefined : await LoginService.start();
+after(() => login?.close());
 // The node also has a file with a private key. The log warns of it once.
 const own = join(folder, "own.pem");
 writeFileSync(own, pairs().EdDSA.privateKey.export({ type: "pkcs8", format: "pem" }));
-const settings = { "jwt.keys": `${login.url},${own}`, "jwt.leeway": "0s" };
+const settings = { "jwt.keys": `${login?.url},${own}`, "jwt.leeway": "0s" };
 
-test("a login service changes its keys under load, and is away",
+test("a login service changes its keys under load, and is away", { skip },
   withCluster({ auth: "jwt", settings, start: false }, async ({ cluster, step }) => {
     const [one, two, three] = cluster.nodes;
     for (const node of cluster.nodes) {
@@ -148,7 +150,7 @@ test("a login service changes its keys under load, and is away",
     });
   }));
 
-test("a page that is no set of keys is never taken for a secret",
+test("a page that is no set of keys is never taken for a secret", { skip },
   withCluster({ nodes: 1, auth: "jwt", settings, start: false }, async ({ cluster }) => {
     const [node] = cluster.nodes;
     const page = "<html><body>This page is down for maintenance.</body></html>";
@@ -171,7 +173,7 @@ test("a page that is no set of keys is never taken for a secret",
     delete login.page;
   }));
 
-test("an address is read through a proxy, and a new key needs no id",
+test("an address is read through a proxy, and a new key needs no id", { skip },
   withCluster({ nodes: 1, auth: "jwt", settings, start: false }, async ({ cluster, cleanup }) => {
     const [node] = cluster.nodes;
     let tunnels = 0;

@@ -7,6 +7,7 @@ import { join } from "node:path";
 import { withCluster } from "./harness/cluster.mjs";
 import { Haproxy } from "./harness/haproxy.mjs";
 import { http } from "./harness/http.mjs";
+import { skipWithout } from "./harness/installed.mjs";
 import { Load } from "./harness/load.mjs";
 import { eventually } from "./harness/wait.mjs";
 
@@ -20,7 +21,7 @@ function certificate(folder, name, by) {
   assert.equal(status, 0, stderr);
 }
 
-test("nodes begin to demand certificates from each other, and clients lose nothing",
+test("nodes begin to demand certificates from each other, and clients lose nothing", { skip: skipWithout("openssl") },
   withCluster({ trace: true }, async ({ cluster, step, cleanup }) => {
     const file = (name) => join(cluster.folder, name);
     certificate(cluster.folder, "authority");

@@ -9,6 +9,7 @@ import { Client, closeAll, unique } from "./harness/client.mjs";
 import { BIN } from "./harness/cluster.mjs";
 import { spawnGuarded } from "./harness/guard.mjs";
 import { http } from "./harness/http.mjs";
+import { skipWithout } from "./harness/installed.mjs";
 import { freePort } from "./harness/ports.mjs";
 import { eventually } from "./harness/wait.mjs";
 
@@ -24,7 +25,7 @@ function renew() {
   assert.equal(made.status, 0, made.stderr);
 }
 
-test("the stock client chats by https and wss, and stays when the certificate changes", { timeout: 300_000 }, async (t) => {
+test("the stock client chats by https and wss, and stays when the certificate changes", { skip: skipWithout("openssl"), timeout: 300_000 }, async (t) => {
   renew();
   const [client, admin, peer] = [await freePort(), await freePort(), await freePort()];
   const at = (port) => `127.0.0.1:${port}`;

@@ -1,24 +1,12 @@
 // The chat page in Debian's Chromium, as its user sees it.
-import { accessSync, constants } from "node:fs";
-import { delimiter, join } from "node:path";
 import { chromium } from "playwright-core";
+import { findProgram } from "./installed.mjs";
 import { eventually } from "./wait.mjs";
 
 const ARGS = ["--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"];
 
-function onPath(name) {
-  return process.env.PATH.split(delimiter).map((folder) => join(folder, name)).find((file) => {
-    try {
-      accessSync(file, constants.X_OK);
-      return true;
-    } catch {
-      return false;
-    }
-  });
-}
-
 /// Path of the browser; undefined if there is none.
-export const CHROMIUM = process.env.CHROMIUM_BIN ?? onPath("chromium");
+export const CHROMIUM = findProgram("chromium") ?? findProgram("google-chrome");
 
 /// A browser with a new, empty profile.
 export const startBrowser = () => chromium.launch({ executablePath: CHROMIUM, headless: true, args: ARGS });

@@ -1,13 +1,14 @@
 // Caddy in front of a cluster, with the file that `scripts/deploy/` offers to operators.
-import { existsSync, readFileSync, writeFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { leadsTo } from "./client.mjs";
 import { spawnGuarded } from "./guard.mjs";
 import { http } from "./http.mjs";
+import { findProgram, skipWithout } from "./installed.mjs";
 import { freePort } from "./ports.mjs";
 import { eventually } from "./wait.mjs";
 
-const BIN = process.env.CADDY_BIN ?? "/usr/bin/caddy";
+const BIN = findProgram("caddy");
 const FILE = new URL("../../../scripts/deploy/Caddyfile", import.meta.url);
 
 /// The file with this cluster's addresses in the place of its own, without the certificate and without Caddy's admin port.
@@ -16,7 +17,7 @@ function caddyfile(port, nodes) {
   return nodes.reduce((text, { client }, nth) => text.replace(`10.0.0.${nth + 1}:3000`, `127.0.0.1:${client}`), text);
 }
 
-export const missing = existsSync(BIN) ? false : `there is no Caddy at ${BIN}`;
+export const missing = skipWithout("caddy");
 
 export class Caddy {
   static async start({ folder, nodes }) {

@@ -10,6 +10,7 @@ import { fileURLToPath } from "node:url";
 import { closeAll } from "./client.mjs";
 import { spawnGuarded } from "./guard.mjs";
 import { http } from "./http.mjs";
+import { MissingProgram } from "./installed.mjs";
 import { freePort } from "./ports.mjs";
 import { Proxy, firstBytes } from "./proxy.mjs";
 import { leaks } from "./secrets.mjs";
@@ -254,27 +255,33 @@ export class Cluster {
   }
 }
 
-/// A test body that gets a running cluster, and `step(name, fn)` for subtests whose failure keeps the logs.
+/// A test body that gets a running cluster, and `step(name, fn)` for subtests whose failure keeps the logs. A missing
+/// program skips the rest of the test, because later steps may depend on the one that needed it.
 export function withCluster(options, body) {
   return async (t) => {
     const cluster = await Cluster.start(options);
     const cleanups = [];
     let failed = false;
+    let missingProgram;
     const watched = (fn) => async (inner) => {
       try {
         return await fn(inner);
       } catch (error) {
+        if (error instanceof MissingProgram) {
+          missingProgram = error;
+          return inner.skip(error.message);
+        }
         failed = true;
         throw error;
       }
     };
-    const step = (name, fn) => t.test(name, watched(fn));
+    const step = (name, fn) => t.test(name, { skip: missingProgram?.message }, watched(fn));
     try {
       await watched(async () => {
         await body({ cluster, t, step, cleanup: (fn) => cleanups.push(fn) });
         const found = await cluster.leaks();
         if (found.length > 0) throw new Error(`a secret is in a log or an answer:\n${found.join("\n")}`);
-      })();
+      })(t);
     } finally {
       closeAll();
       for (const fn of cleanups.reverse()) await fn();

@@ -1,12 +1,11 @@
 // HAProxy in front of a cluster, configured as an operator would: it only asks /readyz.
-import { existsSync, readFileSync, writeFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { connect } from "node:net";
 import { join } from "node:path";
 import { spawnGuarded } from "./guard.mjs";
+import { requireProgram } from "./installed.mjs";
 import { freePort } from "./ports.mjs";
 import { eventually, within } from "./wait.mjs";
-
-const BIN = process.env.HAPROXY_BIN ?? "/usr/sbin/haproxy";
 
 // Pages are also served below /chat/, as in many companies' networks.
 const BELOW = "  http-request replace-path ^/chat(/.*) \\1\n";
@@ -50,7 +49,7 @@ export class Haproxy {
   /// removes a node that is only slow. `alive` is the path that is asked and the status that is expected.
   /// `send` is the option of HAProxy with which it says for whom it connects.
   static async start(cluster, { mode = "http", check = "inter 200ms fall 1 rise 1", send = "", alive = {} } = {}) {
-    if (!existsSync(BIN)) throw new Error(`there is no HAProxy at ${BIN}: apt-get install haproxy, or set HAPROXY_BIN`);
+    const program = requireProgram("haproxy");
     const haproxy = new Haproxy();
     const port = await freePort();
     haproxy.control = join(cluster.folder, "haproxy.sock");
@@ -58,7 +57,7 @@ export class Haproxy {
     const written = mode === "offered" ? offered : config;
     writeFileSync(file, written({ mode, check, send, alive }, port, cluster.nodes, haproxy.control));
     Object.assign(haproxy, { port, url: `http://127.0.0.1:${port}` });
-    haproxy.child = spawnGuarded(BIN, ["-db", "-f", file], { logFile: join(cluster.folder, "haproxy.log") });
+    haproxy.child = spawnGuarded(program, ["-db", "-f", file], { logFile: join(cluster.folder, "haproxy.log") });
     await eventually("HAProxy sees every node", async () => (await haproxy.up()).length === cluster.nodes.length);
     return haproxy;
   }

@@ -1,13 +1,14 @@
 // nginx in front of a cluster, with the file that `scripts/deploy/` offers to operators.
-import { existsSync, readFileSync, writeFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { leadsTo } from "./client.mjs";
 import { spawnGuarded } from "./guard.mjs";
 import { http } from "./http.mjs";
+import { findProgram, skipWithout } from "./installed.mjs";
 import { freePort } from "./ports.mjs";
 import { eventually } from "./wait.mjs";
 
-const BIN = process.env.NGINX_BIN ?? "/usr/sbin/nginx";
+const BIN = findProgram("nginx");
 const SITE = new URL("../../../scripts/deploy/nginx.conf", import.meta.url);
 
 /// The site with this cluster's addresses in the place of its own.
@@ -31,7 +32,7 @@ http {
 }
 `;
 
-export const missing = existsSync(BIN) ? false : `there is no nginx at ${BIN}`;
+export const missing = skipWithout("nginx");
 
 export class Nginx {
   static async start(cluster) {

@@ -8,6 +8,7 @@ import { existsSync, mkdirSync, readFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { createInterface } from "node:readline";
 import { fileURLToPath } from "node:url";
+import { skipWithout } from "./installed.mjs";
 import { eventually } from "./wait.mjs";
 
 const HERE = join(dirname(fileURLToPath(import.meta.url)), "..", "python");
@@ -20,10 +21,10 @@ const INSTALL = `
   "$FOLDER.part/bin/python3" -m pip install --quiet --disable-pip-version-check -r "$REQUIREMENTS"
   mv -T "$FOLDER.part" "$FOLDER"`;
 
-/// Reason why these tests cannot run here, or false. None is skipped if MOIM_TEST_DEV=1 is set.
+/// Reason why these tests cannot run here, or false.
 export function missing() {
-  const found = spawnSync("python3", ["-c", ""]).status === 0;
-  return found || process.env.MOIM_TEST_DEV === "1" ? false : "python3 is not installed (Debian: apt install python3-venv)";
+  const found = spawnSync("python3", ["-c", "import ensurepip, sys; sys.exit(sys.version_info < (3, 11))"]).status === 0;
+  return found ? skipWithout("flock") : "needs python3, 3.11 or later with venv";
 }
 
 /// The interpreter with the packages of requirements.txt. It is installed once for each version of that file, also if several

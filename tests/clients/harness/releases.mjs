@@ -2,6 +2,7 @@
 import { spawnSync } from "node:child_process";
 import { closeSync, existsSync, openSync, readdirSync } from "node:fs";
 import { join } from "node:path";
+import { skipWithout } from "./installed.mjs";
 
 /// Folder of the released binaries. They are too large for the repository.
 const FOLDER = process.env.MOIM_TEST_RELEASES ?? "";
@@ -12,7 +13,7 @@ const files = canRun && existsSync(FOLDER) ? readdirSync(FOLDER) : [];
 export const releases = files.flatMap((file) => file.match(/^moim-(.+)\.xz$/)?.[1] ?? []).sort();
 
 /// Reason why no upgrade can be tried, or false.
-export const missing = releases.length ? false : "MOIM_TEST_RELEASES names no folder with released binaries for this machine";
+export const missing = releases.length ? skipWithout("xz") : "MOIM_TEST_RELEASES names no folder with released binaries for this machine";
 
 /// Unpacks the binary of a release into `folder` and returns its path.
 export function unpack(release, folder) {

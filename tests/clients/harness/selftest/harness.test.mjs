@@ -9,6 +9,7 @@ import { spawn } from "node:child_process";
 import { fileURLToPath } from "node:url";
 import { closeAll } from "../client.mjs";
 import { Haproxy } from "../haproxy.mjs";
+import { skipWithout } from "../installed.mjs";
 import { Load } from "../load.mjs";
 import { Proxy, firstBytes } from "../proxy.mjs";
 import { Raw } from "../raw.mjs";
@@ -154,7 +155,7 @@ test("cut resets at once", async () => {
   await close();
 });
 
-test("HAProxy takes out a node that is not ready, and takes it back", async () => {
+test("HAProxy takes out a node that is not ready, and takes it back", { skip: skipWithout("haproxy") }, async () => {
   const folder = mkdtempSync(join(tmpdir(), "moim-haproxy-"));
   const servers = [await fakeServer(), await fakeServer()];
   const nodes = servers.map(({ port }, i) => ({ name: `node${i + 1}`, client: port }));

@@ -1,0 +1,33 @@
+#!/usr/bin/env bash
+# Installs Debian packages, and leaves their services stopped and disabled. The tests start their own servers, while a package's
+# service would listen on public ports from now on. setup.sh runs this as root.
+#
+#   scripts/apt-install.sh PACKAGE…
+set -uo pipefail
+export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
+
+enabled_services() { compgen -G '/etc/systemd/system/multi-user.target.wants/*.service' | sed 's|.*/||'; }
+enabled_before=$(enabled_services)
+temporary_policy=
+
+clean_up() {
+  rm -f "$temporary_policy"
+  command -v systemctl >/dev/null || return 0
+  enabled_services | grep -vxF "$enabled_before" | xargs -r systemctl --quiet disable
+}
+trap clean_up EXIT
+
+# policy-rc.d tells packages whether they may start a service, and 101 means no. A machine's own policy stays in force.
+if [ ! -e /usr/sbin/policy-rc.d ]; then
+  temporary_policy=/usr/sbin/policy-rc.d
+  printf '#!/bin/sh\nexit 101\n' >"$temporary_policy" && chmod 755 "$temporary_policy" || exit
+fi
+
+apt_install() {
+  apt-get install -qq --no-install-recommends --no-remove -o DPkg::Lock::Timeout=300 -o DPkg::Options::=--force-confold "$@" >/dev/null
+}
+apt_install "$@" && exit
+# One package with a conflict fails the whole list, so each is installed alone.
+status=0
+for package; do apt_install "$package" || status=1; done
+[ "$status" = 0 ]
