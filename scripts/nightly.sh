@@ -9,13 +9,14 @@
 #   store     22   random faults for 10 minutes, each failpoint in both roles, 100 power cuts (as root), long random histories
 #   clients   20   stock clients during random faults for 10 minutes; a client in Rust (which needs libssl-dev and pkg-config), a
 #                  project outside the checkout, the Debian package, also in a real systemd (as root, with Debian's packages
-#                  systemd-container and debootstrap)
+#                  systemd-container and debootstrap); kubernetes.yaml in a real API server (fetched with micromamba, if there is one)
 #   peer      13   our log beside an independent one, on the same random operations
 #   fuzz       9   damaged input for our parsers, 20 seconds for each kind
 #   api       25   the API of both crates beside that of the last release; most of it builds cargo-semver-checks, once
 #   release   20   all stock clients against the optimised program, and its speed beside that of the last release
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
+source scripts/setup.sh
 export MOIM_TEST_NIGHTLY=1 MOIM_TEST_DEV=1 MOIM_TEST_SEED="${MOIM_TEST_SEED:-$RANDOM}" MOIM_TEST_CHAOS_SEED="${MOIM_TEST_CHAOS_SEED:-$RANDOM}" MOIM_TEST_POWER_SEED="${MOIM_TEST_POWER_SEED:-$RANDOM}"
 
 store() {
@@ -27,6 +28,11 @@ store() {
 }
 
 clients() {
+  # Debian has no package of Kubernetes' API server.
+  if has micromamba && [ ! -x "$TOOLS/kubernetes/bin/kube-apiserver" ]; then
+    micromamba create --quiet --yes --prefix "$TOOLS/kubernetes" --channel conda-forge kubernetes-server=1.34 kubernetes-client=1.34 etcd
+  fi
+  export PATH="$TOOLS/kubernetes/bin:$PATH"
   cargo build --locked --bins --examples && npm ci --prefix tests/clients --no-audit --no-fund &&
     MOIM_TEST_SECONDS=${MOIM_TEST_SECONDS:-600} npm run nightly --prefix tests/clients
 }
@@ -55,6 +61,8 @@ for part in "${parts[@]}"; do
     *) echo "nightly.sh: there is no part $part: store, clients, peer, fuzz, api or release" >&2; exit 2 ;;
   esac
 done
+# shellcheck disable=SC2119 # The argument is optional.
+install_missing
 failed=()
 for part in "${parts[@]}"; do
   begun=$SECONDS

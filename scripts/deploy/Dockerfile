@@ -13,6 +13,9 @@ WORKDIR /moim
 COPY Cargo.toml Cargo.lock ./
 COPY raft raft
 COPY src src
+# Cargo.toml names a workspace member and two examples in these folders. They are not compiled.
+COPY tests/peer tests/peer
+COPY tests/library tests/library
 # Appended to the version, so that operators see which build each node runs.
 ARG MOIM_COMMIT=
 RUN cargo build --release --locked --bin moim && strip target/release/moim

@@ -85,10 +85,11 @@ test("the files for containers, Kubernetes, Prometheus and Grafana fit moim", { 
       }
     });
 
-    await step("promtool takes the alerts and the names of the metrics", (t) => {
-      if (spawnSync(PROMTOOL, ["--version"]).status !== 0) return t.skip("there is no promtool (Debian's package prometheus)");
+    await step("promtool takes the configuration, the alerts and the names of the metrics", (t) => {
+      if (spawnSync(PROMTOOL, ["--version"]).status !== 0) return t.skip("needs promtool");
       const promtool = (args, input) => spawnSync(PROMTOOL, args, { input, encoding: "utf8", timeout: 300_000 });
-      for (const { status, stdout, stderr } of [promtool(["check", "rules", join(FOLDER, "moim-alerts.yml")]), promtool(["check", "metrics"], scrape.text)]) {
+      const config = promtool(["check", "config", "--syntax-only", join(FOLDER, "prometheus.yml")]);
+      for (const { status, stdout, stderr } of [config, promtool(["check", "rules", join(FOLDER, "moim-alerts.yml")]), promtool(["check", "metrics"], scrape.text)]) {
         assert.equal(status, 0, stdout + stderr);
       }
     });
@@ -108,6 +109,7 @@ test("the files for containers, Kubernetes, Prometheus and Grafana fit moim", { 
       const before = seconds(pod.containers[0].lifecycle.preStop.exec.command[1]);
       assert.ok(pod.terminationGracePeriodSeconds > before + deadline);
       assert.ok(seconds(read("moim.service").match(/^TimeoutStopSec=(.*)$/m)[1]) > deadline);
+      assert.ok(seconds(read("compose.yaml").match(/stop_grace_period: (.*)/)[1]) > deadline);
       assert.ok(seconds(read("Dockerfile").match(/--stop-timeout (\d+)/)[1]) > deadline);
     });
   }),

@@ -1,0 +1,93 @@
+# Three nodes and HAProxy on one machine, for Docker Compose. Build the image "moim" as the Dockerfile says. Then, in this folder:
+#
+#   mkdir -m 700 secrets
+#   docker run --rm moim token secret > secrets/cluster.secret
+#   docker run --rm moim token secret > secrets/jwt.secret
+#   docker run --rm moim token admin --role operate --name operator > secrets/operator.token
+#   tail -1 secrets/operator.token > secrets/operators
+#   chmod 644 secrets/*.secret secrets/operators
+#   docker compose up --wait
+#
+# Compose mounts a secret with the file's owner and mode, and the nodes run as user 10001. So the files are readable for all, and
+# their folder protects them.
+#
+# Clients connect to port 3000, with tokens that are signed with jwt.secret. The dashboard is at http://127.0.0.1:3101, and asks for
+# the first line of operator.token.
+#
+# "docker compose up" and "docker compose restart" stop all nodes at once. Deploy a new image or setting one node at a time:
+#
+#   for node in node1 node2 node3; do docker compose up --wait --force-recreate $node || break; done
+
+x-settings: &settings
+  MOIM_AUTH: jwt
+  MOIM_JWT_KEYS: /run/secrets/jwt.secret
+  MOIM_PEER: 0.0.0.0:3200
+  MOIM_JOIN: node1:3200,node2:3200,node3:3200
+  MOIM_EXPECT: "3"
+  MOIM_CLUSTER_SECRET_FILE: /run/secrets/cluster.secret
+  MOIM_ADMIN: 0.0.0.0:3100
+  MOIM_ADMIN_TOKENS_FILE: /run/secrets/operators
+  # The balancer gets its address from one of these networks. The nodes' client ports are not published.
+  MOIM_TRUSTED_PROXIES: 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16
+
+x-node: &node
+  image: moim
+  pull_policy: never
+  restart: unless-stopped
+  # This is longer than drain.deadline (30 s).
+  stop_grace_period: 45s
+  secrets: [cluster.secret, jwt.secret, operators]
+  read_only: true
+  cap_drop: [ALL]
+  # The health check asks /readyz instead of the image's /livez, so that --wait returns when the node serves clients. Compose does
+  # not replace an unhealthy container.
+  healthcheck:
+    test: [CMD, bash, -c, 'exec 3<>/dev/tcp/127.0.0.1/3000 && printf "GET /readyz HTTP/1.0\r\n\r\n" >&3 && grep --quiet ^ready <&3']
+    interval: 5s
+    start_period: 5m
+
+services:
+  node1:
+    <<: *node
+    environment:
+      <<: *settings
+      MOIM_NAME: node1
+      MOIM_ADVERTISE_PEER: node1:3200
+      MOIM_ADVERTISE_ADMIN: 127.0.0.1:3101
+    ports: ["127.0.0.1:3101:3100"]
+    volumes: ["node1:/var/lib/moim"]
+  node2:
+    <<: *node
+    environment:
+      <<: *settings
+      MOIM_NAME: node2
+      MOIM_ADVERTISE_PEER: node2:3200
+      MOIM_ADVERTISE_ADMIN: 127.0.0.1:3102
+    ports: ["127.0.0.1:3102:3100"]
+    volumes: ["node2:/var/lib/moim"]
+  node3:
+    <<: *node
+    environment:
+      <<: *settings
+      MOIM_NAME: node3
+      MOIM_ADVERTISE_PEER: node3:3200
+      MOIM_ADVERTISE_ADMIN: 127.0.0.1:3103
+    ports: ["127.0.0.1:3103:3100"]
+    volumes: ["node3:/var/lib/moim"]
+  balancer:
+    image: haproxy:3.0
+    restart: unless-stopped
+    # The image's own signal waits until all clients have left.
+    stop_signal: SIGTERM
+    ports: ["3000:3000"]
+    volumes: ["./compose-haproxy.cfg:/usr/local/etc/haproxy/haproxy.cfg:ro"]
+
+volumes:
+  node1:
+  node2:
+  node3:
+
+secrets:
+  cluster.secret: { file: ./secrets/cluster.secret }
+  jwt.secret: { file: ./secrets/jwt.secret }
+  operators: { file: ./secrets/operators }
