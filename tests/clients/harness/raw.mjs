@@ -5,8 +5,9 @@ import { connect } from "node:net";
 import { secretsIn } from "./secrets.mjs";
 import { eventually } from "./wait.mjs";
 
-const TEXT = 1;
-const CLOSE = 8;
+const CONTINUATION = 0;
+export const TEXT = 1;
+export const CLOSE = 8;
 
 function sized(length) {
   if (length < 126) return Buffer.from([0x80 | length]);
@@ -16,14 +17,16 @@ function sized(length) {
   return size;
 }
 
-function frame(text) {
+/// A masked text frame. `first` and `last` give its position in a fragmented message.
+export function frame(text, { first = true, last = true } = {}) {
   const payload = Buffer.from(text);
   const mask = randomBytes(4);
-  return Buffer.concat([Buffer.from([0x80 | TEXT]), sized(payload.length), mask, payload.map((byte, i) => byte ^ mask[i % 4])]);
+  const firstByte = (last ? 0x80 : 0) | (first ? TEXT : CONTINUATION);
+  return Buffer.concat([Buffer.from([firstByte]), sized(payload.length), mask, payload.map((byte, i) => byte ^ mask[i % 4])]);
 }
 
 /// Parses one frame at the start of `buffer` as `{ opcode, payload, size }`. Null if it is not complete yet.
-function parse(buffer) {
+export function parse(buffer) {
   if (buffer.length < 2) return null;
   let length = buffer[1] & 0x7f;
   let start = 2;
