@@ -14,7 +14,7 @@ if [ "${1-}" != javascript ]; then
     exit 2
   }
   # A shell script is known by its first line, because some have no name that ends in .sh.
-  git grep -lzE --untracked '^#!.*\b(ba)?sh\b' | xargs -0 shellcheck || failed=1
+  git grep -lzE --no-index --exclude-standard '^#!.*\b(ba)?sh\b' | xargs -0 shellcheck || failed=1
 fi
 if [ "${1-}" != shell ]; then
   eslint --config tests/clients/eslint.config.mjs tests src/web || failed=1

@@ -8,6 +8,10 @@
 #   MOIM_TEST_INSTALL=0     installs no program
 #   MOIM_TEST_NO_SKIPS=1    makes a missing program or a skipped test a failure
 set -uo pipefail
+if [ $# != 0 ]; then
+  sed -n '/^set /q; 2,$s/^# \{0,1\}//p' "$0"
+  case $1 in -h | --help) exit 0 ;; *) echo "test.sh takes no arguments" >&2; exit 2 ;; esac
+fi
 cd "$(dirname "$0")/.." || exit 1
 source scripts/setup.sh
 

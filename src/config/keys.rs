@@ -144,7 +144,7 @@ keys! {
     "peer-tls.ca" = "", peer_tls.ca as path_or_none "FILE": "Authorities that must have signed the certificates of other nodes; set it once all nodes have theirs";
     "peer-tls.names" = "", peer_tls.names as list "NAME,…": "Names of which each node's certificate must have one, where the authority signs those of other programs too";
 
-    "jwt.keys" = "", jwt.keys as list "FILE,…": "Files with an HMAC secret, PEM public keys or a JWKS; reloaded when they change";
+    "jwt.keys" = "", jwt.keys as list "FILE,…": "Files with an HMAC secret, PEM public keys or a JWKS, or https:// addresses of a JWKS; reloaded when they change";
     "jwt.plain-http" = "false", jwt.plain_http as switch "true|false": "True if keys may come from http:// addresses, in a network that nobody else can change";
     "jwt.issuer" = "", jwt.issuer as list "NAME,…": "Accepted issuers of tokens (iss) [default: any that has the key]";
     "jwt.audience" = "", jwt.audience as list "NAME,…": "Accepted audiences of tokens (aud) [default: tokens that name an audience are refused]";
@@ -193,7 +193,7 @@ keys! {
     "limits.idle" = "620s", limits.idle as duration "TIME": "Time for which an unused connection is kept; must be longer than the balancer keeps it (Google Cloud: 600s)";
     "limits.queue-bytes" = "1MiB", limits.queue_bytes as bytes "SIZE": "Bytes queued for one socket before it is cut off";
     "disk.warn" = "80%", disk.warn as percent "PERCENT": "Used part of the data folder's disk above which the node warns; never while 4 GiB are free";
-    "disk.stop" = "90%", disk.stop as percent "PERCENT": "Used part above which the node takes no clients, so that its disk never runs full";
+    "disk.stop" = "90%", disk.stop as percent "PERCENT": "Used part, 10% to 99%, above which the node takes no clients, so that its disk never runs full; never while 4 GiB are free";
     "log.filter" = "info", log.filter as log_filter "FILTER": "Filter for log lines, such as info or moim=debug";
     "log.format" = "text", log.format as log_format "text|json": "Format of log lines";
 }

@@ -408,7 +408,7 @@ fn values_are_accepted_as_people_type_them() {
         ("relay", "[]", ""),
         ("join", "[::1]:3200", "[::1]:3200"),
         ("rights.rooms", "[a],[b]", "[a],[b]"),
-        ("rights.rooms", "[vip],", "[vip]"),
+        ("rights.rooms", "[a b],", "[a b]"),
     ] {
         assert_eq!(with_flag(name, typed).expect(typed).written()[name], meant);
     }
@@ -437,7 +437,14 @@ fn list_in_brackets_is_refused_from_every_source() {
 
 #[test]
 fn name_in_brackets_is_kept_in_an_array_and_in_an_upgrade() {
-    let settings = Settings::default().file("moim.toml", r#"rights.rooms = ["[vip]"]"#);
+    let settings = Settings::default().file("moim.toml", r#"rights.rooms = ["[a b]"]"#);
     let config = settings.and_then(Settings::into_unchecked).expect("valid");
-    assert_eq!(Config::read_back(&config.written()).expect("valid").rights.rooms, ["[vip]"]);
+    assert_eq!(Config::read_back(&config.written()).expect("valid").rights.rooms, ["[a b]"]);
+}
+
+#[test]
+fn one_word_in_brackets_is_a_name_with_a_warning() {
+    let config = with_flag("rights.rooms", "[ops]").expect("valid");
+    assert_eq!(config.rights.rooms, ["[ops]"]);
+    assert!(config.warnings().concat().contains("the brackets of [ops]"));
 }

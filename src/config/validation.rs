@@ -25,6 +25,15 @@ impl Config {
                 url.host().unwrap_or_default()
             ));
         }
+        for key in KEYS.iter().filter(|key| key.many) {
+            let list = (key.show)(self);
+            if list.starts_with('[') && list.ends_with(']') && !list.contains(',') {
+                found.push(format!(
+                    "{}: the brackets of {list} are part of the name; remove them if they were meant as a list",
+                    key.name
+                ));
+            }
+        }
         found
     }
 

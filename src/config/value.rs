@@ -202,12 +202,15 @@ pub mod list {
         value.join(",")
     }
 
-    /// Refuses a list in brackets, as JSON and Helm write one. The brackets would become part of the names.
+    /// Refuses a list in brackets, as JSON and Helm write one. The brackets would become part of the names. One word
+    /// in brackets, such as `[ops]`, may be a name, and gets only a [warning](crate::Config::warnings).
     pub fn refuse_brackets(text: &str) -> Result<(), String> {
         let inner = text.trim().strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
         // `[a],[b]` is two names.
         let is_list = |inner: &&str| inner.find(']').is_none_or(|close| inner[..close].contains('['));
-        let Some(inner) = inner.filter(is_list) else { return Ok(()) };
+        let Some(inner) = inner.filter(is_list).filter(|inner| inner.contains([' ', ',', '"', '\''])) else {
+            return Ok(());
+        };
         let separator = if inner.contains([',', '"', '\'']) { ',' } else { ' ' };
         let items: Vec<&str> = inner.split(separator).map(|item| item.trim().trim_matches(['"', '\''])).collect();
         Err(format!(

@@ -12,9 +12,10 @@
 function controlAfterKey(key, focused) {
   const item = focused.closest("li");
   const step = key === "ArrowUp" || key === "ArrowLeft" ? -1 : 1;
+  /** @type {HTMLElement[]} */
+  const menus = [...$("messages").querySelectorAll(".more")];
+  if (item && (key === "Home" || key === "End")) return menus.at(key === "Home" ? 0 : -1);
   if (key === "ArrowUp" || key === "ArrowDown") {
-    /** @type {HTMLElement[]} */
-    const menus = [...$("messages").querySelectorAll(".more")];
     if (item) return menus[menus.indexOf(item.querySelector(".more")) + step];
     const { bottom } = $("messages").getBoundingClientRect();
     return menus.findLast((menu) => menu.getBoundingClientRect().bottom <= bottom);

@@ -56,7 +56,10 @@ class MessageList {
     // The first visible item stays where it is if the reader has scrolled up.
     const first = this.isAtEnd ? null : [...list.children].find((item) => item.offsetTop + item.offsetHeight > list.scrollTop);
     const [top, last] = [first?.offsetTop, list.lastElementChild];
+    const hadFocus = list.contains(document.activeElement);
     sync(list, this.contents().map((entry) => this.#item(entry)));
+    // The list takes over the focus of a deleted message.
+    if (hadFocus && !list.contains(document.activeElement)) list.focus({ preventScroll: true });
     if (this.isAtEnd) this.scrollToEnd();
     else if (first?.isConnected) list.scrollTop += first.offsetTop - top;
     if (!this.isAtEnd && list.lastElementChild !== last) $("newest").hidden = false;

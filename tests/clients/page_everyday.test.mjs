@@ -110,7 +110,7 @@ test("an everyday chat on the page", { skip }, withCluster({ nodes: 1, settings 
   await step("the messages are one tab stop, and arrow keys reach their buttons and links", async () => {
     await cy.ok("join", "keys");
     const texts = ["first https://example.org/", "second", "third"];
-    for (const text of texts) await say("keys", text);
+    const ids = await Promise.all(texts.map((text) => say("keys", text)));
     await ada.page.evaluate("location.hash = 'keys'");
     await has(ada, ".text", texts);
     const press = async (...keys) => { for (const key of keys) await ada.page.keyboard.press(key); };
@@ -121,7 +121,11 @@ test("an everyday chat on the page", { skip }, withCluster({ nodes: 1, settings 
     await has(ada, ":focus", ["https://example.org/"]);
     await press("ArrowDown", "Enter");
     await ada.shows("#actions-title", "cy: second");
-    await press("Escape", "Tab");
+    await press("Escape", "End");
+    await cy.ok("delete", { room: "keys", id: ids[2] });
+    await has(ada, ".text", texts.slice(0, 2));
+    assert.equal(await ada.focused(), "messages");
+    await press("Tab");
     assert.equal(await ada.focused(), "text");
   });
 

@@ -34,7 +34,7 @@ use crate::{
 /// Maximum number of rooms, users and sids together in one request.
 const EMIT_TARGETS_MAX: usize = 1000;
 
-/// Body of the request. Nodes send the same to each other.
+/// Body of the request, with either `all` or some `rooms`, `users` and `sids`. Nodes send the same to each other.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Emit")]

@@ -32,6 +32,7 @@ async function roomLabels(rooms, ns) {
 const KINDS = {
   rooms: {
     hint: "Room's name begins with …",
+    notFound: "Nothing of that name. Direct conversations are listed with each of their users, under Users.",
     headings: ["Room", "Members", "Sessions", "Entries"],
     rows: ({ rooms }) => rooms.map((row) => ({ name: row.room, label: roomLabel(row), cells: [row.members, row.sids, row.entries] })),
     details: async (room, ns) => {
@@ -156,7 +157,7 @@ class Search {
     if (focused) [...$("found").querySelectorAll("button")].find((button) => button.dataset.name === focused)?.focus();
     $("found").hidden = !rows.length;
     $("nothing").hidden = rows.length > 0;
-    setText($("nothing"), $("query").value ? "Nothing of that name." : "None yet.");
+    setText($("nothing"), $("query").value ? (kind.notFound ?? "Nothing of that name.") : "None yet.");
     $("more").hidden = !more || this.limit >= 1000;
   }
 
