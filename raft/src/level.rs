@@ -118,7 +118,8 @@ features! {
     /// A room with a member keeps its newest message, however old that is.
     KEEP_NEWEST_MESSAGE = 6;
 
-    /// The deploy record counts clients that return with a new session, and those whose proxy was drained.
+    /// The deploy record counts clients that return with a new session, and those whose proxy was drained. An operator
+    /// can end a deploy, and a session that expires does not prolong it.
     DEPLOY_MARKS = 7;
 }
 

@@ -1,11 +1,20 @@
 //! The last deploy, as the cluster has recorded it: what clients noticed while nodes were restarted.
 
+use std::sync::Arc;
+
+use axum::extract;
 use moim_raft::{
-    command::Stamp,
+    command::{Command, Stamp},
     state::{self, State},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use super::{
+    mutation_helpers::{EmptyResponseData, MutationResponse, propose_and_await_play},
+    request_response::AdminFailure,
+};
+use crate::node::Node;
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Deploy")]
@@ -66,4 +75,10 @@ impl DeploySummary {
 
 fn deploy_gap_percentiles(deploy: &state::Deploy) -> Option<DeployGapPercentiles> {
     Some(DeployGapPercentiles { p50: deploy.gap_ms(50)?, p99: deploy.gap_ms(99)?, max: deploy.longest_ms? })
+}
+
+/// `POST /v1/deploy/end`
+pub async fn end_deploy(extract::State(node): extract::State<Arc<Node>>) -> Result<MutationResponse, AdminFailure> {
+    propose_and_await_play(&node, Command::EndDeploy).await?;
+    Ok(MutationResponse::new(EmptyResponseData {}))
 }

@@ -35,6 +35,11 @@ test("the dashboard", { skip }, withCluster({ settings: { can: "all" } }, async 
   const admin = (node) => `127.0.0.1:${node.admin}`;
 
   await step("a rolling restart: the sum stays, and page and followers outlive their own node", async () => {
+    // This restart is no part of the deploy below, although that comes to the same node only after another one.
+    const [, earlier] = cluster.others(await cluster.leader());
+    await earlier.term();
+    earlier.start();
+    await cluster.allReady();
     const logFile = join(cluster.folder, "events.log");
     const follower = spawnGuarded(BIN, ["events", "--follow", "--json", "--type", "message", "--admin", cluster.nodes.map(admin).join()], { logFile });
     const haproxy = await Haproxy.start(cluster);

@@ -107,7 +107,6 @@ test("client libraries", { timeout: 300_000 }, withCluster({ auth: "jwt", start:
     }
   });
 
-  // This step precedes the other drains, because the deploy record would include their clients.
   await fleetStep("rolling-restart and the dashboard count each as back", haproxy.port, async (fleet) => {
     await fleet.join();
     const report = JSON.parse(await rollingRestart(cluster, "--json"));

@@ -216,6 +216,8 @@ pub enum Command {
     /// Reports that this user has connected without resuming a session. If one of its sessions has moved in the last
     /// deploy, that one counts as recovered. It changes only the [deploy record](crate::state::Deploy).
     Returned { ns: Namespace, user: User },
+    /// Ends the last deploy, so that the next drain begins another [deploy record](crate::state::Deploy).
+    EndDeploy,
 }
 
 /// Priority of a command in its node's queue. Commands keep their order only within a lane.
@@ -282,7 +284,7 @@ impl Command {
             Self::Describe { info, .. } => priority(PROFILES, info.as_ref().map_or(0, String::len)),
             Self::Lost(sessions) | Self::Expire(sessions) => priority(BASE, sessions.len() * 32),
             Self::ProxyDrained(sessions) => priority(DEPLOY_MARKS, sessions.len() * 32),
-            Self::Returned { .. } => priority(DEPLOY_MARKS, 0),
+            Self::Returned { .. } | Self::EndDeploy => priority(DEPLOY_MARKS, 0),
             Self::Close(_) => normal(BASE, 0),
             Self::AwaitEnd(_) => priority(SESSION_ENDS, 0),
             Self::TakeEnds(sids) | Self::ForgetEnds(sids) => priority(SESSION_ENDS, sids.len() * 24),

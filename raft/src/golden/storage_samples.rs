@@ -139,6 +139,7 @@ fn sample_commands() -> Vec<Command> {
     .chain([
         Command::ProxyDrained(vec![sample_session_epoch()]),
         Command::Returned { ns: sample_namespace(), user: sample_user() },
+        Command::EndDeploy,
     ])
     .collect()
 }

@@ -9,14 +9,15 @@
 //!
 //! Invariants:
 //! - A deploy continues with the next node, and is replaced when another deploy begins: when one of its nodes drains
-//!   again in a later incarnation, or at the first drain after it was idle for [`DEPLOY_IDLE_TIMEOUT_MS`].
+//!   again in a later incarnation, or at the first drain after it was [ended](crate::command::Command::EndDeploy) or idle
+//!   for [`DEPLOY_IDLE_TIMEOUT_MS`].
 //! - A session has *moved* if it lost its transport because its node drained, or the node that proxied it. It is
 //!   *recovered* if its client is back, and *lost* if it ended first. It is *away* until one of the two happens:
 //!   `moved = recovered + lost + away`. A session that is [inherited](crate::command::Command::Keep) in an upgrade in place
 //!   has not moved.
 //! - A client that returns without a `pid` does not say which session it had. So any moved session of its user is
-//!   [marked](DeployMark) as recovered, and is not ended: it may belong to another device. If that device resumes it, the
-//!   mark passes to the user's next moved session.
+//!   [marked](DeployMark) as recovered, and is not ended: it may belong to another device. If that device resumes it, its
+//!   gap is corrected, and the mark passes to the user's next moved session.
 
 use std::collections::BTreeMap;
 
@@ -30,6 +31,8 @@ use crate::{
 
 /// Idle time after which the next drain begins a new deploy.
 const DEPLOY_IDLE_TIMEOUT_MS: Stamp = 3_600_000;
+/// Row of the table `meta` that exists from an operator's end of a deploy until the next drain.
+const DEPLOY_ENDED_ROW: &str = "deploy_ended";
 /// Gaps shorter than this number of milliseconds are counted exactly, longer ones to one part in this number.
 const RESUME_GAP_PRECISION: u64 = 64;
 
@@ -38,7 +41,7 @@ const RESUME_GAP_PRECISION: u64 = 64;
 pub struct Deploy {
     /// Its nodes, in the order in which they were drained.
     pub nodes: Vec<DrainedNode>,
-    /// Time of the last change of this record.
+    /// Time of the last change of this record, not counting sessions that were lost.
     pub changed: Stamp,
     pub moved: u64,
     pub recovered: u64,
@@ -102,6 +105,11 @@ impl Deploy {
         gap_ms.into_iter().for_each(|ms| self.record_resume_gap(ms));
     }
 
+    fn remove_resume_gap(&mut self, ms: u64) {
+        self.gaps.entry(resume_gap_bucket(ms)).and_modify(|clients| *clients -= 1);
+        self.gaps.retain(|_, clients| *clients > 0);
+    }
+
     fn record_resume_gap(&mut self, ms: u64) {
         *self.gaps.entry(resume_gap_bucket(ms)).or_default() += 1;
         self.longest_ms = self.longest_ms.max(Some(ms));
@@ -125,12 +133,23 @@ impl State {
         if !self.cluster_supports(level::DEPLOY_RECORD) {
             return;
         }
-        let mut deploy =
-            self.last_deploy_stats().filter(|deploy| deploy.is_continued_by_drain(by, self.clock)).unwrap_or_default();
+        let was_ended = self.kv.get(&keys::meta_row_key(DEPLOY_ENDED_ROW)).is_some();
+        if was_ended {
+            self.kv.delete(&keys::meta_row_key(DEPLOY_ENDED_ROW));
+        }
+        let continued =
+            self.last_deploy_stats().filter(|deploy| !was_ended && deploy.is_continued_by_drain(by, self.clock));
+        let mut deploy = continued.unwrap_or_default();
         if !deploy.nodes.iter().any(|drained| drained.node == by.node) {
             deploy.nodes.push(DrainedNode { node: by.node, incarnation: by.incarnation, since: self.clock });
         }
         self.put_deploy(deploy);
+    }
+
+    /// Makes the next drain begin another deploy. The last record stays until then.
+    pub(super) fn end_deploy(&mut self) -> Result<Reply, Refusal> {
+        self.put_row(keys::meta_row_key(DEPLOY_ENDED_ROW), &true);
+        Ok(Reply::Done)
     }
 
     /// Records that a node has released the drain token.
@@ -162,12 +181,12 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Counts one moved session of this user as recovered, if there is one.
-    pub(super) fn record_return(&mut self, ns: &Namespace, user: &User) -> Result<Reply, Refusal> {
+    /// Counts one moved session of this user as recovered at the time `at`, if there is one.
+    pub(super) fn record_return(&mut self, ns: &Namespace, user: &User, at: Stamp) -> Result<Reply, Refusal> {
         if let Some(session) = self.session_awaiting_return(ns, user) {
-            let gap_ms = self.lost_since(&session).map(|lost_at| self.clock.saturating_sub(lost_at));
+            let gap_ms = self.gap_until(&session, at);
             self.record_drained_outcome(&session, |deploy| deploy.record_recovery(gap_ms));
-            self.put_row(keys::deploy_mark_key(&session.sid), &DeployMark::Returned(self.clock));
+            self.put_row(keys::deploy_mark_key(&session.sid), &DeployMark::Returned(at));
         }
         Ok(Reply::Done)
     }
@@ -190,11 +209,20 @@ impl State {
     /// Records that a session was resumed. `before` is its previous record. A resume may come before the loss is
     /// recorded.
     pub(super) fn record_deploy_session_resume(&mut self, before: &Session, gap_ms: Option<u64>) {
-        match self.last_deploy_stats().and_then(|deploy| self.deploy_mark(&deploy, &before.sid)) {
-            // The return that was counted for this session was that of another device.
-            Some(DeployMark::Returned(_)) => _ = self.record_return(&before.ns, &before.user),
-            _ => self.record_drained_outcome(before, |deploy| deploy.record_recovery(gap_ms)),
-        }
+        let Some(mut deploy) = self.last_deploy_stats() else { return };
+        let Some(DeployMark::Returned(at)) = self.deploy_mark(&deploy, &before.sid) else {
+            return self.record_drained_outcome(before, |deploy| deploy.record_recovery(gap_ms));
+        };
+        // The return that was counted for this session was that of another device.
+        self.gap_until(before, at).into_iter().for_each(|ms| deploy.remove_resume_gap(ms));
+        gap_ms.into_iter().for_each(|ms| deploy.record_resume_gap(ms));
+        self.put_deploy(deploy);
+        _ = self.record_return(&before.ns, &before.user, at);
+    }
+
+    /// Time from the loss of a session's transport until `at`. `None` if it was attached then.
+    fn gap_until(&self, session: &Session, at: Stamp) -> Option<u64> {
+        at.checked_sub(self.lost_since(session)?)
     }
 
     /// Records the end of a session. It counts as lost if it was away.
@@ -212,8 +240,13 @@ impl State {
         if session.lost_at.is_none() {
             deploy.moved += 1;
         }
+        let lost_before = deploy.lost;
         record(&mut deploy);
-        self.put_deploy(deploy);
+        // A lost session does not prolong the deploy, because it expires long after the last restart.
+        match deploy.lost > lost_before && self.cluster_supports(level::DEPLOY_MARKS) {
+            true => self.put_row(keys::meta_row_key("deploy"), &deploy),
+            false => self.put_deploy(deploy),
+        }
     }
 
     /// True if the loss of this session's transport belongs to the deploy, and its outcome is not counted yet.

@@ -78,7 +78,8 @@ impl State {
             Command::Describe { by, info } => self.set_profile(by, info.as_ref()),
             Command::Rejoin { by, room } => self.rejoin_granted_room(by, room, effects),
             Command::ProxyDrained(epochs) => self.record_drained_proxy(epochs),
-            Command::Returned { ns, user } => self.record_return(ns, user),
+            Command::Returned { ns, user } => self.record_return(ns, user, self.clock),
+            Command::EndDeploy => self.end_deploy(),
         }
     }
 }

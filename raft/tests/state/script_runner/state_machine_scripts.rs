@@ -152,6 +152,7 @@ impl StateScriptRunner {
             "lose" => (1, Command::Lost(self.parse_epochs(args)?)),
             "unproxy" => (1, Command::ProxyDrained(self.parse_epochs(args)?)),
             "return" => (1, Command::Returned { ns: test_ns(), user: args.next_user()? }),
+            "end_deploy" => (1, Command::EndDeploy),
             "expire" => (1, Command::Expire(self.parse_epochs(args)?)),
             "close" => {
                 let by = self.parse_epoch(args)?;

@@ -141,7 +141,7 @@ impl RollingRestarter {
         let cluster = self.require_healthy_cluster().await?;
         let mut remaining: Vec<String> = cluster.nodes.iter().map(|node| node.name.clone()).collect();
         self.check_node_settings(&remaining).await?;
-        let mut cursor = MoveCursor::now(&self.admin, &cluster).await?;
+        let mut cursor = MoveCursor::begin(&self.admin, &cluster).await?;
         let mut steps = Vec::new();
         while !remaining.is_empty() {
             let cluster = self.require_healthy_cluster().await?;

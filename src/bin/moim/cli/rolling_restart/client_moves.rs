@@ -100,10 +100,13 @@ struct SessionGapRow {
 }
 
 impl MoveCursor {
-    /// A cursor at the present.
-    pub async fn now(admin: &AdminClient, cluster: &ClusterStatus) -> Result<Self, CliError> {
+    /// Returns a cursor at the present. Ends the last deploy, so that the next record has only this command's restarts.
+    pub async fn begin(admin: &AdminClient, cluster: &ClusterStatus) -> Result<Self, CliError> {
         Ok(match cluster.level >= Some(level::DEPLOY_MARKS) {
-            true => Self::Deploy { position: cluster.position, record: cluster.deploy.clone() },
+            true => {
+                admin.post("/v1/deploy/end").await?;
+                Self::Deploy { position: cluster.position, record: cluster.deploy.clone() }
+            }
             false => Self::Gaps { position: admin.get_json::<SessionGapsResponse>("/v1/gaps?after=0").await?.position },
         })
     }
