@@ -47,7 +47,7 @@ export class Nginx {
     return nginx;
   }
 
-  /// Waits until it sends a client to this node: nginx passes over a node that failed for 2 s.
+  /// Waits until it sends a client to this node.
   async sees(node) {
     await eventually(`nginx sends a client to ${node.name}`, () => leadsTo(this.url, node), { every: 100 });
   }

@@ -1,0 +1,34 @@
+// nginx with the file of `scripts/deploy/`. It has no active health checks, and learns of a node only from the requests of clients.
+import test from "node:test";
+import assert from "node:assert/strict";
+import { Client, unique } from "./harness/client.mjs";
+import { withCluster } from "./harness/cluster.mjs";
+import { Nginx, missing } from "./harness/nginx.mjs";
+import { eventually } from "./harness/wait.mjs";
+
+const CLIENTS = 10;
+/// A node takes the harness for a balancer that polls `/readyz`. The deadline ends its wait for that balancer.
+const settings = { "drain.deadline": "2s" };
+
+/// Opens a WebSocket with a single attempt, and waits until it is ready or has failed.
+async function connectOnce(url) {
+  const client = new Client(url, { user: unique("user"), reconnection: false, timeout: false });
+  await eventually("ready or a failure", () => client.last || client.manager.engine.readyState === "closed");
+  return client;
+}
+
+test("nginx refuses no WebSocket during a rolling restart", { skip: missing }, withCluster({ settings }, async ({ cluster, cleanup }) => {
+  const nginx = await Nginx.start(cluster);
+  cleanup(() => nginx.close());
+
+  for (const node of cluster.nodes) {
+    await node.term();
+    for (const other of cluster.others(node)) await cluster.ready(other);
+    // The stopped node has the fewest connections, so nginx tries it and fails. The clients stay connected, because a
+    // request that ends can reset nginx's count of a node's failures.
+    const clients = await Promise.all(Array.from({ length: CLIENTS }, () => connectOnce(nginx.url)));
+    assert.equal(clients.filter(({ last }) => last).length, CLIENTS, `all connect while ${node.name} is down`);
+    node.start();
+    await cluster.ready(node);
+  }
+}));
