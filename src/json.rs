@@ -16,7 +16,7 @@ pub const JSON_DEPTH_MAX: usize = 50;
 pub const JSON_TOO_DEEP_MESSAGE: &str =
     "it has more than 50 arrays and objects inside each other, which some clients cannot read";
 /// The largest integer that every JSON library reads exactly.
-const SAFE_INTEGER_MAX: f64 = 9_007_199_254_740_991.0;
+pub(crate) const SAFE_INTEGER_MAX: f64 = 9_007_199_254_740_991.0;
 
 /// The members of a JSON object as raw JSON, in their original order.
 pub struct RawJsonObject<'a>(Vec<(Cow<'a, str>, &'a str)>);

@@ -183,9 +183,11 @@ impl State {
 
     /// Counts one moved session of this user as recovered at the time `at`, if there is one.
     pub(super) fn record_return(&mut self, ns: &Namespace, user: &User, at: Stamp) -> Result<Reply, Refusal> {
-        if let Some(session) = self.session_awaiting_return(ns, user) {
+        if let Some(session) = self.session_awaiting_return(ns, user)
+            && let Some(deploy) = self.last_deploy_stats()
+        {
             let gap_ms = self.gap_until(&session, at);
-            self.record_drained_outcome(&session, |deploy| deploy.record_recovery(gap_ms));
+            self.record_drained_outcome(deploy, &session, |deploy| deploy.record_recovery(gap_ms));
             self.put_row(keys::deploy_mark_key(&session.sid), &DeployMark::Returned(at));
         }
         Ok(Reply::Done)
@@ -211,7 +213,7 @@ impl State {
     pub(super) fn record_deploy_session_resume(&mut self, before: &Session, gap_ms: Option<u64>) {
         let Some(mut deploy) = self.last_deploy_stats() else { return };
         let Some(DeployMark::Returned(at)) = self.deploy_mark(&deploy, &before.sid) else {
-            return self.record_drained_outcome(before, |deploy| deploy.record_recovery(gap_ms));
+            return self.record_drained_outcome(deploy, before, |deploy| deploy.record_recovery(gap_ms));
         };
         // The return that was counted for this session was that of another device.
         self.gap_until(before, at).into_iter().for_each(|ms| deploy.remove_resume_gap(ms));
@@ -227,13 +229,14 @@ impl State {
 
     /// Records the end of a session. It counts as lost if it was away.
     pub(super) fn record_deploy_session_end(&mut self, session: &Session) {
-        if !self.is_attached(session) {
-            self.record_drained_outcome(session, |deploy| deploy.lost += 1);
+        if !self.is_attached(session)
+            && let Some(deploy) = self.last_deploy_stats()
+        {
+            self.record_drained_outcome(deploy, session, |deploy| deploy.lost += 1);
         }
     }
 
-    fn record_drained_outcome(&mut self, session: &Session, record: impl FnOnce(&mut Deploy)) {
-        let Some(mut deploy) = self.last_deploy_stats() else { return };
+    fn record_drained_outcome(&mut self, mut deploy: Deploy, session: &Session, record: impl FnOnce(&mut Deploy)) {
         if !self.counts_in_deploy(&deploy, session) {
             return;
         }

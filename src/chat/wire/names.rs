@@ -28,7 +28,7 @@ impl JsonSchema for UncheckedName {
     }
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        let safe = (1_i64 << 53) - 1;
+        let safe = json::SAFE_INTEGER_MAX as i64;
         json_schema!({ "anyOf": [name_schema(), { "type": "integer", "minimum": -safe, "maximum": safe }] })
     }
 }

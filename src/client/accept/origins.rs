@@ -4,7 +4,7 @@
 //! allows that origin (CORS). Browsers make no such check for a WebSocket, so the server refuses the upgrade itself.
 //! Clients that are not browsers send no `Origin`, or one of the server itself, and are allowed.
 //!
-//! With the setting `*` every page is allowed; with a list, the listed origins and the server's own. An allowed page may
+//! The setting `*` allows every page, and a list allows its origins and the server's own. An allowed page may
 //! send credentials (`withCredentials`). That gives a foreign page nothing: its WebSocket carries cookies in any case, and
 //! the settings refuse `*` where cookies decide who a client is.
 
