@@ -6,25 +6,37 @@ const EMOJIS = ["👍", "❤️", "😂", "🎉", "👀", "🙏"];
 
 /// The message that the text in the input field answers or replaces: `{ replyTo }`, `{ edit, draft }` or null.
 let writing = null;
+/// The message whose dialog was opened last.
+let chosen = null;
 
-/// Opens the dialog with everything that this user can do with a message.
+/// Forms with and without the variation selector are one emoji.
+const isSameEmoji = (a, b) => a.replaceAll("\ufe0f", "") === b.replaceAll("\ufe0f", "");
+const hasReacted = ({ moim }, emoji) => moim?.mine?.some((mine) => isSameEmoji(mine, emoji)) ?? false;
+/// A conversation that this user has left shows its messages, but has no room in which to change them.
+const canHere = (ability) => can.has(ability) && !current.isDraft;
+
+/// Opens the dialog with everything that this user can do with a message, and with those who have reacted to it or read it.
 function offerActions(message) {
   const [room, { id }, isMine] = [current.name, message, message.user === user];
   const choice = (label, act) => button(label, () => { $("actions").close(); act(); });
   setText($("actions-title"), excerpt(message));
-  $("emojis").replaceChildren(...(can.has("react") ? EMOJIS : []).map((emoji) => choice(emoji, () => react(message, emoji))));
+  $("emojis").replaceChildren(...(canHere("react") ? EMOJIS : []).map((emoji) => choice(emoji, () => react(message, emoji))));
   $("choices").replaceChildren(...[
     choice("Reply", () => write({ replyTo: message })),
-    isMine && can.has("edit") && choice("Edit", () => write({ edit: message })),
-    isMine && can.has("delete") && choice("Delete", () => outbox.add("delete", { room, id })),
+    isMine && canHere("edit") && choice("Edit", () => write({ edit: message })),
+    isMine && canHere("delete") && choice("Delete", () => outbox.add("delete", { room, id })),
     choice("Cancel", () => {}),
   ].filter(Boolean));
+  chosen = message;
+  $("reactors").replaceChildren();
   $("actions").showModal();
+  drawReaders();
+  if (message.moim?.reactions) refreshReactors();
 }
 
 /// Adds this user's reaction, or takes it back.
-function react({ id, moim }, emoji) {
-  outbox.add("react", { room: current.name, id, emoji, remove: moim?.mine?.includes(emoji) ?? false });
+function react(message, emoji) {
+  if (canHere("react")) outbox.add("react", { room: current.name, id: message.id, emoji, remove: hasReacted(message, emoji) });
 }
 
 /// Begins a reply or an edit. `null` ends it, and an edit then gives back the text that was being written before.
@@ -46,9 +58,9 @@ function original(id) {
   const room = current;
   if (room.ids.has(id) || room.quoted.has(id) || !hasDetails) return room.ids.get(id) ?? room.quoted.get(id);
   room.quoted.set(id, undefined);
-  read("history", { ...room.address, id }).then((answer) => {
-    if (answer.ok || !answer.error.retry) room.quoted.set(id, answer.ok ? (answer.messages[0] ?? null) : null);
-    else room.quoted.delete(id);
+  read("history", { ...room.address, id }, ({ messages }) => room.quoted.set(id, messages[0] ?? null)).then(({ error }) => {
+    if (error?.retry) room.quoted.delete(id);
+    else if (error) room.quoted.set(id, null);
     if (socket.connected) list.draw();
   });
 }
@@ -61,6 +73,7 @@ socket.on("moim:reacted", (event) => {
 
 socket.on("moim:deleted", (event) => {
   rooms.get(event.room)?.deleteMessage(event.id);
+  if (event.id === chosen?.id) $("actions").close();
   changed(event);
   refreshRooms();
 });

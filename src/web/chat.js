@@ -25,7 +25,7 @@ socket.on("ready", (ready) => {
   [can, hasDetails] = [new Set(ready.can), ready.can !== undefined];
   // `ready` does not name direct conversations.
   const named = [...rooms.values()].filter((room) => room.with === undefined);
-  for (const { name } of named) if (!ready.rooms.includes(name) && !outbox.has("join", name)) forget(name);
+  for (const { name } of named) if (!ready.rooms.includes(name) && !outbox.has("join", name)) lose(name);
   for (const name of ready.rooms) if (!outbox.has("leave", name)) know(name);
   for (const room of rooms.values()) room.mark(ready.recovered);
   if (from === null) start();
@@ -34,6 +34,8 @@ socket.on("ready", (ready) => {
   outbox.send();
   refreshRooms();
   refreshMembers();
+  refreshReceipts();
+  readBlocks();
 });
 
 socket.on("disconnect", () => {
@@ -55,7 +57,8 @@ socket.on("connect_error", (error) => {
   if (isAboutToken(reason)) askForToken(`The server says: ${reason}`);
 });
 
-socket.on("moim:error", ({ message }) => say(message));
+// The page sends `typing` and `read` by itself, so their refusals would only puzzle its user.
+socket.on("moim:error", ({ event, message }) => event === "typing" || event === "read" || say(message));
 
 function showState(text, className) {
   setText($("state"), text);
@@ -82,10 +85,10 @@ function moved(from, gap) {
 
 /// Asks until there is a final answer or the connection is lost. The next `ready` asks again after a loss.
 /** @type {Ask} */
-async function read(event, payload) {
+async function read(event, payload, apply) {
   const connection = connections;
   for (;;) {
-    const answer = await ask(event, payload);
+    const answer = await ask(event, payload, apply);
     if (answer.ok || !answer.error.retry || !socket.connected || connection !== connections) return answer;
     await sleep(500);
   }
@@ -126,12 +129,13 @@ socket.on("message", (message) => {
 
 socket.on("joined", (event) => {
   know(event.room).addPassage(event, "joined");
+  if (event.user === user) refreshRooms();
   changed(event);
 });
 
 socket.on("left", (event) => {
   // Another tab of this user has left the room, for all tabs. A join that still waits here comes after that.
-  if (event.user === user && !outbox.has("join", event.room)) return forget(event.room);
+  if (event.user === user && !outbox.has("join", event.room)) return lose(event.room);
   rooms.get(event.room)?.addPassage(event, "left");
   changed(event);
 });
@@ -184,19 +188,30 @@ $("text").onkeydown = (event) => {
 /// Takes the final answer to something from the outbox.
 function answered({ event, payload }, answer) {
   if (socket.connected) showState("connected", "good");
+  // A cluster with nodes of an older version sends no event for a block.
   if (event === "block") [readBlocks, refreshRooms].forEach((refresh) => refresh());
   if (answer.ok) return event === "join" && load(know(payload)).then(refreshRooms);
   if (event === "join") forget(payload);
+  if (event === "leave") refreshRooms();
   if (event === "message" || event === "edit") giveBack(payload);
-  const what = typeof payload === "string" ? `${event} ${payload}` : event;
-  say(`${event === "message" ? "Not sent" : `Cannot ${what}`}: ${answer.error.message}`);
+  say(explain(event, payload, answer.error));
+}
+
+/// A refusal as a sentence. The server's words for `forbidden` are meant for programmers.
+function explain(event, payload, { code, message }) {
+  const room = typeof payload === "string" ? payload : "";
+  const isConversation = room.startsWith("moim:");
+  const what = event === "message" ? "Not sent" : `Cannot ${event} ${isConversation ? "this conversation" : room}`.trim();
+  if (code !== "forbidden") return `${what}: ${message}`;
+  if (event === "join" && isConversation) return `${what}: it has ended, or you have no right to it`;
+  return `${what}: you have no right to ${event === "message" ? "write here" : "do this"}`;
 }
 
 /// Puts a refused text back into the input field, behind the text that was written there since.
 function giveBack({ room, to, text }) {
-  const from = rooms.get(room) ?? conversationWith(to) ?? current;
+  const from = rooms.get(room) ?? (to ? (conversationWith(to) ?? draftConversation(to)) : current);
   if (!from) return;
-  const draft = from === current ? $("text").value : from.draft;
+  const draft = unsentText(from);
   from.draft = draft ? `${draft}\n${text}` : text;
   if (from === current) $("text").value = from.draft;
   list.draw();

@@ -7,7 +7,7 @@ use axum::response::Response;
 use super::inlined_page::InlinedHtmlPage;
 
 /// Styles and scripts, in the order in which `index.html` names them.
-const CHAT_PAGE_ASSETS: [(&str, &str); 17] = [
+const CHAT_PAGE_ASSETS: [(&str, &str); 18] = [
     ("base.css", include_str!("base.css")),
     ("chat.css", include_str!("chat.css")),
     ("socket.io.min.js", include_str!("socket.io.min.js")),
@@ -25,6 +25,7 @@ const CHAT_PAGE_ASSETS: [(&str, &str); 17] = [
     ("unread.js", include_str!("unread.js")),
     ("actions.js", include_str!("actions.js")),
     ("direct.js", include_str!("direct.js")),
+    ("receipts.js", include_str!("receipts.js")),
 ];
 
 static CHAT_PAGE: LazyLock<InlinedHtmlPage> =

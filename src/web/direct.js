@@ -5,35 +5,54 @@
 let blocked = new Set();
 
 const conversationWith = (name) => name && [...rooms.values()].find((room) => room.with === name);
+const draftConversation = (name) => Object.assign(know(`\t${name}`), { with: name, isDraft: true });
 
 /// Opens the conversation with a user. The server makes its room with the first message, so it may have no name yet.
 function talkTo(name) {
   if (name === user || nameProblem(name)) return;
-  const room = conversationWith(name) ?? Object.assign(know(`\t${name}`), { with: name, isDraft: true });
   say("");
-  openRoom(room);
-  readBlocks();
+  openRoom(conversationWith(name) ?? draftConversation(name));
 }
 
-/// Replaces a conversation that had no room by its room.
-function adopt(room) {
-  const draft = rooms.get(`\t${room.with}`);
-  if (!draft) return;
-  room.draft = draft === current ? $("text").value : draft.draft;
-  if (draft === current) openRoom(room);
-  forget(draft.name);
+/// Sets the other user of a conversation, which replaces a draft for that user.
+function setPartner(room, partner) {
+  if (room.with === partner) return;
+  room.with = partner;
+  const draft = partner && rooms.get(`\t${partner}`);
+  if (draft) replaceRoom(draft, room);
+  drawRooms();
+  if (room !== current) return;
+  drawAddress();
+  drawConversation();
+  refreshReceipts();
 }
 
-async function readBlocks() {
-  const answer = await read("blocks", {});
-  if (answer.ok) blocked = new Set(answer.users);
-  drawBlock();
+socket.on("moim:conversation", ({ room, with: partner, listed }) => {
+  if (!listed) return lose(room);
+  setPartner(know(room), partner);
+  refreshRooms();
+});
+
+socket.on("moim:blocked", ({ user: name, removed }) => {
+  if (removed) blocked.delete(name);
+  else blocked.add(name);
+  drawConversation();
+});
+
+function readBlocks() {
+  if (!can.has("direct")) return;
+  read("blocks", {}, ({ users }) => {
+    blocked = new Set(users);
+    drawConversation();
+  });
 }
 
-function drawBlock() {
+function drawConversation() {
+  const isBlocked = blocked.has(current?.with);
   $("block").hidden = !current?.with;
   $("link").hidden = current?.with !== undefined;
-  setText($("block"), blocked.has(current?.with) ? "unblock" : "block");
+  setText($("block"), isBlocked ? "unblock" : "block");
+  $("text").placeholder = current?.with === null ? "this user was deleted" : isBlocked ? "you have blocked this user" : "write a message";
 }
 
 $("block").onclick = () => outbox.add("block", { user: current.with, remove: blocked.has(current.with) });

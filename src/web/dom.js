@@ -35,6 +35,15 @@ function sync(list, items) {
   if (focused !== document.activeElement) focused?.focus({ preventScroll: true });
 }
 
+/// A function that runs `act` after `ms`. Further calls in that time cause no further run.
+function debounced(ms, act) {
+  let timer = null;
+  return () => {
+    timer ??= setTimeout(() => { timer = null; act(); }, ms);
+  };
+}
+
+const someNames = (names) => (names.length > 4 ? `${names.slice(0, 3).join(", ")} and ${names.length - 3} others` : names.join(", "));
 const count = (number, word) => `${number} ${word}${number === 1 ? "" : "s"}`;
 
 function duration(ms) {

@@ -11,13 +11,17 @@ const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 const refusal = (code, message, retry) => ({ ok: /** @type {false} */ (false), error: { code, message, retry } });
 
 /// The server's answer to a request, or one that says that there was none.
+///
+/// `apply` gets a successful ack in its order among the events. Code after an `await` may run after the handlers of later events,
+/// and would undo their changes.
 /** @type {Ask} */
-async function ask(event, payload) {
-  try {
-    return await /** @type {any} */ (socket).timeout(5000).emitWithAck(event, payload);
-  } catch {
-    return refusal("no_answer", "the server did not answer", true);
-  }
+function ask(event, payload, apply) {
+  return new Promise((resolve) => {
+    /** @type {any} */ (socket).timeout(5000).emit(event, payload, (error, ack) => {
+      resolve(error ? refusal("no_answer", "the server did not answer", true) : ack);
+      if (ack?.ok) apply?.(ack);
+    });
+  });
 }
 
 /// Messages and other changes on their way to the server, in the order in which they were made.

@@ -9,7 +9,7 @@ const OVERLAP = 20;
 
 /// The part of a room that this tab knows: its entries from the first one on, in order, each once.
 ///
-/// An entry is a message, or a note such as "Ada joined". `read(event, payload)`, which some methods take, asks the server until
+/// An entry is a message, or a note such as "Ada joined". `read(event, payload, apply)`, which some methods take, asks the server until
 /// there is an answer or no connection.
 class Room {
   static notes = 0;
@@ -26,6 +26,7 @@ class Room {
     this.last = null; // the newest message
     this.read = null; // id of the last message that was read
     this.unread = 0;
+    this.receipts = new Map(); // other member → id of the last message that it has read
     /// Originals of replies that are not among the entries: id → message, or `null` if it is gone.
     this.quoted = new Map();
     this.entries = [];
@@ -86,8 +87,7 @@ class Room {
     const passages = new Map(last?.passages).set(user, what);
     if (last?.passages) this.remove(last.id);
     const parts = ["joined", "left"].map((each) => {
-      const users = [...passages.keys()].filter((user) => passages.get(user) === each);
-      const names = users.length > 4 ? `${users.slice(0, 3).join(", ")} and ${users.length - 3} others` : users.join(", ");
+      const names = someNames([...passages.keys()].filter((user) => passages.get(user) === each));
       return names && `${names} ${each}`;
     });
     this.#insert({ id, note: parts.filter(Boolean).join("; "), passages });
@@ -105,12 +105,14 @@ class Room {
   /// Reads the newest messages, once.
   /** @param {Ask} read */
   async load(read) {
-    const answer = await read("history", { ...this.address, limit: 100 });
-    if (!answer.ok || this.isLoaded) return;
-    // Entries before the answer's first message are dropped, because messages between them and that one may be missing.
-    if (answer.more) this.#forgetBefore(answer.messages[0].id);
-    this.isLoaded = true;
-    await this.#addOlder(answer, read);
+    const { more } = await read("history", { ...this.address, limit: 100 }, (page) => {
+      if (this.isLoaded) return;
+      // Entries before the page's first message are dropped, because messages between them and that one may be missing.
+      if (page.more) this.#forgetBefore(page.messages[0].id);
+      this.isLoaded = true;
+      this.#addOlder(page);
+    });
+    if (more === false) await this.#noteTrimmed(read);
   }
 
   /// Reads the messages before the first one. False when there are none, or when they are being read.
@@ -119,16 +121,19 @@ class Room {
     if (!this.hasOlder) return false;
     this.hasOlder = false;
     const before = this.entries.find(({ at }) => at)?.id;
-    const answer = await read("history", { ...this.address, before, limit: 100 });
-    if (answer.ok) await this.#addOlder(answer, read);
-    else this.hasOlder = true;
+    const { ok, more } = await read("history", { ...this.address, before, limit: 100 }, (page) => this.#addOlder(page));
+    if (!ok) this.hasOlder = true;
+    else if (!more) await this.#noteTrimmed(read);
     return true;
   }
 
-  async #addOlder(answer, read) {
-    this.#take(answer);
-    this.hasOlder = answer.more;
-    if (answer.more) return;
+  #addOlder(page) {
+    this.#take(page);
+    this.hasOlder = page.more;
+  }
+
+  /** @param {Ask} read */
+  async #noteTrimmed(read) {
     const { trimmed } = await read("history", { ...this.address, after: LOWEST_ID, limit: 1 });
     if (trimmed) this.addNote("older messages are not kept any more", `${LOWEST_ID}~`);
   }
@@ -146,10 +151,10 @@ class Room {
   /** @param {Ask} read */
   async readChanges(read) {
     for (let since = this.since; since; ) {
-      const page = await read("history", { ...this.address, since, limit: 1000 });
-      if (!page.ok) return;
-      for (const message of page.messages) this.changeMessage(message);
-      for (const id of page.deleted) this.deleteMessage(id);
+      const page = await read("history", { ...this.address, since, limit: 1000 }, ({ messages, deleted }) => {
+        for (const message of messages) this.changeMessage(message);
+        for (const id of deleted) this.deleteMessage(id);
+      });
       since = page.more && page.next;
     }
   }
@@ -165,9 +170,9 @@ class Room {
     const found = new Set();
     let [isTrimmed, isCut] = [false, false];
     for (let after = ids[0] ?? LOWEST_ID; after; ) {
-      const answer = await read("history", { ...this.address, after, limit: 1000 });
+      const answer = await read("history", { ...this.address, after, limit: 1000 }, (page) => this.#take(page));
       if (!answer.ok) return false;
-      for (const { id } of this.#take(answer)) found.add(id);
+      for (const { id } of answer.messages) found.add(id);
       isTrimmed ||= answer.trimmed === true;
       // `trimmed` is about everything after `after`. If the last known message is still there, none after it is missing.
       isCut ||= answer.trimmed === true && !(after === ids[0] && found.has(last));
@@ -188,13 +193,12 @@ class Room {
     const gone = known.slice(1).filter((id) => this.ids.has(id) && !found.has(id) && id > oldest);
     // Missing messages were deleted. They are removed here, because only a recovered session gets an event for each.
     if (!this.behind.isRecovered) return gone.forEach((id) => this.remove(id));
-    const unsent = [...found].filter((id) => id > last && !this.ids.get(id).isLive);
+    const unsent = [...found].filter((id) => id > last && this.ids.get(id)?.isLive === false);
     for (const id of [...gone, ...unsent]) this.missed.add(id);
   }
 
   #take({ messages }) {
     for (const message of messages) this.addMessage(message, false);
-    return messages;
   }
 
   #insert(entry) {

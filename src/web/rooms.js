@@ -37,6 +37,25 @@ function forget(name) {
   drawRooms();
 }
 
+/// Forgets a room that another device or the server has taken off the list, and says so if it is open. A conversation with an unsent
+/// text stays as a draft, so that the rest of a private sentence is not typed into another room.
+function lose(name) {
+  const room = rooms.get(name);
+  if (!room) return;
+  const wasOpen = room === current;
+  if (room.with && unsentText(room)) replaceRoom(room, draftConversation(room.with));
+  else forget(name);
+  if (wasOpen) say(`You are no longer in ${room.with === undefined ? "" : "the conversation with "}${room.title}.`);
+}
+
+const unsentText = (room) => (room === current ? $("text").value : room.draft);
+
+function replaceRoom(old, room) {
+  room.draft = unsentText(old);
+  if (old === current) openRoom(room);
+  forget(old.name);
+}
+
 /// Opens a room, and joins it if necessary. The join waits in the outbox while there is no connection, before all messages. Returns
 /// false if no room can have this name.
 function enter(name) {
@@ -49,21 +68,27 @@ function enter(name) {
 }
 
 function openRoom(room) {
+  $("actions").close();
   write(null);
   // A text that was written while no room was open is kept for this one.
   const early = current ? "" : $("text").value;
   if (current) current.draft = $("text").value;
   current = room;
   $("text").value = [room?.draft, early].filter(Boolean).join("\n");
-  history.replaceState(null, "", `#${room?.with ? "@" : ""}${encodeURIComponent(room?.with ?? room?.name ?? "")}`);
-  $("another").hash = room?.with ? "" : location.hash;
   if (room) load(room);
   drawRooms();
-  drawBlock();
+  drawAddress();
+  drawConversation();
   drawMembers();
   list.draw({ toEnd: true });
   markRead();
   refreshMembers();
+  refreshReceipts();
+}
+
+function drawAddress() {
+  history.replaceState(null, "", `#${current?.with ? "@" : ""}${encodeURIComponent(current?.with ?? current?.name ?? "")}`);
+  $("another").hash = current?.with ? "" : location.hash;
 }
 
 async function load(room) {
@@ -100,7 +125,7 @@ function drawRoomsNow() {
 
 function roomItem(room) {
   const button = element("button", "", element("bdi"), " ", element("span", "count"), element("span", "unseen"), element("span", "last"));
-  button.onclick = () => { openRoom(room); $("text").focus(); };
+  button.onclick = () => { say(""); openRoom(room); $("text").focus(); };
   return element("li", "", button);
 }
 

@@ -7,4 +7,5 @@ type ChatSocket = import("../chat/moim").ChatSocket<unknown, { replyTo?: string 
 type Ask = <Event extends keyof Requests>(
   event: Event,
   request: Requests[Event][0],
+  apply?: (ack: Requests[Event][1]) => void,
 ) => Promise<import("../chat/moim").Answer<Requests[Event][1]>>;

@@ -2,28 +2,20 @@
 
 // The last message and the unread count of each room. The server counts once; from then on the page follows the events.
 
-let isRefreshDue = false;
+/// Reads the list of rooms in a moment.
+const refreshRooms = debounced(20, () => hasDetails && read("rooms", { details: true }, applyRooms));
 
-/// Reads the list of rooms in a moment. Several calls meanwhile cause one request.
-async function refreshRooms() {
-  if (isRefreshDue || !hasDetails) return;
-  isRefreshDue = true;
-  await sleep(20);
-  isRefreshDue = false;
-  const before = [...rooms.values()].filter((room) => room.with !== undefined && !room.isDraft);
-  const answer = await read("rooms", { details: true });
-  if (!answer.ok) return;
-  for (const details of answer.rooms.filter(({ room }) => !outbox.has("leave", room))) {
+/** @param {Requests["rooms"][1]} page */
+function applyRooms(page) {
+  for (const details of page.rooms.filter(({ room }) => !outbox.has("leave", room))) {
     const room = know(details.room);
-    room.with = details.with;
-    // A message may have come as an event while the list was being read.
-    if (!(room.last?.id > details.last?.id && room.ids.has(room.last.id))) Object.assign(room, { last: details.last, unread: details.unread });
-    room.read = details.read;
-    adopt(room);
+    Object.assign(room, { last: details.last, unread: details.unread, read: details.read });
+    setPartner(room, details.with);
   }
-  // Another tab has left these conversations, or has blocked their users.
-  const listed = new Set(answer.rooms.map(({ room }) => room));
-  if (!answer.next) for (const { name } of before) if (!listed.has(name)) forget(name);
+  // Conversations may have left the list while this tab had no session.
+  const listed = new Set(page.rooms.map(({ room }) => room));
+  const conversations = [...rooms.values()].filter((room) => room.with !== undefined && !room.isDraft);
+  if (!page.next) for (const { name } of conversations) if (!listed.has(name)) lose(name);
   markRead();
   drawRooms();
 }

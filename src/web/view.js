@@ -57,7 +57,13 @@ class MessageList {
     const first = this.isAtEnd ? null : [...list.children].find((item) => item.offsetTop + item.offsetHeight > list.scrollTop);
     const [top, last] = [first?.offsetTop, list.lastElementChild];
     const hadFocus = list.contains(document.activeElement);
-    sync(list, this.contents().map((entry) => this.#item(entry)));
+    const receipts = receiptLines();
+    sync(list, this.contents().map((entry) => {
+      const item = this.#item(entry);
+      // A receipt changes in place, so a selection in its message stays.
+      if (entry.at) setText(item.lastChild, receipts.get(entry) ?? "");
+      return item;
+    }));
     // The list takes over the focus of a deleted message.
     if (hadFocus && !list.contains(document.activeElement)) list.focus({ preventScroll: true });
     if (this.isAtEnd) this.scrollToEnd();
@@ -93,10 +99,16 @@ function messageItem(message, quote) {
   body.dir = "auto";
   // Korean lines break at spaces. Chinese and Japanese have none, so they keep the browser's rule.
   body.classList.toggle("korean", /\p{Script=Hangul}/u.test(body.textContent));
-  const reactions = Object.entries(moim?.reactions ?? {}).map(([emoji, count]) =>
-    Object.assign(button(`${emoji} ${count}`, () => react(message, emoji)), { ariaPressed: String(moim.mine?.includes(emoji) ?? false) }));
+  const reactions = Object.entries(moim?.reactions ?? {}).map(([emoji, count]) => reactionButton(message, emoji, count));
   const parts = [who, quote && element("div", "quote", quote), body, reactions.length > 0 && element("div", "reactions", ...reactions)];
-  return element("li", `${isMine ? "mine" : ""}${at ? "" : " waiting"}`, ...parts.filter(Boolean));
+  return element("li", `${isMine ? "mine" : ""}${at ? "" : " waiting"}`, ...parts.filter(Boolean), element("div", "receipt"));
+}
+
+function reactionButton(message, emoji, count) {
+  const made = button(`${emoji} ${count}`, () => react(message, emoji));
+  made.ariaPressed = String(hasReacted(message, emoji));
+  made.onpointerenter = made.onfocus = () => nameReactors(made, message, emoji);
+  return made;
 }
 
 let unspoken = [];
