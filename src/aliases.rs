@@ -459,6 +459,6 @@ impl ChatRefusal {
 impl Rights {
     #[doc(hidden)]
     pub fn may_send(&self, event: &str, room: &str) -> bool {
-        self.allows_in_room(EventKind::named(event).unwrap_or(EventKind::Relayed).spec().right, room)
+        EventKind::named(event).unwrap_or(EventKind::Relayed).spec().action.is_none_or(|it| self.allows(it, room))
     }
 }

@@ -20,6 +20,8 @@
 //! | session notes | sid | the server's note on the session; opaque to the store |
 //! | awaited ends | sid | marks a session whose end is to be stored |
 //! | ended sessions | sid | [`crate::state::EndedSession`], until a node has handled the end |
+//! | user events | ns, user, sequence number | [`crate::command::UserEvent`], while the user has a session |
+//! | user event logs | ns, user | [`crate::state::UserEventLog`] |
 //! | members | ns, room, user | [`crate::state::MembershipSpans`] of a member |
 //! | joined rooms | ns, user | [`crate::state::NameSet`]: the rooms that the user is a member of |
 //! | dropped spans | ns, user | end of the last span whose row is gone, while the user has a session |
@@ -31,25 +33,30 @@
 //! | history | ns, room, position | [`crate::command::RoomEntry`]: a message, or below level 6 a tombstone; in rooms that have not changed since level 2 also a join or leave |
 //! | member events | ns, room, position | [`crate::command::RoomEntry`]: a join or leave |
 //! | member event counts | ns, room | [`crate::state::MemberEventCounts`] |
+//! | deleted member events | ns, room | position of the newest join or leave that an operator deleted |
 //! | message changes | ns, room, message | [`crate::state::MessageChanges`]: the last edit and the reactions |
 //! | change index | ns, room, position | the position, and the message that was edited or reacted to there |
 //! | deletions | ns, room, position | [`crate::command::RoomEntry`]: the tombstone of a deleted message |
 //! | room changes | ns, room | [`crate::state::RoomChanges`]: counts of deletions and reactions |
+//! | trimmed authors | ns, room, slot | [`crate::state::AuthorDigests`] |
 //! | read marks | ns, user, room | [`crate::state::StoredReadMark`] |
 //! | conversations | ns, room | [`crate::state::Conversation`]: the two users |
+//! | conversation users | ns, room, user | [`crate::state::ConversationUser`] |
 //! | user pairs | ns, user, other user | the room of their conversation |
 //! | user conversations | ns, user | the conversations that the user is a member of, in the order of joining |
 //! | blocks | ns, user | [`crate::state::NameSet`]: the users that it has blocked |
 //! | profiles | ns, user | [`crate::state::Profile`] |
 //! | rejoin rights | ns, room, sid | marks a session that may rejoin a granted room |
 //! | session rejoins | sid | [`crate::state::NameSet`]: the rooms that the session may rejoin |
-//! | mids | user, mid | [`crate::state::MidRecord`] |
+//! | mids | user, mid (since level 8 behind its namespace, unless that is `/`) | [`crate::state::MidRecord`] |
 //! | mid order | user, position | mid |
 //! | mid summaries | user | [`crate::state::MidSummary`] |
 //! | granted rooms | ns, user | [`crate::state::NameSet`]: the rooms that an operator made the user a member of |
 //! | bans | user | [`crate::state::Ban`] |
 //! | ban expiries | stamp, user | finds the bans that have expired |
 //! | presence | ns, user | position at which one of the user's sessions was last attached |
+//! | presence changes | ns, user | position of the user's last `online` or `offline` |
+//! | presence index | ns, position, user | the position and the user of such a change |
 //! | sockets | sid | the socket's data as JSON; every session that has socket rooms has this row |
 //! | socket rooms | sid, digest of the room | the room's name, and the position at which the session joined it |
 //! | audiences | ns, digest of the audience | [`crate::state::AudienceRecord`] |
@@ -87,6 +94,8 @@ pub enum Table {
     EndedSessions = 0x19,
     SessionRejoins = 0x1a,
     DeployMarks = 0x1b,
+    UserEvents = 0x1c,
+    UserEventLogs = 0x1d,
     Members = 0x20,
     FormerMembers = 0x21,
     LeaveIndex = 0x22,
@@ -102,6 +111,7 @@ pub enum Table {
     UserConversations = 0x2c,
     Blocks = 0x2d,
     RejoinRights = 0x2e,
+    ConversationUsers = 0x2f,
     History = 0x30,
     MemberEvents = 0x31,
     MemberEventCounts = 0x32,
@@ -109,11 +119,15 @@ pub enum Table {
     ChangeIndex = 0x34,
     RoomChanges = 0x35,
     Deletions = 0x36,
+    TrimmedAuthors = 0x37,
+    DeletedMemberEvents = 0x38,
     Mids = 0x40,
     MidOrder = 0x41,
     MidSummaries = 0x42,
     Presence = 0x50,
     Profiles = 0x51,
+    PresenceChanges = 0x52,
+    PresenceIndex = 0x53,
     Bans = 0x60,
     BanExpiries = 0x61,
     Sockets = 0x70,
@@ -370,4 +384,23 @@ pub fn user_pair_key(ns: &Namespace, user: &User, other: &User) -> KeyBytes {
 
 pub fn session_rejoins_key(sid: &Sid) -> KeyBytes {
     TableKeyBuilder::new(Table::SessionRejoins).push_text(sid.as_str()).finish()
+}
+
+pub fn conversation_user_key(ns: &Namespace, room: &Room, user: &User) -> KeyBytes {
+    TableKeyBuilder(per_room_key(Table::ConversationUsers, ns, room)).push_text(user.as_str()).finish()
+}
+
+pub fn user_event_key(ns: &Namespace, user: &User, number: u64) -> KeyBytes {
+    TableKeyBuilder(per_user_key(Table::UserEvents, ns, user)).push_number(number).finish()
+}
+
+pub fn presence_index_key(ns: &Namespace, position: Position, user: &User) -> KeyBytes {
+    TableKeyBuilder(namespace_key_prefix(Table::PresenceIndex, ns))
+        .push_number(position.0)
+        .push_text(user.as_str())
+        .finish()
+}
+
+pub fn trimmed_authors_key(ns: &Namespace, room: &Room, slot: u64) -> KeyBytes {
+    TableKeyBuilder(per_room_key(Table::TrimmedAuthors, ns, room)).push_number(slot).finish()
 }

@@ -121,6 +121,28 @@ features! {
     /// The deploy record counts clients that return with a new session, and those whose proxy was drained. An operator
     /// can end a deploy, and a session that expires does not prolong it.
     DEPLOY_MARKS = 7;
+
+    /// A session enters a conversation without a membership, and can exit a room without silencing it. Names of ended
+    /// conversations and messages to deleted users are refused. A conversation records who has written in it.
+    ACCESS_RULE = 8;
+    /// A user with too many conversations leaves the one that has been idle for longest.
+    IDLE_EVICTION = 8;
+    /// A user's sessions get all changes of its memberships, conversations and blocks.
+    USER_EVENTS = 8;
+    /// A replay has the changes of presence and visibility.
+    PRESENCE_REPLAY = 8;
+    /// Members see each other's read marks.
+    RECEIPTS = 8;
+    /// The deletion of a trimmed message is announced or refused.
+    TRIMMED_DELETIONS = 8;
+    /// The forms of an emoji are one reaction.
+    EMOJI_FORMS = 8;
+    /// Operators remove reactions.
+    REACTION_REMOVAL = 8;
+    /// A `mid` belongs to a namespace, and a direct message may be retried by its room or by its recipient.
+    SCOPED_MIDS = 8;
+    /// A session without profile data keeps the stored profile.
+    KEPT_PROFILES = 8;
 }
 
 /// A range of levels, both ends included.

@@ -31,6 +31,7 @@
 //! | [`disk`] | what is on disk: log, snapshots, identity, and the applied state | [`disk::wal`], [`disk::checkpoint`], [`disk::kv`] |
 //! | [`backup`] | backups, and new clusters that begin with one or with the last node of another | [`backup`] |
 //! | [`command`], `keys`, [`state`] | what is replicated, and what each command does to it | [`command`], [`state`] |
+//! | [`access`] | who may do and see what in a room | [`access`] |
 //! | [`net`] | connections and messages between nodes | [`net`] |
 //! | [`user_file`] | the reader for all files that people write or copy | [`user_file`] |
 //!
@@ -73,6 +74,7 @@
 #[cfg(test)]
 extern crate self as moim_raft;
 
+pub mod access;
 mod aliases;
 pub mod backup;
 pub mod cluster;

@@ -11,7 +11,7 @@ use futures_util::stream::unfold;
 use http::{HeaderMap, StatusCode, header};
 use moim_raft::{
     NodeId,
-    command::{MessageChange, Position, RoomEntry, RoomEntryBody as Entry, UnseatReason},
+    command::{MemberRoom, MessageChange, Position, Reactions, RoomEntry, RoomEntryBody as Entry, UnseatReason},
 };
 use serde_json::{Value, json};
 use tokio::{
@@ -211,16 +211,28 @@ fn cluster_event_json(event: &ClusterEvent, names: &HashMap<NodeId, String>) -> 
     let name = |node: &NodeId| names.get(node).cloned().unwrap_or_else(|| node.to_string());
     let at = event.at;
     // Messages and their changes have the form in which clients get them, with the namespace in front.
-    let in_ns = |ns, body: &str| format!("{{\"ns\":{},{}", json!(ns), body.trim_start_matches('{'));
     match &event.kind {
         ClusterEventKind::Entry { ns, room, entry } if entry.what.message().is_some() => {
-            in_ns(ns, server_events::message_json(room, entry).get())
+            server_events::encode_message(Some(ns), room, entry, &Reactions::default()).to_string()
         }
-        ClusterEventKind::Changed { ns, room, change } => {
-            match (&**change, server_events::message_change_event(room, change, false).1) {
-                (MessageChange::Edited { .. }, message) => in_ns(ns, message.get()),
-                (MessageChange::Reacted { .. }, body) => in_ns(ns, &format!("\"at\":{at},{}", &body.get()[1..])),
+        ClusterEventKind::Changed { ns, room, change } => match &**change {
+            MessageChange::Edited { message, reactions } => {
+                server_events::encode_message(Some(ns), room, message, reactions).to_string()
             }
+            MessageChange::Reacted { .. } => {
+                let (_, body) = server_events::message_change_event(room, change, false);
+                format!("{{\"ns\":{},\"at\":{at},{}", json!(ns), &body.get()[1..])
+            }
+        },
+        ClusterEventKind::Membership { ns, user, room, id, .. } => {
+            let mut data = json!({ "at": at, "ns": ns, "room": room.name(), "user": user, "id": id.to_string() });
+            if let MemberRoom::Conversation { with, .. } = room {
+                data["with"] = json!(with);
+            }
+            data.to_string()
+        }
+        ClusterEventKind::Blocked { ns, user, other, removed } => {
+            json!({ "at": at, "ns": ns, "user": user, "other": other, "removed": removed }).to_string()
         }
         ClusterEventKind::Entry { ns, room, entry: RoomEntry { what: Entry::Deleted { message }, .. } } => {
             json!({ "at": at, "ns": ns, "room": room, "id": message.to_string() }).to_string()

@@ -4,7 +4,9 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use axum::extract::State;
 use moim_raft::{
-    command::{Command, Namespace, Position, Reactions, Room, RoomEntry, RoomEntryBody, Stamp, User},
+    command::{
+        Command, Namespace, Position, ReactionFilter, Reactions, Reply, Room, RoomEntry, RoomEntryBody, Stamp, User,
+    },
     state::{State as Replicated, read::EntryKind},
 };
 use schemars::JsonSchema;
@@ -20,7 +22,7 @@ use super::{
 use crate::{
     chat::{
         external::post_message::ExternalMessage,
-        wire::{names::UncheckedName, refusal::ChatRefusal},
+        wire::{names::UncheckedName, payload::parse_emoji, refusal::ChatRefusal},
     },
     node::Node,
 };
@@ -213,11 +215,48 @@ pub async fn delete_message(
     let room = parse_canonical_room(&node, &ns, &name)?;
     // The same id may be that of a join, which this command would delete too.
     node.store.linearizable().await.map_err(|e| AdminFailure::service_unavailable(e.why()))?;
-    if node.store.read(|state| state.message(&ns, &room, id)).is_none() {
+    if node.store.read(|state| state.message(&ns, &room, id)).is_some() {
+        match propose_and_await_play(
+            &node,
+            Command::DeleteEntries { ns: ns.clone(), room: room.clone(), entries: vec![id] },
+        )
+        .await
+        {
+            // The message may have been trimmed meanwhile.
+            Err(failure) if failure.status == http::StatusCode::NOT_FOUND => {}
+            outcome => return outcome.map(|_| MutationResponse::new(EmptyResponseData {})),
+        }
+    }
+    if !node.store.read(|state| state.is_trimmed_message(&ns, &room, id)) {
         return Err(AdminFailure::not_found("there is no such message"));
     }
-    propose_and_await_play(&node, Command::DeleteEntries { ns, room, entries: vec![id] }).await?;
+    propose_and_await_play(&node, Command::DeleteTrimmed { ns, room, message: id }).await?;
     Ok(MutationResponse::new(EmptyResponseData {}))
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ReactionsRemoved")]
+pub struct RemoveReactionsResponse {
+    /// Number of reactions that were removed.
+    removed: u64,
+}
+
+/// `DELETE /v1/rooms/{room}/messages/{id}/reactions?ns=&emoji=&user=`
+pub async fn remove_reactions(
+    State(node): State<Arc<Node>>,
+    PathNameExtractor((name, id)): PathNameExtractor<(String, String)>,
+    params: QueryParams,
+) -> Result<MutationResponse<RemoveReactionsResponse>, AdminFailure> {
+    let (ns, message) = (params.served_namespace(&node)?, parse_message_id(&id)?);
+    let room = parse_canonical_room(&node, &ns, &name)?;
+    // An empty value is refused. If it counted as missing, a script with an unset variable would remove all reactions.
+    let user = params.get("user").map(|name| parse_canonical_user(&node, name)).transpose()?;
+    let emoji = params.get("emoji").map(|emoji| parse_emoji(emoji).map_err(AdminFailure::bad_request)).transpose()?;
+    let command = Command::RemoveReactions { ns, room, message, filter: Box::new(ReactionFilter { emoji, user }) };
+    match propose_and_await_play(&node, command).await?.reply {
+        Reply::ReactionsRemoved(removed) => Ok(MutationResponse::new(RemoveReactionsResponse { removed })),
+        other => Err(AdminFailure::service_unavailable(format!("the log gave an unexpected reply: {other:?}"))),
+    }
 }
 
 fn parse_message_id(id: &str) -> Result<Position, AdminFailure> {

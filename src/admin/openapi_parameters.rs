@@ -1,5 +1,6 @@
 //! Path and query parameters in the OpenAPI document, each with the values that it may have.
 
+use moim_raft::command::EMOJI_BYTES_MAX;
 use serde_json::{Value, json};
 
 use super::{
@@ -43,6 +44,11 @@ fn query_parameter(route: &Route, key: &str) -> Option<Value> {
             json!({ "type": "string", "enum": ["local", "linearizable"], "default": "local" }),
             "`linearizable` waits until the response is as new as everything acknowledged before.",
         ),
+        "emoji" => {
+            let mut schema = name_schema();
+            schema["maxLength"] = json!(EMOJI_BYTES_MAX);
+            (schema, "Only reactions with this emoji. Its length counts in bytes of UTF-8.")
+        }
         "follow" => (flag(true), "False ends the response after the events that are known now."),
         "force" => (flag(false), "Drains although another node does, or the quorum would be lost."),
         "index" => (json!({ "type": "integer", "minimum": 0, "maximum": i64::MAX }), "An index of the log."),
@@ -59,7 +65,7 @@ fn query_parameter(route: &Route, key: &str) -> Option<Value> {
             let pattern = format!("^(({any})(,({any}))*)?$");
             (json!({ "type": "string", "pattern": pattern }), "Only events of these types, separated by commas.")
         }
-        "user" => (name_schema(), "Only sessions of this user."),
+        "user" => (name_schema(), "Only those of this user."),
         _ => return None,
     };
     Some(json!({ "name": key, "in": "query", "schema": schema, "description": about }))

@@ -119,6 +119,8 @@ pub static ROUTES: &[Route] = &[
     read_only_route("/v1/rooms/{room}/messages/{id}", &["ns", "consistency"], "A message.", || get_route_with_schemas(messages::get_message)),
     mutating_route(DELETE, "/v1/rooms/{room}/messages/{id}", &["ns"], "Deletes a message, and notifies clients that show it.",
         || delete_route_with_schemas(messages::delete_message)),
+    mutating_route(DELETE, "/v1/rooms/{room}/messages/{id}/reactions", &["ns", "emoji", "user"], "Removes reactions to a message.",
+        || delete_route_with_schemas(messages::remove_reactions)),
     read_only_route("/v1/sids", &["ns", "node", "user", "limit", "after", "consistency"], "Sessions.", || get_route_with_schemas(session_queries::list_sessions)),
     read_only_route("/v1/sids/{sid}", &["consistency"], "A session.", || get_route_with_schemas(session_queries::get_session)),
     read_only_route("/v1/users", &["ns", "prefix", "limit", "after", "consistency"], "Users with their counts.",

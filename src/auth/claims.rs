@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use moim_raft::command::User;
 use serde_json::Value;
 
-use super::{Rights, rights::ClaimedRights, token::TokenRefusal, token_key::ShortKeyFingerprint};
+use super::{READ_ONLY_CLAIM, Rights, rights::ClaimedRights, token::TokenRefusal, token_key::ShortKeyFingerprint};
 use crate::json::{self, RawJsonObject};
 
 /// Largest size of the data that others may see of a user, as JSON.
@@ -167,6 +167,8 @@ impl ClaimRules {
             [claims.rights_claim(namespaces)?, claims.rights_claim(rooms)?, claims.rights_claim(read)?];
         let claimed = ClaimedRights { namespaces: namespaces.as_ref(), rooms: rooms.as_ref(), read: read.as_ref() };
         let rights = self.rights.with_claimed_patterns(claimed).map_err(TokenRefusal::Claim)?;
+        let rights =
+            rights.with_read_only_claim(claims.rights_claim(READ_ONLY_CLAIM)?.as_ref()).map_err(TokenRefusal::Claim)?;
         let wrong = |sub, other| TokenRefusal::Claim(if user == "sub" { sub } else { other });
         let user = claims.get(user)?.ok_or(wrong("sub is missing", "the one of jwt.user-claim is missing"))?;
         let user = parse_user_name(&user).ok_or(wrong(
@@ -205,11 +207,12 @@ pub fn parse_claim_timestamp(value: &Value) -> Option<Duration> {
 }
 
 /// Reads the member `name` as the data that others may see of a user: an object or a string. Any other value counts as
-/// none, because an invalid picture or status must not lock its user out.
+/// `null`, because an invalid picture or status must not lock its user out. `None` if there is no such member.
 pub fn extract_user_info(of: &RawJsonObject, name: Option<&str>) -> Option<String> {
-    let info = json::minify_json(of.get_non_null(name?)?);
-    (info.starts_with(['{', '"']) && info.len() <= USER_INFO_BYTES_MAX && !json::is_nested_too_deep(&info))
-        .then_some(info)
+    let info = json::minify_json(of.get(name?)?);
+    let is_valid =
+        info.starts_with(['{', '"']) && info.len() <= USER_INFO_BYTES_MAX && !json::is_nested_too_deep(&info);
+    Some(if is_valid { info } else { "null".to_owned() })
 }
 
 /// Reads a user's name. A whole number counts as its digits, because ids from a database are numbers: `42` and `"42"`

@@ -148,6 +148,8 @@ struct AuthHookResponse {
     read: Option<Value>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     expires: Option<Value>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    moim_readonly: Option<Value>,
     /// JSON of the field that `user-info` names. It is stored under a name that no backend uses.
     #[serde(default, rename = "moim:info", skip_serializing_if = "Option::is_none")]
     info: Option<String>,
@@ -332,7 +334,8 @@ impl AuthHookClient {
             user.ok_or("its user is not 1 to 128 bytes of text without control characters, nor a whole number")?;
         let AuthHookResponse { namespaces, rooms, read, .. } = response;
         let claimed = ClaimedRights { namespaces: namespaces.as_ref(), rooms: rooms.as_ref(), read: read.as_ref() };
-        let rights = self.rights.with_claimed_patterns(claimed)?;
+        let rights =
+            self.rights.with_claimed_patterns(claimed)?.with_read_only_claim(response.moim_readonly.as_ref())?;
         Ok(Identity { user, expires, rights, key: None, info: response.info.clone() })
     }
 

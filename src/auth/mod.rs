@@ -36,7 +36,7 @@ use http::{HeaderMap, header::AUTHORIZATION};
 pub use self::{
     claims::{ClaimNames, ClaimRules, Identity},
     hook::AuthHookClient,
-    rights::{GlobPatterns, Rights},
+    rights::{GlobPatterns, READ_ONLY_CLAIM, Rights},
     token::TokenRefusal,
     token_key::{ShortKeyFingerprint, TokenKey},
 };

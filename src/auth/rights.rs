@@ -3,11 +3,18 @@
 
 use std::sync::Arc;
 
-use moim_raft::command::normalize_name;
+use moim_raft::{
+    access::{AccessFacts, Action, Right, TokenRights},
+    command::normalize_name,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::protocol::RequiredRight;
+/// Name of the claim that makes a token read-only. The prefix keeps it apart from claims that a login service has already.
+pub const READ_ONLY_CLAIM: &str = "moim_readonly";
+/// The only pattern in [`Rights::rooms`] of a read-only token. It matches no name, and unlike an empty list it also denies
+/// the rooms that need no pattern. A new field would break programs that construct [`Rights`].
+const DENY_ALL_PATTERN: &str = "\0deny";
 
 /// Glob patterns for names. `*` stands for any number of characters, or none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,26 +62,51 @@ impl Rights {
         }))
     }
 
+    /// Returns these rights as the value of [`READ_ONLY_CLAIM`] leaves them. Some login services write all claims as text.
+    ///
+    /// # Errors
+    /// If the value is neither true nor false.
+    pub(super) fn with_read_only_claim(self: Arc<Self>, claim: Option<&Value>) -> Result<Arc<Self>, &'static str> {
+        match claim.unwrap_or(&Value::Null).to_string().trim_matches('"').to_ascii_lowercase().as_str() {
+            "null" | "false" | "0" => Ok(self),
+            "true" | "1" => Ok(Arc::new(Self {
+                namespaces: self.namespaces.clone(),
+                rooms: GlobPatterns::new([DENY_ALL_PATTERN]),
+                read: GlobPatterns::new(self.rooms.0.iter().chain(&self.read.0)),
+            })),
+            _ => Err("moim_readonly is neither true nor false"),
+        }
+    }
+
+    /// True if the token may write nowhere.
+    pub fn is_read_only(&self) -> bool {
+        self.rooms.0 == [DENY_ALL_PATTERN]
+    }
+
+    /// The facts about this token that the access rule needs for a room.
+    pub fn in_room(&self, room: &str) -> TokenRights {
+        let lists = [(&self.rooms, Right::Write), (&self.read, Right::Read)];
+        let listed =
+            lists.into_iter().find(|(patterns, _)| patterns.matches(room)).map_or(Right::None, |(_, right)| right);
+        TokenRights { listed, is_read_only: self.is_read_only() }
+    }
+
+    /// True if the token alone gives the right to this action in an ordinary room.
+    pub fn allows(&self, action: Action, room: &str) -> bool {
+        AccessFacts::of_token(self.in_room(room)).has_right(action)
+    }
+
     pub fn may_read(&self, room: &str) -> bool {
-        self.rooms.matches(room) || self.read.matches(room)
+        self.allows(Action::Read, room)
     }
 
     pub fn may_write(&self, room: &str) -> bool {
-        self.rooms.matches(room)
+        self.allows(Action::Write, room)
     }
 
     /// True if a client may begin a direct conversation with this user.
     pub fn may_start_direct_chat(&self, user: &str) -> bool {
         self.may_write(&format!("@{user}"))
-    }
-
-    /// True if the session has this right in the room.
-    pub fn allows_in_room(&self, right: RequiredRight, room: &str) -> bool {
-        match right {
-            RequiredRight::None => true,
-            RequiredRight::Read => self.may_read(room),
-            RequiredRight::Write => self.may_write(room),
-        }
     }
 }
 
@@ -138,20 +170,33 @@ mod tests {
     }
 
     #[test]
+    fn read_only_claim_keeps_reading_and_survives_an_upgrade_record() {
+        let rights = Arc::new(Rights { rooms: GlobPatterns::new(["team-*"]), ..Rights::default() });
+        let claimed = |json: &str| rights.clone().with_read_only_claim(Some(&serde_json::from_str(json).unwrap()));
+        for json in ["true", "1", r#""true""#, r#""True""#] {
+            let stored: Rights = serde_json::from_value(serde_json::json!(*claimed(json).unwrap())).unwrap();
+            assert_eq!(stored.in_room("team-1"), TokenRights { listed: Right::Read, is_read_only: true }, "{json}");
+        }
+        assert!(["false", "null", "0", r#""false""#].into_iter().all(|json| claimed(json) == Ok(rights.clone())));
+        assert!([r#""yes""#, "[]", "2"].into_iter().all(|json| claimed(json).is_err()));
+    }
+
+    #[test]
     fn read_only_rooms_are_not_writable() {
         let rights = Rights {
             namespaces: GlobPatterns::new(["*"]),
             rooms: GlobPatterns::new(["team-*"]),
             read: GlobPatterns::new(["news", "team-1"]),
         };
-        let right =
-            |event| crate::protocol::EventKind::classify(event, false, &["cursor".into()]).unwrap().spec().right;
+        let right = |event| {
+            crate::protocol::EventKind::classify(event, false, &["cursor".into()]).unwrap().spec().action.unwrap()
+        };
         for event in ["join", "leave", "history", "users", "read"] {
-            let may = ["team-1", "news", "other"].map(|room| rights.allows_in_room(right(event), room));
+            let may = ["team-1", "news", "other"].map(|room| rights.allows(right(event), room));
             assert_eq!(may, [true, true, false], "{event}");
         }
         for event in ["message", "edit", "delete", "react", "typing", "cursor"] {
-            let may = ["team-1", "news", "other"].map(|room| rights.allows_in_room(right(event), room));
+            let may = ["team-1", "news", "other"].map(|room| rights.allows(right(event), room));
             assert_eq!(may, [true, false, false], "{event}");
         }
     }

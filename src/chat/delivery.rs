@@ -5,15 +5,19 @@
 //! | `player` | plays the applied commands, in order |
 //! | `seats` | the seats of this node by session, user and room, and the effects that are played to them |
 //! | `seat` | the queue between the player and one socket |
+//! | `access_facts` | the facts about a seat for the access rule |
+//! | `read_barriers` | orders the results of reads with a seat's events |
 //! | `volatile_events` | events that bypass the log |
 //! | `graceful_close` | closes a transport gracefully, without losing an ack |
 //! | `seat_cleanup`, `lost_sessions` | ends seats without a socket, and reports their sessions to the log |
 //! | `message_trace` | log lines that trace one message |
 
+mod access_facts;
 pub(crate) mod graceful_close;
 pub mod lost_sessions;
 pub mod message_trace;
 pub mod player;
+pub mod read_barriers;
 pub mod seat;
 mod seat_cleanup;
 pub mod seats;

@@ -24,7 +24,7 @@
 //! | an event that the application handles | calls the application's handler |
 //! | `join`, `leave`, `message`, `edit`, `delete`, `react`, `block` | proposes a command, and writes the ack when the command is played |
 //! | `read` | writes the ack at once, and proposes the marks of all clients in one batch |
-//! | `rooms`, `users`, `history`, `blocks` | reads this node's state when the client's earlier commands have been played |
+//! | `rooms`, `users`, `history`, `blocks`, `receipts`, `reactions` | reads this node's state when the client's earlier commands have been played, and orders the ack with the events |
 //! | `typing`, relayed events | sends them straight to the sockets of all nodes |
 //! | DISCONNECT | proposes `Close`, after everything that the client sent before |
 //! | nothing, because its transport is gone | proposes `Lost` |
@@ -41,7 +41,7 @@
 //! | 2 | `raft/src/command/mod.rs` | a variant at the end of `Command`, and its row in `properties`: level, lane and size |
 //! | 3 | `raft/src/command/effect.rs` | a variant of `Effect`: what the player needs to know |
 //! | 4 | `raft/src/state/dispatch.rs` | the arm that applies the command |
-//! | 5 | `src/protocol/client_events.rs` | a row with the name, right, ability, level and example, and the `Ability` if it is new |
+//! | 5 | `src/protocol/client_events.rs` | a row with the name, the action for the access rule (`raft/src/access.rs`), ability, level and example, and the `Ability` if it is new |
 //! | 6 | `src/chat/request/dispatch.rs` | the arm that reads the payload and makes the command |
 //! | 7 | `src/chat/delivery/seats/play.rs` | the arm that writes the effect to the seats. `wire/server_events.rs` has the encoders |
 //! | 8 | `src/observe/events.rs` | the arm that decides whether operators see the effect in `/v1/events` |

@@ -12,7 +12,7 @@ export type Id = string;
 export type Time = number;
 /** Name of a user or a room. A whole number counts as its digits. */
 export type Name = string | number;
-export type Ability = "edit" | "delete" | "react" | "read" | "direct";
+export type Ability = "edit" | "delete" | "react" | "read" | "direct" | "receipts";
 /** Number of users for each emoji. */
 export type Reactions = Record<string, number>;
 
@@ -41,6 +41,17 @@ export type Message<Text = string, Fields = unknown> = Fields & {
   /** `mine` has the emojis of this client's user. If it is missing, they have not changed. */
   moim?: { edited?: Time; reactions?: Reactions; mine?: string[] };
 };
+
+export interface Deleted {
+  room: string;
+  id: Id;
+}
+
+/** A member has read up to the message `id`. */
+export interface Receipt {
+  user: string;
+  id: Id;
+}
 
 export interface Ready {
   user: string;
@@ -81,6 +92,8 @@ export interface HistoryPage<Text = string, Fields = unknown> {
   messages: Message<Text, Fields>[];
   more: boolean;
   trimmed?: true;
+  /** Only in the answer to `position: true`. A value for `since`. */
+  position?: Id;
   /** Only in the answer to `around`. */
   newer?: boolean;
   /** Only in the answer to `since`. */
@@ -94,17 +107,20 @@ export interface HistoryPage<Text = string, Fields = unknown> {
 /** A room, or the direct conversation with a user. */
 export type Address = { room: Name } | { to: Name };
 export type RoomRequest = Name | { room: Name; only?: "session" };
-export type HistoryRequest = Address & { limit?: number; before?: Id; after?: Id; id?: Id; around?: Id; since?: Id | null };
+export type HistoryRequest = Address & { limit?: number; before?: Id; after?: Id; id?: Id; around?: Id; since?: Id | null; position?: boolean };
 
 /** Each event that a client sends, with its request and its answer. */
 export interface Requests<Text = string, Fields = unknown> {
   join: [RoomRequest, { room: string; count?: number; users?: string[] }];
-  leave: [RoomRequest, { room: string }];
+  leave: [RoomRequest | { room: Name; only: "session"; mute?: boolean }, { room: string }];
   message: [Address & Fields & { text: Text; mid?: string }, { id: Id; at: Time; room?: string | null }];
   edit: [Fields & { room: Name; id: Id; text: Text }, { id: Id; at: Time }];
   delete: [{ room: Name; id: Id }, { id: Id }];
   react: [{ room: Name; id: Id; emoji: string; remove?: boolean }, { id: Id; reactions: Reactions }];
   read: [{ room: Name; id: Id }, { room: string }];
+  receipts: [Name | { room: Name }, { receipts: Receipt[] }];
+  /** `users` is empty for an old message that keeps only its counts. */
+  reactions: [{ room: Name; id: Id }, { id: Id; reactions: { emoji: string; count: number; users: string[] }[] }];
   history: [Name | HistoryRequest, HistoryPage<Text, Fields>];
   rooms: [{ details: true; limit?: number; before?: Id }, { rooms: RoomDetails<Text>[]; next?: Id }];
   users: [Name | { room: Name; limit?: number; after?: Name; names?: Name[]; nodes?: boolean }, { users: Member[]; next?: string }];
@@ -130,13 +146,17 @@ export interface ServerEvents<Text = string, Fields = unknown> {
   offline: (event: { room: string; user: string; seen?: Time }) => void;
   typing: (event: { room: string; user: string }) => void;
   "moim:edited": (message: Message<Text, Fields>) => void;
-  "moim:deleted": (event: { room: string; id: Id }) => void;
+  "moim:deleted": (event: Deleted) => void;
   /** `user`, `emoji` and `removed` are missing if the event stands for several reactions. */
   "moim:reacted": (event: { room: string; id: Id; reactions: Reactions; mine?: string[]; user?: string; emoji?: string; removed?: boolean }) => void;
   "moim:read": (event: { room: string; id: Id }) => void;
+  "moim:receipt": (event: Receipt & { room: string }) => void;
+  /** A conversation has entered or left the user's list. `with` is `null` if the other user is deleted. */
+  "moim:conversation": (event: { room: string; with: string | null; listed: boolean }) => void;
+  "moim:blocked": (event: { user: string; removed: boolean }) => void;
   /** Some edits or reactions were not replayed: ask `history` with `since`. */
   "moim:missed": (event: { room: string }) => void;
-  /** Some joins or leaves were not replayed: ask `users`. */
+  /** What the client knows of the members may be out of date: ask `users` and `receipts`. */
   "moim:members": (event: { room: string; count: number }) => void;
   "moim:error": (error: { event?: string; code: ErrorCode; message: string }) => void;
   "moim:drain": (event: { within: number }) => void;

@@ -8,11 +8,13 @@
 //! | `event_queue` | queues the events of one socket for its worker |
 //! | `app_event` | dispatches an event to the application's handler, if there is one |
 //! | this one | checks an event against its row in the [table of events](crate::protocol::EventKind) |
+//! | `access_checks` | checks an event against the access rule |
 //! | `dispatch` | the action for each kind of event |
 //! | `queries`, `read_marks`, `token_renewal`, `store_profile` | the actions that are more than one command |
 //! | `ack_body`, `ack_writer` | the content of a command's ack; writes acks and `moim:error` events |
 //! | `history_quota` | limits the history that one user adds |
 
+mod access_checks;
 mod ack_body;
 mod ack_writer;
 pub mod app_event;
@@ -26,11 +28,7 @@ mod token_renewal;
 
 use std::{sync::Arc, time::Instant};
 
-use moim_raft::{
-    Ticket,
-    command::{Command, Room},
-    state::{Conversation, State},
-};
+use moim_raft::{Ticket, command::Command};
 use serde_json::value::RawValue;
 
 use self::{
@@ -44,10 +42,7 @@ use super::{
     delivery::{message_trace, seat::Seat},
     wire::{
         payload::EventPayload,
-        refusal::{
-            ChatRefusal, FORBIDDEN_IN_ROOM, NOT_MEMBER_REFUSAL, QUORUM_UNAVAILABLE, UNSUPPORTED_BY_CLUSTER,
-            USER_BLOCKED_REFUSAL,
-        },
+        refusal::{ChatRefusal, QUORUM_UNAVAILABLE, UNSUPPORTED_BY_CLUSTER},
     },
 };
 use crate::{auth::Rights, json, protocol::EventKind, socketio::AckHandle};
@@ -89,28 +84,8 @@ impl EventWorker {
             _ if payload.is_too_deep() => Err(payload.bad_request(json::JSON_TOO_DEEP_MESSAGE)),
             _ if is_binary => Err(payload.bad_request("binary data is not taken, but any JSON is")),
             _ if !self.chat.store.cluster_supports(kind.spec().level) => Err(UNSUPPORTED_BY_CLUSTER),
-            _ if self.has_right_for_event(kind, payload).await => Ok(kind),
-            _ => Err(FORBIDDEN_IN_ROOM),
+            _ => self.check_right(kind, payload).await.map(|()| kind),
         }
-    }
-
-    /// True if the event is allowed: by the session's rights, or because its user needs no right for the room. An event that
-    /// names no valid room passes: it needs no right, or is refused later because of its room.
-    async fn has_right_for_event(&self, kind: EventKind, payload: &EventPayload<'_>) -> bool {
-        let Ok(room) = payload.room() else { return true };
-        let has_right = self.rights.allows_in_room(kind.spec().right, room.as_str());
-        let is_granted = || self.chat.seats.is_granted(&self.seat.holder, &room);
-        if has_right || is_granted() {
-            return true;
-        }
-        // An earlier command of this client may be the `join` that restores its grant.
-        drop(self.seat.wait_until_commands_acked().await);
-        // A session that only enters a room gets no grant, unless the room is a conversation.
-        let only_enters = payload.is_session_only() == Ok(true) && !Conversation::has_room_name_prefix(&room);
-        let may_rejoin =
-            |state: &State| state.session(&self.seat.holder.sid).is_some_and(|it| state.may_rejoin(&it, &room));
-        is_granted()
-            || (kind == EventKind::Leave || kind == EventKind::Join && !only_enters) && self.chat.store.read(may_rejoin)
     }
 
     /// False if the application has disabled the chat in this namespace.
@@ -142,26 +117,5 @@ impl EventWorker {
             let slot = self.seat.begin_command().await;
             self.acks.write_ack(slot, event, ack, result);
         }
-    }
-
-    /// Returns the room if this client receives in it, and no block stops it from writing there.
-    async fn require_writable_room(&self, room: Room) -> Result<Room, ChatRefusal> {
-        let room = self.require_room_membership(room).await?;
-        let is_stopped = Conversation::has_room_name_prefix(&room)
-            && self.chat.store.read(|state| state.is_conversation_blocked(&self.seat.ns, &room));
-        if is_stopped { Err(USER_BLOCKED_REFUSAL) } else { Ok(room) }
-    }
-
-    /// Returns the room if this client receives in it. If it does not, the client's earlier commands are awaited first,
-    /// because one of them may be the `join`.
-    async fn require_room_membership(&self, room: Room) -> Result<Room, ChatRefusal> {
-        if !self.receives_in(&room) {
-            drop(self.seat.wait_until_commands_acked().await);
-        }
-        if self.receives_in(&room) { Ok(room) } else { Err(NOT_MEMBER_REFUSAL) }
-    }
-
-    pub fn receives_in(&self, room: &Room) -> bool {
-        self.chat.seats.receives_in(&self.seat.holder, room)
     }
 }

@@ -4,12 +4,14 @@
 //! | --- | --- |
 //! | `payload`, `names` | reads the payload of a client's event; names of rooms and users in an operator's request |
 //! | `server_events` | encodes the events and acks that clients get |
+//! | `custom_fields` | writes a client's fields beside the server's |
 //! | `refusal`, `connect_error` | the refusals of an event, and those of a CONNECT |
 //! | `random_ids` | random ids and secrets |
 
 pub mod connect_error;
+mod custom_fields;
 pub(crate) mod names;
-pub(super) mod payload;
+pub(crate) mod payload;
 pub(super) mod random_ids;
 pub mod refusal;
 pub mod server_events;

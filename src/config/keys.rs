@@ -133,7 +133,7 @@ keys! {
     "forwarded-header" = "x-forwarded-for", forwarded_header as text "NAME": "Header to which these balancers add a client's address";
     "proxy-protocol" = "false", proxy_protocol as switch "true|false": "True if connections from trusted proxies begin with a PROXY header (version 1 or 2)";
     "relay" = "", relay as list "EVENT,…": "Events that are relayed to a room unchanged and are not stored";
-    "can" = "react,read", can as abilities "ABILITY,…": "Further things that clients may do: some of edit, delete, react, read and direct, or all, or none";
+    "can" = "react,read", can as abilities "ABILITY,…": "Further things that clients may do: some of edit, delete, react, read, direct and receipts, or all, or none";
     "user-info" = "", user_info as claim_or_none "NAME": "Claim of a token, or field of your backend's response, that other members may see; they then also see when the user was last online";
     "tls.cert" = "", tls.cert as path_or_none "FILE": "Certificate of the client port in PEM, with those that signed it; reloaded when it changes";
     "tls.key" = "", tls.key as path_or_none "FILE": "Private key of tls.cert";

@@ -404,7 +404,7 @@ fn values_are_accepted_as_people_type_them() {
         ("client", "[::1]:7690", "[::1]:7690"),
         ("admin", "7691", "127.0.0.1:7691"),
         ("peer", "7692", "127.0.0.1:7692"),
-        ("can", "all", "edit,delete,react,read,direct"),
+        ("can", "all", "edit,delete,react,read,direct,receipts"),
         ("relay", "[]", ""),
         ("join", "[::1]:3200", "[::1]:3200"),
         ("rights.rooms", "[a],[b]", "[a],[b]"),

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use moim_raft::command;
+use moim_raft::{access::Action, command};
 use serde::{Serialize, de::DeserializeOwned};
 use socketioxide::{
     SendError, SocketError,
@@ -23,7 +23,6 @@ use socketioxide_core::adapter::{Room, RoomParam};
 
 use super::{BroadcastOperators, ConfOperators, Namespace, extractor_macro::from_socket};
 use crate::{
-    auth::Rights,
     chat::app::{admission_check::HandshakeAuth, socket_handlers::SocketHandlers},
     socketio,
     socketio::{Hub, PeerAdapter, SocketStateSaver, public_sid, service, service::DEFAULT_CLIENT_ACK_TIMEOUT},
@@ -76,19 +75,19 @@ impl SocketRef {
 
     /// True if the client may read in this room of the chat, whether it is there or not.
     pub fn may_read(&self, room: &str) -> bool {
-        self.has_right_in_room(room, Rights::may_read)
+        self.has_right_in_room(room, Action::Read)
     }
 
     /// True if the client may send messages to this room of the chat, whether it is there or not.
     pub fn may_write(&self, room: &str) -> bool {
-        self.has_right_in_room(room, Rights::may_write)
+        self.has_right_in_room(room, Action::Write)
     }
 
-    fn has_right_in_room(&self, room: &str, right: fn(&Rights, &str) -> bool) -> bool {
+    fn has_right_in_room(&self, room: &str, action: Action) -> bool {
         let (Some(handlers), Some(name)) = (&self.handlers, command::Room::new(room)) else { return false };
-        let (seats, epoch) = (&handlers.chat.seats, &handlers.seat.holder);
         let name = handlers.chat.canonical_room(&handlers.seat.ns, name);
-        seats.rights(epoch).is_some_and(|rights| right(&rights, room)) || seats.is_granted(epoch, &name)
+        let facts = handlers.chat.access_facts(&handlers.seat, &name);
+        facts.is_some_and(|facts| facts.allows(Action::Enter) && facts.has_right(action))
     }
 
     /// The client's address. It is that of the balancer unless the setting `trusted_proxies` names the balancer.

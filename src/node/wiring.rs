@@ -30,7 +30,7 @@ use crate::{
     client::{
         AddressConnectionLimit, AdmissionGate, BalancerProbes, Proxy, Transports, proxy, rate_limit::ClientRateLimits,
     },
-    config::Config,
+    config::{Ability, Config},
     handlers::Handlers,
     limits::capacity::ConnectionCapacity,
     observe::{client_count_timeline::ClusterTimeline, health::NodeHealth, metrics::Metrics},
@@ -54,7 +54,8 @@ impl Node {
         let encoder = EventEncoder::default();
         let metrics = Arc::new(Metrics::default());
         let (queue_bytes_max, slow) = (config.limits.queue_bytes, metrics.slow_consumers_counter());
-        let seats = Arc::new(Seats::new(store.node(), queue_bytes_max, encoder.clone(), &metrics));
+        let seats = Seats::new(store.node(), queue_bytes_max, encoder.clone(), &metrics);
+        let seats = Arc::new(seats.with_receipts(config.can.contains(&Ability::Receipts)));
         // A lost connection may stay unnoticed for the time of a ping, and its session lives on after that.
         let (app, keep) =
             (handlers.app_handlers().clone(), config.ping.interval + config.ping.timeout + config.session.ttl);

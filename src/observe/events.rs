@@ -14,8 +14,8 @@ mod buffer;
 use moim_raft::{
     NodeId,
     command::{
-        Effect, MessageChange, Namespace, Position, Room, RoomEntry, RoomEntryBody as Entry, Sid, Stamp, UnseatReason,
-        User,
+        Effect, MemberRoom, MessageChange, Namespace, Position, Room, RoomEntry, RoomEntryBody as Entry, Sid, Stamp,
+        UnseatReason, User, UserChange, UserEvent,
     },
 };
 
@@ -60,6 +60,20 @@ pub enum ClusterEventKind {
         room: Room,
         change: Box<MessageChange>,
     },
+    /// A join or leave that is no entry of its room: in a large room, or in a conversation.
+    Membership {
+        ns: Namespace,
+        user: User,
+        room: MemberRoom,
+        id: Position,
+        joined: bool,
+    },
+    Blocked {
+        ns: Namespace,
+        user: User,
+        other: User,
+        removed: bool,
+    },
     Up(NodeId),
     Down(NodeId),
     /// A node has begun to drain, or is back in service.
@@ -93,9 +107,10 @@ impl ClusterEventKind {
             Effect::Entry { ns, room, entry } | Effect::RoomDeleted { ns, room, entry } => {
                 Self::Entry { ns: ns.clone(), room: room.clone(), entry: entry.clone() }
             }
-            Effect::Changed { ns, room, change, .. } => {
+            Effect::Changed { ns, room, change, .. } | Effect::ReactionsRemoved { ns, room, change, .. } => {
                 Self::Changed { ns: ns.clone(), room: room.clone(), change: change.clone() }
             }
+            Effect::User { ns, user, event } => Self::from_user_event(ns.clone(), user.clone(), event)?,
             Effect::Up { node, .. } => Self::Up(*node),
             Effect::Down { node, .. } => Self::Down(*node),
             Effect::Draining { node, draining } => Self::Draining(*node, *draining),
@@ -106,8 +121,26 @@ impl ClusterEventKind {
             | Effect::Presence { .. }
             | Effect::SocketRooms { .. }
             | Effect::Broadcast { .. }
+            | Effect::Receipt { .. }
+            | Effect::VisibilityChanged { .. }
             | Effect::Marked { .. } => return None,
         })
+    }
+
+    fn from_user_event(ns: Namespace, user: User, event: &UserEvent) -> Option<Self> {
+        let id = event.position;
+        match event.change.clone() {
+            UserChange::Joined(room) => Some(Self::Membership { ns, user, room, id, joined: true }),
+            UserChange::Left { room, is_room_deleted: false, .. } => {
+                Some(Self::Membership { ns, user, room, id, joined: false })
+            }
+            UserChange::Blocked { user: other, removed } => Some(Self::Blocked { ns, user, other, removed }),
+            // `RoomDeleted` reports the first, and the others change no membership.
+            UserChange::Left { .. }
+            | UserChange::Removed { .. }
+            | UserChange::Granted(_)
+            | UserChange::OtherUserDeleted(_) => None,
+        }
     }
 
     /// Name of the event's type.
@@ -128,6 +161,9 @@ impl ClusterEventKind {
                 MessageChange::Edited { .. } => "edited",
                 MessageChange::Reacted { .. } => "reacted",
             },
+            Self::Membership { joined: true, .. } => "joined",
+            Self::Membership { joined: false, .. } => "left",
+            Self::Blocked { .. } => "blocked",
             Self::Up(_) => "up",
             Self::Down(_) => "down",
             Self::Draining(_, true) => "draining",
@@ -151,7 +187,7 @@ impl ClusterEventKind {
 }
 
 /// Names of all event types. The last ones are node events.
-pub const CLUSTER_EVENT_TYPE_NAMES: [&str; 16] = [
+pub const CLUSTER_EVENT_TYPE_NAMES: [&str; 17] = [
     "opened",
     "resumed",
     "lost",
@@ -163,6 +199,7 @@ pub const CLUSTER_EVENT_TYPE_NAMES: [&str; 16] = [
     "deleted",
     "edited",
     "reacted",
+    "blocked",
     "up",
     "down",
     "draining",

@@ -3,7 +3,10 @@
 
 use std::{fmt, str::FromStr};
 
-use moim_raft::level::{self, Level};
+use moim_raft::{
+    access::Action,
+    level::{self, Level},
+};
 
 /// Makes [`EventKind`] from the rows of the table, so that there is no kind without a row.
 macro_rules! client_events {
@@ -28,31 +31,34 @@ macro_rules! client_events {
 }
 
 client_events! {
-    Join => always_on_event_spec("join", RequiredRight::Read, r#""lobby""#),
-    Leave => always_on_event_spec("leave", RequiredRight::Read, r#""lobby""#),
-    Message => always_on_event_spec("message", RequiredRight::Write, r#"{ room: "lobby", text: "hello" }"#),
-    Typing => always_on_event_spec("typing", RequiredRight::Write, r#"{ room: "lobby" }"#),
-    Rooms => always_on_event_spec("rooms", RequiredRight::None, ""),
-    Users => always_on_event_spec("users", RequiredRight::Read, r#""lobby""#),
-    History => always_on_event_spec("history", RequiredRight::Read, r#"{ room: "lobby", limit: 50 }"#),
-    Token => always_on_event_spec("moim:token", RequiredRight::None, r#"{ token: "…" }"#),
+    Join => always_on_event_spec("join", Some(Action::Join), r#""lobby""#),
+    Leave => always_on_event_spec("leave", Some(Action::Leave), r#""lobby""#),
+    Message => always_on_event_spec("message", Some(Action::Send), r#"{ room: "lobby", text: "hello" }"#),
+    Typing => always_on_event_spec("typing", Some(Action::Write), r#"{ room: "lobby" }"#),
+    Rooms => always_on_event_spec("rooms", None, ""),
+    Users => always_on_event_spec("users", Some(Action::Read), r#""lobby""#),
+    History => always_on_event_spec("history", Some(Action::Read), r#"{ room: "lobby", limit: 50 }"#),
+    Token => always_on_event_spec("moim:token", None, r#"{ token: "…" }"#),
 
-    Edit => optional_event_spec("edit", RequiredRight::Write, Ability::Edit, level::EDITS,
+    Edit => optional_event_spec("edit", Some(Action::Write), Ability::Edit, level::EDITS,
         r#"{ room: "lobby", id: "000000000mk", text: "hello" }"#),
-    Delete => optional_event_spec("delete", RequiredRight::Write, Ability::Delete, level::DELETIONS,
+    Delete => optional_event_spec("delete", Some(Action::Delete), Ability::Delete, level::DELETIONS,
         r#"{ room: "lobby", id: "000000000mk" }"#),
-    React => optional_event_spec("react", RequiredRight::Write, Ability::React, level::REACTIONS,
+    React => optional_event_spec("react", Some(Action::Write), Ability::React, level::REACTIONS,
         r#"{ room: "lobby", id: "000000000mk", emoji: "👍" }"#),
-    Read => optional_event_spec("read", RequiredRight::Read, Ability::Read, level::READ_MARKS,
+    Read => optional_event_spec("read", Some(Action::Read), Ability::Read, level::READ_MARKS,
         r#"{ room: "lobby", id: "000000000mk" }"#),
-    Block => optional_event_spec("block", RequiredRight::None, Ability::Direct, level::DIRECT_MESSAGES, r#"{ user: "mallory" }"#),
-    Blocks => optional_event_spec("blocks", RequiredRight::None, Ability::Direct, level::DIRECT_MESSAGES, ""),
+    Block => optional_event_spec("block", Some(Action::Contact), Ability::Direct, level::DIRECT_MESSAGES, r#"{ user: "mallory" }"#),
+    Blocks => optional_event_spec("blocks", None, Ability::Direct, level::DIRECT_MESSAGES, ""),
+    Receipts => optional_event_spec("receipts", Some(Action::Read), Ability::Receipts, level::RECEIPTS, r#"{ room: "lobby" }"#),
+    Reactions => optional_event_spec("reactions", Some(Action::Read), Ability::Receipts, level::RECEIPTS,
+        r#"{ room: "lobby", id: "000000000mk" }"#),
 
-    DirectMessage => direct_event_spec("message", r#"{ to: "bob", text: "hello" }"#),
-    DirectHistory => direct_event_spec("history", r#"{ to: "bob", limit: 50 }"#),
+    DirectMessage => direct_event_spec("message", Some(Action::Contact), r#"{ to: "bob", text: "hello" }"#),
+    DirectHistory => direct_event_spec("history", None, r#"{ to: "bob", limit: 50 }"#),
 
     /// Any event that the setting `relay` lists. The operator chooses the names, so the row has none.
-    Relayed => always_on_event_spec("", RequiredRight::Write, r#"{ room: "lobby" }"#),
+    Relayed => always_on_event_spec("", Some(Action::Write), r#"{ room: "lobby" }"#),
 }
 
 /// One row of the table.
@@ -61,8 +67,8 @@ pub struct EventSpec {
     pub name: &'static str,
     /// True if the row applies to a payload with `to` and without `room`.
     pub is_direct: bool,
-    /// Right that the session needs in the payload's room.
-    pub right: RequiredRight,
+    /// The action that the access rule has to allow. `None` if every client may send the event.
+    pub action: Option<Action>,
     /// Ability that the operator has to switch on.
     pub ability: Option<Ability>,
     /// Level that the cluster needs.
@@ -74,34 +80,25 @@ pub struct EventSpec {
     pub example: &'static str,
 }
 
-/// The right that an event needs in its room.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RequiredRight {
-    /// The event concerns no room, whatever its payload contains.
-    None,
-    Read,
-    Write,
-}
-
 /// An event of the first release. A new event is never one, because some cluster may relay its name.
-const fn always_on_event_spec(name: &'static str, right: RequiredRight, example: &'static str) -> EventSpec {
-    EventSpec { name, is_direct: false, right, ability: None, level: level::BASE, yields_to_relay: false, example }
+const fn always_on_event_spec(name: &'static str, action: Option<Action>, example: &'static str) -> EventSpec {
+    EventSpec { name, is_direct: false, action, ability: None, level: level::BASE, yields_to_relay: false, example }
 }
 
 /// An event that an operator switches on.
 const fn optional_event_spec(
     name: &'static str,
-    right: RequiredRight,
+    action: Option<Action>,
     ability: Ability,
     level: Level,
     example: &'static str,
 ) -> EventSpec {
-    EventSpec { name, is_direct: false, right, ability: Some(ability), level, yields_to_relay: true, example }
+    EventSpec { name, is_direct: false, action, ability: Some(ability), level, yields_to_relay: true, example }
 }
 
 /// The form of an original event that names a user instead of a room.
-const fn direct_event_spec(name: &'static str, example: &'static str) -> EventSpec {
-    let row = optional_event_spec(name, RequiredRight::None, Ability::Direct, level::DIRECT_MESSAGES, example);
+const fn direct_event_spec(name: &'static str, action: Option<Action>, example: &'static str) -> EventSpec {
+    let row = optional_event_spec(name, action, Ability::Direct, level::DIRECT_MESSAGES, example);
     EventSpec { is_direct: true, yields_to_relay: false, ..row }
 }
 
@@ -138,10 +135,12 @@ pub enum Ability {
     Read,
     /// Users write to each other, and block each other.
     Direct,
+    /// Members see how far the others have read, and who has reacted.
+    Receipts,
 }
 
 impl Ability {
-    pub const ALL: [Self; 5] = [Self::Edit, Self::Delete, Self::React, Self::Read, Self::Direct];
+    pub const ALL: [Self; 6] = [Self::Edit, Self::Delete, Self::React, Self::Read, Self::Direct, Self::Receipts];
 
     pub fn as_str(self) -> &'static str {
         match self {
@@ -150,6 +149,7 @@ impl Ability {
             Self::React => "react",
             Self::Read => "read",
             Self::Direct => "direct",
+            Self::Receipts => "receipts",
         }
     }
 

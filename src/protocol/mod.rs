@@ -5,4 +5,4 @@
 mod client_events;
 pub(crate) mod reserved_names;
 
-pub use self::client_events::{Ability, EventKind, RequiredRight};
+pub use self::client_events::{Ability, EventKind};

@@ -121,7 +121,7 @@ test("a picture by its link, and a component in a private room", withCluster({ n
     assert.deepEqual([status, stdout], [0, ""]);
   });
 
-  await step("the component works in strict mode, and its unmount ends no membership", async () => {
+  await step("the component works in strict mode, and its tab still gets the room after the unmount", async () => {
     const { window } = new (await import("jsdom")).JSDOM("<main></main>");
     for (const name of ["window", "document", "navigator"]) globalThis[name] ??= window[name];
     const [{ StrictMode, createElement }, { createRoot }, { Room }] = await Promise.all([import("react"), import("react-dom/client"), import(file("room.js"))]);
@@ -130,8 +130,8 @@ test("a picture by its link, and a component in a private room", withCluster({ n
     const lines = [];
     async function say(text) {
       await bob.ok("message", { room: "private", text });
-      lines.push(`bob: ${text}`);
-      await phone.next("message", (message) => message.text === text);
+      lines.push(`bob: ${typeof text === "string" ? text : JSON.stringify(text)}`);
+      await phone.next("message", (message) => isDeepStrictEqual(message.text, text));
     }
     const showsAll = () => eventually(lines.join(), () => isDeepStrictEqual([...main.querySelectorAll("li")].map((item) => item.textContent), lines));
     for (const mount of [1, 2]) {
@@ -139,9 +139,15 @@ test("a picture by its link, and a component in a private room", withCluster({ n
       const root = createRoot(main);
       root.render(createElement(StrictMode, null, createElement(Room, { socket: ada.socket, room: "private" })));
       await showsAll();
-      await say(`during ${mount}`);
+      await say({ during: mount });
+      await showsAll();
+      await http(node.admin, `/v1/rooms/private/messages/${phone.messages("private").at(-1).id}`, { method: "DELETE" });
+      lines.pop();
       await showsAll();
       root.unmount();
+      await ada.ok("rooms");
+      await say(`after ${mount}`);
+      await ada.next("message", ({ text }) => text === `after ${mount}`);
     }
     assert.equal(ada.rawSent.filter((packet) => packet.includes('"leave"')).length, 4, "strict mode has mounted it twice each time");
     assert.deepEqual(ada.events("moim:error"), []);

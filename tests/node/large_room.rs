@@ -172,7 +172,7 @@ async fn join_cost_is_bounded_in_a_room_of_20_000() {
     for (count, effects) in (1..).zip(&effects) {
         match effects.as_slice() {
             [Effect::Member { .. }, Effect::Entry { .. }] if count <= Limits::default().presence_limit => {}
-            [Effect::Member { .. }] if count > Limits::default().presence_limit => {}
+            [Effect::Member { .. }, Effect::User { .. }] if count > Limits::default().presence_limit => {}
             _ => panic!("member number {count}: {effects:?}"),
         }
     }
@@ -191,7 +191,7 @@ async fn join_cost_is_bounded_in_a_room_of_20_000() {
     assert_eq!((named[0], &named[1..]), ("joiner", first.iter().map(String::as_str).collect::<Vec<_>>().as_slice()));
     assert!(bytes < 100 * 20 + 200, "{bytes} bytes");
 
-    // No client is notified of joins, leaves or presence.
+    // No client is notified of the joins, leaves or presence of others.
     let mut member = ChatTestClient::connect(client, "member-19999").await;
     assert_eq!(member.events[0][1]["rooms"], json!(["large"]));
     member.send("41".to_owned()).await;
@@ -215,7 +215,7 @@ async fn join_cost_is_bounded_in_a_room_of_20_000() {
     assert_eq!((pages, all.len()), (21, LARGE_ROOM_MEMBER_COUNT + 2), "each once");
     watcher.request("message", json!({ "room": "large", "text": "mark" })).await;
     let received = watcher.events_named(&["joined", "left", "online", "offline"]);
-    assert!(received.is_empty(), "{received:?}");
+    assert!(matches!(received[..], [own] if own[0] == "joined" && own[1]["user"] == "watcher"), "{received:?}");
 
     running.request_stop();
     running.exit_result(TEST_WAIT_TIMEOUT).await.unwrap();

@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// Tables of nodes and sessions. A new table that is not named here is part of each backup.
-const BACKUP_EXCLUDED_TABLES: [Table; 23] = [
+const BACKUP_EXCLUDED_TABLES: [Table; 28] = [
     Table::Nodes,
     Table::Sessions,
     Table::Pids,
@@ -45,7 +45,12 @@ const BACKUP_EXCLUDED_TABLES: [Table; 23] = [
     Table::SilencedSessions,
     Table::RejoinRights,
     Table::SessionRejoins,
+    Table::DeletedMemberEvents,
+    Table::UserEvents,
+    Table::UserEventLogs,
     Table::Presence,
+    Table::PresenceChanges,
+    Table::PresenceIndex,
     Table::Sockets,
     Table::SocketRooms,
     Table::Audiences,
@@ -55,8 +60,8 @@ const BACKUP_EXCLUDED_TABLES: [Table; 23] = [
 /// Tables whose keys begin with a user, and whose rows end with the session of a guest.
 const PER_USER_TABLES: [Table; 5] =
     [Table::JoinedRooms, Table::GrantedRooms, Table::ReadMarks, Table::UserConversations, Table::Blocks];
-/// Tables with one record for each room.
-const PER_ROOM_TABLES: [Table; 3] = [Table::Rooms, Table::MemberEventCounts, Table::RoomChanges];
+/// Tables in which a room without members and entries still has rows.
+const PER_ROOM_TABLES: [Table; 4] = [Table::Rooms, Table::MemberEventCounts, Table::RoomChanges, Table::TrimmedAuthors];
 /// Rows of the table `meta` that are about nodes and their sessions.
 const NODE_META_KEYS: [&str; 3] = ["drain", "expected", "broadcasts"];
 
@@ -205,6 +210,7 @@ impl DurableRows {
         {
             let entries = match is_key_in_table(key, Table::RoomChanges) {
                 true => decode_state_value::<RoomChanges>(value)?.deletions,
+                false if is_key_in_table(key, Table::TrimmedAuthors) => 0,
                 false => decode_state_value::<MemberEventCounts>(value)?.entries,
             };
             match entries {

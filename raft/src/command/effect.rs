@@ -1,10 +1,12 @@
 //! Effects: the changes that commands cause, and that sockets must be notified of.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::{
     Broadcast, Incarnation, MessageChange, Namespace, NodeId, Position, ReadMark, Room, RoomEntry, SessionEpoch, Sid,
-    Stamp, User,
+    Stamp, User, UserEvent,
 };
 
 /// A session that was attached, with its rooms at that position.
@@ -40,7 +42,7 @@ pub enum Effect {
     Member { ns: Namespace, user: User, room: Room, joined: bool },
     /// A single session entered or exited a room.
     Entered { sid: Sid, ns: Namespace, room: Room, entered: bool },
-    /// The user's sessions need no right for the room, as long as it is a member.
+    /// The user's sessions need no right for the room, as long as it is a member, or they have entered this conversation.
     Granted { ns: Namespace, user: User, room: Room },
     /// A single session stops or resumes receiving in a room that its user is a member of.
     Silenced { sid: Sid, ns: Namespace, room: Room, silenced: bool },
@@ -55,11 +57,11 @@ pub enum Effect {
     Up { node: NodeId, incarnation: Incarnation },
     /// The node has acquired or released the drain token.
     Draining { node: NodeId, draining: bool },
-    /// A user came online or went offline. Every receiver in these rooms is notified. The event is not stored.
+    /// A user came online or went offline. Every receiver in these rooms is notified.
     Presence {
         ns: Namespace,
         user: User,
-        /// Rooms of the user that are small enough to be notified.
+        /// Rooms of the user that are small enough to be notified, and in which it is visible.
         rooms: Vec<Room>,
         online: bool,
         /// Time at which a user with a profile was last seen, if it goes offline.
@@ -73,6 +75,15 @@ pub enum Effect {
     Changed { ns: Namespace, room: Room, position: Position, change: Box<MessageChange> },
     /// A read mark has moved. The sessions of its user are notified.
     Marked { position: Position, mark: ReadMark },
+    /// A read mark has moved that the other receivers of its room may see.
+    Receipt { position: Position, mark: ReadMark },
+    /// A change for the sessions of one user, of which no entry of a room notifies them.
+    User { ns: Namespace, user: User, event: Box<UserEvent> },
+    /// A user of a conversation became visible or hidden. The other one is notified.
+    VisibilityChanged { ns: Namespace, room: Room, user: User, members: u64 },
+    /// An operator has removed reactions. It is like [`Effect::Changed`], but `remaining` has each user that has lost a
+    /// reaction, with the emojis that it still has.
+    ReactionsRemoved { ns: Namespace, room: Room, change: Box<MessageChange>, remaining: BTreeMap<User, Vec<String>> },
 }
 
 /// Reason why a generation lost its seat. It is stored in the record of an ended session.

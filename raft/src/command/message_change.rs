@@ -51,6 +51,13 @@ pub struct Reaction {
     pub removed: bool,
 }
 
+/// Selects reactions to a message. `None` matches any.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReactionFilter {
+    pub emoji: Option<String>,
+    pub user: Option<User>,
+}
+
 /// A read mark: the user has read the room up to this message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadMark {

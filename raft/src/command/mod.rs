@@ -11,6 +11,7 @@ mod message_change;
 mod reply;
 mod room_entry;
 mod socket_change;
+mod user_event;
 
 use serde::{Deserialize, Serialize};
 
@@ -20,10 +21,11 @@ pub use self::{
         MID_CHARS_MAX, NAME_BYTES_MAX, Namespace, Position, Room, Sid, User, bytes_to_url_safe_chars, normalize_name,
     },
     limits::Limits,
-    message_change::{EMOJI_BYTES_MAX, MessageChange, Reaction, Reactions, ReadMark},
+    message_change::{EMOJI_BYTES_MAX, MessageChange, Reaction, ReactionFilter, Reactions, ReadMark},
     reply::{Refusal, Reply},
     room_entry::{DirectMessage, EntryHead, MessageContent, RoomEntry, RoomEntryBody},
     socket_change::{Broadcast, SocketChange},
+    user_event::{MemberRoom, UserChange, UserEvent},
 };
 use crate::level::{self, Level, Levels};
 pub use crate::raft::NodeId;
@@ -218,6 +220,14 @@ pub enum Command {
     Returned { ns: Namespace, user: User },
     /// Ends the last deploy, so that the next drain begins another [deploy record](crate::state::Deploy).
     EndDeploy,
+    /// Undoes [`Command::Enter`]. Unlike [`Command::Exit`], it does not silence a room of the session's user.
+    UndoEnter { by: SessionEpoch, room: Room },
+    /// Announces the deletion of a message that the history has trimmed, for an operator.
+    DeleteTrimmed { ns: Namespace, room: Room, message: Position },
+    /// Removes the reactions to a message, for an operator: all, or those with this emoji and of this user.
+    RemoveReactions { ns: Namespace, room: Room, message: Position, filter: Box<ReactionFilter> },
+    /// Gives the session's user an empty profile, unless it has one.
+    EnsureProfile(SessionEpoch),
 }
 
 /// Priority of a command in its node's queue. Commands keep their order only within a lane.
@@ -282,6 +292,7 @@ impl Command {
             Self::Keep(_) => priority(KEPT_SESSIONS, 0),
             Self::Note { note, .. } => priority(SESSION_NOTES, note.len()),
             Self::Describe { info, .. } => priority(PROFILES, info.as_ref().map_or(0, String::len)),
+            Self::EnsureProfile(_) => priority(KEPT_PROFILES, 0),
             Self::Lost(sessions) | Self::Expire(sessions) => priority(BASE, sessions.len() * 32),
             Self::ProxyDrained(sessions) => priority(DEPLOY_MARKS, sessions.len() * 32),
             Self::Returned { .. } | Self::EndDeploy => priority(DEPLOY_MARKS, 0),
@@ -291,6 +302,7 @@ impl Command {
 
             // Events of clients.
             Self::Join { .. } | Self::Leave { .. } | Self::Enter { .. } | Self::Exit { .. } => normal(BASE, 0),
+            Self::UndoEnter { .. } => normal(ACCESS_RULE, 0),
             Self::Rejoin { .. } => normal(REJOIN, 0),
             Self::Publish { text, .. } => normal(BASE, text.len()),
             Self::PublishObject { text, fields, .. } => normal(MESSAGE_FIELDS, text.len() + fields.len()),
@@ -312,6 +324,8 @@ impl Command {
             Self::Grant { .. } | Self::Revoke { .. } => priority(GRANTS, 0),
             Self::DeleteRoom { .. } | Self::DeleteUser { .. } => priority(OPERATOR_DELETIONS, 0),
             Self::DeleteEntries { entries, .. } => priority(OPERATOR_DELETIONS, entries.len() * 8),
+            Self::DeleteTrimmed { .. } => priority(TRIMMED_DELETIONS, 0),
+            Self::RemoveReactions { .. } => priority(REACTION_REMOVAL, 0),
             Self::DeleteReactions { messages, .. } => priority(REACTIONS, messages.len() * 8),
         }
     }

@@ -37,6 +37,8 @@ pub enum Reply {
     },
     /// The message's emojis, each with its number of users.
     Reacted(Vec<(String, u64)>),
+    /// Number of reactions that were removed.
+    ReactionsRemoved(u64),
 }
 
 /// Reason why a command did nothing. It is the same on every node.
@@ -70,4 +72,8 @@ pub enum Refusal {
     TooLarge,
     TooManyReactions,
     TooManyBlocks,
+    /// An operator has deleted the other user of the conversation.
+    RecipientDeleted,
+    /// The message was trimmed, and the room cannot prove that this user wrote it.
+    AuthorUnknown,
 }

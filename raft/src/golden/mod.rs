@@ -8,6 +8,7 @@
 //! `MOIM_GOLDEN=write cargo test --lib golden` writes the files that have changed, for the highest level. It refuses to
 //! write those of a released level: a change of their bytes needs a new variant and a new level.
 
+mod access_samples;
 mod chat_samples;
 mod fuzz;
 mod peer_message_samples;

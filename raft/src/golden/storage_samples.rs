@@ -141,6 +141,7 @@ fn sample_commands() -> Vec<Command> {
         Command::Returned { ns: sample_namespace(), user: sample_user() },
         Command::EndDeploy,
     ])
+    .chain(super::access_samples::sample_access_commands())
     .collect()
 }
 

@@ -5,7 +5,7 @@
 //! row of that order has its `mid`, and each `mid` its row. Old ones are deleted when the user's next `mid` arrives.
 //! Since level 2, the leader also scans for those of users who no longer write.
 
-use std::ops::Bound;
+use std::{borrow::Cow, ops::Bound};
 
 use serde::{Deserialize, Serialize};
 
@@ -39,18 +39,35 @@ pub struct MidSummary {
 
 impl State {
     /// Returns the first message with the same `mid`, if there was one within the window. `scope` identifies its
-    /// receivers.
+    /// receivers. A conversation has two scopes, its room and its recipient: `alias` is the other one.
     pub(super) fn find_message_by_mid(
         &self,
         ns: &Namespace,
-        scope: &str,
+        (scope, alias): (&str, Option<&str>),
         user: &User,
         message: &MessageContent,
     ) -> Result<Option<MidRecord>, Refusal> {
-        let known = message.mid.and_then(|mid| self.get_row::<MidRecord>(&keys::mid_row_key(user, mid)));
-        match known.filter(|known| self.is_in_mid_window(known.at)) {
-            Some(known) if !self.is_same_message_as_mid(&known, ns, scope, message) => Err(Refusal::MidReused),
+        let Some(mid) = message.mid else { return Ok(None) };
+        let find = |mid: &str| {
+            self.get_row::<MidRecord>(&keys::mid_row_key(user, mid)).filter(|it| self.is_in_mid_window(it.at))
+        };
+        let scopes = [Some(scope), alias.filter(|_| self.cluster_supports(level::SCOPED_MIDS))];
+        let is_same =
+            |known: &MidRecord| scopes.iter().flatten().any(|it| self.is_same_message_as_mid(known, ns, it, message));
+        let stored_as = self.mid_in_namespace(ns, mid);
+        match find(&stored_as) {
+            Some(known) if !is_same(&known) => Err(Refusal::MidReused),
+            // The first message may have been stored without its namespace, just before an upgrade.
+            None if stored_as != mid => Ok(find(mid).filter(is_same)),
             known => Ok(known),
+        }
+    }
+
+    /// The form in which a `mid` is stored. Equal names in two namespaces may be different people.
+    pub(super) fn mid_in_namespace<'a>(&self, ns: &Namespace, mid: &'a str) -> Cow<'a, str> {
+        match ns.as_str() != "/" && self.cluster_supports(level::SCOPED_MIDS) {
+            true => format!("{ns}\0{mid}").into(),
+            false => mid.into(),
         }
     }
 
@@ -176,6 +193,11 @@ impl State {
     fn is_in_mid_window(&self, at: Stamp) -> bool {
         at.saturating_add(self.limits.mid_window_ms) >= self.time_of_day_for_expiry(self.limits.mid_window_ms)
     }
+}
+
+/// Scope of the `mid` of a message to a user, whose room may differ at a retry. No room has this name.
+pub(super) fn recipient_scope(to: &User) -> String {
+    format!("\u{1}{to}")
 }
 
 /// 64-bit FNV-1a. It is written here and not taken from a library, because its result is stored and may never change.

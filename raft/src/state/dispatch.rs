@@ -41,7 +41,7 @@ impl State {
                 room,
                 user,
                 MessageContent { text, fields, mid: mid.as_deref() },
-                |_| true,
+                |state| state.refuse_ended_conversation(ns, room),
                 effects,
             ),
             Command::DeleteEntries { ns, room, entries } => self.delete_room_entries(ns, room, entries, effects),
@@ -80,6 +80,12 @@ impl State {
             Command::ProxyDrained(epochs) => self.record_drained_proxy(epochs),
             Command::Returned { ns, user } => self.record_return(ns, user, self.clock),
             Command::EndDeploy => self.end_deploy(),
+            Command::UndoEnter { by, room } => self.undo_enter(by, room, effects),
+            Command::DeleteTrimmed { ns, room, message } => self.delete_trimmed_message(ns, room, *message, effects),
+            Command::RemoveReactions { ns, room, message, filter } => {
+                self.remove_reactions(ns, room, *message, filter, effects)
+            }
+            Command::EnsureProfile(by) => self.ensure_profile(by),
         }
     }
 }

@@ -13,6 +13,7 @@ use crate::{
     command::{Namespace, Position, Room, RoomEntry, Stamp, User},
     disk::kv::Kv,
     keys::{self, Table},
+    level,
 };
 
 /// Largest number of member events that a room keeps. `history_size` applies too if it is smaller.
@@ -138,6 +139,7 @@ impl State {
         entry: &RoomEntry,
     ) {
         self.kv.delete(&keys::room_entry_key(list.table, ns, room, entry.position));
+        self.activity_cache.invalidate(ns, room);
         *list.entries -= 1;
         *list.bytes -= history_entry_bytes(&entry.what);
         if entry.what.is_changed() {
@@ -156,9 +158,13 @@ impl State {
         oldest: &EntryTrimInfo,
     ) {
         self.kv.delete(&keys::room_entry_key(list.table, ns, room, oldest.position));
+        self.activity_cache.invalidate(ns, room);
         *list.entries -= 1;
         *list.bytes -= oldest.bytes;
-        *list.floor = oldest.position;
+        let floor = std::mem::replace(list.floor, oldest.position);
+        if let Some(author) = &oldest.author {
+            self.record_trimmed_author(ns, room, floor, oldest.position, author);
+        }
         if oldest.is_changed {
             self.delete_message_change_rows(ns, room, oldest.position, true);
         }
@@ -196,7 +202,9 @@ impl State {
         let row = if again { member } else { left };
         let Some(mut spans) = self.get_row::<MembershipSpans>(&row) else { return };
         let is_past = |span: &MembershipSpan| span.left.is_some_and(|left| from <= left && left <= last);
-        for span in spans.spans.iter().filter(|span| is_past(span)) {
+        // A span that is dropped by its own leave is no gap, because the user's events keep it.
+        let is_gap = from != self.position || !self.cluster_supports(level::USER_EVENTS);
+        for span in spans.spans.iter().filter(|span| is_gap && is_past(span)) {
             spans.dropped = spans.dropped.max(self.span_replay_floor(ns, room, span));
         }
         spans.spans.retain(|span| !is_past(span));

@@ -9,7 +9,7 @@
 //! - A room with more members than `presence_limit` neither sends nor stores member events: their number would grow
 //!   with the square of its members. Nor does a direct conversation.
 //! - A membership span is known as long as its leave event is stored. A dropped span counts as a gap only if a message
-//!   was sent during it.
+//!   was sent during it. Since level 8, the user's own events keep the spans of rooms without member events.
 
 use serde::{Deserialize, Serialize};
 
@@ -57,7 +57,7 @@ impl State {
             Ok::<_, ()>((before.max(record.members), record.clone()))
         });
         let Ok((peak, record)) = counted else { unreachable!("a count is never refused") };
-        if peak > self.limits.presence_limit || self.conversation(ns, room).is_some() {
+        if !self.has_member_events(ns, room, peak) {
             if what == RoomEntryBody::Left {
                 self.drop_ended_membership_spans(ns, room, user, self.position, self.position);
                 self.put_room(ns, room, &record);
@@ -82,6 +82,11 @@ impl State {
         }
         effects.push(Effect::Entry { ns: ns.clone(), room: room.clone(), entry });
         record
+    }
+
+    /// True if the room is notified of a join or leave. `members` includes the user who joins or leaves.
+    pub(super) fn has_member_events(&self, ns: &Namespace, room: &Room, members: u64) -> bool {
+        members <= self.limits.presence_limit && self.conversation(ns, room).is_none()
     }
 
     /// Moves the member events out of a history that is older than level 3, unless that was done before. Afterwards

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{State, oldest_entry_cache::history_entry_bytes, reactions::EmojiTally};
 use crate::{
+    access::Action,
     command::{
         Effect, MessageChange, Namespace, Position, Refusal, Reply, Room, RoomEntry, RoomEntryBody, SessionEpoch,
         Stamp, User,
@@ -55,7 +56,7 @@ impl State {
         (text, fields): (&str, &str),
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        let session = self.session_if_may_write(by, room)?;
+        let session = self.session_if_allowed(by, room, Action::Write)?;
         let ns = &session.ns;
         let old = self.message(ns, room, message).ok_or(Refusal::NotFound)?;
         let content = old.what.message().filter(|_| old.user == session.user).ok_or(Refusal::NotAuthor)?;
@@ -82,7 +83,7 @@ impl State {
     }
 
     /// Deletes a message of the session's user. This is idempotent, because the client may retry its request: a message
-    /// that is gone counts as deleted.
+    /// that is gone counts as deleted, unless it was trimmed.
     pub(super) fn delete_own_message(
         &mut self,
         by: &SessionEpoch,
@@ -90,11 +91,13 @@ impl State {
         message: Position,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        let session = self.session_if_receiving(by, room)?;
+        let session = self.session_if_allowed(by, room, Action::Delete)?;
         match self.message(&session.ns, room, message) {
             Some(entry) if entry.user != session.user => Err(Refusal::NotAuthor),
             Some(_) => self.delete_room_entries(&session.ns, room, &[message], effects),
-            None => Ok(Reply::Done),
+            None if !self.is_trimmed_message(&session.ns, room, message) => Ok(Reply::Done),
+            None if !self.is_trimmed_author(&session.ns, room, message, &session.user) => Err(Refusal::AuthorUnknown),
+            None => self.delete_trimmed_message(&session.ns, room, message, effects),
         }
     }
 

@@ -94,7 +94,7 @@ impl State {
         for (position, message) in
             self.change_index_after(ns, room, after).take_while(|(position, _)| *position <= upto)
         {
-            let changes = self.message_changes(ns, room, message);
+            let changes = self.merged_message_changes(ns, room, message);
             let reactions = changes.reactions_for_reader(Some(reader));
             let change = match position == changes.edited {
                 true => MessageChange::Edited { message: self.message(ns, room, message)?, reactions },

@@ -1,7 +1,8 @@
-//! Messages: permission to write in a room, and appending entries to its history.
+//! Messages: appending entries to a room's history.
 
-use super::{RoomRecord, Session, State};
+use super::{RoomRecord, State, deduplication::recipient_scope};
 use crate::{
+    access::{Action, TokenRights},
     command::{Effect, MessageContent, Namespace, Refusal, Reply, Room, RoomEntry, RoomEntryBody, SessionEpoch, User},
     keys::{self, Table},
     level,
@@ -21,32 +22,12 @@ impl State {
             room,
             &session.user,
             content,
-            |state| state.session_receives_in_room(&session, room),
+            |state| state.access_facts(&session, room, TokenRights::ALL).check(Action::Send),
             effects,
         )
     }
 
-    fn session_receives_in_room(&self, session: &Session, room: &Room) -> bool {
-        let Session { ns, user, sid, entered, .. } = session;
-        let is_member = self.is_member(ns, user, room) && !self.is_room_silenced(ns, room, sid);
-        is_member || entered.iter().any(|(entered, _)| entered == room)
-    }
-
-    /// The session, if it receives in the room.
-    pub(super) fn session_if_receiving(&self, by: &SessionEpoch, room: &Room) -> Result<Session, Refusal> {
-        Some(self.session_at_epoch(by)?)
-            .filter(|session| self.session_receives_in_room(session, room))
-            .ok_or(Refusal::NotMember)
-    }
-
-    /// The session, if it receives in the room and no block prevents it from writing there.
-    pub(super) fn session_if_may_write(&self, by: &SessionEpoch, room: &Room) -> Result<Session, Refusal> {
-        Some(self.session_if_receiving(by, room)?)
-            .filter(|session| !self.is_conversation_blocked(&session.ns, room))
-            .ok_or(Refusal::Blocked)
-    }
-
-    /// Adds a message to a room if `is_allowed` holds. This is idempotent: a retry with the same `mid` gets the reply
+    /// Adds a message to a room unless `check` refuses it. This is idempotent: a retry with the same `mid` gets the reply
     /// of the first message.
     pub(super) fn publish_deduplicated(
         &mut self,
@@ -54,16 +35,15 @@ impl State {
         room: &Room,
         user: &User,
         content: MessageContent,
-        is_allowed: impl FnOnce(&Self) -> bool,
+        check: impl FnOnce(&Self) -> Result<(), Refusal>,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        if let Some(first) = self.find_message_by_mid(ns, room.as_str(), user, &content)? {
+        let recipient = self.conversation(ns, room).and_then(|it| it.other_user(user).map(recipient_scope));
+        if let Some(first) = self.find_message_by_mid(ns, (room.as_str(), recipient.as_deref()), user, &content)? {
             // The reply is the same if the user has left the room since, because the first message was accepted.
             return Ok(Reply::Published { position: first.position, at: first.at });
         }
-        if !is_allowed(self) {
-            return Err(Refusal::NotMember);
-        }
+        check(self)?;
         self.add_message(ns, room, room.as_str(), user, content, effects)?;
         Ok(Reply::Published { position: self.position, at: self.time() })
     }
@@ -80,7 +60,7 @@ impl State {
     ) -> Result<(), Refusal> {
         self.add_conversation_members(ns, room, user, effects)?;
         if let Some(mid) = content.mid {
-            self.store_mid(user, mid, self.message_hash(ns, scope, &content));
+            self.store_mid(user, &self.mid_in_namespace(ns, mid), self.message_hash(ns, scope, &content));
         }
         self.append_room_entry(ns, room, user, content.into(), |_| {}, effects);
         Ok(())
@@ -100,6 +80,7 @@ impl State {
         let entry = RoomEntry { position: self.position, at: self.time(), user: user.clone(), what };
         // The row is new, as no two entries have the same position.
         self.put_new_row(keys::room_entry_key(Table::History, ns, room, self.position), &entry);
+        self.activity_cache.invalidate(ns, room);
         let bounds = self.history_trim_limits(Table::History);
         let changed = self.update_row(keys::room_row_key(ns, room), State::new_room_record, |record| {
             change(record);

@@ -13,27 +13,33 @@
 //!   are one write each, whatever the number of its sessions.
 //! - A user's membership and a session's own rooms are each stored once. `sids → rooms` and `rooms → sids` are views of
 //!   these ([`read`]), and therefore mutual inverses.
-//! - The caches (`session_cache`, `never_left_cache`, `oldest_entry_cache`) agree with the rows, and only save a
-//!   search.
+//! - The caches (the files `*_cache.rs`) agree with the rows, and only save a search.
 //! - The clock is the largest stamp seen, and never measures a session's lifetime. Since level 4, the time of day is
 //!   stored separately ([`clock_shifts`]). At level 3, a stamp far below the clock sets it back, because an earlier
 //!   leader's clock must have been ahead.
 //!
-//! The state leaves two decisions to others: authorization (the server decides before it proposes), and when a lost
+//! The state leaves two decisions to others: a token's rights (the server checks them before it proposes), and when a lost
 //! session expires and a disconnected user goes offline (the leader's monotonic clock, `cluster::timers`).
 
+mod access_facts;
+mod blocks;
 mod canonical_names;
 pub mod clock_shifts;
+mod conversation_activity_cache;
+mod conversation_list;
+mod conversation_visibility;
 mod deduplication;
 mod deploy_stats;
 mod direct_messages;
 mod dispatch;
 mod ended_session_records;
+mod entered_rooms;
 mod former_member_negative_cache;
 mod history_sweep;
 mod history_trim;
 pub mod listing;
 mod member_events;
+mod member_notices;
 mod message_changes;
 mod message_changes_since;
 mod message_publishing;
@@ -44,6 +50,7 @@ mod oldest_entry_cache;
 mod operator_deletions;
 mod predecessor_clusters;
 mod presence;
+mod presence_changes;
 mod profile;
 mod reactions;
 pub mod read;
@@ -57,16 +64,21 @@ mod session_note;
 mod silenced_rooms;
 mod socket_state;
 mod stored_broadcasts;
+mod trimmed_messages;
+mod user_events;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 pub use clock_shifts::Shifts;
+use conversation_activity_cache::ActivityCache;
+pub use conversation_visibility::ConversationUser;
 pub use deduplication::{MidRecord, MidSummary};
 pub use deploy_stats::{Deploy, DeployMark, DrainedNode};
 pub use direct_messages::Conversation;
 pub use ended_session_records::EndedSession;
 use former_member_negative_cache::NeverLeftCache;
 pub use member_events::MemberEventCounts;
+pub use member_notices::MemberNotice;
 pub use message_changes::{MessageChanges, RoomChanges};
 pub use message_changes_since::RoomChangesPage;
 pub use moderation::Ban;
@@ -83,6 +95,8 @@ pub use session::Session;
 use session_cache::SessionCache;
 pub use silenced_rooms::SilencedRange;
 pub use stored_broadcasts::{AudienceRecord, BroadcastTotals, StoredBroadcast};
+pub use trimmed_messages::AuthorDigests;
+pub use user_events::UserEventLog;
 
 use crate::{
     codec,
@@ -113,6 +127,7 @@ pub struct State {
     session_cache: SessionCache,
     never_left_cache: NeverLeftCache,
     oldest_cache: OldestEntryCache,
+    activity_cache: ActivityCache,
     /// Buffer in which values are encoded, because their length is not known in advance.
     scratch: Vec<u8>,
 }
@@ -131,6 +146,7 @@ impl Default for State {
             session_cache: SessionCache::default(),
             never_left_cache: NeverLeftCache::default(),
             oldest_cache: OldestEntryCache::default(),
+            activity_cache: ActivityCache::default(),
             scratch: Vec::new(),
         }
     }

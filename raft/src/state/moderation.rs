@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{NameSet, State, decode_state_value_or_panic};
 use crate::{
-    command::{Effect, Namespace, Refusal, Reply, Room, Stamp, UnseatReason, User},
+    command::{Effect, Namespace, Refusal, Reply, Room, Stamp, UnseatReason, User, UserChange},
     keys::{self, Table, TableKeyBuilder},
     level,
 };
@@ -112,13 +112,18 @@ impl State {
         room: &Room,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        let before = effects.len();
-        let reply = self.add_member(ns, user, room, effects)?;
-        let mut granted = self.operator_granted_rooms(ns, user);
+        self.refuse_ended_conversation(ns, room)?;
+        let (before, mut granted) = (effects.len(), self.operator_granted_rooms(ns, user));
+        // The marker is stored first, because the event of the join says whether the room is granted.
         if !granted.contains(room.as_str()) && self.conversation(ns, room).is_none() {
             granted.insert(room.as_str());
             self.put_row(keys::granted_rooms_key(ns, user), &granted);
+            if self.is_member(ns, user, room) {
+                self.publish_user_event(ns, user, UserChange::Granted(room.clone()), effects);
+            }
         }
+        let reply =
+            self.add_member(ns, user, room, effects).inspect_err(|_| self.delete_membership_grant(ns, user, room))?;
         // This effect comes first, so that the user's sessions receive the join itself.
         effects.insert(before, Effect::Granted { ns: ns.clone(), user: user.clone(), room: room.clone() });
         Ok(reply)
@@ -132,9 +137,18 @@ impl State {
         room: &Room,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        let mut was_there = self.is_member(ns, user, room);
+        let is_member = self.is_member(ns, user, room);
+        // The end of a membership notifies all sessions with `left`, except in a conversation.
+        let gets_left = is_member && self.conversation(ns, room).is_none();
+        let mut was_there = is_member;
         for mut session in self.sessions_of(ns, user) {
-            was_there |= self.exit_if_entered(&mut session, room, effects);
+            let exited = self.exit_if_entered(&mut session, room, effects);
+            if exited && !gets_left {
+                let removed = UserChange::Removed { room: room.clone(), sid: Some(session.sid.clone()) };
+                self.publish_user_event(ns, user, removed, effects);
+                self.advance_past_user_event();
+            }
+            was_there |= exited;
             was_there |= self.remove_rejoin_right(ns, room, &session.sid);
         }
         if !was_there {

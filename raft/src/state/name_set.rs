@@ -36,6 +36,12 @@ impl NameSet {
         self.binary_search(name).1
     }
 
+    /// True if a name is in both sets.
+    pub fn intersects(&self, other: &Self) -> bool {
+        let (short, long) = if self.bytes() < other.bytes() { (self, other) } else { (other, self) };
+        short.names().any(|name| long.contains(name))
+    }
+
     /// Adds a name that is not in the set.
     pub fn insert(&mut self, name: &str) {
         let (at, there) = self.binary_search(name);

@@ -14,7 +14,7 @@ use crate::{
 
 /// Number of entries that are read at once: about as many as a scan loads anyway.
 pub const OLDEST_ENTRY_PREFETCH_COUNT: usize = 16;
-/// Largest number of cached lists, about 16 MB. The cache is cleared at this size; full lists soon refill it.
+/// Largest number of cached lists, about 22 MB. The cache is cleared at this size; full lists soon refill it.
 const OLDEST_ENTRY_CACHE_LISTS_MAX: usize = 16_384;
 /// Bytes counted for an entry in addition to its text.
 const HISTORY_ENTRY_OVERHEAD_BYTES: u64 = 64;
@@ -27,6 +27,8 @@ pub struct EntryTrimInfo {
     pub bytes: u64,
     /// User who left the room with this entry.
     pub leaver: Option<User>,
+    /// User who wrote this entry, if it is a message.
+    pub author: Option<User>,
     /// True for a message that has rows in the tables of message changes.
     pub is_changed: bool,
 }
@@ -40,6 +42,7 @@ impl EntryTrimInfo {
             at: *at,
             bytes: history_entry_bytes(what),
             leaver: left,
+            author: what.message().map(|_| user.clone()),
             is_changed: what.is_changed(),
         }
     }

@@ -7,11 +7,13 @@
 //! - A deletion does not count as a loss: it never makes a replay incomplete.
 //! - One command deletes a bounded number of rows of a room, because apply waits for it.
 
-use std::ops::Bound;
+use std::{collections::BTreeSet, ops::Bound};
 
 use super::{MembershipSpans, RoomName, State, decode_state_value_or_panic};
 use crate::{
-    command::{Effect, Namespace, Position, Refusal, Reply, Room, RoomEntry, RoomEntryBody, Sid, User},
+    command::{
+        Effect, MemberRoom, Namespace, Position, Refusal, Reply, Room, RoomEntry, RoomEntryBody, Sid, User, UserChange,
+    },
     disk::kv::KeyBytes,
     keys::{self, Table},
     level,
@@ -83,10 +85,18 @@ impl State {
         let Some((event, mut events)) = entry.zip(self.member_event_counts(ns, room)) else { return false };
         self.remove_room_entry(ns, room, &mut events.trim_counters_mut(), &event);
         self.put_row(keys::member_event_counts_key(ns, room), &events);
+        if self.cluster_supports(level::PRESENCE_REPLAY) && position > self.last_deleted_member_event(ns, room) {
+            self.put_row(keys::per_room_key(Table::DeletedMemberEvents, ns, room), &position);
+        }
         if event.what == RoomEntryBody::Left {
             self.drop_ended_membership_spans(ns, room, &event.user, position, position);
         }
         true
+    }
+
+    /// Position of the room's newest join or leave that was deleted. A client that has missed it would keep showing the user.
+    pub(super) fn last_deleted_member_event(&self, ns: &Namespace, room: &Room) -> Position {
+        self.get_row(&keys::per_room_key(Table::DeletedMemberEvents, ns, room)).unwrap_or_default()
     }
 
     /// Deletes a room: first its members and former members, so that no replay needs the entries, then the entries.
@@ -105,13 +115,16 @@ impl State {
         self.migrate_member_events(ns, room, &mut record);
         let mut left = DELETE_BATCH_ROWS - rejoinable.len();
         rejoinable.iter().for_each(|sid| _ = self.remove_rejoin_right(ns, room, sid));
-        for user in self.members(ns, room, None, left) {
+        let members = self.members(ns, room, None, left);
+        for user in members.iter().cloned() {
             left -= 1;
             record.members -= 1;
+            self.record_room_deletion(ns, &user, room, effects);
             self.kv.delete(&keys::room_member_key(ns, room, &user));
             self.delete_membership_rows(ns, &user, room);
             effects.push(self.room_deleted_effect(ns, room, user));
         }
+        let mut notified = BTreeSet::new();
         for sid in self.sids_under_key_prefix(&keys::entered_sessions_key_prefix(ns, room), left) {
             left -= 1;
             record.entered -= 1;
@@ -119,7 +132,12 @@ impl State {
             let Some(mut session) = self.session(&sid) else { continue };
             session.entered.retain(|(entered, _)| entered != room);
             self.put_session(&session);
-            effects.push(self.room_deleted_effect(ns, room, session.user));
+            if !members.contains(&session.user) {
+                self.store_user_event(ns, &session.user, UserChange::Removed { room: room.clone(), sid: Some(sid) });
+                if notified.insert(session.user.clone()) {
+                    effects.push(self.room_deleted_effect(ns, room, session.user));
+                }
+            }
         }
         for sid in self.sids_under_key_prefix(&keys::silenced_sessions_key_prefix(ns, room), left) {
             left -= 1;
@@ -160,6 +178,19 @@ impl State {
         Ok(Reply::Done)
     }
 
+    /// Adds the deletion of a room to the events of a member. A conversation causes two: it leaves the list, and it is gone.
+    fn record_room_deletion(&mut self, ns: &Namespace, user: &User, name: &Room, effects: &mut Vec<Effect>) {
+        let (room, joined) = (self.member_room(ns, user, name), self.joined_at(ns, user, name).unwrap_or_default());
+        let is_conversation = matches!(room, MemberRoom::Conversation { .. });
+        let left = UserChange::Left { room, joined, last_message: Position(0), is_room_deleted: true };
+        if !is_conversation {
+            return self.store_user_event(ns, user, left);
+        }
+        self.publish_user_event(ns, user, left, effects);
+        self.advance_past_user_event();
+        self.store_user_event(ns, user, UserChange::Removed { room: name.clone(), sid: None });
+    }
+
     /// Position at which a room was last deleted.
     pub(super) fn last_room_deletion_position(&self) -> Position {
         self.get_row(&keys::meta_row_key("room deleted")).unwrap_or_default()
@@ -191,7 +222,7 @@ impl State {
             }
             self.kv.delete(&keys::dropped_spans_key(&ns, user));
             self.kv.delete(&keys::per_user_key(Table::Blocks, &ns, user));
-            self.remove_from_conversations(&ns, user, &mut left);
+            self.remove_from_conversations(&ns, user, &mut left, effects);
         }
         self.delete_all_mids(user);
         Ok(if left == 0 { Reply::Unfinished } else { Reply::Done })

@@ -42,7 +42,10 @@ impl State {
     pub fn rooms_notified_of_presence(&self, ns: &Namespace, user: &User) -> Vec<Room> {
         let small =
             |room: &Room| self.room(ns, room).is_some_and(|record| record.members <= self.limits.presence_limit);
-        self.rooms_of_user(ns, user).into_iter().filter(small).collect()
+        self.rooms_of_user(ns, user)
+            .into_iter()
+            .filter(|room| small(room) && self.is_visible_in(ns, room, user))
+            .collect()
     }
 
     /// The users of these lost sessions that are away, each once.
@@ -90,7 +93,7 @@ impl State {
     }
 
     fn notify_presence(
-        &self,
+        &mut self,
         ns: &Namespace,
         user: &User,
         online: bool,
@@ -99,6 +102,7 @@ impl State {
     ) {
         let rooms = self.rooms_notified_of_presence(ns, user);
         if !rooms.is_empty() {
+            self.record_presence_change(ns, user, effects);
             effects.push(Effect::Presence { ns: ns.clone(), user: user.clone(), rooms, online, seen });
         }
     }

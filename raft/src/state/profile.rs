@@ -1,6 +1,6 @@
 //! Profiles: the data that other members may see of a user, and the time at which it was last seen. Added in level 6.
 //!
-//! Invariants: a user has a profile only after a node has set one with `Describe`, so a cluster that does not publish
+//! Invariants: a user has a profile only after a node has set one, so a cluster that does not publish
 //! profiles stores nothing. A profile is kept as long as its user has a session or a room. Guests have none.
 
 use serde::{Deserialize, Serialize};
@@ -34,6 +34,14 @@ impl State {
         Ok(Reply::Done)
     }
 
+    pub(super) fn ensure_profile(&mut self, by: &SessionEpoch) -> Result<Reply, Refusal> {
+        let session = self.session_at_epoch(by)?;
+        match self.profile(&session.ns, &session.user) {
+            Some(_) => Ok(Reply::Done),
+            None => self.set_profile(by, Some(&"null".to_owned())),
+        }
+    }
+
     /// Records that a user with a profile goes offline, and returns when it was last seen. Its connection was lost at `lost` by
     /// the state's clock.
     pub(super) fn record_last_seen(&mut self, ns: &Namespace, user: &User, lost: Stamp) -> Option<Stamp> {
@@ -43,10 +51,11 @@ impl State {
         seen
     }
 
-    /// Deletes the profile of a user that has neither a session nor a room.
-    pub(super) fn delete_unused_profile(&mut self, ns: &Namespace, user: &User) {
+    /// Deletes the profile and the last presence change of a user that has neither a session nor a room.
+    pub(super) fn delete_unused_user_rows(&mut self, ns: &Namespace, user: &User) {
         if !self.is_user_known_in_namespace(ns, user) {
             self.kv.delete(&keys::per_user_key(Table::Profiles, ns, user));
+            self.delete_presence_change(ns, user);
         }
     }
 

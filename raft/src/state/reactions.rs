@@ -3,19 +3,22 @@
 //! Invariants:
 //! - All reactions to a message are in one row, whose size is bounded.
 //! - The user names in a room's reactions are bounded too. The oldest messages lose theirs and are *closed*: their
-//!   counts stay, and cannot change any more.
+//!   counts stay, and only an operator can remove them.
+//! - Since level 8, the forms of an emoji are one reaction. Older rows may have several, and are merged when they are read.
 
-use std::ops::Bound;
+use std::{collections::BTreeSet, ops::Bound};
 
 use serde::{Deserialize, Serialize};
 
 use super::{MessageChanges, NameSet, RoomChanges, RoomName, State, UserEntryScanCursor, decode_state_value_or_panic};
 use crate::{
+    access::Action,
     command::{
-        Effect, MessageChange, Namespace, Position, Reaction, Reactions, Refusal, Reply, Room, RoomEntry,
-        RoomEntryBody, SessionEpoch, User,
+        Effect, MessageChange, Namespace, Position, Reaction, ReactionFilter, Reactions, Refusal, Reply, Room,
+        RoomEntry, RoomEntryBody, SessionEpoch, User,
     },
     keys::{self, Table},
+    level,
 };
 
 /// Largest number of different emojis on one message.
@@ -53,6 +56,46 @@ impl MessageChanges {
         }
     }
 
+    /// Merges the forms of each emoji into the first one.
+    fn merge_emoji_forms(&mut self) {
+        for tally in std::mem::take(&mut self.emojis) {
+            let Some(first) = self.emojis.iter_mut().find(|first| is_same_emoji(&first.emoji, &tally.emoji)) else {
+                self.emojis.push(tally);
+                continue;
+            };
+            first.count += tally.count;
+            for user in tally.users.names() {
+                match first.users.contains(user) {
+                    true => first.count -= 1,
+                    false => first.users.insert(user),
+                }
+            }
+        }
+    }
+
+    /// Removes the reactions that a filter selects. Returns their number, and their users as far as they are known.
+    fn remove_matching(&mut self, ReactionFilter { emoji, user }: &ReactionFilter) -> (u64, BTreeSet<User>) {
+        let (mut count, mut users) = (0, BTreeSet::new());
+        for tally in
+            self.emojis.iter_mut().filter(|it| emoji.as_ref().is_none_or(|emoji| is_same_emoji(emoji, &it.emoji)))
+        {
+            match user {
+                None => {
+                    count += std::mem::take(&mut tally.count);
+                    users.extend(tally.users.names().filter_map(User::new));
+                }
+                Some(user) if tally.users.contains(user.as_str()) => {
+                    (count, tally.count) = (count + 1, tally.count - 1);
+                    tally.users.remove(user.as_str());
+                    users.insert(user.clone());
+                }
+                Some(_) => {}
+            }
+        }
+        self.emojis.retain(|each| each.count > 0);
+        (count, users)
+    }
+
     /// Adds a reaction that the user has not made yet.
     fn add_reaction(&mut self, user: &User, emoji: &str) -> Result<(), Refusal> {
         let nth = self.emojis.iter().position(|each| each.emoji == emoji).unwrap_or_else(|| {
@@ -76,7 +119,22 @@ impl MessageChanges {
     }
 }
 
+/// True if two emojis differ at most in the variation selector U+FE0F, which keyboards add or omit as they like.
+fn is_same_emoji(one: &str, other: &str) -> bool {
+    let is_significant = |it: &char| *it != '\u{fe0f}';
+    one.chars().filter(is_significant).eq(other.chars().filter(is_significant))
+}
+
 impl State {
+    /// The changes of a message, with one tally for each emoji.
+    pub(super) fn merged_message_changes(&self, ns: &Namespace, room: &Room, message: Position) -> MessageChanges {
+        let mut changes = self.message_changes(ns, room, message);
+        if self.cluster_supports(level::EMOJI_FORMS) {
+            changes.merge_emoji_forms();
+        }
+        changes
+    }
+
     pub(super) fn add_or_remove_reaction(
         &mut self,
         by: &SessionEpoch,
@@ -85,14 +143,15 @@ impl State {
         (emoji, removed): (&String, bool),
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        let session = self.session_if_may_write(by, room)?;
+        let session = self.session_if_allowed(by, room, Action::Write)?;
         let (ns, user) = (&session.ns, &session.user);
         let entry = self.message(ns, room, message).ok_or(Refusal::NotFound)?;
         if self.room_change_counts(ns, room).is_some_and(|record| message <= record.closed) {
             return Err(Refusal::TooManyReactions);
         }
-        let mut changes = self.message_changes(ns, room, message);
-        let names = changes.reactor_name_bytes();
+        let mut changes = self.merged_message_changes(ns, room, message);
+        let first_form = changes.emojis.iter().map(|each| &each.emoji).find(|each| is_same_emoji(each, emoji));
+        let emoji = &first_form.filter(|_| self.cluster_supports(level::EMOJI_FORMS)).unwrap_or(emoji).clone();
         match (changes.emojis_of_user(user).contains(emoji), removed) {
             (false, false) => changes.add_reaction(user, emoji)?,
             (true, true) => changes.remove_reaction(user, emoji),
@@ -108,7 +167,7 @@ impl State {
             );
         }
         let reactions = changes.reactions_for_reader(Some(user));
-        self.put_reactions(ns, room, message, changes, names);
+        self.put_reactions(ns, room, message, changes);
         let reply = Reply::Reacted(reactions.counts.clone());
         let cause = Some(Reaction { user: user.clone(), emoji: emoji.clone(), removed });
         effects.push(self.message_changed_effect(ns, room, MessageChange::Reacted { message, reactions, cause }));
@@ -125,8 +184,8 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         for message in messages.iter().copied() {
-            let mut changes = self.message_changes(ns, room, message);
-            let (names, emojis) = (changes.reactor_name_bytes(), changes.emojis_of_user(user));
+            let mut changes = self.merged_message_changes(ns, room, message);
+            let emojis = changes.emojis_of_user(user);
             if emojis.is_empty() {
                 continue;
             }
@@ -134,7 +193,7 @@ impl State {
             // Each change needs a position of its own, also when one command makes several.
             self.position.0 += u64::from(!effects.is_empty());
             let reactions = changes.reactions_for_reader(None);
-            self.put_reactions(ns, room, message, changes, names);
+            self.put_reactions(ns, room, message, changes);
             effects.push(self.message_changed_effect(
                 ns,
                 room,
@@ -144,8 +203,35 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Stores changed reactions. `before` is the previous size of their user names.
-    fn put_reactions(&mut self, ns: &Namespace, room: &Room, message: Position, mut new: MessageChanges, before: u64) {
+    /// Removes reactions to a message, for an operator.
+    pub(super) fn remove_reactions(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        message: Position,
+        filter: &ReactionFilter,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        self.message(ns, room, message).ok_or(Refusal::NotFound)?;
+        let mut changes = self.merged_message_changes(ns, room, message);
+        let (count, users) = changes.remove_matching(filter);
+        if count > 0 {
+            let remaining = users.iter().map(|user| (user.clone(), changes.emojis_of_user(user))).collect();
+            let change = MessageChange::Reacted { message, reactions: changes.reactions_for_reader(None), cause: None };
+            self.put_reactions(ns, room, message, changes);
+            effects.push(Effect::ReactionsRemoved {
+                ns: ns.clone(),
+                room: room.clone(),
+                change: Box::new(change),
+                remaining,
+            });
+        }
+        Ok(Reply::ReactionsRemoved(count))
+    }
+
+    /// Stores changed reactions.
+    fn put_reactions(&mut self, ns: &Namespace, room: &Room, message: Position, mut new: MessageChanges) {
+        let before = self.message_changes(ns, room, message).reactor_name_bytes();
         self.reindex_message_change(ns, room, message, &mut new.reacted);
         self.put_row(keys::room_entry_key(Table::MessageChanges, ns, room, message), &new);
         let mut record = self.room_change_counts(ns, room).unwrap_or_default();
@@ -175,9 +261,14 @@ impl State {
     /// Reactions to a message, with those of `reader` in [`Reactions::mine`].
     pub fn reactions(&self, ns: &Namespace, room: &Room, message: &RoomEntry, reader: Option<&User>) -> Reactions {
         match message.what.is_changed() {
-            true => self.message_changes(ns, room, message.position).reactions_for_reader(reader),
+            true => self.merged_message_changes(ns, room, message.position).reactions_for_reader(reader),
             false => Reactions::default(),
         }
+    }
+
+    /// The emojis on a message, each with its users; `None` if there is no such message.
+    pub fn emoji_tallies(&self, ns: &Namespace, room: &Room, message: Position) -> Option<Vec<EmojiTally>> {
+        self.message(ns, room, message).map(|_| self.merged_message_changes(ns, room, message).emojis)
     }
 
     /// Scans the next `limit` changed messages of all rooms for the user's reactions. Returns the messages, and a

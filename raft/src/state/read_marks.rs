@@ -11,9 +11,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{State, decode_state_value_or_panic};
 use crate::{
+    access::RECEIPT_MEMBERS_MAX,
     codec,
     command::{Effect, EntryHead, Namespace, Position, ReadMark, Refusal, Reply, Room, User},
     keys::{self, Table},
+    level,
 };
 
 /// Number at which the count of unread messages stops.
@@ -41,7 +43,12 @@ impl State {
             // Each mark needs a position of its own, also when one command sets several.
             self.position.0 += u64::from(!effects.is_empty());
             self.put_row(keys::read_mark_key(ns, user, room), &StoredReadMark { message, position: self.position });
-            effects.push(Effect::Marked { position: self.position, mark: ReadMark { message, ..mark.clone() } });
+            self.activity_cache.invalidate(ns, room);
+            let (position, mark) = (self.position, ReadMark { message, ..mark.clone() });
+            if self.has_receipts(ns, room) && self.is_visible_in(ns, room, user) {
+                effects.push(Effect::Receipt { position, mark: mark.clone() });
+            }
+            effects.push(Effect::Marked { position, mark });
         }
         Ok(Reply::Done)
     }
@@ -49,6 +56,18 @@ impl State {
     /// The message up to which a member has read.
     pub fn read_mark(&self, ns: &Namespace, user: &User, room: &Room) -> Option<Position> {
         self.get_row::<StoredReadMark>(&keys::read_mark_key(ns, user, room)).map(|mark| mark.message)
+    }
+
+    /// True if the room is small enough for read receipts.
+    pub fn has_receipts(&self, ns: &Namespace, room: &Room) -> bool {
+        let members_max = RECEIPT_MEMBERS_MAX.min(self.limits.presence_limit);
+        let is_small = || self.room(ns, room).is_some_and(|record| record.members <= members_max);
+        self.cluster_supports(level::RECEIPTS) && (is_small() || self.conversation(ns, room).is_some())
+    }
+
+    /// A user's mark, if the other members may see it.
+    pub fn visible_read_mark(&self, ns: &Namespace, room: &Room, user: &User) -> Option<StoredReadMark> {
+        self.get_row(&keys::read_mark_key(ns, user, room)).filter(|_| self.is_visible_in(ns, room, user))
     }
 
     /// The user's marks that were set in `(after, upto]`.
@@ -69,14 +88,18 @@ impl State {
         marks.filter(|(_, mark)| after < mark.position && mark.position <= upto).collect()
     }
 
-    /// Number of other users' messages above the user's mark, or since the join if there is no mark; at most
-    /// [`UNREAD_MAX`]. Zero for a user who is not a member.
+    /// Number of other users' messages after both the user's mark and its join; at most [`UNREAD_MAX`]. Zero for a user who
+    /// is not a member.
     pub fn unread_count(&self, ns: &Namespace, user: &User, room: &Room) -> usize {
-        // The first message of a direct conversation has the position of both joins.
-        let before_join = || self.joined_at(ns, user, room).map(|joined| Position(joined.0 - 1));
-        let Some(read) = self.read_mark(ns, user, room).or_else(before_join) else { return 0 };
-        let above = self.entry_heads_newest_first(ns, room).take_while(|head| head.position > read);
-        above.filter(|head| head.is_message() && head.user != *user).take(UNREAD_MAX).count()
+        self.unread_messages(ns, user, room).take(UNREAD_MAX).count()
+    }
+
+    pub(super) fn unread_messages(&self, ns: &Namespace, user: &User, room: &Room) -> impl Iterator<Item = EntryHead> {
+        // Below level 8, the first message of a direct conversation has the position of both joins.
+        let before_join = self.joined_at(ns, user, room).map_or(Position(u64::MAX), |joined| Position(joined.0 - 1));
+        let read = self.read_mark(ns, user, room).unwrap_or_default().max(before_join);
+        let above = self.entry_heads_newest_first(ns, room).take_while(move |head| head.position > read);
+        above.filter(move |head| head.is_message() && head.user != *user)
     }
 
     /// Position at which a member joined.
@@ -90,7 +113,7 @@ impl State {
     }
 
     /// The room's history, newest first. Texts are not decoded.
-    fn entry_heads_newest_first(&self, ns: &Namespace, room: &Room) -> impl Iterator<Item = EntryHead> {
+    pub(super) fn entry_heads_newest_first(&self, ns: &Namespace, room: &Room) -> impl Iterator<Item = EntryHead> {
         let (rows, end) = (
             keys::room_entries_key_prefix(Table::History, ns, room),
             keys::room_entry_key(Table::History, ns, room, Position(u64::MAX)),

@@ -5,6 +5,7 @@
 
 use super::{NameSet, Session, State};
 use crate::{
+    access::{Action, Right, TokenRights},
     command::{Effect, Namespace, Refusal, Reply, Room, SessionEpoch, Sid},
     keys::{self, Table},
     level,
@@ -26,10 +27,7 @@ impl State {
 
     /// True if the session needs no right of its own to join the room.
     pub fn may_rejoin(&self, session: &Session, room: &Room) -> bool {
-        let Session { ns, user, .. } = session;
-        self.operator_granted_rooms(ns, user).contains(room.as_str())
-            || self.has_rejoin_right(session, room)
-            || self.conversation(ns, room).is_some_and(|conversation| conversation.has_user(user))
+        self.access_facts(session, room, TokenRights { listed: Right::None, is_read_only: false }).allows(Action::Join)
     }
 
     pub(super) fn has_rejoin_right(&self, session: &Session, room: &Room) -> bool {

@@ -12,9 +12,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{MembershipSpan, Session, SilencedRange, State, StoredReadMark};
+use super::{MemberNotice, MembershipSpan, MembershipSpans, Session, SilencedRange, State, StoredReadMark};
 use crate::{
-    command::{Broadcast, MessageChange, Position, Room, RoomEntry},
+    command::{Broadcast, MessageChange, Position, Room, RoomEntry, UserChange, UserEvent},
     keys::Table,
 };
 
@@ -47,6 +47,15 @@ pub struct Replay {
     pub skipped: Option<Position>,
 }
 
+/// The part of a replay that does not come from the entries of rooms. It is empty below level 8.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReplayNotices {
+    /// Events of the session's user. [`Replay::entries`] may have the same joins and leaves.
+    pub user_events: Vec<UserEvent>,
+    pub members: Vec<(Position, Room, MemberNotice)>,
+}
+
 /// Reason for which a replay is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplayRefusalReason {
@@ -77,6 +86,17 @@ impl State {
         seam: Position,
         limit: ReplayLimit,
     ) -> Result<Replay, ReplayRefusalReason> {
+        self.replay_with_notices(session, (offset, seam), limit, false).map(|(replay, _)| replay)
+    }
+
+    /// The same as [`State::replay`], with the notices that the session has missed.
+    pub fn replay_with_notices(
+        &self,
+        session: &Session,
+        (offset, seam): PositionRange,
+        limit: ReplayLimit,
+        with_receipts: bool,
+    ) -> Result<(Replay, ReplayNotices), ReplayRefusalReason> {
         if offset > seam {
             return Err(ReplayRefusalReason::Future);
         }
@@ -84,11 +104,27 @@ impl State {
         if self.last_dropped_membership_end(&session.ns, &session.user).max(session.forgotten) > offset {
             return Err(ReplayRefusalReason::Trimmed);
         }
-        let received = self.session_receiving_ranges(session, offset, seam)?;
+        let spans = self.all_membership_spans(&session.ns, &session.user);
+        let mut user_events = self.user_events_after(session, offset, &spans).ok_or(ReplayRefusalReason::Trimmed)?;
+        let received = self.session_receiving_ranges(session, spans, &user_events, (offset, seam))?;
+        let replay = self.replay_ranges(session, &received, (offset, seam), limit)?;
+        user_events.retain(|event| event.position <= seam);
+        let last_ranges = received.iter().filter_map(|(room, ranges)| Some((room, ranges.last()?)));
+        let current = last_ranges.filter(|(_, (_, upto))| *upto == seam).map(|(room, (from, _))| (room, *from));
+        Ok((replay, ReplayNotices { user_events, members: self.member_notices(session, current, seam, with_receipts) }))
+    }
+
+    fn replay_ranges(
+        &self,
+        session: &Session,
+        received: &BTreeMap<Room, Vec<PositionRange>>,
+        (offset, seam): PositionRange,
+        limit: ReplayLimit,
+    ) -> Result<Replay, ReplayRefusalReason> {
         let mut budget = ReplayBudget { limit, entries: 0, bytes: 0 };
         let mut replay = Replay::default();
         let (ns, mut changed) = (&session.ns, Vec::new());
-        for (room, ranges) in &received {
+        for (room, ranges) in received {
             let changes = self.room_change_counts(ns, room);
             let floor =
                 self.last_trimmed_position(ns, room).max(changes.as_ref().map_or(Position(0), |changes| changes.floor));
@@ -119,9 +155,9 @@ impl State {
             }
         }
         for (room, ranges) in received {
-            match self.member_events_in(session, &room, offset, &ranges, &mut budget) {
+            match self.member_events_in(session, room, offset, ranges, &mut budget) {
                 Some(events) => replay.entries.extend(events.into_iter().map(|entry| (room.clone(), entry))),
-                None => replay.untold.push(room),
+                None => replay.untold.push(room.clone()),
             }
         }
         replay.marks = self.read_marks_set_in_range(ns, &session.user, offset, seam);
@@ -133,17 +169,25 @@ impl State {
     fn session_receiving_ranges(
         &self,
         session: &Session,
-        offset: Position,
-        seam: Position,
+        spans: Vec<(Room, MembershipSpans)>,
+        user_events: &[UserEvent],
+        (offset, seam): PositionRange,
     ) -> Result<BTreeMap<Room, Vec<PositionRange>>, ReplayRefusalReason> {
         let mut received: BTreeMap<Room, Vec<PositionRange>> = BTreeMap::new();
-        for (room, spans) in self.all_membership_spans(&session.ns, &session.user) {
+        for (room, spans) in spans {
             if spans.dropped > offset {
                 return Err(ReplayRefusalReason::Trimmed);
             }
             // The entry of the join is included, because it notifies the user's other sessions of the room.
             let range = |span: &MembershipSpan| (Position(span.joined.0.saturating_sub(1)), span.left.unwrap_or(seam));
             received.entry(room).or_default().extend(spans.spans.iter().map(range));
+        }
+        for UserEvent { position: left, change } in user_events {
+            if let UserChange::Left { room, joined, last_message, .. } = change
+                && *last_message > offset
+            {
+                received.entry(room.name().clone()).or_default().push((Position(joined.0 - 1), *left));
+            }
         }
         for silence in self.silenced_ranges(&session.sid) {
             if let Some(ranges) = received.get_mut(&silence.room) {
@@ -175,7 +219,7 @@ impl State {
         budget: &mut ReplayBudget,
     ) -> Option<Vec<RoomEntry>> {
         let Some(record) = self.member_event_counts(&session.ns, room) else { return Some(Vec::new()) };
-        if record.floor > offset {
+        if record.floor.max(self.last_deleted_member_event(&session.ns, room)) > offset {
             return None;
         }
         let seam = ranges.last().map_or(offset, |range| range.1);

@@ -1,16 +1,16 @@
-//! Rooms: joining and leaving, entering and exiting.
+//! Rooms and their members: joining and leaving.
 
 use serde::{Deserialize, Serialize};
 
-use super::{NameSet, Session, State};
+use super::{NameSet, State};
 use crate::{
-    command::{Effect, Namespace, Position, Refusal, Reply, Room, RoomEntryBody, SessionEpoch, Stamp, User},
+    access::Action,
+    command::{
+        Effect, Namespace, Position, Refusal, Reply, Room, RoomEntryBody, SessionEpoch, Stamp, User, UserChange,
+    },
     keys::{self, Table},
     level,
 };
-
-/// Number of exits that a session's record keeps. A client whose offset lies before a dropped exit cannot be recovered.
-const ROOM_EXITS_PER_SESSION_MAX: usize = 16;
 
 /// Counts of a room, and the start of its history.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,7 +63,7 @@ impl State {
         room: &Room,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        let session = self.session_at_epoch(by)?;
+        let session = self.session_if_allowed(by, room, Action::Join)?;
         self.unsilence_room(&session, room, effects);
         match self.has_rejoin_right(&session, room) {
             true => self.grant_membership(&session.ns, &session.user, room, effects),
@@ -72,6 +72,19 @@ impl State {
     }
 
     pub(super) fn add_member(
+        &mut self,
+        ns: &Namespace,
+        user: &User,
+        room: &Room,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        self.with_visibility_notices(ns, room, effects, |state, effects| {
+            state.begin_membership(ns, user, room, effects)
+        })
+    }
+
+    /// The same as [`State::add_member`], for a caller that sends the visibility notices itself.
+    pub(super) fn begin_membership(
         &mut self,
         ns: &Namespace,
         user: &User,
@@ -96,6 +109,9 @@ impl State {
         effects.push(Effect::Member { ns: ns.clone(), user: user.clone(), room: room.clone(), joined: true });
         let record =
             self.record_member_event(ns, room, user, RoomEntryBody::Joined, |record| record.members += 1, effects);
+        if !self.has_member_events(ns, room, record.members) {
+            self.publish_user_event(ns, user, UserChange::Joined(self.member_room(ns, user, room)), effects);
+        }
         Ok(Reply::Joined { count: record.members })
     }
 
@@ -128,7 +144,7 @@ impl State {
             self.put_set_or_delete_empty(keys::joined_rooms_key(ns, user), &rooms);
         }
         self.kv.delete(&keys::read_mark_key(ns, user, room));
-        self.delete_unused_profile(ns, user);
+        self.delete_unused_user_rows(ns, user);
     }
 
     /// Removes and returns the record of the user's earlier membership spans in the room.
@@ -167,10 +183,15 @@ impl State {
     }
 
     pub(super) fn remove_member(&mut self, ns: &Namespace, user: &User, room: &Room, effects: &mut Vec<Effect>) {
+        self.with_visibility_notices(ns, room, effects, |state, effects| state.end_membership(ns, user, room, effects));
+    }
+
+    fn end_membership(&mut self, ns: &Namespace, user: &User, room: &Room, effects: &mut Vec<Effect>) {
         let member = keys::room_member_key(ns, room, user);
         let Some(mut spans) = self.get_row::<MembershipSpans>(&member) else { return };
         if let Some(span) = spans.spans.last_mut() {
             span.left = Some(self.position);
+            self.record_own_leave(ns, user, room, span, effects);
         }
         self.kv.delete(&member);
         self.never_left_cache.record_leave(&keys::former_member_key_prefix(ns, user));
@@ -181,66 +202,24 @@ impl State {
         effects.push(Effect::Member { ns: ns.clone(), user: user.clone(), room: room.clone(), joined: false });
     }
 
-    pub(super) fn enter_room_as_session(
+    /// Adds the end of a membership to its user's events. A room without member events drops the span at once, so the
+    /// event keeps what a replay needs of it.
+    fn record_own_leave(
         &mut self,
-        by: &SessionEpoch,
+        ns: &Namespace,
+        user: &User,
         room: &Room,
+        span: &MembershipSpan,
         effects: &mut Vec<Effect>,
-    ) -> Result<Reply, Refusal> {
-        let mut session = self.session_at_epoch(by)?;
-        if self.conversation(&session.ns, room).is_some() {
-            // Only members receive in a conversation.
-            return self.join_room_as_member(by, room, effects).map(|_| Reply::Done);
+    ) {
+        let is_announced = self.has_member_events(ns, room, self.room_record_or_new(ns, room).members);
+        let last_message = if is_announced { Position(0) } else { self.span_replay_floor(ns, room, span) };
+        let room = self.member_room(ns, user, room);
+        let left = UserChange::Left { room, joined: span.joined, last_message, is_room_deleted: false };
+        match is_announced {
+            true => self.store_user_event(ns, user, left),
+            false => self.publish_user_event(ns, user, left, effects),
         }
-        self.unsilence_room(&session, room, effects);
-        if session.entered.iter().any(|(entered, _)| entered == room) {
-            return Ok(Reply::Done);
-        }
-        if session.entered.len() as u64 >= self.limits.rooms_per_user {
-            return Err(Refusal::TooManyRooms);
-        }
-        session.entered.push((room.clone(), self.position));
-        self.put_session(&session);
-        self.put_empty_row(keys::entered_session_key(&session.ns, room, &session.sid));
-        self.update_room(&session.ns, room, |record| record.entered += 1);
-        effects.push(Effect::Entered { sid: session.sid, ns: session.ns, room: room.clone(), entered: true });
-        Ok(Reply::Done)
-    }
-
-    pub(super) fn exit_room_as_session(
-        &mut self,
-        by: &SessionEpoch,
-        room: &Room,
-        effects: &mut Vec<Effect>,
-    ) -> Result<Reply, Refusal> {
-        let mut session = self.session_at_epoch(by)?;
-        let exited = self.exit_if_entered(&mut session, room, effects);
-        let (ns, user, sid) = (&session.ns, &session.user, &session.sid);
-        let receives = self.cluster_supports(level::SESSION_ONLY)
-            && self.is_member(ns, user, room)
-            && !self.is_room_silenced(ns, room, sid);
-        if receives {
-            self.silence_room(&session, room, effects)?;
-        }
-        if exited || receives { Ok(Reply::Done) } else { Err(Refusal::NotMember) }
-    }
-
-    /// Undoes [`State::enter_room_as_session`]. Returns false if the session had not entered.
-    pub(super) fn exit_if_entered(&mut self, session: &mut Session, room: &Room, effects: &mut Vec<Effect>) -> bool {
-        let Some(nth) = session.entered.iter().position(|(entered, _)| entered == room) else { return false };
-        let (_, since) = session.entered.remove(nth);
-        if session.exited.len() == ROOM_EXITS_PER_SESSION_MAX {
-            let (room, since, until) = session.exited.remove(0);
-            session.forgotten =
-                session.forgotten.max(self.replay_floor_after_span_drop(&session.ns, &room, since, until));
-        }
-        session.exited.push((room.clone(), since, self.position));
-        self.put_session(session);
-        self.kv.delete(&keys::entered_session_key(&session.ns, room, &session.sid));
-        self.update_room(&session.ns, room, |record| record.entered -= 1);
-        let (sid, ns) = (session.sid.clone(), session.ns.clone());
-        effects.push(Effect::Entered { sid, ns, room: room.clone(), entered: false });
-        true
     }
 
     /// Position of the last trimmed entry among all rooms that were deleted.
@@ -285,12 +264,13 @@ impl State {
 
     /// Deletes the records of a room whose lists are empty.
     pub(super) fn delete_room_records(&mut self, ns: &Namespace, room: &Room) {
-        for table in [Table::Rooms, Table::MemberEventCounts, Table::RoomChanges] {
+        for table in [Table::Rooms, Table::MemberEventCounts, Table::RoomChanges, Table::DeletedMemberEvents] {
             self.kv.delete(&keys::per_room_key(table, ns, room));
         }
         for table in [Table::History, Table::MemberEvents, Table::Deletions] {
             self.oldest_cache.invalidate(&keys::room_entries_key_prefix(table, ns, room));
         }
+        self.delete_trimmed_authors(ns, room);
         self.delete_conversation(ns, room);
     }
 }

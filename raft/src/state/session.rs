@@ -225,6 +225,8 @@ impl State {
         is_kept: bool,
         effects: &mut Vec<Effect>,
     ) -> Reply {
+        let mut granted = self.granted_rooms(&session.ns, &session.user);
+        granted.extend(self.entered_conversations(session).cloned());
         effects.push(Effect::Seated(AttachedSession {
             holder: session.epoch(),
             node: session.node,
@@ -234,7 +236,7 @@ impl State {
             rooms: self.rooms_of_user(&session.ns, &session.user),
             entered: session.entered.iter().map(|(room, _)| room.clone()).collect(),
             silenced: if session.generation > 1 { self.silenced_rooms(&session.sid) } else { Vec::new() },
-            granted: self.granted_rooms(&session.ns, &session.user),
+            granted,
             gap_ms,
             is_kept,
         }));
@@ -288,8 +290,9 @@ impl State {
             return;
         }
         self.kv.delete(&keys::dropped_spans_key(&session.ns, &session.user));
+        self.delete_user_events(&session.ns, &session.user);
         self.set_offline(&session.ns, &session.user, self.lost_since(session), effects);
-        self.delete_unused_profile(&session.ns, &session.user);
+        self.delete_unused_user_rows(&session.ns, &session.user);
         if session.guest {
             self.kv.delete(&keys::per_user_key(Table::Blocks, &session.ns, &session.user));
             for room in self.rooms_of_user(&session.ns, &session.user) {

@@ -1,6 +1,7 @@
 //! Invariants of the state machine that need arithmetic or many sessions. The golden scripts test all others
 //! (`golden_scripts.rs`).
 
+mod access;
 mod app_sockets;
 mod batch_fencing;
 mod direct_messages;

@@ -1,8 +1,14 @@
 //! Encodes everything that a returning client missed.
 
+use std::collections::HashMap;
+
 use moim_raft::{
-    command::{Position, Room},
-    state::replay::Replay,
+    access::Action,
+    command::{Position, Room, RoomEntry},
+    state::{
+        MemberNotice,
+        replay::{Replay, ReplayNotices},
+    },
 };
 
 use super::identity::IdentifiedClient;
@@ -19,13 +25,28 @@ impl Chat {
         seat: &Seat,
         client: &IdentifiedClient,
         missed: &Replay,
+        notices: &ReplayNotices,
     ) -> Vec<EventEncodings> {
         let Replay { entries, changes, marks, broadcasts, skipped, .. } = missed;
-        let may_read = |room: &Room| client.rights.may_read(room.as_str()) || self.seats.is_granted(&seat.holder, room);
+        let mut readable: HashMap<Room, bool> = HashMap::new();
+        let mut may_read = |room: &Room| {
+            let is_allowed = || self.access_facts(seat, room).is_some_and(|facts| facts.has_right(Action::Read));
+            *readable.entry(room.clone()).or_insert_with(is_allowed)
+        };
+        // The sort below is stable. So a notice without an offset stays ahead of an event that has the same position.
         let mut events: Vec<(Position, EventEncodings)> = Vec::new();
-        for (room, entry) in entries.iter().filter(|(room, _)| may_read(room)) {
+        for (at, room, notice) in notices.members.iter().filter(|(_, room, _)| may_read(room)) {
+            events.push((*at, self.encode_member_notice(room, *at, notice)));
+        }
+        let last_notice = events.iter().map(|(at, _)| *at).max();
+        let own = notices.user_events.iter().filter(|event| seat.gets_user_event(&client.rights, &event.change));
+        let own: HashMap<Position, EventEncodings> =
+            own.map(|it| (it.position, self.encoder.encode_user_event(&seat.user, it))).collect();
+        let is_own = |entry: &RoomEntry| entry.what.is_member_event() && own.contains_key(&entry.position);
+        for (room, entry) in entries.iter().filter(|(room, entry)| !is_own(entry) && may_read(room)) {
             events.push((entry.position, self.encoder.encode_room_entry(room, entry)));
         }
+        events.extend(own);
         for (room, at, change) in changes.iter().filter(|(room, ..)| may_read(room)) {
             events.push((*at, self.encoder.encode_message_change(room, *at, change, true)));
         }
@@ -33,9 +54,19 @@ impl Chat {
             events.push((mark.position, self.encoder.encode_read_mark(room, mark.position, mark.message)));
         }
         events.extend(broadcasts.iter().map(|(at, event)| (*at, self.encoder.encode_broadcast(*at, event))));
-        events.extend(skipped.filter(|_| client.recovery).map(|at| (at, self.encoder.encode_offset_only(at))));
+        events.extend(
+            last_notice.max(*skipped).filter(|_| client.recovery).map(|at| (at, self.encoder.encode_offset_only(at))),
+        );
         events.sort_by_key(|(position, _)| *position);
         events.into_iter().map(|(_, event)| event).collect()
+    }
+
+    fn encode_member_notice(&self, room: &Room, at: Position, notice: &MemberNotice) -> EventEncodings {
+        match notice {
+            MemberNotice::Presence { user, online, seen } => server_events::presence(room, user, *online, *seen).into(),
+            MemberNotice::Receipt { user, message } => self.encoder.encode_receipt(room, at, user, *message),
+            MemberNotice::Outdated { members } => server_events::member_count_event(room, *members).into(),
+        }
     }
 
     /// One event for each room whose replay omits member events or changes.
@@ -45,6 +76,6 @@ impl Chat {
         let members =
             missed.untold.iter().filter(is_in).map(|room| server_events::member_count_event(room, count(room)));
         let changes = missed.missed.iter().filter(is_in).map(server_events::missed_changes_event);
-        members.chain(changes).map(|event| EventEncodings { with_offset: event.clone(), plain: event }).collect()
+        members.chain(changes).map(EventEncodings::from).collect()
     }
 }

@@ -56,7 +56,7 @@ pub async fn play(
     loop {
         if last.is_some_and(|last| played >= last) {
             fanout.flush();
-            return played;
+            break;
         }
         let play = tokio::select! {
             biased;
@@ -88,7 +88,7 @@ pub async fn play(
                 tracing::warn!("a snapshot replaced this node's state. All clients are disconnected, and recover");
                 seats.evict_all();
             }
-            None => return played,
+            None => break,
         }
         if feed.is_empty() {
             fanout.flush_messages();
@@ -98,6 +98,8 @@ pub async fn play(
             due = Some(Instant::now() + SEAT_FLUSH_DELAY);
         }
     }
+    seats.read_barriers.close();
+    played
 }
 
 async fn sleep_until_due(due: Option<Instant>) {
@@ -134,6 +136,7 @@ fn play_command(
         }
         seats.play(applied.position, effect, fanout);
     }
+    seats.finish_command(applied.position, fanout);
     if ticket.resumes_task() {
         fanout.flush_messages();
     }

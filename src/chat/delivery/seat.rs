@@ -11,6 +11,7 @@
 
 mod ack_queue;
 mod attach_socket;
+mod pause;
 mod write;
 
 use std::{
@@ -28,7 +29,8 @@ use prometheus::IntCounter;
 use serde_json::value::RawValue;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-use self::ack_queue::AckQueue;
+pub use self::pause::PausedSeat;
+use self::{ack_queue::AckQueue, pause::DeferredPackets};
 use crate::{
     auth::ShortKeyFingerprint,
     chat::wire::server_events::EventEncodings,
@@ -46,6 +48,8 @@ enum SeatPacket {
     Event(EventEncodings),
     /// An event that is not in the log, so it never has an offset.
     Unlogged(EncodedEvent),
+    /// A `moim:offset`. It is dropped if the client of a new seat turns out to have disabled recovery.
+    Offset(EncodedEvent),
     Ack(AckHandle, Box<RawValue>),
 }
 
@@ -77,6 +81,10 @@ struct LiveSeatSocket {
     sink: SocketSink,
     /// Events that are held briefly for batching. They are written before the next packet, which preserves the order.
     batched_events: Vec<EncodedEvent>,
+    /// Index of the `moim:offset` among `batched_events`. A later one replaces it.
+    batched_offset: Option<usize>,
+    /// `Some` while the seat is paused.
+    deferred: Option<Box<DeferredPackets>>,
 }
 
 /// The queue and the state of one attached session on this node.
@@ -95,10 +103,12 @@ pub struct Seat {
     pub gap: Option<Duration>,
     bounds: SeatBounds,
     stage: Mutex<SeatStage>,
-    /// Wakes tasks that wait in [`Seat::wait_for_replay_end`].
+    /// Wakes tasks that wait in [`Seat::wait_while_stage`].
     stage_changed: Notify,
     transport: Mutex<Option<Transport>>,
     has_recovery: AtomicBool,
+    /// True from an event without an offset until the next [`Seat::write_offset`].
+    is_offset_stale: AtomicBool,
     /// True once [`Seat::disconnect`] was called.
     disconnected: AtomicBool,
     /// Expiry of the client's token or of the backend's response about it, since the Unix epoch. `None` if it never
@@ -158,6 +168,7 @@ impl Seat {
             stage_changed: Notify::new(),
             transport: Mutex::new(None),
             has_recovery: true.into(),
+            is_offset_stale: false.into(),
             disconnected: false.into(),
             expires: Mutex::default(),
             signing_key: Mutex::default(),
@@ -209,9 +220,13 @@ impl Seat {
 
     /// Waits until the replay has been written, or the seat has ended.
     pub async fn wait_for_replay_end(&self) {
+        self.wait_while_stage(|stage| matches!(stage, SeatStage::Waiting { .. })).await;
+    }
+
+    async fn wait_while_stage(&self, holds: fn(&SeatStage) -> bool) {
         loop {
             let notified = self.stage_changed.notified();
-            if !matches!(*self.stage.lock(), SeatStage::Waiting { .. }) {
+            if !holds(&self.stage.lock()) {
                 return;
             }
             notified.await;
@@ -230,6 +245,7 @@ impl Seat {
 
     /// Waits until half of the queue is free again, or the seat's transport has ended.
     pub async fn wait_for_capacity(&self) {
+        self.wait_for_pause_end().await;
         if let Some(transport) = self.transport() {
             transport.wait_until_drained(self.half_queue_bytes()).await;
         }

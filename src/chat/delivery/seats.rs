@@ -19,6 +19,7 @@ use std::{
 
 use moim_raft::{
     NodeId,
+    access::AccessFacts,
     command::{Namespace, Room, SessionEpoch, Sid, User},
 };
 use parking_lot::Mutex;
@@ -26,7 +27,7 @@ use prometheus::IntCounter;
 
 pub use self::fanout::FanoutWriter;
 use self::tables::{PendingAttach, SeatTables, SeatWithRooms};
-use super::seat::Seat;
+use super::{read_barriers::ReadBarriers, seat::Seat};
 use crate::{
     auth::Rights, chat::wire::server_events::EventEncoder, client::Transport, observe::metrics::Metrics,
     socketio::EncodedEvent,
@@ -43,13 +44,29 @@ pub struct Seats {
     slow_consumers: IntCounter,
     delivered: IntCounter,
     tables: Mutex<SeatTables>,
+    /// True if clients get the read marks of other users.
+    pub(crate) has_receipts: bool,
+    pub(crate) read_barriers: ReadBarriers,
 }
 
 impl Seats {
     /// Creates an empty table. `metrics` counts delivered messages, and seats that are evicted as slow consumers.
     pub fn new(node: NodeId, queue_bytes_max: usize, encoder: EventEncoder, metrics: &Metrics) -> Self {
         let (slow, delivered) = (metrics.slow_consumers_counter(), metrics.delivered_messages_counter());
-        Self { node, queue_bytes_max, encoder, slow_consumers: slow, delivered, tables: Mutex::default() }
+        Self {
+            node,
+            queue_bytes_max,
+            encoder,
+            slow_consumers: slow,
+            delivered,
+            tables: Mutex::default(),
+            has_receipts: false,
+            read_barriers: ReadBarriers::default(),
+        }
+    }
+
+    pub fn with_receipts(self, has_receipts: bool) -> Self {
+        Self { has_receipts, ..self }
     }
 
     /// The seat of this session and generation, if it is on this node.
@@ -85,17 +102,28 @@ impl Seats {
 
     /// Rooms in which a seat receives.
     pub fn rooms(&self, epoch: &SessionEpoch) -> HashSet<Room> {
-        self.read_seat_rooms(epoch, |record| record.rooms().cloned().collect()).unwrap_or_default()
+        self.read_seat_rooms(epoch, |record| record.rooms.received().cloned().collect()).unwrap_or_default()
+    }
+
+    /// The facts about a seat in a room at the played position.
+    pub fn access_facts(&self, epoch: &SessionEpoch, room: &Room) -> Option<AccessFacts> {
+        self.read_seat_rooms(epoch, |record| record.rooms.access_facts(room))
     }
 
     pub fn receives_in(&self, epoch: &SessionEpoch, room: &Room) -> bool {
-        self.read_seat_rooms(epoch, |record| record.receives_in(room)).unwrap_or(false)
+        self.read_seat_rooms(epoch, |record| record.rooms.receives_in(room)).unwrap_or(false)
     }
 
     /// The same as [`Seats::rooms`], plus the user's rooms that only this session has left.
     pub fn readable_rooms(&self, epoch: &SessionEpoch) -> Vec<Room> {
         let readable = |record: &SeatWithRooms| {
-            record.member_of.union(&record.entered).filter(|room| record.may_read(room)).cloned().collect()
+            record
+                .rooms
+                .member_of
+                .union(&record.rooms.entered)
+                .filter(|room| record.rooms.lists(room))
+                .cloned()
+                .collect()
         };
         self.read_seat_rooms(epoch, readable).unwrap_or_default()
     }
@@ -112,12 +140,12 @@ impl Seats {
 
     /// Rights of a seat's session.
     pub fn rights(&self, epoch: &SessionEpoch) -> Option<Arc<Rights>> {
-        self.read_seat_rooms(epoch, |record| record.rights.clone())
+        self.read_seat_rooms(epoch, |record| record.rooms.rights.clone())
     }
 
     /// True if a seat's session needs no right for the room.
     pub fn is_granted(&self, epoch: &SessionEpoch, room: &Room) -> bool {
-        self.read_seat_rooms(epoch, |record| record.granted.contains(room)).unwrap_or(false)
+        self.read_seat_rooms(epoch, |record| record.rooms.granted.contains(room)).unwrap_or(false)
     }
 
     /// Changes the rights of a seat's session, and with them the rooms that it receives in.
@@ -126,9 +154,9 @@ impl Seats {
         let Some(record) = tables.seats.get_mut(&epoch.sid).filter(|record| record.seat.holder == *epoch) else {
             return;
         };
-        record.rights = rights;
+        record.rooms.rights = rights;
         let (ns, rooms) =
-            (record.seat.ns.clone(), record.member_of.union(&record.entered).cloned().collect::<Vec<_>>());
+            (record.seat.ns.clone(), record.rooms.member_of.union(&record.rooms.entered).cloned().collect::<Vec<_>>());
         for room in rooms {
             tables.update_room_index(&epoch.sid, &ns, &room);
         }
@@ -165,6 +193,18 @@ impl Seats {
         let tables = self.tables.lock();
         let seats = tables.by_room.get(&(ns.clone(), room.clone()));
         seats.map(|seats| seats.values().cloned().collect()).unwrap_or_default()
+    }
+
+    /// The receivers of a room that belong to other users.
+    fn in_room_except(&self, ns: &Namespace, room: &Room, user: &User) -> Vec<Arc<Seat>> {
+        self.in_room(ns, room).into_iter().filter(|seat| seat.user != *user).collect()
+    }
+
+    /// The seats of a user that meet a condition.
+    fn of_user(&self, ns: &Namespace, user: &User, condition: impl Fn(&SeatWithRooms) -> bool) -> Vec<Arc<Seat>> {
+        let tables = self.tables.lock();
+        let sids = tables.by_user.get(&(ns.clone(), user.clone())).into_iter().flatten();
+        sids.filter_map(|sid| tables.seats.get(sid)).filter(|it| condition(it)).map(|it| it.seat.clone()).collect()
     }
 
     /// Evicts every seat, which also cuts its transport.

@@ -53,7 +53,15 @@ impl AckEchoedFields {
             }),
             (Reply::Refused(refusal), _) => return Err((*refusal).into()),
             // These replies do not fit the command.
-            (Reply::Done | Reply::Joined { .. } | Reply::Reacted(_) | Reply::Seated { .. } | Reply::Unfinished, _) => {
+            (
+                Reply::Done
+                | Reply::Joined { .. }
+                | Reply::Reacted(_)
+                | Reply::Seated { .. }
+                | Reply::ReactionsRemoved(_)
+                | Reply::Unfinished,
+                _,
+            ) => {
                 return Err(SESSION_MOVED_REFUSAL);
             }
         })

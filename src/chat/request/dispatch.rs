@@ -3,13 +3,14 @@
 use std::time::Instant;
 
 use moim_raft::{
+    access::Action,
     command::{Command, DirectMessage, ReadMark, User},
     level,
     state::{Conversation, State},
 };
 use serde_json::{Value, json};
 
-use super::{EventWorker, ack_body::AckEchoedFields};
+use super::{EventWorker, ack_body::AckEchoedFields, queries::QueryKind};
 use crate::{
     chat::wire::{
         payload::{EventPayload, IncomingMessage},
@@ -32,6 +33,8 @@ enum AcceptedEventAction {
     Propose(Command, AckEchoedFields),
     /// The event has been processed, and its ack has these fields.
     Acknowledge(Value),
+    /// The ack is a view of the state.
+    Query(QueryKind),
 }
 
 impl EventWorker {
@@ -52,21 +55,13 @@ impl EventWorker {
             EventKind::Token => self.renew_token(payload).await.map(AcceptedEventAction::Acknowledge),
             EventKind::Typing => self.send_typing(payload).await.map(|()| AcceptedEventAction::Acknowledge(json!({}))),
             EventKind::Relayed => self.relay_event(payload).await.map(|()| AcceptedEventAction::Acknowledge(json!({}))),
-            EventKind::Rooms => {
-                return self.ack_with_query_result(name, ack, Box::pin(self.query_rooms(payload))).await;
-            }
-            EventKind::Users => {
-                return self.ack_with_query_result(name, ack, Box::pin(async { self.query_users(payload) })).await;
-            }
-            EventKind::Blocks => {
-                return self.ack_with_query_result(name, ack, Box::pin(async { Ok(self.blocked_users()) })).await;
-            }
-            EventKind::History => {
-                return self.ack_with_query_result(name, ack, Box::pin(self.query_history(payload))).await;
-            }
-            EventKind::DirectHistory => {
-                return self.ack_with_query_result(name, ack, Box::pin(self.query_direct_history(payload))).await;
-            }
+            EventKind::Rooms => Ok(AcceptedEventAction::Query(QueryKind::Rooms)),
+            EventKind::Users => Ok(AcceptedEventAction::Query(QueryKind::Users)),
+            EventKind::Blocks => Ok(AcceptedEventAction::Query(QueryKind::Blocks)),
+            EventKind::History => Ok(AcceptedEventAction::Query(QueryKind::History)),
+            EventKind::DirectHistory => Ok(AcceptedEventAction::Query(QueryKind::DirectHistory)),
+            EventKind::Receipts => Ok(AcceptedEventAction::Query(QueryKind::Receipts)),
+            EventKind::Reactions => Ok(AcceptedEventAction::Query(QueryKind::Reactions)),
         };
         match action {
             Ok(AcceptedEventAction::Propose(command, subject)) => {
@@ -75,6 +70,8 @@ impl EventWorker {
             Ok(AcceptedEventAction::Acknowledge(fields)) => {
                 self.send_ack(name, ack, Ok(server_events::ok_ack(&fields))).await
             }
+            // Boxed, because otherwise every event would reserve memory for this future.
+            Ok(AcceptedEventAction::Query(kind)) => Box::pin(self.ack_query(kind, payload, ack)).await,
             Err(refused) => self.send_ack(name, ack, Err(refused)).await,
         }
     }
@@ -94,11 +91,23 @@ impl EventWorker {
     }
 
     fn leave(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
+        let (ns, user) = (&self.seat.ns, &self.seat.user);
         let (by, room) = (self.seat.holder.clone(), payload.room()?);
         let subject = AckEchoedFields::Room(room.clone());
         let command = match self.is_session_only(payload)? {
+            true if payload.mutes_room()? => Command::Exit { by, room },
+            true if self.chat.store.cluster_supports(level::ACCESS_RULE) => Command::UndoEnter { by, room },
+            // Older nodes cannot undo the join of a member without muting the room, so the session stays in it.
+            true if Conversation::has_room_name_prefix(&room)
+                || self.chat.store.read(|state| state.is_member(ns, user, &room)) =>
+            {
+                return Ok(AcceptedEventAction::Acknowledge(json!({ "room": room })));
+            }
             true => Command::Exit { by, room },
-            false => Command::Leave { by, room },
+            false => {
+                self.chat.marks.discard(ns, user, &room);
+                Command::Leave { by, room }
+            }
         };
         Ok(AcceptedEventAction::Propose(command, subject))
     }
@@ -181,7 +190,7 @@ impl EventWorker {
     async fn mark_read(&self, payload: &EventPayload<'_>) -> Result<Value, ChatRefusal> {
         let (room, id) = payload.room_and_message_id()?;
         let (room, ns, user) =
-            (self.require_room_membership(room).await?, self.seat.ns.clone(), self.seat.user.clone());
+            (self.require_access(room, Action::Read).await?, self.seat.ns.clone(), self.seat.user.clone());
         let fields = json!({ "room": room });
         if let Some(newest) = self.chat.store.read(|state| state.newest_message(&ns, &room)) {
             self.chat.marks.add(ReadMark { ns, user, room, message: id.min(newest) });
@@ -190,13 +199,13 @@ impl EventWorker {
     }
 
     async fn send_typing(&self, payload: &EventPayload<'_>) -> Result<(), ChatRefusal> {
-        let room = self.require_writable_room(payload.room()?).await?;
+        let room = self.require_access(payload.room()?, Action::Write).await?;
         self.chat.send_typing(&self.seat.ns, &room, &self.seat.user, &self.seat.holder.sid)
     }
 
     /// Relays an event to its room as the client sent it, but with the user's name as the server knows it.
     async fn relay_event(&self, payload: &EventPayload<'_>) -> Result<(), ChatRefusal> {
-        let room = self.require_writable_room(payload.room()?).await?;
+        let room = self.require_access(payload.room()?, Action::Write).await?;
         let body = server_events::relayed_event_body(&room, &self.seat.user, &payload.relayed_fields());
         self.chat.send_volatile(&self.seat.ns, &room, &self.seat.holder.sid, payload.event_name(), &body)
     }

@@ -1,48 +1,98 @@
-//! Requests that read this node's state: the client's rooms, their users and their history.
+//! Requests that read this node's state: the client's rooms, their users, their history and their receipts.
 
 mod history;
+mod receipts;
 mod rooms;
 mod users;
 
-use futures_util::future::BoxFuture;
-use moim_raft::command::Room;
+use moim_raft::{access::Action, command::Room, state::State};
 use serde_json::value::RawValue;
 
 use super::EventWorker;
 use crate::{
-    chat::wire::{
-        payload::EventPayload,
-        refusal::{ChatRefusal, NOT_MEMBER_REFUSAL},
+    chat::{
+        delivery::{read_barriers::ReadBarrier, seat::PausedSeat},
+        wire::{payload::EventPayload, refusal::ChatRefusal},
     },
     socketio::AckHandle,
 };
 
+/// The body of a query's ack.
+type QueryResult = Result<Box<RawValue>, ChatRefusal>;
+
+/// A request that only reads.
+#[derive(Clone, Copy)]
+pub(super) enum QueryKind {
+    Rooms,
+    Users,
+    Blocks,
+    History,
+    DirectHistory,
+    Receipts,
+    Reactions,
+}
+
+/// A query in progress. Its ack has the position of its first read.
+struct Query<'a> {
+    worker: &'a EventWorker,
+    payload: &'a EventPayload<'a>,
+    barrier: Option<ReadBarrier>,
+    paused: Option<PausedSeat>,
+}
+
 impl EventWorker {
     /// Acks with a view of this node's state, after everything that the client sent before has been played. The ack may
     /// be large, so the state is read only when the client has received most of what was written to it (backpressure).
-    pub(super) async fn ack_with_query_result(
-        &self,
-        event: &str,
-        ack: AckHandle,
-        view: BoxFuture<'_, Result<Box<RawValue>, ChatRefusal>>,
-    ) {
-        // These waits come before the state is read. Otherwise events that happen during the waits would be missing
-        // from the ack, but reach the client before it.
+    pub(super) async fn ack_query(&self, kind: QueryKind, payload: &EventPayload<'_>, ack: AckHandle) {
+        // These waits come before the state is read, because the client's later events are deferred from then on.
         self.seat.wait_for_replay_end().await;
         self.seat.wait_for_capacity().await;
         let permit = self.seat.wait_until_commands_acked().await;
-        match view.await {
+        let mut query = Query { worker: self, payload, barrier: None, paused: None };
+        let result = match kind {
+            QueryKind::Rooms => query.rooms().await,
+            QueryKind::Users => query.users(),
+            QueryKind::Blocks => query.blocks(),
+            QueryKind::History => query.history().await,
+            QueryKind::DirectHistory => query.direct_history().await,
+            QueryKind::Receipts => query.receipts(),
+            QueryKind::Reactions => query.reactions(),
+        };
+        query.reach_barrier().await;
+        match result {
             Ok(view) => _ = self.seat.write_large_ack(ack, &view),
             Err(refused) => {
-                drop(permit);
-                self.send_ack(event, ack, Err(refused)).await;
+                drop((query, permit));
+                self.send_ack(payload.event_name(), ack, Err(refused)).await;
             }
         }
     }
+}
 
-    /// Returns the room if this client receives in it.
-    fn require_joined_room(&self, payload: &EventPayload) -> Result<Room, ChatRefusal> {
-        let room = payload.room()?;
-        if self.receives_in(&room) { Ok(room) } else { Err(NOT_MEMBER_REFUSAL) }
+impl Query<'_> {
+    /// Waits until the player has reached the position of the first read. The seat stays paused until the query is dropped.
+    async fn reach_barrier(&mut self) {
+        if let Some(barrier) = self.barrier.take() {
+            self.paused = barrier.await.ok();
+        }
+    }
+
+    fn read<T>(&mut self, read: impl FnOnce(&State) -> T) -> T {
+        let EventWorker { chat, seat, .. } = self.worker;
+        chat.store.read(|state| {
+            if self.barrier.is_none() && self.paused.is_none() {
+                self.barrier = Some(chat.seats.read_barriers.add(state, seat));
+            }
+            read(state)
+        })
+    }
+
+    /// Reads the payload's room, if the client may read it at that position.
+    fn read_room<T>(&mut self, read: impl FnOnce(&State, &Room) -> Result<T, ChatRefusal>) -> Result<T, ChatRefusal> {
+        let (worker, room) = (self.worker, self.payload.room()?);
+        self.read(|state| {
+            worker.access_facts_in(state, &room)?.check(Action::Read)?;
+            read(state, &room)
+        })
     }
 }

@@ -70,8 +70,17 @@ impl PendingReadMarks {
 
     /// Removes a committed mark, unless it has advanced meanwhile.
     fn remove_committed(&self, ReadMark { ns, user, room, message }: &ReadMark) {
+        self.remove_if(ns, user, room, |pending| pending == message);
+    }
+
+    /// Discards the mark of a user who leaves a room, because it must not count for a later membership.
+    pub fn discard(&self, ns: &Namespace, user: &User, room: &Room) {
+        self.remove_if(ns, user, room, |_| true);
+    }
+
+    fn remove_if(&self, ns: &Namespace, user: &User, room: &Room, condition: impl Fn(&Position) -> bool) {
         let (mut pending, key) = (self.pending.lock(), (ns.clone(), user.clone()));
-        let Some(rooms) = pending.get_mut(&key).filter(|rooms| rooms.get(room) == Some(message)) else { return };
+        let Some(rooms) = pending.get_mut(&key).filter(|rooms| rooms.get(room).is_some_and(condition)) else { return };
         rooms.remove(room);
         if rooms.is_empty() {
             pending.remove(&key);

@@ -1,12 +1,15 @@
 //! Stores a user's profile, when the client connects or renews its token.
 
-use moim_raft::command::{Command, Namespace, SessionEpoch, User};
+use moim_raft::{
+    command::{Command, Namespace, SessionEpoch, User},
+    level,
+};
 
 use crate::chat::Chat;
 
 impl Chat {
     /// Stores the public profile of a session's user, if it differs from the one in the state. A failure is ignored:
-    /// the user's next connection retries.
+    /// the user's next connection retries. A client without `info` keeps the stored profile.
     pub(in crate::chat) async fn store_profile(
         &self,
         by: &SessionEpoch,
@@ -15,11 +18,21 @@ impl Chat {
         info: Option<&str>,
         is_guest: bool,
     ) {
-        let info = self.auth.info.as_ref().filter(|_| !is_guest).map(|_| info.unwrap_or("null").to_owned());
         let stored = self.store.read(|state| state.profile(ns, user)).map(|profile| profile.info);
-        if stored != info {
+        let describe = |info: Option<&str>| Command::Describe { by: by.clone(), info: info.map(str::to_owned) };
+        let command = match (info, stored.as_deref()) {
+            (_, stored) if self.auth.info.is_none() || is_guest => stored.map(|_| describe(None)),
+            (Some(_), stored) => (info != stored).then(|| describe(info)),
+            (None, Some(_)) => None,
+            // The log decides, because this node may not have applied the profile that another device has just stored.
+            (None, None) if self.store.cluster_supports(level::KEPT_PROFILES) => {
+                Some(Command::EnsureProfile(by.clone()))
+            }
+            (None, None) => Some(describe(Some("null"))),
+        };
+        if let Some(command) = command {
             // Boxed, because otherwise every task would reserve memory for this future.
-            _ = Box::pin(self.store.propose_and_wait(Command::Describe { by: by.clone(), info })).await;
+            _ = Box::pin(self.store.propose_and_wait(command)).await;
         }
     }
 }

@@ -19,7 +19,7 @@ pub const PAGE_SIZE_MAX: usize = 1000;
 const USERS_PER_QUERY_MAX: usize = 100;
 
 /// Members of a message that the server writes itself.
-const RESERVED_MESSAGE_FIELDS: [&str; 7] = ["room", "user", "text", "id", "at", "mid", "moim"];
+pub(super) const RESERVED_MESSAGE_FIELDS: [&str; 7] = ["room", "user", "text", "id", "at", "mid", "moim"];
 /// Prefix of all other names that are reserved for the server.
 const RESERVED_FIELD_PREFIX: &str = "moim";
 
@@ -89,6 +89,11 @@ impl<'a> EventPayload<'a> {
         }
     }
 
+    /// False if a `leave` for this session alone has `mute: false`.
+    pub fn mutes_room(&self) -> Result<bool, ChatRefusal> {
+        Ok(self.non_null_field("mute").is_none() || self.strict_bool_field("mute")?)
+    }
+
     /// Reads the member `name` as the name of a user.
     pub fn user_field(&self, name: &str) -> Result<Option<User>, ChatRefusal> {
         let Some(json) = self.non_null_field(name) else { return Ok(None) };
@@ -121,13 +126,7 @@ impl<'a> EventPayload<'a> {
     /// The member `emoji`.
     pub fn emoji(&self) -> Result<String, ChatRefusal> {
         let json = self.non_null_field("emoji").ok_or_else(|| self.bad_request("emoji is missing"))?;
-        let is_emoji = |text: &String| (1..=EMOJI_BYTES_MAX).contains(&text.len()) && !text.contains(char::is_control);
-        let wrong = || {
-            self.bad_request(format_args!(
-                "emoji is no text of 1 to {EMOJI_BYTES_MAX} bytes without control characters"
-            ))
-        };
-        serde_json::from_str(json).ok().filter(is_emoji).ok_or_else(wrong)
+        parse_emoji(&serde_json::from_str::<String>(json).unwrap_or_default()).map_err(|wrong| self.bad_request(wrong))
     }
 
     /// Reads the member `name` as the id of a message.
@@ -240,6 +239,14 @@ impl IncomingMessage {
 
     fn byte_len(&self) -> usize {
         self.text.len() + self.fields.len()
+    }
+}
+
+/// The emoji of a reaction, or the reason why this text cannot be one.
+pub fn parse_emoji(text: &str) -> Result<String, String> {
+    match (1..=EMOJI_BYTES_MAX).contains(&text.len()) && !text.contains(char::is_control) {
+        true => Ok(text.to_owned()),
+        false => Err(format!("emoji is no text of 1 to {EMOJI_BYTES_MAX} bytes without control characters")),
     }
 }
 

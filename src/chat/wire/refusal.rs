@@ -26,8 +26,28 @@ pub struct ChatRefusal {
 pub const NOT_MEMBER_REFUSAL: ChatRefusal = static_refusal("not_member", "join the room first", false);
 pub const FORBIDDEN_IN_ROOM: ChatRefusal =
     static_refusal("forbidden", "this client has no right to do this in this room", false);
-pub const FORBIDDEN_CONVERSATION: ChatRefusal =
-    static_refusal("forbidden", "this client has no right to write to this user, or to join this room", false);
+pub const FORBIDDEN_CONVERSATION: ChatRefusal = static_refusal(
+    "forbidden",
+    "this client has no right to write to this user, or to join this room; a conversation that has ended begins again with a message that has \"to\"",
+    false,
+);
+pub const READ_ONLY_TOKEN: ChatRefusal =
+    static_refusal("forbidden", "this client's token is read-only (moim_readonly)", false);
+pub const RECIPIENT_DELETED: ChatRefusal = static_refusal(
+    "not_found",
+    "the other user of this conversation is deleted, so nobody would get the message",
+    false,
+);
+pub const AUTHOR_UNKNOWN: ChatRefusal = static_refusal(
+    "not_found",
+    "this message is no longer kept, and the room cannot prove that this user wrote it; an operator can delete it",
+    false,
+);
+pub const TOO_LARGE_FOR_RECEIPTS: ChatRefusal = static_refusal(
+    "too_large",
+    "only rooms with up to 100 members (or presence.limit, if that is lower) show who has read or reacted",
+    false,
+);
 pub const NOT_AUTHOR_REFUSAL: ChatRefusal =
     static_refusal("forbidden", "only its author can edit or delete a message", false);
 pub const USER_BLOCKED_REFUSAL: ChatRefusal =
@@ -179,6 +199,8 @@ impl From<Refusal> for ChatRefusal {
             Refusal::TooLarge => EDIT_TOO_LARGE,
             Refusal::TooManyReactions => TOO_MANY_REACTIONS,
             Refusal::TooManyBlocks => TOO_MANY_BLOCKED_USERS,
+            Refusal::RecipientDeleted => RECIPIENT_DELETED,
+            Refusal::AuthorUnknown => AUTHOR_UNKNOWN,
             Refusal::Moved
             | Refusal::UnknownSession
             | Refusal::OtherUser

@@ -6,21 +6,30 @@
 //! them, a returning client would miss some events and get others twice.
 
 mod message_changes;
+mod user_events;
 
 use std::sync::{Arc, OnceLock};
 
-use moim_raft::command::{Broadcast, MessageContent, Position, Reactions, Room, RoomEntry, RoomEntryBody, Stamp, User};
+use moim_raft::command::{
+    Broadcast, MessageContent, Namespace, Position, Reactions, Room, RoomEntry, RoomEntryBody, Stamp, User,
+};
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 
 use self::message_changes::EditAndReactionMetadata;
 pub use self::message_changes::{EmojiCounts, ReactionAck, message_change_event, missed_changes_event};
-use super::refusal::{ChatRefusal, truncate_client_text};
+use super::{
+    custom_fields::with_custom_fields,
+    payload::RESERVED_MESSAGE_FIELDS,
+    refusal::{ChatRefusal, truncate_client_text},
+};
 use crate::socketio::EncodedEvent;
 
 /// A message as its receivers get it. `text` is the sender's JSON, which is stored and forwarded verbatim.
 #[derive(Serialize)]
 pub struct Message<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ns: Option<&'a Namespace>,
     pub room: &'a str,
     /// `null` for a message of the server.
     pub user: Option<&'a str>,
@@ -124,6 +133,13 @@ pub struct EventEncodings {
     pub plain: EncodedEvent,
 }
 
+impl From<EncodedEvent> for EventEncodings {
+    /// For an event that all clients get in the same form.
+    fn from(event: EncodedEvent) -> Self {
+        Self { with_offset: event.clone(), plain: event }
+    }
+}
+
 /// Encodes events once for all sockets that get them. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct EventEncoder {
@@ -162,10 +178,9 @@ impl EventEncoder {
     }
 
     /// Encodes an event that only moves a client's offset. A client that is left out of all broadcasts of a room could
-    /// otherwise not recover once they are trimmed.
+    /// otherwise not recover once they are trimmed, and a replay would repeat the presence events that it has.
     pub fn encode_offset_only(&self, position: Position) -> EventEncodings {
-        let event = EncodedEvent::broadcast(r#"["moim:offset"]"#, &[], Some(&self.offset(position)));
-        EventEncodings { with_offset: event.clone(), plain: event }
+        EncodedEvent::broadcast(r#"["moim:offset"]"#, &[], Some(&self.offset(position))).into()
     }
 
     /// Encodes an entry of a room for its receivers.
@@ -174,8 +189,8 @@ impl EventEncoder {
             RoomEntryBody::Message { .. } | RoomEntryBody::Object { .. } | RoomEntryBody::Changed { .. } => {
                 ("message", message_json(room, entry))
             }
-            RoomEntryBody::Joined => ("joined", membership_json(room, entry)),
-            RoomEntryBody::Left => ("left", membership_json(room, entry)),
+            RoomEntryBody::Joined => ("joined", membership_json(room, &entry.user, entry.position)),
+            RoomEntryBody::Left => ("left", membership_json(room, &entry.user, entry.position)),
             RoomEntryBody::Deleted { message } => (
                 MESSAGE_DELETED_EVENT_NAME,
                 to_raw_json(&MessageDeletedEvent { room: room.as_str(), id: message.to_string() }),
@@ -198,10 +213,16 @@ pub fn message_json(room: &Room, entry: &RoomEntry) -> Box<RawValue> {
 
 /// The same as [`message_json`], with these reactions.
 pub fn message_json_with_reactions(room: &Room, entry: &RoomEntry, reactions: &Reactions) -> Box<RawValue> {
+    encode_message(None, room, entry, reactions)
+}
+
+/// Writes a message for any output. Readers of several namespaces pass `ns`.
+pub fn encode_message(ns: Option<&Namespace>, room: &Room, entry: &RoomEntry, reactions: &Reactions) -> Box<RawValue> {
     let Some(MessageContent { text, fields, mid }) = entry.what.message() else { return to_raw_json(&()) };
     // The text was checked to be JSON before it was proposed. If it is not, an older node had a bug.
     let Ok(text) = serde_json::from_str::<&RawValue>(text) else { return to_raw_json(&()) };
     let message = Message {
+        ns,
         room: room.as_str(),
         user: entry.user.name(),
         text,
@@ -210,11 +231,13 @@ pub fn message_json_with_reactions(room: &Room, entry: &RoomEntry, reactions: &R
         mid,
         moim: EditAndReactionMetadata::of(entry, reactions),
     };
-    append_json_members(&message, fields)
+    with_custom_fields(to_raw_json(&message), fields, |name| {
+        RESERVED_MESSAGE_FIELDS.contains(&name) || ns.is_some() && name == "ns"
+    })
 }
 
-fn membership_json(room: &Room, entry: &RoomEntry) -> Box<RawValue> {
-    to_raw_json(&MembershipEvent { room: room.as_str(), user: entry.user.as_str(), id: entry.position.to_string() })
+fn membership_json(room: &Room, user: &User, position: Position) -> Box<RawValue> {
+    to_raw_json(&MembershipEvent { room: room.as_str(), user: user.as_str(), id: position.to_string() })
 }
 
 pub fn ready(ready: &ReadyPayload<'_>) -> EncodedEvent {
@@ -238,16 +261,7 @@ pub fn error(event: Option<&str>, refused: &ChatRefusal) -> EncodedEvent {
 
 /// Body of a relayed event. `others` are the members that the client sent, as JSON without braces.
 pub fn relayed_event_body(room: &Room, user: &User, others: &str) -> Box<RawValue> {
-    append_json_members(&RoomAndUserFields { room: room.as_str(), user: user.as_str() }, others)
-}
-
-/// Appends `others`, which are members as JSON without braces, to the members of an object.
-fn append_json_members(object: &impl Serialize, others: &str) -> Box<RawValue> {
-    let object = to_raw_json(object);
-    match object.get().strip_suffix('}') {
-        Some(base) if !others.is_empty() => RawValue::from_string(format!("{base},{others}}}")).unwrap_or(object),
-        _ => object,
-    }
+    with_custom_fields(typing_body(room, user), others, |name| ["room", "user"].contains(&name))
 }
 
 pub fn typing_body(room: &Room, user: &User) -> Box<RawValue> {
@@ -261,7 +275,7 @@ pub fn presence(room: &Room, user: &User, online: bool, seen: Option<Stamp>) -> 
     EncodedEvent::new(name, &[&to_raw_json(&PresenceEvent { room: room.as_str(), user: user.as_str(), seen })])
 }
 
-/// Reports the number of members of a room, to a client that missed some `joined` and `left` events.
+/// Reports the number of members of a room, to a client that has to request them again.
 pub fn member_count_event(room: &Room, count: u64) -> EncodedEvent {
     EncodedEvent::new("moim:members", &[&to_raw_json(&MemberCountEvent { room: room.as_str(), count })])
 }

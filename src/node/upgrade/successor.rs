@@ -177,7 +177,7 @@ pub(crate) async fn resume_inherited_clients(
         resuming.resume_websockets(sockets.into_iter().zip(clients)).await;
         let kept = resuming.wait_and_count_resumed().await;
         if kept > 0 {
-            presence::emit_presence_changes(node, &online);
+            presence::emit_presence_changes(node, &online, played);
         }
         kept
     };

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 
 /// Settings that switch every ability on.
-export const CAN_ALL = { can: "edit,delete,react,read,direct" };
+export const CAN_ALL = { can: "edit,delete,react,read,direct,receipts" };
 
 /// The code of the refusal that a request gets.
 export async function refusalOf(client, event, payload) {
@@ -23,7 +23,8 @@ const { update } = await import(`data:text/javascript,${encodeURIComponent(loop)
 
 /// Runs the manual's loop that makes a cache right, with pages of `limit` messages. Returns the cache's messages in order.
 export async function updated(client, room, cache, limit = 3) {
-  await update({ emitWithAck: (event, request) => client.request(event, { ...request, limit }) }, room, cache);
+  const timeout = (ms) => ({ emit: (event, request, ack) => client.socket.timeout(ms).emit(event, { ...request, limit }, ack) });
+  await update({ timeout }, room, cache);
   return [...cache.messages.values()].sort((a, b) => (a.id < b.id ? -1 : 1));
 }
 

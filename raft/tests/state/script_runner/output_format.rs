@@ -33,6 +33,7 @@ pub fn format_reply(reply: &Reply) -> String {
         Reply::Unfinished => "unfinished".to_owned(),
         Reply::Direct { room, position, .. } => format!("id {}, in {}", position.0, format_rooms(room.as_slice())),
         Reply::Edited { message, at } => format!("id {}, edited at {}", message.0, format_time(*at)),
+        Reply::ReactionsRemoved(count) => format!("{count} removed"),
         Reply::Reacted(counts) => format!("{counts:?}"),
     }
 }

@@ -99,6 +99,9 @@ fn format_event_line(event: &ServerSentEvent) -> String {
         }
         "deleted" | "reacted" => format!("a message in {}", text("room")),
         "joined" | "left" => format!("{} {} {}", text("user"), event.name, text("room")),
+        "blocked" => {
+            format!("{} {}blocked {}", text("user"), if data["removed"] == true { "un" } else { "" }, text("other"))
+        }
         "opened" => format!("{} on {}", text("user"), text("node")),
         "resumed" => match data["gap_ms"].as_u64() {
             Some(ms) => format!("{} on {}, after {ms} ms", text("user"), text("node")),

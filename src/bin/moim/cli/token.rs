@@ -64,9 +64,12 @@ struct CreateTokenCommand {
     /// Rooms that it may read and write; "*" stands for any characters [default: rights.rooms of the nodes]
     #[arg(long, value_name = "PATTERN,…", value_delimiter = ',')]
     rooms: Option<Vec<String>>,
-    /// Further rooms that it may read only [default: rights.read of the nodes]
+    /// Rooms that it may only read; without --rooms, the token writes nowhere [default: rights.read of the nodes]
     #[arg(long, value_name = "PATTERN,…", value_delimiter = ',')]
     read: Option<Vec<String>>,
+    /// Write nowhere, not even in direct conversations
+    #[arg(long, alias = "read-only")]
+    readonly: bool,
     /// Namespaces that it may connect to [default: rights.namespaces of the nodes]
     #[arg(long, value_name = "PATTERN,…", value_delimiter = ',')]
     namespaces: Option<Vec<String>>,
@@ -121,7 +124,13 @@ impl CreateTokenCommand {
                 claims[name] = value.into();
             }
         }
-        for (name, patterns) in [("rooms", self.rooms), ("read", self.read), ("namespaces", self.namespaces)] {
+        let only_reads = self.rooms.is_none() && self.read.iter().flatten().any(|pattern| !pattern.is_empty());
+        if self.readonly || only_reads {
+            claims[auth::READ_ONLY_CLAIM] = true.into();
+        }
+        // A token without the claim `rooms` would read all rooms of the nodes' setting.
+        let rooms = self.rooms.or(only_reads.then(Vec::new));
+        for (name, patterns) in [("rooms", rooms), ("read", self.read), ("namespaces", self.namespaces)] {
             if let Some(patterns) = patterns {
                 value::list::refuse_brackets(&patterns.join(","))
                     .map_err(|why| CliError::Usage(format!("--{name}: {why}")))?;
@@ -155,9 +164,10 @@ impl CheckTokenCommand {
         let identity = identity.map_err(|why| CliError::failed(format!("refused: {why}")))?;
         let left = Duration::from_secs(identity.expires.unwrap_or_default().saturating_sub(now).as_secs());
         print_stdout(&format!(
-            "The token lets {} in for another {}.\n",
+            "The token lets {} in for another {}.{}\n",
             identity.user.as_str(),
-            value::duration::show(&left)
+            value::duration::show(&left),
+            if identity.rights.is_read_only() { " It is read-only." } else { "" }
         ));
         Ok(())
     }

@@ -2,7 +2,10 @@
 
 use moim_raft::{
     command::{Command, PidHash, Position, Refusal, Reply, SessionEpoch},
-    state::{AppliedCommand, Session, replay::Replay},
+    state::{
+        AppliedCommand, Session,
+        replay::{Replay, ReplayNotices},
+    },
 };
 
 use super::{AttachError, FormerSession, RESUME_ATTEMPTS_MAX, ResumeOutcome, SessionAwaitingSocket, pid_hash};
@@ -79,11 +82,13 @@ impl Chat {
     ) -> Result<ResumeOutcome, AttachError> {
         let seat = self.bind_seat(epoch.clone(), client, transport)?;
         match self.read_replay(client, &epoch, applied.position) {
-            Ok(missed) => {
+            Ok((missed, notices)) => {
                 let offset = client.offset.as_deref().and_then(|offset| self.encoder.position(offset));
                 let received_up_to = offset.unwrap_or(Position(0));
-                let (replay, gaps) =
-                    (self.encode_replay_events(&seat, client, &missed), self.replay_gap_notices(&seat, &missed));
+                let (replay, gaps) = (
+                    self.encode_replay_events(&seat, client, &missed, &notices),
+                    self.replay_gap_notices(&seat, &missed),
+                );
                 let transport_loss = Some(self.transport_loss(&seat, before, client.arrived_at));
                 let pid = pid.to_owned();
                 let (is_inherited, former) = (false, FormerSession::None);
@@ -114,7 +119,7 @@ impl Chat {
         client: &IdentifiedClient,
         epoch: &SessionEpoch,
         seam: Position,
-    ) -> Result<Replay, &'static str> {
+    ) -> Result<(Replay, ReplayNotices), &'static str> {
         let offset = match &client.offset {
             Some(offset) => self.encoder.position(offset).ok_or("foreign")?,
             // The client has received nothing yet, so it gets everything since the session's first position.
@@ -124,9 +129,16 @@ impl Chat {
         self.store.read(|state| {
             // The session has ended since it was resumed, for example because an operator has disconnected the user. The
             // player is about to end its seat, and the client with it.
-            let Some(session) = state.session(&epoch.sid) else { return Ok(Replay::default()) };
+            let Some(session) = state.session(&epoch.sid) else { return Ok(Default::default()) };
             let session = Some(session).filter(|session| session.generation == epoch.generation);
-            state.replay(&session.ok_or(SESSION_MOVED_REASON)?, offset, seam, limit).map_err(|why| why.as_str())
+            state
+                .replay_with_notices(
+                    &session.ok_or(SESSION_MOVED_REASON)?,
+                    (offset, seam),
+                    limit,
+                    self.seats.has_receipts,
+                )
+                .map_err(|why| why.as_str())
         })
     }
 }

@@ -73,7 +73,12 @@ impl Seat {
                     }
                 }
                 let Some(next) = queue.front() else {
-                    *stage = SeatStage::Live(LiveSeatSocket { sink, batched_events: Vec::new() });
+                    *stage = SeatStage::Live(LiveSeatSocket {
+                        sink,
+                        batched_events: Vec::new(),
+                        batched_offset: None,
+                        deferred: None,
+                    });
                     self.stage_changed.notify_waiters();
                     return Ok(());
                 };

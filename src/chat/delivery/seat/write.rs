@@ -1,5 +1,7 @@
 //! Writes packets to a seat's socket.
 
+use std::sync::atomic::Ordering;
+
 use serde_json::value::RawValue;
 
 use super::{LiveSeatSocket, Seat, SeatGone, SeatPacket, SeatStage, SeatWriteOutcome};
@@ -38,9 +40,34 @@ impl Seat {
         self.hold_event(event).map_or_else(|| self.write_unlogged(event), Ok)
     }
 
-    /// Holds an event. `None` if the seat is not live, or its batch is full.
+    /// Records that the seat needs a [`Seat::write_offset`]. Returns false if that was known.
+    pub fn mark_offset_stale(&self) -> bool {
+        !self.is_offset_stale.swap(true, Ordering::Relaxed)
+    }
+
+    /// Writes a `moim:offset`. A batch needs only its last one, so the offsets of a large room cost next to nothing.
+    pub fn write_offset(&self, offset: &EventEncodings) -> Result<SeatWriteOutcome, SeatGone> {
+        self.is_offset_stale.store(false, Ordering::Relaxed);
+        if let SeatStage::Live(LiveSeatSocket { batched_events, batched_offset, deferred: None, .. }) =
+            &mut *self.stage.lock()
+            && !batched_events.is_empty()
+        {
+            if let Some(earlier) = *batched_offset {
+                batched_events.remove(earlier);
+            }
+            *batched_offset = Some(batched_events.len());
+            batched_events.push(offset.with_offset.clone());
+            return Ok(SeatWriteOutcome::Unchanged);
+        }
+        self.write(SeatPacket::Offset(offset.with_offset.clone()))
+    }
+
+    /// Holds an event. `None` if the seat is not live, is paused, or its batch is full.
     fn hold_event(&self, event: &EncodedEvent) -> Option<SeatWriteOutcome> {
-        let SeatStage::Live(LiveSeatSocket { batched_events: held, .. }) = &mut *self.stage.lock() else { return None };
+        let SeatStage::Live(LiveSeatSocket { batched_events: held, deferred: None, .. }) = &mut *self.stage.lock()
+        else {
+            return None;
+        };
         (held.len() < SEAT_BATCHED_EVENTS_MAX).then(|| {
             held.push(event.clone());
             if held.len() == 1 { SeatWriteOutcome::Held } else { SeatWriteOutcome::Unchanged }
@@ -119,6 +146,9 @@ impl Seat {
         let mut stage = self.stage.lock();
         let written = match &mut *stage {
             SeatStage::Gone => return Err(SeatGone),
+            SeatStage::Live(LiveSeatSocket { deferred: Some(deferred), .. }) => {
+                Ok(packet.map_or(SeatWriteOutcome::Unchanged, |packet| self.defer_packet(deferred, packet)))
+            }
             SeatStage::Live(live) => {
                 let is_above = |live: &LiveSeatSocket| live.sink.transport().queued_bytes() > self.half_queue_bytes();
                 let was_above = is_above(live);
@@ -144,7 +174,8 @@ impl Seat {
         written
     }
 
-    fn send_held(&self, live: &mut LiveSeatSocket, last: &mut BurstCache) -> Result<(), SeatGone> {
+    pub(super) fn send_held(&self, live: &mut LiveSeatSocket, last: &mut BurstCache) -> Result<(), SeatGone> {
+        live.batched_offset = None;
         live.sink
             .send_events(&std::mem::take(&mut live.batched_events), last)
             .map_err(|lost| self.handle_write_error(lost))
@@ -153,7 +184,8 @@ impl Seat {
     pub(super) fn send_packet(&self, sink: &SocketSink, packet: SeatPacket) -> Result<(), SeatGone> {
         let done = match packet {
             SeatPacket::Event(event) => sink.send_event(self.choose_event_encoding(&event)),
-            SeatPacket::Unlogged(event) => sink.send_event(&event),
+            SeatPacket::Offset(_) if !self.wants_offsets() => Ok(()),
+            SeatPacket::Unlogged(event) | SeatPacket::Offset(event) => sink.send_event(&event),
             SeatPacket::Ack(ack, body) => sink.send_ack(ack, &body),
         };
         done.map_err(|lost| self.handle_write_error(lost))
@@ -179,7 +211,7 @@ impl Seat {
     pub(super) fn packet_bytes(&self, packet: &SeatPacket) -> usize {
         match packet {
             SeatPacket::Event(event) => event.with_offset.wire_bytes(self.ns.as_str()),
-            SeatPacket::Unlogged(event) => event.wire_bytes(self.ns.as_str()),
+            SeatPacket::Unlogged(event) | SeatPacket::Offset(event) => event.wire_bytes(self.ns.as_str()),
             SeatPacket::Ack(_, body) => body.get().len() + 32,
         }
     }

@@ -30,6 +30,8 @@ pub struct FanoutWriter {
     pub may_gather: bool,
     /// Size of the messages that seats hold, in bytes.
     batched_bytes: usize,
+    /// Seats whose offset has to move at the end of the command, because it has sent them an event without one.
+    stale_offsets: Vec<Arc<Seat>>,
 }
 
 impl FanoutWriter {
@@ -69,8 +71,19 @@ impl FanoutWriter {
         self.write_to_seats(seats, |seat| write(seat, event));
     }
 
-    /// Writes an event that is not in the log.
-    pub(super) fn write_unlogged(&mut self, seats: Vec<Arc<Seat>>, event: &EncodedEvent) {
+    /// Moves the offsets past the events of [`FanoutWriter::write_without_offset`], so that no replay repeats them.
+    pub(super) fn write_offsets(&mut self, offset: impl FnOnce() -> EventEncodings) {
+        let seats = std::mem::take(&mut self.stale_offsets);
+        if !seats.is_empty() {
+            let offset = offset();
+            self.write_to_seats(seats, |seat| seat.write_offset(&offset));
+        }
+    }
+
+    /// Writes an event that is replayed, but has no offset: handlers of earlier versions expect one argument.
+    pub(super) fn write_without_offset(&mut self, seats: Vec<Arc<Seat>>, event: &EncodedEvent) {
+        self.stale_offsets
+            .extend(seats.iter().filter(|seat| seat.wants_offsets() && seat.mark_offset_stale()).cloned());
         let write = if seats.len() >= LARGE_ROOM_SEATS_MIN { Seat::batch_unlogged } else { Seat::write_unlogged };
         self.write_to_seats(seats, |seat| write(seat, event));
     }

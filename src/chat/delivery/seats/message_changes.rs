@@ -1,8 +1,8 @@
 //! Changes of messages and read marks, played to the seats of this node.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
-use moim_raft::command::{MessageChange, Namespace, Position, ReadMark, Room};
+use moim_raft::command::{MessageChange, Namespace, Position, ReadMark, Room, User};
 
 use super::{FanoutWriter, Seats};
 use crate::chat::delivery::seat::Seat;
@@ -29,6 +29,38 @@ impl Seats {
         }
     }
 
+    /// Plays an operator's removal of reactions. Each user in `remaining` also gets the emojis that it still has.
+    pub(super) fn play_reaction_removal(
+        &self,
+        (ns, room): (&Namespace, &Room),
+        at: Position,
+        mut change: MessageChange,
+        remaining: &BTreeMap<User, Vec<String>>,
+        fanout: &mut FanoutWriter,
+    ) {
+        let mut by_mine: BTreeMap<Option<&Vec<String>>, Vec<Arc<Seat>>> = BTreeMap::new();
+        for seat in self.in_room(ns, room) {
+            by_mine.entry(remaining.get(&seat.user)).or_default().push(seat);
+        }
+        for (mine, seats) in by_mine {
+            let (MessageChange::Reacted { reactions, .. } | MessageChange::Edited { reactions, .. }) = &mut change;
+            reactions.mine = mine.cloned();
+            fanout.write_non_message(seats, &self.encoder.encode_message_change(room, at, &change, true));
+        }
+    }
+
+    pub(super) fn play_receipt(
+        &self,
+        position: Position,
+        ReadMark { ns, user, room, message }: ReadMark,
+        fanout: &mut FanoutWriter,
+    ) {
+        if self.has_receipts {
+            let event = self.encoder.encode_receipt(&room, position, &user, message);
+            fanout.write_non_message(self.in_room_except(&ns, &room, &user), &event);
+        }
+    }
+
     /// Plays a read mark to the user's seats. This includes sessions that alone have left the room: they may still list
     /// it.
     pub(super) fn play_read_mark(
@@ -37,11 +69,10 @@ impl Seats {
         ReadMark { ns, user, room, message }: ReadMark,
         fanout: &mut FanoutWriter,
     ) {
-        let tables = self.tables.lock();
-        let Some(sids) = tables.by_user.get(&(ns, user)) else { return };
-        let records = sids.iter().filter_map(|sid| tables.seats.get(sid)).filter(|record| record.may_read(&room));
-        let seats = records.map(|record| record.seat.clone()).collect();
-        drop(tables);
+        let seats = self.of_user(&ns, &user, |record| record.rooms.lists(&room));
+        if seats.is_empty() {
+            return;
+        }
         let event = self.encoder.encode_read_mark(&room, position, message);
         fanout.write_to_seats(seats, |seat| seat.write_event(&event));
     }

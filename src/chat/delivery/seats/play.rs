@@ -2,11 +2,17 @@
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
-use moim_raft::command::{
-    AttachedSession, Effect, Namespace, Position, Room, RoomEntry, SessionEpoch, Sid, Stamp, UnseatReason, User,
+use moim_raft::{
+    command::{
+        AttachedSession, Effect, Namespace, Position, Room, RoomEntry, SessionEpoch, Sid, Stamp, UnseatReason, User,
+    },
+    state::Conversation,
 };
 
-use super::{FanoutWriter, Seats, tables::SeatWithRooms};
+use super::{
+    FanoutWriter, Seats,
+    tables::{SeatRooms, SeatWithRooms},
+};
 use crate::chat::{
     delivery::{
         message_trace,
@@ -27,6 +33,21 @@ impl Seats {
                 self.play_message_change(&ns, &room, position, &change, fanout)
             }
             Effect::Marked { position, mark } => self.play_read_mark(position, mark, fanout),
+            Effect::Receipt { position, mark } => self.play_receipt(position, mark, fanout),
+            Effect::ReactionsRemoved { ns, room, change, remaining } => {
+                self.play_reaction_removal((&ns, &room), position, *change, &remaining, fanout)
+            }
+            Effect::User { ns, user, event } => {
+                let seats =
+                    self.of_user(&ns, &user, |record| record.seat.gets_user_event(&record.rooms.rights, &event.change));
+                if !seats.is_empty() {
+                    fanout.write_non_message(seats, &self.encoder.encode_user_event(&user, &event));
+                }
+            }
+            Effect::VisibilityChanged { ns, room, user, members } => {
+                let event = server_events::member_count_event(&room, members);
+                fanout.write_without_offset(self.in_room_except(&ns, &room, &user), &event);
+            }
             Effect::Seated(attached) if attached.node == self.node => self.add_seat(position, attached),
             Effect::Seated(_) => {}
             Effect::Unseated { holder: epoch, why, .. } => self.remove_seat(&epoch, why),
@@ -34,16 +55,22 @@ impl Seats {
             Effect::Granted { ns, user, room } => self.grant_room(&ns, &user, &room),
             Effect::RoomDeleted { ns, room, entry } => self.play_room_deletion(&ns, &room, &entry, fanout),
             Effect::Entered { sid, ns, room, entered } => {
-                self.add_or_remove_seat_room(&sid, &ns, &room, entered, |record| &mut record.entered);
+                self.add_or_remove_seat_room(&sid, &ns, &room, entered, |record| &mut record.rooms.entered);
             }
             Effect::Silenced { sid, ns, room, silenced } => {
-                self.add_or_remove_seat_room(&sid, &ns, &room, silenced, |record| &mut record.silenced);
+                self.add_or_remove_seat_room(&sid, &ns, &room, silenced, |record| &mut record.rooms.silenced);
             }
             Effect::SocketRooms { sid, rooms, joined } => self.update_socket_rooms(&sid, rooms, joined),
             Effect::Broadcast { ns, broadcast } => self.play_broadcast(position, &ns, &broadcast, fanout),
             // A change of another node does not concern these seats. The player handles changes of this node.
             Effect::Down { .. } | Effect::Up { .. } | Effect::Draining { .. } => {}
         }
+    }
+
+    /// Completes the command at this position, after all of its effects were played.
+    pub fn finish_command(&self, position: Position, fanout: &mut FanoutWriter) {
+        fanout.write_offsets(|| self.encoder.encode_offset_only(position));
+        self.read_barriers.advance(position);
     }
 
     fn add_seat(&self, seam: Position, attached: AttachedSession) {
@@ -55,11 +82,9 @@ impl Seats {
             self.tables.lock().pending_attaches.get(&sid).map(|expected| expected.rights.clone()).unwrap_or_default();
         let [member_of, entered, silenced, granted] =
             [rooms, entered, silenced, granted].map(HashSet::<Room>::from_iter);
-        let received = member_of.difference(&silenced).chain(&entered);
-        let mut all: Vec<Room> =
-            received.filter(|room| granted.contains(room) || rights.may_read(room.as_str())).cloned().collect();
+        let rooms = SeatRooms { member_of, entered, silenced, granted, rights };
+        let mut all: Vec<Room> = rooms.received().cloned().collect();
         all.sort_unstable();
-        all.dedup();
         let bounds = SeatBounds { queue_bytes_max: self.queue_bytes_max, slow: self.slow_consumers.clone() };
         let mut seat = Seat::new(epoch, ns.clone(), user.clone(), seam, all.clone(), bounds);
         seat.gap = gap_ms.map(Duration::from_millis);
@@ -69,8 +94,7 @@ impl Seats {
             tables.by_room.entry((ns.clone(), room)).or_default().insert(sid.clone(), seat.clone());
         }
         tables.by_user.entry((ns, user)).or_default().insert(sid.clone());
-        let record = SeatWithRooms { seat, member_of, entered, silenced, granted, rights };
-        tables.seats.insert(sid, record);
+        tables.seats.insert(sid, SeatWithRooms { seat, rooms });
     }
 
     fn remove_seat(&self, epoch: &SessionEpoch, why: UnseatReason) {
@@ -99,10 +123,13 @@ impl Seats {
         for sid in sids {
             let Some(record) = tables.seats.get_mut(&sid) else { continue };
             if joined {
-                record.member_of.insert(room.clone())
+                record.rooms.member_of.insert(room.clone())
             } else {
-                record.granted.remove(room);
-                record.member_of.remove(room)
+                // A session that has entered a conversation stays in it.
+                if !(Conversation::has_room_name_prefix(room) && record.rooms.entered.contains(room)) {
+                    record.rooms.granted.remove(room);
+                }
+                record.rooms.member_of.remove(room)
             };
             tables.update_room_index(&sid, ns, room);
         }
@@ -113,7 +140,7 @@ impl Seats {
         let sids = tables.by_user.get(&(ns.clone(), user.clone())).cloned().unwrap_or_default();
         for sid in sids {
             let Some(record) = tables.seats.get_mut(&sid) else { continue };
-            record.granted.insert(room.clone());
+            record.rooms.granted.insert(room.clone());
             tables.update_room_index(&sid, ns, room);
         }
     }
@@ -125,10 +152,15 @@ impl Seats {
         let sids = tables.by_user.get(&(ns.clone(), entry.user.clone())).cloned().unwrap_or_default();
         for sid in sids {
             let Some(record) = tables.seats.get_mut(&sid) else { continue };
-            if record.receives_in(room) {
+            if record.rooms.lists(room) {
                 receivers.push(record.seat.clone());
             }
-            for rooms in [&mut record.member_of, &mut record.entered, &mut record.silenced, &mut record.granted] {
+            for rooms in [
+                &mut record.rooms.member_of,
+                &mut record.rooms.entered,
+                &mut record.rooms.silenced,
+                &mut record.rooms.granted,
+            ] {
                 rooms.remove(room);
             }
             tables.update_room_index(&sid, ns, room);
@@ -159,7 +191,15 @@ impl Seats {
     }
 
     fn play_room_entry(&self, ns: &Namespace, room: &Room, entry: &RoomEntry, fanout: &mut FanoutWriter) {
-        let seats = self.in_room(ns, room);
+        let mut seats = self.in_room(ns, room);
+        if entry.what.is_member_event() {
+            // The user's own sessions hear of it even if they have silenced the room.
+            seats.extend(
+                self.of_user(ns, &entry.user, |record| {
+                    record.rooms.silenced.contains(room) && record.rooms.lists(room)
+                }),
+            );
+        }
         message_trace::trace_message_delivered(entry, seats.len());
         if seats.is_empty() {
             return;
@@ -190,6 +230,6 @@ impl Seats {
         if seats.is_empty() {
             return;
         }
-        fanout.write_unlogged(seats, &server_events::presence(room, user, online, seen));
+        fanout.write_without_offset(seats, &server_events::presence(room, user, online, seen));
     }
 }

@@ -5,7 +5,10 @@ use std::{
     sync::Arc,
 };
 
-use moim_raft::command::{Namespace, Room, Sid, User};
+use moim_raft::{
+    access::{AccessFacts, Action, Membership},
+    command::{Namespace, Room, Sid, User},
+};
 
 use super::stored_broadcasts::SocketRoomIndex;
 use crate::{auth::Rights, chat::delivery::seat::Seat};
@@ -30,9 +33,13 @@ pub struct PendingAttach {
     pub disconnected: Option<Arc<Seat>>,
 }
 
-/// A seat and its rooms: those of its user, and those that only this session has entered.
 pub struct SeatWithRooms {
     pub seat: Arc<Seat>,
+    pub rooms: SeatRooms,
+}
+
+/// The rooms of a seat: those of its user, and those that only this session has entered.
+pub struct SeatRooms {
     pub member_of: HashSet<Room>,
     pub entered: HashSet<Room>,
     /// Rooms of the user that only this session has left.
@@ -42,17 +49,29 @@ pub struct SeatWithRooms {
     pub rights: Arc<Rights>,
 }
 
-impl SeatWithRooms {
+impl SeatRooms {
+    /// The facts at the played position. A conversation counts as a granted room, which is the same for reading.
+    pub fn access_facts(&self, room: &Room) -> AccessFacts {
+        let membership = Membership {
+            is_member: self.member_of.contains(room),
+            is_granted: self.granted.contains(room),
+            may_rejoin: false,
+            has_entered: self.entered.contains(room),
+            is_silenced: self.silenced.contains(room),
+        };
+        AccessFacts { membership, ..AccessFacts::of_token(self.rights.in_room(room.as_str())) }
+    }
+
     pub fn receives_in(&self, room: &Room) -> bool {
-        let is_in = self.entered.contains(room) || self.member_of.contains(room) && !self.silenced.contains(room);
-        is_in && self.may_read(room)
+        self.access_facts(room).allows(Action::Read)
     }
 
-    pub fn may_read(&self, room: &Room) -> bool {
-        self.granted.contains(room) || self.rights.may_read(room.as_str())
+    /// True if the room is in the seat's list, even if it is silenced.
+    pub fn lists(&self, room: &Room) -> bool {
+        (self.member_of.contains(room) || self.entered.contains(room)) && self.access_facts(room).allows(Action::List)
     }
 
-    pub fn rooms(&self) -> impl Iterator<Item = &Room> {
+    pub fn received(&self) -> impl Iterator<Item = &Room> {
         self.member_of.union(&self.entered).filter(|room| self.receives_in(room))
     }
 }
@@ -61,7 +80,7 @@ impl SeatTables {
     pub fn remove(&mut self, sid: &Sid) -> Option<SeatWithRooms> {
         let record = self.seats.remove(sid)?;
         let Seat { ns, user, .. } = &*record.seat;
-        for room in record.rooms() {
+        for room in record.rooms.received() {
             self.remove_from_room(sid, ns, room);
         }
         self.socket_rooms.leave_all(sid, ns);
@@ -78,7 +97,7 @@ impl SeatTables {
     /// Updates `by_room` after a seat's rooms or rights have changed.
     pub fn update_room_index(&mut self, sid: &Sid, ns: &Namespace, room: &Room) {
         let Some(record) = self.seats.get(sid) else { return };
-        if record.receives_in(room) {
+        if record.rooms.receives_in(room) {
             let seat = record.seat.clone();
             self.by_room.entry((ns.clone(), room.clone())).or_default().insert(sid.clone(), seat);
         } else {

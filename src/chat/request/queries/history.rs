@@ -1,14 +1,15 @@
 //! Builds the acks of `history`.
 
 use moim_raft::{
-    command::{Namespace, Position, Room, RoomEntry},
+    command::{Namespace, Position, Reactions, Room, RoomEntry},
     state::{State, read::EntryKind},
 };
 use serde::Serialize;
 use serde_json::value::RawValue;
 
+use super::{Query, QueryResult};
 use crate::chat::{
-    request::EventWorker,
+    delivery::seat::Seat,
     wire::{payload::EventPayload, refusal::ChatRefusal, server_events},
 };
 
@@ -60,58 +61,72 @@ struct HistoryPage {
     /// True if something after `after` or `since` is not stored any more. Left out if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     trimmed: bool,
+    /// Position of the log at which the page was read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    position: Option<String>,
 }
 
-impl EventWorker {
-    pub(in crate::chat::request) async fn query_history(
-        &self,
-        payload: &EventPayload<'_>,
-    ) -> Result<Box<RawValue>, ChatRefusal> {
-        let room = self.require_joined_room(payload)?;
-        Ok(server_events::ok_ack(&self.history_page(&room, HistoryRange::read(payload)?, payload.page_size()?).await))
+impl Query<'_> {
+    pub(super) async fn history(&mut self) -> QueryResult {
+        let (seat, (range, limit)) = (&self.worker.seat, self.history_request().await?);
+        let page = self.read_room(|state, room| Ok(UnencodedPage::read(state, seat, room, range, limit)))?;
+        Ok(self.history_ack(page.encode()))
     }
 
     /// The history of the conversation with another user. Both of its users may read it, also after they have left.
-    pub(in crate::chat::request) async fn query_direct_history(
-        &self,
-        payload: &EventPayload<'_>,
-    ) -> Result<Box<RawValue>, ChatRefusal> {
-        let (to, range, limit) =
-            (self.parse_other_user(payload, "to")?, HistoryRange::read(payload)?, payload.page_size()?);
-        let (room, now) = self
-            .chat
-            .store
-            .read(|state| (state.conversation_of(&self.seat.ns, &self.seat.user, &to), state.position()));
-        let page = match (&room, range) {
-            (Some(room), _) => self.history_page(room, range, limit).await,
-            (None, HistoryRange::Since(_)) => HistoryPage {
-                deleted: Some(Vec::new()),
-                next: Some(now.to_string()),
-                trimmed: true,
-                ..HistoryPage::default()
-            },
-            (None, _) => HistoryPage::default(),
-        };
-        Ok(server_events::ok_ack(&HistoryPage { room: Some(room), ..page }))
+    pub(super) async fn direct_history(&mut self) -> QueryResult {
+        let (seat, to) = (&self.worker.seat, self.worker.parse_other_user(self.payload, "to")?);
+        let (range, limit) = self.history_request().await?;
+        let (found, position) = self.read(|state| {
+            let room = state.conversation_of(&seat.ns, &seat.user, &to);
+            (room.map(|room| UnencodedPage::read(state, seat, &room, range, limit)), Some(state.position().to_string()))
+        });
+        let empty = HistoryPage { room: Some(None), position: position.clone(), ..HistoryPage::default() };
+        Ok(self.history_ack(match (found, range) {
+            (Some(page), _) => HistoryPage { room: Some(Some(page.room.clone())), ..page.encode() },
+            (None, HistoryRange::Since(_)) => {
+                HistoryPage { deleted: Some(Vec::new()), next: position, trimmed: true, ..empty }
+            }
+            (None, _) => empty,
+        }))
     }
 
-    async fn history_page(&self, room: &Room, range: HistoryRange, limit: usize) -> HistoryPage {
-        let (store, ns) = (&self.chat.store, &self.seat.ns);
+    /// The range and the size of the requested page, when this node can read it.
+    async fn history_request(&self) -> Result<(HistoryRange, usize), ChatRefusal> {
+        let (store, range) = (&self.worker.chat.store, HistoryRange::read(self.payload)?);
         // Another tab may have got the id from a node that is ahead. An id that is still unknown after this read index
         // belongs to another cluster.
         if matches!(range, HistoryRange::Since(since) if since > store.read(State::position)) {
             _ = store.linearizable().await;
         }
-        let (messages, page) = store.read(|state| {
-            let (entries, page) = read_history_page(state, ns, room, range, limit);
-            let with_reactions = |entry| (state.reactions(ns, room, &entry, Some(&self.seat.user)), entry);
-            (entries.into_iter().map(with_reactions).collect::<Vec<_>>(), page)
-        });
-        let messages = messages
-            .iter()
-            .map(|(reactions, entry)| server_events::message_json_with_reactions(room, entry, reactions))
-            .collect();
-        HistoryPage { messages, ..page }
+        Ok((range, self.payload.page_size()?))
+    }
+
+    /// The position is sent only on request, because strict decoders refuse a field that they do not know.
+    fn history_ack(&self, page: HistoryPage) -> Box<RawValue> {
+        let position = page.position.filter(|_| self.payload.is_field_true("position"));
+        server_events::ok_ack(&HistoryPage { position, ..page })
+    }
+}
+
+/// A page as it is read. Its messages are encoded afterwards, because apply waits during a read.
+struct UnencodedPage {
+    room: Room,
+    messages: Vec<(Reactions, RoomEntry)>,
+    page: HistoryPage,
+}
+
+impl UnencodedPage {
+    fn read(state: &State, Seat { ns, user, .. }: &Seat, room: &Room, range: HistoryRange, limit: usize) -> Self {
+        let (entries, page) = read_history_page(state, ns, room, range, limit);
+        let messages =
+            entries.into_iter().map(|entry| (state.reactions(ns, room, &entry, Some(user)), entry)).collect();
+        Self { room: room.clone(), messages, page }
+    }
+
+    fn encode(self) -> HistoryPage {
+        let encode = |(reactions, entry)| server_events::message_json_with_reactions(&self.room, &entry, &reactions);
+        HistoryPage { messages: self.messages.into_iter().map(encode).collect(), ..self.page }
     }
 }
 
@@ -124,7 +139,7 @@ fn read_history_page(
     limit: usize,
 ) -> (Vec<RoomEntry>, HistoryPage) {
     let between = |after, before| state.history(ns, room, after, before, limit, EntryKind::Message);
-    let page = HistoryPage::default();
+    let page = HistoryPage { position: Some(state.position().to_string()), ..HistoryPage::default() };
     match range {
         HistoryRange::Between { after, before } => {
             let (entries, more) = between(after, before);

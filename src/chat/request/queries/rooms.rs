@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use moim_raft::{
+    access::Action,
     command::{Position, Room, RoomEntry, Stamp, User},
     state::State,
 };
@@ -10,14 +11,10 @@ use serde::Serialize;
 use serde_json::{json, value::RawValue};
 use tokio::task::yield_now;
 
-use super::users::PublicProfile;
+use super::{Query, QueryResult, users::UserView};
 use crate::chat::{
     request::EventWorker,
-    wire::{
-        payload::{EventPayload, PAGE_SIZE_MAX},
-        refusal::ChatRefusal,
-        server_events,
-    },
+    wire::{payload::PAGE_SIZE_MAX, server_events},
 };
 
 /// Batch sizes: the number of rooms for which one read of the state gets the sort position, or the details. Apply is
@@ -49,9 +46,8 @@ struct RoomListEntry {
 struct ConversationPartner {
     /// `null` if an operator has deleted the user.
     with: Option<User>,
-    online: bool,
     #[serde(flatten)]
-    profile: PublicProfile,
+    view: UserView,
 }
 
 #[derive(Serialize)]
@@ -71,83 +67,89 @@ impl From<RoomEntry> for LastMessage {
     }
 }
 
-impl EventWorker {
-    pub(in crate::chat::request) async fn query_rooms(
-        &self,
-        payload: &EventPayload<'_>,
-    ) -> Result<Box<RawValue>, ChatRefusal> {
-        if payload.is_field_true("details") {
-            self.query_room_details(payload).await
-        } else {
-            Ok(self.query_room_names())
+impl Query<'_> {
+    pub(super) async fn rooms(&mut self) -> QueryResult {
+        if self.payload.is_field_true("details") {
+            return self.room_details().await;
         }
+        let EventWorker { chat, seat, .. } = self.worker;
+        self.pause_seat().await;
+        let mut rooms: Vec<Room> = chat.seats.rooms(&seat.holder).into_iter().collect();
+        rooms.sort_unstable();
+        Ok(server_events::ok_ack(&json!({ "rooms": chat.non_direct_room_names(&seat.ns, &rooms) })))
     }
 
-    fn query_room_names(&self) -> Box<RawValue> {
-        let mut rooms: Vec<Room> = self.chat.seats.rooms(&self.seat.holder).into_iter().collect();
-        rooms.sort_unstable();
-        server_events::ok_ack(&json!({ "rooms": self.chat.non_direct_room_names(&self.seat.ns, &rooms) }))
+    /// Defers the seat's later events, because the list comes from the seats and from several reads. So it may be newer than
+    /// events that follow it, but is never older than one before it.
+    async fn pause_seat(&mut self) {
+        self.read(|_| {});
+        self.reach_barrier().await;
     }
 
     /// Lists the rooms, the one with the newest message first. A room without messages is sorted by the time of the
     /// join.
-    async fn query_room_details(&self, payload: &EventPayload<'_>) -> Result<Box<RawValue>, ChatRefusal> {
-        let (before, limit) = (payload.message_id("before")?, payload.page_size_or(PAGE_SIZE_MAX)?);
-        let (chat, ns, user) = (&self.chat, &self.seat.ns, &self.seat.user);
-        chat.marks.flush_user(&chat.store, ns, user).await;
-        let rooms = chat.seats.readable_rooms(&self.seat.holder);
-        let mut sorted = self
-            .read_in_batches(&rooms, ROOM_SORT_BATCH, |state, room| {
-                (self.room_sort_position(state, room), room.clone())
-            })
-            .await;
+    async fn room_details(&mut self) -> QueryResult {
+        let (before, limit) = (self.payload.message_id("before")?, self.payload.page_size_or(PAGE_SIZE_MAX)?);
+        let worker @ EventWorker { chat, seat, .. } = self.worker;
+        chat.marks.flush_user(&chat.store, &seat.ns, &seat.user).await;
+        self.pause_seat().await;
+        let rooms = chat.seats.readable_rooms(&seat.holder);
+        let sort_key = |state: &State, room: &Room| Some((worker.room_sort_position(state, room)?, room.clone()));
+        let mut sorted = self.read_in_batches(&rooms, ROOM_SORT_BATCH, sort_key).await;
         sorted.retain(|(position, _)| before.is_none_or(|before| *position < before));
         sorted.sort_unstable_by_key(|(position, _)| Reverse(*position));
         let next = (sorted.len() > limit).then(|| sorted[limit - 1].0.to_string());
         sorted.truncate(limit);
-        let rooms =
-            self.read_in_batches(&sorted, ROOM_DETAILS_BATCH, |state, (_, room)| self.describe_room(state, room)).await;
+        let rooms = self
+            .read_in_batches(&sorted, ROOM_DETAILS_BATCH, |state, (_, room)| worker.describe_room(state, room))
+            .await;
         Ok(server_events::ok_ack(&RoomsPage { rooms, next }))
     }
 
-    async fn read_in_batches<T, U>(&self, all: &[T], batch_size: usize, read: impl Fn(&State, &T) -> U) -> Vec<U> {
+    async fn read_in_batches<T, U>(
+        &mut self,
+        all: &[T],
+        batch_size: usize,
+        read: impl Fn(&State, &T) -> Option<U>,
+    ) -> Vec<U> {
         let mut found = Vec::with_capacity(all.len());
         for (nth, batch) in all.chunks(batch_size).enumerate() {
             if nth > 0 {
                 yield_now().await;
             }
-            self.chat.store.read(|state| found.extend(batch.iter().map(|one| read(state, one))));
+            self.read(|state| found.extend(batch.iter().filter_map(|one| read(state, one))));
         }
         found
     }
+}
 
-    /// Position by which a room is sorted.
-    fn room_sort_position(&self, state: &State, room: &Room) -> Position {
+impl EventWorker {
+    /// Position by which a room is sorted. `None` for a conversation that only this session has joined: it is not in the list.
+    fn room_sort_position(&self, state: &State, room: &Room) -> Option<Position> {
         let (ns, user) = (&self.seat.ns, &self.seat.user);
         let entered = || {
-            let session = state.session(&self.seat.holder.sid)?;
+            let session = state.session(&self.seat.holder.sid).filter(|_| state.conversation(ns, room).is_none())?;
             session.entered.into_iter().find(|(entered, _)| entered == room).map(|(_, position)| position)
         };
-        state.newest_message(ns, room).or_else(|| state.joined_at(ns, user, room)).or_else(entered).unwrap_or_default()
+        let joined = state.joined_at(ns, user, room).or_else(entered)?;
+        Some(state.newest_message(ns, room).unwrap_or(joined))
     }
 
-    fn describe_room(&self, state: &State, room: &Room) -> RoomListEntry {
+    /// `None` if the client has lost the room since the list was read.
+    fn describe_room(&self, state: &State, room: &Room) -> Option<RoomListEntry> {
         let (ns, user) = (&self.seat.ns, &self.seat.user);
+        self.access_facts_in(state, room).ok()?.check(Action::Enter).ok()?;
         let direct = state.conversation(ns, room).map(|conversation| {
-            // The presence and profile of a user who has left or blocked the conversation are hidden.
-            let member = conversation.other_user(user).filter(|other| state.is_member(ns, other, room));
-            ConversationPartner {
-                with: conversation.other_user(user).cloned(),
-                online: member.is_some_and(|other| state.is_online(ns, other)),
-                profile: member.map(|other| self.public_profile_of(state, other)).unwrap_or_default(),
-            }
+            let other = conversation.other_user(user);
+            let view = other.map(|other| self.view_user(state, room, other, false)).unwrap_or_default();
+            ConversationPartner { with: other.cloned(), view }
         });
-        RoomListEntry {
+        Some(RoomListEntry {
             room: room.clone(),
             direct,
             last: state.newest_message(ns, room).and_then(|id| state.message(ns, room, id)).map(LastMessage::from),
             read: state.read_mark(ns, user, room).map(|id| id.to_string()),
             unread: state.unread_count(ns, user, room),
-        }
+        })
     }
 }

@@ -3,85 +3,91 @@
 use std::collections::BTreeSet;
 
 use moim_raft::{
-    command::{Namespace, NodeId, Stamp, User},
+    command::{Namespace, NodeId, Room, Stamp, User},
     state::State,
 };
 use serde::Serialize;
 use serde_json::{json, value::RawValue};
 
-use crate::chat::{
-    request::EventWorker,
-    wire::{payload::EventPayload, refusal::ChatRefusal, server_events},
-};
+use super::{Query, QueryResult};
+use crate::chat::{request::EventWorker, wire::server_events};
 
 #[derive(Serialize)]
 struct UsersPage {
-    users: Vec<UserPresence>,
+    users: Vec<Member>,
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<User>,
 }
 
 #[derive(Serialize)]
-struct UserPresence {
+struct Member {
     user: User,
+    #[serde(flatten)]
+    view: UserView,
+}
+
+/// The presence and the profile of a user, as a client gets them.
+#[derive(Default, Serialize)]
+pub struct UserView {
     online: bool,
     /// Names of the nodes that the user is connected to, if the client requested them.
     #[serde(skip_serializing_if = "Option::is_none")]
     nodes: Option<Vec<String>>,
-    #[serde(flatten)]
-    profile: PublicProfile,
-}
-
-/// The part of a user's profile that clients get.
-#[derive(Default, Serialize)]
-pub struct PublicProfile {
     #[serde(skip_serializing_if = "Option::is_none")]
     info: Option<Box<RawValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     seen: Option<Stamp>,
 }
 
-impl EventWorker {
-    pub(in crate::chat::request) fn query_users(&self, payload: &EventPayload) -> Result<Box<RawValue>, ChatRefusal> {
-        let (room, after, limit) =
-            (self.require_joined_room(payload)?, payload.user_field("after")?, payload.page_size()?);
-        let (ns, wants_nodes, named) = (&self.seat.ns, payload.is_field_true("nodes"), payload.user_names()?);
-        let named =
-            named.map(|names| names.into_iter().map(|name| self.chat.canonical_user(name)).collect::<BTreeSet<_>>());
-        let page = self.chat.store.read(|state| {
+impl Query<'_> {
+    pub(super) fn users(&mut self) -> QueryResult {
+        let (worker, payload, ns) = (self.worker, self.payload, &self.worker.seat.ns);
+        let (after, limit, wants_nodes) =
+            (payload.user_field("after")?, payload.page_size()?, payload.is_field_true("nodes"));
+        let canonical = |names: Vec<User>| names.into_iter().map(|name| worker.chat.canonical_user(name)).collect();
+        let named: Option<BTreeSet<User>> = payload.user_names()?.map(canonical);
+        let page = self.read_room(|state, room| {
             let mut names = match named {
                 Some(named) => named
                     .into_iter()
-                    .filter(|user| Some(user) > after.as_ref() && state.is_member(ns, user, &room))
+                    .filter(|user| Some(user) > after.as_ref() && state.is_member(ns, user, room))
                     .collect(),
-                None => state.members(ns, &room, after.as_ref(), limit + 1),
+                None => state.members(ns, room, after.as_ref(), limit + 1),
             };
             let more = names.len() > limit;
             names.truncate(limit);
             let next = names.last().filter(|_| more).cloned();
-            let present = |user: User| UserPresence {
-                online: state.is_online(ns, &user),
-                nodes: wants_nodes.then(|| node_names_of_user(state, ns, &user)),
-                profile: self.public_profile_of(state, &user),
-                user,
-            };
-            UsersPage { users: names.into_iter().map(present).collect(), next }
-        });
+            let member = |user: User| Member { view: worker.view_user(state, room, &user, wants_nodes), user };
+            Ok(UsersPage { users: names.into_iter().map(member).collect(), next })
+        })?;
         Ok(server_events::ok_ack(&page))
     }
 
-    /// A user's profile; empty unless the setting `user-info` publishes profiles.
-    pub(super) fn public_profile_of(&self, state: &State, user: &User) -> PublicProfile {
-        let profile = self.chat.auth.info.as_ref().and_then(|_| state.profile(&self.seat.ns, user));
-        profile.map_or_else(PublicProfile::default, |profile| PublicProfile {
-            info: RawValue::from_string(profile.info).ok().filter(|info| info.get() != "null"),
-            seen: profile.seen.filter(|_| !state.is_online(&self.seat.ns, user)),
-        })
+    pub(super) fn blocks(&mut self) -> QueryResult {
+        let seat = &self.worker.seat;
+        let blocked = self.read(|state| state.blocked_users(&seat.ns, &seat.user));
+        Ok(server_events::ok_ack(&json!({ "users": blocked.names().collect::<Vec<_>>() })))
     }
+}
 
-    pub(in crate::chat::request) fn blocked_users(&self) -> Box<RawValue> {
-        let blocked = self.chat.store.read(|state| state.blocked_users(&self.seat.ns, &self.seat.user));
-        server_events::ok_ack(&json!({ "users": blocked.names().collect::<Vec<_>>() }))
+impl EventWorker {
+    /// What this client sees of a user in a room. A hidden user looks like one that has never connected.
+    pub(super) fn view_user(&self, state: &State, room: &Room, user: &User, wants_nodes: bool) -> UserView {
+        let ns = &self.seat.ns;
+        if *user != self.seat.user && !state.is_visible_in(ns, room, user) {
+            return UserView { nodes: wants_nodes.then(Vec::new), ..UserView::default() };
+        }
+        let online = state.is_online(ns, user);
+        // Profiles are published only with the setting `user-info`.
+        let profile = self.chat.auth.info.as_ref().and_then(|_| state.profile(ns, user));
+        UserView {
+            online,
+            nodes: wants_nodes.then(|| node_names_of_user(state, ns, user)),
+            seen: profile.as_ref().and_then(|profile| profile.seen).filter(|_| !online),
+            info: profile
+                .and_then(|profile| RawValue::from_string(profile.info).ok())
+                .filter(|info| info.get() != "null"),
+        }
     }
 }
 

@@ -101,6 +101,12 @@ impl EventEncoder {
         self.encode_logged(name, &body, position)
     }
 
+    /// Encodes a user's read mark for the other receivers of its room.
+    pub fn encode_receipt(&self, room: &Room, position: Position, user: &User, message: Position) -> EventEncodings {
+        let body = serde_json::json!({ "room": room, "user": user, "id": message.to_string() });
+        self.encode_logged("moim:receipt", &to_raw_json(&body), position)
+    }
+
     /// Encodes a read mark for the sessions of its user.
     pub fn encode_read_mark(&self, room: &Room, position: Position, message: Position) -> EventEncodings {
         self.encode_logged(

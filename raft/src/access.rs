@@ -1,0 +1,223 @@
+//! The access rule: what a session may do in a room, what it receives, and what it sees of the others.
+//!
+//! [`AccessFacts::check`] is the only function that decides this. It is pure, and the chat's manual shows it as a table.
+//! Its callers only collect the facts:
+//!
+//! | caller | facts | decides |
+//! | --- | --- | --- |
+//! | a node, for a request or a replay | the token and the state | everything that is not a command; whether a command is proposed |
+//! | `apply` | the state. Tokens are not replicated, so it assumes [`TokenRights::ALL`] | commands; whose presence and receipts a room gets |
+//! | the player | the token and the played effects | which seats get an event |
+
+use crate::command::Refusal;
+
+/// Largest number of members at which a room has read receipts. Their number grows with the square of the members.
+pub const RECEIPT_MEMBERS_MAX: u64 = 100;
+
+/// Everything that access depends on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AccessFacts {
+    pub token: TokenRights,
+    pub membership: Membership,
+    pub room: RoomKind,
+}
+
+/// A right in a room. Each includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Right {
+    None,
+    Read,
+    Write,
+}
+
+/// The rights of a session's token for one room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TokenRights {
+    /// Highest right whose patterns cover the room's name.
+    pub listed: Right,
+    /// True if the token may write nowhere.
+    pub is_read_only: bool,
+}
+
+impl TokenRights {
+    pub const ALL: Self = Self { listed: Right::Write, is_read_only: false };
+}
+
+/// The relation of a session and its user to a room.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Membership {
+    pub is_member: bool,
+    /// True if an operator has made the user a member.
+    pub is_granted: bool,
+    /// True if this session has ended a granted membership, and may restore it.
+    pub may_rejoin: bool,
+    /// True if this session has joined with `only: "session"`.
+    pub has_entered: bool,
+    /// True if this session has left with `only: "session"`.
+    pub is_silenced: bool,
+}
+
+/// The kind of a room, for one user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RoomKind {
+    Ordinary,
+    /// A conversation of this user.
+    Conversation(ConversationStatus),
+    /// A conversation of others, or an unused name with the prefix of conversations.
+    Reserved,
+}
+
+/// Whether the two users of a conversation can reach each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConversationStatus {
+    Open,
+    /// One user has blocked the other.
+    Blocked,
+    OtherUserDeleted,
+}
+
+/// The facts about a user that a session wants to see.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OtherUser {
+    pub is_member: bool,
+    /// True in a conversation if this user has not written there, and shares no room with the session's user.
+    pub is_stranger: bool,
+}
+
+/// Something that a session does or gets in a room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Make the user a member.
+    Join,
+    /// End the user's membership.
+    Leave,
+    /// Join with this session alone.
+    Enter,
+    /// Leave with this session alone.
+    Exit,
+    /// Have the room in the list, and get the changes of the user's own membership and read mark.
+    List,
+    /// Get the room's events, request its views, and set a read mark.
+    Read,
+    /// Send a message.
+    Send,
+    /// Edit, react, or send an event that is not stored.
+    Write,
+    /// Delete an own message.
+    Delete,
+    /// Write to a user by name, or change a block. This concerns no room.
+    Contact,
+    /// See a user's presence, profile and read mark.
+    See(OtherUser),
+}
+
+impl AccessFacts {
+    /// Allows an action, or gives the reason against it.
+    pub fn check(&self, action: Action) -> Result<(), Refusal> {
+        let Self { token, membership, room } = *self;
+        let require = |condition: bool, refusal| if condition { Ok(()) } else { Err(refusal) };
+        let permit = |condition| require(condition, Refusal::Forbidden);
+
+        let is_conversation = matches!(room, RoomKind::Conversation(_));
+        let is_listed = !is_conversation && token.listed != Right::None;
+        let right = match () {
+            () if is_listed => token.listed,
+            () if is_conversation || membership.is_granted => Right::Write,
+            () => Right::None,
+        };
+        let may_read = right >= Right::Read;
+        let may_write = right == Right::Write && !token.is_read_only;
+        let may_return = may_read || membership.may_rejoin;
+        let may_change_membership = is_listed || !token.is_read_only;
+
+        let is_in_room = membership.has_entered || membership.is_member && !membership.is_silenced;
+        let in_room = require(is_in_room, Refusal::NotMember);
+        let exists = permit(room != RoomKind::Reserved);
+        let unblocked = require(room != RoomKind::Conversation(ConversationStatus::Blocked), Refusal::Blocked);
+        let has_recipient =
+            require(room != RoomKind::Conversation(ConversationStatus::OtherUserDeleted), Refusal::RecipientDeleted);
+
+        match action {
+            Action::Join => exists.and(permit(may_return && (may_change_membership || membership.is_member))),
+            Action::Leave => permit(may_return && may_change_membership),
+            Action::Enter => exists.and(permit(may_read)),
+            Action::Exit => permit(may_return),
+            Action::List => permit(may_read),
+            Action::Read => permit(may_read).and(in_room),
+            Action::Send => permit(may_write).and(in_room).and(unblocked).and(has_recipient),
+            Action::Write => permit(may_write).and(in_room).and(unblocked),
+            Action::Delete => permit(may_write).and(in_room),
+            Action::Contact => permit(!token.is_read_only),
+            Action::See(other) => permit(may_read && other.is_member && !other.is_stranger).and(unblocked),
+        }
+    }
+
+    /// True if [`AccessFacts::check`] allows the action.
+    pub fn allows(&self, action: Action) -> bool {
+        self.check(action).is_ok()
+    }
+
+    /// True unless the action lacks a right. It may still be refused, for example because the session is not in the room.
+    pub fn has_right(&self, action: Action) -> bool {
+        self.check(action) != Err(Refusal::Forbidden)
+    }
+
+    /// The facts about a session that has no relation to an ordinary room.
+    pub fn of_token(token: TokenRights) -> Self {
+        Self { token, membership: Membership::default(), room: RoomKind::Ordinary }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Action::*, ConversationStatus::*, *};
+
+    const KNOWN_USER: OtherUser = OtherUser { is_member: true, is_stranger: false };
+
+    /// One letter for each action that a member may do: leave, read, send, write, delete, and see (`v`).
+    fn allowed(listed: Right, is_read_only: bool, is_granted: bool, room: RoomKind) -> String {
+        let membership = Membership { is_member: true, is_granted, ..Membership::default() };
+        let facts = AccessFacts { token: TokenRights { listed, is_read_only }, membership, room };
+        let actions = [Leave, Read, Send, Write, Delete, See(KNOWN_USER)].into_iter().zip("lrswdv".chars());
+        actions.filter(|(action, _)| facts.allows(*action)).map(|(_, letter)| letter).collect()
+    }
+
+    #[test]
+    fn grant_applies_only_to_rooms_that_the_token_does_not_list() {
+        for (listed, is_granted, expected, if_read_only) in [
+            (Right::Write, false, "lrswdv", "lrv"),
+            (Right::Read, false, "lrv", "lrv"),
+            (Right::Read, true, "lrv", "lrv"),
+            (Right::None, true, "lrswdv", "rv"),
+            (Right::None, false, "", ""),
+        ] {
+            let found = [false, true].map(|read_only| allowed(listed, read_only, is_granted, RoomKind::Ordinary));
+            assert_eq!(found, [expected, if_read_only], "{listed:?}, granted: {is_granted}");
+        }
+    }
+
+    #[test]
+    fn patterns_do_not_apply_to_own_conversations() {
+        for listed in [Right::None, Right::Read, Right::Write] {
+            let found = |read_only| {
+                [Open, Blocked, OtherUserDeleted]
+                    .map(|it| allowed(listed, read_only, false, RoomKind::Conversation(it)))
+            };
+            assert_eq!([found(false), found(true)], [["lrswdv", "lrd", "lrwdv"], ["rv", "r", "rv"]]);
+        }
+    }
+
+    #[test]
+    fn no_token_opens_a_reserved_room() {
+        let facts = AccessFacts { room: RoomKind::Reserved, ..AccessFacts::of_token(TokenRights::ALL) };
+        assert!(![Join, Enter, Read, Send, Write, Delete].into_iter().any(|action| facts.allows(action)));
+    }
+
+    #[test]
+    fn strangers_and_former_members_are_hidden() {
+        let facts = AccessFacts { room: RoomKind::Conversation(Open), ..AccessFacts::of_token(TokenRights::ALL) };
+        let others =
+            [KNOWN_USER, OtherUser { is_stranger: true, ..KNOWN_USER }, OtherUser { is_member: false, ..KNOWN_USER }];
+        assert_eq!(others.map(|other| facts.allows(See(other))), [true, false, false]);
+    }
+}

@@ -1,0 +1,48 @@
+//! Collects the facts about a seat for the [access rule](moim_raft::access).
+
+use moim_raft::{
+    access::{AccessFacts, Action, Membership},
+    command::{MemberRoom, Room, UserChange},
+    state::{Conversation, State},
+};
+
+use super::seat::Seat;
+use crate::{auth::Rights, chat::Chat};
+
+impl Chat {
+    /// The facts about a seat in a room, but for its right to rejoin. `None` if the seat is gone. The state is locked only for a
+    /// conversation, whose blocks the seats do not know.
+    pub(crate) fn access_facts(&self, seat: &Seat, room: &Room) -> Option<AccessFacts> {
+        if !Conversation::has_room_name_prefix(room) {
+            return self.seats.access_facts(&seat.holder, room);
+        }
+        let rights = self.seats.rights(&seat.holder)?;
+        self.store.read(|state| seat.access_facts_in(state, &rights, room))
+    }
+}
+
+impl Seat {
+    /// The facts about this seat in a room, according to the state. `None` if its session has ended.
+    pub(crate) fn access_facts_in(&self, state: &State, rights: &Rights, room: &Room) -> Option<AccessFacts> {
+        Some(state.access_facts(&state.session(&self.holder.sid)?, room, rights.in_room(room.as_str())))
+    }
+
+    /// True if this seat gets an event of its user, live or in a replay. The event has the facts of its own time, because a grant
+    /// ends with its membership.
+    pub(crate) fn gets_user_event(&self, rights: &Rights, change: &UserChange) -> bool {
+        match change {
+            UserChange::Joined(MemberRoom::Ordinary { room, is_granted })
+            | UserChange::Left { room: MemberRoom::Ordinary { room, is_granted }, .. } => {
+                let membership = Membership { is_member: true, is_granted: *is_granted, ..Membership::default() };
+                AccessFacts { membership, ..AccessFacts::of_token(rights.in_room(room.as_str())) }.allows(Action::List)
+            }
+            UserChange::Granted(room) => !rights.allows(Action::List, room.as_str()),
+            UserChange::Removed { sid, .. } => sid.as_ref().is_none_or(|sid| *sid == self.holder.sid),
+            // Every token may read its user's conversations and blocks.
+            UserChange::Joined(_)
+            | UserChange::Left { .. }
+            | UserChange::OtherUserDeleted(_)
+            | UserChange::Blocked { .. } => true,
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! Pauses a seat at a [read barrier](crate::chat::delivery::read_barriers). Its packets wait until the reader has
+//! encoded its result. The pause never depends on the client, so it is short.
+
+use std::sync::Arc;
+
+use super::{LiveSeatSocket, Seat, SeatPacket, SeatStage, SeatWriteOutcome};
+use crate::workarounds::preframed_events::BurstCache;
+
+/// Keeps a seat paused until it is dropped. Only [`Seat::write_large_ack`] and volatile events pass.
+pub struct PausedSeat(Arc<Seat>);
+
+/// The packets that wait for the end of a pause.
+#[derive(Default)]
+pub(super) struct DeferredPackets {
+    packets: Vec<SeatPacket>,
+    bytes: usize,
+}
+
+impl Seat {
+    pub(in crate::chat::delivery) fn pause(self: Arc<Self>) -> PausedSeat {
+        if let SeatStage::Live(live) = &mut *self.stage.lock() {
+            live.deferred.get_or_insert_default();
+        }
+        PausedSeat(self)
+    }
+
+    /// Adds a packet to those of a paused seat. The player waits if they would fill half of its queue (backpressure).
+    pub(super) fn defer_packet(&self, deferred: &mut DeferredPackets, packet: SeatPacket) -> SeatWriteOutcome {
+        deferred.bytes += self.packet_bytes(&packet);
+        deferred.packets.push(packet);
+        if deferred.bytes > self.half_queue_bytes() { SeatWriteOutcome::HalfFull } else { SeatWriteOutcome::Unchanged }
+    }
+
+    pub(super) async fn wait_for_pause_end(&self) {
+        self.wait_while_stage(|stage| matches!(stage, SeatStage::Live(LiveSeatSocket { deferred: Some(_), .. }))).await;
+    }
+}
+
+impl Drop for PausedSeat {
+    fn drop(&mut self) {
+        let (seat, mut stage) = (&self.0, self.0.stage.lock());
+        let SeatStage::Live(live) = &mut *stage else { return };
+        let mut packets = live.deferred.take().unwrap_or_default().packets.into_iter();
+        let held = seat.send_held(live, &mut BurstCache::default());
+        match held.and_then(|()| packets.try_for_each(|packet| seat.send_packet(&live.sink, packet))) {
+            Ok(()) => seat.stage_changed.notify_waiters(),
+            Err(_) => seat.mark_gone(stage),
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! Checks a client's events against the [access rule](moim_raft::access).
+
+use moim_raft::{
+    access::{AccessFacts, Action},
+    command::Room,
+    state::{Conversation, State},
+};
+
+use super::EventWorker;
+use crate::{
+    chat::wire::{
+        payload::EventPayload,
+        refusal::{ChatRefusal, FORBIDDEN_IN_ROOM, READ_ONLY_TOKEN, SESSION_MOVED_REFUSAL},
+    },
+    protocol::EventKind,
+};
+
+impl EventWorker {
+    /// Refuses an event for which the session has no right. All other reasons are left to the command or the read, because
+    /// earlier commands of this client may still change them.
+    pub(super) async fn check_right(&self, kind: EventKind, payload: &EventPayload<'_>) -> Result<(), ChatRefusal> {
+        let action = match (kind.spec().action, payload.is_session_only()) {
+            (None, _) => return Ok(()),
+            (Some(Action::Contact), _) => {
+                return self.rights.allows(Action::Contact, "").then_some(()).ok_or(READ_ONLY_TOKEN);
+            }
+            (Some(Action::Join), Ok(true)) => Action::Enter,
+            (Some(Action::Leave), Ok(true)) if !payload.mutes_room()? => return Ok(()),
+            (Some(Action::Leave), Ok(true)) => Action::Exit,
+            (Some(action), _) => action,
+        };
+        // An event that names no valid room is refused later, because of its room.
+        let Ok(room) = payload.room() else { return Ok(()) };
+        // The token alone decides most events. Only a read-only one allows less in a conversation than its patterns say.
+        let is_read_only = self.rights.is_read_only();
+        if self.rights.allows(action, room.as_str()) && !(is_read_only && Conversation::has_room_name_prefix(&room)) {
+            return Ok(());
+        }
+        self.check_facts(&room, |facts| match facts.has_right(action) {
+            true => Ok(()),
+            false if is_read_only && facts.has_right(Action::Enter) => Err(READ_ONLY_TOKEN),
+            false => Err(FORBIDDEN_IN_ROOM),
+        })
+        .await
+    }
+
+    /// Returns the room if the session may do this there.
+    pub(super) async fn require_access(&self, room: Room, action: Action) -> Result<Room, ChatRefusal> {
+        self.check_facts(&room, |facts| Ok(facts.check(action)?)).await.map(|()| room)
+    }
+
+    /// Runs a check. Before it refuses, it waits for the client's earlier commands, because one of them may be a `join`.
+    async fn check_facts(
+        &self,
+        room: &Room,
+        check: impl Fn(AccessFacts) -> Result<(), ChatRefusal>,
+    ) -> Result<(), ChatRefusal> {
+        if self.chat.access_facts(&self.seat, room).is_some_and(|facts| check(facts).is_ok()) {
+            return Ok(());
+        }
+        drop(self.seat.wait_until_commands_acked().await);
+        check(self.chat.store.read(|state| self.access_facts_in(state, room))?)
+    }
+
+    pub(super) fn access_facts_in(&self, state: &State, room: &Room) -> Result<AccessFacts, ChatRefusal> {
+        self.seat.access_facts_in(state, &self.rights, room).ok_or(SESSION_MOVED_REFUSAL)
+    }
+}

@@ -1,0 +1,54 @@
+//! Writes a client's fields beside the server's. Every message and relayed event goes through [`with_custom_fields`].
+//!
+//! Invariant: no decoder can take a client's field for one of the server. Decoders differ in whether the first or the last
+//! of two equal names counts, and in which names are equal. So no order is safe, and such a field is left out. This
+//! happens on output, which also covers messages that are stored already.
+
+use serde_json::value::RawValue;
+
+use super::payload::join_json_members;
+use crate::json::RawJsonObject;
+
+/// Adds `fields`, which are JSON members without braces, to an object of the server. `is_reserved` gets each name in
+/// lower case.
+pub fn with_custom_fields(object: Box<RawValue>, fields: &str, is_reserved: impl Fn(&str) -> bool) -> Box<RawValue> {
+    let Some(base) = object.get().strip_suffix('}').filter(|_| !fields.is_empty()) else { return object };
+    let braced = format!("{{{fields}}}");
+    let Some(fields) = RawJsonObject::read(&braced) else { return object };
+    match join_json_members(fields.members().filter(|(name, _)| !is_reserved(&folded_name(name)))) {
+        kept if kept.is_empty() => object,
+        kept => RawValue::from_string(format!("{base},{kept}}}")).unwrap_or(object),
+    }
+}
+
+/// A minified name as the most lenient decoder reads it. Go and Java fold case by Unicode's rules, so `ſ` is `s` and `ı` is
+/// `i`. Decoders in C end a name at a NUL, and some drop a lone surrogate. Both remain `\u` escapes in a minified name.
+fn folded_name(name: &str) -> String {
+    let name = name.split_once("\\u").map_or(name, |(start, _)| start);
+    name.chars().flat_map(char::to_uppercase).filter_map(|upper| upper.to_lowercase().next()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn written(fields: &str) -> String {
+        let object = RawValue::from_string(r#"{"user":"eve"}"#.to_owned()).unwrap();
+        with_custom_fields(object, fields, |name| ["user", "id"].contains(&name)).get().to_owned()
+    }
+
+    #[test]
+    fn name_that_a_decoder_may_take_for_the_servers_is_left_out() {
+        for name in
+            ["user", "User", "USER", "uſer", r"\u0055ser", r"u\u017fer", "ıd", "İD", r"user\u0000x", r"id\ud800"]
+        {
+            assert_eq!(written(&format!(r#""{name}":"admin""#)), r#"{"user":"eve"}"#, "{name}");
+        }
+    }
+
+    #[test]
+    fn other_fields_keep_their_order_and_json() {
+        let found = written(r#""z":1.0,"ID":2,"_id":3,"userId":{"User": 4}"#);
+        assert_eq!(found, r#"{"user":"eve","z":1.0,"_id":3,"userId":{"User": 4}}"#);
+    }
+}

@@ -1,0 +1,32 @@
+//! Wire format of the changes of a user's own memberships, conversations and blocks.
+
+use moim_raft::command::{MemberRoom, Room, User, UserChange, UserEvent};
+use serde_json::json;
+
+use super::{EventEncoder, EventEncodings, membership_json, to_raw_json};
+
+impl EventEncoder {
+    /// Encodes an event for the sessions of `user`. A conversation has its own event, because clients of earlier versions show the
+    /// room of each `joined` by its name.
+    pub fn encode_user_event(&self, user: &User, UserEvent { position, change }: &UserEvent) -> EventEncodings {
+        let membership = |name, room| (name, membership_json(room, user, *position));
+        let conversation = |room: &Room, with: &Option<User>, listed: bool| {
+            ("moim:conversation", to_raw_json(&json!({ "room": room, "with": with, "listed": listed })))
+        };
+        let (name, body) = match change {
+            UserChange::Joined(MemberRoom::Ordinary { room, .. }) | UserChange::Granted(room) => {
+                membership("joined", room)
+            }
+            UserChange::Left { room: MemberRoom::Ordinary { room, .. }, .. } | UserChange::Removed { room, .. } => {
+                membership("left", room)
+            }
+            UserChange::Joined(MemberRoom::Conversation { room, with }) => conversation(room, with, true),
+            UserChange::Left { room: MemberRoom::Conversation { room, with }, .. } => conversation(room, with, false),
+            UserChange::OtherUserDeleted(room) => conversation(room, &None, true),
+            UserChange::Blocked { user, removed } => {
+                ("moim:blocked", to_raw_json(&json!({ "user": user, "removed": removed })))
+            }
+        };
+        self.encode_logged(name, &body, *position)
+    }
+}
