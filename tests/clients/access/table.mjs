@@ -1,0 +1,67 @@
+// The table of "Access" in src/chat/README.md and the notes below it, as pure functions of the model.
+
+const ALL = { read: true, write: true, delete: true };
+
+/// In the manual's order. A column that is missing says "no", and "join, leave" always equals "read".
+export const ROWS = [
+  { name: "blocked", fits: (is) => is.own && is.blocked, ...ALL, write: "blocked" },
+  { name: "other deleted", fits: (is) => is.own && is.otherDeleted, ...ALL, message: "not_found" },
+  { name: "other left", fits: (is) => is.own && is.otherLeft, ...ALL },
+  { name: "stranger", fits: (is) => is.own && is.stranger, ...ALL },
+  { name: "conversation", fits: (is) => is.own, ...ALL, sees: true },
+  { name: "foreign or void", fits: (is) => is.reserved },
+  { name: "rooms", fits: (is) => is.underRooms, ...ALL, sees: true },
+  { name: "read", fits: (is) => is.underRead, read: true, sees: true },
+  { name: "added", fits: (is) => is.added, ...ALL, sees: true },
+  { name: "any other", fits: () => true },
+];
+
+/// The test's patterns have `*` only at their end.
+export const covers = (patterns, name) => patterns.some((each) => (each.endsWith("*") ? name.startsWith(each.slice(0, -1)) : each === name));
+
+const covered = ({ rights }, room) => covers(rights.rooms, room.name) || covers(rights.read, room.name);
+
+export function rowOf({ tenant, user, rights }, room) {
+  const own = room.pair?.includes(user);
+  const other = own && room.other(user);
+  const facts = {
+    own,
+    blocked: other && tenant.blocked(user, other),
+    otherDeleted: other === null,
+    otherLeft: !room.members.has(other),
+    stranger: other && !room.writers.has(other) && !tenant.shareRoom(user, other),
+    reserved: room.reserved,
+    underRooms: covers(rights.rooms, room.name),
+    underRead: covers(rights.read, room.name),
+    added: room.members.get(user)?.added,
+  };
+  return ROWS.find(({ fits }) => fits(facts));
+}
+
+export const mayRead = (session, room) => rowOf(session, room).read === true;
+
+export const sees = (session, room, user) => user === session.user || rowOf(session, room).sees === true;
+
+/// Whether the session is in the room, and may read it.
+export function receives(session, room) {
+  const inRoom = session.joined.has(room) || (room.members.has(session.user) && !session.muted.has(room));
+  return inRoom && mayRead(session, room);
+}
+
+/// The codes that refuse `read`, `write`, `message` or `delete`. The manual does not rank them if several apply.
+export function refusals(session, room, action, { inRoom = receives(session, room) } = {}) {
+  const row = rowOf(session, room);
+  const cell = action === "message" ? (row.message ?? row.write) : row[action];
+  const readonly = action !== "read" && session.rights.readonly && "forbidden";
+  const hasRight = action === "read" ? covered(session, room) : covers(session.rights.rooms, room.name);
+  if (!row.read) return [readonly, room.reserved && covered(session, room) && "not_member", !(room.reserved && hasRight) && "forbidden"];
+  return [readonly, cell !== true && (cell ?? "forbidden"), !inRoom && "not_member"];
+}
+
+/// Whether `join` or `leave` is allowed, for the user or with `only: "session"`.
+export function mayMove(session, room, event, only) {
+  const changesMembership = !only && (event === "leave" || !room.members.has(session.user));
+  if (changesMembership && session.rights.readonly && (room.pair?.includes(session.user) || !covered(session, room))) return false;
+  if (mayRead(session, room) || (session.mayRejoin.has(room) && (event === "leave" || !only))) return true;
+  return event === "leave" && room.reserved && covered(session, room);
+}
