@@ -63,7 +63,7 @@ pub enum RoomKind {
     Ordinary,
     /// A conversation of this user.
     Conversation(ConversationStatus),
-    /// A conversation of others, or an unused name with the prefix of conversations.
+    /// A conversation of others, one that has ended, or an unused name with the prefix of conversations.
     Reserved,
 }
 

@@ -382,6 +382,12 @@ pub fn user_pair_key(ns: &Namespace, user: &User, other: &User) -> KeyBytes {
     TableKeyBuilder(per_user_key(Table::UserPairs, ns, user)).push_text(other.as_str()).finish()
 }
 
+/// Stands in for [`user_pair_key`] after the other user was deleted, so that this user's deletion finds the conversation.
+/// The control character keeps the room apart from all names of users.
+pub fn unpaired_user_key(ns: &Namespace, user: &User, room: &Room) -> KeyBytes {
+    TableKeyBuilder(per_user_key(Table::UserPairs, ns, user)).push_text(&format!("\u{1}{room}")).finish()
+}
+
 pub fn session_rejoins_key(sid: &Sid) -> KeyBytes {
     TableKeyBuilder::new(Table::SessionRejoins).push_text(sid.as_str()).finish()
 }

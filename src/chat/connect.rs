@@ -258,7 +258,8 @@ impl Chat {
         });
         let has_chat = app.is_none_or(|app| !app.of.without_chat);
         let replayed = replay.len();
-        replay.extend(gaps);
+        // The notices of gaps come first. A client that is cut off in its replay returns with an offset beyond the gap.
+        replay.splice(..0, gaps);
         match (seat.attach_socket(sink, Some(&ready).filter(|_| !is_inherited && has_chat), replay).await, resumed) {
             (Err(SeatGone), _) => return self.end_unseated_socket(&seat, socket),
             (Ok(()), Some(loss)) => self.metrics.record_session_resumed(loss.cause, loss.since.elapsed(), replayed),

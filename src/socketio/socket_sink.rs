@@ -203,8 +203,18 @@ impl SocketSink {
     /// The same as [`SocketSink::send_ack`], for an ack of any size. The ack gets extra capacity until the queue is empty.
     /// So a client is not cut for the size of a response that it requested.
     pub fn send_large_ack(&self, ack: AckHandle, data: &RawValue) -> Result<(), SocketSinkError> {
+        self.send_large_ack_ahead_of(0, ack, data)
+    }
+
+    /// The same as [`SocketSink::send_large_ack`], with further capacity for the bytes of packets that had to wait for it.
+    pub fn send_large_ack_ahead_of(
+        &self,
+        waiting: usize,
+        ack: AckHandle,
+        data: &RawValue,
+    ) -> Result<(), SocketSinkError> {
         let Some(bytes) = self.ack_bytes(&ack, data) else { return Ok(()) };
-        self.enqueue(bytes, bytes, || write_ack(ack, data))
+        self.enqueue(bytes, bytes + waiting, || write_ack(ack, data))
     }
 
     fn ack_bytes(&self, ack: &AckHandle, data: &RawValue) -> Option<usize> {

@@ -131,7 +131,8 @@ test("access", withCluster({ nodes: 1, auth: "jwt", settings }, async ({ cluster
     assert.deepEqual(await replayOf(ada, () => {}), []);
     assert.deepEqual(names(await during(ada, () => connect({ user: bob.user }))), ["online"]);
     assert.deepEqual(await replayOf(ada, () => {}), []);
-    assert.deepEqual(await replayOf(ada, () => admin("DELETE", `/v1/users/${bob.user}`)), [["moim:members", { room, count: 1 }]]);
+    const erased = await replayOf(ada, () => admin("DELETE", `/v1/users/${bob.user}`).then(() => witness.ok("message", { room, text: "x" })));
+    assert.deepEqual(names(erased), ["moim:members", "message"], "a client that is cut off after the message has the notice");
   });
 
   await step("a page comes after all events up to its position, and before all others", async () => {

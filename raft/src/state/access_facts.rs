@@ -55,8 +55,10 @@ impl State {
         let is_strict = self.cluster_supports(level::ACCESS_RULE);
         let Some(conversation) = self.conversation(ns, room) else {
             // Operators and earlier versions make ordinary rooms with this prefix too.
-            let is_unused = is_strict && Conversation::has_room_name_prefix(room) && self.room(ns, room).is_none();
-            return if is_unused { RoomKind::Reserved } else { RoomKind::Ordinary };
+            let is_unused = Conversation::has_room_name_prefix(room) && self.room(ns, room).is_none();
+            // Earlier versions turned an ended conversation into such a room when it was opened. Only its members keep it.
+            let was_private = Conversation::is_generated_name(room) && !self.is_member(ns, user, room);
+            return if is_strict && (is_unused || was_private) { RoomKind::Reserved } else { RoomKind::Ordinary };
         };
         RoomKind::Conversation(match conversation.other_user(user) {
             _ if !conversation.has_user(user) => return RoomKind::Reserved,

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - Having written is permanent: it outlives the message.
-//! - A conversation older than level 8 gets its rows with its next message. Until then, its history stands in for them.
+//! - A conversation older than level 8 gets its rows before its history changes. Until then, the history stands in for them.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +14,9 @@ use crate::{
 
 /// Number of messages of an older conversation that are searched for one of a user.
 const AUTHOR_SCAN_ENTRIES: usize = 1000;
+
+/// Name under which a conversation keeps the row of a deleted user. No user has it.
+pub(super) const DELETED_USER: User = User::SERVER;
 
 /// One of the two users of a conversation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,15 +46,23 @@ impl State {
         })
     }
 
-    /// Records that `sender` writes in the conversation of these users.
-    pub(super) fn record_conversation_sender(&mut self, ns: &Namespace, room: &Room, users: &[User], sender: &User) {
+    /// Stores the rows of a conversation, before `sender` adds a message or before messages are removed.
+    pub(super) fn store_conversation_users(&mut self, ns: &Namespace, room: &Room, sender: Option<&User>) {
         if !self.cluster_supports(level::ACCESS_RULE) {
             return;
         }
-        for user in users {
+        for user in self.conversation(ns, room).iter().flat_map(|it| &it.users) {
             let mut row = self.conversation_user_or_derived(ns, room, user);
-            row.has_written |= user == sender;
+            row.has_written |= Some(user) == sender;
             self.put_row(keys::conversation_user_key(ns, room, user), &row);
+        }
+    }
+
+    /// Takes a deleted user's name off its row. A replay still needs the position at which it became hidden.
+    pub(super) fn anonymize_conversation_user(&mut self, ns: &Namespace, room: &Room, user: &User) {
+        if let Some(row) = self.conversation_user(ns, room, user) {
+            self.kv.delete(&keys::conversation_user_key(ns, room, user));
+            self.put_row(keys::conversation_user_key(ns, room, &DELETED_USER), &row);
         }
     }
 

@@ -8,7 +8,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{State, decode_state_value_or_panic, deduplication::recipient_scope};
+use super::{
+    State, conversation_visibility::DELETED_USER, decode_state_value_or_panic, deduplication::recipient_scope,
+};
 use crate::{
     command::{
         DirectMessage, Effect, MessageContent, Namespace, Refusal, Reply, Room, SessionEpoch, User, UserChange,
@@ -32,7 +34,9 @@ pub struct Conversation {
 
 impl Conversation {
     /// Makes the name of a new conversation. It is random, because anybody could join a room with a known name beforehand.
-    pub fn random_name(random: [u8; 16]) -> Room {
+    pub fn random_name(mut random: [u8; 16]) -> Room {
+        // The first character is a capital letter: see `is_generated_name`.
+        random[0] %= 26;
         Room::new(format!("{CONVERSATION_ROOM_PREFIX}{}", bytes_to_url_safe_chars(&random)))
             .expect("it is short, and has no control characters")
     }
@@ -42,11 +46,14 @@ impl Conversation {
         room.as_str().starts_with(CONVERSATION_ROOM_PREFIX)
     }
 
-    /// True if [`Conversation::random_name`] can have made this name.
-    fn is_generated_name(room: &Room) -> bool {
+    /// True if [`Conversation::random_name`] can have made this name. A capital letter tells it from a chosen name of the
+    /// same length, such as `moim:customer-support`.
+    pub(super) fn is_generated_name(room: &Room) -> bool {
         let is_random =
             |part: &str| part.len() == 16 && part.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it));
-        room.as_str().strip_prefix(CONVERSATION_ROOM_PREFIX).is_some_and(is_random)
+        room.as_str()
+            .strip_prefix(CONVERSATION_ROOM_PREFIX)
+            .is_some_and(|part| is_random(part) && part.contains(char::is_uppercase))
     }
 
     pub fn has_user(&self, user: &User) -> bool {
@@ -88,7 +95,7 @@ impl State {
 
     fn begin_conversation(&mut self, ns: &Namespace, room: &Room, [one, other]: [&User; 2]) -> Result<Room, Refusal> {
         if !Conversation::has_room_name_prefix(room) || self.room(ns, room).is_some() {
-            // 96 random bits do not repeat, so the proposer has sent the same name twice.
+            // 94 random bits do not repeat, so the proposer has sent the same name twice.
             return Err(Refusal::Moved);
         }
         let mut users = vec![one.clone(), other.clone()];
@@ -120,7 +127,7 @@ impl State {
             return Ok(());
         }
         self.with_visibility_notices(ns, room, effects, |state, effects| {
-            state.record_conversation_sender(ns, room, &conversation.users, sender);
+            state.store_conversation_users(ns, room, Some(sender));
             for user in absent {
                 state.begin_membership(ns, user, room, effects)?;
                 state.advance_past_user_event();
@@ -139,7 +146,10 @@ impl State {
     pub(super) fn delete_conversation(&mut self, ns: &Namespace, room: &Room) {
         let Some(conversation) = self.conversation(ns, room) else { return };
         self.kv.delete(&keys::per_room_key(Table::Conversations, ns, room));
-        conversation.users.iter().for_each(|user| _ = self.kv.delete(&keys::conversation_user_key(ns, room, user)));
+        for user in conversation.users.iter().chain([&DELETED_USER]) {
+            self.kv.delete(&keys::conversation_user_key(ns, room, user));
+            self.kv.delete(&keys::unpaired_user_key(ns, user, room));
+        }
         if let [one, other] = &conversation.users[..] {
             self.delete_conversation_lookup(ns, one, other);
         }
@@ -162,7 +172,11 @@ impl State {
             conversation.users.retain(|each| each != user);
             conversation.guests.retain(|each| each != user);
             self.put_row(keys::per_room_key(Table::Conversations, ns, &room), &conversation);
-            self.kv.delete(&keys::conversation_user_key(ns, &room, user));
+            self.anonymize_conversation_user(ns, &room, user);
+            self.kv.delete(&keys::unpaired_user_key(ns, user, &room));
+            if let Some(other) = conversation.other_user(user).filter(|_| self.cluster_supports(level::ACCESS_RULE)) {
+                self.put_row(keys::unpaired_user_key(ns, other, &room), &room);
+            }
             if let Some(other) = conversation.other_user(user).filter(|other| self.is_member(ns, other, &room)) {
                 self.advance_past_user_event();
                 self.publish_user_event(ns, other, UserChange::OtherUserDeleted(room), effects);

@@ -29,6 +29,7 @@ impl State {
         let mut remaining = ROOM_SWEEP_ENTRIES_MAX;
         for (ns, room) in rooms {
             let Some(mut record) = self.room(ns, room) else { continue };
+            self.store_conversation_users(ns, room, None);
             let kept = self.keeps_newest_message(ns, room, &record).then(|| self.newest_message(ns, room)).flatten();
             let is_old =
                 |state: &Self, old: &EntryTrimInfo| state.is_past_history_ttl(old.at) && Some(old.position) != kept;

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Session, State};
+use super::{Session, State, conversation_visibility::DELETED_USER};
 use crate::{
     command::{Position, Room, Stamp, User},
     level,
@@ -85,7 +85,8 @@ impl NoticeCollector<'_> {
     fn add_visibility_change(&mut self, room: &mut MissedRoom) -> Option<()> {
         let Session { ns, user, .. } = self.session;
         let conversation = self.state.conversation(ns, room.name)?;
-        let other = self.state.conversation_user(ns, room.name, conversation.other_user(user)?)?;
+        let other =
+            self.state.conversation_user(ns, room.name, conversation.other_user(user).unwrap_or(&DELETED_USER))?;
         self.add_if_missed(*room, other.visibility_changed, MemberNotice::Outdated { members: room.members });
         room.since = room.since.max(other.visibility_changed);
         Some(())

@@ -38,6 +38,7 @@ impl State {
         let mut record = self.room(ns, room).ok_or(Refusal::NotFound)?;
         self.migrate_member_events(ns, room, &mut record);
         self.put_row(keys::room_row_key(ns, room), &record);
+        self.store_conversation_users(ns, room, None);
         let (mut messages, mut member_events) = (0, 0);
         for position in entries {
             if self.delete_message(ns, room, *position) {

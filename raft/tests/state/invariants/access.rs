@@ -97,12 +97,48 @@ fn older_conversation_hides_only_a_user_who_has_not_answered() {
 }
 
 #[test]
-fn older_room_with_the_prefix_of_conversations_stays_open() {
+fn answer_in_an_older_conversation_outlives_its_deletion_and_its_expiry() {
+    for is_deleted in [true, false] {
+        let mut s = StateTestDriver::before_access_rule();
+        let [ann, bob] = ["ann", "bob"].map(|name| s.open_session(name, name));
+        let (room, message) = (s.send_direct(&bob, "ann", "hello").unwrap(), s.state.position());
+        s.send_direct(&ann, "bob", "hi").unwrap();
+        s.apply(Command::SetLevel(level::ACCESS_RULE));
+        s.stamp += 8 * DAY_MS;
+        s.apply(match is_deleted {
+            true => Command::Delete { by: bob, room: room.clone(), message },
+            false => Command::Sweep(vec![(test_ns(), room.clone())]),
+        });
+        assert_eq!(s.state.message(&test_ns(), &room, message), None);
+        assert!(s.state.is_visible_in(&test_ns(), &room, &test_user("bob")));
+    }
+}
+
+#[test]
+fn deleted_user_becomes_hidden_in_a_replay_and_leaves_no_name_in_its_conversation() {
+    let mut s = StateTestDriver::at_newest_level(|_| {});
+    let [ann, bob] = ["ann", "bob"].map(|name| s.open_session(name, name));
+    let (room, offset) = (s.send_direct(&bob, "ann", "hello").unwrap(), s.state.position());
+    s.apply(Command::DeleteUser { user: test_user("bob") });
+    assert!(matches!(
+        s.missed_notices(&ann, offset).unwrap().members[..],
+        [(.., MemberNotice::Outdated { members: 1 })]
+    ));
+    s.apply(Command::DeleteUser { user: test_user("ann") });
+    assert_eq!(s.state.conversation(&test_ns(), &room).unwrap().users, []);
+    s.apply(Command::DeleteRoom { ns: test_ns(), room });
+    assert_eq!(s.rows_in_tables(&[0x2a, 0x2b, 0x2f]), 0);
+}
+
+#[test]
+fn older_room_with_the_prefix_of_conversations_stays_open_unless_it_was_one() {
     let mut s = StateTestDriver::before_access_rule();
     let (ann, bob) = (s.open_session("ann", "ann"), s.open_session("bob", "bob"));
-    s.join(&ann, "moim:fans");
+    let ended = "moim:Y5kdAhZ8bq0xw3Tn";
+    ["moim:customer-support", ended].into_iter().for_each(|room| _ = s.join(&ann, room));
     s.apply(Command::SetLevel(level::ACCESS_RULE));
-    assert_eq!(s.join(&bob, "moim:fans").reply, Reply::Joined { count: 2 });
+    assert_eq!(s.join(&bob, "moim:customer-support").reply, Reply::Joined { count: 2 });
+    assert_eq!([&ann, &bob].map(|by| s.enter(by, ended).reply), [Reply::Done, Reply::Refused(Refusal::Forbidden)]);
     assert_eq!(s.join(&bob, "moim:new").reply, Reply::Refused(Refusal::Forbidden));
     let mut grant =
         |room| s.apply_for_reply(Command::Grant { ns: test_ns(), user: test_user("bob"), room: test_room(room) });

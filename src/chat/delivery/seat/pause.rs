@@ -13,7 +13,7 @@ pub struct PausedSeat(Arc<Seat>);
 #[derive(Default)]
 pub(super) struct DeferredPackets {
     packets: Vec<SeatPacket>,
-    bytes: usize,
+    pub bytes: usize,
 }
 
 impl Seat {

@@ -96,7 +96,10 @@ impl Seat {
         let written = match &mut *stage {
             SeatStage::Live(live) => {
                 let held = self.send_held(live, &mut BurstCache::default());
-                held.and_then(|()| live.sink.send_large_ack(ack, body).map_err(|lost| self.handle_write_error(lost)))
+                let waiting = live.deferred.as_ref().map_or(0, |deferred| deferred.bytes);
+                held.and_then(|()| {
+                    live.sink.send_large_ack_ahead_of(waiting, ack, body).map_err(|lost| self.handle_write_error(lost))
+                })
             }
             _ => return Err(SeatGone),
         };
