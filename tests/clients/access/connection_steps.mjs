@@ -4,9 +4,12 @@ import { eventually } from "../harness/wait.mjs";
 import * as draw from "./draws.mjs";
 
 export const connect = (world, device) =>
-  world.step(() => {
-    if (!device.session) device.useClaims(draw.claims(world));
-    return device.connect(world.random.pick(world.cluster.nodes));
+  world.step(async () => {
+    const former = device.session;
+    if (!former) device.useClaims(draw.claims(world));
+    await device.connect(world.random.pick(world.cluster.nodes));
+    // The session that was not recovered may end after the `ready` of the new one.
+    if (former && !device.recovered) await world.presenceSettled();
   });
 
 /// Waits until these clients have lost their connections.

@@ -75,6 +75,8 @@ export class Device {
     if (former) verdict.count(`recovered: ${recovered}`);
     if (former && !recovered) {
       if (!mayBeLost(former, this.position)) verdict.fault("session lost without a reason", this.name);
+      // A guest was back for a moment under its old name.
+      if (!this.account) tenant.setOnline(former.user, true, { optional: true });
       tenant.endSession(former);
     }
     if (!recovered) this.session = new Session(tenant, user, this.rights);

@@ -34,7 +34,7 @@ function evict(tenant, room, user, { deleted = false } = {}) {
     const told = room.pair ? joined || (deleted && member) : joined && !member;
     if (told && mayRead(session, room)) session.expect("left", { room: room.name, user, id: aString });
     if (joined && !member) tenant.report("left", { room: room.name, user, id: aString }, { optional: true });
-    session.muted.delete(room);
+    if (deleted) session.muted.delete(room);
     session.mayRejoin.delete(room);
   }
   tenant.removeMember(room, user, { deleted });

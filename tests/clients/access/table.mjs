@@ -54,7 +54,7 @@ export function refusals(session, room, action, { inRoom = receives(session, roo
   const cell = action === "message" ? (row.message ?? row.write) : row[action];
   const readonly = action !== "read" && session.rights.readonly && "forbidden";
   const hasRight = action === "read" ? covered(session, room) : covers(session.rights.rooms, room.name);
-  if (!row.read) return [readonly, room.reserved && covered(session, room) && "not_member", !(room.reserved && hasRight) && "forbidden"];
+  if (!row.read) return [readonly, room.reserved && hasRight ? "not_member" : "forbidden"];
   return [readonly, cell !== true && (cell ?? "forbidden"), !inRoom && "not_member"];
 }
 
