@@ -11,7 +11,7 @@ use crate::command::{Namespace, Position, Room, User};
 /// Largest number of cached conversations, about 16 MB. The cache is cleared at this size.
 const ACTIVITY_CACHE_ROOMS_MAX: usize = 65_536;
 
-/// What is known of a conversation, for one of its members. `None` until it was needed.
+/// The activity in a conversation, for one of its members. Each field is `None` until it is first read.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Activity {
     /// Position of the newest message, or of the member's join if that is later.

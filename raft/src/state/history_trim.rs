@@ -161,9 +161,9 @@ impl State {
         self.activity_cache.invalidate(ns, room);
         *list.entries -= 1;
         *list.bytes -= oldest.bytes;
-        let floor = std::mem::replace(list.floor, oldest.position);
+        let previous = std::mem::replace(list.floor, oldest.position);
         if let Some(author) = &oldest.author {
-            self.record_trimmed_author(ns, room, floor, oldest.position, author);
+            self.record_trimmed_author(ns, room, previous, oldest.position, author);
         }
         if oldest.is_changed {
             self.delete_message_change_rows(ns, room, oldest.position, true);

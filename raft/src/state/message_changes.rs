@@ -95,9 +95,14 @@ impl State {
         match self.message(&session.ns, room, message) {
             Some(entry) if entry.user != session.user => Err(Refusal::NotAuthor),
             Some(_) => self.delete_room_entries(&session.ns, room, &[message], effects),
-            None if !self.is_trimmed_message(&session.ns, room, message) => Ok(Reply::Done),
-            None if !self.is_trimmed_author(&session.ns, room, message, &session.user) => Err(Refusal::AuthorUnknown),
-            None => self.delete_trimmed_message(&session.ns, room, message, effects),
+            None => match self.trimmed_message(&session.ns, room, message) {
+                Some(trimmed) if !trimmed.is_written_by(&session.user) => Err(Refusal::AuthorUnknown),
+                Some(_) => {
+                    self.add_tombstone(&session.ns, room, message, effects);
+                    Ok(Reply::Done)
+                }
+                None => Ok(Reply::Done),
+            },
         }
     }
 

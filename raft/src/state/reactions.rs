@@ -183,13 +183,13 @@ impl State {
         user: &User,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
+        let filter = ReactionFilter { emoji: None, user: Some(user.clone()) };
         for message in messages.iter().copied() {
             let mut changes = self.merged_message_changes(ns, room, message);
-            let emojis = changes.emojis_of_user(user);
-            if emojis.is_empty() {
+            let (removed, _) = changes.remove_matching(&filter);
+            if removed == 0 {
                 continue;
             }
-            emojis.iter().for_each(|emoji| changes.remove_reaction(user, emoji));
             // Each change needs a position of its own, also when one command makes several.
             self.position.0 += u64::from(!effects.is_empty());
             let reactions = changes.reactions_for_reader(None);

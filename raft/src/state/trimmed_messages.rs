@@ -29,13 +29,26 @@ pub struct AuthorDigests {
     pub digests: Vec<(Position, u64)>,
 }
 
+/// A trimmed message of which no deletion is known.
+pub(super) struct TrimmedMessage {
+    id: Position,
+    /// Digest of the author. `None` if the id is older than all that the room remembers.
+    digest: Option<u64>,
+}
+
+impl TrimmedMessage {
+    pub(super) fn is_written_by(&self, user: &User) -> bool {
+        self.digest == Some(author_digest(self.id, user))
+    }
+}
+
 impl State {
-    /// Records the author of a message that is being trimmed. `floor` is that of the history before.
+    /// Records the author of a message that is being trimmed. `previous` is the position of the entry that was trimmed before it.
     pub(super) fn record_trimmed_author(
         &mut self,
         ns: &Namespace,
         room: &Room,
-        floor: Position,
+        previous: Position,
         message: Position,
         author: &User,
     ) {
@@ -49,7 +62,7 @@ impl State {
         };
         let open = keys::trimmed_authors_key(ns, room, RING_SLOTS);
         if let Ok(Some(full)) =
-            self.update_row(open, |_| AuthorDigests { after: floor, ..AuthorDigests::default() }, append)
+            self.update_row(open, |_| AuthorDigests { after: previous, ..AuthorDigests::default() }, append)
         {
             self.put_row(keys::trimmed_authors_key(ns, room, full.number % RING_SLOTS), &full);
         }
@@ -67,19 +80,23 @@ impl State {
 
     /// True if the id is that of a trimmed message, or older than all that the room remembers, and no deletion of it is known.
     pub fn is_trimmed_message(&self, ns: &Namespace, room: &Room, message: Position) -> bool {
-        let is_deleted = || {
-            let mut deletions = self.room_rows_after::<RoomEntry>(Table::Deletions, ns, room, message);
-            deletions.any(|entry| entry.what == RoomEntryBody::Deleted { message })
-        };
-        self.cluster_supports(level::TRIMMED_DELETIONS)
-            && self.room(ns, room).is_some_and(|record| Position(0) < message && message <= record.floor)
-            && self.author_digests_around(ns, room, message).is_none_or(|row| row.iter().any(|(id, _)| *id == message))
-            && !is_deleted()
+        self.trimmed_message(ns, room, message).is_some()
     }
 
-    pub(super) fn is_trimmed_author(&self, ns: &Namespace, room: &Room, message: Position, user: &User) -> bool {
-        self.author_digests_around(ns, room, message)
-            .is_some_and(|row| row.contains(&(message, author_digest(message, user))))
+    pub(super) fn trimmed_message(&self, ns: &Namespace, room: &Room, message: Position) -> Option<TrimmedMessage> {
+        if !self.cluster_supports(level::TRIMMED_DELETIONS)
+            || message == Position(0)
+            || message > self.room(ns, room)?.floor
+        {
+            return None;
+        }
+        let digest = match self.author_digests_around(ns, room, message) {
+            Some(row) => Some(row.into_iter().find(|(id, _)| *id == message)?.1),
+            None => None,
+        };
+        let mut deletions = self.room_rows_after::<RoomEntry>(Table::Deletions, ns, room, message);
+        let is_deleted = deletions.any(|entry| entry.what == RoomEntryBody::Deleted { message });
+        (!is_deleted).then_some(TrimmedMessage { id: message, digest })
     }
 
     /// The row that has this id, if it is that of a trimmed message. `None` if the ring does not reach back to it.
@@ -89,7 +106,7 @@ impl State {
         rows.filter(|row| row.after < message).max_by_key(|row| row.after).map(|row| row.digests)
     }
 
-    /// Notifies the room that a trimmed message is deleted.
+    /// Notifies the room that a trimmed message is deleted, for an operator.
     pub(super) fn delete_trimmed_message(
         &mut self,
         ns: &Namespace,
@@ -105,7 +122,8 @@ impl State {
     }
 }
 
-/// The hash is a cryptographic one, because users choose their names, and a collision would delete another's message.
+/// Digest of a message and its author. The hash is cryptographic, because
+/// users choose their names, and a collision would delete another's message.
 fn author_digest(message: Position, author: &User) -> u64 {
     let hash = Sha256::new().chain_update(message.0.to_be_bytes()).chain_update(author.as_str()).finalize();
     hash[..8].iter().fold(0, |digest, byte| digest << 8 | u64::from(*byte))

@@ -134,7 +134,7 @@ pub struct EventEncodings {
 }
 
 impl From<EncodedEvent> for EventEncodings {
-    /// For an event that all clients get in the same form.
+    /// Uses one encoding for all clients, whether they recover or not.
     fn from(event: EncodedEvent) -> Self {
         Self { with_offset: event.clone(), plain: event }
     }

@@ -135,7 +135,7 @@ impl EventWorker {
         Some(state.newest_message(ns, room).unwrap_or(joined))
     }
 
-    /// `None` if the client has lost the room since the list was read.
+    /// A room's entry in the list. `None` if the client has lost the room since the list was read.
     fn describe_room(&self, state: &State, room: &Room) -> Option<RoomListEntry> {
         let (ns, user) = (&self.seat.ns, &self.seat.user);
         self.access_facts_in(state, room).ok()?.check(Action::Enter).ok()?;

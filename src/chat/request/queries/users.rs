@@ -71,7 +71,7 @@ impl Query<'_> {
 }
 
 impl EventWorker {
-    /// What this client sees of a user in a room. A hidden user looks like one that has never connected.
+    /// A user's presence and profile, as this client sees them in a room. A hidden user looks like one that has never connected.
     pub(super) fn view_user(&self, state: &State, room: &Room, user: &User, wants_nodes: bool) -> UserView {
         let ns = &self.seat.ns;
         if *user != self.seat.user && !state.is_visible_in(ns, room, user) {
