@@ -38,9 +38,12 @@ function marksOf(room) {
 
 /// Message → the line below it. Each reader is named once, at the last message of somebody else that it has read.
 function receiptLines() {
-  const lastRead = ([reader, mark]) => current.entries.findLast(({ id, at, user }) => at && id <= mark && user !== reader);
-  const line = (marks) => (current.with ? "Read" : `Read by ${someNames(marks.map(([reader]) => reader))}`);
-  return new Map([...Map.groupBy(marksOf(current), lastRead)].map(([message, marks]) => [message, line(marks)]));
+  const readers = new Map();
+  for (const [reader, mark] of marksOf(current)) {
+    const message = current.entries.findLast(({ id, at, user }) => at && id <= mark && user !== reader);
+    readers.set(message, [...(readers.get(message) ?? []), reader]);
+  }
+  return new Map([...readers].map(([message, names]) => [message, current.with ? "Read" : `Read by ${someNames(names)}`]));
 }
 
 /**
