@@ -59,6 +59,7 @@ export const CONNECTION_STEPS = {
     if (!device) return;
     await world.step(async () => {
       world.verdict.note(`${device.name} closes`);
+      if (!device.connected) device.tenant.abandoned.push(device.session);
       device.close();
       await world.presenceSettled();
     });

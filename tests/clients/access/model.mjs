@@ -49,6 +49,7 @@ export class Tenant {
   rooms = new Map();
   users = new Map();
   sessions = new Set();
+  abandoned = []; // sessions whose client closed while it was away: the server keeps them until `session.ttl`
   mids = new Map();
   feed = [];
   step = 0;

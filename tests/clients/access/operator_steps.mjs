@@ -29,7 +29,7 @@ const hasReactions = ({ reactions }) => reactions.length > 0;
 /// Takes a user out of a room, "with all sessions".
 function evict(tenant, room, user, { deleted = false } = {}) {
   const member = room.members.has(user);
-  for (const session of tenant.sessionsOf(user)) {
+  for (const session of [...tenant.sessionsOf(user), ...tenant.abandoned.filter((each) => each.user === user)]) {
     const joined = session.joined.delete(room);
     const told = room.pair ? joined || (deleted && member) : joined && !member;
     if (told && mayRead(session, room)) session.expect("left", { room: room.name, user, id: aString });
@@ -66,6 +66,7 @@ const endingSessions = (action) => async (world) => {
   await world.step(async () => {
     await action(world, user);
     await disconnected(devices);
+    for (const tenant of world.tenants) tenant.abandoned = tenant.abandoned.filter((session) => session.user !== user);
     for (const device of devices) device.close();
     await world.presenceSettled();
   });
