@@ -23,8 +23,8 @@ const { update } = await import(`data:text/javascript,${encodeURIComponent(loop)
 
 /// Runs the manual's loop that makes a cache right, with pages of `limit` messages. Returns the cache's messages in order.
 export async function updated(client, room, cache, limit = 3) {
-  const timeout = (ms) => ({ emit: (event, request, ack) => client.socket.timeout(ms).emit(event, { ...request, limit }, ack) });
-  await update({ timeout }, room, cache);
+  const emit = (event, request, ack) => client.request(event, { ...request, limit }).then((page) => ack(null, page), ack);
+  await update({ timeout: () => ({ emit }) }, room, cache);
   return [...cache.messages.values()].sort((a, b) => (a.id < b.id ? -1 : 1));
 }
 
