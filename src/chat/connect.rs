@@ -210,20 +210,12 @@ impl Chat {
     async fn give_seat_its_socket(&self, SocketExtractor(connected): SocketExtractor) {
         let (app, socket) = (SocketHandlers::of(&connected), SocketRef::from(connected.clone()));
         let mut connecting = app.clone().and_then(SocketHandlers::begin_connect_phase);
-        let SessionAwaitingSocket {
-            seat,
-            transport_loss: resumed,
-            mut replay,
-            gaps,
-            is_inherited,
-            former,
-            last_node,
-            ..
-        } = match socket.extensions.get::<AdmissionOutcomeCell>().and_then(AdmissionOutcomeCell::take) {
-            Some(AdmissionOutcome::Seat(attachment)) => attachment,
-            Some(AdmissionOutcome::Rejected(refused)) => return self.reject_and_close(socket, &refused).await,
-            None => return,
-        };
+        let SessionAwaitingSocket { seat, transport_loss: resumed, replay, is_inherited, former, last_node, .. } =
+            match socket.extensions.get::<AdmissionOutcomeCell>().and_then(AdmissionOutcomeCell::take) {
+                Some(AdmissionOutcome::Seat(attachment)) => attachment,
+                Some(AdmissionOutcome::Rejected(refused)) => return self.reject_and_close(socket, &refused).await,
+                None => return,
+            };
         let Some(transport) = service::transport_of_socket(&socket).filter(|transport| !transport.is_closed()) else {
             return self.release_seat(&seat);
         };
@@ -258,8 +250,6 @@ impl Chat {
         });
         let has_chat = app.is_none_or(|app| !app.of.without_chat);
         let replayed = replay.len();
-        // The notices of gaps come first. A client that is cut off in its replay returns with an offset beyond the gap.
-        replay.splice(..0, gaps);
         match (seat.attach_socket(sink, Some(&ready).filter(|_| !is_inherited && has_chat), replay).await, resumed) {
             (Err(SeatGone), _) => return self.end_unseated_socket(&seat, socket),
             (Ok(()), Some(loss)) => self.metrics.record_session_resumed(loss.cause, loss.since.elapsed(), replayed),

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use super::{MemberNotice, MembershipSpan, MembershipSpans, Session, SilencedRange, State, StoredReadMark};
 use crate::{
-    command::{Broadcast, MessageChange, Position, Room, RoomEntry, UserChange, UserEvent},
+    command::{Broadcast, MessageChange, Namespace, Position, Room, RoomEntry, UserChange, UserEvent},
     keys::Table,
 };
 
@@ -112,6 +112,16 @@ impl State {
         let last_ranges = received.iter().filter_map(|(room, ranges)| Some((room, ranges.last()?)));
         let current = last_ranges.filter(|(_, (_, upto))| *upto == seam).map(|(room, (from, _))| (room, *from));
         Ok((replay, ReplayNotices { user_events, members: self.member_notices(session, current, seam, with_receipts) }))
+    }
+
+    /// Lowest offset from which a room's member events can be replayed; `None` if it has no list of them.
+    pub fn member_events_floor(&self, ns: &Namespace, room: &Room) -> Option<Position> {
+        Some(self.member_event_counts(ns, room)?.floor.max(self.last_deleted_member_event(ns, room)))
+    }
+
+    /// Lowest offset from which a room's edits and reactions can be replayed; `None` if no message has changed.
+    pub fn changes_floor(&self, ns: &Namespace, room: &Room) -> Option<Position> {
+        Some(self.room_change_counts(ns, room)?.trimmed_edit)
     }
 
     fn replay_ranges(
@@ -218,8 +228,8 @@ impl State {
         ranges: &[PositionRange],
         budget: &mut ReplayBudget,
     ) -> Option<Vec<RoomEntry>> {
-        let Some(record) = self.member_event_counts(&session.ns, room) else { return Some(Vec::new()) };
-        if record.floor.max(self.last_deleted_member_event(&session.ns, room)) > offset {
+        let Some(floor) = self.member_events_floor(&session.ns, room) else { return Some(Vec::new()) };
+        if floor > offset {
             return None;
         }
         let seam = ranges.last().map_or(offset, |range| range.1);

@@ -50,10 +50,8 @@ pub struct SessionAwaitingSocket {
     pub pid: String,
     /// Position up to which the client has received everything.
     pub received_up_to: Position,
-    /// Entries that the client missed.
+    /// Events that the client missed.
     pub replay: Vec<EventEncodings>,
-    /// An event for each room whose member events or changes cannot be replayed.
-    pub gaps: Vec<EventEncodings>,
     /// Time and cause of the loss of its transport. `None` if there was none.
     pub transport_loss: Option<TransportLoss>,
     /// True if the connection was inherited in an upgrade in place, which the client must not notice.
@@ -157,14 +155,13 @@ impl Chat {
                 if self.auth.info.is_some() {
                     self.store_profile(&seat.holder, &seat.ns, &seat.user, client.info.as_deref(), client.guest).await;
                 }
-                let (received_up_to, replay, gaps, former) = (seat.seam, Vec::new(), Vec::new(), FormerSession::None);
+                let (received_up_to, replay, former) = (seat.seam, Vec::new(), FormerSession::None);
                 Ok(SessionAwaitingSocket {
                     seat,
                     pid,
                     received_up_to,
                     transport_loss: None,
                     replay,
-                    gaps,
                     is_inherited: false,
                     former,
                     last_node: None,

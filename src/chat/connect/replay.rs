@@ -39,6 +39,7 @@ impl Chat {
             events.push((*at, self.encode_member_notice(room, *at, notice)));
         }
         let last_notice = events.iter().map(|(at, _)| *at).max();
+        events.extend(self.replay_gap_notices(seat, missed));
         let own = notices.user_events.iter().filter(|event| seat.gets_user_event(&client.rights, &event.change));
         let own: HashMap<Position, EventEncodings> =
             own.map(|it| (it.position, self.encoder.encode_user_event(&seat.user, it))).collect();
@@ -69,13 +70,20 @@ impl Chat {
         }
     }
 
-    /// One event for each room whose replay omits member events or changes.
-    pub(super) fn replay_gap_notices(&self, seat: &Seat, missed: &Replay) -> Vec<EventEncodings> {
+    /// One event for each room whose replay omits member events or changes, at the position of that list's floor.
+    ///
+    /// A client that is cut off before the notice returns with an offset below the floor, and so gets it again. If the
+    /// events are omitted for another reason, the floor is below the whole replay, and the notice comes first.
+    fn replay_gap_notices(&self, seat: &Seat, missed: &Replay) -> Vec<(Position, EventEncodings)> {
         let is_in = |room: &&Room| seat.rooms.binary_search(room).is_ok();
-        let count = |room| self.store.read(|state| state.room(&seat.ns, room).map_or(0, |record| record.members));
-        let members =
-            missed.untold.iter().filter(is_in).map(|room| server_events::member_count_event(room, count(room)));
-        let changes = missed.missed.iter().filter(is_in).map(server_events::missed_changes_event);
-        members.chain(changes).map(EventEncodings::from).collect()
+        let members = missed.untold.iter().filter(is_in).map(|room| {
+            let (floor, record) =
+                self.store.read(|state| (state.member_events_floor(&seat.ns, room), state.room(&seat.ns, room)));
+            (floor, server_events::member_count_event(room, record.map_or(0, |record| record.members)))
+        });
+        let changes = missed.missed.iter().filter(is_in).map(|room| {
+            (self.store.read(|state| state.changes_floor(&seat.ns, room)), server_events::missed_changes_event(room))
+        });
+        members.chain(changes).map(|(floor, event)| (floor.unwrap_or_default(), event.into())).collect()
     }
 }

@@ -85,10 +85,7 @@ impl Chat {
             Ok((missed, notices)) => {
                 let offset = client.offset.as_deref().and_then(|offset| self.encoder.position(offset));
                 let received_up_to = offset.unwrap_or(Position(0));
-                let (replay, gaps) = (
-                    self.encode_replay_events(&seat, client, &missed, &notices),
-                    self.replay_gap_notices(&seat, &missed),
-                );
+                let replay = self.encode_replay_events(&seat, client, &missed, &notices);
                 let transport_loss = Some(self.transport_loss(&seat, before, client.arrived_at));
                 let pid = pid.to_owned();
                 let (is_inherited, former) = (false, FormerSession::None);
@@ -97,7 +94,6 @@ impl Chat {
                     pid,
                     received_up_to,
                     replay,
-                    gaps,
                     transport_loss,
                     is_inherited,
                     former,
