@@ -107,6 +107,19 @@ test("access", withCluster({ nodes: 1, auth: "jwt", settings }, async ({ cluster
     });
   }
 
+  await step("a tab's join outlasts the membership in a conversation, but not in a granted room", async () => {
+    const [bob, phone, granted] = [await connect(), await connect({ rooms: [] }), unique("moim:room")];
+    const tab = await connect({ user: phone.user, rooms: [] });
+    const { room: conversation } = await bob.ok("message", { to: tab.user, text: "hello" });
+    for (const { user } of [bob, tab]) await admin("POST", `/v1/users/${user}/join`, { room: granted });
+    for (const [room, expected] of [[conversation, ["moim:edited"]], [granted, []]]) {
+      const { id } = await bob.ok("message", { room, text: "draft" });
+      await tab.ok("join", { room, only: "session" });
+      await phone.ok("leave", room);
+      assert.deepEqual(names(await during(tab, () => bob.ok("edit", { room, id, text: "edited" }))), expected);
+    }
+  });
+
   await step("a replay has nothing from after the end of a membership", async () => {
     const [ada, bob] = [await connect(), await connect()];
     const { room, id } = await bob.ok("message", { to: ada.user, text: "one" });

@@ -198,8 +198,13 @@ impl State {
         self.put_row(keys::former_member_key(ns, user, room), &spans);
         self.put_row(keys::leave_index_key(ns, room, self.position), user);
         self.delete_membership_rows(ns, user, room);
-        self.record_member_event(ns, room, user, RoomEntryBody::Left, |record| record.members -= 1, effects);
+        let record =
+            self.record_member_event(ns, room, user, RoomEntryBody::Left, |record| record.members -= 1, effects);
         effects.push(Effect::Member { ns: ns.clone(), user: user.clone(), room: room.clone(), joined: false });
+        // A grant ends with the membership, but a session that has entered a conversation stays in it.
+        if record.entered > 0 && self.conversation(ns, room).is_some() {
+            effects.push(Effect::Granted { ns: ns.clone(), user: user.clone(), room: room.clone() });
+        }
     }
 
     /// Adds the end of a membership to its user's events. A room without member events drops the span at once, so the

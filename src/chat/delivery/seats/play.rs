@@ -2,11 +2,8 @@
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
-use moim_raft::{
-    command::{
-        AttachedSession, Effect, Namespace, Position, Room, RoomEntry, SessionEpoch, Sid, Stamp, UnseatReason, User,
-    },
-    state::Conversation,
+use moim_raft::command::{
+    AttachedSession, Effect, Namespace, Position, Room, RoomEntry, SessionEpoch, Sid, Stamp, UnseatReason, User,
 };
 
 use super::{
@@ -125,10 +122,7 @@ impl Seats {
             if joined {
                 record.rooms.member_of.insert(room.clone())
             } else {
-                // A session that has entered a conversation stays in it.
-                if !(Conversation::has_room_name_prefix(room) && record.rooms.entered.contains(room)) {
-                    record.rooms.granted.remove(room);
-                }
+                record.rooms.granted.remove(room);
                 record.rooms.member_of.remove(room)
             };
             tables.update_room_index(&sid, ns, room);
