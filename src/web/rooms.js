@@ -68,7 +68,7 @@ function enter(name) {
 }
 
 function openRoom(room) {
-  $("actions").close();
+  if ($("actions").open) $("actions").close();
   write(null);
   // A text that was written while no room was open is kept for this one.
   const early = current ? "" : $("text").value;
