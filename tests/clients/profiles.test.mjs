@@ -80,7 +80,7 @@ test("client libraries", { timeout: 300_000 }, withCluster({ auth: "jwt", start:
   Object.assign(cluster.settings, { "jwt.keys": keyFile, "jwt.leeway": "0s" });
   for (const node of cluster.nodes) node.start();
   await cluster.allReady();
-  const haproxy = await Haproxy.start(cluster, { mode: "offered", check: "inter 300ms fall 3 rise 1" });
+  const haproxy = await Haproxy.start(cluster, { mode: "offered" });
   cleanup(() => haproxy.close());
   const [one, two] = cluster.nodes;
 

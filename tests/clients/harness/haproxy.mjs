@@ -35,11 +35,10 @@ ${nodes.map((node) => `  server ${node.name} 127.0.0.1:${node.client} ${send}`).
 `;
 
 /// The file that `scripts/deploy/` offers to operators, with this cluster's addresses.
-function offered({ check }, port, nodes, control) {
+function offered(_options, port, nodes, control) {
   const text = readFileSync(new URL("../../../scripts/deploy/haproxy.cfg", import.meta.url), "utf8")
     .replace("global\n", `global\n  stats socket ${control} mode 600\n`)
     .replace("bind :80", `bind 127.0.0.1:${port}`)
-    .replace("inter 2s fall 3 rise 1", check)
     .replaceAll("backend moim", "backend nodes");
   return nodes.reduce((text, node, nth) => text.replace(`${"abc"[nth]} 10.0.0.${nth + 1}:3000`, `${node.name} 127.0.0.1:${node.client}`), text);
 }
@@ -47,7 +46,7 @@ function offered({ check }, port, nodes, control) {
 export class Haproxy {
   /// `check` says how soon a node counts as gone. The default suits tests that stop nodes; on a busy machine it also
   /// removes a node that is only slow. `alive` is the path that is asked and the status that is expected.
-  /// `send` is the option of HAProxy with which it says for whom it connects.
+  /// `send` is the option of HAProxy with which it says for whom it connects. The mode "offered" takes none of these.
   static async start(cluster, { mode = "http", check = "inter 200ms fall 1 rise 1", send = "", alive = {} } = {}) {
     const program = requireProgram("haproxy");
     const haproxy = new Haproxy();
