@@ -14,12 +14,12 @@ const SITE = new URL("../../../scripts/deploy/nginx.conf", import.meta.url);
 /// The site with this cluster's addresses in the place of its own.
 function site(port, nodes) {
   let text = readFileSync(SITE, "utf8").replace("listen 80;", `listen 127.0.0.1:${port};`);
-  nodes.forEach((node, nth) => (text = text.replace(`10.0.0.${nth + 1}:3000`, `127.0.0.1:${node.client}`)));
+  nodes.forEach((node, nth) => (text = text.replaceAll(`10.0.0.${nth + 1}:3000`, `127.0.0.1:${node.client}`)));
   return text;
 }
 
 /// Everything that nginx writes is in the cluster's folder, so that it needs no rights and leaves nothing.
-const main = (folder, sitePath) => `
+export const mainConfig = (folder, sitePath) => `
 ${process.getuid?.() === 0 ? "user root;" : ""}
 daemon off;
 pid ${folder}/nginx.pid;
@@ -40,7 +40,7 @@ export class Nginx {
     const port = await freePort();
     const [own, sitePath] = ["nginx.conf", "site.conf"].map((name) => join(cluster.folder, name));
     writeFileSync(sitePath, site(port, cluster.nodes));
-    writeFileSync(own, main(cluster.folder, sitePath));
+    writeFileSync(own, mainConfig(cluster.folder, sitePath));
     nginx.url = `http://127.0.0.1:${port}`;
     nginx.child = spawnGuarded(BIN, ["-c", own, "-e", join(cluster.folder, "nginx.log")], { logFile: join(cluster.folder, "nginx.out") });
     await eventually("nginx answers", async () => (await http(port, "/readyz")).status === 200);
