@@ -7,7 +7,8 @@
 #   kubectl create secret generic moim --from-file=cluster.secret --from-file=jwt.secret --from-file=operators
 #   kubectl apply -f kubernetes.yaml
 #
-# "kubectl rollout restart statefulset/moim" restarts one node after another, each when the one before it is ready.
+# A rollout replaces moim-2, moim-1 and moim-0 in turn, and waits only for the pods that it has already replaced. If moim-0 is not
+# ready, it still deletes moim-2, which ends the quorum. So run "moim status --check-all" before each pod: upgrades.md has the commands.
 
 apiVersion: v1
 kind: Service
@@ -34,7 +35,7 @@ spec:
     - { name: peers, port: 3200, targetPort: peers }
     - { name: admin, port: 3100, targetPort: admin }
 ---
-# One of the three nodes may be missing.
+# One of the three nodes may be evicted, as by "kubectl drain". Rollouts ignore this budget.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -52,7 +53,8 @@ metadata:
 spec:
   replicas: 3
   serviceName: moim-peers
-  # All nodes start at once, because the first one is not ready without a second. Updates still go one by one.
+  # All nodes start at once, because the first one is not ready without a second. The top of this file says what that means
+  # for a rollout.
   podManagementPolicy: Parallel
   selector:
     matchLabels: { app.kubernetes.io/name: moim }
