@@ -28,6 +28,9 @@ strace          | strace                                      | failing system c
 mkfs.ext4       | e2fsprogs                                   | power cuts, full disks
 mkfs.xfs        | xfsprogs                                    | power cuts on XFS
 mount           |                                             | power cuts, full disks (as root)
+ip              | iproute2                                    | faults of hosts
+nft             | nftables                                    | faults of hosts
+unshare         | util-linux                                  | faults of hosts
 '
 TOOLS=$PWD/target/tools
 # Debian leaves the folders of servers out of an ordinary user's PATH.

@@ -2,11 +2,11 @@
 import { request } from "node:http";
 import { secretsIn } from "./secrets.mjs";
 
-export function http(port, path, { method = "GET", headers = {}, body, timeout = 20_000 } = {}) {
+export function http(port, path, { host = "127.0.0.1", method = "GET", headers = {}, body, timeout = 20_000 } = {}) {
   return new Promise((resolve, reject) => {
     const payload = body === undefined ? undefined : JSON.stringify(body);
     const type = payload === undefined ? {} : { "content-type": "application/json" };
-    const req = request({ host: "127.0.0.1", port, path, method, agent: false, headers: { ...type, ...headers } }, (res) => {
+    const req = request({ host, port, path, method, agent: false, headers: { ...type, ...headers } }, (res) => {
       let text = "";
       res.setEncoding("utf8");
       res.on("data", (data) => (text += data));

@@ -43,10 +43,13 @@ export async function overEachTransport(url, clients) {
 
 export class Load {
   /// Connects all clients, each in two of the rooms, and starts the traffic. `auth` is what they say beside their names.
-  static async start({ urls, clients = 100, rooms = 20, rate = 50, helper = false, ns = "/", auth = {}, options = {} }) {
+  /// `body` gives the text of a client's nth message.
+  static async start({ urls, clients = 100, rooms = 20, rate = 50, helper = false, ns = "/", auth = {}, options = {}, body = () => "a line of chat" }) {
     const load = new Load();
     load.ledger = new Ledger();
     load.stopped = false;
+    load.paused = false;
+    load.body = body;
     load.prefix = unique("load");
     load.members = await Promise.all(
       Array.from({ length: clients }, async (_, i) => {
@@ -60,7 +63,7 @@ export class Load {
           await client.ok("join", room);
           load.ledger.joined(name, room);
         }
-        return { name, client, rooms: own, n: 0, sends: false, last: undefined };
+        return { name, client, rooms: own, n: 0, sends: false, last: undefined, sentAt: 0, longestWait: 0 };
       }),
     );
     load.running = load.run(1000 / rate);
@@ -73,10 +76,14 @@ export class Load {
       const member = this.members[turn % this.members.length];
       const room = member.rooms[Math.floor(turn / this.members.length) % member.rooms.length];
       // Each client sends one message at a time, so that a retry cannot pass a later message. On a slow machine it misses turns.
-      if (!member.sends) {
+      if (!member.sends && !this.paused) {
         member.sends = true;
-        const sent = publish(this.ledger, member.name, member.client, room, { n: ++member.n, body: "a line of chat" });
-        member.last = sent.catch((error) => this.ledger.wrong.push(error.message)).finally(() => (member.sends = false));
+        member.sentAt = performance.now();
+        const sent = publish(this.ledger, member.name, member.client, room, { n: ++member.n, body: this.body(member.n) });
+        member.last = sent.catch((error) => this.ledger.wrong.push(error.message)).finally(() => {
+          member.sends = false;
+          member.longestWait = Math.max(member.longestWait, performance.now() - member.sentAt);
+        });
       }
       next += every;
       await sleep(Math.max(0, next - performance.now()));
