@@ -10,6 +10,7 @@
 #   clients   20   stock clients during random faults for 10 minutes; a client in Rust (which needs libssl-dev and pkg-config), a
 #                  project outside the checkout, the Debian package, also in a real systemd (as root, with Debian's packages
 #                  systemd-container and debootstrap); kubernetes.yaml in a real API server (fetched with micromamba, if there is one)
+#   hosts     25   each fault of a disk, link or machine on hosts in network namespaces, and random pairs of them (as root)
 #   peer      13   our log beside an independent one, on the same random operations
 #   fuzz       9   damaged input for our parsers, 20 seconds for each kind
 #   api       25   the API of both crates beside that of the last release; most of it builds cargo-semver-checks, once
@@ -37,6 +38,11 @@ clients() {
     MOIM_TEST_SECONDS=${MOIM_TEST_SECONDS:-600} npm run nightly --prefix tests/clients
 }
 
+hosts() {
+  cargo build --release --locked && npm ci --prefix tests/clients --no-audit --no-fund &&
+    MOIM_BIN=$PWD/target/release/moim npm run nightly:hosts --prefix tests/clients
+}
+
 peer() { cargo clippy --locked -p moim-peer --all-targets -- -D warnings && cargo test --locked -p moim-peer; }
 
 fuzz() { scripts/fuzz.sh 20; }
@@ -54,11 +60,11 @@ release() {
 }
 
 parts=("$@")
-[ $# -gt 0 ] || parts=(store clients peer fuzz api release)
+[ $# -gt 0 ] || parts=(store clients hosts peer fuzz api release)
 for part in "${parts[@]}"; do
   case $part in
-    store | clients | peer | fuzz | api | release) ;;
-    *) echo "nightly.sh: there is no part $part: store, clients, peer, fuzz, api or release" >&2; exit 2 ;;
+    store | clients | hosts | peer | fuzz | api | release) ;;
+    *) echo "nightly.sh: there is no part $part: store, clients, hosts, peer, fuzz, api or release" >&2; exit 2 ;;
   esac
 done
 # shellcheck disable=SC2119 # The argument is optional.
