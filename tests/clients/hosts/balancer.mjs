@@ -8,7 +8,7 @@ import { mainConfig } from "../harness/nginx.mjs";
 import { eventually } from "../harness/wait.mjs";
 import { ROUTER } from "./network.mjs";
 
-export const BALANCER_URL = `http://${ROUTER}`;
+export const BALANCER_URL = `http://${ROUTER}:80`;
 /// Settings of the nodes, which decide when a client itself detects a dead connection.
 export const PINGS = {
   default: {},

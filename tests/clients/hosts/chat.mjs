@@ -24,14 +24,19 @@ export class Chat {
     chat.pollingFirst = await startLoad(2 * nodes.length, ["polling", "websocket"]);
     chat.loads = [chat.webSocket, chat.pollingFirst];
     chat.members = chat.loads.flatMap(({ members }) => members);
+    for (const { name, client } of chat.members) {
+      client.socket.on("disconnect", (reason) => {
+        console.log(`${new Date().toISOString()} ${name} lost its ${client.manager.engine.transport.name} to ${client.last.node}: ${reason}`);
+      });
+    }
     return chat;
   }
 
   /// Waits until each client has the acks of `count` messages that it sends from now on, one after another.
-  async everyoneIsServed(count = 2) {
-    const targets = this.members.map(({ n }) => n + count);
+  async everyoneIsServed(count = 2, members = this.members) {
+    const targets = members.map(({ n }) => n + count);
     await eventually("every client is served", () => {
-      const waiting = this.members.filter(({ n, sends }, i) => (sends ? n - 1 : n) < targets[i]);
+      const waiting = members.filter(({ n, sends }, i) => (sends ? n - 1 : n) < targets[i]);
       if (waiting.length > 0) throw new Error(`clients wait on ${[...new Set(waiting.map(({ client }) => client.last.node))]}`);
       return true;
     });

@@ -7,7 +7,7 @@ import { secret } from "../harness/secrets.mjs";
 import { newSecret } from "../harness/tokens.mjs";
 import { eventually } from "../harness/wait.mjs";
 import { attempt, compile, run } from "./command.mjs";
-import { Host } from "./host.mjs";
+import { Host, REFUSED } from "./host.mjs";
 import { ROUTER, attach, createRouter, removeFilters } from "./network.mjs";
 
 const SETTINGS = {
@@ -91,8 +91,17 @@ export class HostCluster extends Cluster {
     return attempt(BIN, [...args, "--admin", admins.join(), "--admin-token-file", TOKEN_FILE]);
   }
 
-  rollingRestart(...options) {
+  tryRollingRestart(...options) {
     return this.command(this.nodes, "rolling-restart", "--restart", "kill -TERM $(cat /run/{name}.pid)", ...options);
+  }
+
+  /// Runs a rolling restart as soon as it agrees to begin. It refuses while a node responds slowly, as on a busy machine.
+  rollingRestart(...options) {
+    return eventually("the rolling restart begins", async () => {
+      const result = await this.tryRollingRestart(...options);
+      assert.notEqual(result.code, REFUSED, result.stderr);
+      return result;
+    }, { every: 500 });
   }
 
   /// Mends the network and the disks, and resumes or starts each node that has not refused to run.

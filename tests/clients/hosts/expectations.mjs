@@ -9,7 +9,7 @@ const POLL_INTERVAL = 300;
 
 /// Waits until the log, the metric, `/v1/cluster` and `moim status` have each named the cause of a node's stall.
 export async function stallIsReported(cluster, node, cause) {
-  const sentence = new RegExp(`(?=.*is stalled).*${cause === "link" ? "links? to node\\d" : cause}`);
+  const sentence = new RegExp(`(?=.*is stalled).*${cause === "link" ? "link to (node\\d|the leader)" : cause}`);
   const row = async () => (await cluster.admin(node, "/v1/cluster")).nodes.find(({ name }) => name === node.name);
   const signals = {
     "the log": () => node.log().split("\n").some((line) => line.includes("WARN") && sentence.test(line)),
@@ -59,7 +59,7 @@ export async function reportedDown({ cluster, hit: [{ name }], others }) {
 }
 
 export async function rollingRestartRefuses({ cluster }) {
-  const { code, stdout, stderr } = await cluster.rollingRestart();
+  const { code, stdout, stderr } = await cluster.tryRollingRestart();
   assert.equal(code, REFUSED, `rolling-restart: ${stdout}${stderr}`);
   assert.deepEqual(cluster.nodes.flatMap(({ exits }) => exits), [], "no node was restarted");
 }

@@ -9,6 +9,7 @@
 //   keepsLeader   there must be no election
 //   keepsClients  no client may be disconnected
 //   mayRefuse     a hit node may end with code 3, and stay out
+//   stopsPolling  ready nodes cannot proxy to each other, so only WebSocket clients must be served while it lasts
 //   losesData     Raft cannot survive it, so only `expect` is checked
 //   combines      it can be one of a random pair
 import { sleep } from "../harness/wait.mjs";
@@ -73,8 +74,12 @@ for (const [role, hits] of Object.entries(ROLES)) {
 addCombinable("mtu-inbound", "packets above 1400 bytes to a follower are lost",
   { hits: ROLES.follower, inject: inbound(DROP_LARGE), expect: expect.stalled("link") });
 addCombinable("partial", "the link between the leader and one follower is down", { hits: ROLES.follower, inject: oneLink(DROP), keepsLeader: true });
-add("partial-five", "of five nodes, only one follower still has links",
-  { cluster: { nodes: 5 }, hits: ({ cluster, follower }) => cluster.others(follower), inject: ({ hit }) => filter(oneWay(hit, hit, DROP)) });
+add("partial-five", "of five nodes, only one follower still has links", {
+  cluster: { nodes: 5 },
+  hits: ({ cluster, follower }) => cluster.others(follower),
+  inject: ({ hit }) => filter(oneWay(hit, hit, DROP)),
+  stopsPolling: true,
+});
 add("split-five", "of five nodes, the leader and a follower are partitioned from the rest",
   { cluster: { nodes: 5 }, hits: leaderAndFollower, inject: separate(DROP), expect: expect.released });
 addCombinable("reject-one", "a firewall resets the link between the leader and one follower",
@@ -127,7 +132,7 @@ add("move-and-back", "a follower restarts at an unreachable address, and then at
 
 // Snapshots and clones.
 add("old-folder", "a follower restarts with an old copy of its data folder",
-  { hits: ROLES.follower, inject: scenario.rollBack("data"), expect: expect.refused(/went back|copy/), mayRefuse: true });
+  { hits: ROLES.follower, inject: scenario.rollBack("data"), expect: expect.refused(/went back|is older than/), mayRefuse: true });
 for (const [role, hits] of Object.entries(ROLES)) {
   add(`old-disk-${role}`, `the ${role} restarts from a snapshot of its disk`,
     { hits, inject: scenario.rollBack(), expect: expect.refused(/went back/), mayRefuse: true });

@@ -41,7 +41,8 @@ export async function runTrial({ folder, faults: names, seconds = 0, seed = 0, b
 
   log(`${leader.name} leads; hit: ${hit.map(({ name }) => name)}`);
   await step("inject", async () => Promise.all(faults.map((fault, i) => fault.inject(contexts[i]))));
-  if (single && !single.losesData) await step("during the fault", () => chat.everyoneIsServed());
+  const { members } = single?.stopsPolling ? chat.webSocket : chat;
+  if (single && !single.losesData) await step("during the fault", () => chat.everyoneIsServed(2, members));
   if (single?.expect && failures.length === 0) await step("during the fault", () => single.expect(contexts[0]));
   await duration;
   const [signals, terms, disconnects] = [stopRecording(), highestTerm(cluster) - before.term, chat.disconnects - before.disconnects];
