@@ -143,6 +143,9 @@ features! {
     SCOPED_MIDS = 8;
     /// A session without profile data keeps the stored profile.
     KEPT_PROFILES = 8;
+
+    /// A cold start skips positions, so that no id is assigned twice after all nodes went back in time.
+    COLD_STARTS = 9;
 }
 
 /// A range of levels, both ends included.

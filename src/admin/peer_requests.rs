@@ -14,7 +14,7 @@ use super::node_actions;
 use crate::{
     chat::external::emit::EmitRequest,
     node::{Node, upgrade::UpgradeClientImpact},
-    observe::{latency_and_disk, metrics::PortCertificateExpiry},
+    observe::metrics::PortCertificateExpiry,
     peer,
     peer::{JsonText, PEER_QUERY_TIMEOUT, PeerRequest, PeerResponse},
 };
@@ -79,11 +79,11 @@ pub struct NodeVitals {
 }
 
 impl NodeVitals {
-    fn of(node: &Node) -> Self {
+    async fn of(node: &Node) -> Self {
         let metrics = &node.chat.metrics;
         let (commit, sync) = metrics.slowest_commit_and_sync();
         Self {
-            disk: latency_and_disk::disk_used_percent(&node.config.data),
+            disk: node.disk_usage.read(&node.store, &node.config.data).await.used_percent,
             commit_ms: commit.as_millis() as u64,
             sync_ms: sync.as_millis() as u64,
             replays_refused: metrics.refused_replay_count(),
@@ -93,9 +93,11 @@ impl NodeVitals {
 }
 
 impl NodeStatusReport {
-    fn of(node: &Node) -> Self {
-        let status = node.store.status();
-        let why: Vec<String> = node.health.not_ready_reasons().into_iter().map(|reason| reason.why).collect();
+    async fn of(node: &Node) -> Self {
+        let vitals = NodeVitals::of(node).await;
+        let (status, reasons) = (node.store.status(), node.health.not_ready_reasons());
+        let stall = node.store.progress().stall.filter(|_| reasons.iter().all(|reason| reason.word != "stalled"));
+        let why: Vec<String> = reasons.into_iter().map(|reason| reason.why).collect();
         Self {
             committed: status.committed,
             applied: status.applied,
@@ -107,9 +109,9 @@ impl NodeStatusReport {
             draining: node.health.is_draining(),
             ready: why.is_empty(),
             why,
-            warnings: node_warnings(node, &status),
+            warnings: stall.iter().map(ToString::to_string).chain(node_warnings(node, &status)).collect(),
             note: status.learner,
-            vitals: Some(NodeVitals::of(node)),
+            vitals: Some(vitals),
             upgraded: node.upgrade.client_impact(),
         }
     }
@@ -131,7 +133,7 @@ pub async fn respond_to_peer(node: Arc<Node>, request: Bytes) -> Bytes {
 
 async fn handle_peer_request(node: &Arc<Node>, request: PeerRequest) -> PeerResponse {
     match request {
-        PeerRequest::About => PeerResponse::About(JsonText::of(&NodeStatusReport::of(node))),
+        PeerRequest::About => PeerResponse::About(JsonText::of(&NodeStatusReport::of(node).await)),
         PeerRequest::Transport(epoch) => {
             let transport = node.chat.seats.get(&epoch).and_then(|seat| seat.transport());
             let word = transport.map(|it| if it.is_websocket() { "websocket" } else { "polling" });

@@ -8,17 +8,16 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::{StatusCode, header};
-use moim_raft::{NodeId, StoreStatus, raft::Peer, state};
+use moim_raft::{NodeId, Store, StoreStatus, raft::Peer, state};
 use schemars::JsonSchema;
 use serde::Serialize;
-use tokio::task::spawn_blocking;
 
 use super::{
     access_control::AdminCaller,
     deploy_summary::DeploySummary,
     peer_requests::{self, NodeStatusReport},
     request_response::{AdminFailure, AdminReadRequest, AdminReadResponse, QueryParams},
-    status_types::{ClusterStatus, DivergedStatus, DrainHolder, NodeStatus},
+    status_types::{ClusterStatus, DivergedStatus, DrainHolder, NodeStatus, StallStatus},
 };
 use crate::{
     auth::operators::Role,
@@ -46,9 +45,20 @@ pub async fn cluster_status(
         read.node.observers.events.node_starts_since(read.node.store.time().saturating_sub(CRASH_LOOP_WINDOW_MS));
     seen.map(|(nodes, drain, position, deploy)| {
         let mut cluster = build_cluster_status(&status, caller.role(), members, &reports, &nodes, drain, position.0);
-        cluster.nodes.iter_mut().for_each(|node| warn_of_crash_loops(node, &starts));
+        for node in &mut cluster.nodes {
+            add_stall(node, &read.node.store);
+            warn_of_crash_loops(node, &starts);
+        }
         ClusterStatus { deploy, ..cluster }
     })
+}
+
+/// Adds the stall that a node reports in its probes. They may get through where its full report does not.
+fn add_stall(node: &mut NodeStatus, store: &Store) {
+    let Some(stall) = node.id.parse().ok().and_then(|id| store.stall_of(id)) else { return };
+    node.warnings.get_or_insert_with(|| vec![stall.to_string()]);
+    node.stall =
+        Some(StallStatus { cause: stall.cause.as_str().into(), ms: stall.age.as_millis() as u64, peers: stall.peers });
 }
 
 /// Warns of a node in a crash loop. Each start may seem healthy by itself.
@@ -104,6 +114,7 @@ fn build_cluster_status(
             vitals: about.and_then(|about| about.vitals.clone()),
             warnings: about.map(|about| about.warnings.clone()),
             upgraded: about.and_then(|about| about.upgraded.clone()),
+            stall: None,
         }
     };
     let mut rows: Vec<NodeStatus> = members.into_iter().map(row).collect();
@@ -182,11 +193,10 @@ pub async fn list_reconnect_gaps(
 
 /// `GET /metrics`
 pub async fn serve_metrics(State(node): State<Arc<Node>>) -> Response {
-    let store = node.store.clone();
-    // The files are measured on another thread, because a file system that hangs must not block the runtime.
-    let measures = spawn_blocking(move || store.gauges()).await.unwrap_or_default();
+    let measures = node.disk_usage.read(&node.store, &node.config.data).await.gauges;
     let text = node.chat.metrics.encode_text(&GaugeValues {
         status: node.store.status(),
+        stall: node.store.progress().stall,
         sockets: node.chat.seats.len(),
         ready: node.health.check_ready().is_ok(),
         bus_dropped: node.store.bus_dropped(),

@@ -96,6 +96,20 @@ pub struct NodeStatus {
     pub warnings: Option<Vec<String>>,
     /// Outcome of the upgrade in place that started the node's process: connections that were kept and closed.
     pub upgraded: Option<UpgradeClientImpact>,
+    /// Stage at which the node makes no progress. `why` or `warnings` has a sentence about it.
+    pub stall: Option<StallStatus>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default, rename = "Stall")]
+pub struct StallStatus {
+    /// `disk`, `link` or `apply`.
+    pub cause: Cow<'static, str>,
+    /// Names of the nodes at the other end of the link.
+    pub peers: Vec<String>,
+    /// Age of the oldest entry that waits at this stage, in milliseconds.
+    pub ms: u64,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]

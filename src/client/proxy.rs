@@ -246,6 +246,11 @@ impl Proxy {
         self.len() == 0
     }
 
+    /// Ends all requests and WebSockets that are in flight, because this node may not get their bytes through.
+    pub(crate) fn cut_all(&self) {
+        self.0.watched.lock().drain().for_each(|(_, watch)| watch.watch_ended.cancel());
+    }
+
     /// Ends all tunnels and waits for their tasks.
     pub async fn close(&self) {
         self.0.stop.cancel();

@@ -30,7 +30,7 @@ use crate::{
     chat::{Chat, delivery::graceful_close},
     client::{BalancerProbes, Proxy, Transport, accept::listener::AppRouteRequestTracker},
     config,
-    observe::health::NodeHealth,
+    observe::health::{self, NodeHealth},
 };
 
 /// Timeout for a stopping node to get the drain token. It can drain without one.
@@ -135,6 +135,14 @@ impl Drainer {
     /// Drains a node that is shutting down, with or without the token.
     pub async fn drain_for_shutdown(&self) {
         self.chat.told_to_stop.cancel();
+        let missing = self.store().voters_missing_for_stop().join(", ");
+        let has_quorum = health::recently_seen_leader(&self.store().status()).is_some();
+        if has_quorum && !missing.is_empty() {
+            tracing::warn!(
+                "this stop ends the quorum, because other voters are down or stalled: {missing}. Messages are refused until a \
+                 majority runs again. Run \"moim status --check-all\" before each step of a rollout"
+            );
+        }
         if !self.health.is_draining() {
             self.health.set_draining(true);
             if tokio::time::timeout(

@@ -30,7 +30,10 @@ use crate::{
     config::Config,
     handlers::Handlers,
     limits::capacity::ConnectionCapacity,
-    observe::{client_count_timeline::ClusterTimeline, health::NodeHealth, metrics::PortCertificateExpiry},
+    observe::{
+        client_count_timeline::ClusterTimeline, disk_usage::DiskUsageReader, health::NodeHealth,
+        metrics::PortCertificateExpiry,
+    },
 };
 
 #[doc(hidden)]
@@ -51,6 +54,7 @@ pub struct Node {
     pub observers: PlayObservers,
     /// Number of clients of each node in the last minutes.
     pub timeline: ClusterTimeline,
+    pub(crate) disk_usage: DiskUsageReader,
     pub upgrade: InPlaceUpgradeState,
     /// Certificates of the ports that have one.
     pub certificates: Vec<PortCertificateExpiry>,

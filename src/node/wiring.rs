@@ -95,7 +95,7 @@ impl Node {
             stopping: CancellationToken::new(),
         }));
         let capacity = ConnectionCapacity::new(config.limits.connections, chat.metrics.limit_hits.clone());
-        let health = NodeHealth::new(store.clone(), capacity.clone());
+        let health = NodeHealth::new(store.clone(), capacity.clone(), config.node.isolation);
         let reading = store.clone();
         let proxy = Proxy::new(proxy_callbacks(&chat, config.drain.handler_timeout()))
             .with_upgrade_check(move |node| reading.is_upgrading(node));
@@ -122,6 +122,7 @@ impl Node {
             observers: PlayObservers::default(),
             timeline: ClusterTimeline::default(),
             upgrade,
+            disk_usage: Default::default(),
             certificates: Vec::new(),
             started_at,
             access_check: AccessSettingsChecker::default(),
@@ -153,7 +154,10 @@ fn proxy_callbacks(chat: &Chat, for_work: Duration) -> proxy::ProxyCallbacks {
             let store = dialing.clone();
             async move { store.tunnel(node).await.map_err(std::io::Error::other) }.boxed()
         }),
-        is_up: Arc::new(move |node| reading.read(|state| state.node(node)).is_some_and(|node| node.live)),
+        // The disconnect from a stalled node may be stuck in the tunnel.
+        is_up: Arc::new(move |node| {
+            reading.read(|state| state.node(node)).is_some_and(|node| node.live) && !reading.has_released_clients(node)
+        }),
         close_transport: Arc::new(move |transport| {
             let seats = leaving.seats.on_transport(&transport);
             leaving.report_drained_proxy(&seats);

@@ -5,6 +5,7 @@
 //!   gives the reason.
 //! - A node that is not ready admits no new clients, because it could not serve them. A drain is the exception:
 //!   balancers send clients until they notice it, and the node can still serve them.
+//! - A node that cannot serve for a lasting reason also releases its clients, unless the other nodes are no better.
 //! - A rolling replacement of machines reads "ready" as "the next one may be stopped". So a new node without a vote is
 //!   not ready while the loss of one more voter would cost the quorum. This check ends once the node has been ready.
 //! - A node that was cut off is not ready before it has everything that was committed meanwhile. The others may have
@@ -26,6 +27,7 @@ use moim_raft::{
         divergence::DIVERGENCE_ADVICE,
         limits::{CAUGHT_UP_LAG_MAX, READY_WITHOUT_LEADER_TIMEOUT},
         majority,
+        progress::{ServiceLevel, StallCause},
     },
     raft::Peer,
 };
@@ -50,6 +52,9 @@ pub struct NodeHealth(Arc<NodeHealthInner>);
 struct NodeHealthInner {
     store: Store,
     capacity: ConnectionCapacity,
+    /// The setting `node.isolation`.
+    isolation: Duration,
+    started_at: Instant,
     /// Time at which the current drain began.
     draining: Mutex<Option<Instant>>,
     /// True once the current drain rejects new clients.
@@ -64,13 +69,15 @@ struct NodeHealthInner {
 }
 
 impl NodeHealth {
-    pub fn new(store: Store, capacity: ConnectionCapacity) -> Self {
+    pub fn new(store: Store, capacity: ConnectionCapacity, isolation: Duration) -> Self {
         let no = || AtomicBool::new(false);
         let draining = Mutex::default();
         let (closed, stopping, serving, catching_up, was_ready) = (no(), no(), no(), no(), no());
         Self(Arc::new(NodeHealthInner {
             store,
             capacity,
+            isolation,
+            started_at: Instant::now(),
             draining,
             rejects_clients: closed,
             stopping,
@@ -131,7 +138,14 @@ impl NodeHealth {
         if self.is_draining() {
             add("draining", "this node is being taken out of service".to_owned());
         }
-        let status = self.0.store.status();
+        let (status, progress) = (self.0.store.status(), self.0.store.progress());
+        let has_withdrawn = progress.service != ServiceLevel::Serve || progress.cut_off_for >= self.0.isolation;
+        // A stalled disk is the cause of the reasons that follow. For a link, `isolated` and `stuck` say more.
+        let is_disk = progress.stall.as_ref().is_some_and(|stall| stall.cause == StallCause::Disk);
+        let stalled = || progress.stall.as_ref().map_or(RECOVERING_TEXT.to_owned(), ToString::to_string);
+        if has_withdrawn && is_disk {
+            add("stalled", stalled());
+        }
         if !status.waiting.is_empty() {
             add("forming", status.waiting.clone());
         } else if !status.started || !self.was_ever_ready() {
@@ -145,11 +159,14 @@ impl NodeHealth {
                 add("behind", "this node was cut off, and does not know yet what was committed meanwhile".to_owned());
             }
             Some(silent) if silent < READY_WITHOUT_LEADER_TIMEOUT => {
-                if let Some(time) = status.stuck_for {
+                if let Some(time) = status.stuck_for.filter(|_| !progress.is_cluster_slow) {
                     add("stuck", not_ready_log_stuck_text(time));
                 }
             }
             silent => add("isolated", not_ready_isolated_text(silent, status.refused)),
+        }
+        if has_withdrawn && !is_disk {
+            add("stalled", stalled());
         }
         if let Some(off) = status.clock_off_ms.filter(|off| off.abs() > CLOCK_SKEW_MAX_MS) {
             add("clock", not_ready_clock_skew_text(off));
@@ -173,6 +190,23 @@ impl NodeHealth {
             }
         }
         found
+    }
+
+    /// Reason why this node must disconnect its clients, if there is one. It is not ready then either.
+    pub fn release_reason(&self) -> Option<&'static str> {
+        let (status, progress) = (self.0.store.status(), self.0.store.progress());
+        // A node that has had no contact yet is isolated since its start.
+        let silent = status.silent_for.unwrap_or_else(|| self.0.started_at.elapsed());
+        let stuck = status.stuck_for.filter(|_| !progress.is_cluster_slow).unwrap_or_default();
+        if status.diverged.is_some_and(|found| found.wrong.contains(&status.node)) {
+            Some("this node's state differs from that of the majority")
+        } else if progress.service == ServiceLevel::Release {
+            Some("this node has stalled, and the others have not")
+        } else if silent.max(stuck).max(progress.cut_off_for) >= self.0.isolation {
+            Some("this node has had no contact with a leader for node.isolation")
+        } else {
+            None
+        }
     }
 
     /// Runs forever. Declares the node not ready after a silence of the leader, until the node has caught up.
@@ -219,6 +253,8 @@ impl NodeHealth {
         self.0.store.status().silent_for
     }
 }
+
+const RECOVERING_TEXT: &str = "this node had stalled, and is ready again once it has made progress for a while";
 
 /// Word for a new node whose vote the cluster needs.
 const READYZ_NO_VOTE_WORD: &str = "no_vote";

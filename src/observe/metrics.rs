@@ -83,7 +83,7 @@ pub struct Metrics {
     batch_size: Histogram,
     slowest_commit: RecentMaxDuration,
     slowest_sync: RecentMaxDuration,
-    gauges: Gauges,
+    gauges: parking_lot::Mutex<Gauges>,
 }
 
 /// A counter that follows the increases of a monotonic value.
@@ -212,7 +212,7 @@ impl Default for Metrics {
             ),
             slowest_commit: RecentMaxDuration::default(),
             slowest_sync: RecentMaxDuration::default(),
-            gauges: Gauges::new(&factory),
+            gauges: Gauges::new(&factory).into(),
             registry: factory.0,
         }
     }
@@ -295,7 +295,9 @@ impl Metrics {
 
     /// All metrics in Prometheus' text format.
     pub fn encode_text(&self, now: &GaugeValues) -> String {
-        self.gauges.set(now);
+        // Locked until the end, so that a concurrent scrape does not reset series meanwhile.
+        let gauges = self.gauges.lock();
+        gauges.set(now);
         self.count_store_status_changes(&now.status);
         // Encoding fails only for a metric without a name, and there is none.
         TextEncoder::new().encode_to_string(&self.registry.gather()).unwrap_or_default()

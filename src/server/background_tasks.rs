@@ -120,7 +120,7 @@ impl Node {
     pub(super) async fn run_maintenance(&self) {
         let mut tick = tokio::time::interval(MAINTENANCE_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut was_isolated, mut limits_check, mut status_log) =
+        let (mut has_released, mut limits_check, mut status_log) =
             (false, ClusterLimitsChecker::default(), ClusterStatusLogger::default());
         let mut level = 0;
         loop {
@@ -138,29 +138,19 @@ impl Node {
             self.chat.end_orphaned_sessions();
             let before = std::mem::replace(&mut level, self.store.proposal_level());
             self.chat.save_sockets(level > before);
-            let isolated = self.isolated_for() >= self.config.node.isolation;
-            if isolated && !was_isolated {
-                tracing::warn!(
-                    "this node has had no contact with a leader for node.isolation. All its clients are disconnected, and recover on other nodes"
-                );
+            let release = self.health.release_reason();
+            if let Some(why) = release.filter(|_| !has_released) {
+                tracing::warn!("{why}. All its clients are disconnected, and recover on other nodes");
                 self.disconnect_clients();
             }
-            was_isolated = isolated;
+            has_released = release.is_some();
             self.release_drain_token();
         }
     }
 
-    /// The longer of two times: since this node last received from a leader, and since a leader last received from this
-    /// node.
-    fn isolated_for(&self) -> Duration {
-        let status = self.store.status();
-        // A node that has had no contact yet is isolated since its start.
-        let silent = status.silent_for.unwrap_or_else(|| self.started_at.elapsed());
-        silent.max(status.stuck_for.unwrap_or_default())
-    }
-
     fn disconnect_clients(&self) {
         self.chat.seats.evict_all();
+        self.proxy.cut_all();
         for transport in self.chat.transports.all() {
             transport.cut();
         }

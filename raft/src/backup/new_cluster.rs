@@ -7,12 +7,11 @@ use openraft::storage::RaftLogStorage;
 
 use super::rows_to_back_up::DurableRows;
 use crate::{
-    codec::{self, EnvelopeKind},
     disk::{
         self,
         checkpoint::{AppliedPoint, Checkpoints},
         data_folder_replacement::SuccessorNode,
-        identity::{self, ClusterId, StoredIdentity, new_cluster_id},
+        identity::{ClusterId, StoredIdentity, new_cluster_id},
         log::Log,
         snapshot::{SnapshotReader, Snapshots},
         wal,
@@ -55,10 +54,7 @@ pub(super) async fn create_cluster_from_rows(
     };
     tokio::task::spawn_blocking(build).await.map_err(Error::fatal)??;
     write_initial_log(&dir.join("log"), stored.node).await?;
-    disk::write_atomically(
-        &dir.join(identity::IDENTITY_FILE),
-        &codec::encode_with_envelope(EnvelopeKind::Identity, &stored)?,
-    )?;
+    stored.write_to(dir)?;
     successor.install()?;
     Ok(cluster)
 }

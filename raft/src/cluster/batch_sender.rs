@@ -5,16 +5,19 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use tokio::sync::watch;
+use tokio_util::task::TaskTracker;
 
 use super::{
-    clock::Clock,
+    clock::{self, Clock},
     leader_client::LeaderClient,
     raft_handle::{RaftHandle, map_write_error},
+    rollback::{RollbackCheck, Start},
 };
 use crate::{
     codec::{self, EnvelopeKind},
     command::{Batch, Command},
     error::{Error, Result},
+    level,
     machine::Replica,
     net::{BatchForwardResult, CallRequest, CallResponse, FromLeader, LocalNode, NODE_REMOVED_MESSAGE},
     propose::{OwnBatchProgress, Proposals, Ticket},
@@ -37,6 +40,9 @@ pub(crate) struct BatchSender {
     pub clock: Arc<Clock>,
     pub proposals: Arc<Proposals>,
     pub replica: Arc<Replica>,
+    pub rollback: Arc<RollbackCheck>,
+    /// Tracks writes to the data folder, so that the store waits for them before it unlocks the folder.
+    pub tasks: TaskTracker,
     pub node_info: crate::command::NodeInfo,
     /// True while an incarnation of this node is live.
     pub started: watch::Sender<bool>,
@@ -84,12 +90,11 @@ impl BatchSender {
 
     /// Runs one incarnation, from its first command to its end.
     async fn run_incarnation(&self) -> Result<()> {
-        // The state has caught up by now, so it knows every earlier start of this node.
-        let known = self.replica.read(|state| state.node(self.local.node()).map_or(0, |node| node.incarnation));
-        let incarnation = self.local.identity().next_incarnation(known)?;
+        let is_cold = self.proposals.incarnation() == 0 && self.rollback.wait_until_passed().await == Start::Cold;
+        let incarnation = self.next_incarnation().await?;
         self.proposals.begin_incarnation(incarnation);
         tracing::info!(incarnation, "this node starts in its cluster");
-        let started = vec![Command::Started(self.node_info.clone())];
+        let started = vec![self.start_command(is_cold)];
         let mut batch =
             self.proposals.start_batch(self.local.node(), incarnation, 1, started, vec![Ticket::fire_and_forget()]);
         let mut progress = self.proposals.watch_batch_progress();
@@ -108,6 +113,27 @@ impl BatchSender {
                 _ = over => return Ok(()),
             };
         }
+    }
+
+    /// Stores the next incarnation. The write holds neither a lock nor a thread of the runtime, so that the node still
+    /// responds if its disk hangs.
+    async fn next_incarnation(&self) -> Result<u64> {
+        // The state has caught up by now, so it knows every earlier start of this node.
+        let known = self.replica.read(|state| state.node(self.local.node()).map_or(0, |node| node.incarnation));
+        let write = self.local.identity().incarnation_writer(known);
+        let incarnation = self.tasks.spawn_blocking(write).await.map_err(Error::fatal)??;
+        self.local.identity().set_stored_incarnation(incarnation);
+        Ok(incarnation)
+    }
+
+    fn start_command(&self, is_cold: bool) -> Command {
+        let info = self.node_info.clone();
+        self.replica.read(|state| match is_cold && state.cluster_supports(level::COLD_STARTS) {
+            true => {
+                Command::ColdStarted { info: info.into(), position: state.cold_start_position(clock::wall_clock()) }
+            }
+            false => Command::Started(info),
+        })
     }
 
     /// Sends a batch until this node has applied it or its incarnation has ended.
@@ -188,6 +214,7 @@ impl BatchSender {
 /// stopped.
 pub(crate) async fn stamp_and_append_batch(consensus: &RaftHandle, clock: &Clock, mut batch: Batch) -> Result<u64> {
     consensus.space.check_not_full()?;
+    consensus.check_not_paused()?;
     batch.stamp = clock.batch_stamp();
     let payload = EncodedBatch(Bytes::from(codec::encode_with_envelope(EnvelopeKind::Batch, &batch)?));
     match consensus.raft.client_write(payload).await {

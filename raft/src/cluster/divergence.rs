@@ -4,7 +4,7 @@
 //! a bug that makes `apply` nondeterministic would otherwise only show when two clients get different results. So every
 //! node polls the others for their newest state hashes, and compares them at the highest index that most of them know.
 //!
-//! Invariants: the majority decides. A node whose state differs from that of the majority is *wrong*: it is not ready,
+//! Invariants: the majority decides. A node whose state differs from that of the majority is *wrong*: it serves no clients,
 //! and `leadership` keeps it from leading. If there is no majority, no node counts as wrong, because a cluster must
 //! never be left without a node; but all of them report the difference.
 
@@ -106,15 +106,11 @@ impl DivergenceChecker {
         let before = self.current.send_replace(now.clone());
         match (before, now) {
             (before, Some(now)) if before.as_ref().is_none_or(|before| before.wrong != now.wrong) => {
-                tracing::error!(index = now.index, "{}", describe_divergence(&now, |id| self.node_name(id)));
+                tracing::error!(index = now.index, "{}", describe_divergence(&now, |id| self.consensus.name_of(id)));
             }
             (Some(_), None) => tracing::warn!("the nodes have the same state again"),
             _ => {}
         }
-    }
-
-    fn node_name(&self, id: NodeId) -> String {
-        self.consensus.member_by_id(id).map_or_else(|| format!("{id:016x}"), |peer| peer.name)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Failover: an early election when the leader's process has ended.
 //!
-//! openraft gives a leader a lease of twice [`ELECTION_TIMEOUT`](super::limits::ELECTION_TIMEOUT), and waits for a
+//! A leader has a lease of twice [`ELECTION_TIMEOUT`](super::limits::ELECTION_TIMEOUT), and a voter waits for a
 //! random time after it. That is right for a leader that is only silent. The connections of a process that has ended
 //! are closed at once by its operating system, so a voter that sees the leader's connections end does not have to wait
 //! that long:
@@ -18,19 +18,15 @@
 //! - Safety does not depend on the lease. Voters still compare terms and logs, and a quorum confirms each read. A wrong
 //!   suspicion costs one change of the leader.
 //! - Candidates are staggered, the one with the longest log first, because two candidates of one term split the votes.
+//!   Only the first omits the pre-vote, so the others do not disturb an election that is slower than expected.
 
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use openraft::raft::TransferLeaderRequest;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{sleep, timeout};
 
-use super::{
-    leadership::{Leadership, leader_succession_sort_key},
-    limits::FAILOVER_CANDIDATE_DELAY,
-    majority,
-    raft_handle::RaftHandle,
-};
+use super::{election::Election, leadership::leader_succession_sort_key, majority, raft_handle::RaftHandle};
 use crate::{
     error::Error,
     net::{CallRequest, CallResponse, Lane, LocalNode, Peers, dial},
@@ -39,14 +35,14 @@ use crate::{
 
 /// Interval at which the voters are polled. They may notice the leader's end a moment later than this node.
 const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Timeout of a new connection to the leader. Another voter gets twice as long for its response.
+/// Timeout of a new connection to the leader, in addition to its round trips. Another voter gets twice as long for its response.
 const LEADER_DIAL_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Watches the leader's connections, and responds to other voters that have seen them end.
 pub(crate) struct Failover {
     pub local: Arc<LocalNode>,
     pub consensus: RaftHandle,
-    pub leadership: Arc<Leadership>,
+    pub election: Arc<Election>,
     pub peers: Arc<Peers>,
 }
 
@@ -87,8 +83,8 @@ impl Failover {
     }
 
     fn suspected_leader(&self) -> Option<SuspectedLeader> {
-        let vote = self.consensus.metrics().vote;
-        let (id, peer) = self.consensus.leader()?;
+        let vote = self.consensus.vote();
+        let (id, peer) = self.consensus.leader().filter(|(id, _)| *id == vote.leader_id().voted_for)?;
         let is_voter = self.consensus.voters().iter().any(|(voter, _)| *voter == self.local.node());
         (is_voter && id != self.local.node() && self.local.peer_liveness(id).is_gone()).then_some(SuspectedLeader {
             id,
@@ -97,8 +93,12 @@ impl Failover {
         })
     }
 
+    fn dial_timeout(&self) -> Duration {
+        LEADER_DIAL_TIMEOUT + self.consensus.latency().round_trip * 4
+    }
+
     async fn dial_suspected_leader(&self, leader: &SuspectedLeader) -> LeaderDialOutcome {
-        match timeout(LEADER_DIAL_TIMEOUT, dial(&self.local, &leader.peer.addr, Lane::Call, Some(leader.id))).await {
+        match timeout(self.dial_timeout(), dial(&self.local, &leader.peer.addr, Lane::Call, Some(leader.id))).await {
             Ok(Ok(_)) => LeaderDialOutcome::Alive,
             Ok(Err(Error::Unavailable(_))) => LeaderDialOutcome::Lost,
             Ok(Err(_)) | Err(_) => LeaderDialOutcome::Unknown,
@@ -108,25 +108,25 @@ impl Failover {
     /// Stands for election once a majority has lost the leader. Returns early if the leader is alive.
     async fn campaign_if_majority_agrees(&self, leader: &SuspectedLeader) {
         let rank = loop {
-            match self.dial_suspected_leader(leader).await {
-                LeaderDialOutcome::Alive => return,
-                LeaderDialOutcome::Unknown => {}
-                LeaderDialOutcome::Lost => {
-                    if let Some(rank) = self.rank_if_majority_agrees(leader).await {
-                        break rank;
-                    }
-                }
+            match tokio::join!(self.dial_suspected_leader(leader), self.rank_if_majority_agrees(leader)) {
+                (LeaderDialOutcome::Alive, _) => return,
+                (LeaderDialOutcome::Lost, Some(rank)) => break rank,
+                _ => sleep(FAILOVER_POLL_INTERVAL).await,
             }
-            sleep(FAILOVER_POLL_INTERVAL).await;
         };
-        sleep(FAILOVER_CANDIDATE_DELAY * rank).await;
-        if self.may_campaign(leader) {
-            tracing::info!("a majority has lost the leader {}. This node stands for election", leader.peer.name);
-            // Voters grant a transfer in spite of the lease. openraft ignores it if this node has voted since.
-            let transfer = TransferLeaderRequest::new(leader.vote, self.local.node(), None);
-            // An error means that Raft has stopped, which is reported elsewhere.
-            _ = self.consensus.raft.handle_transfer_leader(transfer).await;
+        *self.election.lost_leader.lock() = Some(leader.vote);
+        sleep(self.consensus.latency().election_round() * rank).await;
+        if !self.may_campaign(leader) {
+            return;
         }
+        tracing::info!("a majority has lost the leader {}. This node stands for election", leader.peer.name);
+        if rank > 0 {
+            return self.election.campaign().await;
+        }
+        // Voters grant a transfer in spite of the lease. openraft ignores it if this node has voted since.
+        let transfer = TransferLeaderRequest::new(leader.vote, self.local.node(), None);
+        // An error means that Raft has stopped, which is reported elsewhere.
+        _ = self.consensus.raft.handle_transfer_leader(transfer).await;
     }
 
     /// Returns this node's rank as a candidate if a majority of the voters has lost the leader. Nodes of earlier
@@ -135,7 +135,7 @@ impl Failover {
         let (me, voters) = (self.local.node(), self.consensus.voters());
         let request = CallRequest::HasLost { term: leader.vote.leader_id().term };
         let poll = async |(id, peer): &(NodeId, Peer)| {
-            let response = self.peers.call(*id, &peer.addr, &request, LEADER_DIAL_TIMEOUT * 2).await;
+            let response = self.peers.call(*id, &peer.addr, &request, self.dial_timeout() * 2).await;
             let Ok(CallResponse::Lost(last)) = response else { return None };
             Some((*id, last?))
         };
@@ -151,20 +151,19 @@ impl Failover {
     /// Stands for election when the lease has ended. This never disturbs a leader that is alive: it begins with a
     /// pre-vote, which each voter refuses while its own lease lasts.
     async fn campaign_after_lease(&self, leader: &SuspectedLeader) {
-        let lease = Duration::from_millis(self.consensus.raft.config().election_timeout_max);
         let others = self.consensus.voters().into_iter().filter(|(id, _)| *id != leader.id);
         let rank =
             candidate_rank(leader.id, (self.local.node(), 0), &others.map(|(id, _)| (id, 0)).collect::<Vec<_>>());
-        let last_contact = self.consensus.last_cluster_contact().unwrap_or_else(Instant::now);
-        // Half a stagger more, because the others may have had their last contact with the leader a moment later.
-        sleep_until(last_contact + lease + FAILOVER_CANDIDATE_DELAY / 2 + FAILOVER_CANDIDATE_DELAY * rank).await;
-        if self.may_campaign(leader) {
-            _ = self.consensus.raft.trigger().elect(true).await;
+        let round = self.consensus.latency().election_round();
+        // Half a round more, because the others may have had their last contact with the leader a moment later.
+        sleep(self.election.lease_left() + round / 2 + round * rank).await;
+        if self.may_campaign(leader) && self.election.lease_left().is_zero() {
+            self.election.campaign().await;
         }
     }
 
     fn may_campaign(&self, leader: &SuspectedLeader) -> bool {
-        self.consensus.metrics().vote == leader.vote && self.leadership.unfit_reason(self.local.node()).is_none()
+        self.consensus.vote() == leader.vote && self.election.may_campaign(false)
     }
 
     fn last_log_index(&self) -> u64 {

@@ -148,7 +148,8 @@ impl Formation {
         let belongs = self.cluster_binding();
         match belongs.clone() {
             ClusterBinding::Nowhere if initialized => Err(Error::refused(format!(
-                "the data folder {} has a Raft log but belongs to no cluster: its identity file was replaced. Restore it",
+                "the data folder {} has a Raft log but belongs to no cluster: its identity file was replaced. Move the folder \
+                 aside, and start with an empty one",
                 self.local.dir().display()
             ))),
             ClusterBinding::Proposed { cluster, .. } if initialized => {

@@ -8,6 +8,7 @@
 //! | it was removed from the cluster | the state, or a report of another node | never |
 //! | its state differs from that of the majority | [`divergence`](crate::cluster::divergence) | never |
 //! | its wall clock is wrong | [`clock`](crate::cluster::clock) | only after the cluster had no leader for a while |
+//! | it has stalled, and the others are well | [`progress`](crate::cluster::progress) | yes: it may have the longest log |
 //!
 //! Invariants:
 //! - Leadership is transferred to fit nodes only, whoever requests it: a drain, an operator, a membership change. The
@@ -24,7 +25,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{
     clock::Clock,
     divergence::DivergenceChecker,
-    limits::{NODE_UP_TIMEOUT, WRONG_CLOCK_CAMPAIGN_DELAY},
+    limits::NODE_UP_TIMEOUT,
+    progress::{ProgressMonitor, ServiceLevel},
     raft_handle::RaftHandle,
 };
 use crate::{
@@ -51,13 +53,14 @@ pub(crate) enum UnfitToLead {
     Removed,
     Diverged,
     WrongClock,
+    Stalled,
 }
 
 impl UnfitToLead {
     /// True if the node may stand for election all the same. `leaderless` is true if the cluster had no leader for a
     /// while.
-    fn may_campaign(self, leaderless: bool) -> bool {
-        self == Self::WrongClock && leaderless
+    pub fn may_campaign(self, leaderless: bool) -> bool {
+        self == Self::Stalled || (self == Self::WrongClock && leaderless)
     }
 }
 
@@ -67,6 +70,7 @@ impl fmt::Display for UnfitToLead {
             Self::Removed => "it was removed from the cluster",
             Self::Diverged => "its state differs from that of the majority",
             Self::WrongClock => "its wall clock is wrong",
+            Self::Stalled => "it has stalled",
         })
     }
 }
@@ -78,6 +82,7 @@ pub(crate) struct Leadership {
     pub clock: Arc<Clock>,
     pub divergence: Arc<DivergenceChecker>,
     pub replica: Arc<Replica>,
+    pub progress: Arc<ProgressMonitor>,
 }
 
 impl Leadership {
@@ -89,7 +94,14 @@ impl Leadership {
         if self.divergence.has_node_diverged(node) {
             return Some(UnfitToLead::Diverged);
         }
-        self.clock.is_voter_skewed(node).then_some(UnfitToLead::WrongClock)
+        if self.clock.is_voter_skewed(node) {
+            return Some(UnfitToLead::WrongClock);
+        }
+        let is_stalled = match node == self.local.node() {
+            true => self.progress.verdict().service != ServiceLevel::Serve,
+            false => self.progress.report_of(node).is_some_and(|report| report.is_degraded && report.stall.is_some()),
+        };
+        is_stalled.then_some(UnfitToLead::Stalled)
     }
 
     /// True if that node was permanently removed from the cluster, as far as this node knows.
@@ -98,17 +110,11 @@ impl Leadership {
             || self.replica.read(|state| state.is_removed(node))
     }
 
-    /// Switches this node's elections on and off, and transfers leadership when another node should lead. Never
-    /// returns.
+    /// Transfers leadership when another node should lead. Never returns.
     pub async fn run(self: Arc<Self>) {
-        let began = Instant::now();
         let mut last_transfer: Option<Instant> = None;
         loop {
-            let unfit = self.unfit_reason(self.local.node());
-            let leaderless =
-                self.consensus.last_cluster_contact().unwrap_or(began).elapsed() >= WRONG_CLOCK_CAMPAIGN_DELAY;
-            self.consensus.raft.runtime_config().elect(unfit.is_none_or(|why| why.may_campaign(leaderless)));
-            let (why, pause) = match unfit {
+            let (why, pause) = match self.unfit_reason(self.local.node()) {
                 Some(why) => (Some(why.to_string()), UNFIT_LEADER_RETRY_DELAY),
                 None => (self.consensus.space.full_reason(), FULL_DISK_LEADER_RETRY_DELAY),
             };
@@ -148,6 +154,10 @@ impl Leadership {
     /// `Refused` with the reason when that node must not lead.
     pub async fn transfer_leadership_to(&self, to: NodeId) -> Result<()> {
         self.check_may_lead(to)?;
+        let is_down = self.consensus.probes.of(to).is_some_and(|node| !node.responds());
+        if is_down && !self.is_up(to) {
+            return Err(Error::refused(format!("{} does not respond", self.consensus.name_of(to))));
+        }
         self.transfer_unchecked(to).await;
         Ok(())
     }
@@ -155,7 +165,7 @@ impl Leadership {
     /// # Errors
     /// `Refused` with the reason when that node must not lead.
     pub fn check_may_lead(&self, node: NodeId) -> Result<()> {
-        let name = || self.consensus.member_by_id(node).map_or_else(|| format!("node {node:016x}"), |peer| peer.name);
+        let name = || self.consensus.name_of(node);
         self.unfit_reason(node).map_or(Ok(()), |why| Err(Error::refused(format!("{} must not lead: {why}", name()))))
     }
 
@@ -167,6 +177,8 @@ impl Leadership {
         format!("it leads, and no other voter could take over{why}")
     }
 
+    /// Stops writes and heartbeats, and notifies the successor. If that one cannot get the end of the log, the followers
+    /// time out and elect a leader, so this also makes a stalled leader step down.
     async fn transfer_unchecked(&self, to: NodeId) {
         if let Err(e) = self.consensus.raft.trigger().transfer_leader(to).await {
             return tracing::warn!("leadership was not transferred: {e}");
@@ -178,12 +190,15 @@ impl Leadership {
         }
     }
 
+    fn is_up(&self, node: NodeId) -> bool {
+        self.consensus.last_response_of(node).is_some_and(|at| at.elapsed() < NODE_UP_TIMEOUT)
+    }
+
     /// The fit voter that can best take over. If several are equally good, it is the one with the next higher id.
     fn best_successor(&self) -> Option<NodeId> {
         let (me, lags) = (self.local.node(), self.consensus.replication_lags());
-        let is_up = |id| self.consensus.last_response_of(id).is_some_and(|at| at.elapsed() < NODE_UP_TIMEOUT);
         let voters = self.consensus.voters().into_iter().map(|(id, _)| id);
-        let able = voters.filter(|id| *id != me && is_up(*id) && self.unfit_reason(*id).is_none());
+        let able = voters.filter(|id| *id != me && self.is_up(*id) && self.unfit_reason(*id).is_none());
         first_in_succession_order(me, able.map(|id| (id, lags.get(&id).copied())))
     }
 }
@@ -215,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unfit_node_campaigns_only_if_its_clock_is_the_reason_and_nobody_leads() {
+    fn a_node_with_a_wrong_clock_campaigns_only_if_nobody_leads() {
         let stands = |why: UnfitToLead| [false, true].map(|leaderless| why.may_campaign(leaderless));
         assert_eq!(stands(UnfitToLead::WrongClock), [false, true]);
         assert_eq!([UnfitToLead::Removed, UnfitToLead::Diverged].map(stands), [[false; 2]; 2]);

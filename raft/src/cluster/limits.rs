@@ -3,18 +3,21 @@
 //!
 //! ```text
 //! time without contact
-//!  0.1 s  HEARTBEAT_INTERVAL     a leader sends a heartbeat this often
-//!  0.6 s  2 ELECTION_TIMEOUT     the leader's lease ends: a follower may vote for another node
-//!  0.9 s  3 ELECTION_TIMEOUT     a follower stands for election; after 1.2 s at the latest
-//!  1 s    NODE_UP_TIMEOUT        a node is not up any more: it can neither take over nor become a voter
-//!  1.5 s  READINESS_TIMEOUT      a node without a leader that has a quorum is not ready: it gets no clients
-//!  3 s    NO_QUORUM_TIMEOUT      such a node refuses proposals at once, instead of letting them wait
-//!         QUIET_LEADER_TIMEOUT   a leader without a quorum pauses its heartbeats, so that others can elect one
-//!         DEAD_NODE_TIMEOUT      a silent learner is removed if a voter with its name is up
-//!  4 s    LEADERLESS_TIMEOUT     a node with a wrong clock may stand for election
-//!  5 s    LOG_HOLD_TIMEOUT       the log is not kept for the node any more
-//! 10 s    LOST_CLUSTER_TIMEOUT   a cluster without a quorum yields to the one that was recovered from it
+//!  0.1 s  HEARTBEAT_INTERVAL            a leader sends a heartbeat this often
+//!  0.6 s  2 ELECTION_TIMEOUT            the leader's lease ends: a follower may vote for another node
+//!  0.9 s  3 ELECTION_TIMEOUT            a follower stands for election; after 1.2 s at the latest
+//!  1 s    NODE_UP_TIMEOUT               a node is not up any more: it can neither take over nor become a voter
+//!  1.5 s  READY_WITHOUT_LEADER_TIMEOUT  a node without a leader that has a quorum is not ready: it gets no clients
+//!  2 s    LINK_STALL_AGE                the node reports its link as stalled
+//!  3 s    NO_QUORUM_TIMEOUT             such a node refuses proposals at once, instead of letting them wait
+//!         HEARTBEAT_PAUSE_THRESHOLD     a leader without a quorum pauses its heartbeats, so that others can elect one
+//!         DEAD_NODE_TIMEOUT             a silent learner is removed if a voter with its name is up
+//!  4 s    WRONG_CLOCK_CAMPAIGN_DELAY    a node with a wrong clock may stand for election
+//!  5 s    FOLLOWER_LOG_HOLD_TIMEOUT     the log is not kept for the node any more
+//! 10 s    LOST_CLUSTER_TIMEOUT          a cluster without a quorum yields to the one that was recovered from it
 //! ```
+//!
+//! The timeouts of elections and of links grow with the measured round trip and sync time: see `latency`.
 //!
 //! A leader whose process has ended is replaced sooner: see `failover`.
 //!
@@ -33,7 +36,7 @@ pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// Base timeout of elections. A leader's lease lasts twice this time. A node then waits between once and twice this
 /// time before it stands.
 pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(300);
-/// Delay between two candidates in a failover. An election needs a round trip and two syncs.
+/// Delay between two candidates, in addition to the round trips and syncs of an election.
 pub const FAILOVER_CANDIDATE_DELAY: Duration = Duration::from_millis(100);
 /// A node is up for this long after its last response.
 pub const NODE_UP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -56,8 +59,28 @@ pub const WRONG_CLOCK_CAMPAIGN_DELAY: Duration = Duration::from_secs(4);
 pub const FOLLOWER_LOG_HOLD_TIMEOUT: Duration = Duration::from_secs(5);
 /// A cluster that an operator has recovered as another one counts as lost after this time without a quorum.
 pub const LOST_CLUSTER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Interval between two comparisons of the clocks. It is the longest time between two requests of one node to another.
+/// Interval between two comparisons of the clocks.
 pub const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Timeout of a vote request. A voter syncs before it responds, so a slower disk than this cannot vote.
+pub(crate) const VOTE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval between two progress probes of each other node.
+pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+/// Time for which a node that starts waits for silent voters: if another voter is running, and if none is.
+pub(crate) const START_PROBE_TIMEOUT: Duration = Duration::from_millis(300);
+pub(crate) const COLD_START_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Ages at which the stages of an entry count as stalled. That of apply is long, because a crowd of reconnects causes a
+/// backlog of seconds, and disconnects would make it worse.
+pub(crate) const DISK_STALL_AGE: Duration = Duration::from_secs(1);
+pub(crate) const LINK_STALL_AGE: Duration = Duration::from_secs(2);
+pub(crate) const APPLY_STALL_AGE: Duration = Duration::from_secs(10);
+/// A node that has stalled for this long, while the others are well, transfers leadership and is not ready.
+pub(crate) const DEGRADED_AFTER: Duration = Duration::from_millis(1500);
+/// Such a node disconnects its clients after this time. Balancers have stopped sending clients to it by then.
+pub(crate) const RELEASE_AFTER: Duration = Duration::from_millis(3500);
+/// Time without a stall after which such a node is ready again.
+pub(crate) const RECOVERY_TIME: Duration = Duration::from_secs(4);
 
 /// A node that lacks fewer entries than this is near the end of the log: a heartbeat or two of a busy cluster. Commits
 /// would have to wait for the vote of one that lacks more.
@@ -70,6 +93,7 @@ pub const LEARNER_PROMOTION_DELAY: Duration = Duration::from_secs(3);
 const ELECTION_DELAY_MAX: Duration = ELECTION_TIMEOUT.saturating_mul(4);
 
 const _: () = {
+    assert!(is_shorter_duration(ELECTION_DELAY_MAX, LINK_STALL_AGE), "an election is no stall");
     assert!(
         is_shorter_duration(HEARTBEAT_INTERVAL.saturating_mul(2), ELECTION_TIMEOUT),
         "one lost heartbeat is no reason for an election"

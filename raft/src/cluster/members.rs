@@ -290,12 +290,14 @@ impl MembershipManager {
         let seen = |(id, peer): (NodeId, Peer)| {
             let me = id == self.node;
             let last_response = responses.get(&id).copied();
+            let responds = last_response.is_some_and(|at| now.saturating_duration_since(at) < NODE_UP_TIMEOUT);
+            let is_stalled = self.consensus.probes.report_of(id).is_some_and(|report| report.stall.is_some());
             let seen = MemberStatus {
                 name: peer.name,
                 lag: if me { Some(0) } else { lags.get(&id).copied() },
                 caught_up: me || leading.near_log_end.has_held_for(&id, LEARNER_PROMOTION_DELAY, now),
                 // A node that has not responded to this leader yet may have been dead for long.
-                up: me || last_response.is_some_and(|at| now.saturating_duration_since(at) < NODE_UP_TIMEOUT),
+                up: me || (responds && !is_stalled),
                 silent_for: if me {
                     Duration::ZERO
                 } else {

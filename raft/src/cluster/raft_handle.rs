@@ -1,6 +1,7 @@
 //! The handle on openraft: the leader, the last contact with each node, and the index up to which a read must wait.
 //!
-//! Metrics are always copied. A borrowed value would block Raft.
+//! Metrics are always copied. A borrowed value would block Raft. They are not updated while openraft syncs a vote,
+//! which may take for ever, so the vote is read from the log.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,16 +19,24 @@ use openraft::{
     metrics::RaftServerMetrics,
     type_config::alias::{InstantOf, WatchReceiverOf},
 };
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use parking_lot::Mutex;
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
-use super::limits::{HEARTBEAT_PAUSE_DURATION, HEARTBEAT_PAUSE_THRESHOLD};
+use super::{
+    latency::Latency,
+    limits::{
+        HEARTBEAT_PAUSE_DURATION, HEARTBEAT_PAUSE_THRESHOLD, NODE_UP_TIMEOUT, READY_WITHOUT_LEADER_TIMEOUT,
+        VOTE_TIMEOUT,
+    },
+    probes::Probes,
+};
 use crate::{
     command::NodeId,
-    disk::space::SpaceMonitor,
+    disk::{log::Log, space::SpaceMonitor},
     error::{Error, Result},
     machine::StateMachine,
     net::LeaderContact,
-    raft::{LogId, Peer, TypeConfig},
+    raft::{LogId, Peer, TypeConfig, Vote},
 };
 
 /// Handle on Raft. Cheap to clone.
@@ -36,7 +45,11 @@ pub(crate) struct RaftHandle {
     pub raft: Raft<TypeConfig, StateMachine>,
     /// Free space on the disk. Nothing is appended while the disk is full.
     pub space: SpaceMonitor,
+    pub log: Log,
+    pub probes: Probes,
     leader_contact: LeaderContact,
+    /// Vote and commit index in the last request of a leader.
+    leader_request: Arc<Mutex<Option<(Vote, u64)>>>,
     node: NodeId,
     /// True while this leader pauses its heartbeats, because no quorum responds and others have to elect a new leader.
     quiet: Arc<AtomicBool>,
@@ -50,8 +63,18 @@ impl RaftHandle {
         leader_contact: LeaderContact,
         node: NodeId,
         space: SpaceMonitor,
+        log: Log,
     ) -> Self {
-        Self { raft, space, leader_contact, node, quiet: Arc::default() }
+        Self {
+            raft,
+            space,
+            log,
+            probes: Probes::default(),
+            leader_contact,
+            leader_request: Arc::default(),
+            node,
+            quiet: Arc::default(),
+        }
     }
 
     /// The id of this node.
@@ -68,6 +91,55 @@ impl RaftHandle {
         let id = metrics.current_leader?;
         let peer = metrics.membership_config.membership().get_node(&id)?.clone();
         Some((id, peer))
+    }
+
+    /// This node's newest vote, synced or not.
+    pub fn vote(&self) -> Vote {
+        self.log.vote().unwrap_or_else(|| Vote::new(0, self.node))
+    }
+
+    /// Records the request of a leader as it arrives, before it waits for the disk.
+    pub fn record_leader_request(&self, vote: Vote, commit: Option<LogId>) {
+        self.leader_contact.record();
+        *self.leader_request.lock() = Some((vote, commit.map_or(0, |id| id.index)));
+    }
+
+    /// Commit index that a leader has last sent. This node may not have the entries up to it.
+    pub fn leader_commit_index(&self) -> u64 {
+        self.leader_request.lock().map_or(0, |(_, commit)| commit)
+    }
+
+    /// The leader and its term, even if openraft has not processed its requests yet.
+    pub fn newest_leader(&self) -> Option<(NodeId, u64)> {
+        let metrics = self.metrics();
+        let heard = self.leader_request.lock().map(|(vote, _)| (vote.leader_id().voted_for, vote.leader_id().term));
+        heard
+            .filter(|(_, term)| *term > metrics.current_term)
+            .or(metrics.current_leader.zip(Some(metrics.current_term)))
+    }
+
+    /// Latency of a quorum, as seen from this node. The round trip is at least that to the leader.
+    pub fn latency(&self) -> Latency {
+        let (voters, probed) = (self.voters(), self.probes.all());
+        let of_voter = |(id, _): &(NodeId, Peer)| {
+            if *id == self.node {
+                return Some(Latency { round_trip: Duration::ZERO, sync: self.log.sync_timer().latency() });
+            }
+            let node = probed.get(id).filter(|node| node.responds())?;
+            Some(Latency { round_trip: node.round_trip, sync: node.report().map_or(Duration::ZERO, |it| it.ages.sync) })
+        };
+        let quorum = Latency::of_quorum(voters.len(), &voters.iter().filter_map(of_voter).collect::<Vec<_>>());
+        let to_leader = probed.get(&self.vote().leader_id().voted_for).map(|leader| leader.round_trip);
+        Latency { round_trip: quorum.round_trip.max(to_leader.unwrap_or_default()), ..quorum }
+    }
+
+    /// Name of a node, or its id if it is no member.
+    pub fn name_of(&self, id: NodeId) -> String {
+        self.member_by_id(id).map_or_else(|| format!("node {id:016x}"), |peer| peer.name)
+    }
+
+    pub fn is_only_voter(&self) -> bool {
+        self.metrics().membership_config.membership().voter_ids().eq([self.node])
     }
 
     /// Watches which node leads, as far as this node knows.
@@ -108,19 +180,17 @@ impl RaftHandle {
     /// Current term if this node leads, else `None`.
     pub fn leading_term(&self) -> Option<u64> {
         let metrics = self.metrics();
-        (metrics.state == ServerState::Leader).then_some(metrics.current_term)
+        (metrics.state == ServerState::Leader && self.vote().leader_id().term == metrics.current_term)
+            .then_some(metrics.current_term)
     }
 
     /// Time of the last contact: on a leader, the last response of a quorum; on others, the last message of a leader.
     pub fn last_cluster_contact(&self) -> Option<Instant> {
-        let metrics = self.metrics();
-        match metrics.state {
+        match self.leading_term() {
             // A single voter is its own quorum.
-            ServerState::Leader if metrics.membership_config.membership().voter_ids().eq([self.node]) => {
-                Some(Instant::now())
-            }
-            ServerState::Leader => metrics.last_quorum_acked.map(|at| to_tokio_instant(*at)),
-            _ => self.leader_contact.last(),
+            Some(_) if self.is_only_voter() => Some(Instant::now()),
+            Some(_) => self.metrics().last_quorum_acked.map(|at| to_tokio_instant(*at)),
+            None => self.leader_contact.last(),
         }
     }
 
@@ -151,13 +221,19 @@ impl RaftHandle {
 
     /// Index up to which this leader has committed, after a quorum confirmed that it leads.
     pub async fn read_index(&self) -> Result<u64> {
-        // openraft would confirm the leadership with a heartbeat, and this leader's heartbeats are paused.
-        if self.quiet.load(Ordering::Relaxed) {
-            return Err(Error::unavailable("no quorum responds to this node"));
+        self.check_not_paused()?;
+        match timeout(READY_WITHOUT_LEADER_TIMEOUT, self.raft.get_read_linearizer(ReadPolicy::ReadIndex)).await {
+            Ok(Ok(linearizer)) => Ok(linearizer.read_log_id().index()),
+            _ => Err(Error::unavailable("no quorum confirms that this node leads")),
         }
-        let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
-        let linearizer = linearizer.map_err(|_| Error::unavailable("no quorum confirms that this node leads"))?;
-        Ok(linearizer.read_log_id().index())
+    }
+
+    /// Fails while this leader pauses its heartbeats, because a read or a write would act as one.
+    pub fn check_not_paused(&self) -> Result<()> {
+        match self.quiet.load(Ordering::Relaxed) {
+            true => Err(Error::unavailable("no quorum responds to this node")),
+            false => Ok(()),
+        }
     }
 
     /// Sends heartbeats at this interval while this node leads. Returns when Raft has stopped. A leader to which no
@@ -249,17 +325,16 @@ impl LeaderWatch {
 /// Settings of openraft. `election` is the base election timeout, see [`super::limits::ELECTION_TIMEOUT`]. Snapshots
 /// and purges are left to [`crate::cluster::log_retention`], because openraft can only count entries.
 pub fn raft_config(election: Duration) -> Result<openraft::Config> {
-    let election = election.as_millis() as u64;
+    let longest = VOTE_TIMEOUT.max(election * 2).as_millis() as u64;
     let raft = openraft::Config {
         cluster_name: "moim".to_owned(),
-        // openraft uses this as the timeout of a heartbeat, and a late response does not count for the quorum. So it is
-        // as long as openraft allows; the heartbeats themselves are sent by [`RaftHandle::run_heartbeat_loop`].
-        heartbeat_interval: election * 9 / 10,
-        enable_heartbeat: false,
-        election_timeout_min: election,
-        election_timeout_max: election * 2,
-        // An isolated node must not raise everybody's term, and a restarted leader must be elected again.
-        enable_pre_vote: Some(true),
+        // openraft's timers are off, because `election` and `RaftHandle::run_heartbeat_loop` replace them. The three
+        // times remain as the timeout of a heartbeat, the timeout of a vote request, and the longest lease.
+        enable_tick: false,
+        heartbeat_interval: NODE_UP_TIMEOUT.as_millis() as u64,
+        election_timeout_min: longest,
+        election_timeout_max: longest + 1,
+        // A restarted leader must be elected again.
         enable_leader_restore: Some(false),
         allow_log_reversion: None,
         snapshot_policy: SnapshotPolicy::Never,

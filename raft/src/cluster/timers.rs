@@ -188,11 +188,15 @@ impl ClusterTimers {
             let last_response = responses.get(&node.id).copied();
             let timeout = self.node_timeout
                 / if self.has_node_disconnected(node.id, last_response, now) { GONE_NODE_TIMEOUT_DIVISOR } else { 1 };
-            if time_since_node_contact(last_response, leading.since, now) >= timeout {
+            // A stalled node responds to heartbeats, but cannot record that its clients have gone.
+            let report = self.consensus.probes.report_of(node.id).filter(|report| report.has_released_clients);
+            let is_stalled = report.and_then(|report| report.stall).is_some_and(|stall| stall.age >= self.node_timeout);
+            if is_stalled || time_since_node_contact(last_response, leading.since, now) >= timeout {
+                let fault = if is_stalled { "has stalled" } else { "does not respond" };
                 tracing::warn!(
                     node = %node.info.name,
                     incarnation = node.incarnation,
-                    "a node does not respond and counts as down. Its clients can continue on other nodes"
+                    "a node {fault} and counts as down. Its clients can continue on other nodes"
                 );
                 let down = Command::Down { node: node.id, incarnation: node.incarnation };
                 self.proposals.push(down, Ticket::fire_and_forget());

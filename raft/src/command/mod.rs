@@ -228,6 +228,8 @@ pub enum Command {
     RemoveReactions { ns: Namespace, room: Room, message: Position, filter: Box<ReactionFilter> },
     /// Gives the session's user an empty profile, unless it has one.
     EnsureProfile(SessionEpoch),
+    /// The same as [`Command::Started`], of a node that found no other one running. The cluster skips to this position.
+    ColdStarted { info: Box<NodeInfo>, position: Position },
 }
 
 /// Priority of a command in its node's queue. Commands keep their order only within a lane.
@@ -275,6 +277,7 @@ impl Command {
         match self {
             // The cluster.
             Self::Started(_) | Self::Down { .. } | Self::Removed { .. } => priority(BASE, 0),
+            Self::ColdStarted { .. } => priority(COLD_STARTS, 0),
             Self::SetLimits(_) | Self::SetLevel(_) | Self::SetExpected { .. } => priority(BASE, 0),
             Self::TakeDrain { .. } | Self::EndDrain { .. } => priority(BASE, 0),
             Self::Undrain { .. } => priority(FENCED_UNDRAIN, 0),

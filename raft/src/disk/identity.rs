@@ -181,8 +181,8 @@ impl Identity {
     pub fn lost(&self) -> Option<String> {
         let cluster = self.lost.as_ref()?;
         Some(format!(
-            "the data folder {} is empty, but {} says that it belonged to cluster {cluster}. Restore the folder (is its disk \
-             mounted?)",
+            "the data folder {} is empty, but {} says that it belonged to cluster {cluster}. Use the folder that was there \
+             (is its disk mounted?)",
             self.folder.path.display(),
             self.folder.marker.path().display(),
         ))
@@ -192,16 +192,27 @@ impl Identity {
     /// to the marker. `known` is the last incarnation that the cluster has seen. It is the higher number if an older
     /// identity file was put back.
     pub fn next_incarnation(&mut self, known: u64) -> Result<u64> {
-        let mut next = self.stored.clone();
-        next.incarnation = next.incarnation.max(known) + 1;
-        let incarnation = next.incarnation;
-        self.write_to_disk(next)?;
-        if self.is_settled()
-            && let Err(e) = self.folder.marker.record_incarnation_start(self.stored.node, incarnation)
-        {
-            folder_marker::warn_marker_not_updated(&e);
-        }
+        let incarnation = self.incarnation_writer(known)()?;
+        self.set_stored_incarnation(incarnation);
         Ok(incarnation)
+    }
+
+    /// The I/O of [`Identity::next_incarnation`], for a caller that must not hold a lock while the disk hangs. Its
+    /// result goes to [`Identity::set_stored_incarnation`]. Nothing else may change the identity in between.
+    pub(crate) fn incarnation_writer(&self, known: u64) -> impl FnOnce() -> Result<u64> + use<> {
+        let next = StoredIdentity { incarnation: self.stored.incarnation.max(known) + 1, ..self.stored.clone() };
+        let (dir, marker) = (self.dir().to_owned(), self.is_settled().then(|| self.marker()));
+        move || {
+            next.write_to(&dir)?;
+            if let Some(Err(e)) = marker.map(|marker| marker.record_incarnation_start(next.node, next.incarnation)) {
+                folder_marker::warn_marker_not_updated(&e);
+            }
+            Ok(next.incarnation)
+        }
+    }
+
+    pub(crate) fn set_stored_incarnation(&mut self, incarnation: u64) {
+        self.stored.incarnation = incarnation;
     }
 
     /// The marker beside the folder.
@@ -240,14 +251,18 @@ impl Identity {
     }
 
     fn write_to_disk(&mut self, stored: StoredIdentity) -> Result<()> {
-        let bytes = codec::encode_with_envelope(EnvelopeKind::Identity, &stored)?;
-        disk::write_atomically(&self.folder.path.join(IDENTITY_FILE), &bytes)?;
+        stored.write_to(self.dir())?;
         self.stored = stored;
         Ok(())
     }
 }
 
 impl StoredIdentity {
+    /// Writes and syncs the identity file of a folder.
+    pub fn write_to(&self, dir: &Path) -> Result<()> {
+        disk::write_atomically(&dir.join(IDENTITY_FILE), &codec::encode_with_envelope(EnvelopeKind::Identity, self)?)
+    }
+
     /// The identity of a new node that is in this cluster from the beginning.
     pub fn new_in_cluster(cluster: ClusterId) -> Result<Self> {
         Ok(Self {

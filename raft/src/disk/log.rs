@@ -8,6 +8,7 @@
 //!   the sync.
 //! * `save_vote` returns after the sync. `truncate_after` and `purge` need not wait for it: later writes follow them in
 //!   the file, so a crash that undoes one of them also undoes everything that was built on it.
+//!   The same holds for a vote that only records that its candidate has won: term and candidate are on disk already.
 //! * The purged id is the last id after a purge beyond the last entry.
 //!
 //! The newest entries are in memory, bounded by [`WalOptions::cache_bytes`] and by the queue for the disk. Memory holds
@@ -22,6 +23,7 @@ use std::{
     ops::{Bound, RangeBounds},
     path::{Path, PathBuf},
     sync::Arc,
+    time::{Duration, Instant},
 };
 
 use futures_util::{Stream, TryStreamExt, stream};
@@ -32,9 +34,9 @@ use openraft::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
-use self::in_memory_tail::{LogReadPlan, LogTail};
+use self::in_memory_tail::{LogReadPlan, LogTail, VoteSync};
 use super::wal::{
-    self, Wal, WalJobCallback, WalQueuePermit,
+    self, SyncTimer, Wal, WalJobCallback, WalQueuePermit,
     record::{WalPosition, WalRecord},
 };
 pub use crate::disk::wal::WalOptions;
@@ -145,6 +147,47 @@ impl Log {
         self.lock_tail().last_log_id().map(|id| id.index)
     }
 
+    pub(crate) fn last_log_id(&self) -> Option<LogId> {
+        self.lock_tail().last_log_id()
+    }
+
+    /// Last entry that this log holds or has purged, and knows to be committed.
+    pub(crate) fn committed(&self) -> Option<LogId> {
+        let tail = self.lock_tail();
+        tail.committed.max(tail.purged)
+    }
+
+    /// The newest vote, synced or not.
+    pub(crate) fn vote(&self) -> Option<Vote> {
+        self.lock_tail().vote
+    }
+
+    /// Time since the vote was saved; zero while its sync is pending, and `None` if this process has not voted.
+    pub(crate) fn time_since_vote(&self) -> Option<Duration> {
+        match self.lock_tail().vote_sync {
+            VoteSync::BeforeStart => None,
+            VoteSync::Pending => Some(Duration::ZERO),
+            VoteSync::At(at) => Some(at.elapsed()),
+        }
+    }
+
+    /// True if both claims of a heartbeat's ack hold: this node has no later vote, and the leader's entry `prev` is on
+    /// its disk. A log that ends in the leader's term is a prefix of the leader's.
+    pub(crate) fn confirms_heartbeat(&self, leader: Vote, prev: Option<LogId>) -> bool {
+        let tail = self.lock_tail();
+        let is_prefix = tail.last_log_id().is_some_and(|last| last.leader_id.term == leader.leader_id().term);
+        Some(leader) >= tail.vote && prev.is_none_or(|prev| is_prefix && tail.is_entry_durable(prev.index))
+    }
+
+    pub(crate) fn sync_timer(&self) -> &SyncTimer {
+        &self.0.wal.sync_timer
+    }
+
+    /// Syncs the log in the background, to measure the disk.
+    pub(crate) fn request_sync(&self) {
+        self.0.wal.request_sync();
+    }
+
     /// Number of entries in memory, and number of all entries.
     pub fn counts(&self) -> (usize, usize) {
         self.lock_tail().cached_and_total_entries()
@@ -239,13 +282,18 @@ impl RaftLogStorage<TypeConfig> for Log {
         let records = vec![WalRecord::Vote(codec::body(&WireVote::from(vote))?.into())];
         let permit = self.reserve_write_capacity(&records).await?;
         let (done, synced) = oneshot::channel();
-        {
+        let before = {
             let mut tail = self.lock_tail();
-            tail.vote = Some(*vote);
+            tail.vote_sync = VoteSync::Pending;
             // If openraft was shut down meanwhile, nobody waits for this.
             self.0.wal.submit(records, permit, WalJobCallback::new(|outcome| drop(done.send(outcome.map(|_| ())))));
+            tail.vote.replace(*vote)
+        };
+        let has_won = before.is_some_and(|before| before.leader_id() == vote.leader_id() && before < *vote);
+        if !has_won {
+            synced.await.map_err(io::Error::other)??;
         }
-        synced.await.map_err(io::Error::other)??;
+        self.lock_tail().vote_sync = VoteSync::At(Instant::now());
         fail::point("vote-after-save")?;
         Ok(())
     }
@@ -300,6 +348,10 @@ impl RaftLogStorage<TypeConfig> for Log {
             return Err(io::Error::other(format!("cannot truncate from {next} on, it is purged to {:?}", tail.purged)));
         }
         if tail.next_index().is_some_and(|end| next < end) {
+            if let Some(committed) = tail.committed.filter(|committed| next <= committed.index) {
+                let why = format!("cannot truncate the log from {next} on, because {} is committed", committed.index);
+                return Err(io::Error::other(why));
+            }
             tail.truncate(next, last);
             self.0.wal.submit(records, permit, WalJobCallback::none());
         }

@@ -28,7 +28,7 @@
 //!    shorter than that, or has lost its last segment, refuses to open.
 //!
 //! Some damage is *not* found if the process ended without [`Wal::close`]. It concerns what was written since the mark
-//! was last moved, so at most [`WalOptions::mark_every`] (one second):
+//! was last moved, so at most [`WalOptions::mark_every`] (one second), or the time of ten syncs on a slow disk:
 //!
 //! * damage to the last group: it looks like a write that a crash has interrupted, and is dropped as one;
 //! * the loss of whole groups after the mark, because the file was truncated or its end overwritten with zeros: the log
@@ -48,6 +48,7 @@ pub mod record;
 mod recovery;
 mod segment;
 mod sync_mark;
+mod sync_timer;
 
 use std::{
     fmt,
@@ -67,6 +68,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 pub use self::reader::{WalRecordExtent, read_wal_records};
+pub(crate) use self::sync_timer::SyncTimer;
 use self::{
     flusher::WalFlusher,
     record::{WalPosition, WalRecord},
@@ -160,11 +162,17 @@ struct WalJob {
     records: Vec<WalRecord<'static>>,
     /// Position of the first record, once it was written.
     position: WalPosition,
+    /// True if the file is synced even if there are no records.
+    forces_sync: bool,
     callback: WalJobCallback,
     _permit: WalQueuePermit,
 }
 
 impl WalJob {
+    fn new(records: Vec<WalRecord<'static>>, permit: WalQueuePermit, callback: WalJobCallback) -> Self {
+        Self { records, position: WalPosition::default(), forces_sync: false, callback, _permit: permit }
+    }
+
     fn bytes(&self) -> usize {
         self.records.iter().map(WalRecord::bytes).sum()
     }
@@ -221,6 +229,7 @@ pub struct Wal {
     queue_capacity: Arc<Semaphore>,
     bytes: Arc<AtomicU64>,
     failure: Arc<watch::Sender<Option<LogFailure>>>,
+    pub(super) sync_timer: Arc<SyncTimer>,
 }
 
 impl Wal {
@@ -246,6 +255,7 @@ impl Wal {
         let hint = Arc::<Mutex<PendingCommitPoint>>::default();
         let (hints, written, failed) = (Arc::clone(&hint), Arc::clone(&bytes), Arc::clone(&failure));
         let flusher = WalFlusher::new(dir.to_path_buf(), options, recovered, hints, written, failed).map_err(fatal)?;
+        let sync_timer = Arc::clone(&flusher.timer);
         let (queue, jobs) = mpsc::channel();
         let run = move || flusher.run(&jobs);
         let thread = thread::Builder::new().name("log".into()).spawn(run).map_err(fatal)?;
@@ -257,6 +267,7 @@ impl Wal {
             queue_capacity: Arc::new(Semaphore::new(WAL_QUEUE_BYTES_MAX)),
             bytes,
             failure,
+            sync_timer,
         })
     }
 
@@ -273,7 +284,18 @@ impl Wal {
     ///
     /// A record that would leave a gap is a bug, and stops the log with an error.
     pub fn submit(&self, records: Vec<WalRecord<'static>>, permit: WalQueuePermit, done: WalJobCallback) {
-        let job = WalJob { records, position: WalPosition::default(), callback: done, _permit: permit };
+        self.queue_job(WalJob::new(records, permit, done));
+    }
+
+    /// Queues a sync without a write, which measures the disk. Does nothing if the queue is full.
+    pub(super) fn request_sync(&self) {
+        if let Ok(permit) = Arc::clone(&self.queue_capacity).try_acquire_owned() {
+            let job = WalJob::new(Vec::new(), WalQueuePermit(permit), WalJobCallback::none());
+            self.queue_job(WalJob { forces_sync: true, ..job });
+        }
+    }
+
+    fn queue_job(&self, job: WalJob) {
         if let Some(queue) = &*self.queue.lock() {
             self.jobs.fetch_add(1, Ordering::Relaxed);
             // If the thread is gone, the job is dropped, which fails it.
@@ -352,8 +374,8 @@ pub fn folder_has_wal(dir: &Path) -> Result<bool> {
 /// The error of a log that does not open: what is wrong, and what to do.
 fn damaged_wal_error<T>(dir: &Path, what: impl fmt::Display) -> Result<T> {
     Err(Error::refused(format!(
-        "the log in {} is damaged: {what}. Restore this node's data folder as a whole, or start with an empty \
-         one, so that it joins its cluster as a new node",
+        "the log in {} is damaged: {what}. Move the data folder aside and start with an empty one, so that this node joins its \
+         cluster as a new node. A single node needs a backup (\"moim restore\")",
         dir.display()
     )))
 }

@@ -11,7 +11,8 @@ use crate::{
     codec::EnvelopeKind,
     level::Levels,
     net::{
-        BatchForwardResult, CallRequest, CallResponse, FromLeader, Lane, Member, MembershipChange, ProbeResponse,
+        BatchForwardResult, CallRequest, CallResponse, DurablePoint, FromLeader, Lane, Member, MembershipChange,
+        PendingAges, ProbeResponse, ProgressReport, Stall, StallCause,
         protocol::{
             frame::{Frame, FrameBody},
             hello::{HandshakeStep, Hello},
@@ -144,6 +145,7 @@ fn raft_messages_match_golden_files() {
             RaftRequest::Vote(request),
             RaftRequest::PreVote(request),
             RaftRequest::Transfer { from: sample_vote(), to: 1, last: Some(sample_log_id(812)) },
+            RaftRequest::Progress,
         ],
     );
     let (last, changed) = (
@@ -156,8 +158,10 @@ fn raft_messages_match_golden_files() {
             RaftResponse::Append(WireAppendResponse::Partial(last)),
             RaftResponse::Vote { vote: sample_vote(), granted: true, last },
             RaftResponse::Transfer(changed),
+            RaftResponse::Progress(Some(Box::new(sample_progress_report()))),
         ],
     );
+    check_golden_variants("stall_cause", StallCause::ALL.to_vec());
     let appended = [
         WireAppendResponse::Success,
         WireAppendResponse::Partial(last),
@@ -185,4 +189,19 @@ fn snapshot_transfer_messages_match_golden_files() {
         ],
     );
     check_golden_body("snapshot_meta", vec![sample_snapshot_meta()]);
+}
+
+fn sample_progress_report() -> ProgressReport {
+    let [sync, link, apply] = [3, 2500, 100].map(std::time::Duration::from_millis);
+    ProgressReport {
+        term: 7,
+        ages: PendingAges { sync, link, apply },
+        stall: Some(Stall { cause: StallCause::Link, age: link, peers: vec!["b".to_owned()] }),
+        is_degraded: true,
+        has_released_clients: false,
+        has_started: true,
+        committed: Some(sample_log_id(812)),
+        durable: DurablePoint { term: 7, index: 811 },
+        requester_durable: DurablePoint { term: 6, index: 800 },
+    }
 }

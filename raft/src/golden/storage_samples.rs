@@ -142,6 +142,7 @@ fn sample_commands() -> Vec<Command> {
         Command::EndDeploy,
     ])
     .chain(super::access_samples::sample_access_commands())
+    .chain([Command::ColdStarted { info: Box::new(sample_node_info()), position: Position(1 << 45) }])
     .collect()
 }
 
@@ -415,6 +416,7 @@ fn state_values_match_golden_files() {
     check_golden_body("state_ban", vec![ban(None), ban(Some(1_700_000_000_000))]);
     let before =
         |is_over| Predecessor::new("abcdefghijklmnop".to_owned(), Position(812), 1_700_000_000_000, 0, is_over);
+    check_golden_body("state_skipped", vec![vec![Position(812)..Position(900), Position(1000)..Position(1 << 45)]]);
     check_golden_body("state_predecessors", vec![vec![before(false), before(true)]]);
     check_golden_body("state_drain", vec![DrainToken { node: 7, incarnation }]);
     let drained = |node| DrainedNode { node, incarnation, since: 1_700_000_000_000 };

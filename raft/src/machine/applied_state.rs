@@ -157,6 +157,7 @@ impl Replica {
 
     fn try_apply(&self, entry: LogEntry) -> Result<Option<Play>> {
         let id = entry.log_id;
+        self.check_is_next(id)?;
         let is_first_of_leader = matches!(entry.payload, EntryPayload::Blank);
         let batch = match entry.payload {
             EntryPayload::Normal(EncodedBatch(bytes)) => Some(
@@ -215,6 +216,16 @@ impl Replica {
     /// Notifies readers that the state is current up to `index` and that its changes were fed.
     pub(super) fn publish_applied(&self, index: u64) {
         self.applied.send_replace(index);
+    }
+
+    /// Refuses an entry that does not follow the last applied one. openraft checks that in debug builds only.
+    fn check_is_next(&self, id: LogId) -> Result<()> {
+        let Some(last) = self.lock().applied.filter(|last| last.index + 1 != id.index) else { return Ok(()) };
+        Err(Error::refused(format!(
+            "entry {} of the log cannot be applied after entry {}, because that would fork the state. Did nodes go back to a \
+             snapshot of their disks? Move this node's data folder aside, keep it, and start with an empty one",
+            id.index, last.index
+        )))
     }
 
     /// Refuses a level that this version does not know, before any command of that level is applied.

@@ -223,7 +223,7 @@ impl PeerServer {
             codec::body(&self.app.call(remote, codec::from_body(&body)?).await?)?
         } else {
             self.check_same_cluster(&remote)?;
-            codec::body(&self.handle_raft(codec::from_body(&body)?).await?)?
+            codec::body(&self.handle_raft(remote.node, codec::from_body(&body)?).await?)?
         };
         Ok(response.into())
     }
@@ -236,13 +236,14 @@ impl PeerServer {
         Err(Error::refused("this node is not in that cluster any more"))
     }
 
-    async fn handle_raft(&self, request: RaftRequest) -> Result<RaftResponse> {
+    async fn handle_raft(&self, sender: NodeId, request: RaftRequest) -> Result<RaftResponse> {
         Ok(match request {
             RaftRequest::Append { vote, prev, entries, commit } => {
                 self.consensus.append(append_request_from_wire(vote, prev, entries, commit)?).await?.into()
             }
             RaftRequest::Vote(rpc) => self.consensus.vote(rpc.into()).await?.into(),
             RaftRequest::PreVote(rpc) => self.consensus.pre_vote(rpc.into()).await?.into(),
+            RaftRequest::Progress => RaftResponse::Progress(self.consensus.progress(sender).map(Box::new)),
             RaftRequest::Transfer { from, to, last } => {
                 self.consensus.transfer(leader_transfer_from_wire(from, to, last)).await?.into()
             }

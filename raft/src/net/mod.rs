@@ -45,18 +45,24 @@ pub mod replication;
 pub mod rpc;
 pub mod transport;
 
-pub(crate) use connect::recovered_cluster_notice::REFUSAL_HAS_MAJORITY_SUFFIX;
 pub use connect::{dial::dial, handshake::RemoteNode};
+pub(crate) use connect::{duplicate_id::clone_refusal, recovered_cluster_notice::REFUSAL_HAS_MAJORITY_SUFFIX};
 pub use listener::{PeerApp, serve};
 pub(crate) use local::runtimes::StoreAndAppRuntimes;
 pub use local::{ClusterView, LocalNode, liveness::Liveness};
-pub(crate) use protocol::membership::NODE_REMOVED_MESSAGE;
 pub use protocol::{
     call::{BatchForwardResult, CallHandler, CallRequest, CallResponse, FromLeader, ProbeResponse},
     hello::Lane,
     membership::{Member, MembershipChange},
+    progress::{ProgressReport, Stall, StallCause},
 };
-pub(crate) use replication::{follower_acks::FollowerAcks, snapshot_file::remove_stale_snapshots};
+pub(crate) use protocol::{
+    membership::NODE_REMOVED_MESSAGE,
+    progress::{DurablePoint, PendingAges},
+};
+pub(crate) use replication::{
+    follower_acks::FollowerAcks, raft_client::ProbeOutcome, snapshot_file::remove_stale_snapshots,
+};
 pub use replication::{
     leader_contact::LeaderContact,
     outgoing_snapshots::OutgoingSnapshots,

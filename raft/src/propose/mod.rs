@@ -215,9 +215,12 @@ impl Proposals {
 
     /// Age of the batch in flight if it is not in the log yet and nobody waits for it any more.
     pub fn stuck_for(&self) -> Option<Duration> {
-        let flying =
-            self.in_flight.lock().as_ref().filter(|flight| !flight.is_committed).map(|flight| flight.since.elapsed());
-        flying.filter(|time| *time >= PROPOSAL_TIMEOUT)
+        self.uncommitted_for().filter(|time| *time >= PROPOSAL_TIMEOUT)
+    }
+
+    /// Age of the batch in flight if it is not known to be committed.
+    pub(crate) fn uncommitted_for(&self) -> Option<Duration> {
+        self.in_flight.lock().as_ref().filter(|flight| !flight.is_committed).map(|flight| flight.since.elapsed())
     }
 
     /// Records that apply has reached a batch of this node. Returns the tickets of its commands, in order.

@@ -12,6 +12,10 @@ impl State {
     ) -> Result<Reply, Refusal> {
         match command {
             Command::Started(info) => self.start_incarnation(by, info, effects),
+            Command::ColdStarted { info, position } => {
+                self.skip_to_position(*position);
+                self.start_incarnation(by, info, effects)
+            }
             Command::Down { node, incarnation } => self.end_incarnation(*node, *incarnation, effects),
             Command::Removed { node } => self.remove_node(*node, effects),
             Command::Open { sid, ns, user, guest, pid } => self.open_session(by, sid, ns, user, *guest, pid, effects),

@@ -6,7 +6,7 @@
 //! Invariants:
 //! - Each command advances the position by one, even if it is refused, and by one more for each further entry that it
 //!   writes, such as the leaves of a guest. A skipped batch does not advance it. No two entries have the same position,
-//!   whatever their rooms are.
+//!   whatever their rooms are. A cold start advances it by many (`skipped_positions`).
 //! - A batch takes effect only in its node's live incarnation and in sequence: exactly once, and in the order in which
 //!   its node made it, whatever happened to it in transit.
 //! - A session is *attached* when no loss of it is recorded and its incarnation is live. So a node's start and its death
@@ -62,10 +62,13 @@ mod session;
 mod session_cache;
 mod session_note;
 mod silenced_rooms;
+mod skipped_positions;
 mod socket_state;
 mod stored_broadcasts;
 mod trimmed_messages;
 mod user_events;
+
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -124,6 +127,7 @@ pub struct State {
     limits: Limits,
     level: Option<Level>,
     predecessors: Vec<Predecessor>,
+    skipped: Vec<Range<Position>>,
     session_cache: SessionCache,
     never_left_cache: NeverLeftCache,
     oldest_cache: OldestEntryCache,
@@ -143,6 +147,7 @@ impl Default for State {
             limits: Limits::UNBOUNDED,
             level: None,
             predecessors: Vec::new(),
+            skipped: Vec::new(),
             session_cache: SessionCache::default(),
             never_left_cache: NeverLeftCache::default(),
             oldest_cache: OldestEntryCache::default(),
@@ -217,6 +222,7 @@ impl State {
         state.limits = state.get_row(&keys::meta_row_key("limits")).unwrap_or(Limits::UNBOUNDED);
         state.level = state.get_row(&keys::meta_row_key("level"));
         state.predecessors = state.get_row(&keys::meta_row_key("predecessors")).unwrap_or_default();
+        state.skipped = state.get_row(&keys::meta_row_key("skipped")).unwrap_or_default();
         state
     }
 

@@ -52,7 +52,7 @@ impl State {
     /// Decides whether a batch may take effect, and if so, records it as applied.
     pub(super) fn admit_batch(&mut self, batch: &Batch) -> Result<(), BatchSkipReason> {
         let node = self.node(batch.node);
-        if let (1, Some(Command::Started(_))) = (batch.sequence, batch.commands.first()) {
+        if let (1, Some(Command::Started(_) | Command::ColdStarted { .. })) = (batch.sequence, batch.commands.first()) {
             // `start_incarnation` writes the row.
             return match node {
                 Some(node) if node.removed => Err(BatchSkipReason::NotLive),

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::State;
+use super::{State, skipped_positions::position_at};
 use crate::{
     command::{Position, Stamp},
     disk::identity::ClusterId,
@@ -36,10 +36,11 @@ impl Predecessor {
     pub fn new(cluster: ClusterId, last: Position, time: Stamp, now: Stamp, is_over: bool) -> Self {
         let seconds = (now.saturating_sub(time) / 1000).min(RESTORED_AGE_SECONDS_MAX);
         let skipped = Position(last.0 + SKIPPED_POSITIONS_MIN + seconds * SKIPPED_POSITIONS_PER_SECOND);
-        Self { cluster, last, skipped, is_over }
+        // A cold start may have moved the predecessor further.
+        Self { cluster, last, skipped: skipped.max(position_at(now)), is_over }
     }
 
-    fn may_have_used_position(&self, position: Position) -> bool {
+    pub(super) fn may_have_used_position(&self, position: Position) -> bool {
         self.last < position && position <= self.skipped
     }
 }
@@ -48,11 +49,6 @@ impl State {
     /// Clusters whose data this one started from, oldest first.
     pub fn predecessors(&self) -> &[Predecessor] {
         &self.predecessors
-    }
-
-    /// True if this cluster skipped the position, so that only a predecessor can have had a message there.
-    pub fn is_skipped_position(&self, position: Position) -> bool {
-        self.predecessors.iter().any(|before| before.may_have_used_position(position))
     }
 }
 
@@ -84,7 +80,7 @@ mod tests {
             assert!(first.skipped.0 + 10 * COMMANDS_PER_SECOND_MAX < second.skipped.0);
         }
         let wrong = Predecessor::new("abc".to_owned(), Position(100), 0, Stamp::MAX, false);
-        assert!(wrong.skipped.0 < 36_u64.pow(11) / 100, "a wrong clock leaves enough positions");
+        assert!(wrong.skipped.0 < 36_u64.pow(11) / 20, "a wrong clock leaves enough positions");
     }
 
     #[test]

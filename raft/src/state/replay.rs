@@ -59,7 +59,7 @@ pub struct ReplayNotices {
 /// Reason for which a replay is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplayRefusalReason {
-    /// The offset lies above the seam, so it is from another history.
+    /// The offset lies above the seam or was skipped, so it is from another history.
     Future,
     /// Some of the entries were trimmed.
     Trimmed,
@@ -97,7 +97,7 @@ impl State {
         limit: ReplayLimit,
         with_receipts: bool,
     ) -> Result<(Replay, ReplayNotices), ReplayRefusalReason> {
-        if offset > seam {
+        if offset > seam || self.is_skipped_position(offset) {
             return Err(ReplayRefusalReason::Future);
         }
         let offset = offset.max(session.first);

@@ -17,8 +17,8 @@ use crate::{
         majority,
     },
     error::{Error, Result},
-    net::{CallRequest, CallResponse, FromLeader},
-    raft::Peer,
+    net::{CallRequest, CallResponse, FromLeader, clone_refusal},
+    raft::{NodeId, Peer},
 };
 
 /// Delay between two attempts to catch up.
@@ -52,6 +52,37 @@ impl Store {
                 Err(e) => return Err(Error::fatal(e)),
             }
         }
+        tokio::select! {
+            () = self.catch_up_with_retries(join) => {}
+            refusal = self.wait_for_clone_refusal() => return Err(refusal),
+        }
+        // Compare clocks before anybody can take this node for ready.
+        self.0.clock.compare_clocks().await;
+        Ok(())
+    }
+
+    /// Probes the members until one refuses this process as a clone. A process that has caught up does not stop for
+    /// that reason: the refusal would come from a node that knows an outdated address.
+    async fn wait_for_clone_refusal(&self) -> Error {
+        loop {
+            tokio::time::sleep(CATCH_UP_RETRY_DELAY).await;
+            let failed = self.probe_nodes(self.0.consensus.members()).await;
+            if let Some(why) = failed.iter().find_map(|(_, error)| clone_refusal(error)) {
+                return Error::refused(why);
+            }
+        }
+    }
+
+    /// Probes these nodes, and returns those that fail.
+    async fn probe_nodes(&self, nodes: Vec<(NodeId, Peer)>) -> Vec<(Peer, Error)> {
+        let probes = nodes.into_iter().map(async |(id, peer)| {
+            let response = self.0.peers.call(id, &peer.addr, &CallRequest::Probe, VOTER_PROBE_TIMEOUT).await;
+            response.err().map(|error| (peer, error))
+        });
+        join_all(probes).await.into_iter().flatten().collect()
+    }
+
+    async fn catch_up_with_retries(&self, join: &[String]) {
         // A node must not serve an older state than before its restart. openraft's own check for that needs a log
         // without an uncommitted end, which may never happen under load.
         while let Err(e) = self.catch_up(join).await {
@@ -65,12 +96,13 @@ impl Store {
             if words(&self.0.startup_note.send_replace(why.clone())) != words(&why) {
                 tracing::warn!("this node is still catching up with the log: {why}");
             }
+            // The cluster may know an address from an earlier start, whose entry never reached this node's log.
+            if self.0.consensus.member_by_id(self.node()).is_none_or(|known| known == self.0.local.peer) {
+                _ = self.send_address(join).await;
+            }
             tokio::time::sleep(CATCH_UP_RETRY_DELAY).await;
         }
         self.0.startup_note.send_replace(String::new());
-        // Compare clocks before anybody can take this node for ready.
-        self.0.clock.compare_clocks().await;
-        Ok(())
     }
 
     async fn catch_up(&self, join: &[String]) -> Result<()> {
@@ -88,10 +120,21 @@ impl Store {
         let Some(known) = self.0.consensus.member_by_id(me).filter(|known| known != peer) else { return Ok(()) };
         // The first node of a restored cluster has neither name nor address until it starts.
         let known = if known.name.is_empty() { "one without a name".to_owned() } else { known.to_string() };
-        let moved = |()| tracing::info!("this node has moved. The cluster now knows it as {peer} instead of {known}");
-        let mut refusals = BTreeSet::new();
+        match self.send_address(join).await {
+            Ok(()) => tracing::info!("this node has moved. The cluster now knows it as {peer} instead of {known}"),
+            Err(Error::Unavailable(why)) => {
+                return Err(Error::unavailable(format!("the cluster knows this node as {known}, and {why}")));
+            }
+            Err(e) => return Err(e),
+        }
+        Ok(())
+    }
+
+    /// Sends this node's name and address to the leader, through any node. Idempotent.
+    async fn send_address(&self, join: &[String]) -> Result<()> {
+        let (me, peer, mut refusals) = (self.node(), &self.0.local.peer, BTreeSet::new());
         if let FromLeader::Leader(admitted) = self.0.members.admit_learner(me, peer.clone()).await {
-            return admitted.map(moved).map_err(Error::refused);
+            return admitted.map_err(Error::refused);
         }
         let others = self.0.consensus.members().into_iter().filter(|(id, _)| *id != me).map(|(_, other)| other.addr);
         let addrs: BTreeSet<String> = others.chain(join.iter().cloned()).collect();
@@ -99,16 +142,14 @@ impl Store {
         for addr in addrs {
             match self.0.peers.call_addr(&addr, &request, LIST_MEMBERS_TIMEOUT).await {
                 Ok(CallResponse::Join(FromLeader::Leader(admitted))) => {
-                    return admitted.map(moved).map_err(Error::refused);
+                    return admitted.map_err(Error::refused);
                 }
                 Ok(_) => {}
                 Err(e) => _ = refusals.insert(format!("; {}", e.why())),
             }
         }
         let refusals: String = refusals.into_iter().collect();
-        Err(Error::unavailable(format!(
-            "the cluster knows this node as {known}, and no leader could be notified that it is {peer} now{refusals}"
-        )))
+        Err(Error::unavailable(format!("no leader could be notified that it is {peer} now{refusals}")))
     }
 
     /// Progress of the snapshot with which a new node begins.
@@ -126,11 +167,7 @@ impl Store {
     /// Names the voters that do not respond, or that refuse this node, if there is no majority without them.
     async fn describe_missing_voters(&self) -> Option<String> {
         let (me, voters) = (self.node(), self.0.consensus.voters());
-        let probes = voters.iter().filter(|(id, _)| *id != me).map(async |(id, peer)| {
-            let response = self.0.peers.call(*id, &peer.addr, &CallRequest::Probe, VOTER_PROBE_TIMEOUT).await;
-            response.err().map(|error| (peer, error))
-        });
-        let missing: Vec<_> = join_all(probes).await.into_iter().flatten().collect();
+        let missing = self.probe_nodes(voters.iter().filter(|(id, _)| *id != me).cloned().collect()).await;
         let need = majority(voters.len());
         if voters.is_empty() || voters.len() - missing.len() >= need {
             return None;

@@ -5,6 +5,7 @@ mod gauges;
 pub(crate) mod node_files;
 mod on_demand_snapshot;
 mod open;
+mod progress;
 mod task_tracker;
 #[cfg(test)]
 mod tests;
@@ -41,6 +42,7 @@ use crate::{
         leader_client::LeaderClient,
         leadership::Leadership,
         members::MembershipManager,
+        progress::ProgressMonitor,
         raft_handle::RaftHandle,
     },
     command::{Command, Incarnation, Limits, NodeId, NodeInfo, Stamp},
@@ -179,6 +181,7 @@ struct StoreInner {
     leadership: Arc<Leadership>,
     members: Arc<MembershipManager>,
     peers: Arc<Peers>,
+    progress: Arc<ProgressMonitor>,
     replica: Arc<Replica>,
     proposals: Arc<Proposals>,
     log: Log,
@@ -402,11 +405,12 @@ impl Store {
         // upgrade.
         let contact = *self.0.last_contact.borrow();
         let contact = contact.or_else(|| self.0.consensus.last_cluster_contact());
+        let (leader, term) = self.0.consensus.newest_leader().unzip();
         StoreStatus {
             node: self.node(),
             cluster: self.cluster(),
-            leader: metrics.current_leader,
-            term: metrics.current_term,
+            leader,
+            term: term.unwrap_or(metrics.current_term),
             committed: index(metrics.cluster_committed).max(index(metrics.local_committed)),
             // Read from the state itself, so that a caller who just got a reply finds its command counted.
             applied: self.read_at(|_, index| index),
@@ -459,8 +463,8 @@ impl Store {
     /// Checks that a node may lead, as far as this node knows.
     ///
     /// # Errors
-    /// `Refused` with the reason: it was removed, its state differs from that of the majority, or its wall clock is
-    /// wrong.
+    /// `Refused` with the reason: it was removed, its state differs from that of the majority, its wall clock is
+    /// wrong, or it has stalled.
     pub fn check_may_lead(&self, node: NodeId) -> Result<()> {
         self.0.leadership.check_may_lead(node)
     }

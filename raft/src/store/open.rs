@@ -18,6 +18,7 @@ use crate::{
         batch_sender::BatchSender,
         clock::Clock,
         divergence::DivergenceChecker,
+        election::Election,
         failover::Failover,
         formation::{Formation, OwnClusterFacts},
         leader_client::LeaderClient,
@@ -26,7 +27,10 @@ use crate::{
         log_retention::LogRetention,
         members::{MembershipChangeState, MembershipManager},
         peer_call_handler::PeerCallHandler,
+        progress::ProgressMonitor,
         raft_handle::{self, RaftHandle},
+        raft_request_filter::RaftRequestFilter,
+        rollback::RollbackCheck,
         timers::ClusterTimers,
     },
     disk::{
@@ -113,7 +117,7 @@ impl StartedRaftParts {
         let settings = Arc::new(raft_handle::raft_config(config.election)?);
         let raft = Raft::build(node, settings, network.clone(), log.clone(), machine).await.map_err(Error::fatal)?;
         let leader_contact = LeaderContact::default();
-        let consensus = RaftHandle::new(raft.clone(), leader_contact.clone(), node, space);
+        let consensus = RaftHandle::new(raft.clone(), leader_contact.clone(), node, space, log.clone());
         local.set_cluster_view(PeerClusterView { replica: replica.clone(), consensus: consensus.clone() });
         raft.run();
         Ok(Self {
@@ -155,17 +159,29 @@ impl StartedRaftParts {
         let leader = LeaderClient { consensus: consensus.clone(), peers: peers.clone() };
         let clock = Arc::new(Clock::new(node, consensus.clone(), peers.clone(), replica.clone()));
         let divergence = Arc::new(DivergenceChecker::new(node, consensus.clone(), peers.clone(), replica.clone()));
+        let (started_now, started) = watch::channel(false);
+        let progress =
+            Arc::new(ProgressMonitor::new(consensus.clone(), replica.clone(), proposals.clone(), started.clone()));
+        let rollback = Arc::new(RollbackCheck::new(local.clone(), consensus.clone(), replica.clone()));
         let leadership = Arc::new(Leadership {
             local: local.clone(),
             consensus: consensus.clone(),
             clock: clock.clone(),
             divergence: divergence.clone(),
             replica: replica.clone(),
+            progress: progress.clone(),
+        });
+        let election = Arc::new(Election {
+            consensus: consensus.clone(),
+            leadership: leadership.clone(),
+            rollback: rollback.clone(),
+            base_timeout: config.election,
+            lost_leader: Mutex::default(),
         });
         let failover = Arc::new(Failover {
             local: local.clone(),
             consensus: consensus.clone(),
-            leadership: leadership.clone(),
+            election: election.clone(),
             peers: peers.clone(),
         });
         let members = Arc::new(MembershipManager {
@@ -180,13 +196,22 @@ impl StartedRaftParts {
             expect: (config.expect != usize::MAX).then_some(config.expect as u64),
             state: MembershipChangeState::default(),
         });
-        let receiving = Arc::new(RaftConsensus::new(consensus.raft.clone(), leader_contact, snapshot::verify_snapshot));
+        let receiving = Arc::new(RaftRequestFilter {
+            inner: RaftConsensus::new(consensus.raft.clone(), leader_contact, snapshot::verify_snapshot),
+            consensus: consensus.clone(),
+            election: election.clone(),
+            rollback: rollback.clone(),
+            progress: progress.clone(),
+        });
         let formation = Arc::new(Formation::new(local.clone(), peers.clone(), receiving.clone(), config.expect));
-        let (started_now, started) = watch::channel(false);
         let (contact_now, contact) = watch::channel(None);
 
         tasks.spawn(consensus.clone().run_heartbeat_loop(config.heartbeat));
         tasks.spawn(consensus.space.clone().run());
+        tasks.spawn(consensus.probes.clone().run(consensus.clone(), network.clone()));
+        tasks.spawn(progress.clone().run());
+        tasks.spawn(rollback.clone().run());
+        tasks.spawn(election.run());
         tasks.spawn(clock.clone().run());
         tasks.spawn(divergence.clone().run());
         tasks.spawn(leadership.clone().run());
@@ -248,6 +273,8 @@ impl StartedRaftParts {
             clock: clock.clone(),
             proposals: proposals.clone(),
             replica: replica.clone(),
+            rollback,
+            tasks: tasks.tracker.clone(),
             node_info: config.info,
             started: started_now,
         };
@@ -267,6 +294,7 @@ impl StartedRaftParts {
             leadership,
             members,
             peers,
+            progress,
             replica,
             proposals,
             log,

@@ -4,7 +4,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 #[derive(Default)]
 pub(super) struct StoreTasks {
-    tracker: TaskTracker,
+    pub tracker: TaskTracker,
     stop: CancellationToken,
 }
 

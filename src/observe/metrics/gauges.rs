@@ -2,7 +2,10 @@
 
 use std::time::UNIX_EPOCH;
 
-use moim_raft::{StoreGauges, StoreStatus};
+use moim_raft::{
+    StoreGauges, StoreStatus,
+    cluster::progress::{Stall, StallCause},
+};
 use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts};
 
 use super::MetricFactory;
@@ -16,6 +19,7 @@ const TLS_PORT_LABELS: [&str; 3] = ["client", "admin", "peer"];
 /// Values that are read at each scrape.
 pub struct GaugeValues {
     pub status: StoreStatus,
+    pub stall: Option<Stall>,
     pub sockets: usize,
     /// True while the node may get clients.
     pub ready: bool,
@@ -48,6 +52,8 @@ pub(super) struct Gauges {
     disk_free_files: IntGauge,
     sockets: IntGauge,
     ready: IntGauge,
+    stall: IntGaugeVec,
+    diverged: IntGauge,
     term: IntGauge,
     leader: IntGauge,
     committed: IntGauge,
@@ -79,7 +85,13 @@ impl Gauges {
         let build = Opts::new("moim_build_info", "1, with the version of this build.");
         let build: IntGaugeVec = factory.register(IntGaugeVec::new(build, &["version"]));
         build.with_label_values(&[crate::VERSION]).set(1);
+        let stall = Opts::new(
+            "moim_stall_seconds",
+            "Age of the oldest entry that waits for a stalled disk, link to a peer, or apply; otherwise 0.",
+        );
         Self {
+            stall: factory.register(IntGaugeVec::new(stall, &["cause", "peer"])),
+            diverged: factory.gauge("moim_diverged", "1 while this node sees that not all nodes have the same state."),
             opened,
             connections,
             certificates,
@@ -114,8 +126,17 @@ impl Gauges {
     }
 
     pub fn set(&self, now: &GaugeValues) {
-        let GaugeValues { status, sockets, ready, bus_dropped, clients, store_gauges: measures, starts, certificates } =
-            now;
+        let GaugeValues {
+            status,
+            stall,
+            sockets,
+            ready,
+            bus_dropped,
+            clients,
+            store_gauges: measures,
+            starts,
+            certificates,
+        } = now;
         let set = |gauge: &IntGauge, value: u64| gauge.set(value.try_into().unwrap_or(i64::MAX));
         let raise = |counter: &IntCounter, to: u64| counter.inc_by(to.saturating_sub(counter.get()));
         for (nth, transport) in TRANSPORT_LABELS.iter().enumerate() {
@@ -126,6 +147,15 @@ impl Gauges {
             let end = expiry.expires_at().and_then(|end| end.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
             set(&self.certificates.with_label_values(&[*port]), end.as_secs());
         }
+        // The reset removes the series of peers whose link works again.
+        self.stall.reset();
+        StallCause::ALL.iter().for_each(|cause| _ = self.stall.with_label_values(&[cause.as_str(), ""]));
+        if let Some(Stall { cause, age, peers, .. }) = stall {
+            for peer in peers.iter().map(String::as_str).chain(peers.is_empty().then_some("")) {
+                set(&self.stall.with_label_values(&[cause.as_str(), peer]), age.as_secs());
+            }
+        }
+        set(&self.diverged, u64::from(status.diverged.is_some()));
         set(&self.client_queue, clients.queued_bytes);
         set(&self.log_queue, measures.queued_commands as u64);
         set(&self.sockets, *sockets as u64);

@@ -163,7 +163,7 @@ pub(super) fn check_node_name_free(view: &MembershipView, id: NodeId, name: &str
 pub(super) fn lost_log_entry_remark(index: u64) -> String {
     format!(
         "its log went back: it does not have entry {index} any more, which it had acknowledged. Was an old copy of its data \
-         folder put back? Stop it, and put the newer one back; or move this one aside, start with an empty one, and let the \
+         folder put back? Stop it, move the folder aside, start with an empty one, and let the \
          new node replace the old one (\"moim node replace\")"
     )
 }

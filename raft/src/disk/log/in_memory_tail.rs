@@ -7,7 +7,7 @@
 //!   read like any others. A truncation removes locations and entries alike.
 //! * An entry is evicted from memory only after it is in the file, and its location then holds its position.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, time::Instant};
 
 use crate::{
     disk::wal::{WalRecordExtent, record::WalPosition},
@@ -48,9 +48,18 @@ pub struct LogReadPlan {
     pub cached: Vec<LogEntry>,
 }
 
+/// Time at which the vote reached the disk.
+#[derive(Clone, Copy)]
+pub enum VoteSync {
+    BeforeStart,
+    Pending,
+    At(Instant),
+}
+
 /// The log in memory. See the module.
 pub struct LogTail {
     pub vote: Option<Vote>,
+    pub vote_sync: VoteSync,
     pub purged: Option<LogId>,
     pub committed: Option<LogId>,
     last: Option<LogId>,
@@ -69,6 +78,7 @@ impl LogTail {
     pub fn new(cache_bytes: usize) -> Self {
         Self {
             vote: None,
+            vote_sync: VoteSync::BeforeStart,
             purged: None,
             committed: None,
             last: None,

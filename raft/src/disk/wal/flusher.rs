@@ -18,14 +18,14 @@ use std::{
         mpsc::Receiver,
     },
     thread,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{
-    GROUP_BYTES_MAX, LogFailure, PendingCommitPoint, WalJob, WalOptions, WalWriteProgress,
+    GROUP_BYTES_MAX, LogFailure, PendingCommitPoint, SyncTimer, WalJob, WalOptions, WalWriteProgress,
     log_summary::WalState,
     record::{self, WalPosition, WalRecord},
     recovery::RecoveredLog,
@@ -34,7 +34,12 @@ use super::{
 };
 use crate::fail;
 
+/// The mark is moved at most once in the time of this many syncs. It needs a sync of its own, which would otherwise
+/// double the latency of a slow disk.
+const SYNCS_PER_MARK_MIN: u32 = 10;
+
 pub struct WalFlusher {
+    pub timer: Arc<SyncTimer>,
     dir: PathBuf,
     options: WalOptions,
     mark: WalSyncMark,
@@ -73,6 +78,7 @@ impl WalFlusher {
         bytes.store(state.total_file_bytes(), Ordering::Relaxed);
         let marked = Instant::now();
         Ok(Self {
+            timer: Arc::default(),
             dir,
             options,
             mark,
@@ -92,11 +98,16 @@ impl WalFlusher {
 
     /// Works until the queue is closed and empty.
     pub fn run(mut self, queue: &Receiver<WalJob>) {
+        let timer = Arc::clone(&self.timer);
         while let Some((mut group, mark_is_due)) = self.next_group(queue) {
-            let failed = self.write_group(&mut group).err().map(|e| self.record_failure("written", &e));
+            let failed = timer.watch(|| self.write_group(&mut group)).err().map(|e| self.record_failure("written", &e));
             group.into_iter().for_each(|job| job.complete(failed.as_ref()));
-            let failed = failed
-                .or_else(|| self.run_housekeeping(mark_is_due).err().map(|e| self.record_failure("kept in order", &e)));
+            let failed = failed.or_else(|| {
+                timer
+                    .watch(|| self.run_housekeeping(mark_is_due))
+                    .err()
+                    .map(|e| self.record_failure("kept in order", &e))
+            });
             if let Some(failure) = failed {
                 return queue.iter().for_each(|job| job.complete(Some(&failure)));
             }
@@ -124,7 +135,7 @@ impl WalFlusher {
         let first = if self.try_go_idle() {
             queue.recv().ok()?
         } else {
-            match queue.recv_timeout(self.options.mark_every) {
+            match queue.recv_timeout(self.mark_interval()) {
                 Ok(job) => job,
                 Err(_) => return Some((vec![], true)),
             }
@@ -139,7 +150,11 @@ impl WalFlusher {
             group.push(job);
         }
         self.jobs += group.len() as u64;
-        Some((group, self.marked_at.elapsed() >= self.options.mark_every))
+        Some((group, self.marked_at.elapsed() >= self.mark_interval()))
+    }
+
+    fn mark_interval(&self) -> Duration {
+        self.options.mark_every.max(self.timer.last_sync() * SYNCS_PER_MARK_MIN)
     }
 
     /// Marks the thread as idle and returns true if there is nothing to do until a job arrives. The next commit point
@@ -159,7 +174,7 @@ impl WalFlusher {
     fn write_group(&mut self, group: &mut [WalJob]) -> io::Result<()> {
         let alone = group.iter().all(|job| job.records.is_empty());
         if alone && (!group.is_empty() || self.hint.lock().writable_record(self.progress()).is_none()) {
-            return Ok(());
+            return if group.iter().any(|job| job.forces_sync) { self.sync() } else { Ok(()) };
         }
         if self.end.offset >= self.options.segment_bytes {
             self.trim_preallocated()?;
@@ -178,10 +193,16 @@ impl WalFlusher {
         fail::point("log-before-write")?;
         self.file.write_all_at(&self.buffer, self.end.offset)?;
         fail::point("log-after-write")?;
-        (self.options.sync)(&self.file)?;
+        self.sync()?;
         fail::point("log-after-sync")?;
         self.end.offset += self.buffer.len() as u64;
         self.file_end = self.file_end.max(self.end.offset);
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        (self.options.sync)(&self.file)?;
+        self.timer.record_sync(self.timer.pending());
         Ok(())
     }
 

@@ -8,7 +8,7 @@
 //! Invariants:
 //!
 //! - The process that responds at that address is served. Any other process with that id is refused, and learns where
-//!   its original runs.
+//!   its original runs. It stops then, or it would take the original's place at that one's next restart.
 //! - If nobody responds there, the new process counts as the node, restarted or moved, until somebody does. So a node
 //!   can move as soon as its old process is gone. A copy is not recognised while the original cannot be reached from
 //!   here.
@@ -25,6 +25,15 @@ use crate::{
 
 /// Timeout for dialing the known address. It is shorter than the time that the new process waits for this node.
 const CLONE_CHECK_DIAL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The words by which a clone recognises its refusal. All versions send them.
+const CLONE_REFUSAL: &str = "this is another process: it runs on a copy of its data folder";
+
+/// The text of a response that refuses this process as a clone. The errors of a handshake begin with an address
+/// instead, and do not count: their sender has not proved the cluster's secret.
+pub(crate) fn clone_refusal(error: &Error) -> Option<&str> {
+    error.why().strip_prefix("refused: ").filter(|why| why.contains(CLONE_REFUSAL))
+}
 
 /// Admits a process if it is the node that it claims to be.
 ///
@@ -49,8 +58,8 @@ pub(in crate::net) async fn check_not_cloned_node(local: &LocalNode, remote: &Re
         && there.process != remote.process
     {
         return Err(Error::refused(format!(
-            "node {:016x} ({}) runs at {addr}, and this is another process: it runs on a copy of its data folder. To move the \
-             node, stop the process there first; to add a node, start with an empty folder",
+            "node {:016x} ({}) runs at {addr}, and {CLONE_REFUSAL}. To move the node, \
+             stop the process there first; to add a node, start with an empty folder",
             remote.node, there.name
         )));
     }

@@ -65,7 +65,7 @@ pub(super) fn yield_to_successor_cluster(local: &LocalNode, successor: &Hello, i
     let why = format!(
         "{recovered}, while this node was away. Move its data folder away and start it again: then it joins cluster {new}"
     );
-    local.mark_cluster_superseded(&why);
+    local.mark_superseded(&why);
     Error::refused(why)
 }
 

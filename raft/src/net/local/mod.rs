@@ -88,7 +88,7 @@ pub struct LocalNode {
     identity: Arc<Mutex<Identity>>,
     /// Set to true when another node reports that this one was removed.
     expelled: watch::Sender<bool>,
-    /// Reason why this node must stop: its cluster was abandoned, and has a successor.
+    /// Reason why this node must stop: see [`LocalNode::superseded`].
     superseded: watch::Sender<Option<String>>,
     liveness: LivenessTracker,
     tls_config: OnceLock<PeerTlsConfig>,
@@ -261,12 +261,13 @@ impl LocalNode {
         self.expelled.send_replace(true);
     }
 
-    /// Reason why this node must stop, once there is one: its cluster was abandoned, and has a successor.
+    /// Reason why this node must stop, once there is one: its cluster has a successor, or has another history than its
+    /// data folder.
     pub fn superseded(&self) -> watch::Receiver<Option<String>> {
         self.superseded.subscribe()
     }
 
-    pub(super) fn mark_cluster_superseded(&self, why: &str) {
+    pub(crate) fn mark_superseded(&self, why: &str) {
         self.superseded.send_replace(Some(why.to_owned()));
     }
 

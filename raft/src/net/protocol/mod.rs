@@ -7,6 +7,7 @@
 //! | [`hello`] | messages of the handshake, and the lanes |
 //! | `membership` | members and membership changes, as operators see them |
 //! | [`call`] | requests and responses of the `call` lane |
+//! | `progress` | the response to a progress probe |
 //! | `raft_rpc` | requests and responses of the `raft` and `beat` lanes |
 
 pub mod call;
@@ -14,4 +15,5 @@ pub mod frame;
 pub mod hello;
 pub(super) mod membership;
 pub mod preamble;
+pub(super) mod progress;
 pub(crate) mod raft_rpc;

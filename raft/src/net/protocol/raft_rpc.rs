@@ -7,6 +7,7 @@ use openraft::raft::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::progress::ProgressReport;
 use crate::{
     error::{Error, Result},
     raft::{LogId, NodeId, TypeConfig, Vote},
@@ -20,6 +21,7 @@ pub(crate) enum RaftRequest {
     Vote(WireVoteRequest),
     PreVote(WireVoteRequest),
     Transfer { from: WireVote, to: NodeId, last: Option<WireLogId> },
+    Progress,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -34,6 +36,7 @@ pub(crate) enum RaftResponse {
     Append(WireAppendResponse),
     Vote { vote: WireVote, granted: bool, last: Option<WireLogId> },
     Transfer(WireTransferLeaderResponse),
+    Progress(Option<Box<ProgressReport>>),
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

@@ -25,7 +25,7 @@ impl LeaderContact {
         self.0.subscribe()
     }
 
-    pub(super) fn record(&self) {
+    pub(crate) fn record(&self) {
         self.0.send_replace(Some(Instant::now()));
     }
 }

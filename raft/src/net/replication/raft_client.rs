@@ -36,10 +36,11 @@ use crate::{
     codec,
     error::{Error, Result},
     net::{
-        connect::dial::dial,
+        connect::{dial::dial, handshake::HANDSHAKE_TIMEOUT},
         local::LocalNode,
         protocol::{
             hello::Lane,
+            progress::ProgressReport,
             raft_rpc::{RaftRequest, RaftResponse},
         },
         rpc::on_demand_link::OnDemandLink,
@@ -57,6 +58,16 @@ const WRONG_PEER_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout of one append. It is far longer than the heartbeat interval, because a follower whose disk stalls is slow,
 /// but not gone.
 const APPEND_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Timeout of a pre-vote and of a probe, which wait for no disk.
+const DISKLESS_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Outcome of [`PeerClientFactory::probe`].
+pub(crate) enum ProbeOutcome {
+    Responded { round_trip: Duration, report: Option<Box<ProgressReport>> },
+    TimedOut,
+    Failed,
+}
 
 /// Connections by node and address.
 type LinkSlots = Arc<Mutex<HashMap<(NodeId, String), Arc<OnDemandLink>>>>;
@@ -103,11 +114,35 @@ impl PeerClientFactory {
         Arc::clone(&self.transfers)
     }
 
-    fn build_client(&self, target: NodeId, node: &Peer, lane: Lane) -> PeerClient {
-        let beat_link = {
-            let mut beats = self.beat_links.lock();
-            Arc::clone(beats.entry((target, node.addr.clone())).or_default())
+    /// Requests a node's progress, on the connection for urgent requests.
+    pub(crate) async fn probe(&self, target: NodeId, node: &Peer) -> ProbeOutcome {
+        let (slot, began) = (self.beat_link(target, node), Instant::now());
+        let exchange = async {
+            let link =
+                slot.get_or_dial(&self.local, &node.addr, Lane::Beat, Some(target), HANDSHAKE_TIMEOUT * 2).await?;
+            let sent = Instant::now();
+            let response = link.request(codec::body(&RaftRequest::Progress)?.into(), DISKLESS_REQUEST_TIMEOUT).await;
+            let report = match response.and_then(|body| codec::from_body(&body)) {
+                Ok(RaftResponse::Progress(report)) => report,
+                // Earlier versions refuse the request.
+                Ok(_) | Err(Error::Refused(_)) => None,
+                Err(e) => return Err(e),
+            };
+            Ok(ProbeOutcome::Responded { round_trip: sent.elapsed(), report })
         };
+        match exchange.await {
+            Ok(responded) => responded,
+            Err(_) if began.elapsed() >= DISKLESS_REQUEST_TIMEOUT => ProbeOutcome::TimedOut,
+            Err(_) => ProbeOutcome::Failed,
+        }
+    }
+
+    fn beat_link(&self, target: NodeId, node: &Peer) -> Arc<OnDemandLink> {
+        Arc::clone(self.beat_links.lock().entry((target, node.addr.clone())).or_default())
+    }
+
+    fn build_client(&self, target: NodeId, node: &Peer, lane: Lane) -> PeerClient {
+        let beat_link = self.beat_link(target, node);
         let append_link = Arc::default();
         let (local, transfers) = (Arc::clone(&self.local), Arc::clone(&self.transfers));
         let (addr, addrs, follower_acks) =
@@ -178,6 +213,7 @@ impl PeerClient {
             (Lane::Raft, RaftRequest::Append { .. }) => {
                 (Lane::Raft, &self.append_link, APPEND_REQUEST_TIMEOUT.max(option.hard_ttl()))
             }
+            (_, RaftRequest::PreVote(_)) => (Lane::Beat, &self.beat_link, DISKLESS_REQUEST_TIMEOUT),
             _ => (Lane::Beat, &self.beat_link, option.hard_ttl()),
         };
         let (slot, deadline) = (Arc::clone(slot), Instant::now() + within);

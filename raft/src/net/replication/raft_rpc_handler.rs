@@ -15,7 +15,8 @@ use openraft::{
 use super::{leader_contact::LeaderContact, snapshot_file::SnapshotFile};
 use crate::{
     error::{Error, Result},
-    raft::{SnapshotMeta, TypeConfig, Vote},
+    net::protocol::progress::ProgressReport,
+    raft::{NodeId, SnapshotMeta, TypeConfig, Vote},
     wire::WireLogId,
 };
 
@@ -33,6 +34,10 @@ pub trait Consensus: Send + Sync + 'static {
     fn install(&self, vote: Vote, meta: SnapshotMeta, file: SnapshotFile) -> BoxFuture<'_, Result<Vote>>;
     /// True if the node has a log or has voted, which means that it is in a cluster already.
     fn initialized(&self) -> BoxFuture<'_, Result<bool>>;
+    /// The response to a progress probe of that node.
+    fn progress(&self, _requester: NodeId) -> Option<ProgressReport> {
+        None
+    }
 }
 
 /// openraft as the [`Consensus`] of the network.

@@ -14,8 +14,8 @@ use serde_json::Value;
 pub use self::{
     args::AdminConnectionArgs,
     cluster_status::{
-        ClusterStatus, NO_LEADER_TABLE_NOTE, NodeStatus, UpgradeClientImpact, describe_upgrade_outcome,
-        is_unique_admin_address, no_quorum_reason, node_readiness,
+        CAUGHT_UP_LAG_ENTRIES_MAX, ClusterStatus, NO_LEADER_TABLE_NOTE, NodeStatus, UpgradeClientImpact,
+        describe_upgrade_outcome, is_unique_admin_address, no_quorum_reason, node_readiness, restart_obstacles,
     },
 };
 use super::CliError;

@@ -20,13 +20,11 @@ use self::{
 };
 use super::{
     CliError,
-    admin_client::{AdminClient, AdminConnectionArgs, ClusterStatus, NodeStatus, node_readiness},
+    admin_client::{AdminClient, AdminConnectionArgs, ClusterStatus, NodeStatus, restart_obstacles},
     print_error, print_progress, print_stdout,
     upgrade::warn_if_upgrade_irreversible,
 };
 
-/// A node counts as caught up if it is fewer log entries behind than this.
-const CAUGHT_UP_LAG_ENTRIES_MAX: u64 = 100;
 const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Default timeout for a node to drain, and again to come back.
 const DEFAULT_TIMEOUT_SECONDS: u64 = 90;
@@ -174,18 +172,10 @@ impl RollingRestarter {
         Ok(steps)
     }
 
-    /// Returns the cluster's status if every node is ready and caught up, and there is a leader.
+    /// Returns the cluster's status if every node is ready, caught up and not stalled, and there is a leader.
     async fn require_healthy_cluster(&self) -> Result<ClusterStatus, CliError> {
         let cluster = self.admin.cluster_status().await?;
-        let problems: Vec<String> = cluster
-            .nodes
-            .iter()
-            .filter_map(|node| match node_readiness(node) {
-                Ok(()) if node.lag.unwrap_or(0) < CAUGHT_UP_LAG_ENTRIES_MAX => None,
-                Ok(()) => Some(format!("{} is behind", node.name)),
-                Err(why) => Some(format!("{}: {why}", node.name)),
-            })
-            .collect();
+        let problems = restart_obstacles(&cluster);
         if !problems.is_empty() {
             return Err(CliError::Unsafe(format!(
                 "not every node is ready ({}); fix that first, then run the command again",

@@ -11,7 +11,10 @@ use tokio::time::sleep;
 
 use super::{
     CliError,
-    admin_client::{AdminClient, AdminConnectionArgs, ClusterStatus, NodeStatus, no_quorum_reason, node_readiness},
+    admin_client::{
+        AdminClient, AdminConnectionArgs, ClusterStatus, NodeStatus, no_quorum_reason, node_readiness,
+        restart_obstacles,
+    },
     format_table,
     output::{print_or_exit_if_closed, terminal_line_width, wrap_lines},
     print_stdout,
@@ -26,7 +29,8 @@ const STATUS_WATCH_INTERVAL: Duration = Duration::from_secs(1);
 Examples:
   moim status --admin 127.0.0.1:3101 --watch
   moim status --admin a:3100,b:3100 --json | jq '.nodes[].lag'
-  moim status --check && deploy       exit code 1 without a quorum")]
+  moim status --check && deploy       exit code 1 without a quorum
+  moim status --check-all && restart  exit code 1 unless all nodes are well")]
 pub struct StatusCommand {
     #[command(flatten)]
     admin: AdminConnectionArgs,
@@ -39,6 +43,9 @@ pub struct StatusCommand {
     /// Write nothing if there is a quorum
     #[arg(long, conflicts_with_all = ["json", "watch"])]
     check: bool,
+    /// Write nothing if every node is ready, caught up and not stalled
+    #[arg(long, conflicts_with_all = ["json", "watch"])]
+    check_all: bool,
 }
 
 impl StatusCommand {
@@ -53,7 +60,11 @@ impl StatusCommand {
         }
         let cluster: ClusterStatus = serde_json::from_value(response).map_err(CliError::failed)?;
         let no_quorum = no_quorum_reason(&cluster);
-        match (self.json, self.check, no_quorum) {
+        let obstacles = restart_obstacles(&cluster);
+        if self.check_all && !obstacles.is_empty() {
+            return Err(CliError::failed(format!("not every node is ready ({})", obstacles.join("; "))));
+        }
+        match (self.json, self.check || self.check_all, no_quorum) {
             (true, ..) | (false, true, None) => {}
             (false, true, Some(why)) => return Err(CliError::failed(why.trim_end())),
             (false, false, _) => print_cluster_status(&cluster),

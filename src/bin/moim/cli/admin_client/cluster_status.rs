@@ -9,6 +9,8 @@ pub use moim::{
 
 use crate::cli::pluralize;
 
+/// A node counts as caught up if it is fewer log entries behind than this.
+pub const CAUGHT_UP_LAG_ENTRIES_MAX: u64 = 100;
 /// Text below a table of nodes if none of them is the leader.
 pub const NO_LEADER_TABLE_NOTE: &str = "there is no leader with a quorum now: nothing is written, and no node changed, until more voters are back. If \
      their disks are lost for ever: \"moim node recover --help\"\n";
@@ -44,6 +46,16 @@ pub fn node_readiness(node: &NodeStatus) -> Result<(), String> {
         (Some(false), why) => Err(why.join("; ")),
         (None, _) => Err("no answer".to_owned()),
     }
+}
+
+/// Reasons why no node should be restarted now: one for each node that is not ready, is stalled or is behind.
+pub fn restart_obstacles(cluster: &ClusterStatus) -> Vec<String> {
+    let obstacle = |node: &NodeStatus| match (node_readiness(node), &node.stall) {
+        (Err(why), _) => Some(format!("{}: {why}", node.name)),
+        (Ok(()), Some(stall)) => Some(format!("{} is stalled ({})", node.name, stall.cause)),
+        (Ok(()), None) => (node.lag >= Some(CAUGHT_UP_LAG_ENTRIES_MAX)).then(|| format!("{} is behind", node.name)),
+    };
+    cluster.nodes.iter().filter_map(obstacle).collect()
 }
 
 /// Describes the effect of an upgrade in place on a node's clients.

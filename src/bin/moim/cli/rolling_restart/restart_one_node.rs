@@ -7,12 +7,12 @@ use tokio::{process::Command, time::sleep};
 use super::{
     super::{
         CliError,
-        admin_client::{AdminClient, NodeStatus, node_readiness},
+        admin_client::{AdminClient, CAUGHT_UP_LAG_ENTRIES_MAX, NodeStatus, node_readiness},
         drain::request_drain,
         output::pluralize,
         upgrade::upgrade_node,
     },
-    CAUGHT_UP_LAG_ENTRIES_MAX, RESTART_POLL_INTERVAL, RollingRestarter, VOTER_ROLE,
+    RESTART_POLL_INTERVAL, RollingRestarter, VOTER_ROLE,
     client_moves::MoveCursor,
     report::NodeRestartReport,
     restart_stopped_error,

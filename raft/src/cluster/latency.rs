@@ -1,0 +1,62 @@
+//! The measured latency of a quorum, and the timeouts that follow from it.
+
+use std::time::Duration;
+
+use super::{
+    limits::{FAILOVER_CANDIDATE_DELAY, LINK_STALL_AGE},
+    majority,
+};
+
+/// Round trip and sync time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Latency {
+    pub round_trip: Duration,
+    pub sync: Duration,
+}
+
+impl Latency {
+    /// Latency of the fastest majority of `voters`, from the latencies of those that respond. A slow minority does not
+    /// count, because nothing waits for it.
+    pub fn of_quorum(voters: usize, responding: &[Self]) -> Self {
+        let of_quorum = |part: fn(&Self) -> Duration| {
+            let mut times: Vec<Duration> = responding.iter().map(part).collect();
+            times.sort_unstable();
+            times.into_iter().take(majority(voters)).next_back().unwrap_or_default()
+        };
+        Self { round_trip: of_quorum(|latency| latency.round_trip), sync: of_quorum(|latency| latency.sync) }
+    }
+
+    /// Base timeout of elections. A leader sends the next heartbeat only after the response to the last one.
+    pub fn election_timeout(self, base: Duration) -> Duration {
+        base + self.round_trip
+    }
+
+    /// Time after a leader's last message in which a voter supports no other candidate.
+    pub fn lease(self, base: Duration) -> Duration {
+        self.election_timeout(base) * 2
+    }
+
+    /// Time that a candidate gets to win and to announce it. A voter's sync may wait behind another one.
+    pub fn election_round(self) -> Duration {
+        FAILOVER_CANDIDATE_DELAY + (self.round_trip + self.sync) * 2
+    }
+
+    /// Age of an entry that round trips and syncs do not explain.
+    pub fn link_stall_age(self) -> Duration {
+        LINK_STALL_AGE + (self.round_trip + self.sync) * 4
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_node_counts_only_if_the_quorum_needs_it() {
+        let latency = |ms| Latency { round_trip: Duration::from_millis(ms), sync: Duration::from_millis(ms) };
+        assert_eq!(Latency::of_quorum(3, &[1000, 1, 2].map(latency)), latency(2));
+        assert_eq!(Latency::of_quorum(3, &[1000, 1].map(latency)), latency(1000));
+        assert_eq!(Latency::of_quorum(5, &[7, 1].map(latency)), latency(7));
+        assert_eq!(Latency::of_quorum(0, &[]), latency(0));
+    }
+}

@@ -1,0 +1,124 @@
+//! Progress probes: each node polls every other one for its [`ProgressReport`], and measures the round trip.
+//!
+//! Probes use the connection of heartbeats and votes. So they are small enough to pass where entries do not, and an
+//! election finds its connections open.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use futures_util::{StreamExt, stream::FuturesUnordered};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
+
+use super::{limits::PROBE_INTERVAL, raft_handle::RaftHandle};
+use crate::{
+    net::{DurablePoint, PeerClientFactory, ProbeOutcome, ProgressReport},
+    raft::NodeId,
+};
+
+/// The round trip is a moving average, in which each new sample has the weight 1 / this.
+const ROUND_TRIP_SMOOTHING: u32 = 4;
+
+/// Results of the probes of one node.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ProbedNode {
+    /// Time since which all probes have failed; `None` if the last one got a response.
+    pub failing_since: Option<Instant>,
+    /// True if the last probe timed out. The node may be running then, unlike one that refuses the connection.
+    pub is_silent: bool,
+    pub round_trip: Duration,
+    /// Report in the last response. Versions before level 9 send none.
+    pub last_report: Option<ProgressReport>,
+    /// The most that the node is known to have synced.
+    pub durable: DurablePoint,
+}
+
+impl ProbedNode {
+    pub fn responds(&self) -> bool {
+        self.failing_since.is_none()
+    }
+
+    /// The node's report, unless it has stopped responding since.
+    pub fn report(&self) -> Option<&ProgressReport> {
+        self.last_report.as_ref().filter(|_| self.responds())
+    }
+
+    fn record(&mut self, outcome: ProbeOutcome, began: Instant) {
+        self.is_silent = matches!(outcome, ProbeOutcome::TimedOut);
+        let ProbeOutcome::Responded { round_trip, report } = outcome else {
+            self.failing_since.get_or_insert(began);
+            return;
+        };
+        self.failing_since = None;
+        self.round_trip = (self.round_trip * (ROUND_TRIP_SMOOTHING - 1) + round_trip) / ROUND_TRIP_SMOOTHING;
+        report.iter().for_each(|report| self.raise_durable(report.durable));
+        self.last_report = report.map(|report| *report);
+    }
+
+    fn raise_durable(&mut self, DurablePoint { term, index }: DurablePoint) {
+        self.durable = DurablePoint { term: self.durable.term.max(term), index: self.durable.index.max(index) };
+    }
+}
+
+/// The other members. One is missing until its first probe has ended.
+pub(crate) type ProbedNodes = BTreeMap<NodeId, ProbedNode>;
+
+/// Results of this node's probes. Cheap to clone.
+#[derive(Clone, Default)]
+pub(crate) struct Probes(watch::Sender<ProbedNodes>);
+
+impl Probes {
+    pub fn all(&self) -> ProbedNodes {
+        self.0.borrow().clone()
+    }
+
+    pub fn of(&self, node: NodeId) -> Option<ProbedNode> {
+        self.0.borrow().get(&node).cloned()
+    }
+
+    /// Report of a node that responds.
+    pub fn report_of(&self, node: NodeId) -> Option<ProgressReport> {
+        self.0.borrow().get(&node)?.report().cloned()
+    }
+
+    pub fn subscribe(&self) -> watch::Receiver<ProbedNodes> {
+        self.0.subscribe()
+    }
+
+    /// Records that a node has acknowledged the committed entries up to `index`.
+    pub fn record_ack(&self, node: NodeId, index: u64) {
+        self.0.send_if_modified(|nodes| {
+            nodes.entry(node).and_modify(|probed| probed.raise_durable(DurablePoint { term: 0, index }));
+            false
+        });
+    }
+
+    /// Probes all members, each independently of the others. Never returns.
+    pub async fn run(self, consensus: RaftHandle, network: PeerClientFactory) {
+        let (mut probed, mut running) = (BTreeSet::from([consensus.own_node_id()]), FuturesUnordered::new());
+        consensus.wait_until_members_are_known().await;
+        loop {
+            let new = consensus.members().into_iter().filter(|(id, _)| probed.insert(*id));
+            running.extend(new.map(|(id, _)| self.probe_while_member(id, &consensus, &network)));
+            tokio::select! {
+                Some(former) = running.next() => { probed.remove(&former); }
+                () = sleep(PROBE_INTERVAL) => {}
+            }
+        }
+    }
+
+    async fn probe_while_member(&self, id: NodeId, consensus: &RaftHandle, network: &PeerClientFactory) -> NodeId {
+        while let Some(peer) = consensus.member_by_id(id) {
+            let began = Instant::now();
+            let outcome = network.probe(id, &peer).await;
+            self.0.send_modify(|nodes| nodes.entry(id).or_default().record(outcome, began));
+            sleep(PROBE_INTERVAL.saturating_sub(began.elapsed())).await;
+        }
+        self.0.send_modify(|nodes| _ = nodes.remove(&id));
+        id
+    }
+}

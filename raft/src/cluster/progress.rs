@@ -1,0 +1,179 @@
+//! Progress: the age of the oldest entry that is not yet synced, replicated, committed or applied.
+//!
+//! Heartbeats do not show that a node works. They pass a link that drops large packets, and they need no disk. So each
+//! node samples the ages of its entries, compares them with those that the other voters report, and decides for itself
+//! whether it has *stalled*.
+//!
+//! Invariants:
+//! - A node gives up leadership and clients only while a majority of the other voters is well. If all are slow alike,
+//!   moving would only add load.
+//! - Sampling waits neither for the disk nor for openraft.
+
+mod decision;
+mod entry_ages;
+mod sampler;
+
+use std::{sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
+
+use self::{
+    decision::{History, Sample},
+    sampler::Sampler,
+};
+use super::{
+    limits::{DISK_STALL_AGE, PROBE_INTERVAL},
+    raft_handle::RaftHandle,
+};
+pub use crate::net::{Stall, StallCause};
+use crate::{
+    machine::Replica,
+    net::{DurablePoint, ProgressReport},
+    propose::Proposals,
+    raft::NodeId,
+};
+
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+/// A sample that is this late shows that the process was paused. The ages then include the pause.
+const PROCESS_PAUSE_MIN: Duration = Duration::from_secs(1);
+/// An idle log is synced at this interval, so that a stall of its disk shows without a write, and so does its end.
+const IDLE_SYNC_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A node's verdict on its own progress.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Progress {
+    pub stall: Option<Stall>,
+    pub service: ServiceLevel,
+    /// True if commits are slow on every node, so that clients gain nothing by moving.
+    pub is_cluster_slow: bool,
+    /// Time since the link to the leader first stalled, including short recoveries; zero while it works.
+    pub cut_off_for: Duration,
+}
+
+/// The work that a node should do, given its progress.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ServiceLevel {
+    #[default]
+    Serve,
+    /// The node transfers leadership and is not ready. Its clients stay while balancers notice that.
+    Withdraw,
+    /// The node also disconnects its clients, which recover on other nodes.
+    Release,
+}
+
+/// Samples this node's progress, and publishes the verdict.
+pub(crate) struct ProgressMonitor {
+    consensus: RaftHandle,
+    replica: Arc<Replica>,
+    proposals: Arc<Proposals>,
+    started: watch::Receiver<bool>,
+    latest: Mutex<(Progress, ProgressReport)>,
+}
+
+impl ProgressMonitor {
+    pub fn new(
+        consensus: RaftHandle,
+        replica: Arc<Replica>,
+        proposals: Arc<Proposals>,
+        started: watch::Receiver<bool>,
+    ) -> Self {
+        Self { consensus, replica, proposals, started, latest: Mutex::default() }
+    }
+
+    pub fn verdict(&self) -> Progress {
+        self.latest.lock().0.clone()
+    }
+
+    /// The latest report of this node or of another that responds.
+    pub fn report_of(&self, node: NodeId) -> Option<ProgressReport> {
+        match node == self.consensus.own_node_id() {
+            true => Some(self.latest.lock().1.clone()),
+            false => self.consensus.probes.report_of(node),
+        }
+    }
+
+    /// The response to a probe.
+    pub fn report(&self, requester: NodeId) -> ProgressReport {
+        let RaftHandle { log, probes, .. } = &self.consensus;
+        self.record_follower_acks();
+        // An entry can be applied before this node's disk has it. The requester keeps the highest index that it has seen.
+        let index = Some(*self.replica.applied().borrow()).filter(|applied| log.is_stored(*applied)).unwrap_or(0);
+        let latest = self.latest.lock().1.clone();
+        ProgressReport {
+            has_started: self.has_started(),
+            committed: log.committed().as_ref().map(Into::into),
+            // The vote in the metrics is synced.
+            durable: DurablePoint { term: self.consensus.metrics().vote.leader_id().term, index },
+            requester_durable: probes.of(requester).unwrap_or_default().durable,
+            ..latest
+        }
+    }
+
+    /// Samples and decides periodically. Never returns.
+    pub async fn run(self: Arc<Self>) {
+        let (mut sampler, mut history, mut logged) = (Sampler::new(), History::default(), None);
+        loop {
+            let before = Instant::now();
+            sleep(SAMPLE_INTERVAL).await;
+            if before.elapsed() >= PROCESS_PAUSE_MIN {
+                sleep(PROBE_INTERVAL).await;
+            }
+            let has_started = self.has_started();
+            let sample = sampler.sample(&self, has_started);
+            let progress;
+            (history, progress) = decision::decide(history, &sample, SAMPLE_INTERVAL);
+            log_stall_change(&mut logged, &progress, history.has_recovered());
+            let report = ProgressReport {
+                term: sampler.term(),
+                ages: sample.ages,
+                stall: progress.stall.clone(),
+                is_degraded: history.is_degraded(),
+                has_released_clients: progress.service == ServiceLevel::Release,
+                has_started,
+                ..ProgressReport::default()
+            };
+            *self.latest.lock() = (progress, report);
+            self.record_follower_acks();
+            self.sync_idle_log(&sample);
+        }
+    }
+
+    fn has_started(&self) -> bool {
+        *self.started.borrow() || self.latest.lock().1.has_started
+    }
+
+    /// Records the acks that a leader has, which are newer than the followers' last reports.
+    fn record_follower_acks(&self) {
+        let metrics = self.consensus.metrics();
+        for (node, matched) in metrics.replication.unwrap_or_default() {
+            self.consensus.probes.record_ack(node, matched.min(metrics.local_committed).map_or(0, |id| id.index));
+        }
+    }
+
+    /// Syncs the log if it is idle. That is urgent if another disk has become slow, because the two may share their
+    /// storage, and this node must not be taken for a better one.
+    fn sync_idle_log(&self, sample: &Sample) {
+        let is_slow = |sync: Duration| sync >= DISK_STALL_AGE / 4;
+        let is_urgent = !is_slow(sample.ages.sync) && sample.others.iter().any(|other| is_slow(other.ages.sync));
+        if self.consensus.log.sync_timer().is_idle_for(if is_urgent { PROBE_INTERVAL } else { IDLE_SYNC_INTERVAL }) {
+            self.consensus.log.request_sync();
+        }
+    }
+}
+
+/// Logs a stall when it begins or its cause changes, and its end once the node has recovered.
+fn log_stall_change(logged: &mut Option<Stall>, progress: &Progress, has_recovered: bool) {
+    match &progress.stall {
+        Some(now) if logged.as_ref().is_none_or(|old| old.cause != now.cause || old.peers != now.peers) => {
+            tracing::warn!("{now}");
+            *logged = Some(now.clone());
+        }
+        None if has_recovered && logged.take().is_some() => tracing::info!("this node makes progress again"),
+        _ => {}
+    }
+}

@@ -1,0 +1,167 @@
+//! The decision whether a node has stalled, and whether it gives up its leadership and its clients. Pure.
+//!
+//! ```text
+//!           stalled while a majority of the others is well
+//! Serve ──── for DEGRADED_AFTER ────▶ Withdraw ──── for RELEASE_AFTER ────▶ Release
+//!   ▲                                     │                                    │
+//!   └──── no stall for RECOVERY_TIME, or the others are not well either ───────┘
+//! ```
+
+use std::time::Duration;
+
+use super::{Progress, ServiceLevel};
+use crate::{
+    cluster::{
+        latency::Latency,
+        limits::{APPLY_STALL_AGE, DEGRADED_AFTER, DISK_STALL_AGE, RECOVERY_TIME, RELEASE_AFTER},
+        majority,
+    },
+    net::{PendingAges, Stall, StallCause},
+};
+
+/// Another node is well if it is at least this many times as fast as the stalled one.
+const WELL_FACTOR: u32 = 4;
+/// A node that has withdrawn serves again once the others have not been well for this long. It covers an election.
+const OTHERS_UNWELL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Number of times that the recovery time doubles if a node degrades again and again.
+const RECOVERY_DOUBLINGS_MAX: u32 = 4;
+/// Time without a stall after which the recovery time is reset.
+const RELAPSE_WINDOW: Duration = Duration::from_secs(120);
+
+/// Everything that the decision depends on, at one moment.
+#[derive(Clone, Debug, Default)]
+pub struct Sample {
+    pub ages: PendingAges,
+    pub leads: bool,
+    /// True if the node has recent contact with a leader that has a quorum.
+    pub has_contact: bool,
+    /// Names of the nodes for which `ages.link` waits.
+    pub awaited: Vec<String>,
+    pub latency: Latency,
+    pub voters: usize,
+    /// The other voters that respond with a report and have started.
+    pub others: Vec<OtherVoter>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct OtherVoter {
+    pub name: String,
+    pub leads: bool,
+    pub ages: PendingAges,
+    pub round_trip: Duration,
+    pub is_degraded: bool,
+}
+
+/// The part of the past that the decision depends on.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct History {
+    episode: Episode,
+    since_stall: Duration,
+    /// Time since a majority of the others was well.
+    since_others_well: Duration,
+    /// Number of recent episodes in which the node degraded.
+    relapses: u32,
+}
+
+/// Stalls that follow each other within the recovery time. They count as one fault, so that a flapping link does too.
+#[derive(Clone, Copy, Debug, Default)]
+struct Episode {
+    age: Duration,
+    /// Total time of stalls while a majority of the others was well.
+    outlier_for: Duration,
+    /// Number of times that the node was cut off.
+    cuts: u32,
+    is_cut_off: bool,
+}
+
+impl History {
+    pub fn is_degraded(&self) -> bool {
+        self.episode.outlier_for >= DEGRADED_AFTER || self.episode.cuts > 1
+    }
+
+    pub fn has_recovered(&self) -> bool {
+        self.since_stall >= RECOVERY_TIME * (1 << self.relapses.min(RECOVERY_DOUBLINGS_MAX))
+    }
+}
+
+/// Decides from a sample that was taken one `step` after the last.
+pub fn decide(mut history: History, sample: &Sample, step: Duration) -> (History, Progress) {
+    let stall = sample.stall();
+    let are_others_well = sample.are_others_well(stall.as_ref().map_or(Duration::ZERO, |stall| stall.age));
+    let is_outlier = stall.is_some() && are_others_well;
+    let is_cluster_slow = !is_outlier && sample.is_cluster_slow();
+    let is_cut_off = !is_cluster_slow && stall.as_ref().is_some_and(|stall| stall.cause == StallCause::Link);
+
+    // An entry that is on its way to a stall does not end an episode.
+    let is_recovering = stall.is_none() && sample.ages.link < sample.link_stall_age() / 2;
+    history.since_stall = if is_recovering { history.since_stall + step } else { Duration::ZERO };
+    history.since_others_well = if are_others_well { Duration::ZERO } else { history.since_others_well + step };
+    let episode = &mut history.episode;
+    episode.outlier_for += step * u32::from(is_outlier);
+    episode.cuts += u32::from(is_cut_off && !episode.is_cut_off);
+    episode.is_cut_off = is_cut_off || (episode.is_cut_off && !is_recovering);
+    if episode.cuts > 0 {
+        episode.age = (episode.age + step).max(sample.ages.link);
+    }
+    if history.has_recovered() {
+        history.relapses += u32::from(history.is_degraded());
+        history.episode = Episode::default();
+    }
+    if history.since_stall >= RELAPSE_WINDOW {
+        history.relapses = 0;
+    }
+
+    let service = match history.is_degraded() && history.since_others_well < OTHERS_UNWELL_TIMEOUT {
+        false => ServiceLevel::Serve,
+        true if history.episode.outlier_for < RELEASE_AFTER => ServiceLevel::Withdraw,
+        true => ServiceLevel::Release,
+    };
+    let cut_off_for = if is_cut_off { history.episode.age } else { Duration::ZERO };
+    (history, Progress { stall, service, is_cluster_slow, cut_off_for })
+}
+
+impl Sample {
+    /// The first stage that has stalled. A slow disk also delays the stages after it.
+    fn stall(&self) -> Option<Stall> {
+        let stall =
+            |cause, age, limit, peers: &[String]| (age >= limit).then(|| Stall { cause, age, peers: peers.to_vec() });
+        stall(StallCause::Disk, self.ages.sync, DISK_STALL_AGE, &[])
+            .or_else(|| stall(StallCause::Link, self.ages.link, self.link_stall_age(), &self.awaited))
+            .or_else(|| self.inbound_stall())
+            .or_else(|| stall(StallCause::Apply, self.ages.apply, APPLY_STALL_AGE, &[]))
+    }
+
+    /// Stall of a leader that commits its own entries, but which a majority cannot reach.
+    fn inbound_stall(&self) -> Option<Stall> {
+        let waiting = || self.others.iter().filter(|other| other.ages.link >= self.link_stall_age());
+        let age = waiting().map(|other| other.ages.link).min()?;
+        let peers: Vec<String> = waiting().map(|other| other.name.clone()).collect();
+        (self.leads && peers.len() >= majority(self.voters)).then_some(Stall { cause: StallCause::Link, age, peers })
+    }
+
+    fn link_stall_age(&self) -> Duration {
+        Latency { sync: self.latency.sync.max(self.ages.sync), ..self.latency }.link_stall_age()
+    }
+
+    /// True if the cluster would be better off without this node, whose oldest entry has this age.
+    fn are_others_well(&self, age: Duration) -> bool {
+        let is_well = |other: &&OtherVoter| {
+            // Followers wait for a stalled leader, which says nothing about their own health.
+            let link = if self.leads { Duration::ZERO } else { other.ages.link };
+            let delay = other.ages.sync.max(other.ages.apply).max(other.round_trip).max(link);
+            !other.is_degraded && delay < DISK_STALL_AGE && (age.is_zero() || delay * WELL_FACTOR <= age)
+        };
+        self.others.iter().filter(is_well).count() >= majority(self.voters)
+    }
+
+    /// True if the leader is in contact, and commits are slow on every node.
+    fn is_cluster_slow(&self) -> bool {
+        let of_leader = self.others.iter().find(|other| other.leads).map(|leader| leader.ages);
+        let of_leader = if self.leads { Some(self.ages) } else { of_leader };
+        let delay = of_leader.map_or(Duration::ZERO, |ages| ages.link.max(ages.apply)).max(self.latency.sync);
+        self.has_contact && delay >= DISK_STALL_AGE
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,41 @@
+//! The age of the oldest entry that waits at one stage, from periodic samples of two indexes.
+
+use std::{collections::VecDeque, time::Duration};
+
+use tokio::time::Instant;
+
+/// Number of samples that are kept. Later entries count as part of the newest one.
+const SAMPLES_MAX: usize = 1024;
+
+/// Indexes that wait, each with the time at which it was first seen.
+#[derive(Default)]
+pub struct EntryAges(VecDeque<(u64, Instant)>);
+
+impl EntryAges {
+    /// Records that the entries in `(done, arrived]` wait. Returns the age of the oldest, or zero if there is none.
+    pub fn sample(&mut self, done: u64, arrived: u64, now: Instant) -> Duration {
+        let is_full = self.0.len() == SAMPLES_MAX;
+        match self.0.back_mut() {
+            Some((newest, _)) if *newest >= arrived => {}
+            Some((newest, _)) if is_full => *newest = arrived,
+            _ => self.0.push_back((arrived, now)),
+        }
+        while self.0.pop_front_if(|(index, _)| *index <= done).is_some() {}
+        self.0.front().map_or(Duration::ZERO, |(_, since)| now - *since)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_age_is_that_of_the_oldest_entry_that_is_not_done() {
+        let (mut ages, mut now) = (EntryAges::default(), Instant::now());
+        let seconds = [(5, 5), (5, 7), (6, 9), (6, 9), (7, 12), (12, 13), (13, 13)].map(|(done, arrived)| {
+            now += Duration::from_secs(1);
+            ages.sample(done, arrived, now).as_secs()
+        });
+        assert_eq!(seconds, [0, 0, 1, 2, 2, 0, 0]);
+    }
+}

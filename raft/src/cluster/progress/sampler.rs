@@ -1,0 +1,112 @@
+//! Takes the samples from which a node judges its progress.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::{
+    ProgressMonitor,
+    decision::{OtherVoter, Sample},
+    entry_ages::EntryAges,
+};
+use crate::{
+    cluster::{
+        limits::{NODE_UP_TIMEOUT, READY_WITHOUT_LEADER_TIMEOUT},
+        raft_handle::RaftHandle,
+    },
+    net::PendingAges,
+    raft::NodeId,
+};
+
+pub struct Sampler {
+    /// The last known leader, its term, and the time since which it is known. A leader is not blamed for the time
+    /// before that.
+    leader: Option<NodeId>,
+    term: u64,
+    leader_since: Instant,
+    last_contact: Instant,
+    /// Entries that wait for a quorum on a leader; committed entries that have not arrived on other nodes.
+    in_transit: EntryAges,
+    unapplied: EntryAges,
+}
+
+impl Sampler {
+    pub fn new() -> Self {
+        let (now, in_transit, unapplied) = (Instant::now(), EntryAges::default(), EntryAges::default());
+        Self { leader: None, term: 0, leader_since: now, last_contact: now, in_transit, unapplied }
+    }
+
+    pub fn term(&self) -> u64 {
+        self.term
+    }
+
+    /// Takes a sample. Before a node has started only its disk counts, because it is expected to be behind.
+    pub fn sample(&mut self, monitor: &ProgressMonitor, has_started: bool) -> Sample {
+        let (consensus, now) = (&monitor.consensus, Instant::now());
+        if let Some((leader, term)) = consensus.newest_leader().filter(|(_, term)| *term != self.term) {
+            (self.leader, self.term, self.leader_since) = (Some(leader), term, now);
+            (self.last_contact, self.in_transit) = (now, EntryAges::default());
+        }
+        self.last_contact = consensus.last_cluster_contact().map_or(self.last_contact, |at| at.max(self.last_contact));
+        let silence = now.saturating_duration_since(self.last_contact);
+        let leads = consensus.leading_term().is_some();
+        let mut ages = PendingAges { sync: consensus.log.sync_timer().latency(), ..PendingAges::default() };
+        if has_started {
+            let applied = *monitor.replica.applied().borrow();
+            let committed = consensus.log.committed().map_or(0, |id| id.index).max(applied);
+            ages.apply = self.unapplied.sample(applied, committed, now);
+            let in_transit = match leads {
+                true => self.commit_age(consensus, committed, now),
+                false => self.follower_age(monitor, committed, ages.apply, now),
+            };
+            ages.link = in_transit.max(silence);
+        }
+        Sample {
+            ages,
+            leads,
+            has_contact: silence < READY_WITHOUT_LEADER_TIMEOUT,
+            awaited: self.awaited_nodes(consensus, leads),
+            latency: consensus.latency(),
+            voters: consensus.voters().len(),
+            others: self.other_voters(consensus),
+        }
+    }
+
+    /// Time for which the next entry has waited for a quorum. A leader that commits slowly is busy, not stalled.
+    fn commit_age(&mut self, consensus: &RaftHandle, committed: u64, now: Instant) -> Duration {
+        self.in_transit.sample(committed, consensus.log.last_index().unwrap_or(0).min(committed + 1), now)
+    }
+
+    /// Age of the oldest entry on its way from the leader, or of the oldest batch or probe on its way there.
+    fn follower_age(&mut self, monitor: &ProgressMonitor, committed: u64, apply: Duration, now: Instant) -> Duration {
+        let consensus = &monitor.consensus;
+        let inbound = self.in_transit.sample(committed, consensus.leader_commit_index(), now);
+        // A batch also waits for apply. And a leader refuses it if all disks are full, which is reported elsewhere.
+        let batch = monitor.proposals.uncommitted_for().filter(|_| consensus.space.full_reason().is_none());
+        let probe = self.leader.and_then(|leader| consensus.probes.of(leader)?.failing_since).map(|since| now - since);
+        let outbound = batch.map(|age| age.saturating_sub(apply)).max(probe).unwrap_or_default();
+        inbound.max(outbound.min(now - self.leader_since))
+    }
+
+    fn awaited_nodes(&self, consensus: &RaftHandle, leads: bool) -> Vec<String> {
+        let lags = consensus.replication_lags();
+        let is_silent = |id| consensus.last_response_of(id).is_none_or(|at| at.elapsed() >= NODE_UP_TIMEOUT);
+        let is_awaited = |id| if leads { lags.get(&id) != Some(&0) || is_silent(id) } else { self.leader == Some(id) };
+        let awaited =
+            consensus.voters().into_iter().filter(|(id, _)| *id != consensus.own_node_id() && is_awaited(*id));
+        let mut names: Vec<String> = awaited.map(|(_, peer)| peer.name).collect();
+        names.sort();
+        names
+    }
+
+    fn other_voters(&self, consensus: &RaftHandle) -> Vec<OtherVoter> {
+        let others = consensus.voters().into_iter().filter_map(|(id, peer)| {
+            let probed = consensus.probes.of(id)?;
+            // A report from an earlier term describes the link to another leader.
+            let report = probed.report().filter(|report| report.has_started && report.term >= self.term)?;
+            let (leads, round_trip) = (self.leader == Some(id), probed.round_trip);
+            Some(OtherVoter { name: peer.name, leads, ages: report.ages, round_trip, is_degraded: report.is_degraded })
+        });
+        others.collect()
+    }
+}

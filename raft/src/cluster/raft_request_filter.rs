@@ -1,0 +1,116 @@
+//! Filters the Raft requests of other nodes before openraft gets them: applies the rules of [`rollback`](super::rollback)
+//! and [`election`](super::election), and responds to heartbeats and probes while the disk is slow.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::{FutureExt, future::BoxFuture};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
+};
+use tokio::time::timeout;
+
+use super::{election::Election, progress::ProgressMonitor, raft_handle::RaftHandle, rollback::RollbackCheck};
+use crate::{
+    error::{Error, Result},
+    machine::StateMachine,
+    net::{Consensus, ProgressReport, RaftConsensus, SnapshotFile},
+    raft::{LogId, NodeId, SnapshotMeta, TypeConfig, Vote},
+};
+
+/// Timeout for openraft's own response to a heartbeat, which waits for the sync of all earlier entries.
+const HEARTBEAT_SYNC_TIMEOUT: Duration = Duration::from_millis(50);
+/// Entries are refused while a sync has been pending for this long, or the leader's retries would fill the memory.
+const APPEND_BACKPRESSURE_AGE: Duration = Duration::from_secs(5);
+
+pub(crate) struct RaftRequestFilter {
+    pub inner: RaftConsensus<StateMachine>,
+    pub consensus: RaftHandle,
+    pub election: Arc<Election>,
+    pub rollback: Arc<RollbackCheck>,
+    pub progress: Arc<ProgressMonitor>,
+}
+
+impl RaftRequestFilter {
+    async fn filter_append(&self, rpc: AppendEntriesRequest<TypeConfig>) -> Result<AppendEntriesResponse<TypeConfig>> {
+        self.rollback.wait_until_passed().await;
+        let (vote, prev, is_heartbeat) = (rpc.vote, rpc.prev_log_id, rpc.entries.is_empty());
+        if self.admit_leader(vote, prev.into_iter().chain(rpc.entries.iter().map(|entry| entry.log_id)))? {
+            self.consensus.record_leader_request(vote, rpc.leader_commit);
+            *self.election.lost_leader.lock() = None;
+        }
+        if !is_heartbeat && self.consensus.log.sync_timer().pending() >= APPEND_BACKPRESSURE_AGE {
+            return Err(Error::unavailable("this node's disk is stalled"));
+        }
+        let mut response = self.inner.append(rpc);
+        if !is_heartbeat {
+            return response.await;
+        }
+        match timeout(HEARTBEAT_SYNC_TIMEOUT, &mut response).await {
+            Ok(response) => response,
+            Err(_) if self.consensus.log.confirms_heartbeat(vote, prev) => Ok(AppendEntriesResponse::Success),
+            Err(_) => response.await,
+        }
+    }
+
+    /// True if the sender is the current leader. openraft rejects any other.
+    fn admit_leader(&self, vote: Vote, entries: impl Iterator<Item = LogId>) -> Result<bool> {
+        // The commit point is read before the vote. A later leader may move it, but only after it has changed the vote.
+        let committed = self.consensus.log.committed();
+        let is_current = vote >= self.consensus.vote();
+        if let Some(committed) = committed.filter(|_| is_current) {
+            self.rollback.check_leader_log(vote.leader_id().voted_for, entries, committed)?;
+        }
+        Ok(is_current)
+    }
+
+    async fn filter_vote(&self, mut rpc: VoteRequest<TypeConfig>) -> Result<VoteResponse<TypeConfig>> {
+        self.rollback.wait_until_passed().await;
+        if !self.rollback.may_lead(rpc.last_log_id) {
+            return Ok(VoteResponse::new(self.consensus.vote(), self.consensus.log.last_log_id(), false));
+        }
+        // The flag overrides openraft's own lease, which is far longer.
+        rpc.leadership_transfer |= self.election.lease_left().is_zero();
+        self.inner.vote(rpc).await
+    }
+}
+
+impl Consensus for RaftRequestFilter {
+    fn append(
+        &self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+    ) -> BoxFuture<'_, Result<AppendEntriesResponse<TypeConfig>>> {
+        self.filter_append(rpc).boxed()
+    }
+
+    fn vote(&self, rpc: VoteRequest<TypeConfig>) -> BoxFuture<'_, Result<VoteResponse<TypeConfig>>> {
+        self.filter_vote(rpc).boxed()
+    }
+
+    fn pre_vote(&self, rpc: VoteRequest<TypeConfig>) -> BoxFuture<'_, Result<VoteResponse<TypeConfig>>> {
+        Box::pin(async move { Ok(self.election.pre_vote(&rpc)) })
+    }
+
+    fn transfer(
+        &self,
+        rpc: TransferLeaderRequest<TypeConfig>,
+    ) -> BoxFuture<'_, Result<TransferLeaderResponse<TypeConfig>>> {
+        self.rollback.wait_until_passed().then(|_| self.inner.transfer(rpc)).boxed()
+    }
+
+    fn install(&self, vote: Vote, meta: SnapshotMeta, file: SnapshotFile) -> BoxFuture<'_, Result<Vote>> {
+        Box::pin(async move {
+            self.rollback.wait_until_passed().await;
+            self.admit_leader(vote, meta.last_log_id.into_iter())?;
+            self.inner.install(vote, meta, file).await
+        })
+    }
+
+    fn initialized(&self) -> BoxFuture<'_, Result<bool>> {
+        self.inner.initialized()
+    }
+
+    fn progress(&self, requester: NodeId) -> Option<ProgressReport> {
+        Some(self.progress.report(requester))
+    }
+}

@@ -1,0 +1,191 @@
+//! Detection of a node that went back in time, for example to a snapshot of its volume.
+//!
+//! Raft assumes that a disk keeps what it has synced. A node that has forgotten its votes and acks can form a majority
+//! that lacks committed entries. Nothing on the restored disk shows that, so the evidence comes from the other nodes:
+//!
+//! | evidence | consequence |
+//! | --- | --- |
+//! | another node remembers that this one had synced more than it holds | this node stops |
+//! | another node has committed an entry that a candidate lacks | this node does not support the candidate |
+//! | a leader's log contradicts an entry that this node has committed | this node stops, and keeps its data |
+//!
+//! A node that starts takes no part in Raft before it has [probed](super::probes) the voters. If the whole cluster went
+//! back there is no evidence; see `state::skipped_positions` for that.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
+};
+
+use super::{
+    limits::{COLD_START_PROBE_TIMEOUT, START_PROBE_TIMEOUT},
+    probes::{ProbedNode, ProbedNodes},
+    raft_handle::RaftHandle,
+};
+use crate::{
+    error::{Error, Result},
+    machine::Replica,
+    net::{DurablePoint, LocalNode},
+    raft::{LogId, NodeId},
+};
+
+/// The way in which a process finds its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Start {
+    /// The node is new, or another voter is running already.
+    Warm,
+    /// All voters that respond are starting too, so all of them may have gone back.
+    Cold,
+}
+
+pub(crate) struct RollbackCheck {
+    local: Arc<LocalNode>,
+    consensus: RaftHandle,
+    replica: Arc<Replica>,
+    /// `None` until the check has passed, and again once it has failed.
+    passed: watch::Sender<Option<Start>>,
+}
+
+impl RollbackCheck {
+    pub fn new(local: Arc<LocalNode>, consensus: RaftHandle, replica: Arc<Replica>) -> Self {
+        // A node without a log knows no voters to probe.
+        let passed = watch::Sender::new(consensus.log.last_index().is_none().then_some(Start::Warm));
+        Self { local, consensus, replica, passed }
+    }
+
+    /// Compares this node with what the others remember of it. Returns when it has gone back. The check continues after
+    /// the start, because a voter may respond late, and a machine may be restored with its memory.
+    pub async fn run(self: Arc<Self>) {
+        self.consensus.wait_until_members_are_known().await;
+        let (began, mut changes) = (Instant::now(), self.consensus.probes.subscribe());
+        loop {
+            let probed = changes.borrow_and_update().clone();
+            if let Some(why) = self.find_rollback(&probed) {
+                return self.stop_node(&why);
+            }
+            if self.passed.borrow().is_none() && self.local.superseded().borrow().is_none() {
+                let others = self.consensus.voters().into_iter().filter(|(id, _)| *id != self.local.node());
+                let voters: Vec<_> = others.map(|(id, _)| probed.get(&id)).collect();
+                self.passed.send_replace(decide_start(&voters, began.elapsed()));
+            }
+            _ = timeout(START_PROBE_TIMEOUT, changes.changed()).await;
+        }
+    }
+
+    /// Waits until this node may take part in Raft. Never returns if it went back.
+    pub async fn wait_until_passed(&self) -> Start {
+        let mut passed = self.passed.subscribe();
+        passed.wait_for(Option::is_some).await.ok().and_then(|start| *start).expect("the sender lives in `self`")
+    }
+
+    /// True if a candidate with this last entry has everything that the other nodes have recently reported as
+    /// committed. Any other candidate can win only with the votes of nodes that went back.
+    pub fn may_lead(&self, last: Option<LogId>) -> bool {
+        let is_recent = |node: &ProbedNode| node.failing_since.is_none_or(|at| at.elapsed() < COLD_START_PROBE_TIMEOUT);
+        let reports = self.consensus.probes.all().into_values().filter(is_recent).filter_map(|node| node.last_report);
+        self.passed.borrow().is_some() && last >= reports.filter_map(|report| report.committed).map(LogId::from).max()
+    }
+
+    /// Checks entries of a leader's log against this node's commit point. openraft assumes that they agree, and would
+    /// apply the leader's history on top of this node's.
+    ///
+    /// # Errors
+    /// `Refused` if they do not. The node stops then.
+    pub fn check_leader_log(
+        &self,
+        leader: NodeId,
+        mut entries: impl Iterator<Item = LogId>,
+        committed: LogId,
+    ) -> Result<()> {
+        if !entries.any(|entry| contradicts(entry, committed)) {
+            return Ok(());
+        }
+        let why = format!(
+            "the leader {} lacks entry {}, which this node has committed: some nodes went back in time, for example to a snapshot \
+             of their disks. Keep this node's data folder: it holds acknowledged messages that the others lack. To continue with \
+             this data, stop the other nodes and run \"moim node recover\" here. To continue with theirs, move the folder aside and \
+             start with an empty one",
+            self.consensus.name_of(leader),
+            committed.index
+        );
+        self.stop_node(&why);
+        Err(Error::refused(why))
+    }
+
+    fn find_rollback(&self, probed: &ProbedNodes) -> Option<String> {
+        let index = self.consensus.log.last_index().unwrap_or(0).max(*self.replica.applied().borrow());
+        let held = DurablePoint { term: self.consensus.vote().leader_id().term, index };
+        probed.iter().find_map(|(id, node)| {
+            let known = node.report()?.requester_durable;
+            let lost = match () {
+                () if known.index > held.index => format!("entry {}, but its log ends at {}", known.index, held.index),
+                () if known.term > held.term => format!("term {}, but its disk has term {}", known.term, held.term),
+                () => return None,
+            };
+            Some(format!(
+                "this node's log went back in time, for example to a snapshot of its disk: {} knows that it had acknowledged {lost}. \
+                 Its vote could lose acknowledged messages. Move the data folder {} aside, start with an empty one, and run \"moim \
+                 node replace {}\". If most nodes went back, run \"moim node recover\" on one that did not instead",
+                self.consensus.name_of(*id),
+                self.local.dir().display(),
+                self.local.peer.name
+            ))
+        })
+    }
+
+    fn stop_node(&self, why: &str) {
+        self.local.mark_superseded(why);
+        self.passed.send_replace(None);
+    }
+}
+
+/// Decides from the probes of the other voters whether a node has waited long enough at its start. A silent voter may
+/// be the only one that did not go back, so a cold start waits longer for it.
+fn decide_start(voters: &[Option<&ProbedNode>], waited: Duration) -> Option<Start> {
+    let is_running = |node: &&ProbedNode| node.responds() && node.report().is_none_or(|report| report.has_started);
+    let (start, timeout) = match voters.iter().flatten().any(is_running) {
+        true => (Start::Warm, START_PROBE_TIMEOUT),
+        false => (Start::Cold, COLD_START_PROBE_TIMEOUT),
+    };
+    (waited >= timeout || voters.iter().all(|node| node.is_some_and(|node| !node.is_silent))).then_some(start)
+}
+
+/// True if two entries cannot be in one log, whose terms never decrease.
+fn contradicts(one: LogId, other: LogId) -> bool {
+    let by_term = one.leader_id.term.cmp(&other.leader_id.term);
+    by_term.is_ne() && by_term != one.index.cmp(&other.index)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{net::ProgressReport, wire::WireLogId};
+
+    #[test]
+    fn a_later_term_at_an_earlier_index_contradicts_a_log() {
+        let id = |term, index| LogId::from(WireLogId { term, node: 0, index });
+        let of_term = |term| [9, 10, 11].map(|index| contradicts(id(term, index), id(5, 10)));
+        assert_eq!([4, 5, 6].map(of_term), [[false, true, true], [false; 3], [true, true, false]]);
+    }
+
+    #[test]
+    fn only_a_cold_start_waits_long_for_a_silent_voter() {
+        let responding = |has_started| ProbedNode {
+            last_report: Some(ProgressReport { has_started, ..ProgressReport::default() }),
+            ..ProbedNode::default()
+        };
+        let failing = |is_silent| ProbedNode { failing_since: Some(Instant::now()), is_silent, ..responding(true) };
+        let (running, starting, silent, down) = (responding(true), responding(false), failing(true), failing(false));
+        let over_time = |voters: &[Option<&ProbedNode>]| {
+            [Duration::ZERO, START_PROBE_TIMEOUT, COLD_START_PROBE_TIMEOUT].map(|waited| decide_start(voters, waited))
+        };
+        let (warm, cold) = (Some(Start::Warm), Some(Start::Cold));
+        assert_eq!(over_time(&[]), [cold; 3]);
+        assert_eq!(over_time(&[Some(&running), Some(&down)]), [warm; 3]);
+        assert_eq!(over_time(&[Some(&running), None]), [None, warm, warm]);
+        assert_eq!(over_time(&[Some(&starting), Some(&down)]), [cold; 3]);
+        assert_eq!(over_time(&[Some(&starting), Some(&silent)]), [None, None, cold]);
+    }
+}

@@ -1,0 +1,55 @@
+//! Disk usage for metrics and status, which must respond while the file system hangs.
+
+use std::{path::Path, time::Duration};
+
+use moim_raft::{Store, StoreGauges};
+use tokio::{
+    sync::Mutex,
+    task::{JoinHandle, spawn_blocking},
+    time::{Instant, timeout_at},
+};
+
+use super::latency_and_disk::disk_used_percent;
+
+/// Timeout of a query, after which the last result is used.
+const DISK_QUERY_TIMEOUT: Duration = Duration::from_millis(250);
+
+#[derive(Clone, Copy, Default)]
+pub struct DiskUsage {
+    pub gauges: StoreGauges,
+    pub used_percent: Option<u8>,
+}
+
+/// Queries the file system on at most one thread at a time.
+#[derive(Default)]
+pub struct DiskUsageReader(Mutex<(DiskUsage, Option<JoinHandle<DiskUsage>>)>);
+
+impl DiskUsageReader {
+    pub async fn read(&self, store: &Store, folder: &Path) -> DiskUsage {
+        let (store, folder) = (store.clone(), folder.to_owned());
+        self.query(move || DiskUsage { gauges: store.gauges(), used_percent: disk_used_percent(&folder) }).await
+    }
+
+    async fn query(&self, query: impl FnOnce() -> DiskUsage + Send + 'static) -> DiskUsage {
+        let deadline = Instant::now() + DISK_QUERY_TIMEOUT;
+        let (last, running) = &mut *self.0.lock().await;
+        if let Ok(result) = timeout_at(deadline, running.get_or_insert_with(|| spawn_blocking(query))).await {
+            (*last, *running) = (result.unwrap_or(*last), None);
+        }
+        *last
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_query_that_hangs_gives_the_last_result_and_starts_no_other() {
+        let usage = |percent| DiskUsage { used_percent: Some(percent), ..DiskUsage::default() };
+        let reader = DiskUsageReader(Mutex::new((usage(1), None)));
+        let (_resume, hang) = std::sync::mpsc::channel();
+        assert_eq!(reader.query(move || usage(hang.recv().unwrap_or(2))).await.used_percent, Some(1));
+        assert_eq!(reader.query(move || usage(3)).await.used_percent, Some(1));
+    }
+}
