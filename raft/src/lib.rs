@@ -27,7 +27,7 @@
 //!
 //! | module | holds | read first |
 //! | --- | --- | --- |
-//! | [`cluster`] | how nodes are one cluster: forming it, members, leadership, clocks, timers | [`cluster::formation`], [`level`] |
+//! | [`cluster`] | how nodes are one cluster: forming it, members, elections, progress, clocks, timers | [`cluster::formation`], [`level`] |
 //! | [`disk`] | what is on disk: log, snapshots, identity, and the applied state | [`disk::wal`], [`disk::checkpoint`], [`disk::kv`] |
 //! | [`backup`] | backups, and new clusters that begin with one or with the last node of another | [`backup`] |
 //! | [`command`], `keys`, [`state`] | what is replicated, and what each command does to it | [`command`], [`state`] |
@@ -52,6 +52,8 @@
 //!
 //! - `purged ≤ snapshot ≤ applied ≤ committed ≤ last`. None of them goes back across a restart; nor do term and vote.
 //! - A vote and the entries around it reach the disk in the order in which Raft made them: they share one stream.
+//! - A node stops rather than truncate below its commit point, apply an entry out of order, or vote after its disk went
+//!   back in time (`cluster::rollback`).
 //! - The first failed write or sync is final: the node reports it and ends. Nothing is retried on that disk.
 //! - The feed loses nothing, because apply waits for the player (backpressure). Entries that a start applies again are not played.
 //! - Commands are fenced: a late one for an old incarnation or generation changes nothing, because it names the one that

@@ -23,6 +23,18 @@ groups:
         annotations:
           summary: The moim node {{ $labels.instance }} takes no clients
           description: "\"moim status\" says why. A node that an operator drains is not ready either."
+      - alert: MoimNodeStalled
+        expr: count_over_time((moim_stall_seconds > 0)[5m:15s]) > 2
+        labels: { severity: warning }
+        annotations:
+          summary: The {{ $labels.cause }}{{ with $labels.peer }} to {{ . }}{{ end }} of the moim node {{ $labels.instance }} is stalled
+          description: "\"moim status\" says what to check. Restart no other node until it is repaired."
+      - alert: MoimDiverged
+        expr: max by (job) (moim_diverged) == 1
+        labels: { severity: critical }
+        annotations:
+          summary: The nodes of moim have different states
+          description: "\"moim status\" names the wrong node. Stop it, and keep its data folder."
       - alert: MoimNodeBehind
         expr: moim_raft_lag_entries > 1000
         for: 1m

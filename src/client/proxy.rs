@@ -88,6 +88,8 @@ struct ProxyInner {
     stop: CancellationToken,
     /// Checks whether a node has just announced its upgrade in place.
     is_upgrading: OnceLock<upgrade_retry::IsNodeUpgradingFn>,
+    /// Checks whether the store of a node responds.
+    store_responds: OnceLock<Box<dyn Fn(u64) -> bool + Send + Sync>>,
     /// Cancelled when the WebSockets have to stop for an upgrade in place.
     detach_signal: CancellationToken,
     /// Receives the WebSockets that have stopped.
@@ -133,6 +135,7 @@ impl Proxy {
             tasks,
             stop,
             is_upgrading,
+            store_responds: OnceLock::new(),
             detach_signal,
             detached_tx,
         }))

@@ -96,9 +96,10 @@ impl Node {
         }));
         let capacity = ConnectionCapacity::new(config.limits.connections, chat.metrics.limit_hits.clone());
         let health = NodeHealth::new(store.clone(), capacity.clone(), config.node.isolation);
-        let reading = store.clone();
+        let (reading, probing) = (store.clone(), store.clone());
         let proxy = Proxy::new(proxy_callbacks(&chat, config.drain.handler_timeout()))
-            .with_upgrade_check(move |node| reading.is_upgrading(node));
+            .with_upgrade_check(move |node| reading.is_upgrading(node))
+            .with_store_check(move |node| probing.responds(node));
         let drain = Drainer {
             chat: chat.clone(),
             proxy: proxy.clone(),

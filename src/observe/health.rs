@@ -27,7 +27,7 @@ use moim_raft::{
         divergence::DIVERGENCE_ADVICE,
         limits::{CAUGHT_UP_LAG_MAX, READY_WITHOUT_LEADER_TIMEOUT},
         majority,
-        progress::{ServiceLevel, StallCause},
+        progress::{Progress, ServiceLevel, StallCause},
     },
     raft::Peer,
 };
@@ -159,7 +159,8 @@ impl NodeHealth {
                 add("behind", "this node was cut off, and does not know yet what was committed meanwhile".to_owned());
             }
             Some(silent) if silent < READY_WITHOUT_LEADER_TIMEOUT => {
-                if let Some(time) = status.stuck_for.filter(|_| !progress.is_cluster_slow) {
+                if let Some(time) = status.stuck_for.filter(|_| !(progress.is_cluster_slow || has_withdrawn && is_disk))
+                {
                     add("stuck", not_ready_log_stuck_text(time));
                 }
             }
@@ -197,16 +198,8 @@ impl NodeHealth {
         let (status, progress) = (self.0.store.status(), self.0.store.progress());
         // A node that has had no contact yet is isolated since its start.
         let silent = status.silent_for.unwrap_or_else(|| self.0.started_at.elapsed());
-        let stuck = status.stuck_for.filter(|_| !progress.is_cluster_slow).unwrap_or_default();
-        if status.diverged.is_some_and(|found| found.wrong.contains(&status.node)) {
-            Some("this node's state differs from that of the majority")
-        } else if progress.service == ServiceLevel::Release {
-            Some("this node has stalled, and the others have not")
-        } else if silent.max(stuck).max(progress.cut_off_for) >= self.0.isolation {
-            Some("this node has had no contact with a leader for node.isolation")
-        } else {
-            None
-        }
+        let has_diverged = status.diverged.is_some_and(|found| found.wrong.contains(&status.node));
+        release_reason(has_diverged, &progress, silent, status.stuck_for, self.0.isolation)
     }
 
     /// Runs forever. Declares the node not ready after a silence of the leader, until the node has caught up.
@@ -251,6 +244,25 @@ impl NodeHealth {
     /// Time since the last contact with a leader that has a quorum; `None` if there was none since the start.
     pub fn time_since_leader_contact(&self) -> Option<Duration> {
         self.0.store.status().silent_for
+    }
+}
+
+fn release_reason(
+    has_diverged: bool,
+    progress: &Progress,
+    silent: Duration,
+    stuck: Option<Duration>,
+    isolation: Duration,
+) -> Option<&'static str> {
+    let stuck = stuck.filter(|_| !progress.is_cluster_slow).unwrap_or_default();
+    if has_diverged {
+        Some("this node's state differs from that of the majority")
+    } else if progress.service == ServiceLevel::Release {
+        Some("this node has stalled, and the others have not")
+    } else if silent.max(stuck).max(progress.cut_off_for) >= isolation {
+        Some("this node has had no contact with a leader for node.isolation")
+    } else {
+        None
     }
 }
 
@@ -330,6 +342,18 @@ fn not_ready_clock_skew_text(off_ms: i64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_diverged_or_stuck_node_releases_its_clients_unless_all_nodes_are_stuck() {
+        let isolation = Duration::from_secs(10);
+        let releases = |has_diverged, stuck, is_cluster_slow| {
+            let mut progress = Progress::default();
+            progress.is_cluster_slow = is_cluster_slow;
+            release_reason(has_diverged, &progress, Duration::ZERO, stuck, isolation).is_some()
+        };
+        assert!(releases(true, None, true) && releases(false, Some(isolation), false));
+        assert!(!releases(false, None, false) && !releases(false, Some(isolation), true));
+    }
 
     #[test]
     fn a_new_node_is_ready_when_the_next_voter_may_be_stopped() {

@@ -57,3 +57,13 @@ test("one dead goes on; two dead refuse and come back by themselves",
       await cluster.stateHashes();
     });
   }));
+
+test("a node warns only if its stop ends the quorum", withCluster({}, async ({ cluster }) => {
+  const leader = await cluster.leader();
+  const [first, second] = cluster.others(leader);
+  await first.term();
+  await second.logged(new RegExp(`${first.name} is gone`));
+  await second.term();
+  assert.doesNotMatch(first.log(), /ends the quorum/);
+  assert.match(second.log(), new RegExp(`WARN.*ends the quorum.*${first.name}`));
+}));

@@ -34,7 +34,8 @@ const POOLS_WITHOUT_ADDRESS_QUOTA: [(&str, &str); 6] = [
 ];
 
 /// Files that read the wall clock, with the reason. A wall clock may be wrong for a moment, so nothing else depends on it.
-const WALL_CLOCK_READER_FILES: [(&str, &str); 8] = [
+const WALL_CLOCK_READER_FILES: [(&str, &str); 9] = [
+    ("raft/src/cluster/batch_sender.rs", "skips positions by it, because the state's time may have gone back"),
     ("raft/src/cluster/clock.rs", "compares it with those of the other nodes"),
     ("raft/src/cluster/formation.rs", "tells it to the other nodes"),
     ("raft/src/backup", "dates a backup"),

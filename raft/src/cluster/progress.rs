@@ -43,6 +43,9 @@ const PROCESS_PAUSE_MIN: Duration = Duration::from_secs(1);
 /// An idle log is synced at this interval, so that a stall of its disk shows without a write, and so does its end.
 const IDLE_SYNC_INTERVAL: Duration = Duration::from_secs(2);
 
+/// Number of skipped ranges in a report, which must fit into a small packet.
+const REPORTED_SKIPS_MAX: usize = 16;
+
 /// A node's verdict on its own progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -128,7 +131,9 @@ impl ProgressMonitor {
             let progress;
             (history, progress) = decision::decide(history, &sample, SAMPLE_INTERVAL);
             log_stall_change(&mut logged, &progress, history.has_recovered());
+            let skipped = self.replica.try_read(|state| state.last_skipped_ranges(REPORTED_SKIPS_MAX));
             let report = ProgressReport {
+                skipped: skipped.unwrap_or_else(|| self.latest.lock().1.skipped.clone()),
                 term: sampler.term(),
                 ages: sample.ages,
                 stall: progress.stall.clone(),

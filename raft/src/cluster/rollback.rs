@@ -5,17 +5,24 @@
 //!
 //! | evidence | consequence |
 //! | --- | --- |
-//! | another node remembers that this one had synced more than it holds | this node stops |
+//! | another node remembers that this one had synced more than it holds | this node stops, and refuses later starts |
 //! | another node has committed an entry that a candidate lacks | this node does not support the candidate |
 //! | a leader's log contradicts an entry that this node has committed | this node stops, and keeps its data |
+//! | another node's history has skipped this node's position | the same; the two histories may have equal terms |
 //!
 //! A node that starts takes no part in Raft before it has [probed](super::probes) the voters. If the whole cluster went
 //! back there is no evidence; see `state::skipped_positions` for that.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use tokio::{
     sync::watch,
+    task::spawn_blocking,
     time::{Instant, timeout},
 };
 
@@ -25,9 +32,10 @@ use super::{
     raft_handle::RaftHandle,
 };
 use crate::{
+    disk,
     error::{Error, Result},
     machine::Replica,
-    net::{DurablePoint, LocalNode},
+    net::{DurablePoint, LocalNode, ProgressReport},
     raft::{LogId, NodeId},
 };
 
@@ -63,6 +71,11 @@ impl RollbackCheck {
         loop {
             let probed = changes.borrow_and_update().clone();
             if let Some(why) = self.find_rollback(&probed) {
+                self.passed.send_replace(None);
+                self.store_verdict(&why).await;
+                return self.stop_node(&why);
+            }
+            if let Some(why) = self.find_other_history(&probed) {
                 return self.stop_node(&why);
             }
             if self.passed.borrow().is_none() && self.local.superseded().borrow().is_none() {
@@ -102,14 +115,7 @@ impl RollbackCheck {
         if !entries.any(|entry| contradicts(entry, committed)) {
             return Ok(());
         }
-        let why = format!(
-            "the leader {} lacks entry {}, which this node has committed: some nodes went back in time, for example to a snapshot \
-             of their disks. Keep this node's data folder: it holds acknowledged messages that the others lack. To continue with \
-             this data, stop the other nodes and run \"moim node recover\" here. To continue with theirs, move the folder aside and \
-             start with an empty one",
-            self.consensus.name_of(leader),
-            committed.index
-        );
+        let why = self.describe_other_history(leader, committed.index);
         self.stop_node(&why);
         Err(Error::refused(why))
     }
@@ -127,7 +133,7 @@ impl RollbackCheck {
             Some(format!(
                 "this node's log went back in time, for example to a snapshot of its disk: {} knows that it had acknowledged {lost}. \
                  Its vote could lose acknowledged messages. Move the data folder {} aside, start with an empty one, and run \"moim \
-                 node replace {}\". If most nodes went back, run \"moim node recover\" on one that did not instead",
+                 node replace {}\" when it has caught up. If most nodes went back, run \"moim node recover\" on one that did not",
                 self.consensus.name_of(*id),
                 self.local.dir().display(),
                 self.local.peer.name
@@ -135,10 +141,48 @@ impl RollbackCheck {
         })
     }
 
+    fn find_other_history(&self, probed: &ProbedNodes) -> Option<String> {
+        let (position, index) = self.replica.read_at(|state, index| (state.position(), index));
+        let has_skipped = |report: &ProgressReport| report.skipped.iter().any(|range| range.contains(&position));
+        let (other, _) = probed.iter().find(|(_, node)| node.report().is_some_and(has_skipped))?;
+        Some(self.describe_other_history(*other, index))
+    }
+
+    fn describe_other_history(&self, other: NodeId, index: u64) -> String {
+        format!(
+            "{} lacks entry {}, which this node has committed: some nodes went back in time, for example to a snapshot \
+             of their disks. Keep this node's data folder: it holds acknowledged messages that the others lack. To continue with \
+             this data, stop the other nodes and run \"moim node recover\" here. To continue with theirs, move the folder aside, \
+             start with an empty one, and run \"moim node replace\" when it has caught up",
+            self.consensus.name_of(other),
+            index
+        )
+    }
+
+    /// Stores that this node went back. A supervisor may start it again when the node that knows it has stopped.
+    async fn store_verdict(&self, why: &str) {
+        let (path, why) = (verdict_path(self.local.dir(), self.local.node()), why.to_owned());
+        if let Ok(Err(e)) = spawn_blocking(move || disk::write_atomically(&path, why.as_bytes())).await {
+            tracing::warn!("the next start will not know that this node went back: {}", e.why());
+        }
+    }
+
     fn stop_node(&self, why: &str) {
         self.local.mark_superseded(why);
         self.passed.send_replace(None);
     }
+}
+
+/// Refuses a data folder in which an earlier process has found that this node went back.
+pub(crate) fn check_stored_verdict(dir: &Path, node: NodeId) -> Result<()> {
+    let path = verdict_path(dir, node);
+    let Ok(why) = fs::read_to_string(&path) else { return Ok(()) };
+    Err(Error::refused(format!("{why}. If all nodes went back and you accept the loss, delete {}", path.display())))
+}
+
+/// The name has the node's id, because a folder gets a new node when it is recovered.
+fn verdict_path(dir: &Path, node: NodeId) -> PathBuf {
+    dir.join(format!("went-back-{node:016x}"))
 }
 
 /// Decides from the probes of the other voters whether a node has waited long enough at its start. A silent voter may
@@ -161,7 +205,7 @@ fn contradicts(one: LogId, other: LogId) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{net::ProgressReport, wire::WireLogId};
+    use crate::wire::WireLogId;
 
     #[test]
     fn a_later_term_at_an_earlier_index_contradicts_a_log() {

@@ -183,7 +183,7 @@ impl FolderMarker {
     fn older_copy_error(&self, dir: &Path, what: fmt::Arguments<'_>) -> Error {
         Error::refused(format!(
             "the data folder {} is older than what this node last ran with ({what}): it lacks what the node voted and \
-             acknowledged since. Put the newer folder back; or move this one aside, start with an empty one, and let the new \
+             acknowledged since. If the newer one is not merely unmounted, move this one aside, start with an empty one, and let the new \
              node replace the old one (\"moim node replace\"); or, if you know that nothing is missing, delete {}",
             dir.display(),
             self.path.display()

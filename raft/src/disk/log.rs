@@ -147,6 +147,11 @@ impl Log {
         self.lock_tail().last_log_id().map(|id| id.index)
     }
 
+    /// Makes a truncation below the commit point an error from now on. Only a repair before the start may do that.
+    pub(crate) fn protect_committed(&self) {
+        self.lock_tail().protects_committed = true;
+    }
+
     pub(crate) fn last_log_id(&self) -> Option<LogId> {
         self.lock_tail().last_log_id()
     }
@@ -348,7 +353,9 @@ impl RaftLogStorage<TypeConfig> for Log {
             return Err(io::Error::other(format!("cannot truncate from {next} on, it is purged to {:?}", tail.purged)));
         }
         if tail.next_index().is_some_and(|end| next < end) {
-            if let Some(committed) = tail.committed.filter(|committed| next <= committed.index) {
+            if let Some(committed) =
+                tail.committed.filter(|committed| tail.protects_committed && next <= committed.index)
+            {
                 let why = format!("cannot truncate the log from {next} on, because {} is committed", committed.index);
                 return Err(io::Error::other(why));
             }

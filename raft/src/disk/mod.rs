@@ -8,6 +8,7 @@
 //! DATA/state/       the newest checkpoint, derived from the two above      checkpoint, kv
 //! DATA/reserve      reserved space for a start on a full disk              space
 //! DATA/successor/   a new node that replaces all of this                   successor_node
+//! DATA/went-back-ID exists if the folder was found to be an old copy       cluster::rollback
 //! DATA.cluster      beside the folder: shows whether the folder was lost   folder_marker
 //! ```
 //!

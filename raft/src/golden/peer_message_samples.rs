@@ -9,6 +9,7 @@ use super::{
 use crate::{
     codec,
     codec::EnvelopeKind,
+    command::Position,
     level::Levels,
     net::{
         BatchForwardResult, CallRequest, CallResponse, DurablePoint, FromLeader, Lane, Member, MembershipChange,
@@ -201,6 +202,7 @@ fn sample_progress_report() -> ProgressReport {
         has_released_clients: false,
         has_started: true,
         committed: Some(sample_log_id(812)),
+        skipped: [(812, 900), (1000, 1 << 45)].map(|(from, to)| Position(from)..Position(to)).to_vec(),
         durable: DurablePoint { term: 7, index: 811 },
         requester_durable: DurablePoint { term: 6, index: 800 },
     }

@@ -47,6 +47,7 @@ pub struct Replica {
     failed: watch::Sender<Option<Error>>,
     /// False while a start applies entries that an earlier start had already applied: they are not played again.
     playing: AtomicBool,
+    refuses_gaps: AtomicBool,
 }
 
 pub(super) struct ReplicaInner {
@@ -97,12 +98,17 @@ impl Replica {
         let inner = Mutex::new(ReplicaInner { state, applied, membership, hashes });
         let applied = watch::channel(applied.map_or(0, |id| id.index)).0;
         let failed = watch::channel(None).0;
-        Ok(Self { node, inner, applied, proposals, levels, failed, playing: false.into() })
+        Ok(Self { node, inner, applied, proposals, levels, failed, playing: false.into(), refuses_gaps: false.into() })
     }
 
     /// Reads the applied state. The closure must be short: apply waits for it.
     pub fn read<T>(&self, read: impl FnOnce(&State) -> T) -> T {
         read(&self.lock().state)
+    }
+
+    /// The same as [`Replica::read`], unless the state is locked. Apply may hold the lock while it reads a disk that hangs.
+    pub(crate) fn try_read<T>(&self, read: impl FnOnce(&State) -> T) -> Option<T> {
+        self.inner.try_lock().map(|inner| read(&inner.state))
     }
 
     /// The same as [`Replica::read`], with the index up to which the state is current.
@@ -218,9 +224,15 @@ impl Replica {
         self.applied.send_replace(index);
     }
 
-    /// Refuses an entry that does not follow the last applied one. openraft checks that in debug builds only.
+    /// Refuses from now on an entry that does not follow the last applied one. openraft checks that in debug builds
+    /// only. It is not the default, because openraft's test suite for storage applies entries with gaps.
+    pub(crate) fn refuse_gaps(&self) {
+        self.refuses_gaps.store(true, Ordering::Relaxed);
+    }
+
     fn check_is_next(&self, id: LogId) -> Result<()> {
-        let Some(last) = self.lock().applied.filter(|last| last.index + 1 != id.index) else { return Ok(()) };
+        let is_gap = |last: &LogId| last.index + 1 != id.index && self.refuses_gaps.load(Ordering::Relaxed);
+        let Some(last) = self.lock().applied.filter(is_gap) else { return Ok(()) };
         Err(Error::refused(format!(
             "entry {} of the log cannot be applied after entry {}, because that would fork the state. Did nodes go back to a \
              snapshot of their disks? Move this node's data folder aside, keep it, and start with an empty one",

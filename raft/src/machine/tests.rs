@@ -89,3 +89,17 @@ async fn a_replaced_checkpoint_stays_on_disk_while_it_is_read() {
     machine.snapshot().await.expect("written after all earlier requests");
     assert!(!there("1") && !there("2") && there("3"));
 }
+
+#[tokio::test]
+async fn an_entry_that_is_not_the_next_stops_the_node() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let mut machine = open_test_state_machine(dir.path());
+    machine.replica.refuse_gaps();
+    apply_commands(&mut machine, 1, vec![Command::Started(NodeInfo::default())]).await;
+    for index in [1, 3] {
+        let entry = LogEntry::new(WireLogId { term: 1, node: PROPOSER_ID, index }.into(), EntryPayload::Blank);
+        assert!(machine.apply_entry(entry).await.is_err());
+    }
+    assert!(matches!(*machine.replica.failed().borrow(), Some(Error::Refused(_))));
+    assert_eq!(*machine.replica.applied().borrow(), 1);
+}

@@ -4,6 +4,8 @@
 //! messages that are lost. So the cluster continues at a position that follows from the wall clock, which did not go
 //! back, and records the range in between. No id is assigned twice, and a cursor in such a range is known to be invalid.
 
+use std::ops::Range;
+
 use super::State;
 use crate::{
     command::{Position, Stamp},
@@ -44,6 +46,11 @@ impl State {
         }
         self.position = to;
         self.put_row(keys::meta_row_key("skipped"), &self.skipped.clone());
+    }
+
+    /// The newest skipped ranges, at most `count`.
+    pub(crate) fn last_skipped_ranges(&self, count: usize) -> Vec<Range<Position>> {
+        self.skipped[self.skipped.len().saturating_sub(count)..].to_vec()
     }
 
     /// True if this cluster skipped the position, so that only a predecessor or a lost history can have had a message

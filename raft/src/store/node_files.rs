@@ -65,7 +65,7 @@ impl NodeFiles {
 /// A node without its log would vote again, and could elect a leader that lacks what this node had acknowledged.
 fn missing_log_error(folder: &Path) -> Error {
     Error::refused(format!(
-        "the log in {} is gone, and with it what this node voted and acknowledged. Move the whole data folder \
+        "the log in {} is gone, and with it what this node voted and acknowledged. Do not use an old copy, but move the whole data folder \
          away: then the node joins its cluster as a new one",
         folder.display()
     ))

@@ -30,7 +30,7 @@ use crate::{
         progress::ProgressMonitor,
         raft_handle::{self, RaftHandle},
         raft_request_filter::RaftRequestFilter,
-        rollback::RollbackCheck,
+        rollback::{self, RollbackCheck},
         timers::ClusterTimers,
     },
     disk::{
@@ -67,6 +67,7 @@ impl Store {
             wait_until_folder_unlocked(&config.data).await?;
             let (proposals, tasks) = (Arc::new(Proposals::default()), StoreTasks::default());
             let files = NodeFiles::open(&config.data, config.disk, &proposals.observer).await?;
+            rollback::check_stored_verdict(&config.data, files.identity.node())?;
             let (feed, plays) = mpsc::channel(FEED_ENTRIES);
             // Boxed by itself, because it holds all of Raft by value, and the future around it is built on the caller's stack.
             let core =
@@ -113,6 +114,8 @@ impl StartedRaftParts {
             StateMachine::open(node, levels, checkpoints, found, snapshots.clone(), proposals.clone(), feed, stop);
         let (machine, machine_dropped) = machine?;
         let (replica, health) = (machine.replica(), machine.health());
+        log.protect_committed();
+        replica.refuse_gaps();
         let network = PeerClientFactory::new(local.clone());
         let settings = Arc::new(raft_handle::raft_config(config.election)?);
         let raft = Raft::build(node, settings, network.clone(), log.clone(), machine).await.map_err(Error::fatal)?;

@@ -20,6 +20,11 @@ impl Store {
         self.0.progress.report_of(node)?.stall
     }
 
+    /// True if another node's store has responded to the last probe.
+    pub fn responds(&self, node: NodeId) -> bool {
+        self.0.consensus.probes.of(node).is_some_and(|node| node.responds())
+    }
+
     /// True if a node reports that it has disconnected its clients because of a stall.
     pub fn has_released_clients(&self, node: NodeId) -> bool {
         self.0.progress.report_of(node).is_some_and(|report| report.has_released_clients)

@@ -67,3 +67,14 @@ async fn a_checkpoint_failure_is_reported_before_the_raft_error_that_it_causes()
     store.0.fatal.send_replace(Some(Error::fatal("somebody is gone")));
     assert_eq!(store.wait_for_fatal_error().await.why(), "no space");
 }
+
+#[tokio::test]
+async fn a_running_store_truncates_nothing_that_is_committed() {
+    use openraft::storage::RaftLogStorage;
+
+    let c = InProcessCluster::with_voters(1, 1).await;
+    let mut log = c.store(0).0.log.clone();
+    let last = log.last_index();
+    assert!(log.truncate_after(None).await.unwrap_err().to_string().contains("is committed"));
+    assert!(log.last_index() >= last);
+}

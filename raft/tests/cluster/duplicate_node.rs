@@ -103,7 +103,7 @@ async fn the_original_is_refused_once_its_copy_has_become_the_node() {
     timeout(TEST_WAIT_TIMEOUT, copy.store.started().wait_for(|started| *started)).await.expect("it has moved").unwrap();
     c.nodes.push(Some(copy));
     c.reopen_node(2).await;
-    wait_until(|| is_refused_as_duplicate(c.node(2))).await;
+    assert!(c.wait_for_refusal(2).await.contains("copy of its data folder"));
     c.node(COPIED_NODE_INDEX).execute_with_retry(publish_command(&by, "after")).await;
     c.stop_node(2).await;
     c.assert_converged().await;

@@ -200,6 +200,14 @@ impl InProcessCluster {
         self.nodes.iter().flatten()
     }
 
+    /// Waits until a node has to stop for a reason that needs an operator, and returns the reason.
+    pub async fn wait_for_refusal(&self, i: usize) -> String {
+        match timeout(TEST_WAIT_TIMEOUT, self.store(i).wait_for_fatal_error()).await.expect("it stops") {
+            moim_raft::Error::Refused(why) => why,
+            other => panic!("{other}"),
+        }
+    }
+
     pub async fn wait_started(&self) {
         for node in self.running_nodes() {
             let mut started = node.store.started();

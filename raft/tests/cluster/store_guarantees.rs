@@ -638,12 +638,10 @@ async fn a_follower_with_a_reverted_log_is_refused_until_its_current_log_is_rest
     copy_dir(&old, &data);
     fs::remove_file(folder_marker::path(&data)).unwrap();
     c.reopen_node(follower).await;
-    wait_until(|| c.store(follower).status().entering.contains("its log went back")).await;
+    let why = c.wait_for_refusal(follower).await;
+    assert!(why.contains("had acknowledged") && why.contains("moim node replace"), "{why}");
     assert!(!c.store(follower).status().started);
     assert_eq!(c.store(leader).status().leader, Some(c.store(leader).node()), "it still leads");
-    let members = c.store(other).members().await.unwrap();
-    let note = members.into_iter().find(|member| member.node == c.store(follower).node()).unwrap().note.unwrap();
-    assert!(note.contains("had acknowledged") && note.contains("moim node replace"), "{note}");
     c.node(other).execute_with_retry(publish_command(&by, "the others continue")).await;
     c.stop_node(follower).await;
     copy_dir(&new, &data);

@@ -399,7 +399,7 @@ async fn nodes_that_lost_their_data_folders_form_no_cluster_but_may_join_one() {
     let mut nodes = Vec::new();
     for setup in &setups {
         let forming = FormingNode::start(setup, &join, 3).await;
-        forming.wait_for_status(&format!("belonged to cluster {cluster}. Restore the folder")).await;
+        forming.wait_for_status(&format!("belonged to cluster {cluster}. Use the folder that was there")).await;
         nodes.push(forming);
     }
     assert!(nodes.iter().all(|forming| forming.cluster_binding() == ClusterBinding::Nowhere));
@@ -425,7 +425,10 @@ async fn a_single_node_that_lost_its_data_folder_is_refused_with_advice() {
     fs::remove_dir_all(&setup.dir).unwrap();
     let forming = FormingNode::start(&setup, &[], 1).await;
     let Err(Error::Refused(why)) = forming.formation.await.unwrap() else { panic!("must be refused") };
-    assert!(["Restore", "join that cluster", "delete the marker"].iter().all(|way| why.contains(way)), "{why}");
+    assert!(
+        ["is its disk mounted", "join that cluster", "delete the marker"].iter().all(|way| why.contains(way)),
+        "{why}"
+    );
 }
 
 #[tokio::test]

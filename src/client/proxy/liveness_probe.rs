@@ -1,4 +1,5 @@
-//! Liveness probes of the nodes to which something is in flight. They detect a node that hangs or is cut off.
+//! Liveness probes of the nodes to which something is in flight. They detect a node that hangs or is cut off, and
+//! a link that drops large packets.
 
 use std::time::Duration;
 
@@ -16,20 +17,42 @@ const PROXY_PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Number of failed probes in a row after which a node counts as gone. Two, because a busy machine was seen to miss
 /// one. A node that hangs is noticed within four seconds.
 const PROXY_FAILED_PROBES_MAX: u32 = 2;
+/// The same number for a node that is only busy, as in a crowd of reconnects: half a minute.
+const PROXY_BUSY_PROBES_MAX: u32 = 8;
+/// Padding of a probe, so that it fills a packet of the usual MTU.
+const PROXY_PROBE_PADDING_BYTES: usize = 1500;
+
+enum ProbeResult {
+    Alive,
+    /// The node's store responds, but its client port does not.
+    Busy,
+    Failed,
+}
 
 impl Proxy {
+    /// Sets the function that checks whether the store of a node responds.
+    pub(crate) fn with_store_check(self, responds: impl Fn(u64) -> bool + Send + Sync + 'static) -> Self {
+        self.0.store_responds.get_or_init(|| Box::new(responds));
+        self
+    }
+
     /// Probes a node until `watch_ended` is cancelled, and cancels that token itself if the node does not respond. A
     /// node need not respond during its upgrade in place.
     pub(super) async fn watch_node_liveness(self, node: u64, watch_ended: CancellationToken) {
-        let mut misses = 0;
+        let (mut failed, mut busy) = (0, 0);
         while watch_ended.run_until_cancelled(sleep(PROXY_PROBE_INTERVAL)).await.is_some() {
-            let is_alive = matches!(timeout(PROXY_PROBE_TIMEOUT, self.probe(node)).await, Ok(Ok(())));
+            let result = self.probe(node).await;
             if self.is_upgrading(node) {
-                misses = 0;
+                (failed, busy) = (0, 0);
                 continue;
             }
-            misses = if is_alive { 0 } else { misses + 1 };
-            let gone = misses == PROXY_FAILED_PROBES_MAX || !(self.0.callbacks.is_up)(node);
+            (failed, busy) = match result {
+                ProbeResult::Alive => (0, 0),
+                ProbeResult::Busy => (failed, busy + 1),
+                ProbeResult::Failed => (failed + 1, busy),
+            };
+            let gone =
+                failed == PROXY_FAILED_PROBES_MAX || busy == PROXY_BUSY_PROBES_MAX || !(self.0.callbacks.is_up)(node);
             let mut watched = self.0.watched.lock();
             if gone && !watch_ended.is_cancelled() {
                 tracing::info!(
@@ -42,7 +65,26 @@ impl Proxy {
         }
     }
 
-    async fn probe(&self, node: u64) -> Result<(), axum::BoxError> {
-        self.send_and_discard_response(node, Request::get("/livez").body(Full::default())?).await
+    /// Sends a large request. If that times out while the node's store responds, a small one beside another large one
+    /// shows whether the link or the load is the cause.
+    async fn probe(&self, node: u64) -> ProbeResult {
+        let large = || self.is_live(node, PROXY_PROBE_PADDING_BYTES);
+        if large().await {
+            return ProbeResult::Alive;
+        }
+        if !self.0.store_responds.get().is_some_and(|responds| responds(node)) {
+            return ProbeResult::Failed;
+        }
+        match tokio::join!(large(), self.is_live(node, 0)) {
+            (true, _) => ProbeResult::Alive,
+            (false, true) => ProbeResult::Failed,
+            (false, false) => ProbeResult::Busy,
+        }
+    }
+
+    async fn is_live(&self, node: u64, padding: usize) -> bool {
+        let request = Request::get("/livez").header("x-moim-padding", "0".repeat(padding)).body(Full::default());
+        let exchange = async { self.send_and_discard_response(node, request?).await };
+        matches!(timeout(PROXY_PROBE_TIMEOUT, exchange).await, Ok(Ok(())))
     }
 }

@@ -80,7 +80,8 @@ impl History {
     }
 
     pub fn has_recovered(&self) -> bool {
-        self.since_stall >= RECOVERY_TIME * (1 << self.relapses.min(RECOVERY_DOUBLINGS_MAX))
+        let doublings = if self.is_degraded() { self.relapses.min(RECOVERY_DOUBLINGS_MAX) } else { 0 };
+        self.since_stall >= RECOVERY_TIME * (1 << doublings)
     }
 }
 

@@ -62,6 +62,7 @@ pub struct LogTail {
     pub vote_sync: VoteSync,
     pub purged: Option<LogId>,
     pub committed: Option<LogId>,
+    pub protects_committed: bool,
     last: Option<LogId>,
     /// Index of the first location.
     first: u64,
@@ -81,6 +82,7 @@ impl LogTail {
             vote_sync: VoteSync::BeforeStart,
             purged: None,
             committed: None,
+            protects_committed: false,
             last: None,
             first: 0,
             bytes_before_first: 0,

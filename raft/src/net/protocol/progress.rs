@@ -1,11 +1,11 @@
 //! The response to a progress probe. These types are sent between nodes, so enums grow only at their end, and structs
 //! do not change.
 
-use std::{fmt, time::Duration};
+use std::{fmt, ops::Range, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use crate::wire::WireLogId;
+use crate::{command::Position, wire::WireLogId};
 
 /// A node's report of its own progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,6 +20,8 @@ pub struct ProgressReport {
     /// True once this process has started in its cluster.
     pub(crate) has_started: bool,
     pub(crate) committed: Option<WireLogId>,
+    /// The last ranges of positions that the node's history has skipped.
+    pub(crate) skipped: Vec<Range<Position>>,
     pub(crate) durable: DurablePoint,
     /// The most that the requesting node is known to have synced.
     pub(crate) requester_durable: DurablePoint,
