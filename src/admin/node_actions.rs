@@ -250,6 +250,9 @@ pub async fn transfer_own_leadership(node: &Node, to: Option<NodeId>) -> PeerRes
         None => node.store.transfer_leadership().await,
     }
     match node.store.status().leader {
+        leader if to.is_some() && leader != to => {
+            PeerResponse::Refused("that node did not take over: it may be down or stalled. See moim status".to_owned())
+        }
         Some(leader) if leader == me => PeerResponse::Refused("no other voter could take over".to_owned()),
         _ => PeerResponse::Done,
     }

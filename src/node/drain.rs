@@ -181,11 +181,12 @@ impl Drainer {
 
     /// Waits until this node has neither a transport nor a quorum. Then nothing can get into the log, and nothing
     /// needs to: the start of the node's next incarnation ends all of its sessions. This makes a stop of all nodes
-    /// quick.
+    /// quick. A node that has stalled counts as one without a quorum.
     async fn wait_until_isolated(&self) {
         let silent =
             || self.health.time_since_leader_contact().is_none_or(|silent| silent >= READY_WITHOUT_LEADER_TIMEOUT);
-        while !(silent() && self.chat.transports.is_empty()) {
+        let is_stalled = || self.store().has_released_clients(self.store().node());
+        while !((silent() || is_stalled()) && self.chat.transports.is_empty()) {
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
     }

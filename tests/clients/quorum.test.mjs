@@ -58,6 +58,15 @@ test("one dead goes on; two dead refuse and come back by themselves",
     });
   }));
 
+test("a transfer of leadership to a dead node is refused", withCluster({}, async ({ cluster }) => {
+  const leader = await cluster.leader();
+  const [dead] = cluster.others(leader);
+  await dead.kill9();
+  const request = { method: "POST", headers: { "content-type": "application/json" }, body: JSON.stringify({ node: dead.name }) };
+  const response = await fetch(`http://127.0.0.1:${leader.admin}/v1/cluster/leader`, request);
+  assert.equal(response.ok, false, await response.text());
+}));
+
 test("a node warns only if its stop ends the quorum", withCluster({}, async ({ cluster }) => {
   const leader = await cluster.leader();
   const [first, second] = cluster.others(leader);

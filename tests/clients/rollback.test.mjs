@@ -141,3 +141,22 @@ test("a node that was away also ends if both histories have the same terms", wit
   assert.equal(await exitCode(survivor), 3);
   assert.match(survivor.log(), /lacks entry/);
 }));
+
+test("a snapshot from before the cluster grew stops its own node, and no other", withCluster({ start: false }, async ({ cluster }) => {
+  const { join, nodes: [first, ...added] } = cluster;
+  cluster.join = [];
+  await start(cluster, [first]);
+  await snapshot(cluster, [first]);
+  cluster.join = join;
+  await start(cluster, added);
+  const ada = await member(added[0]);
+  await write(ada, 50);
+  await eventually("three voters", async () => (await cluster.admin(added[0], "/v1/nodes")).voters === 3);
+  await cluster.restart(first);
+  await first.kill9();
+  restore([first]);
+  first.start();
+  assert.equal(await exitCode(first), 3);
+  await write(ada, 1);
+  assert.ok(added.every((node) => node.running));
+}));

@@ -26,7 +26,7 @@ use super::{
     clock::Clock,
     divergence::DivergenceChecker,
     limits::NODE_UP_TIMEOUT,
-    progress::{ProgressMonitor, ServiceLevel},
+    progress::{ProgressMonitor, ServiceLevel, Stall, StallCause},
     raft_handle::RaftHandle,
 };
 use crate::{
@@ -97,9 +97,12 @@ impl Leadership {
         if self.clock.is_voter_skewed(node) {
             return Some(UnfitToLead::WrongClock);
         }
+        let has_withdrawn = self.progress.verdict().service != ServiceLevel::Serve;
+        // A stalled link to this node is no reason against a successor if this node is the cause.
+        let counts = |stall: Stall| !(has_withdrawn && stall.cause == StallCause::Link);
         let is_stalled = match node == self.local.node() {
-            true => self.progress.verdict().service != ServiceLevel::Serve,
-            false => self.progress.report_of(node).is_some_and(|report| report.is_degraded && report.stall.is_some()),
+            true => has_withdrawn,
+            false => self.progress.report_of(node).is_some_and(|it| it.is_degraded && it.stall.is_some_and(counts)),
         };
         is_stalled.then_some(UnfitToLead::Stalled)
     }
@@ -185,7 +188,7 @@ impl Leadership {
         }
         let (me, mut leaders) = (self.local.node(), self.consensus.watch_leader());
         let moved = leaders.wait_for(|leader| leader.is_some_and(|leader| leader != me));
-        if timeout(LEADERSHIP_TRANSFER_TIMEOUT, moved).await.is_err() {
+        if timeout(LEADERSHIP_TRANSFER_TIMEOUT, moved).await.is_err() && self.consensus.leading_term().is_some() {
             tracing::warn!("the leadership transfer timed out: no other node took over");
         }
     }

@@ -65,6 +65,7 @@ impl PeerCallHandler {
                 Some(handler) => CallResponse::Ask(handler(payload).await),
                 None => return Err(Error::unavailable("this node is still starting")),
             },
+            CallRequest::Padding(_) => CallResponse::Arrived,
             CallRequest::Hashes => CallResponse::Hashes(self.replica.hashes()),
             CallRequest::Join { id, peer } if id == from.node => CallResponse::Join(self.handle_join(id, peer).await),
             CallRequest::Join { id, peer } => {

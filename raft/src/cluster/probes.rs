@@ -114,7 +114,7 @@ impl Probes {
     async fn probe_while_member(&self, id: NodeId, consensus: &RaftHandle, network: &PeerClientFactory) -> NodeId {
         while let Some(peer) = consensus.member_by_id(id) {
             let began = Instant::now();
-            let outcome = network.probe(id, &peer).await;
+            let outcome = network.probe(id, &peer, self.of(id).unwrap_or_default().durable).await;
             self.0.send_modify(|nodes| nodes.entry(id).or_default().record(outcome, began));
             sleep(PROBE_INTERVAL.saturating_sub(began.elapsed())).await;
         }

@@ -11,6 +11,7 @@
 
 mod decision;
 mod entry_ages;
+mod large_packet_check;
 mod sampler;
 
 use std::{sync::Arc, time::Duration};
@@ -23,9 +24,11 @@ use tokio::{
 
 use self::{
     decision::{History, Sample},
+    large_packet_check::LargePacketCheck,
     sampler::Sampler,
 };
 use super::{
+    leader_client::LeaderClient,
     limits::{DISK_STALL_AGE, PROBE_INTERVAL},
     raft_handle::RaftHandle,
 };
@@ -75,6 +78,7 @@ pub(crate) struct ProgressMonitor {
     replica: Arc<Replica>,
     proposals: Arc<Proposals>,
     started: watch::Receiver<bool>,
+    large_packets: LargePacketCheck,
     latest: Mutex<(Progress, ProgressReport)>,
 }
 
@@ -85,7 +89,14 @@ impl ProgressMonitor {
         proposals: Arc<Proposals>,
         started: watch::Receiver<bool>,
     ) -> Self {
-        Self { consensus, replica, proposals, started, latest: Mutex::default() }
+        Self {
+            consensus,
+            replica,
+            proposals,
+            started,
+            large_packets: LargePacketCheck::default(),
+            latest: Mutex::default(),
+        }
     }
 
     pub fn verdict(&self) -> Progress {
@@ -118,7 +129,11 @@ impl ProgressMonitor {
     }
 
     /// Samples and decides periodically. Never returns.
-    pub async fn run(self: Arc<Self>) {
+    pub async fn run(self: Arc<Self>, leader: LeaderClient) {
+        tokio::join!(self.run_sampling(), self.large_packets.run(&leader));
+    }
+
+    async fn run_sampling(&self) {
         let (mut sampler, mut history, mut logged) = (Sampler::new(), History::default(), None);
         loop {
             let before = Instant::now();
@@ -127,7 +142,7 @@ impl ProgressMonitor {
                 sleep(PROBE_INTERVAL).await;
             }
             let has_started = self.has_started();
-            let sample = sampler.sample(&self, has_started);
+            let sample = sampler.sample(self, has_started);
             let progress;
             (history, progress) = decision::decide(history, &sample, SAMPLE_INTERVAL);
             log_stall_change(&mut logged, &progress, history.has_recovered());

@@ -14,7 +14,7 @@ use super::{election::Election, progress::ProgressMonitor, raft_handle::RaftHand
 use crate::{
     error::{Error, Result},
     machine::StateMachine,
-    net::{Consensus, ProgressReport, RaftConsensus, SnapshotFile},
+    net::{Consensus, DurablePoint, ProgressReport, RaftConsensus, SnapshotFile},
     raft::{LogId, NodeId, SnapshotMeta, TypeConfig, Vote},
 };
 
@@ -110,7 +110,8 @@ impl Consensus for RaftRequestFilter {
         self.inner.initialized()
     }
 
-    fn progress(&self, requester: NodeId) -> Option<ProgressReport> {
+    fn progress(&self, requester: NodeId, durable: DurablePoint) -> Option<ProgressReport> {
+        self.rollback.compare_with(requester, durable);
         Some(self.progress.report(requester))
     }
 }

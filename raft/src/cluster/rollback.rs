@@ -8,7 +8,7 @@
 //! | another node remembers that this one had synced more than it holds | this node stops, and refuses later starts |
 //! | another node has committed an entry that a candidate lacks | this node does not support the candidate |
 //! | a leader's log contradicts an entry that this node has committed | this node stops, and keeps its data |
-//! | another node's history has skipped this node's position | the same; the two histories may have equal terms |
+//! | the history of a majority has skipped this node's position | the same; the two histories may have equal terms |
 //!
 //! A node that starts takes no part in Raft before it has [probed](super::probes) the voters. If the whole cluster went
 //! back there is no evidence; see `state::skipped_positions` for that.
@@ -16,7 +16,7 @@
 use std::{
     fs,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -28,6 +28,7 @@ use tokio::{
 
 use super::{
     limits::{COLD_START_PROBE_TIMEOUT, START_PROBE_TIMEOUT},
+    majority,
     probes::{ProbedNode, ProbedNodes},
     raft_handle::RaftHandle,
 };
@@ -54,13 +55,15 @@ pub(crate) struct RollbackCheck {
     replica: Arc<Replica>,
     /// `None` until the check has passed, and again once it has failed.
     passed: watch::Sender<Option<Start>>,
+    /// The error for the operator, once this node is known to have gone back.
+    went_back: OnceLock<String>,
 }
 
 impl RollbackCheck {
     pub fn new(local: Arc<LocalNode>, consensus: RaftHandle, replica: Arc<Replica>) -> Self {
         // A node without a log knows no voters to probe.
         let passed = watch::Sender::new(consensus.log.last_index().is_none().then_some(Start::Warm));
-        Self { local, consensus, replica, passed }
+        Self { local, consensus, replica, passed, went_back: OnceLock::new() }
     }
 
     /// Compares this node with what the others remember of it. Returns when it has gone back. The check continues after
@@ -70,10 +73,13 @@ impl RollbackCheck {
         let (began, mut changes) = (Instant::now(), self.consensus.probes.subscribe());
         loop {
             let probed = changes.borrow_and_update().clone();
-            if let Some(why) = self.find_rollback(&probed) {
+            for (id, report) in probed.iter().filter_map(|(id, node)| Some((*id, node.report()?))) {
+                self.compare_with(id, report.requester_durable);
+            }
+            if let Some(why) = self.went_back.get() {
                 self.passed.send_replace(None);
-                self.store_verdict(&why).await;
-                return self.stop_node(&why);
+                self.store_verdict(why).await;
+                return self.stop_node(why);
             }
             if let Some(why) = self.find_other_history(&probed) {
                 return self.stop_node(&why);
@@ -120,31 +126,36 @@ impl RollbackCheck {
         Err(Error::refused(why))
     }
 
-    fn find_rollback(&self, probed: &ProbedNodes) -> Option<String> {
+    /// Compares this node with what another one knows it to have synced. Probes carry that in both directions, because
+    /// a snapshot may be older than the other node's membership.
+    pub fn compare_with(&self, other: NodeId, known: DurablePoint) {
         let index = self.consensus.log.last_index().unwrap_or(0).max(*self.replica.applied().borrow());
         let held = DurablePoint { term: self.consensus.vote().leader_id().term, index };
-        probed.iter().find_map(|(id, node)| {
-            let known = node.report()?.requester_durable;
-            let lost = match () {
-                () if known.index > held.index => format!("entry {}, but its log ends at {}", known.index, held.index),
-                () if known.term > held.term => format!("term {}, but its disk has term {}", known.term, held.term),
-                () => return None,
-            };
-            Some(format!(
-                "this node's log went back in time, for example to a snapshot of its disk: {} knows that it had acknowledged {lost}. \
-                 Its vote could lose acknowledged messages. Move the data folder {} aside, start with an empty one, and run \"moim \
-                 node replace {}\" when it has caught up. If most nodes went back, run \"moim node recover\" on one that did not",
-                self.consensus.name_of(*id),
-                self.local.dir().display(),
-                self.local.peer.name
-            ))
-        })
+        let lost = if known.index > held.index {
+            format!("entry {}, but its log ends at {}", known.index, held.index)
+        } else if known.term > held.term {
+            format!("term {}, but its disk has term {}", known.term, held.term)
+        } else {
+            return;
+        };
+        _ = self.went_back.set(format!(
+            "this node's log went back in time, for example to a snapshot of its disk: {} knows that it had acknowledged {lost}. Its \
+             vote could lose acknowledged messages. Move the data folder {} aside, start with an empty one, and run \"moim node \
+             replace {}\" when it has caught up. If most nodes went back, run \"moim node recover\" on one that did not",
+            self.consensus.name_of(other),
+            self.local.dir().display(),
+            self.local.peer.name
+        ));
     }
 
     fn find_other_history(&self, probed: &ProbedNodes) -> Option<String> {
         let (position, index) = self.replica.read_at(|state, index| (state.position(), index));
         let has_skipped = |report: &ProgressReport| report.skipped.iter().any(|range| range.contains(&position));
-        let (other, _) = probed.iter().find(|(_, node)| node.report().is_some_and(has_skipped))?;
+        let voters = self.consensus.voters();
+        let mut others =
+            voters.iter().filter(|(id, _)| probed.get(id).and_then(ProbedNode::report).is_some_and(has_skipped));
+        // Fewer than a majority are the ones that have to stop.
+        let (other, _) = others.nth(majority(voters.len()) - 1)?;
         Some(self.describe_other_history(*other, index))
     }
 

@@ -95,6 +95,7 @@ fn peer_calls_match_golden_files() {
             CallRequest::Members,
             CallRequest::HasLost { term: 5 },
             CallRequest::ParkTunnels(vec![[0xab; 16]]),
+            CallRequest::Padding(vec![0; 3].into()),
         ],
     );
     let probed = ProbeResponse {
@@ -122,6 +123,7 @@ fn peer_calls_match_golden_files() {
             CallResponse::Members(FromLeader::Leader(vec![member])),
             CallResponse::Lost(Some(812)),
             CallResponse::Parking,
+            CallResponse::Arrived,
         ],
     );
     check_golden_variants(
@@ -146,7 +148,7 @@ fn raft_messages_match_golden_files() {
             RaftRequest::Vote(request),
             RaftRequest::PreVote(request),
             RaftRequest::Transfer { from: sample_vote(), to: 1, last: Some(sample_log_id(812)) },
-            RaftRequest::Progress,
+            RaftRequest::Progress { receiver_durable: DurablePoint { term: 7, index: 811 } },
         ],
     );
     let (last, changed) = (

@@ -243,7 +243,9 @@ impl PeerServer {
             }
             RaftRequest::Vote(rpc) => self.consensus.vote(rpc.into()).await?.into(),
             RaftRequest::PreVote(rpc) => self.consensus.pre_vote(rpc.into()).await?.into(),
-            RaftRequest::Progress => RaftResponse::Progress(self.consensus.progress(sender).map(Box::new)),
+            RaftRequest::Progress { receiver_durable } => {
+                RaftResponse::Progress(self.consensus.progress(sender, receiver_durable).map(Box::new))
+            }
             RaftRequest::Transfer { from, to, last } => {
                 self.consensus.transfer(leader_transfer_from_wire(from, to, last)).await?.into()
             }

@@ -54,12 +54,9 @@ pub use protocol::{
     call::{BatchForwardResult, CallHandler, CallRequest, CallResponse, FromLeader, ProbeResponse},
     hello::Lane,
     membership::{Member, MembershipChange},
-    progress::{ProgressReport, Stall, StallCause},
+    progress::{DurablePoint, ProgressReport, Stall, StallCause},
 };
-pub(crate) use protocol::{
-    membership::NODE_REMOVED_MESSAGE,
-    progress::{DurablePoint, PendingAges},
-};
+pub(crate) use protocol::{membership::NODE_REMOVED_MESSAGE, progress::PendingAges};
 pub(crate) use replication::{
     follower_acks::FollowerAcks, raft_client::ProbeOutcome, snapshot_file::remove_stale_snapshots,
 };

@@ -212,7 +212,7 @@ impl StartedRaftParts {
         tasks.spawn(consensus.clone().run_heartbeat_loop(config.heartbeat));
         tasks.spawn(consensus.space.clone().run());
         tasks.spawn(consensus.probes.clone().run(consensus.clone(), network.clone()));
-        tasks.spawn(progress.clone().run());
+        tasks.spawn(progress.clone().run(leader.clone()));
         tasks.spawn(rollback.clone().run());
         tasks.spawn(election.run());
         tasks.spawn(clock.clone().run());

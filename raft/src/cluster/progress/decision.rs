@@ -23,6 +23,8 @@ use crate::{
 const WELL_FACTOR: u32 = 4;
 /// A node that has withdrawn serves again once the others have not been well for this long. It covers an election.
 const OTHERS_UNWELL_TIMEOUT: Duration = Duration::from_secs(3);
+/// A cluster counts as slow for this much longer, so that the backlog at the end is not taken for a fault of one node.
+const CLUSTER_SLOW_HOLD: Duration = Duration::from_secs(3);
 /// Number of times that the recovery time doubles if a node degrades again and again.
 const RECOVERY_DOUBLINGS_MAX: u32 = 4;
 /// Time without a stall after which the recovery time is reset.
@@ -57,6 +59,7 @@ pub struct OtherVoter {
 pub struct History {
     episode: Episode,
     since_stall: Duration,
+    cluster_slow_left: Duration,
     /// Time since a majority of the others was well.
     since_others_well: Duration,
     /// Number of recent episodes in which the node degraded.
@@ -88,9 +91,13 @@ impl History {
 /// Decides from a sample that was taken one `step` after the last.
 pub fn decide(mut history: History, sample: &Sample, step: Duration) -> (History, Progress) {
     let stall = sample.stall();
-    let are_others_well = sample.are_others_well(stall.as_ref().map_or(Duration::ZERO, |stall| stall.age));
+    let are_others_well = sample.are_others_well(stall.as_ref());
     let is_outlier = stall.is_some() && are_others_well;
-    let is_cluster_slow = !is_outlier && sample.is_cluster_slow();
+    history.cluster_slow_left = match sample.are_commits_slow() {
+        true => CLUSTER_SLOW_HOLD,
+        false => history.cluster_slow_left.saturating_sub(step),
+    };
+    let is_cluster_slow = sample.has_contact && !history.cluster_slow_left.is_zero();
     let is_cut_off = !is_cluster_slow && stall.as_ref().is_some_and(|stall| stall.cause == StallCause::Link);
 
     // An entry that is on its way to a stall does not end an episode.
@@ -136,7 +143,8 @@ impl Sample {
     fn inbound_stall(&self) -> Option<Stall> {
         let waiting = || self.others.iter().filter(|other| other.ages.link >= self.link_stall_age());
         let age = waiting().map(|other| other.ages.link).min()?;
-        let peers: Vec<String> = waiting().map(|other| other.name.clone()).collect();
+        let mut peers: Vec<String> = waiting().map(|other| other.name.clone()).collect();
+        peers.sort();
         (self.leads && peers.len() >= majority(self.voters)).then_some(Stall { cause: StallCause::Link, age, peers })
     }
 
@@ -144,19 +152,23 @@ impl Sample {
         Latency { sync: self.latency.sync.max(self.ages.sync), ..self.latency }.link_stall_age()
     }
 
-    /// True if the cluster would be better off without this node, whose oldest entry has this age.
-    fn are_others_well(&self, age: Duration) -> bool {
+    /// True if the cluster would be better off without this node.
+    fn are_others_well(&self, stall: Option<&Stall>) -> bool {
+        let age = stall.map_or(Duration::ZERO, |stall| stall.age);
+        // Followers wait for a stalled leader, and may have degraded for that reason alone.
+        let are_waiting = self.leads && stall.is_some();
         let is_well = |other: &&OtherVoter| {
-            // Followers wait for a stalled leader, which says nothing about their own health.
-            let link = if self.leads { Duration::ZERO } else { other.ages.link };
+            let link = if are_waiting { Duration::ZERO } else { other.ages.link };
             let delay = other.ages.sync.max(other.ages.apply).max(other.round_trip).max(link);
-            !other.is_degraded && delay < DISK_STALL_AGE && (age.is_zero() || delay * WELL_FACTOR <= age)
+            (are_waiting || !other.is_degraded)
+                && delay < DISK_STALL_AGE
+                && (age.is_zero() || delay * WELL_FACTOR <= age)
         };
         self.others.iter().filter(is_well).count() >= majority(self.voters)
     }
 
-    /// True if the leader is in contact, and commits are slow on every node.
-    fn is_cluster_slow(&self) -> bool {
+    /// True if commits are slow on every node.
+    fn are_commits_slow(&self) -> bool {
         let of_leader = self.others.iter().find(|other| other.leads).map(|leader| leader.ages);
         let of_leader = if self.leads { Some(self.ages) } else { of_leader };
         let delay = of_leader.map_or(Duration::ZERO, |ages| ages.link.max(ages.apply)).max(self.latency.sync);

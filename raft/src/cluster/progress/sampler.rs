@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     cluster::{
-        limits::{NODE_UP_TIMEOUT, READY_WITHOUT_LEADER_TIMEOUT},
+        limits::{LINK_STALL_AGE, NODE_UP_TIMEOUT, READY_WITHOUT_LEADER_TIMEOUT},
         raft_handle::RaftHandle,
     },
     net::PendingAges,
@@ -25,6 +25,8 @@ pub struct Sampler {
     term: u64,
     leader_since: Instant,
     last_contact: Instant,
+    /// Last time at which disks alone explained a stall. A link is not blamed for the time before that either.
+    last_slow_sync: Instant,
     /// Entries that wait for a quorum on a leader; committed entries that have not arrived on other nodes.
     in_transit: EntryAges,
     unapplied: EntryAges,
@@ -33,7 +35,7 @@ pub struct Sampler {
 impl Sampler {
     pub fn new() -> Self {
         let (now, in_transit, unapplied) = (Instant::now(), EntryAges::default(), EntryAges::default());
-        Self { leader: None, term: 0, leader_since: now, last_contact: now, in_transit, unapplied }
+        Self { leader: None, term: 0, leader_since: now, last_contact: now, last_slow_sync: now, in_transit, unapplied }
     }
 
     pub fn term(&self) -> u64 {
@@ -51,6 +53,10 @@ impl Sampler {
         let silence = now.saturating_duration_since(self.last_contact);
         let leads = consensus.leading_term().is_some();
         let mut ages = PendingAges { sync: consensus.log.sync_timer().latency(), ..PendingAges::default() };
+        let latency = consensus.latency();
+        if ages.sync.max(latency.sync) >= LINK_STALL_AGE {
+            self.last_slow_sync = now;
+        }
         if has_started {
             let applied = *monitor.replica.applied().borrow();
             let committed = consensus.log.committed().map_or(0, |id| id.index).max(applied);
@@ -59,14 +65,14 @@ impl Sampler {
                 true => self.commit_age(consensus, committed, now),
                 false => self.follower_age(monitor, committed, ages.apply, now),
             };
-            ages.link = in_transit.max(silence);
+            ages.link = in_transit.min(now - self.last_slow_sync).max(silence);
         }
         Sample {
             ages,
             leads,
             has_contact: silence < READY_WITHOUT_LEADER_TIMEOUT,
             awaited: self.awaited_nodes(consensus, leads),
-            latency: consensus.latency(),
+            latency,
             voters: consensus.voters().len(),
             others: self.other_voters(consensus),
         }
@@ -84,7 +90,8 @@ impl Sampler {
         // A batch also waits for apply. And a leader refuses it if all disks are full, which is reported elsewhere.
         let batch = monitor.proposals.uncommitted_for().filter(|_| consensus.space.full_reason().is_none());
         let probe = self.leader.and_then(|leader| consensus.probes.of(leader)?.failing_since).map(|since| now - since);
-        let outbound = batch.map(|age| age.saturating_sub(apply)).max(probe).unwrap_or_default();
+        let large = self.leader.and_then(|leader| monitor.large_packets.failing_since(leader)).map(|since| now - since);
+        let outbound = batch.map(|age| age.saturating_sub(apply)).max(probe).max(large).unwrap_or_default();
         inbound.max(outbound.min(now - self.leader_since))
     }
 

@@ -41,6 +41,8 @@ pub enum CallRequest {
     /// Notifies a node that the sender is upgrading in place, and that these tunnels must wait for its successor.
     /// Response: [`CallResponse::Parking`].
     ParkTunnels(Vec<TunnelId>),
+    /// Checks that a large request arrives. Response: [`CallResponse::Arrived`].
+    Padding(Bytes),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,6 +62,7 @@ pub enum CallResponse {
     /// The index of the voter's last entry; `None` if it has not lost the leader.
     Lost(Option<u64>),
     Parking,
+    Arrived,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -38,7 +38,7 @@ pub(crate) struct PendingAges {
 
 /// The term and the last committed index on a node's disk. Neither ever decreases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct DurablePoint {
+pub struct DurablePoint {
     pub term: u64,
     pub index: u64,
 }

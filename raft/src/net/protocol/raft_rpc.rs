@@ -7,7 +7,7 @@ use openraft::raft::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::progress::ProgressReport;
+use super::progress::{DurablePoint, ProgressReport};
 use crate::{
     error::{Error, Result},
     raft::{LogId, NodeId, TypeConfig, Vote},
@@ -21,7 +21,7 @@ pub(crate) enum RaftRequest {
     Vote(WireVoteRequest),
     PreVote(WireVoteRequest),
     Transfer { from: WireVote, to: NodeId, last: Option<WireLogId> },
-    Progress,
+    Progress { receiver_durable: DurablePoint },
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

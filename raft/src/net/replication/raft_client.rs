@@ -40,7 +40,7 @@ use crate::{
         local::LocalNode,
         protocol::{
             hello::Lane,
-            progress::ProgressReport,
+            progress::{DurablePoint, ProgressReport},
             raft_rpc::{RaftRequest, RaftResponse},
         },
         rpc::on_demand_link::OnDemandLink,
@@ -115,13 +115,15 @@ impl PeerClientFactory {
     }
 
     /// Requests a node's progress, on the connection for urgent requests.
-    pub(crate) async fn probe(&self, target: NodeId, node: &Peer) -> ProbeOutcome {
+    pub(crate) async fn probe(&self, target: NodeId, node: &Peer, receiver_durable: DurablePoint) -> ProbeOutcome {
         let (slot, began) = (self.beat_link(target, node), Instant::now());
         let exchange = async {
             let link =
                 slot.get_or_dial(&self.local, &node.addr, Lane::Beat, Some(target), HANDSHAKE_TIMEOUT * 2).await?;
             let sent = Instant::now();
-            let response = link.request(codec::body(&RaftRequest::Progress)?.into(), DISKLESS_REQUEST_TIMEOUT).await;
+            let response = link
+                .request(codec::body(&RaftRequest::Progress { receiver_durable })?.into(), DISKLESS_REQUEST_TIMEOUT)
+                .await;
             let report = match response.and_then(|body| codec::from_body(&body)) {
                 Ok(RaftResponse::Progress(report)) => report,
                 // Earlier versions refuse the request.

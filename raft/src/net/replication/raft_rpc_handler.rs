@@ -15,7 +15,7 @@ use openraft::{
 use super::{leader_contact::LeaderContact, snapshot_file::SnapshotFile};
 use crate::{
     error::{Error, Result},
-    net::protocol::progress::ProgressReport,
+    net::protocol::progress::{DurablePoint, ProgressReport},
     raft::{NodeId, SnapshotMeta, TypeConfig, Vote},
     wire::WireLogId,
 };
@@ -34,8 +34,8 @@ pub trait Consensus: Send + Sync + 'static {
     fn install(&self, vote: Vote, meta: SnapshotMeta, file: SnapshotFile) -> BoxFuture<'_, Result<Vote>>;
     /// True if the node has a log or has voted, which means that it is in a cluster already.
     fn initialized(&self) -> BoxFuture<'_, Result<bool>>;
-    /// The response to a progress probe of that node.
-    fn progress(&self, _requester: NodeId) -> Option<ProgressReport> {
+    /// The response to a progress probe of that node, which knows that this one has synced `durable`.
+    fn progress(&self, _requester: NodeId, _durable: DurablePoint) -> Option<ProgressReport> {
         None
     }
 }

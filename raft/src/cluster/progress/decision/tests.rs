@@ -131,3 +131,22 @@ fn the_recovery_time_doubles_with_each_relapse_until_the_node_has_been_well_for_
     run(&mut history, false, 60.0, no_fault);
     assert_eq!(recovery(&mut history), 4);
 }
+
+#[test]
+fn a_leader_withdraws_even_if_a_follower_has_blamed_itself_first() {
+    let progress = after(true, 4.0, |sample, age| {
+        sample.others.iter_mut().for_each(|other| other.ages.link = age);
+        sample.others[0].is_degraded = true;
+    });
+    assert_eq!(progress.service, Withdraw);
+}
+
+#[test]
+fn the_backlog_at_the_end_of_a_common_stall_disconnects_nobody() {
+    let mut history = History::default();
+    run(&mut history, false, 20.0, |sample, age| (sample.ages.link, sample.others[0].ages.link) = (age, age));
+    let backlog =
+        |sample: &mut Sample, _| (sample.ages.link, sample.others[1].ages.link) = (seconds(20.0), seconds(20.0));
+    let progress = run(&mut history, false, 1.0, backlog);
+    assert!(progress.is_cluster_slow && progress.cut_off_for.is_zero());
+}

@@ -1,0 +1,50 @@
+//! Checks whether large packets reach the leader, while another voter waits for it.
+//!
+//! A link that drops large packets works until somebody sends one. Without this check, the first follower to send one
+//! would blame itself for a fault of the leader's link, because the others seem well.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    cluster::{leader_client::LeaderClient, limits::LINK_STALL_AGE, probes::ProbedNode},
+    error::Error,
+    net::CallRequest,
+    raft::NodeId,
+};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Bytes that fill a packet even with jumbo frames.
+static PADDING: [u8; 9000] = [0; 9000];
+
+/// The leader that no large request has reached, and the time of the first attempt.
+#[derive(Default)]
+pub struct LargePacketCheck(Mutex<Option<(NodeId, Instant)>>);
+
+impl LargePacketCheck {
+    pub fn failing_since(&self, leader: NodeId) -> Option<Instant> {
+        self.0.lock().filter(|(checked, _)| *checked == leader).map(|(_, since)| since)
+    }
+
+    /// Checks whenever there is a reason. Never returns.
+    pub async fn run(&self, LeaderClient { consensus, peers }: &LeaderClient) {
+        let waits = |node: &ProbedNode| node.report().is_some_and(|report| report.ages.link >= LINK_STALL_AGE / 4);
+        let request = CallRequest::Padding(Bytes::from_static(&PADDING));
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            let leader = consensus.leader().filter(|(id, _)| *id != consensus.own_node_id());
+            if let Some((id, peer)) = leader.filter(|_| consensus.probes.all().values().any(waits)) {
+                let since = self.failing_since(id).unwrap_or_else(Instant::now);
+                *self.0.lock() = Some((id, since));
+                // The refusal of an earlier version also shows that the request has arrived.
+                if let Err(Error::Unavailable(_)) = peers.call(id, &peer.addr, &request, LINK_STALL_AGE).await {
+                    continue;
+                }
+            }
+            *self.0.lock() = None;
+        }
+    }
+}
