@@ -57,11 +57,15 @@ pub(in crate::net) async fn check_not_cloned_node(local: &LocalNode, remote: &Re
     if let Ok(Ok((_, there))) = dialed
         && there.process != remote.process
     {
-        return Err(Error::refused(format!(
+        let why = format!(
             "node {:016x} ({}) runs at {addr}, and {CLONE_REFUSAL}. To move the node, \
              stop the process there first; to add a node, start with an empty folder",
             remote.node, there.name
-        )));
+        );
+        if local.refusals.should_log(&why) {
+            tracing::warn!("a clone was refused: {why}");
+        }
+        return Err(Error::Refused(why));
     }
     local.known_processes.known.lock().insert(remote.node, process);
     Ok(())
