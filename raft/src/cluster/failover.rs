@@ -151,6 +151,10 @@ impl Failover {
     /// Stands for election when the lease has ended. This never disturbs a leader that is alive: it begins with a
     /// pre-vote, which each voter refuses while its own lease lasts.
     async fn campaign_after_lease(&self, leader: &SuspectedLeader) {
+        // A node that has just started knows no lease yet. The leader gets a whole one to make contact.
+        if self.consensus.last_cluster_contact().is_none() {
+            sleep(self.consensus.latency().lease(self.election.base_timeout)).await;
+        }
         let others = self.consensus.voters().into_iter().filter(|(id, _)| *id != leader.id);
         let rank =
             candidate_rank(leader.id, (self.local.node(), 0), &others.map(|(id, _)| (id, 0)).collect::<Vec<_>>());
