@@ -109,13 +109,13 @@ impl RaftHandle {
         self.leader_request.lock().map_or(0, |(_, commit)| commit)
     }
 
-    /// The leader and its term, even if openraft has not processed its requests yet.
+    /// The leader and its term, even if openraft has not processed its requests yet. It reads the same metrics as
+    /// [`LeaderWatch`], because openraft publishes the full ones later: a task that the watch woke would see no leader.
     pub fn newest_leader(&self) -> Option<(NodeId, u64)> {
-        let metrics = self.metrics();
+        let metrics = self.raft.server_metrics().borrow_watched().clone();
+        let current_term = metrics.vote.leader_id().term;
         let heard = self.leader_request.lock().map(|(vote, _)| (vote.leader_id().voted_for, vote.leader_id().term));
-        heard
-            .filter(|(_, term)| *term > metrics.current_term)
-            .or(metrics.current_leader.zip(Some(metrics.current_term)))
+        heard.filter(|(_, term)| *term > current_term).or(metrics.current_leader.zip(Some(current_term)))
     }
 
     /// Latency of a quorum, as seen from this node. The round trip is at least that to the leader.
