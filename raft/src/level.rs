@@ -146,6 +146,11 @@ features! {
 
     /// A cold start skips positions, so that no id is assigned twice after all nodes went back in time.
     COLD_STARTS = 9;
+
+    /// The state records deletions and requests for a compaction, which every node then runs.
+    COMPACTION = 10;
+    /// A leader with a full disk refuses single commands of a batch, so that deletions do not wait behind them.
+    FULL_DISK_REFUSALS = 10;
 }
 
 /// A range of levels, both ends included.

@@ -257,6 +257,7 @@ fn cluster_event_json(event: &ClusterEvent, names: &HashMap<NodeId, String>) -> 
         ClusterEventKind::Up(node) | ClusterEventKind::Down(node) | ClusterEventKind::Draining(node, _) => {
             json!({ "at": at, "node": name(node) }).to_string()
         }
+        ClusterEventKind::Erased => String::new(),
         ClusterEventKind::Leader { term, node } => {
             json!({ "at": at, "node": node.as_ref().map(name), "term": term }).to_string()
         }

@@ -11,6 +11,7 @@ mod access_control;
 mod backup;
 mod client_count_history;
 mod cluster_membership;
+mod compaction;
 mod connection_limit;
 mod dashboard_page_and_cors;
 mod deploy_summary;

@@ -62,6 +62,12 @@ pub struct NodeStatusReport {
     /// Outcome of the upgrade in place that started the node's process.
     #[serde(default)]
     pub upgraded: Option<UpgradeClientImpact>,
+    /// Position up to which deleted data has left the node.
+    #[serde(default)]
+    pub compacted: u64,
+    /// Reason why its last compaction failed.
+    #[serde(default)]
+    pub compaction_failure: Option<String>,
 }
 
 /// Numbers that show whether a node is in trouble.
@@ -113,6 +119,8 @@ impl NodeStatusReport {
             note: status.learner,
             vitals: Some(vitals),
             upgraded: node.upgrade.client_impact(),
+            compacted: node.observers.events.erased_position().0,
+            compaction_failure: compaction_failure(node),
         }
     }
 }
@@ -122,8 +130,13 @@ fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
     let certificates = node.certificates.iter().filter_map(|PortCertificateExpiry { port, expiry }| {
         expiry.warning().map(|warning| format!("{port} port: {warning}"))
     });
+    let compaction = compaction_failure(node).map(|why| format!("a compaction has failed, and is retried: {why}"));
     let of_store = [&status.disk_low, &status.clock_leap, &status.newcomer].into_iter().flatten().cloned();
-    of_store.chain(node.capacity.full_reason()).chain(certificates).collect()
+    of_store.chain(node.capacity.full_reason()).chain(certificates).chain(compaction).collect()
+}
+
+fn compaction_failure(node: &Node) -> Option<String> {
+    node.store.compaction_status().borrow().failure.clone()
 }
 
 /// Responds to the request of another node.

@@ -24,8 +24,8 @@ use crate::node::Node;
 /// Number of room entries that one read scans, because apply waits meanwhile.
 const DELETION_SCAN_ENTRIES: usize = 500;
 /// Note on copies of the deleted texts that are removed later, or never.
-const DELETED_TEXT_COPIES_NOTE: &str = "The log and the snapshots of each node still have the texts until two newer snapshots are written \
-                       (POST /v1/snapshot). Backups keep them.";
+const DELETED_TEXT_COPIES_NOTE: &str = "The log and the snapshots of each node still have the texts until the next compaction, which \
+                       begins within an hour, or now with POST /v1/compact. Backups keep them.";
 
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "RoomDeleted")]

@@ -11,8 +11,8 @@ use axum::{
 use http::{Method, StatusCode};
 
 use super::{
-    access_control, backup, client_count_history, cluster_membership, dashboard_page_and_cors, deploy_summary,
-    dot_name_rewrite, emit, event_stream,
+    access_control, backup, client_count_history, cluster_membership, compaction, dashboard_page_and_cors,
+    deploy_summary, dot_name_rewrite, emit, event_stream,
     handler_schemas::{HandlerWithSchemas, delete_route_with_schemas, get_route_with_schemas, post_route_with_schemas},
     messages, node_actions, openapi, query_key_check,
     request_response::AdminFailure,
@@ -143,6 +143,8 @@ pub static ROUTES: &[Route] = &[
     mutating_route(POST, "/v1/emit", &[], "Sends an event that is not kept.",
         || post_route_with_schemas(emit::emit_event).with_body_limit(emit::EMIT_BODY_BYTES_MAX)),
     mutating_route(POST, "/v1/snapshot", &[], "Writes a snapshot of the state on this node.", || post_route_with_schemas(snapshot::take_snapshot)),
+    mutating_route(POST, "/v1/compact", &[], "Removes deleted data from the files of all nodes.", || post_route_with_schemas(compaction::compact)),
+    read_only_route("/v1/compact", &["consistency"], "Progress of the last compaction on each node.", || get_route_with_schemas(compaction::get_compaction)),
     mutating_route(POST, "/v1/deploy/end", &[], "Makes the next restart begin another deploy record.", || post_route_with_schemas(deploy_summary::end_deploy)),
     mutating_route(POST, "/v1/drain", &["force"], "Takes this node out of service.", || post_route_with_schemas(node_actions::drain_this_node)),
     mutating_route(POST, "/v1/undrain", &[], "Takes this node back into service.", || post_route_with_schemas(node_actions::undrain_this_node)),

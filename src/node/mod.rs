@@ -5,11 +5,13 @@
 //! | `loaded_settings`, `ports` | opened first: the files that the settings name, and the ports |
 //! | `wiring` | creates the parts of a node from its settings |
 //! | `settings_check` | checks that this node has the same settings as the cluster |
+//! | `compaction` | requests a compaction after a deletion, and erases texts from kept events |
 //! | [`drain`] | takes the node out of service without losing an ack |
 //! | [`upgrade`] | an upgrade in place, through which clients stay connected |
 //!
 //! [`server`](crate::server) starts a node and runs it.
 
+mod compaction;
 pub mod drain;
 pub(crate) mod loaded_settings;
 pub(crate) mod ports;

@@ -10,6 +10,7 @@
 //! - Node events are also kept in a separate ring, so that messages cannot evict them.
 
 mod buffer;
+mod erasure;
 
 use moim_raft::{
     NodeId,
@@ -83,6 +84,8 @@ pub enum ClusterEventKind {
         term: u64,
         node: Option<NodeId>,
     },
+    /// Stands for an event of a message that the state no longer has. Readers skip it.
+    Erased,
 }
 
 impl ClusterEventKind {
@@ -169,6 +172,7 @@ impl ClusterEventKind {
             Self::Draining(_, true) => "draining",
             Self::Draining(_, false) => "undrained",
             Self::Leader { .. } => "leader",
+            Self::Erased => "erased",
         }
     }
 

@@ -96,6 +96,8 @@ impl Node {
             marks,
             self.health.watch_leader_silence(),
             self.run_maintenance(),
+            self.schedule_compactions(),
+            self.erase_events_after_compactions(),
             keys,
             timeline
         );

@@ -6,6 +6,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { Client, unique } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
+import { filesWith } from "./harness/files.mjs";
 import { http } from "./harness/http.mjs";
 import { during } from "./harness/program.mjs";
 import { newSecret, token } from "./harness/tokens.mjs";
@@ -183,3 +184,15 @@ test("the time server of all nodes is wrong for some seconds: nothing is deleted
     assert.deepEqual(messages.filter(({ text }) => text).map(({ text }) => text), ["today", "meanwhile"]);
     assert.deepEqual([client.finals, client.readies.length], [[], 1]);
   }));
+
+test("a deletion is compacted by itself an hour later, also after a kill", { skip }, withCluster({ nodes: 1 }, async ({ cluster }) => {
+  const [node] = cluster.nodes;
+  await http(node.admin, "/v1/rooms/lobby/messages", { method: "POST", body: { text: "text-of-room" } });
+  assert.equal((await http(node.admin, "/v1/rooms/lobby", { method: "DELETE" })).status, 200);
+  await node.kill9();
+  assert.notDeepEqual(filesWith(node.data, "text-of-room"), []);
+  node.env = { LD_PRELOAD: LIB, FAKETIME: "+1h", FAKETIME_DONT_FAKE_MONOTONIC: "1" };
+  node.start();
+  await node.logged(/compacted/);
+  assert.deepEqual(filesWith(node.data, "text-of-room"), []);
+}));

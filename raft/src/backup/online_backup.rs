@@ -1,6 +1,6 @@
 //! A backup of a running cluster, from a snapshot that a node has just written.
 
-use std::{io::Write, path::Path};
+use std::io::Write;
 
 use futures_util::{FutureExt, future::BoxFuture};
 
@@ -10,28 +10,37 @@ use super::{
 };
 use crate::{
     cluster::clock::wall_clock,
-    disk::{identity::ClusterId, snapshot::SnapshotReader},
+    disk::{identity::ClusterId, snapshot::SnapshotReader, space::ReserveGuard},
     error::{Error, Result},
     store::Store,
 };
 
-/// A backup that is ready to be written. It keeps the snapshot's file open, so the file may be deleted meanwhile.
+/// A backup that is ready to be written. Its snapshot takes disk space until it is dropped.
 pub struct TakenBackup {
     pub about: BackupHeader,
     durable: DurableRows,
     rows: SnapshotReader,
+    _reserve: ReserveGuard,
 }
 
 impl TakenBackup {
     /// Reads the snapshot once, which takes a while.
-    pub(crate) fn from_snapshot(snapshot: &Path, cluster: ClusterId, version: String) -> Result<Self> {
-        // Both are opened now, so that a newer snapshot cannot delete the file in between.
-        let (first, rows) = (SnapshotReader::open(snapshot)?, SnapshotReader::open(snapshot)?);
+    fn from_snapshot(
+        [first, rows]: [SnapshotReader; 2],
+        reserve: ReserveGuard,
+        cluster: ClusterId,
+        version: String,
+    ) -> Result<Self> {
         let made_at = wall_clock();
         let durable = DurableRows::scan_snapshot(first)?;
         let (position, clock, level, counts) =
             (durable.last_command_position()?, durable.last_command_time()?, durable.cluster_level()?, durable.counts);
-        Ok(Self { about: BackupHeader { cluster, version, made_at, clock, position, level, counts }, durable, rows })
+        Ok(Self {
+            about: BackupHeader { cluster, version, made_at, clock, position, level, counts },
+            durable,
+            rows,
+            _reserve: reserve,
+        })
     }
 
     /// Writes the file, a part at a time, and reads the snapshot for the second time. Memory does not grow with it.
@@ -70,8 +79,9 @@ impl Store {
     fn backup_of_this_node(&self, version: String) -> BoxFuture<'_, Result<TakenBackup>> {
         async move {
             let cluster = self.cluster().ok_or_else(|| Error::unavailable("this node is in no cluster yet"))?;
-            let snapshot = self.snapshot_for_backup().await?;
-            let taken = tokio::task::spawn_blocking(move || TakenBackup::from_snapshot(&snapshot, cluster, version));
+            let (snapshot, reserve) = self.snapshot_for_backup().await?;
+            let taken =
+                tokio::task::spawn_blocking(move || TakenBackup::from_snapshot(snapshot, reserve, cluster, version));
             taken.await.map_err(Error::fatal)?
         }
         .boxed()

@@ -63,7 +63,7 @@ const PER_USER_TABLES: [Table; 5] =
 /// Tables in which a room without members and entries still has rows.
 const PER_ROOM_TABLES: [Table; 4] = [Table::Rooms, Table::MemberEventCounts, Table::RoomChanges, Table::TrimmedAuthors];
 /// Rows of the table `meta` that are about nodes and their sessions.
-const NODE_META_KEYS: [&str; 3] = ["drain", "expected", "broadcasts"];
+const NODE_META_KEYS: [&str; 5] = ["drain", "expected", "broadcasts", "compaction", "uncompacted"];
 
 /// Contents of a backup, and the number of sessions that it leaves out. They are stored, so a change needs a new format
 /// of the file.

@@ -16,6 +16,7 @@ use super::{
 use crate::{
     codec::{self, EnvelopeKind},
     command::{Batch, Command},
+    disk::space::SpaceMonitor,
     error::{Error, Result},
     level,
     machine::Replica,
@@ -30,6 +31,8 @@ const BATCH_SEND_TIMEOUT: Duration = Duration::from_secs(2);
 const BATCH_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Delay between the end of an incarnation and the start of the next one.
 const NEXT_INCARNATION_DELAY: Duration = Duration::from_millis(200);
+/// Time for which a leader with a full disk lets batches be retried, because a node with free space may take over.
+const FULL_LEADER_RETRY_WINDOW: Duration = Duration::from_secs(1);
 
 /// Interval between two rounds of probes of a removed node, and the timeout of each probe.
 const EXPULSION_PROBE_INTERVAL: Duration = Duration::from_millis(200);
@@ -194,7 +197,9 @@ impl BatchSender {
     /// Sends a batch to the leader, which appends it. Returns the index at which it was committed.
     async fn send_to_leader(&self, batch: &Batch) -> Result<u64> {
         let here = async {
-            stamp_and_append_batch(&self.leader.consensus, &self.clock, batch.clone()).await.map(FromLeader::Leader)
+            stamp_and_append_batch(&self.leader.consensus, &self.clock, &self.replica, batch.clone())
+                .await
+                .map(FromLeader::Leader)
         };
         let request =
             || Ok(CallRequest::Forward { batch: codec::encode_with_envelope(EnvelopeKind::Batch, batch)?.into() });
@@ -212,8 +217,13 @@ impl BatchSender {
 /// # Errors
 /// `Unavailable` when this node does not lead, stops leading meanwhile, or has a full disk. `Fatal` when Raft has
 /// stopped.
-pub(crate) async fn stamp_and_append_batch(consensus: &RaftHandle, clock: &Clock, mut batch: Batch) -> Result<u64> {
-    consensus.space.check_not_full()?;
+pub(crate) async fn stamp_and_append_batch(
+    consensus: &RaftHandle,
+    clock: &Clock,
+    replica: &Replica,
+    mut batch: Batch,
+) -> Result<u64> {
+    refuse_growth_on_full_disk(&consensus.space, replica, &mut batch)?;
     consensus.check_not_paused()?;
     batch.stamp = clock.batch_stamp();
     let payload = EncodedBatch(Bytes::from(codec::encode_with_envelope(EnvelopeKind::Batch, &batch)?));
@@ -221,4 +231,18 @@ pub(crate) async fn stamp_and_append_batch(consensus: &RaftHandle, clock: &Clock
         Ok(written) => Ok(written.log_id.index),
         Err(e) => Err(map_write_error(e)),
     }
+}
+
+/// Replaces the commands that add data by [`Command::DiskFull`] while the disk is full. A batch that was refused as a whole
+/// would be retried, and no deletion of its node could pass it.
+fn refuse_growth_on_full_disk(space: &SpaceMonitor, replica: &Replica, batch: &mut Batch) -> Result<()> {
+    let Some(full_for) = space.full_for() else { return Ok(()) };
+    let may_replace =
+        full_for >= FULL_LEADER_RETRY_WINDOW && replica.read(|state| state.cluster_supports(level::FULL_DISK_REFUSALS));
+    let mut refused = batch.commands.iter_mut().filter(|command| !command.works_on_full_disk()).peekable();
+    if space.is_exhausted() || (refused.peek().is_some() && !may_replace) {
+        return space.check_not_full();
+    }
+    refused.for_each(|command| *command = Command::DiskFull);
+    Ok(())
 }

@@ -18,7 +18,8 @@
 //! * A damaged snapshot is not sent forever. When a node does not accept one, its file is checked, and written again if
 //!   it is damaged.
 //! * A snapshot is not begun without enough free space: it would fail, and use the space that the log needs. The log
-//!   grows until there is space again or the disk counts as full (see `space`).
+//!   grows until there is space again, or the disk is low on space and the node compacts.
+//! * A compaction (`store::compaction`) also deletes the older snapshot and the trailing entries.
 
 mod policy;
 
@@ -87,7 +88,7 @@ struct LogRetentionHistory {
 }
 
 impl LogRetention {
-    pub async fn run(self) {
+    pub async fn run(self: Arc<Self>) {
         let policy = RetentionPolicy { snapshot_every: self.snapshot_every };
         let mut tick = interval(RETENTION_CHECK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -114,10 +115,11 @@ impl LogRetention {
         let waiting = state
             .last_request
             .is_some_and(|(at, when)| stats.snapshot < Some(at) && when.elapsed() < SNAPSHOT_RETRY_DELAY);
-        if waiting {
+        // A compaction shortens the log instead, because it may use the reserve and keeps only one snapshot.
+        if waiting || self.consensus.space.would_snapshot_fill_disk() {
             return;
         }
-        match check_free_space(self.snapshots.dir(), stats.snapshot_bytes + stats.bytes_since_snapshot) {
+        match check_free_space(self.snapshots.dir(), self.consensus.space.snapshot_bytes()) {
             Ok(()) => {
                 state.last_request = Some((stats.applied, Instant::now()));
                 _ = self.consensus.raft.trigger().snapshot().await;
@@ -169,15 +171,9 @@ impl LogRetention {
         let snapshot = files.map(|files| files.newest);
         let purged = metrics.purged.map(|id| id.index);
         let sending = self.transfers.oldest_index(SNAPSHOT_SEND_LOG_HOLD_MAX);
-        let behind = metrics.replication.iter().flatten().filter(|(node, _)| {
-            **node != self.node
-                && self.consensus.last_response_of(**node).is_some_and(|at| at.elapsed() < FOLLOWER_LOG_HOLD_TIMEOUT)
-        });
-        // Nodes that need purged entries are waiting for a snapshot, which `sending` covers.
-        let matched = behind.filter_map(|(_, matched)| matched.map(|id| id.index)).filter(|at| Some(*at) >= purged);
         // A start without an older snapshot can only continue from the beginning of the log.
         let spare = files.map(|files| files.older.map_or(0, |index| index + 1));
-        let held = sending.into_iter().chain(matched).map(|index| index + 1).chain(spare);
+        let held = self.first_entries_that_peers_need().into_iter().chain(spare);
         let members = self.consensus.members();
         let rank = members.iter().filter(|(node, _)| *node < self.node).count();
         LogStats {
@@ -193,6 +189,19 @@ impl LogRetention {
             is_sending: sending.is_some(),
             node_rank: (rank as u64, members.len() as u64),
         }
+    }
+
+    /// First entry that each reachable node still needs from this one.
+    pub fn first_entries_that_peers_need(&self) -> Vec<u64> {
+        let metrics = self.consensus.metrics();
+        let purged = metrics.purged.map(|id| id.index);
+        let reachable = metrics.replication.iter().flatten().filter(|(node, _)| {
+            **node != self.node
+                && self.consensus.last_response_of(**node).is_some_and(|at| at.elapsed() < FOLLOWER_LOG_HOLD_TIMEOUT)
+        });
+        // Nodes that need purged entries are waiting for a snapshot, which the transfers cover.
+        let matched = reachable.filter_map(|(_, matched)| matched.map(|id| id.index)).filter(|at| Some(*at) >= purged);
+        matched.chain(self.transfers.oldest_index(SNAPSHOT_SEND_LOG_HOLD_MAX)).map(|index| index + 1).collect()
     }
 
     fn snapshot_files(&self) -> Option<SnapshotFilesSummary> {

@@ -50,7 +50,7 @@ impl PeerCallHandler {
                     return Err(Error::refused("a batch of another node"));
                 }
                 self.check_caller_is_member(&from)?;
-                let appended = stamp_and_append_batch(&self.consensus, &self.clock, batch).await;
+                let appended = stamp_and_append_batch(&self.consensus, &self.clock, &self.replica, batch).await;
                 CallResponse::Forwarded(match appended {
                     Ok(index) => BatchForwardResult::Accepted { index },
                     Err(Error::Unavailable(_)) => BatchForwardResult::NotLeader { leader: None },

@@ -43,7 +43,7 @@ use crate::{
 #[derive(Clone)]
 pub(crate) struct RaftHandle {
     pub raft: Raft<TypeConfig, StateMachine>,
-    /// Free space on the disk. Nothing is appended while the disk is full.
+    /// Free space on the disk. No new data is appended while the disk is full.
     pub space: SpaceMonitor,
     pub log: Log,
     pub probes: Probes,

@@ -8,10 +8,11 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
     VoteResponse,
 };
-use tokio::time::timeout;
+use tokio::{task::spawn_blocking, time::timeout};
 
 use super::{election::Election, progress::ProgressMonitor, raft_handle::RaftHandle, rollback::RollbackCheck};
 use crate::{
+    disk::space::ReserveGuard,
     error::{Error, Result},
     machine::StateMachine,
     net::{Consensus, DurablePoint, ProgressReport, RaftConsensus, SnapshotFile},
@@ -108,6 +109,11 @@ impl Consensus for RaftRequestFilter {
 
     fn initialized(&self) -> BoxFuture<'_, Result<bool>> {
         self.inner.initialized()
+    }
+
+    fn release_disk_reserve(&self) -> BoxFuture<'_, Option<ReserveGuard>> {
+        let space = self.consensus.space.clone();
+        spawn_blocking(move || space.release_reserve()).map(|released| released.ok()).boxed()
     }
 
     fn progress(&self, requester: NodeId, durable: DurablePoint) -> Option<ProgressReport> {

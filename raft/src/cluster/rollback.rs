@@ -14,7 +14,6 @@
 //! back there is no evidence; see `state::skipped_positions` for that.
 
 use std::{
-    fs,
     path::{Path, PathBuf},
     sync::{Arc, OnceLock},
     time::Duration,
@@ -187,7 +186,8 @@ impl RollbackCheck {
 /// Refuses a data folder in which an earlier process has found that this node went back.
 pub(crate) fn check_stored_verdict(dir: &Path, node: NodeId) -> Result<()> {
     let path = verdict_path(dir, node);
-    let Ok(why) = fs::read_to_string(&path) else { return Ok(()) };
+    let stored = disk::read_if_exists(&path).map_err(|e| disk::fatal_io_error("read", &path, &e))?;
+    let Some(why) = stored.as_deref().map(String::from_utf8_lossy) else { return Ok(()) };
     Err(Error::refused(format!("{why}. If all nodes went back and you accept the loss, delete {}", path.display())))
 }
 

@@ -105,15 +105,15 @@ impl ClusterTimers {
             self.last_contact.send_replace(contact);
             let silent = contact.is_none_or(|at| now.duration_since(at) >= NO_QUORUM_TIMEOUT);
             // A message adds to the log of every node, whichever node its client is on. So a node with a full disk
-            // refuses proposals only if it leads, or if the leader accepts none either.
+            // refuses new data only if it leads, or if the leader accepts none either.
             let leads = self.consensus.leading_term();
             let full =
                 self.consensus.space.full_reason().filter(|_| leads.is_some() || self.proposals.stuck_for().is_some());
-            let refuse = silent || !*self.started.borrow_and_update() || full.is_some();
             if let Some(why) = &full {
-                // Repeated at each tick, because the start of an incarnation accepts proposals again.
-                self.proposals.refuse(why);
-            } else if refuse && !refusing {
+                self.proposals.refuse_growth(why);
+            }
+            let refuse = silent || !*self.started.borrow_and_update();
+            if refuse && !refusing {
                 self.proposals.refuse("there is no quorum");
             } else if refusing && !refuse {
                 self.proposals.accept();

@@ -4,6 +4,7 @@
 //! hashes and times are already inside a command, because `apply` has neither clock nor random numbers. Enums here
 //! are stored in the log, so variants may only be added at their end.
 
+mod disk_use;
 mod effect;
 mod identifiers;
 mod limits;
@@ -230,6 +231,10 @@ pub enum Command {
     EnsureProfile(SessionEpoch),
     /// The same as [`Command::Started`], of a node that found no other one running. The cluster skips to this position.
     ColdStarted { info: Box<NodeInfo>, position: Position },
+    /// Makes every node remove the data that was deleted so far from its files.
+    Compact,
+    /// Does nothing. A leader with a full disk puts it in the place of a command that it refuses.
+    DiskFull,
 }
 
 /// Priority of a command in its node's queue. Commands keep their order only within a lane.
@@ -281,6 +286,8 @@ impl Command {
             Self::SetLimits(_) | Self::SetLevel(_) | Self::SetExpected { .. } => priority(BASE, 0),
             Self::TakeDrain { .. } | Self::EndDrain { .. } => priority(BASE, 0),
             Self::Undrain { .. } => priority(FENCED_UNDRAIN, 0),
+            Self::Compact => priority(COMPACTION, 0),
+            Self::DiskFull => normal(FULL_DISK_REFUSALS, 0),
             Self::Shift { .. } => priority(CLOCK_SHIFTS, 0),
             Self::Sweep(rooms) => {
                 priority(BASE, sum_item_bytes(rooms, |(ns, room)| ns.as_str().len() + room.as_str().len()))

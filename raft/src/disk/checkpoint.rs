@@ -17,11 +17,15 @@
 //! - No guarantee depends on sled. A start uses the checkpoint at once and verifies it in the background. Damage that
 //!   is found at any time ends the node with a clear message, and the next start rebuilds the checkpoint by itself.
 //! - An installed snapshot goes to a new directory, which takes effect as soon as `CURRENT` names it. The old one is
-//!   deleted when it has no readers any more.
+//!   deleted when it has no readers any more. The same holds when sled is reopened to free memory (`reopen`), and when
+//!   its files are rewritten without deleted pairs (`rewrite`).
 
 mod bulk_load;
 mod checksum_verifier;
+mod exec_filter;
 mod reader;
+mod reopen;
+mod rewrite;
 mod sled_directory;
 mod sled_watchdog;
 mod thread_scheduling_delay;
@@ -46,7 +50,8 @@ pub use sled_watchdog::SledTimeouts;
 
 use super::{
     kv::{Kv, KvChecksum, Overlay},
-    snapshot::Snapshots,
+    snapshot::{SnapshotReader, Snapshots},
+    state_size::StateSize,
 };
 use crate::{
     error::{Error, Result},
@@ -99,6 +104,7 @@ pub struct SledHealth {
     write_heartbeat: SledCallHeartbeat,
     /// Time that the writing thread has waited for a processor.
     cpu_wait: ThreadCpuWait,
+    pub(crate) state_size: StateSize,
 }
 
 impl SledHealth {
@@ -109,6 +115,7 @@ impl SledHealth {
             read_heartbeat: SledCallHeartbeat::default(),
             write_heartbeat: SledCallHeartbeat::default(),
             cpu_wait: ThreadCpuWait::default(),
+            state_size: StateSize::default(),
         }
     }
 
@@ -186,12 +193,16 @@ impl Checkpoints {
     ) -> Result<(Self, LoadedCheckpoint)> {
         let health = SledHealth::new();
         let found = sled_directory::open_or_rebuild_sled(dir, snapshots)?;
+        // The newest snapshot gives an estimate of the size until the pairs are verified.
+        let newest = snapshots.newest_header().and_then(|(path, _)| path.metadata().ok());
+        health.state_size.record_scan(newest.map_or(0, |file| file.len()));
         let stopping = Arc::new(AtomicBool::new(false));
         let reader = found.reader(&health);
-        let kv = Kv::backed_by_checkpoint(reader, found.point.as_ref().map(AppliedPoint::sum).unwrap_or_default());
+        let kv =
+            Kv::backed_by_checkpoint(reader.clone(), found.point.as_ref().map(AppliedPoint::sum).unwrap_or_default());
         let point = found.point.clone();
         let (jobs, receiver) = channel();
-        let writer = CheckpointWriter::new(found, snapshots.clone(), health.clone(), stopping.clone());
+        let writer = CheckpointWriter::new(found, reader, snapshots.clone(), health.clone(), stopping.clone());
         let thread = std::thread::Builder::new()
             .name("checkpoint".to_owned())
             .spawn(move || writer.run(&receiver))
@@ -226,6 +237,20 @@ impl Checkpoints {
     /// Writes a snapshot of the checkpoint that was requested last. The next checkpoint waits until it is complete.
     pub fn snapshot(&self) -> oneshot::Receiver<Result<(PathBuf, AppliedPoint)>> {
         self.send_job_with_response(CheckpointJob::Snapshot)
+    }
+
+    /// Like [`Checkpoints::snapshot`], for a backup: see [`Snapshots::write_unnamed`].
+    pub(crate) fn export(&self) -> oneshot::Receiver<Result<[SnapshotReader; 2]>> {
+        self.send_job_with_response(CheckpointJob::Export)
+    }
+
+    /// Copies the pairs to new files and deletes the old ones, which may hold deleted pairs. Checkpoints continue.
+    pub fn rewrite(&self) -> oneshot::Receiver<Result<()>> {
+        self.send_job_with_response(CheckpointJob::Rewrite)
+    }
+
+    pub(crate) fn state_size(&self) -> &StateSize {
+        &self.health.state_size
     }
 
     /// Replaces the state by a received snapshot, which becomes one of the node's own. `Refused` when the file is

@@ -11,8 +11,11 @@ use std::{
 
 use crate::error::{Error, Result};
 
-/// Free space that a large file must leave for the log and the checkpoints written meanwhile. An estimate.
-const DISK_HEADROOM_BYTES: u64 = 64 << 20;
+/// Free space that a large file must leave for the log and the checkpoints written meanwhile: one part in this
+/// many of the disk, within the two bounds. An estimate.
+const DISK_HEADROOM_DIVISOR: u64 = 32;
+const DISK_HEADROOM_BYTES_MIN: u64 = 2 << 20;
+const DISK_HEADROOM_BYTES_MAX: u64 = 64 << 20;
 /// Delay between two attempts to get a lock.
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(5);
 
@@ -29,6 +32,21 @@ pub fn write_atomically(path: &Path, bytes: &[u8]) -> Result<()> {
     };
     write().map_err(|e| fatal_io_error("write", path, &e))?;
     sync_parent_dir(path)
+}
+
+/// Contents of a file; `None` if it does not exist.
+pub fn read_if_exists(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    match fs::read(path) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => read.map(Some),
+    }
+}
+
+pub fn remove_file_if_exists(path: &Path) -> Result<()> {
+    match fs::remove_file(path) {
+        Err(e) if e.kind() != io::ErrorKind::NotFound => Err(fatal_io_error("remove", path, &e)),
+        _ => Ok(()),
+    }
 }
 
 /// Makes a creation, renaming or removal in the folder of `path` survive a power cut.
@@ -86,8 +104,9 @@ impl DiskCapacity {
 /// `Unavailable` when they do not. If the file system cannot be queried, the check passes: the write will reveal a full
 /// disk.
 pub fn check_free_space(dir: &Path, bytes: u64) -> Result<()> {
-    let left = DiskCapacity::of(dir).map_or(u64::MAX, |capacity| capacity.free_bytes);
-    if left >= bytes.saturating_add(DISK_HEADROOM_BYTES) {
+    let Some(DiskCapacity { bytes: capacity, free_bytes: left, .. }) = DiskCapacity::of(dir) else { return Ok(()) };
+    let headroom = (capacity / DISK_HEADROOM_DIVISOR).clamp(DISK_HEADROOM_BYTES_MIN, DISK_HEADROOM_BYTES_MAX);
+    if left >= bytes.saturating_add(headroom) {
         return Ok(());
     }
     Err(Error::unavailable(format!(

@@ -14,7 +14,7 @@ pub(crate) mod data_folder;
 mod tests;
 
 use std::{
-    fs, io,
+    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -94,8 +94,8 @@ impl Identity {
     pub fn open(dir: impl Into<PathBuf>) -> Result<Self> {
         let folder = DataFolder::acquire(dir)?;
         let (dir, marker) = (&folder.path, &folder.marker);
-        let found =
-            read_if_exists(&dir.join(IDENTITY_FILE)).map_err(|e| data_folder_error(dir, "read the identity in", &e))?;
+        let found = disk::read_if_exists(&dir.join(IDENTITY_FILE))
+            .map_err(|e| data_folder_error(dir, "read the identity in", &e))?;
         let new = found.is_none();
         discard_unfinished_successor(dir, !new)?;
         let stored: StoredIdentity = match found {
@@ -283,14 +283,6 @@ pub fn new_cluster_id() -> Result<ClusterId> {
 
 fn random_node_id() -> Result<NodeId> {
     getrandom::u64().map_err(Error::fatal)
-}
-
-fn read_if_exists(path: &Path) -> io::Result<Option<Vec<u8>>> {
-    match fs::read(path) {
-        Ok(bytes) => Ok(Some(bytes)),
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(e) => Err(e),
-    }
 }
 
 fn data_folder_error(dir: &Path, what: &str, error: &io::Error) -> Error {

@@ -67,9 +67,16 @@ impl Deref for KvBytes<'_> {
 pub struct Overlay {
     map: BTreeMap<KeyBytes, Option<ValueBytes>>,
     bytes: usize,
+    /// [`Kv::growth`] at the time when these changes were frozen.
+    pub(super) growth: i64,
 }
 
 impl Overlay {
+    /// Memory that the changes take, roughly.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     fn set(&mut self, key: KeyBytes, value: Option<ValueBytes>) {
         let length = |value: &Option<ValueBytes>| value.as_ref().map_or(0, |value| value.len());
         let (key_length, now) = (key.len(), length(&value));
@@ -109,7 +116,26 @@ pub struct Kv {
     checkpoint: Option<CheckpointReader>,
     /// Cache of the checkpoint's pairs. A `RefCell` is enough, because all readers hold the lock of the state.
     cache: RefCell<CheckpointRowCache>,
-    sum: KvChecksum,
+    sum: KvTotals,
+}
+
+/// The checksum of the pairs, and their growth in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+struct KvTotals {
+    checksum: KvChecksum,
+    growth: i64,
+}
+
+impl KvTotals {
+    fn add(&mut self, key: &[u8], value: &[u8]) {
+        self.checksum.add(key, value);
+        self.growth += (key.len() + value.len()) as i64;
+    }
+
+    fn remove(&mut self, key: &[u8], value: &[u8]) {
+        self.checksum.remove(key, value);
+        self.growth -= (key.len() + value.len()) as i64;
+    }
 }
 
 /// A value that changed since the last checkpoint began. See [`Kv::value_in_overlays`].
@@ -117,7 +143,7 @@ pub struct ChangedValue<'a> {
     key: &'a [u8],
     value: &'a mut ValueBytes,
     bytes: &'a mut usize,
-    sum: &'a mut KvChecksum,
+    sum: &'a mut KvTotals,
 }
 
 impl ChangedValue<'_> {
@@ -159,7 +185,7 @@ impl KvChecksum {
 impl Kv {
     /// A view of a checkpoint whose pairs have this sum.
     pub fn backed_by_checkpoint(checkpoint: CheckpointReader, sum: KvChecksum) -> Self {
-        Self { checkpoint: Some(checkpoint), sum, ..Self::default() }
+        Self { checkpoint: Some(checkpoint), sum: KvTotals { checksum: sum, growth: 0 }, ..Self::default() }
     }
 
     pub fn get(&self, key: &[u8]) -> Option<KvBytes<'_>> {
@@ -213,7 +239,7 @@ impl Kv {
 
     /// The value of a key that changed since the last checkpoint began. One search is enough to read and replace it.
     pub fn value_in_overlays<'a>(&'a mut self, key: &'a [u8]) -> Option<ChangedValue<'a>> {
-        let Overlay { map, bytes } = &mut self.overlay;
+        let Overlay { map, bytes, .. } = &mut self.overlay;
         let value = map.get_mut(key)?.as_mut()?;
         Some(ChangedValue { key, value, bytes, sum: &mut self.sum })
     }
@@ -253,7 +279,12 @@ impl Kv {
     }
 
     pub fn sum(&self) -> KvChecksum {
-        self.sum
+        self.sum.checksum
+    }
+
+    /// Net change of the bytes of all keys and values since this view was made.
+    pub fn growth(&self) -> i64 {
+        self.sum.growth
     }
 
     /// Memory that changes take until a checkpoint holds them, roughly.
@@ -268,7 +299,7 @@ impl Kv {
 
     /// Freezes and returns the changes since the last call, for a checkpoint. Reads see them until [`Kv::pop_frozen_overlay`].
     pub fn freeze(&mut self) -> Arc<Overlay> {
-        let frozen = Arc::new(std::mem::take(&mut self.overlay));
+        let frozen = Arc::new(Overlay { growth: self.growth(), ..std::mem::take(&mut self.overlay) });
         self.frozen.push_back(frozen.clone());
         frozen
     }

@@ -193,6 +193,21 @@ impl Log {
         self.0.wal.request_sync();
     }
 
+    /// Begins a new file. Returns an index such that a purge up to it removes all earlier files.
+    pub(crate) async fn start_segment(&self) -> Result<u64> {
+        self.0.wal.start_segment().await.map_err(Error::fatal)?;
+        Ok(self.last_index().unwrap_or_default())
+    }
+
+    /// True if the entries up to `index` are purged. Their files are removed after [`Log::wait_for_removals`].
+    pub(crate) fn is_purged(&self, index: u64) -> bool {
+        self.lock_tail().purged.is_some_and(|purged| purged.index >= index)
+    }
+
+    pub(crate) async fn wait_for_removals(&self) -> Result<()> {
+        self.0.wal.wait_for_removals().await.map_err(Error::fatal)
+    }
+
     /// Number of entries in memory, and number of all entries.
     pub fn counts(&self) -> (usize, usize) {
         self.lock_tail().cached_and_total_entries()

@@ -7,6 +7,8 @@
 //! DATA/snapshots/   the whole state at two points of the log               snapshot
 //! DATA/state/       the newest checkpoint, derived from the two above      checkpoint, kv
 //! DATA/reserve      reserved space for a start on a full disk              space
+//! DATA/reserve-2    reserved space for a compaction or a backup            space
+//! DATA/compacted    the position of the last compaction                    compaction_mark
 //! DATA/successor/   a new node that replaces all of this                   successor_node
 //! DATA/went-back-ID exists if the folder was found to be an old copy       cluster::rollback
 //! DATA.cluster      beside the folder: shows whether the folder was lost   folder_marker
@@ -15,6 +17,7 @@
 //! `cluster::log_retention` decides when a snapshot is written and how much of the log is kept behind it.
 
 pub mod checkpoint;
+pub(crate) mod compaction_mark;
 pub(crate) mod data_folder_replacement;
 mod file_helpers;
 pub mod folder_marker;
@@ -23,10 +26,12 @@ pub mod kv;
 pub mod log;
 pub mod snapshot;
 pub mod space;
+pub(crate) mod state_size;
 pub mod wal;
 
 pub(crate) use file_helpers::{
-    DiskCapacity, check_free_space, fatal_io_error, retry_while_locked, sync_parent_dir, write_atomically,
+    DiskCapacity, check_free_space, fatal_io_error, read_if_exists, remove_file_if_exists, retry_while_locked,
+    sync_parent_dir, write_atomically,
 };
 
 #[doc(hidden)]

@@ -64,13 +64,29 @@ impl Snapshots {
         pairs: impl Iterator<Item = Result<(B, B)>>,
         point: &AppliedPoint,
     ) -> Result<PathBuf> {
-        self.write_from_callback(point, |file| {
-            for pair in pairs {
-                let (key, value) = pair?;
-                file.push(key.as_ref(), value.as_ref())?;
-            }
-            Ok(())
-        })
+        self.write_from_callback(point, |file| push_pairs(pairs, file))
+    }
+
+    /// Like [`Snapshots::write`], but the file is deleted at once, so it takes space only while its readers exist. There are
+    /// two of them, because a backup reads it twice.
+    pub(crate) fn write_unnamed<B: AsRef<[u8]>>(
+        &self,
+        pairs: impl Iterator<Item = Result<(B, B)>>,
+        point: &AppliedPoint,
+    ) -> Result<[SnapshotReader; 2]> {
+        let path = self.dir.join("backup.tmp");
+        let readers = write_snapshot_file(&path, point, |file| push_pairs(pairs, file))
+            .and_then(|()| Ok([SnapshotReader::open(&path)?, SnapshotReader::open(&path)?]));
+        disk::remove_file_if_exists(&path).and(readers)
+    }
+
+    /// Deletes all files but the newest one, and the quarantined file.
+    pub(crate) fn remove_all_but_newest(&self) -> Result<()> {
+        let newest = self.newest_header().map(|(path, _)| path);
+        let quarantined = self.dir.join(SNAPSHOT_QUARANTINE_FILE);
+        let older = self.paths().into_iter().filter(|path| Some(path) < newest.as_ref());
+        older.chain([quarantined.clone()]).try_for_each(|path| disk::remove_file_if_exists(&path))?;
+        disk::sync_parent_dir(&quarantined)
     }
 
     /// Like [`Snapshots::write`], with pairs that `fill` pushes.
@@ -151,6 +167,13 @@ impl Snapshots {
             _ = fs::remove_file(path);
         }
     }
+}
+
+fn push_pairs<B: AsRef<[u8]>>(
+    mut pairs: impl Iterator<Item = Result<(B, B)>>,
+    to: &mut dyn KeyValueSink,
+) -> Result<()> {
+    pairs.try_for_each(|pair| pair.and_then(|(key, value)| to.push(key.as_ref(), value.as_ref())))
 }
 
 fn list_files(dir: &Path) -> impl Iterator<Item = PathBuf> {

@@ -1,31 +1,38 @@
 //! Free disk space: how a node reacts before it runs out.
 //!
 //! A node exits when its log cannot be written. So it stops accepting work while some space is still free: it refuses
-//! proposals, transfers leadership (see `leadership`) and is not ready. It resumes by itself once there is free space
-//! again. But it continues to write what its leader replicates, because the other nodes would have to wait for a
-//! follower that refused entries.
+//! commands that add data, transfers leadership (see `leadership`) and is not ready. Deletions still work, and so do
+//! compactions and backups (`compaction_reserve`). It resumes by itself once there is free space again. It continues to
+//! write what its leader replicates, because the other nodes would have to wait for a follower that refused entries.
 //!
 //! Invariants: the thresholds have hysteresis, so a node near one of them does not switch back and forth. A start has
 //! to write some files (an incarnation, sled's own). So the data folder has a [reserve](RESERVE_BYTES) that is deleted
 //! when a node starts on a full disk.
 
+mod compaction_reserve;
 mod usage;
 
 use std::{
     fs::{self, File},
     io::{self, Write},
     path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::{Duration, Instant},
 };
 
 use parking_lot::Mutex;
-use tokio::{sync::watch, time::sleep};
+use tokio::{sync::watch, time::timeout};
 
-pub use self::usage::used_percent;
-use self::usage::{DiskResource, DiskUsage};
+use self::{
+    compaction_reserve::CompactionReserve,
+    usage::{DiskResource, DiskUsage},
+};
+pub use self::{compaction_reserve::ReserveGuard, usage::used_percent};
 use crate::{
-    disk,
+    disk::{self, DiskCapacity, state_size::StateSize},
     error::{Error, Result},
 };
 
@@ -36,6 +43,8 @@ pub use crate::aliases::disk_space::*;
 pub const RESERVE_BYTES: u64 = 4 << 20;
 
 const SPACE_RESERVE_FILE: &str = "reserve";
+/// Free space below which a leader appends nothing at all. The log preallocates this much at a time.
+const EXHAUSTED_FREE_BYTES: u64 = 1 << 20;
 const DISK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Usage in percent above which a file system counts as low on space, and as full.
@@ -56,12 +65,12 @@ impl Default for DiskThresholds {
 
 /// Free space on the disk, classified by the [`DiskThresholds`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum DiskSpaceLevel {
+pub(crate) enum DiskSpaceLevel {
     #[default]
     Enough,
     /// The operator is warned, and the node continues.
     Low,
-    /// The node accepts no work.
+    /// The node accepts nothing that adds data.
     None,
 }
 
@@ -88,24 +97,78 @@ struct SpaceMonitorInner {
     free_space: watch::Sender<DiskSpaceLevel>,
     /// Resource of which the disk has the least left.
     scarcest: Mutex<DiskResource>,
+    /// Time at which `free_space` last changed.
+    changed_at: Mutex<Instant>,
+    is_exhausted: AtomicBool,
+    would_snapshot_fill: AtomicBool,
+    state: StateSize,
+    /// Locked during file operations, so never on a thread of the runtime.
+    reserve: Mutex<CompactionReserve>,
 }
 
 impl SpaceMonitor {
-    /// Checks the usage of the file system, and deletes the reserve if it is full.
+    /// Deletes the compaction reserve until the first poll, and the other one if the disk is full.
     ///
     /// # Errors
     /// `Fatal` when the file system cannot be queried.
-    pub fn open(dir: &Path, thresholds: DiskThresholds) -> Result<Self> {
+    pub fn make_space_for_start(dir: &Path, thresholds: DiskThresholds) -> Result<()> {
         let usage = DiskUsage::of(dir, 0).map_err(|e| disk::fatal_io_error("read the free space in", dir, &e))?;
-        let (used, scarcest) = usage.effective_percent();
-        let free_space = thresholds.classify(DiskSpaceLevel::Enough, used);
-        if free_space == DiskSpaceLevel::None && fs::remove_file(dir.join(SPACE_RESERVE_FILE)).is_ok() {
+        // A start may have to rebuild the checkpoint.
+        CompactionReserve::remove_file(dir);
+        if usage.effective_percent().0 > thresholds.stop && fs::remove_file(dir.join(SPACE_RESERVE_FILE)).is_ok() {
             tracing::warn!("the disk is full. The reserve file was deleted so that the node can start");
         }
-        // A disk that is low on space is reported by the first poll.
-        let free_space = if free_space == DiskSpaceLevel::None { free_space } else { DiskSpaceLevel::Enough };
-        let (dir, free_space) = (dir.to_path_buf(), watch::channel(free_space).0);
-        Ok(Self(Arc::new(SpaceMonitorInner { dir, thresholds, free_space, scarcest: Mutex::new(scarcest) })))
+        Ok(())
+    }
+
+    pub fn new(dir: &Path, thresholds: DiskThresholds, state: StateSize) -> Self {
+        Self(Arc::new(SpaceMonitorInner {
+            dir: dir.to_path_buf(),
+            thresholds,
+            free_space: watch::Sender::default(),
+            scarcest: Mutex::new(DiskResource::Bytes),
+            changed_at: Mutex::new(Instant::now()),
+            is_exhausted: AtomicBool::new(false),
+            would_snapshot_fill: AtomicBool::new(false),
+            reserve: Mutex::new(CompactionReserve::new(dir, state.clone())),
+            state,
+        }))
+    }
+
+    /// Free space as compaction sees it: a disk without space for an ordinary snapshot is low, even below the warning.
+    pub fn level(&self) -> DiskSpaceLevel {
+        let least = if self.would_snapshot_fill_disk() { DiskSpaceLevel::Low } else { DiskSpaceLevel::Enough };
+        least.max(*self.0.free_space.borrow())
+    }
+
+    /// Time for which the disk has been full; `None` unless it is.
+    pub fn full_for(&self) -> Option<Duration> {
+        (self.level() == DiskSpaceLevel::None).then(|| self.0.changed_at.lock().elapsed())
+    }
+
+    /// True if so little is free that even deletions could fill the disk, which would end the node.
+    pub fn is_exhausted(&self) -> bool {
+        self.0.is_exhausted.load(Ordering::Relaxed)
+    }
+
+    /// Size of the state's pairs.
+    pub fn state_bytes(&self) -> u64 {
+        self.0.state.bytes()
+    }
+
+    /// Space that a snapshot needs, with the checkpoint before it.
+    pub fn snapshot_bytes(&self) -> u64 {
+        self.state_bytes() + self.0.state.pending_disk_bytes()
+    }
+
+    /// True if the disk would count as full with one more snapshot beside the reserve.
+    pub fn would_snapshot_fill_disk(&self) -> bool {
+        self.0.would_snapshot_fill.load(Ordering::Relaxed)
+    }
+
+    /// Releases the reserve for one more copy of the state. Blocks.
+    pub fn release_reserve(&self) -> ReserveGuard {
+        self.0.reserve.lock().release()
     }
 
     /// Reason why the node accepts no work; `None` unless the disk is full.
@@ -114,11 +177,13 @@ impl SpaceMonitor {
         (*self.0.free_space.borrow() == DiskSpaceLevel::None).then(|| {
             format!(
                 "the disk of this node's data folder {} {} (disk.stop): make room until it is below {} %, or {}; then the node \
-                 resumes by itself",
+                 resumes by itself. {} MiB are reserved for compaction and count as used, so you can still delete rooms or \
+                 lower the retention",
                 self.0.dir.display(),
                 scarcest.describe_usage(stop),
                 stop.saturating_sub(DISK_HYSTERESIS_PERCENT),
-                scarcest.describe_ample_threshold()
+                scarcest.describe_ample_threshold(),
+                self.state_bytes().div_ceil(1 << 20)
             )
         })
     }
@@ -149,19 +214,29 @@ impl SpaceMonitor {
             if let Err(e) = tokio::task::spawn_blocking(move || space.poll_usage()).await {
                 tracing::error!("the free space on the disk cannot be read: {e}");
             }
-            sleep(DISK_POLL_INTERVAL).await;
+            _ = timeout(DISK_POLL_INTERVAL, self.0.state.changed()).await;
         }
     }
 
-    fn poll_usage(&self) {
-        let usage = match DiskUsage::of(&self.0.dir, 0) {
+    /// Classifies the usage now. Blocks.
+    pub fn poll_usage(&self) {
+        let reserve = self.0.reserve.lock();
+        let unallocated = reserve.unallocated_bytes();
+        let usage = match DiskUsage::of(&self.0.dir, unallocated) {
             Ok(usage) => usage,
             Err(e) => return tracing::warn!("the free space in {} cannot be read: {e}", self.0.dir.display()),
         };
         let before = *self.0.free_space.borrow();
         let (used, scarcest) = usage.effective_percent();
         let free_space = self.0.thresholds.classify(before, used);
+        let with_snapshot = DiskUsage::of(&self.0.dir, unallocated + self.state_bytes());
+        let would_fill = with_snapshot.is_ok_and(|usage| usage.effective_percent().0 > self.0.thresholds.stop);
+        self.0.would_snapshot_fill.store(would_fill || free_space == DiskSpaceLevel::None, Ordering::Relaxed);
+        reserve.resize_file(free_space == DiskSpaceLevel::None);
+        let is_exhausted = DiskCapacity::of(&self.0.dir).is_some_and(|disk| disk.free_bytes < EXHAUSTED_FREE_BYTES);
+        self.0.is_exhausted.store(is_exhausted, Ordering::Relaxed);
         if free_space != before {
+            *self.0.changed_at.lock() = Instant::now();
             *self.0.scarcest.lock() = scarcest;
             self.0.free_space.send_replace(free_space);
             match (self.full_reason(), self.low_warning()) {
@@ -171,7 +246,8 @@ impl SpaceMonitor {
             }
         }
         // The reserve must not fill the disk up again.
-        let used_with_reserve = || DiskUsage::of(&self.0.dir, RESERVE_BYTES).map(|usage| usage.effective_percent().0);
+        let used_with_reserve =
+            || DiskUsage::of(&self.0.dir, unallocated + RESERVE_BYTES).map(|usage| usage.effective_percent().0);
         let reserve_fits =
             || used_with_reserve().is_ok_and(|used| used + DISK_HYSTERESIS_PERCENT < self.0.thresholds.stop);
         if free_space != DiskSpaceLevel::None

@@ -65,7 +65,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 
 pub use self::reader::{WalRecordExtent, read_wal_records};
 pub(crate) use self::sync_timer::SyncTimer;
@@ -164,13 +164,22 @@ struct WalJob {
     position: WalPosition,
     /// True if the file is synced even if there are no records.
     forces_sync: bool,
+    /// True if the group of this job begins a new segment.
+    starts_segment: bool,
     callback: WalJobCallback,
     _permit: WalQueuePermit,
 }
 
 impl WalJob {
     fn new(records: Vec<WalRecord<'static>>, permit: WalQueuePermit, callback: WalJobCallback) -> Self {
-        Self { records, position: WalPosition::default(), forces_sync: false, callback, _permit: permit }
+        Self {
+            records,
+            position: WalPosition::default(),
+            forces_sync: false,
+            starts_segment: false,
+            callback,
+            _permit: permit,
+        }
     }
 
     fn bytes(&self) -> usize {
@@ -293,6 +302,27 @@ impl Wal {
             let job = WalJob::new(Vec::new(), WalQueuePermit(permit), WalJobCallback::none());
             self.queue_job(WalJob { forces_sync: true, ..job });
         }
+    }
+
+    /// Begins a new segment, so that a purge of all present entries removes every file that holds one.
+    pub(super) async fn start_segment(&self) -> io::Result<()> {
+        // The queued entries are written first, or they could share a group with this job and get into the new segment.
+        self.run_empty_job(false).await?;
+        self.run_empty_job(true).await
+    }
+
+    /// Waits until the files that earlier purges made obsolete are removed. That happens after their group has completed, so
+    /// this waits for one more.
+    pub(super) async fn wait_for_removals(&self) -> io::Result<()> {
+        self.run_empty_job(false).await?;
+        self.run_empty_job(false).await
+    }
+
+    async fn run_empty_job(&self, starts_segment: bool) -> io::Result<()> {
+        let (done, outcome) = oneshot::channel();
+        let done = WalJobCallback::new(|outcome| _ = done.send(outcome.map(|_| ())));
+        self.queue_job(WalJob { starts_segment, ..WalJob::new(Vec::new(), self.reserve_queue(0).await, done) });
+        outcome.await.map_err(io::Error::other)?
     }
 
     fn queue_job(&self, job: WalJob) {

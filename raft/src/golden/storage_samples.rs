@@ -143,6 +143,7 @@ fn sample_commands() -> Vec<Command> {
     ])
     .chain(super::access_samples::sample_access_commands())
     .chain([Command::ColdStarted { info: Box::new(sample_node_info()), position: Position(1 << 45) }])
+    .chain([Command::Compact, Command::DiskFull])
     .collect()
 }
 

@@ -291,8 +291,14 @@ impl Replica {
         if !self.playing.load(Ordering::Relaxed) {
             return None;
         }
-        let with_ticket = |applied| (applied, tickets.next().unwrap_or_else(Ticket::fire_and_forget));
-        Some(Play::Commands(commands.into_iter().map(with_ticket).collect()))
+        let with_ticket = |(applied, command): (_, &Command)| match tickets.next() {
+            Some(ticket) if matches!(command, Command::DiskFull) => {
+                self.proposals.fail_for_full_leader(ticket);
+                (applied, Ticket::fire_and_forget())
+            }
+            ticket => (applied, ticket.unwrap_or_else(Ticket::fire_and_forget)),
+        };
+        Some(Play::Commands(commands.into_iter().zip(&batch.commands).map(with_ticket).collect()))
     }
 }
 

@@ -29,7 +29,7 @@ use crate::{
     command::NodeId,
     disk::{
         checkpoint::{self, AppliedPoint, Checkpoints, LoadedCheckpoint, SledHealth},
-        snapshot::Snapshots,
+        snapshot::{SnapshotReader, Snapshots},
     },
     error::{Error, Result},
     level::Levels,
@@ -53,7 +53,7 @@ const CHECKPOINT_AFTER_BYTES: usize = 64 << 20;
 const CHECKPOINT_LEAVES_MAX: usize = 1 << 16;
 /// Apply waits for the checkpoint that is being written once the changes in memory reach this many times
 /// [`CHECKPOINT_AFTER_BYTES`].
-const CHECKPOINT_BACKLOG_FACTOR: usize = 6;
+const CHECKPOINT_BACKLOG_FACTOR: usize = 3;
 /// Capacity of the feed, in entries. Apply waits for the player while it is full.
 pub const FEED_ENTRIES: usize = 256;
 
@@ -148,13 +148,14 @@ impl StateMachine {
     /// Starts a checkpoint if one is due, or in any case if `now` is set.
     fn checkpoint_if_due(&mut self, now: bool) {
         self.drop_checkpointed_overlays();
-        if !now && self.checkpoints.is_busy() {
-            return;
-        }
         let late = self.last_checkpoint_at.elapsed() >= CHECKPOINT_INTERVAL;
         let (changes, point) = {
             let mut inner = self.replica.lock();
             let kv = inner.state.kv();
+            self.checkpoints.state_size().record_applied(kv.growth());
+            if !now && self.checkpoints.is_busy() {
+                return;
+            }
             let (keys, bytes) = (kv.changed_keys(), kv.changed_bytes());
             // Each key can change one leaf, but no more leaves than there are.
             let leaves = keys.min(kv.sum().pairs as usize / checkpoint::LEAF_PAIRS);
@@ -181,6 +182,18 @@ impl StateMachine {
     /// Writes a snapshot of the applied state. Apply continues meanwhile.
     pub fn snapshot(&mut self) -> impl Future<Output = Result<(PathBuf, AppliedPoint)>> + use<> {
         receive_checkpoint_result(self.begin_snapshot())
+    }
+
+    /// Like [`StateMachine::snapshot`], for a backup.
+    pub(crate) fn export(&mut self) -> impl Future<Output = Result<[SnapshotReader; 2]>> + use<> {
+        self.checkpoint_if_due(true);
+        receive_checkpoint_result(self.checkpoints.export())
+    }
+
+    /// Rewrites the checkpoint without the pairs that were deleted so far. Apply continues meanwhile.
+    pub(crate) fn rewrite_checkpoint(&mut self) -> impl Future<Output = Result<()>> + use<> {
+        self.checkpoint_if_due(true);
+        receive_checkpoint_result(self.checkpoints.rewrite())
     }
 
     /// Requests a checkpoint of the present state and then the snapshot, with no other checkpoint in between: so the

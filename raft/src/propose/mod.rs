@@ -46,6 +46,9 @@ pub use crate::aliases::propose::*;
 /// Timeout after which a proposer gets `unavailable`.
 pub const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Time for which one report of a full disk refuses commands.
+const FULL_DISK_REFUSAL_DURATION: Duration = Duration::from_millis(200);
+
 struct InFlightBatch {
     incarnation: Incarnation,
     sequence: u64,
@@ -143,6 +146,19 @@ impl Proposals {
         for ticket in waiting {
             ticket.resolve(Err(Error::unavailable(why)));
         }
+    }
+
+    /// Refuses commands that [add data](Command::works_on_full_disk) for a moment, because a disk is full.
+    pub(crate) fn refuse_growth(&self, why: &str) {
+        self.queue.lock().refuse_growth(why, Instant::now() + FULL_DISK_REFUSAL_DURATION);
+    }
+
+    /// Fails a command that the leader has replaced by [`Command::DiskFull`]. The next ones are refused here, because even
+    /// their replacements take space.
+    pub(crate) fn fail_for_full_leader(&self, ticket: Ticket) {
+        let why = "the leader's disk is full (disk.stop): delete rooms, lower the retention, or make room";
+        self.refuse_growth(why);
+        ticket.resolve(Err(Error::unavailable(why)));
     }
 
     pub fn accept(&self) {

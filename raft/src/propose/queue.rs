@@ -37,12 +37,20 @@ pub struct ProposalQueue {
     bytes: usize,
     /// Reason why all commands are refused, while they are.
     refusing: Option<String>,
+    /// Reason why commands that add data are refused, and until when.
+    refusing_growth: Option<(String, Instant)>,
 }
 
 impl ProposalQueue {
     /// An empty queue that refuses all commands.
     pub fn refusing(why: &str) -> Self {
-        Self { priority: VecDeque::new(), normal: VecDeque::new(), bytes: 0, refusing: Some(why.to_owned()) }
+        Self {
+            priority: VecDeque::new(),
+            normal: VecDeque::new(),
+            bytes: 0,
+            refusing: Some(why.to_owned()),
+            refusing_growth: None,
+        }
     }
 
     /// Reason why a cluster of that level does not accept this command now, if there is one.
@@ -55,6 +63,12 @@ impl ProposalQueue {
             return Some(Error::unavailable(format!(
                 "the cluster is at level {level} until all of its nodes run a version that knows level {needs}"
             )));
+        }
+        if let Some((why, until)) = &self.refusing_growth
+            && !command.works_on_full_disk()
+            && Instant::now() < *until
+        {
+            return Some(Error::unavailable(why));
         }
         let full = self.len() >= QUEUED_COMMANDS_MAX || self.bytes >= QUEUED_COMMAND_BYTES_MAX;
         let why = self.refusing.as_deref().or(full.then_some("overloaded"))?;
@@ -102,6 +116,10 @@ impl ProposalQueue {
         self.refusing = Some(why.to_owned());
         self.bytes = 0;
         self.priority.drain(..).chain(self.normal.drain(..)).map(|proposal| proposal.ticket).collect()
+    }
+
+    pub fn refuse_growth(&mut self, why: &str, until: Instant) {
+        self.refusing_growth = Some((why.to_owned(), until));
     }
 
     pub fn start_accepting(&mut self) {

@@ -83,6 +83,8 @@ impl State {
             Command::Rejoin { by, room } => self.rejoin_granted_room(by, room, effects),
             Command::ProxyDrained(epochs) => self.record_drained_proxy(epochs),
             Command::Returned { ns, user } => self.record_return(ns, user, self.clock),
+            Command::Compact => self.request_compaction(),
+            Command::DiskFull => Ok(Reply::Done),
             Command::EndDeploy => self.end_deploy(),
             Command::UndoEnter { by, room } => self.undo_enter(by, room, effects),
             Command::DeleteTrimmed { ns, room, message } => self.delete_trimmed_message(ns, room, *message, effects),

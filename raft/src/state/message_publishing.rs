@@ -94,6 +94,7 @@ impl State {
             }
             self.trim_room_entries(ns, room, &mut record.trim_counters_mut());
             self.put_row(keys::room_row_key(ns, room), &record);
+            self.record_deletion();
             record
         });
         effects.push(Effect::Entry { ns: ns.clone(), room: room.clone(), entry });

@@ -25,6 +25,7 @@ mod access_facts;
 mod blocks;
 mod canonical_names;
 pub mod clock_shifts;
+mod compaction_requests;
 mod conversation_activity_cache;
 mod conversation_list;
 mod conversation_visibility;
@@ -252,6 +253,9 @@ impl State {
         // `apply`.
         let mut effects = Vec::with_capacity(2);
         let reply = self.dispatch_command(proposer, command, &mut effects).unwrap_or_else(Reply::Refused);
+        if command.deletes_content() && !matches!(reply, Reply::Refused(_)) {
+            self.record_deletion();
+        }
         AppliedCommand { position: self.position, at: self.time(), reply, effects }
     }
 

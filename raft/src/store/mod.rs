@@ -1,6 +1,7 @@
 //! The interface of the store: open it, propose, read, follow the feed, close it.
 
 mod cluster_join;
+mod compaction;
 mod gauges;
 pub(crate) mod node_files;
 mod on_demand_snapshot;
@@ -31,8 +32,8 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-pub use self::gauges::StoreGauges;
-use self::task_tracker::StoreTasks;
+use self::{compaction::CompactionState, task_tracker::StoreTasks};
+pub use self::{compaction::CompactionStatus, gauges::StoreGauges};
 pub use crate::net::CallHandler;
 use crate::{
     cluster::{
@@ -146,7 +147,7 @@ pub struct StoreStatus {
     pub log_bytes: u64,
     /// Last index of the newest snapshot; 0 if there is none.
     pub snapshot: u64,
-    /// Reason why proposals are refused because the disk is full.
+    /// Reason why new data is refused because the disk is full.
     pub disk_full: Option<String>,
     /// Warning that the disk will soon be full.
     pub disk_low: Option<String>,
@@ -195,6 +196,7 @@ struct StoreInner {
     started: watch::Receiver<bool>,
     last_contact: watch::Receiver<Option<Instant>>,
     request_handler: Arc<OnceLock<CallHandler>>,
+    compaction: CompactionState,
     tasks: StoreTasks,
 }
 

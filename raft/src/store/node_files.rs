@@ -37,7 +37,7 @@ impl NodeFiles {
     /// `Refused` for a folder that is in use, damaged, foreign or an old copy; `Fatal` when the disk fails.
     pub async fn open(data: &Path, disk: DiskThresholds, observer: &MetricsObserverHandle) -> Result<Self> {
         let identity = Identity::open(data)?;
-        let space = SpaceMonitor::open(data, disk)?;
+        SpaceMonitor::make_space_for_start(data, disk)?;
         let snapshots = Snapshots::open(&data.join("snapshots"))?;
         let folder = data.join("log");
         if identity.is_used() && !wal::folder_has_wal(&folder)? {
@@ -58,6 +58,7 @@ impl NodeFiles {
         skip_log_to_checkpoint(&log, applied).await?;
         remove_stale_snapshots(data, checkpoint.unwrap_or_default())
             .map_err(|e| Error::fatal(format!("cannot tidy {}: {e}", data.display())))?;
+        let space = SpaceMonitor::new(data, disk, checkpoints.state_size().clone());
         Ok(Self { identity, space, log, snapshots, checkpoints, initial_state: found })
     }
 }

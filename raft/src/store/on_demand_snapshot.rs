@@ -1,65 +1,82 @@
 //! Snapshots on request. Otherwise `retention` decides when one is due.
 
-use std::{future, path::PathBuf, time::Duration};
+use std::{future, time::Duration};
 
 use futures_util::{FutureExt, future::BoxFuture};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout;
 
 use super::Store;
 use crate::{
-    disk::check_free_space,
+    disk::{check_free_space, snapshot::SnapshotReader, space::ReserveGuard},
     error::{Error, Result},
 };
 
 /// Timeout of the wait for a snapshot. Writing continues after it.
 const SNAPSHOT_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout of the wait for the compaction that follows a snapshot. It continues after it.
+const COMPACTION_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before the trigger is retried. Raft ignores it while it writes another snapshot, which may be too old.
 const SNAPSHOT_TRIGGER_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl Store {
-    /// `Unavailable` if the disk lacks space for a new snapshot, which takes about as much as the newest one and the
-    /// log after it.
-    fn check_snapshot_space(&self) -> Result<()> {
-        let newest = self.0.snapshots.newest_header();
-        let index = newest.as_ref().and_then(|(_, point)| point.index()).unwrap_or_default();
-        let bytes = newest.and_then(|(path, _)| path.metadata().ok()).map_or(0, |file| file.len());
-        check_free_space(self.0.snapshots.dir(), bytes + self.0.log.bytes_after(index))
+    /// Makes space for one more snapshot: releases the reserve, and deletes the older snapshot if that is not enough.
+    ///
+    /// # Errors
+    /// `Unavailable` if the space is still lacking.
+    pub(super) async fn make_space_for_snapshot(&self) -> Result<ReserveGuard> {
+        let (space, snapshots) = (self.0.consensus.space.clone(), self.0.snapshots.clone());
+        let make_space = move || {
+            let reserve = space.release_reserve();
+            let check = || check_free_space(snapshots.dir(), space.snapshot_bytes());
+            check().or_else(|_| snapshots.remove_all_but_newest().and_then(|()| check()))?;
+            Ok(reserve)
+        };
+        self.0.tasks.run_blocking(make_space).await
     }
 
-    /// Writes a snapshot of everything that this node has applied, for a backup. Returns its file.
-    pub(crate) async fn snapshot_for_backup(&self) -> Result<PathBuf> {
-        self.check_snapshot_space()?;
-        let requested = self.0.consensus.raft.with_state_machine(|machine| Box::pin(future::ready(machine.snapshot())));
-        let (snapshot, _) = requested.await.map_err(Error::unavailable)?.await?;
-        Ok(snapshot)
+    /// Writes a snapshot of everything that this node has applied, for a backup. Returns two readers of it.
+    pub(crate) async fn snapshot_for_backup(&self) -> Result<([SnapshotReader; 2], ReserveGuard)> {
+        let _exclusive = self.0.compaction.lock_if_low_on_space(&self.0.consensus.space).await;
+        let reserve = self.make_space_for_snapshot().await?;
+        let requested = self.0.consensus.raft.with_state_machine(|machine| Box::pin(future::ready(machine.export())));
+        Ok((requested.await.map_err(Error::unavailable)?.await?, reserve))
+    }
+
+    /// Makes Raft write a snapshot that includes this applied index, unless it has one.
+    pub(super) async fn write_snapshot_through(&self, index: u64) -> Result<()> {
+        let raft = &self.0.consensus.raft;
+        while self.0.consensus.metrics().snapshot.is_none_or(|id| id.index < index) {
+            raft.trigger().snapshot().await.map_err(Error::unavailable)?;
+            let known = raft.wait(Some(SNAPSHOT_TRIGGER_RETRY_DELAY));
+            _ = known.metrics(|now| now.snapshot.is_some_and(|id| id.index >= index), "a newer snapshot").await;
+        }
+        Ok(())
     }
 
     /// Writes a snapshot of at least everything that this node has applied. Returns the snapshot's last index and its size
-    /// in bytes.
+    /// in bytes. This node also compacts if its files hold deleted data, or if the snapshot needs the reserve.
     ///
     /// # Errors
     /// `Unavailable` if the disk lacks space for it, or on a timeout.
     pub fn snapshot(&self) -> BoxFuture<'_, Result<(u64, u64)>> {
         async move {
-            let wanted = self.read_at(|_, applied| applied);
-            let newest = || {
-                let (path, point) = self.0.snapshots.newest_header()?;
-                Some((point.index()?, path.metadata().ok()?.len()))
-            };
-            self.check_snapshot_space()?;
-            let (raft, deadline) = (&self.0.consensus.raft, Instant::now() + SNAPSHOT_WAIT_TIMEOUT);
+            let (wanted, has_deleted) =
+                self.read_at(|state, applied| (applied, state.first_uncompacted_deletion().is_some()));
             let written = async {
-                loop {
-                    raft.trigger().snapshot().await.map_err(Error::unavailable)?;
-                    let known = raft.wait(Some(SNAPSHOT_TRIGGER_RETRY_DELAY));
-                    let known =
-                        known.metrics(|now| now.snapshot.is_some_and(|id| id.index >= wanted), "a newer snapshot");
-                    if known.await.is_ok() {
-                        return newest().ok_or_else(|| Error::unavailable("its file is gone"));
+                if self.0.consensus.space.would_snapshot_fill_disk() {
+                    self.compact_and_wait().await?;
+                } else {
+                    check_free_space(self.0.snapshots.dir(), self.0.consensus.space.snapshot_bytes())?;
+                    self.write_snapshot_through(wanted).await?;
+                    if has_deleted {
+                        _ = timeout(COMPACTION_WAIT_TIMEOUT, self.compact_and_wait()).await;
                     }
                 }
+                let newest = self.0.snapshots.newest_header();
+                let newest = newest.and_then(|(path, point)| Some((point.index()?, path.metadata().ok()?.len())));
+                newest.ok_or_else(|| Error::unavailable("its file is gone"))
             };
-            timeout_at(deadline, written).await.unwrap_or_else(|_| {
+            timeout(SNAPSHOT_WAIT_TIMEOUT, written).await.unwrap_or_else(|_| {
                 Err(Error::unavailable("the snapshot is not written yet; see the node's log, or try again"))
             })
         }

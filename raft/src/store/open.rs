@@ -12,7 +12,9 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Feeds, Store, StoreConfig, StoreInner, node_files::NodeFiles, task_tracker::StoreTasks};
+use super::{
+    Feeds, Store, StoreConfig, StoreInner, compaction::CompactionState, node_files::NodeFiles, task_tracker::StoreTasks,
+};
 use crate::{
     cluster::{
         batch_sender::BatchSender,
@@ -227,15 +229,15 @@ impl StartedRaftParts {
         }
         tasks.spawn(local.secret.clone().watch_files());
         tasks.spawn(local.identity().marker().run_applied_index_updates(node, replica.applied(), log.clone()));
-        let retention = LogRetention {
+        let retention = Arc::new(LogRetention {
             node,
             consensus: consensus.clone(),
             log: log.clone(),
             snapshots: snapshots.clone(),
             transfers: network.transfers(),
             snapshot_every: config.snapshot_every,
-        };
-        tasks.spawn(retention.run());
+        });
+        tasks.spawn(retention.clone().run());
         let timers = ClusterTimers {
             local: local.clone(),
             consensus: consensus.clone(),
@@ -309,9 +311,11 @@ impl StartedRaftParts {
             started,
             last_contact: contact,
             request_handler,
+            compaction: CompactionState::open(&config.data),
             tasks,
         }));
         store.0.tasks.spawn(store.clone().run_node(formation, config.join, sender));
+        store.0.tasks.spawn(store.clone().run_compactions(retention));
         (store, Feeds { plays, bus, tunnels })
     }
 }

@@ -2,6 +2,8 @@
 
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+use crate::error::{Error, Result};
+
 #[derive(Default)]
 pub(super) struct StoreTasks {
     pub tracker: TaskTracker,
@@ -18,6 +20,14 @@ impl StoreTasks {
     /// Runs a task that ends gracefully by itself once [`StoreTasks::stop_token`] is cancelled.
     pub fn spawn_graceful(&self, task: impl Future<Output: Send + 'static> + Send + 'static) {
         self.tracker.spawn(task);
+    }
+
+    /// Runs file operations on another thread. The store waits for them before it unlocks the data folder.
+    pub async fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        self.tracker.spawn_blocking(work).await.map_err(Error::fatal)?
     }
 
     /// Token that is cancelled when the store closes.

@@ -127,7 +127,6 @@ impl InProcessCluster {
         election: Duration,
     ) -> Self {
         let listens = listeners.iter().map(|l| l.local_addr().unwrap().to_string()).collect();
-        temp_folder::disable_sync_command();
         let dir = temp_folder::temp_dir();
         let names = (0..addrs.len()).map(|i| format!("n{i}")).collect();
         let levels = vec![levels; addrs.len()];

@@ -67,7 +67,6 @@ impl NodeProcess {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", CHILD_ENTRY_TEST_NAME, "--nocapture"])
             .env(NODE_ADDR_VAR, listen)
-            .env("PATH", temp_folder::PATH_WITHOUT_COMMANDS)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .process_group(0)

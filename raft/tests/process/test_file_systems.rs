@@ -23,7 +23,7 @@ pub fn skip_reason() -> Option<String> {
 }
 
 fn run_program(program: &str, args: &[&str]) -> Result<(), String> {
-    // Clusters in this process have no `PATH`. See `disable_sync_command`.
+    // A user's `PATH` may lack the folders of system programs.
     let output = Command::new(program)
         .args(args)
         .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin")

@@ -43,7 +43,6 @@ impl DiskStateFixture {
 
     /// Opens the state in `dir`, and applies the rest of the log.
     pub fn open(dir: &Path, log: Vec<(Batch, BatchOutcome)>, timeouts: SledTimeouts) -> Self {
-        temp_folder::disable_sync_command();
         let snapshots = Snapshots::open(&dir.join("snapshots")).unwrap();
         let (checkpoints, found) = Checkpoints::open_with_timeouts(&dir.join("state"), &snapshots, timeouts).unwrap();
         let (dir, state) = (dir.to_path_buf(), State::default());

@@ -13,4 +13,5 @@ mod model;
 mod openraft_suite;
 mod sled_file_damage;
 mod sled_leaf_churn;
+mod sled_switch;
 mod snapshot_memory_use;

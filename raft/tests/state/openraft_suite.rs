@@ -192,7 +192,6 @@ where
     L: RaftLogStorage<TypeConfig> + 'static,
     M: RaftStateMachine<TypeConfig> + 'static,
 {
-    temp_folder::disable_sync_command();
     let suite = move || {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         runtime.block_on(Suite::test_all(stores)).unwrap();

@@ -130,11 +130,8 @@ fn one_step() {
 fn measure_step_memory(dir: &Path, step: &str) -> (u64, u64) {
     fs::create_dir_all(dir).unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap());
-    let child = child
-        .args(["--exact", "snapshot_memory_use::one_step"])
-        .env(STATE_FOLDER_VAR, dir)
-        .env(CHILD_STEP_VAR, step)
-        .env("PATH", temp_folder::PATH_WITHOUT_COMMANDS);
+    let child =
+        child.args(["--exact", "snapshot_memory_use::one_step"]).env(STATE_FOLDER_VAR, dir).env(CHILD_STEP_VAR, step);
     assert!(child.stdout(Stdio::null()).status().unwrap().success(), "{step}");
     let measurement = fs::read_to_string(dir.join("said")).unwrap();
     let (before, grown) = measurement.split_once(' ').unwrap();

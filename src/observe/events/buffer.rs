@@ -6,7 +6,7 @@ use std::{
 };
 
 use moim_raft::{
-    NodeId,
+    NodeId, Store,
     cluster::clock::wall_clock,
     command::{Position, Stamp},
     state::AppliedCommand,
@@ -14,13 +14,15 @@ use moim_raft::{
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
-use super::{CLUSTER_EVENT_TYPE_NAMES, ClusterEvent, ClusterEventKind};
+use super::{CLUSTER_EVENT_TYPE_NAMES, ClusterEvent, ClusterEventKind, erasure::Erasure};
 
 /// Maximum number of concurrent readers. Each holds a connection of the admin port.
 const EVENT_READERS_MAX: usize = 64;
 /// Maximum number of buffered events, and of the bytes of their texts.
 const BUFFERED_EVENTS_MAX: usize = 50_000;
 const BUFFERED_EVENT_BYTES_MAX: usize = 16 << 20;
+/// Number of events that are compared with the state at a time, because apply waits meanwhile.
+const ERASURE_BATCH_EVENTS: usize = 64;
 
 /// Buffer of the newest events.
 pub struct ClusterEventBuffer {
@@ -52,6 +54,8 @@ struct ClusterEventRings {
     nodes: ClusterEventRing,
     /// Position of the last command that was played.
     played: Position,
+    /// Position of the last compaction whose texts were erased here too.
+    erased: Position,
 }
 
 /// The newest events of a scope.
@@ -63,6 +67,8 @@ struct ClusterEventRing {
     next: u64,
     /// All events of commands after this position are kept. `None` before the first one.
     since: Option<Position>,
+    /// Position of the newest event whose erasure is a gap.
+    gap: Position,
 }
 
 impl Default for ClusterEventBuffer {
@@ -83,6 +89,8 @@ pub struct ClusterEventCursor {
     next: u64,
     /// Everything up to here has been read.
     pub after: Position,
+    /// The ring's `gap` that the reader knows of.
+    gap: Position,
 }
 
 /// The events that one read returns.
@@ -116,9 +124,32 @@ impl ClusterEventBuffer {
         self.changes.send_modify(|version| *version += 1);
     }
 
+    /// Erases the texts that the state does not have any more, in the events up to `position`.
+    pub async fn erase_deleted_texts(&self, store: &Store, position: Position) {
+        let events: Vec<_> = {
+            let ring = &self.rings.lock().all;
+            (ring.oldest_sequence()..)
+                .zip(ring.events.iter().take_while(|it| it.position <= position).cloned())
+                .collect()
+        };
+        for batch in events.chunks(ERASURE_BATCH_EVENTS) {
+            let erasures: Vec<_> = store.read(|state| {
+                batch.iter().filter_map(|(sequence, event)| Some((*sequence, event.kind.erasure(state)?))).collect()
+            });
+            erasures.into_iter().for_each(|(sequence, erasure)| self.rings.lock().all.erase(sequence, erasure));
+            tokio::task::yield_now().await;
+        }
+        self.rings.lock().erased = position;
+    }
+
+    /// The `position` of the last [`ClusterEventBuffer::erase_deleted_texts`].
+    pub fn erased_position(&self) -> Position {
+        self.rings.lock().erased
+    }
+
     fn add(&self, position: Position, events: impl IntoIterator<Item = ClusterEvent>) {
         let mut rings = self.rings.lock();
-        let ClusterEventRings { all, nodes, played } = &mut *rings;
+        let ClusterEventRings { all, nodes, played, .. } = &mut *rings;
         *played = position;
         for ring in [&mut *all, &mut *nodes] {
             ring.since.get_or_insert(Position(position.0.saturating_sub(1)));
@@ -145,14 +176,14 @@ impl ClusterEventBuffer {
     /// Cursor after everything that was played.
     pub fn cursor_at_end(&self, scope: ClusterEventScope) -> ClusterEventCursor {
         let rings = self.rings.lock();
-        ClusterEventCursor { scope, next: rings.ring(scope).next, after: rings.played }
+        ClusterEventCursor { scope, next: rings.ring(scope).next, after: rings.played, gap: rings.ring(scope).gap }
     }
 
     /// Cursor at the oldest buffered event.
     pub fn cursor_at_start(&self, scope: ClusterEventScope) -> ClusterEventCursor {
         let rings = self.rings.lock();
         let ring = rings.ring(scope);
-        ClusterEventCursor { scope, next: ring.oldest_sequence(), after: ring.since.unwrap_or_default() }
+        ClusterEventCursor { scope, next: ring.oldest_sequence(), after: ring.since.unwrap_or_default(), gap: ring.gap }
     }
 
     /// Cursor after the command at `position`. The flag is true if later events are not buffered any more.
@@ -165,16 +196,23 @@ impl ClusterEventBuffer {
             found -= 1;
         }
         let missed = ring.since.is_none_or(|since| position < since);
-        (ClusterEventCursor { scope, next: ring.oldest_sequence() + found as u64, after: position }, missed)
+        (
+            ClusterEventCursor { scope, next: ring.oldest_sequence() + found as u64, after: position, gap: position },
+            missed,
+        )
     }
 
     /// Reads about `count` events from `cursor`, and advances it. The events of one command are never split.
     pub fn read(&self, cursor: &mut ClusterEventCursor, count: usize) -> ClusterEventBatch {
         let rings = self.rings.lock();
-        let ClusterEventRing { events, .. } = rings.ring(cursor.scope);
+        let ClusterEventRing { events, gap, .. } = rings.ring(cursor.scope);
         let first = rings.ring(cursor.scope).oldest_sequence();
-        let missed = cursor.next < first;
+        let missed = cursor.next < first || cursor.after.max(cursor.gap) < *gap;
+        cursor.gap = *gap;
         let begin = cursor.next.max(first).saturating_sub(first) as usize;
+        // An empty batch means that the reader has everything, so it must not consist of erased events.
+        let is_erased = |event: &Arc<ClusterEvent>| matches!(event.kind, ClusterEventKind::Erased);
+        let begin = begin + events.iter().skip(begin).take_while(|event| is_erased(event)).count();
         let mut end = events.len().min(begin + count);
         while end > begin && end < events.len() && events[end].position == events[end - 1].position {
             end += 1;
@@ -185,6 +223,7 @@ impl ClusterEventBuffer {
         // A lagging node plays commands that the reader has already seen on another node.
         let events =
             read.into_iter().filter(|event| event.position > cursor.after || event.is_leader_change_at(cursor.after));
+        let events = events.filter(|event| !is_erased(event));
         let read = ClusterEventBatch { events: events.collect(), missed };
         cursor.after = cursor.after.max(reached.unwrap_or_default());
         read
@@ -226,6 +265,17 @@ impl ClusterEventRing {
         self.bytes += event.kind.text_bytes();
         self.next += 1;
         self.events.push_back(event);
+    }
+
+    /// Replaces an event, unless it was evicted meanwhile.
+    fn erase(&mut self, sequence: u64, Erasure { replacement: kind, is_gap }: Erasure) {
+        let index = sequence.checked_sub(self.oldest_sequence());
+        let Some(event) = index.and_then(|index| self.events.get_mut(index as usize)) else { return };
+        self.bytes = self.bytes + kind.text_bytes() - event.kind.text_bytes();
+        if is_gap {
+            self.gap = self.gap.max(event.position);
+        }
+        *event = Arc::new(ClusterEvent { position: event.position, at: event.at, kind });
     }
 
     fn trim(&mut self) {

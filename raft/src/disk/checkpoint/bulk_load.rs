@@ -1,6 +1,6 @@
-//! Bulk load: fills a new directory of sled with the pairs of a snapshot.
+//! Bulk load: fills a new directory of sled with the pairs of a snapshot, or of another directory.
 //!
-//! Invariants: memory does not grow with the snapshot. The directory has no readers yet, so it can be flushed, closed
+//! Invariants: memory does not grow with the number of pairs. The directory has no readers yet, so it can be flushed, closed
 //! and opened again at any time.
 
 use std::{
@@ -9,19 +9,19 @@ use std::{
 };
 
 use super::{
-    SledCallHeartbeat, SledDirectory,
+    AppliedPoint, SledCallHeartbeat, SledDirectory,
     sled_directory::{self, APPLIED_POINT_KEY, SLED_BATCH_PAIRS, SledDb, open_sled_db},
 };
 use crate::{
     codec::{self, EnvelopeKind},
-    disk::snapshot::SnapshotReader,
+    disk::{self, snapshot::SnapshotReader},
     error::{Error, Result},
 };
 
 /// Bytes of pairs between two flushes. These pairs are in memory twice until they are flushed.
 const BULK_LOAD_FLUSH_BYTES: usize = 16 << 20;
 /// Bytes of pairs after which sled is closed and opened again, because it never frees a leaf that it has written.
-const REOPEN_SLED_AFTER_BYTES: usize = 128 << 20;
+const REOPEN_SLED_AFTER_BYTES: usize = 64 << 20;
 
 /// Loads a snapshot into the directory. The pairs are verified and on disk when this returns; after an error, some of
 /// them may be there. Progress is reported to `heartbeat`.
@@ -38,12 +38,10 @@ pub fn load_snapshot_into_sled(
         }
         loader.push(key, value)
     })?;
-    loader.batch.insert(APPLIED_POINT_KEY, codec::encode_with_envelope(EnvelopeKind::Meta, &point)?);
-    let db = loader.finish()?;
-    Ok(SledDirectory { db, path: path.to_path_buf(), point: Some(point) })
+    loader.finish(point)
 }
 
-struct SledBulkLoader {
+pub struct SledBulkLoader {
     /// `None` only while the files are being opened again.
     db: Option<SledDb>,
     path: PathBuf,
@@ -58,7 +56,7 @@ struct SledBulkLoader {
 }
 
 impl SledBulkLoader {
-    fn new(path: &Path, heartbeat: &SledCallHeartbeat) -> Result<Self> {
+    pub fn new(path: &Path, heartbeat: &SledCallHeartbeat) -> Result<Self> {
         let db = Some(open_sled_without_watchdog(path, heartbeat)?);
         Ok(Self {
             db,
@@ -72,7 +70,7 @@ impl SledBulkLoader {
         })
     }
 
-    fn push(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
+    pub fn push(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         self.batch.insert(key, value);
         let bytes = key.len() + value.len();
         (self.batch_pairs, self.unflushed_bytes, self.bytes_since_open) =
@@ -90,10 +88,26 @@ impl SledBulkLoader {
         Ok(())
     }
 
-    fn finish(mut self) -> Result<SledDb> {
+    pub fn remove(&mut self, key: &[u8]) -> Result<()> {
+        if self.batch_pairs > 0 {
+            self.apply_batch()?;
+        }
+        let db = self.db.as_ref().ok_or_else(sled_not_reopened_error)?;
+        db.remove(key).map(|_| ()).map_err(|e| self.record_failure(&e))
+    }
+
+    pub fn unflushed_bytes(&self) -> usize {
+        self.unflushed_bytes
+    }
+
+    /// Writes the point of the pairs, and syncs the directory.
+    pub fn finish(mut self, point: AppliedPoint) -> Result<SledDirectory> {
+        self.batch.insert(APPLIED_POINT_KEY, codec::encode_with_envelope(EnvelopeKind::Meta, &point)?);
         self.apply_batch()?;
         self.flush()?;
-        self.db.take().ok_or_else(sled_not_reopened_error)
+        disk::sync_parent_dir(&self.path)?;
+        let db = self.db.take().ok_or_else(sled_not_reopened_error)?;
+        Ok(SledDirectory { db, path: self.path.clone(), point: Some(point) })
     }
 
     fn apply_batch(&mut self) -> Result<()> {
@@ -135,7 +149,7 @@ impl Drop for SledBulkLoader {
     }
 }
 
-/// Opens sled's files without a timeout, because [`open_sled_db`] waits for every disk of the machine.
+/// Opens sled's files without a timeout, because [`open_sled_db`] may wait for every disk of the machine.
 fn open_sled_without_watchdog(path: &Path, heartbeat: &SledCallHeartbeat) -> Result<SledDb> {
     heartbeat.run_unwatched(|| open_sled_db(path))
 }

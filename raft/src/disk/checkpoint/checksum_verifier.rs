@@ -22,11 +22,13 @@ pub struct CheckpointVerifier {
     /// The sum contains all keys before this one.
     cursor: Vec<u8>,
     pub delay: Duration,
+    /// Size of the pairs in the sum.
+    pub bytes: u64,
 }
 
 impl CheckpointVerifier {
     pub fn new() -> Self {
-        Self { sum: KvChecksum::default(), cursor: Vec::new(), delay: Duration::ZERO }
+        Self { sum: KvChecksum::default(), cursor: Vec::new(), delay: Duration::ZERO, bytes: 0 }
     }
 
     /// Updates the sum for a change. Must be called before the change reaches sled.
@@ -36,9 +38,11 @@ impl CheckpointVerifier {
         }
         if let Some(old) = current.db.get(key).map_err(|e| sled_directory::sled_error("read", &current.path, &e))? {
             self.sum.remove(key, &old);
+            self.bytes = self.bytes.saturating_sub((key.len() + old.len()) as u64);
         }
         if let Some(value) = value {
             self.sum.add(key, value);
+            self.bytes += (key.len() + value.len()) as u64;
         }
         Ok(())
     }
@@ -57,6 +61,7 @@ impl CheckpointVerifier {
                 return self.compare_final_checksum(current);
             };
             self.sum.add(&key, &value);
+            self.bytes += (key.len() + value.len()) as u64;
             self.cursor.clear();
             self.cursor.extend_from_slice(&key);
             // The lowest key after the one that was just read.

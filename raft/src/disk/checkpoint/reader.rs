@@ -1,16 +1,19 @@
-//! Reads sled's pairs. A handle of sled is `Send` but not `Sync`, so each reader has its own clone.
+//! Reads sled's pairs. A handle of sled is `Send` but not `Sync`, so the reader has another one than the writer.
 
 use std::{
+    cell::RefCell,
     fmt, io,
     ops::Bound,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
+use parking_lot::ReentrantMutex;
+
 use super::{
     SledHealth,
-    sled_directory::{self, APPLIED_POINT_KEY, SledDb, SledRows},
+    sled_directory::{self, APPLIED_POINT_KEY, SledDb, SledDirectory, SledRows},
 };
 use crate::disk::kv::KeyRange;
 
@@ -18,19 +21,39 @@ use crate::disk::kv::KeyRange;
 pub type SledBytes = sled::InlineArray;
 
 /// The pairs of the newest checkpoint.
+#[derive(Clone)]
 pub struct CheckpointReader {
-    db: SledDb,
-    path: Arc<Path>,
+    /// A scan holds the lock until it ends, and its thread may read other pairs meanwhile.
+    source: Arc<ReentrantMutex<RefCell<(SledDb, PathBuf)>>>,
     health: SledHealth,
+}
+
+/// A scan of sled. Its rows hold a handle, so they are dropped before the lock is released.
+struct LockedRows<Lock> {
+    rows: SledRows,
+    _lock: Lock,
+}
+
+impl<Lock> LockedRows<Lock> {
+    fn next(&mut self, back: bool) -> io::Result<Option<(SledBytes, SledBytes)>> {
+        if back { self.rows.next_back() } else { self.rows.next() }.transpose()
+    }
 }
 
 impl CheckpointReader {
     pub(super) fn new(db: SledDb, path: &Path, health: &SledHealth) -> Self {
-        Self { db, path: path.into(), health: health.clone() }
+        Self { source: Arc::new(ReentrantMutex::new(RefCell::new((db, path.into())))), health: health.clone() }
+    }
+
+    /// Makes this reader and its clones read another directory with the same pairs. None of them has a handle on the
+    /// previous one when this returns.
+    pub(super) fn switch_to(&self, directory: &SledDirectory) {
+        let next = (directory.db.clone(), directory.path.clone());
+        let _previous = self.source.lock().replace(next);
     }
 
     pub fn get(&self, key: &[u8]) -> Option<SledBytes> {
-        self.read_or_panic(|| self.db.get(key))
+        self.read_or_panic(|| self.source.lock().borrow().0.get(key))
     }
 
     /// Pairs in ascending key order, or in descending order if `back` is true.
@@ -45,8 +68,10 @@ impl CheckpointReader {
             to if back => (to, Bound::Unbounded),
             to => (Bound::Unbounded, to.map(end)),
         };
-        let mut rows: SledRows = self.db.range::<&[u8], KeyRange<'_>>((from, sled_end));
-        let next = move || self.read_or_panic(|| if back { rows.next_back() } else { rows.next() }.transpose());
+        let lock = self.source.lock();
+        let rows = lock.borrow().0.range::<&[u8], KeyRange<'_>>((from, sled_end));
+        let mut rows = LockedRows { rows, _lock: lock };
+        let next = move || self.read_or_panic(|| rows.next(back));
         std::iter::from_fn(next).take_while(move |(key, _)| match &end {
             Bound::Included(to) => key <= to,
             Bound::Excluded(to) => key < to,
@@ -62,7 +87,7 @@ impl CheckpointReader {
             Ok(Err(e)) => sled_directory::sled_error_text(&e),
             Err(_) => "sled panicked".to_owned(),
         };
-        self.health.report_damage(&self.path, &what);
+        self.health.report_damage(&self.source.lock().borrow().1, &what);
         // The damage is logged above. An ordinary panic would print another message with a backtrace.
         resume_unwind(Box::new(what));
     }
@@ -70,6 +95,6 @@ impl CheckpointReader {
 
 impl fmt::Debug for CheckpointReader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Reader({})", self.path.display())
+        write!(f, "Reader({})", self.source.lock().borrow().1.display())
     }
 }

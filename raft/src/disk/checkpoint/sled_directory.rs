@@ -9,7 +9,10 @@ use std::{
     time::Duration,
 };
 
-use super::{AppliedPoint, CheckpointReader, SledCallHeartbeat, SledHealth, bulk_load::load_snapshot_into_sled};
+use super::{
+    AppliedPoint, CheckpointReader, SledCallHeartbeat, SledHealth, bulk_load::load_snapshot_into_sled,
+    exec_filter::run_without_exec,
+};
 use crate::{
     codec::{self, EnvelopeKind},
     disk::{
@@ -31,9 +34,9 @@ pub const APPLIED_POINT_KEY: &[u8] = &[0];
 const SLED_LEAF_FANOUT: usize = 128;
 /// Smallest number of pairs in most leaves: a full leaf is split in halves.
 pub const LEAF_PAIRS: usize = SLED_LEAF_FANOUT / 2;
-/// Cache for leaves that were only read. A leaf that was written always stays in memory, because sled regards it as not
-/// yet flushed forever. sled also counts roughly: it may use up to four times as much.
-const SLED_CACHE_BYTES: usize = 96 << 20;
+/// Cache for leaves that were only read. A leaf that was written stays in memory until sled is
+/// [reopened](super::reopen). sled counts roughly: it may use up to four times as much.
+const SLED_CACHE_BYTES: usize = 64 << 20;
 /// Interval of sled's own flush thread, so long that it never runs. If the thread were switched off, a dropped handle
 /// would flush.
 const SLED_FLUSH_INTERVAL_MS: usize = 1 << 50;
@@ -60,11 +63,13 @@ impl SledDirectory {
         CheckpointReader::new(self.db.clone(), &self.path, health)
     }
 
+    /// The folder of all directories.
+    pub fn parent(&self) -> &Path {
+        self.path.parent().expect("made below a folder")
+    }
+
     /// Creates an empty directory.
     fn create(path: PathBuf) -> Result<Self> {
-        if path.exists() {
-            remove_dir_if_exists(&path)?;
-        }
         let db = open_sled_db(&path)?;
         Ok(Self { db, path, point: None })
     }
@@ -160,13 +165,7 @@ pub fn build_sled_from_snapshot(
 ) -> Result<SledDirectory> {
     let reading = SnapshotReader::open(file)?;
     let path = next_sled_dir_path(dir, before);
-    remove_dir_if_exists(&path)?;
-    let built = load_snapshot_into_sled(&path, reading, pulse);
-    match &built {
-        Ok(_) => disk::sync_parent_dir(&path)?,
-        Err(_) => remove_dir_if_exists(&path)?,
-    }
-    built
+    load_snapshot_into_sled(&path, reading, pulse).or_else(|e| remove_dir_if_exists(&path).and(Err(e)))
 }
 
 /// Makes this directory the current one.
@@ -191,8 +190,8 @@ pub fn remove_dir_if_exists(path: &Path) -> Result<()> {
     }
 }
 
-/// Opens sled's files. sled runs `sync` twice first, so this waits for everything that the machine has not written yet.
-/// Those processes may also keep the lock of a directory that another store of this process has just closed.
+/// Opens sled's files. It waits for the lock, because a process that is being started may briefly hold that of a
+/// directory which was just closed.
 pub fn open_sled_db(path: &Path) -> Result<SledDb> {
     open_sled_files(path).map_err(|e| sled_error("open", path, &e))
 }
@@ -203,7 +202,7 @@ fn open_sled_files(path: &Path) -> io::Result<SledDb> {
         .cache_capacity_bytes(SLED_CACHE_BYTES)
         .flush_every_ms(Some(SLED_FLUSH_INTERVAL_MS))
         .zstd_compression_level(ZSTD_LEVEL);
-    disk::retry_while_locked(SLED_LOCK_TIMEOUT, || config.open())
+    run_without_exec(|| disk::retry_while_locked(SLED_LOCK_TIMEOUT, || config.open().map(Box::new))).map(|db| *db)
 }
 
 /// Opens a directory. `None` if it does not open, or was found damaged before. sled was seen to panic on damaged files.
@@ -232,7 +231,7 @@ fn open_sled_dir_if_usable(dir: &Path, path: &Path) -> Result<Option<SledDirecto
 }
 
 /// Opens the files and reads the point. `Refused` when they are damaged.
-fn load_sled_dir(path: &Path) -> Result<SledDirectory> {
+pub fn load_sled_dir(path: &Path) -> Result<SledDirectory> {
     let io = |e| classify_sled_open_error(path, &e);
     let db = open_sled_files(path).map_err(io)?;
     let point = db
@@ -280,29 +279,35 @@ fn quarantine_sled_dir(dir: &Path, path: Option<&Path>) -> Result<()> {
         remove_dir_if_exists(&aside)?;
         fs::rename(path, &aside).map_err(|e| disk::fatal_io_error("move aside", path, &e))?;
     }
-    match fs::remove_file(dir.join(UNUSABLE_SLED_MARKER_FILE)) {
-        Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-            Err(disk::fatal_io_error("remove", &dir.join(UNUSABLE_SLED_MARKER_FILE), &e))
-        }
-        _ => Ok(()),
-    }
+    disk::remove_file_if_exists(&dir.join(UNUSABLE_SLED_MARKER_FILE))
+}
+
+/// Deletes the directory that was quarantined last.
+pub fn remove_quarantined_sled_dir(dir: &Path) -> Result<()> {
+    remove_dir_if_exists(&dir.join(SLED_QUARANTINE_DIR))
 }
 
 /// Removes all directories but one: those of an interrupted installation, and those from before the last one.
 pub fn remove_other_sled_dirs(dir: &Path, keep: Option<&Path>) -> Result<()> {
     let entries = fs::read_dir(dir).map_err(|e| disk::fatal_io_error("read", dir, &e))?;
     let paths = entries.flatten().map(|entry| entry.path());
-    let numbered = |path: &PathBuf| path.file_name().and_then(|name| name.to_str()?.parse::<u64>().ok()).is_some();
-    for path in paths.filter(numbered).filter(|path| Some(path.as_path()) != keep) {
+    for path in paths.filter(|path| sled_dir_number(path).is_some() && Some(path.as_path()) != keep) {
         remove_dir_if_exists(&path)?;
     }
     Ok(())
 }
 
-/// Path of the next new directory.
-fn next_sled_dir_path(dir: &Path, before: Option<&Path>) -> PathBuf {
-    let number = |path: &Path| path.file_name()?.to_str()?.parse::<u64>().ok();
-    dir.join((before.and_then(number).unwrap_or(0) + 1).to_string())
+/// Path for a new directory: the first unused number after that of `before`.
+pub fn next_sled_dir_path(dir: &Path, before: Option<&Path>) -> PathBuf {
+    let mut number = before.and_then(sled_dir_number).unwrap_or(0) + 1;
+    while dir.join(number.to_string()).exists() {
+        number += 1;
+    }
+    dir.join(number.to_string())
+}
+
+fn sled_dir_number(path: &Path) -> Option<u64> {
+    path.file_name()?.to_str()?.parse().ok()
 }
 
 #[cfg(test)]

@@ -1,6 +1,8 @@
 //! The single thread that writes to sled.
 
 use std::{
+    cell::Cell,
+    mem,
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
     sync::{
@@ -8,20 +10,23 @@ use std::{
         atomic::{AtomicBool, Ordering},
         mpsc::{Receiver, RecvTimeoutError},
     },
+    time::Duration,
 };
 
 use tokio::sync::oneshot;
 
 use super::{
-    AppliedPoint, LoadedCheckpoint, SledBytes, SledDirectory, SledHealth,
+    AppliedPoint, CheckpointReader, LoadedCheckpoint, SledBytes, SledDirectory, SledHealth,
     checksum_verifier::CheckpointVerifier,
+    reopen,
+    rewrite::CheckpointRewrite,
     sled_directory::{self, APPLIED_POINT_KEY, SLED_BATCH_PAIRS},
 };
 use crate::{
     codec::{self, EnvelopeKind},
     disk::{
         kv::{Kv, Overlay},
-        snapshot::Snapshots,
+        snapshot::{SnapshotReader, Snapshots},
     },
     error::{Error, Result},
     fail,
@@ -44,6 +49,8 @@ pub enum CheckpointJob {
     Snapshot(oneshot::Sender<Result<(PathBuf, AppliedPoint)>>),
     Install { file: PathBuf, expected: Option<WireLogId>, respond: oneshot::Sender<Result<LoadedCheckpoint>> },
     Retire(Box<Kv>),
+    Export(oneshot::Sender<Result<[SnapshotReader; 2]>>),
+    Rewrite(oneshot::Sender<Result<()>>),
 }
 
 pub struct CheckpointWriter {
@@ -53,11 +60,32 @@ pub struct CheckpointWriter {
     stopping: Arc<AtomicBool>,
     /// `None` once all pairs were read and match the checksum.
     verifier: Option<CheckpointVerifier>,
+    /// A clone of the state's reader.
+    reader: CheckpointReader,
+    /// Size of all changes since sled was opened.
+    changed_bytes: u64,
+    /// The rewrite that is under way, and its requester.
+    rewrite: Option<(CheckpointRewrite, oneshot::Sender<Result<()>>)>,
 }
 
 impl CheckpointWriter {
-    pub fn new(current: SledDirectory, snapshots: Snapshots, health: SledHealth, stopping: Arc<AtomicBool>) -> Self {
-        Self { current, snapshots, health, stopping, verifier: Some(CheckpointVerifier::new()) }
+    pub fn new(
+        current: SledDirectory,
+        reader: CheckpointReader,
+        snapshots: Snapshots,
+        health: SledHealth,
+        stopping: Arc<AtomicBool>,
+    ) -> Self {
+        Self {
+            current,
+            snapshots,
+            health,
+            stopping,
+            verifier: Some(CheckpointVerifier::new()),
+            reader,
+            changed_bytes: 0,
+            rewrite: None,
+        }
     }
 
     pub fn run(mut self, jobs: &Receiver<CheckpointJob>) {
@@ -65,6 +93,7 @@ impl CheckpointWriter {
         self.health.cpu_wait.measure_this_thread();
         loop {
             let job = match &self.verifier {
+                _ if self.rewrite.is_some() => jobs.recv_timeout(Duration::ZERO),
                 Some(verifier) => jobs.recv_timeout(verifier.delay),
                 None => jobs.recv().map_err(|_| RecvTimeoutError::Disconnected),
             };
@@ -73,6 +102,7 @@ impl CheckpointWriter {
             let heartbeat = self.health.write_heartbeat.clone();
             let work = || match job {
                 Ok(job) => self.run_job(job).map(|()| true),
+                Err(RecvTimeoutError::Timeout) if self.rewrite.is_some() => self.rewrite_next_batch().map(|()| true),
                 Err(RecvTimeoutError::Timeout) => self.verify_next_batch().map(|()| true),
                 Err(RecvTimeoutError::Disconnected) => Ok(false),
             };
@@ -87,20 +117,39 @@ impl CheckpointWriter {
         }
         // The last handle to be dropped flushes what remains of a failed checkpoint, and aborts the process if it
         // cannot.
-        std::mem::forget(self.current.db);
+        mem::forget(self.current.db);
     }
 
     fn run_job(&mut self, job: CheckpointJob) -> Result<()> {
         match job {
             CheckpointJob::Checkpoint(changes, point) => {
                 self.write_checkpoint(&changes, point)?;
+                self.health.state_size.record_checkpoint(changes.growth);
                 self.health.progress.send_modify(|progress| progress.written += 1);
+                self.with_rewrite(|rewrite, _| rewrite.apply(&changes));
+                self.changed_bytes += changes.bytes() as u64;
+                drop(changes);
+                self.reopen_if_due()?;
             }
             CheckpointJob::Discard(changes) => drop(changes),
             CheckpointJob::Snapshot(respond) => {
                 send_checkpoint_job_result(respond, self.write_snapshot(), |e| matches!(e, Error::Unavailable(_)))?
             }
+            CheckpointJob::Export(respond) => {
+                let export = |point| self.snapshots.write_unnamed(self.cancellable_rows(self.current.rows()), &point);
+                send_checkpoint_job_result(respond, self.point().and_then(export), |e| {
+                    matches!(e, Error::Unavailable(_))
+                })?
+            }
+            CheckpointJob::Rewrite(respond) => {
+                sled_directory::remove_quarantined_sled_dir(self.current.parent())?;
+                match CheckpointRewrite::begin(&self.current, &self.health.write_heartbeat) {
+                    Ok(rewrite) => self.rewrite = Some((rewrite, respond)),
+                    Err(e) => _ = respond.send(Err(e)),
+                }
+            }
             CheckpointJob::Install { file, expected, respond } => {
+                self.with_rewrite::<()>(|_, _| Err(Error::unavailable("a snapshot is being installed")));
                 let done = self.install_snapshot(&file, expected);
                 // `Refused` means that the file was at fault and nothing has changed.
                 send_checkpoint_job_result(respond, done, |e| matches!(e, Error::Refused(_)))?;
@@ -109,7 +158,7 @@ impl CheckpointWriter {
                 // Dropped before the files are deleted: the last handle flushes, and aborts the process if its files
                 // are gone.
                 drop(before);
-                sled_directory::remove_other_sled_dirs(&self.sled_parent_dir(), Some(&self.current.path))?;
+                sled_directory::remove_other_sled_dirs(self.current.parent(), Some(&self.current.path))?;
             }
         }
         Ok(())
@@ -132,7 +181,7 @@ impl CheckpointWriter {
                 None => self.current.remove(key)?,
             }
             if nth % SLED_BATCH_PAIRS == SLED_BATCH_PAIRS - 1 {
-                self.current.apply_batch(std::mem::take(&mut batch))?;
+                self.current.apply_batch(mem::take(&mut batch))?;
                 self.health.write_heartbeat.report_progress();
             }
         }
@@ -144,11 +193,17 @@ impl CheckpointWriter {
         Ok(())
     }
 
+    fn point(&self) -> Result<AppliedPoint> {
+        self.current.point.clone().ok_or_else(|| Error::unavailable("there is no checkpoint yet"))
+    }
+
     fn write_snapshot(&mut self) -> Result<(PathBuf, AppliedPoint)> {
-        let point = self.current.point.clone().ok_or_else(|| Error::unavailable("there is no checkpoint yet"))?;
-        let path = self.snapshots.write(self.cancellable_rows(self.current.rows()), &point)?;
+        let (point, bytes) = (self.point()?, Cell::new(0));
+        let count = |(key, value): &(SledBytes, SledBytes)| bytes.set(bytes.get() + (key.len() + value.len()) as u64);
+        let rows = self.cancellable_rows(self.current.rows()).map(|row| row.inspect(count));
+        let path = self.snapshots.write(rows, &point)?;
         // Writing the snapshot has read all pairs, and they match the checksum.
-        self.set_verified();
+        self.set_verified(bytes.get());
         Ok((path, point))
     }
 
@@ -167,25 +222,72 @@ impl CheckpointWriter {
         if let Some(verifier) = &mut self.verifier
             && verifier.verify_batch(&self.current)?
         {
-            self.set_verified();
+            let bytes = verifier.bytes;
+            self.set_verified(bytes);
         }
         Ok(())
     }
 
-    fn set_verified(&mut self) {
+    /// Records that all pairs, of this size, match the checksum.
+    fn set_verified(&mut self, bytes: u64) {
+        self.health.state_size.record_scan(bytes);
         self.verifier = None;
         self.health.progress.send_modify(|progress| progress.verified = true);
     }
 
-    fn sled_parent_dir(&self) -> PathBuf {
-        self.current.path.parent().expect("made below a folder").to_path_buf()
+    /// Frees the leaves that sled has written, if they take too much memory.
+    fn reopen_if_due(&mut self) -> Result<()> {
+        if self.stopping.load(Ordering::Relaxed) || !reopen::is_reopen_due(&self.current.db, self.changed_bytes) {
+            return Ok(());
+        }
+        self.changed_bytes = 0;
+        match self.health.write_heartbeat.run_unwatched(|| reopen::open_linked_copy(&self.current)) {
+            Ok(copy) => self.switch_to(copy)?,
+            Err(e) => tracing::warn!("memory grows until the next compaction or restart: {}", e.why()),
+        }
+        Ok(())
+    }
+
+    /// Runs a step of the rewrite, if there is one. An error ends only the rewrite, because nothing relies on it yet.
+    fn with_rewrite<T>(&mut self, step: impl FnOnce(&mut CheckpointRewrite, &SledDirectory) -> Result<T>) -> Option<T> {
+        let error = match step(&mut self.rewrite.as_mut()?.0, &self.current) {
+            Ok(result) => return Some(result),
+            Err(error) => error,
+        };
+        let respond = self.rewrite.take()?.1;
+        _ = respond.send(Err(error));
+        None
+    }
+
+    fn rewrite_next_batch(&mut self) -> Result<()> {
+        let is_complete = self.with_rewrite(CheckpointRewrite::copy_batch) == Some(true);
+        let Some((rewrite, respond)) = self.rewrite.take_if(|_| is_complete) else { return Ok(()) };
+        match rewrite.finish(&self.current) {
+            Ok(copy) => {
+                self.switch_to(copy)?;
+                self.verifier = Some(CheckpointVerifier::new());
+                _ = respond.send(Ok(()));
+            }
+            Err(e) => _ = respond.send(Err(e)),
+        }
+        Ok(())
+    }
+
+    /// Continues in another directory with the same pairs, and deletes the previous one.
+    fn switch_to(&mut self, copy: SledDirectory) -> Result<()> {
+        self.reader.switch_to(&copy);
+        let SledDirectory { db, path, .. } = mem::replace(&mut self.current, copy);
+        drop(db);
+        self.changed_bytes = 0;
+        sled_directory::set_current_sled_dir(self.current.parent(), &self.current)?;
+        sled_directory::remove_dir_if_exists(&path)
     }
 
     /// Installs a snapshot. A start can continue from the folder after each step: with the old state before
     /// `add_received`, and once the file has its final name, by building the new state again. The old directory stays
     /// until it is retired.
     fn install_snapshot(&mut self, file: &Path, expected: Option<WireLogId>) -> Result<LoadedCheckpoint> {
-        let dir = self.sled_parent_dir();
+        let dir = self.current.parent().to_path_buf();
         let built = sled_directory::build_sled_from_snapshot(
             &dir,
             Some(&self.current.path),
@@ -203,13 +305,12 @@ impl CheckpointWriter {
         fail::point("install-before-current")?;
         sled_directory::set_current_sled_dir(&dir, &built)?;
         fail::point("install-after-current")?;
-        self.current = built;
-        self.set_verified();
+        (self.reader, self.current, self.changed_bytes) = (built.reader(&self.health), built, 0);
+        self.health.state_size.record_applied(0);
+        self.health.state_size.record_checkpoint(0);
+        self.set_verified(kept.metadata().map_or(0, |file| file.len()));
         tracing::info!(file = %kept.display(), "installed a snapshot");
-        Ok(LoadedCheckpoint {
-            kv: Kv::backed_by_checkpoint(self.current.reader(&self.health), point.sum()),
-            point: Some(point),
-        })
+        Ok(LoadedCheckpoint { kv: Kv::backed_by_checkpoint(self.reader.clone(), point.sum()), point: Some(point) })
     }
 }
 

@@ -4,7 +4,7 @@ use std::{io, path::Path};
 
 /// A file system with this many free bytes is never full, however large it is. A tenth of a large disk is more than a
 /// node ever writes.
-const AMPLE_FREE_BYTES: u64 = 4 << 30;
+pub(super) const AMPLE_FREE_BYTES: u64 = 4 << 30;
 /// A file system that can still create this many files is never out of files. A node has some hundreds.
 const AMPLE_FREE_INODES: u64 = 10_000;
 

@@ -172,15 +172,15 @@ impl WalFlusher {
     /// Writes and syncs the group, with the newest commit point. A commit point alone is written only when the mark is
     /// moved.
     fn write_group(&mut self, group: &mut [WalJob]) -> io::Result<()> {
+        if group.iter().any(|job| job.starts_segment) {
+            self.start_segment()?;
+        }
         let alone = group.iter().all(|job| job.records.is_empty());
         if alone && (!group.is_empty() || self.hint.lock().writable_record(self.progress()).is_none()) {
             return if group.iter().any(|job| job.forces_sync) { self.sync() } else { Ok(()) };
         }
         if self.end.offset >= self.options.segment_bytes {
-            self.trim_preallocated()?;
-            (self.header, self.file, self.end) =
-                start_next_wal_segment(&self.dir, &mut self.mark, &mut self.state, self.end)?;
-            self.file_end = self.end.offset;
+            self.start_segment()?;
         }
         self.buffer.clear();
         record::frame_group(&mut self.buffer, self.header.salted_offset(self.end.offset));
@@ -197,6 +197,14 @@ impl WalFlusher {
         fail::point("log-after-sync")?;
         self.end.offset += self.buffer.len() as u64;
         self.file_end = self.file_end.max(self.end.offset);
+        Ok(())
+    }
+
+    fn start_segment(&mut self) -> io::Result<()> {
+        self.trim_preallocated()?;
+        (self.header, self.file, self.end) =
+            start_next_wal_segment(&self.dir, &mut self.mark, &mut self.state, self.end)?;
+        self.file_end = self.end.offset;
         Ok(())
     }
 

@@ -14,6 +14,7 @@ use openraft::{
 
 use super::{leader_contact::LeaderContact, snapshot_file::SnapshotFile};
 use crate::{
+    disk::space::ReserveGuard,
     error::{Error, Result},
     net::protocol::progress::{DurablePoint, ProgressReport},
     raft::{NodeId, SnapshotMeta, TypeConfig, Vote},
@@ -37,6 +38,10 @@ pub trait Consensus: Send + Sync + 'static {
     /// The response to a progress probe of that node, which knows that this one has synced `durable`.
     fn progress(&self, _requester: NodeId, _durable: DurablePoint) -> Option<ProgressReport> {
         None
+    }
+    /// Releases the disk's reserve for a snapshot that is about to arrive.
+    fn release_disk_reserve(&self) -> BoxFuture<'_, Option<ReserveGuard>> {
+        Box::pin(async { None })
     }
 }
 

@@ -76,6 +76,11 @@ pub(crate) fn remove_stale_snapshots(dir: &Path, applied: u64) -> io::Result<()>
     remove_matching_files(dir, |name| name.starts_with("incoming-") && name.ends_with(".tmp") && !useful(name))
 }
 
+/// Deletes an incomplete snapshot that the state has passed. This is safe while the node runs.
+pub(crate) fn remove_outdated_partial_snapshot(dir: &Path, applied: u64) -> io::Result<()> {
+    remove_matching_files(dir, |name| partial_snapshot_last_index(name).is_some_and(|index| index <= applied))
+}
+
 /// Last index of the snapshot that an incomplete file belongs to.
 fn partial_snapshot_last_index(name: &str) -> Option<u64> {
     name.strip_prefix(PARTIAL_SNAPSHOT_PREFIX)?.split('-').next()?.parse().ok()

@@ -222,6 +222,7 @@ impl SnapshotReceiver {
         let mut newest = self.newest_offer.subscribe();
         let _lock = self.transfer_lock.lock().await;
         let progress = self.progress.begin();
+        let _reserve = consensus.release_disk_reserve().await;
         // The disk needs free space for twice the size: the file, and the checkpoint that is built from it beside the
         // present one. An installation that fails would end the node.
         check_free_space(dir, len.saturating_mul(2))

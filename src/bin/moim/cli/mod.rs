@@ -6,6 +6,7 @@
 
 mod admin_client;
 mod backup;
+mod compact;
 mod completions;
 mod config;
 mod drain;
@@ -74,6 +75,8 @@ enum MoimCommand {
     User(user::UserAdminCommand),
     /// Restart node after node and measure what clients saw
     RollingRestart(rolling_restart::RollingRestartCommand),
+    /// Remove deleted data from the disks of all nodes
+    Compact(compact::CompactCommand),
     /// Save rooms, members and messages to a file
     Backup(backup::BackupCommand),
     /// Begin a new cluster with a backup
@@ -183,6 +186,7 @@ async fn run_cli_subcommand(command: MoimCommand) -> Result<(), CliError> {
         MoimCommand::Node(node) => node.run().await,
         MoimCommand::User(user) => user.run().await,
         MoimCommand::RollingRestart(restart) => restart.run().await,
+        MoimCommand::Compact(compact) => compact.run().await,
         MoimCommand::Backup(backup) => backup.run().await,
         MoimCommand::Restore(restore) => restore.run().await,
         MoimCommand::Bench(bench) => bench.run().await,

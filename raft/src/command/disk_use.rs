@@ -1,0 +1,48 @@
+//! The effect of each command on the disk: whether it adds data, or deletes what users wrote.
+
+use super::Command;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum DiskUse {
+    Adds,
+    /// Adds content, and deletes the previous one.
+    Replaces,
+    Deletes,
+    /// Runs the cluster, or ends something. Clients cannot repeat it without a command that adds data.
+    Neutral,
+}
+
+impl Command {
+    /// True if a leader with a full disk still appends this command.
+    pub(crate) fn works_on_full_disk(&self) -> bool {
+        matches!(self.disk_use(), DiskUse::Deletes | DiskUse::Neutral)
+    }
+
+    /// True if this command leaves content in the files that a compaction must remove.
+    pub(crate) fn deletes_content(&self) -> bool {
+        matches!(self.disk_use(), DiskUse::Deletes | DiskUse::Replaces)
+    }
+
+    /// The table has no wildcard, so a command without a row does not compile.
+    #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+    #[rustfmt::skip]
+    fn disk_use(&self) -> DiskUse {
+        use Command::*;
+        match self {
+            Delete { .. } | DeleteEntries { .. } | DeleteTrimmed { .. } | DeleteRoom { .. } | DeleteUser { .. }
+            | DeleteReactions { .. } | RemoveReactions { .. } | Sweep(_) => DiskUse::Deletes,
+
+            Edit { .. } => DiskUse::Replaces,
+
+            Started(_) | ColdStarted { .. } | Down { .. } | Removed { .. } | SetLimits(_) | SetLevel(_) | SetExpected { .. }
+            | TakeDrain { .. } | EndDrain { .. } | Undrain { .. } | ProxyDrained(_) | EndDeploy | Shift { .. } | Compact | DiskFull
+            | ForgetMids(_) | Offline(_) | Keep(_) | Lost(_) | Expire(_) | Close(_) | TakeEnds(_) | ForgetEnds(_)
+            | Disconnect { .. } | Ban { .. } | Unban { .. } | Revoke { .. } => DiskUse::Neutral,
+
+            Open { .. } | Resume { .. } | Returned { .. } | Note { .. } | Describe { .. } | EnsureProfile(_) | AwaitEnd(_)
+            | Join { .. } | Rejoin { .. } | Leave { .. } | Enter { .. } | UndoEnter { .. } | Exit { .. } | Grant { .. }
+            | Publish { .. } | PublishObject { .. } | Direct { .. } | Post { .. } | React { .. } | Read(_) | Block { .. }
+            | ChangeSocket { .. } | Broadcast { .. } => DiskUse::Adds,
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! Keeps sled from running the program `sync`.
+//!
+//! sled runs `sync` twice when it opens its files, which waits for every disk of the machine. No setting prevents that,
+//! but sled continues if the program does not start. So it is opened on a thread that cannot start programs. A change of
+//! `PATH` would affect all threads of an application.
+//!
+//! sled does not need `sync`: it syncs a leaf before its metadata names it, and writes and syncs all metadata again when
+//! it opens.
+
+use std::{io, panic::resume_unwind, thread};
+
+/// Stack of the thread. Opening sled takes most of the usual 2 MiB in a debug build.
+const OPENING_STACK_BYTES: usize = 8 << 20;
+
+/// Runs `open` on a thread that cannot start programs, and waits for it. Without seccomp, the thread is an ordinary one.
+pub fn run_without_exec<T: Send>(open: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    // The global pool starts here, because an application may use it too, and new threads inherit the filter.
+    rayon_core::current_num_threads();
+    thread::scope(|scope| {
+        let builder = thread::Builder::new().name("checkpoint open".to_owned()).stack_size(OPENING_STACK_BYTES);
+        let opening = builder.spawn_scoped(scope, || {
+            #[cfg(target_os = "linux")]
+            if let Err(e) = deny_exec_on_this_thread() {
+                tracing::info!("seccomp is not available, so opening the checkpoint waits for all disks: {e}");
+            }
+            open()
+        })?;
+        opening.join().unwrap_or_else(|panic| resume_unwind(panic))
+    })
+}
+
+/// Makes `execve` fail on this thread and its children. It uses `prctl`, because systemd's `@system-service` does not
+/// allow the call `seccomp` in all versions.
+#[cfg(target_os = "linux")]
+fn deny_exec_on_this_thread() -> io::Result<()> {
+    use libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_K, BPF_LD, BPF_RET, BPF_W};
+
+    let instruction =
+        |code: u32, k, skip_if_false| libc::sock_filter { code: code as u16, jt: 0, jf: skip_if_false, k };
+    let mut filter = [
+        instruction(BPF_LD | BPF_W | BPF_ABS, std::mem::offset_of!(libc::seccomp_data, nr) as u32, 0),
+        instruction(BPF_JMP | BPF_JEQ | BPF_K, libc::SYS_execve as u32, 1),
+        instruction(BPF_RET | BPF_K, libc::SECCOMP_RET_ERRNO | libc::EPERM as u32, 0),
+        instruction(BPF_RET | BPF_K, libc::SECCOMP_RET_ALLOW, 0),
+    ];
+    let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
+    rustix::thread::set_no_new_privs(true)?;
+    // SAFETY: `program` and `filter` are valid during the call, in which the kernel copies them.
+    match unsafe {
+        libc::prctl(libc::PR_SET_SECCOMP, libc::c_ulong::from(libc::SECCOMP_MODE_FILTER), &raw const program)
+    } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_opening_thread_cannot_start_programs() {
+        let run = || std::process::Command::new("/bin/sh").args(["-c", ":"]).status();
+        assert_eq!(run_without_exec(run).unwrap_err().kind(), io::ErrorKind::PermissionDenied);
+        assert!(run().unwrap().success());
+        assert!(rayon_core::broadcast(|_| run().is_ok()).into_iter().all(|started| started));
+    }
+}

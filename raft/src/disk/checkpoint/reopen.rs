@@ -1,0 +1,70 @@
+//! Reopens sled to free its memory, while readers continue.
+//!
+//! sled never evicts a leaf that it has written, so only closing it frees them. Opening takes time in proportion to the
+//! state, and a directory can be open only once. So a second instance is opened on hard links to the same files, and
+//! replaces the first when it is ready.
+//!
+//! Invariants:
+//! - The first instance is flushed before the links are made, and closed before the second one writes a leaf.
+//! - Closing flushes once more. That may copy leaves to free slots, but overwrites none that the second instance uses.
+//! - Each instance has its own metadata after opening. So both directories are intact until `CURRENT` names the second.
+
+use std::{collections::BTreeSet, ffi::OsString, fs, io, path::Path};
+
+use super::sled_directory::{self, SledDb, SledDirectory};
+use crate::{
+    disk,
+    error::{Error, Result},
+};
+
+/// Memory of written leaves above which sled is reopened.
+const WRITTEN_LEAVES_BYTES_MAX: u64 = 160 << 20;
+/// Memory of a leaf with ordinary messages.
+const TYPICAL_LEAF_BYTES: u64 = 16 << 10;
+
+/// True if the leaves that sled has written take too much memory. `changed_bytes` is the size of all changes since it was
+/// opened. They keep their neighbours in memory too, but only in leaves that were both read from the disk and written.
+pub fn is_reopen_due(db: &SledDb, changed_bytes: u64) -> bool {
+    let stats = db.stats().cache;
+    let written = stats.flush_sum.objects_flushed;
+    let leaf_bytes = TYPICAL_LEAF_BYTES.max(stats.flush_sum.write_batch.heap_bytes_written / written.max(1));
+    changed_bytes + written.min(stats.cache_misses) * leaf_bytes >= WRITTEN_LEAVES_BYTES_MAX
+}
+
+/// Opens a second instance on the files of `current`, which must be flushed. Nothing has changed after an error.
+pub fn open_linked_copy(current: &SledDirectory) -> Result<SledDirectory> {
+    let path = sled_directory::next_sled_dir_path(current.parent(), Some(&current.path));
+    let open = || {
+        link_folder(&current.path, &path).map_err(|e| disk::fatal_io_error("link files into", &path, &e))?;
+        disk::sync_parent_dir(&path)?;
+        let copy = sled_directory::load_sled_dir(&path)?;
+        if copy.point == current.point {
+            return Ok(copy);
+        }
+        // The copy is leaked, because closing it could write to slots that `current` uses.
+        std::mem::forget(copy);
+        Err(Error::refused(format!("{} holds another point", path.display())))
+    };
+    open().inspect_err(|_| _ = sled_directory::remove_dir_if_exists(&path))
+}
+
+/// Links all files below `from` into the new folder `to`. sled merges its metadata files once after a flush, on a thread
+/// of its own, so this repeats until the names have not changed meanwhile.
+fn link_folder(from: &Path, to: &Path) -> io::Result<()> {
+    loop {
+        let names = file_names(from)?;
+        fs::create_dir(to)?;
+        let linked = names.iter().try_for_each(|name| match from.join(name) {
+            folder if folder.is_dir() => link_folder(&folder, &to.join(name)),
+            file => fs::hard_link(file, to.join(name)),
+        });
+        if file_names(from)? == names {
+            return linked;
+        }
+        fs::remove_dir_all(to)?;
+    }
+}
+
+fn file_names(dir: &Path) -> io::Result<BTreeSet<OsString>> {
+    fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect()
+}

@@ -1,0 +1,82 @@
+//! Rewrites the checkpoint into a new directory, because sled's files keep deleted pairs in their free slots.
+//!
+//! Pairs are copied in key order, one batch at a time between checkpoints. A checkpoint also changes the copy for keys
+//! that were copied already; the other keys are copied later, with their new values.
+
+use std::path::PathBuf;
+
+use super::{
+    SledCallHeartbeat,
+    bulk_load::SledBulkLoader,
+    sled_directory::{self, SledDirectory},
+};
+use crate::{
+    disk::{self, kv::Overlay},
+    error::{Error, Result},
+};
+
+/// Bytes of pairs in one batch.
+const REWRITE_BATCH_BYTES: usize = 1 << 20;
+
+pub struct CheckpointRewrite {
+    loader: SledBulkLoader,
+    /// The copy has all keys up to this one.
+    cursor: Vec<u8>,
+    /// Dropped after the loader, which writes when it closes.
+    unfinished: UnfinishedDirectory,
+}
+
+/// Deletes a directory when it is dropped, unless the path was taken out.
+struct UnfinishedDirectory(Option<PathBuf>);
+
+impl Drop for UnfinishedDirectory {
+    fn drop(&mut self) {
+        // The next start deletes what is left.
+        _ = self.0.as_deref().map(sled_directory::remove_dir_if_exists);
+    }
+}
+
+impl CheckpointRewrite {
+    pub fn begin(current: &SledDirectory, heartbeat: &SledCallHeartbeat) -> Result<Self> {
+        let path = sled_directory::next_sled_dir_path(current.parent(), Some(&current.path));
+        let unfinished = UnfinishedDirectory(Some(path.clone()));
+        let loader = SledBulkLoader::new(&path, heartbeat)?;
+        Ok(Self { loader, cursor: sled_directory::APPLIED_POINT_KEY.to_vec(), unfinished })
+    }
+
+    /// Applies the changes of a checkpoint to the pairs that were copied already.
+    pub fn apply(&mut self, changes: &Overlay) -> Result<()> {
+        changes.iter().take_while(|(key, _)| **key <= *self.cursor).try_for_each(|(key, value)| match value {
+            Some(value) => self.loader.push(key, value),
+            None => self.loader.remove(key),
+        })
+    }
+
+    /// Copies the next batch. Returns true if all pairs are copied.
+    ///
+    /// # Errors
+    /// `Unavailable` before the disk runs full, because that would end the node.
+    pub fn copy_batch(&mut self, current: &SledDirectory) -> Result<bool> {
+        // sled rounds the size of a leaf up by as much as a half.
+        disk::check_free_space(&current.path, self.loader.unflushed_bytes() as u64 * 3 / 2)?;
+        let mut bytes = 0;
+        for row in current.rows_from(&[&self.cursor[..], &[0]].concat()) {
+            let (key, value) = row.map_err(|e| sled_directory::sled_error("read", &current.path, &e))?;
+            self.loader.push(&key, &value)?;
+            bytes += key.len() + value.len();
+            if bytes >= REWRITE_BATCH_BYTES {
+                self.cursor = key.to_vec();
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Flushes the complete copy of `current`.
+    pub fn finish(mut self, current: &SledDirectory) -> Result<SledDirectory> {
+        let point = current.point.clone().ok_or_else(|| Error::unavailable("there is no checkpoint yet"))?;
+        let copy = self.loader.finish(point)?;
+        self.unfinished.0 = None;
+        Ok(copy)
+    }
+}

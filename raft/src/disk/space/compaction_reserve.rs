@@ -1,0 +1,93 @@
+//! The reserve for a compaction or a backup, each of which writes one more copy of the state.
+//!
+//! The reserve is a file as large as the state, so that other programs cannot take the space. It is released while the disk
+//! is full, and while it is in use. It counts as used space all the time, so releasing it does not admit more messages.
+
+use std::{
+    fs::{self, OpenOptions},
+    path::{Path, PathBuf},
+    sync::{Arc, Weak},
+};
+
+use rustix::fs::{FallocateFlags, fallocate};
+
+use super::usage::AMPLE_FREE_BYTES;
+use crate::disk::{DiskCapacity, state_size::StateSize};
+
+const COMPACTION_RESERVE_FILE: &str = "reserve-2";
+/// The file's size changes in steps of this.
+const RESERVE_STEP_BYTES: u64 = 1 << 20;
+/// Number of times that a new row takes space: in the log, in the checkpoint and in the reserve.
+const COPIES_OF_NEW_ROW: u64 = 3;
+
+/// Keeps the reserve released until it is dropped.
+pub struct ReserveGuard(#[allow(dead_code, reason = "held for its drop")] Arc<UsageAtRelease>);
+
+struct UsageAtRelease {
+    /// Free space, without the reserve and the next checkpoint.
+    unreserved_bytes: u64,
+    state_bytes: u64,
+}
+
+pub(super) struct CompactionReserve {
+    dir: PathBuf,
+    state: StateSize,
+    in_use: Weak<UsageAtRelease>,
+}
+
+impl CompactionReserve {
+    pub fn new(dir: &Path, state: StateSize) -> Self {
+        Self { dir: dir.to_path_buf(), state, in_use: Weak::new() }
+    }
+
+    /// Deletes the file, if there is one.
+    pub fn remove_file(dir: &Path) {
+        _ = fs::remove_file(dir.join(COMPACTION_RESERVE_FILE));
+    }
+
+    /// Bytes that count as used although the file system has them free. While the reserve is in use, the copy that is being
+    /// written must not count a second time, so only the growth of the state changes the usage.
+    pub fn unallocated_bytes(&self) -> u64 {
+        let (state, pending) = (self.state.bytes(), self.state.pending_disk_bytes());
+        let Some(before) = self.in_use.upgrade() else { return pending + state.saturating_sub(self.file_bytes()) };
+        let growth = COPIES_OF_NEW_ROW * state.saturating_sub(before.state_bytes);
+        pending.max(self.free_bytes().saturating_sub(before.unreserved_bytes.saturating_sub(growth)))
+    }
+
+    pub fn release(&mut self) -> ReserveGuard {
+        let usage = self.in_use.upgrade().unwrap_or_else(|| {
+            let unreserved_bytes = self.free_bytes().saturating_sub(self.unallocated_bytes());
+            Arc::new(UsageAtRelease { unreserved_bytes, state_bytes: self.state.bytes() })
+        });
+        self.in_use = Arc::downgrade(&usage);
+        Self::remove_file(&self.dir);
+        ReserveGuard(usage)
+    }
+
+    /// Gives the file the size of the state. A disk with ample space needs none.
+    pub fn resize_file(&self, is_disk_full: bool) {
+        let (state, held) = (self.state.bytes(), self.file_bytes());
+        let is_ample = self.free_bytes().saturating_add(held) >= 2 * (AMPLE_FREE_BYTES + state);
+        let is_released = is_disk_full || is_ample || self.in_use.strong_count() > 0;
+        let wanted = if is_released { 0 } else { state - state % RESERVE_STEP_BYTES };
+        if wanted == held {
+            return;
+        }
+        let file = OpenOptions::new().create(true).append(true).open(self.dir.join(COMPACTION_RESERVE_FILE));
+        let resized = file.and_then(|file| match wanted.checked_sub(held) {
+            Some(more) => Ok(fallocate(&file, FallocateFlags::empty(), held, more)?),
+            None => file.set_len(wanted),
+        });
+        if let Err(e) = resized {
+            tracing::debug!("the reserve is only counted, because its file cannot be resized: {e}");
+        }
+    }
+
+    fn file_bytes(&self) -> u64 {
+        fs::metadata(self.dir.join(COMPACTION_RESERVE_FILE)).map_or(0, |file| file.len())
+    }
+
+    fn free_bytes(&self) -> u64 {
+        DiskCapacity::of(&self.dir).map_or(0, |disk| disk.free_bytes)
+    }
+}

@@ -1,0 +1,64 @@
+//! Size of the state's pairs, from which the free space for a snapshot and for the reserve follows.
+//!
+//! The size is not stored. Each scan of a whole checkpoint measures it, and apply reports the growth since. So it is an
+//! estimate after a start, until the checkpoint is verified.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicI64, Ordering::Relaxed},
+};
+
+use tokio::sync::Notify;
+
+/// Change of the size after which the free space is checked at once.
+const SIZE_NOTIFY_STEP_BYTES: i64 = 512 << 10;
+
+/// Size of the state. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct StateSize(Arc<StateSizeInner>);
+
+#[derive(Debug, Default)]
+struct StateSizeInner {
+    /// Size at the point from which the growth counts.
+    base: AtomicI64,
+    applied_growth: AtomicI64,
+    checkpointed_growth: AtomicI64,
+    notified_growth: AtomicI64,
+    changed: Notify,
+}
+
+impl StateSize {
+    /// Bytes of all keys and values.
+    pub fn bytes(&self) -> u64 {
+        (self.0.base.load(Relaxed) + self.0.applied_growth.load(Relaxed)).max(0) as u64
+    }
+
+    /// Disk space that the next checkpoint may add: twice the growth, because sled pads leaves and frees old ones late.
+    pub fn pending_disk_bytes(&self) -> u64 {
+        2 * (self.0.applied_growth.load(Relaxed) - self.0.checkpointed_growth.load(Relaxed)).max(0) as u64
+    }
+
+    /// Records the [growth](super::kv::Kv::growth) of the applied state.
+    pub fn record_applied(&self, growth: i64) {
+        self.0.applied_growth.store(growth, Relaxed);
+        if (growth - self.0.notified_growth.load(Relaxed)).abs() >= SIZE_NOTIFY_STEP_BYTES {
+            self.0.notified_growth.store(growth, Relaxed);
+            self.0.changed.notify_one();
+        }
+    }
+
+    /// Records the growth up to the newest checkpoint.
+    pub fn record_checkpoint(&self, growth: i64) {
+        self.0.checkpointed_growth.store(growth, Relaxed);
+    }
+
+    /// Records the size of the newest checkpoint.
+    pub fn record_scan(&self, bytes: u64) {
+        self.0.base.store(bytes as i64 - self.0.checkpointed_growth.load(Relaxed), Relaxed);
+    }
+
+    /// Waits until the size has changed noticeably.
+    pub async fn changed(&self) {
+        self.0.changed.notified().await;
+    }
+}

@@ -1,0 +1,207 @@
+//! Compaction: removes deleted data from this node's files, and frees its space.
+//!
+//! ```text
+//! new log segment ─▶ snapshot of the older segments ─▶ purge them, delete older snapshots ─▶ rewrite sled ─▶ store the mark
+//! ```
+//!
+//! A node compacts when the state has a request ([`Command::Compact`](crate::command::Command::Compact)) after its mark,
+//! and by itself when its disk is low on space. Invariants:
+//! - No file holds anything that was deleted up to the position of the mark. The mark is stored last, so an interrupted
+//!   compaction is repeated.
+//! - Commands and reads continue. A reachable node gets the entries that it lacks before they are purged.
+//! - Each step needs space for at most one more copy of the state, which the disk's reserve provides.
+
+use std::{future, path::Path, sync::Arc, time::Duration};
+
+use tokio::{
+    sync::{Mutex, MutexGuard, watch},
+    time::{Instant, sleep, timeout},
+};
+
+use super::Store;
+use crate::{
+    cluster::log_retention::LogRetention,
+    command::Position,
+    disk::{
+        self,
+        compaction_mark::{read_compaction_mark, write_compaction_mark},
+        space::{DiskSpaceLevel, SpaceMonitor},
+    },
+    error::{Error, Result},
+    net::replication::snapshot_file::remove_outdated_partial_snapshot,
+};
+
+const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval at which a step checks the condition that it waits for.
+const COMPACTION_STEP_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Timeout for the entries of the old segments to be committed.
+const SEGMENT_COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for the snapshot and the purge together. It ends the wait for a node that is reachable but does not catch up.
+const LOG_COMPACTION_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+/// Shortest delay after a failure. The delay is as long as the failed attempt took, if that is more.
+const COMPACTION_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Result of a node's compactions.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CompactionStatus {
+    /// Everything that was deleted up to this position has left the node's files.
+    pub position: Position,
+    /// Reason why the last attempt failed. The node retries.
+    pub failure: Option<String>,
+}
+
+pub(super) struct CompactionState {
+    status: watch::Sender<CompactionStatus>,
+    /// Position up to which only this node was asked to compact.
+    requested_here: watch::Sender<Position>,
+    /// Held during a compaction.
+    running: Mutex<()>,
+}
+
+impl CompactionState {
+    pub fn open(data: &Path) -> Self {
+        let status = watch::Sender::new(CompactionStatus { position: read_compaction_mark(data), failure: None });
+        Self { status, requested_here: watch::Sender::default(), running: Mutex::default() }
+    }
+
+    /// Excludes compactions if the disk has space for only one more copy of the state.
+    pub async fn lock_if_low_on_space(&self, space: &SpaceMonitor) -> Option<MutexGuard<'_, ()>> {
+        match space.level() != DiskSpaceLevel::Enough {
+            true => Some(self.running.lock().await),
+            false => None,
+        }
+    }
+}
+
+/// True if a compaction for free space is worth its cost, which is that of copying the state. `changed` is the size of the
+/// log plus what the state has shrunk since the last one.
+fn is_compaction_worthwhile(level: DiskSpaceLevel, state: u64, changed: u64) -> bool {
+    match level {
+        DiskSpaceLevel::Enough => false,
+        DiskSpaceLevel::Low => changed >= (state / 4).max(4 << 20),
+        DiskSpaceLevel::None => changed >= (state / 64).max(256 << 10),
+    }
+}
+
+impl Store {
+    /// Result of this node's compactions, as it changes.
+    pub fn compaction_status(&self) -> watch::Receiver<CompactionStatus> {
+        self.0.compaction.status.subscribe()
+    }
+
+    /// Size of the state's keys and values, which is what a compaction copies.
+    pub fn state_bytes(&self) -> u64 {
+        self.0.consensus.space.state_bytes()
+    }
+
+    /// Compacts this node alone.
+    pub(super) async fn compact_and_wait(&self) -> Result<()> {
+        let (wanted, mut status) = (self.read(|state| state.position()), self.compaction_status());
+        self.0.compaction.requested_here.send_modify(|requested| *requested = wanted.max(*requested));
+        while status.borrow().position < wanted {
+            status.changed().await.map_err(Error::unavailable)?;
+            if let Some(why) = &status.borrow().failure {
+                return Err(Error::unavailable(why));
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs each compaction that is due. Never returns.
+    pub(super) async fn run_compactions(self, retention: Arc<LogRetention>) {
+        let (compaction, space) = (&self.0.compaction, &self.0.consensus.space);
+        let mut requested_here = compaction.requested_here.subscribe();
+        // Largest size of the state since the last compaction began.
+        let mut peak = 0;
+        loop {
+            _ = timeout(COMPACTION_CHECK_INTERVAL, requested_here.changed()).await;
+            let Some((requested, position)) = self.0.replica.try_read(|it| (it.requested_compaction(), it.position()))
+            else {
+                continue;
+            };
+            let (last, size) = (compaction.status.borrow().clone(), space.state_bytes());
+            peak = size.max(peak);
+            let is_due = last.failure.is_some()
+                || requested.max(*requested_here.borrow()) > last.position
+                || is_compaction_worthwhile(space.level(), size, self.0.log.entry_bytes() + peak - size);
+            if !is_due {
+                continue;
+            }
+            let began = Instant::now();
+            peak = size;
+            match self.compact(position, &retention).await {
+                Ok(()) => {
+                    tracing::info!(%position, took = ?began.elapsed(), "compacted: deleted data has left this node's files");
+                    compaction.status.send_replace(CompactionStatus { position, failure: None });
+                }
+                Err(e) => {
+                    if last.failure.is_none() {
+                        tracing::warn!("a compaction has failed, and is retried: {}", e.why());
+                    }
+                    compaction.status.send_modify(|status| status.failure = Some(e.why().to_owned()));
+                    sleep(COMPACTION_RETRY_DELAY.max(began.elapsed())).await;
+                }
+            }
+        }
+    }
+
+    /// Removes what was deleted up to `position`, which is applied.
+    async fn compact(&self, position: Position, retention: &LogRetention) -> Result<()> {
+        let _running = self.0.compaction.running.lock().await;
+        let reserve = self.make_space_for_snapshot().await?;
+        let purged = timeout(LOG_COMPACTION_TIMEOUT, self.replace_log_by_snapshot(retention)).await;
+        let purged =
+            purged.map_err(|_| Error::unavailable("no snapshot was written, or a node still needs the log"))??;
+        let (snapshots, data) = (self.0.snapshots.clone(), self.0.local.dir().to_path_buf());
+        let remove_snapshots = move || {
+            remove_outdated_partial_snapshot(&data, purged).map_err(|e| disk::fatal_io_error("tidy", &data, &e))?;
+            snapshots.remove_all_but_newest()
+        };
+        self.0.tasks.run_blocking(remove_snapshots).await?;
+        let rewrite = self.0.consensus.raft.with_state_machine(|it| Box::pin(future::ready(it.rewrite_checkpoint())));
+        rewrite.await.map_err(Error::unavailable)?.await?;
+        drop(reserve);
+        let (space, data) = (self.0.consensus.space.clone(), self.0.local.dir().to_path_buf());
+        self.0.tasks.run_blocking(move || write_compaction_mark(&data, position).map(|()| space.poll_usage())).await
+    }
+
+    /// Removes all present segments of the log. Returns the last index that was purged.
+    async fn replace_log_by_snapshot(&self, retention: &LogRetention) -> Result<u64> {
+        let log = &self.0.log;
+        // The first wait keeps a node without a quorum from beginning a segment with each retry.
+        self.wait_until_applied(log.last_index().unwrap_or_default()).await?;
+        let last = log.start_segment().await?.max(self.read_at(|_, applied| applied));
+        self.wait_until_applied(last).await?;
+        self.write_snapshot_through(last).await?;
+        while !log.is_purged(last) {
+            if retention.first_entries_that_peers_need().iter().all(|first| *first > last) {
+                self.0.consensus.raft.trigger().purge_log(last).await.map_err(Error::unavailable)?;
+            }
+            sleep(COMPACTION_STEP_POLL_INTERVAL).await;
+        }
+        log.wait_for_removals().await?;
+        Ok(last)
+    }
+
+    async fn wait_until_applied(&self, index: u64) -> Result<()> {
+        let mut applied = self.0.replica.applied();
+        match timeout(SEGMENT_COMMIT_TIMEOUT, applied.wait_for(|applied| *applied >= index)).await {
+            Ok(Ok(_)) => Ok(()),
+            _ => {
+                Err(Error::unavailable("the end of the log is not applied yet: this node is behind, or has no quorum"))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fuller_disk_is_compacted_for_less() {
+        let levels = [DiskSpaceLevel::Enough, DiskSpaceLevel::Low, DiskSpaceLevel::None];
+        let due = |changed: u64| levels.map(|level| is_compaction_worthwhile(level, 1 << 30, changed << 20));
+        assert_eq!([due(1), due(20), due(300)], [[false; 3], [false, false, true], [false, true, true]]);
+    }
+}

@@ -1,0 +1,87 @@
+//! sled is reopened and rewritten while checkpoints and reads continue. The pairs must stay those of a map in memory.
+
+use std::{collections::BTreeMap, fs, path::Path};
+
+use moim_raft::{
+    disk::{
+        checkpoint::{AppliedPoint, Checkpoints},
+        kv::Kv,
+        snapshot::Snapshots,
+    },
+    wire::{WireMembership, WireStoredMembership},
+};
+
+use crate::temp_folder;
+
+const KEYS: u32 = 2003;
+
+struct ModelledState {
+    checkpoints: Checkpoints,
+    kv: Kv,
+    model: BTreeMap<Vec<u8>, Vec<u8>>,
+}
+
+impl ModelledState {
+    fn open(dir: &Path, model: BTreeMap<Vec<u8>, Vec<u8>>) -> Self {
+        let snapshots = Snapshots::open(&dir.join("snapshots")).unwrap();
+        let (checkpoints, found) = Checkpoints::open(&dir.join("state"), &snapshots).unwrap();
+        Self { checkpoints, kv: found.kv, model }
+    }
+
+    /// Changes pairs all over the key space, and writes a checkpoint.
+    async fn change(&mut self, round: u32, count: u32) {
+        for n in round * count..(round + 1) * count {
+            let key = [&[0x30][..], &(n * 997 % KEYS).to_be_bytes()].concat();
+            if n % 5 == 0 {
+                assert_eq!(self.kv.delete(&key), self.model.remove(&key).is_some());
+            } else {
+                let value = n.to_be_bytes().repeat(4096);
+                self.kv.put(key.clone().into(), value.clone().into());
+                self.model.insert(key, value);
+            }
+        }
+        let membership =
+            WireStoredMembership { id: None, membership: WireMembership { voters: vec![], nodes: vec![] } };
+        let point = AppliedPoint { applied: None, membership, hash: self.kv.sum().hash, pairs: self.kv.sum().pairs };
+        self.checkpoints.checkpoint(self.kv.freeze(), point);
+        self.checkpoints.wait_idle().await.unwrap();
+        self.kv.pop_frozen_overlay();
+    }
+
+    fn check(&self) {
+        assert!(self.kv.iter().map(|(key, value)| (key.to_vec(), value.to_vec())).eq(self.model.clone()));
+    }
+
+    /// Checks that the first directory was replaced, and that a start finds the same pairs.
+    fn check_after_restart(self, dir: &Path) {
+        drop((self.checkpoints, self.kv));
+        assert!(!dir.join("state/1").exists());
+        assert_eq!(fs::read_dir(dir.join("state")).unwrap().count(), 2, "CURRENT and one directory");
+        Self::open(dir, self.model).check();
+    }
+}
+
+#[tokio::test]
+async fn sled_is_reopened_after_many_changes_and_keeps_its_pairs() {
+    let dir = temp_folder::temp_dir();
+    let mut state = ModelledState::open(dir.path(), BTreeMap::new());
+    for round in 0..9 {
+        state.change(round, 1900).await;
+        state.check();
+    }
+    state.check_after_restart(dir.path());
+}
+
+#[tokio::test]
+async fn a_rewrite_has_the_changes_that_were_made_meanwhile() {
+    let dir = temp_folder::temp_dir();
+    let mut state = ModelledState::open(dir.path(), BTreeMap::new());
+    state.change(0, KEYS).await;
+    let rewritten = state.checkpoints.rewrite();
+    for round in 500..512 {
+        state.change(round, 7).await;
+    }
+    rewritten.await.unwrap().unwrap();
+    state.check();
+    state.check_after_restart(dir.path());
+}
