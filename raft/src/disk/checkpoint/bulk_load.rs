@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Bytes of pairs between two flushes. These pairs are in memory twice until they are flushed.
-const BULK_LOAD_FLUSH_BYTES: usize = 16 << 20;
+const BULK_LOAD_FLUSH_BYTES: usize = 4 << 20;
 /// Bytes of pairs after which sled is closed and opened again, because it never frees a leaf that it has written.
 const REOPEN_SLED_AFTER_BYTES: usize = 64 << 20;
 
