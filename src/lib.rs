@@ -98,6 +98,7 @@
 //! | `Invalid namespace` | all other nodes have responded, and none serves it | the client reconnects |
 //! | A session ends | nobody came back for `session.ttl`, on the leader's monotonic clock | it waits |
 //! | Old messages are deleted, and `mid`s forgotten | the cluster has run for that long since (`moim_raft::state::clock_shifts`) | they stay |
+//! | A limit of the state falls, such as `history.size` | every voter was given a lower value | the cluster keeps its value, and the nodes warn |
 //! | A voter is replaced | it was silent for `node.replace-after`, and a new node has its name; or an operator says so | the new node is a learner, and not ready while the cluster cannot spare another voter |
 //! | A node stops permanently | it was removed, or its log holds what it does not know | it is started again |
 //! | The cluster's level rises | every member has announced that it knows the level | it stays |

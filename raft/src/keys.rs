@@ -9,6 +9,7 @@
 //! | --- | --- | --- |
 //! | meta | name | position, clock, [`crate::state::Shifts`] of the time of day, limits, level, drain token, last deploy ([`crate::state::Deploy`]) and whether it was ended, last trimmed entry of all emptied rooms, last deletion of a room, size of all broadcasts, last request for a compaction and first deletion since |
 //! | nodes | node | [`crate::state::Node`] |
+//! | declared limits | node | an incarnation and its [`crate::command::ExplicitLimits`] |
 //! | sessions | sid | [`crate::state::Session`] |
 //! | pids | pid hash | sid |
 //! | user sessions | ns, user | [`crate::state::NameSet`]: the sids of the user's sessions |
@@ -82,6 +83,7 @@ const KEY_TEXT_TERMINATOR: u8 = 0;
 pub enum Table {
     Meta = 0x01,
     Nodes = 0x02,
+    DeclaredLimits = 0x08,
     Sessions = 0x10,
     Pids = 0x11,
     UserSessions = 0x12,
@@ -175,6 +177,10 @@ pub fn meta_row_key(name: &str) -> KeyBytes {
 
 pub fn node_row_key(node: NodeId) -> KeyBytes {
     TableKeyBuilder::new(Table::Nodes).push_number(node).finish()
+}
+
+pub fn declared_limits_key(node: NodeId) -> KeyBytes {
+    TableKeyBuilder::new(Table::DeclaredLimits).push_number(node).finish()
 }
 
 pub fn session_row_key(sid: &Sid) -> KeyBytes {

@@ -151,6 +151,10 @@ features! {
     COMPACTION = 10;
     /// A leader with a full disk refuses single commands of a batch, so that deletions do not wait behind them.
     FULL_DISK_REFUSALS = 10;
+    /// Nodes declare the limits that they were given, so that a limit falls only if all voters ask for that.
+    DECLARED_LIMITS = 10;
+    /// An append trims a bounded number of entries, and a sweep trims by size too.
+    BOUNDED_TRIM = 10;
 }
 
 /// A range of levels, both ends included.

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::node_actions;
 use crate::{
     chat::external::emit::EmitRequest,
-    node::{Node, upgrade::UpgradeClientImpact},
+    node::{Node, settings_check::limits_warning, upgrade::UpgradeClientImpact},
     observe::metrics::PortCertificateExpiry,
     peer,
     peer::{JsonText, PEER_QUERY_TIMEOUT, PeerRequest, PeerResponse},
@@ -132,7 +132,8 @@ fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
     });
     let compaction = compaction_failure(node).map(|why| format!("a compaction has failed, and is retried: {why}"));
     let of_store = [&status.disk_low, &status.clock_leap, &status.newcomer].into_iter().flatten().cloned();
-    of_store.chain(node.capacity.full_reason()).chain(certificates).chain(compaction).collect()
+    let limits = limits_warning(&node.config, &node.store).filter(|_| status.started);
+    of_store.chain(node.capacity.full_reason()).chain(certificates).chain(compaction).chain(limits).collect()
 }
 
 fn compaction_failure(node: &Node) -> Option<String> {

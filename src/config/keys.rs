@@ -170,7 +170,7 @@ keys! {
     "drain.deadline" = "30s", drain.deadline as duration "TIME": "Time from the start of a drain to the end of the process";
     "history.size" = "1000", history.size as count "N": "Messages kept of each room";
     "history.ttl" = "7d", history.ttl as duration "TIME": "Time for which a room's messages are kept";
-    "history.bytes" = "4MiB", history.bytes as bytes "SIZE": "Bytes of messages kept of each room";
+    "history.bytes" = "4MiB", history.bytes as bytes "SIZE": "Bytes of messages kept of each room; if not set, the default for each 1000 of history.size";
     "replay.limit" = "10000", replay.limit as count "N": "Entries that a recovering client is sent at most";
     "replay.bytes" = "8MiB", replay.bytes as bytes "SIZE": "Bytes that a recovering client is sent at most";
     "mid.window" = "10m", mid.window as duration "TIME": "Time for which a retried message is recognised";
@@ -265,6 +265,7 @@ pub(super) fn default_config() -> Config {
         },
         disk: Disk { warn: 0, stop: 0 },
         log: Log { filter: String::new(), format: LogFormat::Text },
+        explicit_defaults: Default::default(),
     };
     for key in KEYS {
         (key.set)(&mut config, key.default).expect("a test parses every default");
@@ -274,5 +275,7 @@ pub(super) fn default_config() -> Config {
 
 /// Sets `key`. An error names `origin`, where the value was written.
 pub(super) fn apply_setting(config: &mut Config, key: &Key, text: &str, origin: &str) -> Result<(), Problem> {
-    (key.set)(config, text).map_err(|why| Problem::new(format!("{origin}: {why}")))
+    (key.set)(config, text).map_err(|why| Problem::new(format!("{origin}: {why}")))?;
+    config.mark_explicit(key);
+    Ok(())
 }

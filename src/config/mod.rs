@@ -7,12 +7,13 @@
 //! reads the environment. There is no global copy; each part gets the settings that it needs.
 
 pub(crate) mod backend_urls;
+pub(crate) mod cluster_limits;
 pub mod keys;
 mod source;
 mod validation;
 pub mod value;
 
-use std::{net::SocketAddr, path::PathBuf, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, time::Duration};
 
 use ipnet::IpNet;
 
@@ -93,6 +94,9 @@ pub struct Config {
     pub limits: Limits,
     pub disk: Disk,
     pub log: Log,
+    /// Names of cluster-wide limits, such as `history.size`, that are meant although they have their default value. Any
+    /// other limit with its default value counts as not set, so the cluster keeps the value that it has.
+    pub explicit_defaults: BTreeSet<String>,
 }
 
 /// Authentication mode: how a client proves which user it is.
@@ -193,6 +197,7 @@ impl Drain {
 pub struct History {
     pub size: usize,
     pub ttl: Duration,
+    /// Follows `size` unless it is set: see [`Config::history_bytes`].
     pub bytes: usize,
 }
 

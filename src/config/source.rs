@@ -185,10 +185,14 @@ impl Settings {
     }
 }
 
+/// Prefix with which [`Config::written`] lists the names of [`Config::explicit_defaults`].
+const EXPLICIT_PREFIX: &str = "explicit:";
+
 impl Config {
     /// All settings by name, for another process of this node.
     pub fn written(&self) -> BTreeMap<String, String> {
-        KEYS.iter().map(|key| (key.name.to_owned(), (key.show)(self))).collect()
+        let explicit = self.explicit_defaults.iter().map(|name| (format!("{EXPLICIT_PREFIX}{name}"), String::new()));
+        KEYS.iter().map(|key| (key.name.to_owned(), (key.show)(self))).chain(explicit).collect()
     }
 
     /// Reads the settings that [`Config::written`] has returned in another process.
@@ -198,6 +202,10 @@ impl Config {
     pub fn read_back(written: &BTreeMap<String, String>) -> Result<Self, Problem> {
         let mut config = Self::default();
         for (name, text) in written {
+            if let Some(name) = name.strip_prefix(EXPLICIT_PREFIX) {
+                config.explicit_defaults.insert(name.to_owned());
+                continue;
+            }
             let key = keys::find(name).map_err(|_| Problem::new(format!("unknown setting \"{name}\"")))?;
             if *text != (key.show)(&config) {
                 keys::apply_setting(&mut config, key, text, name)?;

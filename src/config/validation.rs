@@ -7,10 +7,13 @@ use moim_raft::propose::TEXT_BYTES_MAX;
 use super::{Auth, Config, Problem, backend_urls, keys::KEYS, value};
 use crate::{client, protocol::reserved_names, socketio::namespaces::ServedNamespaces};
 
+/// Size of a message with a few sentences and fields. A history with fewer bytes for each message may not reach its size.
+const ORDINARY_MESSAGE_BYTES: usize = 1 << 10;
+
 impl Config {
     /// Warnings about settings that are allowed, but rarely intended.
     pub fn warnings(&self) -> Vec<String> {
-        let mut found = Vec::new();
+        let mut found = self.contradicting_limits();
         if let Some(all) = self.trusted_proxies.iter().find(|network| network.prefix_len() == 0) {
             found.push(format!(
                 "trusted-proxies = {all} believes what every client says about its own address: name the balancers alone"
@@ -31,6 +34,39 @@ impl Config {
                 found.push(format!(
                     "{}: the brackets of {list} are part of the name; remove them if they were meant as a list",
                     key.name
+                ));
+            }
+        }
+        found
+    }
+
+    /// Warnings about limits that cannot be reached, because another one applies first.
+    fn contradicting_limits(&self) -> Vec<String> {
+        let (bytes, time, mut found) = (value::bytes::show, value::duration::show, Vec::new());
+        let capacity = self.history_bytes() / ORDINARY_MESSAGE_BYTES;
+        if capacity < self.history.size {
+            found.push(format!(
+                "history.bytes ({}) holds {capacity} messages of {}, so a room may lose messages long before history.size \
+                 ({}): raise history.bytes, or lower history.size",
+                bytes(&self.history_bytes()), bytes(&ORDINARY_MESSAGE_BYTES), self.history.size
+            ));
+        }
+        if self.history.ttl < self.session.ttl {
+            found.push(format!(
+                "history.ttl ({}) is shorter than session.ttl ({}), so a client that returns in time may not recover: \
+                 raise history.ttl",
+                time(&self.history.ttl),
+                time(&self.session.ttl)
+            ));
+        }
+        for (name, limit) in
+            [("limits.packet", self.limits.packet_bytes()), ("limits.history-per-user", self.limits.history_per_user)]
+        {
+            if limit < self.limits.text {
+                found.push(format!(
+                    "{name} ({}) is less than one message of limits.text ({}): raise it, or lower limits.text",
+                    bytes(&limit),
+                    bytes(&self.limits.text)
                 ));
             }
         }

@@ -1,125 +1,50 @@
 //! Checks that this node has the same settings as the cluster.
 //!
-//! Settings that limit the replicated state apply to all nodes: the leader stores its own ones in the state. A node with
-//! different settings would not be noticed until it leads, and a smaller `history.size` would then delete messages. So
-//! such a node logs each difference once, as long as another node leads.
+//! The cluster has one value of each limit of the replicated state, which follows from the settings of all voters. A node
+//! with another value reports that in its status and in its log, because its setting has no effect.
 
 mod admission_settings;
 
-use std::time::Duration;
+use moim_raft::{Store, command::Limits, level};
 
-use moim_raft::{Store, command::Limits};
-
-use crate::{
-    config::{Config, History, Mid, Presence, keys},
-    observe::health,
-};
+use crate::config::Config;
 
 pub use admission_settings::AccessSettingsChecker;
 
-/// Settings that [`Limits`] contains.
-const STATE_LIMIT_SETTINGS: [&str; 8] = [
-    "history.size",
-    "history.ttl",
-    "history.bytes",
-    "mid.window",
-    "mid.per-user",
-    "limits.rooms-per-user",
-    "limits.sessions-per-user",
-    "presence.limit",
-];
+/// Number of further checks that must find a difference before it is logged. The leader needs a moment to adopt a new value.
+const DEBOUNCE_CHECKS: u64 = 4;
 
-/// The limits of the replicated state that these settings define.
-pub fn state_limits_from_config(config: &Config) -> Limits {
-    Limits {
-        history_size: config.history.size as u64,
-        history_ttl_ms: config.history.ttl.as_millis() as u64,
-        history_bytes: config.history.bytes as u64,
-        mid_window_ms: config.mid.window.as_millis() as u64,
-        mids_per_user: config.mid.per_user as u64,
-        rooms_per_user: config.limits.rooms_per_user as u64,
-        sessions_per_user: config.limits.sessions_per_user as u64,
-        presence_limit: config.presence.limit as u64,
-    }
+/// A warning if this node's limits differ from the cluster's.
+pub fn limits_warning(config: &Config, store: &Store) -> Option<String> {
+    let cluster = Some(store.read(|state| state.limits().clone())).filter(|limits| *limits != Limits::UNBOUNDED)?;
+    let differences = config.limit_differences(&cluster).join(", ");
+    let rule = match store.cluster_supports(level::DECLARED_LIMITS) {
+        true => "A limit falls only when every voter has a lower value",
+        false => "A node of an earlier version sets its own values when it leads",
+    };
+    (!differences.is_empty()).then(|| {
+        format!(
+            "this node's settings differ from the cluster's: {differences}. The cluster's values apply. {rule}: give all \
+             nodes the same"
+        )
+    })
 }
 
-/// The same settings, with these limits.
-fn config_with_limits(config: &Config, limits: &Limits) -> Config {
-    let count = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
-    let (ttl, window) = (Duration::from_millis(limits.history_ttl_ms), Duration::from_millis(limits.mid_window_ms));
-    let mut config = config.clone();
-    config.history = History { size: count(limits.history_size), ttl, bytes: count(limits.history_bytes) };
-    config.mid = Mid { window, per_user: count(limits.mids_per_user) };
-    config.limits.rooms_per_user = count(limits.rooms_per_user);
-    config.limits.sessions_per_user = count(limits.sessions_per_user);
-    config.presence = Presence { limit: count(limits.presence_limit), ..config.presence };
-    config
-}
-
-/// Describes each setting that differs from the cluster's.
-fn limit_differences(own: &Config, clusters: &Limits) -> Vec<String> {
-    let there = config_with_limits(own, clusters);
-    let shared = STATE_LIMIT_SETTINGS.iter().filter_map(|name| keys::find(name).ok());
-    let shown = shared.map(|key| (key.name, (key.show)(own), (key.show)(&there)));
-    shown
-        .filter(|(_, own, there)| own != there)
-        .map(|(name, own, there)| format!("{name} is {own} here and {there} there"))
-        .collect()
-}
-
-/// Compares this node's limits with the cluster's. Holds the differences that were already logged.
+/// Logs each [`limits_warning`] once.
 #[derive(Default)]
-pub struct ClusterLimitsChecker(Vec<String>);
+pub struct ClusterLimitsChecker {
+    warning: Option<String>,
+    /// Number of checks since the warning has changed.
+    checks: u64,
+}
 
 impl ClusterLimitsChecker {
     /// Logs new differences. Called periodically, once the node has caught up.
     pub fn log_differences(&mut self, config: &Config, store: &Store) {
-        let (own, clusters) = (state_limits_from_config(config), store.read(|state| state.limits().clone()));
-        let differ = || clusters != own && clusters != Limits::UNBOUNDED;
-        // The leader ignores differences, because it is about to store its own settings.
-        let found = match differ() && health::recently_seen_leader(&store.status()) != Some(store.node()) {
-            true => limit_differences(config, &clusters),
-            false => Vec::new(),
-        };
-        if !found.is_empty() && found != self.0 {
-            tracing::warn!(
-                "this node's settings differ from the cluster's: {}. The cluster's values apply. If this node becomes the \
-                 leader, its values will apply to all nodes: give all nodes the same",
-                found.join(", ")
-            );
+        let warning = limits_warning(config, store);
+        *self = Self { checks: if warning == self.warning { self.checks + 1 } else { 0 }, warning };
+        if let Some(warning) = self.warning.as_ref().filter(|_| self.checks == DEBOUNCE_CHECKS) {
+            tracing::warn!("{warning}");
         }
-        self.0 = found;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_setting_that_bounds_the_state_is_compared() {
-        let own = Config::default();
-        assert_eq!(limit_differences(&own, &state_limits_from_config(&own)), [""; 0]);
-        let there = Limits {
-            history_size: 10,
-            history_ttl_ms: 60_000,
-            history_bytes: 1 << 20,
-            mid_window_ms: 1,
-            mids_per_user: 2,
-            rooms_per_user: 3,
-            sessions_per_user: 4,
-            presence_limit: 5,
-        };
-        let found = limit_differences(&own, &there);
-        assert_eq!(found.len(), STATE_LIMIT_SETTINGS.len(), "{found:?}");
-        assert_eq!(
-            found[..3],
-            [
-                "history.size is 1000 here and 10 there",
-                "history.ttl is 7d here and 1m there",
-                "history.bytes is 4MiB here and 1MiB there"
-            ]
-        );
-        assert_eq!(state_limits_from_config(&config_with_limits(&own, &there)), there);
     }
 }

@@ -15,7 +15,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{
     Node,
     drain::Drainer,
-    settings_check::{self, AccessSettingsChecker},
+    settings_check::AccessSettingsChecker,
     upgrade::InPlaceUpgradeState,
 };
 use crate::{
@@ -187,7 +187,7 @@ pub(crate) fn store_config(
         expect: config.expect.unwrap_or(usize::MAX),
         secret,
         certificates,
-        limits: settings_check::state_limits_from_config(config),
+        limits: config.initial_limits(),
         node_timeout: config.node.timeout,
         replace_after: config.node.replace_after,
         session_ttl: config.session.ttl,

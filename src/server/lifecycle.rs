@@ -155,8 +155,10 @@ impl NodeLauncher {
         let admin_port = ports::into_tokio_listener(ports.admin)?;
         let certificates = peer_tls.as_ref().map(PeerTls::certificates).unwrap_or_default();
         let config_of_store = store_config(&config, secret, certificates);
-        let (store_runtime, store, Feeds { plays, bus, tunnels }) =
-            systemd::extend_systemd_timeout_while(StoreRuntime::open_store(config_of_store, ports.peer)).await?;
+        let (store_runtime, store, Feeds { plays, bus, tunnels }) = systemd::extend_systemd_timeout_while(
+            StoreRuntime::open_store(config_of_store, config.explicit_limits(), ports.peer),
+        )
+        .await?;
         let (version, name, data) = (crate::VERSION, &config.name, config.data.display());
         tracing::info!(version, name, client = %config.client, admin = %config.admin, peer = %config.peer, %data, "moim starts");
         config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));

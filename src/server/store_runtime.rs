@@ -6,7 +6,7 @@
 
 use std::net::TcpListener;
 
-use moim_raft::{Error, Feeds, Result, Store, StoreConfig};
+use moim_raft::{Error, Feeds, Result, Store, StoreConfig, command::ExplicitLimits};
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -24,7 +24,11 @@ impl StoreRuntime {
     ///
     /// # Errors
     /// The errors of [`Store::open`]. `Unavailable` if the system gives no further threads.
-    pub async fn open_store(config: StoreConfig, listener: TcpListener) -> Result<(Self, Store, Feeds)> {
+    pub async fn open_store(
+        config: StoreConfig,
+        limits: ExplicitLimits,
+        listener: TcpListener,
+    ) -> Result<(Self, Store, Feeds)> {
         let built =
             Builder::new_multi_thread().worker_threads(STORE_WORKER_THREADS).thread_name("store").enable_all().build();
         let runtime = built.map_err(|error| Error::unavailable(format!("no threads for the store: {error}")))?;
@@ -33,7 +37,8 @@ impl StoreRuntime {
             let _entered = handle.enter();
             ports::into_tokio_listener(listener)?
         };
-        let opened = AbortOnDropHandle::new(handle.spawn(Store::open(config, listener))).await;
+        let opened =
+            AbortOnDropHandle::new(handle.spawn(Store::open_with_explicit_limits(config, limits, listener))).await;
         let (store, feeds) = opened.map_err(Error::fatal)??;
         Ok((runtime, store, feeds))
     }

@@ -27,8 +27,9 @@ use crate::{
 };
 
 /// Tables of nodes and sessions. A new table that is not named here is part of each backup.
-const BACKUP_EXCLUDED_TABLES: [Table; 28] = [
+const BACKUP_EXCLUDED_TABLES: [Table; 29] = [
     Table::Nodes,
+    Table::DeclaredLimits,
     Table::Sessions,
     Table::Pids,
     Table::UserSessions,

@@ -7,6 +7,7 @@
 //! a command that arrives late changes nothing.
 
 mod expired_row_scan;
+mod limit_agreement;
 mod session_expiry;
 
 use std::{future, sync::Arc, time::Duration};
@@ -16,6 +17,7 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval},
 };
 
+pub(crate) use self::limit_agreement::LimitAgreement;
 use self::{expired_row_scan::ExpiredRowScan, session_expiry::SessionExpiryQueue};
 use super::{
     clock::Clock,
@@ -24,11 +26,11 @@ use super::{
     raft_handle::RaftHandle,
 };
 use crate::{
-    command::{AwayUser, Command, Limits, NodeId, SessionEpoch, User},
+    command::{AwayUser, Command, NodeId, SessionEpoch, User},
     level,
     machine::Replica,
     net::{LocalNode, PeerClientFactory, Peers},
-    propose::{Proposals, Ticket},
+    propose::{PendingTicketCounter, Proposals, Ticket},
     state::RoomName,
 };
 
@@ -59,7 +61,7 @@ pub(crate) struct ClusterTimers {
     pub node_timeout: Duration,
     pub session_ttl: Duration,
     pub presence_grace: Duration,
-    pub limits: Limits,
+    pub limits: LimitAgreement,
 }
 
 /// Timers and cursors of a leader. They are dropped when it stops leading.
@@ -83,6 +85,7 @@ impl ClusterTimers {
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut leading: Option<LeaderTimers> = None;
         let mut refusing = true;
+        let declarations = PendingTicketCounter::default();
         loop {
             let now = tokio::select! {
                 now = tick.tick() => now,
@@ -119,6 +122,12 @@ impl ClusterTimers {
                 self.proposals.accept();
             }
             refusing = refuse;
+            if !refuse
+                && declarations.is_empty()
+                && let Some(declaration) = self.replica.read(|state| self.limits.due_declaration(state))
+            {
+                self.proposals.push(declaration, declarations.new_ticket());
+            }
             match leads.filter(|_| !refuse) {
                 None => leading = None,
                 Some(term) => {
@@ -134,7 +143,7 @@ impl ClusterTimers {
     }
 
     /// Makes the leader's decisions. A proposal that gets lost is retried at the next check.
-    fn run_leader_timers(&self, leading: &mut LeaderTimers, now: Instant) {
+    fn run_leader_timers(&mut self, leading: &mut LeaderTimers, now: Instant) {
         if now.duration_since(leading.last_check) >= LEADER_TIMERS_INTERVAL {
             leading.last_check = now;
             self.propose_limits();
@@ -155,11 +164,11 @@ impl ClusterTimers {
         self.sweep_old_data(leading);
     }
 
-    /// Stores this leader's limits for the whole cluster, because nodes with different settings must still agree. The
-    /// first leader always stores its own: a state without limits trims nothing.
-    fn propose_limits(&self) {
-        if self.replica.read(|state| *state.limits() != self.limits) {
-            self.proposals.push(Command::SetLimits(self.limits.clone()), Ticket::fire_and_forget());
+    /// Stores the limits that follow from the voters' settings, because all nodes must apply the same ones.
+    fn propose_limits(&mut self) {
+        let voters = self.consensus.voters().into_iter().map(|(id, _)| id);
+        if let Some(change) = self.replica.read(|state| self.limits.due_change(state, voters)) {
+            self.proposals.push(change, Ticket::fire_and_forget());
         }
     }
 
@@ -244,7 +253,14 @@ impl ClusterTimers {
     /// when the next one comes; this finds the rooms and users that are idle.
     fn sweep_old_data(&self, leading: &mut LeaderTimers) {
         leading.room_scan.advance(
-            |after| self.replica.read(|state| state.stale_rooms(after, expired_row_scan::TABLE_SCAN_BATCH_ROWS)),
+            |after| {
+                self.replica.read(|state| {
+                    let (stale, next) = state.stale_rooms(after, expired_row_scan::TABLE_SCAN_BATCH_ROWS);
+                    // The scan stays at a room with a backlog, which would otherwise get only one sweep in each cycle.
+                    let stays = stale.iter().any(|(ns, room)| state.has_sweep_backlog(ns, room));
+                    (stale, if stays { after.cloned() } else { next })
+                })
+            },
             |rooms, ticket| self.proposals.push(Command::Sweep(rooms), ticket),
         );
         if self.proposals.cluster_supports(level::MID_EXPIRY) {

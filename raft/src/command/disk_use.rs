@@ -37,7 +37,7 @@ impl Command {
             Started(_) | ColdStarted { .. } | Down { .. } | Removed { .. } | SetLimits(_) | SetLevel(_) | SetExpected { .. }
             | TakeDrain { .. } | EndDrain { .. } | Undrain { .. } | ProxyDrained(_) | EndDeploy | Shift { .. } | Compact | DiskFull
             | ForgetMids(_) | Offline(_) | Keep(_) | Lost(_) | Expire(_) | Close(_) | TakeEnds(_) | ForgetEnds(_)
-            | Disconnect { .. } | Ban { .. } | Unban { .. } | Revoke { .. } => DiskUse::Neutral,
+            | Disconnect { .. } | Ban { .. } | Unban { .. } | Revoke { .. } | DeclareLimits(_) | ChangeLimits { .. } => DiskUse::Neutral,
 
             Open { .. } | Resume { .. } | Returned { .. } | Note { .. } | Describe { .. } | EnsureProfile(_) | AwaitEnd(_)
             | Join { .. } | Rejoin { .. } | Leave { .. } | Enter { .. } | UndoEnter { .. } | Exit { .. } | Grant { .. }

@@ -1,5 +1,7 @@
 //! Limits of the replicated state. They are stored, so no field can be added.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 /// Limits that `apply` needs. They are part of the state, because nodes with different settings must still agree.
@@ -21,6 +23,22 @@ pub struct Limits {
     pub presence_limit: u64,
 }
 
+/// Name of a field of [`Limits`]. It is stored, so variants may only be added at the end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Limit {
+    HistorySize,
+    HistoryTtl,
+    HistoryBytes,
+    MidWindow,
+    MidsPerUser,
+    RoomsPerUser,
+    SessionsPerUser,
+    PresenceLimit,
+}
+
+/// The limits that an operator has given to one node. The node accepts the cluster's value of each other limit.
+pub type ExplicitLimits = BTreeMap<Limit, u64>;
+
 impl Limits {
     /// No limits. This applies until a leader has stored the cluster's limits. Defaults must not be used here: two
     /// versions may have different ones, and then their states would differ.
@@ -34,9 +52,42 @@ impl Limits {
         sessions_per_user: u64::MAX,
         presence_limit: u64::MAX,
     };
+
+    /// Builds limits from the value of each.
+    pub fn from_fn(value: impl Fn(Limit) -> u64) -> Self {
+        Self {
+            history_size: value(Limit::HistorySize),
+            history_ttl_ms: value(Limit::HistoryTtl),
+            history_bytes: value(Limit::HistoryBytes),
+            mid_window_ms: value(Limit::MidWindow),
+            mids_per_user: value(Limit::MidsPerUser),
+            rooms_per_user: value(Limit::RoomsPerUser),
+            sessions_per_user: value(Limit::SessionsPerUser),
+            presence_limit: value(Limit::PresenceLimit),
+        }
+    }
+
+    pub fn get(&self, limit: Limit) -> u64 {
+        match limit {
+            Limit::HistorySize => self.history_size,
+            Limit::HistoryTtl => self.history_ttl_ms,
+            Limit::HistoryBytes => self.history_bytes,
+            Limit::MidWindow => self.mid_window_ms,
+            Limit::MidsPerUser => self.mids_per_user,
+            Limit::RoomsPerUser => self.rooms_per_user,
+            Limit::SessionsPerUser => self.sessions_per_user,
+            Limit::PresenceLimit => self.presence_limit,
+        }
+    }
+
+    /// The `history_bytes` that follows from a `history_size`: 4 MiB for each 1000 messages, rounded up.
+    pub fn history_bytes_for(history_size: u64) -> u64 {
+        let default = Self::default();
+        history_size.div_ceil(default.history_size).saturating_mul(default.history_bytes)
+    }
 }
 
-/// The limits that a leader proposes if its settings name no others.
+/// The limits of a new cluster whose settings name no others.
 impl Default for Limits {
     fn default() -> Self {
         Self {

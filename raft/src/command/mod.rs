@@ -21,7 +21,7 @@ pub use self::{
     identifiers::{
         MID_CHARS_MAX, NAME_BYTES_MAX, Namespace, Position, Room, Sid, User, bytes_to_url_safe_chars, normalize_name,
     },
-    limits::Limits,
+    limits::{ExplicitLimits, Limit, Limits},
     message_change::{EMOJI_BYTES_MAX, MessageChange, Reaction, ReactionFilter, Reactions, ReadMark},
     reply::{Refusal, Reply},
     room_entry::{DirectMessage, EntryHead, MessageContent, RoomEntry, RoomEntryBody},
@@ -125,7 +125,7 @@ pub enum Command {
     /// Stores the number of voters that the cluster was formed with. The leader promotes learners automatically up to
     /// this number.
     SetExpected { voters: u64 },
-    /// Trims these rooms, in which the leader found entries older than `history.ttl`.
+    /// Trims these rooms, in which the leader found entries older than `history.ttl`, or since level 10 too many.
     Sweep(Vec<(Namespace, Room)>),
     /// Deletes the `mid`s of these users that have left the deduplication window. The leader proposes it.
     ForgetMids(Vec<User>),
@@ -235,6 +235,10 @@ pub enum Command {
     Compact,
     /// Does nothing. A leader with a full disk puts it in the place of a command that it refuses.
     DiskFull,
+    /// Stores the limits that the proposing incarnation was given.
+    DeclareLimits(ExplicitLimits),
+    /// The same as [`Command::SetLimits`], with fencing: only if the cluster still has the limits `seen`.
+    ChangeLimits { seen: Box<Limits>, limits: Box<Limits> },
 }
 
 /// Priority of a command in its node's queue. Commands keep their order only within a lane.
@@ -284,6 +288,7 @@ impl Command {
             Self::Started(_) | Self::Down { .. } | Self::Removed { .. } => priority(BASE, 0),
             Self::ColdStarted { .. } => priority(COLD_STARTS, 0),
             Self::SetLimits(_) | Self::SetLevel(_) | Self::SetExpected { .. } => priority(BASE, 0),
+            Self::DeclareLimits(_) | Self::ChangeLimits { .. } => priority(DECLARED_LIMITS, 0),
             Self::TakeDrain { .. } | Self::EndDrain { .. } => priority(BASE, 0),
             Self::Undrain { .. } => priority(FENCED_UNDRAIN, 0),
             Self::Compact => priority(COMPACTION, 0),

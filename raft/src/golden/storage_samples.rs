@@ -144,6 +144,7 @@ fn sample_commands() -> Vec<Command> {
     .chain(super::access_samples::sample_access_commands())
     .chain([Command::ColdStarted { info: Box::new(sample_node_info()), position: Position(1 << 45) }])
     .chain([Command::Compact, Command::DiskFull])
+    .chain(super::history_samples::sample_limit_commands())
     .collect()
 }
 

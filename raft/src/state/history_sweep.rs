@@ -1,4 +1,4 @@
-//! The sweep: trims idle rooms by age, and deletes a room with its last entry.
+//! The sweep: trims idle rooms by age and to a lowered size, and deletes a room with its last entry.
 //!
 //! Invariants since level 6:
 //! - A room keeps its newest message as long as it has a member, so that state which is stored there survives an idle
@@ -8,7 +8,10 @@
 
 use std::ops::Bound;
 
-use super::{RoomName, RoomRecord, State, decode_state_value_or_panic, oldest_entry_cache::EntryTrimInfo};
+use super::{
+    RoomName, RoomRecord, State, decode_state_value_or_panic, history_trim::HistoryTrimLimits,
+    oldest_entry_cache::EntryTrimInfo,
+};
 use crate::{
     command::{Effect, Namespace, Refusal, Reply, Room, RoomEntry, Stamp},
     keys::{self, Table, TableKeyBuilder},
@@ -19,9 +22,9 @@ use crate::{
 const ROOM_SWEEP_ENTRIES_MAX: usize = 1000;
 
 impl State {
-    /// Trims rooms by age, and deletes a room in which nothing is left. It stops at [`ROOM_SWEEP_ENTRIES_MAX`]; the next command
+    /// Trims rooms, and deletes a room in which nothing is left. It stops at [`ROOM_SWEEP_ENTRIES_MAX`]; the next command
     /// trims the remainder.
-    pub(super) fn trim_rooms_by_age(
+    pub(super) fn sweep_rooms(
         &mut self,
         rooms: &[(Namespace, Room)],
         effects: &mut Vec<Effect>,
@@ -35,6 +38,11 @@ impl State {
                 |state: &Self, old: &EntryTrimInfo| state.is_past_history_ttl(old.at) && Some(old.position) != kept;
             let mut swept =
                 self.remove_oldest_entries_while(ns, room, &mut record.trim_counters_mut(), &mut remaining, is_old);
+            if let Some(bounds) = self.exceeded_size_limits(ns, room, &record).filter(|_| remaining > 0) {
+                self.migrate_member_events(ns, room, &mut record);
+                self.trim_to_limits(ns, room, &mut record.trim_counters_mut(), bounds, &mut remaining);
+                swept = true;
+            }
             if swept {
                 // The record is stored before member events are removed, because the gap that a dropped membership span
                 // leaves depends on the floor.
@@ -63,11 +71,29 @@ impl State {
         Ok(Reply::Done)
     }
 
+    /// The limits to which a sweep trims a history that is too large. A room with changed messages may keep twice the
+    /// bytes, because an edit never trims the history.
+    fn exceeded_size_limits(&self, ns: &Namespace, room: &Room, record: &RoomRecord) -> Option<HistoryTrimLimits> {
+        let may_have_grown = record.bytes > self.limits.history_bytes && self.room_change_counts(ns, room).is_some();
+        let bounds = self.history_trim_limits(Table::History).by_size(if may_have_grown { 2 } else { 1 });
+        let is_exceeded = !bounds.is_satisfied_by(&record.clone().trim_counters_mut());
+        (is_exceeded && self.cluster_supports(level::BOUNDED_TRIM)).then_some(bounds)
+    }
+
+    /// True if a room may need several sweeps: it is too large, or has more old entries than one sweep removes.
+    pub(crate) fn has_sweep_backlog(&self, ns: &Namespace, room: &Room) -> bool {
+        let Some(record) = self.room(ns, room) else { return false };
+        let entries = self.room_rows_after::<RoomEntry>(Table::History, ns, room, record.floor);
+        let mut old = entries.take_while(|entry| self.is_past_history_ttl(entry.at));
+        record.entries > ROOM_SWEEP_ENTRIES_MAX as u64
+            && (self.exceeded_size_limits(ns, room, &record).is_some() || old.nth(ROOM_SWEEP_ENTRIES_MAX).is_some())
+    }
+
     fn is_past_history_ttl(&self, at: Stamp) -> bool {
         self.history_trim_limits(Table::History).is_too_old(at)
     }
 
-    /// Scans the next `limit` rooms after a name. Returns those with entries that are too old, and a cursor if there
+    /// Scans the next `limit` rooms after a name. Returns those with entries to trim, and a cursor if there
     /// may be more.
     pub fn stale_rooms(&self, after: Option<&RoomName>, limit: usize) -> (Vec<RoomName>, Option<RoomName>) {
         let prefix = TableKeyBuilder::new(Table::Rooms).finish();
@@ -96,6 +122,7 @@ impl State {
         is_old(record.entries, record.oldest) && !(self.keeps_newest_message(ns, room, record) && begins_with_newest())
             || self.member_event_counts(ns, room).is_some_and(|events| is_old(events.entries, events.oldest))
             || self.room_change_counts(ns, room).is_some_and(|changes| is_old(changes.deletions, changes.oldest))
+            || self.exceeded_size_limits(ns, room, record).is_some()
             || self.is_abandoned_conversation(ns, room, record)
     }
 

@@ -1,7 +1,7 @@
 //! Trimming: keeps the lists of a room's entries within their limits.
 //!
 //! Invariants: a list is complete above its floor. An append trims what exceeds the limits, but never the new entry
-//! itself. Idle rooms are trimmed by a sweep (`history_sweep`).
+//! itself, and since level 10 only a bounded number. A sweep (`history_sweep`) trims the remainder, and idle rooms.
 
 use std::ops::Bound;
 
@@ -20,6 +20,8 @@ use crate::{
 const MEMBER_EVENTS_PER_ROOM_MAX: u64 = 1000;
 /// Number of deletions that a room keeps. `history_size` applies instead if it is larger.
 const TOMBSTONES_PER_ROOM_MAX: u64 = 1000;
+/// Largest number of entries that one append trims, because a lowered limit may leave millions.
+const APPEND_TRIM_ENTRIES_MAX: usize = 100;
 
 /// Counters of one of the room's lists: its history, its member events or its deletions.
 pub(super) struct HistoryTrimCounters<'a> {
@@ -79,6 +81,11 @@ impl HistoryTrimLimits {
         *list.entries <= 1 || !(too_many || self.is_too_old(*list.oldest))
     }
 
+    /// The same limits without an age, and with `factor` times the bytes.
+    pub(super) fn by_size(self, factor: u64) -> Self {
+        Self { bytes: self.bytes.saturating_mul(factor), ttl_ms: u64::MAX, ..self }
+    }
+
     pub(super) fn is_too_old(&self, at: Stamp) -> bool {
         at.saturating_add(self.ttl_ms) < self.now
     }
@@ -86,11 +93,24 @@ impl HistoryTrimLimits {
 
 impl State {
     pub(super) fn trim_room_entries(&mut self, ns: &Namespace, room: &Room, list: &mut HistoryTrimCounters) {
-        let bounds = self.history_trim_limits(list.table);
-        while !bounds.is_satisfied_by(list) {
+        let mut left = if self.cluster_supports(level::BOUNDED_TRIM) { APPEND_TRIM_ENTRIES_MAX } else { usize::MAX };
+        self.trim_to_limits(ns, room, list, self.history_trim_limits(list.table), &mut left);
+    }
+
+    /// Removes the oldest entries until the list is within `bounds`, up to `left` of them.
+    pub(super) fn trim_to_limits(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        list: &mut HistoryTrimCounters,
+        bounds: HistoryTrimLimits,
+        left: &mut usize,
+    ) {
+        while *left > 0 && !bounds.is_satisfied_by(list) {
             let Some((oldest, next)) = self.pop_oldest_entry(ns, room, list) else { break };
             self.remove_oldest_entry(ns, room, list, &oldest);
             *list.oldest = next;
+            *left -= 1;
         }
     }
 

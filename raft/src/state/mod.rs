@@ -29,6 +29,7 @@ mod compaction_requests;
 mod conversation_activity_cache;
 mod conversation_list;
 mod conversation_visibility;
+mod declared_limits;
 mod deduplication;
 mod deploy_stats;
 mod direct_messages;

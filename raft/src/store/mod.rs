@@ -86,6 +86,7 @@ pub struct StoreConfig {
     pub secret: Secret,
     /// Certificates that nodes show each other beside the secret; empty if the operator has none.
     pub certificates: Certificates,
+    /// Limits that this node stores when it leads. See also [`Store::open_with_explicit_limits`].
     pub limits: Limits,
     /// A node that is silent for this long is declared down.
     pub node_timeout: Duration,

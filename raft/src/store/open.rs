@@ -33,8 +33,9 @@ use crate::{
         raft_handle::{self, RaftHandle},
         raft_request_filter::RaftRequestFilter,
         rollback::{self, RollbackCheck},
-        timers::ClusterTimers,
+        timers::{ClusterTimers, LimitAgreement},
     },
+    command::ExplicitLimits,
     disk::{
         checkpoint::SledHealth,
         identity::data_folder::wait_until_folder_unlocked,
@@ -64,6 +65,24 @@ impl Store {
     /// `Refused` for a folder that is damaged or foreign; `Unavailable` while another process uses it; `Fatal` when the disk
     /// fails.
     pub fn open(config: StoreConfig, listener: TcpListener) -> BoxFuture<'static, Result<(Self, Feeds)>> {
+        Self::open_node(config, None, listener)
+    }
+
+    /// The same as [`Store::open`], but [`StoreConfig::limits`] applies only to a new cluster. After that, a limit rises
+    /// if one voter has a higher value in `explicit`, and falls if all voters have a lower one.
+    pub fn open_with_explicit_limits(
+        config: StoreConfig,
+        explicit: ExplicitLimits,
+        listener: TcpListener,
+    ) -> BoxFuture<'static, Result<(Self, Feeds)>> {
+        Self::open_node(config, Some(explicit), listener)
+    }
+
+    fn open_node(
+        config: StoreConfig,
+        explicit: Option<ExplicitLimits>,
+        listener: TcpListener,
+    ) -> BoxFuture<'static, Result<(Self, Feeds)>> {
         let caller_runtime = Handle::try_current().ok();
         async move {
             wait_until_folder_unlocked(&config.data).await?;
@@ -75,7 +94,7 @@ impl Store {
             let core =
                 Box::pin(StartedRaftParts::start(&config, caller_runtime, files, proposals, feed, tasks.stop_token()))
                     .await?;
-            Ok(core.spawn_node_tasks(config, listener, tasks, plays))
+            Ok(core.spawn_node_tasks(config, explicit, listener, tasks, plays))
         }
         .boxed()
     }
@@ -143,6 +162,7 @@ impl StartedRaftParts {
     fn spawn_node_tasks(
         self,
         config: StoreConfig,
+        explicit: Option<ExplicitLimits>,
         listener: TcpListener,
         tasks: StoreTasks,
         plays: mpsc::Receiver<Play>,
@@ -251,7 +271,7 @@ impl StartedRaftParts {
             node_timeout: config.node_timeout,
             session_ttl: config.session_ttl,
             presence_grace: config.presence_grace,
-            limits: config.limits,
+            limits: LimitAgreement::new(node, config.limits, explicit),
         };
         tasks.spawn(timers.run());
 

@@ -41,7 +41,8 @@ impl ConfigCommand {
             }
             ConfigSubcommand::Show(settings) => {
                 settings.unread_file_warning().into_iter().for_each(print_error);
-                let (config, origins) = settings.merge_sources()?.explain()?;
+                let (mut config, origins) = settings.merge_sources()?.explain()?;
+                config.history.bytes = config.history_bytes();
                 let line = |(key, origin): &(&Key, Origin)| {
                     format!("{:26} {:28} {origin}\n", key.name, format_setting_value(key, &config))
                 };

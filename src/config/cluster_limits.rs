@@ -1,0 +1,150 @@
+//! Settings that limit the replicated state. The cluster has one value of each, so it matters which of them a node was
+//! given: a setting that is not given keeps the cluster's value.
+
+use std::time::Duration;
+
+use moim_raft::command::{ExplicitLimits, Limit, Limits};
+
+use super::{Config, keys::Key, value};
+
+const CLUSTER_LIMITS: [(&str, Limit); 8] = [
+    ("history.size", Limit::HistorySize),
+    ("history.ttl", Limit::HistoryTtl),
+    ("history.bytes", Limit::HistoryBytes),
+    ("mid.window", Limit::MidWindow),
+    ("mid.per-user", Limit::MidsPerUser),
+    ("limits.rooms-per-user", Limit::RoomsPerUser),
+    ("limits.sessions-per-user", Limit::SessionsPerUser),
+    ("presence.limit", Limit::PresenceLimit),
+];
+
+impl Config {
+    /// Bytes of messages that each room of a new cluster keeps: `history.bytes` if it is set, or else 4 MiB for each 1000
+    /// of `history.size`.
+    pub fn history_bytes(&self) -> usize {
+        match self.explicit_limits().contains_key(&Limit::HistoryBytes) {
+            true => self.history.bytes,
+            false => Limits::history_bytes_for(self.history.size as u64).try_into().unwrap_or(usize::MAX),
+        }
+    }
+
+    /// Limits with which this node begins a new cluster.
+    pub(crate) fn initial_limits(&self) -> Limits {
+        Limits { history_bytes: self.history_bytes() as u64, ..Limits::from_fn(|limit| self.limit(limit)) }
+    }
+
+    /// Limits that this node was given.
+    pub(crate) fn explicit_limits(&self) -> ExplicitLimits {
+        let is_given =
+            |(name, limit): &(&str, Limit)| !self.has_default(*limit) || self.explicit_defaults.contains(*name);
+        CLUSTER_LIMITS.into_iter().filter(is_given).map(|(_, limit)| (limit, self.limit(limit))).collect()
+    }
+
+    /// Records that a setting was given, if its value does not show that.
+    pub(super) fn mark_explicit(&mut self, key: &Key) {
+        if CLUSTER_LIMITS.iter().any(|(name, limit)| *name == key.name && self.has_default(*limit)) {
+            self.explicit_defaults.insert(key.name.to_owned());
+        }
+    }
+
+    /// Describes each setting that differs from the cluster's.
+    pub(crate) fn limit_differences(&self, cluster: &Limits) -> Vec<String> {
+        let explicit = self.explicit_limits();
+        let unset = Limits { history_bytes: Limits::history_bytes_for(cluster.history_size), ..Limits::default() };
+        let difference = |(name, limit)| {
+            let (here, there) = (explicit.get(&limit).copied(), cluster.get(limit));
+            (here.unwrap_or(unset.get(limit)) != there).then(|| {
+                let here = here.map_or("not set".to_owned(), |here| show_limit(limit, here));
+                format!("{name} is {here} here and {} there", show_limit(limit, there))
+            })
+        };
+        CLUSTER_LIMITS.into_iter().filter_map(difference).collect()
+    }
+
+    fn has_default(&self, limit: Limit) -> bool {
+        self.limit(limit) == Limits::default().get(limit)
+    }
+
+    fn limit(&self, limit: Limit) -> u64 {
+        let millis = |time: Duration| time.as_millis().try_into().unwrap_or(u64::MAX);
+        match limit {
+            Limit::HistorySize => self.history.size as u64,
+            Limit::HistoryTtl => millis(self.history.ttl),
+            Limit::HistoryBytes => self.history.bytes as u64,
+            Limit::MidWindow => millis(self.mid.window),
+            Limit::MidsPerUser => self.mid.per_user as u64,
+            Limit::RoomsPerUser => self.limits.rooms_per_user as u64,
+            Limit::SessionsPerUser => self.limits.sessions_per_user as u64,
+            Limit::PresenceLimit => self.presence.limit as u64,
+        }
+    }
+}
+
+/// Writes the value of a limit as its setting reads it.
+pub(crate) fn show_limit(limit: Limit, number: u64) -> String {
+    match limit {
+        Limit::HistoryTtl | Limit::MidWindow => value::duration::show(&Duration::from_millis(number)),
+        Limit::HistoryBytes => value::bytes::show(&number.try_into().unwrap_or(usize::MAX)),
+        _ => number.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{Settings, keys};
+
+    fn from_variables(variables: &[(&str, &str)]) -> Config {
+        let variables = variables.iter().map(|(name, text)| (keys::find(name).unwrap().variable(), (*text).to_owned()));
+        Settings::default().environment(variables).unwrap().finish().unwrap()
+    }
+
+    #[test]
+    fn a_default_is_explicit_only_if_it_was_written() {
+        for (name, limit) in CLUSTER_LIMITS {
+            assert_eq!(from_variables(&[(name, "")]).explicit_limits(), [].into());
+            let written = from_variables(&[(name, keys::find(name).unwrap().default)]);
+            assert_eq!(written.explicit_limits(), [(limit, Limits::default().get(limit))].into());
+            assert_eq!(Config::read_back(&written.written()), Ok(written));
+        }
+    }
+
+    #[test]
+    fn a_field_that_an_application_changes_is_explicit() {
+        let mut config = Config::default();
+        config.history.size = 100_000;
+        assert_eq!(config.explicit_limits(), [(Limit::HistorySize, 100_000)].into());
+        assert_eq!(config.initial_limits().history_bytes, 400 << 20);
+    }
+
+    #[test]
+    fn every_setting_that_bounds_the_state_is_compared() {
+        let own = from_variables(&[("history.size", "5000"), ("history.ttl", "7d")]);
+        assert_eq!(own.limit_differences(&own.initial_limits()), [""; 0]);
+        let there = Limits { history_ttl_ms: 60_000, history_bytes: 1 << 20, ..Limits::from_fn(|_| 10) };
+        let found = own.limit_differences(&there);
+        assert_eq!(found.len(), CLUSTER_LIMITS.len(), "{found:?}");
+        assert_eq!(
+            found[..3],
+            [
+                "history.size is 5000 here and 10 there",
+                "history.ttl is 7d here and 1m there",
+                "history.bytes is not set here and 1MiB there"
+            ]
+        );
+    }
+
+    #[test]
+    fn limits_that_contradict_each_other_cause_warnings() {
+        assert_eq!(from_variables(&[("history.size", "100000")]).warnings(), [""; 0]);
+        for pair in [
+            [("history.size", "100000"), ("history.bytes", "4MiB")],
+            [("history.ttl", "1h"), ("session.ttl", "2h")],
+            [("limits.packet", "2KiB"), ("limits.text", "4KiB")],
+            [("limits.history-per-user", "2KiB"), ("limits.text", "4KiB")],
+        ] {
+            let warnings = from_variables(&pair).warnings().concat();
+            assert!(pair.iter().all(|(name, _)| warnings.contains(name)), "{pair:?}: {warnings}");
+        }
+    }
+}
