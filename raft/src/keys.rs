@@ -40,6 +40,8 @@
 //! | deletions | ns, room, position | [`crate::command::RoomEntry`]: the tombstone of a deleted message |
 //! | room changes | ns, room | [`crate::state::RoomChanges`]: counts of deletions and reactions |
 //! | trimmed authors | ns, room, slot | [`crate::state::AuthorDigests`] |
+//! | imports | ns, room | [`crate::state::ImportRecord`] |
+//! | import keys | ns, room, upper bound | a sorted page of the times and digests of imported messages |
 //! | read marks | ns, user, room | [`crate::state::StoredReadMark`] |
 //! | conversations | ns, room | [`crate::state::Conversation`]: the two users |
 //! | conversation users | ns, room, user | [`crate::state::ConversationUser`] |
@@ -123,6 +125,8 @@ pub enum Table {
     Deletions = 0x36,
     TrimmedAuthors = 0x37,
     DeletedMemberEvents = 0x38,
+    Imports = 0x3e,
+    ImportKeys = 0x3f,
     Mids = 0x40,
     MidOrder = 0x41,
     MidSummaries = 0x42,
@@ -297,6 +301,10 @@ pub fn room_entries_key_prefix(table: Table, ns: &Namespace, room: &Room) -> Key
 
 pub fn room_entry_key(table: Table, ns: &Namespace, room: &Room, position: Position) -> KeyBytes {
     TableKeyBuilder(per_room_key(table, ns, room)).push_number(position.0).finish()
+}
+
+pub fn import_page_key(ns: &Namespace, room: &Room, (at, digest): (Stamp, u64)) -> KeyBytes {
+    TableKeyBuilder(per_room_key(Table::ImportKeys, ns, room)).push_number(at).push_number(digest).finish()
 }
 
 pub fn member_event_counts_key(ns: &Namespace, room: &Room) -> KeyBytes {

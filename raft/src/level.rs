@@ -155,6 +155,8 @@ features! {
     DECLARED_LIMITS = 10;
     /// An append trims a bounded number of entries, and a sweep trims by size too.
     BOUNDED_TRIM = 10;
+    /// Operators import messages with their original times.
+    IMPORTS = 10;
 }
 
 /// A range of levels, both ends included.

@@ -19,6 +19,9 @@ mod dot_name_rewrite;
 mod emit;
 mod event_stream;
 mod handler_schemas;
+mod import;
+#[doc(hidden)]
+pub mod import_types;
 mod listener;
 mod loopback_guard;
 mod messages;

@@ -14,7 +14,7 @@ use super::{
     access_control, backup, client_count_history, cluster_membership, compaction, dashboard_page_and_cors,
     deploy_summary, dot_name_rewrite, emit, event_stream,
     handler_schemas::{HandlerWithSchemas, delete_route_with_schemas, get_route_with_schemas, post_route_with_schemas},
-    messages, node_actions, openapi, query_key_check,
+    import, messages, node_actions, openapi, query_key_check,
     request_response::AdminFailure,
     room_and_user_deletion, room_queries, session_queries, snapshot, state_dump, status, user_actions,
 };
@@ -121,6 +121,8 @@ pub static ROUTES: &[Route] = &[
         || delete_route_with_schemas(messages::delete_message)),
     mutating_route(DELETE, "/v1/rooms/{room}/messages/{id}/reactions", &["ns", "emoji", "user"], "Removes reactions to a message.",
         || delete_route_with_schemas(messages::remove_reactions)),
+    mutating_route(POST, "/v1/import", &[], "Imports messages with their original times, and notifies nobody.",
+        || post_route_with_schemas(import::import_messages)),
     read_only_route("/v1/sids", &["ns", "node", "user", "limit", "after", "consistency"], "Sessions.", || get_route_with_schemas(session_queries::list_sessions)),
     read_only_route("/v1/sids/{sid}", &["consistency"], "A session.", || get_route_with_schemas(session_queries::get_session)),
     read_only_route("/v1/users", &["ns", "prefix", "limit", "after", "consistency"], "Users with their counts.",

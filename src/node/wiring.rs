@@ -12,12 +12,7 @@ use moim_raft::{
 use tokio::time::Instant;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{
-    Node,
-    drain::Drainer,
-    settings_check::AccessSettingsChecker,
-    upgrade::InPlaceUpgradeState,
-};
+use super::{Node, drain::Drainer, settings_check::AccessSettingsChecker, upgrade::InPlaceUpgradeState};
 use crate::{
     auth::{Authenticator, operators::Operators},
     chat,

@@ -62,7 +62,14 @@ const BACKUP_EXCLUDED_TABLES: [Table; 29] = [
 const PER_USER_TABLES: [Table; 5] =
     [Table::JoinedRooms, Table::GrantedRooms, Table::ReadMarks, Table::UserConversations, Table::Blocks];
 /// Tables in which a room without members and entries still has rows.
-const PER_ROOM_TABLES: [Table; 4] = [Table::Rooms, Table::MemberEventCounts, Table::RoomChanges, Table::TrimmedAuthors];
+const PER_ROOM_TABLES: [Table; 6] = [
+    Table::Rooms,
+    Table::MemberEventCounts,
+    Table::RoomChanges,
+    Table::TrimmedAuthors,
+    Table::Imports,
+    Table::ImportKeys,
+];
 /// Rows of the table `meta` that are about nodes and their sessions.
 const NODE_META_KEYS: [&str; 5] = ["drain", "expected", "broadcasts", "compaction", "uncompacted"];
 
@@ -211,8 +218,10 @@ impl DurableRows {
         {
             let entries = match is_key_in_table(key, Table::RoomChanges) {
                 true => decode_state_value::<RoomChanges>(value)?.deletions,
-                false if is_key_in_table(key, Table::TrimmedAuthors) => 0,
-                false => decode_state_value::<MemberEventCounts>(value)?.entries,
+                false if is_key_in_table(key, Table::MemberEventCounts) => {
+                    decode_state_value::<MemberEventCounts>(value)?.entries
+                }
+                false => 0,
             };
             match entries {
                 0 => empty.rows.add(key, value),

@@ -7,6 +7,7 @@
 mod disk_use;
 mod effect;
 mod identifiers;
+mod import;
 mod limits;
 mod message_change;
 mod reply;
@@ -21,6 +22,7 @@ pub use self::{
     identifiers::{
         MID_CHARS_MAX, NAME_BYTES_MAX, Namespace, Position, Room, Sid, User, bytes_to_url_safe_chars, normalize_name,
     },
+    import::{ImportOutcome, ImportRefusal, ImportedMessage, RoomImport},
     limits::{ExplicitLimits, Limit, Limits},
     message_change::{EMOJI_BYTES_MAX, MessageChange, Reaction, ReactionFilter, Reactions, ReadMark},
     reply::{Refusal, Reply},
@@ -239,6 +241,8 @@ pub enum Command {
     DeclareLimits(ExplicitLimits),
     /// The same as [`Command::SetLimits`], with fencing: only if the cluster still has the limits `seen`.
     ChangeLimits { seen: Box<Limits>, limits: Box<Limits> },
+    /// Appends messages of another system to rooms, for an operator. It is idempotent, and notifies nobody.
+    Import(Vec<RoomImport>),
 }
 
 /// Priority of a command in its node's queue. Commands keep their order only within a lane.
@@ -334,6 +338,7 @@ impl Command {
 
             // Operators.
             Self::Post { text, fields, .. } => normal(POSTED_MESSAGES, text.len() + fields.len()),
+            Self::Import(rooms) => normal(IMPORTS, sum_item_bytes(rooms, RoomImport::bytes)),
             Self::Disconnect { .. } | Self::Unban { .. } => priority(BANS, 0),
             Self::Ban { reason, .. } => priority(BANS, reason.len()),
             Self::Grant { .. } | Self::Revoke { .. } => priority(GRANTS, 0),

@@ -48,6 +48,7 @@ impl State {
                 |state| state.refuse_ended_conversation(ns, room),
                 effects,
             ),
+            Command::Import(rooms) => Ok(Reply::Imported(self.import_messages(rooms))),
             Command::DeleteEntries { ns, room, entries } => self.delete_room_entries(ns, room, entries, effects),
             Command::DeleteRoom { ns, room } => self.delete_room(ns, room, effects),
             Command::DeleteUser { user } => self.delete_user(user, effects),

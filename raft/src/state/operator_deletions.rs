@@ -166,6 +166,7 @@ impl State {
             self.remove_oldest_entries_while(ns, room, &mut changes.trim_counters_mut(), &mut left, |_, _| true);
             self.put_room_change_counts(ns, room, &changes);
         }
+        left -= self.delete_import_keys(ns, room, left);
         if left == 0 {
             self.put_row(keys::room_row_key(ns, room), &record);
             self.put_row(keys::member_event_counts_key(ns, room), &events);

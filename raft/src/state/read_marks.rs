@@ -88,7 +88,7 @@ impl State {
         marks.filter(|(_, mark)| after < mark.position && mark.position <= upto).collect()
     }
 
-    /// Number of other users' messages after both the user's mark and its join; at most [`UNREAD_MAX`]. Zero for a user who
+    /// Number of other users' live messages after both the user's mark and its join; at most [`UNREAD_MAX`]. Zero for a user who
     /// is not a member.
     pub fn unread_count(&self, ns: &Namespace, user: &User, room: &Room) -> usize {
         self.unread_messages(ns, user, room).take(UNREAD_MAX).count()
@@ -98,7 +98,9 @@ impl State {
         // Below level 8, the first message of a direct conversation has the position of both joins.
         let before_join = self.joined_at(ns, user, room).map_or(Position(u64::MAX), |joined| Position(joined.0 - 1));
         let read = self.read_mark(ns, user, room).unwrap_or_default().max(before_join);
-        let above = self.entry_heads_newest_first(ns, room).take_while(move |head| head.position > read);
+        let above = self.live_ranges(ns, room, read, self.position).into_iter().rev().flat_map(move |(after, upto)| {
+            self.entry_heads_before(ns, room, Position(upto.0 + 1)).take_while(move |head| head.position > after)
+        });
         above.filter(move |head| head.is_message() && head.user != *user)
     }
 
@@ -114,9 +116,13 @@ impl State {
 
     /// The room's history, newest first. Texts are not decoded.
     pub(super) fn entry_heads_newest_first(&self, ns: &Namespace, room: &Room) -> impl Iterator<Item = EntryHead> {
+        self.entry_heads_before(ns, room, Position(u64::MAX))
+    }
+
+    fn entry_heads_before(&self, ns: &Namespace, room: &Room, before: Position) -> impl Iterator<Item = EntryHead> {
         let (rows, end) = (
             keys::room_entries_key_prefix(Table::History, ns, room),
-            keys::room_entry_key(Table::History, ns, room, Position(u64::MAX)),
+            keys::room_entry_key(Table::History, ns, room, before),
         );
         // The first byte of a value is its format.
         self.kv.scan_back(&rows, &end).filter_map(|(_, value)| codec::decode_leading_fields(value.get(1..)?).ok())

@@ -138,15 +138,14 @@ impl State {
             let changes = self.room_change_counts(ns, room);
             let floor =
                 self.last_trimmed_position(ns, room).max(changes.as_ref().map_or(Position(0), |changes| changes.floor));
-            let lists = [Some(Table::History), changes.as_ref().map(|_| Table::Deletions)];
             for (from, upto) in ranges {
                 if floor > *from {
                     return Err(ReplayRefusalReason::Trimmed);
                 }
-                for entry in lists
-                    .into_iter()
-                    .flatten()
-                    .flat_map(|list| self.room_entries_in_range(list, ns, room, *from, *upto))
+                let messages = self.live_ranges(ns, room, *from, *upto).into_iter().map(|live| (Table::History, live));
+                let lists = messages.chain(changes.as_ref().map(|_| (Table::Deletions, (*from, *upto))));
+                for entry in
+                    lists.flat_map(|(list, (from, upto))| self.room_entries_in_range(list, ns, room, from, upto))
                 {
                     budget.spend(1, entry.what.message().map_or(0, |content| content.bytes()))?;
                     replay.entries.push((room.clone(), entry));

@@ -276,6 +276,7 @@ impl State {
             self.oldest_cache.invalidate(&keys::room_entries_key_prefix(table, ns, room));
         }
         self.delete_trimmed_authors(ns, room);
+        self.delete_import_rows(ns, room);
         self.delete_conversation(ns, room);
     }
 }

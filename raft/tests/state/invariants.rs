@@ -6,6 +6,8 @@ mod app_sockets;
 mod batch_fencing;
 mod direct_messages;
 mod idempotent_publish;
+mod import;
+mod lowered_limits;
 mod message_changes;
 mod random_histories;
 mod replay;

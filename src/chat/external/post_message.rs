@@ -62,11 +62,26 @@ fn checked_post_command(
     message: IncomingMessage,
     bytes_max: usize,
 ) -> Result<Command, ChatRefusal> {
-    let IncomingMessage { text, fields, mid } = message.check_size(bytes_max)?;
-    if [&text, &fields].into_iter().any(|json| is_nested_too_deep(json)) {
+    let IncomingMessage { text, fields, mid } = check_size_and_depth(message, bytes_max)?;
+    Ok(Command::Post { ns, room, user, text, fields, mid })
+}
+
+/// Validates a text and an object of fields by the same rules as a client's.
+pub(crate) fn checked_content(
+    text: String,
+    fields: Option<&str>,
+    bytes_max: usize,
+) -> Result<IncomingMessage, ChatRefusal> {
+    let fields = fields.map_or(Ok(String::new()), parse_custom_fields)?;
+    check_size_and_depth(IncomingMessage { text, fields, mid: None }, bytes_max)
+}
+
+fn check_size_and_depth(message: IncomingMessage, bytes_max: usize) -> Result<IncomingMessage, ChatRefusal> {
+    let message = message.check_size(bytes_max)?;
+    if [&message.text, &message.fields].into_iter().any(|json| is_nested_too_deep(json)) {
         return Err(ChatRefusal::invalid_request(JSON_TOO_DEEP_MESSAGE));
     }
-    Ok(Command::Post { ns, room, user, text, fields, mid })
+    Ok(message)
 }
 
 /// The members of an object, as JSON without its braces.

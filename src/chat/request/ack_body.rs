@@ -59,6 +59,7 @@ impl AckEchoedFields {
                 | Reply::Reacted(_)
                 | Reply::Seated { .. }
                 | Reply::ReactionsRemoved(_)
+                | Reply::Imported(_)
                 | Reply::Unfinished,
                 _,
             ) => {

@@ -108,6 +108,16 @@ impl AdminClient {
         body: Option<&Value>,
     ) -> Result<T, CliError> {
         let sent = body.map(|body| body.to_string()).unwrap_or_default();
+        self.send_json_text(method, path, sent).await
+    }
+
+    /// The same as [`AdminClient::send_change_request`], for a body that is encoded already.
+    pub async fn send_json_text<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        sent: String,
+    ) -> Result<T, CliError> {
         let (status, body, address) =
             self.send_with_failover(method.clone(), path, sent.into(), MEMBERSHIP_CHANGE_TIMEOUT).await?;
         if status == StatusCode::NOT_FOUND {

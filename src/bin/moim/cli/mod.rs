@@ -12,6 +12,7 @@ mod config;
 mod drain;
 mod events;
 mod folder_owner;
+mod import;
 mod log_setup;
 mod node_membership;
 mod output;
@@ -47,10 +48,8 @@ struct Cli {
 }
 
 const HELP_EXAMPLES: &str = "\
-Examples:
-  moim dev                three nodes and a chat page, for a first try
-  moim serve --auth open  one node, alone
-
+Examples: moim dev                three nodes and a chat page, to try it
+          moim serve --auth open  one node, alone
 Exit codes: 0 done, 1 failed, 2 wrong usage or settings, 3 refused as unsafe";
 
 #[derive(Subcommand)]
@@ -81,6 +80,8 @@ enum MoimCommand {
     Backup(backup::BackupCommand),
     /// Begin a new cluster with a backup
     Restore(restore::RestoreCommand),
+    /// Import the messages of another chat from JSON Lines
+    Import(import::ImportCommand),
     /// Make and check the tokens of clients
     Token(token::TokenCommand),
     /// Measure a running cluster with real connections
@@ -189,6 +190,7 @@ async fn run_cli_subcommand(command: MoimCommand) -> Result<(), CliError> {
         MoimCommand::Compact(compact) => compact.run().await,
         MoimCommand::Backup(backup) => backup.run().await,
         MoimCommand::Restore(restore) => restore.run().await,
+        MoimCommand::Import(import) => import.run().await,
         MoimCommand::Bench(bench) => bench.run().await,
         MoimCommand::Token(token) => token.run(),
         MoimCommand::Config(config) => config.run(),

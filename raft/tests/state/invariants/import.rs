@@ -1,0 +1,76 @@
+//! Imported messages: they are stored once, are not live, and delete nothing.
+
+use moim_raft::command::{ImportOutcome, ImportRefusal, ImportedMessage, RoomImport};
+
+use super::*;
+
+const YESTERDAY: u64 = TEST_START_TIME_MS - DAY_MS;
+
+fn import(s: &mut StateTestDriver, total: u64, times: impl IntoIterator<Item = u64>) -> ImportOutcome {
+    let message =
+        |at| ImportedMessage { at, digest: 7, user: test_user("old"), text: "i".into(), fields: String::new() };
+    let messages = times.into_iter().map(message).collect();
+    let applied = s.apply(Command::Import(vec![RoomImport { ns: test_ns(), room: test_room("r"), total, messages }]));
+    assert_eq!(applied.effects, []);
+    let Reply::Imported(outcome) = applied.reply else { panic!("{applied:?}") };
+    outcome
+}
+
+#[test]
+fn imported_messages_are_neither_unread_nor_replayed() {
+    let mut s = StateTestDriver::at_newest_level(|_| {});
+    let (alice, bob) = (s.open_session("a", "alice"), s.open_session("b", "bob"));
+    let [_, offset] = [&alice, &bob].map(|by| s.join(by, "r").position);
+    assert_eq!(import(&mut s, 0, [YESTERDAY]).out_of_order, 0);
+    s.publish(&bob, "r", "1");
+    assert_eq!(import(&mut s, 0, [YESTERDAY + 1]).out_of_order, 1);
+    import(&mut s, 0, [YESTERDAY + 2]);
+    s.publish(&bob, "r", "2");
+    import(&mut s, 0, [YESTERDAY + 3]);
+    assert_eq!(s.history_texts("r"), ["+alice", "+bob", "i", "1", "i", "i", "2", "i"]);
+    assert_eq!(s.replay_session("a", offset).unwrap(), ["r:1", "r:2"]);
+    assert_eq!(s.state.unread_count(&test_ns(), &test_user("alice"), &test_room("r")), 2);
+}
+
+#[test]
+fn overlapping_imports_in_any_order_add_each_message_once() {
+    let mut s = StateTestDriver::at_newest_level(|_| {});
+    let mut known = std::collections::BTreeSet::new();
+    for step in [1, 996, 37, 500, 211, 37, 1] {
+        let times = (0..400).map(|n| YESTERDAY + n * step % 997);
+        let new = times.clone().filter(|at| known.insert(*at)).count() as u64;
+        let outcome = import(&mut s, 400, times);
+        assert_eq!((outcome.imported, outcome.skipped), (new, 400 - new));
+    }
+    assert_eq!(s.history_texts("r").len(), known.len());
+}
+
+#[test]
+fn import_stops_at_what_the_limits_would_delete() {
+    for (total, at, history_size, history_bytes, expected) in [
+        (2, YESTERDAY - 7 * DAY_MS, 9, 999, (1, ImportRefusal::TooOld)),
+        (2, YESTERDAY + 2 * DAY_MS, 9, 999, (1, ImportRefusal::InFuture)),
+        (2, YESTERDAY + 1, 1, 999, (0, ImportRefusal::TooManyMessages)),
+        (0, YESTERDAY + 1, 1, 999, (1, ImportRefusal::TooManyMessages)),
+        (2, YESTERDAY + 1, 9, 100, (1, ImportRefusal::TooManyBytes)),
+    ] {
+        let mut s =
+            StateTestDriver::at_newest_level(|limits| *limits = Limits { history_size, history_bytes, ..*limits });
+        let outcome = import(&mut s, total, [YESTERDAY, at]);
+        assert_eq!((outcome.imported, outcome.refusal.unwrap()), expected);
+        assert_eq!(s.history_texts("r").len() as u64, outcome.imported);
+    }
+}
+
+#[test]
+fn room_that_is_deleted_or_expires_leaves_no_rows() {
+    let (ns, room) = (test_ns(), test_room("r"));
+    for end in [Command::Sweep(vec![(ns.clone(), room.clone())]), Command::DeleteRoom { ns, room }] {
+        let mut s = StateTestDriver::at_newest_level(|_| {});
+        import(&mut s, 0, YESTERDAY..YESTERDAY + 990);
+        s.stamp += 8 * DAY_MS;
+        assert_eq!(import(&mut s, 0, [YESTERDAY]), ImportOutcome { skipped: 1, ..ImportOutcome::default() });
+        while s.apply_for_reply(end.clone()) == Reply::Unfinished {}
+        assert!(!s.state.pairs().any(|(key, _)| key[1..].starts_with(b"/\0r\0")));
+    }
+}

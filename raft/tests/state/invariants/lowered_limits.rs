@@ -1,0 +1,66 @@
+//! Declared limits, and the trimming that follows a lower one.
+
+use moim_raft::{command::Limit, level};
+
+use super::*;
+
+/// A room with 2500 messages, whose limits were lowered afterwards.
+fn lowered(level: level::Level, limits: Limits) -> (StateTestDriver, SessionEpoch) {
+    let mut s = StateTestDriver::with_limits(|limits| limits.history_size = 5000);
+    s.apply(Command::SetLevel(level));
+    let alice = s.open_session("a", "alice");
+    s.join(&alice, "r");
+    (0..2500).for_each(|_| _ = s.publish(&alice, "r", ""));
+    s.apply(Command::SetLimits(limits));
+    (s, alice)
+}
+
+fn entries(s: &StateTestDriver) -> u64 {
+    s.state.room(&test_ns(), &test_room("r")).unwrap().entries
+}
+
+#[test]
+fn lower_limit_is_reached_in_bounded_steps() {
+    for limits in [Limits { history_size: 10, ..Limits::default() }, Limits { history_bytes: 640, ..Limits::default() }]
+    {
+        let (mut s, alice) = lowered(level::BOUNDED_TRIM, limits);
+        s.publish(&alice, "r", "");
+        assert_eq!(entries(&s), 2401);
+        for left in [1401, 401, 10] {
+            s.apply(Command::Sweep(s.state.stale_rooms(None, 10).0));
+            assert_eq!(entries(&s), left);
+        }
+        assert_eq!(s.state.stale_rooms(None, 10).0, []);
+    }
+}
+
+#[test]
+fn earlier_level_trims_only_at_an_append() {
+    let (mut s, alice) = lowered(level::BOUNDED_TRIM - 1, Limits::default());
+    s.apply(Command::Sweep(vec![(test_ns(), test_room("r"))]));
+    assert_eq!(entries(&s), 2500);
+    s.publish(&alice, "r", "");
+    assert_eq!(entries(&s), 1000);
+}
+
+#[test]
+fn edit_causes_no_sweep() {
+    let mut s = StateTestDriver::at_newest_level(|limits| limits.history_bytes = 200);
+    let by = s.open_session("a", "alice");
+    s.join(&by, "r");
+    let [_, message] = ["1", "2"].map(|text| s.publish(&by, "r", text).position);
+    let edit = Command::Edit { by, room: test_room("r"), message, text: "x".repeat(200), fields: String::new() };
+    assert!(matches!(s.apply_for_reply(edit), Reply::Edited { .. }));
+    assert_eq!(s.state.stale_rooms(None, 10).0, []);
+}
+
+#[test]
+fn declarations_and_changes_of_limits_are_fenced() {
+    let mut s = StateTestDriver::at_newest_level(|limits| limits.history_size = 5000);
+    s.apply(Command::DeclareLimits([(Limit::HistorySize, 10)].into()));
+    assert!(s.state.declared_limits(1).is_some());
+    s.start_node(1);
+    assert_eq!(s.state.declared_limits(1), None);
+    s.apply(Command::ChangeLimits { seen: Box::default(), limits: Box::default() });
+    assert_eq!(s.state.limits().history_size, 5000);
+}
