@@ -157,6 +157,8 @@ features! {
     BOUNDED_TRIM = 10;
     /// Operators import messages with their original times.
     IMPORTS = 10;
+    /// The deletion of a user takes its rooms in batches, and a replay reads only the rooms that were left since its offset.
+    BOUNDED_WORK = 10;
 }
 
 /// A range of levels, both ends included.

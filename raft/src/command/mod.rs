@@ -278,7 +278,11 @@ impl Command {
 
     /// Approximate size of this command in a batch, in bytes.
     pub fn size(&self) -> usize {
-        COMMAND_BASE_BYTES + self.properties().payload_bytes
+        COMMAND_BASE_BYTES + self.payload_bytes()
+    }
+
+    pub(crate) fn payload_bytes(&self) -> usize {
+        self.properties().payload_bytes
     }
 
     /// The table of commands. It has no wildcard, so a command without a row does not compile.

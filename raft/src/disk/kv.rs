@@ -14,6 +14,7 @@
 //!   were taken. Equal contents have equal hashes.
 
 mod cache;
+mod cost;
 mod merged_scan;
 
 use std::{
@@ -27,6 +28,8 @@ use smallvec::SmallVec;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use cache::CheckpointRowCache;
+pub use cost::Cost;
+use cost::CostMeter;
 pub use merged_scan::{KeyRange, Scan};
 
 use super::checkpoint::{CheckpointReader, SledBytes};
@@ -117,6 +120,7 @@ pub struct Kv {
     /// Cache of the checkpoint's pairs. A `RefCell` is enough, because all readers hold the lock of the state.
     cache: RefCell<CheckpointRowCache>,
     sum: KvTotals,
+    meter: CostMeter,
 }
 
 /// The checksum of the pairs, and their growth in bytes.
@@ -144,6 +148,7 @@ pub struct ChangedValue<'a> {
     value: &'a mut ValueBytes,
     bytes: &'a mut usize,
     sum: &'a mut KvTotals,
+    meter: &'a mut CostMeter,
 }
 
 impl ChangedValue<'_> {
@@ -152,6 +157,7 @@ impl ChangedValue<'_> {
     }
 
     pub fn replace(self, value: &[u8]) {
+        self.meter.count_write(self.key, Some(self.value.len()), Some(value.len()));
         self.sum.remove(self.key, self.value);
         self.sum.add(self.key, value);
         *self.bytes = *self.bytes + value.len() - self.value.len();
@@ -189,6 +195,12 @@ impl Kv {
     }
 
     pub fn get(&self, key: &[u8]) -> Option<KvBytes<'_>> {
+        let value = self.find(key);
+        self.meter.count_read(key, value.as_deref().unwrap_or_default());
+        value
+    }
+
+    fn find(&self, key: &[u8]) -> Option<KvBytes<'_>> {
         for layer in self.overlays_newest_first() {
             if let Some(known) = layer.map.get(key) {
                 return known.as_deref().map(KvBytes::Memory);
@@ -207,7 +219,8 @@ impl Kv {
     }
 
     pub fn has(&self, key: &[u8]) -> bool {
-        self.get(key).is_some()
+        self.meter.count_read(key, &[]);
+        self.find(key).is_some()
     }
 
     pub fn put(&mut self, key: KeyBytes, value: ValueBytes) {
@@ -217,9 +230,8 @@ impl Kv {
         }
         let mut sum = self.sum;
         sum.add(&key, &value);
-        if let Some(old) = self.get(&key) {
-            sum.remove(&key, &old);
-        }
+        let before = self.get(&key).inspect(|old| sum.remove(&key, old)).map(|old| old.len());
+        self.meter.count_write(&key, before, Some(value.len()));
         self.sum = sum;
         self.record_change(key, Some(value));
     }
@@ -227,7 +239,8 @@ impl Kv {
     /// Like [`Kv::put`], for a key that is known not to exist. It saves the search, which is expensive in the
     /// checkpoint.
     pub fn put_new(&mut self, key: KeyBytes, value: ValueBytes) {
-        debug_assert!(!self.has(&key), "the hash would count it twice");
+        debug_assert!(self.find(&key).is_none(), "the hash would count it twice");
+        self.meter.count_write(&key, None, Some(value.len()));
         self.sum.add(&key, &value);
         self.overlay.set(key, Some(value));
     }
@@ -241,7 +254,8 @@ impl Kv {
     pub fn value_in_overlays<'a>(&'a mut self, key: &'a [u8]) -> Option<ChangedValue<'a>> {
         let Overlay { map, bytes, .. } = &mut self.overlay;
         let value = map.get_mut(key)?.as_mut()?;
-        Some(ChangedValue { key, value, bytes, sum: &mut self.sum })
+        self.meter.count_read(key, value);
+        Some(ChangedValue { key, value, bytes, sum: &mut self.sum, meter: &mut self.meter })
     }
 
     /// Deletes a key; true if it existed.
@@ -249,6 +263,7 @@ impl Kv {
         let mut sum = self.sum;
         let Some(old) = self.get(key) else { return false };
         sum.remove(key, &old);
+        self.meter.count_write(key, Some(old.len()), None);
         drop(old);
         self.sum = sum;
         match self.checkpoint.is_none() && self.frozen.is_empty() {
@@ -285,6 +300,11 @@ impl Kv {
     /// Net change of the bytes of all keys and values since this view was made.
     pub fn growth(&self) -> i64 {
         self.sum.growth
+    }
+
+    /// Cost of all work since this view was opened.
+    pub fn cost(&self) -> Cost {
+        self.meter.total()
     }
 
     /// Memory that changes take until a checkpoint holds them, roughly.
@@ -325,7 +345,7 @@ impl Kv {
     }
 
     fn scan_layers(&self, range: KeyRange<'_>, back: bool) -> Scan<'_> {
-        let mut scan = Scan::new(back);
+        let mut scan = Scan::new(back, &self.meter);
         if !merged_scan::is_empty_range(range) {
             self.overlays_newest_first().for_each(|layer| scan.add_layer(layer.rows(range, back)));
             if let Some(checkpoint) = &self.checkpoint {

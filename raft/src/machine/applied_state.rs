@@ -7,7 +7,7 @@
 use std::{
     collections::VecDeque,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use super::Play;
 use crate::{
     codec::{self, EnvelopeKind},
-    command::{Batch, Command, Effect, NodeId},
+    command::{Batch, Command, Effect, NodeId, User},
     disk::{
         checkpoint::{AppliedPoint, LoadedCheckpoint},
         kv::Kv,
@@ -28,12 +28,14 @@ use crate::{
     level::{Level, Levels},
     propose::{Proposals, Ticket},
     raft::{EncodedBatch, LogEntry, LogId, StoredMembership},
-    state::{AppliedCommand, BatchOutcome, State},
+    state::{AppliedCommand, BatchOutcome, Cost, State},
     wire::{WireLogId, WireStoredMembership},
 };
 
 /// Number of applied indexes whose state hash is remembered.
 const STATE_HASHES_KEPT: usize = 1024;
+
+type CostObserver = Box<dyn Fn(&User, Cost) + Send + Sync>;
 
 /// The applied state of this node. Many read it; only [`super::StateMachine`] changes it.
 pub struct Replica {
@@ -48,6 +50,7 @@ pub struct Replica {
     /// False while a start applies entries that an earlier start had already applied: they are not played again.
     playing: AtomicBool,
     refuses_gaps: AtomicBool,
+    pub(crate) cost_observer: OnceLock<CostObserver>,
 }
 
 pub(super) struct ReplicaInner {
@@ -98,7 +101,17 @@ impl Replica {
         let inner = Mutex::new(ReplicaInner { state, applied, membership, hashes });
         let applied = watch::channel(applied.map_or(0, |id| id.index)).0;
         let failed = watch::channel(None).0;
-        Ok(Self { node, inner, applied, proposals, levels, failed, playing: false.into(), refuses_gaps: false.into() })
+        Ok(Self {
+            node,
+            inner,
+            applied,
+            proposals,
+            levels,
+            failed,
+            playing: false.into(),
+            refuses_gaps: false.into(),
+            cost_observer: OnceLock::new(),
+        })
     }
 
     /// Reads the applied state. The closure must be short: apply waits for it.
@@ -177,9 +190,12 @@ impl Replica {
             EntryPayload::Blank => None,
         };
         batch.iter().try_for_each(|batch| self.check_batch_levels_known(batch))?;
+        // Entries from before this start are not charged, because they may span hours.
+        let observer = self.cost_observer.get().filter(|_| self.playing.load(Ordering::Relaxed));
+        let charge = |user, cost| observer.into_iter().for_each(|observer| observer(&user, cost));
         let outcome = {
             let mut inner = self.lock();
-            let outcome = batch.as_ref().map(|batch| inner.state.apply(batch));
+            let outcome = batch.as_ref().map(|batch| inner.state.apply_and_charge(batch, charge));
             inner.record_applied(id);
             outcome
         };

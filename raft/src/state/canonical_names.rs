@@ -19,7 +19,13 @@ impl State {
         }
     }
 
-    /// The user that a name refers to: the normalized name, unless a user with exactly this name is known.
+    /// The user that a name refers to in a namespace: the normalized name, unless exactly this name is known there or banned.
+    pub fn canonical_user_in(&self, ns: &Namespace, user: User) -> User {
+        let is_known = || self.kv.has(&keys::ban_row_key(&user)) || self.is_user_known_in_namespace(ns, &user);
+        user.normalized().filter(|_| !is_known()).unwrap_or(user)
+    }
+
+    /// The same as [`State::canonical_user_in`], for an operator's request about all namespaces. It may read each of them.
     pub fn canonical_user(&self, user: User) -> User {
         match user.normalized() {
             Some(normalized) if !self.is_known_user(&user) => normalized,

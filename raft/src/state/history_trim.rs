@@ -151,12 +151,15 @@ impl State {
     }
 
     /// Removes any entry. The floor stays, so a replay does not count the entry as missing.
+    ///
+    /// The list has no entry below `first`, which is advanced. So a series of calls steps over each deleted row only once.
     pub(super) fn remove_room_entry(
         &mut self,
         ns: &Namespace,
         room: &Room,
         list: &mut HistoryTrimCounters,
         entry: &RoomEntry,
+        first: &mut Position,
     ) {
         self.kv.delete(&keys::room_entry_key(list.table, ns, room, entry.position));
         self.activity_cache.invalidate(ns, room);
@@ -166,7 +169,9 @@ impl State {
             self.delete_message_change_rows(ns, room, entry.position, false);
         }
         self.oldest_cache.invalidate(&keys::room_entries_key_prefix(list.table, ns, room));
-        *list.oldest = untrimmed_room_entries(&self.kv, ns, room, list).next().map_or(0, |old| old.at);
+        let after = Position(first.0.saturating_sub(1)).max(*list.floor);
+        let oldest = self.room_rows_after::<RoomEntry>(list.table, ns, room, after).next();
+        (*first, *list.oldest) = oldest.map_or((*first, 0), |oldest| (oldest.position, oldest.at));
     }
 
     /// Removes the oldest entry; its position becomes the list's floor.

@@ -108,7 +108,7 @@ impl State {
     }
 
     /// Positions of the room's changes after a position, each with its message.
-    fn change_index_after(
+    pub(super) fn change_index_after(
         &self,
         ns: &Namespace,
         room: &Room,

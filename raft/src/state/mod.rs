@@ -25,6 +25,7 @@ mod access_facts;
 mod blocks;
 mod canonical_names;
 pub mod clock_shifts;
+mod command_cost;
 mod compaction_requests;
 mod conversation_activity_cache;
 mod conversation_list;
@@ -41,6 +42,7 @@ mod history_sweep;
 mod history_trim;
 mod import;
 mod import_keys;
+mod left_rooms;
 pub mod listing;
 mod member_events;
 mod member_notices;
@@ -52,6 +54,7 @@ mod name_set;
 mod node_incarnations;
 mod oldest_entry_cache;
 mod operator_deletions;
+mod page_size;
 mod predecessor_clusters;
 mod presence;
 mod presence_changes;
@@ -77,6 +80,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 pub use clock_shifts::Shifts;
+pub use command_cost::Growth;
 use conversation_activity_cache::ActivityCache;
 pub use conversation_visibility::ConversationUser;
 pub use deduplication::{MidRecord, MidSummary};
@@ -94,6 +98,7 @@ pub use name_set::NameSet;
 pub use node_incarnations::Node;
 use oldest_entry_cache::OldestEntryCache;
 pub use operator_deletions::UserEntryScanCursor;
+pub use page_size::PageStart;
 pub use predecessor_clusters::Predecessor;
 pub use profile::Profile;
 pub use reactions::EmojiTally;
@@ -106,9 +111,10 @@ pub use stored_broadcasts::{AudienceRecord, BroadcastTotals, StoredBroadcast};
 pub use trimmed_messages::AuthorDigests;
 pub use user_events::UserEventLog;
 
+pub use crate::disk::kv::Cost;
 use crate::{
     codec,
-    command::{Batch, Command, Effect, Incarnation, Limits, NodeId, Position, Refusal, Reply, Stamp},
+    command::{Batch, Command, Effect, Incarnation, Limits, NodeId, Position, Refusal, Reply, Stamp, User},
     disk::kv::{KeyBytes, Kv, Scan, ValueBytes},
     error::Error,
     keys,
@@ -233,12 +239,22 @@ impl State {
 
     /// Applies one log entry.
     pub fn apply(&mut self, batch: &Batch) -> BatchOutcome {
+        self.apply_and_charge(batch, |_, _| {})
+    }
+
+    /// The same as [`State::apply`]. `charge` gets the cost of each command that a client has requested, with its user.
+    pub fn apply_and_charge(&mut self, batch: &Batch, mut charge: impl FnMut(User, Cost)) -> BatchOutcome {
         if let Err(skipped) = self.admit_batch(batch) {
             return BatchOutcome::Skipped(skipped);
         }
         self.clock = self.clock_after_stamp(batch.stamp);
         let proposer = Proposer { node: batch.node, incarnation: batch.incarnation };
-        let applied = batch.commands.iter().map(|command| self.apply_command(proposer, command)).collect();
+        let mut applied = Vec::with_capacity(batch.commands.len());
+        for command in &batch.commands {
+            let (payers, before) = (self.payers(command), self.kv.cost());
+            applied.push(self.apply_command(proposer, command));
+            payers.split(self.kv.cost() - before, &mut charge);
+        }
         self.put_row(keys::meta_row_key("position"), &self.position.clone());
         self.put_row(keys::meta_row_key("clock"), &self.clock.clone());
         BatchOutcome::Applied(applied)
@@ -272,6 +288,7 @@ impl State {
     /// Raises the level. A lower one changes nothing, because it may be a late command of a leader.
     fn raise_cluster_level(&mut self, level: Level) -> Result<Reply, Refusal> {
         if self.level.is_none_or(|now| now < level) {
+            self.record_unlogged_leaves(level);
             self.level = Some(level);
             self.put_row(keys::meta_row_key("level"), &level);
         }

@@ -5,7 +5,7 @@
 //!   clients that were disconnected learn of the deletion too. It is in the history below level 6, and in a separate
 //!   list since.
 //! - A deletion does not count as a loss: it never makes a replay incomplete.
-//! - One command deletes a bounded number of rows of a room, because apply waits for it.
+//! - One command deletes a bounded number of rows of a room or a user, because apply waits for it.
 
 use std::{collections::BTreeSet, ops::Bound};
 
@@ -19,7 +19,7 @@ use crate::{
     level,
 };
 
-/// Largest number of rows that one command deletes of a room, or of a user's conversations.
+/// Largest number of rows that one command deletes of a room, or of a user's memberships or conversations.
 const DELETE_BATCH_ROWS: usize = 500;
 
 /// Cursor of a scan for a user's entries or reactions.
@@ -40,8 +40,9 @@ impl State {
         self.put_row(keys::room_row_key(ns, room), &record);
         self.store_conversation_users(ns, room, None);
         let (mut messages, mut member_events) = (0, 0);
+        let (mut first_message, mut first_event) = (Position(0), Position(0));
         for position in entries {
-            if self.delete_message(ns, room, *position) {
+            if self.delete_message(ns, room, *position, &mut first_message) {
                 // Each entry needs a position of its own, also when one command writes several.
                 self.position.0 += u64::from(messages > 0);
                 messages += 1;
@@ -58,7 +59,7 @@ impl State {
                         )
                     }
                 }
-            } else if self.delete_member_event(ns, room, *position) {
+            } else if self.delete_member_event(ns, room, *position, &mut first_event) {
                 member_events += 1;
             }
         }
@@ -71,20 +72,20 @@ impl State {
     }
 
     /// Returns false if there is no such message.
-    fn delete_message(&mut self, ns: &Namespace, room: &Room, position: Position) -> bool {
+    fn delete_message(&mut self, ns: &Namespace, room: &Room, position: Position, first: &mut Position) -> bool {
         let Some((message, mut record)) = self.message(ns, room, position).zip(self.room(ns, room)) else {
             return false;
         };
-        self.remove_room_entry(ns, room, &mut record.trim_counters_mut(), &message);
+        self.remove_room_entry(ns, room, &mut record.trim_counters_mut(), &message, first);
         self.put_row(keys::room_row_key(ns, room), &record);
         true
     }
 
     /// Returns false if there is no such join or leave.
-    fn delete_member_event(&mut self, ns: &Namespace, room: &Room, position: Position) -> bool {
+    fn delete_member_event(&mut self, ns: &Namespace, room: &Room, position: Position, first: &mut Position) -> bool {
         let entry: Option<RoomEntry> = self.get_row(&keys::room_entry_key(Table::MemberEvents, ns, room, position));
         let Some((event, mut events)) = entry.zip(self.member_event_counts(ns, room)) else { return false };
-        self.remove_room_entry(ns, room, &mut events.trim_counters_mut(), &event);
+        self.remove_room_entry(ns, room, &mut events.trim_counters_mut(), &event, first);
         self.put_row(keys::member_event_counts_key(ns, room), &events);
         if self.cluster_supports(level::PRESENCE_REPLAY) && position > self.last_deleted_member_event(ns, room) {
             self.put_row(keys::per_room_key(Table::DeletedMemberEvents, ns, room), &position);
@@ -212,15 +213,11 @@ impl State {
     pub(super) fn delete_user(&mut self, user: &User, effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
         self.disconnect_user(user, effects)?;
         let mut left = DELETE_BATCH_ROWS;
+        let mut rooms_left = if self.cluster_supports(level::BOUNDED_WORK) { DELETE_BATCH_ROWS } else { usize::MAX };
         for ns in self.namespaces_in_tables(&[Table::Rooms, Table::UserSessions, Table::Blocks]) {
-            for room in self.rooms_of_user(&ns, user) {
-                self.position.0 += 1;
-                self.remove_member(&ns, user, &room, effects);
-            }
-            for (room, MembershipSpans { spans, .. }) in self.all_membership_spans(&ns, user) {
-                let ends = spans.iter().filter_map(|span| span.left);
-                ends.for_each(|left| _ = self.kv.delete(&keys::leave_index_key(&ns, &room, left)));
-                self.kv.delete(&keys::former_member_key(&ns, user, &room));
+            self.delete_memberships(&ns, user, &mut rooms_left, effects);
+            if rooms_left == 0 {
+                return Ok(Reply::Unfinished);
             }
             self.kv.delete(&keys::dropped_spans_key(&ns, user));
             self.kv.delete(&keys::per_user_key(Table::Blocks, &ns, user));
@@ -228,6 +225,22 @@ impl State {
         }
         self.delete_all_mids(user);
         Ok(if left == 0 { Reply::Unfinished } else { Reply::Done })
+    }
+
+    /// Ends a user's memberships, and then deletes their spans. Each of these steps counts against `left`.
+    fn delete_memberships(&mut self, ns: &Namespace, user: &User, left: &mut usize, effects: &mut Vec<Effect>) {
+        for room in self.rooms_of_user(ns, user).into_iter().take(*left) {
+            *left -= 1;
+            self.position.0 += 1;
+            self.remove_member(ns, user, &room, effects);
+        }
+        let former: Vec<_> = self.former_memberships(ns, user).take(*left).collect();
+        *left -= former.len();
+        for (room, MembershipSpans { spans, .. }) in former {
+            let ends = spans.iter().filter_map(|span| span.left);
+            ends.for_each(|end| _ = self.kv.delete(&keys::leave_index_key(ns, &room, end)));
+            self.kv.delete(&keys::former_member_key(ns, user, &room));
+        }
     }
 
     /// Scans the next `limit` entries of all rooms for the user's messages, joins and leaves. Returns them, and a

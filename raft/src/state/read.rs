@@ -248,18 +248,16 @@ impl State {
         self.room_rows_after(table, ns, room, after).take_while(move |entry: &RoomEntry| entry.position <= upto)
     }
 
-    /// All rooms in which the user is or was a member, each with the membership spans.
-    pub(super) fn all_membership_spans(&self, ns: &Namespace, user: &User) -> Vec<(Room, MembershipSpans)> {
-        let present = self.rooms_of_user(ns, user).into_iter().filter_map(|room| {
-            let spans = self.get_row(&keys::room_member_key(ns, &room, user))?;
-            Some((room, spans))
-        });
+    /// The rooms that the user has left, each with the membership spans.
+    pub(super) fn former_memberships(
+        &self,
+        ns: &Namespace,
+        user: &User,
+    ) -> impl Iterator<Item = (Room, MembershipSpans)> {
         let prefix = keys::former_member_key_prefix(ns, user);
-        let past = self.kv.scan(&prefix);
-        let past = past.filter_map(|(key, spans)| {
+        self.kv.scan(&prefix).filter_map(move |(key, spans)| {
             Some((Room::new(keys::last_text_in_key(&prefix, &key)?)?, decode_state_value_or_panic(&spans)))
-        });
-        present.chain(past).collect()
+        })
     }
 
     /// End of the user's latest membership span, in any room, whose row was deleted.
@@ -270,6 +268,12 @@ impl State {
     /// Namespaces in which there is a room or a session.
     pub fn namespaces(&self) -> Vec<Namespace> {
         self.namespaces_in_tables(&[Table::Rooms, Table::UserSessions])
+    }
+
+    /// True if there is a room or a session in this namespace.
+    pub fn has_namespace(&self, ns: &Namespace) -> bool {
+        let has_row = |table| self.kv.scan(&keys::namespace_key_prefix(table, ns)).next().is_some();
+        has_row(Table::Rooms) || has_row(Table::UserSessions)
     }
 
     /// Namespaces that have a row in one of these tables.

@@ -104,7 +104,7 @@ impl State {
         if self.last_dropped_membership_end(&session.ns, &session.user).max(session.forgotten) > offset {
             return Err(ReplayRefusalReason::Trimmed);
         }
-        let spans = self.all_membership_spans(&session.ns, &session.user);
+        let spans = self.membership_spans_since(session, offset).ok_or(ReplayRefusalReason::Trimmed)?;
         let mut user_events = self.user_events_after(session, offset, &spans).ok_or(ReplayRefusalReason::Trimmed)?;
         let received = self.session_receiving_ranges(session, spans, &user_events, (offset, seam))?;
         let replay = self.replay_ranges(session, &received, (offset, seam), limit)?;

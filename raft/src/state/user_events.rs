@@ -91,8 +91,8 @@ impl State {
         }
     }
 
-    /// The events of a session's user after an offset, in any order; `None` if some were trimmed. `spans` are all
-    /// membership spans of the user.
+    /// The events of a session's user after an offset, in any order; `None` if some were trimmed. `spans` include
+    /// those of the user's current rooms.
     pub(super) fn user_events_after(
         &self,
         Session { ns, user, .. }: &Session,
@@ -102,10 +102,7 @@ impl State {
         if !self.cluster_supports(level::USER_EVENTS) {
             return Some(Vec::new());
         }
-        let log = Some(self.user_event_log(ns, user)).filter(|log| log.floor <= offset)?;
-        let stored =
-            log.kept_numbers().rev().filter_map(|number| self.get_row(&keys::user_event_key(ns, user, number)));
-        let stored: Vec<UserEvent> = stored.take_while(|event: &UserEvent| event.position > offset).collect();
+        let stored = self.stored_user_events_after(ns, user, offset)?;
         let ended = stored.iter().filter_map(|event| match &event.change {
             UserChange::Left { room, joined, .. } if *joined > offset => Some((*joined, room.clone())),
             _ => None,
@@ -117,6 +114,19 @@ impl State {
         let joins =
             ended.chain(current).map(|(position, room)| UserEvent { position, change: UserChange::Joined(room) });
         Some(joins.chain(stored.iter().cloned()).collect())
+    }
+
+    /// The events of the user's log after an offset, newest first; `None` if some were trimmed.
+    pub(super) fn stored_user_events_after(
+        &self,
+        ns: &Namespace,
+        user: &User,
+        offset: Position,
+    ) -> Option<Vec<UserEvent>> {
+        let log = Some(self.user_event_log(ns, user)).filter(|log| log.floor <= offset)?;
+        let stored =
+            log.kept_numbers().rev().filter_map(|number| self.get_row(&keys::user_event_key(ns, user, number)));
+        Some(stored.take_while(|event: &UserEvent| event.position > offset).collect())
     }
 
     fn user_event_log(&self, ns: &Namespace, user: &User) -> UserEventLog {

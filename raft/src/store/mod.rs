@@ -46,7 +46,7 @@ use crate::{
         progress::ProgressMonitor,
         raft_handle::RaftHandle,
     },
-    command::{Command, Incarnation, Limits, NodeId, NodeInfo, Stamp},
+    command::{Command, Incarnation, Limits, NodeId, NodeInfo, Stamp, User},
     disk::{checkpoint::SledHealth, folder_marker, identity::ClusterId, log::Log, snapshot::Snapshots, space},
     error::{Error, Result},
     level::{self, Level},
@@ -58,7 +58,7 @@ use crate::{
     observe::Observer,
     propose::{Proposals, Ticket},
     raft::Peer,
-    state::{AppliedCommand, State},
+    state::{AppliedCommand, Cost, State},
 };
 
 #[doc(hidden)]
@@ -360,6 +360,12 @@ impl Store {
     /// Sets the observer that receives events for metrics. May be called once.
     pub fn set_observer(&self, observer: Observer) {
         self.0.proposals.observer.set(observer);
+    }
+
+    /// Sets the observer that receives the cost of each command of a client, on whichever node that is. It runs inside apply,
+    /// before the command's ticket is resolved, so it must not read the state. May be called once.
+    pub fn set_cost_observer(&self, observer: impl Fn(&User, Cost) + Send + Sync + 'static) {
+        _ = self.0.replica.cost_observer.set(Box::new(observer));
     }
 
     /// Liveness of another node: the time since anything arrived from it, and since one of its connections ended.

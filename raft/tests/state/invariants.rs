@@ -4,6 +4,7 @@
 mod access;
 mod app_sockets;
 mod batch_fencing;
+mod cost;
 mod direct_messages;
 mod idempotent_publish;
 mod import;

@@ -2,7 +2,7 @@
 
 use std::{cmp::Ordering, iter::Peekable, ops::Bound};
 
-use super::KvBytes;
+use super::{CostMeter, KvBytes};
 
 /// Begin and end of a range of keys.
 pub type KeyRange<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
@@ -14,11 +14,12 @@ pub struct Scan<'a> {
     /// The layers, newest first.
     layers: Vec<Peekable<Box<dyn Iterator<Item = KvLayerRow<'a>> + 'a>>>,
     reverse: bool,
+    meter: &'a CostMeter,
 }
 
 impl<'a> Scan<'a> {
-    pub(super) fn new(back: bool) -> Self {
-        Self { layers: Vec::with_capacity(4), reverse: back }
+    pub(super) fn new(back: bool, meter: &'a CostMeter) -> Self {
+        Self { layers: Vec::with_capacity(4), reverse: back, meter }
     }
 
     /// Adds the next older layer, whose rows are in the order of the scan.
@@ -57,8 +58,12 @@ impl<'a> Iterator for Scan<'a> {
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            if let (key, Some(value)) = self.next_row()? {
-                return Some((key, value));
+            match self.next_row()? {
+                (key, Some(value)) => {
+                    self.meter.count_read(&key, &value);
+                    return Some((key, value));
+                }
+                (key, None) => self.meter.count_tombstone(&key),
             }
         }
     }

@@ -1,0 +1,54 @@
+//! Counts the bytes that are stored and read. All rows pass here, so a new table or command is counted by itself.
+//!
+//! The counts belong to one node. They depend on its caches and checkpoints, so `apply` must never decide by them.
+
+use std::{cell::Cell, ops::Sub};
+
+/// Bytes that a stored row takes besides its key and value, roughly.
+const STORED_ROW_OVERHEAD_BYTES: usize = 64;
+/// Bytes that take about as long to copy and encode as one row takes to find.
+const READ_ROW_OVERHEAD_BYTES: usize = 256;
+
+/// Cost of some work on the state, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Cost {
+    /// Net growth of the state. Negative if more was deleted than written.
+    pub stored: i64,
+    pub read: u64,
+}
+
+impl Sub for Cost {
+    type Output = Self;
+
+    fn sub(self, earlier: Self) -> Self {
+        Self { stored: self.stored - earlier.stored, read: self.read - earlier.read }
+    }
+}
+
+/// Running total of the cost. A `Cell` is enough, because all readers hold the lock of the state.
+#[derive(Debug, Default)]
+pub(super) struct CostMeter {
+    stored: Cell<i64>,
+    read: Cell<u64>,
+}
+
+impl CostMeter {
+    pub fn total(&self) -> Cost {
+        Cost { stored: self.stored.get(), read: self.read.get() }
+    }
+
+    /// Counts a change of a row by the lengths of its value. `None` stands for no row.
+    pub fn count_write(&self, key: &[u8], before: Option<usize>, after: Option<usize>) {
+        let size = |value: Option<usize>| value.map_or(0, |value| STORED_ROW_OVERHEAD_BYTES + key.len() + value) as i64;
+        self.stored.set(self.stored.get() + size(after) - size(before));
+    }
+
+    pub fn count_read(&self, key: &[u8], value: &[u8]) {
+        self.read.set(self.read.get() + (READ_ROW_OVERHEAD_BYTES + key.len() + value.len()) as u64);
+    }
+
+    /// Counts a deleted row that a scan has to step over.
+    pub fn count_tombstone(&self, key: &[u8]) {
+        self.read.set(self.read.get() + key.len() as u64);
+    }
+}
