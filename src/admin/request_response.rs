@@ -193,7 +193,7 @@ impl FromRequestParts<Arc<Node>> for AdminReadRequest {
 /// Refuses a namespace that clients cannot connect to.
 pub fn require_served_namespace(node: &Node, ns: &Namespace) -> Result<(), AdminFailure> {
     // A namespace that is no longer served may still have data in the state.
-    if node.chat.hub.serves(ns.as_str()) || node.store.read(|state| state.namespaces().contains(ns)) {
+    if node.chat.hub.serves(ns.as_str()) || node.store.read(|state| state.has_namespace(ns)) {
         return Ok(());
     }
     let served = node.config.namespaces.join(", ");

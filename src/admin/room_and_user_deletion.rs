@@ -5,6 +5,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use axum::extract::State;
+use futures_util::future::join_all;
 use http::StatusCode;
 use moim_raft::{
     command::{Command, Position, Reply},
@@ -117,8 +118,11 @@ async fn scan_rooms_and_delete(
         deleted += found.len();
         let mut by_room: BTreeMap<RoomName, Vec<Position>> = BTreeMap::new();
         found.into_iter().for_each(|(room, position)| by_room.entry(room).or_default().push(position));
-        for (room, positions) in by_room {
-            match propose_and_await_play(node, delete(room, positions)).await {
+        // The commands are proposed together, so that they share a commit.
+        let commands =
+            by_room.into_iter().map(|(room, positions)| propose_and_await_play(node, delete(room, positions)));
+        for outcome in join_all(commands).await {
+            match outcome {
                 // The entries may have been trimmed meanwhile.
                 Err(failure) if failure.status != StatusCode::NOT_FOUND => return Err(failure),
                 _ => {}

@@ -87,15 +87,28 @@ pub struct RoomList {
 
 #[derive(Serialize, JsonSchema)]
 struct RoomRow {
-    room: Room,
-    members: u64,
+    #[serde(flatten)]
+    summary: RoomSummary,
     /// Sessions that receive the room's messages.
     sids: usize,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct RoomSummary {
+    room: Room,
+    members: u64,
     /// Number of entries in its history.
     entries: u64,
     /// The users of a direct conversation. Left out for any other room.
     #[serde(skip_serializing_if = "Option::is_none")]
     direct: Option<Vec<User>>,
+}
+
+impl RoomSummary {
+    fn of(state: &State, ns: &Namespace, room: Room, record: &RoomRecord) -> Self {
+        let direct = state.conversation(ns, &room).map(|conversation| conversation.users);
+        Self { members: record.members, entries: state.count_entries(ns, &room, record), direct, room }
+    }
 }
 
 impl RoomRow {
@@ -110,9 +123,7 @@ impl RoomRow {
             count_in_batches(store, |state, after| state.count_silenced_sids(ns, &room, after, STATE_SCAN_BATCH_ROWS));
         // Sessions may come and go between these counts, so the subtraction must not underflow.
         let sids = (sids + entered.await).saturating_sub(silent.await);
-        let (entries, direct) =
-            store.read(|state| (state.count_entries(ns, &room, record), state.conversation(ns, &room)));
-        Self { room, members: record.members, sids, entries, direct: direct.map(|conversation| conversation.users) }
+        Self { summary: store.read(|state| RoomSummary::of(state, ns, room, record)), sids }
     }
 }
 
@@ -139,7 +150,7 @@ pub async fn list_rooms(read: AdminReadRequest) -> AdminReadResult<RoomList> {
 #[schemars(rename = "OneRoom")]
 pub struct RoomDetailsResponse {
     #[serde(flatten)]
-    row: RoomRow,
+    summary: RoomSummary,
     ns: Namespace,
     users: Vec<MemberPresence>,
     /// Sessions of these users. The first page also has the sessions that entered the room individually.
@@ -177,8 +188,7 @@ fn node_name(state: &State, id: NodeId) -> String {
     state.node(id).map_or_else(|| id.to_string(), |node| node.info.name)
 }
 
-/// `GET /v1/rooms/{room}?ns=&limit=&after=`: a room, with its users in pages. The total number of sessions is counted
-/// slightly later than the rest.
+/// `GET /v1/rooms/{room}?ns=&limit=&after=`: a room, with its users in pages. A page reads only its own users.
 pub async fn get_room(
     PathNameExtractor(name): PathNameExtractor,
     read: AdminReadRequest,
@@ -212,6 +222,6 @@ pub async fn get_room(
     let (users, next) = members.await.data;
     sids.sort_by(|a, b| a.sid.cmp(&b.sid));
     sids.dedup_by(|a, b| a.sid == b.sid);
-    let row = RoomRow::of(store, &ns, room.clone(), record, &mut SessionCounts::default()).await;
-    Ok(found.map(|_| RoomDetailsResponse { row, ns, users, sids, next }))
+    let summary = store.read(|state| RoomSummary::of(state, &ns, room.clone(), record));
+    Ok(found.map(|_| RoomDetailsResponse { summary, ns, users, sids, next }))
 }

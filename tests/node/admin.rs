@@ -235,3 +235,12 @@ async fn stalled_request_does_not_block_shutdown() {
     assert_eq!(&status, b"HTTP/1.1 100");
     node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn page_of_a_room_has_its_own_sessions_and_no_count_of_all() {
+    let node = SingleNodeFixture::start().await;
+    let _members = [node.connect_client("ada", &["lobby"]).await, node.connect_client("bob", &["lobby"]).await];
+    let (_, page) = node.try_admin_get("/v1/rooms/lobby?limit=1").await.expect("a response");
+    assert_eq!([r#""sids":"#, r#""sid":"#].map(|key| page.matches(key).count()), [1, 1], "{page}");
+    node.stop().await;
+}
