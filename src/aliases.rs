@@ -18,6 +18,7 @@ use crate::{
             middleware::Middleware,
             socket_handlers::{ConnectPhase, OnEvent, SocketHandlers},
         },
+        budget::UserBudgets,
         delivery::{
             lost_sessions::PendingSessionLosses,
             seat::{AckOrderSlot, Seat, SeatGone, SeatWriteOutcome},
@@ -27,7 +28,6 @@ use crate::{
         request::{
             app_event::{AppHandlerEvent, SocketEnd},
             event_queue::ClientEvent,
-            history_quota::HistoryQuota,
             read_marks::PendingReadMarks,
         },
         wire::{
@@ -129,7 +129,7 @@ pub mod chat {
         };
     }
     pub mod growth {
-        pub use crate::chat::request::history_quota::HistoryQuota as HistoryGrowth;
+        pub use crate::chat::budget::UserBudgets as HistoryGrowth;
     }
     pub mod loss {
         pub use crate::chat::delivery::lost_sessions::PendingSessionLosses as Losses;
@@ -402,8 +402,9 @@ impl SocketEnd {
 }
 
 #[rustfmt::skip]
-impl HistoryQuota {
-    #[doc(hidden)] pub fn take(&self, user: &User, bytes: usize, now: Instant, grows: impl FnOnce() -> bool) -> bool { self.try_charge(user, bytes, now, grows) }
+impl UserBudgets {
+    #[doc(hidden)] pub fn new(bytes: usize) -> Self { Self::with_limits(bytes, 0, Default::default()) }
+    #[doc(hidden)] pub fn take(&self, user: &User, bytes: usize, now: Instant, grows: impl FnOnce() -> bool) -> bool { !grows() || self.of(user).try_charge_stored(bytes as u64, now) }
 }
 
 #[rustfmt::skip]

@@ -17,7 +17,7 @@ use super::{
     mutation_helpers::{BodyWithExample, EmptyResponseData, JsonBody, MutationResponse, propose_and_await_play},
     request_response::{AdminFailure, AdminReadRequest, PathNameExtractor, QueryParams},
     room_queries::AdminReadResult,
-    user_actions::{parse_canonical_room, parse_canonical_user},
+    user_actions::{parse_canonical_room, parse_canonical_user_in},
 };
 use crate::{
     chat::{
@@ -185,7 +185,7 @@ pub async fn post_message(
 ) -> Result<MutationResponse<PostMessageResponse>, AdminFailure> {
     let ns = params.served_namespace(&node)?;
     let room = parse_canonical_room(&node, &ns, &name)?;
-    let user = body.user.map_or(Ok(User::SERVER), |UncheckedName(name)| parse_canonical_user(&node, &name))?;
+    let user = body.user.map_or(Ok(User::SERVER), |UncheckedName(name)| parse_canonical_user_in(&node, &ns, &name))?;
     let detail = format!("user: {}", user.name().unwrap_or("(server)"));
     let fields = body.fields.as_deref().map(RawValue::get);
     let posted = ExternalMessage { ns, room, user, text: body.text.get(), fields, mid: body.mid };
@@ -250,7 +250,7 @@ pub async fn remove_reactions(
     let (ns, message) = (params.served_namespace(&node)?, parse_message_id(&id)?);
     let room = parse_canonical_room(&node, &ns, &name)?;
     // An empty value is refused. If it counted as missing, a script with an unset variable would remove all reactions.
-    let user = params.get("user").map(|name| parse_canonical_user(&node, name)).transpose()?;
+    let user = params.get("user").map(|name| parse_canonical_user_in(&node, &ns, name)).transpose()?;
     let emoji = params.get("emoji").map(|emoji| parse_emoji(emoji).map_err(AdminFailure::bad_request)).transpose()?;
     let command = Command::RemoveReactions { ns, room, message, filter: Box::new(ReactionFilter { emoji, user }) };
     match propose_and_await_play(&node, command).await?.reply {

@@ -49,7 +49,8 @@ impl SessionRow {
 /// `GET /v1/sids?ns=&node=&user=&limit=&after=`
 pub async fn list_sessions(read: AdminReadRequest) -> AdminReadResult<SessionList> {
     let (ns, limit) = (read.ns()?, read.params.page_limit()?);
-    let user = read.params.parse_name("user", |text| User::new(text))?.map(|user| read.node.chat.canonical_user(user));
+    let user =
+        read.params.parse_name("user", |text| User::new(text))?.map(|user| read.node.chat.canonical_user_in(&ns, user));
     let after = read.params.parse_value("after", "the id of a session", Sid::parse)?;
     let node = read.params.get("node");
     let found = read.read_page(after, limit, |state, after, limit| {

@@ -231,8 +231,16 @@ pub async fn list_bans(read: AdminReadRequest) -> AdminReadResult<BanList> {
 
 /// The user that an operator means with this name.
 pub(super) fn parse_canonical_user(node: &Node, name: &str) -> Result<User, AdminFailure> {
-    let user = User::new(name).ok_or_else(|| AdminFailure::bad_request(invalid_name_message("a user's name", name)))?;
-    Ok(node.chat.canonical_user(user))
+    Ok(node.chat.canonical_user(parse_user(name)?))
+}
+
+/// The user that an operator means with this name in one namespace.
+pub(super) fn parse_canonical_user_in(node: &Node, ns: &Namespace, name: &str) -> Result<User, AdminFailure> {
+    Ok(node.chat.canonical_user_in(ns, parse_user(name)?))
+}
+
+fn parse_user(name: &str) -> Result<User, AdminFailure> {
+    User::new(name).ok_or_else(|| AdminFailure::bad_request(invalid_name_message("a user's name", name)))
 }
 
 /// The room that an operator means with this name.
@@ -249,7 +257,8 @@ fn parse_membership_request(
 ) -> Result<(Namespace, User, Room), AdminFailure> {
     let ns = params.served_namespace(node)?;
     let room = parse_canonical_room(node, &ns, &body.room.0)?;
-    Ok((ns, parse_canonical_user(node, name)?, room))
+    let user = parse_canonical_user_in(node, &ns, name)?;
+    Ok((ns, user, room))
 }
 
 /// Returns the user's sessions in all namespaces, at least as new as this request.

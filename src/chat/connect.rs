@@ -175,6 +175,9 @@ impl Chat {
         }
         transport.substitute_outbound_packet(connect_reply::connect_reply_substitution(socket.ns(), socket.id, reply));
         attachment.seat.set_token_expiry_and_key(client.expires, client.signing_key);
+        if client.guest {
+            socket.extensions.insert(self.growth.bind_guest(&attachment.seat.user, transport.client_address().ip()));
+        }
         event_queue::register_socket_handlers(self, socket, transport, attachment.seat.clone(), client.rights.clone());
         socket.extensions.insert(AdmissionOutcomeCell::new(AdmissionOutcome::Seat(attachment)));
         Ok(())

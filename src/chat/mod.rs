@@ -16,6 +16,7 @@
 //! | `app` | the application's handlers, as the chat calls them |
 //! | `delivery` | the way from the log to the sockets: player, seats, and the end of a seat |
 //! | `wire` | payloads, events and refusals as JSON |
+//! | `budget` | what the requests of one user may store and read |
 //!
 //! | a client sends | the chat does |
 //! | --- | --- |
@@ -40,7 +41,7 @@
 //! | 1 | `raft/src/level.rs` | a row for the feature. If the highest level is released, use the next one |
 //! | 2 | `raft/src/command/mod.rs` | a variant at the end of `Command`, and its row in `properties`: level, lane and size |
 //! | 3 | `raft/src/command/effect.rs` | a variant of `Effect`: what the player needs to know |
-//! | 4 | `raft/src/state/dispatch.rs` | the arm that applies the command |
+//! | 4 | `raft/src/state/dispatch.rs` | the arm that applies the command. `command_cost.rs` beside it names the session that is charged |
 //! | 5 | `src/protocol/client_events.rs` | a row with the name, the action for the access rule (`raft/src/access.rs`), ability, level and example, and the `Ability` if it is new |
 //! | 6 | `src/chat/request/dispatch.rs` | the arm that reads the payload and makes the command |
 //! | 7 | `src/chat/delivery/seats/play.rs` | the arm that writes the effect to the seats. `wire/server_events.rs` has the encoders |
@@ -56,6 +57,7 @@
 //! - A client that was away gets the event only if the state keeps it for `raft/src/state/replay.rs`, and `connect/replay.rs` encodes it.
 
 pub(crate) mod app;
+pub(crate) mod budget;
 #[doc(hidden)]
 pub mod connect;
 pub(crate) mod delivery;
@@ -75,9 +77,10 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::{
     app::AppHandlers,
+    budget::{UserBudget, UserBudgets},
     connect::connect_rate::{ConnectLimiter, UnservedNamespaceLimiter},
     delivery::{lost_sessions::PendingSessionLosses, seats::Seats},
-    request::{history_quota::HistoryQuota, read_marks::PendingReadMarks},
+    request::read_marks::PendingReadMarks,
     wire::server_events::EventEncoder,
 };
 use crate::{auth::Authenticator, client::Transports, config::Ability, observe::metrics::Metrics, socketio::Hub};
@@ -96,8 +99,8 @@ pub struct ChatState {
     pub auth: Authenticator,
     pub store: Store,
     pub seats: Arc<Seats>,
-    /// The per-user history quota (`limits.history-per-user`).
-    pub growth: HistoryQuota,
+    /// The budget of each user.
+    pub growth: UserBudgets,
     pub transports: Transports,
     /// Lost sessions that are not in the log yet.
     pub losses: PendingSessionLosses,
@@ -167,7 +170,19 @@ impl ChatState {
         rooms.iter().filter(|room| !is_direct(room)).map(Room::as_str).collect()
     }
 
-    /// The user that a name refers to.
+    pub(crate) fn budget_of(&self, user: &User) -> Arc<UserBudget> {
+        self.growth.of(user)
+    }
+
+    /// The user that a name refers to in a namespace.
+    pub(crate) fn canonical_user_in(&self, ns: &Namespace, user: User) -> User {
+        match user.normalized() {
+            Some(_) => self.store.read(|state| state.canonical_user_in(ns, user)),
+            None => user,
+        }
+    }
+
+    /// The user that a name refers to, for an operator's request about all namespaces.
     pub fn canonical_user(&self, user: User) -> User {
         match user.normalized() {
             Some(_) => self.store.read(|state| state.canonical_user(user)),

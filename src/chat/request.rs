@@ -7,12 +7,11 @@
 //! | --- | --- |
 //! | `event_queue` | queues the events of one socket for its worker |
 //! | `app_event` | dispatches an event to the application's handler, if there is one |
-//! | this one | checks an event against its row in the [table of events](crate::protocol::EventKind) |
+//! | this one | checks an event against its row in the [table of events](crate::protocol::EventKind), and against its user's budget |
 //! | `access_checks` | checks an event against the access rule |
 //! | `dispatch` | the action for each kind of event |
 //! | `queries`, `read_marks`, `token_renewal`, `store_profile` | the actions that are more than one command |
 //! | `ack_body`, `ack_writer` | the content of a command's ack; writes acks and `moim:error` events |
-//! | `history_quota` | limits the history that one user adds |
 
 mod access_checks;
 mod ack_body;
@@ -20,7 +19,6 @@ mod ack_writer;
 pub mod app_event;
 mod dispatch;
 pub(crate) mod event_queue;
-pub mod history_quota;
 mod queries;
 pub mod read_marks;
 mod store_profile;
@@ -28,7 +26,7 @@ mod token_renewal;
 
 use std::{sync::Arc, time::Instant};
 
-use moim_raft::{Ticket, command::Command};
+use moim_raft::{Ticket, command::Command, state::State};
 use serde_json::value::RawValue;
 
 use self::{
@@ -39,19 +37,21 @@ use self::{
 use super::{
     Chat,
     app::SocketHandlers,
+    budget::UserBudget,
     delivery::{message_trace, seat::Seat},
     wire::{
         payload::EventPayload,
-        refusal::{ChatRefusal, QUORUM_UNAVAILABLE, UNSUPPORTED_BY_CLUSTER},
+        refusal::{BUDGET_EXHAUSTED, ChatRefusal, QUORUM_UNAVAILABLE, UNSUPPORTED_BY_CLUSTER},
     },
 };
-use crate::{auth::Rights, json, protocol::EventKind, socketio::AckHandle};
+use crate::{auth::Rights, json, limits::limit_hits::ClientLimit, protocol::EventKind, socketio::AckHandle};
 
 /// Processes the events of one socket.
 pub(super) struct EventWorker {
     pub chat: Chat,
     pub seat: Arc<Seat>,
     acks: Arc<AckWriter>,
+    budget: Arc<UserBudget>,
     pub rights: Arc<Rights>,
     /// The application's handlers on this socket.
     pub app: Option<Arc<SocketHandlers>>,
@@ -60,6 +60,7 @@ pub(super) struct EventWorker {
 impl EventWorker {
     /// Processes one event. Its command may still be in flight when this returns.
     pub async fn process_event(&mut self, event: ClientEvent) {
+        self.budget.throttle().await;
         let ClientEvent { json, is_binary, ack } = event;
         let (name, payload) = event_name_and_payload(&json);
         let (chat, ns) = (self.chat.clone(), self.seat.ns.clone());
@@ -93,23 +94,46 @@ impl EventWorker {
         self.app.as_ref().is_none_or(|app| !app.of.without_chat)
     }
 
-    /// Proposes a command to the log. Its ack is written when the command is played.
+    /// Reads the state, and charges the user for it.
+    fn read_state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
+        self.budget.read_state(&self.chat.store, read)
+    }
+
+    /// Proposes a command to the log, if the user's budget allows it. Its ack is written when the command is played.
     async fn propose(&self, command: Command, subject: AckEchoedFields, event: String, ack: AckHandle) {
         let slot = self.seat.begin_command().await;
-        let (acks, ns, chat) = (self.acks.clone(), self.seat.ns.clone(), self.chat.clone());
+        let growth = || self.read_state(|state| state.expected_growth(&command));
+        let Ok(reservation) = self.budget.reserve(command.size(), growth).await else {
+            self.count_budget_refusal();
+            return self.acks.write_ack(slot, &event, ack, Err(BUDGET_EXHAUSTED));
+        };
+        let (acks, ns, chat, budget) =
+            (self.acks.clone(), self.seat.ns.clone(), self.chat.clone(), self.budget.clone());
         let (sid, arrived_at) = (self.seat.holder.sid.clone(), Instant::now());
         let ticket = Ticket::new(move |outcome| {
+            drop(reservation);
             let result = match outcome {
                 Ok(applied) => {
                     chat.metrics.count_if_new_message(applied);
                     message_trace::trace_message_acked(applied, sid.as_str(), arrived_at);
-                    subject.ack_body(&chat.store, &ns, &applied.reply)
+                    subject.ack_body(&chat.store, &budget, &ns, &applied.reply)
                 }
                 Err(_) => Err(QUORUM_UNAVAILABLE),
             };
             acks.write_ack(slot, &event, ack, result);
         });
         self.chat.store.propose(command, ticket);
+    }
+
+    fn count_budget_refusal(&self) {
+        if let Some(refused) = self.chat.metrics.limit_hits.record(ClientLimit::HistoryPerUser) {
+            let user = self.seat.user.as_str();
+            tracing::warn!(
+                user,
+                refused,
+                "a user stores more than limits.history-per-user allows; requests are refused"
+            );
+        }
     }
 
     pub(super) async fn send_ack(&self, event: &str, ack: AckHandle, result: Result<Box<RawValue>, ChatRefusal>) {

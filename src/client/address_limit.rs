@@ -129,7 +129,7 @@ impl Drop for AddressSlotGuard {
 
 /// True if an address belongs to this machine or a private network, including the shared range of clouds
 /// (100.64.0.0/10).
-fn is_private_address(client: IpAddr) -> bool {
+pub(crate) fn is_private_address(client: IpAddr) -> bool {
     match client {
         IpAddr::V4(v4) => {
             let [a, b, ..] = v4.octets();

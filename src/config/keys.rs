@@ -188,8 +188,8 @@ keys! {
     "limits.connections-per-address" = "12000", limits.connections_per_address as count "N": "Connections of one client address to one node; IPv6 addresses count by /64";
     "limits.handshakes" = "5000", limits.handshakes as count "N": "Clients that connect to one node a second; further ones are queued";
     "limits.events" = "1000", limits.events as count "N": "Events of one connection a second; ten seconds' worth, or 1000, may come at once";
-    "limits.bytes" = "8MiB", limits.bytes as bytes "SIZE": "Bytes that are read from one connection a second";
-    "limits.history-per-user" = "32MiB", limits.history_per_user as bytes "SIZE": "Bytes by which one user may make histories grow in an hour, on one node";
+    "limits.bytes" = "8MiB", limits.bytes as bytes "SIZE": "Bytes that are read from one connection a second; a user may read four times as many of the state, and at least 32MiB";
+    "limits.history-per-user" = "32MiB", limits.history_per_user as bytes "SIZE": "Bytes by which one user may make the state grow in an hour: messages, joins, reactions and all else";
     "limits.idle" = "620s", limits.idle as duration "TIME": "Time for which an unused connection is kept; must be longer than the balancer keeps it (Google Cloud: 600s)";
     "limits.queue-bytes" = "1MiB", limits.queue_bytes as bytes "SIZE": "Bytes queued for one socket before it is cut off";
     "disk.warn" = "80%", disk.warn as percent "PERCENT": "Used part of the data folder's disk above which the node warns; never while 4 GiB are free";

@@ -257,9 +257,10 @@ pub struct Limits {
     /// Rate limit for events of one connection, per second. One that sends more is throttled, and then gets the error
     /// `rate_limited`.
     pub events: usize,
-    /// Rate limit for bytes of one connection, per second. One that sends more is throttled.
+    /// Rate limit for bytes of one connection, per second. One that sends more is throttled. So is a user that reads more
+    /// than four times as many bytes of the state, and more than 32 MiB.
     pub bytes: usize,
-    /// Quota of bytes by which one user may make histories grow in an hour, on this node. Further messages get the
+    /// Budget of bytes by which one user may make the state grow in an hour. Further requests that add to it get the
     /// error `rate_limited`.
     pub history_per_user: usize,
     /// Idle timeout of a connection without a request.

@@ -159,7 +159,7 @@ impl Cluster {
     }
 
     /// The node, once it has started in its cluster.
-    pub(super) async fn wait_for_chat(&self) -> Result<Chat, CallError> {
+    pub(crate) async fn wait_for_chat(&self) -> Result<Chat, CallError> {
         let late = |_| CallError::transient("this node does not run, or has not joined its cluster yet");
         timeout(NODE_START_TIMEOUT, self.wait_for_node()).await.map_err(late)?
     }

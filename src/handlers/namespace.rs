@@ -102,7 +102,7 @@ impl Namespace {
     pub async fn join(&self, user: &str, room: &str) -> Result<u64, CallError> {
         let (user, room) = (parse_user(user)?, parse_room(room)?);
         let (chat, ns) = self.wait_for_serving_node().await?;
-        let (user, room) = (chat.canonical_user(user), chat.canonical_room(&ns, room));
+        let (user, room) = (chat.canonical_user_in(&ns, user), chat.canonical_room(&ns, room));
         match chat.commit_external_change(Command::Grant { ns, user, room }).await?.reply {
             Reply::Joined { count } => Ok(count),
             other => Err(CallError::transient(format!("the log gave an unexpected reply: {other:?}"))),
@@ -116,7 +116,7 @@ impl Namespace {
     pub async fn leave(&self, user: &str, room: &str) -> Result<(), CallError> {
         let (user, room) = (parse_user(user)?, parse_room(room)?);
         let (chat, ns) = self.wait_for_serving_node().await?;
-        let (user, room) = (chat.canonical_user(user), chat.canonical_room(&ns, room));
+        let (user, room) = (chat.canonical_user_in(&ns, user), chat.canonical_room(&ns, room));
         match chat.commit_external_change(Command::Revoke { ns, user, room }).await {
             Ok(_) | Err(ExternalChangeError::Refused(Refusal::NotMember)) => Ok(()),
             Err(why) => Err(why.into()),
@@ -164,7 +164,7 @@ impl Namespace {
         let json = serde_json::to_string(message).map_err(|why| CallError::refused("bad_request", why))?;
         let room = parse_room(room)?;
         let (chat, ns) = self.wait_for_serving_node().await?;
-        let (user, room) = (chat.canonical_user(user), chat.canonical_room(&ns, room));
+        let (user, room) = (chat.canonical_user_in(&ns, user), chat.canonical_room(&ns, room));
         let command = post_command_from_json(ns, room, user, &json, chat.settings.text_bytes_max)?;
         let has_mid = matches!(command, Command::Post { mid: Some(_), .. });
         match chat.post_message(command, "(the application)").await {
@@ -212,7 +212,7 @@ impl Namespace {
     /// The rooms that a user is a member of, in the order of their names.
     pub fn rooms(&self, user: &str) -> Vec<String> {
         let rooms = User::new(user)
-            .and_then(|user| self.read_state(|state, ns| state.rooms_of_user(ns, &state.canonical_user(user))));
+            .and_then(|user| self.read_state(|state, ns| state.rooms_of_user(ns, &state.canonical_user_in(ns, user))));
         rooms.unwrap_or_default().iter().map(|room| room.as_str().to_owned()).collect()
     }
 
@@ -248,7 +248,7 @@ impl Namespace {
 
     /// True if a client of the user is connected, or was a moment ago (`presence.grace`).
     pub fn is_online(&self, user: &str) -> bool {
-        let online = |user| self.read_state(|state, ns| state.is_online(ns, &state.canonical_user(user)));
+        let online = |user| self.read_state(|state, ns| state.is_online(ns, &state.canonical_user_in(ns, user)));
         User::new(user).and_then(online).unwrap_or(false)
     }
 

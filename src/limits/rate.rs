@@ -8,6 +8,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+const NANOS_PER_SECOND: u128 = 1_000_000_000;
+
 /// Time zero of all meters.
 static RATE_METER_EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 
@@ -21,8 +23,16 @@ pub struct RateLimit {
 
 impl RateLimit {
     fn cost_nanos(self, amount: u64) -> u64 {
-        amount.saturating_mul(1_000_000_000) / self.per_second.max(1)
+        saturate(u128::from(amount) * NANOS_PER_SECOND / u128::from(self.per_second.max(1)))
     }
+}
+
+fn saturate(number: u128) -> u64 {
+    u64::try_from(number).unwrap_or(u64::MAX)
+}
+
+fn nanos_since_epoch(now: Instant) -> u64 {
+    saturate(now.saturating_duration_since(*RATE_METER_EPOCH).as_nanos())
 }
 
 /// Amount that one client or one node has spent, stored as the moment (in nanoseconds) at which it would have been
@@ -40,7 +50,7 @@ impl RateMeter {
         wait_max: Duration,
         now: Instant,
     ) -> Option<Duration> {
-        let now = now.saturating_duration_since(*RATE_METER_EPOCH).as_nanos() as u64;
+        let now = nanos_since_epoch(now);
         let (cost, burst) = (rate.cost_nanos(amount), rate.cost_nanos(rate.burst));
         let mut wait = Duration::ZERO;
         let spent = self.0.fetch_update(Relaxed, Relaxed, |level| {
@@ -51,9 +61,30 @@ impl RateMeter {
         spent.is_ok().then_some(wait)
     }
 
+    /// Spends `amount`, even beyond the burst. This is for a cost that is known only afterwards.
+    pub(crate) fn spend(&self, amount: u64, rate: RateLimit, now: Instant) {
+        self.spend_and_get_delay(amount, rate, Duration::MAX, now);
+    }
+
+    /// Takes back `amount`. No more than the whole burst becomes available.
+    pub(crate) fn refund(&self, amount: u64, rate: RateLimit) {
+        _ = self.0.fetch_update(Relaxed, Relaxed, |level| Some(level.saturating_sub(rate.cost_nanos(amount))));
+    }
+
+    /// Amount that was spent and is not replenished yet.
+    pub(crate) fn spent(&self, rate: RateLimit, now: Instant) -> u64 {
+        let nanos = self.0.load(Relaxed).saturating_sub(nanos_since_epoch(now));
+        saturate(u128::from(nanos) * u128::from(rate.per_second) / NANOS_PER_SECOND)
+    }
+
+    /// Time until the spent amount is within the burst.
+    pub(crate) fn delay(&self, rate: RateLimit, now: Instant) -> Duration {
+        Duration::from_nanos(rate.cost_nanos(self.spent(rate, now).saturating_sub(rate.burst)))
+    }
+
     /// True if the whole burst is available again.
     pub fn is_replenished(&self, now: Instant) -> bool {
-        self.0.load(Relaxed) <= now.saturating_duration_since(*RATE_METER_EPOCH).as_nanos() as u64
+        self.0.load(Relaxed) <= nanos_since_epoch(now)
     }
 }
 

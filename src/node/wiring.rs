@@ -18,8 +18,8 @@ use crate::{
     chat,
     chat::{
         Chat,
+        budget::UserBudgets,
         delivery::{graceful_close, lost_sessions::PendingSessionLosses, player::PlayObservers, seats::Seats},
-        request::history_quota::HistoryQuota,
         wire::server_events::EventEncoder,
     },
     client::{
@@ -68,13 +68,16 @@ impl Node {
             connections_per_user: config.limits.connections_per_user,
             handshakes: config.limits.handshakes,
         };
-        let growth = HistoryQuota::new(config.limits.history_per_user);
+        let budgets =
+            UserBudgets::with_limits(config.limits.history_per_user, config.limits.bytes, metrics.limit_hits.clone());
+        let charged = budgets.clone();
+        store.set_cost_observer(move |user, cost| charged.of(user).charge_command(cost, std::time::Instant::now()));
         let allowed = ClientRateLimits::new(config.limits.events, config.limits.bytes, metrics.limit_hits.clone());
         let chat = Chat(Arc::new(chat::ChatState {
             auth,
             store: store.clone(),
             seats,
-            growth,
+            growth: budgets,
             transports: Transports::new(allowed),
             losses: PendingSessionLosses::default(),
             marks: Default::default(),

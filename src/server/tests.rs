@@ -1,3 +1,7 @@
+// Its WebSocket client comes with this feature.
+#[cfg(feature = "cli")]
+mod user_budget;
+
 use std::time::Duration;
 
 use moim_raft::{

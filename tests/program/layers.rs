@@ -12,7 +12,7 @@ const MODULE_LAYER_ORDER: [(&str, &str); 6] = [
         "json limits tls http_client packet workarounds client peer socketio protocol config auth observe chat handlers \
          node web admin server aliases",
     ),
-    ("src/chat", "wire delivery app request connect external"),
+    ("src/chat", "budget wire delivery app request connect external"),
     (
         "src/client",
         "pending_work_tracker protocol_mismatch_warnings address rate_limit address_limit polling_id request gzip library_quirks transport proxy engineio accept",

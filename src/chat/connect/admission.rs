@@ -57,7 +57,7 @@ impl Chat {
                 Err(Refusal::ForNow) => return Err(ConnectRefusal::Cut),
             }
             if let Some(user) = state.user.take() {
-                (client.user, client.guest) = (self.canonical_user(parse_user(&user)?), false);
+                (client.user, client.guest) = (self.canonical_user_in(&client.ns, parse_user(&user)?), false);
             }
         }
         socket.extensions.insert(AdmittedData(std::mem::take(&mut state.lock().data)));

@@ -47,7 +47,7 @@ impl Chat {
         }?;
         // Only authenticated clients count against the rate limit, so nobody else can delay them.
         self.throttle_connect(&self.turns, pid).await?;
-        Ok(IdentifiedClient { user: self.canonical_user(client.user), ..client })
+        Ok(IdentifiedClient { user: self.canonical_user_in(&client.ns, client.user), ..client })
     }
 
     async fn authenticate_by_hook(

@@ -83,6 +83,11 @@ impl Seats {
         self.tables.lock().seats.values().map(|record| record.seat.clone()).collect()
     }
 
+    /// Number of seats that receive in a room.
+    pub(crate) fn count_in_room(&self, ns: &Namespace, room: &Room) -> usize {
+        self.tables.lock().by_room.get(&(ns.clone(), room.clone())).map_or(0, |seats| seats.len())
+    }
+
     pub fn node(&self) -> NodeId {
         self.node
     }

@@ -123,7 +123,7 @@ impl EmitRequest {
     pub async fn send(mut self, chat: &Chat) -> Result<EmitResponse, ChatRefusal> {
         self.check()?;
         self.rooms = self.rooms.into_iter().map(|room| chat.canonical_room(&self.ns, room)).collect();
-        self.users = self.users.into_iter().map(|user| chat.canonical_user(user)).collect();
+        self.users = self.users.into_iter().map(|user| chat.canonical_user_in(&self.ns, user)).collect();
         // A node of an earlier version forwards the arguments as they are.
         if !chat.store.cluster_supports(level::OFFSET_RESTORE) && self.encode_event().with_trailing_null().is_some() {
             self.args.push(server_events::to_raw_json(&()));

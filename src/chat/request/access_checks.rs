@@ -59,7 +59,7 @@ impl EventWorker {
             return Ok(());
         }
         drop(self.seat.wait_until_commands_acked().await);
-        check(self.chat.store.read(|state| self.access_facts_in(state, room))?)
+        check(self.read_state(|state| self.access_facts_in(state, room))?)
     }
 
     pub(super) fn access_facts_in(&self, state: &State, room: &Room) -> Result<AccessFacts, ChatRefusal> {

@@ -6,9 +6,12 @@ use moim_raft::{
 };
 use serde_json::{json, value::RawValue};
 
-use crate::chat::wire::{
-    refusal::{ChatRefusal, SESSION_MOVED_REFUSAL},
-    server_events::{self, EmojiCounts},
+use crate::chat::{
+    budget::UserBudget,
+    wire::{
+        refusal::{ChatRefusal, SESSION_MOVED_REFUSAL},
+        server_events::{self, EmojiCounts},
+    },
 };
 
 /// Maximum number of members that the ack of a `join` names.
@@ -25,7 +28,13 @@ pub enum AckEchoedFields {
 
 impl AckEchoedFields {
     /// Translates the reply to the command into the body of the client's ack.
-    pub fn ack_body(&self, store: &Store, ns: &Namespace, reply: &Reply) -> Result<Box<RawValue>, ChatRefusal> {
+    pub fn ack_body(
+        &self,
+        store: &Store,
+        budget: &UserBudget,
+        ns: &Namespace,
+        reply: &Reply,
+    ) -> Result<Box<RawValue>, ChatRefusal> {
         Ok(match (reply, self) {
             // Only a `leave` names a room and is refused for this reason. It is idempotent: the client may have retried
             // it, because it got no ack for the first one.
@@ -38,7 +47,7 @@ impl AckEchoedFields {
                 // The members are read from the current state, which may be newer than this join. Later changes to the
                 // room are played after this ack. So the client may get `joined` for a user whom it knows already, or
                 // `left` for a user whom it does not know.
-                let users = store.read(|state| state.members(ns, room, None, JOIN_ACK_MEMBERS_MAX));
+                let users = budget.read_state(store, |state| state.members(ns, room, None, JOIN_ACK_MEMBERS_MAX));
                 server_events::ok_ack(&json!({ "room": room, "count": count, "users": users }))
             }
             (Reply::Published { position: id, at } | Reply::Edited { message: id, at }, _) => {

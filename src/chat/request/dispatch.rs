@@ -4,9 +4,9 @@ use std::time::Instant;
 
 use moim_raft::{
     access::Action,
-    command::{Command, DirectMessage, ReadMark, User},
+    command::{Command, DirectMessage, ReadMark, Room, User},
     level,
-    state::{Conversation, State},
+    state::Conversation,
 };
 use serde_json::{Value, json};
 
@@ -15,17 +15,15 @@ use crate::{
     chat::wire::{
         payload::{EventPayload, IncomingMessage},
         random_ids::random_bytes,
-        refusal::{ChatRefusal, HISTORY_QUOTA_EXCEEDED, SESSION_ONLY_UNSUPPORTED},
+        refusal::{ChatRefusal, SESSION_ONLY_UNSUPPORTED},
         server_events,
     },
-    limits::limit_hits::ClientLimit,
     protocol::EventKind,
     socketio::AckHandle,
 };
 
-/// Approximate size of the rows of a new direct conversation. It counts against the history quota of the user who
-/// begins it.
-const NEW_CONVERSATION_BYTES: usize = 1024;
+/// Bytes that are charged for each receiver of a volatile event, besides its body.
+const RECEIVER_OVERHEAD_BYTES: usize = 512;
 
 /// Next step for an event that is accepted.
 enum AcceptedEventAction {
@@ -99,7 +97,7 @@ impl EventWorker {
             true if self.chat.store.cluster_supports(level::ACCESS_RULE) => Command::UndoEnter { by, room },
             // Older nodes cannot undo the join of a member without muting the room, so the session stays in it.
             true if Conversation::has_room_name_prefix(&room)
-                || self.chat.store.read(|state| state.is_member(ns, user, &room)) =>
+                || self.read_state(|state| state.is_member(ns, user, &room)) =>
             {
                 return Ok(AcceptedEventAction::Acknowledge(json!({ "room": room })));
             }
@@ -123,8 +121,7 @@ impl EventWorker {
 
     fn publish_message(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let (room, IncomingMessage { text, fields, mid }) = payload.room_message(self.chat.settings.text_bytes_max)?;
-        let (by, bytes) = (self.seat.holder.clone(), text.len() + fields.len());
-        self.charge_history_quota(bytes, |state| state.has_history_capacity(&self.seat.ns, &room, bytes))?;
+        let by = self.seat.holder.clone();
         // Other fields are dropped while the cluster has nodes of an older version, whose messages have none.
         let command = match fields.is_empty() || !self.chat.store.cluster_supports(level::MESSAGE_FIELDS) {
             true => Command::Publish { by, room, text, mid },
@@ -134,11 +131,8 @@ impl EventWorker {
     }
 
     fn send_direct_message(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
-        let (ns, to) = (&self.seat.ns, self.parse_other_user(payload, "to")?);
+        let to = self.parse_other_user(payload, "to")?;
         let IncomingMessage { text, fields, mid } = payload.direct_message(self.chat.settings.text_bytes_max)?;
-        let room = self.chat.store.read(|state| state.conversation_of(ns, &self.seat.user, &to));
-        let bytes = text.len() + fields.len() + if room.is_none() { NEW_CONVERSATION_BYTES } else { 0 };
-        self.charge_history_quota(bytes, |state| room.is_none_or(|room| state.has_history_capacity(ns, &room, bytes)))?;
         let name = self.rights.may_start_direct_chat(to.as_str()).then(|| Conversation::random_name(random_bytes()));
         let message = Box::new(DirectMessage { to, name, text, fields, mid });
         Ok(AcceptedEventAction::Propose(
@@ -150,9 +144,6 @@ impl EventWorker {
     fn edit_message(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let (room, message) = payload.room_and_message_id()?;
         let IncomingMessage { text, fields, .. } = payload.edited_message(self.chat.settings.text_bytes_max)?;
-        let bytes = text.len() + fields.len();
-        let before = |state: &State| Some(state.message(&self.seat.ns, &room, message)?.what.message()?.bytes());
-        self.charge_history_quota(bytes, |state| before(state).is_some_and(|before| before < bytes))?;
         Ok(AcceptedEventAction::Propose(
             Command::Edit { by: self.seat.holder.clone(), room, message, text, fields },
             AckEchoedFields::None,
@@ -170,9 +161,6 @@ impl EventWorker {
     fn react(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let (room, message) = payload.room_and_message_id()?;
         let (emoji, remove) = (payload.emoji()?, payload.strict_bool_field("remove")?);
-        if !remove {
-            self.charge_history_quota(emoji.len() + self.seat.user.as_str().len(), |_| true)?;
-        }
         Ok(AcceptedEventAction::Propose(
             Command::React { by: self.seat.holder.clone(), room, message, emoji, remove },
             AckEchoedFields::Message(message),
@@ -192,7 +180,7 @@ impl EventWorker {
         let (room, ns, user) =
             (self.require_access(room, Action::Read).await?, self.seat.ns.clone(), self.seat.user.clone());
         let fields = json!({ "room": room });
-        if let Some(newest) = self.chat.store.read(|state| state.newest_message(&ns, &room)) {
+        if let Some(newest) = self.read_state(|state| state.newest_message(&ns, &room)) {
             self.chat.marks.add(ReadMark { ns, user, room, message: id.min(newest) });
         }
         Ok(fields)
@@ -200,6 +188,7 @@ impl EventWorker {
 
     async fn send_typing(&self, payload: &EventPayload<'_>) -> Result<(), ChatRefusal> {
         let room = self.require_access(payload.room()?, Action::Write).await?;
+        self.charge_fanout(&room, 0);
         self.chat.send_typing(&self.seat.ns, &room, &self.seat.user, &self.seat.holder.sid)
     }
 
@@ -207,29 +196,21 @@ impl EventWorker {
     async fn relay_event(&self, payload: &EventPayload<'_>) -> Result<(), ChatRefusal> {
         let room = self.require_access(payload.room()?, Action::Write).await?;
         let body = server_events::relayed_event_body(&room, &self.seat.user, &payload.relayed_fields());
-        self.chat.send_volatile(&self.seat.ns, &room, &self.seat.holder.sid, payload.event_name(), &body)
+        self.chat.send_volatile(&self.seat.ns, &room, &self.seat.holder.sid, payload.event_name(), &body)?;
+        self.charge_fanout(&room, body.get().len());
+        Ok(())
+    }
+
+    /// Charges a volatile event like a read, once for each receiver on this node.
+    fn charge_fanout(&self, room: &Room, bytes: usize) {
+        let receivers = self.chat.seats.count_in_room(&self.seat.ns, room).saturating_sub(1);
+        self.budget.charge_read(receivers as u64 * (bytes + RECEIVER_OVERHEAD_BYTES) as u64, Instant::now());
     }
 
     /// Reads the member `name` as a user who is not this client's own.
     pub(super) fn parse_other_user(&self, payload: &EventPayload, name: &str) -> Result<User, ChatRefusal> {
         let user = payload.user_field(name)?.ok_or_else(|| payload.bad_request(format_args!("{name} is missing")))?;
-        let other = Some(self.chat.canonical_user(user)).filter(|user| *user != self.seat.user);
+        let other = Some(self.chat.canonical_user_in(&self.seat.ns, user)).filter(|user| *user != self.seat.user);
         other.ok_or_else(|| payload.bad_request(format_args!("{name} is this client's own user")))
-    }
-
-    /// Charges bytes to the user's history quota. `grows` returns whether the state grows by them.
-    fn charge_history_quota(&self, bytes: usize, grows: impl FnOnce(&State) -> bool) -> Result<(), ChatRefusal> {
-        if self.chat.growth.try_charge(&self.seat.user, bytes, Instant::now(), || self.chat.store.read(grows)) {
-            return Ok(());
-        }
-        if let Some(refused) = self.chat.metrics.limit_hits.record(ClientLimit::HistoryPerUser) {
-            let user = self.seat.user.as_str();
-            tracing::warn!(
-                user,
-                refused,
-                "a user fills more history than limits.history-per-user allows; messages are refused"
-            );
-        }
-        Err(HISTORY_QUOTA_EXCEEDED)
     }
 }

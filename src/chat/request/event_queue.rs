@@ -92,7 +92,9 @@ pub fn register_socket_handlers(
     let (queue, jobs) = mpsc::channel(EVENT_QUEUE_EVENTS_MAX);
     let acks = Arc::new(AckWriter::new(seat.clone()));
     let app = (!chat.team.is_empty()).then(|| SocketHandlers::new(socket, chat, &seat, transport));
-    let worker = EventWorker { chat: chat.clone(), seat: seat.clone(), acks: acks.clone(), rights, app: app.clone() };
+    let budget = chat.budget_of(&seat.user);
+    let worker =
+        EventWorker { chat: chat.clone(), seat: seat.clone(), acks: acks.clone(), budget, rights, app: app.clone() };
     chat.tasks.spawn(run_event_worker(worker, jobs, transport.clone()));
     socket.on_fallback(EventQueue {
         transport: transport.clone(),

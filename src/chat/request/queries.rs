@@ -48,6 +48,11 @@ impl EventWorker {
         self.seat.wait_for_replay_end().await;
         self.seat.wait_for_capacity().await;
         let permit = self.seat.wait_until_commands_acked().await;
+        let reading = self.budget.begin_read().await;
+        // The queue of a client that has gone may be long, and its user would have to pay for it.
+        if self.seat.has_ended() || self.seat.is_transport_closed() {
+            return;
+        }
         let mut query = Query { worker: self, payload, barrier: None, paused: None };
         let result = match kind {
             QueryKind::Rooms => query.rooms().await,
@@ -58,6 +63,7 @@ impl EventWorker {
             QueryKind::Receipts => query.receipts(),
             QueryKind::Reactions => query.reactions(),
         };
+        drop(reading);
         query.reach_barrier().await;
         match result {
             Ok(view) => _ = self.seat.write_large_ack(ack, &view),
@@ -78,8 +84,8 @@ impl Query<'_> {
     }
 
     fn read<T>(&mut self, read: impl FnOnce(&State) -> T) -> T {
-        let EventWorker { chat, seat, .. } = self.worker;
-        chat.store.read(|state| {
+        let worker @ EventWorker { chat, seat, .. } = self.worker;
+        worker.read_state(|state| {
             if self.barrier.is_none() && self.paused.is_none() {
                 self.barrier = Some(chat.seats.read_barriers.add(state, seat));
             }

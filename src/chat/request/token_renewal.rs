@@ -49,7 +49,7 @@ impl EventWorker {
             TokenRefusal::NoKeys => UNREADABLE_KEYS_REFUSAL,
             why => ChatRefusal::bad_token(why),
         })?;
-        if self.chat.canonical_user(identity.user) != self.seat.user {
+        if self.chat.canonical_user_in(&self.seat.ns, identity.user) != self.seat.user {
             return Err(ChatRefusal::bad_token("it belongs to another user, who needs a separate connection"));
         }
         if !identity.rights.namespaces.matches(self.seat.ns.as_str()) {

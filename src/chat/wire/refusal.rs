@@ -90,9 +90,9 @@ pub const RATE_LIMITED_REFUSAL: ChatRefusal = static_refusal(
     "this client sends more events than can be processed; send the next ones when some of them have been acknowledged",
     true,
 );
-pub const HISTORY_QUOTA_EXCEEDED: ChatRefusal = static_refusal(
+pub const BUDGET_EXHAUSTED: ChatRefusal = static_refusal(
     "rate_limited",
-    "this user has filled as much history as one user may in an hour (limits.history-per-user); send this message again later",
+    "this user has stored as much as one user may in an hour (limits.history-per-user); send this again later",
     true,
 );
 pub const UNREADABLE_KEYS_REFUSAL: ChatRefusal = static_refusal(

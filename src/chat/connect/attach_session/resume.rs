@@ -1,5 +1,7 @@
 //! Resumes a client's earlier session, and collects everything that the client missed.
 
+use std::time::Duration;
+
 use moim_raft::{
     command::{Command, PidHash, Position, Refusal, Reply, SessionEpoch},
     state::{
@@ -7,15 +9,18 @@ use moim_raft::{
         replay::{Replay, ReplayNotices},
     },
 };
+use tokio::time::timeout;
 
 use super::{AttachError, FormerSession, RESUME_ATTEMPTS_MAX, ResumeOutcome, SessionAwaitingSocket, pid_hash};
 use crate::{
-    chat::{Chat, connect::identity::IdentifiedClient},
+    chat::{Chat, connect::identity::IdentifiedClient, delivery::seat::Seat},
     client::Transport,
 };
 
 /// Reason why there is no replay: another connection has the session now and gets the replay.
 const SESSION_MOVED_REASON: &str = "moved";
+/// Timeout for a replay to wait for the budget of its user. It is below the timeout for a seat to be claimed.
+const REPLAY_BUDGET_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Chat {
     pub(super) async fn resume_session(
@@ -44,6 +49,11 @@ impl Chat {
             match applied.reply {
                 Reply::Seated { generation, .. } => {
                     let epoch = SessionEpoch { sid: session.sid.clone(), generation };
+                    let budget = self.budget_of(&session.user);
+                    let Ok(_reading) = timeout(REPLAY_BUDGET_TIMEOUT, budget.begin_read()).await else {
+                        self.losses.report(epoch);
+                        return Err(AttachError::Cut("its user reads too much"));
+                    };
                     return self.collect_missed_events(client, pid, transport, epoch, &session, &applied);
                 }
                 // Another connection of this client has resumed the session first: look it up again.
@@ -81,7 +91,7 @@ impl Chat {
         applied: &AppliedCommand,
     ) -> Result<ResumeOutcome, AttachError> {
         let seat = self.bind_seat(epoch.clone(), client, transport)?;
-        match self.read_replay(client, &epoch, applied.position) {
+        match self.read_replay(client, &seat, applied.position) {
             Ok((missed, notices)) => {
                 let offset = client.offset.as_deref().and_then(|offset| self.encoder.position(offset));
                 let received_up_to = offset.unwrap_or(Position(0));
@@ -113,7 +123,7 @@ impl Chat {
     fn read_replay(
         &self,
         client: &IdentifiedClient,
-        epoch: &SessionEpoch,
+        Seat { holder: epoch, user, .. }: &Seat,
         seam: Position,
     ) -> Result<(Replay, ReplayNotices), &'static str> {
         let offset = match &client.offset {
@@ -122,7 +132,7 @@ impl Chat {
             None => Position(0),
         };
         let limit = self.settings.replay;
-        self.store.read(|state| {
+        self.budget_of(user).read_state(&self.store, |state| {
             // The session has ended since it was resumed, for example because an operator has disconnected the user. The
             // player is about to end its seat, and the client with it.
             let Some(session) = state.session(&epoch.sid) else { return Ok(Default::default()) };

@@ -2,16 +2,23 @@
 
 use moim_raft::{
     command::{Namespace, Position, Reactions, Room, RoomEntry},
-    state::{State, read::EntryKind},
+    state::{PageStart, State, read::EntryKind},
 };
 use serde::Serialize;
 use serde_json::value::RawValue;
+use tokio::task::yield_now;
 
 use super::{Query, QueryResult};
 use crate::chat::{
+    budget::YIELD_INTERVAL_BYTES,
     delivery::seat::Seat,
     wire::{payload::EventPayload, refusal::ChatRefusal, server_events},
 };
+
+/// Size at which a page ends, even if it has fewer messages than were requested.
+const PAGE_BYTES_MAX: usize = 8 << 20;
+/// Largest page whose size is not checked. The default `limits.text` keeps it within [`PAGE_BYTES_MAX`].
+const UNCHECKED_PAGE_SIZE_MAX: usize = 128;
 
 /// The range of a history that a client requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +30,21 @@ enum HistoryRange {
 }
 
 impl HistoryRange {
+    /// The number of messages to read: `limit`, or fewer if they are large.
+    fn page_size(self, state: &State, room: (&Namespace, &Room), limit: usize) -> usize {
+        const END: Position = Position(u64::MAX);
+        let starts: &[PageStart] = match self {
+            _ if limit <= UNCHECKED_PAGE_SIZE_MAX => &[],
+            Self::One(_) => &[],
+            Self::Between { after: Some(after), .. } => &[PageStart::After(after)],
+            Self::Between { after: None, before } => &[PageStart::Before(before.unwrap_or(END))],
+            Self::Around(id) => &[PageStart::Before(id), PageStart::After(id)],
+            // The page has the newest messages if some changes are no longer kept.
+            Self::Since(since) => &[PageStart::After(since), PageStart::ChangedAfter(since), PageStart::Before(END)],
+        };
+        starts.iter().fold(limit, |limit, start| state.page_size_within(room, *start, limit, PAGE_BYTES_MAX))
+    }
+
     fn read(payload: &EventPayload) -> Result<Self, ChatRefusal> {
         let (after, before) = (payload.message_id("after")?, payload.message_id("before")?);
         // A cache that is still empty has no id, and sends `null`.
@@ -70,7 +92,7 @@ impl Query<'_> {
     pub(super) async fn history(&mut self) -> QueryResult {
         let (seat, (range, limit)) = (&self.worker.seat, self.history_request().await?);
         let page = self.read_room(|state, room| Ok(UnencodedPage::read(state, seat, room, range, limit)))?;
-        Ok(self.history_ack(page.encode()))
+        Ok(self.history_ack(page.encode().await))
     }
 
     /// The history of the conversation with another user. Both of its users may read it, also after they have left.
@@ -83,7 +105,7 @@ impl Query<'_> {
         });
         let empty = HistoryPage { room: Some(None), position: position.clone(), ..HistoryPage::default() };
         Ok(self.history_ack(match (found, range) {
-            (Some(page), _) => HistoryPage { room: Some(Some(page.room.clone())), ..page.encode() },
+            (Some(page), _) => HistoryPage { room: Some(Some(page.room.clone())), ..page.encode().await },
             (None, HistoryRange::Since(_)) => {
                 HistoryPage { deleted: Some(Vec::new()), next: position, trimmed: true, ..empty }
             }
@@ -118,15 +140,26 @@ struct UnencodedPage {
 
 impl UnencodedPage {
     fn read(state: &State, Seat { ns, user, .. }: &Seat, room: &Room, range: HistoryRange, limit: usize) -> Self {
+        let limit = range.page_size(state, (ns, room), limit);
         let (entries, page) = read_history_page(state, ns, room, range, limit);
         let messages =
             entries.into_iter().map(|entry| (state.reactions(ns, room, &entry, Some(user)), entry)).collect();
         Self { room: room.clone(), messages, page }
     }
 
-    fn encode(self) -> HistoryPage {
-        let encode = |(reactions, entry)| server_events::message_json_with_reactions(&self.room, &entry, &reactions);
-        HistoryPage { messages: self.messages.into_iter().map(encode).collect(), ..self.page }
+    /// Encodes the messages, and yields to other clients in between.
+    async fn encode(mut self) -> HistoryPage {
+        let mut unyielded = 0;
+        for (reactions, entry) in self.messages {
+            let message = server_events::message_json_with_reactions(&self.room, &entry, &reactions);
+            unyielded += message.get().len() as u64;
+            self.page.messages.push(message);
+            if unyielded >= YIELD_INTERVAL_BYTES {
+                unyielded = 0;
+                yield_now().await;
+            }
+        }
+        self.page
     }
 }
 

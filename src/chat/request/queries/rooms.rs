@@ -1,6 +1,6 @@
 //! Builds the acks of `rooms`: the names alone, or each room with its last message and its unread count.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, time::Instant};
 
 use moim_raft::{
     access::Action,
@@ -21,6 +21,8 @@ use crate::chat::{
 /// blocked during a read, and each count of unread messages may read 100 rows.
 const ROOM_SORT_BATCH: usize = 250;
 const ROOM_DETAILS_BATCH: usize = 5;
+/// Bytes that are charged for each name in the plain list. It comes from the seats, so the store does not measure it.
+const LISTED_ROOM_BYTES: u64 = 256;
 /// Maximum size of a last message's text in the list, as JSON.
 const PREVIEW_BYTES_MAX: usize = 1024;
 
@@ -72,10 +74,11 @@ impl Query<'_> {
         if self.payload.is_field_true("details") {
             return self.room_details().await;
         }
-        let EventWorker { chat, seat, .. } = self.worker;
+        let EventWorker { chat, seat, budget, .. } = self.worker;
         self.pause_seat().await;
         let mut rooms: Vec<Room> = chat.seats.rooms(&seat.holder).into_iter().collect();
         rooms.sort_unstable();
+        budget.charge_read(rooms.len() as u64 * LISTED_ROOM_BYTES, Instant::now());
         Ok(server_events::ok_ack(&json!({ "rooms": chat.non_direct_room_names(&seat.ns, &rooms) })))
     }
 

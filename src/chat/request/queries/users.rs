@@ -44,9 +44,11 @@ impl Query<'_> {
         let (worker, payload, ns) = (self.worker, self.payload, &self.worker.seat.ns);
         let (after, limit, wants_nodes) =
             (payload.user_field("after")?, payload.page_size()?, payload.is_field_true("nodes"));
-        let canonical = |names: Vec<User>| names.into_iter().map(|name| worker.chat.canonical_user(name)).collect();
-        let named: Option<BTreeSet<User>> = payload.user_names()?.map(canonical);
+        let named = payload.user_names()?;
         let page = self.read_room(|state, room| {
+            let canonical =
+                |names: Vec<User>| names.into_iter().map(|name| state.canonical_user_in(ns, name)).collect();
+            let named: Option<BTreeSet<User>> = named.map(canonical);
             let mut names = match named {
                 Some(named) => named
                     .into_iter()

@@ -1,0 +1,220 @@
+//! The budget of each user: what its requests may cost, on all of its connections together.
+//!
+//! The store measures the [`Cost`] where rows are written and read, so no event has a rule of its own.
+//!
+//! | cost | charged | a user above its budget |
+//! | --- | --- | --- |
+//! | net bytes stored | on every node, when it applies the command | is refused what adds to the state |
+//! | bytes read, or relayed to sockets | on each node that does the work | waits (backpressure) |
+//!
+//! Invariants:
+//! - A command reserves its expected cost until it is applied. So a user exceeds its budget by about one command on one node, and
+//!   by the commands in flight on several. The reserved bytes are bounded, so other users never wait behind many commands.
+//! - A user has one query or replay at a time on a node, and the next one begins when that one is paid for.
+//! - Budgets are not replicated state. They outlive connections, but a node that starts has charged nobody.
+
+mod table;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::SeqCst},
+    },
+    time::{Duration, Instant},
+};
+
+use moim_raft::{
+    Store,
+    state::{Cost, Growth, State},
+};
+use tokio::{
+    sync::{Mutex, MutexGuard, Notify},
+    task::yield_now,
+    time::sleep,
+};
+
+pub use self::table::UserBudgets;
+use crate::limits::{
+    limit_hits::{ClientLimit, LimitHits},
+    rate::{RateLimit, RateMeter},
+};
+
+/// Bytes that a command reserves besides its own size, for the rows around its payload.
+const RESERVED_ROW_BYTES: u64 = 1536;
+/// Number of commands over which their reads are averaged.
+const AVERAGED_COMMANDS: u64 = 16;
+/// Reserved bytes at which a user's next command waits.
+const RESERVED_BYTES_MAX: u64 = 1 << 20;
+/// Commands that replace something may overdraw the budget by one part in this many. So a full room still takes messages.
+const OVERDRAFT_DIVISOR: u64 = 8;
+/// Bytes that each command may read without charge. `limits.events` bounds ordinary commands.
+const FREE_READ_BYTES_PER_COMMAND: u64 = 16 << 10;
+/// Bytes after which a task that reads or encodes yields to other tasks.
+pub(super) const YIELD_INTERVAL_BYTES: u64 = 256 << 10;
+
+/// The rates of each user.
+#[derive(Clone, Copy)]
+struct BudgetRates {
+    stored: RateLimit,
+    read: RateLimit,
+}
+
+/// The budget of one user on this node.
+pub(crate) struct UserBudget {
+    rates: BudgetRates,
+    limit_hits: LimitHits,
+    stored: RateMeter,
+    read: RateMeter,
+    /// All bytes that were charged to `read`, and their number at the last yield.
+    read_total: AtomicU64,
+    read_total_at_yield: AtomicU64,
+    /// Moving average of the reads that were charged for a command.
+    average_command_read: AtomicU64,
+    /// Expected cost of the commands in flight.
+    reserved: AtomicU64,
+    released: Notify,
+    /// These locks are fair, so the user's connections are served in order of arrival.
+    admitting: Mutex<()>,
+    reading: Mutex<()>,
+}
+
+/// The user has stored as much as it may.
+#[derive(Debug)]
+pub(crate) struct BudgetExhausted;
+
+#[derive(Debug, PartialEq, Eq)]
+enum Admission {
+    Admit,
+    /// The decision depends on the cost of the commands in flight.
+    Wait,
+    Refuse,
+}
+
+/// Decides on a user's next command. `growth` reads the state, so it is called only near the limit.
+fn decide_admission(limit: u64, spent: u64, reserved: u64, growth: impl FnOnce() -> Growth) -> Admission {
+    let expected = spent.saturating_add(reserved);
+    if reserved >= RESERVED_BYTES_MAX {
+        return Admission::Wait;
+    }
+    if expected < limit {
+        return Admission::Admit;
+    }
+    match growth() {
+        Growth::Replaces | Growth::Bounded if expected - limit < limit / OVERDRAFT_DIVISOR => Admission::Admit,
+        _ if reserved > 0 => Admission::Wait,
+        Growth::Bounded => Admission::Admit,
+        Growth::Adds | Growth::Replaces => Admission::Refuse,
+    }
+}
+
+impl UserBudget {
+    fn new(rates: BudgetRates, limit_hits: LimitHits) -> Self {
+        Self {
+            rates,
+            limit_hits,
+            stored: RateMeter::default(),
+            read: RateMeter::default(),
+            read_total: AtomicU64::new(0),
+            read_total_at_yield: AtomicU64::new(0),
+            average_command_read: AtomicU64::new(0),
+            reserved: AtomicU64::new(0),
+            released: Notify::new(),
+            admitting: Mutex::new(()),
+            reading: Mutex::new(()),
+        }
+    }
+
+    /// Admits a command of this size. Keep the reservation until the command's outcome is known.
+    pub async fn reserve(
+        self: &Arc<Self>,
+        size: usize,
+        growth: impl Fn() -> Growth,
+    ) -> Result<Reservation, BudgetExhausted> {
+        let _admitting = self.admitting.lock().await;
+        loop {
+            // A command is charged before its reservation ends. So in this order, it counts at least once.
+            let reserved = self.reserved.load(SeqCst);
+            let spent = self.stored.spent(self.rates.stored, Instant::now());
+            match decide_admission(self.rates.stored.burst, spent, reserved, &growth) {
+                Admission::Admit => break,
+                Admission::Wait => self.released.notified().await,
+                Admission::Refuse => return Err(BudgetExhausted),
+            }
+        }
+        // A small command may be expensive: a join rewrites the list of its user's rooms. Fewer of those are in flight.
+        let bytes = size as u64 + RESERVED_ROW_BYTES + self.average_command_read.load(SeqCst);
+        self.reserved.fetch_add(bytes, SeqCst);
+        Ok(Reservation { budget: self.clone(), bytes })
+    }
+
+    /// Charges a command that was applied. Freed bytes are refunded, up to a full budget.
+    pub fn charge_command(&self, Cost { stored, read }: Cost, now: Instant) {
+        match u64::try_from(stored) {
+            Ok(added) => self.stored.spend(added, self.rates.stored, now),
+            Err(_) => self.stored.refund(stored.unsigned_abs(), self.rates.stored),
+        }
+        let (read, average) =
+            (read.saturating_sub(FREE_READ_BYTES_PER_COMMAND), self.average_command_read.load(SeqCst));
+        self.average_command_read.store((average * (AVERAGED_COMMANDS - 1) + read) / AVERAGED_COMMANDS, SeqCst);
+        self.charge_read(read, now);
+    }
+
+    /// Charges stored bytes if they are within the budget.
+    pub fn try_charge_stored(&self, bytes: u64, now: Instant) -> bool {
+        self.stored.spend_and_get_delay(bytes, self.rates.stored, Duration::ZERO, now).is_some()
+    }
+
+    pub fn charge_read(&self, bytes: u64, now: Instant) {
+        self.read.spend(bytes, self.rates.read, now);
+        self.read_total.fetch_add(bytes, SeqCst);
+    }
+
+    /// Reads the state, and charges the bytes.
+    pub fn read_state<T>(&self, store: &Store, read: impl FnOnce(&State) -> T) -> T {
+        let (found, bytes) = store.read(|state| state.metered(read));
+        self.charge_read(bytes, Instant::now());
+        found
+    }
+
+    pub fn read_total(&self) -> u64 {
+        self.read_total.load(SeqCst)
+    }
+
+    /// Waits until the reads so far are within the rate. Yields to other tasks if they were large.
+    pub async fn throttle(&self) {
+        let delay = self.read.delay(self.rates.read, Instant::now());
+        if !delay.is_zero() {
+            self.limit_hits.record(ClientLimit::Bytes);
+            sleep(delay).await;
+        } else if self.read_total() >= self.read_total_at_yield.load(SeqCst) + YIELD_INTERVAL_BYTES {
+            self.read_total_at_yield.store(self.read_total(), SeqCst);
+            yield_now().await;
+        }
+    }
+
+    /// Waits until the user may begin a read of unknown size. Keep the guard until the result is encoded.
+    pub async fn begin_read(&self) -> MutexGuard<'_, ()> {
+        let reading = self.reading.lock().await;
+        self.throttle().await;
+        reading
+    }
+
+    fn is_replenished(&self, now: Instant) -> bool {
+        self.stored.is_replenished(now) && self.read.is_replenished(now)
+    }
+}
+
+/// The expected cost of a command in flight. It is released when this is dropped.
+pub(crate) struct Reservation {
+    budget: Arc<UserBudget>,
+    bytes: u64,
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.budget.reserved.fetch_sub(self.bytes, SeqCst);
+        self.budget.released.notify_one();
+    }
+}

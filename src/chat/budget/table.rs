@@ -1,0 +1,141 @@
+//! Finds the budget of a user, and prunes the budgets that are full and unused.
+
+use std::{
+    collections::HashMap,
+    net::IpAddr,
+    sync::{Arc, Weak},
+    time::Instant,
+};
+
+use moim_raft::command::User;
+use parking_lot::Mutex;
+
+use super::{BudgetRates, UserBudget};
+use crate::{
+    client::address_limit::is_private_address,
+    limits::{address_quota::ip_to_quota_network, limit_hits::LimitHits, rate::RateLimit},
+};
+
+/// Period in which a user may store its whole budget.
+const STORED_PERIOD_SECONDS: u64 = 3600;
+/// A user may read this many times as fast as a connection may send, because a message in a full room reads the one that it evicts.
+const READ_RATE_FACTOR: u64 = 4;
+/// Lowest read rate, in bytes a second. A low `limits.bytes` must not slow down ordinary reads.
+const READ_RATE_MIN: u64 = 32 << 20;
+/// Size of a burst of reads, in seconds at the allowed rate.
+const READ_BURST_SECONDS: u64 = 2;
+/// Number of entries below which none is pruned.
+const PRUNE_THRESHOLD: usize = 1024;
+
+/// The budgets of all users. Cheap to clone.
+#[derive(Clone)]
+pub struct UserBudgets {
+    rates: BudgetRates,
+    limit_hits: LimitHits,
+    table: Arc<Mutex<BudgetTable>>,
+}
+
+#[derive(PartialEq, Eq, Hash)]
+enum BudgetOwner {
+    User(User),
+    GuestsOf(IpAddr),
+}
+
+#[derive(Default)]
+struct BudgetTable {
+    budgets: HashMap<BudgetOwner, Arc<UserBudget>>,
+    /// Guests that use the budget of their address, as long as they have a lease.
+    guests: HashMap<User, Weak<GuestLease>>,
+    /// Number of entries at which the table is pruned next.
+    prune_at: usize,
+}
+
+/// Binds a guest to the budget of its address, until it is dropped.
+pub(crate) struct GuestLease(Arc<UserBudget>);
+
+impl UserBudgets {
+    /// Takes the settings `limits.history-per-user` and `limits.bytes`.
+    pub(crate) fn with_limits(stored_per_hour: usize, sent_per_second: usize, limit_hits: LimitHits) -> Self {
+        let stored = stored_per_hour as u64;
+        let read = (sent_per_second as u64).saturating_mul(READ_RATE_FACTOR).max(READ_RATE_MIN);
+        let rates = BudgetRates {
+            stored: RateLimit { per_second: (stored / STORED_PERIOD_SECONDS).max(1), burst: stored },
+            read: RateLimit { per_second: read, burst: read.saturating_mul(READ_BURST_SECONDS) },
+        };
+        Self { rates, limit_hits, table: Arc::default() }
+    }
+
+    pub(crate) fn of(&self, user: &User) -> Arc<UserBudget> {
+        let mut table = self.table.lock();
+        match table.guests.get(user).and_then(Weak::upgrade) {
+            Some(lease) => lease.0.clone(),
+            None => self.of_owner(&mut table, BudgetOwner::User(user.clone())),
+        }
+    }
+
+    /// Makes a guest use the budget of its address, because it gets a new name with each session. A private address is exempt:
+    /// it may be a balancer's.
+    pub(crate) fn bind_guest(&self, guest: &User, address: IpAddr) -> Option<Arc<GuestLease>> {
+        let address = Some(address.to_canonical()).filter(|address| !is_private_address(*address))?;
+        let mut table = self.table.lock();
+        let lease =
+            Arc::new(GuestLease(self.of_owner(&mut table, BudgetOwner::GuestsOf(ip_to_quota_network(address)))));
+        table.guests.insert(guest.clone(), Arc::downgrade(&lease));
+        Some(lease)
+    }
+
+    fn of_owner(&self, table: &mut BudgetTable, owner: BudgetOwner) -> Arc<UserBudget> {
+        if table.len() >= table.prune_at.max(PRUNE_THRESHOLD) {
+            table.prune(Instant::now());
+        }
+        let new = || Arc::new(UserBudget::new(self.rates, self.limit_hits.clone()));
+        table.budgets.entry(owner).or_insert_with(new).clone()
+    }
+}
+
+impl BudgetTable {
+    fn len(&self) -> usize {
+        self.budgets.len() + self.guests.len()
+    }
+
+    fn prune(&mut self, now: Instant) {
+        self.guests.retain(|_, lease| lease.strong_count() > 0);
+        self.budgets.retain(|_, budget| Arc::strong_count(budget) > 1 || !budget.is_replenished(now));
+        self.prune_at = 2 * self.len();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn user(name: impl ToString) -> User {
+        User::new(name.to_string()).unwrap()
+    }
+
+    #[test]
+    fn only_full_and_unused_budgets_are_pruned() {
+        let (budgets, now) = (UserBudgets::with_limits(36_000, 0, LimitHits::default()), Instant::now());
+        let connected = budgets.of(&user("ada"));
+        assert!(budgets.of(&user("eve")).try_charge_stored(36_000, now));
+        for n in 0..5000 {
+            budgets.of(&user(n));
+            budgets.bind_guest(&user(n), [203, 0, 113, 9].into());
+        }
+        assert!(budgets.table.lock().len() <= 2 * PRUNE_THRESHOLD);
+        assert!(Arc::ptr_eq(&connected, &budgets.of(&user("ada"))));
+        assert!(!budgets.of(&user("eve")).try_charge_stored(1000, now));
+    }
+
+    #[test]
+    fn guests_of_one_public_address_have_one_budget() {
+        let budgets = UserBudgets::with_limits(36_000, 0, LimitHits::default());
+        let are_together = |one: &str, other: &str| {
+            let _leases =
+                [(1, one), (2, other)].map(|(n, address)| budgets.bind_guest(&user(n), address.parse().unwrap()));
+            Arc::ptr_eq(&budgets.of(&user(1)), &budgets.of(&user(2)))
+        };
+        assert!(are_together("203.0.113.9", "::ffff:203.0.113.9") && are_together("2001:db8::1", "2001:db8::2"));
+        assert!(!are_together("203.0.113.9", "203.0.113.8") && !are_together("10.0.0.1", "10.0.0.1"));
+    }
+}

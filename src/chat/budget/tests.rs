@@ -1,0 +1,66 @@
+use std::pin::pin;
+
+use futures_util::FutureExt;
+use moim_raft::command::User;
+
+use super::{Admission::*, *};
+
+fn budget_of(bytes: usize) -> Arc<UserBudget> {
+    UserBudgets::with_limits(bytes, 0, LimitHits::default()).of(&User::new("eve").unwrap())
+}
+
+#[test]
+fn admission_depends_on_the_growth_only_at_the_limit() {
+    let decide = |spent, reserved| {
+        [Growth::Adds, Growth::Replaces, Growth::Bounded]
+            .map(|growth| decide_admission(800, spent, reserved, || growth))
+    };
+    assert_eq!(decide(700, 99), [Admit, Admit, Admit]);
+    assert_eq!(decide(700, 100), [Wait, Admit, Admit]);
+    assert_eq!(decide(800, 0), [Refuse, Admit, Admit]);
+    assert_eq!(decide(800, 100), [Wait, Wait, Wait]);
+    assert_eq!(decide(900, 0), [Refuse, Refuse, Admit]);
+}
+
+#[test]
+fn freed_bytes_are_refunded_but_not_saved_up() {
+    let (budget, now) = (budget_of(36_000), Instant::now() + Duration::from_secs(3600));
+    let charge = |stored| {
+        budget.charge_command(Cost { stored, read: 0 }, now);
+        budget.stored.spent(budget.rates.stored, now)
+    };
+    assert_eq!([40_000, -10_000, -90_000, 5000].map(charge), [40_000, 30_000, 0, 5000]);
+    assert_eq!(budget.stored.spent(budget.rates.stored, now + Duration::from_secs(100)), 4000);
+}
+
+#[tokio::test]
+async fn a_command_waits_while_too_much_is_in_flight() {
+    let budget = budget_of(1 << 30);
+    let first = budget.reserve(RESERVED_BYTES_MAX as usize, || Growth::Adds).await.unwrap();
+    let mut second = pin!(budget.reserve(1, || Growth::Adds));
+    assert!(second.as_mut().now_or_never().is_none());
+    drop(first);
+    assert!(second.await.is_ok());
+}
+
+#[test]
+fn fewer_commands_are_in_flight_after_expensive_ones() {
+    let budget = budget_of(1 << 30);
+    let in_flight_after = |read| {
+        (0..200).for_each(|_| budget.charge_command(Cost { stored: 0, read }, Instant::now()));
+        let reservations: Vec<_> = std::iter::from_fn(|| budget.reserve(100, || Growth::Adds).now_or_never()).collect();
+        reservations.len()
+    };
+    assert_eq!([1000, 300_000, 1000].map(in_flight_after), [641, 4, 641]);
+}
+
+#[tokio::test]
+async fn reads_are_serial_and_yield_after_a_large_one() {
+    let budget = budget_of(1 << 30);
+    let first = budget.begin_read().await;
+    assert!(budget.begin_read().now_or_never().is_none());
+    budget.charge_read(YIELD_INTERVAL_BYTES, Instant::now());
+    drop(first);
+    assert!(budget.begin_read().now_or_never().is_none(), "it yields once");
+    assert!(budget.begin_read().now_or_never().is_some());
+}

@@ -1,0 +1,296 @@
+//! One user cannot use up a node, whichever event it sends.
+//!
+//! The payloads are made from the examples in the table of client events. So a new event is tested as soon as it has its row.
+
+use std::{
+    cell::Cell,
+    time::{Duration, Instant},
+};
+
+use futures_util::{FutureExt, SinkExt, StreamExt, future::join_all};
+use moim_raft::{
+    command::{EMOJI_BYTES_MAX, MID_CHARS_MAX, NAME_BYTES_MAX, User},
+    level,
+};
+use serde_json::{Value, json};
+use tokio::{net::TcpStream, sync::Notify, time::timeout};
+use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, tungstenite::Message};
+
+use crate::{
+    auth::{TokenKey, token},
+    chat::Chat,
+    config::{Ability, Auth, Config},
+    protocol::EventKind,
+    server::TestCluster,
+};
+
+const SECRET: &str = "a secret of more than thirty-two bytes";
+const RELAYED_EVENT: &str = "cursor";
+const BUDGET_BYTES: usize = 32 << 10;
+const TEXT_BYTES: usize = 4 << 10;
+const HISTORY_SIZE: usize = 20;
+const TABS: usize = 4;
+/// Events that each tab sends at once, without waiting for an ack.
+const BURST: usize = 60;
+/// Size up to which an ack may only repeat its request.
+const SMALL_ACK_BYTES: usize = 1024;
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+struct Nodes {
+    cluster: TestCluster,
+    /// The chat of the first node.
+    chat: Chat,
+    _keys: tempfile::NamedTempFile,
+}
+
+impl Nodes {
+    async fn start(count: usize) -> Self {
+        let keys = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&keys, SECRET).unwrap();
+        let (can, relay) = (Ability::ALL.to_vec(), vec![RELAYED_EVENT.to_owned()]);
+        let mut config =
+            Config { auth: Some(Auth::Jwt), user_info: Some("info".to_owned()), can, relay, ..Config::default() };
+        config.jwt.keys = vec![keys.path().display().to_string()];
+        (config.limits.history_per_user, config.limits.text) = (BUDGET_BYTES, TEXT_BYTES);
+        config.history.size = HISTORY_SIZE as _;
+        // The clients send no pongs, and read only while they wait for an ack.
+        (config.ping.interval, config.limits.queue_bytes) = (Duration::from_secs(86_400), 64 << 20);
+        let cluster = TestCluster::start_with(config, count, |server| server).await.unwrap();
+        let chat = cluster.cluster(0).wait_for_chat().await.unwrap();
+        let is_set_up = || {
+            chat.store.cluster_supports(level::KNOWN.max)
+                && chat.store.read(|state| state.limits().history_size == HISTORY_SIZE as u64)
+        };
+        let set_up = async {
+            while !is_set_up() {
+                _ = chat.store.linearizable().await;
+            }
+        };
+        timeout(TIMEOUT, set_up).await.unwrap();
+        Self { cluster, chat, _keys: keys }
+    }
+
+    async fn connect(&self, node: usize, user: &str) -> Tab {
+        let url = format!("ws://{}/socket.io/?EIO=4&transport=websocket", self.cluster.addresses(node).client);
+        let mut tab = Tab(tokio_tungstenite::connect_async_with_config(url, None, true).await.unwrap().0);
+        tab.0.send(Message::text(format!("40{}", json!({ "token": token_of(user, "") })))).await.unwrap();
+        tab.next_packet("42[\"ready\"").await;
+        tab
+    }
+
+    /// Size of all rows. It does not come from the meter that is tested.
+    async fn state_bytes(&self) -> usize {
+        self.chat.marks.flush(&self.chat.store).await;
+        self.chat.store.read(|state| state.pairs().map(|(key, value)| key.len() + value.len()).sum())
+    }
+}
+
+struct Tab(WebSocketStream<MaybeTlsStream<TcpStream>>);
+
+impl Tab {
+    async fn next_packet(&mut self, start: &str) -> String {
+        loop {
+            let packet = timeout(TIMEOUT, self.0.next()).await.unwrap().unwrap().unwrap();
+            if let Some(rest) = packet.to_text().unwrap().strip_prefix(start) {
+                return rest.to_owned();
+            }
+        }
+    }
+
+    async fn emit(&mut self, event: &str, payload: Value) {
+        self.0.send(Message::text(format!("421{}", json!([event, payload])))).await.unwrap();
+    }
+
+    async fn next_ack(&mut self) -> String {
+        self.next_packet("431").await
+    }
+
+    async fn request(&mut self, event: &str, payload: Value) -> Value {
+        self.emit(event, payload).await;
+        serde_json::from_str::<Value>(&self.next_ack().await).unwrap()[0].take()
+    }
+
+    async fn request_ok(&mut self, event: &str, payload: Value) -> Value {
+        let ack = self.request(event, payload).await;
+        assert_eq!(ack["ok"], true, "{event}: {ack}");
+        ack
+    }
+}
+
+fn token_of(user: &str, info: &str) -> String {
+    let claims = json!({ "sub": user, "exp": 4_000_000_000_u64, "info": { "about": info } });
+    token::create(&TokenKey::secret(SECRET.as_bytes()).unwrap(), &claims).unwrap()
+}
+
+fn padded(start: impl ToString, bytes: usize) -> String {
+    start.to_string() + &"x".repeat(bytes - start.to_string().len())
+}
+
+fn longest_text(start: usize) -> String {
+    padded(start, TEXT_BYTES - 2)
+}
+
+/// The example of an event as JSON. A string stands for a room.
+fn example_of(kind: EventKind) -> Value {
+    let quote_key = |word: &str| word.strip_suffix(':').map_or(word.to_owned(), |key| format!("\"{key}\":"));
+    match kind.spec().example.split(' ').map(quote_key).collect::<Vec<_>>().join(" ") {
+        json if json.is_empty() => json!({}),
+        json if json.starts_with('"') => json!({ "room": "" }),
+        json => serde_json::from_str(&json).unwrap_or_else(|why| panic!("the example of {kind:?}: {why}")),
+    }
+}
+
+/// A user who sends one kind of event.
+struct Flooder {
+    kind: EventKind,
+    user: String,
+    /// A room that is full of the user's shortest messages, and their ids.
+    room: String,
+    ids: Vec<Value>,
+    sent: Cell<usize>,
+}
+
+impl Flooder {
+    async fn prepare(nodes: &Nodes, kind: EventKind) -> (Self, Vec<Tab>) {
+        let [user, room] = ["user", "room"].map(|what| padded(format!("{what} {kind:?}"), NAME_BYTES_MAX));
+        let mut tabs = join_all((0..TABS).map(|_| nodes.connect(0, &user))).await;
+        let (tab, mut ids) = (&mut tabs[0], Vec::new());
+        tab.request_ok("join", json!(room)).await;
+        tab.request_ok("join", json!("hall")).await;
+        tab.request_ok("message", json!({ "to": "partner", "text": longest_text(0) })).await;
+        for _ in 0..HISTORY_SIZE {
+            tab.emit("message", json!({ "room": room, "text": "x" })).await;
+        }
+        for _ in 0..HISTORY_SIZE {
+            ids.push(serde_json::from_str::<Value>(&tab.next_ack().await).unwrap()[0]["id"].take());
+        }
+        (Self { kind, user, room, ids, sent: Cell::new(0) }, tabs)
+    }
+
+    /// Sends the example with each field at its largest. Rooms and users alternate between full ones and new ones.
+    async fn emit_expensive(&self, tab: &mut Tab) {
+        let n = self.sent.replace(self.sent.get() + 1);
+        let new_name = padded(format!("{:?} {n}", self.kind), NAME_BYTES_MAX);
+        let mut payload = example_of(self.kind);
+        let names_message = payload.get("id").is_some();
+        for (field, value) in payload.as_object_mut().unwrap() {
+            *value = match field.as_str() {
+                "room" if names_message => json!(self.room),
+                "room" => json!([&self.room, "hall", &new_name][n % 3]),
+                "to" => json!(["partner", &new_name][n % 2]),
+                "id" => self.ids[n % HISTORY_SIZE].clone(),
+                "text" => json!(longest_text(n)),
+                "emoji" => json!(padded(n, EMOJI_BYTES_MAX)),
+                "limit" => json!(1000),
+                "token" => json!(token_of(&self.user, &padded(n, 900))),
+                _ if value.is_string() => json!(new_name),
+                _ => continue,
+            };
+        }
+        // Options that no example has. An event ignores those that it does not know, but a message would store them.
+        if payload.get("text").is_some() {
+            payload["mid"] = json!(padded(n, MID_CHARS_MAX));
+        } else {
+            (payload["details"], payload["nodes"]) = (json!(true), json!(true));
+        }
+        let name = if self.kind == EventKind::Relayed { RELAYED_EVENT } else { self.kind.spec().name };
+        tab.emit(name, payload).await;
+    }
+
+    /// Sends bursts on all tabs, until the bystander was served in between. Returns the acks.
+    async fn flood(&self, tabs: &mut [Tab], bystander: &mut Tab) -> Vec<String> {
+        let (has_begun, is_served) = (Notify::new(), Cell::new(false));
+        let floods = join_all(tabs.iter_mut().map(async |tab| {
+            let mut acks = Vec::new();
+            while !is_served.get() {
+                for _ in 0..BURST {
+                    self.emit_expensive(tab).await;
+                }
+                has_begun.notify_one();
+                for _ in 0..BURST {
+                    acks.push(tab.next_ack().await);
+                }
+            }
+            acks
+        }));
+        let served = async {
+            has_begun.notified().await;
+            write_and_read(bystander).await;
+            is_served.set(true);
+        };
+        tokio::join!(floods, served).0.concat()
+    }
+}
+
+async fn write_and_read(bystander: &mut Tab) {
+    bystander.request_ok("message", json!({ "room": "corner", "text": "hello" })).await;
+    bystander.request_ok("history", json!({ "room": "corner" })).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_event_lets_one_user_use_up_a_node() {
+    let nodes = Nodes::start(1).await;
+    for n in 0..HISTORY_SIZE {
+        let mut member = nodes.connect(0, &padded(n, NAME_BYTES_MAX)).await;
+        member.request_ok("join", json!("hall")).await;
+        let sent = member.request_ok("message", json!({ "room": "hall", "text": longest_text(n) })).await;
+        member.request_ok("read", json!({ "room": "hall", "id": sent["id"] })).await;
+    }
+    let mut bystander = nodes.connect(0, "bystander").await;
+    bystander.request_ok("join", json!("corner")).await;
+
+    for &kind in EventKind::ALL {
+        let (flooder, mut tabs) = Flooder::prepare(&nodes, kind).await;
+        let budget = nodes.chat.budget_of(&User::new(&flooder.user).unwrap());
+        let (began, size_before, read_before) = (Instant::now(), nodes.state_bytes().await, budget.read_total());
+
+        let acks = flooder.flood(&mut tabs, &mut bystander).await;
+        assert!(acks.iter().any(|ack| ack.contains("\"ok\":true")), "{kind:?} is always refused: {}", acks[0]);
+
+        // The preparation has used more of the budget than the overdraft and the last command can add.
+        let growth = nodes.state_bytes().await.saturating_sub(size_before);
+        let refilled = BUDGET_BYTES * began.elapsed().as_secs() as usize / 3600;
+        assert!(growth <= BUDGET_BYTES + refilled, "{kind:?} has stored {growth} bytes");
+
+        let received: usize = acks.iter().map(|ack| ack.len().saturating_sub(SMALL_ACK_BYTES)).sum();
+        let charged = budget.read_total() - read_before;
+        assert!(charged >= received as u64, "{kind:?} has read {received} bytes, and was charged {charged}");
+
+        // Reads that take minutes to pay for: the user's next event waits, and the bystander's later ones pass it.
+        budget.charge_read(16 << 30, Instant::now());
+        flooder.emit_expensive(&mut tabs[0]).await;
+        write_and_read(&mut bystander).await;
+        assert_eq!(tabs[0].next_ack().now_or_never(), None, "{kind:?} is not delayed");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exhausted_budget_holds_on_another_node_and_allows_undoing() {
+    let nodes = Nodes::start(2).await;
+    let mut tab = nodes.connect(0, "eve").await;
+    tab.request_ok("join", json!("home")).await;
+    let id = tab.request_ok("message", json!({ "room": "home", "text": "x" })).await["id"].take();
+    tab.request_ok("block", json!({ "user": "ada" })).await;
+    let mut rooms = Vec::new();
+    loop {
+        let room = json!(padded(rooms.len(), NAME_BYTES_MAX));
+        if tab.request("join", room.clone()).await["ok"] == false {
+            break;
+        }
+        rooms.push(room);
+        assert!(rooms.len() < 100, "joins are not charged");
+    }
+    // A leave stores rows too, so these exceed the overdraft.
+    for room in rooms {
+        tab.request_ok("leave", room).await;
+    }
+
+    let mut tab = nodes.connect(1, "eve").await;
+    assert_eq!(tab.request("join", json!("new")).await["error"]["code"], "rate_limited");
+    tab.request_ok("join", json!("home")).await;
+    tab.request_ok("history", json!({ "room": "home" })).await;
+    tab.request_ok("delete", json!({ "room": "home", "id": id })).await;
+    tab.request_ok("block", json!({ "user": "ada", "remove": true })).await;
+    tab.request_ok("leave", json!("home")).await;
+    nodes.connect(1, "ada").await.request_ok("join", json!("new")).await;
+}
