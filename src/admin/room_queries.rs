@@ -215,11 +215,13 @@ pub async fn get_room(
         scan_page(members, limit, |user| {
             let mut sessions = state.sessions_of(&ns, user);
             sessions.retain(|session| !state.is_room_silenced(&ns, room, &session.sid));
-            sids.extend(sessions.iter().map(|session| SessionLocation::of(state, session)));
-            Some(MemberPresence { online: state.is_online(&ns, user), user: user.clone() })
+            let sessions: Vec<_> = sessions.iter().map(|session| SessionLocation::of(state, session)).collect();
+            Some((MemberPresence { online: state.is_online(&ns, user), user: user.clone() }, sessions))
         })
     });
-    let (users, next) = members.await.data;
+    let (members, next) = members.await.data;
+    let (users, sessions): (Vec<_>, Vec<_>) = members.into_iter().unzip();
+    sids.extend(sessions.into_iter().flatten());
     sids.sort_by(|a, b| a.sid.cmp(&b.sid));
     sids.dedup_by(|a, b| a.sid == b.sid);
     let summary = store.read(|state| RoomSummary::of(state, &ns, room.clone(), record));
