@@ -59,8 +59,8 @@ pub async fn import_messages(
 }
 
 /// Waits until the cluster's limits are at least this voter's, because operators raise them just before an import.
-async fn wait_for_raised_limits(Node { config, store, .. }: &Node) {
-    let own = config.explicit_limits();
+async fn wait_for_raised_limits(Node { config, explicit_defaults, store, .. }: &Node) {
+    let own = config.explicit_limits(explicit_defaults);
     while store.read(|state| own.iter().any(|(limit, value)| state.limits().get(*limit) < *value))
         && store.status().voters.contains(&store.node())
     {

@@ -132,7 +132,7 @@ fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
     });
     let compaction = compaction_failure(node).map(|why| format!("a compaction has failed, and is retried: {why}"));
     let of_store = [&status.disk_low, &status.clock_leap, &status.newcomer].into_iter().flatten().cloned();
-    let limits = limits_warning(&node.config, &node.store).filter(|_| status.started);
+    let limits = limits_warning(node).filter(|_| status.started);
     of_store.chain(node.capacity.full_reason()).chain(certificates).chain(compaction).chain(limits).collect()
 }
 

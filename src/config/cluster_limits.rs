@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use moim_raft::command::{ExplicitLimits, Limit, Limits};
 
-use super::{Config, keys::Key, value};
+use super::{Config, value};
 
 const CLUSTER_LIMITS: [(&str, Limit); 8] = [
     ("history.size", Limit::HistorySize),
@@ -18,38 +18,43 @@ const CLUSTER_LIMITS: [(&str, Limit); 8] = [
     ("presence.limit", Limit::PresenceLimit),
 ];
 
+/// The cluster's limits that a node was given with their default value. A [`Config`] cannot tell them from those that are
+/// not set.
+#[derive(Clone, Debug, Default)]
+pub struct ExplicitDefaults(Vec<Limit>);
+
+impl ExplicitDefaults {
+    /// The limits that have their default value in `config`, and whose name `is_given` accepts.
+    pub(crate) fn of(config: &Config, is_given: impl Fn(&str) -> bool) -> Self {
+        let given = CLUSTER_LIMITS.into_iter().filter(|(name, limit)| is_given(name) && config.has_default(*limit));
+        Self(given.map(|(_, limit)| limit).collect())
+    }
+}
+
 impl Config {
     /// Bytes of messages that each room of a new cluster keeps: `history.bytes` if it is set, or else 4 MiB for each 1000
     /// of `history.size`.
-    pub fn history_bytes(&self) -> usize {
-        match self.explicit_limits().contains_key(&Limit::HistoryBytes) {
+    pub fn history_bytes(&self, defaults: &ExplicitDefaults) -> usize {
+        match self.explicit_limits(defaults).contains_key(&Limit::HistoryBytes) {
             true => self.history.bytes,
             false => Limits::history_bytes_for(self.history.size as u64).try_into().unwrap_or(usize::MAX),
         }
     }
 
     /// Limits with which this node begins a new cluster.
-    pub(crate) fn initial_limits(&self) -> Limits {
-        Limits { history_bytes: self.history_bytes() as u64, ..Limits::from_fn(|limit| self.limit(limit)) }
+    pub(crate) fn initial_limits(&self, defaults: &ExplicitDefaults) -> Limits {
+        Limits { history_bytes: self.history_bytes(defaults) as u64, ..Limits::from_fn(|limit| self.limit(limit)) }
     }
 
     /// Limits that this node was given.
-    pub(crate) fn explicit_limits(&self) -> ExplicitLimits {
-        let is_given =
-            |(name, limit): &(&str, Limit)| !self.has_default(*limit) || self.explicit_defaults.contains(*name);
+    pub(crate) fn explicit_limits(&self, defaults: &ExplicitDefaults) -> ExplicitLimits {
+        let is_given = |(_, limit): &(&str, Limit)| !self.has_default(*limit) || defaults.0.contains(limit);
         CLUSTER_LIMITS.into_iter().filter(is_given).map(|(_, limit)| (limit, self.limit(limit))).collect()
     }
 
-    /// Records that a setting was given, if its value does not show that.
-    pub(super) fn mark_explicit(&mut self, key: &Key) {
-        if CLUSTER_LIMITS.iter().any(|(name, limit)| *name == key.name && self.has_default(*limit)) {
-            self.explicit_defaults.insert(key.name.to_owned());
-        }
-    }
-
     /// Describes each setting that differs from the cluster's.
-    pub(crate) fn limit_differences(&self, cluster: &Limits) -> Vec<String> {
-        let explicit = self.explicit_limits();
+    pub(crate) fn limit_differences(&self, defaults: &ExplicitDefaults, cluster: &Limits) -> Vec<String> {
+        let explicit = self.explicit_limits(defaults);
         let unset = Limits { history_bytes: Limits::history_bytes_for(cluster.history_size), ..Limits::default() };
         let difference = |(name, limit)| {
             let (here, there) = (explicit.get(&limit).copied(), cluster.get(limit));
@@ -94,18 +99,21 @@ mod tests {
     use super::*;
     use crate::config::{Settings, keys};
 
-    fn from_variables(variables: &[(&str, &str)]) -> Config {
+    fn from_variables(variables: &[(&str, &str)]) -> (Config, ExplicitDefaults) {
         let variables = variables.iter().map(|(name, text)| (keys::find(name).unwrap().variable(), (*text).to_owned()));
-        Settings::default().environment(variables).unwrap().finish().unwrap()
+        let settings = Settings::default().environment(variables).unwrap();
+        let defaults = settings.explicit_defaults();
+        (settings.finish().unwrap(), defaults)
     }
 
     #[test]
     fn a_default_is_explicit_only_if_it_was_written() {
         for (name, limit) in CLUSTER_LIMITS {
-            assert_eq!(from_variables(&[(name, "")]).explicit_limits(), [].into());
-            let written = from_variables(&[(name, keys::find(name).unwrap().default)]);
-            assert_eq!(written.explicit_limits(), [(limit, Limits::default().get(limit))].into());
-            assert_eq!(Config::read_back(&written.written()), Ok(written));
+            let [empty, written] = ["", keys::find(name).unwrap().default].map(|text| {
+                let (config, defaults) = from_variables(&[(name, text)]);
+                config.explicit_limits(&defaults)
+            });
+            assert_eq!([empty, written], [[].into(), [(limit, Limits::default().get(limit))].into()]);
         }
     }
 
@@ -113,16 +121,16 @@ mod tests {
     fn a_field_that_an_application_changes_is_explicit() {
         let mut config = Config::default();
         config.history.size = 100_000;
-        assert_eq!(config.explicit_limits(), [(Limit::HistorySize, 100_000)].into());
-        assert_eq!(config.initial_limits().history_bytes, 400 << 20);
+        assert_eq!(config.explicit_limits(&Default::default()), [(Limit::HistorySize, 100_000)].into());
+        assert_eq!(config.initial_limits(&Default::default()).history_bytes, 400 << 20);
     }
 
     #[test]
     fn every_setting_that_bounds_the_state_is_compared() {
-        let own = from_variables(&[("history.size", "5000"), ("history.ttl", "7d")]);
-        assert_eq!(own.limit_differences(&own.initial_limits()), [""; 0]);
+        let (own, defaults) = from_variables(&[("history.size", "5000"), ("history.ttl", "7d")]);
+        assert_eq!(own.limit_differences(&defaults, &own.initial_limits(&defaults)), [""; 0]);
         let there = Limits { history_ttl_ms: 60_000, history_bytes: 1 << 20, ..Limits::from_fn(|_| 10) };
-        let found = own.limit_differences(&there);
+        let found = own.limit_differences(&defaults, &there);
         assert_eq!(found.len(), CLUSTER_LIMITS.len(), "{found:?}");
         assert_eq!(
             found[..3],
@@ -136,14 +144,15 @@ mod tests {
 
     #[test]
     fn limits_that_contradict_each_other_cause_warnings() {
-        assert_eq!(from_variables(&[("history.size", "100000")]).warnings(), [""; 0]);
+        let warnings = |(config, defaults): (Config, _)| config.warnings_with(&defaults);
+        assert_eq!(warnings(from_variables(&[("history.size", "100000")])), [""; 0]);
         for pair in [
             [("history.size", "100000"), ("history.bytes", "4MiB")],
             [("history.ttl", "1h"), ("session.ttl", "2h")],
             [("limits.packet", "2KiB"), ("limits.text", "4KiB")],
             [("limits.history-per-user", "2KiB"), ("limits.text", "4KiB")],
         ] {
-            let warnings = from_variables(&pair).warnings().concat();
+            let warnings = warnings(from_variables(&pair)).concat();
             assert!(pair.iter().all(|(name, _)| warnings.contains(name)), "{pair:?}: {warnings}");
         }
     }

@@ -265,7 +265,6 @@ pub(super) fn default_config() -> Config {
         },
         disk: Disk { warn: 0, stop: 0 },
         log: Log { filter: String::new(), format: LogFormat::Text },
-        explicit_defaults: Default::default(),
     };
     for key in KEYS {
         (key.set)(&mut config, key.default).expect("a test parses every default");
@@ -275,7 +274,5 @@ pub(super) fn default_config() -> Config {
 
 /// Sets `key`. An error names `origin`, where the value was written.
 pub(super) fn apply_setting(config: &mut Config, key: &Key, text: &str, origin: &str) -> Result<(), Problem> {
-    (key.set)(config, text).map_err(|why| Problem::new(format!("{origin}: {why}")))?;
-    config.mark_explicit(key);
-    Ok(())
+    (key.set)(config, text).map_err(|why| Problem::new(format!("{origin}: {why}")))
 }

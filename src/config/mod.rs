@@ -13,7 +13,7 @@ mod source;
 mod validation;
 pub mod value;
 
-use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, time::Duration};
+use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 use ipnet::IpNet;
 
@@ -24,6 +24,7 @@ use crate::{
 };
 
 pub use crate::protocol::Ability;
+pub use cluster_limits::ExplicitDefaults;
 pub use source::{Origin, Origins, Problem, Settings};
 
 /// Settings of one node. The defaults are in [`keys::KEYS`]; [`Config::default`] is made from them.
@@ -94,9 +95,6 @@ pub struct Config {
     pub limits: Limits,
     pub disk: Disk,
     pub log: Log,
-    /// Names of cluster-wide limits, such as `history.size`, that are meant although they have their default value. Any
-    /// other limit with its default value counts as not set, so the cluster keeps the value that it has.
-    pub explicit_defaults: BTreeSet<String>,
 }
 
 /// Authentication mode: how a client proves which user it is.

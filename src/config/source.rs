@@ -9,7 +9,7 @@ use toml::{
 };
 
 use super::{
-    Auth, Config,
+    Auth, Config, ExplicitDefaults,
     keys::{self, KEYS, Key},
     value,
 };
@@ -144,6 +144,11 @@ impl Settings {
         self.environment(variables.filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?))))
     }
 
+    /// The cluster's limits to which a source gives their default value.
+    pub fn explicit_defaults(&self) -> ExplicitDefaults {
+        ExplicitDefaults::of(&self.config, |name| self.origins.contains_key(name))
+    }
+
     /// Returns the whole configuration, checked.
     pub fn finish(self) -> Result<Config, Problem> {
         self.explain().map(|(config, _)| config)
@@ -185,14 +190,10 @@ impl Settings {
     }
 }
 
-/// Prefix with which [`Config::written`] lists the names of [`Config::explicit_defaults`].
-const EXPLICIT_PREFIX: &str = "explicit:";
-
 impl Config {
     /// All settings by name, for another process of this node.
     pub fn written(&self) -> BTreeMap<String, String> {
-        let explicit = self.explicit_defaults.iter().map(|name| (format!("{EXPLICIT_PREFIX}{name}"), String::new()));
-        KEYS.iter().map(|key| (key.name.to_owned(), (key.show)(self))).chain(explicit).collect()
+        KEYS.iter().map(|key| (key.name.to_owned(), (key.show)(self))).collect()
     }
 
     /// Reads the settings that [`Config::written`] has returned in another process.
@@ -202,10 +203,6 @@ impl Config {
     pub fn read_back(written: &BTreeMap<String, String>) -> Result<Self, Problem> {
         let mut config = Self::default();
         for (name, text) in written {
-            if let Some(name) = name.strip_prefix(EXPLICIT_PREFIX) {
-                config.explicit_defaults.insert(name.to_owned());
-                continue;
-            }
             let key = keys::find(name).map_err(|_| Problem::new(format!("unknown setting \"{name}\"")))?;
             if *text != (key.show)(&config) {
                 keys::apply_setting(&mut config, key, text, name)?;

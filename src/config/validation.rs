@@ -4,7 +4,7 @@ use std::path::Path;
 
 use moim_raft::propose::TEXT_BYTES_MAX;
 
-use super::{Auth, Config, Problem, backend_urls, keys::KEYS, value};
+use super::{Auth, Config, ExplicitDefaults, Problem, backend_urls, keys::KEYS, value};
 use crate::{client, protocol::reserved_names, socketio::namespaces::ServedNamespaces};
 
 /// Size of a message with a few sentences and fields. A history with fewer bytes for each message may not reach its size.
@@ -13,7 +13,12 @@ const ORDINARY_MESSAGE_BYTES: usize = 1 << 10;
 impl Config {
     /// Warnings about settings that are allowed, but rarely intended.
     pub fn warnings(&self) -> Vec<String> {
-        let mut found = self.contradicting_limits();
+        self.warnings_with(&ExplicitDefaults::default())
+    }
+
+    /// The same as [`Config::warnings`], for a node that was given these defaults.
+    pub fn warnings_with(&self, defaults: &ExplicitDefaults) -> Vec<String> {
+        let mut found = self.contradicting_limits(self.history_bytes(defaults));
         if let Some(all) = self.trusted_proxies.iter().find(|network| network.prefix_len() == 0) {
             found.push(format!(
                 "trusted-proxies = {all} believes what every client says about its own address: name the balancers alone"
@@ -41,14 +46,14 @@ impl Config {
     }
 
     /// Warnings about limits that cannot be reached, because another one applies first.
-    fn contradicting_limits(&self) -> Vec<String> {
+    fn contradicting_limits(&self, history_bytes: usize) -> Vec<String> {
         let (bytes, time, mut found) = (value::bytes::show, value::duration::show, Vec::new());
-        let capacity = self.history_bytes() / ORDINARY_MESSAGE_BYTES;
+        let capacity = history_bytes / ORDINARY_MESSAGE_BYTES;
         if capacity < self.history.size {
             found.push(format!(
                 "history.bytes ({}) holds {capacity} messages of {}, so a room may lose messages long before history.size \
                  ({}): raise history.bytes, or lower history.size",
-                bytes(&self.history_bytes()), bytes(&ORDINARY_MESSAGE_BYTES), self.history.size
+                bytes(&history_bytes), bytes(&ORDINARY_MESSAGE_BYTES), self.history.size
             ));
         }
         if self.history.ttl < self.session.ttl {

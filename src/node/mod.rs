@@ -29,7 +29,7 @@ use crate::{
     auth::operators::Operators,
     chat::{Chat, delivery::player::PlayObservers},
     client::Proxy,
-    config::Config,
+    config::{Config, ExplicitDefaults},
     handlers::Handlers,
     limits::capacity::ConnectionCapacity,
     observe::{
@@ -44,6 +44,7 @@ pub use crate::aliases::node::*;
 /// Parts that the tasks of a running node share.
 pub struct Node {
     pub config: Config,
+    pub(crate) explicit_defaults: ExplicitDefaults,
     /// Operators that may use the admin port.
     pub operators: Operators,
     pub handlers: Handlers,

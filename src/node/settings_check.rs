@@ -5,9 +5,9 @@
 
 mod admission_settings;
 
-use moim_raft::{Store, command::Limits, level};
+use moim_raft::{command::Limits, level};
 
-use crate::config::Config;
+use super::Node;
 
 pub use admission_settings::AccessSettingsChecker;
 
@@ -15,9 +15,9 @@ pub use admission_settings::AccessSettingsChecker;
 const DEBOUNCE_CHECKS: u64 = 4;
 
 /// A warning if this node's limits differ from the cluster's.
-pub fn limits_warning(config: &Config, store: &Store) -> Option<String> {
+pub fn limits_warning(Node { config, explicit_defaults, store, .. }: &Node) -> Option<String> {
     let cluster = Some(store.read(|state| state.limits().clone())).filter(|limits| *limits != Limits::UNBOUNDED)?;
-    let differences = config.limit_differences(&cluster).join(", ");
+    let differences = config.limit_differences(explicit_defaults, &cluster).join(", ");
     let rule = match store.cluster_supports(level::DECLARED_LIMITS) {
         true => "A limit falls only when every voter has a lower value",
         false => "A node of an earlier version sets its own values when it leads",
@@ -40,8 +40,8 @@ pub struct ClusterLimitsChecker {
 
 impl ClusterLimitsChecker {
     /// Logs new differences. Called periodically, once the node has caught up.
-    pub fn log_differences(&mut self, config: &Config, store: &Store) {
-        let warning = limits_warning(config, store);
+    pub fn log_differences(&mut self, node: &Node) {
+        let warning = limits_warning(node);
         *self = Self { checks: if warning == self.warning { self.checks + 1 } else { 0 }, warning };
         if let Some(warning) = self.warning.as_ref().filter(|_| self.checks == DEBOUNCE_CHECKS) {
             tracing::warn!("{warning}");

@@ -25,7 +25,7 @@ use crate::{
     client::{
         AddressConnectionLimit, AdmissionGate, BalancerProbes, Proxy, Transports, proxy, rate_limit::ClientRateLimits,
     },
-    config::{Ability, Config},
+    config::{Ability, Config, ExplicitDefaults},
     handlers::Handlers,
     limits::capacity::ConnectionCapacity,
     observe::{client_count_timeline::ClusterTimeline, health::NodeHealth, metrics::Metrics},
@@ -121,6 +121,7 @@ impl Node {
             observers: PlayObservers::default(),
             timeline: ClusterTimeline::default(),
             upgrade,
+            explicit_defaults: Default::default(),
             disk_usage: Default::default(),
             certificates: Vec::new(),
             started_at,
@@ -168,6 +169,7 @@ fn proxy_callbacks(chat: &Chat, for_work: Duration) -> proxy::ProxyCallbacks {
 /// Settings of the store.
 pub(crate) fn store_config(
     config: &Config,
+    defaults: &ExplicitDefaults,
     secret: Secret,
     certificates: moim_raft::Certificates,
 ) -> moim_raft::StoreConfig {
@@ -185,7 +187,7 @@ pub(crate) fn store_config(
         expect: config.expect.unwrap_or(usize::MAX),
         secret,
         certificates,
-        limits: config.initial_limits(),
+        limits: config.initial_limits(defaults),
         node_timeout: config.node.timeout,
         replace_after: config.node.replace_after,
         session_ttl: config.session.ttl,

@@ -4,7 +4,7 @@ use std::{env, path::Path};
 
 use super::Error;
 use crate::config::{
-    Auth, Config, Problem, Settings, backend_urls,
+    Auth, Config, ExplicitDefaults, Problem, Settings, backend_urls,
     keys::{KEYS, Key},
 };
 
@@ -14,10 +14,7 @@ impl Config {
     /// # Errors
     /// Names the variable or the line that cannot be used, and the nearest known name.
     pub fn from_env() -> Result<Self, Error> {
-        let file = env::var_os("MOIM_CONFIG").filter(|name| !name.is_empty());
-        let settings =
-            file.map_or_else(|| Ok(Settings::default()), |file| Settings::default().open(Path::new(&file)))?;
-        Ok(settings.environment_of(env::vars_os())?.into_unchecked()?)
+        Ok(settings_from_env()?.into_unchecked()?)
     }
 
     /// Checks settings that an application has put together.
@@ -40,6 +37,17 @@ impl Config {
         }
         self.check()
     }
+}
+
+fn settings_from_env() -> Result<Settings, Problem> {
+    let file = env::var_os("MOIM_CONFIG").filter(|name| !name.is_empty());
+    let settings = file.map_or_else(|| Ok(Settings::default()), |file| Settings::default().open(Path::new(&file)))?;
+    settings.environment_of(env::vars_os())
+}
+
+/// The defaults that the environment names. Its errors are left to [`Config::from_env`], because an application need not use it.
+pub fn explicit_defaults_from_env() -> ExplicitDefaults {
+    settings_from_env().map(|settings| settings.explicit_defaults()).unwrap_or_default()
 }
 
 /// Rewrites the flags in an error message as the fields that an application sets: `jwt.keys` for `--jwt-keys`.

@@ -127,7 +127,7 @@ impl Node {
         let mut level = 0;
         loop {
             tick.tick().await;
-            limits_check.log_differences(&self.config, &self.store);
+            limits_check.log_differences(self);
             status_log.log_changes(&self.health, &self.store);
             self.access_check.broadcast(&self.config, &self.chat.auth, &self.chat.hub);
             self.chat.metrics.count_store_status_changes(&self.store.status());

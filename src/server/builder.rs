@@ -4,7 +4,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{Error, Server, open_port};
 use crate::{
-    config::Config,
+    config::{Config, ExplicitDefaults},
     handlers::{ConnectHandler, Event, EventHandler, Handlers, Handshake, Refusal, SessionEnd, SocketRef},
     node::{loaded_settings::LoadedSettings, upgrade::app::AppUpgradeState},
 };
@@ -14,6 +14,7 @@ use crate::{
 #[must_use = "a builder does nothing before `build`"]
 pub struct Builder {
     pub(super) config: Config,
+    pub(super) defaults: ExplicitDefaults,
     pub(super) handlers: Handlers,
 }
 
@@ -95,8 +96,15 @@ impl Builder {
         self.map_handlers(|handlers| handlers.on_server_side(event, handler))
     }
 
+    /// Makes the limits of the cluster count as set although they have their default value, so that `history.size` or
+    /// `history.ttl` can fall back to it. Otherwise such a field keeps the cluster's value, unless the environment sets it too.
+    pub fn explicit_defaults(self) -> Self {
+        // `history.bytes` still follows `history.size`.
+        Self { defaults: ExplicitDefaults::of(&self.config, |name| name != "history.bytes"), ..self }
+    }
+
     fn map_handlers(self, add: impl FnOnce(Handlers) -> Handlers) -> Self {
-        Self { config: self.config, handlers: add(self.handlers) }
+        Self { handlers: add(self.handlers), ..self }
     }
 
     /// Adds handlers that were put together elsewhere: see [`Handlers::merge`].
@@ -110,7 +118,7 @@ impl Builder {
     /// # Errors
     /// The error names the setting that is missing or wrong, and says what to do about it.
     pub fn build(self) -> Result<Server, Error> {
-        let Self { mut config, handlers } = self;
+        let Self { mut config, defaults, handlers } = self;
         let upgrade = AppUpgradeState::from_env(&mut config)?;
         let mut open = || -> Result<_, Error> {
             config.check_for_app()?;
@@ -128,6 +136,6 @@ impl Builder {
         (config.admin, config.peer) = (admin.local_addr()?, peer.local_addr()?);
         upgrade.inheritance.iter().for_each(|inheritance| inheritance.close_listener());
         let upgrade = upgrade.into();
-        Ok(Server { config, handlers, loaded, client, admin, peer, shutdown: None, program, upgrade })
+        Ok(Server { config, defaults, handlers, loaded, client, admin, peer, shutdown: None, program, upgrade })
     }
 }

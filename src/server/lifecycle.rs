@@ -34,7 +34,7 @@ use crate::{
     chat::app::session_end_dispatch::run_session_end_handlers,
     client,
     client::ConnectionSources,
-    config::Config,
+    config::{Config, ExplicitDefaults},
     handlers::Handlers,
     limits::file_descriptors,
     node::{
@@ -61,6 +61,7 @@ const INHERITED_ACCEPT_QUEUE_MAX: usize = 64;
 /// Everything that a node is started with.
 pub struct NodeLauncher {
     pub config: Config,
+    pub defaults: ExplicitDefaults,
     pub handlers: Handlers,
     pub loaded: LoadedSettings,
     pub ports: NodeListeners,
@@ -96,6 +97,21 @@ pub async fn run_in_place(
     hurry: impl Future<Output = ()> + Send + 'static,
     in_place: Option<InPlaceUpgradeContext>,
 ) -> Result<Ended> {
+    run_with_explicit_defaults(config, ExplicitDefaults::default(), handlers, shutdown, hurry, in_place).await
+}
+
+/// The same as [`run_in_place`], for a node that was given these defaults.
+///
+/// # Errors
+/// The same as for [`run`].
+pub async fn run_with_explicit_defaults(
+    config: Config,
+    defaults: ExplicitDefaults,
+    handlers: Handlers,
+    shutdown: impl Future<Output = ()> + Send + 'static,
+    hurry: impl Future<Output = ()> + Send + 'static,
+    in_place: Option<InPlaceUpgradeContext>,
+) -> Result<Ended> {
     let loaded = LoadedSettings::new(&config, &handlers).map_err(Error::refused)?;
     let (program, inheritance) = in_place.map(|InPlaceUpgradeContext { program, legacy }| (program, legacy)).unzip();
     let from_predecessor = inheritance.flatten();
@@ -103,7 +119,7 @@ pub async fn run_in_place(
         &config,
         from_predecessor.as_ref().and_then(|inheritance| inheritance.client_listener_at(config.client)),
     )?;
-    let launcher = NodeLauncher { config, handlers, loaded, ports, app: None, program, from_predecessor };
+    let launcher = NodeLauncher { config, defaults, handlers, loaded, ports, app: None, program, from_predecessor };
     launcher.run(shutdown.boxed(), hurry.boxed()).await
 }
 
@@ -147,21 +163,21 @@ impl NodeLauncher {
     /// # Errors
     /// `Refused` if the data folder cannot be used.
     async fn start_node(self) -> Result<RunningNode> {
-        let Self { config, handlers, loaded, ports, app, program, from_predecessor } = self;
+        let Self { config, defaults, handlers, loaded, ports, app, program, from_predecessor } = self;
         let LoadedSettings { auth, origins, proxies, operators, tls, admin_tls, peer_tls, secret, namespaces } = loaded;
         // The store alone opens about a hundred files.
         file_descriptors::raise_file_limit_quietly();
         let listener = Arc::new(ports::into_tokio_listener(ports.client)?);
         let admin_port = ports::into_tokio_listener(ports.admin)?;
         let certificates = peer_tls.as_ref().map(PeerTls::certificates).unwrap_or_default();
-        let config_of_store = store_config(&config, secret, certificates);
+        let config_of_store = store_config(&config, &defaults, secret, certificates);
         let (store_runtime, store, Feeds { plays, bus, tunnels }) = systemd::extend_systemd_timeout_while(
-            StoreRuntime::open_store(config_of_store, config.explicit_limits(), ports.peer),
+            StoreRuntime::open_store(config_of_store, config.explicit_limits(&defaults), ports.peer),
         )
         .await?;
         let (version, name, data) = (crate::VERSION, &config.name, config.data.display());
         tracing::info!(version, name, client = %config.client, admin = %config.admin, peer = %config.peer, %data, "moim starts");
-        config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
+        config.warnings_with(&defaults).iter().for_each(|warning| tracing::warn!("{warning}"));
         for port in
             [config.client.port(), config.admin.port()].into_iter().filter(|port| web::is_browser_blocked_port(*port))
         {
@@ -178,6 +194,7 @@ impl NodeLauncher {
             expiry.into_iter().filter_map(|(port, expiry)| Some(PortCertificateExpiry { port, expiry: expiry? }));
         let node = Node {
             certificates: certificates.collect(),
+            explicit_defaults: defaults,
             ..Node::new(config, auth, operators, handlers, namespaces, store, upgrade)
         };
         let node = Arc::new(node);

@@ -23,12 +23,12 @@ pub use self::{
     builder::Builder,
     error::Error,
     exit_reason::{Ended, ExitReason, REMOVED},
-    lifecycle::{run, run_in_place},
+    lifecycle::{run, run_in_place, run_with_explicit_defaults},
     signals::Signals,
     test_cluster::TestCluster,
 };
 use crate::{
-    config::Config,
+    config::{Config, ExplicitDefaults},
     handlers::{Cluster, Handlers},
     node::{
         loaded_settings::LoadedSettings,
@@ -41,6 +41,7 @@ use crate::{
 /// A chat server that is about to run: its settings are checked, and its ports are open.
 pub struct Server {
     config: Config,
+    defaults: ExplicitDefaults,
     handlers: Handlers,
     loaded: LoadedSettings,
     /// The client port, if the system has chosen its number. `run` opens one with a fixed number, because `serve` needs none.
@@ -69,7 +70,7 @@ impl Server {
     /// Starts building a server with these settings. [`Config::default`] is a single node, [`Config::from_env`] reads
     /// the `MOIM_…` variables. Both still need to set how users are authenticated: [`Config::auth`].
     pub fn builder(config: Config) -> Builder {
-        Builder { config, handlers: Handlers::default() }
+        Builder { config, defaults: app_config::explicit_defaults_from_env(), handlers: Handlers::default() }
     }
 
     /// The addresses of this server. A port that was set to 0 has its real number here.
@@ -142,7 +143,7 @@ impl Server {
     }
 
     async fn run_node(self, client: std::net::TcpListener, app: Option<Router>) -> Result<(), Error> {
-        let Self { mut config, handlers, loaded, admin, peer, shutdown, program, upgrade, .. } = self;
+        let Self { mut config, defaults, handlers, loaded, admin, peer, shutdown, program, upgrade, .. } = self;
         config.fill_derived_defaults()?;
         let (shutdown, hurry): (BoxFuture<()>, BoxFuture<()>) = match shutdown {
             Some(shutdown) => (shutdown, Box::pin(std::future::pending())),
@@ -154,6 +155,7 @@ impl Server {
         let ports = NodeListeners { client, admin, peer };
         let start = NodeLauncher {
             config,
+            defaults,
             handlers,
             loaded,
             ports,

@@ -30,7 +30,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{child_node, temp_folder};
+use crate::child_node;
 
 /// Variable that makes a process a node. Its value is the address at which to listen.
 pub const NODE_ADDR_VAR: &str = "MOIM_PROCESS_NODE";

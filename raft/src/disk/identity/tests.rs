@@ -1,6 +1,6 @@
 //! The identity of a folder across several openings.
 
-use std::os::unix::fs::PermissionsExt;
+use std::{fs, os::unix::fs::PermissionsExt};
 
 use super::{
     data_folder::{DATA_FOLDER_LOCK_FILE, DATA_SUBFOLDERS, LOST_AND_FOUND},

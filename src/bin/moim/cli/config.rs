@@ -33,7 +33,8 @@ impl ConfigCommand {
             ConfigSubcommand::Check(settings) => {
                 let warn = |warning: &str| print_wrapped(&format!("warning: {warning}\n"));
                 let unread = settings.unread_file_warning();
-                settings.node_config()?.warnings().iter().map(String::as_str).chain(unread).for_each(warn);
+                let (config, defaults) = settings.node_config()?;
+                config.warnings_with(&defaults).iter().map(String::as_str).chain(unread).for_each(warn);
                 print_wrapped(match unread {
                     Some(_) => "The configuration is valid without that file.\n",
                     None => "The configuration is valid.\n",
@@ -41,8 +42,10 @@ impl ConfigCommand {
             }
             ConfigSubcommand::Show(settings) => {
                 settings.unread_file_warning().into_iter().for_each(print_error);
-                let (mut config, origins) = settings.merge_sources()?.explain()?;
-                config.history.bytes = config.history_bytes();
+                let sources = settings.merge_sources()?;
+                let defaults = sources.explicit_defaults();
+                let (mut config, origins) = sources.explain()?;
+                config.history.bytes = config.history_bytes(&defaults);
                 let line = |(key, origin): &(&Key, Origin)| {
                     format!("{:26} {:28} {origin}\n", key.name, format_setting_value(key, &config))
                 };

@@ -49,7 +49,7 @@ pub struct ServeCommand {
 impl ServeCommand {
     pub async fn run(mut self) -> Result<(), CliError> {
         if self.take_over_check {
-            let config = self.settings.node_config()?;
+            let (config, _) = self.settings.node_config()?;
             print_stdout(&serde_json::to_string(&ProgramCapabilities::from_config(&config)).map_err(CliError::failed)?);
             return Ok(());
         }
@@ -73,8 +73,8 @@ impl ServeCommand {
         log: &mut Option<WorkerGuard>,
     ) -> Result<(), CliError> {
         let unread = self.settings.unread_file_warning();
-        let config = match self.take_over_settings {
-            Some(fd) => read_predecessor_settings(fd).map_err(CliError::failed)?,
+        let (config, defaults) = match self.take_over_settings {
+            Some(fd) => (read_predecessor_settings(fd).map_err(CliError::failed)?, Default::default()),
             None => std::mem::take(&mut self.settings).node_config().map_err(missing_file_as_transient)?,
         };
         *format = config.log.format;
@@ -84,7 +84,9 @@ impl ServeCommand {
             .map_err(|error| CliError::failed(format!("cannot listen for signals: {error}")))?;
         *log = Some(log_setup::start_logging(&config.log)?);
         unread.into_iter().for_each(|warning| tracing::warn!("{warning}"));
-        let ended = server::run_in_place(config, Handlers::default(), stop, hurry, Some(in_place)).await;
+        let ended =
+            server::run_with_explicit_defaults(config, defaults, Handlers::default(), stop, hurry, Some(in_place))
+                .await;
         let exit = match ended {
             Ok(Ended::Upgrade(leaving)) => {
                 // Flushes the buffered log lines before the new program replaces this one.

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, parser::ValueSource};
 use moim::config::{
-    Config, LogFormat, Problem, Settings,
+    Config, ExplicitDefaults, LogFormat, Problem, Settings,
     keys::{KEYS, Key},
     value::log_format,
 };
@@ -36,12 +36,12 @@ impl SettingsArgs {
     }
 
     /// Returns settings with which a node can start. `moim serve` and `moim config check` both use this.
-    pub fn node_config(self) -> Result<Config, CliError> {
+    pub fn node_config(self) -> Result<(Config, ExplicitDefaults), CliError> {
         let is_missing = self.file.as_ref().is_some_and(|file| !file.exists());
         let unread = self.unread_file_warning().map(|warning| format!("; {warning}")).unwrap_or_default();
-        let config = self
+        let (defaults, config) = self
             .merge_sources()
-            .and_then(Settings::finish)
+            .and_then(|settings| Ok((settings.explicit_defaults(), settings.finish()?)))
             .map_err(|problem| settings_problem_to_error(problem, is_missing))?;
         if config.auth.is_none() {
             return Err(CliError::Usage(format!(
@@ -51,7 +51,7 @@ impl SettingsArgs {
         }
         moim::node::check_config_and_files(&config)
             .map_err(|problem| settings_problem_to_error(problem, config.names_missing_file()))?;
-        Ok(config)
+        Ok((config, defaults))
     }
 
     /// Format of the log according to flags and environment only, because the configuration may be unreadable.
