@@ -8,6 +8,10 @@ use crate::{
     level,
 };
 
+/// Size at which a room that nobody has joined gets its record of member events. Making that record reads the whole history,
+/// which would otherwise stall apply at the first join or deletion.
+const UNMIGRATED_ENTRIES_MAX: u64 = 255;
+
 impl State {
     pub(super) fn publish_message(
         &mut self,
@@ -62,7 +66,11 @@ impl State {
         if let Some(mid) = content.mid {
             self.store_mid(user, &self.mid_in_namespace(ns, mid), self.message_hash(ns, scope, &content));
         }
-        self.append_room_entry(ns, room, user, content.into(), |_| {}, effects);
+        let mut record = self.append_room_entry(ns, room, user, content.into(), |_| {}, effects);
+        if record.entries == UNMIGRATED_ENTRIES_MAX && self.cluster_supports(level::BOUNDED_WORK) {
+            self.migrate_member_events(ns, room, &mut record);
+            self.put_row(keys::room_row_key(ns, room), &record);
+        }
         Ok(())
     }
 
