@@ -10,24 +10,22 @@ import { runMoim } from "./harness/files.mjs";
 import { http } from "./harness/http.mjs";
 import { eventually } from "./harness/wait.mjs";
 
-const MESSAGES_PER_ROOM = 100;
+/// Long messages in few rooms are the worst case: each checkpoint writes most of sled's leaves again.
+const ROOMS = 6;
 
-const post = (node, room) => http(node.admin, `/v1/rooms/${room}/messages`, { method: "POST", body: { text: randomBytes(6000).toString("base64") } });
+const post = (node, room) => http(node.admin, `/v1/rooms/${room}/messages`, { method: "POST", body: { text: randomBytes(45_000).toString("base64") } });
 
 /// Posts through all nodes until each disk is still full after a compaction. Returns the rooms that have messages.
 async function fill(cluster, prefix) {
   const rooms = new Set();
   for (let n = 0; n < 200; n++) {
-    const room = `${prefix}-${n}`;
-    let isRefused = false;
-    for (let sent = 0; sent < MESSAGES_PER_ROOM && !isRefused; sent += 12) {
-      for (const { status, text } of await Promise.all(Array.from({ length: 12 }, (_, nth) => post(cluster.nodes[nth % 3], room)))) {
-        assert.ok([200, 503].includes(status), text);
-        if (status === 200) rooms.add(room);
-        else isRefused = true;
-      }
+    const names = Array.from({ length: 2 * ROOMS }, (_, nth) => `${prefix}-${nth % ROOMS}`);
+    const responses = await Promise.all(names.map((room, nth) => post(cluster.nodes[nth % 3], room)));
+    for (const [nth, { status, text }] of responses.entries()) {
+      assert.ok([200, 503].includes(status), text);
+      if (status === 200) rooms.add(names[nth]);
     }
-    if (!isRefused) continue;
+    if (responses.every(({ status }) => status === 200)) continue;
     const compacted = await runMoim(cluster.nodes[0], "compact");
     assert.equal(compacted.code, 0, compacted.stdout + compacted.stderr);
     const reasons = await Promise.all(cluster.nodes.map(async (node) => (await http(node.admin, "/readyz")).text));
@@ -42,16 +40,21 @@ async function servesAgain(cluster) {
   await cluster.stateHashes();
 }
 
-test("three full disks are emptied without a larger disk", withCluster({ start: false }, async ({ cluster, t, step, cleanup }) => {
-  for (const node of cluster.nodes) {
-    const disk = join(cluster.folder, `${node.name}-disk`);
+/// A test body that gets nodes on disks of 64 MiB.
+const withSmallDisks = (nodes, body) => withCluster({ nodes, start: false, settings: { "history.size": 100_000 } }, async (given) => {
+  for (const node of given.cluster.nodes) {
+    const disk = join(given.cluster.folder, `${node.name}-disk`);
     mkdirSync(disk);
-    if (spawnSync("mount", ["-t", "tmpfs", "-o", "size=64m", "tmpfs", disk]).status !== 0) return t.skip("needs root to mount small disks");
-    cleanup(() => spawnSync("umount", ["--lazy", disk]));
+    if (spawnSync("mount", ["-t", "tmpfs", "-o", "size=64m", "tmpfs", disk]).status !== 0) return given.t.skip("needs root to mount small disks");
+    given.cleanup(() => spawnSync("umount", ["--lazy", disk]));
     node.data = join(disk, "data");
     node.start();
   }
-  await cluster.allReady();
+  await given.cluster.allReady();
+  await body(given);
+});
+
+test("three full disks are emptied without a larger disk", withSmallDisks(3, async ({ cluster, step }) => {
   const rooms = await fill(cluster, "first");
 
   await step("each node refuses a message with the cause, and gives a backup and a snapshot", async () => {
@@ -64,8 +67,8 @@ test("three full disks are emptied without a larger disk", withCluster({ start: 
     assert.equal(snapshot.status, 200, snapshot.text);
   });
 
-  await step("deleting a third of the rooms, through any node, frees them", async () => {
-    for (const [nth, room] of rooms.slice(0, Math.ceil(rooms.length / 3)).entries()) {
+  await step("deleting half of the rooms, through any node, frees them", async () => {
+    for (const [nth, room] of rooms.slice(0, Math.ceil(rooms.length / 2)).entries()) {
       const response = await http(cluster.nodes[nth % 3].admin, `/v1/rooms/${room}`, { method: "DELETE" });
       assert.equal(response.status, 200, response.text);
     }
@@ -75,8 +78,8 @@ test("three full disks are emptied without a larger disk", withCluster({ start: 
   await step("a restart with a lower retention frees them", async () => {
     await fill(cluster, "second");
     await Promise.all(cluster.nodes.map((node) => node.kill9()));
-    for (const node of cluster.nodes) Object.assign(node, { env: { MOIM_HISTORY_SIZE: "10" } }).start();
-    await eventually("the rooms are trimmed", async () => (await cluster.list(cluster.nodes[0], "/v1/rooms", "rooms")).every(({ entries }) => entries <= 10));
+    for (const node of cluster.nodes) Object.assign(node, { env: { MOIM_HISTORY_SIZE: "3", MOIM_HISTORY_BYTES: "1MiB" } }).start();
+    await eventually("the rooms are trimmed", async () => (await cluster.list(cluster.nodes[0], "/v1/rooms", "rooms")).every(({ entries }) => entries <= 3));
     await servesAgain(cluster);
   });
 }));

@@ -115,8 +115,13 @@ impl ClusterTimers {
             if let Some(why) = &full {
                 self.proposals.refuse_growth(why);
             }
-            let refuse = silent || !*self.started.borrow_and_update();
-            if refuse && !refusing {
+            let exhausted = full.filter(|_| self.consensus.space.is_exhausted());
+            let refuse = silent || !*self.started.borrow_and_update() || exhausted.is_some();
+            if let Some(why) = exhausted {
+                // Repeated at each tick, because the start of an incarnation accepts proposals again.
+                self.proposals
+                    .refuse(&format!("no space is left even for a deletion, so remove other files first; {why}"));
+            } else if refuse && !refusing {
                 self.proposals.refuse("there is no quorum");
             } else if refusing && !refuse {
                 self.proposals.accept();

@@ -146,6 +146,11 @@ impl SpaceMonitor {
         (self.level() == DiskSpaceLevel::None).then(|| self.0.changed_at.lock().elapsed())
     }
 
+    /// True during the first moment of a full disk, in which the reserve must not be released.
+    pub fn has_just_filled(&self) -> bool {
+        self.full_for().is_some_and(|time| time < compaction_reserve::RESERVE_RELEASE_DELAY)
+    }
+
     /// True if so little is free that even deletions could fill the disk, which would end the node.
     pub fn is_exhausted(&self) -> bool {
         self.0.is_exhausted.load(Ordering::Relaxed)
@@ -177,13 +182,13 @@ impl SpaceMonitor {
         (*self.0.free_space.borrow() == DiskSpaceLevel::None).then(|| {
             format!(
                 "the disk of this node's data folder {} {} (disk.stop): make room until it is below {} %, or {}; then the node \
-                 resumes by itself. {} MiB are reserved for compaction and count as used, so you can still delete rooms or \
+                 resumes by itself. {} MiB are kept for compaction and count as used, so you can still delete rooms or \
                  lower the retention",
                 self.0.dir.display(),
                 scarcest.describe_usage(stop),
                 stop.saturating_sub(DISK_HYSTERESIS_PERCENT),
                 scarcest.describe_ample_threshold(),
-                self.state_bytes().div_ceil(1 << 20)
+                (self.state_bytes() + self.0.state.checkpoint_margin_bytes()).div_ceil(1 << 20)
             )
         })
     }
@@ -232,9 +237,6 @@ impl SpaceMonitor {
         let with_snapshot = DiskUsage::of(&self.0.dir, unallocated + self.state_bytes());
         let would_fill = with_snapshot.is_ok_and(|usage| usage.effective_percent().0 > self.0.thresholds.stop);
         self.0.would_snapshot_fill.store(would_fill || free_space == DiskSpaceLevel::None, Ordering::Relaxed);
-        reserve.resize_file(free_space == DiskSpaceLevel::None);
-        let is_exhausted = DiskCapacity::of(&self.0.dir).is_some_and(|disk| disk.free_bytes < EXHAUSTED_FREE_BYTES);
-        self.0.is_exhausted.store(is_exhausted, Ordering::Relaxed);
         if free_space != before {
             *self.0.changed_at.lock() = Instant::now();
             *self.0.scarcest.lock() = scarcest;
@@ -245,6 +247,9 @@ impl SpaceMonitor {
                 (None, None) => tracing::info!("the disk has free space again"),
             }
         }
+        reserve.resize_file(self.full_for());
+        let is_exhausted = DiskCapacity::of(&self.0.dir).is_some_and(|disk| disk.free_bytes < EXHAUSTED_FREE_BYTES);
+        self.0.is_exhausted.store(is_exhausted, Ordering::Relaxed);
         // The reserve must not fill the disk up again.
         let used_with_reserve =
             || DiskUsage::of(&self.0.dir, unallocated + RESERVE_BYTES).map(|usage| usage.effective_percent().0);

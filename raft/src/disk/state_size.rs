@@ -5,7 +5,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicI64, Ordering::Relaxed},
+    atomic::{AtomicI64, AtomicU64, Ordering::Relaxed},
 };
 
 use tokio::sync::Notify;
@@ -24,6 +24,7 @@ struct StateSizeInner {
     applied_growth: AtomicI64,
     checkpointed_growth: AtomicI64,
     notified_growth: AtomicI64,
+    largest_flush: AtomicU64,
     changed: Notify,
 }
 
@@ -38,6 +39,17 @@ impl StateSize {
         2 * (self.0.applied_growth.load(Relaxed) - self.0.checkpointed_growth.load(Relaxed)).max(0) as u64
     }
 
+    /// Disk space to keep free for checkpoints. sled writes a changed leaf as a whole to another slot, so even a deletion
+    /// takes space. The largest checkpoint so far shows how much.
+    pub fn checkpoint_margin_bytes(&self) -> u64 {
+        self.pending_disk_bytes() + self.bytes().min(2 * self.0.largest_flush.load(Relaxed))
+    }
+
+    /// Records the size of the leaves that a checkpoint has written.
+    pub fn record_flush(&self, bytes: u64) {
+        self.0.largest_flush.fetch_max(bytes, Relaxed);
+    }
+
     /// Records the [growth](super::kv::Kv::growth) of the applied state.
     pub fn record_applied(&self, growth: i64) {
         self.0.applied_growth.store(growth, Relaxed);
@@ -50,6 +62,7 @@ impl StateSize {
     /// Records the growth up to the newest checkpoint.
     pub fn record_checkpoint(&self, growth: i64) {
         self.0.checkpointed_growth.store(growth, Relaxed);
+        self.0.changed.notify_one();
     }
 
     /// Records the size of the newest checkpoint.

@@ -190,9 +190,8 @@ impl StateMachine {
         receive_checkpoint_result(self.checkpoints.export())
     }
 
-    /// Rewrites the checkpoint without the pairs that were deleted so far. Apply continues meanwhile.
+    /// Rewrites the checkpoint without the pairs that were deleted before the last snapshot. Apply continues meanwhile.
     pub(crate) fn rewrite_checkpoint(&mut self) -> impl Future<Output = Result<()>> + use<> {
-        self.checkpoint_if_due(true);
         receive_checkpoint_result(self.checkpoints.rewrite())
     }
 

@@ -156,8 +156,10 @@ impl Proposals {
     /// Fails a command that the leader has replaced by [`Command::DiskFull`]. The next ones are refused here, because even
     /// their replacements take space.
     pub(crate) fn fail_for_full_leader(&self, ticket: Ticket) {
-        let why = "the leader's disk is full (disk.stop): delete rooms, lower the retention, or make room";
-        self.refuse_growth(why);
+        let general = "the leader's disk is full (disk.stop): delete rooms, lower the retention, or make room";
+        // The leader itself knows the details.
+        let why = self.queue.lock().growth_refusal().unwrap_or(general).to_owned();
+        self.refuse_growth(&why);
         ticket.resolve(Err(Error::unavailable(why)));
     }
 

@@ -64,10 +64,7 @@ impl ProposalQueue {
                 "the cluster is at level {level} until all of its nodes run a version that knows level {needs}"
             )));
         }
-        if let Some((why, until)) = &self.refusing_growth
-            && !command.works_on_full_disk()
-            && Instant::now() < *until
-        {
+        if let Some(why) = self.growth_refusal().filter(|_| !command.works_on_full_disk()) {
             return Some(Error::unavailable(why));
         }
         let full = self.len() >= QUEUED_COMMANDS_MAX || self.bytes >= QUEUED_COMMAND_BYTES_MAX;
@@ -116,6 +113,11 @@ impl ProposalQueue {
         self.refusing = Some(why.to_owned());
         self.bytes = 0;
         self.priority.drain(..).chain(self.normal.drain(..)).map(|proposal| proposal.ticket).collect()
+    }
+
+    /// Reason why commands that add data are refused now.
+    pub fn growth_refusal(&self) -> Option<&str> {
+        self.refusing_growth.as_ref().filter(|(_, until)| Instant::now() < *until).map(|(why, _)| why.as_str())
     }
 
     pub fn refuse_growth(&mut self, why: &str, until: Instant) {

@@ -124,7 +124,7 @@ impl Store {
             let is_due = last.failure.is_some()
                 || requested.max(*requested_here.borrow()) > last.position
                 || is_compaction_worthwhile(space.level(), size, self.0.log.entry_bytes() + peak - size);
-            if !is_due {
+            if !is_due || space.has_just_filled() {
                 continue;
             }
             let began = Instant::now();

@@ -18,7 +18,7 @@ use crate::{
     error::{Error, Result},
 };
 
-/// Bytes of pairs between two flushes. These pairs are in memory twice until they are flushed.
+/// Fewest bytes of pairs between two flushes. These pairs are in memory twice until they are flushed.
 const BULK_LOAD_FLUSH_BYTES: usize = 4 << 20;
 /// Bytes of pairs after which sled is closed and opened again, because it never frees a leaf that it has written.
 const REOPEN_SLED_AFTER_BYTES: usize = 64 << 20;
@@ -75,13 +75,15 @@ impl SledBulkLoader {
         let bytes = key.len() + value.len();
         (self.batch_pairs, self.unflushed_bytes, self.bytes_since_open) =
             (self.batch_pairs + 1, self.unflushed_bytes + bytes, self.bytes_since_open + bytes);
-        if self.batch_pairs == SLED_BATCH_PAIRS || self.unflushed_bytes >= BULK_LOAD_FLUSH_BYTES {
+        if self.batch_pairs == SLED_BATCH_PAIRS {
             self.apply_batch()?;
             self.heartbeat.report_progress();
+            // A flush waits for a whole batch, however large its pairs are, because it leaves an unused copy of the last leaf.
+            if self.unflushed_bytes >= BULK_LOAD_FLUSH_BYTES {
+                self.flush()?;
+            }
         }
-        if self.unflushed_bytes >= BULK_LOAD_FLUSH_BYTES {
-            self.flush()?;
-        }
+
         if self.bytes_since_open >= REOPEN_SLED_AFTER_BYTES {
             self.reopen()?;
         }
@@ -127,6 +129,7 @@ impl SledBulkLoader {
         self.apply_batch()?;
         self.flush()?;
         self.bytes_since_open = 0;
+        self.heartbeat.report_progress();
         // The old handle must be dropped first, because it locks the files.
         self.db = None;
         self.db = Some(open_sled_without_watchdog(&self.path, &self.heartbeat)?);

@@ -83,8 +83,12 @@ impl SledDirectory {
         self.db.range::<&[u8], _>(from..)
     }
 
-    pub fn flush(&self) -> Result<()> {
-        self.db.flush().map(|_| ()).map_err(|e| sled_error("write", &self.path, &e))
+    /// Returns the size of the leaves that were written.
+    pub fn flush(&self) -> Result<u64> {
+        self.db
+            .flush()
+            .map(|stats| stats.write_batch.heap_bytes_written)
+            .map_err(|e| sled_error("write", &self.path, &e))
     }
 
     pub fn remove(&self, key: &[u8]) -> Result<()> {

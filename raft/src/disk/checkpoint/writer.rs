@@ -187,7 +187,7 @@ impl CheckpointWriter {
         }
         batch.insert(APPLIED_POINT_KEY, codec::encode_with_envelope(EnvelopeKind::Meta, &point)?);
         self.current.apply_batch(batch)?;
-        self.current.flush()?;
+        self.health.state_size.record_flush(self.current.flush()?);
         fail::point("checkpoint-after-flush")?;
         self.current.point = Some(point);
         Ok(())

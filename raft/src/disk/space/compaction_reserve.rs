@@ -1,24 +1,28 @@
 //! The reserve for a compaction or a backup, each of which writes one more copy of the state.
 //!
-//! The reserve is a file as large as the state, so that other programs cannot take the space. It is released while the disk
-//! is full, and while it is in use. It counts as used space all the time, so releasing it does not admit more messages.
+//! The reserve is a file as large as the state, so that other programs cannot take the space. It is released while it is in
+//! use, and when deletions on a full disk need its space. It counts as used space all the time,
+//! so releasing it does not admit more messages.
 
 use std::{
     fs::{self, OpenOptions},
     path::{Path, PathBuf},
     sync::{Arc, Weak},
+    time::Duration,
 };
 
 use rustix::fs::{FallocateFlags, fallocate};
 
-use super::usage::AMPLE_FREE_BYTES;
+use super::{EXHAUSTED_FREE_BYTES, usage::AMPLE_FREE_BYTES};
 use crate::disk::{DiskCapacity, state_size::StateSize};
 
 const COMPACTION_RESERVE_FILE: &str = "reserve-2";
 /// The file's size changes in steps of this.
 const RESERVE_STEP_BYTES: u64 = 1 << 20;
-/// Number of times that a new row takes space: in the log, in the checkpoint and in the reserve.
-const COPIES_OF_NEW_ROW: u64 = 3;
+/// Time for which a full disk keeps the reserve, so that another program that fills it quickly has failed by then.
+pub(super) const RESERVE_RELEASE_DELAY: Duration = Duration::from_millis(500);
+/// Number of times that a new row takes space: in the log, in the checkpoint, in its margin and in the reserve.
+const COPIES_OF_NEW_ROW: u64 = 4;
 
 /// Keeps the reserve released until it is dropped.
 pub struct ReserveGuard(#[allow(dead_code, reason = "held for its drop")] Arc<UsageAtRelease>);
@@ -49,7 +53,9 @@ impl CompactionReserve {
     /// written must not count a second time, so only the growth of the state changes the usage.
     pub fn unallocated_bytes(&self) -> u64 {
         let (state, pending) = (self.state.bytes(), self.state.pending_disk_bytes());
-        let Some(before) = self.in_use.upgrade() else { return pending + state.saturating_sub(self.file_bytes()) };
+        let Some(before) = self.in_use.upgrade() else {
+            return self.state.checkpoint_margin_bytes() + state.saturating_sub(self.file_bytes());
+        };
         let growth = COPIES_OF_NEW_ROW * state.saturating_sub(before.state_bytes);
         pending.max(self.free_bytes().saturating_sub(before.unreserved_bytes.saturating_sub(growth)))
     }
@@ -64,12 +70,18 @@ impl CompactionReserve {
         ReserveGuard(usage)
     }
 
-    /// Gives the file the size of the state. A disk with ample space needs none.
-    pub fn resize_file(&self, is_disk_full: bool) {
-        let (state, held) = (self.state.bytes(), self.file_bytes());
-        let is_ample = self.free_bytes().saturating_add(held) >= 2 * (AMPLE_FREE_BYTES + state);
-        let is_released = is_disk_full || is_ample || self.in_use.strong_count() > 0;
-        let wanted = if is_released { 0 } else { state - state % RESERVE_STEP_BYTES };
+    /// Gives the file the size of the state. A disk with ample space needs none, and on a full disk the file only shrinks.
+    pub fn resize_file(&self, full_for: Option<Duration>) {
+        let (state, held, free) = (self.state.bytes(), self.file_bytes(), self.free_bytes());
+        let is_ample = free.saturating_add(held) >= 2 * (AMPLE_FREE_BYTES + state);
+        let is_short = free < self.state.checkpoint_margin_bytes() + 2 * EXHAUSTED_FREE_BYTES;
+        let whole = state - state % RESERVE_STEP_BYTES;
+        let wanted = match full_for {
+            _ if is_ample || self.in_use.strong_count() > 0 => 0,
+            Some(time) if is_short && time >= RESERVE_RELEASE_DELAY => 0,
+            Some(_) => whole.min(held),
+            None => whole,
+        };
         if wanted == held {
             return;
         }
