@@ -13,7 +13,7 @@ use crate::{
 pub enum Growth {
     /// The command adds rows.
     Adds,
-    /// The command usually frees as much as it stores, now or soon: it evicts or replaces a message, or opens a room of its user.
+    /// The command usually frees as much as it stores, now or soon: it evicts or replaces a message, or opens or mutes a room of its user.
     Replaces,
     /// The command undoes an earlier one, or repeats it. What it stores is bounded by what the earlier ones have stored.
     Bounded,
@@ -51,6 +51,8 @@ impl State {
             self.message(ns, room, id).is_none_or(|old| old.what.message().is_some_and(|old| bytes <= old.bytes()))
         };
         match command {
+            // A mute stores rows for each session.
+            Command::Exit { room, .. } if self.is_member(ns, user, room) => Growth::Replaces,
             Command::Leave { .. } | Command::Exit { .. } | Command::UndoEnter { .. } => Growth::Bounded,
             Command::Delete { .. } => Growth::Bounded,
             Command::React { remove: true, .. } | Command::Block { remove: true, .. } => Growth::Bounded,

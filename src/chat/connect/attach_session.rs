@@ -2,7 +2,10 @@
 
 mod resume;
 
-use std::sync::Arc;
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use futures_util::future::join;
 use moim_raft::{
@@ -12,6 +15,7 @@ use moim_raft::{
     state::{Session, State},
 };
 use sha2::{Digest, Sha256};
+use tokio::time::timeout;
 
 use super::{
     identity::{IdentifiedClient, PID_CHARS},
@@ -31,6 +35,11 @@ use crate::{
 
 /// Maximum number of attempts to resume a session. An attempt fails if another connection resumes the session first.
 const RESUME_ATTEMPTS_MAX: usize = 8;
+/// Cost of an attach for each room of its user, as bytes read, and the number of rooms that are free.
+const ATTACH_BYTES_PER_ROOM: u64 = 2 << 10;
+const FREE_ROOMS_PER_ATTACH: usize = 32;
+/// Timeout for an attach or a replay to wait for the budget of its user. It is below the timeout for a seat to be claimed.
+const ATTACH_BUDGET_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Reason why a client cannot be attached now. Transient reasons must not reach the client as a permanent refusal,
 /// because a stock client would not reconnect.
@@ -91,6 +100,7 @@ impl Chat {
         client: &IdentifiedClient,
         transport: &Transport,
     ) -> Result<SessionAwaitingSocket, AttachError> {
+        self.charge_attach(client).await?;
         let resumed = match &client.pid {
             Some(pid) => self.resume_session(client, pid, transport).await?,
             None => ResumeOutcome::NotResumed,
@@ -121,6 +131,17 @@ impl Chat {
                 Ok(SessionAwaitingSocket { former: FormerSession::Resumed(epoch), ..opened? })
             }
         }
+    }
+
+    /// Charges a user with many rooms for one more seat, which is entered in each of them. Waits for its budget.
+    async fn charge_attach(&self, client: &IdentifiedClient) -> Result<(), AttachError> {
+        let rooms = self.store.read(|state| state.rooms_of_user(&client.ns, &client.user).len());
+        let Some(charged) = rooms.checked_sub(FREE_ROOMS_PER_ATTACH) else { return Ok(()) };
+        let budget = self.budget_of(&client.user);
+        let reading = timeout(ATTACH_BUDGET_TIMEOUT, budget.begin_read()).await;
+        let _reading = reading.map_err(|_| AttachError::Cut("its user reads too much"))?;
+        budget.charge_read(charged as u64 * ATTACH_BYTES_PER_ROOM, Instant::now());
+        Ok(())
     }
 
     async fn open_session(

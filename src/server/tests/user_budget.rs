@@ -9,7 +9,7 @@ use std::{
 
 use futures_util::{FutureExt, SinkExt, StreamExt, future::join_all};
 use moim_raft::{
-    command::{EMOJI_BYTES_MAX, MID_CHARS_MAX, NAME_BYTES_MAX, User},
+    command::{Command, EMOJI_BYTES_MAX, MID_CHARS_MAX, NAME_BYTES_MAX, Namespace, Room, User},
     level,
 };
 use serde_json::{Value, json};
@@ -288,9 +288,26 @@ async fn exhausted_budget_holds_on_another_node_and_allows_undoing() {
     let mut tab = nodes.connect(1, "eve").await;
     assert_eq!(tab.request("join", json!("new")).await["error"]["code"], "rate_limited");
     tab.request_ok("join", json!("home")).await;
+    assert_eq!(
+        tab.request("leave", json!({ "room": "home", "only": "session" })).await["error"]["code"],
+        "rate_limited"
+    );
     tab.request_ok("history", json!({ "room": "home" })).await;
     tab.request_ok("delete", json!({ "room": "home", "id": id })).await;
     tab.request_ok("block", json!({ "user": "ada", "remove": true })).await;
     tab.request_ok("leave", json!("home")).await;
     nodes.connect(1, "ada").await.request_ok("join", json!("new")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connect_is_charged_for_the_rooms_of_its_user() {
+    let (nodes, user) = (Nodes::start(1).await, User::new("eve").unwrap());
+    let grants = (0..132).map(|n| {
+        let (ns, room) = (Namespace::new("/").unwrap(), Room::new(n.to_string()).unwrap());
+        nodes.chat.store.propose_and_wait(Command::Grant { ns, user: user.clone(), room })
+    });
+    assert!(join_all(grants).await.iter().all(Result::is_ok));
+    let budget = nodes.chat.budget_of(&user);
+    nodes.connect(0, "eve").await;
+    assert!(budget.read_total() >= 200 << 10);
 }

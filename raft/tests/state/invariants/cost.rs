@@ -100,3 +100,15 @@ fn a_page_ends_with_the_message_that_exceeds_its_bytes() {
     assert_eq!(size(PageStart::Before(ids[3]), 1500), 100, "all of them fit");
     assert_eq!(size(PageStart::ChangedAfter(ids[4]), 500), 1);
 }
+
+#[test]
+fn a_first_join_does_not_read_a_long_history() {
+    let mut s = StateTestDriver::at_newest_level(|_| {});
+    for _ in 0..500 {
+        let (text, fields) = ("1".to_owned(), String::new());
+        s.cost_of(Command::Post { ns: test_ns(), room: test_room("r"), user: User::SERVER, text, fields, mid: None });
+    }
+    let by = s.open_session("a", "alice");
+    let read = s.cost_of(Command::Join { by, room: test_room("r") })[0].1.read;
+    assert!(read < 32 << 10, "{read} bytes");
+}

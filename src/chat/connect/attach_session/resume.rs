@@ -11,7 +11,10 @@ use moim_raft::{
 };
 use tokio::time::timeout;
 
-use super::{AttachError, FormerSession, RESUME_ATTEMPTS_MAX, ResumeOutcome, SessionAwaitingSocket, pid_hash};
+use super::{
+    ATTACH_BUDGET_TIMEOUT, AttachError, FormerSession, RESUME_ATTEMPTS_MAX, ResumeOutcome, SessionAwaitingSocket,
+    pid_hash,
+};
 use crate::{
     chat::{Chat, connect::identity::IdentifiedClient, delivery::seat::Seat},
     client::Transport,
@@ -19,8 +22,6 @@ use crate::{
 
 /// Reason why there is no replay: another connection has the session now and gets the replay.
 const SESSION_MOVED_REASON: &str = "moved";
-/// Timeout for a replay to wait for the budget of its user. It is below the timeout for a seat to be claimed.
-const REPLAY_BUDGET_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Chat {
     pub(super) async fn resume_session(
@@ -50,7 +51,7 @@ impl Chat {
                 Reply::Seated { generation, .. } => {
                     let epoch = SessionEpoch { sid: session.sid.clone(), generation };
                     let budget = self.budget_of(&session.user);
-                    let Ok(_reading) = timeout(REPLAY_BUDGET_TIMEOUT, budget.begin_read()).await else {
+                    let Ok(_reading) = timeout(ATTACH_BUDGET_TIMEOUT, budget.begin_read()).await else {
                         self.losses.report(epoch);
                         return Err(AttachError::Cut("its user reads too much"));
                     };
