@@ -24,8 +24,8 @@ pub fn limits_warning(Node { config, explicit_defaults, store, .. }: &Node) -> O
     };
     (!differences.is_empty()).then(|| {
         format!(
-            "this node's settings differ from the cluster's: {differences}. The cluster's values apply. {rule}: give all \
-             nodes the same"
+            "this node's settings differ from the cluster's: {differences}. The cluster's values apply. {rule}: write the \
+             value that you want in the settings of all nodes"
         )
     })
 }

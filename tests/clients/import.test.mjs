@@ -66,6 +66,8 @@ test("import", withCluster({ nodes: 1, settings }, async ({ cluster, step }) => 
     await node.kill9();
     node.data += "-restored";
     await moim(["restore", backup, "--data", node.data]);
+    // A lower limit has no effect while the other voters are missing.
+    Object.assign(node.env, { MOIM_HISTORY_TTL: "1d", MOIM_EXPECT: "3", MOIM_JOIN: `127.0.0.1:${node.peer}` });
     node.start();
     await cluster.ready(node);
     await node.logged(/history.size is not set here and 3000 there/);

@@ -271,7 +271,12 @@ impl StartedRaftParts {
             node_timeout: config.node_timeout,
             session_ttl: config.session_ttl,
             presence_grace: config.presence_grace,
-            limits: LimitAgreement::new(node, config.limits, explicit),
+            limits: LimitAgreement::new(
+                node,
+                config.limits,
+                explicit,
+                (config.expect != usize::MAX).then_some(config.expect),
+            ),
         };
         tasks.spawn(timers.run());
 

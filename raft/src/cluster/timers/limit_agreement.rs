@@ -19,11 +19,13 @@ pub(crate) struct LimitAgreement {
     explicit: Option<ExplicitLimits>,
     /// True if this node has stored the first limits, and has not compared them with the settings of all voters yet.
     is_new_cluster: bool,
+    /// Number of voters that this node was told to expect.
+    expect: Option<usize>,
 }
 
 impl LimitAgreement {
-    pub fn new(node: NodeId, initial: Limits, explicit: Option<ExplicitLimits>) -> Self {
-        Self { node, initial, explicit, is_new_cluster: false }
+    pub fn new(node: NodeId, initial: Limits, explicit: Option<ExplicitLimits>, expect: Option<usize>) -> Self {
+        Self { node, initial, explicit, is_new_cluster: false, expect }
     }
 
     /// The command that declares this node's limits, if the state lacks them. None is needed where all is at its default.
@@ -41,7 +43,11 @@ impl LimitAgreement {
             self.initial.clone()
         } else {
             let declared = |id| if id == self.node { self.explicit.clone() } else { state.declared_limits(id) };
-            let voters: Vec<_> = voters.map(declared).collect();
+            let mut voters: Vec<_> = voters.map(declared).collect();
+            // The first node of a restored or recovered cluster does not decide for those that have yet to join.
+            if !state.predecessors().is_empty() && Some(voters.len()) < self.expect {
+                voters.push(None);
+            }
             let limits = agreed_limits(current, &voters, self.is_new_cluster);
             self.is_new_cluster &= limits != *current || voters.contains(&None);
             limits
