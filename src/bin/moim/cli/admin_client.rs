@@ -29,6 +29,9 @@ use crate::http_request::{
 const ADMIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of a change of the cluster's nodes, which may need a leadership transfer first.
 const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for which an idempotent request is retried, and the delay between two attempts.
+const IDEMPOTENT_RETRY_TIMEOUT: Duration = Duration::from_secs(15);
+const IDEMPOTENT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Timeout for the head of an event stream. A node that lags first waits until it has the last event that the reader has.
 const EVENT_STREAM_HEAD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -108,18 +111,37 @@ impl AdminClient {
         body: Option<&Value>,
     ) -> Result<T, CliError> {
         let sent = body.map(|body| body.to_string()).unwrap_or_default();
-        self.send_json_text(method, path, sent).await
+        let response = self.send_with_failover(method.clone(), path, sent.into(), MEMBERSHIP_CHANGE_TIMEOUT).await?;
+        Self::read_change_response(&method, path, response)
     }
 
-    /// The same as [`AdminClient::send_change_request`], for a body that is encoded already.
-    pub async fn send_json_text<T: DeserializeOwned>(
+    /// Like [`AdminClient::send_change_request`], for a request that may be repeated. It is retried while no node responds
+    /// or the status is 503, so that a long command outlasts an election or a restart.
+    pub async fn send_idempotent<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
-        sent: String,
+        body: Bytes,
     ) -> Result<T, CliError> {
-        let (status, body, address) =
-            self.send_with_failover(method.clone(), path, sent.into(), MEMBERSHIP_CHANGE_TIMEOUT).await?;
+        let deadline = tokio::time::Instant::now() + IDEMPOTENT_RETRY_TIMEOUT;
+        let mut client = Self { addresses: self.addresses.clone(), authorization: self.authorization.clone() };
+        loop {
+            let response =
+                client.send_with_failover(method.clone(), path, body.clone(), MEMBERSHIP_CHANGE_TIMEOUT).await;
+            let is_transient = matches!(response, Err(_) | Ok((StatusCode::SERVICE_UNAVAILABLE, ..)));
+            if !is_transient || tokio::time::Instant::now() >= deadline {
+                return Self::read_change_response(&method, path, response?);
+            }
+            client.addresses.rotate_left(1);
+            tokio::time::sleep(IDEMPOTENT_RETRY_DELAY).await;
+        }
+    }
+
+    fn read_change_response<T: DeserializeOwned>(
+        method: &Method,
+        path: &str,
+        (status, body, address): (StatusCode, Bytes, &str),
+    ) -> Result<T, CliError> {
         if status == StatusCode::NOT_FOUND {
             return Err(CliError::Usage(
                 error_response_field(&body, "message").unwrap_or(format!("{address} knows no {method} {path}")),

@@ -48,7 +48,7 @@ impl CompactionReport {
 impl CompactCommand {
     pub async fn run(self) -> Result<(), CliError> {
         let admin = self.admin.open_client_for_change()?;
-        let poll = || admin.send_change_request(Method::GET, "/v1/compact?consistency=linearizable", None);
+        let poll = || admin.send_idempotent(Method::GET, "/v1/compact?consistency=linearizable", Default::default());
         let mut report: CompactionReport = match self.status {
             true => poll().await?,
             false => admin.send_change_request(Method::POST, "/v1/compact", None).await?,

@@ -151,11 +151,12 @@ async fn send(
     let (mut sum, mut progress) = (ImportCounts::default(), Progress { due: Instant::now() });
     while let Some(batch) = batcher.next_batch().map_err(sort_error)? {
         let body = serde_json::to_string(&batch).map_err(CliError::failed)?;
-        let counts: ImportCounts = admin.send_json_text(Method::POST, "/v1/import", body).await.map_err(|error| {
-            let code = error.print_and_get_exit_code();
-            print_error("the import is not complete; correct the cause and run this again, which makes no doubles");
-            CliError::Reported(code)
-        })?;
+        let counts: ImportCounts =
+            admin.send_idempotent(Method::POST, "/v1/import", body.into()).await.map_err(|error| {
+                let code = error.print_and_get_exit_code();
+                print_error("the import is not complete; correct the cause and run this again, which makes no doubles");
+                CliError::Reported(code)
+            })?;
         sum.imported += counts.imported;
         sum.skipped += counts.skipped;
         sum.out_of_order += counts.out_of_order;

@@ -41,20 +41,32 @@ impl Record {
         };
         let (time_field, ns_field) = (first_of(&TIME_FIELDS), first_of(&NAMESPACE_FIELDS));
         let required = |field| object.get_non_null(field).ok_or_else(|| missing(field));
+        let mut used = vec!["user", "text", ns_field];
+        // Slack's `ts` is also the id by which replies name a message, and its `room` describes a call.
+        used.extend(Some(time_field).filter(|field| *field != "ts"));
+        let room_field = match room.and(object.get("room")) {
+            Some(json) if json.starts_with('{') => None,
+            _ => Some("room"),
+        };
+        used.extend(room_field);
+        let name = |field| (field, object.get_non_null(field));
         let record = Self {
             room: (
-                parse_name(&object, ns_field, Some(ns), Namespace::new)?,
-                parse_name(&object, "room", room, Room::new)?,
+                parse_name(name(ns_field), Some(ns), Namespace::new)?,
+                parse_name(room_field.map_or(("room", None), name), room, Room::new)?,
             ),
             user: match object.get("user") {
                 Some("null") => User::SERVER,
-                _ => parse_name(&object, "user", None, User::new)?,
+                _ => parse_name(name("user"), None, User::new)?,
             },
             text: minify_json(required("text")?),
             micros: parse_micros(required(time_field)?)?,
             line,
-            fields: other_fields(&object, &["room", "user", "text", time_field, ns_field]),
+            fields: other_fields(&object, &used),
         };
+        if record.room.1.as_str().starts_with("moim:") {
+            return Err("names that begin with \"moim:\" are the server's; choose another room".to_owned());
+        }
         match record.bytes() <= TEXT_BYTES_MAX {
             true => Ok(record),
             false => Err("the message is too large for any limits.text; shorten it".to_owned()),
@@ -71,12 +83,13 @@ impl Record {
 }
 
 fn parse_name<T>(
-    object: &RawJsonObject,
-    field: &str,
+    (field, json): (&str, Option<&str>),
     default: Option<&str>,
     new: fn(String) -> Option<T>,
 ) -> Result<T, String> {
-    let name = match object.get_non_null(field) {
+    let name = match json {
+        // Ids of databases may have more digits than a number of JavaScript.
+        Some(digits) if digits.bytes().all(|byte| byte.is_ascii_digit()) => digits.to_owned(),
         Some(json) => {
             name_from_json(json).map_err(|other| format!("\"{field}\" is {other}; write a name in quotes"))?
         }
@@ -92,8 +105,11 @@ fn other_fields(object: &RawJsonObject, used: &[&str]) -> Option<String> {
     let nested = object.get("fields").and_then(RawJsonObject::read);
     let own = object.members().filter(|(name, _)| !used.contains(name) && (*name != "fields" || nested.is_none()));
     let write = |(name, json): (&str, &str)| {
-        let escape = if is_reserved_field(&name.to_lowercase()) { RESERVED_FIELD_ESCAPE } else { "" };
-        format!("\"{escape}{name}\":{}", minify_json(json))
+        let mut key = name.to_owned();
+        while is_reserved_field(&key.to_lowercase()) || key != name && object.get(&key).is_some() {
+            key.insert_str(0, RESERVED_FIELD_ESCAPE);
+        }
+        format!("\"{key}\":{}", minify_json(json))
     };
     let members: Vec<String> = own.chain(nested.iter().flat_map(RawJsonObject::members)).map(write).collect();
     (!members.is_empty()).then(|| format!("{{{}}}", members.join(",")))
@@ -123,7 +139,15 @@ mod tests {
             r#"{"user":42,"text":"\u00e9","ts":"1512085950.000216","ID":12345678901234567890,"fields":{"n": 1.0}}"#;
         let record = Record::parse(1, json, "/", Some(" general")).unwrap();
         assert_eq!((record.room.1.as_str(), record.user.as_str(), &*record.text), ("general", "42", "\"é\""));
-        assert_eq!(record.fields.unwrap(), r#"{"original_ID":12345678901234567890,"n":1.0}"#);
+        assert_eq!(record.fields.unwrap(), r#"{"ts":"1512085950.000216","original_ID":12345678901234567890,"n":1.0}"#);
+    }
+
+    #[test]
+    fn no_field_of_an_export_is_lost() {
+        let json = r#"{"user":1234567890123456789,"text":"","time":1512085950,"room":{},"id":1,"original_id":2}"#;
+        let record = Record::parse(1, json, "/", Some("general")).unwrap();
+        assert_eq!((record.room.1.as_str(), record.user.as_str()), ("general", "1234567890123456789"));
+        assert_eq!(record.fields.unwrap(), r#"{"original_room":{},"original_original_id":1,"original_id":2}"#);
     }
 
     #[test]
@@ -131,6 +155,7 @@ mod tests {
         for (json, cause) in [
             ("[{}]", "JSON array"),
             ("{", "several lines"),
+            (r#"{"room":"moim:x","user":"b","text":"","time":1512085950}"#, "another room"),
             (r#"{"room":"a","#, "at column 12"),
             ("{}", "\"room\" is missing"),
             (r#"{"room":""}"#, "\"room\" must have"),
