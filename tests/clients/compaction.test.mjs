@@ -4,9 +4,10 @@ import { existsSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { CAN_ALL } from "./harness/chat.mjs";
+import { adminOf, moim } from "./harness/cli.mjs";
 import { Client } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
-import { filesWith, runMoim } from "./harness/files.mjs";
+import { filesWith } from "./harness/files.mjs";
 import { http } from "./harness/http.mjs";
 import { eventually } from "./harness/wait.mjs";
 
@@ -43,15 +44,14 @@ test("moim compact removes each kind of deleted text, also on a node that was aw
   await ada.ok("delete", { room: "lobby", id: deleted.id });
   await ada.ok("edit", { room: "lobby", id: edited.id, text: "text-kept" });
   for (let n = 0; n < 10; n++) await post(first, "busy", "later");
-  const partly = await runMoim(first, "compact");
-  assert.match(partly.stdout, /node1 +done\nnode2 +done\nnode3 +away/);
-  assert.equal(partly.code, 1);
-  assert.match(partly.stderr, /may still be on node3/);
+  const partly = await moim(["compact", ...adminOf(first)], { code: 1 });
+  assert.match(partly, /node1 +done\nnode2 +done\nnode3 +away/);
+  assert.match(partly, /may still be on node3/);
 
   away.start();
   await cluster.ready(away);
   await eventually("all nodes have compacted", async () => (await cluster.admin(second, "/v1/compact")).done);
-  assert.equal((await runMoim(second, "compact", "--status")).code, 0);
+  await moim(["compact", "--status", ...adminOf(second)]);
   for (const node of cluster.nodes) {
     const events = await eventsOf(node);
     for (const text of texts) assert.deepEqual([filesWith(node.data, text), events.includes(text)], [[], false], `${text} on ${node.name}`);
@@ -78,7 +78,7 @@ test("compactions lose no message and disconnect nobody", withCluster({ settings
     for (; !isOver && sent < 500; sent++) await client.ok("message", { room: "lobby", text: "x".repeat(2000) });
     return sent;
   });
-  for (const node of cluster.nodes) assert.equal((await runMoim(node, "compact")).code, 0);
+  for (const node of cluster.nodes) await moim(["compact", ...adminOf(node)]);
   isOver = true;
   const sent = (await Promise.all(writers)).reduce((a, b) => a + b);
   await cluster.stateHashes();
@@ -101,6 +101,6 @@ test("neither a start nor a compaction runs the program sync", withCluster({ nod
   node.env = { PATH: `${cluster.folder}:${process.env.PATH}` };
   node.start();
   await cluster.ready(node);
-  assert.equal((await runMoim(node, "compact")).code, 0);
+  await moim(["compact", ...adminOf(node)]);
   assert.equal(existsSync(join(cluster.folder, "sync.ran")), false);
 }));

@@ -5,8 +5,8 @@ import { randomBytes } from "node:crypto";
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
+import { adminOf, moim } from "./harness/cli.mjs";
 import { withCluster } from "./harness/cluster.mjs";
-import { runMoim } from "./harness/files.mjs";
 import { http } from "./harness/http.mjs";
 import { eventually } from "./harness/wait.mjs";
 
@@ -26,8 +26,7 @@ async function fill(cluster, prefix) {
       if (status === 200) rooms.add(names[nth]);
     }
     if (responses.every(({ status }) => status === 200)) continue;
-    const compacted = await runMoim(cluster.nodes[0], "compact");
-    assert.equal(compacted.code, 0, compacted.stdout + compacted.stderr);
+    await moim(["compact", ...adminOf(cluster.nodes[0])]);
     const reasons = await Promise.all(cluster.nodes.map(async (node) => (await http(node.admin, "/readyz")).text));
     if (reasons.every((reason) => reason.includes("disk"))) return [...rooms];
   }
@@ -60,8 +59,7 @@ test("three full disks are emptied without a larger disk", withSmallDisks(3, asy
   await step("each node refuses a message with the cause, and gives a backup and a snapshot", async () => {
     for (const node of cluster.nodes) {
       assert.match((await post(node, "lobby")).text, /disk\.stop/);
-      const backup = await runMoim(node, "backup", join(cluster.folder, `${node.name}.backup`));
-      assert.equal(backup.code, 0, backup.stderr);
+      await moim(["backup", join(cluster.folder, `${node.name}.backup`), ...adminOf(node)]);
     }
     const snapshot = await http(cluster.nodes[0].admin, "/v1/snapshot", { method: "POST" });
     assert.equal(snapshot.status, 200, snapshot.text);

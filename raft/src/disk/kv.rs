@@ -119,27 +119,8 @@ pub struct Kv {
     checkpoint: Option<CheckpointReader>,
     /// Cache of the checkpoint's pairs. A `RefCell` is enough, because all readers hold the lock of the state.
     cache: RefCell<CheckpointRowCache>,
-    sum: KvTotals,
+    sum: KvChecksum,
     meter: CostMeter,
-}
-
-/// The checksum of the pairs, and their growth in bytes.
-#[derive(Clone, Copy, Debug, Default)]
-struct KvTotals {
-    checksum: KvChecksum,
-    growth: i64,
-}
-
-impl KvTotals {
-    fn add(&mut self, key: &[u8], value: &[u8]) {
-        self.checksum.add(key, value);
-        self.growth += (key.len() + value.len()) as i64;
-    }
-
-    fn remove(&mut self, key: &[u8], value: &[u8]) {
-        self.checksum.remove(key, value);
-        self.growth -= (key.len() + value.len()) as i64;
-    }
 }
 
 /// A value that changed since the last checkpoint began. See [`Kv::value_in_overlays`].
@@ -147,7 +128,7 @@ pub struct ChangedValue<'a> {
     key: &'a [u8],
     value: &'a mut ValueBytes,
     bytes: &'a mut usize,
-    sum: &'a mut KvTotals,
+    sum: &'a mut KvChecksum,
     meter: &'a mut CostMeter,
 }
 
@@ -191,7 +172,7 @@ impl KvChecksum {
 impl Kv {
     /// A view of a checkpoint whose pairs have this sum.
     pub fn backed_by_checkpoint(checkpoint: CheckpointReader, sum: KvChecksum) -> Self {
-        Self { checkpoint: Some(checkpoint), sum: KvTotals { checksum: sum, growth: 0 }, ..Self::default() }
+        Self { checkpoint: Some(checkpoint), sum, ..Self::default() }
     }
 
     pub fn get(&self, key: &[u8]) -> Option<KvBytes<'_>> {
@@ -294,12 +275,12 @@ impl Kv {
     }
 
     pub fn sum(&self) -> KvChecksum {
-        self.sum.checksum
+        self.sum
     }
 
     /// Net change of the bytes of all keys and values since this view was made.
     pub fn growth(&self) -> i64 {
-        self.sum.growth
+        self.meter.growth()
     }
 
     /// Cost of all work since this view was opened.

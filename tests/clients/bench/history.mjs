@@ -8,8 +8,8 @@ import { randomBytes, randomInt } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { parseArgs } from "node:util";
 import { io } from "socket.io-client";
+import { adminOf, moim } from "../harness/cli.mjs";
 import { Cluster } from "../harness/cluster.mjs";
-import { runMoim } from "../harness/files.mjs";
 import { http } from "../harness/http.mjs";
 import { eventually, sleep } from "../harness/wait.mjs";
 
@@ -99,7 +99,7 @@ try {
   }
 
   let [isCompacting, slowest] = [true, 0];
-  const compaction = timed(async () => console.log((await runMoim(node, "compact")).stdout)).finally(() => (isCompacting = false));
+  const compaction = timed(() => moim(["compact", ...adminOf(node)], { timeout: SLOW.within })).finally(() => (isCompacting = false));
   while (isCompacting) slowest = Math.max(slowest, await timed(() => send(pick(writers))));
   report("compaction", await compaction, node, { slowest_message_ms: Math.round(slowest) });
   writers.forEach(({ socket }) => socket.close());

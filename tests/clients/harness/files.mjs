@@ -1,9 +1,7 @@
-// Searches a node's files, and runs the program's commands against a node.
-import { execFile } from "node:child_process";
+// Searches a node's files for a text.
 import { readdirSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { Decompress } from "fzstd";
-import { BIN } from "./cluster.mjs";
 
 const ZSTD_MAGIC = Buffer.from([0x28, 0xb5, 0x2f, 0xfd]);
 
@@ -25,11 +23,4 @@ function* contents(bytes) {
 export function filesWith(folder, text) {
   const files = readdirSync(folder, { recursive: true }).filter((name) => statSync(join(folder, name), { throwIfNoEntry: false })?.isFile());
   return files.filter((name) => [...contents(readFileSync(join(folder, name)))].some((bytes) => bytes.includes(text)));
-}
-
-/// Runs `moim ARGS` against the admin port of `node`.
-export function runMoim(node, ...args) {
-  return new Promise((resolve) => {
-    execFile(BIN, [...args, "--admin", `127.0.0.1:${node.admin}`], { env: {} }, (error, stdout, stderr) => resolve({ code: error ? error.code : 0, stdout, stderr }));
-  });
 }

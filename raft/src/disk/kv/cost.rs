@@ -5,7 +5,7 @@
 use std::{cell::Cell, ops::Sub};
 
 /// Bytes that a stored row takes besides its key and value, roughly.
-const STORED_ROW_OVERHEAD_BYTES: usize = 64;
+const STORED_ROW_OVERHEAD_BYTES: i64 = 64;
 /// Bytes that take about as long to copy and encode as one row takes to find.
 const READ_ROW_OVERHEAD_BYTES: usize = 256;
 
@@ -28,19 +28,26 @@ impl Sub for Cost {
 /// Running total of the cost. A `Cell` is enough, because all readers hold the lock of the state.
 #[derive(Debug, Default)]
 pub(super) struct CostMeter {
-    stored: Cell<i64>,
+    /// Net change of the bytes of keys and values, and of the number of rows.
+    bytes: Cell<i64>,
+    rows: Cell<i64>,
     read: Cell<u64>,
 }
 
 impl CostMeter {
     pub fn total(&self) -> Cost {
-        Cost { stored: self.stored.get(), read: self.read.get() }
+        Cost { stored: self.growth() + self.rows.get() * STORED_ROW_OVERHEAD_BYTES, read: self.read.get() }
+    }
+
+    pub fn growth(&self) -> i64 {
+        self.bytes.get()
     }
 
     /// Counts a change of a row by the lengths of its value. `None` stands for no row.
     pub fn count_write(&self, key: &[u8], before: Option<usize>, after: Option<usize>) {
-        let size = |value: Option<usize>| value.map_or(0, |value| STORED_ROW_OVERHEAD_BYTES + key.len() + value) as i64;
-        self.stored.set(self.stored.get() + size(after) - size(before));
+        let size = |value: Option<usize>| value.map_or(0, |value| key.len() + value) as i64;
+        self.bytes.set(self.bytes.get() + size(after) - size(before));
+        self.rows.set(self.rows.get() + i64::from(after.is_some()) - i64::from(before.is_some()));
     }
 
     pub fn count_read(&self, key: &[u8], value: &[u8]) {

@@ -1,7 +1,5 @@
 //! Resumes a client's earlier session, and collects everything that the client missed.
 
-use std::time::Duration;
-
 use moim_raft::{
     command::{Command, PidHash, Position, Refusal, Reply, SessionEpoch},
     state::{
