@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { randomBytes } from "node:crypto";
-import { mkdirSync } from "node:fs";
+import { mkdirSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { adminOf, moim } from "./harness/cli.mjs";
@@ -80,4 +80,17 @@ test("three full disks are emptied without a larger disk", withSmallDisks(3, asy
     await eventually("the rooms are trimmed", async () => (await cluster.list(cluster.nodes[0], "/v1/rooms", "rooms")).every(({ entries }) => entries <= 3));
     await servesAgain(cluster);
   });
+}));
+
+test("a disk that another file has filled still gives a backup and takes deletions", withSmallDisks(1, async ({ cluster }) => {
+  const [node] = cluster.nodes;
+  for (let n = 0; n < 120; n++) assert.equal((await post(node, `room-${n % ROOMS}`)).status, 200);
+  await eventually("the reserve", () => statSync(join(node.data, "reserve-2")).size >= 10 * 2 ** 20);
+  await node.kill9();
+  assert.notEqual(spawnSync("dd", ["if=/dev/zero", `of=${node.data}-other`, "bs=64k"]).status, 0);
+  node.start();
+  await eventually("a backup", () => moim(["backup", join(cluster.folder, "backup"), ...adminOf(node)]));
+  await eventually("a first deletion", async () => (await http(node.admin, "/v1/rooms/room-0", { method: "DELETE" })).status === 200);
+  for (let n = 1; n < ROOMS; n++) assert.equal((await http(node.admin, `/v1/rooms/room-${n}`, { method: "DELETE" })).status, 200);
+  await servesAgain(cluster);
 }));

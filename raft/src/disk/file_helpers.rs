@@ -111,7 +111,7 @@ pub fn check_free_space(dir: &Path, bytes: u64) -> Result<()> {
     }
     Err(Error::unavailable(format!(
         "it may take {} MiB, and {} MiB are left for it and all else: make room",
-        bytes >> 20,
+        bytes.saturating_add(headroom).div_ceil(1 << 20),
         left >> 20
     )))
 }

@@ -1,8 +1,8 @@
 //! The reserve for a compaction or a backup, each of which writes one more copy of the state.
 //!
-//! The reserve is a file as large as the state, so that other programs cannot take the space. It is released while it is in
-//! use, and when deletions on a full disk need its space. It counts as used space all the time,
-//! so releasing it does not admit more messages.
+//! The reserve is a file for the state and the next checkpoint, so that other programs cannot take the space.
+//! It is released while it is in use, and when deletions on a full disk need its space.
+//! It counts as used space all the time, so releasing it does not admit more messages.
 
 use std::{
     fs::{self, OpenOptions},
@@ -54,7 +54,7 @@ impl CompactionReserve {
     pub fn unallocated_bytes(&self) -> u64 {
         let (state, pending) = (self.state.bytes(), self.state.pending_disk_bytes());
         let Some(before) = self.in_use.upgrade() else {
-            return self.state.checkpoint_margin_bytes() + state.saturating_sub(self.file_bytes());
+            return (state + self.state.checkpoint_margin_bytes()).saturating_sub(self.file_bytes());
         };
         let growth = COPIES_OF_NEW_ROW * state.saturating_sub(before.state_bytes);
         pending.max(self.free_bytes().saturating_sub(before.unreserved_bytes.saturating_sub(growth)))
@@ -70,15 +70,18 @@ impl CompactionReserve {
         ReserveGuard(usage)
     }
 
-    /// Gives the file the size of the state. A disk with ample space needs none, and on a full disk the file only shrinks.
+    /// Gives the file its size. A disk with ample space needs none, and on a full disk the file only shrinks.
     pub fn resize_file(&self, full_for: Option<Duration>) {
         let (state, held, free) = (self.state.bytes(), self.file_bytes(), self.free_bytes());
         let is_ample = free.saturating_add(held) >= 2 * (AMPLE_FREE_BYTES + state);
-        let is_short = free < self.state.checkpoint_margin_bytes() + 2 * EXHAUSTED_FREE_BYTES;
-        let whole = state - state % RESERVE_STEP_BYTES;
+        let margin = self.state.checkpoint_margin_bytes();
+        let is_short = free < margin + 2 * EXHAUSTED_FREE_BYTES;
+        // The file holds the margin only as far as the next checkpoint and snapshot fit beside it, for they do not release it.
+        let whole = (free + held).saturating_sub(margin + state).clamp(state, state + margin);
+        let whole = whole - whole % RESERVE_STEP_BYTES;
         let wanted = match full_for {
-            _ if is_ample || self.in_use.strong_count() > 0 => 0,
-            Some(time) if is_short && time >= RESERVE_RELEASE_DELAY => 0,
+            _ if is_ample || state < RESERVE_STEP_BYTES || self.in_use.strong_count() > 0 => 0,
+            Some(time) if is_short && (time >= RESERVE_RELEASE_DELAY || free < EXHAUSTED_FREE_BYTES) => 0,
             Some(_) => whole.min(held),
             None => whole,
         };
