@@ -13,7 +13,8 @@ use crate::{
 pub enum Growth {
     /// The command adds rows.
     Adds,
-    /// The command usually frees as much as it stores, now or soon: it evicts or replaces a message, or opens or mutes a room of its user.
+    /// The command usually frees as much as it stores, now or soon: it evicts or replaces a message, or opens or mutes a room.
+    /// A block counts too, because a user who has written much must still be able to stop another one.
     Replaces,
     /// The command undoes an earlier one, or repeats it. What it stores is bounded by what the earlier ones have stored.
     Bounded,
@@ -59,7 +60,7 @@ impl State {
             Command::Join { room, .. } | Command::Rejoin { room, .. } if self.is_member(ns, user, room) => {
                 Growth::Bounded
             }
-            Command::Enter { room, .. } if self.is_member(ns, user, room) => Growth::Replaces,
+            Command::Enter { .. } | Command::Block { .. } => Growth::Replaces,
             Command::Publish { room, .. } | Command::PublishObject { room, .. } if is_full(room) => Growth::Replaces,
             Command::Direct { message, .. }
                 if self.conversation_of(ns, user, &message.to).as_ref().is_some_and(is_full) =>
