@@ -1,6 +1,6 @@
 //! `/v1/compact`: makes every node remove deleted data from its files, and reports how far each one is.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use axum::extract::State;
 use moim_raft::command::{Command, Position};
@@ -18,6 +18,8 @@ use crate::node::Node;
 /// Timeout of the wait for the nodes. They continue after it.
 const COMPACTION_RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);
 const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Number of requests after which a node counts as away. A node that compacts may miss the short timeout of one.
+const REPORT_ATTEMPTS: usize = 4;
 
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Compaction")]
@@ -74,7 +76,11 @@ pub async fn get_compaction(read: AdminReadRequest) -> AdminReadResponse<Compact
 async fn fetch_compaction_report(node: &Arc<Node>, Position(position): Position) -> CompactionReport {
     let mut peers = node.store.status().peers;
     peers.sort_by(|(_, a), (_, b)| a.name.cmp(&b.name));
-    let mut reports = fetch_node_reports(node, peers.iter().map(|(id, _)| *id).collect::<Vec<_>>()).await;
+    let mut reports = BTreeMap::new();
+    for _ in 0..REPORT_ATTEMPTS {
+        let missing: Vec<_> = peers.iter().map(|(id, _)| *id).filter(|id| !reports.contains_key(id)).collect();
+        reports.extend(fetch_node_reports(node, missing).await);
+    }
     let nodes = peers.into_iter().map(|(id, peer)| {
         let (state, why) = match reports.remove(&id) {
             None => (CompactionState::Away, None),

@@ -21,7 +21,7 @@ const post = (node, room, text, user) => change(node, "POST", `/v1/rooms/${room}
 
 test("moim compact removes each kind of deleted text, also on a node that was away", withCluster({ settings: { ...CAN_ALL, "history.size": 5 } }, async ({ cluster }) => {
   const [first, second, away] = cluster.nodes;
-  const texts = ["text-of-user", "text-of-room", "text-deleted", "text-edited", "text-trimmed"];
+  const texts = ["text-of-user", "text-of-room", "text-deleted", "text-edited", "text-trimmed", "text-emoji"];
   await post(first, "lobby", "text-of-user", "eve");
   await post(first, "closed", "text-of-room");
   await post(first, "busy", "text-trimmed");
@@ -29,6 +29,7 @@ test("moim compact removes each kind of deleted text, also on a node that was aw
   await ada.ok("join", "lobby");
   const deleted = await ada.ok("message", { room: "lobby", text: "text-deleted", mid: "1" });
   const edited = await ada.ok("message", { room: "lobby", text: "text-edited" });
+  await ada.ok("react", { room: "lobby", id: edited.id, emoji: "text-emoji" });
   await cluster.stateHashes();
   for (const node of cluster.nodes) {
     await change(node, "POST", "/v1/snapshot");
@@ -43,6 +44,7 @@ test("moim compact removes each kind of deleted text, also on a node that was aw
   await change(first, "DELETE", "/v1/rooms/closed");
   await ada.ok("delete", { room: "lobby", id: deleted.id });
   await ada.ok("edit", { room: "lobby", id: edited.id, text: "text-kept" });
+  await change(first, "DELETE", `/v1/rooms/lobby/messages/${edited.id}/reactions`);
   for (let n = 0; n < 10; n++) await post(first, "busy", "later");
   const partly = await moim(["compact", ...adminOf(first)], { code: 1 });
   assert.match(partly, /node1 +done\nnode2 +done\nnode3 +away/);

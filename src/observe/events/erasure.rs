@@ -1,6 +1,9 @@
 //! Decides what remains of a kept event after a compaction: no text that the state does not have any more.
 
-use moim_raft::{command::MessageChange, state::State};
+use moim_raft::{
+    command::{MessageChange, Reactions, RoomEntry},
+    state::State,
+};
 
 use super::ClusterEventKind;
 
@@ -12,13 +15,13 @@ pub(super) struct Erasure {
 }
 
 impl ClusterEventKind {
-    /// `None` if the event stays as it is. Events of an edited message get its present text.
+    /// `None` if the event stays as it is. One with an earlier text or a removed emoji gets the present text and reactions.
     pub(super) fn erasure(&self, state: &State) -> Option<Erasure> {
-        let (ns, room, id, kept) = match self {
-            Self::Entry { ns, room, entry } => (ns, room, entry.position, Some(entry.what.message()?)),
+        let (ns, room, id, change) = match self {
+            Self::Entry { ns, room, entry } if entry.what.message().is_some() => (ns, room, entry.position, None),
             Self::Changed { ns, room, change } => match &**change {
-                MessageChange::Edited { message, .. } => (ns, room, message.position, message.what.message()),
-                MessageChange::Reacted { message, .. } => (ns, room, *message, None),
+                MessageChange::Edited { message, .. } => (ns, room, message.position, Some(&**change)),
+                MessageChange::Reacted { message, .. } => (ns, room, *message, Some(&**change)),
             },
             _ => return None,
         };
@@ -26,18 +29,30 @@ impl ClusterEventKind {
             let is_gap = state.room(ns, room).is_none_or(|record| id <= record.floor);
             return Some(Erasure { replacement: Self::Erased, is_gap });
         };
-        if kept.is_none() || kept == stored.what.message() {
-            return None;
-        }
-        let (ns, room) = (ns.clone(), room.clone());
-        let replacement = match self {
-            Self::Changed { change, .. } => {
-                let (MessageChange::Edited { reactions, .. } | MessageChange::Reacted { reactions, .. }) = &**change;
-                let change = Box::new(MessageChange::Edited { message: stored, reactions: reactions.clone() });
-                Self::Changed { ns, room, change }
+        let replacement = match (self, change) {
+            (Self::Entry { entry, .. }, _) if entry.what.message() == stored.what.message() => return None,
+            (_, None) => Self::Entry { ns: ns.clone(), room: room.clone(), entry: stored },
+            (_, Some(change)) => {
+                let change = updated_change(change, state.reactions(ns, room, &stored, None), stored)?;
+                Self::Changed { ns: ns.clone(), room: room.clone(), change: Box::new(change) }
             }
-            _ => Self::Entry { ns, room, entry: stored },
         };
         Some(Erasure { replacement, is_gap: false })
+    }
+}
+
+/// The change with the present text and reactions; `None` if it holds nothing that is gone.
+fn updated_change(change: &MessageChange, reactions: Reactions, stored: RoomEntry) -> Option<MessageChange> {
+    let is_gone = |emoji: &String| reactions.counts.iter().all(|(present, _)| present != emoji);
+    let has_lost = |kept: &Reactions| kept.counts.iter().any(|(emoji, _)| is_gone(emoji));
+    match change {
+        MessageChange::Edited { message, reactions: kept } => {
+            let is_outdated = message.what.message() != stored.what.message() || has_lost(kept);
+            is_outdated.then_some(MessageChange::Edited { message: stored, reactions })
+        }
+        MessageChange::Reacted { message, reactions: kept, cause } => {
+            let is_outdated = has_lost(kept) || cause.as_ref().is_some_and(|cause| is_gone(&cause.emoji));
+            is_outdated.then_some(MessageChange::Reacted { message: *message, reactions, cause: None })
+        }
     }
 }
