@@ -27,6 +27,8 @@ use crate::{
 /// Timeout for the leader to adopt the higher limits of a voter that has just started.
 const RAISED_LIMITS_TIMEOUT: Duration = Duration::from_secs(2);
 const LIMITS_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Longest delay of one request while the disk is behind. It slows an import down without failing it.
+const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl BodyWithExample for ImportRequest {
     const EXAMPLE: &'static str = r#"{ "rooms": [{ "room": "lobby", "messages": [] }] }"#;
@@ -46,6 +48,7 @@ pub async fn import_messages(
         return Err(too_large());
     }
     _ = timeout(RAISED_LIMITS_TIMEOUT, wait_for_raised_limits(&node)).await;
+    _ = timeout(BACKPRESSURE_TIMEOUT, node.store.wait_for_bulk_write_capacity()).await;
     let reply = propose_and_await_play(&node, command).await?.reply;
     let Reply::Imported(ImportOutcome { imported, skipped, out_of_order, refusal }) = reply else {
         return Err(AdminFailure::service_unavailable(format!("the log gave an unexpected reply: {reply:?}")));

@@ -284,13 +284,20 @@ impl Checkpoints {
 
     /// Waits until no checkpoint is waiting or being written.
     pub async fn wait_idle(&self) -> Result<()> {
+        self.requested_are_written().await
+    }
+
+    /// Waits for the checkpoints that were requested so far.
+    pub(crate) fn requested_are_written(&self) -> impl Future<Output = Result<()>> + use<> {
         let requested = self.requested;
         let mut progress = self.health.progress.subscribe();
-        let done = progress.wait_for(|progress| progress.written >= requested || progress.failure.is_some()).await;
-        match done.map(|progress| progress.failure.clone()) {
-            Ok(None) => Ok(()),
-            Ok(Some(why)) => Err(Error::fatal(why)),
-            Err(_) => Err(Error::fatal("the checkpoint thread is gone")),
+        async move {
+            let done = progress.wait_for(|progress| progress.written >= requested || progress.failure.is_some()).await;
+            match done.map(|progress| progress.failure.clone()) {
+                Ok(None) => Ok(()),
+                Ok(Some(why)) => Err(Error::fatal(why)),
+                Err(_) => Err(Error::fatal("the checkpoint thread is gone")),
+            }
         }
     }
 

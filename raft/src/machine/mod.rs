@@ -47,13 +47,15 @@ pub use crate::aliases::machine::*;
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(4);
 /// Bytes of changes in memory after which a checkpoint is written at once. Few large checkpoints are cheaper than many
 /// small ones, because sled writes whole leaves.
-const CHECKPOINT_AFTER_BYTES: usize = 64 << 20;
+const CHECKPOINT_AFTER_BYTES: usize = 32 << 20;
 /// Number of sled's leaves that a checkpoint may change. Each of them is in memory as a whole until the checkpoint is
 /// written.
 const CHECKPOINT_LEAVES_MAX: usize = 1 << 16;
 /// Apply waits for the checkpoint that is being written once the changes in memory reach this many times
 /// [`CHECKPOINT_AFTER_BYTES`].
-const CHECKPOINT_BACKLOG_FACTOR: usize = 3;
+const CHECKPOINT_BACKLOG_FACTOR: usize = 6;
+/// The same for bulk writers. They wait much earlier, so that apply never has to.
+const BULK_BACKLOG_FACTOR: usize = 2;
 /// Capacity of the feed, in entries. Apply waits for the player while it is full.
 pub const FEED_ENTRIES: usize = 256;
 
@@ -211,6 +213,13 @@ impl StateMachine {
                 self.checkpoints.discard(written);
             }
         }
+    }
+
+    /// Backpressure for bulk writers: waits for the checkpoints if they are behind, as they are during a snapshot.
+    pub(crate) fn bulk_write_capacity(&self) -> impl Future<Output = Result<()>> + use<> {
+        let is_behind = self.replica.lock().state.kv().changed_bytes() >= CHECKPOINT_AFTER_BYTES * BULK_BACKLOG_FACTOR;
+        let written = self.checkpoints.requested_are_written();
+        async move { if is_behind { written.await } else { Ok(()) } }
     }
 
     /// Backpressure: pauses apply while too many changes wait for a slow disk, or memory would grow without a bound.

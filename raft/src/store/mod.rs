@@ -225,6 +225,18 @@ impl Store {
         receiver.await.unwrap_or_else(|_| Err(Error::unavailable("the store is closing")))
     }
 
+    /// Waits while this node's checkpoints are behind. A bulk writer calls it before each command, or apply would have to
+    /// wait for them, and all clients with it.
+    pub fn wait_for_bulk_write_capacity(&self) -> BoxFuture<'_, Result<()>> {
+        async move {
+            let raft = &self.0.consensus.raft;
+            let capacity =
+                raft.with_state_machine(|machine| Box::pin(std::future::ready(machine.bulk_write_capacity())));
+            capacity.await.map_err(Error::unavailable)?.await
+        }
+        .boxed()
+    }
+
     /// The command that ends this node's drain token if it was taken in `incarnation` or an earlier one. Below level 2
     /// the command has no such fencing, so one that arrives late also ends a newer token.
     pub fn end_drain_command(&self, incarnation: Incarnation) -> Command {

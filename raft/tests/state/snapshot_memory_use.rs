@@ -92,6 +92,8 @@ fn build_snapshot(dir: &Path) {
     let point = checkpoint_point(&kv, index);
     checkpoints.checkpoint(kv.freeze(), point);
     block_on(checkpoints.wait_idle()).unwrap();
+    // A scan fills sled's cache, which has its own bound and is not the snapshot's memory.
+    assert_eq!(kv.iter().count() as u64, kv.sum().pairs);
     let before = process_memory_bytes("VmRSS");
     reset_peak_memory();
     let (path, _) = checkpoints.snapshot().blocking_recv().unwrap().unwrap();
