@@ -117,5 +117,5 @@ pub use crate::aliases::root::*;
 
 /// Directives for tracing's filter, to be put before those of an operator. openraft reports an absent peer ten times a
 /// second and a failed disk four times. This crate reports each of them once, in its own words. sled warns
-/// that it cannot run `sync`, which is intended.
-pub const TRACE_FILTER: &str = "openraft=off,sled::heap=error,sled::metadata_store=error";
+/// that it cannot run `sync`, which is intended, and logs its own closing as an error.
+pub const TRACE_FILTER: &str = "openraft=off,sled::heap=error,sled::metadata_store=off";

@@ -28,7 +28,10 @@ async function fill(cluster, prefix) {
     if (responses.every(({ status }) => status === 200)) continue;
     await moim(["compact", ...adminOf(cluster.nodes[0])]);
     const reasons = await Promise.all(cluster.nodes.map(async (node) => (await http(node.admin, "/readyz")).text));
-    if (reasons.every((reason) => reason.includes("disk"))) return [...rooms];
+    const withSpace = cluster.nodes.find((_, nth) => !reasons[nth].includes("disk"));
+    if (!withSpace) return [...rooms];
+    // A full leader would wait half a minute before its next transfer.
+    await http(withSpace.admin, "/v1/cluster/leader", { method: "POST", body: { node: withSpace.name } });
   }
   throw new Error("the disks do not fill");
 }

@@ -7,6 +7,7 @@ import { adminOf, moim } from "./harness/cli.mjs";
 import { Client } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
 import { http } from "./harness/http.mjs";
+import { freePort } from "./harness/ports.mjs";
 
 const settings = { "history.size": 3000, "history.ttl": "36500d" };
 const AT = 1512085950000;
@@ -66,8 +67,9 @@ test("import", withCluster({ nodes: 1, settings }, async ({ cluster, step }) => 
     await node.kill9();
     node.data += "-restored";
     await moim(["restore", backup, "--data", node.data]);
+    const peers = [node.peer, await freePort(), await freePort()].map((port) => `127.0.0.1:${port}`);
     // A lower limit has no effect while the other voters are missing.
-    Object.assign(node.env, { MOIM_HISTORY_TTL: "1d", MOIM_EXPECT: "3", MOIM_JOIN: `127.0.0.1:${node.peer}` });
+    Object.assign(node.env, { MOIM_HISTORY_TTL: "1d", MOIM_EXPECT: "3", MOIM_JOIN: peers.join() });
     node.start();
     await cluster.ready(node);
     await node.logged(/history.size is not set here and 3000 there/);

@@ -42,7 +42,7 @@ impl StateSize {
     /// Disk space to keep free for checkpoints. sled writes a changed leaf as a whole to another slot, so even a deletion
     /// takes space. The largest checkpoint so far shows how much.
     pub fn checkpoint_margin_bytes(&self) -> u64 {
-        self.pending_disk_bytes() + self.bytes().min(2 * self.0.largest_flush.load(Relaxed))
+        self.pending_disk_bytes() + (self.bytes() * 3 / 2).min(2 * self.0.largest_flush.load(Relaxed))
     }
 
     /// Records the size of the leaves that a checkpoint has written.

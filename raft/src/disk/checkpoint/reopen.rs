@@ -21,14 +21,18 @@ use crate::{
 const WRITTEN_LEAVES_BYTES_MAX: u64 = 160 << 20;
 /// Memory of a leaf with ordinary messages.
 const TYPICAL_LEAF_BYTES: u64 = 16 << 10;
+/// Size from which the unused slots of a few leaves matter for the disk. sled reuses slots only in groups, or when it opens.
+const LARGE_LEAF_BYTES: u64 = 128 << 10;
 
-/// True if the leaves that sled has written take too much memory. `changed_bytes` is the size of all changes since it was
-/// opened. They keep their neighbours in memory too, but only in leaves that were both read from the disk and written.
-pub fn is_reopen_due(db: &SledDb, changed_bytes: u64) -> bool {
+/// True if the leaves that sled has written take too much memory, or may have left much of the disk unused.
+/// `changed_bytes` is the size of all changes since it was opened. They keep their neighbours in memory too, but only
+/// in leaves that were both read from the disk and written.
+pub fn is_reopen_due(db: &SledDb, changed_bytes: u64, state_bytes: u64) -> bool {
     let stats = db.stats().cache;
     let written = stats.flush_sum.objects_flushed;
     let leaf_bytes = TYPICAL_LEAF_BYTES.max(stats.flush_sum.write_batch.heap_bytes_written / written.max(1));
-    changed_bytes + written.min(stats.cache_misses) * leaf_bytes >= WRITTEN_LEAVES_BYTES_MAX
+    let wastes_disk = leaf_bytes >= LARGE_LEAF_BYTES && written * leaf_bytes >= state_bytes / 8;
+    wastes_disk || changed_bytes + written.min(stats.cache_misses) * leaf_bytes >= WRITTEN_LEAVES_BYTES_MAX
 }
 
 /// Opens a second instance on the files of `current`, which must be flushed. Nothing has changed after an error.

@@ -57,8 +57,8 @@ impl CheckpointRewrite {
     /// # Errors
     /// `Unavailable` before the disk runs full, because that would end the node.
     pub fn copy_batch(&mut self, current: &SledDirectory) -> Result<bool> {
-        // sled rounds the size of a leaf up by as much as a half.
-        disk::check_free_space(&current.path, self.loader.unflushed_bytes() as u64 * 3 / 2)?;
+        // sled pads a leaf by as much as a half, after it has compressed even random text by about a quarter.
+        disk::check_free_space(&current.path, self.loader.unflushed_bytes() as u64 * 9 / 8)?;
         let mut bytes = 0;
         for row in current.rows_from(&[&self.cursor[..], &[0]].concat()) {
             let (key, value) = row.map_err(|e| sled_directory::sled_error("read", &current.path, &e))?;

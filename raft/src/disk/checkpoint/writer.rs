@@ -237,7 +237,9 @@ impl CheckpointWriter {
 
     /// Frees the leaves that sled has written, if they take too much memory.
     fn reopen_if_due(&mut self) -> Result<()> {
-        if self.stopping.load(Ordering::Relaxed) || !reopen::is_reopen_due(&self.current.db, self.changed_bytes) {
+        if self.stopping.load(Ordering::Relaxed)
+            || !reopen::is_reopen_due(&self.current.db, self.changed_bytes, self.health.state_size.bytes())
+        {
             return Ok(());
         }
         self.changed_bytes = 0;

@@ -21,8 +21,8 @@ const COMPACTION_RESERVE_FILE: &str = "reserve-2";
 const RESERVE_STEP_BYTES: u64 = 1 << 20;
 /// Time for which a full disk keeps the reserve, so that another program that fills it quickly has failed by then.
 pub(super) const RESERVE_RELEASE_DELAY: Duration = Duration::from_millis(500);
-/// Number of times that a new row takes space: in the log, in the checkpoint, in its margin and in the reserve.
-const COPIES_OF_NEW_ROW: u64 = 4;
+/// Number of times that a new row takes space, rounded up: in the log, in the checkpoint, in its margin and in the reserve.
+const COPIES_OF_NEW_ROW: u64 = 5;
 
 /// Keeps the reserve released until it is dropped.
 pub struct ReserveGuard(#[allow(dead_code, reason = "held for its drop")] Arc<UsageAtRelease>);
