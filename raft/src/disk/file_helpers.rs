@@ -110,8 +110,9 @@ pub fn check_free_space(dir: &Path, bytes: u64) -> Result<()> {
         return Ok(());
     }
     Err(Error::unavailable(format!(
-        "it may take {} MiB, and {} MiB are left for it and all else: make room",
-        bytes.saturating_add(headroom).div_ceil(1 << 20),
+        "it may take {} MiB, {} MiB must stay free, and {} MiB are left: make room",
+        bytes.div_ceil(1 << 20),
+        headroom.div_ceil(1 << 20),
         left >> 20
     )))
 }
