@@ -74,6 +74,8 @@ const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
 const MEMBERSHIP_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Timeout for the leader's list of the nodes.
 const LIST_MEMBERS_TIMEOUT: Duration = Duration::from_millis(500);
+/// Age from which the last contact is read from Raft, and not from the timers' record.
+const RECORDED_CONTACT_AGE_MAX: Duration = Duration::from_millis(250);
 
 /// Settings of a node's store.
 pub struct StoreConfig {
@@ -422,10 +424,11 @@ impl Store {
         let disk_full = self.0.consensus.space.full_reason();
         let leads = self.0.consensus.leading_term().is_some();
         let foreign = self.0.foreign_cluster.borrow().clone();
-        // The first contact does not wait for the next tick of the timers, because clients may wait for it after an
-        // upgrade.
-        let contact = *self.0.last_contact.borrow();
-        let contact = contact.or_else(|| self.0.consensus.last_cluster_contact());
+        // A contact does not wait for the next tick of the timers: clients wait for the first one after an upgrade, and a
+        // long scan of the timers must not make the node seem cut off.
+        let recorded = *self.0.last_contact.borrow();
+        let recent = recorded.filter(|at| at.elapsed() < RECORDED_CONTACT_AGE_MAX);
+        let contact = recent.or_else(|| self.0.consensus.last_cluster_contact().max(recorded));
         let (leader, term) = self.0.consensus.newest_leader().unzip();
         StoreStatus {
             node: self.node(),
