@@ -1,8 +1,8 @@
 //! The reserve for a compaction or a backup, each of which writes one more copy of the state.
 //!
 //! The reserve is a file for the state and the next checkpoint, so that other programs cannot take the space.
-//! It is released while it is in use, and when deletions on a full disk need its space.
-//! It counts as used space all the time, so releasing it does not admit more messages.
+//! The file is deleted during a compaction or a backup, and when deletions on a full disk need its space.
+//! The reserve always counts as used space, so deleting its file does not admit more messages.
 
 use std::{
     fs::{self, OpenOptions},
