@@ -7,7 +7,7 @@
 //!
 //! | table | key | value |
 //! | --- | --- | --- |
-//! | meta | name | position, clock, [`crate::state::Shifts`] of the time of day, limits, level, drain token, last deploy ([`crate::state::Deploy`]) and whether it was ended, last trimmed entry of all emptied rooms, last deletion of a room, end of the leaves that have no user event, size of all broadcasts, last request for a compaction and first deletion since |
+//! | meta | name | position, clock, [`crate::state::Shifts`] of the time of day, limits, level, drain token, last deploy ([`crate::state::Deploy`]) and whether it was ended, last trimmed entry of all emptied rooms, last deletion of a room, end of the leaves that have no user event, size of all broadcasts, last request for a compaction and first deletion since, backfill of the user namespaces |
 //! | nodes | node | [`crate::state::Node`] |
 //! | declared limits | node | an incarnation and its [`crate::command::ExplicitLimits`] |
 //! | sessions | sid | [`crate::state::Session`] |
@@ -55,6 +55,7 @@
 //! | mid order | user, position | mid |
 //! | mid summaries | user | [`crate::state::MidSummary`] |
 //! | granted rooms | ns, user | [`crate::state::NameSet`]: the rooms that an operator made the user a member of |
+//! | user namespaces | user, ns | finds the namespaces in which a user has rows |
 //! | bans | user | [`crate::state::Ban`] |
 //! | ban expiries | stamp, user | finds the bans that have expired |
 //! | presence | ns, user | position at which one of the user's sessions was last attached |
@@ -134,6 +135,7 @@ pub enum Table {
     Profiles = 0x51,
     PresenceChanges = 0x52,
     PresenceIndex = 0x53,
+    UserNamespaces = 0x54,
     Bans = 0x60,
     BanExpiries = 0x61,
     Sockets = 0x70,
@@ -336,6 +338,14 @@ pub fn presence_row_key(ns: &Namespace, user: &User) -> KeyBytes {
 
 pub fn granted_rooms_key(ns: &Namespace, user: &User) -> KeyBytes {
     per_user_key(Table::GrantedRooms, ns, user)
+}
+
+pub fn user_namespaces_key_prefix(user: &User) -> KeyBytes {
+    TableKeyBuilder::new(Table::UserNamespaces).push_text(user.as_str()).finish()
+}
+
+pub fn user_namespace_key(user: &User, ns: &Namespace) -> KeyBytes {
+    TableKeyBuilder(user_namespaces_key_prefix(user)).push_text(ns.as_str()).finish()
 }
 
 pub fn ban_row_key(user: &User) -> KeyBytes {

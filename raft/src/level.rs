@@ -159,6 +159,9 @@ features! {
     IMPORTS = 10;
     /// The deletion of a user takes its rooms in batches, and a replay reads only the rooms that were left since its offset.
     BOUNDED_WORK = 10;
+
+    /// An index has the namespaces of each user.
+    USER_INDEX = 11;
 }
 
 /// A range of levels, both ends included.

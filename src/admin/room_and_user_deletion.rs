@@ -69,7 +69,9 @@ pub async fn delete_user(
 ) -> Result<MutationResponse<DeleteUserResponse>, AdminFailure> {
     let user = user_actions::parse_canonical_user(&node, &name)?;
     let sessions = user_actions::sessions_of_user(&node, &user).await?.len();
-    let rooms = node.store.read(|state| state.namespaces().iter().map(|ns| state.rooms_of_user(ns, &user).len()).sum());
+    let rooms = node
+        .store
+        .read(|state| state.namespaces_of_user(&user).iter().map(|ns| state.rooms_of_user(ns, &user).len()).sum());
     repeat_command_until_done(&node, Command::DeleteUser { user: user.clone() }).await?;
     // This node has played the end of the user's sessions, so nothing can be added unless the user connects again.
     let mut messages = 0;

@@ -38,18 +38,17 @@ struct NamespaceRow {
 /// `GET /v1/namespaces`. Counting is done in batches, so some counts may be slightly newer than `applied`.
 pub async fn list_namespaces(read: AdminReadRequest) -> AdminReadResponse<NamespaceList> {
     let store = &read.node.store;
-    let found = read.read_state(|state| (state.namespaces(), state.lost_sessions()));
-    let (names, lost) = &found.data;
+    let found = read.read_state(State::lost_sessions);
     let mut detached: HashMap<Namespace, usize> = HashMap::new();
-    for part in lost.chunks(STATE_SCAN_BATCH_ROWS) {
+    for part in found.data.chunks(STATE_SCAN_BATCH_ROWS) {
         store.read(|state| {
             let sessions = part.iter().filter_map(|epoch| state.session(&epoch.sid));
             sessions.for_each(|session| *detached.entry(session.ns).or_default() += 1);
         });
         yield_now().await;
     }
-    let mut namespaces = Vec::new();
-    for ns in names {
+    let mut namespaces = Vec::<NamespaceRow>::new();
+    while let Some(ns) = &store.read(|state| state.namespaces_after(namespaces.last().map(|row| &row.ns)).next()) {
         let rooms = count_in_batches(store, |state, after| state.count_rooms(ns, after, STATE_SCAN_BATCH_ROWS)).await;
         let mut sids = 0;
         let users = count_in_batches(store, |state, after| {
@@ -58,6 +57,7 @@ pub async fn list_namespaces(read: AdminReadRequest) -> AdminReadResponse<Namesp
         let users = users.await;
         let sockets = sids.saturating_sub(detached.get(ns).copied().unwrap_or(0));
         namespaces.push(NamespaceRow { ns: ns.clone(), rooms, users, sids, sockets });
+        yield_now().await;
     }
     found.map(|_| NamespaceList { namespaces })
 }
@@ -111,12 +111,38 @@ impl RoomSummary {
     }
 }
 
-impl RoomRow {
-    async fn of(store: &Store, ns: &Namespace, room: Room, record: &RoomRecord, known: &mut SessionCounts) -> Self {
-        let members = count_in_batches(store, |state, after| {
-            state.count_members_sids(ns, &room, after, STATE_SCAN_BATCH_ROWS, known)
+/// Counts the sessions of a room's members. It reads the members or the users that have a session, whichever are fewer.
+#[derive(Default)]
+struct MemberSessionCounter {
+    cache: SessionCounts,
+    /// Number of users that have a session. They are counted for the first large room.
+    users: Option<usize>,
+}
+
+impl MemberSessionCounter {
+    async fn count(&mut self, store: &Store, ns: &Namespace, room: &Room, members: usize) -> usize {
+        if members > STATE_SCAN_BATCH_ROWS && self.users.is_none() {
+            let users =
+                count_in_batches(store, |state, after| state.count_users(ns, after, STATE_SCAN_BATCH_ROWS, drop));
+            self.users = Some(users.await);
+        }
+        let sids = count_in_batches(store, |state, after| match self.users.is_some_and(|users| users < members) {
+            true => state.count_members_sids_by_session(ns, room, after, STATE_SCAN_BATCH_ROWS),
+            false => state.count_members_sids(ns, room, after, STATE_SCAN_BATCH_ROWS, &mut self.cache),
         });
-        let sids = members.await;
+        sids.await
+    }
+}
+
+impl RoomRow {
+    async fn of(
+        store: &Store,
+        ns: &Namespace,
+        room: Room,
+        record: &RoomRecord,
+        counter: &mut MemberSessionCounter,
+    ) -> Self {
+        let sids = counter.count(store, ns, &room, record.members as usize).await;
         let entered =
             count_in_batches(store, |state, after| state.count_entered_sids(ns, &room, after, STATE_SCAN_BATCH_ROWS));
         let silent =
@@ -138,9 +164,9 @@ pub async fn list_rooms(read: AdminReadRequest) -> AdminReadResult<RoomList> {
         (rooms, next.map(|(room, _)| room))
     });
     let named = named.await;
-    let (mut rooms, mut known) = (Vec::new(), SessionCounts::default());
+    let (mut rooms, mut counter) = (Vec::new(), MemberSessionCounter::default());
     for (room, record) in &named.data.0 {
-        rooms.push(RoomRow::of(&read.node.store, &ns, room.clone(), record, &mut known).await);
+        rooms.push(RoomRow::of(&read.node.store, &ns, room.clone(), record, &mut counter).await);
         yield_now().await;
     }
     Ok(named.map(|(_, next)| RoomList { rooms, next }))

@@ -181,7 +181,7 @@ pub async fn get_user(
             let known = !rooms.is_empty() || !sids.is_empty();
             known.then(|| UserInNamespace { online: state.is_online(&ns, &user), ns, rooms, sids })
         };
-        let namespaces: Vec<UserInNamespace> = state.namespaces().into_iter().filter_map(within).collect();
+        let namespaces: Vec<UserInNamespace> = state.namespaces_of_user(&user).into_iter().filter_map(within).collect();
         let online = namespaces.iter().any(|ns| ns.online);
         let banned: Option<BanDetails> = state.active_ban(&user).and_then(|ban| BanDetails::active_at(now, ban, state));
         (!namespaces.is_empty() || banned.is_some()).then_some(UserDetails { user, online, banned, namespaces })

@@ -265,7 +265,7 @@ fn parse_membership_request(
 pub(super) async fn sessions_of_user(node: &Node, user: &User) -> Result<Vec<SessionEpoch>, AdminFailure> {
     node.store.linearizable().await.map_err(|e| AdminFailure::service_unavailable(e.why()))?;
     Ok(node.store.read(|state| {
-        let sessions = state.namespaces().into_iter().flat_map(|ns| state.sessions_of(&ns, user));
+        let sessions = state.namespaces_of_user(user).into_iter().flat_map(|ns| state.sessions_of(&ns, user));
         sessions.map(|session| session.epoch()).collect()
     }))
 }

@@ -22,12 +22,12 @@ use crate::{
     level::Level,
     state::{
         MemberEventCounts, Predecessor, RoomChanges, RoomRecord, Session, Shifts, decode_state_value,
-        encode_state_value,
+        encode_state_value, user_index::USER_INDEX_BACKFILL_ROW,
     },
 };
 
-/// Tables of nodes and sessions. A new table that is not named here is part of each backup.
-const BACKUP_EXCLUDED_TABLES: [Table; 29] = [
+/// Tables of nodes and sessions, and an index that depends on them. A new table that is not named here is part of each backup.
+const BACKUP_EXCLUDED_TABLES: [Table; 30] = [
     Table::Nodes,
     Table::DeclaredLimits,
     Table::Sessions,
@@ -52,6 +52,7 @@ const BACKUP_EXCLUDED_TABLES: [Table; 29] = [
     Table::Presence,
     Table::PresenceChanges,
     Table::PresenceIndex,
+    Table::UserNamespaces,
     Table::Sockets,
     Table::SocketRooms,
     Table::Audiences,
@@ -71,7 +72,8 @@ const PER_ROOM_TABLES: [Table; 6] = [
     Table::ImportKeys,
 ];
 /// Rows of the table `meta` that are about nodes and their sessions.
-const NODE_META_KEYS: [&str; 5] = ["drain", "expected", "broadcasts", "compaction", "uncompacted"];
+const NODE_META_KEYS: [&str; 6] =
+    ["drain", "expected", "broadcasts", "compaction", "uncompacted", USER_INDEX_BACKFILL_ROW];
 
 /// Contents of a backup, and the number of sessions that it leaves out. They are stored, so a change needs a new format
 /// of the file.

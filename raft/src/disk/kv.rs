@@ -15,6 +15,7 @@
 
 mod cache;
 mod cost;
+mod key_watch;
 mod merged_scan;
 
 use std::{
@@ -30,6 +31,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 use cache::CheckpointRowCache;
 pub use cost::Cost;
 use cost::CostMeter;
+use key_watch::KeyWatch;
 pub use merged_scan::{KeyRange, Scan};
 
 use super::checkpoint::{CheckpointReader, SledBytes};
@@ -121,6 +123,7 @@ pub struct Kv {
     cache: RefCell<CheckpointRowCache>,
     sum: KvChecksum,
     meter: CostMeter,
+    watch: KeyWatch,
 }
 
 /// A value that changed since the last checkpoint began. See [`Kv::value_in_overlays`].
@@ -213,6 +216,9 @@ impl Kv {
         sum.add(&key, &value);
         let before = self.get(&key).inspect(|old| sum.remove(&key, old)).map(|old| old.len());
         self.meter.count_write(&key, before, Some(value.len()));
+        if before.is_none() {
+            self.watch.record(&key);
+        }
         self.sum = sum;
         self.record_change(key, Some(value));
     }
@@ -222,6 +228,7 @@ impl Kv {
     pub fn put_new(&mut self, key: KeyBytes, value: ValueBytes) {
         debug_assert!(self.find(&key).is_none(), "the hash would count it twice");
         self.meter.count_write(&key, None, Some(value.len()));
+        self.watch.record(&key);
         self.sum.add(&key, &value);
         self.overlay.set(key, Some(value));
     }
@@ -246,12 +253,23 @@ impl Kv {
         sum.remove(key, &old);
         self.meter.count_write(key, Some(old.len()), None);
         drop(old);
+        self.watch.record(key);
         self.sum = sum;
         match self.checkpoint.is_none() && self.frozen.is_empty() {
             true => self.overlay.remove(key),
             false => self.record_change(key.into(), None),
         }
         true
+    }
+
+    /// Collects each key with one of these first bytes that is created or deleted from now on.
+    pub(crate) fn watch_tables(&mut self, tables: &'static [u8]) {
+        self.watch.tables = tables;
+    }
+
+    /// Returns the keys that were collected since the last call.
+    pub(crate) fn take_watched_keys(&mut self) -> Vec<KeyBytes> {
+        std::mem::take(&mut self.watch.keys)
     }
 
     /// All pairs whose key begins with `prefix`, in key order.

@@ -12,6 +12,7 @@ mod access_samples;
 mod chat_samples;
 mod fuzz;
 mod history_samples;
+mod index_samples;
 mod peer_message_samples;
 mod storage_samples;
 

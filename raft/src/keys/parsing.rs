@@ -8,8 +8,17 @@ use crate::{
 
 /// The room of an entry, from the entry's key.
 pub fn room_from_entry_key(key: &[u8]) -> Option<(Namespace, Room)> {
+    namespace_and_name_in_key(key).and_then(|(ns, room)| Some((ns, Room::new(room)?)))
+}
+
+/// The user of a key that begins with a namespace and a user.
+pub fn user_from_key(key: &[u8]) -> Option<(Namespace, User)> {
+    namespace_and_name_in_key(key).and_then(|(ns, user)| Some((ns, User::new(user)?)))
+}
+
+fn namespace_and_name_in_key(key: &[u8]) -> Option<(Namespace, &str)> {
     let (ns, rest) = split_first_text_of_key(key.get(1..)?)?;
-    Namespace::new(ns).zip(Room::new(split_first_text_of_key(rest)?.0))
+    Some((Namespace::new(ns)?, split_first_text_of_key(rest)?.0))
 }
 
 /// The position of an entry, from the entry's key.

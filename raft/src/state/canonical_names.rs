@@ -25,7 +25,7 @@ impl State {
         user.normalized().filter(|_| !is_known()).unwrap_or(user)
     }
 
-    /// The same as [`State::canonical_user_in`], for an operator's request about all namespaces. It may read each of them.
+    /// The same as [`State::canonical_user_in`], for an operator's request about all namespaces.
     pub fn canonical_user(&self, user: User) -> User {
         match user.normalized() {
             Some(normalized) if !self.is_known_user(&user) => normalized,
@@ -36,7 +36,7 @@ impl State {
     /// True if the user has a session, a room or a ban.
     pub fn is_known_user(&self, user: &User) -> bool {
         self.kv.has(&keys::ban_row_key(user))
-            || self.namespaces().iter().any(|ns| self.is_user_known_in_namespace(ns, user))
+            || self.namespaces_of_user(user).iter().any(|ns| self.is_user_known_in_namespace(ns, user))
     }
 
     /// True if the user has a session or a room in this namespace.

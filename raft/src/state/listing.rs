@@ -36,18 +36,31 @@ impl State {
     }
 
     /// Users that have a session in the namespace, or were a member of one of its rooms as far as that is still
-    /// known. Their names begin with `prefix`, and come in order, after a name. The search skips from user to user.
+    /// known. Their names begin with `prefix`, and come in order, after a name.
     pub fn users_after(&self, ns: &Namespace, prefix: &str, after: Option<&User>) -> impl Iterator<Item = User> {
         let tables = [Table::UserSessions, Table::JoinedRooms, Table::UserConversations, Table::FormerMembers]
             .map(|table| keys::namespace_key_prefix(table, ns));
-        let mut last = after.cloned();
+        self.distinct_names(tables, prefix, after.map(User::as_str)).filter_map(User::new)
+    }
+
+    /// Merges the names with which the keys of these tables continue. Each name takes one search in each table that has it.
+    pub(super) fn distinct_names(
+        &self,
+        tables: impl IntoIterator<Item = KeyBytes>,
+        prefix: &str,
+        after: Option<&str>,
+    ) -> impl Iterator<Item = String> {
+        let next_in = move |table: &[u8], after: Option<&str>| {
+            let (key, _) = self.rows_after_name(table, prefix, after).next()?;
+            keys::first_text_in_key(table, &key).map(str::to_owned)
+        };
+        let mut heads: Vec<_> = tables.into_iter().map(|table| (next_in(&table, after), table)).collect();
         std::iter::from_fn(move || {
-            let next = |table: &KeyBytes| {
-                let (key, _) = self.rows_after_name(table, prefix, last.as_ref().map(User::as_str)).next()?;
-                User::new(keys::first_text_in_key(table, &key)?)
-            };
-            last = tables.iter().filter_map(next).min();
-            last.clone()
+            let name = heads.iter().filter_map(|(head, _)| head.as_ref()).min()?.clone();
+            for (head, table) in heads.iter_mut().filter(|(head, _)| head.as_ref() == Some(&name)) {
+                *head = next_in(table, Some(&name));
+            }
+            Some(name)
         })
     }
 
@@ -152,6 +165,20 @@ impl State {
                     sessions
                 }
             }
+        })
+    }
+
+    /// The same count as [`State::count_members_sids`]. It reads the users that have a session, instead of the members.
+    pub fn count_members_sids_by_session(
+        &self,
+        ns: &Namespace,
+        room: &Room,
+        after: Option<&str>,
+        limit: usize,
+    ) -> (usize, Option<String>) {
+        self.sum_over_row_page(&keys::namespace_key_prefix(Table::UserSessions, ns), after, limit, |name, sids| {
+            let is_member = User::new(name).is_some_and(|user| self.is_member(ns, &user, room));
+            if is_member { decode_state_value_or_panic::<NameSet>(sids).len() as usize } else { 0 }
         })
     }
 
@@ -345,6 +372,10 @@ mod tests {
                 let members = sum_paged_counts(|after| {
                     state.count_members_sids(&root_namespace(), &room, after, limit, &mut cache)
                 });
+                let by_session = sum_paged_counts(|after| {
+                    state.count_members_sids_by_session(&root_namespace(), &room, after, limit)
+                });
+                assert_eq!(by_session, members);
                 let entered =
                     sum_paged_counts(|after| state.count_entered_sids(&root_namespace(), &room, after, limit));
                 assert_eq!(members + entered, state.sids_in_room(&root_namespace(), &room).len(), "{limit} at a time");

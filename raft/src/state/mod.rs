@@ -74,6 +74,7 @@ mod socket_state;
 mod stored_broadcasts;
 mod trimmed_messages;
 mod user_events;
+pub(crate) mod user_index;
 
 use std::ops::Range;
 
@@ -249,12 +250,14 @@ impl State {
         }
         self.clock = self.clock_after_stamp(batch.stamp);
         let proposer = Proposer { node: batch.node, incarnation: batch.incarnation };
+        self.kv.watch_tables(&user_index::INDEXED_TABLES);
         let mut applied = Vec::with_capacity(batch.commands.len());
         for command in &batch.commands {
             let (payers, before) = (self.payers(command), self.kv.cost());
             applied.push(self.apply_command(proposer, command));
             payers.split(self.kv.cost() - before, &mut charge);
         }
+        self.backfill_user_index();
         self.put_row(keys::meta_row_key("position"), &self.position.clone());
         self.put_row(keys::meta_row_key("clock"), &self.clock.clone());
         BatchOutcome::Applied(applied)
@@ -276,6 +279,7 @@ impl State {
         if command.deletes_content() && !matches!(reply, Reply::Refused(_)) {
             self.record_deletion();
         }
+        self.update_user_index();
         AppliedCommand { position: self.position, at: self.time(), reply, effects }
     }
 

@@ -96,7 +96,7 @@ impl State {
 
     /// Ends the user's sessions in all namespaces. None of them can be resumed.
     pub(super) fn disconnect_user(&mut self, user: &User, effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
-        for ns in self.namespaces() {
+        for ns in self.namespaces_of_user(user) {
             for session in self.sessions_of(&ns, user) {
                 self.end_session(&session, UnseatReason::Disconnected, effects);
             }

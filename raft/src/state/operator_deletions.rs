@@ -214,7 +214,7 @@ impl State {
         self.disconnect_user(user, effects)?;
         let mut left = DELETE_BATCH_ROWS;
         let mut rooms_left = if self.cluster_supports(level::BOUNDED_WORK) { DELETE_BATCH_ROWS } else { usize::MAX };
-        for ns in self.namespaces_in_tables(&[Table::Rooms, Table::UserSessions, Table::Blocks]) {
+        for ns in self.namespaces_of_user(user) {
             self.delete_memberships(&ns, user, &mut rooms_left, effects);
             if rooms_left == 0 {
                 return Ok(Reply::Unfinished);

@@ -267,7 +267,12 @@ impl State {
 
     /// Namespaces in which there is a room or a session.
     pub fn namespaces(&self) -> Vec<Namespace> {
-        self.namespaces_in_tables(&[Table::Rooms, Table::UserSessions])
+        self.namespaces_after(None).collect()
+    }
+
+    /// The same as [`State::namespaces`], lazily and after a name.
+    pub fn namespaces_after(&self, after: Option<&Namespace>) -> impl Iterator<Item = Namespace> {
+        self.namespaces_in_tables(&[Table::Rooms, Table::UserSessions], after)
     }
 
     /// True if there is a room or a session in this namespace.
@@ -276,29 +281,18 @@ impl State {
         has_row(Table::Rooms) || has_row(Table::UserSessions)
     }
 
-    /// Namespaces that have a row in one of these tables.
-    pub(super) fn namespaces_in_tables(&self, tables: &[Table]) -> Vec<Namespace> {
-        let mut found: Vec<Namespace> = Vec::new();
-        for table in tables {
-            let prefix = TableKeyBuilder::new(*table).finish();
-            let mut from = prefix.clone();
-            while let Some(ns) = self
-                .kv
-                .scan_from(&prefix, Bound::Included(&from))
-                .next()
-                .and_then(|(key, _)| Namespace::new(keys::first_text_in_key(&prefix, &key)?))
-            {
-                from = keys::key_upper_bound_for_text(&prefix, ns.as_str());
-                found.push(ns);
-            }
-        }
-        found.sort_unstable();
-        found.dedup();
-        found
+    /// Namespaces that have a row in one of these tables, in name order, after a name.
+    pub(super) fn namespaces_in_tables(
+        &self,
+        tables: &[Table],
+        after: Option<&Namespace>,
+    ) -> impl Iterator<Item = Namespace> {
+        let tables = tables.iter().map(|table| TableKeyBuilder::new(*table).finish());
+        self.distinct_names(tables, "", after.map(Namespace::as_str)).filter_map(Namespace::new)
     }
 
     /// The last text of each key with this prefix.
-    fn last_texts_of_keys<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = String> + 'a {
+    pub(super) fn last_texts_of_keys<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = String> + 'a {
         self.kv.scan(prefix).filter_map(|(key, _)| keys::last_text_in_key(prefix, &key).map(str::to_owned))
     }
 }

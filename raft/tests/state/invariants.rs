@@ -14,6 +14,7 @@ mod random_histories;
 mod replay;
 mod sessions;
 mod trimming;
+mod user_index;
 
 use moim_raft::{
     command::{

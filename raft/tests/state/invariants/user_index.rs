@@ -1,0 +1,63 @@
+//! The index of each user's namespaces: it agrees with the rows, and keeps requests about a user from reading all namespaces.
+
+use std::collections::BTreeSet;
+
+use moim_raft::level;
+
+use super::*;
+
+/// Compares the index with the rows that begin with a namespace and a user.
+pub fn assert_user_index_is_exact(state: &State) {
+    let names_in = |tables: &[u8], order: [usize; 2]| -> BTreeSet<_> {
+        let rows = state.pairs().filter(|(key, _)| tables.contains(&key[0]));
+        rows.map(|(key, _)| order.map(|nth| key[1..].split(|byte| *byte == 0).nth(nth).unwrap().to_vec())).collect()
+    };
+    assert_eq!(
+        names_in(&[0x54], [1, 0]),
+        names_in(&[0x12, 0x21, 0x25, 0x26, 0x28, 0x29, 0x2a, 0x2c, 0x2d, 0x51], [0, 1])
+    );
+}
+
+fn tenant(n: usize) -> Namespace {
+    Namespace::new(format!("/{n:03}")).unwrap()
+}
+
+fn add_member(n: usize, user: &str) -> Command {
+    Command::Grant { ns: tenant(n), user: test_user(user), room: test_room("r") }
+}
+
+#[test]
+fn requests_about_a_user_do_not_read_other_namespaces() {
+    let [few, many] = [1, 300].map(|tenants| {
+        let (mut s, user) = (StateTestDriver::at_newest_level(|_| {}), test_user("eve"));
+        s.apply_all((0..tenants).map(|n| add_member(n, "bob")).chain([add_member(0, "eve")]).collect());
+        let (by, before) = (s.open_session("a", "eve"), s.state.kv().cost());
+        assert_eq!(s.state.namespaces_of_user(&user), [test_ns(), tenant(0)]);
+        assert_eq!(s.state.canonical_user(test_user("eve ")), user);
+        s.apply(Command::Ban { user: user.clone(), for_ms: None, reason: String::new() });
+        assert_eq!(s.state.session(&by.sid), None);
+        s.apply(Command::DeleteUser { user: user.clone() });
+        assert_eq!(s.state.namespaces_of_user(&user), []);
+        (s.state.kv().cost() - before).read
+    });
+    assert!(many < few + few / 10, "{few} and {many} bytes");
+}
+
+#[test]
+fn older_rows_are_backfilled_while_they_change() {
+    let mut s = StateTestDriver::new();
+    s.apply(Command::SetLevel(level::USER_INDEX - 1));
+    s.open_session("a", "eve");
+    s.apply_all((0..600).map(|n| add_member(n, &format!("user{n}"))).collect());
+    assert!(s.state.pairs().all(|(key, _)| key[0] != 0x54), "an older node has the same rows");
+    s.apply(Command::SetLevel(level::USER_INDEX));
+    let last = test_user("user599");
+    assert!(s.state.namespaces_of_user(&last).len() > 1, "one batch indexes only a part");
+    s.apply_all(["user0", "user599"].map(|name| Command::DeleteUser { user: test_user(name) }).into());
+    assert_eq!(s.state.rooms_of_user(&tenant(599), &last), []);
+    for n in [1, 300, 598] {
+        s.apply(add_member(n, "eve"));
+    }
+    assert_eq!(s.state.namespaces_of_user(&test_user("eve")), [test_ns(), tenant(1), tenant(300), tenant(598)]);
+    assert_user_index_is_exact(&s.state);
+}
