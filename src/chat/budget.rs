@@ -5,6 +5,7 @@
 //! | cost | charged | a user above its budget |
 //! | --- | --- | --- |
 //! | net bytes stored | on every node, when it applies the command | is refused what adds to the state |
+//! | bytes written to the log | on every node, when it applies the command | waits with its next command (backpressure) |
 //! | bytes read, or relayed to sockets | on each node that does the work | waits (backpressure) |
 //!
 //! Invariants:
@@ -51,6 +52,8 @@ const RESERVED_BYTES_MAX: u64 = 1 << 20;
 const OVERDRAFT_DIVISOR: u64 = 8;
 /// Bytes that each command may read without charge. `limits.events` bounds ordinary commands.
 const FREE_READ_BYTES_PER_COMMAND: u64 = 16 << 10;
+/// Delay of a user beyond which applied commands add no more. A node that catches up applies those of minutes at once.
+const COMMAND_DELAY_MAX: Duration = Duration::from_secs(5);
 /// Bytes after which a task that reads or encodes yields to other tasks.
 pub(super) const YIELD_INTERVAL_BYTES: u64 = 256 << 10;
 
@@ -58,6 +61,7 @@ pub(super) const YIELD_INTERVAL_BYTES: u64 = 256 << 10;
 #[derive(Clone, Copy)]
 struct BudgetRates {
     stored: RateLimit,
+    logged: RateLimit,
     read: RateLimit,
 }
 
@@ -66,6 +70,7 @@ pub(crate) struct UserBudget {
     rates: BudgetRates,
     limit_hits: LimitHits,
     stored: RateMeter,
+    logged: RateMeter,
     read: RateMeter,
     /// All bytes that were charged to `read`, and their number at the last yield.
     read_total: AtomicU64,
@@ -115,6 +120,7 @@ impl UserBudget {
             rates,
             limit_hits,
             stored: RateMeter::default(),
+            logged: RateMeter::default(),
             read: RateMeter::default(),
             read_total: AtomicU64::new(0),
             read_total_at_yield: AtomicU64::new(0),
@@ -133,6 +139,7 @@ impl UserBudget {
         growth: impl Fn() -> Growth,
     ) -> Result<Reservation, BudgetExhausted> {
         let _admitting = self.admitting.lock().await;
+        self.wait_for_rate(&self.logged, self.rates.logged).await;
         loop {
             // A command is charged before its reservation ends. So in this order, it counts at least once.
             let reserved = self.reserved.load(SeqCst);
@@ -150,7 +157,7 @@ impl UserBudget {
     }
 
     /// Charges a command that was applied. Freed bytes are refunded, up to a full budget.
-    pub fn charge_command(&self, Cost { stored, read }: Cost, now: Instant) {
+    pub fn charge_command(&self, Cost { stored, read, logged }: Cost, now: Instant) {
         match u64::try_from(stored) {
             Ok(added) => self.stored.spend(added, self.rates.stored, now),
             Err(_) => self.stored.refund(stored.unsigned_abs(), self.rates.stored),
@@ -158,7 +165,12 @@ impl UserBudget {
         let (read, average) =
             (read.saturating_sub(FREE_READ_BYTES_PER_COMMAND), self.average_command_read.load(SeqCst));
         self.average_command_read.store((average * (AVERAGED_COMMANDS - 1) + read) / AVERAGED_COMMANDS, SeqCst);
-        self.charge_read(read, now);
+        if self.logged.delay(self.rates.logged, now) < COMMAND_DELAY_MAX {
+            self.logged.spend(logged, self.rates.logged, now);
+        }
+        if self.read.delay(self.rates.read, now) < COMMAND_DELAY_MAX {
+            self.charge_read(read, now);
+        }
     }
 
     /// Charges stored bytes if they are within the budget.
@@ -184,13 +196,18 @@ impl UserBudget {
 
     /// Waits until the reads so far are within the rate. Yields to other tasks if they were large.
     pub async fn throttle(&self) {
-        let delay = self.read.delay(self.rates.read, Instant::now());
+        self.wait_for_rate(&self.read, self.rates.read).await;
+        if self.read_total() >= self.read_total_at_yield.load(SeqCst) + YIELD_INTERVAL_BYTES {
+            self.read_total_at_yield.store(self.read_total(), SeqCst);
+            yield_now().await;
+        }
+    }
+
+    async fn wait_for_rate(&self, meter: &RateMeter, rate: RateLimit) {
+        let delay = meter.delay(rate, Instant::now());
         if !delay.is_zero() {
             self.limit_hits.record(ClientLimit::Bytes);
             sleep(delay).await;
-        } else if self.read_total() >= self.read_total_at_yield.load(SeqCst) + YIELD_INTERVAL_BYTES {
-            self.read_total_at_yield.store(self.read_total(), SeqCst);
-            yield_now().await;
         }
     }
 
@@ -202,7 +219,7 @@ impl UserBudget {
     }
 
     fn is_replenished(&self, now: Instant) -> bool {
-        self.stored.is_replenished(now) && self.read.is_replenished(now)
+        [&self.stored, &self.logged, &self.read].iter().all(|meter| meter.is_replenished(now))
     }
 }
 

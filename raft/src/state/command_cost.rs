@@ -26,9 +26,12 @@ pub(super) struct Payers(SmallVec<[User; 1]>);
 impl Payers {
     /// Charges each user an equal part.
     pub(super) fn split(self, cost: Cost, mut charge: impl FnMut(User, Cost)) {
-        let count = self.0.len();
+        let count = self.0.len() as u64;
         for user in self.0 {
-            charge(user, Cost { stored: cost.stored / count as i64, read: cost.read / count as u64 });
+            charge(
+                user,
+                Cost { stored: cost.stored / count as i64, read: cost.read / count, logged: cost.logged / count },
+            );
         }
     }
 }
@@ -83,23 +86,28 @@ impl State {
 
 /// The session whose client has requested a command. Commands of the cluster, of operators and of the application have none.
 /// Nor have those that open and end sessions, because sessions have limits of their own.
+/// The table has no wildcard, so a command without a row does not compile.
+#[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+#[rustfmt::skip]
 fn requesting_session(command: &Command) -> Option<&SessionEpoch> {
+    use Command::*;
     match command {
-        Command::Join { by, .. }
-        | Command::Rejoin { by, .. }
-        | Command::Leave { by, .. }
-        | Command::Enter { by, .. }
-        | Command::UndoEnter { by, .. }
-        | Command::Exit { by, .. }
-        | Command::Publish { by, .. }
-        | Command::PublishObject { by, .. }
-        | Command::Direct { by, .. }
-        | Command::Edit { by, .. }
-        | Command::Delete { by, .. }
-        | Command::React { by, .. }
-        | Command::Block { by, .. }
-        | Command::Describe { by, .. }
-        | Command::EnsureProfile(by) => Some(by),
-        _ => None,
+        Join { by, .. } | Rejoin { by, .. } | Leave { by, .. } | Enter { by, .. } | UndoEnter { by, .. } | Exit { by, .. }
+        | Publish { by, .. } | PublishObject { by, .. } | Direct { by, .. } | Edit { by, .. } | Delete { by, .. }
+        | React { by, .. } | Block { by, .. } | Describe { by, .. } | EnsureProfile(by) => Some(by),
+
+        // Each read mark names its own user.
+        Read(_) => None,
+
+        Open { .. } | Resume { .. } | Returned { .. } | Note { .. } | Keep(_) | Lost(_) | Expire(_) | Close(_) | Offline(_)
+        | AwaitEnd(_) | TakeEnds(_) | ForgetEnds(_) => None,
+
+        Disconnect { .. } | Ban { .. } | Unban { .. } | Grant { .. } | Revoke { .. } | Post { .. } | Import(_)
+        | DeleteEntries { .. } | DeleteTrimmed { .. } | DeleteRoom { .. } | DeleteUser { .. } | DeleteReactions { .. }
+        | RemoveReactions { .. } | ChangeSocket { .. } | Broadcast { .. } => None,
+
+        Started(_) | ColdStarted { .. } | Down { .. } | Removed { .. } | SetLimits(_) | DeclareLimits(_) | ChangeLimits { .. }
+        | SetLevel(_) | SetExpected { .. } | TakeDrain { .. } | EndDrain { .. } | Undrain { .. } | ProxyDrained(_) | EndDeploy
+        | Shift { .. } | Compact | DiskFull | Sweep(_) | ForgetMids(_) => None,
     }
 }

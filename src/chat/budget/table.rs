@@ -18,6 +18,10 @@ use crate::{
 
 /// Period in which a user may store its whole budget.
 const STORED_PERIOD_SECONDS: u64 = 3600;
+/// Period in which a user may write as much to the log. Edits, and messages to a full room, store nothing but do fill the log.
+const LOGGED_PERIOD_SECONDS: u64 = 32;
+/// Smallest burst of writes to the log. A low `limits.history-per-user` must not slow down ordinary requests.
+const LOGGED_BURST_MIN: u64 = 32 << 20;
 /// A user may read this many times as fast as a connection may send, because a message in a full room reads the one that it evicts.
 const READ_RATE_FACTOR: u64 = 4;
 /// Lowest read rate, in bytes a second. A low `limits.bytes` must not slow down ordinary reads.
@@ -57,9 +61,11 @@ impl UserBudgets {
     /// Takes the settings `limits.history-per-user` and `limits.bytes`.
     pub(crate) fn with_limits(stored_per_hour: usize, sent_per_second: usize, limit_hits: LimitHits) -> Self {
         let stored = stored_per_hour as u64;
+        let logged = stored.max(LOGGED_BURST_MIN);
         let read = (sent_per_second as u64).saturating_mul(READ_RATE_FACTOR).max(READ_RATE_MIN);
         let rates = BudgetRates {
             stored: RateLimit { per_second: (stored / STORED_PERIOD_SECONDS).max(1), burst: stored },
+            logged: RateLimit { per_second: logged / LOGGED_PERIOD_SECONDS, burst: logged },
             read: RateLimit { per_second: read, burst: read.saturating_mul(READ_BURST_SECONDS) },
         };
         Self { rates, limit_hits, table: Arc::default() }
