@@ -40,3 +40,9 @@ test("retention", withCluster({ settings }, async ({ cluster, step }) => {
     assert.doesNotMatch((await http(three.admin, "/v1/cluster")).text, /history\./);
   });
 }));
+
+test("messages expire in an idle cluster", withCluster({ nodes: 1, settings: { "history.ttl": "3s" } }, async ({ cluster }) => {
+  const [{ admin }] = cluster.nodes;
+  assert.equal((await http(admin, "/v1/rooms/lobby/messages", { method: "POST", body: { text: "old" } })).status, 200);
+  await eventually("the room has ended with its message", async () => (await http(admin, "/v1/rooms/lobby")).status === 404);
+}));

@@ -257,10 +257,11 @@ impl ClusterTimers {
     /// Removes old data that no command would remove. A room is trimmed when it gets a message, and a user's `mid`s
     /// when the next one comes; this finds the rooms and users that are idle.
     fn sweep_old_data(&self, leading: &mut LeaderTimers) {
+        let stamp = self.clock.batch_stamp();
         leading.room_scan.advance(
             |after| {
                 self.replica.read(|state| {
-                    let (stale, next) = state.stale_rooms(after, expired_row_scan::TABLE_SCAN_BATCH_ROWS);
+                    let (stale, next) = state.stale_rooms_at(stamp, after, expired_row_scan::TABLE_SCAN_BATCH_ROWS);
                     // The scan stays at a room with a backlog, which would otherwise get only one sweep in each cycle.
                     let stays = stale.iter().any(|(ns, room)| state.has_sweep_backlog(ns, room));
                     (stale, if stays { after.cloned() } else { next })

@@ -91,7 +91,12 @@ impl State {
 
     /// Time against which an entry's time of day is compared to decide whether the entry has reached this age.
     pub(super) fn time_of_day_for_expiry(&self, age: u64) -> Stamp {
-        self.clock.saturating_add_signed(self.shifts.lowest_within(self.clock, age))
+        self.time_of_day_for_expiry_at(self.clock, age)
+    }
+
+    /// The same as [`State::time_of_day_for_expiry`], for a time of the state's clock.
+    pub(super) fn time_of_day_for_expiry_at(&self, clock: Stamp, age: u64) -> Stamp {
+        clock.saturating_add_signed(self.shifts.lowest_within(clock, age))
     }
 }
 

@@ -96,6 +96,18 @@ impl State {
     /// Scans the next `limit` rooms after a name. Returns those with entries to trim, and a cursor if there
     /// may be more.
     pub fn stale_rooms(&self, after: Option<&RoomName>, limit: usize) -> (Vec<RoomName>, Option<RoomName>) {
+        self.stale_rooms_at(self.clock, after, limit)
+    }
+
+    /// The same as [`State::stale_rooms`], for a sweep with this stamp. The state's own clock stands still in an idle cluster.
+    pub(crate) fn stale_rooms_at(
+        &self,
+        stamp: Stamp,
+        after: Option<&RoomName>,
+        limit: usize,
+    ) -> (Vec<RoomName>, Option<RoomName>) {
+        let now = self.time_of_day_for_expiry_at(self.clock_after_stamp(stamp), self.limits.history_ttl_ms);
+        let bounds = self.history_trim_limits(Table::History).at(now);
         let prefix = TableKeyBuilder::new(Table::Rooms).finish();
         let from = after.map(|(ns, room)| keys::room_row_key(ns, room));
         let from = from.as_deref().map_or(Bound::Included(prefix.as_slice()), Bound::Excluded);
@@ -105,7 +117,7 @@ impl State {
             let Some((ns, room)) = keys::split_key_into_two_texts(&key[prefix.len()..]) else { continue };
             let Some(name) = Namespace::new(ns).zip(Room::new(room)) else { continue };
             let record: RoomRecord = decode_state_value_or_panic(&value);
-            if self.is_room_due_for_sweep(&name.0, &name.1, &record) {
+            if self.is_room_due_for_sweep(&name.0, &name.1, &record, bounds) {
                 stale.push(name.clone());
             }
             last = Some(name);
@@ -113,8 +125,14 @@ impl State {
         (stale, last.filter(|_| seen == limit))
     }
 
-    fn is_room_due_for_sweep(&self, ns: &Namespace, room: &Room, record: &RoomRecord) -> bool {
-        let is_old = |entries: u64, oldest: Stamp| entries > 0 && self.is_past_history_ttl(oldest);
+    fn is_room_due_for_sweep(
+        &self,
+        ns: &Namespace,
+        room: &Room,
+        record: &RoomRecord,
+        bounds: HistoryTrimLimits,
+    ) -> bool {
+        let is_old = |entries: u64, oldest: Stamp| entries > 0 && bounds.is_too_old(oldest);
         let begins_with_newest = || {
             let first = || self.room_rows_after::<RoomEntry>(Table::History, ns, room, record.floor).next();
             record.entries == 1 || first().map(|entry| entry.position) == self.newest_message(ns, room)

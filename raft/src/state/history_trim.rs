@@ -86,6 +86,11 @@ impl HistoryTrimLimits {
         Self { bytes: self.bytes.saturating_mul(factor), ttl_ms: u64::MAX, ..self }
     }
 
+    /// The same limits at another time.
+    pub(super) fn at(self, now: Stamp) -> Self {
+        Self { now, ..self }
+    }
+
     pub(super) fn is_too_old(&self, at: Stamp) -> bool {
         at.saturating_add(self.ttl_ms) < self.now
     }
