@@ -23,7 +23,7 @@
 
 mod policy;
 
-use std::{future, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use tokio::{
     task::spawn_blocking,
@@ -153,8 +153,7 @@ impl LogRetention {
         tracing::error!("the newest snapshot is damaged. A new one is written: {}", why.why());
         let bytes = path.metadata().map_or(0, |found| found.len()) + self.log.bytes_after(index);
         check_free_space(self.snapshots.dir(), bytes)?;
-        let written = self.consensus.raft.with_state_machine(|machine| Box::pin(future::ready(machine.snapshot())));
-        let (repaired, _) = written.await.map_err(Error::unavailable)?.await?;
+        let (repaired, _) = self.consensus.run_machine_job(|machine| machine.snapshot()).await?;
         // Moved away only now, because openraft ends a node that has no snapshot to send.
         if repaired != path { self.snapshots.quarantine(&path) } else { Ok(()) }
     }

@@ -58,6 +58,15 @@ pub(crate) struct RaftHandle {
 type RaftMetrics = openraft::RaftMetrics<TypeConfig>;
 
 impl RaftHandle {
+    /// Begins a job on the state machine, and waits for its result. Apply continues during the wait.
+    pub async fn run_machine_job<T, Job>(&self, begin: fn(&mut StateMachine) -> Job) -> Result<T>
+    where
+        Job: Future<Output = Result<T>> + Send + 'static,
+    {
+        let job = self.raft.with_state_machine(move |machine| Box::pin(std::future::ready(begin(machine))));
+        job.await.map_err(Error::unavailable)?.await
+    }
+
     pub fn new(
         raft: Raft<TypeConfig, StateMachine>,
         leader_contact: LeaderContact,

@@ -19,11 +19,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use tokio::sync::watch;
+
 pub(crate) use self::file::SnapshotWriter;
 pub use self::file::{KeyValueSink, SnapshotReader, verify_snapshot};
 use self::file::{snapshot_write_error, write_snapshot_file};
 use super::checkpoint::AppliedPoint;
-use crate::{disk, error::Result, fail};
+use crate::{
+    disk,
+    error::{Error, Result},
+    fail,
+};
 
 #[doc(hidden)]
 pub use crate::aliases::disk_snapshot::*;
@@ -38,6 +44,7 @@ const SNAPSHOT_QUARANTINE_FILE: &str = "damaged";
 #[derive(Clone, Debug)]
 pub struct Snapshots {
     dir: PathBuf,
+    last_failure: watch::Sender<Option<Error>>,
 }
 
 impl Snapshots {
@@ -46,12 +53,17 @@ impl Snapshots {
         for cut_short in list_files(dir).filter(|path| path.extension().is_some_and(|e| e == "tmp")) {
             fs::remove_file(&cut_short).map_err(|e| disk::fatal_io_error("remove", &cut_short, &e))?;
         }
-        Ok(Self { dir: dir.to_path_buf() })
+        Ok(Self { dir: dir.to_path_buf(), last_failure: watch::Sender::default() })
     }
 
     /// Folder for files that are being received or written.
     pub fn dir(&self) -> &Path {
         &self.dir
+    }
+
+    /// Notifies of each write that fails from now on. Raft does not report these.
+    pub(crate) fn write_failures(&self) -> watch::Receiver<Option<Error>> {
+        self.last_failure.subscribe()
     }
 
     /// Writes the pairs of a point, which must be in key order, as a file. Returns its path.
@@ -100,9 +112,10 @@ impl Snapshots {
         let rename = || fail::io("snapshot-before-rename").and_then(|()| fs::rename(&temp_path, &path));
         let written = write_snapshot_file(&temp_path, point, fill)
             .and_then(|()| rename().map_err(|e| snapshot_write_error("rename", &temp_path, &e)));
-        if written.is_err() {
+        if let Err(error) = &written {
             // If this fails, the next snapshot of the same point overwrites the file, or the next start deletes it.
             _ = fs::remove_file(&temp_path);
+            self.last_failure.send_replace(Some(error.clone()));
         }
         written?;
         fail::point("snapshot-after-rename")?;

@@ -11,7 +11,7 @@
 //! - Commands and reads continue. A reachable node gets the entries that it lacks before they are purged.
 //! - Each step needs space for at most one more copy of the state, which the disk's reserve provides.
 
-use std::{future, path::Path, sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use tokio::{
     sync::{Mutex, MutexGuard, watch},
@@ -158,8 +158,7 @@ impl Store {
             snapshots.remove_all_but_newest()
         };
         self.0.tasks.run_blocking(remove_snapshots).await?;
-        let rewrite = self.0.consensus.raft.with_state_machine(|it| Box::pin(future::ready(it.rewrite_checkpoint())));
-        rewrite.await.map_err(Error::unavailable)?.await?;
+        self.0.consensus.run_machine_job(|machine| machine.rewrite_checkpoint()).await?;
         drop(reserve);
         let (space, data) = (self.0.consensus.space.clone(), self.0.local.dir().to_path_buf());
         self.0.tasks.run_blocking(move || write_compaction_mark(&data, position).map(|()| space.poll_usage())).await

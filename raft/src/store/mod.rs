@@ -230,13 +230,7 @@ impl Store {
     /// Waits while this node's checkpoints are behind. A bulk writer calls it before each command, or apply would have to
     /// wait for them, and all clients with it.
     pub fn wait_for_bulk_write_capacity(&self) -> BoxFuture<'_, Result<()>> {
-        async move {
-            let raft = &self.0.consensus.raft;
-            let capacity =
-                raft.with_state_machine(|machine| Box::pin(std::future::ready(machine.bulk_write_capacity())));
-            capacity.await.map_err(Error::unavailable)?.await
-        }
-        .boxed()
+        self.0.consensus.run_machine_job(|machine| machine.bulk_write_capacity()).boxed()
     }
 
     /// The command that ends this node's drain token if it was taken in `incarnation` or an earlier one. Below level 2

@@ -1,6 +1,6 @@
 //! Snapshots on request. Otherwise `retention` decides when one is due.
 
-use std::{future, time::Duration};
+use std::time::Duration;
 
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::time::timeout;
@@ -38,14 +38,18 @@ impl Store {
     pub(crate) async fn snapshot_for_backup(&self) -> Result<([SnapshotReader; 2], ReserveGuard)> {
         let _exclusive = self.0.compaction.lock_if_low_on_space(&self.0.consensus.space).await;
         let reserve = self.make_space_for_snapshot().await?;
-        let requested = self.0.consensus.raft.with_state_machine(|machine| Box::pin(future::ready(machine.export())));
-        Ok((requested.await.map_err(Error::unavailable)?.await?, reserve))
+        Ok((self.0.consensus.run_machine_job(|machine| machine.export()).await?, reserve))
     }
 
     /// Makes Raft write a snapshot that includes this applied index, unless it has one.
     pub(super) async fn write_snapshot_through(&self, index: u64) -> Result<()> {
-        let raft = &self.0.consensus.raft;
+        let (raft, failures) = (&self.0.consensus.raft, self.0.snapshots.write_failures());
         while self.0.consensus.metrics().snapshot.is_none_or(|id| id.index < index) {
+            if failures.has_changed().unwrap_or_default()
+                && let Some(failure) = failures.borrow().clone()
+            {
+                return Err(failure);
+            }
             raft.trigger().snapshot().await.map_err(Error::unavailable)?;
             let known = raft.wait(Some(SNAPSHOT_TRIGGER_RETRY_DELAY));
             _ = known.metrics(|now| now.snapshot.is_some_and(|id| id.index >= index), "a newer snapshot").await;

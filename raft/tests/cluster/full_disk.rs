@@ -5,11 +5,13 @@ use std::{fs, path::Path, sync::mpsc, thread};
 
 use moim_raft::{
     Error,
+    command::Command,
     disk::{
         checkpoint::{AppliedPoint, Checkpoints, LoadedCheckpoint},
         kv::Kv,
         snapshot::Snapshots,
     },
+    level,
     wire::{WireMembership, WireStoredMembership},
 };
 
@@ -137,5 +139,25 @@ async fn a_node_without_space_for_a_snapshot_continues_and_writes_it_later() {
     assert_eq!(fs::read_dir(&snapshots).unwrap().count(), 0, "one was begun");
     disk.resize("128m");
     wait_until(|| fs::read_dir(&snapshots).unwrap().count() > 0).await;
+    c.stop_node(0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_compaction_reports_a_snapshot_that_failed_and_retries() {
+    let mut c = InProcessCluster::new(1).await;
+    c.stop_node(0).await;
+    // Only inodes are lacking, so the check of the free space passes.
+    let disk = match Mount::tmpfs(c.data_dir(0).join("snapshots"), "256m,nr_inodes=1") {
+        Ok(disk) => disk,
+        Err(why) => return eprintln!("SKIPPED, needs root: {why}"),
+    };
+    c.reopen_node(0).await;
+    c.wait_started().await;
+    wait_until(|| c.store(0).cluster_supports(level::COMPACTION)).await;
+    c.node(0).execute_with_retry(Command::Compact).await;
+    let status = c.store(0).compaction_status();
+    wait_until(|| status.borrow().failure.as_ref().is_some_and(|why| why.contains("os error 28"))).await;
+    disk.resize("256m,nr_inodes=100");
+    wait_until(|| status.borrow().failure.is_none()).await;
     c.stop_node(0).await;
 }
