@@ -14,10 +14,10 @@ use sha2::{Digest, Sha256};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    import_types::{IMPORT_MESSAGES_MAX, ImportCounts, ImportMessage, ImportRequest, ImportRoom},
+    import_types::{IMPORT_MESSAGES_MAX, ImportCounts, ImportMessage, ImportRequest, ImportRoom, check_imported_room},
     mutation_helpers::{BodyWithExample, JsonBody, MutationResponse, change_refused_error, propose_and_await_play},
     request_response::{AdminFailure, require_served_namespace},
-    user_actions::{parse_canonical_room, parse_canonical_user},
+    user_actions::{parse_canonical_room, parse_canonical_user_in},
 };
 use crate::{
     chat::external::post_message::checked_content, config::cluster_limits::show_limit, json::minify_json, node::Node,
@@ -76,17 +76,19 @@ fn checked_room(node: &Node, import: &ImportRoom) -> Result<RoomImport, AdminFai
         let ns = import.ns.as_deref().unwrap_or("/");
         let ns = Namespace::new(ns).ok_or_else(|| AdminFailure::bad_request(invalid_name_message("ns", ns)))?;
         require_served_namespace(node, &ns)?;
-        Ok((parse_canonical_room(node, &ns, &import.room)?, ns))
+        let room = parse_canonical_room(node, &ns, &import.room)?;
+        check_imported_room(&room).map_err(AdminFailure::bad_request)?;
+        Ok((room, ns))
     };
     let (room, ns) = names().map_err(|failure| with_location(failure, import, 0))?;
     let check =
-        |(index, message)| checked_message(node, message).map_err(|failure| with_location(failure, import, index));
+        |(index, message)| checked_message(node, &ns, message).map_err(|failure| with_location(failure, import, index));
     let messages = import.messages.iter().enumerate().map(check).collect::<Result<_, _>>()?;
     Ok(RoomImport { ns, room, total: import.total.unwrap_or_default(), messages })
 }
 
-fn checked_message(node: &Node, message: &ImportMessage) -> Result<ImportedMessage, AdminFailure> {
-    let user = message.user.as_ref().map_or(Ok(User::SERVER), |name| parse_canonical_user(node, name))?;
+fn checked_message(node: &Node, ns: &Namespace, message: &ImportMessage) -> Result<ImportedMessage, AdminFailure> {
+    let user = message.user.as_ref().map_or(Ok(User::SERVER), |name| parse_canonical_user_in(node, ns, name))?;
     let fields = message.fields.as_ref().map(|fields| fields.get());
     let content = checked_content(minify_json(message.text.get()), fields, node.config.limits.text)?;
     let digest = message_digest(&user, &content.text, message.repeat);

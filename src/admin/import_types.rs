@@ -1,6 +1,9 @@
 //! Request and response of `POST /v1/import`, which `moim import` shares with the node.
 
-use moim_raft::command::Stamp;
+use moim_raft::{
+    command::{Room, Stamp},
+    state::Conversation,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -55,4 +58,15 @@ pub struct ImportCounts {
     pub skipped: u64,
     /// Number of imported messages that come after a newer one in their room.
     pub out_of_order: u64,
+}
+
+/// Refuses a room that takes no imports.
+///
+/// # Errors
+/// The reason, for the operator.
+pub fn check_imported_room(room: &Room) -> Result<(), &'static str> {
+    match Conversation::has_room_name_prefix(room) {
+        true => Err("names that begin with \"moim:\" are the server's; choose another room"),
+        false => Ok(()),
+    }
 }

@@ -1,7 +1,9 @@
 // `moim import` against a node with clients, and what becomes of imported messages.
 import test from "node:test";
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { writeFileSync } from "node:fs";
+import { createServer } from "node:http";
 import { join } from "node:path";
 import { adminOf, moim } from "./harness/cli.mjs";
 import { Client } from "./harness/client.mjs";
@@ -47,6 +49,24 @@ test("import", withCluster({ nodes: 1, settings }, async ({ cluster, step }) => 
     assert.match(await run(lines([{ ns: "/nowhere", time: AT }]), 2), /line 1: there is no namespace/);
     assert.match(await run(lines(many("bad", 3001)), 3), /line 1: .*history.size \(3000\)/);
     assert.equal(await entries("bad"), undefined);
+    const body = { rooms: [{ room: "moim:x", messages: [{ text: "ok", at: AT }] }] };
+    assert.match((await http(node.admin, "/v1/import", { method: "POST", body })).text, /choose another room/);
+  });
+
+  await step("an address that fails is tried once, and not for each batch", async () => {
+    const faults = { unavailable: (response) => response.writeHead(503).end(), cut: (response) => response.destroy() };
+    for (const [room, fail] of Object.entries(faults)) {
+      let posts = 0;
+      const failing = createServer((request, response) => {
+        if (request.method !== "POST") return response.destroy();
+        posts++;
+        request.resume().on("end", () => fail(response));
+      });
+      await once(failing.listen(0, "127.0.0.1"), "listening");
+      const addresses = [failing.address().port, node.admin].map((port) => `127.0.0.1:${port}`).join();
+      await moim(["import", "--admin", addresses], { input: lines(many(room, 2500)) }).finally(() => failing.close());
+      assert.deepEqual([posts, await entries(room)], [1, 2500]);
+    }
   });
 
   await step("a second run completes a failed one, and equal lines stay separate messages", async () => {

@@ -116,23 +116,25 @@ impl AdminClient {
     }
 
     /// Like [`AdminClient::send_change_request`], for a request that may be repeated. It is retried while no node responds
-    /// or the status is 503, so that a long command outlasts an election or a restart.
+    /// or the status is 503, so that a long command outlasts an election or a restart. The node that responds is tried first
+    /// from then on, so a frozen node costs only one timeout.
     pub async fn send_idempotent<T: DeserializeOwned>(
-        &self,
+        &mut self,
         method: Method,
         path: &str,
         body: Bytes,
     ) -> Result<T, CliError> {
         let deadline = tokio::time::Instant::now() + IDEMPOTENT_RETRY_TIMEOUT;
-        let mut client = Self { addresses: self.addresses.clone(), authorization: self.authorization.clone() };
         loop {
-            let response =
-                client.send_with_failover(method.clone(), path, body.clone(), MEMBERSHIP_CHANGE_TIMEOUT).await;
+            let response = self.send_with_failover(method.clone(), path, body.clone(), MEMBERSHIP_CHANGE_TIMEOUT).await;
             let is_transient = matches!(response, Err(_) | Ok((StatusCode::SERVICE_UNAVAILABLE, ..)));
+            let responder =
+                response.as_ref().ok().and_then(|(.., from)| self.addresses.iter().position(|it| it == from));
+            let result = response.and_then(|response| Self::read_change_response(&method, path, response));
+            self.addresses.rotate_left(responder.unwrap_or_default() + usize::from(is_transient));
             if !is_transient || tokio::time::Instant::now() >= deadline {
-                return Self::read_change_response(&method, path, response?);
+                return result;
             }
-            client.addresses.rotate_left(1);
             tokio::time::sleep(IDEMPOTENT_RETRY_DELAY).await;
         }
     }

@@ -8,8 +8,11 @@ use serde::Deserialize;
 use tokio::time::sleep;
 
 use super::{
-    CliError, admin_client::AdminConnectionArgs, format_table, output::sanitize_for_terminal, print_progress,
-    print_stdout, print_wrapped,
+    CliError,
+    admin_client::{AdminClient, AdminConnectionArgs},
+    format_table,
+    output::sanitize_for_terminal,
+    print_progress, print_stdout, print_wrapped,
 };
 
 const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -39,6 +42,10 @@ struct NodeCompaction {
 }
 
 impl CompactionReport {
+    async fn fetch(admin: &mut AdminClient) -> Result<Self, CliError> {
+        admin.send_idempotent(Method::GET, "/v1/compact?consistency=linearizable", Default::default()).await
+    }
+
     fn names(&self, has_state: impl Fn(&str) -> bool) -> String {
         let names: Vec<_> = self.nodes.iter().filter(|it| has_state(&it.state)).map(|it| it.name.as_str()).collect();
         sanitize_for_terminal(names.join(", "))
@@ -47,10 +54,9 @@ impl CompactionReport {
 
 impl CompactCommand {
     pub async fn run(self) -> Result<(), CliError> {
-        let admin = self.admin.open_client_for_change()?;
-        let poll = || admin.send_idempotent(Method::GET, "/v1/compact?consistency=linearizable", Default::default());
-        let mut report: CompactionReport = match self.status {
-            true => poll().await?,
+        let mut admin = self.admin.open_client_for_change()?;
+        let mut report = match self.status {
+            true => CompactionReport::fetch(&mut admin).await?,
             false => admin.send_change_request(Method::POST, "/v1/compact", None).await?,
         };
         if report.position == 0 {
@@ -63,7 +69,7 @@ impl CompactCommand {
                 shown = running;
             }
             sleep(COMPACTION_POLL_INTERVAL).await;
-            report = poll().await?;
+            report = CompactionReport::fetch(&mut admin).await?;
         }
         let row = |node: &NodeCompaction| {
             let state = node.why.as_ref().map_or(node.state.clone(), |why| format!("{}: {why}", node.state));

@@ -77,12 +77,12 @@ struct ImportSource {
 
 impl ImportCommand {
     pub async fn run(self) -> Result<(), CliError> {
-        let (input, admin) = (self.source.open()?, self.admin.open_client_for_change()?);
+        let (input, mut admin) = (self.source.open()?, self.admin.open_client_for_change()?);
         // A wrong address or token is reported before a large file is read.
         admin.cluster_status().await?;
         let (records, totals) = self.source.read(input)?;
         let rooms = pluralize(totals.len() as u64, "room");
-        let ImportCounts { imported, skipped, out_of_order } = send(&admin, records, totals).await?;
+        let ImportCounts { imported, skipped, out_of_order } = send(&mut admin, records, totals).await?;
         let imported = pluralize(imported, "message");
         print_wrapped(&format!(
             "Imported {imported} into {rooms}, and skipped {skipped} that the cluster had already.\n"
@@ -142,7 +142,7 @@ impl ImportSource {
 }
 
 async fn send(
-    admin: &AdminClient,
+    admin: &mut AdminClient,
     records: ExternalSort<Record>,
     totals: RoomTotals,
 ) -> Result<ImportCounts, CliError> {

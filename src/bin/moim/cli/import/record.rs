@@ -1,7 +1,7 @@
 //! Reads one line of a file as a message.
 
 use moim::{
-    admin::import_types::is_reserved_field,
+    admin::import_types::{check_imported_room, is_reserved_field},
     json::{RawJsonObject, minify_json, name_from_json},
 };
 use moim_raft::{
@@ -64,9 +64,7 @@ impl Record {
             line,
             fields: other_fields(&object, &used),
         };
-        if record.room.1.as_str().starts_with("moim:") {
-            return Err("names that begin with \"moim:\" are the server's; choose another room".to_owned());
-        }
+        check_imported_room(&record.room.1)?;
         match record.bytes() <= TEXT_BYTES_MAX {
             true => Ok(record),
             false => Err("the message is too large for any limits.text; shorten it".to_owned()),
