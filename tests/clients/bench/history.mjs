@@ -2,6 +2,7 @@
 //
 //   node tests/clients/bench/history.mjs --messages 10000000 --rooms 1000 --imported 0.98
 //
+// A second cluster gets a tenth of the messages. The two are measured in turn, so that a change in the speed of the machine affects both.
 // Clients send the part of the messages that is not imported. That takes several times as long.
 import { execFileSync } from "node:child_process";
 import { randomBytes, randomInt } from "node:crypto";
@@ -16,7 +17,7 @@ import { eventually, sleep } from "../harness/wait.mjs";
 const option = (value) => ({ type: "string", default: value });
 const { values } = parseArgs({ options: { messages: option("10000000"), rooms: option("1000"), imported: option("0.98") } });
 const [messages, rooms, imported] = [values.messages, values.rooms, values.imported].map(Number);
-const [WRITERS, PENDING_PER_WRITER, SAMPLES, ROWS] = [50, 16, 1000, 10];
+const [WRITERS, PENDING_PER_WRITER, SAMPLES, ROWS] = [50, 16, 10_000, 10];
 const SLOW = { within: 1_800_000, every: 250 };
 const settings = { "history.size": messages, "history.bytes": "1GiB", "history.ttl": "365d", "limits.history-per-user": "100GiB" };
 
@@ -65,12 +66,45 @@ async function timed(action) {
   return performance.now() - began;
 }
 
-/// p50 and p99 in milliseconds.
-async function latency(action) {
-  const times = [];
-  while (times.length < SAMPLES) times.push(await timed(action));
-  times.sort((a, b) => a - b);
-  return [0.5, 0.99].map((part) => Number(times[SAMPLES * part].toFixed(1)));
+/// p50 and p99 in milliseconds, for each group of writers. The groups alternate.
+async function latencies(action, groups) {
+  const times = groups.map(() => []);
+  for (let n = 0; n < SAMPLES; n++) {
+    for (const [nth, writers] of groups.entries()) times[nth].push(await timed(() => action(pick(writers))));
+  }
+  times.forEach((list) => list.sort((a, b) => a - b));
+  return times.map((list) => [0.5, 0.99].map((part) => Number(list[SAMPLES * part].toFixed(2))));
+}
+
+const connectWriters = (node) => Promise.all(Array.from({ length: WRITERS }, async (_, nth) => {
+  const socket = io(node.url, { transports: ["websocket"], forceNew: true, auth: { user: `user-${nth}` } });
+  const own = Array.from({ length: rooms / WRITERS }, (_, room) => `room-${nth}-${room}`);
+  for (const room of own) await socket.emitWithAck("join", room);
+  return { socket, own, ids: [] };
+}));
+
+async function addMessages(node, writers, count) {
+  const start = sent;
+  const write = async (writer) => {
+    while (sent < start + count) await send(writer);
+  };
+  while (sent < start + count * imported) await importBatch(node, writers);
+  await Promise.all(writers.flatMap((writer) => Array.from({ length: PENDING_PER_WRITER }, () => write(writer))));
+}
+
+async function compareWithShortHistory(writers) {
+  const short = await Cluster.start({ nodes: 1, settings });
+  try {
+    const others = await connectWriters(short.nodes[0]);
+    for (let row = 0; row < ROWS; row++) await addMessages(short.nodes[0], others, messages / ROWS / ROWS);
+    for (const [step, action] of Object.entries({ message: send, history: readPage })) {
+      const [short_ms, long_ms] = await latencies(action, [others, writers]);
+      console.log(JSON.stringify({ step, short_ms, long_ms, ratio: long_ms.map((ms, nth) => Number((ms / short_ms[nth]).toFixed(2))) }));
+    }
+    others.forEach(({ socket }) => socket.close());
+  } finally {
+    await short.destroy();
+  }
 }
 
 const cluster = await Cluster.start({ nodes: 2, settings, start: false });
@@ -80,23 +114,11 @@ try {
   cluster.join = [];
   node.start();
   await cluster.ready(node);
-  const writers = await Promise.all(Array.from({ length: WRITERS }, async (_, nth) => {
-    const socket = io(node.url, { transports: ["websocket"], forceNew: true, auth: { user: `user-${nth}` } });
-    const own = Array.from({ length: rooms / WRITERS }, (_, room) => `room-${nth}-${room}`);
-    for (const room of own) await socket.emitWithAck("join", room);
-    return { socket, own, ids: [] };
-  }));
+  const writers = await connectWriters(node);
   for (let row = 1; row <= ROWS; row++) {
-    const total = (messages / ROWS) * row;
-    const write = async (writer) => {
-      while (sent < total) await send(writer);
-    };
-    const ms = await timed(async () => {
-      while (sent < (messages / ROWS) * (row - 1 + imported)) await importBatch(node, writers);
-      await Promise.all(writers.flatMap((writer) => Array.from({ length: PENDING_PER_WRITER }, () => write(writer))));
-    });
-    report(total, ms, node, { refused, message_ms: await latency(() => send(pick(writers))), history_ms: await latency(() => readPage(pick(writers))) });
+    report((messages / ROWS) * row, await timed(() => addMessages(node, writers, messages / ROWS)), node, { refused });
   }
+  await compareWithShortHistory(writers);
 
   let [isCompacting, slowest] = [true, 0];
   const compaction = timed(() => moim(["compact", ...adminOf(node)], { timeout: SLOW.within })).finally(() => (isCompacting = false));
