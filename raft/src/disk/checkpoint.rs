@@ -23,9 +23,11 @@
 mod bulk_load;
 mod checksum_verifier;
 mod exec_filter;
+mod large_rows;
 mod reader;
 mod reopen;
 mod rewrite;
+mod scan;
 mod sled_directory;
 mod sled_watchdog;
 mod thread_scheduling_delay;

@@ -13,5 +13,6 @@ mod model;
 mod openraft_suite;
 mod sled_file_damage;
 mod sled_leaf_churn;
+mod sled_memory_use;
 mod sled_switch;
 mod snapshot_memory_use;

@@ -21,7 +21,7 @@ use moim_raft::{
 
 use crate::{temp_folder, test_size::test_size};
 
-const MIB: u64 = 1 << 20;
+pub const MIB: u64 = 1 << 20;
 const KV_VALUE_BYTES: usize = 4096;
 const CHECKPOINT_BYTES: u64 = 16 * MIB;
 /// Memory that an installation may take, whatever the size of the snapshot.
@@ -39,13 +39,13 @@ fn log_id(index: u64) -> WireLogId {
     WireLogId { index, term: 1, node: 1 }
 }
 
-fn checkpoint_point(kv: &Kv, index: u64) -> AppliedPoint {
+pub fn checkpoint_point(kv: &Kv, index: u64) -> AppliedPoint {
     let membership = WireStoredMembership { id: None, membership: WireMembership { voters: vec![], nodes: vec![] } };
     AppliedPoint { applied: Some(log_id(index)), membership, hash: kv.sum().hash, pairs: kv.sum().pairs }
 }
 
 /// Memory of this process, as the kernel reports it.
-fn process_memory_bytes(what: &str) -> u64 {
+pub fn process_memory_bytes(what: &str) -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|line| line.starts_with(what)).unwrap();
     line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() << 10
@@ -66,11 +66,11 @@ fn random_bytes(seed: &mut u64) -> Vec<u8> {
     bytes
 }
 
-fn block_on<T>(what: impl Future<Output = T>) -> T {
+pub fn block_on<T>(what: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(what)
 }
 
-fn open_checkpoints(dir: &Path) -> (Checkpoints, LoadedCheckpoint) {
+pub fn open_checkpoints(dir: &Path) -> (Checkpoints, LoadedCheckpoint) {
     let snapshots = Snapshots::open(&dir.join("snapshots")).unwrap();
     Checkpoints::open(&dir.join("state"), &snapshots).unwrap()
 }

@@ -1,4 +1,4 @@
-// A long history on one node: memory, disk and latency as it grows, then a compaction, a new node that catches up, and a restart.
+// A long history on one node: memory and disk as it grows, latency, a read of everything, a compaction, a new node that catches up, and a restart.
 //
 //   node tests/clients/bench/history.mjs --messages 10000000 --rooms 1000 --imported 0.98
 //
@@ -60,6 +60,12 @@ async function readPage({ socket, own, ids }) {
   if (!page.ok) throw new Error(page.error.message);
 }
 
+async function readAll({ socket, own }) {
+  for (const room of own) {
+    for (let page; page?.more !== false;) page = await socket.emitWithAck("history", { room, limit: 200, before: page?.messages[0].id });
+  }
+}
+
 async function timed(action) {
   const began = performance.now();
   await action();
@@ -119,6 +125,7 @@ try {
     report((messages / ROWS) * row, await timed(() => addMessages(node, writers, messages / ROWS)), node, { refused });
   }
   await compareWithShortHistory(writers);
+  report("all messages read", await timed(() => Promise.all(writers.map(readAll))), node);
 
   let [isCompacting, slowest] = [true, 0];
   const compaction = timed(() => moim(["compact", ...adminOf(node)], { timeout: SLOW.within })).finally(() => (isCompacting = false));

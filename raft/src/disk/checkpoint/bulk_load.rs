@@ -109,7 +109,7 @@ impl SledBulkLoader {
         self.flush()?;
         disk::sync_parent_dir(&self.path)?;
         let db = self.db.take().ok_or_else(sled_not_reopened_error)?;
-        Ok(SledDirectory { db, path: self.path.clone(), point: Some(point) })
+        Ok(SledDirectory::new(db, self.path.clone(), Some(point)))
     }
 
     fn apply_batch(&mut self) -> Result<()> {

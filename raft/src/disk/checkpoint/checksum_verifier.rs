@@ -12,14 +12,12 @@ use crate::{
     error::{Error, Result},
 };
 
-/// Number of pairs in one batch.
-const CHECKPOINT_VERIFY_BATCH_ROWS: usize = 4096;
 /// Throttle: verification takes one part in this many of the thread's time.
 const VERIFY_DUTY_CYCLE_DIVISOR: u32 = 4;
 
 pub struct CheckpointVerifier {
     sum: KvChecksum,
-    /// The sum contains all keys before this one.
+    /// The sum contains all keys up to this one.
     cursor: Vec<u8>,
     pub delay: Duration,
     /// Size of the pairs in the sum.
@@ -28,12 +26,17 @@ pub struct CheckpointVerifier {
 
 impl CheckpointVerifier {
     pub fn new() -> Self {
-        Self { sum: KvChecksum::default(), cursor: Vec::new(), delay: Duration::ZERO, bytes: 0 }
+        Self {
+            sum: KvChecksum::default(),
+            cursor: sled_directory::APPLIED_POINT_KEY.to_vec(),
+            delay: Duration::ZERO,
+            bytes: 0,
+        }
     }
 
     /// Updates the sum for a change. Must be called before the change reaches sled.
     pub fn record_change(&mut self, current: &SledDirectory, key: &[u8], value: Option<&[u8]>) -> Result<()> {
-        if *key >= *self.cursor {
+        if *key > *self.cursor {
             return Ok(());
         }
         if let Some(old) = current.db.get(key).map_err(|e| sled_directory::sled_error("read", &current.path, &e))? {
@@ -53,19 +56,13 @@ impl CheckpointVerifier {
     /// `Refused` if they do not.
     pub fn verify_batch(&mut self, current: &SledDirectory) -> Result<bool> {
         let began = Instant::now();
-        let mut rows = if self.cursor.is_empty() { current.rows() } else { current.rows_from(&self.cursor) };
-        for _ in 0..CHECKPOINT_VERIFY_BATCH_ROWS {
-            let Some((key, value)) =
-                rows.next().transpose().map_err(|e| Error::refused(sled_directory::sled_error_text(&e)))?
-            else {
-                return self.compare_final_checksum(current);
-            };
+        let batch = current.read_batch(&mut self.cursor)?;
+        if batch.is_empty() {
+            return self.compare_final_checksum(current);
+        }
+        for (key, value) in batch {
             self.sum.add(&key, &value);
             self.bytes += (key.len() + value.len()) as u64;
-            self.cursor.clear();
-            self.cursor.extend_from_slice(&key);
-            // The lowest key after the one that was just read.
-            self.cursor.push(0);
         }
         self.delay = began.elapsed() * (VERIFY_DUTY_CYCLE_DIVISOR - 1);
         Ok(false)

@@ -5,7 +5,6 @@ use std::{
     fmt, io,
     ops::Bound,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
-    path::{Path, PathBuf},
     sync::Arc,
 };
 
@@ -13,7 +12,8 @@ use parking_lot::ReentrantMutex;
 
 use super::{
     SledHealth,
-    sled_directory::{self, APPLIED_POINT_KEY, SledDb, SledDirectory, SledRows},
+    scan::SledScan,
+    sled_directory::{self, APPLIED_POINT_KEY, SledDirectory},
 };
 use crate::disk::kv::KeyRange;
 
@@ -24,36 +24,25 @@ pub type SledBytes = sled::InlineArray;
 #[derive(Clone)]
 pub struct CheckpointReader {
     /// A scan holds the lock until it ends, and its thread may read other pairs meanwhile.
-    source: Arc<ReentrantMutex<RefCell<(SledDb, PathBuf)>>>,
+    source: Arc<ReentrantMutex<RefCell<SledDirectory>>>,
     health: SledHealth,
 }
 
-/// A scan of sled. Its rows hold a handle, so they are dropped before the lock is released.
-struct LockedRows<Lock> {
-    rows: SledRows,
-    _lock: Lock,
-}
-
-impl<Lock> LockedRows<Lock> {
-    fn next(&mut self, back: bool) -> io::Result<Option<(SledBytes, SledBytes)>> {
-        if back { self.rows.next_back() } else { self.rows.next() }.transpose()
-    }
-}
-
 impl CheckpointReader {
-    pub(super) fn new(db: SledDb, path: &Path, health: &SledHealth) -> Self {
-        Self { source: Arc::new(ReentrantMutex::new(RefCell::new((db, path.into())))), health: health.clone() }
+    pub(super) fn new(directory: SledDirectory, health: &SledHealth) -> Self {
+        Self { source: Arc::new(ReentrantMutex::new(RefCell::new(directory))), health: health.clone() }
     }
 
     /// Makes this reader and its clones read another directory with the same pairs. None of them has a handle on the
     /// previous one when this returns.
     pub(super) fn switch_to(&self, directory: &SledDirectory) {
-        let next = (directory.db.clone(), directory.path.clone());
-        let _previous = self.source.lock().replace(next);
+        let _previous = self.source.lock().replace(directory.clone());
     }
 
     pub fn get(&self, key: &[u8]) -> Option<SledBytes> {
-        self.read_or_panic(|| self.source.lock().borrow().0.get(key))
+        let lock = self.source.lock();
+        let directory = lock.borrow();
+        self.read_or_panic(|| directory.db.get(key)).inspect(|value| directory.large_rows.record(key, value))
     }
 
     /// Pairs in ascending key order, or in descending order if `back` is true.
@@ -69,9 +58,9 @@ impl CheckpointReader {
             to => (Bound::Unbounded, to.map(end)),
         };
         let lock = self.source.lock();
-        let rows = lock.borrow().0.range::<&[u8], KeyRange<'_>>((from, sled_end));
-        let mut rows = LockedRows { rows, _lock: lock };
-        let next = move || self.read_or_panic(|| rows.next(back));
+        let look_up = move |key: &[u8]| _ = lock.borrow().db.get(key);
+        let mut scan = SledScan::new(&self.source.lock().borrow(), (from, sled_end), back, look_up);
+        let next = move || self.read_or_panic(|| scan.next_row());
         std::iter::from_fn(next).take_while(move |(key, _)| match &end {
             Bound::Included(to) => key <= to,
             Bound::Excluded(to) => key < to,
@@ -87,7 +76,7 @@ impl CheckpointReader {
             Ok(Err(e)) => sled_directory::sled_error_text(&e),
             Err(_) => "sled panicked".to_owned(),
         };
-        self.health.report_damage(&self.source.lock().borrow().1, &what);
+        self.health.report_damage(&self.source.lock().borrow().path, &what);
         // The damage is logged above. An ordinary panic would print another message with a backtrace.
         resume_unwind(Box::new(what));
     }
@@ -95,6 +84,6 @@ impl CheckpointReader {
 
 impl fmt::Debug for CheckpointReader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Reader({})", self.source.lock().borrow().1.display())
+        write!(f, "Reader({})", self.source.lock().borrow().path.display())
     }
 }

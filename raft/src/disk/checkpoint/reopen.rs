@@ -1,6 +1,7 @@
 //! Reopens sled to free its memory, while readers continue.
 //!
-//! sled never evicts a leaf that it has written, so only closing it frees them. Opening takes time in proportion to the
+//! sled never evicts a leaf that it has written, and keeps too many [large ones](super::large_rows) that it has read.
+//! Only closing it frees them. Opening takes time in proportion to the
 //! state, and a directory can be open only once. So a second instance is opened on hard links to the same files, and
 //! replaces the first when it is ready.
 //!
@@ -19,6 +20,8 @@ use crate::{
 
 /// Memory of written leaves above which sled is reopened.
 const WRITTEN_LEAVES_BYTES_MAX: u64 = 160 << 20;
+/// Size of the large rows that were read above which sled is reopened.
+pub const LARGE_ROWS_BYTES_MAX: u64 = 96 << 20;
 /// Memory of a leaf with ordinary messages.
 const TYPICAL_LEAF_BYTES: u64 = 16 << 10;
 /// Size from which the unused slots of a few leaves matter for the disk. sled reuses slots only in groups, or when it opens.

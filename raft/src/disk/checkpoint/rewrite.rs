@@ -15,9 +15,6 @@ use crate::{
     error::{Error, Result},
 };
 
-/// Bytes of pairs in one batch.
-const REWRITE_BATCH_BYTES: usize = 1 << 20;
-
 pub struct CheckpointRewrite {
     loader: SledBulkLoader,
     /// The copy has all keys up to this one.
@@ -59,17 +56,9 @@ impl CheckpointRewrite {
     pub fn copy_batch(&mut self, current: &SledDirectory) -> Result<bool> {
         // sled pads a leaf by as much as a half, after it has compressed even random text by about a quarter.
         disk::check_free_space(&current.path, self.loader.unflushed_bytes() as u64 * 9 / 8)?;
-        let mut bytes = 0;
-        for row in current.rows_from(&[&self.cursor[..], &[0]].concat()) {
-            let (key, value) = row.map_err(|e| sled_directory::sled_error("read", &current.path, &e))?;
-            self.loader.push(&key, &value)?;
-            bytes += key.len() + value.len();
-            if bytes >= REWRITE_BATCH_BYTES {
-                self.cursor = key.to_vec();
-                return Ok(false);
-            }
-        }
-        Ok(true)
+        let batch = current.read_batch(&mut self.cursor)?;
+        batch.iter().try_for_each(|(key, value)| self.loader.push(key, value))?;
+        Ok(batch.is_empty())
     }
 
     /// Flushes the complete copy of `current`.

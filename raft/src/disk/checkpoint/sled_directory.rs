@@ -10,8 +10,11 @@ use std::{
 };
 
 use super::{
-    AppliedPoint, CheckpointReader, SledCallHeartbeat, SledHealth, bulk_load::load_snapshot_into_sled,
+    AppliedPoint, CheckpointReader, SledCallHeartbeat, SledHealth,
+    bulk_load::load_snapshot_into_sled,
     exec_filter::run_without_exec,
+    large_rows::LargeRowMeter,
+    scan::{SledPair, SledScan},
 };
 use crate::{
     codec::{self, EnvelopeKind},
@@ -47,20 +50,28 @@ const ZSTD_LEVEL: i32 = 1;
 
 /// Pairs in one sled batch. A batch locks out the readers of all leaves that it changes.
 pub const SLED_BATCH_PAIRS: usize = 1024;
+/// Bytes of pairs after which a batch of a long scan ends.
+const SCAN_BATCH_BYTES: usize = 512 << 10;
 
 pub type SledDb = sled::Db<SLED_LEAF_FANOUT>;
 pub type SledRows = sled::Iter<SLED_LEAF_FANOUT>;
 
 /// An open directory.
+#[derive(Clone)]
 pub struct SledDirectory {
     pub db: SledDb,
     pub path: PathBuf,
     pub point: Option<AppliedPoint>,
+    pub large_rows: LargeRowMeter,
 }
 
 impl SledDirectory {
+    pub fn new(db: SledDb, path: PathBuf, point: Option<AppliedPoint>) -> Self {
+        Self { db, path, point, large_rows: LargeRowMeter::default() }
+    }
+
     pub fn reader(&self, health: &SledHealth) -> CheckpointReader {
-        CheckpointReader::new(self.db.clone(), &self.path, health)
+        CheckpointReader::new(self.clone(), health)
     }
 
     /// The folder of all directories.
@@ -71,16 +82,28 @@ impl SledDirectory {
     /// Creates an empty directory.
     fn create(path: PathBuf) -> Result<Self> {
         let db = open_sled_db(&path)?;
-        Ok(Self { db, path, point: None })
+        Ok(Self::new(db, path, None))
     }
 
-    /// All pairs, without the row of the point.
-    pub fn rows(&self) -> SledRows {
-        self.db.range::<&[u8], _>((Bound::Excluded(APPLIED_POINT_KEY), Bound::Unbounded))
-    }
-
-    pub fn rows_from(&self, from: &[u8]) -> SledRows {
-        self.db.range::<&[u8], _>(from..)
+    /// Reads the next pairs after `cursor`, and advances it. A scan of all pairs begins at [`APPLIED_POINT_KEY`], and ends with an
+    /// empty batch.
+    ///
+    /// # Errors
+    /// `Refused`, because the directory is damaged.
+    pub fn read_batch(&self, cursor: &mut Vec<u8>) -> Result<Vec<SledPair>> {
+        let range = (Bound::Excluded(cursor.as_slice()), Bound::Unbounded);
+        let mut scan = SledScan::new(self, range, false, |key| _ = self.db.get(key));
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while bytes < SCAN_BATCH_BYTES
+            && let Some((key, value)) = scan.next_row().map_err(|e| Error::refused(sled_error_text(&e)))?
+        {
+            bytes += key.len() + value.len();
+            batch.push((key, value));
+        }
+        if let Some((key, _)) = batch.last() {
+            *cursor = key.to_vec();
+        }
+        Ok(batch)
     }
 
     /// Returns the size of the leaves that were written.
@@ -243,8 +266,8 @@ pub fn load_sled_dir(path: &Path) -> Result<SledDirectory> {
         .map_err(io)?
         .map(|bytes| codec::decode::<AppliedPoint>(EnvelopeKind::Meta, &bytes))
         .transpose()?;
-    let found = SledDirectory { db, path: path.to_path_buf(), point };
-    let unknown = found.point.is_none() && found.rows().next().transpose().map_err(io)?.is_some();
+    let found = SledDirectory::new(db, path.to_path_buf(), point);
+    let unknown = found.point.is_none() && found.db.iter().next().transpose().map_err(io)?.is_some();
     match unknown {
         true => Err(Error::refused(format!("{} holds pairs of an unknown point", path.display()))),
         false => Ok(found),
@@ -269,11 +292,8 @@ fn classify_sled_open_error(path: &Path, error: &io::Error) -> Error {
 pub fn current_sled_dir_path(dir: &Path) -> Result<Option<PathBuf>> {
     let file = dir.join(CURRENT_SLED_POINTER_FILE);
     let number = |name: Vec<u8>| std::str::from_utf8(&name).ok()?.trim().parse::<u64>().ok();
-    match fs::read(&file) {
-        Ok(name) => Ok(number(name).map(|number| dir.join(number.to_string()))),
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(e) => Err(disk::fatal_io_error("read", &file, &e)),
-    }
+    let name = disk::read_if_exists(&file).map_err(|e| disk::fatal_io_error("read", &file, &e))?;
+    Ok(name.and_then(number).map(|number| dir.join(number.to_string())))
 }
 
 /// Renames an unusable directory, so that it can be examined. It replaces the one that was quarantined before.

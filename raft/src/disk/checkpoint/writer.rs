@@ -16,10 +16,11 @@ use std::{
 use tokio::sync::oneshot;
 
 use super::{
-    AppliedPoint, CheckpointReader, LoadedCheckpoint, SledBytes, SledDirectory, SledHealth,
+    AppliedPoint, CheckpointReader, LoadedCheckpoint, SledDirectory, SledHealth,
     checksum_verifier::CheckpointVerifier,
     reopen,
     rewrite::CheckpointRewrite,
+    scan::SledPair,
     sled_directory::{self, APPLIED_POINT_KEY, SLED_BATCH_PAIRS},
 };
 use crate::{
@@ -37,6 +38,9 @@ use crate::{
 /// Advice for a disk that failed.
 const DISK_FAILURE_ADVICE: &str =
     "Make room or repair the disk, then start this node again: what it has acknowledged is kept";
+
+/// Interval at which an idle thread checks the memory that reads have taken.
+const READ_MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Nice value of this thread: the higher, the lower its priority.
 #[cfg(target_os = "linux")]
@@ -95,16 +99,19 @@ impl CheckpointWriter {
             let job = match &self.verifier {
                 _ if self.rewrite.is_some() => jobs.recv_timeout(Duration::ZERO),
                 Some(verifier) => jobs.recv_timeout(verifier.delay),
-                None => jobs.recv().map_err(|_| RecvTimeoutError::Disconnected),
+                None => jobs.recv_timeout(READ_MEMORY_CHECK_INTERVAL),
             };
             // sled panics in some cases where it could return an error. Such a checkpoint would otherwise seem to run
             // forever.
             let heartbeat = self.health.write_heartbeat.clone();
-            let work = || match job {
-                Ok(job) => self.run_job(job).map(|()| true),
-                Err(RecvTimeoutError::Timeout) if self.rewrite.is_some() => self.rewrite_next_batch().map(|()| true),
-                Err(RecvTimeoutError::Timeout) => self.verify_next_batch().map(|()| true),
-                Err(RecvTimeoutError::Disconnected) => Ok(false),
+            let work = || {
+                match job {
+                    Ok(job) => self.run_job(job)?,
+                    Err(RecvTimeoutError::Timeout) if self.rewrite.is_some() => self.rewrite_next_batch()?,
+                    Err(RecvTimeoutError::Timeout) => self.verify_next_batch()?,
+                    Err(RecvTimeoutError::Disconnected) => return Ok(false),
+                }
+                self.free_large_rows().map(|()| true)
             };
             let done = heartbeat.watch_call(|| catch_unwind(AssertUnwindSafe(work)));
             match done {
@@ -129,17 +136,18 @@ impl CheckpointWriter {
                 self.with_rewrite(|rewrite, _| rewrite.apply(&changes));
                 self.changed_bytes += changes.bytes() as u64;
                 drop(changes);
-                self.reopen_if_due()?;
+                if reopen::is_reopen_due(&self.current.db, self.changed_bytes, self.health.state_size.bytes()) {
+                    self.reopen()?;
+                }
             }
             CheckpointJob::Discard(changes) => drop(changes),
             CheckpointJob::Snapshot(respond) => {
                 send_checkpoint_job_result(respond, self.write_snapshot(), |e| matches!(e, Error::Unavailable(_)))?
             }
             CheckpointJob::Export(respond) => {
-                let export = |point| self.snapshots.write_unnamed(self.cancellable_rows(self.current.rows()), &point);
-                send_checkpoint_job_result(respond, self.point().and_then(export), |e| {
-                    matches!(e, Error::Unavailable(_))
-                })?
+                let exported =
+                    self.point().and_then(|point| self.snapshots.clone().write_unnamed(self.all_rows(), &point));
+                send_checkpoint_job_result(respond, exported, |e| matches!(e, Error::Unavailable(_)))?
             }
             CheckpointJob::Rewrite(respond) => {
                 sled_directory::remove_quarantined_sled_dir(self.current.parent())?;
@@ -199,23 +207,28 @@ impl CheckpointWriter {
 
     fn write_snapshot(&mut self) -> Result<(PathBuf, AppliedPoint)> {
         let (point, bytes) = (self.point()?, Cell::new(0));
-        let count = |(key, value): &(SledBytes, SledBytes)| bytes.set(bytes.get() + (key.len() + value.len()) as u64);
-        let rows = self.cancellable_rows(self.current.rows()).map(|row| row.inspect(count));
-        let path = self.snapshots.write(rows, &point)?;
+        let count = |(key, value): &SledPair| bytes.set(bytes.get() + (key.len() + value.len()) as u64);
+        let path = self.snapshots.clone().write(self.all_rows().map(|row| row.inspect(count)), &point)?;
         // Writing the snapshot has read all pairs, and they match the checksum.
         self.set_verified(bytes.get());
         Ok((path, point))
     }
 
-    /// Converts rows into results. There may be very many rows, so this is cancelled when the node is stopping.
-    fn cancellable_rows(&self, rows: sled_directory::SledRows) -> impl Iterator<Item = Result<(SledBytes, SledBytes)>> {
-        rows.map(|row| {
-            self.health.write_heartbeat.report_progress();
-            match self.stopping.load(Ordering::Relaxed) {
-                true => Err(Error::unavailable("the node is stopping")),
-                false => row.map_err(|e| Error::refused(sled_directory::sled_error_text(&e))),
+    /// Reads all pairs. There may be very many, so this is cancelled when the node is stopping.
+    fn all_rows(&mut self) -> impl Iterator<Item = Result<SledPair>> {
+        let (mut cursor, mut batch) = (APPLIED_POINT_KEY.to_vec(), Vec::new().into_iter());
+        let mut next_row = move || {
+            if batch.as_slice().is_empty() {
+                self.health.write_heartbeat.report_progress();
+                if self.stopping.load(Ordering::Relaxed) {
+                    return Err(Error::unavailable("the node is stopping"));
+                }
+                self.free_large_rows()?;
+                batch = self.current.read_batch(&mut cursor)?.into_iter();
             }
-        })
+            Ok(batch.next())
+        };
+        std::iter::from_fn(move || next_row().transpose())
     }
 
     fn verify_next_batch(&mut self) -> Result<()> {
@@ -235,14 +248,18 @@ impl CheckpointWriter {
         self.health.progress.send_modify(|progress| progress.verified = true);
     }
 
-    /// Frees the leaves that sled has written, if they take too much memory.
-    fn reopen_if_due(&mut self) -> Result<()> {
-        if self.stopping.load(Ordering::Relaxed)
-            || !reopen::is_reopen_due(&self.current.db, self.changed_bytes, self.health.state_size.bytes())
-        {
+    /// Frees the large rows that were read, if they take too much memory.
+    fn free_large_rows(&mut self) -> Result<()> {
+        if self.current.large_rows.bytes() >= reopen::LARGE_ROWS_BYTES_MAX { self.reopen() } else { Ok(()) }
+    }
+
+    /// Frees all leaves that sled has in memory.
+    fn reopen(&mut self) -> Result<()> {
+        if self.stopping.load(Ordering::Relaxed) {
             return Ok(());
         }
         self.changed_bytes = 0;
+        self.current.large_rows.reset();
         match self.health.write_heartbeat.run_unwatched(|| reopen::open_linked_copy(&self.current)) {
             Ok(copy) => self.switch_to(copy)?,
             Err(e) => tracing::warn!("memory grows until the next compaction or restart: {}", e.why()),

@@ -1,0 +1,41 @@
+//! Measures the large rows that were read from one instance of sled.
+//!
+//! sled's cache keeps 512 leaves whatever their size, which is gigabytes if the rows are large. Only a [reopening](super::reopen)
+//! frees them.
+
+use std::{collections::HashSet, sync::Arc};
+
+use parking_lot::Mutex;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Size of a value from which 512 leaves exceed the capacity of the cache.
+const LARGE_VALUE_BYTES: usize = 2 << 10;
+
+/// Size of the large rows. A row counts once, however often it is read. Clones share the count.
+#[derive(Clone, Default)]
+pub struct LargeRowMeter(Arc<Mutex<LargeRows>>);
+
+#[derive(Default)]
+struct LargeRows {
+    key_hashes: HashSet<u64>,
+    bytes: u64,
+}
+
+impl LargeRowMeter {
+    pub fn record(&self, key: &[u8], value: &[u8]) {
+        if value.len() >= LARGE_VALUE_BYTES {
+            let mut rows = self.0.lock();
+            if rows.key_hashes.insert(xxh3_64(key)) {
+                rows.bytes += value.len() as u64;
+            }
+        }
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.0.lock().bytes
+    }
+
+    pub fn reset(&self) {
+        *self.0.lock() = LargeRows::default();
+    }
+}

@@ -1,0 +1,63 @@
+//! A scan of sled whose leaves can be evicted afterwards.
+//!
+//! Each handle of sled reports the leaves that it has read to the cache, in groups of 32. A scan has a handle of its own, which
+//! ends with an incomplete group, so these leaves would stay in memory forever. This scan therefore also looks up some of its
+//! keys through a long-lived handle.
+
+use std::{io, ops::Bound};
+
+use super::{
+    SledBytes,
+    large_rows::LargeRowMeter,
+    sled_directory::{LEAF_PAIRS, SledDirectory, SledRows},
+};
+use crate::disk::kv::KeyRange;
+
+/// Rows between two lookups. A leaf that is missed has fewer rows, so it is nearly empty.
+const LOOKUP_INTERVAL_ROWS: usize = LEAF_PAIRS / 4;
+
+pub type SledPair = (SledBytes, SledBytes);
+
+pub struct SledScan<Lookup: Fn(&[u8])> {
+    /// Dropped before `look_up`, which may hold the lock that keeps the directory open.
+    rows: SledRows,
+    look_up: Lookup,
+    large_rows: LargeRowMeter,
+    back: bool,
+    steps: usize,
+    /// Key of the last row, or the start of the range.
+    position: Option<SledBytes>,
+}
+
+impl<Lookup: Fn(&[u8])> SledScan<Lookup> {
+    /// Scans in ascending key order, or in descending order if `back` is true.
+    pub fn new(directory: &SledDirectory, range: KeyRange<'_>, back: bool, look_up: Lookup) -> Self {
+        let position = match if back { range.1 } else { range.0 } {
+            Bound::Included(start) | Bound::Excluded(start) => Some(start.into()),
+            Bound::Unbounded => None,
+        };
+        let rows = directory.db.range::<&[u8], KeyRange<'_>>(range);
+        Self { rows, look_up, large_rows: directory.large_rows.clone(), back, steps: 0, position }
+    }
+
+    pub fn next_row(&mut self) -> io::Result<Option<SledPair>> {
+        if let Some(key) = self.position.take_if(|_| self.steps.is_multiple_of(LOOKUP_INTERVAL_ROWS)) {
+            (self.look_up)(&key);
+        }
+        self.steps += 1;
+        let row = if self.back { self.rows.next_back() } else { self.rows.next() }.transpose()?;
+        if let Some((key, value)) = &row {
+            self.large_rows.record(key, value);
+            self.position = Some(key.clone());
+        }
+        Ok(row)
+    }
+}
+
+impl<Lookup: Fn(&[u8])> Drop for SledScan<Lookup> {
+    fn drop(&mut self) {
+        if let Some(key) = self.position.as_ref().filter(|_| self.steps > 0 && !std::thread::panicking()) {
+            (self.look_up)(key);
+        }
+    }
+}

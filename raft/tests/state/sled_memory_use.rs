@@ -1,0 +1,76 @@
+//! sled's memory does not grow with what is written or read. Each step runs in its own process, whose peak is measured.
+
+use std::{env, ops::Bound, path::Path, process::Command};
+
+use moim_raft::disk::checkpoint::LoadedCheckpoint;
+
+use crate::{
+    snapshot_memory_use::{MIB, block_on, checkpoint_point, open_checkpoints, process_memory_bytes},
+    temp_folder,
+};
+
+const STATE_BYTES: u64 = 512 * MIB;
+const PAGE_ROWS: u64 = 128;
+const STEP_VAR: &str = "MOIM_TEST_SLED_STEP";
+
+fn key_of(n: u64) -> Vec<u8> {
+    [&[0x30][..], &n.to_be_bytes()].concat()
+}
+
+/// Runs one step in the current folder. Does nothing when it runs as an ordinary test.
+#[test]
+fn one_step() {
+    let Ok(step) = env::var(STEP_VAR) else { return };
+    let (step, value_bytes) = step.split_once(' ').unwrap();
+    let value = vec![7_u8; value_bytes.parse().unwrap()];
+    let rows = STATE_BYTES / value.len() as u64;
+    let (mut checkpoints, LoadedCheckpoint { mut kv, .. }) = open_checkpoints(Path::new("."));
+    match step {
+        "write" => {
+            for n in 0..rows {
+                kv.put_new(key_of(n).into(), value.clone().into());
+                if kv.changed_bytes() as u64 >= 8 * MIB || n == rows - 1 {
+                    checkpoints.checkpoint(kv.freeze(), checkpoint_point(&kv, n));
+                    block_on(checkpoints.wait_idle()).unwrap();
+                    kv.pop_frozen_overlay();
+                }
+            }
+        }
+        "pages" => {
+            // The verification ends, because its scan would make the leaves known to the cache.
+            checkpoints.close();
+            for page in 0..rows / PAGE_ROWS {
+                let scan = match page % 2 {
+                    0 => kv.scan_from(&[0x30], Bound::Included(&key_of(page * PAGE_ROWS))),
+                    _ => kv.scan_back(&[0x30], &key_of((page + 1) * PAGE_ROWS)),
+                };
+                assert_eq!(scan.take(PAGE_ROWS as usize).count() as u64, PAGE_ROWS);
+            }
+        }
+        _ => _ = checkpoints.snapshot().blocking_recv().unwrap().unwrap(),
+    }
+    let peak = process_memory_bytes("VmHWM");
+    println!("{step} of {value_bytes}: {} MiB", peak / MIB);
+    assert!(peak < STATE_BYTES * 3 / 4);
+}
+
+fn run_steps(steps: [&str; 2]) {
+    let dir = temp_folder::temp_dir();
+    for step in steps {
+        let mut child = Command::new(env::current_exe().unwrap());
+        child.args(["--exact", "sled_memory_use::one_step", "--nocapture"]).env(STEP_VAR, step).current_dir(&dir);
+        let output = child.output().unwrap();
+        print!("{}", String::from_utf8_lossy(&output.stdout));
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    }
+}
+
+#[test]
+fn short_scans_do_not_keep_their_leaves() {
+    run_steps(["write 1024", "pages 1024"]);
+}
+
+#[test]
+fn a_snapshot_does_not_keep_large_rows() {
+    run_steps(["write 32768", "snapshot 32768"]);
+}
