@@ -40,8 +40,6 @@ const UPGRADE_COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 const CLIENT_PAUSE_STEP_TIMEOUT: Duration = Duration::from_millis(250);
 /// Timeout for the application's handlers and requests. The operator's request waits meanwhile, and so do new clients.
 const APP_WORK_TIMEOUT: Duration = Duration::from_secs(7);
-/// Timeout for syncing the machine's disks, while the clients are still served.
-const DISK_SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for the other nodes to report whether they can keep proxied WebSockets.
 const UPGRADE_PEER_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 const UPGRADE_PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -110,7 +108,6 @@ impl<'a> NodePausedForUpgrade<'a> {
             node.upgrade.next_admin.send_replace(Some(next.admin).filter(|admin| *admin != node.config.admin));
         }
         take_drain_token(node).await?;
-        sync_disks().await;
         let keeps_all_kinds = next.as_ref().is_some_and(|next| next.keeps_all_kinds)
             && node.store.can_park_tunnels(UPGRADE_PEER_REPLY_TIMEOUT).await;
         let mut paused = Self {
@@ -240,13 +237,6 @@ impl Drop for NodePausedForUpgrade<'_> {
             store.propose(store.end_drain_command(store.incarnation()), Ticket::fire_and_forget());
         }
     }
-}
-
-/// Syncs all of the machine's pending writes, such as the new program. Otherwise sled would wait for them when the
-/// successor opens its checkpoint, while the clients are paused.
-async fn sync_disks() {
-    // The successor waits for the rest if this takes longer.
-    _ = timeout(DISK_SYNC_TIMEOUT, tokio::task::spawn_blocking(rustix::fs::sync)).await;
 }
 
 /// The seats of each transport, by its id.
