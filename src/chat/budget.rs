@@ -5,7 +5,7 @@
 //! | cost | charged | a user above its budget |
 //! | --- | --- | --- |
 //! | net bytes stored | on every node, when it applies the command | is refused what adds to the state |
-//! | bytes written to the log | on every node, when it applies the command | waits with its next command (backpressure) |
+//! | bytes written to the log | on the node that proposes the command | waits with its next command (backpressure) |
 //! | bytes read, or relayed to sockets | on each node that does the work | waits (backpressure) |
 //!
 //! Invariants:
@@ -31,7 +31,7 @@ use moim_raft::{
     state::{Cost, Growth, State},
 };
 use tokio::{
-    sync::{Mutex, MutexGuard, Notify},
+    sync::{Mutex, MutexGuard, Notify, watch},
     task::yield_now,
     time::sleep,
 };
@@ -71,6 +71,7 @@ pub(crate) struct UserBudget {
     limit_hits: LimitHits,
     stored: RateMeter,
     logged: RateMeter,
+    is_log_rate_suspended: watch::Receiver<bool>,
     read: RateMeter,
     /// All bytes that were charged to `read`, and their number at the last yield.
     read_total: AtomicU64,
@@ -115,12 +116,13 @@ fn decide_admission(limit: u64, spent: u64, reserved: u64, growth: impl FnOnce()
 }
 
 impl UserBudget {
-    fn new(rates: BudgetRates, limit_hits: LimitHits) -> Self {
+    fn new(rates: BudgetRates, limit_hits: LimitHits, is_log_rate_suspended: watch::Receiver<bool>) -> Self {
         Self {
             rates,
             limit_hits,
             stored: RateMeter::default(),
             logged: RateMeter::default(),
+            is_log_rate_suspended,
             read: RateMeter::default(),
             read_total: AtomicU64::new(0),
             read_total_at_yield: AtomicU64::new(0),
@@ -139,7 +141,12 @@ impl UserBudget {
         growth: impl Fn() -> Growth,
     ) -> Result<Reservation, BudgetExhausted> {
         let _admitting = self.admitting.lock().await;
-        self.wait_for_rate(&self.logged, self.rates.logged).await;
+        let mut suspended = self.is_log_rate_suspended.clone();
+        tokio::select! {
+            biased;
+            () = self.wait_for_rate(&self.logged, self.rates.logged) => {}
+            Ok(_) = suspended.wait_for(|is_suspended| *is_suspended) => {}
+        }
         loop {
             // A command is charged before its reservation ends. So in this order, it counts at least once.
             let reserved = self.reserved.load(SeqCst);
@@ -150,6 +157,9 @@ impl UserBudget {
                 Admission::Refuse => return Err(BudgetExhausted),
             }
         }
+        if !*suspended.borrow() {
+            self.logged.spend(size as u64, self.rates.logged, Instant::now());
+        }
         // A small command may be expensive: a join rewrites the list of its user's rooms. Fewer of those are in flight.
         let bytes = size as u64 + RESERVED_ROW_BYTES + self.average_command_read.load(SeqCst);
         self.reserved.fetch_add(bytes, SeqCst);
@@ -157,7 +167,7 @@ impl UserBudget {
     }
 
     /// Charges a command that was applied. Freed bytes are refunded, up to a full budget.
-    pub fn charge_command(&self, Cost { stored, read, logged }: Cost, now: Instant) {
+    pub fn charge_command(&self, Cost { stored, read }: Cost, now: Instant) {
         match u64::try_from(stored) {
             Ok(added) => self.stored.spend(added, self.rates.stored, now),
             Err(_) => self.stored.refund(stored.unsigned_abs(), self.rates.stored),
@@ -165,9 +175,6 @@ impl UserBudget {
         let (read, average) =
             (read.saturating_sub(FREE_READ_BYTES_PER_COMMAND), self.average_command_read.load(SeqCst));
         self.average_command_read.store((average * (AVERAGED_COMMANDS - 1) + read) / AVERAGED_COMMANDS, SeqCst);
-        if self.logged.delay(self.rates.logged, now) < COMMAND_DELAY_MAX {
-            self.logged.spend(logged, self.rates.logged, now);
-        }
         if self.read.delay(self.rates.read, now) < COMMAND_DELAY_MAX {
             self.charge_read(read, now);
         }

@@ -26,12 +26,9 @@ pub(super) struct Payers(SmallVec<[User; 1]>);
 impl Payers {
     /// Charges each user an equal part.
     pub(super) fn split(self, cost: Cost, mut charge: impl FnMut(User, Cost)) {
-        let count = self.0.len() as u64;
+        let count = self.0.len();
         for user in self.0 {
-            charge(
-                user,
-                Cost { stored: cost.stored / count as i64, read: cost.read / count, logged: cost.logged / count },
-            );
+            charge(user, Cost { stored: cost.stored / count as i64, read: cost.read / count as u64 });
         }
     }
 }

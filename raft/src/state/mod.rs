@@ -255,7 +255,7 @@ impl State {
         for command in &batch.commands {
             let (payers, before) = (self.payers(command), self.kv.cost());
             applied.push(self.apply_command(proposer, command));
-            payers.split(Cost { logged: command.size() as u64, ..self.kv.cost() - before }, &mut charge);
+            payers.split(self.kv.cost() - before, &mut charge);
         }
         self.backfill_user_index();
         self.put_row(keys::meta_row_key("position"), &self.position.clone());

@@ -9,6 +9,7 @@ use std::{
 
 use moim_raft::command::User;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use super::{BudgetRates, UserBudget};
 use crate::{
@@ -36,6 +37,7 @@ const PRUNE_THRESHOLD: usize = 1024;
 pub struct UserBudgets {
     rates: BudgetRates,
     limit_hits: LimitHits,
+    is_log_rate_suspended: watch::Sender<bool>,
     table: Arc<Mutex<BudgetTable>>,
 }
 
@@ -68,7 +70,12 @@ impl UserBudgets {
             logged: RateLimit { per_second: logged / LOGGED_PERIOD_SECONDS, burst: logged },
             read: RateLimit { per_second: read, burst: read.saturating_mul(READ_BURST_SECONDS) },
         };
-        Self { rates, limit_hits, table: Arc::default() }
+        Self { rates, limit_hits, is_log_rate_suspended: watch::Sender::default(), table: Arc::default() }
+    }
+
+    /// Suspends the rate limit of writes to the log, or resumes it. An upgrade in place keeps only clients whose events are done.
+    pub(crate) fn set_log_rate_suspended(&self, is_suspended: bool) {
+        self.is_log_rate_suspended.send_replace(is_suspended);
     }
 
     pub(crate) fn of(&self, user: &User) -> Arc<UserBudget> {
@@ -94,7 +101,8 @@ impl UserBudgets {
         if table.len() >= table.prune_at.max(PRUNE_THRESHOLD) {
             table.prune(Instant::now());
         }
-        let new = || Arc::new(UserBudget::new(self.rates, self.limit_hits.clone()));
+        let new =
+            || Arc::new(UserBudget::new(self.rates, self.limit_hits.clone(), self.is_log_rate_suspended.subscribe()));
         table.budgets.entry(owner).or_insert_with(new).clone()
     }
 }

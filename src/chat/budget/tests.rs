@@ -26,7 +26,7 @@ fn admission_depends_on_the_growth_only_at_the_limit() {
 fn freed_bytes_are_refunded_but_not_saved_up() {
     let (budget, now) = (budget_of(36_000), Instant::now() + Duration::from_secs(3600));
     let charge = |stored| {
-        budget.charge_command(Cost { stored, ..Cost::default() }, now);
+        budget.charge_command(Cost { stored, read: 0 }, now);
         budget.stored.spent(budget.rates.stored, now)
     };
     assert_eq!([40_000, -10_000, -90_000, 5000].map(charge), [40_000, 30_000, 0, 5000]);
@@ -44,29 +44,31 @@ async fn a_command_waits_while_too_much_is_in_flight() {
 }
 
 #[tokio::test]
-async fn writes_to_the_log_delay_commands_but_not_reads() {
-    let budget = budget_of(32 << 20);
-    let is_admitted_after = |logged| {
-        budget.charge_command(Cost { logged, ..Cost::default() }, Instant::now());
-        budget.reserve(1, || Growth::Replaces).now_or_never().is_some()
-    };
-    assert_eq!([31 << 20, 1 << 30].map(is_admitted_after), [true, false]);
+async fn writes_to_the_log_delay_commands_until_the_rate_is_suspended() {
+    let budgets = UserBudgets::with_limits(32 << 20, 0, LimitHits::default());
+    let budget = budgets.of(&User::new("eve").unwrap());
+    for size in [31 << 20, 1 << 30] {
+        assert!(budget.reserve(size, || Growth::Replaces).now_or_never().is_some());
+    }
+    let mut delayed = pin!(budget.reserve(1, || Growth::Replaces));
+    assert!(delayed.as_mut().now_or_never().is_none());
     assert!(budget.begin_read().now_or_never().is_some());
+    budgets.set_log_rate_suspended(true);
+    assert!(delayed.now_or_never().is_some());
 }
 
 #[test]
 fn a_node_that_catches_up_delays_a_user_only_briefly() {
     let (budget, now) = (budget_of(32 << 20), Instant::now());
-    (0..10_000).for_each(|_| budget.charge_command(Cost { stored: 0, read: 200_000, logged: 60_000 }, now));
-    let delays = [budget.logged.delay(budget.rates.logged, now), budget.read.delay(budget.rates.read, now)];
-    assert_eq!(delays.map(|delay| delay.as_secs()), [5, 5]);
+    (0..10_000).for_each(|_| budget.charge_command(Cost { stored: 0, read: 200_000 }, now));
+    assert_eq!(budget.read.delay(budget.rates.read, now).as_secs(), 5);
 }
 
 #[test]
 fn fewer_commands_are_in_flight_after_expensive_ones() {
     let budget = budget_of(1 << 30);
     let in_flight_after = |read| {
-        (0..200).for_each(|_| budget.charge_command(Cost { read, ..Cost::default() }, Instant::now()));
+        (0..200).for_each(|_| budget.charge_command(Cost { stored: 0, read }, Instant::now()));
         let reservations: Vec<_> = std::iter::from_fn(|| budget.reserve(100, || Growth::Adds).now_or_never()).collect();
         reservations.len()
     };

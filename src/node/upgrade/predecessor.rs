@@ -123,6 +123,7 @@ impl<'a> NodePausedForUpgrade<'a> {
             is_final: false,
         };
         node.store.transfer_leadership().await;
+        node.chat.growth.set_log_rate_suspended(true);
         // The token is taken once more, to measure the current commit latency.
         let started = Instant::now();
         timeout(UPGRADE_COMMIT_TIMEOUT, take_drain_token(node))
@@ -229,6 +230,7 @@ impl Drop for NodePausedForUpgrade<'_> {
         if self.is_final {
             return;
         }
+        self.node.chat.growth.set_log_rate_suspended(false);
         self.clients.iter().for_each(|client| client.resume());
         self.node.upgrade.accept_switch.send_replace(true);
         let Node { store, health, .. } = self.node;

@@ -15,19 +15,13 @@ pub struct Cost {
     /// Net growth of the state. Negative if more was deleted than written.
     pub stored: i64,
     pub read: u64,
-    /// Size of the command in the log, even if it stores nothing.
-    pub logged: u64,
 }
 
 impl Sub for Cost {
     type Output = Self;
 
     fn sub(self, earlier: Self) -> Self {
-        Self {
-            stored: self.stored - earlier.stored,
-            read: self.read - earlier.read,
-            logged: self.logged - earlier.logged,
-        }
+        Self { stored: self.stored - earlier.stored, read: self.read - earlier.read }
     }
 }
 
@@ -42,7 +36,7 @@ pub(super) struct CostMeter {
 
 impl CostMeter {
     pub fn total(&self) -> Cost {
-        Cost { stored: self.growth() + self.rows.get() * STORED_ROW_OVERHEAD_BYTES, read: self.read.get(), logged: 0 }
+        Cost { stored: self.growth() + self.rows.get() * STORED_ROW_OVERHEAD_BYTES, read: self.read.get() }
     }
 
     pub fn growth(&self) -> i64 {

@@ -31,7 +31,6 @@ fn a_message_costs_its_size_less_what_it_evicts() {
         let costs =
             s.cost_of(Command::Publish { by: by.clone(), room: test_room("r"), text: "x".repeat(bytes), mid: None });
         assert_eq!(costs[0].0, test_user("alice"));
-        assert!(costs[0].1.logged > bytes as u64);
         (costs[0].1.stored + 500).div_euclid(1000)
     });
     assert_eq!(kilobytes, [0, 10, 0, -10]);
