@@ -77,6 +77,7 @@ struct LeaderTimers {
     /// Scans for rooms with old entries, and for users with old `mid`s.
     room_scan: ExpiredRowScan<RoomName>,
     mid_scan: ExpiredRowScan<User>,
+    backfill: PendingTicketCounter,
 }
 
 impl ClusterTimers {
@@ -167,6 +168,9 @@ impl ClusterTimers {
         }
         self.expire_sessions(leading);
         self.sweep_old_data(leading);
+        if leading.backfill.is_empty() && self.replica.read(|state| state.is_backfill_due()) {
+            self.proposals.push(Command::Noop, leading.backfill.new_ticket());
+        }
     }
 
     /// Stores the limits that follow from the voters' settings, because all nodes must apply the same ones.
@@ -302,6 +306,7 @@ impl LeaderTimers {
             expiry: SessionExpiryQueue::default(),
             room_scan: ExpiredRowScan::default(),
             mid_scan: ExpiredRowScan::default(),
+            backfill: PendingTicketCounter::default(),
         }
     }
 }

@@ -42,7 +42,7 @@ impl Command {
             Open { .. } | Resume { .. } | Returned { .. } | Note { .. } | Describe { .. } | EnsureProfile(_) | AwaitEnd(_)
             | Join { .. } | Rejoin { .. } | Leave { .. } | Enter { .. } | UndoEnter { .. } | Exit { .. } | Grant { .. }
             | Publish { .. } | PublishObject { .. } | Direct { .. } | Post { .. } | React { .. } | Read(_) | Block { .. }
-            | ChangeSocket { .. } | Broadcast { .. } | Import(_) => DiskUse::Adds,
+            | ChangeSocket { .. } | Broadcast { .. } | Import(_) | Noop => DiskUse::Adds,
         }
     }
 }

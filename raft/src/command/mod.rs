@@ -243,6 +243,8 @@ pub enum Command {
     ChangeLimits { seen: Box<Limits>, limits: Box<Limits> },
     /// Appends messages of another system to rooms, for an operator. It is idempotent, and notifies nobody.
     Import(Vec<RoomImport>),
+    /// Does nothing. The leader proposes it while a backfill is incomplete, because that advances with each batch.
+    Noop,
 }
 
 /// Priority of a command in its node's queue. Commands keep their order only within a lane.
@@ -300,6 +302,7 @@ impl Command {
             Self::TakeDrain { .. } | Self::EndDrain { .. } => priority(BASE, 0),
             Self::Undrain { .. } => priority(FENCED_UNDRAIN, 0),
             Self::Compact => priority(COMPACTION, 0),
+            Self::Noop => normal(USER_INDEX, 0),
             Self::DiskFull => normal(FULL_DISK_REFUSALS, 0),
             Self::Shift { .. } => priority(CLOCK_SHIFTS, 0),
             Self::Sweep(rooms) => {

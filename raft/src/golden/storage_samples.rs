@@ -145,7 +145,7 @@ fn sample_commands() -> Vec<Command> {
     .chain([Command::ColdStarted { info: Box::new(sample_node_info()), position: Position(1 << 45) }])
     .chain([Command::Compact, Command::DiskFull])
     .chain(super::history_samples::sample_limit_commands())
-    .chain([super::history_samples::sample_import_command()])
+    .chain([super::history_samples::sample_import_command(), Command::Noop])
     .collect()
 }
 

@@ -105,6 +105,6 @@ fn requesting_session(command: &Command) -> Option<&SessionEpoch> {
 
         Started(_) | ColdStarted { .. } | Down { .. } | Removed { .. } | SetLimits(_) | DeclareLimits(_) | ChangeLimits { .. }
         | SetLevel(_) | SetExpected { .. } | TakeDrain { .. } | EndDrain { .. } | Undrain { .. } | ProxyDrained(_) | EndDeploy
-        | Shift { .. } | Compact | DiskFull | Sweep(_) | ForgetMids(_) => None,
+        | Shift { .. } | Compact | DiskFull | Sweep(_) | ForgetMids(_) | Noop => None,
     }
 }

@@ -87,7 +87,7 @@ impl State {
             Command::ProxyDrained(epochs) => self.record_drained_proxy(epochs),
             Command::Returned { ns, user } => self.record_return(ns, user, self.clock),
             Command::Compact => self.request_compaction(),
-            Command::DiskFull => Ok(Reply::Done),
+            Command::DiskFull | Command::Noop => Ok(Reply::Done),
             Command::EndDeploy => self.end_deploy(),
             Command::UndoEnter { by, room } => self.undo_enter(by, room, effects),
             Command::DeleteTrimmed { ns, room, message } => self.delete_trimmed_message(ns, room, *message, effects),

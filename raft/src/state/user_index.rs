@@ -71,6 +71,10 @@ impl State {
         self.put_row(keys::meta_row_key(USER_INDEX_BACKFILL_ROW), &progress);
     }
 
+    pub(crate) fn is_backfill_due(&self) -> bool {
+        self.cluster_supports(level::USER_INDEX) && self.user_index_backfill() != UserIndexBackfill::Done
+    }
+
     fn user_index_backfill(&self) -> UserIndexBackfill {
         self.get_row(&keys::meta_row_key(USER_INDEX_BACKFILL_ROW)).unwrap_or(UserIndexBackfill::After(Vec::new()))
     }

@@ -297,3 +297,19 @@ async fn a_backup_of_the_first_format_is_restored() {
     restart_from_backup(&mut c, 0, &golden_backup_path()).await;
     assert_restored_state(c.node(0));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_cluster_indexes_the_users_of_a_backup() {
+    let (temp, mut c) = (tempfile::tempdir().unwrap(), InProcessCluster::with_voters(1, 1).await);
+    wait_until(|| c.store(0).cluster_supports(moim_raft::level::USER_INDEX)).await;
+    let grant = |n: usize| Command::Grant { ns: test_ns(), user: test_user(&n.to_string()), room: lobby_room() };
+    futures_util::future::join_all((0..2000).map(|n| c.node(0).execute_with_retry(grant(n)))).await;
+    let file = temp.path().join("backup");
+    write_backup(c.node(0), &file).await;
+    restart_from_backup(&mut c, 0, &file).await;
+    let namespaces_of = |user| c.store(0).read(|state| state.namespaces_of_user(&test_user(user)));
+    // Each user counts as being in all namespaces until the index is complete.
+    wait_until(|| namespaces_of("nobody").is_empty()).await;
+    assert_eq!(namespaces_of("999"), [test_ns()]);
+    c.stop_node(0).await;
+}
