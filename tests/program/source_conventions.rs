@@ -142,3 +142,12 @@ fn feature_levels_are_compared_only_through_supports() {
         });
     }
 }
+
+#[test]
+fn nothing_syncs_the_files_of_other_programs() {
+    for root in ["src", "raft/src"] {
+        for_each_source_file(Path::new(root), &mut |path, text| {
+            assert!(!text.contains("fs::sync") && !text.contains("libc::sync"), "{}", path.display());
+        });
+    }
+}
