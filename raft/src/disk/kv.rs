@@ -249,10 +249,8 @@ impl Kv {
     /// Deletes a key; true if it existed.
     pub fn delete(&mut self, key: &[u8]) -> bool {
         let mut sum = self.sum;
-        let Some(old) = self.get(key) else { return false };
-        sum.remove(key, &old);
-        self.meter.count_write(key, Some(old.len()), None);
-        drop(old);
+        let Some(before) = self.get(key).inspect(|old| sum.remove(key, old)).map(|old| old.len()) else { return false };
+        self.meter.count_write(key, Some(before), None);
         self.watch.record(key);
         self.sum = sum;
         match self.checkpoint.is_none() && self.frozen.is_empty() {

@@ -2,7 +2,10 @@
 //!
 //! The counts belong to one node. They depend on its caches and checkpoints, so `apply` must never decide by them.
 
-use std::{cell::Cell, ops::Sub};
+use std::{
+    ops::Sub,
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+};
 
 /// Bytes that a stored row takes besides its key and value, roughly.
 const STORED_ROW_OVERHEAD_BYTES: i64 = 64;
@@ -25,37 +28,42 @@ impl Sub for Cost {
     }
 }
 
-/// Running total of the cost. A `Cell` is enough, because all readers hold the lock of the state.
+/// Running total of the cost.
 #[derive(Debug, Default)]
 pub(super) struct CostMeter {
     /// Net change of the bytes of keys and values, and of the number of rows.
-    bytes: Cell<i64>,
-    rows: Cell<i64>,
-    read: Cell<u64>,
+    bytes: i64,
+    rows: i64,
+    /// Atomic only so that the meter is `Sync`: all readers hold the lock of the state.
+    read: AtomicU64,
 }
 
 impl CostMeter {
     pub fn total(&self) -> Cost {
-        Cost { stored: self.growth() + self.rows.get() * STORED_ROW_OVERHEAD_BYTES, read: self.read.get() }
+        Cost { stored: self.growth() + self.rows * STORED_ROW_OVERHEAD_BYTES, read: self.read.load(Relaxed) }
     }
 
     pub fn growth(&self) -> i64 {
-        self.bytes.get()
+        self.bytes
     }
 
     /// Counts a change of a row by the lengths of its value. `None` stands for no row.
-    pub fn count_write(&self, key: &[u8], before: Option<usize>, after: Option<usize>) {
+    pub fn count_write(&mut self, key: &[u8], before: Option<usize>, after: Option<usize>) {
         let size = |value: Option<usize>| value.map_or(0, |value| key.len() + value) as i64;
-        self.bytes.set(self.bytes.get() + size(after) - size(before));
-        self.rows.set(self.rows.get() + i64::from(after.is_some()) - i64::from(before.is_some()));
+        self.bytes += size(after) - size(before);
+        self.rows += i64::from(after.is_some()) - i64::from(before.is_some());
     }
 
     pub fn count_read(&self, key: &[u8], value: &[u8]) {
-        self.read.set(self.read.get() + (READ_ROW_OVERHEAD_BYTES + key.len() + value.len()) as u64);
+        self.add_read(READ_ROW_OVERHEAD_BYTES + key.len() + value.len());
     }
 
     /// Counts a deleted row that a scan has to step over.
     pub fn count_tombstone(&self, key: &[u8]) {
-        self.read.set(self.read.get() + key.len() as u64);
+        self.add_read(key.len());
+    }
+
+    fn add_read(&self, bytes: usize) {
+        self.read.store(self.read.load(Relaxed) + bytes as u64, Relaxed);
     }
 }
