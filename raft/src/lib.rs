@@ -65,8 +65,8 @@
 //!
 //! # Known limits
 //!
-//! - sled keeps every leaf in memory that it has written, so the node reopens it from time to time. That needs a file
-//!   system with hard links.
+//! - sled keeps every leaf in memory that it has written, and 512 that it has read, whatever their size. So the node
+//!   reopens it from time to time. That needs a file system with hard links.
 //! - sled frees an empty leaf, but not the unused half of another one. A compaction packs the leaves again.
 //! - All nodes share one secret. Anybody who has it can join as a node and change everything, unless the nodes also
 //!   demand certificates of an operator's authority.
