@@ -64,7 +64,7 @@ pub mod root {
     pub use crate::{
         chat::{player, seat, seats},
         node::drain,
-        observe::{events, health, metrics, session_attach_history as report},
+        observe::{health, metrics, session_attach_history as report},
     };
     pub mod handover {
         pub use crate::node::upgrade::{InPlaceUpgradeContext as InPlace, PendingUpgradeExec as Leaving};
@@ -324,7 +324,7 @@ impl AppHandlers {
 
 #[rustfmt::skip]
 impl Middleware {
-    #[doc(hidden)] pub async fn judge(&self, socket: Arc<Socket<PeerAdapter>>, event: Event) -> Result<(), String> { self.check_event(socket, event).await }
+    #[doc(hidden)] pub async fn judge(&self, socket: Arc<Socket<PeerAdapter>>, event: Event) -> Result<(), String> { self.check_event(socket, event).await.map(drop) }
 }
 
 #[rustfmt::skip]
@@ -333,7 +333,7 @@ impl SocketHandlers {
     #[doc(hidden)] pub fn disconnected(&self, socket: Arc<Socket<PeerAdapter>>, reason: DisconnectReason) { self.notify_disconnect(socket, reason) }
     #[doc(hidden)] pub fn hand_over(&self) { self.clear_for_upgrade() }
     #[doc(hidden)] pub async fn handlers(&self, event: &str) -> Vec<OnEvent> { self.event_handlers(event).await }
-    #[doc(hidden)] pub async fn judge(&self, socket: &Arc<Socket<PeerAdapter>>, event: Event) -> Result<(), String> { self.run_middleware(socket, event).await }
+    #[doc(hidden)] pub async fn judge(&self, socket: &Arc<Socket<PeerAdapter>>, event: Event) -> Result<(), String> { self.run_middleware(socket, event).await.map(drop) }
     #[doc(hidden)] pub fn leave(&self, socket: &Socket<PeerAdapter>) { self.save_final_rooms(socket) }
     #[doc(hidden)] pub fn left(&self, socket: &Socket<PeerAdapter>) -> Option<Vec<socketioxide_core::adapter::Room>> { self.final_rooms(socket) }
 }

@@ -28,6 +28,10 @@ const HTTP_POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The `User-Agent` of all requests. Firewalls refuse requests without one.
 const USER_AGENT: HeaderValue = HeaderValue::from_static(concat!("moim/", env!("CARGO_PKG_VERSION")));
 
+/// Extension of a request that is safe to repeat, although it is no `GET`.
+#[derive(Clone)]
+pub(crate) struct Idempotent;
+
 /// An HTTP client for one address.
 pub struct HttpClient {
     direct: PooledHttpsClient<HttpConnector>,
@@ -92,10 +96,11 @@ impl HttpClient {
     /// # Errors
     /// Names the reason why there is no response, or says that it is a redirect. The text contains nothing of the request.
     pub async fn fetch(&self, request: Request<Full<Bytes>>, bytes_max: usize) -> Result<(StatusCode, Bytes), String> {
+        let is_idempotent = request.method() == Method::GET || request.extensions().get::<Idempotent>().is_some();
         let response = match self.send(request.clone()).await {
-            // A `GET` is idempotent, and is retried once: the server may have closed an idle connection just when the request
-            // was written to it. A `POST` is not retried, because the backend may have used up a ticket in it.
-            Err(error) if !error.0.is_connect() && request.method() == Method::GET => self.send(request).await,
+            // An idempotent request is retried once: the server may have closed an idle connection just when the request
+            // was written to it. Another one is not retried, because the backend may have used up a ticket in it.
+            Err(error) if !error.0.is_connect() && is_idempotent => self.send(request).await,
             response => response,
         };
         let response = response.map_err(|error| error.to_string())?;

@@ -144,6 +144,26 @@ pub fn replace_lone_surrogates(json: &str) -> String {
     readable + rest
 }
 
+/// Converts JSON into a form that every parser reads, so that one member's message cannot make a backend refuse a whole
+/// request. PHP rejects a lone surrogate. Go and Python reject numbers beyond a double, which become `null` as in
+/// `JSON.stringify`.
+pub fn portable_json(json: &str) -> String {
+    let readable = replace_lone_surrogates(json);
+    let (mut portable, mut rest) = (String::with_capacity(readable.len()), readable.as_str());
+    while let Some(at) = rest.find(|c: char| c == '"' || c == '-' || c.is_ascii_digit()) {
+        portable.push_str(&rest[..at]);
+        rest = &rest[at..];
+        if let Some(string) = rest.strip_prefix('"') {
+            rest = push_minified_string(string, &mut portable);
+        } else {
+            let (number, after) = rest.split_at(rest.find([',', ']', '}']).unwrap_or(rest.len()));
+            portable.push_str(if number.parse().is_ok_and(f64::is_finite) { number } else { "null" });
+            rest = after;
+        }
+    }
+    portable + rest
+}
+
 /// Appends a string whose opening quote has just been read. Returns the text after its closing quote.
 fn push_minified_string<'a>(mut rest: &'a str, short: &mut String) -> &'a str {
     short.push('"');
@@ -190,6 +210,13 @@ fn parse_unicode_escape(escape: &str) -> Option<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn portable_json_changes_only_what_some_parser_rejects() {
+        let kept = r#"{"1e999":["\"-1e999\\",12345678901234567890123,-1.5E+3,true,"\u0000"]}"#;
+        assert_eq!(portable_json(kept), kept);
+        assert_eq!(portable_json(&format!(r#"[-1e999, "\ud83d", {}]"#, "9".repeat(5000))), "[null,\"\u{fffd}\",null]");
+    }
 
     #[test]
     fn minify_matches_json_stringify() {

@@ -39,6 +39,7 @@
 //! | emit from a game loop or an HTTP route, with `io` | [`Cluster::io`] |
 //! | serve your own [`axum`] routes on the same port | [`Server::serve`] |
 //! | read the settings from the environment, like `moim serve` | [`Config::from_env`] |
+//! | use the settings of a [`backend`] too | [`FullConfig`] |
 //! | test your handlers on one node or several, with free ports and a temporary folder | [`TestCluster`] |
 //! | write moim's log with a subscriber of your own | [`TRACE_FILTER`]: `EnvFilter::new(format!("{TRACE_FILTER},info"))` |
 //!
@@ -99,6 +100,7 @@
 //! | A session ends | nobody came back for `session.ttl`, on the leader's monotonic clock | it waits |
 //! | Old messages are deleted, and `mid`s forgotten | the cluster has run for that long since (`moim_raft::state::clock_shifts`) | they stay |
 //! | A limit of the state falls, such as `history.size` | every voter was given a lower value | the cluster keeps its value, and the nodes warn |
+//! | An event leaves the webhook's outbox | status 2xx; or the outbox is full, or no node has a webhook any more | it is sent again |
 //! | A voter is replaced | it was silent for `node.replace-after`, and a new node has its name; or an operator says so | the new node is a learner, and not ready while the cluster cannot spare another voter |
 //! | A node stops permanently | it was removed, or its log holds what it does not know | it is started again |
 //! | The cluster's level rises | every member has announced that it knows the level | it stays |
@@ -116,11 +118,12 @@
 //! | `aliases.rs` | the names that released versions had for items that have been renamed or moved | |
 //! | [`server`] | starts a node and runs it until its end | `lifecycle.rs` |
 //! | [`admin`], `web/` | requests of operators; the pages | `README.md`, `routes.rs` |
-//! | `node/` | the parts of a node, its planned stop (`drain`), its upgrade in place (`upgrade`) | `wiring.rs` |
+//! | `node/` | the parts of a node, its planned stop (`drain`), its upgrade in place (`upgrade`), the `webhook` | `wiring.rs` |
 //! | [`handlers`] | the application's handlers, and what they can call | `README.md` |
 //! | [`chat`] | events of clients, and the way from the log to the sockets | `README.md`, `mod.rs` |
-//! | `observe/` | metrics, events, and the reasons why a node is not ready (`health`) | |
+//! | `observe/` | metrics, and the reasons why a node is not ready (`health`) | |
 //! | [`auth`] | who a client is, and what it may do | `README.md` |
+//! | [`backend`] | signed requests to the application's backend, and its verdicts | `README.md` |
 //! | [`config`] | every setting | `keys.rs`: one table |
 //! | `protocol/` | the events that clients send | `client_events.rs`: one table |
 //! | `socketio/` | socketioxide, and its rooms and broadcasts across nodes | |
@@ -153,11 +156,12 @@
 //! Each of these has its own verbs for its end. A *transport* is cut, or closed gracefully. A *seat* is evicted (with its transport)
 //! or vacated (without). A *session* is closed by its client, lost with its transport, or expires. A *node* drains.
 
-// Applications rely on `config`, `handlers` and `server`, and on the manuals of `admin`, `auth` and `chat`. Hidden items are public for
-// the program and the tests of this package.
+// Applications rely on `config`, `handlers` and `server`, and on the manuals of `admin`, `auth`, `backend` and `chat`. Hidden items are
+// public for the program and the tests of this package.
 pub mod admin;
 mod aliases;
 pub mod auth;
+pub mod backend;
 pub mod chat;
 #[doc(hidden)]
 pub mod client;
@@ -203,10 +207,10 @@ pub use socketioxide::{
 };
 
 pub use self::{
-    config::{Ability, Auth, Config},
+    config::{Ability, Auth, Config, FullConfig},
     handlers::{
         CallError, Cluster, Data, Event, FetchedSocket, Handlers, Handshake, Namespace, Refusal, SessionEnd, SocketIo,
-        SocketRef, State, TryData,
+        SocketRef, State, TryData, Verdict,
     },
     server::{Addresses, Builder, Error, Server, TestCluster},
     socketio::AckSender,

@@ -38,6 +38,7 @@ pub enum EnvelopeKind {
     Log = 6,
     Meta = 7,
     Backup = 8,
+    Events = 9,
 }
 
 fn bincode_config() -> Configuration<BigEndian, Varint, Limit<ENVELOPE_BODY_BYTES_MAX>> {

@@ -7,7 +7,7 @@
 //!
 //! | table | key | value |
 //! | --- | --- | --- |
-//! | meta | name | position, clock, [`crate::state::Shifts`] of the time of day, limits, level, drain token, last deploy ([`crate::state::Deploy`]) and whether it was ended, last trimmed entry of all emptied rooms, last deletion of a room, end of the leaves that have no user event, size of all broadcasts, last request for a compaction and first deletion since, backfill of the user namespaces |
+//! | meta | name | position, clock, [`crate::state::Shifts`] of the time of day, limits, level, drain token, last deploy ([`crate::state::Deploy`]) and whether it was ended, last trimmed entry of all emptied rooms, last deletion of a room, end of the leaves that have no user event, size of all broadcasts, last request for a compaction and first deletion since, backfill of the user namespaces, [`crate::state::Outbox`] |
 //! | nodes | node | [`crate::state::Node`] |
 //! | declared limits | node | an incarnation and its [`crate::command::ExplicitLimits`] |
 //! | sessions | sid | [`crate::state::Session`] |
@@ -40,6 +40,7 @@
 //! | deletions | ns, room, position | [`crate::command::RoomEntry`]: the tombstone of a deleted message |
 //! | room changes | ns, room | [`crate::state::RoomChanges`]: counts of deletions and reactions |
 //! | trimmed authors | ns, room, slot | [`crate::state::AuthorDigests`] |
+//! | room data | ns, room | [`crate::state::RoomData`] |
 //! | imports | ns, room | [`crate::state::ImportRecord`] |
 //! | import keys | ns, room, upper bound | a sorted page of the times and digests of imported messages |
 //! | read marks | ns, user, room | [`crate::state::StoredReadMark`] |
@@ -61,11 +62,13 @@
 //! | presence | ns, user | position at which one of the user's sessions was last attached |
 //! | presence changes | ns, user | position of the user's last `online` or `offline` |
 //! | presence index | ns, position, user | the position and the user of such a change |
+//! | presence since | ns, user | position since which the user is online or offline, whether or not a room was notified |
 //! | sockets | sid | the socket's data as JSON; every session that has socket rooms has this row |
 //! | socket rooms | sid, digest of the room | the room's name, and the position at which the session joined it |
 //! | audiences | ns, digest of the audience | [`crate::state::AudienceRecord`] |
 //! | broadcasts | position | [`crate::state::StoredBroadcast`] |
 //! | audience index | ns, digest of the audience, position | position of a broadcast to this audience |
+//! | outbox | position, index | the index, and a [`crate::command::ClusterEvent`] that the webhook has not received |
 
 mod parsing;
 
@@ -73,7 +76,7 @@ use sha2::{Digest, Sha256};
 
 pub use self::parsing::*;
 use crate::{
-    command::{Incarnation, Namespace, NodeId, PidHash, Position, Room, Sid, Stamp, User},
+    command::{EventId, Incarnation, Namespace, NodeId, PidHash, Position, Room, Sid, Stamp, User},
     disk::kv::KeyBytes,
 };
 
@@ -126,6 +129,7 @@ pub enum Table {
     Deletions = 0x36,
     TrimmedAuthors = 0x37,
     DeletedMemberEvents = 0x38,
+    RoomData = 0x39,
     Imports = 0x3e,
     ImportKeys = 0x3f,
     Mids = 0x40,
@@ -136,6 +140,7 @@ pub enum Table {
     PresenceChanges = 0x52,
     PresenceIndex = 0x53,
     UserNamespaces = 0x54,
+    PresenceSince = 0x55,
     Bans = 0x60,
     BanExpiries = 0x61,
     Sockets = 0x70,
@@ -143,6 +148,7 @@ pub enum Table {
     Audiences = 0x72,
     Broadcasts = 0x73,
     AudienceIndex = 0x74,
+    Outbox = 0x80,
 }
 
 /// Builder of a key.
@@ -433,4 +439,8 @@ pub fn presence_index_key(ns: &Namespace, position: Position, user: &User) -> Ke
 
 pub fn trimmed_authors_key(ns: &Namespace, room: &Room, slot: u64) -> KeyBytes {
     TableKeyBuilder(per_room_key(Table::TrimmedAuthors, ns, room)).push_number(slot).finish()
+}
+
+pub fn outbox_key(id: EventId) -> KeyBytes {
+    TableKeyBuilder::new(Table::Outbox).push_number(id.position.0).push_number(id.index).finish()
 }

@@ -162,6 +162,17 @@ features! {
 
     /// An index has the namespaces of each user.
     USER_INDEX = 11;
+
+    /// An outbox keeps events until a webhook has received them.
+    WEBHOOKS = 12;
+    /// A retry is recognised although the application has changed the message.
+    REWRITTEN_MESSAGES = 12;
+    /// Operators begin direct conversations.
+    POSTED_DIRECT = 12;
+    /// A room stores data for its members.
+    ROOM_DATA = 12;
+    /// The state has the position since which each user is online or offline.
+    PRESENCE_SINCE = 12;
 }
 
 /// A range of levels, both ends included.

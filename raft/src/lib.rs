@@ -31,6 +31,7 @@
 //! | [`disk`] | what is on disk: log, snapshots, identity, and the applied state | [`disk::wal`], [`disk::checkpoint`], [`disk::kv`] |
 //! | [`backup`] | backups, and new clusters that begin with one or with the last node of another | [`backup`] |
 //! | [`command`], `keys`, [`state`] | what is replicated, and what each command does to it | [`command`], [`state`] |
+//! | [`events`] | recent events, for backends and operators | [`events`] |
 //! | [`access`] | who may do and see what in a room | [`access`] |
 //! | [`net`] | connections and messages between nodes | [`net`] |
 //! | [`user_file`] | the reader for all files that people write or copy | [`user_file`] |
@@ -83,6 +84,7 @@ pub mod codec;
 pub mod command;
 pub mod disk;
 pub mod error;
+pub mod events;
 #[cfg(debug_assertions)]
 pub mod fail;
 #[cfg(not(debug_assertions))]

@@ -77,6 +77,30 @@ groups:
         annotations:
           summary: The backend that says who a client is (hook.url) fails
           description: New clients wait until it responds. Those that it has admitted before stay.
+      - alert: MoimChecksFail
+        expr: >-
+          sum by (job, kind) (rate(moim_backend_seconds_count{outcome="failed", kind=~"check|forward"}[5m]))
+          > sum by (job, kind) (rate(moim_backend_seconds_count[5m])) / 100
+        for: 3m
+        labels: { severity: critical }
+        annotations:
+          summary: The backend that checks or handles events (backend.url) fails
+          description: Clients get the error "unavailable", and their messages are not stored. The log of each node has the cause.
+      - alert: MoimWebhookBehind
+        expr: >-
+          max by (job) (moim_webhook_backlog_age_seconds) > 300
+          or max by (job) (moim_webhook_backlog_bytes) > max by (job) (moim_webhook_backlog_limit_bytes) / 2
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: The webhook of moim fails or is too slow
+          description: Its events are kept until webhook.backlog is full. "moim status" names the cause.
+      - alert: MoimWebhookDropsEvents
+        expr: max by (job) (increase(moim_webhook_dropped_total[10m])) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: The backlog of moim's webhook is full
+          description: The oldest events are dropped, and the backend gets a gap in their place.
       - alert: MoimFull
         expr: sum by (job, instance, limit) (increase(moim_limits_reached_total{limit=~"connections|files"}[5m])) > 0
         labels: { severity: critical }

@@ -26,8 +26,10 @@ const REPORT_ATTEMPTS: usize = 4;
 pub struct CompactionReport {
     /// Position of the last request for a compaction; 0 if there was none.
     position: u64,
-    /// True if everything that was deleted before that request has left all nodes.
+    /// True if everything that was deleted before that request has left all nodes, except what `warning` names.
     done: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<&'static str>,
     nodes: Vec<NodeCompaction>,
 }
 
@@ -91,5 +93,8 @@ async fn fetch_compaction_report(node: &Arc<Node>, Position(position): Position)
         NodeCompaction { name: peer.name, state, why }
     });
     let nodes: Vec<_> = nodes.collect();
-    CompactionReport { position, done: nodes.iter().all(|it| it.state == CompactionState::Done), nodes }
+    let warning = node.store.read(|state| state.outbox().has_deferred_compaction).then_some(
+        "deleted texts may remain, in events that the webhook had not received; compact again after their delivery",
+    );
+    CompactionReport { position, warning, done: nodes.iter().all(|it| it.state == CompactionState::Done), nodes }
 }

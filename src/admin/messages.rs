@@ -102,9 +102,6 @@ impl From<(RoomEntry, Reactions)> for HistoryEntry {
     }
 }
 
-/// Expected format of a message's id, for error messages.
-const MESSAGE_ID_FORMAT_HINT: &str = "the id of a message";
-
 /// `GET /v1/rooms/{room}/messages?ns=&before=&after=&limit=`: the room's history, oldest first, including joins and
 /// leaves.
 pub async fn list_messages(
@@ -112,11 +109,7 @@ pub async fn list_messages(
     read: AdminReadRequest,
 ) -> AdminReadResult<HistoryResponse> {
     let (ns, limit) = (read.ns()?, read.params.page_limit()?);
-    let id = |text: &str| text.parse::<Position>().ok();
-    let (after, before) = (
-        read.params.parse_value("after", MESSAGE_ID_FORMAT_HINT, id)?,
-        read.params.parse_value("before", MESSAGE_ID_FORMAT_HINT, id)?,
-    );
+    let (after, before) = (read.params.message_id("after")?, read.params.message_id("before")?);
     let entries = read.read_or_not_found("room", |state| {
         let room = state.canonical_room(&ns, Room::new(name)?);
         state.room(&ns, &room)?;
@@ -259,7 +252,7 @@ pub async fn remove_reactions(
     }
 }
 
-fn parse_message_id(id: &str) -> Result<Position, AdminFailure> {
+pub(super) fn parse_message_id(id: &str) -> Result<Position, AdminFailure> {
     let wrong = || AdminFailure::bad_request(format!("{id:?} is no id of a message, such as 000000000mk"));
     id.parse().map_err(|()| wrong())
 }

@@ -15,6 +15,7 @@ mod compaction;
 mod connection_limit;
 mod dashboard_page_and_cors;
 mod deploy_summary;
+mod direct_messages;
 mod dot_name_rewrite;
 mod emit;
 mod event_stream;
@@ -30,9 +31,11 @@ mod node_actions;
 mod openapi;
 mod openapi_parameters;
 mod peer_requests;
+mod push_queries;
 mod query_key_check;
 mod request_response;
 mod room_and_user_deletion;
+mod room_data;
 mod room_queries;
 mod routes;
 mod session_queries;
@@ -43,6 +46,7 @@ mod status;
 pub mod status_types;
 mod streaming_body;
 mod user_actions;
+mod user_queries;
 
 #[doc(hidden)]
 pub use self::{

@@ -1,13 +1,13 @@
 //! Path and query parameters in the OpenAPI document, each with the values that it may have.
 
-use moim_raft::command::EMOJI_BYTES_MAX;
+use moim_raft::command::{EMOJI_BYTES_MAX, cluster_event_types};
 use serde_json::{Value, json};
 
 use super::{
     request_response::{PAGE_ROWS_DEFAULT, PAGE_ROWS_MAX},
     routes::Route,
 };
-use crate::{chat::wire::names::name_schema, observe::events::CLUSTER_EVENT_TYPE_NAMES};
+use crate::chat::wire::names::name_schema;
 
 /// Describes the parameters of a route.
 pub(super) fn openapi_parameters(route: &Route) -> Vec<Value> {
@@ -61,7 +61,7 @@ fn query_parameter(route: &Route, key: &str) -> Option<Value> {
         "prefix" => (text, "Only names that begin with this text."),
         "stale" => (flag(false), "Uses the state of the responding node, even if it has no quorum."),
         "type" => {
-            let any = CLUSTER_EVENT_TYPE_NAMES.join("|");
+            let any = cluster_event_types().join("|");
             let pattern = format!("^(({any})(,({any}))*)?$");
             (json!({ "type": "string", "pattern": pattern }), "Only events of these types, separated by commas.")
         }
@@ -74,7 +74,7 @@ fn query_parameter(route: &Route, key: &str) -> Option<Value> {
 /// Schema of `after`, which is the key by which the route's list is sorted.
 fn cursor_schema(route: &Route) -> Value {
     match route.path {
-        "/v1/events" | "/v1/rooms/{room}/messages" => position_schema(),
+        "/v1/events" | "/v1/rooms/{room}/messages" | "/v1/users/{user}/unread" => position_schema(),
         "/v1/gaps" => json!({ "type": "string", "pattern": "^[0-9]{1,19}$" }),
         "/v1/sids" => sid_schema(),
         _ => name_schema(),

@@ -119,7 +119,7 @@ impl NodeStatusReport {
             note: status.learner,
             vitals: Some(vitals),
             upgraded: node.upgrade.client_impact(),
-            compacted: node.observers.events.erased_position().0,
+            compacted: node.store.events().erased_position().0,
             compaction_failure: compaction_failure(node),
         }
     }
@@ -133,7 +133,14 @@ fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
     let compaction = compaction_failure(node).map(|why| format!("a compaction has failed, and is retried: {why}"));
     let of_store = [&status.disk_low, &status.clock_leap, &status.newcomer].into_iter().flatten().cloned();
     let limits = limits_warning(node).filter(|_| status.started);
-    of_store.chain(node.capacity.full_reason()).chain(certificates).chain(compaction).chain(limits).collect()
+    of_store
+        .chain(node.capacity.full_reason())
+        .chain(certificates)
+        .chain(compaction)
+        .chain(limits)
+        .chain(node.webhook.warning())
+        .chain(node.chat.hooks.iter().filter_map(|hooks| hooks.warning()))
+        .collect()
 }
 
 fn compaction_failure(node: &Node) -> Option<String> {
@@ -161,6 +168,8 @@ async fn handle_peer_request(node: &Arc<Node>, request: PeerRequest) -> PeerResp
         }),
         PeerRequest::Upgrade => node_actions::upgrade_self(node).await,
         PeerRequest::Check => node_actions::check_own_restart_settings(node).await,
+        PeerRequest::Events { scope, upto } => PeerResponse::Events(node.store.events().backfill_page(scope, upto)),
+        PeerRequest::WebhookInFlight => PeerResponse::WebhookInFlight(!node.webhook.in_flight.is_idle()),
         of_adapter => node.chat.hub.handle_adapter_request(of_adapter).await,
     }
 }

@@ -12,7 +12,7 @@ use axum::{
 };
 use http::{HeaderValue, StatusCode, header, request::Parts};
 use moim_raft::{
-    command::Namespace,
+    command::{Namespace, Position},
     state::{State, listing::ListPage},
 };
 use schemars::JsonSchema;
@@ -104,6 +104,10 @@ impl QueryParams {
     /// Parses the value of a key as the name of a namespace, room or user.
     pub fn parse_name<T>(&self, key: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>, AdminFailure> {
         self.parse_with(key, parse, |text| invalid_name_message(key, text))
+    }
+
+    pub fn message_id(&self, key: &str) -> Result<Option<Position>, AdminFailure> {
+        self.parse_value(key, "the id of a message", |text| text.parse().ok())
     }
 
     fn parse_with<T>(

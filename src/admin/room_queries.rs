@@ -9,11 +9,13 @@ use moim_raft::{
 };
 use schemars::JsonSchema;
 use serde::Serialize;
+use serde_json::value::RawValue;
 use tokio::task::yield_now;
 
 use super::request_response::{
     AdminFailure, AdminReadRequest, AdminReadResponse, PathNameExtractor, STATE_SCAN_BATCH_ROWS, scan_page,
 };
+use crate::chat::wire::server_events::room_data_json;
 
 pub(super) type AdminReadResult<T> = Result<AdminReadResponse<T>, AdminFailure>;
 
@@ -102,12 +104,16 @@ struct RoomSummary {
     /// The users of a direct conversation. Left out for any other room.
     #[serde(skip_serializing_if = "Option::is_none")]
     direct: Option<Vec<User>>,
+    /// The data that the room stores for its members. Left out if there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    data: Option<Box<RawValue>>,
 }
 
 impl RoomSummary {
     fn of(state: &State, ns: &Namespace, room: Room, record: &RoomRecord) -> Self {
         let direct = state.conversation(ns, &room).map(|conversation| conversation.users);
-        Self { members: record.members, entries: state.count_entries(ns, &room, record), direct, room }
+        let data = room_data_json(state, ns, &room);
+        Self { members: record.members, entries: state.count_entries(ns, &room, record), direct, data, room }
     }
 }
 

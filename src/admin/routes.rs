@@ -12,11 +12,12 @@ use http::{Method, StatusCode};
 
 use super::{
     access_control, backup, client_count_history, cluster_membership, compaction, dashboard_page_and_cors,
-    deploy_summary, dot_name_rewrite, emit, event_stream,
+    deploy_summary, direct_messages, dot_name_rewrite, emit, event_stream,
     handler_schemas::{HandlerWithSchemas, delete_route_with_schemas, get_route_with_schemas, post_route_with_schemas},
-    import, messages, node_actions, openapi, query_key_check,
+    import, messages, node_actions, openapi, push_queries, query_key_check,
     request_response::AdminFailure,
-    room_and_user_deletion, room_queries, session_queries, snapshot, state_dump, status, user_actions,
+    room_and_user_deletion, room_data, room_queries, session_queries, snapshot, state_dump, status, user_actions,
+    user_queries,
 };
 use crate::{auth::operators::Role, node::Node};
 
@@ -121,6 +122,12 @@ pub static ROUTES: &[Route] = &[
         || delete_route_with_schemas(messages::delete_message)),
     mutating_route(DELETE, "/v1/rooms/{room}/messages/{id}/reactions", &["ns", "emoji", "user"], "Removes reactions to a message.",
         || delete_route_with_schemas(messages::remove_reactions)),
+    read_only_route("/v1/rooms/{room}/messages/{id}/offline", &["ns", "after", "consistency"], "Members who have been offline since before a message.",
+        || get_route_with_schemas(push_queries::list_offline_recipients)),
+    mutating_route(POST, "/v1/rooms/{room}/data", &["ns"], "Replaces the data that a room stores for its members.",
+        || post_route_with_schemas(room_data::set_room_data)),
+    mutating_route(POST, "/v1/direct", &["ns"], "Posts a message to the conversation of two users.",
+        || post_route_with_schemas(direct_messages::post_direct_message)),
     mutating_route(POST, "/v1/import", &[], "Imports messages with their original times, and notifies nobody.",
         || post_route_with_schemas(import::import_messages)),
     read_only_route("/v1/sids", &["ns", "node", "user", "limit", "after", "consistency"], "Sessions.", || get_route_with_schemas(session_queries::list_sessions)),
@@ -128,6 +135,12 @@ pub static ROUTES: &[Route] = &[
     read_only_route("/v1/users", &["ns", "prefix", "limit", "after", "consistency"], "Users with their counts.",
         || get_route_with_schemas(session_queries::list_users)),
     read_only_route("/v1/users/{user}", &["consistency"], "A user in all namespaces.", || get_route_with_schemas(session_queries::get_user)),
+    read_only_route("/v1/users/{user}/rooms", &["ns", "limit", "after", "consistency"], "A user's rooms and conversations, with read marks and unread counts.",
+        || get_route_with_schemas(user_queries::list_rooms_of_user)),
+    read_only_route("/v1/users/{user}/unread", &["ns", "before", "after", "limit", "consistency"], "A user's unread messages in all rooms.",
+        || get_route_with_schemas(push_queries::list_unread_messages)),
+    read_only_route("/v1/users/{user}/blocks", &["ns", "consistency"], "The users that a user has blocked.",
+        || get_route_with_schemas(user_queries::list_blocks)),
     mutating_route(DELETE, "/v1/users/{user}", &[], "Deletes everything that is kept of a user, except a ban.",
         || delete_route_with_schemas(room_and_user_deletion::delete_user)),
     mutating_route(POST, "/v1/users/{user}/disconnect", &[], "Ends the user's sessions, or only cuts their connections.",

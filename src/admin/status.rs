@@ -41,8 +41,9 @@ pub async fn cluster_status(
     // The state is read last, so that no node's own report is newer than the rows around it.
     let seen =
         read.read_state(|state| (state.nodes(), state.drain_token(), state.position(), DeploySummary::of(state)));
-    let starts =
-        read.node.observers.events.node_starts_since(read.node.store.time().saturating_sub(CRASH_LOOP_WINDOW_MS));
+    // Only starts that this process has outlived count, because repeated rolling restarts are no crash loop.
+    let window = CRASH_LOOP_WINDOW_MS.min(read.node.started_at.elapsed().as_millis() as u64);
+    let starts = read.node.store.events().node_starts_since(read.node.store.time().saturating_sub(window));
     seen.map(|(nodes, drain, position, deploy)| {
         let mut cluster = build_cluster_status(&status, caller.role(), members, &reports, &nodes, drain, position.0);
         for node in &mut cluster.nodes {

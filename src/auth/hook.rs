@@ -15,15 +15,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
-use http::{HeaderMap, HeaderName, Method, Request, StatusCode, Uri, header};
-use http_body_util::Full;
+use http::{HeaderMap, HeaderName, StatusCode, header};
 use moim_raft::command::User;
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Value, json};
-use tokio::time::timeout;
 
 use super::{
     Identity, Rights,
@@ -31,13 +28,13 @@ use super::{
     rights::ClaimedRights,
 };
 use crate::{
-    config::{Config, backend_urls},
-    http_client::HttpClient,
-    json::RawJsonObject,
-    limits::{
-        address_quota::{AddressQuota, ip_to_quota_network},
-        log_throttle::LogThrottle,
+    backend::{
+        endpoint::{Endpoint, JsonRequest},
+        response::{is_app_refusal, refusal_message},
     },
+    config::{Config, backend_urls},
+    json::RawJsonObject,
+    limits::{address_quota::ip_to_quota_network, log_throttle::LogThrottle},
 };
 
 #[doc(hidden)]
@@ -47,8 +44,6 @@ pub use crate::aliases::auth_hook::*;
 const HOOK_CONCURRENCY_MAX: usize = 64;
 /// Largest size of a response, in bytes. All of it may be stored with a session.
 const HOOK_RESPONSE_BYTES_MAX: usize = 16 << 10;
-/// Largest number of characters of the backend's `message` that a refused client gets.
-const REFUSAL_MESSAGE_CHARS_MAX: usize = 200;
 /// Time for which the backend counts as down after the last failure of an outage. Clients with a cached response need
 /// not wait for it then.
 const HOOK_OUTAGE_WINDOW: Duration = Duration::from_secs(5);
@@ -57,15 +52,12 @@ const HOOK_FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Client for the application's backend, configured by the settings `hook.…`.
 pub struct AuthHookClient {
-    url: Uri,
+    endpoint: Endpoint,
     headers: Vec<HeaderName>,
-    timeout: Duration,
     cache_ttl: Duration,
     rights: Arc<Rights>,
     /// Name of the field that other users may see.
     info_field: Option<String>,
-    client: HttpClient,
-    quota: AddressQuota,
     outage: Mutex<AuthHookOutage>,
     /// Throttles log lines about failed requests.
     log_throttle: LogThrottle,
@@ -174,16 +166,13 @@ impl AuthHookClient {
     /// # Errors
     /// If the settings cannot be used.
     pub fn open(config: &Config, rights: Arc<Rights>) -> Result<Self, String> {
-        let (url, headers) = backend_urls::parse_hook_settings(config)?;
+        let (_, headers) = backend_urls::parse_hook_settings(config)?;
         Ok(Self {
-            client: HttpClient::from_env(&url).map_err(|why| format!("hook.url: {why}"))?,
-            url,
+            endpoint: Endpoint::open("hook.url", &config.hook.url, config.hook.timeout, HOOK_CONCURRENCY_MAX)?,
             headers,
-            timeout: config.hook.timeout,
             cache_ttl: config.hook.keep,
             rights,
             info_field: config.user_info.clone(),
-            quota: AddressQuota::new(HOOK_CONCURRENCY_MAX),
             outage: Mutex::default(),
             log_throttle: LogThrottle::new(HOOK_FAILURE_LOG_INTERVAL),
         })
@@ -243,32 +232,29 @@ impl AuthHookClient {
     /// Sends a request to the backend, and returns the identity with the response, or the reason for a refusal.
     async fn authenticate(
         &self,
-        body: Value,
+        mut body: Value,
         address: IpAddr,
         now: Duration,
     ) -> Result<Result<(Identity, AuthHookResponse), String>, AuthHookFailure> {
-        let slot = timeout(self.timeout, self.quota.acquire(address)).await;
+        body["address"] = address.to_canonical().to_string().into();
+        let request = JsonRequest {
+            headers: HeaderMap::new(),
+            body: body.to_string(),
+            response_bytes_max: HOOK_RESPONSE_BYTES_MAX,
+            is_idempotent: false,
+        };
         // The backend is not down: it is busy with other clients.
-        let _slot = slot.map_err(|_| AuthHookFailure::Inconclusive("it has too many requests in flight".to_owned()))?;
-        let result = match timeout(self.timeout, self.send_request(body, address)).await {
-            Ok(Ok((status, body))) => self.parse_response(status, &body, now),
-            Ok(Err(why)) => Err(AuthHookFailure::Unreachable(why)),
-            Err(_) => Err(AuthHookFailure::Unreachable(format!("no response within {} ms", self.timeout.as_millis()))),
+        let _slot = self
+            .endpoint
+            .acquire_slot(address)
+            .await
+            .map_err(|busy| AuthHookFailure::Inconclusive(busy.to_string()))?;
+        let result = match self.endpoint.post(request).await {
+            Ok((status, body)) => self.parse_response(status, &body, now),
+            Err(why) => Err(AuthHookFailure::Unreachable(why.to_string())),
         };
         self.record_result(&result, address);
         result
-    }
-
-    async fn send_request(&self, mut body: Value, address: IpAddr) -> Result<(StatusCode, Bytes), String> {
-        body["address"] = address.to_canonical().to_string().into();
-        let request = Request::builder()
-            .method(Method::POST)
-            .uri(&self.url)
-            .header(header::CONTENT_TYPE, "application/json")
-            .header(header::ACCEPT, "application/json")
-            .body(Full::new(Bytes::from(body.to_string())))
-            .map_err(|error| error.to_string())?;
-        self.client.fetch(request, HOOK_RESPONSE_BYTES_MAX).await
     }
 
     fn parse_response(
@@ -292,7 +278,7 @@ impl AuthHookClient {
                 Ok(Ok((identity, response)))
             }
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if is_app_refusal(code, body) => {
-                Ok(Err(hook_refusal_message(body)))
+                Ok(Err(refusal_message(&serde_json::from_slice(body).unwrap_or_default())))
             }
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(AuthHookFailure::Inconclusive(format!(
                 "status {status} with a page or a text, as from a firewall or a check against forged forms (CSRF). To \
@@ -377,21 +363,6 @@ impl AuthHookClient {
     }
 }
 
-/// True if a refusal comes from an application: its body is JSON, empty, or the status in words. Something else may
-/// respond instead of the application's backend, such as a firewall.
-fn is_app_refusal(code: StatusCode, body: &[u8]) -> bool {
-    let body = body.trim_ascii();
-    let words = code.canonical_reason().unwrap_or_default();
-    body.is_empty() || body.eq_ignore_ascii_case(words.as_bytes()) || serde_json::from_slice::<Value>(body).is_ok()
-}
-
 fn hash_hook_request(namespace: &str, body: &Value) -> Vec<u8> {
     digest(&SHA256, format!("{namespace}\n{body}").as_bytes()).as_ref().to_vec()
-}
-
-/// Reason why the backend refuses a client: the backend's own `message`, or else a general one.
-fn hook_refusal_message(body: &[u8]) -> String {
-    let body: Value = serde_json::from_slice(body).unwrap_or_default();
-    let message = body["message"].as_str().filter(|message| !message.is_empty());
-    message.unwrap_or("refused by the server's backend").chars().take(REFUSAL_MESSAGE_CHARS_MAX).collect()
 }

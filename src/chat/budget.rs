@@ -31,7 +31,7 @@ use moim_raft::{
     state::{Cost, Growth, State},
 };
 use tokio::{
-    sync::{Mutex, MutexGuard, Notify, watch},
+    sync::{Mutex, MutexGuard, Notify, Semaphore, watch},
     task::yield_now,
     time::sleep,
 };
@@ -54,6 +54,8 @@ const OVERDRAFT_DIVISOR: u64 = 8;
 const FREE_READ_BYTES_PER_COMMAND: u64 = 16 << 10;
 /// Delay of a user beyond which applied commands add no more. A node that catches up applies those of minutes at once.
 const COMMAND_DELAY_MAX: Duration = Duration::from_secs(5);
+/// Largest number of concurrent requests to the application's backend for one user.
+const BACKEND_REQUESTS_MAX: usize = 8;
 /// Bytes after which a task that reads or encodes yields to other tasks.
 pub(super) const YIELD_INTERVAL_BYTES: u64 = 256 << 10;
 
@@ -84,6 +86,8 @@ pub(crate) struct UserBudget {
     /// These locks are fair, so the user's connections are served in order of arrival.
     admitting: Mutex<()>,
     reading: Mutex<()>,
+    /// One permit for each request to the application's backend.
+    pub backend_requests: Semaphore,
 }
 
 /// The user has stored as much as it may.
@@ -131,6 +135,7 @@ impl UserBudget {
             released: Notify::new(),
             admitting: Mutex::new(()),
             reading: Mutex::new(()),
+            backend_requests: Semaphore::new(BACKEND_REQUESTS_MAX),
         }
     }
 

@@ -23,6 +23,7 @@
 //! | CONNECT | identifies the client, proposes `Open` or `Resume`, and gives the new seat its socket |
 //! | any event | queues it behind the client's earlier ones |
 //! | an event that the application handles | calls the application's handler |
+//! | an event that the backend checks or handles | sends it a request, and waits for the response |
 //! | `join`, `leave`, `message`, `edit`, `delete`, `react`, `block` | proposes a command, and writes the ack when the command is played |
 //! | `read` | writes the ack at once, and proposes the marks of all clients in one batch |
 //! | `rooms`, `users`, `history`, `blocks`, `receipts`, `reactions` | reads this node's state when the client's earlier commands have been played, and orders the ack with the events |
@@ -45,7 +46,7 @@
 //! | 5 | `src/protocol/client_events.rs` | a row with the name, the action for the access rule (`raft/src/access.rs`), ability, level and example, and the `Ability` if it is new |
 //! | 6 | `src/chat/request/dispatch.rs` | the arm that reads the payload and makes the command |
 //! | 7 | `src/chat/delivery/seats/play.rs` | the arm that writes the effect to the seats. `wire/server_events.rs` has the encoders |
-//! | 8 | `src/observe/events.rs` | the arm that decides whether operators see the effect in `/v1/events` |
+//! | 8 | `raft/src/command/cluster_event.rs` | the arm that decides whether `/v1/events` and webhooks have the effect |
 //! | 9 | `raft/src/golden/chat_samples.rs` | a sample of the command. `MOIM_GOLDEN=write cargo test --lib golden` then writes its bytes |
 //! | 10 | `README.md` and `moim.d.ts` in this folder | the event. A new ability also goes into the help of `can` in `src/config/keys.rs` |
 //!
@@ -83,7 +84,10 @@ use self::{
     request::read_marks::PendingReadMarks,
     wire::server_events::EventEncoder,
 };
-use crate::{auth::Authenticator, client::Transports, config::Ability, observe::metrics::Metrics, socketio::Hub};
+use crate::{
+    auth::Authenticator, backend::event_hooks::EventHooks, client::Transports, config::Ability,
+    observe::metrics::Metrics, socketio::Hub,
+};
 
 #[doc(hidden)]
 pub use crate::aliases::chat::*;
@@ -110,6 +114,8 @@ pub struct ChatState {
     pub hub: Hub,
     /// The application's handlers.
     pub team: AppHandlers,
+    /// The application's backend, if it checks or handles events.
+    pub(crate) hooks: Option<EventHooks>,
     pub metrics: Arc<Metrics>,
     pub settings: ChatSettings,
     /// Rate limiter for CONNECTs (`limits.handshakes`).

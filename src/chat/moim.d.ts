@@ -16,10 +16,15 @@ export type Ability = "edit" | "delete" | "react" | "read" | "direct" | "receipt
 /** Number of users for each emoji. */
 export type Reactions = Record<string, number>;
 
+/** Your backend's codes: `declare module "./moim" { interface BackendCodes { muted: true } }`. */
+export interface BackendCodes {
+  refused: true;
+}
+
 export type ErrorCode =
   | "bad_request" | "unknown_event" | "room_name" | "unauthorized" | "forbidden" | "blocked" | "not_member" | "not_found"
   | "too_large" | "too_many_rooms" | "too_many_reactions" | "too_many_blocks" | "too_many_sessions" | "mid_reused"
-  | "rate_limited" | "unavailable" | "refused";
+  | "rate_limited" | "unavailable" | keyof BackendCodes;
 
 export interface Refusal {
   ok: false;
@@ -86,6 +91,8 @@ export interface RoomDetails<Text = string> extends Profile {
   read: Id | null;
   /** At most 100. */
   unread: number;
+  /** The value that your backend has stored with the room. */
+  data?: unknown;
 }
 
 export interface HistoryPage<Text = string, Fields = unknown> {
@@ -111,7 +118,7 @@ export type HistoryRequest = Address & { limit?: number; before?: Id; after?: Id
 
 /** Each event that a client sends, with its request and its answer. */
 export interface Requests<Text = string, Fields = unknown> {
-  join: [RoomRequest, { room: string; count?: number; users?: string[] }];
+  join: [RoomRequest, { room: string; count?: number; users?: string[]; data?: unknown }];
   leave: [RoomRequest | { room: Name; only: "session"; mute?: boolean }, { room: string }];
   message: [Address & Fields & { text: Text; mid?: string }, { id: Id; at: Time; room?: string | null }];
   edit: [Fields & { room: Name; id: Id; text: Text }, { id: Id; at: Time }];
@@ -153,6 +160,8 @@ export interface ServerEvents<Text = string, Fields = unknown> {
   "moim:receipt": (event: Receipt & { room: string }) => void;
   /** A conversation has entered or left the user's list. `with` is `null` if the other user is deleted. */
   "moim:conversation": (event: { room: string; with: string | null; listed: boolean }) => void;
+  /** `data` is `null` if your backend has deleted it. */
+  "moim:room": (event: { room: string; data: unknown }) => void;
   "moim:blocked": (event: { user: string; removed: boolean }) => void;
   /** Some edits or reactions were not replayed: ask `history` with `since`. */
   "moim:missed": (event: { room: string }) => void;

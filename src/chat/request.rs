@@ -10,6 +10,7 @@
 //! | this one | checks an event against its row in the [table of events](crate::protocol::EventKind), and against its user's budget |
 //! | `access_checks` | checks an event against the access rule |
 //! | `dispatch` | the action for each kind of event |
+//! | `backend_hooks`, `backend_payloads` | has the application's backend check or handle an event; the JSON of these requests |
 //! | `queries`, `read_marks`, `token_renewal`, `store_profile` | the actions that are more than one command |
 //! | `ack_body`, `ack_writer` | the content of a command's ack; writes acks and `moim:error` events |
 
@@ -17,6 +18,8 @@ mod access_checks;
 mod ack_body;
 mod ack_writer;
 pub mod app_event;
+mod backend_hooks;
+mod backend_payloads;
 mod dispatch;
 pub(crate) mod event_queue;
 mod queries;
@@ -32,6 +35,7 @@ use serde_json::value::RawValue;
 use self::{
     ack_body::AckEchoedFields,
     ack_writer::AckWriter,
+    backend_hooks::HookState,
     event_queue::{ClientEvent, event_name_and_payload},
 };
 use super::{
@@ -55,21 +59,35 @@ pub(super) struct EventWorker {
     pub rights: Arc<Rights>,
     /// The application's handlers on this socket.
     pub app: Option<Arc<SocketHandlers>>,
+    hook_state: HookState,
 }
 
 impl EventWorker {
-    /// Processes one event. Its command may still be in flight when this returns.
-    pub async fn process_event(&mut self, event: ClientEvent) {
+    /// Processes one event. Its command may still be in flight when this returns. `original` is the JSON that the client sent, if a
+    /// middleware has changed it.
+    pub async fn process_event(&mut self, event: ClientEvent, original: Option<&str>) {
         self.budget.throttle().await;
         let ClientEvent { json, is_binary, ack } = event;
         let (name, payload) = event_name_and_payload(&json);
         let (chat, ns) = (self.chat.clone(), self.seat.ns.clone());
+        if let Some(hooks) = chat.hooks.as_ref().filter(|hooks| hooks.forwards(&name)) {
+            return Box::pin(self.forward_to_backend(hooks, &name, ClientEvent { json, is_binary, ack })).await;
+        }
         let canonical_room = |room| chat.canonical_room(&ns, room);
         let payload = EventPayload::new(&name, payload, &chat.settings.relay, &canonical_room);
+        let original = original.and_then(|json| {
+            self.mid_hashes(&EventPayload::new(&name, event_name_and_payload(json).1, &[], &canonical_room))
+        });
         match self.check_event(&payload, is_binary).await {
-            Ok(kind) => self.dispatch_by_kind(kind, &payload, ack).await,
+            Ok(kind) => self.dispatch_by_kind(kind, &payload, original, ack).await,
             Err(refused) => self.send_ack(&name, ack, Err(refused)).await,
         }
+    }
+
+    /// Ends the session after its read marks. Otherwise a backend would see `offline` first, and push what the user has read.
+    async fn end_session(&self) {
+        self.chat.marks.flush_user(&self.chat.store, &self.seat.ns, &self.seat.user).await;
+        self.chat.end_session(self.seat.holder.clone());
     }
 
     /// Validates an event, and returns its kind if the server accepts it from this client.

@@ -87,6 +87,8 @@ impl Drop for JobGuard {
 pub struct ClientAppWork {
     /// Events of the client until their handlers have returned, and acks that the client owes.
     pub handlers: JobTracker,
+    /// Events of the client that wait for the application's backend.
+    pub hooks: JobTracker,
     /// Changes of the client's sockets that are not in the log yet. Packets that were emitted after one wait for it.
     pub commits: JobTracker,
     /// Acks that the client owes, in the order of their deadlines.

@@ -5,12 +5,12 @@ use std::{net::SocketAddr, time::Duration};
 use strsim::levenshtein;
 
 use super::{
-    Config, Disk, Drain, History, Hook, Jwt, Limits, Log, LogFormat, Mid, Node, PeerTlsFiles, Ping, Presence, Problem,
-    Replay, Rights, Session, TlsFiles, value,
+    Config, Disk, Drain, FullConfig, History, Hook, Jwt, Limits, Log, LogFormat, Mid, Node, PeerTlsFiles, Ping,
+    Presence, Problem, Replay, Rights, Session, TlsFiles, value,
 };
 
 /// One setting: `name` under its section in a file, `--section-name` as a flag, `MOIM_SECTION_NAME` as a variable.
-pub struct Key {
+pub struct Key<C = Config> {
     /// `section.name`, or the name alone for the main settings.
     pub name: &'static str,
     /// The default, as it would be written. Empty: not set.
@@ -21,12 +21,15 @@ pub struct Key {
     /// True if a file holds it as an array.
     pub many: bool,
     /// Parses `text` and stores the value.
-    pub set: fn(&mut Config, &str) -> Result<(), String>,
+    pub set: fn(&mut C, &str) -> Result<(), String>,
     /// Writes the value as `set` reads it.
-    pub show: fn(&Config) -> String,
+    pub show: fn(&C) -> String,
 }
 
-impl Key {
+/// One setting of a [`FullConfig`].
+pub type FullKey = Key<FullConfig>;
+
+impl<C> Key<C> {
     /// The flag, without its two hyphens.
     pub fn flag(&self) -> String {
         self.name.replace('.', "-")
@@ -58,12 +61,21 @@ const SETTING_NAME_SYNONYMS: [(&str, &str); 9] = [
 
 /// The key of this name, or else the name that is probably meant.
 pub fn find(name: &str) -> Result<&'static Key, String> {
-    find_setting_or_suggest(name, str::to_owned)
+    find_setting_or_suggest(KEYS, name, str::to_owned)
+}
+
+/// The same as [`find`], among all settings.
+pub fn find_full(name: &str) -> Result<&'static FullKey, String> {
+    find_setting_or_suggest(FULL_KEYS, name, str::to_owned)
 }
 
 /// The key of this environment variable, or else the variable that is probably meant.
 pub fn find_variable(name: &str) -> Result<&'static Key, String> {
-    find_setting_or_suggest(name, env_var_name)
+    find_setting_or_suggest(KEYS, name, env_var_name)
+}
+
+pub(super) fn find_full_variable(name: &str) -> Result<&'static FullKey, String> {
+    find_setting_or_suggest(FULL_KEYS, name, env_var_name)
 }
 
 /// The flag that is meant by one of another program: `--client` for `--port`.
@@ -73,14 +85,18 @@ pub fn flag_for_synonym(flag: &str) -> Option<String> {
 }
 
 /// The key whose name is written as `text`, or else the text that is probably meant.
-fn find_setting_or_suggest(text: &str, write: fn(&str) -> String) -> Result<&'static Key, String> {
-    if let Some(key) = KEYS.iter().find(|key| write(key.name) == text) {
+fn find_setting_or_suggest<C>(
+    keys: &'static [Key<C>],
+    text: &str,
+    write: fn(&str) -> String,
+) -> Result<&'static Key<C>, String> {
+    if let Some(key) = keys.iter().find(|key| write(key.name) == text) {
         return Ok(key);
     }
     if let Some((_, meant)) = SETTING_NAME_SYNONYMS.iter().find(|(other, _)| write(other) == text) {
         return Err(write(meant));
     }
-    let names: Vec<String> = KEYS.iter().map(|key| write(key.name)).collect();
+    let names: Vec<String> = keys.iter().map(|key| write(key.name)).collect();
     Err(most_similar_name(text, names.iter().map(String::as_str)).to_owned())
 }
 
@@ -97,9 +113,14 @@ fn most_similar_name<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) 
 }
 
 macro_rules! keys {
-    ($($name:literal = $default:literal, $($field:ident).+ as $kind:ident $shown:literal: $help:literal;)*) => {
+    (in_config { $($base:tt)* } only_in_full_config { $($further:tt)* }) => {
+        /// The settings of a [`Config`].
+        pub static KEYS: &[Key] = keys!($($base)*);
         /// Every setting there is.
-        pub static KEYS: &[Key] = &[$(Key {
+        pub static FULL_KEYS: &[FullKey] = keys!($($base)* $($further)*);
+    };
+    ($($name:literal = $default:literal, $($field:ident).+ as $kind:ident $shown:literal: $help:literal;)*) => {
+        &[$(Key {
             name: $name,
             default: $default,
             kind: $shown,
@@ -110,11 +131,11 @@ macro_rules! keys {
                 Ok(())
             },
             show: |config| value::$kind::show(&config.$($field).+),
-        }),*];
+        }),*]
     };
 }
 
-keys! {
+keys! { in_config {
     "name" = "", name as name "NAME": "This node's name, unique in its cluster [default: the host name, and the client port if it is not 3000]";
     "data" = "data", data as path "DIR": "Folder for this node's log, snapshots and state";
     "client" = "0.0.0.0:3000", client as public_address "ADDR": "Address for chat clients, or only its port";
@@ -156,7 +177,7 @@ keys! {
     "jwt.guests" = "false", jwt.guests as switch "true|false": "True if clients without a token are admitted as guests";
     "hook.url" = "", hook.url as text "URL": "Address of your backend, which identifies the user of each client";
     "hook.headers" = "cookie,authorization", hook.headers as list "NAME,…": "Headers of a client that your backend gets";
-    "hook.timeout" = "3s", hook.timeout as duration "TIME": "Timeout of a request to your backend";
+    "hook.timeout" = "3s", hook.timeout as duration "TIME": "Timeout of a request to your backend, at hook.url or backend.url";
     "hook.keep" = "5m", hook.keep as duration "TIME": "Time in which a client reconnects without another request to your backend";
     "rights.namespaces" = "", rights.namespaces as list "PATTERN,…": "Namespaces for clients whose token names none [default: all]";
     "rights.rooms" = "*", rights.rooms as list "PATTERN,…": "Rooms to read and write for clients whose token names none";
@@ -196,13 +217,22 @@ keys! {
     "disk.stop" = "90%", disk.stop as percent "PERCENT": "Used part, 10% to 99%, above which the node takes no clients, so that its disk never runs full; never while 4 GiB are free";
     "log.filter" = "info", log.filter as log_filter "FILTER": "Filter for log lines, such as info or moim=debug";
     "log.format" = "text", log.format as log_format "text|json": "Format of log lines";
-}
+} only_in_full_config {
+    "backend.url" = "", backend.url as text "URL": "Address of your backend for the events in backend.check and backend.forward";
+    "backend.check" = "", backend.check as list "EVENT,…": "Events that your backend allows, refuses or changes first: some of message, edit, react and join";
+    "backend.forward" = "", backend.forward as list "EVENT,…": "Events that your backend handles; its response is the client's ack";
+    "backend.secret-file" = "", backend.secret_file as list "FILE,…": "Secret that signs the requests to backend.url and webhook.url, from \"moim token secret\"; reloaded when it changes. Several give several signatures";
+    "webhook.url" = "", webhook.url as text "URL": "Address to which the cluster posts its events, in order and at least once";
+    "webhook.events" = "", webhook.events as list "TYPE,…": "Types of these events, such as message,edited,deleted [default: all but those of sessions and nodes]";
+    "webhook.timeout" = "15s", webhook.timeout as duration "TIME": "Timeout of a request to webhook.url";
+    "webhook.backlog" = "256MiB", webhook.backlog as bytes "SIZE": "Bytes of undelivered events above which the oldest are dropped";
+}}
 
 /// The configuration with all defaults.
-pub(super) fn default_config() -> Config {
+pub(super) fn default_config() -> FullConfig {
     let nobody: SocketAddr = ([127, 0, 0, 1], 0).into();
     let zero = Duration::ZERO;
-    let mut config = Config {
+    let base = Config {
         name: String::new(),
         data: Default::default(),
         client: nobody,
@@ -266,13 +296,14 @@ pub(super) fn default_config() -> Config {
         disk: Disk { warn: 0, stop: 0 },
         log: Log { filter: String::new(), format: LogFormat::Text },
     };
-    for key in KEYS {
+    let mut config = FullConfig { base, backend: Default::default(), webhook: Default::default() };
+    for key in FULL_KEYS {
         (key.set)(&mut config, key.default).expect("a test parses every default");
     }
     config
 }
 
 /// Sets `key`. An error names `origin`, where the value was written.
-pub(super) fn apply_setting(config: &mut Config, key: &Key, text: &str, origin: &str) -> Result<(), Problem> {
+pub(super) fn apply_setting<C>(config: &mut C, key: &Key<C>, text: &str, origin: &str) -> Result<(), Problem> {
     (key.set)(config, text).map_err(|why| Problem::new(format!("{origin}: {why}")))
 }

@@ -1,13 +1,15 @@
 //! Every setting of a node, as one value.
 //!
 //! Settings come from four sources, each overriding the one before: defaults, a TOML file, `MOIM_…` variables, flags.
-//! [`keys::KEYS`] is the one table behind all of them, so a setting cannot exist in one source and be missing in
+//! [`keys::FULL_KEYS`] is the one table behind all of them, so a setting cannot exist in one source and be missing in
 //! another.
 //! A [`Config`] from [`Settings::finish`] is checked. No other part of the node checks relations between settings or
 //! reads the environment. There is no global copy; each part gets the settings that it needs.
 
+mod backend;
 pub(crate) mod backend_urls;
 pub(crate) mod cluster_limits;
+mod full;
 pub mod keys;
 mod source;
 mod validation;
@@ -24,10 +26,14 @@ use crate::{
 };
 
 pub use crate::protocol::Ability;
+pub use backend::{Backend, Webhook};
 pub use cluster_limits::ExplicitDefaults;
-pub use source::{Origin, Origins, Problem, Settings};
+pub use full::FullConfig;
+pub use source::{FullOrigins, Origin, Origins, Problem, Settings};
 
 /// Settings of one node. The defaults are in [`keys::KEYS`]; [`Config::default`] is made from them.
+///
+/// [`FullConfig`] has the settings `backend` and `webhook` too.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
     /// The node's name, unique in its cluster. The default is the host name, followed by the client port if that is
@@ -138,7 +144,7 @@ pub struct Hook {
     pub url: String,
     /// Headers of a client's first request that the backend gets.
     pub headers: Vec<String>,
-    /// Timeout of a request to the backend.
+    /// Timeout of a request to the backend, also to [`Backend::url`].
     pub timeout: Duration,
     /// Time for which a cached response admits the same client again without another request.
     pub keep: Duration,
@@ -384,7 +390,7 @@ fn host_name() -> Option<String> {
 
 impl Default for Config {
     fn default() -> Self {
-        keys::default_config()
+        FullConfig::default().base
     }
 }
 

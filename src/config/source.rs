@@ -9,8 +9,8 @@ use toml::{
 };
 
 use super::{
-    Auth, Config, ExplicitDefaults,
-    keys::{self, KEYS, Key},
+    Auth, Config, ExplicitDefaults, FullConfig,
+    keys::{self, FULL_KEYS, FullKey, KEYS, Key},
     value,
 };
 
@@ -46,6 +46,8 @@ pub enum Origin {
 
 /// Each setting and its origin, in the table's order.
 pub type Origins = Vec<(&'static Key, Origin)>;
+/// The same as [`Origins`], for all settings.
+pub type FullOrigins = Vec<(&'static FullKey, Origin)>;
 
 impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -61,7 +63,7 @@ impl fmt::Display for Origin {
 /// Builder of a configuration. Call the sources in order of rising precedence: file, environment, flags.
 #[derive(Default)]
 pub struct Settings {
-    config: Config,
+    config: FullConfig,
     origins: BTreeMap<&'static str, Origin>,
 }
 
@@ -87,7 +89,7 @@ impl Settings {
         let mut found = Vec::new();
         collect_toml_values("", table.get_ref(), &mut found);
         for (name, value, offset) in found {
-            let key = keys::find(&name).map_err(|near| {
+            let key = keys::find_full(&name).map_err(|near| {
                 Problem::new(format!("{}: unknown setting \"{name}\"; did you mean \"{near}\"?", at(offset)))
             })?;
             let text = toml_value_to_flag_text(key, value)
@@ -108,7 +110,7 @@ impl Settings {
             is_setting_env_var(name) && !(name == "MOIM_ADMIN" && is_admin_value_for_cli(text))
         };
         for (name, text) in variables.into_iter().filter(is_ours) {
-            let key = keys::find_variable(&name).map_err(|near| {
+            let key = keys::find_full_variable(&name).map_err(|near| {
                 Problem::new(format!("unknown variable {name} in the environment; did you mean {near}? Else unset it"))
             })?;
             // `docker --env-file` keeps quotes, and a file with Windows line ends adds a carriage return.
@@ -128,11 +130,13 @@ impl Settings {
 
     /// Reads the values of flags.
     pub fn flags(mut self, given: impl IntoIterator<Item = (&'static Key, String)>) -> Result<Self, Problem> {
-        for (key, text) in given {
-            let flag = format!("--{}", key.flag());
-            apply_typed_text(&mut self.config, key, &text, &flag)?;
-            self.origins.insert(key.name, Origin::Flag(flag));
-        }
+        self.origins.extend(apply_flags(&mut self.config.base, given)?);
+        Ok(self)
+    }
+
+    /// The same as [`Settings::flags`], for any setting.
+    pub fn full_flags(mut self, given: impl IntoIterator<Item = (&'static FullKey, String)>) -> Result<Self, Problem> {
+        self.origins.extend(apply_flags(&mut self.config, given)?);
         Ok(self)
     }
 
@@ -156,7 +160,13 @@ impl Settings {
 
     /// Like [`Settings::finish`], but also returns the origin of each value.
     pub fn explain(self) -> Result<(Config, Origins), Problem> {
-        let origins = KEYS.iter().map(|key| (key, self.origins.get(key.name).cloned().unwrap_or(Origin::Default)));
+        let (config, origins) = self.explain_full()?;
+        Ok((config.into_base()?, KEYS.iter().zip(origins).map(|(key, (_, origin))| (key, origin)).collect()))
+    }
+
+    /// The same as [`Settings::explain`], which refuses settings that a [`Config`] cannot hold, with all settings.
+    pub fn explain_full(self) -> Result<(FullConfig, FullOrigins), Problem> {
+        let origins = FULL_KEYS.iter().map(|key| (key, self.origins.get(key.name).cloned().unwrap_or(Origin::Default)));
         let origins = origins.collect();
         let mut config = self.into_unchecked()?;
         config.fill_derived_defaults()?;
@@ -165,7 +175,7 @@ impl Settings {
     }
 
     /// Returns the settings from the sources, neither completed nor checked as a whole.
-    pub(crate) fn into_unchecked(mut self) -> Result<Config, Problem> {
+    pub(crate) fn into_unchecked(mut self) -> Result<FullConfig, Problem> {
         self.refuse_empty_join()?;
         if self.config.auth == Some(Auth::Hook) && !self.origins.contains_key("origins") {
             // The backend identifies clients by cookies, which browsers send for pages of every origin. So only the server's
@@ -190,31 +200,21 @@ impl Settings {
     }
 }
 
-impl Config {
-    /// All settings by name, for another process of this node.
-    pub fn written(&self) -> BTreeMap<String, String> {
-        KEYS.iter().map(|key| (key.name.to_owned(), (key.show)(self))).collect()
-    }
-
-    /// Reads the settings that [`Config::written`] has returned in another process.
-    ///
-    /// # Errors
-    /// If there is one that this version does not know.
-    pub fn read_back(written: &BTreeMap<String, String>) -> Result<Self, Problem> {
-        let mut config = Self::default();
-        for (name, text) in written {
-            let key = keys::find(name).map_err(|_| Problem::new(format!("unknown setting \"{name}\"")))?;
-            if *text != (key.show)(&config) {
-                keys::apply_setting(&mut config, key, text, name)?;
-            }
-        }
-        Ok(config)
-    }
+/// Sets the values of flags, and returns their origins.
+fn apply_flags<C: 'static>(
+    config: &mut C,
+    given: impl IntoIterator<Item = (&'static Key<C>, String)>,
+) -> Result<Vec<(&'static str, Origin)>, Problem> {
+    let origins = given.into_iter().map(|(key, text)| {
+        let flag = format!("--{}", key.flag());
+        apply_typed_text(config, key, &text, &flag).map(|()| (key.name, Origin::Flag(flag)))
+    });
+    origins.collect()
 }
 
 /// Sets `key` to a value that was written as one text, in which a list may have brackets by mistake. `[]` is an empty list,
 /// except where that could allow more than was meant.
-fn apply_typed_text(config: &mut Config, key: &Key, text: &str, origin: &str) -> Result<(), Problem> {
+fn apply_typed_text<C>(config: &mut C, key: &Key<C>, text: &str, origin: &str) -> Result<(), Problem> {
     let text = match text {
         _ if !key.many => Ok(text),
         "[]" if ACCESS_CONTROL_SETTINGS.contains(&key.name) => {
@@ -245,7 +245,7 @@ fn collect_toml_values<'a, 'i>(
 }
 
 /// Converts a value from a file to the text that its flag would have.
-fn toml_value_to_flag_text(key: &Key, value: &TomlValue<'_>) -> Result<String, String> {
+fn toml_value_to_flag_text(key: &FullKey, value: &TomlValue<'_>) -> Result<String, String> {
     match value.get_ref() {
         DeValue::Array(items) if key.many => {
             let words: Result<Vec<_>, _> = items.iter().map(|item| toml_value_to_flag_text(key, item)).collect();

@@ -1,10 +1,10 @@
 use super::{
-    keys::{KEYS, Key},
+    keys::{FULL_KEYS, FullKey, KEYS, Key},
     *,
 };
 
 /// A valid value for each key that differs from its default.
-fn non_default_value(key: &Key) -> &'static str {
+fn non_default_value(key: &FullKey) -> &'static str {
     match key.name {
         "client" | "admin" | "peer" => "127.0.0.1:4",
         "advertise-admin" | "advertise-peer" => "node1:3200",
@@ -16,10 +16,13 @@ fn non_default_value(key: &Key) -> &'static str {
         "namespaces" => "/a,/t/{tenant}/chat",
         "origins" => "https://chat.example,http://localhost:5173",
         "trusted-proxies" => "10.0.0.0/8,192.0.2.1,2001:db8::/32",
+        "backend.url" | "webhook.url" => "https://app.example/chat",
+        "backend.check" | "webhook.events" => "message",
         "session.ttl" => "300s",
         "node.timeout" => "4s",
         "drain.deadline" => "99s",
         "log.filter" => "warn,moim=debug",
+        "webhook.backlog" => "1GiB",
         "log.format" => "json",
         _ => match key.kind {
             "TIME" => "9s",
@@ -36,11 +39,12 @@ fn non_default_value(key: &Key) -> &'static str {
 fn base_settings() -> Settings {
     let tls = ["tls", "admin-tls", "peer-tls"].map(|name| format!("[{name}]\ncert = \"a\"\nkey = \"a\"\n")).concat();
     let text = format!("cluster-secret-file = \"a\"\ntrusted-proxies = [\"192.0.2.1\"]\n{tls}ca = \"a\"\n");
-    Settings::default().file("beside.toml", &text).expect("valid")
+    let backend = "[backend]\nurl = 'http://a'\ncheck = ['join']\nsecret-file = 'a'\n[webhook]\nurl = 'http://a'\n";
+    Settings::default().file("beside.toml", &(text + backend)).expect("valid")
 }
 
 /// The TOML text that sets `key` to `text`.
-fn toml_for_setting(key: &Key, text: &str) -> String {
+fn toml_for_setting(key: &FullKey, text: &str) -> String {
     let value = match key.many {
         true => format!("[{}]", text.split(',').map(|item| format!("\"{item}\"")).collect::<Vec<_>>().join(", ")),
         false => format!("\"{text}\""),
@@ -74,25 +78,25 @@ fn defaults_are_complete_and_valid() {
 
 #[test]
 fn every_key_is_set_from_every_source_in_order_of_precedence() {
-    for key in KEYS {
-        let (text, default) = (non_default_value(key), (key.show)(&Config::default()));
+    for key in FULL_KEYS {
+        let (text, default) = (non_default_value(key), (key.show)(&FullConfig::default()));
         assert_ne!(text, default, "{}", key.name);
         let file = || base_settings().file("moim.toml", &toml_for_setting(key, text)).expect(key.name);
         let variable = |text: &str| [(key.variable(), text.to_string())];
         let shown = |settings: Settings| {
-            let (config, origins) = settings.explain().expect(key.name);
+            let (config, origins) = settings.explain_full().expect(key.name);
             let origin = origins.into_iter().find(|(k, _)| k.name == key.name).expect("every key has an origin").1;
             ((key.show)(&config), origin)
         };
 
-        let mut set = Config::default();
+        let mut set = FullConfig::default();
         (key.set)(&mut set, text).expect(key.name);
         let wanted = (key.show)(&set);
         // `--peer` off loopback, `--join` and others depend on each other; the values used here fit together.
         assert_eq!(shown(file()).0, wanted, "file: {}", key.name);
         let by_environment = base_settings().environment(variable(text)).expect(key.name);
         assert_eq!(shown(by_environment), (wanted.clone(), Origin::Variable(key.variable())));
-        let by_flag = base_settings().flags([(key, text.to_string())]).expect(key.name);
+        let by_flag = base_settings().full_flags([(key, text.to_string())]).expect(key.name);
         assert_eq!(shown(by_flag).0, wanted);
 
         if default.is_empty() {
@@ -101,9 +105,16 @@ fn every_key_is_set_from_every_source_in_order_of_precedence() {
         let over_file = file().environment(variable(&default)).expect(key.name);
         assert_eq!(shown(over_file).0, default, "environment over file: {}", key.name);
         let over_environment = file().environment(variable(text)).expect(key.name);
-        let over_environment = over_environment.flags([(key, default.clone())]).expect(key.name);
+        let over_environment = over_environment.full_flags([(key, default.clone())]).expect(key.name);
         assert_eq!(shown(over_environment), (default, Origin::Flag(format!("--{}", key.flag()))));
     }
+}
+
+#[test]
+fn settings_of_a_backend_are_never_dropped() {
+    assert!(base_settings().finish().unwrap_err().to_string().contains("cannot use backend.url"));
+    let (config, _) = base_settings().explain_full().unwrap();
+    assert_eq!(FullConfig::read_back(&config.written()), Ok(config));
 }
 
 #[test]
@@ -392,7 +403,7 @@ fn peer_tls_needs_certificate_key_and_cluster_secret() {
 }
 
 fn with_flag(name: &str, text: &str) -> Result<Config, Problem> {
-    Settings::default().flags([(keys::find(name).expect("a key"), text.to_owned())])?.into_unchecked()
+    Settings::default().flags([(keys::find(name).expect("a key"), text.to_owned())])?.into_unchecked()?.into_base()
 }
 
 #[test]

@@ -1,7 +1,5 @@
 //! Validation of the relations between settings.
 
-use std::path::Path;
-
 use moim_raft::propose::TEXT_BYTES_MAX;
 
 use super::{Auth, Config, ExplicitDefaults, Problem, backend_urls, keys::KEYS, value};
@@ -76,13 +74,6 @@ impl Config {
             }
         }
         found
-    }
-
-    /// True if a file that these settings name is not there. Its disk may not be mounted yet.
-    pub fn names_missing_file(&self) -> bool {
-        let is_missing = |name: &str| !name.is_empty() && !name.contains("://") && !Path::new(name).exists();
-        let files = KEYS.iter().filter(|key| key.kind.starts_with("FILE")).map(|key| (key.show)(self));
-        files.into_iter().any(|names| names.split(',').any(is_missing))
     }
 
     /// Checks the relations between settings, which would otherwise cause an error much later.

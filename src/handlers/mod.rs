@@ -83,7 +83,7 @@ pub use self::{
 use self::{event::box_event_handler, state_extractor::find_unset_state_extractor};
 pub use crate::chat::app::{
     admission_check::{Handshake, Refusal},
-    middleware::Event,
+    middleware::{Event, Verdict},
     session_end_dispatch::{EndReason, SessionEnd},
 };
 use crate::{
@@ -168,10 +168,37 @@ impl Handlers {
     ///     Ok(())
     /// });
     /// ```
-    pub fn middleware<F, Fut, E>(mut self, ns: &str, judge: F) -> Self
+    pub fn middleware<F, Fut, E>(self, ns: &str, judge: F) -> Self
     where
         F: Fn(SocketRef, Event) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<(), E>> + Send + 'static,
+        E: std::fmt::Display,
+    {
+        self.middleware_with_verdict(ns, move |socket, event| {
+            let judged = judge(socket, event);
+            async move { judged.await.map(|()| Verdict::Allowed) }
+        })
+    }
+
+    /// The same as [`middleware`](Self::middleware), but `judge` can also change the event. A retry of a message with the same
+    /// `mid` is the same message, even if `judge` changes it differently.
+    ///
+    /// ```no_run
+    /// use moim::{Event, Handlers, SocketRef, Verdict, serde_json::Value};
+    ///
+    /// let handlers = Handlers::default().middleware_with_verdict("/", async |_: SocketRef, event: Event| {
+    ///     if !["message", "edit"].contains(&event.name.as_str()) {
+    ///         return Ok::<_, &str>(Verdict::Allowed);
+    ///     }
+    ///     let mut message: Value = event.data().unwrap_or_default();
+    ///     message["text"] = message["text"].as_str().ok_or("send plain text")?.replace("darn", "****").into();
+    ///     Ok(Verdict::Changed(message))
+    /// });
+    /// ```
+    pub fn middleware_with_verdict<F, Fut, E>(mut self, ns: &str, judge: F) -> Self
+    where
+        F: Fn(SocketRef, Event) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<Verdict, E>> + Send + 'static,
         E: std::fmt::Display,
     {
         self.namespace_handlers_mut(ns)

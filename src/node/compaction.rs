@@ -1,4 +1,4 @@
-//! The part of a compaction that lies above the store: the leader's timer after a deletion, and the texts of kept events.
+//! The part of a compaction that lies above the store: the leader's timer after a deletion.
 
 use std::time::Duration;
 
@@ -34,16 +34,6 @@ impl Node {
             if is_due && self.store.status().leader == Some(self.store.node()) {
                 self.store.propose(Command::Compact, Ticket::fire_and_forget());
             }
-        }
-    }
-
-    /// Erases deleted texts from the kept events after each compaction of this node.
-    pub(crate) async fn erase_events_after_compactions(&self) {
-        let (mut status, events) = (self.store.compaction_status(), &self.observers.events);
-        while let Ok(position) =
-            status.wait_for(|it| it.position > events.erased_position()).await.map(|it| it.position)
-        {
-            events.erase_deleted_texts(&self.store, position).await;
         }
     }
 }

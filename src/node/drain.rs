@@ -166,6 +166,9 @@ impl Drainer {
         self.routes.close.cancel();
         self.routes.in_flight.wait_until_idle().await;
         self.wait_for_handlers().await;
+        if let Some(hooks) = &self.chat.hooks {
+            hooks.queued.wait_for_current_jobs().await;
+        }
     }
 
     /// Waits for the disconnect handlers of the clients that have gone, and then for all other handlers that run.

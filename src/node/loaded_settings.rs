@@ -1,13 +1,18 @@
 //! Loads what a node's settings name, before it opens a port: the files with keys, certificates, tokens and secrets.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use moim_raft::{Result, Secret};
 
+use super::webhook::Webhook;
 use crate::{
     auth::{Authenticator, operators::Operators},
+    backend::{event_hooks::EventHooks, signature::RequestSigner},
     client::{AllowedOrigins, TrustedProxies},
-    config::{Config, Problem, value},
+    config::{FullConfig, Problem, value},
     handlers::Handlers,
     socketio::namespaces::ServedNamespaces,
     tls::{PortTls, peer::PeerTls},
@@ -16,6 +21,9 @@ use crate::{
 /// Parts of a node that are made from its settings alone.
 pub(crate) struct LoadedSettings {
     pub auth: Authenticator,
+    pub signer: Arc<RequestSigner>,
+    pub hooks: Option<EventHooks>,
+    pub webhook: Webhook,
     pub origins: AllowedOrigins,
     pub proxies: TrustedProxies,
     pub operators: Operators,
@@ -29,9 +37,13 @@ pub(crate) struct LoadedSettings {
 impl LoadedSettings {
     /// # Errors
     /// If a file cannot be used, or a setting has a value that no node can work with.
-    pub fn new(config: &Config, handlers: &Handlers) -> Result<Self, Problem> {
+    pub fn new(config: &FullConfig, handlers: &Handlers) -> Result<Self, Problem> {
         handlers.check_state_extractors().map_err(Problem::new)?;
+        let signer = Arc::new(RequestSigner::open(&config.backend.secret_file).map_err(Problem::new)?);
         Ok(Self {
+            hooks: EventHooks::open(config, &signer).map_err(Problem::new)?,
+            webhook: Webhook::open(config, &signer).map_err(Problem::new)?,
+            signer,
             auth: Authenticator::open(config).map_err(Problem::new)?,
             origins: AllowedOrigins::new(&config.origins).map_err(Problem::new)?,
             proxies: config.proxies()?,
@@ -50,7 +62,7 @@ impl LoadedSettings {
 ///
 /// # Errors
 /// The reason why a node with these settings would not start.
-pub fn check_config_and_files(config: &Config) -> Result<(), Problem> {
+pub fn check_config_and_files(config: &FullConfig) -> Result<(), Problem> {
     LoadedSettings::new(config, &Handlers::default()).map(|_| ())
 }
 

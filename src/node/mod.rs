@@ -5,7 +5,9 @@
 //! | `loaded_settings`, `ports` | opened first: the files that the settings name, and the ports |
 //! | `wiring` | creates the parts of a node from its settings |
 //! | `settings_check` | checks that this node has the same settings as the cluster |
-//! | `compaction` | requests a compaction after a deletion, and erases texts from kept events |
+//! | `compaction` | requests a compaction after a deletion |
+//! | `event_maintenance` | backfills the recent events from other nodes, and erases deleted texts from them |
+//! | `webhook` | posts the cluster's events to the application |
 //! | [`drain`] | takes the node out of service without losing an ack |
 //! | [`upgrade`] | an upgrade in place, through which clients stay connected |
 //!
@@ -13,23 +15,26 @@
 
 mod compaction;
 pub mod drain;
+mod event_maintenance;
 pub(crate) mod loaded_settings;
 pub(crate) mod ports;
 pub(crate) mod settings_check;
 pub mod upgrade;
+mod webhook;
 pub(crate) mod wiring;
 
 use std::{sync::Arc, time::Instant};
 
 use moim_raft::Store;
+use tokio::sync::Semaphore;
 
 pub use self::loaded_settings::check_config_and_files;
-use self::{drain::Drainer, settings_check::AccessSettingsChecker, upgrade::InPlaceUpgradeState};
+use self::{drain::Drainer, settings_check::AccessSettingsChecker, upgrade::InPlaceUpgradeState, webhook::Webhook};
 use crate::{
     auth::operators::Operators,
     chat::{Chat, delivery::player::PlayObservers},
     client::Proxy,
-    config::{Config, ExplicitDefaults},
+    config::{ExplicitDefaults, FullConfig},
     handlers::Handlers,
     limits::capacity::ConnectionCapacity,
     observe::{
@@ -43,7 +48,7 @@ pub use crate::aliases::node::*;
 
 /// Parts that the tasks of a running node share.
 pub struct Node {
-    pub config: Config,
+    pub config: FullConfig,
     pub(crate) explicit_defaults: ExplicitDefaults,
     /// Operators that may use the admin port.
     pub operators: Operators,
@@ -55,6 +60,9 @@ pub struct Node {
     pub proxy: Proxy,
     pub drain: Arc<Drainer>,
     pub observers: PlayObservers,
+    /// One permit for each reader of `/v1/events`.
+    pub(crate) event_readers: Arc<Semaphore>,
+    pub(crate) webhook: Webhook,
     /// Number of clients of each node in the last minutes.
     pub timeline: ClusterTimeline,
     pub(crate) disk_usage: DiskUsageReader,

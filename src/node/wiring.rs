@@ -9,12 +9,13 @@ use moim_raft::{
     command::NodeInfo,
     state::replay::ReplayLimit,
 };
-use tokio::time::Instant;
+use tokio::{sync::Semaphore, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{Node, drain::Drainer, settings_check::AccessSettingsChecker, upgrade::InPlaceUpgradeState};
 use crate::{
     auth::{Authenticator, operators::Operators},
+    backend::event_hooks::EventHooks,
     chat,
     chat::{
         Chat,
@@ -25,7 +26,7 @@ use crate::{
     client::{
         AddressConnectionLimit, AdmissionGate, BalancerProbes, Proxy, Transports, proxy, rate_limit::ClientRateLimits,
     },
-    config::{Ability, Config, ExplicitDefaults},
+    config::{Ability, Config, ExplicitDefaults, FullConfig},
     handlers::Handlers,
     limits::capacity::ConnectionCapacity,
     observe::{client_count_timeline::ClusterTimeline, health::NodeHealth, metrics::Metrics},
@@ -35,11 +36,13 @@ use crate::{
 /// Number of log entries after which a snapshot is made, even if they are tiny. Each entry takes 16 bytes of memory
 /// as long as the log holds it.
 const ENTRIES_PER_SNAPSHOT: u64 = 1_000_000;
+/// Largest number of concurrent readers of events. Each holds a connection of the admin port.
+const EVENT_READERS_MAX: usize = 64;
 
 impl Node {
     pub(crate) fn new(
-        config: Config,
-        auth: Authenticator,
+        config: FullConfig,
+        (auth, hooks): (Authenticator, Option<EventHooks>),
         operators: Operators,
         handlers: Handlers,
         namespaces: ServedNamespaces,
@@ -84,6 +87,7 @@ impl Node {
             encoder,
             hub,
             team: handlers.app_handlers().clone(),
+            hooks,
             metrics,
             settings,
             turns: Default::default(),
@@ -119,6 +123,8 @@ impl Node {
             proxy,
             drain: Arc::new(drain),
             observers: PlayObservers::default(),
+            event_readers: Arc::new(Semaphore::new(EVENT_READERS_MAX)),
+            webhook: Default::default(),
             timeline: ClusterTimeline::default(),
             upgrade,
             explicit_defaults: Default::default(),

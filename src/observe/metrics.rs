@@ -4,6 +4,7 @@
 //! something happens. Gauges (sockets, Raft's indexes) are read at each scrape. All metrics exist from the start, with
 //! the value 0.
 
+mod backend;
 mod gauges;
 
 use std::{
@@ -18,7 +19,10 @@ use prometheus::{
 };
 
 use self::gauges::Gauges;
-pub use self::gauges::{GaugeValues, PortCertificateExpiry};
+pub use self::{
+    backend::{BackendMetrics, BackendOutcome, BackendRequestKind},
+    gauges::{GaugeValues, PortCertificateExpiry},
+};
 use super::latency_and_disk::RecentMaxDuration;
 use crate::{auth::hook::HookOutcome, limits::limit_hits::LimitHits};
 
@@ -70,6 +74,7 @@ pub struct Metrics {
     elections: DeltaCounter,
     snapshots: DeltaCounter,
     pub limit_hits: LimitHits,
+    pub backend: BackendMetrics,
     reconnect_gap: HistogramVec,
     connections_refused: IntCounterVec,
     admin_refused: IntCounterVec,
@@ -166,6 +171,7 @@ impl Default for Metrics {
         factory.register(Ok(limit_hits.prometheus_counter()));
         Self {
             limit_hits,
+            backend: BackendMetrics::new(&factory),
             reconnect_gap: gap,
             connections_refused,
             admin_refused,

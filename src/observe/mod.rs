@@ -6,14 +6,13 @@
 //! | `metrics` | counters and times for Prometheus |
 //! | `latency_and_disk` | the numbers that matter first during an incident |
 //! | `disk_usage` | queries of the file system that survive its hang |
-//! | `events`, `session_attach_history` | recent events of the cluster, and sessions that were opened and resumed |
+//! | `session_attach_history` | sessions that were opened and resumed |
 //! | `client_count_timeline` | number of clients of each node in the last minutes |
 //! | `log` | the filter and the format of the log |
 //! | `status_log` | log lines about the state of the cluster |
 
 pub mod client_count_timeline;
 pub mod disk_usage;
-pub mod events;
 pub mod health;
 pub mod latency_and_disk;
 pub mod log;

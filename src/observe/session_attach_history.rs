@@ -1,6 +1,6 @@
 //! Report of sessions that were opened and resumed, as `moim rolling-restart` needs it.
 //!
-//! The report is separate from [`events`](super::events): in a busy chat, messages evict session events there within
+//! The report is separate from [`events`](moim_raft::events): in a busy chat, messages evict session events there within
 //! seconds, and a rolling restart takes minutes.
 //!
 //! The report is made from the played log, so it is the same on all nodes, except for sessions from before a node's own start.

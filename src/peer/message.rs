@@ -8,7 +8,8 @@ use std::net::IpAddr;
 use bytes::Bytes;
 use moim_raft::{
     NodeId,
-    command::{Namespace, Room, SessionEpoch},
+    command::{Namespace, Position, Room, SessionEpoch},
+    events::{BackfillPage, EventScope},
 };
 use serde::{Deserialize, Serialize};
 use socketioxide::{AckError, SocketError};
@@ -101,6 +102,13 @@ pub enum PeerRequest {
     Upgrade,
     /// Check the settings with which this node would restart.
     Check,
+    /// Return the newest events up to this position.
+    Events {
+        scope: EventScope,
+        upto: Position,
+    },
+    /// Report whether this node has a batch at the webhook.
+    WebhookInFlight,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -136,6 +144,9 @@ pub enum PeerResponse {
     },
     /// The node cannot be upgraded in place and has to be restarted, with the reason.
     NeedsRestart(String),
+    /// `None` if the node has not applied the requested position.
+    Events(Option<BackfillPage>),
+    WebhookInFlight(bool),
 }
 
 /// A socket, as the handlers of other nodes see it.

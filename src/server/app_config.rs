@@ -4,8 +4,8 @@ use std::{env, path::Path};
 
 use super::Error;
 use crate::config::{
-    Auth, Config, ExplicitDefaults, Problem, Settings, backend_urls,
-    keys::{KEYS, Key},
+    Auth, Config, ExplicitDefaults, FullConfig, Problem, Settings, backend_urls,
+    keys::{FULL_KEYS, FullKey},
 };
 
 impl Config {
@@ -13,6 +13,13 @@ impl Config {
     ///
     /// # Errors
     /// Names the variable or the line that cannot be used, and the nearest known name.
+    pub fn from_env() -> Result<Self, Error> {
+        Ok(FullConfig::from_env()?.into_base()?)
+    }
+}
+
+impl FullConfig {
+    /// The same as [`Config::from_env`], with all settings.
     pub fn from_env() -> Result<Self, Error> {
         Ok(settings_from_env()?.into_unchecked()?)
     }
@@ -52,7 +59,7 @@ pub fn explicit_defaults_from_env() -> ExplicitDefaults {
 
 /// Rewrites the flags in an error message as the fields that an application sets: `jwt.keys` for `--jwt-keys`.
 pub fn rewrite_flags_as_fields(text: &str) -> String {
-    let mut keys: Vec<&Key> = KEYS.iter().collect();
+    let mut keys: Vec<&FullKey> = FULL_KEYS.iter().collect();
     // The longest first, because `--peer` also begins `--peer-tls-cert`.
     keys.sort_by_key(|key| std::cmp::Reverse(key.name.len()));
     keys.iter().fold(text.to_owned(), |text, key| {
@@ -66,7 +73,7 @@ mod tests {
 
     #[test]
     fn error_names_config_fields_instead_of_flags() {
-        let mut config = Config { auth: Some(Auth::Jwt), ..Config::default() };
+        let mut config = FullConfig::from(Config { auth: Some(Auth::Jwt), ..Config::default() });
         let why = Error::from(config.check_for_app().expect_err("it has no keys")).to_string();
         assert!(why.starts_with("`auth` jwt needs the keys") && why.contains("with `jwt.keys`"), "{why}");
         config.jwt.keys = vec!["secret".to_owned()];
@@ -77,7 +84,7 @@ mod tests {
 
     #[test]
     fn cookie_auth_defaults_to_same_origin() {
-        let mut config = Config { auth: Some(Auth::Hook), ..Config::default() };
+        let mut config = FullConfig::from(Config { auth: Some(Auth::Hook), ..Config::default() });
         config.hook.url = "https://shop.example/who".to_owned();
         config.check_for_app().expect("nothing is missing");
         assert_eq!(config.origins, [""; 0]);

@@ -68,15 +68,13 @@ impl Node {
             }
         }
         chat::connect::register_unserved_fallback(&self.chat, &io);
+        // This is proposed before any command of a client, so that the webhook gets the first message too.
+        self.declare_webhook();
         self.health.set_serving();
         self.handlers.attach_node(&self.chat);
-        let leader = |term| {
-            let status = self.store.status();
-            status.leader.filter(|_| status.term == term)
-        };
         let play = async {
             let last = self.upgrade.wait_for_player_stop_request();
-            let played = player::play(plays, self.chat.seats.clone(), &self.observers, leader, last).await;
+            let played = player::play(plays, self.chat.seats.clone(), &self.observers, last).await;
             self.upgrade.set_player_stopped_at(played);
         };
         let volatile = async {
@@ -97,7 +95,6 @@ impl Node {
             self.health.watch_leader_silence(),
             self.run_maintenance(),
             self.schedule_compactions(),
-            self.erase_events_after_compactions(),
             keys,
             timeline
         );
@@ -147,6 +144,8 @@ impl Node {
             }
             has_released = release.is_some();
             self.release_drain_token();
+            self.declare_webhook();
+            self.report_webhook_backlog();
         }
     }
 

@@ -2,10 +2,10 @@
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Error, Server, open_port};
+use super::{Error, Server, app_config::explicit_defaults_from_env, open_port};
 use crate::{
-    config::{Config, ExplicitDefaults},
-    handlers::{ConnectHandler, Event, EventHandler, Handlers, Handshake, Refusal, SessionEnd, SocketRef},
+    config::{ExplicitDefaults, FullConfig},
+    handlers::{ConnectHandler, Event, EventHandler, Handlers, Handshake, Refusal, SessionEnd, SocketRef, Verdict},
     node::{loaded_settings::LoadedSettings, upgrade::app::AppUpgradeState},
 };
 
@@ -13,9 +13,16 @@ use crate::{
 #[derive(Clone, Default)]
 #[must_use = "a builder does nothing before `build`"]
 pub struct Builder {
-    pub(super) config: Config,
+    pub(super) config: FullConfig,
     pub(super) defaults: ExplicitDefaults,
     pub(super) handlers: Handlers,
+}
+
+impl From<FullConfig> for Builder {
+    /// The same as [`Server::builder`], with all settings.
+    fn from(config: FullConfig) -> Self {
+        Self { config, defaults: explicit_defaults_from_env(), handlers: Handlers::default() }
+    }
 }
 
 impl Builder {
@@ -45,6 +52,16 @@ impl Builder {
         E: std::fmt::Display,
     {
         self.map_handlers(|handlers| handlers.middleware(ns, judge))
+    }
+
+    /// Adds a middleware that can also change events: see [`Handlers::middleware_with_verdict`].
+    pub fn middleware_with_verdict<F, Fut, E>(self, ns: &str, judge: F) -> Self
+    where
+        F: Fn(SocketRef, Event) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<Verdict, E>> + Send + 'static,
+        E: std::fmt::Display,
+    {
+        self.map_handlers(|handlers| handlers.middleware_with_verdict(ns, judge))
     }
 
     /// Calls `decide` for each client that connects to a namespace: see [`Handlers::admit`].

@@ -18,7 +18,11 @@ use axum::Router;
 use futures_util::{FutureExt, future::BoxFuture};
 use moim_raft::{Error, Feeds, Result};
 use sd_notify::NotifyState;
-use tokio::{net::TcpListener, sync::mpsc, time::timeout};
+use tokio::{
+    net::TcpListener,
+    sync::mpsc,
+    time::{Instant, timeout},
+};
 use tokio_util::{
     sync::CancellationToken,
     task::{AbortOnDropHandle, TaskTracker},
@@ -33,8 +37,8 @@ use crate::{
     admin,
     chat::app::session_end_dispatch::run_session_end_handlers,
     client,
-    client::ConnectionSources,
-    config::{Config, ExplicitDefaults},
+    client::{ConnectionSources, pending_work_tracker::JobGuard},
+    config::{Config, ExplicitDefaults, FullConfig},
     handlers::Handlers,
     limits::file_descriptors,
     node::{
@@ -60,7 +64,7 @@ const INHERITED_ACCEPT_QUEUE_MAX: usize = 64;
 
 /// Everything that a node is started with.
 pub struct NodeLauncher {
-    pub config: Config,
+    pub config: FullConfig,
     pub defaults: ExplicitDefaults,
     pub handlers: Handlers,
     pub loaded: LoadedSettings,
@@ -97,7 +101,7 @@ pub async fn run_in_place(
     hurry: impl Future<Output = ()> + Send + 'static,
     in_place: Option<InPlaceUpgradeContext>,
 ) -> Result<Ended> {
-    run_with_explicit_defaults(config, ExplicitDefaults::default(), handlers, shutdown, hurry, in_place).await
+    run_with_explicit_defaults(config.into(), ExplicitDefaults::default(), handlers, shutdown, hurry, in_place).await
 }
 
 /// The same as [`run_in_place`], for a node that was given these defaults.
@@ -105,7 +109,7 @@ pub async fn run_in_place(
 /// # Errors
 /// The same as for [`run`].
 pub async fn run_with_explicit_defaults(
-    config: Config,
+    config: FullConfig,
     defaults: ExplicitDefaults,
     handlers: Handlers,
     shutdown: impl Future<Output = ()> + Send + 'static,
@@ -164,7 +168,20 @@ impl NodeLauncher {
     /// `Refused` if the data folder cannot be used.
     async fn start_node(self) -> Result<RunningNode> {
         let Self { config, defaults, handlers, loaded, ports, app, program, from_predecessor } = self;
-        let LoadedSettings { auth, origins, proxies, operators, tls, admin_tls, peer_tls, secret, namespaces } = loaded;
+        let LoadedSettings {
+            auth,
+            signer,
+            hooks,
+            webhook,
+            origins,
+            proxies,
+            operators,
+            tls,
+            admin_tls,
+            peer_tls,
+            secret,
+            namespaces,
+        } = loaded;
         // The store alone opens about a hundred files.
         file_descriptors::raise_file_limit_quietly();
         let listener = Arc::new(ports::into_tokio_listener(ports.client)?);
@@ -195,7 +212,8 @@ impl NodeLauncher {
         let node = Node {
             certificates: certificates.collect(),
             explicit_defaults: defaults,
-            ..Node::new(config, auth, operators, handlers, namespaces, store, upgrade)
+            webhook,
+            ..Node::new(config, (auth, hooks), operators, handlers, namespaces, store, upgrade)
         };
         let node = Arc::new(node);
         let stop = CancellationToken::new();
@@ -203,7 +221,14 @@ impl NodeLauncher {
         tasks.spawn(run_session_end_handlers(node.chat.clone(), stop.child_token()));
         tasks.spawn(admin::serve(admin_port, admin_tls.clone(), node.clone(), stop.child_token()));
         let (watching, watch_stop) = (node.clone(), stop.child_token());
-        tasks.spawn(async move { watch_stop.run_until_cancelled(watching.operators.watch()).await });
+        tasks.spawn(watch_stop.run_until_cancelled_owned(async move {
+            tokio::join!(
+                watching.operators.watch(),
+                signer.watch(),
+                watching.maintain_events(),
+                watching.webhook.run(&watching)
+            );
+        }));
         let responding = node.clone();
         node.store
             .set_request_handler(Box::new(move |request| admin::respond_to_peer(responding.clone(), request).boxed()));
@@ -299,7 +324,10 @@ impl RunningNode {
             why = node.upgrade.wait_for_rollback_reason() => Err(Error::fatal(why)),
             error = &mut serving => Err(error.unwrap_or_else(Error::fatal)),
             () = &mut shutdown => tokio::select! {
-                () = drain_with_deadline(&node) => Ok(Ended::Exit(ExitReason::Shutdown)),
+                _webhook_pause = drain_with_deadline(&node) => {
+                    node.chat.stopping.cancel();
+                    Ok(Ended::Exit(ExitReason::Shutdown))
+                }
                 () = hurry => {
                     tracing::warn!("a second signal stops this node at once. The remaining clients are disconnected");
                     Ok(Ended::Exit(ExitReason::Shutdown))
@@ -346,8 +374,9 @@ impl RunningNode {
     }
 }
 
-/// Moves all clients to other nodes, for at most `drain.deadline`.
-async fn drain_with_deadline(node: &Node) {
+/// Moves all clients to other nodes and pauses the webhook, within `drain.deadline`.
+async fn drain_with_deadline(node: &Node) -> JobGuard {
+    let began = Instant::now();
     if timeout(node.config.drain.deadline, node.drain.drain_for_shutdown()).await.is_err() {
         match node.drain.is_app_work_running() {
             true => tracing::warn!(
@@ -358,4 +387,5 @@ async fn drain_with_deadline(node: &Node) {
             ),
         }
     }
+    node.webhook.pause(node.config.drain.deadline.saturating_sub(began.elapsed())).await
 }

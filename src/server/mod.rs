@@ -28,7 +28,7 @@ pub use self::{
     test_cluster::TestCluster,
 };
 use crate::{
-    config::{Config, ExplicitDefaults},
+    config::{Config, ExplicitDefaults, FullConfig},
     handlers::{Cluster, Handlers},
     node::{
         loaded_settings::LoadedSettings,
@@ -40,7 +40,7 @@ use crate::{
 
 /// A chat server that is about to run: its settings are checked, and its ports are open.
 pub struct Server {
-    config: Config,
+    config: FullConfig,
     defaults: ExplicitDefaults,
     handlers: Handlers,
     loaded: LoadedSettings,
@@ -70,12 +70,12 @@ impl Server {
     /// Starts building a server with these settings. [`Config::default`] is a single node, [`Config::from_env`] reads
     /// the `MOIM_…` variables. Both still need to set how users are authenticated: [`Config::auth`].
     pub fn builder(config: Config) -> Builder {
-        Builder { config, defaults: app_config::explicit_defaults_from_env(), handlers: Handlers::default() }
+        FullConfig::from(config).into()
     }
 
     /// The addresses of this server. A port that was set to 0 has its real number here.
     pub fn addresses(&self) -> Addresses {
-        let Config { client, admin, peer, .. } = self.config;
+        let Config { client, admin, peer, .. } = self.config.base;
         Addresses { client, admin, peer }
     }
 

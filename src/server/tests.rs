@@ -28,8 +28,15 @@ async fn client_that_never_takes_its_seat_is_cut() {
     let (store, feeds) = Store::open(config_of_store, port).await.expect("an empty folder");
     let auth = Authenticator::open(&config).expect("it needs no file");
     let upgrade = InPlaceUpgradeState::new(true, None).0;
-    let node =
-        Node::new(config, auth, Default::default(), Handlers::default(), ServedNamespaces::default(), store, upgrade);
+    let node = Node::new(
+        config.into(),
+        (auth, None),
+        Default::default(),
+        Handlers::default(),
+        ServedNamespaces::default(),
+        store,
+        upgrade,
+    );
 
     let scenario = async {
         node.store.started().wait_for(|started| *started).await.expect("it starts");
@@ -46,7 +53,7 @@ async fn client_that_never_takes_its_seat_is_cut() {
     };
     tokio::select! {
         () = scenario => {}
-        _ = player::play(feeds.plays, node.chat.seats.clone(), &node.observers, |_| None, std::future::pending()) => panic!("the store has closed"),
+        _ = player::play(feeds.plays, node.chat.seats.clone(), &node.observers, std::future::pending()) => panic!("the store has closed"),
         () = node.run_maintenance() => {}
     }
     node.store.close().await.expect("nothing is wrong");

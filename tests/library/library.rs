@@ -13,8 +13,8 @@ use std::{
 
 use bytes::Bytes;
 use moim::{
-    AckSender, Cluster, Config, Data, Event, Handlers, Handshake, Refusal, Server, SessionEnd, Sid, SocketIo,
-    SocketRef, State,
+    AckSender, Builder, Cluster, Data, Event, FullConfig, Handlers, Handshake, Refusal, SessionEnd, Sid, SocketIo,
+    SocketRef, State, Verdict,
 };
 use serde::Deserialize;
 use serde_json::json;
@@ -48,12 +48,13 @@ async fn main() -> Result<(), moim::Error> {
         .admit(TABLE_NAMESPACE, move |client| check_ticket(client, checks.fetch_add(1, Relaxed)))
         .on(TABLE_NAMESPACE, on_connect)
         .middleware(TABLE_NAMESPACE, validate_event)
+        .middleware_with_verdict(TABLE_NAMESPACE, roll_dice)
         .event(TABLE_NAMESPACE, "move", echo_move)
         .event(TABLE_NAMESPACE, "whisper", send_whisper)
         .event(TABLE_NAMESPACE, "count", count_players)
         .on_server_side("players", move |(): ()| std::future::ready(players.load(Relaxed)))
         .on_session_end(TABLE_NAMESPACE, move |end| announce_departure(cluster.clone(), end));
-    Server::builder(Config::from_env()?).handlers(handlers).build()?.run().await
+    Builder::from(FullConfig::from_env()?).handlers(handlers).build()?.run().await
 }
 
 /// Admits clients that have a ticket. Every third check fails as if the ticket office did not respond, and the client
@@ -82,6 +83,17 @@ async fn validate_event(_: SocketRef, event: Event) -> Result<(), &'static str> 
         "move" if event.data::<u32>().is_err() => Err("a move is a number"),
         _ => Ok(()),
     }
+}
+
+/// Replaces the message `/roll` by a number, which differs at each attempt.
+async fn roll_dice(_: SocketRef, event: Event) -> Result<Verdict, &'static str> {
+    static ROLLS: AtomicUsize = AtomicUsize::new(1);
+    let mut message: serde_json::Value = event.data().unwrap_or_default();
+    if message["text"] != "/roll" {
+        return Ok(Verdict::Allowed);
+    }
+    message["text"] = ROLLS.fetch_add(1, Relaxed).into();
+    Ok(Verdict::Changed(message))
 }
 
 /// Echoes a move. The shape of the arguments depends on the move's number.

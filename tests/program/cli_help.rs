@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use moim::config::keys::KEYS;
+use moim::config::keys::FULL_KEYS;
 
 use crate::harness::binary::moim_command;
 
@@ -26,7 +26,7 @@ fn short_help_is_short_and_long_help_has_every_setting() {
     let short = String::from_utf8(moim_command(&["serve", "-h"]).output().expect("it runs").stdout).expect("text");
     assert!(short.lines().count() <= 45 && short.contains("--auth") && short.contains("'--help'"), "{short}");
     let long = moim(&["serve", "--help"]);
-    KEYS.iter().for_each(|key| assert!(long.contains(&format!("--{} ", key.flag())), "{}", key.name));
+    FULL_KEYS.iter().for_each(|key| assert!(long.contains(&format!("--{} ", key.flag())), "{}", key.name));
 }
 
 #[test]

@@ -9,8 +9,8 @@ use std::{fs, path::Path};
 const MODULE_LAYER_ORDER: [(&str, &str); 6] = [
     (
         "src",
-        "json limits tls http_client packet workarounds client peer socketio protocol config auth observe chat handlers \
-         node web admin server aliases",
+        "json limits tls http_client packet workarounds client peer socketio protocol config backend auth observe chat \
+         handlers node web admin server aliases",
     ),
     ("src/chat", "budget wire delivery app request connect external"),
     (
@@ -23,8 +23,8 @@ const MODULE_LAYER_ORDER: [(&str, &str); 6] = [
     ),
     (
         "raft/src",
-        "user_file error codec level raft command access fail wire disk keys net observe state propose machine cluster store \
-         backup golden aliases",
+        "user_file error codec level raft command access fail wire disk keys net observe state events propose machine cluster \
+         store backup golden aliases",
     ),
     ("raft/src/net", "transport protocol local connect rpc replication listener"),
 ];

@@ -2,14 +2,14 @@
 
 use std::{collections::BTreeSet, env, fs};
 
-use moim::config::keys::{KEYS, Key};
+use moim::config::keys::{FULL_KEYS, FullKey};
 
 const SETTINGS_PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/deploy/settings.md");
 const GENERATED_MARKER: &str =
     "<!-- Generated from src/config/keys.rs: MOIM_GOLDEN=write cargo test --test program reference_pages -->\n";
 const TROUBLESHOOTING_PAGE: &str = include_str!("../../scripts/deploy/troubleshooting.md");
 
-fn setting_row(key: &Key) -> String {
+fn setting_row(key: &FullKey) -> String {
     let (help, default) = match key.help.split_once(" [default: ") {
         Some((help, default)) => (help, default.trim_end_matches(']').to_owned()),
         None if key.default.is_empty() => (key.help, "not set".to_owned()),
@@ -19,13 +19,13 @@ fn setting_row(key: &Key) -> String {
 }
 
 fn settings_tables() -> String {
-    let section = |key: &Key| key.name.split_once('.').map(|(section, _)| section);
-    let table = |keys: &[Key]| {
+    let section = |key: &FullKey| key.name.split_once('.').map(|(section, _)| section);
+    let table = |keys: &[FullKey]| {
         let heading = section(&keys[0]).map_or("Main settings".to_owned(), |section| format!("`[{section}]`"));
         let rows: String = keys.iter().map(setting_row).collect();
         format!("\n## {heading}\n\n| setting | value | default | meaning |\n| --- | --- | --- | --- |\n{rows}")
     };
-    KEYS.chunk_by(|a, b| section(a) == section(b)).map(table).collect()
+    FULL_KEYS.chunk_by(|a, b| section(a) == section(b)).map(table).collect()
 }
 
 #[test]

@@ -24,9 +24,10 @@ const PERMANENT_REFUSAL_FILES: [&str; 5] = [
 ];
 
 /// Pools that do not go through `limits::address_quota`, with the reason.
-const POOLS_WITHOUT_ADDRESS_QUOTA: [(&str, &str); 6] = [
+const POOLS_WITHOUT_ADDRESS_QUOTA: [(&str, &str); 7] = [
     ("src/limits/capacity.rs", "`AddressLimit` bounds the connections of each address"),
-    ("src/observe/events", "only operators read events"),
+    ("src/node/wiring.rs", "only operators read events"),
+    ("src/chat/budget.rs", "each user has its own"),
     ("src/chat/delivery/seat.rs", "each seat has its own"),
     ("raft/src/disk/wal.rs", "the node alone writes its log"),
     ("raft/src/net/rpc/link.rs", "a link belongs to a node of the cluster"),
@@ -42,7 +43,7 @@ const WALL_CLOCK_READER_FILES: [(&str, &str); 9] = [
     ("src/auth/mod.rs", "is the second witness for the time of a token"),
     ("src/bin", "shows times to people, and makes tokens"),
     ("src/node/upgrade/predecessor.rs", "measures the silence of an upgrade, which is only shown"),
-    ("src/observe/events", "dates an event"),
+    ("raft/src/store/events.rs", "dates an event"),
     ("src/tls/expiry.rs", "warns of a certificate that ends soon"),
 ];
 

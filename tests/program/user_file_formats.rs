@@ -79,7 +79,7 @@ fn every_setting_accepts_its_file_in_each_form() {
     );
     let check = || {
         let config = Settings::default().open(&path("moim.toml")).and_then(Settings::finish)?;
-        node::check_config_and_files(&config)
+        node::check_config_and_files(&config.into())
     };
     for (form, write) in TEXT_ENCODING_VARIANTS {
         fs::write(path("moim.toml"), write(&settings)).unwrap();

@@ -21,13 +21,14 @@ use crate::{
     keys::{self, Table},
     level::Level,
     state::{
-        MemberEventCounts, Predecessor, RoomChanges, RoomRecord, Session, Shifts, decode_state_value,
+        MemberEventCounts, Predecessor, RoomChanges, RoomData, RoomRecord, Session, Shifts, decode_state_value,
         encode_state_value, user_index::USER_INDEX_BACKFILL_ROW,
     },
 };
 
-/// Tables of nodes and sessions, and an index that depends on them. A new table that is not named here is part of each backup.
-const BACKUP_EXCLUDED_TABLES: [Table; 30] = [
+/// Tables of nodes and sessions, an index that depends on them, and the outbox. A new table that is not named here is part of
+/// each backup.
+const BACKUP_EXCLUDED_TABLES: [Table; 32] = [
     Table::Nodes,
     Table::DeclaredLimits,
     Table::Sessions,
@@ -52,28 +53,31 @@ const BACKUP_EXCLUDED_TABLES: [Table; 30] = [
     Table::Presence,
     Table::PresenceChanges,
     Table::PresenceIndex,
+    Table::PresenceSince,
     Table::UserNamespaces,
     Table::Sockets,
     Table::SocketRooms,
     Table::Audiences,
     Table::Broadcasts,
     Table::AudienceIndex,
+    Table::Outbox,
 ];
 /// Tables whose keys begin with a user, and whose rows end with the session of a guest.
 const PER_USER_TABLES: [Table; 5] =
     [Table::JoinedRooms, Table::GrantedRooms, Table::ReadMarks, Table::UserConversations, Table::Blocks];
 /// Tables in which a room without members and entries still has rows.
-const PER_ROOM_TABLES: [Table; 6] = [
+const PER_ROOM_TABLES: [Table; 7] = [
     Table::Rooms,
     Table::MemberEventCounts,
     Table::RoomChanges,
     Table::TrimmedAuthors,
+    Table::RoomData,
     Table::Imports,
     Table::ImportKeys,
 ];
 /// Rows of the table `meta` that are about nodes and their sessions.
-const NODE_META_KEYS: [&str; 6] =
-    ["drain", "expected", "broadcasts", "compaction", "uncompacted", USER_INDEX_BACKFILL_ROW];
+const NODE_META_KEYS: [&str; 7] =
+    ["drain", "expected", "broadcasts", "compaction", "uncompacted", "outbox", USER_INDEX_BACKFILL_ROW];
 
 /// Contents of a backup, and the number of sessions that it leaves out. They are stored, so a change needs a new format
 /// of the file.
@@ -222,6 +226,9 @@ impl DurableRows {
                 true => decode_state_value::<RoomChanges>(value)?.deletions,
                 false if is_key_in_table(key, Table::MemberEventCounts) => {
                     decode_state_value::<MemberEventCounts>(value)?.entries
+                }
+                false if is_key_in_table(key, Table::RoomData) => {
+                    decode_state_value::<RoomData>(value)?.json.is_some().into()
                 }
                 false => 0,
             };

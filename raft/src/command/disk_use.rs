@@ -32,17 +32,18 @@ impl Command {
             Delete { .. } | DeleteEntries { .. } | DeleteTrimmed { .. } | DeleteRoom { .. } | DeleteUser { .. }
             | DeleteReactions { .. } | RemoveReactions { .. } | Sweep(_) => DiskUse::Deletes,
 
-            Edit { .. } => DiskUse::Replaces,
+            Edit { .. } | SetRoomData { .. } => DiskUse::Replaces,
 
             Started(_) | ColdStarted { .. } | Down { .. } | Removed { .. } | SetLimits(_) | SetLevel(_) | SetExpected { .. }
             | TakeDrain { .. } | EndDrain { .. } | Undrain { .. } | ProxyDrained(_) | EndDeploy | Shift { .. } | Compact | DiskFull
             | ForgetMids(_) | Offline(_) | Keep(_) | Lost(_) | Expire(_) | Close(_) | TakeEnds(_) | ForgetEnds(_)
-            | Disconnect { .. } | Ban { .. } | Unban { .. } | Revoke { .. } | DeclareLimits(_) | ChangeLimits { .. } => DiskUse::Neutral,
+            | Disconnect { .. } | Ban { .. } | Unban { .. } | Revoke { .. } | DeclareLimits(_) | ChangeLimits { .. }
+            | DeclareWebhook(_) | AckWebhook(_) => DiskUse::Neutral,
 
             Open { .. } | Resume { .. } | Returned { .. } | Note { .. } | Describe { .. } | EnsureProfile(_) | AwaitEnd(_)
             | Join { .. } | Rejoin { .. } | Leave { .. } | Enter { .. } | UndoEnter { .. } | Exit { .. } | Grant { .. }
             | Publish { .. } | PublishObject { .. } | Direct { .. } | Post { .. } | React { .. } | Read(_) | Block { .. }
-            | ChangeSocket { .. } | Broadcast { .. } | Import(_) | Noop => DiskUse::Adds,
+            | ChangeSocket { .. } | Broadcast { .. } | Import(_) | Noop | Rewritten { .. } | PostDirect { .. } => DiskUse::Adds,
         }
     }
 }

@@ -84,6 +84,8 @@ pub enum Effect {
     /// An operator has removed reactions. It is like [`Effect::Changed`], but `remaining` has each user that has lost a
     /// reaction, with the emojis that it still has.
     ReactionsRemoved { ns: Namespace, room: Room, change: Box<MessageChange>, remaining: BTreeMap<User, Vec<String>> },
+    /// The data of a room has changed. Every receiver of the room is notified.
+    RoomData { ns: Namespace, room: Room, data: Option<String> },
 }
 
 /// Reason why a generation lost its seat. It is stored in the record of an ended session.

@@ -1,4 +1,4 @@
-//! Changes of a message after it was sent, and read marks.
+//! Changes of a message after it was sent, and read marks. They are stored, as part of commands and events.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +8,7 @@ use super::{Namespace, Position, Room, RoomEntry, User};
 pub const EMOJI_BYTES_MAX: usize = 64;
 
 /// A change of a message. It holds the result, not a delta, so it is idempotent: a client may get it twice.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MessageChange {
     Edited {
         message: RoomEntry,
@@ -34,7 +34,7 @@ impl MessageChange {
 }
 
 /// Reactions to one message.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reactions {
     /// Each emoji with its number of users, in the order of their first use.
     pub counts: Vec<(String, u64)>,
@@ -44,7 +44,7 @@ pub struct Reactions {
 }
 
 /// One user's reaction, or its removal.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reaction {
     pub user: User,
     pub emoji: String,

@@ -4,6 +4,7 @@
 //! hashes and times are already inside a command, because `apply` has neither clock nor random numbers. Enums here
 //! are stored in the log, so variants may only be added at their end.
 
+mod cluster_event;
 mod disk_use;
 mod effect;
 mod identifiers;
@@ -14,10 +15,13 @@ mod reply;
 mod room_entry;
 mod socket_change;
 mod user_event;
+mod webhook;
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::cluster_event::NODE_EVENT_TYPES;
 pub use self::{
+    cluster_event::{CHAT_EVENT_TYPES, ClusterEvent, ClusterEventKind, cluster_event_types},
     effect::{AttachedSession, Effect, UnseatReason},
     identifiers::{
         MID_CHARS_MAX, NAME_BYTES_MAX, Namespace, Position, Room, Sid, User, bytes_to_url_safe_chars, normalize_name,
@@ -29,6 +33,7 @@ pub use self::{
     room_entry::{DirectMessage, EntryHead, MessageContent, RoomEntry, RoomEntryBody},
     socket_change::{Broadcast, SocketChange},
     user_event::{MemberRoom, UserChange, UserEvent},
+    webhook::{EventId, WebhookSubscription},
 };
 use crate::level::{self, Level, Levels};
 pub use crate::raft::NodeId;
@@ -245,6 +250,17 @@ pub enum Command {
     Import(Vec<RoomImport>),
     /// Does nothing. The leader proposes it while a backfill is incomplete, because that advances with each batch.
     Noop,
+    /// Stores the subscription of the proposing node's webhook. `None` if it no longer has one.
+    DeclareWebhook(Option<WebhookSubscription>),
+    /// Deletes the events up to this one from the outbox, because the webhook has received them.
+    AckWebhook(EventId),
+    /// Sends a client's message whose content the application has changed. `original` has the
+    /// [hashes](crate::state::State::mid_hashes) of what the client sent, by which its retry is recognised.
+    Rewritten { message: Box<Command>, original: Vec<u64> },
+    /// Sends a message to the conversation of `user` and the recipient, for an operator: as that user, or as the server.
+    PostDirect { ns: Namespace, user: User, as_server: bool, message: Box<DirectMessage> },
+    /// Replaces the JSON that a room stores for its members, for an operator. `None` deletes it.
+    SetRoomData { ns: Namespace, room: Room, data: Option<String> },
 }
 
 /// Priority of a command in its node's queue. Commands keep their order only within a lane.
@@ -342,6 +358,12 @@ impl Command {
             // Application handlers.
             Self::ChangeSocket { change, .. } => normal(SOCKET_STATE, change.bytes()),
             Self::Broadcast { broadcast, .. } => normal(STORED_BROADCASTS, broadcast.bytes()),
+
+            // The application's backend.
+            Self::DeclareWebhook(_) | Self::AckWebhook(_) => priority(WEBHOOKS, 0),
+            Self::Rewritten { message, .. } => normal(REWRITTEN_MESSAGES, message.payload_bytes()),
+            Self::PostDirect { message, .. } => normal(POSTED_DIRECT, message.text.len() + message.fields.len()),
+            Self::SetRoomData { data, .. } => normal(ROOM_DATA, data.as_ref().map_or(0, String::len)),
 
             // Operators.
             Self::Post { text, fields, .. } => normal(POSTED_MESSAGES, text.len() + fields.len()),

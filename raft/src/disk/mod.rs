@@ -9,6 +9,7 @@
 //! DATA/reserve      reserved space for a start on a full disk              space
 //! DATA/reserve-2    reserved space for a compaction or a backup            space
 //! DATA/compacted    the position of the last compaction                    compaction_mark
+//! DATA/events       recent events, from a clean stop to the next start     events::buffer
 //! DATA/successor/   a new node that replaces all of this                   successor_node
 //! DATA/went-back-ID exists if the folder was found to be an old copy       cluster::rollback
 //! DATA.cluster      beside the folder: shows whether the folder was lost   folder_marker

@@ -146,6 +146,7 @@ fn sample_commands() -> Vec<Command> {
     .chain([Command::Compact, Command::DiskFull])
     .chain(super::history_samples::sample_limit_commands())
     .chain([super::history_samples::sample_import_command(), Command::Noop])
+    .chain(super::backend_samples::sample_backend_commands())
     .collect()
 }
 

@@ -19,12 +19,13 @@ use tokio::sync::watch;
 use super::Play;
 use crate::{
     codec::{self, EnvelopeKind},
-    command::{Batch, Command, Effect, NodeId, User},
+    command::{Batch, ClusterEvent, ClusterEventKind, Command, Effect, NodeId, Stamp, User},
     disk::{
         checkpoint::{AppliedPoint, LoadedCheckpoint},
         kv::Kv,
     },
     error::{Error, Result},
+    events::EventBuffer,
     level::{Level, Levels},
     propose::{Proposals, Ticket},
     raft::{EncodedBatch, LogEntry, LogId, StoredMembership},
@@ -36,6 +37,8 @@ use crate::{
 const STATE_HASHES_KEPT: usize = 1024;
 
 type CostObserver = Box<dyn Fn(&User, Cost) + Send + Sync>;
+/// Returns the leader of a term and the time of day, if that term is the current one. The log has neither.
+type LeaderLookup = Box<dyn Fn(u64) -> Option<(NodeId, Stamp)> + Send + Sync>;
 
 /// The applied state of this node. Many read it; only [`super::StateMachine`] changes it.
 pub struct Replica {
@@ -51,6 +54,8 @@ pub struct Replica {
     playing: AtomicBool,
     refuses_gaps: AtomicBool,
     pub(crate) cost_observer: OnceLock<CostObserver>,
+    pub(crate) leader_lookup: OnceLock<LeaderLookup>,
+    pub(crate) events: EventBuffer,
 }
 
 pub(super) struct ReplicaInner {
@@ -98,6 +103,7 @@ impl Replica {
             levels.check(level, "this node")?;
         }
         let hashes = applied.iter().map(|id| (id.index, state.hash())).collect();
+        let events = EventBuffer::empty_at(state.position());
         let inner = Mutex::new(ReplicaInner { state, applied, membership, hashes });
         let applied = watch::channel(applied.map_or(0, |id| id.index)).0;
         let failed = watch::channel(None).0;
@@ -111,6 +117,8 @@ impl Replica {
             playing: false.into(),
             refuses_gaps: false.into(),
             cost_observer: OnceLock::new(),
+            leader_lookup: OnceLock::new(),
+            events,
         })
     }
 
@@ -195,7 +203,10 @@ impl Replica {
         let charge = |user, cost| observer.into_iter().for_each(|observer| observer(&user, cost));
         let outcome = {
             let mut inner = self.lock();
-            let outcome = batch.as_ref().map(|batch| inner.state.apply_and_charge(batch, charge));
+            let mut events =
+                Vec::from_iter(is_first_of_leader.then(|| self.leader_event(&inner.state, id.leader_id.term)));
+            let outcome = batch.as_ref().map(|batch| inner.state.apply_with_events(batch, charge, &mut events));
+            self.events.append(inner.state.position(), events);
             inner.record_applied(id);
             outcome
         };
@@ -208,6 +219,12 @@ impl Replica {
         }
         // Runs outside the lock, because a dropped ticket calls back into code that may read the state.
         Ok(batch.zip(outcome).and_then(|(batch, outcome)| self.batch_outcome_to_feed_item(&batch, outcome)))
+    }
+
+    fn leader_event(&self, state: &State, term: u64) -> ClusterEvent {
+        let (node, now) = self.leader_lookup.get().and_then(|lookup| lookup(term)).unzip();
+        let kind = ClusterEventKind::Leader { term, node };
+        ClusterEvent { position: state.position(), at: now.unwrap_or(state.time()), kind, direct: None }
     }
 
     /// Replaces the state by that of a snapshot taken at `point`, and returns the old pairs. Fatal if the snapshot is
@@ -223,6 +240,7 @@ impl Replica {
             inner.membership = membership;
             inner.hashes.clear();
             let before = std::mem::take(inner.state.kv_mut());
+            self.events.reset(state.position());
             inner.state = state;
             if let Some(id) = point.applied {
                 inner.record_applied(id.into());

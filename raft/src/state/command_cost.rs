@@ -52,6 +52,7 @@ impl State {
             self.message(ns, room, id).is_none_or(|old| old.what.message().is_some_and(|old| bytes <= old.bytes()))
         };
         match command {
+            Command::Rewritten { message, .. } => self.expected_growth(message),
             // A mute stores rows for each session.
             Command::Exit { room, .. } if self.is_member(ns, user, room) => Growth::Replaces,
             Command::Leave { .. } | Command::Exit { .. } | Command::UndoEnter { .. } => Growth::Bounded,
@@ -93,6 +94,8 @@ fn requesting_session(command: &Command) -> Option<&SessionEpoch> {
         | Publish { by, .. } | PublishObject { by, .. } | Direct { by, .. } | Edit { by, .. } | Delete { by, .. }
         | React { by, .. } | Block { by, .. } | Describe { by, .. } | EnsureProfile(by) => Some(by),
 
+        Rewritten { message, .. } => requesting_session(message),
+
         // Each read mark names its own user.
         Read(_) => None,
 
@@ -101,10 +104,10 @@ fn requesting_session(command: &Command) -> Option<&SessionEpoch> {
 
         Disconnect { .. } | Ban { .. } | Unban { .. } | Grant { .. } | Revoke { .. } | Post { .. } | Import(_)
         | DeleteEntries { .. } | DeleteTrimmed { .. } | DeleteRoom { .. } | DeleteUser { .. } | DeleteReactions { .. }
-        | RemoveReactions { .. } | ChangeSocket { .. } | Broadcast { .. } => None,
+        | RemoveReactions { .. } | ChangeSocket { .. } | Broadcast { .. } | PostDirect { .. } | SetRoomData { .. } => None,
 
         Started(_) | ColdStarted { .. } | Down { .. } | Removed { .. } | SetLimits(_) | DeclareLimits(_) | ChangeLimits { .. }
         | SetLevel(_) | SetExpected { .. } | TakeDrain { .. } | EndDrain { .. } | Undrain { .. } | ProxyDrained(_) | EndDeploy
-        | Shift { .. } | Compact | DiskFull | Sweep(_) | ForgetMids(_) | Noop => None,
+        | Shift { .. } | Compact | DiskFull | Sweep(_) | ForgetMids(_) | Noop | DeclareWebhook(_) | AckWebhook(_) => None,
     }
 }

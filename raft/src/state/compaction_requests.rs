@@ -28,6 +28,7 @@ impl State {
     pub(super) fn request_compaction(&mut self) -> Result<Reply, Refusal> {
         self.kv.delete(&keys::meta_row_key("uncompacted"));
         self.put_row(keys::meta_row_key("compaction"), &self.position());
+        self.record_compaction_in_outbox();
         Ok(Reply::Done)
     }
 }

@@ -190,7 +190,7 @@ impl State {
             .map(|(order, mid)| (order.to_vec(), decode_state_value_or_panic(&mid)))
     }
 
-    fn is_in_mid_window(&self, at: Stamp) -> bool {
+    pub(super) fn is_in_mid_window(&self, at: Stamp) -> bool {
         at.saturating_add(self.limits.mid_window_ms) >= self.time_of_day_for_expiry(self.limits.mid_window_ms)
     }
 }

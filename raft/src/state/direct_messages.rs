@@ -73,12 +73,29 @@ impl State {
         message: &DirectMessage,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        let DirectMessage { to, name, text, fields, mid } = message;
         let session = self.session_at_epoch(by)?;
-        let (ns, user, content) = (&session.ns, &session.user, MessageContent { text, fields, mid: mid.as_deref() });
-        let scope = recipient_scope(to);
+        self.post_direct_message(&session.ns, &session.user, false, message, effects)
+    }
+
+    /// Adds a message to the conversation of `user` and the recipient, and begins it if there is none.
+    pub(super) fn post_direct_message(
+        &mut self,
+        ns: &Namespace,
+        user: &User,
+        as_server: bool,
+        message: &DirectMessage,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let DirectMessage { to, name, text, fields, mid } = message;
+        let content = MessageContent { text, fields, mid: mid.as_deref() };
+        let (sender, scope) = match as_server {
+            true => (User::SERVER, [user.min(to), user.max(to)].map(recipient_scope).concat()),
+            false => (user.clone(), recipient_scope(to)),
+        };
         let known = self.conversation_of(ns, user, to);
-        if let Some(first) = self.find_message_by_mid(ns, (&scope, known.as_ref().map(Room::as_str)), user, &content)? {
+        if let Some(first) =
+            self.find_message_by_mid(ns, (&scope, known.as_ref().map(Room::as_str)), &sender, &content)?
+        {
             return Ok(Reply::Direct { room: known, position: first.position, at: first.at });
         }
         if self.is_either_user_blocked(ns, user, to) {
@@ -89,7 +106,7 @@ impl State {
             (None, Some(name)) if user != to => self.begin_conversation(ns, name, [user, to])?,
             (None, _) => return Err(Refusal::Forbidden),
         };
-        self.add_message(ns, &room, &scope, user, content, effects)?;
+        self.add_message(ns, &room, &scope, &sender, content, effects)?;
         Ok(Reply::Direct { room: Some(room), position: self.position, at: self.time() })
     }
 
@@ -153,6 +170,7 @@ impl State {
         if let [one, other] = &conversation.users[..] {
             self.delete_conversation_lookup(ns, one, other);
         }
+        self.event_facts.conversations.push((room.clone(), conversation.users));
     }
 
     /// Removes a deleted user from up to `remaining` conversations. Their rooms stay private to the other user.
@@ -169,6 +187,7 @@ impl State {
         for room in rooms {
             let Some(mut conversation) = self.conversation(ns, &room) else { continue };
             conversation.other_user(user).inspect(|other| self.delete_conversation_lookup(ns, user, other));
+            self.event_facts.conversations.push((room.clone(), conversation.users.clone()));
             conversation.users.retain(|each| each != user);
             conversation.guests.retain(|each| each != user);
             self.put_row(keys::per_room_key(Table::Conversations, ns, &room), &conversation);

@@ -95,6 +95,13 @@ impl State {
                 self.remove_reactions(ns, room, *message, filter, effects)
             }
             Command::EnsureProfile(by) => self.ensure_profile(by),
+            Command::DeclareWebhook(subscription) => self.declare_webhook(by.node, subscription.as_ref()),
+            Command::AckWebhook(id) => self.ack_webhook(*id),
+            Command::Rewritten { message, original } => self.publish_rewritten(by, message, original, effects),
+            Command::PostDirect { ns, user, as_server, message } => {
+                self.post_direct_message(ns, user, *as_server, message, effects)
+            }
+            Command::SetRoomData { ns, room, data } => self.set_room_data(ns, room, data.as_deref(), effects),
         }
     }
 }

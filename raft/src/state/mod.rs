@@ -26,6 +26,7 @@ mod blocks;
 mod canonical_names;
 pub mod clock_shifts;
 mod command_cost;
+mod command_events;
 mod compaction_requests;
 mod conversation_activity_cache;
 mod conversation_list;
@@ -54,16 +55,20 @@ mod name_set;
 mod node_incarnations;
 mod oldest_entry_cache;
 mod operator_deletions;
+mod outbox;
 mod page_size;
 mod predecessor_clusters;
 mod presence;
 mod presence_changes;
 mod profile;
+mod push_queries;
 mod reactions;
 pub mod read;
 mod read_marks;
 mod rejoin_rights;
 pub mod replay;
+mod rewritten_messages;
+mod room_data;
 mod room_membership;
 mod session;
 mod session_cache;
@@ -82,6 +87,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 pub use clock_shifts::Shifts;
 pub use command_cost::Growth;
+use command_events::EventFacts;
 use conversation_activity_cache::ActivityCache;
 pub use conversation_visibility::ConversationUser;
 pub use deduplication::{MidRecord, MidSummary};
@@ -99,11 +105,13 @@ pub use name_set::NameSet;
 pub use node_incarnations::Node;
 use oldest_entry_cache::OldestEntryCache;
 pub use operator_deletions::UserEntryScanCursor;
+pub use outbox::Outbox;
 pub use page_size::PageStart;
 pub use predecessor_clusters::Predecessor;
 pub use profile::Profile;
 pub use reactions::EmojiTally;
 pub use read_marks::{StoredReadMark, UNREAD_MAX};
+pub use room_data::RoomData;
 pub use room_membership::{MembershipSpan, MembershipSpans, RoomName, RoomRecord};
 pub use session::Session;
 use session_cache::SessionCache;
@@ -115,7 +123,9 @@ pub use user_events::UserEventLog;
 pub use crate::disk::kv::Cost;
 use crate::{
     codec,
-    command::{Batch, Command, Effect, Incarnation, Limits, NodeId, Position, Refusal, Reply, Stamp, User},
+    command::{
+        Batch, ClusterEvent, Command, Effect, Incarnation, Limits, NodeId, Position, Refusal, Reply, Stamp, User,
+    },
     disk::kv::{KeyBytes, Kv, Scan, ValueBytes},
     error::Error,
     keys,
@@ -140,6 +150,8 @@ pub struct State {
     level: Option<Level>,
     predecessors: Vec<Predecessor>,
     skipped: Vec<Range<Position>>,
+    outbox: Outbox,
+    event_facts: EventFacts,
     session_cache: SessionCache,
     never_left_cache: NeverLeftCache,
     oldest_cache: OldestEntryCache,
@@ -160,6 +172,8 @@ impl Default for State {
             level: None,
             predecessors: Vec::new(),
             skipped: Vec::new(),
+            outbox: Outbox::default(),
+            event_facts: EventFacts::default(),
             session_cache: SessionCache::default(),
             never_left_cache: NeverLeftCache::default(),
             oldest_cache: OldestEntryCache::default(),
@@ -235,6 +249,7 @@ impl State {
         state.level = state.get_row(&keys::meta_row_key("level"));
         state.predecessors = state.get_row(&keys::meta_row_key("predecessors")).unwrap_or_default();
         state.skipped = state.get_row(&keys::meta_row_key("skipped")).unwrap_or_default();
+        state.outbox = state.get_row(&keys::meta_row_key("outbox")).unwrap_or_default();
         state
     }
 
@@ -244,7 +259,17 @@ impl State {
     }
 
     /// The same as [`State::apply`]. `charge` gets the cost of each command that a client has requested, with its user.
-    pub fn apply_and_charge(&mut self, batch: &Batch, mut charge: impl FnMut(User, Cost)) -> BatchOutcome {
+    pub fn apply_and_charge(&mut self, batch: &Batch, charge: impl FnMut(User, Cost)) -> BatchOutcome {
+        self.apply_with_events(batch, charge, &mut Vec::new())
+    }
+
+    /// The same as [`State::apply_and_charge`], and appends the events of the commands to `events`.
+    pub fn apply_with_events(
+        &mut self,
+        batch: &Batch,
+        mut charge: impl FnMut(User, Cost),
+        events: &mut Vec<ClusterEvent>,
+    ) -> BatchOutcome {
         if let Err(skipped) = self.admit_batch(batch) {
             return BatchOutcome::Skipped(skipped);
         }
@@ -254,8 +279,12 @@ impl State {
         let mut applied = Vec::with_capacity(batch.commands.len());
         for command in &batch.commands {
             let (payers, before) = (self.payers(command), self.kv.cost());
-            applied.push(self.apply_command(proposer, command));
+            let result = self.apply_command(proposer, command);
             payers.split(self.kv.cost() - before, &mut charge);
+            let first_event = events.len();
+            self.derive_events(command, &result, events);
+            self.append_to_outbox(&events[first_event..]);
+            applied.push(result);
         }
         self.backfill_user_index();
         self.put_row(keys::meta_row_key("position"), &self.position.clone());
@@ -278,6 +307,7 @@ impl State {
         let reply = self.dispatch_command(proposer, command, &mut effects).unwrap_or_else(Reply::Refused);
         if command.deletes_content() && !matches!(reply, Reply::Refused(_)) {
             self.record_deletion();
+            self.record_deletion_in_outbox();
         }
         self.update_user_index();
         AppliedCommand { position: self.position, at: self.time(), reply, effects }

@@ -18,8 +18,11 @@ use std::collections::BTreeSet;
 
 use super::State;
 use crate::{
-    command::{AwayUser, Effect, Namespace, Position, Refusal, Reply, Room, SessionEpoch, Stamp, User},
+    command::{
+        AwayUser, ClusterEventKind, Effect, Namespace, Position, Refusal, Reply, Room, SessionEpoch, Stamp, User,
+    },
     keys::{self, Table},
+    level,
 };
 
 impl State {
@@ -70,13 +73,17 @@ impl State {
     pub(super) fn set_online(&mut self, ns: &Namespace, user: &User, effects: &mut Vec<Effect>) {
         if !self.is_online(ns, user) {
             self.notify_presence(ns, user, true, None, effects);
+            self.event_facts.presence.push(ClusterEventKind::Online { ns: ns.clone(), user: user.clone() });
         }
         self.put_row(keys::presence_row_key(ns, user), &self.position.clone());
     }
 
     /// Ends the user's presence, if it has not ended before. Its last connection was lost at `lost`, or just now.
     pub(super) fn set_offline(&mut self, ns: &Namespace, user: &User, lost: Option<Stamp>, effects: &mut Vec<Effect>) {
-        if self.kv.delete(&keys::presence_row_key(ns, user)) {
+        if let Some(attached) = self.last_attach_position(ns, user) {
+            self.kv.delete(&keys::presence_row_key(ns, user));
+            let since = self.presence_since(ns, user).unwrap_or(attached);
+            self.event_facts.presence.push(ClusterEventKind::Offline { ns: ns.clone(), user: user.clone(), since });
             let seen = self.record_last_seen(ns, user, lost.unwrap_or(self.clock));
             self.notify_presence(ns, user, false, seen, effects);
         }
@@ -105,6 +112,14 @@ impl State {
             self.record_presence_change(ns, user, effects);
             effects.push(Effect::Presence { ns: ns.clone(), user: user.clone(), rooms, online, seen });
         }
+        if self.cluster_supports(level::PRESENCE_SINCE) {
+            self.put_row(keys::per_user_key(Table::PresenceSince, ns, user), &self.position.clone());
+        }
+    }
+
+    /// Position since which the user is online or offline. `None` if that was before level 12, or never changed.
+    pub(super) fn presence_since(&self, ns: &Namespace, user: &User) -> Option<Position> {
+        self.get_row(&keys::per_user_key(Table::PresenceSince, ns, user))
     }
 
     fn last_attach_position(&self, ns: &Namespace, user: &User) -> Option<Position> {

@@ -55,6 +55,7 @@ impl State {
     pub(super) fn delete_unused_user_rows(&mut self, ns: &Namespace, user: &User) {
         if !self.is_user_known_in_namespace(ns, user) {
             self.kv.delete(&keys::per_user_key(Table::Profiles, ns, user));
+            self.kv.delete(&keys::per_user_key(Table::PresenceSince, ns, user));
             self.delete_presence_change(ns, user);
         }
     }

@@ -94,10 +94,15 @@ impl State {
         self.unread_messages(ns, user, room).take(UNREAD_MAX).count()
     }
 
-    pub(super) fn unread_messages(&self, ns: &Namespace, user: &User, room: &Room) -> impl Iterator<Item = EntryHead> {
+    /// Position after which the messages of a room are unread. It is beyond all messages for a user who is not a member.
+    pub(super) fn unread_floor(&self, ns: &Namespace, user: &User, room: &Room) -> Position {
         // Below level 8, the first message of a direct conversation has the position of both joins.
         let before_join = self.joined_at(ns, user, room).map_or(Position(u64::MAX), |joined| Position(joined.0 - 1));
-        let read = self.read_mark(ns, user, room).unwrap_or_default().max(before_join);
+        self.read_mark(ns, user, room).unwrap_or_default().max(before_join)
+    }
+
+    pub(super) fn unread_messages(&self, ns: &Namespace, user: &User, room: &Room) -> impl Iterator<Item = EntryHead> {
+        let read = self.unread_floor(ns, user, room);
         let above = self.live_ranges(ns, room, read, self.position).into_iter().rev().flat_map(move |(after, upto)| {
             self.entry_heads_before(ns, room, Position(upto.0 + 1)).take_while(move |head| head.position > after)
         });

@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{MemberNotice, MembershipSpan, MembershipSpans, Session, SilencedRange, State, StoredReadMark};
+use super::{MemberNotice, MembershipSpan, MembershipSpans, RoomData, Session, SilencedRange, State, StoredReadMark};
 use crate::{
     command::{Broadcast, MessageChange, Namespace, Position, Room, RoomEntry, UserChange, UserEvent},
     keys::Table,
@@ -54,6 +54,8 @@ pub struct ReplayNotices {
     /// Events of the session's user. [`Replay::entries`] may have the same joins and leaves.
     pub user_events: Vec<UserEvent>,
     pub members: Vec<(Position, Room, MemberNotice)>,
+    /// Data that has changed, of the rooms in which the session still receives.
+    pub room_data: Vec<(Room, RoomData)>,
 }
 
 /// Reason for which a replay is refused.
@@ -111,7 +113,12 @@ impl State {
         user_events.retain(|event| event.position <= seam);
         let last_ranges = received.iter().filter_map(|(room, ranges)| Some((room, ranges.last()?)));
         let current = last_ranges.filter(|(_, (_, upto))| *upto == seam).map(|(room, (from, _))| (room, *from));
-        Ok((replay, ReplayNotices { user_events, members: self.member_notices(session, current, seam, with_receipts) }))
+        let room_data = current.clone().filter_map(|(room, since)| {
+            let data = self.room_data(&session.ns, room);
+            (since < data.changed && data.changed <= seam).then(|| (room.clone(), data))
+        });
+        let (room_data, members) = (room_data.collect(), self.member_notices(session, current, seam, with_receipts));
+        Ok((replay, ReplayNotices { user_events, members, room_data }))
     }
 
     /// Lowest offset from which a room's member events can be replayed; `None` if it has no list of them.

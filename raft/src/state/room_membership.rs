@@ -257,7 +257,7 @@ impl State {
             return self.put_row(keys::room_row_key(ns, room), record);
         }
         let changes = self.room_change_counts(ns, room).unwrap_or_default();
-        if changes.deletions > 0 {
+        if changes.deletions > 0 || self.room_data(ns, room).json.is_some() {
             return self.put_row(keys::room_row_key(ns, room), record);
         }
         self.delete_room_records(ns, room);
@@ -269,7 +269,9 @@ impl State {
 
     /// Deletes the records of a room whose lists are empty.
     pub(super) fn delete_room_records(&mut self, ns: &Namespace, room: &Room) {
-        for table in [Table::Rooms, Table::MemberEventCounts, Table::RoomChanges, Table::DeletedMemberEvents] {
+        for table in
+            [Table::Rooms, Table::MemberEventCounts, Table::RoomChanges, Table::DeletedMemberEvents, Table::RoomData]
+        {
             self.kv.delete(&keys::per_room_key(table, ns, room));
         }
         for table in [Table::History, Table::MemberEvents, Table::Deletions] {

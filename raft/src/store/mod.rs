@@ -2,6 +2,7 @@
 
 mod cluster_join;
 mod compaction;
+mod events;
 mod gauges;
 pub(crate) mod node_files;
 mod on_demand_snapshot;
@@ -568,6 +569,7 @@ impl Store {
                 Ok(Err(e)) => tracing::error!("Raft did not stop cleanly: {e}"),
                 Err(_) => tracing::error!("Raft did not stop cleanly: its shutdown has panicked"),
             }
+            self.save_events().await;
             // openraft drops the state machine in the background, and the last checkpoint is written then.
             let gone = self.0.machine_dropped.lock().take();
             if let Some(gone) = gone

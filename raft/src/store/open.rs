@@ -135,6 +135,7 @@ impl StartedRaftParts {
             StateMachine::open(node, levels, checkpoints, found, snapshots.clone(), proposals.clone(), feed, stop);
         let (machine, machine_dropped) = machine?;
         let (replica, health) = (machine.replica(), machine.health());
+        replica.events.load(&config.data, replica.read(|state| state.hash()))?;
         log.protect_committed();
         replica.refuse_gaps();
         let network = PeerClientFactory::new(local.clone());
@@ -143,6 +144,7 @@ impl StartedRaftParts {
         let leader_contact = LeaderContact::default();
         let consensus = RaftHandle::new(raft.clone(), leader_contact.clone(), node, space, log.clone());
         local.set_cluster_view(PeerClusterView { replica: replica.clone(), consensus: consensus.clone() });
+        super::events::set_leader_lookup(&replica, &consensus);
         raft.run();
         Ok(Self {
             local,

@@ -3,6 +3,7 @@
 
 mod access;
 mod app_sockets;
+mod backend;
 mod batch_fencing;
 mod cost;
 mod direct_messages;

@@ -4,6 +4,7 @@ use std::{fmt::Display, panic::AssertUnwindSafe, sync::Arc};
 
 use futures_util::future::{BoxFuture, FutureExt};
 use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
 use socketioxide::{
     ParserError,
     handler::{FromMessageParts, Value},
@@ -36,6 +37,16 @@ impl Event {
         let parts = self.data.as_str().and_then(|json| serde_json::from_str::<Vec<_>>(json).ok());
         parts.into_iter().flatten().skip(1).collect()
     }
+
+    /// Replaces the first argument, or adds it. The others stay as the client wrote them.
+    pub(super) fn replace_payload(&mut self, payload: &serde_json::Value) -> Result<(), String> {
+        let unchangeable = || "the server could not change this event".to_owned();
+        let Value::Str(json, _) = &mut self.data else { return Err(unchangeable()) };
+        let parts: Vec<&RawValue> = serde_json::from_str(json).map_err(|_| unchangeable())?;
+        let others: String = parts.iter().skip(2).flat_map(|part| [",", part.get()]).collect();
+        *json = format!("[{},{payload}{others}]", parts.first().ok_or_else(unchangeable)?).into();
+        Ok(())
+    }
 }
 
 impl FromMessageParts<PeerAdapter> for Event {
@@ -51,9 +62,18 @@ impl FromMessageParts<PeerAdapter> for Event {
     }
 }
 
-type MiddlewareFuture = BoxFuture<'static, Result<(), String>>;
+/// The decision of a [middleware](crate::Handlers::middleware_with_verdict) about an event that it does not refuse.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Verdict {
+    Allowed,
+    /// The event continues with this value as its first argument.
+    Changed(serde_json::Value),
+}
 
-/// Accepts an event, or refuses it with a reason.
+type MiddlewareFuture = BoxFuture<'static, Result<Verdict, String>>;
+
+/// Allows or changes an event, or refuses it with a reason.
 #[derive(Clone)]
 pub struct Middleware(Arc<dyn Fn(Arc<Socket<PeerAdapter>>, Event) -> MiddlewareFuture + Send + Sync>);
 
@@ -61,7 +81,7 @@ impl Middleware {
     pub fn new<F, Fut, E>(check: F) -> Self
     where
         F: Fn(Arc<Socket<PeerAdapter>>, Event) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Result<(), E>> + Send + 'static,
+        Fut: Future<Output = Result<Verdict, E>> + Send + 'static,
         E: Display,
     {
         Self(Arc::new(move |socket, event| {
@@ -71,7 +91,7 @@ impl Middleware {
 
     /// # Errors
     /// Returns the reason why the event is refused.
-    pub async fn check_event(&self, socket: Arc<Socket<PeerAdapter>>, event: Event) -> Result<(), String> {
+    pub async fn check_event(&self, socket: Arc<Socket<PeerAdapter>>, event: Event) -> Result<Verdict, String> {
         // A panic refuses the event. The panic hook has reported it.
         let checked = AssertUnwindSafe(async { (self.0)(socket, event).await }).catch_unwind().await;
         checked.unwrap_or_else(|_| Err("the server could not check this event".to_owned()))

@@ -25,7 +25,10 @@ use socketioxide_core::adapter::Room;
 use tokio::sync::Notify;
 
 use super::{
-    HandlerFuture, NamespaceHandlers, admission_check::HandshakeAuth, middleware::Event, start_handler_eagerly,
+    HandlerFuture, NamespaceHandlers,
+    admission_check::HandshakeAuth,
+    middleware::{Event, Verdict},
+    start_handler_eagerly,
 };
 use crate::{
     chat::{
@@ -203,15 +206,23 @@ impl SocketHandlers {
         }
     }
 
-    /// Runs the application's middleware on an event.
+    /// Runs the application's middleware on an event. Returns its new data if a middleware has changed it.
     ///
     /// # Errors
     /// The reason why the event is refused.
-    pub async fn run_middleware(&self, socket: &Arc<Socket<PeerAdapter>>, event: Event) -> Result<(), String> {
+    pub async fn run_middleware(
+        &self,
+        socket: &Arc<Socket<PeerAdapter>>,
+        mut event: Event,
+    ) -> Result<Option<Value>, String> {
+        let mut is_changed = false;
         for middleware in &self.of.middleware {
-            middleware.check_event(socket.clone(), event.clone()).await?;
+            if let Verdict::Changed(payload) = middleware.check_event(socket.clone(), event.clone()).await? {
+                event.replace_payload(&payload)?;
+                is_changed = true;
+            }
         }
-        Ok(())
+        Ok(is_changed.then_some(event.data))
     }
 
     /// Saves the rooms of a socket that is about to leave them.

@@ -54,6 +54,9 @@ impl Chat {
         for (room, mark) in marks.iter().filter(|(room, _)| may_read(room)) {
             events.push((mark.position, self.encoder.encode_read_mark(room, mark.position, mark.message)));
         }
+        for (room, data) in notices.room_data.iter().filter(|(room, _)| may_read(room)) {
+            events.push((data.changed, self.encoder.encode_room_data(room, data.changed, data.json.as_deref())));
+        }
         events.extend(broadcasts.iter().map(|(at, event)| (*at, self.encoder.encode_broadcast(*at, event))));
         events.extend(
             last_notice.max(*skipped).filter(|_| client.recovery).map(|at| (at, self.encoder.encode_offset_only(at))),

@@ -38,10 +38,21 @@ pub async fn wait_for_handlers_and_acks(transport: &Transport) {
     }
 }
 
+/// Waits for the application's handlers, and then for its backend, before a transport is closed. A client that always has an
+/// event at the backend gets no further one started.
+pub async fn finish_app_work(transport: &Transport) {
+    const IDLE_HOOKS_TIMEOUT: Duration = Duration::from_secs(1);
+    wait_for_handlers_and_acks(transport).await;
+    let work = transport.app_work();
+    _ = timeout(IDLE_HOOKS_TIMEOUT, work.hooks.wait_until_idle()).await;
+    work.mark_closing();
+    work.hooks.wait_for_current_jobs().await;
+}
+
 /// Closes one transport after its application handlers have returned, or at the deadline. Handlers that still run then
 /// continue without their client.
 pub async fn close_after_handlers(transport: Transport, seats: Vec<Arc<Seat>>, deadline: Instant) {
-    _ = timeout_at(deadline, wait_for_handlers_and_acks(&transport)).await;
+    _ = timeout_at(deadline, finish_app_work(&transport)).await;
     flush_and_close_transport(transport, seats).await;
 }
 

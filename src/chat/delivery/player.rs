@@ -19,7 +19,7 @@ mod backpressure;
 use std::{sync::Arc, time::Duration};
 
 use moim_raft::{
-    NodeId, Play, Ticket,
+    Play, Ticket,
     command::{Effect, Position},
     state::AppliedCommand,
 };
@@ -30,7 +30,7 @@ use tokio::{
 
 use self::backpressure::BackpressureBudget;
 use super::seats::{FanoutWriter, Seats};
-use crate::observe::{events::ClusterEventBuffer, session_attach_history::SessionAttachHistory};
+use crate::observe::session_attach_history::SessionAttachHistory;
 
 /// Maximum time that seats hold events before they are flushed.
 const SEAT_FLUSH_DELAY: Duration = Duration::from_millis(25);
@@ -39,16 +39,14 @@ const SEAT_FLUSH_DELAY: Duration = Duration::from_millis(25);
 #[derive(Default)]
 pub struct PlayObservers {
     pub report: SessionAttachHistory,
-    pub events: ClusterEventBuffer,
 }
 
-/// Plays everything from the feed until the store closes it, or up to the position that `last` returns. `leader` finds
-/// the leader of a term. Returns the position up to which everything was played, and nothing after it.
+/// Plays everything from the feed until the store closes it, or up to the position that `last` returns.
+/// Returns the position up to which everything was played, and nothing after it.
 pub async fn play(
     mut feed: mpsc::Receiver<Play>,
     seats: Arc<Seats>,
     observers: &PlayObservers,
-    leader: impl Fn(u64) -> Option<NodeId>,
     last: impl Future<Output = Position>,
 ) -> Position {
     let (mut budget, mut fanout, mut due) = (BackpressureBudget::new(Instant::now()), FanoutWriter::default(), None);
@@ -82,9 +80,8 @@ pub async fn play(
                     budget.wait_for_seat_capacity(&std::mem::take(&mut fanout.half_full)).await;
                 }
             }
-            Some(Play::Led(term)) => observers.events.record_leader_change(term, leader(term)),
+            Some(Play::Led(_)) => {}
             Some(Play::Installed) => {
-                observers.events.clear();
                 tracing::warn!("a snapshot replaced this node's state. All clients are disconnected, and recover");
                 seats.evict_all();
             }
@@ -117,7 +114,6 @@ fn play_command(
     ticket: Ticket,
     fanout: &mut FanoutWriter,
 ) {
-    observers.events.record_effects(&applied);
     let is_message = |effect: &Effect| matches!(effect, Effect::Entry { entry, .. } if entry.what.message().is_some());
     if !applied.effects.iter().all(is_message) {
         fanout.flush_messages();

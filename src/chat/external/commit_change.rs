@@ -94,7 +94,7 @@ impl Chat {
         self.metrics.count_if_new_message(&applied);
         message_trace::trace_message_acked(&applied, by, arrived_at);
         match applied.reply {
-            Reply::Published { position, at } => Ok((position, at)),
+            Reply::Published { position, at } | Reply::Direct { position, at, .. } => Ok((position, at)),
             other => Err(ExternalChangeError::Unavailable(format!("the log gave an unexpected reply: {other:?}"))),
         }
     }

@@ -4,6 +4,8 @@
 //! the request names it. A client that can recover never gets a string as the last argument, because it would take that
 //! for its offset: a `null` follows it there.
 
+use std::collections::HashSet;
+
 use futures_util::future::join_all;
 use moim_raft::{
     NodeId,
@@ -54,6 +56,9 @@ pub struct EmitRequest {
     /// Every socket of the namespace. Left out if false, so that a node of an earlier version reads the other requests.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     all: bool,
+    /// Sockets that do not get the event. A node of an earlier version refuses a request with this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    except: Option<EmitExceptions>,
     #[schemars(length(min = 1))]
     event: String,
     /// Arguments: any JSON, sent on unchanged.
@@ -62,6 +67,20 @@ pub struct EmitRequest {
     /// If true, a busy socket may miss the event. Otherwise the event waits in the socket's queue.
     #[serde(default)]
     volatile: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, expecting = "an object with rooms, users or sids")]
+#[schemars(rename = "Except")]
+struct EmitExceptions {
+    #[serde(deserialize_with = "names::deserialize_rooms")]
+    #[schemars(with = "Vec<UncheckedName>", length(max = EMIT_TARGETS_MAX))]
+    rooms: Vec<Room>,
+    #[serde(deserialize_with = "names::deserialize_users")]
+    #[schemars(with = "Vec<UncheckedName>", length(max = EMIT_TARGETS_MAX))]
+    users: Vec<User>,
+    #[schemars(length(max = EMIT_TARGETS_MAX))]
+    sids: Vec<Sid>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -77,13 +96,13 @@ impl EmitRequest {
     /// An event for all sockets of a user. The arguments are JSON.
     pub fn to_user(ns: Namespace, user: User, event: String, args: Vec<Box<RawValue>>) -> Self {
         let (rooms, sids) = (Vec::new(), Vec::new());
-        Self { ns, rooms, users: vec![user], sids, all: false, event, args, volatile: false }
+        Self { ns, rooms, users: vec![user], sids, all: false, except: None, event, args, volatile: false }
     }
 
     /// An event for all sockets that receive in a room.
     pub fn to_room(ns: Namespace, room: Room, event: String, args: Vec<Box<RawValue>>) -> Self {
         let (users, sids) = (Vec::new(), Vec::new());
-        Self { ns, rooms: vec![room], users, sids, all: false, event, args, volatile: false }
+        Self { ns, rooms: vec![room], users, sids, all: false, except: None, event, args, volatile: false }
     }
 
     pub fn ns(&self) -> &Namespace {
@@ -110,6 +129,11 @@ impl EmitRequest {
                 )));
             }
         }
+        if self.except.as_ref().is_some_and(|it| it.rooms.len() + it.users.len() + it.sids.len() > EMIT_TARGETS_MAX) {
+            return Err(ChatRefusal::invalid_request(format!(
+                "except has at most {EMIT_TARGETS_MAX} rooms, users and sids"
+            )));
+        }
         match &*self.event {
             "" => Err(ChatRefusal::invalid_request("event is empty: give the name that clients listen to")),
             taken if reserved_names::is_server_only_event(taken) => {
@@ -122,8 +146,11 @@ impl EmitRequest {
     /// Sends the event to the named sockets of all nodes.
     pub async fn send(mut self, chat: &Chat) -> Result<EmitResponse, ChatRefusal> {
         self.check()?;
-        self.rooms = self.rooms.into_iter().map(|room| chat.canonical_room(&self.ns, room)).collect();
-        self.users = self.users.into_iter().map(|user| chat.canonical_user_in(&self.ns, user)).collect();
+        let excepted = self.except.as_mut().map(|it| (&mut it.rooms, &mut it.users));
+        for (rooms, users) in excepted.into_iter().chain([(&mut self.rooms, &mut self.users)]) {
+            rooms.iter_mut().for_each(|room| *room = chat.canonical_room(&self.ns, room.clone()));
+            users.iter_mut().for_each(|user| *user = chat.canonical_user_in(&self.ns, user.clone()));
+        }
         // A node of an earlier version forwards the arguments as they are.
         if !chat.store.cluster_supports(level::OFFSET_RESTORE) && self.encode_event().with_trailing_null().is_some() {
             self.args.push(server_events::to_raw_json(&()));
@@ -160,10 +187,15 @@ impl EmitRequest {
 
     /// Sends the event to the named sockets of this node, and returns their number.
     pub fn send_locally(self, chat: &Chat) -> usize {
-        let seats: Vec<_> = match self.all {
+        let mut seats: Vec<_> = match self.all {
             true => chat.seats.all().into_iter().filter(|seat| seat.ns == self.ns).collect(),
             false => chat.seats.by_rooms_users_or_sids(&self.ns, &self.rooms, &self.users, &self.sids),
         };
+        if let Some(EmitExceptions { rooms, users, sids }) = &self.except {
+            let excepted = chat.seats.by_rooms_users_or_sids(&self.ns, rooms, users, sids);
+            let excepted: HashSet<&Sid> = excepted.iter().map(|seat| &seat.holder.sid).collect();
+            seats.retain(|seat| !excepted.contains(&seat.holder.sid));
+        }
         let plain = self.encode_event();
         let event = EventEncodings { with_offset: plain.with_trailing_null().unwrap_or_else(|| plain.clone()), plain };
         for seat in &seats {

@@ -3,8 +3,12 @@
 use moim_raft::command::{Command, MID_CHARS_MAX, Namespace, Room, User};
 
 use crate::{
-    chat::wire::{payload, payload::IncomingMessage, refusal::ChatRefusal},
-    json::{JSON_TOO_DEEP_MESSAGE, RawJsonObject, is_nested_too_deep},
+    chat::wire::{
+        payload,
+        payload::{IncomingMessage, parse_custom_fields},
+        refusal::ChatRefusal,
+    },
+    json::RawJsonObject,
 };
 
 /// A message to be posted.
@@ -24,9 +28,7 @@ impl ExternalMessage<'_> {
     /// Validates the message by the same rules as a client's, and builds the command that posts it.
     pub fn into_command(self, bytes_max: usize) -> Result<Command, ChatRefusal> {
         let Self { ns, room, user, text, fields, mid } = self;
-        if mid.as_ref().is_some_and(|mid| !(1..=MID_CHARS_MAX).contains(&mid.chars().count())) {
-            return Err(ChatRefusal::invalid_request(format!("mid has 1 to {MID_CHARS_MAX} characters")));
-        }
+        let mid = checked_mid(mid)?;
         let fields = fields.map_or(Ok(String::new()), parse_custom_fields)?;
         checked_post_command(ns, room, user, IncomingMessage { text: text.to_owned(), fields, mid }, bytes_max)
     }
@@ -62,8 +64,15 @@ fn checked_post_command(
     message: IncomingMessage,
     bytes_max: usize,
 ) -> Result<Command, ChatRefusal> {
-    let IncomingMessage { text, fields, mid } = check_size_and_depth(message, bytes_max)?;
+    let IncomingMessage { text, fields, mid } = message.check_size_and_depth(bytes_max)?;
     Ok(Command::Post { ns, room, user, text, fields, mid })
+}
+
+pub(crate) fn checked_mid(mid: Option<String>) -> Result<Option<String>, ChatRefusal> {
+    match mid.as_ref().is_none_or(|mid| (1..=MID_CHARS_MAX).contains(&mid.chars().count())) {
+        true => Ok(mid),
+        false => Err(ChatRefusal::invalid_request(format!("mid has 1 to {MID_CHARS_MAX} characters"))),
+    }
 }
 
 /// Validates a text and an object of fields by the same rules as a client's.
@@ -73,27 +82,7 @@ pub(crate) fn checked_content(
     bytes_max: usize,
 ) -> Result<IncomingMessage, ChatRefusal> {
     let fields = fields.map_or(Ok(String::new()), parse_custom_fields)?;
-    check_size_and_depth(IncomingMessage { text, fields, mid: None }, bytes_max)
-}
-
-fn check_size_and_depth(message: IncomingMessage, bytes_max: usize) -> Result<IncomingMessage, ChatRefusal> {
-    let message = message.check_size(bytes_max)?;
-    if [&message.text, &message.fields].into_iter().any(|json| is_nested_too_deep(json)) {
-        return Err(ChatRefusal::invalid_request(JSON_TOO_DEEP_MESSAGE));
-    }
-    Ok(message)
-}
-
-/// The members of an object, as JSON without its braces.
-fn parse_custom_fields(json: &str) -> Result<String, ChatRefusal> {
-    let object = RawJsonObject::read(json)
-        .ok_or_else(|| ChatRefusal::invalid_request("fields is an object, such as { \"type\": \"note\" }"))?;
-    match object.members().find(|(name, _)| payload::is_reserved_field(name)) {
-        Some((name, _)) => {
-            Err(ChatRefusal::invalid_request(format!("fields cannot have {name:?}: the server writes it")))
-        }
-        None => Ok(payload::join_json_members(object.members())),
-    }
+    IncomingMessage { text, fields, mid: None }.check_size_and_depth(bytes_max)
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use moim_raft::{
     Store,
     command::{Namespace, Position, Refusal, Reply, Room, User},
 };
+use serde::Serialize;
 use serde_json::{json, value::RawValue};
 
 use crate::chat::{
@@ -17,8 +18,21 @@ use crate::chat::{
 /// Maximum number of members that the ack of a `join` names.
 const JOIN_ACK_MEMBERS_MAX: usize = 100;
 
+/// The fields of the ack of `join`. One for a single session has no members.
+#[derive(Serialize)]
+struct JoinAck<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    count: Option<u64>,
+    room: &'a Room,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    users: Option<Vec<User>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    data: Option<Box<RawValue>>,
+}
+
 /// The part of a command that its ack repeats.
 pub enum AckEchoedFields {
+    JoinedRoom(Room),
     Room(Room),
     Message(Position),
     User(User),
@@ -43,12 +57,17 @@ impl AckEchoedFields {
             }
             (Reply::Done, Self::Message(id)) => server_events::ok_ack(&json!({ "id": id.to_string() })),
             (Reply::Done, Self::User(user)) => server_events::ok_ack(&json!({ "user": user })),
-            (Reply::Joined { count }, Self::Room(room)) => {
+            (Reply::Joined { .. } | Reply::Done, Self::JoinedRoom(room)) => {
                 // The members are read from the current state, which may be newer than this join. Later changes to the
                 // room are played after this ack. So the client may get `joined` for a user whom it knows already, or
                 // `left` for a user whom it does not know.
-                let users = budget.read_state(store, |state| state.members(ns, room, None, JOIN_ACK_MEMBERS_MAX));
-                server_events::ok_ack(&json!({ "room": room, "count": count, "users": users }))
+                let count = if let Reply::Joined { count } = reply { Some(*count) } else { None };
+                server_events::ok_ack(&budget.read_state(store, |state| JoinAck {
+                    count,
+                    room,
+                    users: count.map(|_| state.members(ns, room, None, JOIN_ACK_MEMBERS_MAX)),
+                    data: server_events::room_data_json(state, ns, room),
+                }))
             }
             (Reply::Published { position: id, at } | Reply::Edited { message: id, at }, _) => {
                 server_events::ok_ack(&json!({ "id": id.to_string(), "at": at }))

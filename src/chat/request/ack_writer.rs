@@ -53,12 +53,23 @@ impl AckWriter {
     /// Refuses an event that was not queued, because the queue is full or the client sends too fast. Such an event has
     /// no ack slot, so its ack does not wait for earlier ones.
     pub fn reject_rate_limited(&self, event: &str, ack: AckHandle) {
-        let body = self.report_refusal(event, &ack, &RATE_LIMITED_REFUSAL);
+        self.reject(event, ack, &RATE_LIMITED_REFUSAL);
+    }
+
+    /// The same as [`AckWriter::reject_rate_limited`], for any reason.
+    pub fn reject(&self, event: &str, ack: AckHandle, refused: &ChatRefusal) {
+        let body = self.report_refusal(event, &ack, refused);
         // An error means that the seat is gone, so nobody waits for the ack.
         _ = self.seat.write_ack(ack, body);
     }
 
-    fn report_refusal(&self, event: &str, ack: &AckHandle, refused: &ChatRefusal) -> Box<RawValue> {
+    /// Returns the ack for a refusal, and sends `moim:error` if the client has requested none.
+    pub fn report_refusal(
+        &self,
+        event: &str,
+        ack: &AckHandle,
+        refused: &ChatRefusal<impl AsRef<str>>,
+    ) -> Box<RawValue> {
         // The refusal of a `moim:error` event is not reported: a client that sends back every event would cause an
         // endless loop.
         if !ack.is_requested() && event != server_events::ERROR_EVENT && self.may_send_error() {

@@ -54,7 +54,7 @@ impl AppHandlerEvent {
         ClientEvent::new(&self.socket, Value::Str("".into(), None), self.id).ack
     }
 
-    fn name(&self) -> String {
+    pub(super) fn name(&self) -> String {
         match &self.data {
             Value::Str(text, _) => event_name_and_payload(&event_name_escapes::strip_event_name_mark(text)).0,
             Value::Bytes(_) => String::new(),
@@ -127,7 +127,7 @@ fn start_app_event_handlers(
 impl EventWorker {
     /// Dispatches an event to the application's handlers, or to the chat if there are none. Returns `Break` if the
     /// client's token expired while the event waited for its handler.
-    pub(crate) async fn dispatch_app_event(&mut self, call: AppHandlerEvent) -> ControlFlow<()> {
+    pub(crate) async fn dispatch_app_event(&mut self, mut call: AppHandlerEvent) -> ControlFlow<()> {
         let (Some(app), Some(transport)) = (self.app.clone(), self.seat.transport()) else {
             return ControlFlow::Continue(());
         };
@@ -137,12 +137,16 @@ impl EventWorker {
             () = self.wait_for_token_expiry() => return ControlFlow::Break(()),
             handlers = app.event_handlers(&name) => handlers,
         };
-        let event = || middleware::Event { name: name.clone(), data: call.data.clone() };
-        if !app.of.middleware.is_empty()
-            && let Err(why) = app.run_middleware(&call.socket, event()).await
-        {
-            self.send_ack(&name, call.ack_handle(), Err(ChatRefusal::by_app_middleware(why))).await;
-            return ControlFlow::Continue(());
+        let mut original = None;
+        if !app.of.middleware.is_empty() {
+            let event = middleware::Event { name: name.clone(), data: call.data.clone() };
+            match app.run_middleware(&call.socket, event).await {
+                Ok(changed) => original = changed.map(|data| std::mem::replace(&mut call.data, data)),
+                Err(why) => {
+                    self.send_ack(&name, call.ack_handle(), Err(ChatRefusal::by_app_middleware(why))).await;
+                    return ControlFlow::Continue(());
+                }
+            }
         }
         if !handlers.is_empty() {
             let ack = call.ack_handle();
@@ -150,7 +154,8 @@ impl EventWorker {
                 self.send_ack(&name, ack, Err(refused)).await;
             }
         } else if transport.admit_event() {
-            self.process_event(call.into_client_event()).await;
+            let original = original.as_ref().and_then(Value::as_str).map(|json| &**json);
+            self.process_event(call.into_client_event(), original).await;
         } else {
             self.acks.reject_rate_limited(&name, call.into_client_event().ack);
         }

@@ -36,9 +36,15 @@ enum AcceptedEventAction {
 }
 
 impl EventWorker {
-    /// Processes an event that has passed the checks of its kind.
+    /// Processes an event that has passed the checks of its kind. `original` has the hashes of a message that a middleware has changed.
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
-    pub(super) async fn dispatch_by_kind(&mut self, kind: EventKind, payload: &EventPayload<'_>, ack: AckHandle) {
+    pub(super) async fn dispatch_by_kind(
+        &mut self,
+        kind: EventKind,
+        payload: &EventPayload<'_>,
+        original: Option<Vec<u64>>,
+        ack: AckHandle,
+    ) {
         let name = payload.event_name();
         let action = match kind {
             EventKind::Join => self.join(payload),
@@ -61,7 +67,11 @@ impl EventWorker {
             EventKind::Receipts => Ok(AcceptedEventAction::Query(QueryKind::Receipts)),
             EventKind::Reactions => Ok(AcceptedEventAction::Query(QueryKind::Reactions)),
         };
+        let may_be_changed = original.is_some() || self.chat.hooks.as_ref().is_some_and(|hooks| hooks.checks(name));
         match action {
+            Ok(AcceptedEventAction::Propose(command, subject)) if may_be_changed => {
+                Box::pin(self.check_and_propose(command, original, subject, name, ack)).await
+            }
             Ok(AcceptedEventAction::Propose(command, subject)) => {
                 self.propose(command, subject, name.to_owned(), ack).await
             }
@@ -74,9 +84,20 @@ impl EventWorker {
         }
     }
 
+    /// The hashes by which a retry of this payload is recognised, if it is a valid message.
+    pub(super) fn mid_hashes(&self, payload: &EventPayload) -> Option<Vec<u64>> {
+        let action = match payload.kind()? {
+            EventKind::Message => self.publish_message(payload),
+            EventKind::DirectMessage => self.send_direct_message(payload),
+            _ => return None,
+        };
+        let Ok(AcceptedEventAction::Propose(command, _)) = action else { return None };
+        Some(self.read_state(|state| state.mid_hashes(&command)))
+    }
+
     fn join(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let (by, room) = (self.seat.holder.clone(), payload.room()?);
-        let subject = AckEchoedFields::Room(room.clone());
+        let subject = AckEchoedFields::JoinedRoom(room.clone());
         let command = match self.is_session_only(payload)? {
             true => Command::Enter { by, room },
             // The log decides, because an earlier `leave` of this client may end the grant that allows this join.

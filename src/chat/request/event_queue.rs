@@ -20,10 +20,11 @@ use super::{
     EventWorker,
     ack_writer::AckWriter,
     app_event::{AppHandlerEvent, SocketEnd},
+    backend_hooks::{HookJob, HookState},
 };
 use crate::{
     auth::Rights,
-    chat::{Chat, app::SocketHandlers, delivery::seat::Seat},
+    chat::{Chat, app::SocketHandlers, delivery::seat::Seat, wire::refusal::CONNECTION_CLOSING},
     client::Transport,
     json,
     socketio::{AckHandle, PeerAdapter, SocketRef, socket_disconnect},
@@ -71,9 +72,9 @@ pub fn event_name_and_payload(json: &str) -> (String, Option<&str>) {
 
 /// A job in the queue. Its data is boxed, because the queue of an idle socket reserves memory for 32 jobs.
 enum EventQueueItem {
-    Event(Box<ClientEvent>),
+    Event(Box<(ClientEvent, Option<HookJob>)>),
     /// An event that may have an application handler.
-    AppEvent(Box<AppHandlerEvent>),
+    AppEvent(Box<(AppHandlerEvent, Option<HookJob>)>),
     /// The end of the session, because the client or a handler has called `disconnect()`.
     Close,
     /// The end of a socket for which the application may have a disconnect handler. Always the last job.
@@ -93,10 +94,19 @@ pub fn register_socket_handlers(
     let acks = Arc::new(AckWriter::new(seat.clone()));
     let app = (!chat.team.is_empty()).then(|| SocketHandlers::new(socket, chat, &seat, transport));
     let budget = chat.budget_of(&seat.user);
-    let worker =
-        EventWorker { chat: chat.clone(), seat: seat.clone(), acks: acks.clone(), budget, rights, app: app.clone() };
+    let hook_state = HookState::new(transport.client_address().ip());
+    let worker = EventWorker {
+        chat: chat.clone(),
+        seat: seat.clone(),
+        acks: acks.clone(),
+        budget,
+        rights,
+        app: app.clone(),
+        hook_state,
+    };
     chat.tasks.spawn(run_event_worker(worker, jobs, transport.clone()));
     socket.on_fallback(EventQueue {
+        chat: chat.clone(),
         transport: transport.clone(),
         seat: seat.clone(),
         queue: queue.clone(),
@@ -125,15 +135,17 @@ async fn run_event_worker(mut worker: EventWorker, mut jobs: mpsc::Receiver<Even
         };
         match job {
             None => return,
-            Some(EventQueueItem::Close) => worker.chat.end_session(worker.seat.holder.clone()),
-            Some(EventQueueItem::Event(event)) => {
-                let size = event.size();
-                Box::pin(worker.process_event(*event)).await;
+            Some(EventQueueItem::Close) => Box::pin(worker.end_session()).await,
+            Some(EventQueueItem::Event(item)) => {
+                let size = item.0.size();
+                worker.hook_state.begin_event(item.1.as_ref());
+                Box::pin(worker.process_event(item.0, None)).await;
                 finish_event(size);
             }
-            Some(EventQueueItem::AppEvent(call)) => {
-                let size = call.bytes();
-                let next = Box::pin(worker.dispatch_app_event(*call)).await;
+            Some(EventQueueItem::AppEvent(item)) => {
+                let size = item.0.bytes();
+                worker.hook_state.begin_event(item.1.as_ref());
+                let next = Box::pin(worker.dispatch_app_event(item.0)).await;
                 finish_event(size);
                 if next.is_break() {
                     break;
@@ -154,6 +166,7 @@ async fn run_event_worker(mut worker: EventWorker, mut jobs: mpsc::Receiver<Even
 
 /// The handler of a socket's events.
 struct EventQueue {
+    chat: Chat,
     transport: Transport,
     seat: Arc<Seat>,
     queue: mpsc::Sender<EventQueueItem>,
@@ -164,21 +177,27 @@ struct EventQueue {
 
 impl MessageHandler<PeerAdapter, EventQueue> for EventQueue {
     fn call(&self, socket: Arc<Socket<PeerAdapter>>, data: Value, id: Option<i64>) {
+        // The application gets no event whose ack could no longer be written, so that the client can retry it.
+        let is_too_late = || id.is_some() && self.transport.app_work().is_closing();
         if let Some(app) = &self.app {
-            // An event whose ack could no longer be written is not started, so that the client can retry it.
-            if id.is_none() || !self.transport.app_work().is_closing() {
-                self.queue_app_event(AppHandlerEvent { socket, data, id, jobs: app.begin_job() });
-            }
-            return;
+            return match is_too_late() {
+                true => self.reject_late_event(ClientEvent::new(&socket, data, id)),
+                false => self.queue_app_event(AppHandlerEvent { socket, data, id, jobs: app.begin_job() }),
+            };
         }
         let event = ClientEvent::new(&socket, data, id);
+        let job = HookJob::begin(&self.chat, &self.transport, || event_name_and_payload(&event.json).0);
+        if job.is_some() && is_too_late() {
+            drop(job);
+            return self.reject_late_event(event);
+        }
         if self.seat.begin_event(event.size()) > EVENT_QUEUE_BYTES_MAX || !self.transport.admit_event() {
             return self.reject_event(event);
         }
-        if let Err(TrySendError::Full(EventQueueItem::Event(event))) =
-            self.queue.try_send(EventQueueItem::Event(Box::new(event)))
+        if let Err(TrySendError::Full(EventQueueItem::Event(item))) =
+            self.queue.try_send(EventQueueItem::Event(Box::new((event, job))))
         {
-            self.reject_event(*event);
+            self.reject_event(item.0);
         }
     }
 }
@@ -188,14 +207,22 @@ impl EventQueue {
     /// to be a chat event.
     fn queue_app_event(&self, call: AppHandlerEvent) {
         let size = call.bytes();
+        let job = HookJob::begin(&self.chat, &self.transport, || call.name());
         let fits = self.seat.begin_event(size) <= EVENT_QUEUE_BYTES_MAX;
         let refused = match fits.then(|| self.queue.try_reserve()) {
-            Some(Ok(permit)) => return permit.send(EventQueueItem::AppEvent(Box::new(call))),
+            Some(Ok(permit)) => return permit.send(EventQueueItem::AppEvent(Box::new((call, job)))),
             Some(Err(TrySendError::Closed(()))) => return,
             Some(Err(TrySendError::Full(()))) | None => call.into_client_event(),
         };
         self.seat.end_event(size);
         self.acks.reject_rate_limited(&event_name_and_payload(&refused.json).0, refused.ack);
+    }
+
+    /// Refuses an event if the connection stays open for earlier ones. Otherwise the close tells the client.
+    fn reject_late_event(&self, event: ClientEvent) {
+        if !self.transport.app_work().hooks.is_idle() {
+            self.acks.reject(&event_name_and_payload(&event.json).0, event.ack, &CONNECTION_CLOSING);
+        }
     }
 
     fn reject_event(&self, event: ClientEvent) {

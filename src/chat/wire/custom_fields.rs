@@ -17,6 +17,7 @@ pub fn with_custom_fields(object: Box<RawValue>, fields: &str, is_reserved: impl
     let Some(fields) = RawJsonObject::read(&braced) else { return object };
     match join_json_members(fields.members().filter(|(name, _)| !is_reserved(&folded_name(name)))) {
         kept if kept.is_empty() => object,
+        kept if base == "{" => RawValue::from_string(format!("{{{kept}}}")).unwrap_or(object),
         kept => RawValue::from_string(format!("{base},{kept}}}")).unwrap_or(object),
     }
 }

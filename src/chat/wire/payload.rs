@@ -237,6 +237,15 @@ impl IncomingMessage {
         }
     }
 
+    /// The same as [`Self::check_size`], for a message of the application, whose depth is not checked yet either.
+    pub fn check_size_and_depth(self, bytes_max: usize) -> Result<Self, ChatRefusal> {
+        let message = self.check_size(bytes_max)?;
+        if [&message.text, &message.fields].into_iter().any(|json| json::is_nested_too_deep(json)) {
+            return Err(ChatRefusal::invalid_request(json::JSON_TOO_DEEP_MESSAGE));
+        }
+        Ok(message)
+    }
+
     fn byte_len(&self) -> usize {
         self.text.len() + self.fields.len()
     }
@@ -264,6 +273,18 @@ pub fn custom_message_fields<'a>(members: impl Iterator<Item = (&'a str, &'a str
     match custom.iter().find(|(name, _)| name.starts_with(RESERVED_FIELD_PREFIX)) {
         Some((name, _)) => Err(format!("{name} is a name for the server's own use, as are all that begin with moim")),
         None => Ok(join_json_members(custom.into_iter())),
+    }
+}
+
+/// The members of the application's object `fields`, as JSON without its braces.
+pub fn parse_custom_fields(json: &str) -> Result<String, ChatRefusal> {
+    let object = RawJsonObject::read(json)
+        .ok_or_else(|| ChatRefusal::invalid_request("fields is an object, such as { \"type\": \"note\" }"))?;
+    match object.members().find(|(name, _)| is_reserved_field(name)) {
+        Some((name, _)) => {
+            Err(ChatRefusal::invalid_request(format!("fields cannot have {name:?}: the server writes it")))
+        }
+        None => Ok(join_json_members(object.members())),
     }
 }
 

@@ -13,11 +13,11 @@ use crate::{
 /// Maximum number of characters of client text that a refusal quotes.
 const REFUSAL_QUOTE_CHARS_MAX: usize = 64;
 
-/// The error response to a request.
+/// The error response to a request. Only the application's backend has codes that are not constants.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ChatRefusal {
+pub struct ChatRefusal<Code = &'static str> {
     /// Stable identifier of the reason, for programs.
-    pub code: &'static str,
+    pub code: Code,
     pub message: Cow<'static, str>,
     /// True if the same request can succeed later.
     pub retry: bool,
@@ -75,6 +75,13 @@ pub const SESSION_MOVED_REFUSAL: ChatRefusal =
     static_refusal("unavailable", "another connection has taken over this session", true);
 pub const QUORUM_UNAVAILABLE: ChatRefusal =
     static_refusal("unavailable", "no quorum responded in time; the outcome is not known", true);
+pub const BACKEND_UNAVAILABLE: ChatRefusal =
+    static_refusal("unavailable", "the server's backend is not available now; send this again later", true);
+pub const CONNECTION_CLOSING: ChatRefusal = static_refusal(
+    "unavailable",
+    "this node is about to close the connection; send this again after the reconnect",
+    true,
+);
 pub const SESSION_ONLY_UNSUPPORTED: ChatRefusal = static_refusal(
     "unavailable",
     "only: \"session\" can be used when all nodes of the cluster run a version that knows it",

@@ -10,13 +10,14 @@ mod user_events;
 
 use std::sync::{Arc, OnceLock};
 
-use moim_raft::command::{
-    Broadcast, MessageContent, Namespace, Position, Reactions, Room, RoomEntry, RoomEntryBody, Stamp, User,
+use moim_raft::{
+    command::{Broadcast, MessageContent, Namespace, Position, Reactions, Room, RoomEntry, RoomEntryBody, Stamp, User},
+    state::State,
 };
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 
-use self::message_changes::EditAndReactionMetadata;
+use self::message_changes::MessageMetadata;
 pub use self::message_changes::{EmojiCounts, ReactionAck, message_change_event, missed_changes_event};
 use super::{
     custom_fields::with_custom_fields,
@@ -39,7 +40,7 @@ pub struct Message<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mid: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    moim: Option<EditAndReactionMetadata<'a>>,
+    moim: Option<MessageMetadata<'a>>,
 }
 
 #[derive(Serialize)]
@@ -88,10 +89,16 @@ struct MemberCountEvent<'a> {
 }
 
 #[derive(Serialize)]
+struct RoomDataEvent<'a> {
+    room: &'a Room,
+    data: Option<&'a RawValue>,
+}
+
+#[derive(Serialize)]
 struct ErrorEvent<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     event: Option<String>,
-    code: &'static str,
+    code: &'a str,
     message: &'a str,
 }
 
@@ -109,8 +116,8 @@ pub fn ok_ack(fields: &impl Serialize) -> Box<RawValue> {
     RawValue::from_string(format!("{{\"ok\":true{comma}{inner}")).expect("an object with one field more is one")
 }
 
-pub fn refusal_ack(refused: &ChatRefusal) -> Box<RawValue> {
-    to_raw_json(&refusal_json(refused.code, &refused.message, refused.retry))
+pub fn refusal_ack(refused: &ChatRefusal<impl AsRef<str>>) -> Box<RawValue> {
+    to_raw_json(&refusal_json(refused.code.as_ref(), &refused.message, refused.retry))
 }
 
 /// `{ ok: false, error: { code, message, retry } }`.
@@ -199,6 +206,12 @@ impl EventEncoder {
         self.encode_logged(name, &body, entry.position)
     }
 
+    /// Encodes the new data of a room for its receivers.
+    pub fn encode_room_data(&self, room: &Room, position: Position, data: Option<&str>) -> EventEncodings {
+        let data = data.and_then(|json| serde_json::from_str(json).ok());
+        self.encode_logged("moim:room", &to_raw_json(&RoomDataEvent { room, data }), position)
+    }
+
     /// Encodes an event that has a position in the log.
     fn encode_logged(&self, name: &str, body: &RawValue, position: Position) -> EventEncodings {
         let with_offset = EncodedEvent::with_offset(name, body, &self.offset(position));
@@ -213,11 +226,18 @@ pub fn message_json(room: &Room, entry: &RoomEntry) -> Box<RawValue> {
 
 /// The same as [`message_json`], with these reactions.
 pub fn message_json_with_reactions(room: &Room, entry: &RoomEntry, reactions: &Reactions) -> Box<RawValue> {
-    encode_message(None, room, entry, reactions)
+    encode_message(None, None, room, entry, reactions)
 }
 
-/// Writes a message for any output. Readers of several namespaces pass `ns`.
-pub fn encode_message(ns: Option<&Namespace>, room: &Room, entry: &RoomEntry, reactions: &Reactions) -> Box<RawValue> {
+/// Writes a message for any output. Readers of several namespaces pass `ns`, and backends get the users of a conversation as
+/// `direct`.
+pub fn encode_message(
+    ns: Option<&Namespace>,
+    direct: Option<&[User]>,
+    room: &Room,
+    entry: &RoomEntry,
+    reactions: &Reactions,
+) -> Box<RawValue> {
     let Some(MessageContent { text, fields, mid }) = entry.what.message() else { return to_raw_json(&()) };
     // The text was checked to be JSON before it was proposed. If it is not, an older node had a bug.
     let Ok(text) = serde_json::from_str::<&RawValue>(text) else { return to_raw_json(&()) };
@@ -229,11 +249,21 @@ pub fn encode_message(ns: Option<&Namespace>, room: &Room, entry: &RoomEntry, re
         id: entry.position.to_string(),
         at: entry.at,
         mid,
-        moim: EditAndReactionMetadata::of(entry, reactions),
+        moim: MessageMetadata::of(entry, reactions, direct),
     };
     with_custom_fields(to_raw_json(&message), fields, |name| {
         RESERVED_MESSAGE_FIELDS.contains(&name) || ns.is_some() && name == "ns"
     })
+}
+
+/// A client's fields as an object, without those that no receiver would get.
+pub fn custom_fields_json(fields: &str) -> Box<RawValue> {
+    with_custom_fields(to_raw_json(&serde_json::json!({})), fields, |name| RESERVED_MESSAGE_FIELDS.contains(&name))
+}
+
+/// The data of a room, if it has any.
+pub fn room_data_json(state: &State, ns: &Namespace, room: &Room) -> Option<Box<RawValue>> {
+    RawValue::from_string(state.room_data(ns, room).json?).ok()
 }
 
 fn membership_json(room: &Room, user: &User, position: Position) -> Box<RawValue> {
@@ -251,11 +281,11 @@ const MESSAGE_DELETED_EVENT_NAME: &str = "moim:deleted";
 pub const ERROR_EVENT: &str = "moim:error";
 
 /// Reports a refusal without an ack. It concerns the named event, or the connection if `event` is `None`.
-pub fn error(event: Option<&str>, refused: &ChatRefusal) -> EncodedEvent {
+pub fn error(event: Option<&str>, refused: &ChatRefusal<impl AsRef<str>>) -> EncodedEvent {
     let ChatRefusal { code, message, .. } = refused;
     EncodedEvent::new(
         ERROR_EVENT,
-        &[&to_raw_json(&ErrorEvent { event: event.map(truncate_client_text), code, message })],
+        &[&to_raw_json(&ErrorEvent { event: event.map(truncate_client_text), code: code.as_ref(), message })],
     )
 }
 

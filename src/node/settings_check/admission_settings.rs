@@ -8,14 +8,14 @@ use std::{
 
 use crate::{
     auth::Authenticator,
-    config::{Config, keys},
+    config::{FullConfig, keys},
     peer::PeerNotice,
     socketio::{Hub, TargetNodes},
 };
 use parking_lot::Mutex;
 
 /// Settings that are compared by their text. Addresses are not among them, because they may hold a secret.
-const COMPARED_ACCESS_SETTINGS: [&str; 13] = [
+const COMPARED_ACCESS_SETTINGS: [&str; 15] = [
     "auth",
     "can",
     "user-info",
@@ -25,6 +25,8 @@ const COMPARED_ACCESS_SETTINGS: [&str; 13] = [
     "jwt.guests",
     "hook.headers",
     "hook.keep",
+    "backend.check",
+    "backend.forward",
     "rights.namespaces",
     "rights.rooms",
     "rights.read",
@@ -45,7 +47,7 @@ pub struct AccessSettingsChecker {
 
 impl AccessSettingsChecker {
     /// Broadcasts this node's settings, at most once per `SETTINGS_BROADCAST_INTERVAL`. Call it periodically.
-    pub fn broadcast(&self, config: &Config, auth: &Authenticator, hub: &Hub) {
+    pub fn broadcast(&self, config: &FullConfig, auth: &Authenticator, hub: &Hub) {
         let mut sent_at = self.sent_at.lock();
         if sent_at.is_none_or(|sent_at| sent_at.elapsed() >= SETTINGS_BROADCAST_INTERVAL) {
             *sent_at = Some(Instant::now());
@@ -58,7 +60,13 @@ impl AccessSettingsChecker {
 
     /// Compares the settings of another node with this one's. Logs a difference once, when it is received for the
     /// second time, because keys are rotated on one node after the other.
-    pub fn compare_with_peer(&self, config: &Config, auth: &Authenticator, node: String, theirs: &[(String, String)]) {
+    pub fn compare_with_peer(
+        &self,
+        config: &FullConfig,
+        auth: &Authenticator,
+        node: String,
+        theirs: &[(String, String)],
+    ) {
         let differs = |(name, own): (String, String)| {
             let (_, there) = theirs.iter().find(|(known, there)| *known == name && *there != own)?;
             Some(match &*name {
@@ -80,8 +88,8 @@ impl AccessSettingsChecker {
     }
 }
 
-fn comparable_access_settings(config: &Config, auth: &Authenticator) -> Vec<(String, String)> {
-    let compared = COMPARED_ACCESS_SETTINGS.iter().filter_map(|name| keys::find(name).ok());
+fn comparable_access_settings(config: &FullConfig, auth: &Authenticator) -> Vec<(String, String)> {
+    let compared = COMPARED_ACCESS_SETTINGS.iter().filter_map(|name| keys::find_full(name).ok());
     let shown = compared.map(|key| (key.name.to_owned(), (key.show)(config)));
     shown.chain([(JWT_KEYS_SETTING.to_owned(), auth.fingerprint())]).collect()
 }
@@ -89,11 +97,11 @@ fn comparable_access_settings(config: &Config, auth: &Authenticator) -> Vec<(Str
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Rights;
+    use crate::config::{Config, Rights};
 
     #[test]
     fn node_with_different_rights_is_detected() {
-        let (own, access) = (Config::default(), AccessSettingsChecker::default());
+        let (own, access) = (FullConfig::default(), AccessSettingsChecker::default());
         let auth = Authenticator::open(&own).unwrap();
         assert_eq!(comparable_access_settings(&own, &auth).len(), COMPARED_ACCESS_SETTINGS.len() + 1);
         let compare = |rooms: &str| {
@@ -102,7 +110,7 @@ mod tests {
                 &own,
                 &auth,
                 "b".to_owned(),
-                &comparable_access_settings(&Config { rights, ..own.clone() }, &auth),
+                &comparable_access_settings(&Config { rights, ..own.base.clone() }.into(), &auth),
             );
             access.differences.lock()["b"].clone()
         };
@@ -116,7 +124,7 @@ mod tests {
     fn keys_are_compared_and_not_the_names_of_their_files() {
         let folder = tempfile::tempdir().unwrap();
         let open = |files: &[(&str, &str)]| {
-            let mut config = Config::default();
+            let mut config = FullConfig::default();
             for (name, secret) in files {
                 let path = folder.path().join(name);
                 std::fs::write(&path, secret.repeat(32)).unwrap();

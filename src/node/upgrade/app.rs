@@ -21,7 +21,7 @@ use super::{
     successor_record::read_predecessor_settings,
     successor_settings::SuccessorSettings,
 };
-use crate::{config::Config, node::Node};
+use crate::{config::FullConfig, node::Node};
 
 /// Environment variable with the id of the process that is upgraded, and the flags. Its name differs in form from those
 /// of settings. The id keeps other processes that inherit the variable from acting on it.
@@ -44,7 +44,7 @@ impl AppUpgradeState {
     ///
     /// # Errors
     /// If the descriptors are not those that a predecessor leaves.
-    pub fn from_env(config: &mut Config) -> io::Result<Self> {
+    pub fn from_env(config: &mut FullConfig) -> io::Result<Self> {
         static UPGRADE_ENV_WAS_READ: AtomicBool = AtomicBool::new(false);
         let flags =
             env::var(UPGRADE_ENV_VAR).ok().filter(|_| !UPGRADE_ENV_WAS_READ.swap(true, Relaxed)).unwrap_or_default();
@@ -64,7 +64,7 @@ impl AppUpgradeState {
 
     /// Prints this program's capabilities and exits, if the process was started only for the check. Call it after the
     /// settings are validated.
-    pub fn print_capabilities_if_asked(&self, config: &Config) -> io::Result<()> {
+    pub fn print_capabilities_if_asked(&self, config: &FullConfig) -> io::Result<()> {
         if self.is_check {
             let mut out = io::stdout().lock();
             writeln!(out, "\n{}", serde_json::to_string(&ProgramCapabilities::from_config(config))?)?;

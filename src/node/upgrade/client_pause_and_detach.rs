@@ -184,7 +184,7 @@ pub(super) async fn close_unkept_client(
     step_timeout: Duration,
     deadline: Instant,
 ) {
-    _ = timeout_at(deadline, graceful_close::wait_for_handlers_and_acks(&transport)).await;
+    _ = timeout_at(deadline, graceful_close::finish_app_work(&transport)).await;
     let _quiet = match transport.is_websocket() {
         true => {
             timeout(UNKEPT_CLIENT_CLOSE_TIMEOUT, graceful_close::flush_and_close_transport(transport.clone(), seats))

@@ -28,7 +28,7 @@ use crate::{
         Chat,
         delivery::{graceful_close, seat::Seat},
     },
-    client::Transport,
+    client::{Transport, pending_work_tracker::JobGuard},
     node::Node,
 };
 
@@ -40,6 +40,8 @@ const UPGRADE_COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 const CLIENT_PAUSE_STEP_TIMEOUT: Duration = Duration::from_millis(250);
 /// Timeout for the application's handlers and requests. The operator's request waits meanwhile, and so do new clients.
 const APP_WORK_TIMEOUT: Duration = Duration::from_secs(7);
+/// Timeout for the batch that is at the webhook. Clients are served meanwhile.
+const WEBHOOK_REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// Timeout for the other nodes to report whether they can keep proxied WebSockets.
 const UPGRADE_PEER_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 const UPGRADE_PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -88,6 +90,7 @@ pub struct NodePausedForUpgrade<'a> {
     has_next_settings: bool,
     /// True if the successor and all other nodes can keep proxied WebSockets and polling sessions.
     keeps_all_kinds: bool,
+    webhook_pause: Option<JobGuard>,
     is_final: bool,
 }
 
@@ -99,6 +102,7 @@ impl<'a> NodePausedForUpgrade<'a> {
         program: &UpgradableProgram,
         listener: Arc<TcpListener>,
     ) -> Result<Self, UpgradeRefused> {
+        let webhook_pause = node.webhook.pause(WEBHOOK_REQUEST_TIMEOUT).await;
         let deadline = Instant::now() + APP_WORK_TIMEOUT;
         node.upgrade.wait_until_resumed().await;
         ensure_ready_for_upgrade(node)?;
@@ -120,10 +124,15 @@ impl<'a> NodePausedForUpgrade<'a> {
             closed_count: 0,
             has_next_settings: next.is_some(),
             keeps_all_kinds,
+            webhook_pause: Some(webhook_pause),
             is_final: false,
         };
         node.store.transfer_leadership().await;
         node.chat.growth.set_log_rate_suspended(true);
+        if let Some(hooks) = &node.chat.hooks {
+            // A request that begins just before the cutoff still ends before the deadline, unless `hook.timeout` is long.
+            hooks.set_cutoff(Some(deadline - (hooks.timeout() + CLIENT_PAUSE_STEP_TIMEOUT).min(APP_WORK_TIMEOUT / 2)));
+        }
         // The token is taken once more, to measure the current commit latency.
         let started = Instant::now();
         timeout(UPGRADE_COMMIT_TIMEOUT, take_drain_token(node))
@@ -144,7 +153,7 @@ impl<'a> NodePausedForUpgrade<'a> {
             clients = paused.clients.len(),
             "upgrading in place: waiting until the answers to all clients are written"
         );
-        paused.pause_clients().await;
+        paused.pause_clients(deadline).await?;
         wait_for_app_work(deadline, node.drain.wait_for_handlers()).await?;
         // The node may have lost its quorum meanwhile. Then no command completes, and the successor could not resume
         // the clients.
@@ -200,9 +209,14 @@ impl<'a> NodePausedForUpgrade<'a> {
     }
 
     /// Pauses the clients that are kept.
-    async fn pause_clients(&mut self) {
+    async fn pause_clients(&mut self, deadline: Instant) -> Result<(), UpgradeRefused> {
         let (chat, step_timeout) = (&self.node.chat, self.step_timeout);
         join_all(self.clients.iter_mut().map(|client| client.stop_reading(step_timeout))).await;
+        if let Some(hooks) = &chat.hooks {
+            _ = timeout_at(hooks.cutoff().unwrap_or(deadline), hooks.queued.wait_until_idle()).await;
+            wait_for_app_work(deadline, hooks.in_flight.wait_until_idle()).await?;
+            _ = timeout(step_timeout, hooks.queued.wait_until_idle()).await;
+        }
         // The seats are read only now, because a client may have entered another namespace since it was sorted.
         let mut seated = seats_by_transport(chat);
         let paused = self.clients.iter_mut().map(|client| {
@@ -214,6 +228,7 @@ impl<'a> NodePausedForUpgrade<'a> {
         _ = timeout(step_timeout, chat.marks.flush(&chat.store)).await;
         // Clients whose end is not in the log within the timeout stay online until `presence.grace` is over.
         _ = timeout(step_timeout, self.wait_for_session_ends()).await;
+        Ok(())
     }
 
     /// Waits until the log has the end of every session whose client has left. The successor does not know these
@@ -231,6 +246,7 @@ impl Drop for NodePausedForUpgrade<'_> {
             return;
         }
         self.node.chat.growth.set_log_rate_suspended(false);
+        self.node.chat.hooks.iter().for_each(|hooks| hooks.set_cutoff(None));
         self.clients.iter().for_each(|client| client.resume());
         self.node.upgrade.accept_switch.send_replace(true);
         let Node { store, health, .. } = self.node;

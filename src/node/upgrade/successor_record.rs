@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use socketioxide::socket::Sid;
 
 use super::{presence::OnlineUsers, proxied_websockets::ProxyUpgradeRecord};
-use crate::{chat::connect::inherited_seats::InheritedSeat, config::Config};
+use crate::{chat::connect::inherited_seats::InheritedSeat, config::FullConfig};
 
 /// Version of the format. A process upgrades only to a program with the same version.
 pub const UPGRADE_RECORD_VERSION: u32 = 1;
@@ -128,7 +128,7 @@ impl UpgradeRecord {
 
 impl RollbackProgramFiles {
     /// The program and the settings of this process.
-    pub fn current(config: &Config) -> io::Result<Self> {
+    pub fn current(config: &FullConfig) -> io::Result<Self> {
         let program = File::open("/proc/self/exe")?.into();
         let mut settings = memory_file()?;
         serde_json::to_writer(&mut settings, &config.written())?;
@@ -149,11 +149,11 @@ impl RollbackProgramFiles {
 ///
 /// # Errors
 /// If they are not there, or this program does not know one of them.
-pub fn read_predecessor_settings(fd: RawFd) -> io::Result<Config> {
+pub fn read_predecessor_settings(fd: RawFd) -> io::Result<FullConfig> {
     let mut file = File::from(adopt_inherited_fd(fd, MEMFD_NAME)?);
     file.seek(SeekFrom::Start(0))?;
     let written: BTreeMap<String, String> = serde_json::from_reader(io::BufReader::new(file))?;
-    Config::read_back(&written).map_err(io::Error::other)
+    FullConfig::read_back(&written).map_err(io::Error::other)
 }
 
 #[cfg(target_os = "linux")]

@@ -55,6 +55,7 @@ const TABLE_KEY_LAYOUTS: &[(u8, &str, &str)] = &[
     (0x52, "presence change", "tt"),
     (0x53, "presence index", "tnt"),
     (0x54, "user namespace", "tt"),
+    (0x55, "presence since", "tt"),
     (0x60, "bans", "t"),
     (0x61, "ban ends", "nt"),
 ];

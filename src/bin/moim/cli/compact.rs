@@ -31,6 +31,7 @@ pub struct CompactCommand {
 struct CompactionReport {
     position: u64,
     done: bool,
+    warning: Option<String>,
     nodes: Vec<NodeCompaction>,
 }
 
@@ -81,6 +82,9 @@ impl CompactCommand {
                 "deleted data may still be on {}. A node compacts by itself as soon as it can; check with \"moim compact --status\"",
                 report.names(|state| state != "done")
             )));
+        }
+        if let Some(warning) = report.warning {
+            return Err(CliError::failed(sanitize_for_terminal(warning)));
         }
         print_wrapped("What was deleted before this compaction has left all nodes. Earlier backups still have it.\n");
         Ok(())

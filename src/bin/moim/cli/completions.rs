@@ -2,7 +2,8 @@
 
 use clap::{Arg, Command, ValueHint, builder::PossibleValuesParser};
 use clap_complete::Shell;
-use moim::{Ability, observe::events::CLUSTER_EVENT_TYPE_NAMES};
+use moim::Ability;
+use moim_raft::command::cluster_event_types;
 
 /// Makes the script in memory, because the library panics if it cannot write.
 pub fn completion_script(shell: Shell, command: Command) -> Vec<u8> {
@@ -24,7 +25,7 @@ fn with_value_hint(arg: Arg) -> Arg {
     let placeholder = arg.get_value_names().and_then(<[_]>::first).map(ToString::to_string).unwrap_or_default();
     let words: Vec<&str> = match placeholder.trim_end_matches(",…") {
         "ABILITY" => Ability::ALL.map(Ability::as_str).into_iter().chain(["all", "none"]).collect(),
-        "TYPE" => CLUSTER_EVENT_TYPE_NAMES.to_vec(),
+        "TYPE" => cluster_event_types(),
         "FILTER" => vec!["error", "warn", "info", "debug", "trace"],
         choices if choices.contains('|') => choices.split('|').collect(),
         "FILE" => return arg.value_hint(ValueHint::FilePath),

@@ -3,8 +3,8 @@
 
 use clap::{Args, Subcommand};
 use moim::config::{
-    Config, Origin,
-    keys::{KEYS, Key},
+    FullConfig, Origin,
+    keys::{FULL_KEYS, FullKey},
 };
 use moim_raft::user_file;
 
@@ -44,9 +44,9 @@ impl ConfigCommand {
                 settings.unread_file_warning().into_iter().for_each(print_error);
                 let sources = settings.merge_sources()?;
                 let defaults = sources.explicit_defaults();
-                let (mut config, origins) = sources.explain()?;
+                let (mut config, origins) = sources.explain_full()?;
                 config.history.bytes = config.history_bytes(&defaults);
-                let line = |(key, origin): &(&Key, Origin)| {
+                let line = |(key, origin): &(&FullKey, Origin)| {
                     format!("{:26} {:28} {origin}\n", key.name, format_setting_value(key, &config))
                 };
                 print_stdout(&origins.iter().map(line).collect::<String>());
@@ -58,7 +58,7 @@ impl ConfigCommand {
 }
 
 /// Formats the value of a setting. A secret that was given instead of its file's name is not shown.
-fn format_setting_value(key: &Key, config: &Config) -> String {
+fn format_setting_value(key: &FullKey, config: &FullConfig) -> String {
     let value = (key.show)(config);
     let is_file = |name: &str| key.kind.starts_with("FILE") && !name.is_empty() && !name.contains("://");
     let names = value
@@ -73,7 +73,7 @@ fn default_config_toml() -> String {
     let mut text =
         String::from("# moim's settings with their defaults. Flags and MOIM_ variables win over this file.\n");
     let mut section = "";
-    for key in KEYS {
+    for key in FULL_KEYS {
         let (of, name) = key.name.split_once('.').unwrap_or(("", key.name));
         if of != section {
             section = of;
@@ -84,7 +84,7 @@ fn default_config_toml() -> String {
     text
 }
 
-fn setting_default_as_toml(key: &Key) -> String {
+fn setting_default_as_toml(key: &FullKey) -> String {
     if key.many {
         let items = key.default.split(',').filter(|item| !item.is_empty());
         format!("[{}]", items.map(|item| format!("\"{item}\"")).collect::<Vec<_>>().join(", "))
@@ -110,9 +110,9 @@ mod tests {
                     if line.starts_with('[') || line.contains(" = ") { text + line + "\n" } else { text }
                 },
             );
-        let (config, _) = Settings::default().file("moim.toml", &file).expect("valid").explain().expect("checked");
-        let default = Config::default();
-        for key in KEYS.iter().filter(|key| !key.default.is_empty()) {
+        let (config, _) = Settings::default().file("moim.toml", &file).expect("valid").explain_full().expect("checked");
+        let default = FullConfig::default();
+        for key in FULL_KEYS.iter().filter(|key| !key.default.is_empty()) {
             assert_eq!((key.show)(&config), (key.show)(&default), "{}", key.name);
         }
     }

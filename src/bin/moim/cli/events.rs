@@ -62,7 +62,7 @@ impl EventsCommand {
         let (mut is_silent, mut first) = (false, 0);
         loop {
             match all_nodes.stream_events(first, &path(true), &mut last_id, print).await {
-                // The others have been up for longer than a restarted node, so they have more events.
+                // A node that has ended its response is not ready, so the next one is tried first.
                 Ok(ended) => (is_silent, first) = (false, ended + 1),
                 Err(CliError::Failed(why)) if !is_silent => {
                     is_silent = true;
@@ -98,7 +98,7 @@ fn format_event_line(event: &ServerSentEvent) -> String {
             format!("{user} in {}: {}", text("room"), sanitize_for_terminal(message_display_text(&data["text"])))
         }
         "deleted" | "reacted" => format!("a message in {}", text("room")),
-        "joined" | "left" => format!("{} {} {}", text("user"), event.name, text("room")),
+        "joined" | "left" | "read" => format!("{} {} {}", text("user"), event.name, text("room")),
         "blocked" => {
             format!("{} {}blocked {}", text("user"), if data["removed"] == true { "un" } else { "" }, text("other"))
         }
@@ -108,7 +108,8 @@ fn format_event_line(event: &ServerSentEvent) -> String {
             None => format!("{} on {}", text("user"), text("node")),
         },
         "closed" => format!("{}, by the {}", text("user"), text("by")),
-        "lost" | "expired" => text("user"),
+        "lost" | "expired" | "online" | "offline" | "user_deleted" => text("user"),
+        "room_deleted" => text("room"),
         "gap" => text("why"),
         _ => text("node"),
     };

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, parser::ValueSource};
 use moim::config::{
-    Config, ExplicitDefaults, LogFormat, Problem, Settings,
-    keys::{KEYS, Key},
+    ExplicitDefaults, FullConfig, LogFormat, Problem, Settings,
+    keys::{FULL_KEYS, FullKey},
     value::log_format,
 };
 
@@ -19,14 +19,14 @@ const SHORT_HELP_SETTINGS: [&str; 11] =
 #[derive(Default)]
 pub struct SettingsArgs {
     file: Option<PathBuf>,
-    flags: Vec<(&'static Key, String)>,
+    flags: Vec<(&'static FullKey, String)>,
 }
 
 impl SettingsArgs {
     /// Merges the file, the environment and the flags. Later ones override earlier ones.
     pub fn merge_sources(self) -> Result<Settings, Problem> {
         let settings = self.file.map_or_else(|| Ok(Settings::default()), |file| Settings::default().open(&file))?;
-        settings.environment_of(std::env::vars_os())?.flags(self.flags)
+        settings.environment_of(std::env::vars_os())?.full_flags(self.flags)
     }
 
     /// Warning about a `moim.toml` in the working directory, if no file is named. Its user probably expects it to be read.
@@ -36,12 +36,12 @@ impl SettingsArgs {
     }
 
     /// Returns settings with which a node can start. `moim serve` and `moim config check` both use this.
-    pub fn node_config(self) -> Result<(Config, ExplicitDefaults), CliError> {
+    pub fn node_config(self) -> Result<(FullConfig, ExplicitDefaults), CliError> {
         let is_missing = self.file.as_ref().is_some_and(|file| !file.exists());
         let unread = self.unread_file_warning().map(|warning| format!("; {warning}")).unwrap_or_default();
         let (defaults, config) = self
             .merge_sources()
-            .and_then(|settings| Ok((settings.explicit_defaults(), settings.finish()?)))
+            .and_then(|settings| Ok((settings.explicit_defaults(), settings.explain_full()?.0)))
             .map_err(|problem| settings_problem_to_error(problem, is_missing))?;
         if config.auth.is_none() {
             return Err(CliError::Usage(format!(
@@ -74,7 +74,7 @@ impl Args for SettingsArgs {
             .value_name("FILE")
             .value_parser(clap::value_parser!(PathBuf))
             .help("TOML file; flags and MOIM_… variables win over it");
-        KEYS.iter().fold(command.arg(file), |command, key| command.arg(clap_arg_for_setting(key)))
+        FULL_KEYS.iter().fold(command.arg(file), |command, key| command.arg(clap_arg_for_setting(key)))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -83,7 +83,7 @@ impl Args for SettingsArgs {
 }
 
 /// Makes the flag of a setting. Its value is parsed later, by the code that parses values from all sources.
-fn clap_arg_for_setting(key: &'static Key) -> Arg {
+fn clap_arg_for_setting(key: &'static FullKey) -> Arg {
     let default = if key.default.is_empty() { String::new() } else { format!(" [default: {}]", key.default) };
     let heading = match key.name.split_once('.') {
         None => "Main settings",
@@ -104,7 +104,7 @@ fn clap_arg_for_setting(key: &'static Key) -> Arg {
 
 impl FromArgMatches for SettingsArgs {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let given = KEYS
+        let given = FULL_KEYS
             .iter()
             .filter(|key| matches.value_source(key.name) == Some(ValueSource::CommandLine))
             .filter_map(|key| Some((key, matches.get_one::<String>(key.name)?.clone())))

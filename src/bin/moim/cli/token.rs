@@ -40,7 +40,7 @@ enum TokenSubcommand {
     Check(CheckTokenCommand),
     /// Write a new token for the admin port to standard output, and beneath it its line for admin-tokens-file
     Admin(AdminTokenCommand),
-    /// Write a new secret to standard output: for tokens, or for --cluster-secret-file
+    /// Write a new secret to standard output: for tokens, --cluster-secret-file or --backend-secret-file
     Secret,
 }
 

@@ -45,6 +45,10 @@ impl Seats {
                 let event = server_events::member_count_event(&room, members);
                 fanout.write_without_offset(self.in_room_except(&ns, &room, &user), &event);
             }
+            Effect::RoomData { ns, room, data } => {
+                let event = self.encoder.encode_room_data(&room, position, data.as_deref());
+                fanout.write_non_message(self.in_room(&ns, &room), &event);
+            }
             Effect::Seated(attached) if attached.node == self.node => self.add_seat(position, attached),
             Effect::Seated(_) => {}
             Effect::Unseated { holder: epoch, why, .. } => self.remove_seat(&epoch, why),

@@ -41,6 +41,8 @@ struct RoomListEntry {
     last: Option<LastMessage>,
     read: Option<String>,
     unread: usize,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    data: Option<Box<RawValue>>,
 }
 
 /// The other user of a direct conversation.
@@ -153,6 +155,7 @@ impl EventWorker {
             last: state.newest_message(ns, room).and_then(|id| state.message(ns, room, id)).map(LastMessage::from),
             read: state.read_mark(ns, user, room).map(|id| id.to_string()),
             unread: state.unread_count(ns, user, room),
+            data: server_events::room_data_json(state, ns, room),
         })
     }
 }

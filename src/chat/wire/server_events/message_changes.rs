@@ -9,21 +9,23 @@ use crate::socketio::EncodedEvent;
 /// The member `moim` of a message: everything that the server adds after it was sent. Clients could never send this name, so
 /// none of them can forge it.
 #[derive(Serialize)]
-pub struct EditAndReactionMetadata<'a> {
+pub struct MessageMetadata<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     edited: Option<Stamp>,
     #[serde(skip_serializing_if = "Option::is_none")]
     reactions: Option<EmojiCounts<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     mine: Option<&'a [String]>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    direct: Option<&'a [User]>,
 }
 
-impl<'a> EditAndReactionMetadata<'a> {
-    /// `None` for a message that has neither an edit nor a reaction.
-    pub fn of(entry: &RoomEntry, reactions: &'a Reactions) -> Option<Self> {
+impl<'a> MessageMetadata<'a> {
+    /// `None` if there is nothing to add.
+    pub fn of(entry: &RoomEntry, reactions: &'a Reactions, direct: Option<&'a [User]>) -> Option<Self> {
         let (edited, any) = (entry.what.edited_at(), Some(reactions).filter(|all| !all.counts.is_empty()));
         let (reactions, mine) = (any.map(|all| EmojiCounts(&all.counts)), any.and_then(|all| all.mine.as_deref()));
-        (edited.is_some() || any.is_some()).then_some(Self { edited, reactions, mine })
+        (edited.is_some() || any.is_some() || direct.is_some()).then_some(Self { edited, reactions, mine, direct })
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::{net::TcpListener, time::timeout};
 
 use super::{NodePausedForUpgrade, UPGRADE_PEER_REPLY_TIMEOUT};
 use crate::{
-    client::transport::connection::DetachedConnection,
+    client::{pending_work_tracker::JobGuard, transport::connection::DetachedConnection},
     node::{
         Node,
         upgrade::{
@@ -38,6 +38,7 @@ pub struct PendingUpgradeExec {
     proxied: DetachedProxyState,
     /// This process, for a rollback if the successor cannot start.
     predecessor: Option<RollbackProgramFiles>,
+    _webhook_pause: Option<JobGuard>,
 }
 
 impl PendingUpgradeExec {
@@ -114,6 +115,7 @@ impl NodePausedForUpgrade<'_> {
             clients: moved,
             proxied,
             predecessor,
+            _webhook_pause: self.webhook_pause.take(),
         }
     }
 }

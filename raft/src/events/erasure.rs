@@ -1,22 +1,21 @@
 //! Decides what remains of a kept event after a compaction: no text that the state does not have any more.
 
-use moim_raft::{
-    command::{MessageChange, Reactions, RoomEntry},
+use crate::{
+    command::{ClusterEventKind, MessageChange, Reactions, RoomEntry},
     state::State,
 };
 
-use super::ClusterEventKind;
-
-/// Replacement of an event that holds deleted text.
-pub(super) struct Erasure {
-    pub replacement: ClusterEventKind,
-    /// True if no `deleted` event explains the missing message, so a reader that has not seen it needs a gap.
-    pub is_gap: bool,
+/// What happens to an event that holds deleted text.
+pub(crate) enum Erasure {
+    Replace(Box<ClusterEventKind>),
+    Remove,
+    /// No `deleted` event explains the missing message, so a reader that has not seen it needs a gap.
+    RemoveWithGap,
 }
 
 impl ClusterEventKind {
     /// `None` if the event stays as it is. One with an earlier text or a removed emoji gets the present text and reactions.
-    pub(super) fn erasure(&self, state: &State) -> Option<Erasure> {
+    pub(crate) fn erasure(&self, state: &State) -> Option<Erasure> {
         let (ns, room, id, change) = match self {
             Self::Entry { ns, room, entry } if entry.what.message().is_some() => (ns, room, entry.position, None),
             Self::Changed { ns, room, change } => match &**change {
@@ -27,7 +26,7 @@ impl ClusterEventKind {
         };
         let Some(stored) = state.message(ns, room, id) else {
             let is_gap = state.room(ns, room).is_none_or(|record| id <= record.floor);
-            return Some(Erasure { replacement: Self::Erased, is_gap });
+            return Some(if is_gap { Erasure::RemoveWithGap } else { Erasure::Remove });
         };
         let replacement = match (self, change) {
             (Self::Entry { entry, .. }, _) if entry.what.message() == stored.what.message() => return None,
@@ -37,7 +36,7 @@ impl ClusterEventKind {
                 Self::Changed { ns: ns.clone(), room: room.clone(), change: Box::new(change) }
             }
         };
-        Some(Erasure { replacement, is_gap: false })
+        Some(Erasure::Replace(Box::new(replacement)))
     }
 }
 

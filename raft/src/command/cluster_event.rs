@@ -1,37 +1,49 @@
-//! Recent events of the cluster, for `GET /v1/events`.
+//! Cluster events: what the application's backend and operators are told about each command.
 //!
-//! The events are derived from the played log, so every node has the same events in the same order, at the same
-//! positions. A reader that loses its node resumes at another one.
-//!
-//! Invariants:
-//! - All events of one command are recorded at once. So a reader has either all of them or none.
-//! - Memory is bounded, and does not grow with the number of readers: each reader holds only a cursor. A reader that is
-//!   too slow misses the oldest events, and is notified of that.
-//! - Node events are also kept in a separate ring, so that messages cannot evict them.
+//! They are stored and sent between nodes, so variants may only be added at the end of an enum.
 
-mod buffer;
-mod erasure;
+use serde::{Deserialize, Serialize};
 
-use moim_raft::{
-    NodeId,
-    command::{
-        Effect, MemberRoom, MessageChange, Namespace, Position, Room, RoomEntry, RoomEntryBody as Entry, Sid, Stamp,
-        UnseatReason, User, UserChange, UserEvent,
-    },
+use super::{
+    Effect, MemberRoom, MessageChange, Namespace, NodeId, Position, ReadMark, Room, RoomEntry, RoomEntryBody as Entry,
+    Sid, Stamp, UnseatReason, User, UserChange, UserEvent,
 };
 
-pub use self::buffer::{ClusterEventBatch, ClusterEventBuffer, ClusterEventCursor, ClusterEventScope};
+/// Types of the events about rooms and users.
+pub const CHAT_EVENT_TYPES: [&str; 12] = [
+    "message",
+    "edited",
+    "deleted",
+    "reacted",
+    "read",
+    "joined",
+    "left",
+    "blocked",
+    "online",
+    "offline",
+    "room_deleted",
+    "user_deleted",
+];
+const SESSION_EVENT_TYPES: [&str; 5] = ["opened", "resumed", "lost", "expired", "closed"];
+pub(crate) const NODE_EVENT_TYPES: [&str; 5] = ["up", "down", "draining", "undrained", "leader"];
+
+/// Names of all event types.
+pub fn cluster_event_types() -> Vec<&'static str> {
+    [&CHAT_EVENT_TYPES[..], &SESSION_EVENT_TYPES, &NODE_EVENT_TYPES].concat()
+}
 
 /// One event.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterEvent {
     /// Position of the command that caused it.
     pub position: Position,
     pub at: Stamp,
     pub kind: ClusterEventKind,
+    /// The users of the event's room, if that is a direct conversation.
+    pub direct: Option<Vec<User>>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClusterEventKind {
     /// A session was opened or resumed on `node`. For a resume, `gap_ms` is the time without a transport.
     Attached {
@@ -84,14 +96,28 @@ pub enum ClusterEventKind {
         term: u64,
         node: Option<NodeId>,
     },
-    /// Stands for an event of a message that the state no longer has. Readers skip it.
-    Erased,
+    Online {
+        ns: Namespace,
+        user: User,
+    },
+    /// `since` is the position at which the user came online.
+    Offline {
+        ns: Namespace,
+        user: User,
+        since: Position,
+    },
+    Read(ReadMark),
+    RoomDeleted {
+        ns: Namespace,
+        room: Room,
+    },
+    UserDeleted(User),
 }
 
 impl ClusterEventKind {
-    /// The event that operators see for an effect. The match has no wildcard, so a new effect needs a decision here.
+    /// The event for an effect. The match has no wildcard, so a new effect needs a decision here.
     #[deny(clippy::wildcard_enum_match_arm)]
-    fn from_effect(effect: &Effect) -> Option<Self> {
+    pub(crate) fn from_effect(effect: &Effect) -> Option<Self> {
         Some(match effect {
             Effect::Seated(attached) => Self::Attached {
                 ns: attached.ns.clone(),
@@ -117,6 +143,7 @@ impl ClusterEventKind {
             Effect::Up { node, .. } => Self::Up(*node),
             Effect::Down { node, .. } => Self::Down(*node),
             Effect::Draining { node, draining } => Self::Draining(*node, *draining),
+            Effect::Marked { mark, .. } => Self::Read(mark.clone()),
             Effect::Member { .. }
             | Effect::Entered { .. }
             | Effect::Granted { .. }
@@ -126,7 +153,7 @@ impl ClusterEventKind {
             | Effect::Broadcast { .. }
             | Effect::Receipt { .. }
             | Effect::VisibilityChanged { .. }
-            | Effect::Marked { .. } => return None,
+            | Effect::RoomData { .. } => return None,
         })
     }
 
@@ -172,47 +199,37 @@ impl ClusterEventKind {
             Self::Draining(_, true) => "draining",
             Self::Draining(_, false) => "undrained",
             Self::Leader { .. } => "leader",
-            Self::Erased => "erased",
+            Self::Online { .. } => "online",
+            Self::Offline { .. } => "offline",
+            Self::Read(_) => "read",
+            Self::RoomDeleted { .. } => "room_deleted",
+            Self::UserDeleted(_) => "user_deleted",
+        }
+    }
+
+    /// The room that the event is about.
+    pub(crate) fn room(&self) -> Option<(&Namespace, &Room)> {
+        match self {
+            Self::Entry { ns, room, .. }
+            | Self::Changed { ns, room, .. }
+            | Self::Read(ReadMark { ns, room, .. })
+            | Self::RoomDeleted { ns, room } => Some((ns, room)),
+            Self::Membership { ns, room, .. } => Some((ns, room.name())),
+            _ => None,
         }
     }
 
     /// True for an event of a node, and false for one of a client.
-    fn is_node_event(&self) -> bool {
+    pub(crate) fn is_node_event(&self) -> bool {
         matches!(self, Self::Up(_) | Self::Down(_) | Self::Draining(..) | Self::Leader { .. })
     }
 
-    fn text_bytes(&self) -> usize {
+    /// Size of what users wrote in this event.
+    pub fn text_bytes(&self) -> usize {
         match self {
             Self::Entry { entry, .. } => entry.what.message().map_or(0, |message| message.bytes()),
             Self::Changed { change, .. } => change.bytes(),
             _ => 0,
         }
-    }
-}
-
-/// Names of all event types. The last ones are node events.
-pub const CLUSTER_EVENT_TYPE_NAMES: [&str; 17] = [
-    "opened",
-    "resumed",
-    "lost",
-    "expired",
-    "closed",
-    "joined",
-    "left",
-    "message",
-    "deleted",
-    "edited",
-    "reacted",
-    "blocked",
-    "up",
-    "down",
-    "draining",
-    "undrained",
-    "leader",
-];
-
-impl ClusterEvent {
-    fn is_leader_change_at(&self, position: Position) -> bool {
-        self.position == position && matches!(self.kind, ClusterEventKind::Leader { .. })
     }
 }

@@ -1,0 +1,30 @@
+//! The replicated part of a webhook's settings, and the ids of its events.
+
+use std::{collections::BTreeSet, fmt};
+
+use serde::{Deserialize, Serialize};
+
+use super::Position;
+
+/// The events that the cluster keeps until a webhook has received them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WebhookSubscription {
+    /// [Names](super::ClusterEventKind::name) of event types.
+    pub types: BTreeSet<String>,
+    /// Size of the backlog above which the oldest events are dropped.
+    pub bytes_max: u64,
+}
+
+/// Identifies an event, and orders it among all others. Its text has the same order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct EventId {
+    pub position: Position,
+    /// Index among the events of the command.
+    pub index: u64,
+}
+
+impl fmt::Display for EventId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{:06x}", self.position, self.index)
+    }
+}

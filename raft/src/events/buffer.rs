@@ -1,0 +1,217 @@
+//! The rings of one node, shared between apply, the readers and the other nodes.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    fs, io,
+    path::Path,
+    sync::Arc,
+};
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use super::{EventBatch, EventCursor, erasure::Erasure, ring::EventRing};
+use crate::{
+    codec::{self, EnvelopeKind},
+    command::{ClusterEvent, ClusterEventKind, NODE_EVENT_TYPES, NodeId, Position, Stamp},
+    disk,
+    error::Result,
+};
+
+/// File in the data folder of a node that has stopped cleanly.
+const EVENTS_FILE: &str = "events";
+
+/// Selects the events that a reader gets: all, or only node events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum EventScope {
+    All,
+    Nodes,
+}
+
+impl EventScope {
+    /// The scope that has all events of these types. An empty list means all types.
+    pub fn for_types(types: &[String]) -> Self {
+        let is_node_event = |name: &String| NODE_EVENT_TYPES.contains(&name.as_str());
+        if !types.is_empty() && types.iter().all(is_node_event) { Self::Nodes } else { Self::All }
+    }
+}
+
+/// The newest events.
+pub struct EventBuffer {
+    rings: Mutex<EventRings>,
+    changes: watch::Sender<()>,
+    /// Position at which the rings last began anew, until their backfill is complete.
+    backfill: watch::Sender<Option<Position>>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct EventRings {
+    by_scope: [EventRing; 2],
+    /// Position of the last compaction whose texts were erased here too.
+    erased: Position,
+}
+
+/// Older events for another node.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct BackfillPage {
+    ring: EventRing,
+    erased: Position,
+    /// True if the responding node has completed its own backfill.
+    pub is_backfilled: bool,
+}
+
+impl EventBuffer {
+    pub(crate) fn empty_at(position: Position) -> Self {
+        let by_scope = [position; 2].map(EventRing::empty_at);
+        let rings = Mutex::new(EventRings { by_scope, erased: Position(0) });
+        Self { rings, changes: watch::Sender::new(()), backfill: watch::Sender::new(Some(position)) }
+    }
+
+    /// Appends the events of all commands up to `upto`.
+    pub(crate) fn append(&self, upto: Position, events: Vec<ClusterEvent>) {
+        let [all, nodes] = &mut self.rings.lock().by_scope;
+        if !events.is_empty() {
+            self.changes.send_replace(());
+        }
+        nodes.append(upto, events.iter().filter(|event| event.kind.is_node_event()).cloned().map(Arc::new));
+        all.append(upto, events.into_iter().map(Arc::new));
+    }
+
+    /// Drops all events, because the state has skipped to this position.
+    pub(crate) fn reset(&self, position: Position) {
+        let mut rings = self.rings.lock();
+        rings.by_scope = [position; 2].map(EventRing::empty_at);
+        self.backfill.send_replace(Some(position));
+    }
+
+    /// A receiver that is notified of new events.
+    pub fn subscribe(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    pub fn cursor_at_start(&self, scope: EventScope) -> EventCursor {
+        self.rings.lock().by_scope[scope as usize].cursor_at_start()
+    }
+
+    pub fn cursor_at_end(&self, scope: EventScope) -> EventCursor {
+        self.rings.lock().by_scope[scope as usize].cursor_at_end()
+    }
+
+    /// Reads about `count` events, and advances the cursor. `None` if the reader would miss events that another node may have.
+    pub fn read(&self, scope: EventScope, cursor: &mut EventCursor, count: usize) -> Option<EventBatch> {
+        let ring = &self.rings.lock().by_scope[scope as usize];
+        (ring.since <= cursor.after || ring.is_full || self.backfill.borrow().is_none())
+            .then(|| ring.read(cursor, count))
+    }
+
+    /// Number of starts of each node after this time.
+    pub fn node_starts_since(&self, since: Stamp) -> BTreeMap<NodeId, usize> {
+        let (mut starts, ring) = (BTreeMap::new(), &self.rings.lock().by_scope[EventScope::Nodes as usize]);
+        for event in ring.events.iter().rev().take_while(|event| event.at >= since) {
+            if let ClusterEventKind::Up(node) = event.kind {
+                *starts.entry(node).or_default() += 1;
+            }
+        }
+        starts
+    }
+}
+
+/// The backfill.
+impl EventBuffer {
+    /// The backfill that is due, as it changes. Its value is a fencing token for [`EventBuffer::complete_backfill`].
+    pub fn due_backfill(&self) -> watch::Receiver<Option<Position>> {
+        self.backfill.subscribe()
+    }
+
+    /// Position up to which events are missing, unless there is no capacity for them.
+    pub fn missing_up_to(&self, scope: EventScope) -> Option<Position> {
+        let ring = &self.rings.lock().by_scope[scope as usize];
+        (ring.since > Position(0) && !ring.is_full).then_some(ring.since)
+    }
+
+    /// The newest events up to a position. `None` if this node has not applied it.
+    pub fn backfill_page(&self, scope: EventScope, upto: Position) -> Option<BackfillPage> {
+        let rings = self.rings.lock();
+        let ring = rings.by_scope[scope as usize].page_up_to(upto)?;
+        Some(BackfillPage { ring, erased: rings.erased, is_backfilled: self.backfill.borrow().is_none() })
+    }
+
+    /// Adds the page of another node. Returns false if it has nothing that is missing here.
+    pub fn prepend(&self, scope: EventScope, page: BackfillPage) -> bool {
+        let mut rings = self.rings.lock();
+        let is_added = rings.by_scope[scope as usize].prepend(page.ring);
+        if is_added {
+            rings.erased = rings.erased.min(page.erased);
+        }
+        is_added
+    }
+
+    /// Records that no other node has older events.
+    pub fn complete_backfill(&self, due: Position) {
+        self.backfill.send_if_modified(|now| now.take_if(|now| *now == due).is_some());
+    }
+}
+
+/// The erasure of deleted texts.
+impl EventBuffer {
+    /// Position of the last compaction whose texts were erased here too.
+    pub fn erased_position(&self) -> Position {
+        self.rings.lock().erased
+    }
+
+    pub(crate) fn events_up_to(&self, position: Position) -> Vec<Arc<ClusterEvent>> {
+        let ring = &self.rings.lock().by_scope[EventScope::All as usize];
+        ring.events.iter().take_while(|event| event.position <= position).cloned().collect()
+    }
+
+    /// Applies the erasures of the compaction at `position`.
+    pub(crate) fn erase(&self, position: Position, erasures: Vec<(&Arc<ClusterEvent>, Erasure)>) {
+        let mut erasures: HashMap<_, _> = erasures.into_iter().map(|(event, it)| (Arc::as_ptr(event), it)).collect();
+        let EventRings { by_scope: [ring, _], erased } = &mut *self.rings.lock();
+        let mut gap = ring.gap;
+        ring.retain(|event| match erasures.remove(&Arc::as_ptr(event)) {
+            None => true,
+            Some(Erasure::Replace(kind)) => {
+                Arc::make_mut(event).kind = *kind;
+                true
+            }
+            Some(Erasure::Remove) => false,
+            Some(Erasure::RemoveWithGap) => {
+                gap = gap.max(event.position);
+                false
+            }
+        });
+        (ring.gap, *erased) = (gap, position);
+    }
+}
+
+/// The file between a clean stop and the next start.
+impl EventBuffer {
+    /// Writes the events, with the hash of the state that they lead to. The file is not synced, because clients wait during an
+    /// upgrade in place, and a damaged file only loses what a crash loses too.
+    pub(crate) fn save(&self, data: &Path, state_hash: u128) {
+        let path = data.join(EVENTS_FILE);
+        let bytes = codec::encode_with_envelope(EnvelopeKind::Events, &(state_hash, &*self.rings.lock()));
+        if let Err(why) = bytes.map_err(io::Error::other).and_then(|bytes| fs::write(&path, bytes)) {
+            tracing::warn!("the recent events were not saved, so the next start requests them from other nodes: {why}");
+            // A part of the file would take the space that a start on a full disk needs.
+            _ = fs::remove_file(&path);
+        }
+    }
+
+    /// Reads the saved events if they lead to this state. The file is removed, so that it outlives no compaction.
+    pub(crate) fn load(&self, data: &Path, state_hash: u128) -> Result<()> {
+        let path = data.join(EVENTS_FILE);
+        let bytes = disk::read_if_exists(&path).ok().flatten().unwrap_or_default();
+        match codec::decode::<(u128, EventRings)>(EnvelopeKind::Events, &bytes) {
+            Ok((hash, rings))
+                if hash == state_hash && rings.by_scope[0].upto == self.cursor_at_end(EventScope::All).after =>
+            {
+                *self.rings.lock() = rings
+            }
+            _ => {}
+        }
+        disk::remove_file_if_exists(&path)
+    }
+}

@@ -1,0 +1,149 @@
+//! A bounded ring of the newest events, and the cursors of its readers.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+
+use crate::command::{ClusterEvent, ClusterEventKind, Position};
+
+/// Largest number of events, and of the bytes of their texts.
+pub(super) const RING_EVENTS_MAX: usize = 50_000;
+const RING_BYTES_MAX: usize = 16 << 20;
+/// The same for a part that is sent to another node.
+const PAGE_EVENTS_MAX: usize = 2000;
+const PAGE_BYTES_MAX: usize = 1 << 20;
+
+/// All events of the commands in `(since, upto]`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct EventRing {
+    pub events: VecDeque<Arc<ClusterEvent>>,
+    pub since: Position,
+    pub upto: Position,
+    bytes: usize,
+    /// Position of the newest event whose erasure is a gap.
+    pub gap: Position,
+    /// True if older events were evicted, as they were on all other nodes.
+    pub is_full: bool,
+}
+
+/// A reader's position among the events.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct EventCursor {
+    /// Everything up to this command has been read.
+    pub after: Position,
+    /// Term of the last change of the leader that was read after this command, or zero.
+    term: u64,
+    /// The ring's `gap` that the reader knows of.
+    gap: Position,
+}
+
+impl EventCursor {
+    /// The cursor after a command. A change of the leader that followed it is repeated, because the reader may have missed it.
+    pub fn after(position: Position) -> Self {
+        Self { after: position, term: 0, gap: position }
+    }
+
+    /// The same cursor for a reader of these types. An erasure is no gap unless they include events with a text.
+    pub fn for_types(self, types: &[String]) -> Self {
+        let has_texts =
+            types.is_empty() || types.iter().any(|name| ["message", "edited", "reacted"].contains(&&**name));
+        if has_texts { self } else { Self { gap: Position(u64::MAX), ..self } }
+    }
+}
+
+/// The events that one read returns.
+#[derive(Debug, Default)]
+pub struct EventBatch {
+    pub events: Vec<Arc<ClusterEvent>>,
+    /// True if some unread events are not kept any more.
+    pub missed: bool,
+}
+
+/// Sort key of an event. A change of the leader has the position of the command before it.
+fn order(event: &ClusterEvent) -> (Position, u64) {
+    (event.position, if let ClusterEventKind::Leader { term, .. } = event.kind { term } else { 0 })
+}
+
+impl EventRing {
+    pub fn empty_at(position: Position) -> Self {
+        Self { since: position, upto: position, ..Self::default() }
+    }
+
+    /// Appends the events of all commands up to `upto`.
+    pub fn append(&mut self, upto: Position, events: impl Iterator<Item = Arc<ClusterEvent>>) {
+        self.upto = upto;
+        for event in events {
+            self.bytes += event.kind.text_bytes();
+            self.events.push_back(event);
+        }
+        self.evict();
+    }
+
+    fn evict(&mut self) {
+        while self.events.len() > RING_EVENTS_MAX || self.bytes > RING_BYTES_MAX {
+            let Some(oldest) = self.events.pop_front() else { break };
+            self.bytes -= oldest.kind.text_bytes();
+            (self.since, self.is_full) = (oldest.position, true);
+        }
+    }
+
+    /// Changes the events in place, and removes those for which `keep` returns false.
+    pub fn retain(&mut self, keep: impl FnMut(&mut Arc<ClusterEvent>) -> bool) {
+        self.events.retain_mut(keep);
+        self.bytes = self.events.iter().map(|event| event.kind.text_bytes()).sum();
+    }
+
+    pub fn cursor_at_start(&self) -> EventCursor {
+        EventCursor { gap: self.gap, ..EventCursor::after(self.since) }
+    }
+
+    pub fn cursor_at_end(&self) -> EventCursor {
+        let (after, term) = self.events.back().map(|last| order(last)).unwrap_or_default().max((self.upto, 0));
+        EventCursor { after, term, gap: self.gap }
+    }
+
+    /// Reads about `count` events, and advances the cursor. The events of one command are never split.
+    pub fn read(&self, cursor: &mut EventCursor, count: usize) -> EventBatch {
+        let missed = cursor.after < self.since || cursor.after.max(cursor.gap) < self.gap;
+        let from = (cursor.after, cursor.term).max((self.since, 0));
+        let begin = self.events.partition_point(|event| order(event) <= from);
+        let upto = self.events.get(begin + count - 1).map_or(self.upto, |last| last.position);
+        let events: Vec<_> = self.events.range(begin..).take_while(|event| event.position <= upto).cloned().collect();
+        // The reader may come from a node that is ahead of this one, so its cursor never goes back.
+        let (after, term) = events.last().map_or(from, |last| order(last)).max((upto, 0));
+        *cursor = EventCursor { after, term, gap: self.gap.max(cursor.gap) };
+        EventBatch { events, missed }
+    }
+
+    /// The newest events up to a position, for another node. `None` if this ring has not got there.
+    pub fn page_up_to(&self, upto: Position) -> Option<Self> {
+        let mut page = Self { since: self.since.min(upto), gap: self.gap.min(upto), ..Self::empty_at(upto) };
+        let end = self.events.partition_point(|event| event.position <= upto);
+        for event in self.events.range(..end).rev().take_while(|event| order(event) > (self.since, 0)) {
+            let is_large = page.events.len() >= PAGE_EVENTS_MAX || page.bytes >= PAGE_BYTES_MAX;
+            if is_large && page.events.front().is_some_and(|next| event.position < next.position) {
+                page.since = event.position;
+                break;
+            }
+            page.bytes += event.kind.text_bytes();
+            page.events.push_front(event.clone());
+        }
+        (upto <= self.upto).then_some(page)
+    }
+
+    /// Adds older events. Returns false if the page has no older command, or does not end where this ring begins.
+    pub fn prepend(&mut self, page: Self) -> bool {
+        if self.is_full || page.upto != self.since || page.since >= self.since {
+            return false;
+        }
+        // Both may have a change of the leader at their common position.
+        let first = self.events.front().map(|event| order(event));
+        for event in page.events.into_iter().rev().filter(|event| first.is_none_or(|first| order(event) < first)) {
+            self.bytes += event.kind.text_bytes();
+            self.events.push_front(event);
+        }
+        (self.since, self.gap) = (page.since, self.gap.max(page.gap));
+        self.evict();
+        true
+    }
+}

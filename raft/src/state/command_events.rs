@@ -1,0 +1,41 @@
+//! Derives the [`ClusterEvent`]s of a command, right after it was applied. So every node has the same events.
+//!
+//! The outbox makes events part of the state. So other events for an existing command need a new level.
+
+use super::{AppliedCommand, State};
+use crate::command::{ClusterEvent, ClusterEventKind, Command, Reply, Room, User};
+
+/// Facts of the current command that neither its effects nor the state show afterwards. Empty between commands.
+#[derive(Debug, Default)]
+pub(super) struct EventFacts {
+    /// Changes of presence. They have an effect only if a room is notified.
+    pub presence: Vec<ClusterEventKind>,
+    /// Conversations that were deleted or have lost a user, with the users that they had.
+    pub conversations: Vec<(Room, Vec<User>)>,
+}
+
+impl State {
+    pub(super) fn derive_events(
+        &mut self,
+        command: &Command,
+        applied: &AppliedCommand,
+        events: &mut Vec<ClusterEvent>,
+    ) {
+        let EventFacts { presence, conversations } = std::mem::take(&mut self.event_facts);
+        // A room that ends by age is not reported as deleted, because an archive would delete it too.
+        let deletion = match (command, &applied.reply) {
+            (Command::DeleteRoom { ns, room }, Reply::Done) => {
+                Some(ClusterEventKind::RoomDeleted { ns: ns.clone(), room: room.clone() })
+            }
+            (Command::DeleteUser { user }, Reply::Done) => Some(ClusterEventKind::UserDeleted(user.clone())),
+            _ => None,
+        };
+        for kind in applied.effects.iter().filter_map(ClusterEventKind::from_effect).chain(presence).chain(deletion) {
+            let direct = kind.room().and_then(|(ns, room)| match conversations.iter().find(|(name, _)| name == room) {
+                Some((_, users)) => Some(users.clone()),
+                None => Some(self.conversation(ns, room)?.users),
+            });
+            events.push(ClusterEvent { position: applied.position, at: applied.at, kind, direct });
+        }
+    }
+}

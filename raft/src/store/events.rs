@@ -1,0 +1,62 @@
+//! Connects the [`EventBuffer`] to Raft, to compactions and to the data folder.
+
+use std::time::Duration;
+
+use openraft::rt::WatchReceiver;
+use tokio::{task::yield_now, time::timeout};
+
+use super::Store;
+use crate::{
+    cluster::{clock::wall_clock, raft_handle::RaftHandle},
+    command::Position,
+    disk::space::DiskSpaceLevel,
+    events::EventBuffer,
+    machine::Replica,
+};
+
+/// Number of events that are compared with the state at a time, because apply waits meanwhile.
+const ERASURE_BATCH_EVENTS: usize = 64;
+/// Timeout for saving the events, so that a disk which hangs does not prevent a stop.
+const EVENT_SAVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) fn set_leader_lookup(replica: &Replica, consensus: &RaftHandle) {
+    let metrics = consensus.raft.server_metrics();
+    replica.leader_lookup.get_or_init(|| {
+        Box::new(move |term| {
+            let metrics = metrics.borrow_watched().clone();
+            Some((metrics.current_leader.filter(|_| metrics.vote.leader_id().term == term)?, wall_clock()))
+        })
+    });
+}
+
+impl Store {
+    /// The cluster's recent events.
+    pub fn events(&self) -> &EventBuffer {
+        &self.0.replica.events
+    }
+
+    /// Erases the texts that the state does not have any more, in the events up to `position`.
+    pub async fn erase_deleted_events(&self, position: Position) {
+        let (events, mut erasures) = (self.events().events_up_to(position), Vec::new());
+        for batch in events.chunks(ERASURE_BATCH_EVENTS) {
+            self.read(|state| erasures.extend(batch.iter().filter_map(|it| Some((it, it.kind.erasure(state)?)))));
+            yield_now().await;
+        }
+        self.events().erase(position, erasures);
+    }
+
+    /// Saves the events for the next start, unless the disk is full or the node has none.
+    pub(super) async fn save_events(&self) {
+        let (replica, data) = (self.0.replica.clone(), self.0.local.dir().to_path_buf());
+        let has_space = self.0.consensus.space.level() != DiskSpaceLevel::None;
+        let save = move || {
+            // If apply continues meanwhile, the next start finds another hash, and ignores the file.
+            let (position, hash) = replica.read(|state| (state.position(), state.hash()));
+            if has_space && position > Position(0) {
+                replica.events.save(&data, hash);
+            }
+            Ok(())
+        };
+        _ = timeout(EVENT_SAVE_TIMEOUT, self.0.tasks.run_blocking(save)).await;
+    }
+}

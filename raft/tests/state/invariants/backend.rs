@@ -1,0 +1,137 @@
+//! The state that serves the application's backend: the outbox, rewritten messages, room data, and the queries for push.
+
+use moim_raft::command::{ClusterEventKind, EventId, WebhookSubscription};
+
+use super::*;
+
+fn subscribe(s: &mut StateTestDriver, name: &str, bytes_max: u64) {
+    s.apply(Command::DeclareWebhook(Some(WebhookSubscription { types: [name.to_owned()].into(), bytes_max })));
+}
+
+fn lobby_with_alice(change: impl FnOnce(&mut Limits)) -> (StateTestDriver, SessionEpoch) {
+    let mut s = StateTestDriver::at_newest_level(change);
+    let alice = s.open_session("a", "alice");
+    s.join(&alice, "lobby");
+    (s, alice)
+}
+
+fn outbox(s: &StateTestDriver) -> Vec<EventId> {
+    let ids: Vec<_> = s.state.outbox_events().map(|(id, _)| id).collect();
+    let reloaded = State::load(s.state.pairs().map(|(key, value)| (key.to_vec(), value.to_vec())));
+    assert_eq!((reloaded.outbox(), ids.len() as u64), (s.state.outbox(), s.state.outbox().events));
+    ids
+}
+
+fn publish(s: &mut StateTestDriver, by: &SessionEpoch, count: usize) -> Vec<EventId> {
+    (0..count).map(|_| EventId { position: s.publish(by, "lobby", "1").position, index: 0 }).collect()
+}
+
+#[test]
+fn the_outbox_keeps_deleted_messages_until_their_ack_and_then_asks_for_a_compaction() {
+    let (mut s, alice) = lobby_with_alice(|limits| limits.history_size = 2);
+    publish(&mut s, &alice, 1);
+    subscribe(&mut s, "message", 1 << 20);
+    let sent = publish(&mut s, &alice, 5);
+    s.apply(Command::Compact);
+    assert!(!s.state.outbox().has_deferred_compaction);
+    s.apply(Command::Delete { by: alice, room: test_room("lobby"), message: sent[4].position });
+    s.apply(Command::Compact);
+    assert_eq!((outbox(&s), s.state.first_uncompacted_deletion()), (sent.clone(), None));
+    s.apply_all([2, 2, 0].map(|nth| Command::AckWebhook(sent[nth])).into());
+    assert_eq!((&outbox(&s)[..], s.state.outbox().gap()), (&sent[3..], None));
+    assert!(s.state.first_uncompacted_deletion().is_some());
+}
+
+#[test]
+fn a_full_outbox_drops_the_oldest_events_and_has_a_gap_until_that_is_acked() {
+    let (mut s, alice) = lobby_with_alice(|_| {});
+    subscribe(&mut s, "message", 1000);
+    let sent = publish(&mut s, &alice, 30);
+    let (dropped, kept) = sent.split_at(s.state.outbox().dropped as usize);
+    assert!((800..=1000).contains(&s.state.outbox().bytes));
+    s.apply(Command::AckWebhook(sent[0]));
+    assert_eq!(s.state.outbox().gap(), dropped.last().copied());
+    s.apply(Command::AckWebhook(*dropped.last().unwrap()));
+    assert_eq!((&outbox(&s)[..], s.state.outbox().gap()), (kept, None));
+}
+
+#[test]
+fn the_outbox_lasts_as_long_as_any_node_has_a_webhook() {
+    let (mut s, alice) = lobby_with_alice(|_| {});
+    subscribe(&mut s, "left", 1000);
+    s.proposer = 2;
+    subscribe(&mut s, "message", 1000);
+    s.start_node(2);
+    s.proposer = 1;
+    publish(&mut s, &alice, 1);
+    s.leave(&alice, "lobby");
+    s.apply(Command::DeclareWebhook(None));
+    assert_eq!(outbox(&s).len(), 2);
+    s.apply(Command::Removed { node: 2 });
+    assert_eq!((outbox(&s).len(), s.state.outbox().bytes), (0, 0));
+}
+
+#[test]
+fn a_retry_is_recognised_by_its_original_however_it_was_changed() {
+    let (mut s, alice) = lobby_with_alice(|_| {});
+    let mut send = |mid: &str, original: &str, changed: &str| {
+        let message = |text: &str| Command::Publish {
+            by: alice.clone(),
+            room: test_room("lobby"),
+            text: text.into(),
+            mid: Some(mid.into()),
+        };
+        let rewritten =
+            Command::Rewritten { message: message(changed).into(), original: s.state.mid_hashes(&message(original)) };
+        s.apply_for_reply(if original == changed { message(original) } else { rewritten })
+    };
+    for (mid, stored) in [("1", "changed"), ("2", "original")] {
+        let first = send(mid, "original", stored);
+        assert_eq!([send(mid, "original", "changed anew"), send(mid, "original", "original")], [first.clone(), first]);
+        assert_eq!(send(mid, "another", "changed"), Reply::Refused(Refusal::MidReused));
+    }
+    assert_eq!(s.history_texts("lobby"), ["+alice", "changed", "original"]);
+}
+
+#[test]
+fn data_keeps_an_empty_room_and_leaves_no_row() {
+    let (mut s, _) = lobby_with_alice(|_| {});
+    let set = |data: Option<&str>| Command::SetRoomData {
+        ns: test_ns(),
+        room: test_room("new"),
+        data: data.map(str::to_owned),
+    };
+    let rows = |s: &StateTestDriver| s.state.pairs().filter(|(key, _)| key.ends_with(b"new\0")).count();
+    for end in [set(None), Command::DeleteRoom { ns: test_ns(), room: test_room("new") }] {
+        assert_eq!([(); 2].map(|()| s.apply(set(Some("1"))).effects.len()), [1, 0]);
+        assert_eq!(rows(&s), 2);
+        s.apply(end);
+        assert_eq!(rows(&s), 0);
+    }
+}
+
+#[test]
+fn each_unread_message_is_found_by_exactly_one_of_the_push_queries() {
+    let (mut s, alice) = lobby_with_alice(|limits| limits.presence_limit = 0);
+    let (ns, room, user) = (test_ns(), test_room("lobby"), test_user("bob"));
+    subscribe(&mut s, "offline", 1000);
+    let before_join = s.publish(&alice, "lobby", "1").position;
+    let bob = s.open_session("b", "bob");
+    s.join(&bob, "lobby");
+    let [read, unread] = [(); 2].map(|()| s.publish(&alice, "lobby", "1").position);
+    s.apply(Command::Read(vec![ReadMark { ns: test_ns(), user: user.clone(), room: room.clone(), message: read }]));
+    s.resume_session(&bob, "b", "bob");
+    s.apply(Command::Close(epoch_at_generation(&bob, 2)));
+    let later = s.publish(&alice, "lobby", "1").position;
+
+    let offline = [before_join, read, unread, later].map(|id| s.state.offline_recipients((&ns, &room), id, None, 9).0);
+    assert_eq!(offline, [vec![], vec![], vec![], vec![user.clone()]]);
+    let (_, event) = s.state.outbox_events().next().unwrap();
+    let ClusterEventKind::Offline { since, .. } = event.kind else { panic!("{event:?}") };
+    let found = s.state.messages_above_read_mark((&ns, &room), &user, (since, event.position));
+    assert_eq!(found.map(|message| message.position).collect::<Vec<_>>(), [unread]);
+
+    s.apply(Command::Ban { user: user.clone(), for_ms: None, reason: String::new() });
+    assert_eq!(s.state.offline_recipients((&ns, &room), later, None, 9).0, []);
+    assert_eq!(s.state.messages_above_read_mark((&ns, &room), &user, (since, later)).count(), 0);
+}

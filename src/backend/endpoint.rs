@@ -1,0 +1,81 @@
+//! One address of the application's backend. Its requests have a timeout and a concurrency limit, of which no client
+//! address can take all.
+
+use std::{fmt, net::IpAddr, time::Duration};
+
+use bytes::Bytes;
+use http::{HeaderMap, Request, StatusCode, Uri, header};
+use http_body_util::Full;
+use tokio::time::timeout;
+
+use crate::{
+    config::backend_urls::parse_url_setting,
+    http_client::{HttpClient, Idempotent},
+    limits::address_quota::{AddressQuota, QuotaPermit},
+};
+
+pub struct Endpoint {
+    url: Uri,
+    client: HttpClient,
+    quota: AddressQuota,
+    pub timeout: Duration,
+}
+
+/// A request with a JSON body.
+pub struct JsonRequest {
+    pub headers: HeaderMap,
+    pub body: String,
+    pub response_bytes_max: usize,
+    /// True if the request is repeated when the backend closes an idle connection just as it is written.
+    pub is_idempotent: bool,
+}
+
+/// Reason why a request has no usable response.
+#[derive(Debug, PartialEq, Eq)]
+pub enum RequestFailure {
+    /// No slot of this owner became free within the timeout.
+    Busy(&'static str),
+    Timeout(Duration),
+    Other(String),
+}
+
+impl fmt::Display for RequestFailure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Busy(owner) => write!(f, "a request was not sent, because {owner} has too many in flight"),
+            Self::Timeout(timeout) => write!(f, "no response within {} ms", timeout.as_millis()),
+            Self::Other(why) => f.write_str(why),
+        }
+    }
+}
+
+impl Endpoint {
+    /// # Errors
+    /// If the URL cannot be used. The error names its `setting`.
+    pub fn open(setting: &str, url: &str, timeout: Duration, concurrency_max: usize) -> Result<Self, String> {
+        let url = parse_url_setting(url).map_err(|why| format!("{setting} {why}"))?;
+        let client = HttpClient::from_env(&url).map_err(|why| format!("{setting}: {why}"))?;
+        Ok(Self { url, client, quota: AddressQuota::new(concurrency_max), timeout })
+    }
+
+    /// Waits for a slot of a client's address. The wait has its own timeout: under overload, each request would otherwise be
+    /// sent with too little time left, and all would fail.
+    pub async fn acquire_slot(&self, address: IpAddr) -> Result<QuotaPermit, RequestFailure> {
+        timeout(self.timeout, self.quota.acquire(address)).await.map_err(|_| RequestFailure::Busy("this node"))
+    }
+
+    pub async fn post(&self, request: JsonRequest) -> Result<(StatusCode, Bytes), RequestFailure> {
+        let JsonRequest { headers, body, response_bytes_max, is_idempotent } = request;
+        let mut request = Request::post(&self.url)
+            .header(header::CONTENT_TYPE, "application/json")
+            .header(header::ACCEPT, "application/json")
+            .body(Full::new(Bytes::from(body)))
+            .map_err(|error| RequestFailure::Other(error.to_string()))?;
+        request.headers_mut().extend(headers);
+        if is_idempotent {
+            request.extensions_mut().insert(Idempotent);
+        }
+        let response = timeout(self.timeout, self.client.fetch(request, response_bytes_max)).await;
+        response.map_err(|_| RequestFailure::Timeout(self.timeout))?.map_err(RequestFailure::Other)
+    }
+}

@@ -1,0 +1,121 @@
+//! Event hooks: requests to `backend.url` about the events of clients.
+
+use std::{net::IpAddr, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use http::StatusCode;
+use parking_lot::Mutex;
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, timeout},
+};
+
+use super::{
+    endpoint::{Endpoint, JsonRequest, RequestFailure},
+    signature::RequestSigner,
+};
+use crate::{
+    client::pending_work_tracker::JobTracker,
+    config::{Backend, FullConfig},
+    json,
+    limits::log_throttle::LogThrottle,
+};
+
+/// Largest number of concurrent requests of one node. They have their own slots, so that they never delay a login.
+const EVENT_HOOK_CONCURRENCY_MAX: usize = 256;
+/// Shortest interval between two log lines about the same failure.
+const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Client for the settings `backend.…`.
+pub struct EventHooks {
+    settings: Backend,
+    endpoint: Endpoint,
+    signer: Arc<RequestSigner>,
+    /// Events for the backend, from their arrival until they are processed.
+    pub queued: JobTracker,
+    /// Those of them that are at the backend.
+    pub in_flight: JobTracker,
+    /// Time from which no further request begins, because an upgrade in place could not wait for it.
+    cutoff: Mutex<Option<Instant>>,
+    failure: Mutex<Option<(Instant, String)>>,
+    log_throttle: LogThrottle,
+}
+
+impl EventHooks {
+    /// `None` if the settings name no backend.
+    pub fn open(config: &FullConfig, signer: &Arc<RequestSigner>) -> Result<Option<Self>, String> {
+        if config.backend.check.is_empty() && config.backend.forward.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(Self {
+            settings: config.backend.clone(),
+            endpoint: Endpoint::open(
+                "backend.url",
+                &config.backend.url,
+                config.hook.timeout,
+                EVENT_HOOK_CONCURRENCY_MAX,
+            )?,
+            signer: signer.clone(),
+            queued: JobTracker::default(),
+            in_flight: JobTracker::default(),
+            cutoff: Mutex::default(),
+            failure: Mutex::default(),
+            log_throttle: LogThrottle::new(FAILURE_LOG_INTERVAL),
+        }))
+    }
+
+    pub fn checks(&self, event: &str) -> bool {
+        self.settings.check.iter().any(|name| name == event)
+    }
+
+    pub fn forwards(&self, event: &str) -> bool {
+        self.settings.forward.iter().any(|name| name == event)
+    }
+
+    pub fn timeout(&self) -> Duration {
+        self.endpoint.timeout
+    }
+
+    pub fn cutoff(&self) -> Option<Instant> {
+        *self.cutoff.lock()
+    }
+
+    pub fn set_cutoff(&self, cutoff: Option<Instant>) {
+        *self.cutoff.lock() = cutoff;
+    }
+
+    /// Waits for a slot of a user and of this node, and then signs and posts a request. `now` reads the cluster's time.
+    pub async fn post(
+        &self,
+        id: &str,
+        (user_slots, address): (&Semaphore, IpAddr),
+        mut request: JsonRequest,
+        now: impl FnOnce() -> Duration,
+    ) -> Result<(StatusCode, Bytes), RequestFailure> {
+        let _user_slot =
+            timeout(self.timeout(), user_slots.acquire()).await.map_err(|_| RequestFailure::Busy("one user"))?;
+        let (_slot, _in_flight) = (self.endpoint.acquire_slot(address).await?, self.in_flight.begin());
+        if self.cutoff().is_some_and(|cutoff| cutoff <= Instant::now()) {
+            return Err(RequestFailure::Other(
+                "a request was not sent, because an upgrade in place could not wait for it".to_owned(),
+            ));
+        }
+        request.body = json::portable_json(&request.body);
+        request.headers = self.signer.headers(id, now(), &request.body);
+        self.endpoint.post(request).await
+    }
+
+    /// Records the outcome of a request, for the log and for [`EventHooks::warning`].
+    pub fn record_outcome(&self, failure: Option<&RequestFailure>) {
+        let failure = failure.map(|why| format!("backend.url: {why}. Clients get the error \"unavailable\""));
+        if let Some(why) = failure.as_ref().filter(|why| self.log_throttle.is_due(why)) {
+            tracing::error!("{why}");
+        }
+        *self.failure.lock() = failure.map(|why| (Instant::now(), why));
+    }
+
+    /// Reason why the last request failed, if that was recently.
+    pub fn warning(&self) -> Option<String> {
+        self.failure.lock().clone().filter(|(at, _)| at.elapsed() < FAILURE_LOG_INTERVAL).map(|(_, why)| why)
+    }
+}

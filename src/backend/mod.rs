@@ -1,0 +1,16 @@
+#![doc = include_str!("README.md")]
+//!
+//! # Implementation
+//!
+//! | file | purpose |
+//! | --- | --- |
+//! | `endpoint` | posts JSON with a timeout and a concurrency limit, also for `auth = "hook"` |
+//! | `signature` | the secrets, and the headers of Standard Webhooks |
+//! | `event_hooks`, `response` | requests about the events of clients; what each response means |
+//! | `chat/request/backend_hooks.rs` | makes these requests, after the middleware and the access rule |
+//! | `node/webhook.rs` | sends the events of `raft/src/state/outbox.rs` |
+
+pub(crate) mod endpoint;
+pub(crate) mod event_hooks;
+pub(crate) mod response;
+pub(crate) mod signature;

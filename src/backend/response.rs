@@ -1,0 +1,154 @@
+//! Decides what a response of the backend means.
+//!
+//! Invariant: only a response that is fully understood allows an event. A misspelt `text` must not store the original one.
+
+use http::StatusCode;
+use serde_json::{Value, value::RawValue};
+
+use crate::json::{self, RawJsonObject};
+
+/// Largest numbers of characters of the backend's `message` and `code` that a client gets.
+const REFUSAL_MESSAGE_CHARS_MAX: usize = 200;
+const REFUSAL_CODE_CHARS_MAX: usize = 64;
+
+/// A refusal in the backend's own words.
+#[derive(Debug, PartialEq, Eq)]
+pub struct BackendRefusal {
+    pub code: String,
+    pub message: String,
+    pub retry: bool,
+}
+
+/// The JSON of the parts of an event that the backend replaces. None of them: the event is allowed as it is.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Changes {
+    pub text: Option<String>,
+    pub fields: Option<String>,
+    pub emoji: Option<String>,
+}
+
+/// The backend's decision, or the reason why its response is not understood.
+pub type ParsedResponse<T> = Result<Result<T, BackendRefusal>, String>;
+
+/// Reads the response to a check.
+pub fn parse_verdict(status: StatusCode, body: &[u8]) -> ParsedResponse<Changes> {
+    if let Some(refusal) = parse_refusal(status, body) {
+        return Ok(Err(refusal));
+    }
+    let object = RawJsonObject::read(success_text(status, body)?).filter(|it| it.get("ok") == Some("true"));
+    let object =
+        object.ok_or_else(|| format!("status {} without {{ \"ok\": true }} allows nothing", status.as_u16()))?;
+    let mut changes = Changes::default();
+    // Typed languages write `null` for a member that is not set, and PHP writes `[]` for an empty object.
+    for (name, json) in object.members().filter(|(name, json)| *name != "ok" && *json != "null") {
+        match name {
+            "text" => changes.text = Some(json.to_owned()),
+            "fields" => changes.fields = Some(if json == "[]" { "{}" } else { json }.to_owned()),
+            "emoji" => changes.emoji = Some(json.to_owned()),
+            _ => return Err(format!("a response can change text, fields and emoji, but has \"{name:.64}\"")),
+        }
+    }
+    Ok(Ok(changes))
+}
+
+/// Reads the response to a forwarded event as its ack.
+pub fn parse_ack(status: StatusCode, body: &[u8]) -> ParsedResponse<Box<RawValue>> {
+    if let Some(refusal) = parse_refusal(status, body).filter(|_| !status.is_success()) {
+        return Ok(Err(refusal));
+    }
+    let text = Some(success_text(status, body)?).filter(|text| !text.is_empty()).unwrap_or(r#"{"ok":true}"#);
+    RawValue::from_string(text.to_owned()).map(Ok).map_err(|_| "a response is not JSON".to_owned())
+}
+
+fn success_text(status: StatusCode, body: &[u8]) -> Result<&str, String> {
+    match status.is_success() {
+        true => body_text(body).ok_or_else(|| "a response is not UTF-8".to_owned()),
+        false => Err(describe_status(status)),
+    }
+}
+
+/// The body without white space, and without the byte-order mark that a PHP file may begin with.
+fn body_text(body: &[u8]) -> Option<&str> {
+    Some(str::from_utf8(body).ok()?.trim_start_matches('\u{feff}').trim_ascii())
+}
+
+/// Describes the status of a signed request that has failed.
+pub fn describe_status(status: StatusCode) -> String {
+    match status.as_u16() {
+        status @ (400 | 401 | 403) => {
+            format!("status {status} (check the backend's secret, and a CSRF filter in front of it)")
+        }
+        status => format!("status {status}"),
+    }
+}
+
+/// A refusal has `"ok": false`, or the status 403 of an application. Status 401 is about the signature, not about the user.
+fn parse_refusal(status: StatusCode, body: &[u8]) -> Option<BackendRefusal> {
+    let text = body_text(body).filter(|text| RawJsonObject::read(text).is_some());
+    let json: Value = text.and_then(|text| serde_json::from_str(&json::portable_json(text)).ok()).unwrap_or_default();
+    let is_refusal = match status.as_u16() {
+        401 => false,
+        403 if is_app_refusal(status, body) => true,
+        200..300 | 400..500 => json["ok"] == false,
+        _ => false,
+    };
+    let error = json.get("error").filter(|error| error.is_object()).unwrap_or(&json);
+    let code = json::name_from_json(&error["code"].to_string()).ok().filter(|code| !code.is_empty());
+    is_refusal.then(|| BackendRefusal {
+        code: code.as_deref().unwrap_or("refused").chars().take(REFUSAL_CODE_CHARS_MAX).collect(),
+        message: refusal_message(error),
+        retry: error["retry"] == true,
+    })
+}
+
+/// True if a refusal comes from an application: its body is JSON, empty, or the status in words. Something else may
+/// respond instead of the application's backend, such as a firewall.
+pub fn is_app_refusal(code: StatusCode, body: &[u8]) -> bool {
+    let body = body.trim_ascii();
+    let words = code.canonical_reason().unwrap_or_default();
+    body.is_empty() || body.eq_ignore_ascii_case(words.as_bytes()) || serde_json::from_slice::<Value>(body).is_ok()
+}
+
+/// Reason for a refusal: the backend's own `message`, or else a general one.
+pub fn refusal_message(error: &Value) -> String {
+    let message = error["message"].as_str().filter(|message| !message.is_empty());
+    message.unwrap_or("refused by the server's backend").chars().take(REFUSAL_MESSAGE_CHARS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn verdict(status: u16, body: &str) -> ParsedResponse<Changes> {
+        parse_verdict(StatusCode::from_u16(status).unwrap(), body.as_bytes())
+    }
+
+    #[test]
+    fn only_a_response_that_is_fully_understood_allows() {
+        assert_eq!(
+            verdict(201, "\u{feff}{\"ok\": true, \"text\": null, \"error\": null}\n"),
+            Ok(Ok(Changes::default()))
+        );
+        let changes = Changes { text: Some("1.0".into()), fields: Some("{}".into()), emoji: None };
+        assert_eq!(verdict(200, r#"{"ok":true,"text":1.0,"fields":[]}"#), Ok(Ok(changes)));
+        for body in ["", "OK", "{}", "true", r#"{"ok":"true"}"#, r#"{"ok":1}"#, r#"{"ok":true,"Text":"*"}"#] {
+            assert!(verdict(200, body).is_err(), "{body}");
+        }
+        for (status, body) in
+            [(500, r#"{"ok":true}"#), (500, r#"{"ok":false}"#), (401, r#"{"ok":false}"#), (403, "<html>")]
+        {
+            assert!(verdict(status, body).is_err(), "{status} {body}");
+        }
+    }
+
+    #[test]
+    fn refusal_has_the_code_and_the_text_of_the_backend() {
+        let muted = || Ok(Err(BackendRefusal { code: "muted".into(), message: "wait".into(), retry: true }));
+        let error = r#"{"code":"muted","message":"wait","retry":true}"#;
+        assert_eq!(verdict(403, error), muted());
+        for status in [200, 429] {
+            assert_eq!(verdict(status, &format!(r#"{{"ok":false,"error":{error}}}"#)), muted());
+        }
+        assert_eq!(verdict(403, "").unwrap().unwrap_err().code, "refused");
+    }
+}

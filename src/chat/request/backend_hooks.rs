@@ -1,0 +1,231 @@
+//! Has the application's backend check or handle a client's event.
+//!
+//! Invariants:
+//! - The socket's worker waits for the response. So the client's events keep their order, and no other client waits.
+//! - The backend checks the command, not the payload. So it sees the canonical names, and what would be stored.
+//! - A retry of a stored message gets the first ack, whatever the backend would say now.
+
+use std::net::IpAddr;
+
+use http::{HeaderMap, StatusCode};
+use moim_raft::{
+    access::Action,
+    command::{Command, bytes_to_url_safe_chars},
+    level,
+};
+use serde_json::value::RawValue;
+use tokio::time::Instant;
+
+use super::{
+    EventWorker,
+    ack_body::AckEchoedFields,
+    backend_payloads::{HookRequest, apply_changes},
+    event_queue::ClientEvent,
+};
+use crate::{
+    backend::{
+        endpoint::{JsonRequest, RequestFailure},
+        event_hooks::EventHooks,
+        response::{self, BackendRefusal, ParsedResponse},
+    },
+    chat::{
+        Chat,
+        wire::{
+            random_ids::random_bytes,
+            refusal::{BACKEND_UNAVAILABLE, ChatRefusal},
+        },
+    },
+    client::{Transport, pending_work_tracker::JobGuard},
+    json,
+    observe::metrics::{BackendOutcome, BackendRequestKind},
+    socketio::AckHandle,
+};
+
+/// Number of timeouts in a row after which the events that have waited behind them fail too. Otherwise each would wait for
+/// its own timeout, and a long queue for hours.
+const CONSECUTIVE_TIMEOUTS_MAX: u8 = 2;
+/// A verdict may have `limits.text` with six bytes for each escaped character, and this many more.
+const VERDICT_OVERHEAD_BYTES: usize = 16 << 10;
+
+/// A refusal by the chat or by the backend.
+type HookRefusal = ChatRefusal<String>;
+
+impl From<ChatRefusal> for HookRefusal {
+    fn from(ChatRefusal { code, message, retry }: ChatRefusal) -> Self {
+        Self { code: code.to_owned(), message, retry }
+    }
+}
+
+/// An event for the backend. A planned stop waits until this is dropped.
+pub(super) struct HookJob {
+    arrived_at: Instant,
+    _guards: [JobGuard; 2],
+}
+
+impl HookJob {
+    /// `None` if the backend does not get the event with this name.
+    pub fn begin(chat: &Chat, transport: &Transport, name: impl FnOnce() -> String) -> Option<Self> {
+        let (hooks, name) = (chat.hooks.as_ref()?, name());
+        (hooks.checks(&name) || hooks.forwards(&name)).then(|| Self {
+            arrived_at: Instant::now(),
+            _guards: [hooks.queued.begin(), transport.app_work().hooks.begin()],
+        })
+    }
+}
+
+/// What a worker remembers for its requests.
+pub(super) struct HookState {
+    pub address: IpAddr,
+    consecutive_timeouts: u8,
+    /// Time at which the last request ended.
+    ended_at: Option<Instant>,
+    /// True if the current event has waited behind too many timeouts.
+    fails_fast: bool,
+}
+
+impl HookState {
+    pub fn new(address: IpAddr) -> Self {
+        Self { address, consecutive_timeouts: 0, ended_at: None, fails_fast: false }
+    }
+
+    pub fn begin_event(&mut self, job: Option<&HookJob>) {
+        self.fails_fast = self.consecutive_timeouts >= CONSECUTIVE_TIMEOUTS_MAX
+            && job.is_some_and(|job| Some(job.arrived_at) < self.ended_at);
+    }
+
+    fn end_request(&mut self, is_timeout: bool) {
+        self.consecutive_timeouts = if is_timeout { self.consecutive_timeouts.saturating_add(1) } else { 0 };
+        self.ended_at = Some(Instant::now());
+    }
+}
+
+impl EventWorker {
+    /// Proposes a command that a middleware has changed, or that the backend checks first.
+    pub(super) async fn check_and_propose(
+        &mut self,
+        command: Command,
+        original: Option<Vec<u64>>,
+        subject: AckEchoedFields,
+        name: &str,
+        ack: AckHandle,
+    ) {
+        let original = original.unwrap_or_else(|| self.read_state(|state| state.mid_hashes(&command)));
+        if let Some(first) = self.ack_of_first_attempt(&command, &original) {
+            return self.send_hook_ack(name, ack, Ok(first)).await;
+        }
+        match self.check_with_backend(name, &command).await {
+            Ok(checked) => {
+                self.propose(self.with_original_hashes(checked, original), subject, name.to_owned(), ack).await;
+                // A planned stop waits for the commands of connected clients only, so this event counts until its commit.
+                if self.seat.has_ended() || self.seat.is_transport_closed() {
+                    drop(self.seat.wait_until_commands_acked().await);
+                }
+            }
+            Err(refused) => {
+                // The first attempt may have been in flight, and a stored message must not be reported as refused.
+                drop(self.seat.wait_until_commands_acked().await);
+                self.send_hook_ack(name, ack, self.ack_of_first_attempt(&command, &original).ok_or(refused)).await;
+            }
+        }
+    }
+
+    fn ack_of_first_attempt(&self, command: &Command, hashes: &[u64]) -> Option<Box<RawValue>> {
+        let reply = self.read_state(|state| state.reply_to_retry(command, hashes))?;
+        AckEchoedFields::None.ack_body(&self.chat.store, &self.budget, &self.seat.ns, &reply).ok()
+    }
+
+    fn with_original_hashes(&self, command: Command, original: Vec<u64>) -> Command {
+        let is_changed = !original.is_empty() && self.read_state(|state| state.mid_hashes(&command)) != original;
+        match is_changed && self.chat.store.cluster_supports(level::REWRITTEN_MESSAGES) {
+            true => Command::Rewritten { message: Box::new(command), original },
+            false => command,
+        }
+    }
+
+    /// Returns the command with the backend's changes.
+    async fn check_with_backend(&mut self, name: &str, command: &Command) -> Result<Command, HookRefusal> {
+        let chat = self.chat.clone();
+        let Some(hooks) = chat.hooks.as_ref().filter(|hooks| hooks.checks(name)) else { return Ok(command.clone()) };
+        // The log checks this again. Here it spares the backend the events of clients that are not in the room.
+        match command {
+            Command::Publish { room, .. } | Command::PublishObject { room, .. } => {
+                _ = self.require_access(room.clone(), Action::Send).await?
+            }
+            Command::Edit { room, .. } | Command::React { room, .. } => {
+                _ = self.require_access(room.clone(), Action::Write).await?
+            }
+            _ => {}
+        }
+        let body =
+            self.read_state(|state| HookRequest::new(self, state, name).map(|it| it.check_json(state, command)))?;
+        let bytes_max = chat.settings.text_bytes_max;
+        let parse = |status, body: &[u8]| match response::parse_verdict(status, body)? {
+            Ok(changes) => apply_changes(command.clone(), changes, bytes_max).map(Ok),
+            Err(refused) => Ok(Err(refused)),
+        };
+        self.call_backend(hooks, BackendRequestKind::Check, body, bytes_max * 6 + VERDICT_OVERHEAD_BYTES, parse).await
+    }
+
+    /// Sends an event to the backend, and its response to the client.
+    pub(super) async fn forward_to_backend(&mut self, hooks: &EventHooks, name: &str, event: ClientEvent) {
+        let result = async {
+            if event.is_binary || json::is_nested_too_deep(&event.json) {
+                let why = if event.is_binary {
+                    "binary data is not taken, but any JSON is"
+                } else {
+                    json::JSON_TOO_DEEP_MESSAGE
+                };
+                return Err(ChatRefusal::invalid_request(why).into());
+            }
+            let body = self.read_state(|state| HookRequest::new(self, state, name))?.forward_json(&event.json);
+            let bytes_max = self.chat.settings.queue_bytes_max / 2;
+            self.call_backend(hooks, BackendRequestKind::Forward, body, bytes_max, response::parse_ack).await
+        };
+        match result.await {
+            // The ack may be large, so it has the backpressure of a query.
+            Ok(body) if event.ack.is_requested() => {
+                self.seat.wait_for_replay_end().await;
+                self.seat.wait_for_capacity().await;
+                let _permit = self.seat.wait_until_commands_acked().await;
+                _ = self.seat.write_large_ack(event.ack, &body);
+            }
+            result => self.send_hook_ack(name, event.ack, result).await,
+        }
+    }
+
+    /// Sends one request, and reads its response with `parse`.
+    async fn call_backend<T>(
+        &mut self,
+        hooks: &EventHooks,
+        kind: BackendRequestKind,
+        body: String,
+        response_bytes_max: usize,
+        parse: impl FnOnce(StatusCode, &[u8]) -> ParsedResponse<T>,
+    ) -> Result<T, HookRefusal> {
+        if self.hook_state.fails_fast {
+            return Err(BACKEND_UNAVAILABLE.into());
+        }
+        let (began, id) = (Instant::now(), format!("req_{}", bytes_to_url_safe_chars(&random_bytes::<20>())));
+        let is_idempotent = matches!(kind, BackendRequestKind::Check);
+        let request = JsonRequest { headers: HeaderMap::new(), body, response_bytes_max, is_idempotent };
+        let owner = (&self.budget.backend_requests, self.hook_state.address);
+        let response = hooks.post(&id, owner, request, || self.chat.cluster_time()).await;
+        self.hook_state.end_request(matches!(response, Err(RequestFailure::Timeout(_) | RequestFailure::Busy(_))));
+        let parsed = response.and_then(|(status, body)| parse(status, &body).map_err(RequestFailure::Other));
+        hooks.record_outcome(parsed.as_ref().err());
+        let (outcome, result) = match parsed {
+            Ok(Ok(value)) => (BackendOutcome::Ok, Ok(value)),
+            Ok(Err(BackendRefusal { code, message, retry })) => {
+                (BackendOutcome::Refused, Err(HookRefusal { code, message: message.into(), retry }))
+            }
+            Err(_) => (BackendOutcome::Failed, Err(BACKEND_UNAVAILABLE.into())),
+        };
+        self.chat.metrics.backend.record_request(kind, outcome, began.elapsed());
+        result
+    }
+
+    async fn send_hook_ack(&self, name: &str, ack: AckHandle, result: Result<Box<RawValue>, HookRefusal>) {
+        let body = result.unwrap_or_else(|refused| self.acks.report_refusal(name, &ack, &refused));
+        self.send_ack(name, ack, Ok(body)).await;
+    }
+}

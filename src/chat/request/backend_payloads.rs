@@ -1,0 +1,138 @@
+//! The JSON of requests to the application's backend, and the changes in its responses.
+
+use std::net::IpAddr;
+
+use moim_raft::{
+    command::{Command, Namespace, Position, Room, Sid, User},
+    state::State,
+};
+use serde::Serialize;
+use serde_json::{json, value::RawValue};
+
+use super::EventWorker;
+use crate::{
+    backend::response::Changes,
+    chat::wire::{
+        payload::{self, IncomingMessage},
+        refusal::{ChatRefusal, SESSION_MOVED_REFUSAL},
+        server_events::{custom_fields_json, to_raw_json},
+    },
+};
+
+/// The members that every request has.
+#[derive(Serialize)]
+pub(super) struct HookRequest<'a> {
+    event: &'a str,
+    ns: &'a Namespace,
+    user: &'a User,
+    guest: bool,
+    readonly: bool,
+    sid: &'a Sid,
+    address: IpAddr,
+}
+
+/// Further members of a request, with their JSON.
+type Members = Vec<(&'static str, String)>;
+
+impl<'a> HookRequest<'a> {
+    /// # Errors
+    /// If the session has ended or moved. So the queued events of a banned user do not reach the backend.
+    pub fn new(worker: &'a EventWorker, state: &State, event: &'a str) -> Result<Self, ChatRefusal> {
+        let EventWorker { seat, rights, hook_state, .. } = worker;
+        let session = state.session(&seat.holder.sid).filter(|it| it.generation == seat.holder.generation);
+        Ok(Self {
+            event,
+            ns: &seat.ns,
+            user: &seat.user,
+            guest: session.ok_or(SESSION_MOVED_REFUSAL)?.guest,
+            readonly: rights.is_read_only(),
+            sid: &seat.holder.sid,
+            address: hook_state.address.to_canonical(),
+        })
+    }
+
+    /// The request for a forwarded event, which is `["name", args…]`.
+    pub fn forward_json(&self, event: &str) -> String {
+        let parts: Vec<&RawValue> = serde_json::from_str(event).unwrap_or_default();
+        self.json("forward", vec![member("args", parts.get(1..).unwrap_or_default())])
+    }
+
+    /// The request that checks a command. A conversation has `room` and `to`, whichever of them the client has named.
+    pub fn check_json(&self, state: &State, command: &Command) -> String {
+        let in_room = |room: &Room| {
+            let conversation = state.conversation(self.ns, room);
+            vec![member("room", room), member("to", conversation.as_ref().and_then(|it| it.other_user(self.user)))]
+        };
+        let content = |text: &str, fields, last| {
+            vec![("text", text.to_owned()), member("fields", custom_fields_json(fields)), last]
+        };
+        let id = |message: &Position| member("id", message.to_string());
+        let members = match command {
+            Command::Publish { room, text, mid, .. } => [in_room(room), content(text, "", member("mid", mid))],
+            Command::PublishObject { room, text, fields, mid, .. } => {
+                [in_room(room), content(text, fields, member("mid", mid))]
+            }
+            Command::Direct { message, .. } => [
+                vec![member("room", state.conversation_of(self.ns, self.user, &message.to)), member("to", &message.to)],
+                content(&message.text, &message.fields, member("mid", &message.mid)),
+            ],
+            Command::Edit { room, message, text, fields, .. } => [in_room(room), content(text, fields, id(message))],
+            Command::React { room, message, emoji, remove, .. } => {
+                [in_room(room), vec![id(message), member("emoji", emoji), member("remove", remove)]]
+            }
+            Command::Join { room, .. } | Command::Rejoin { room, .. } => [in_room(room), vec![member("only", ())]],
+            Command::Enter { room, .. } => [in_room(room), vec![member("only", "session")]],
+            _ => Default::default(),
+        };
+        self.json("check", members.concat())
+    }
+
+    fn json(&self, kind: &str, members: Members) -> String {
+        let members = payload::join_json_members(members.iter().map(|(name, json)| (*name, json.as_str())));
+        format!("{{\"type\":{},{members},{}", json!(kind), &to_raw_json(self).get()[1..])
+    }
+}
+
+fn member(name: &'static str, value: impl Serialize) -> (&'static str, String) {
+    (name, to_raw_json(&value).to_string())
+}
+
+/// Returns the command with the backend's changes, which have the same limits as what a client sends.
+///
+/// # Errors
+/// Tells the operator what is wrong with the changes.
+pub(super) fn apply_changes(command: Command, changes: Changes, bytes_max: usize) -> Result<Command, String> {
+    let mut command = match command {
+        _ if changes == Changes::default() => return Ok(command),
+        Command::Publish { by, room, text, mid } if changes.fields.is_some() => {
+            Command::PublishObject { by, room, text, fields: String::new(), mid }
+        }
+        command => command,
+    };
+    let change_content = |text: &mut String, fields: &mut String| {
+        let changed = IncomingMessage {
+            text: changes.text.clone().unwrap_or_else(|| text.clone()),
+            fields: changes.fields.as_deref().map_or_else(|| Ok(fields.clone()), payload::parse_custom_fields)?,
+            mid: None,
+        };
+        changed.check_size_and_depth(bytes_max).map(|changed| (*text, *fields) = (changed.text, changed.fields))
+    };
+    let changed = match (&mut command, &changes) {
+        (Command::Publish { text, .. }, Changes { emoji: None, .. }) => change_content(text, &mut String::new()),
+        (
+            Command::PublishObject { text, fields, .. } | Command::Edit { text, fields, .. },
+            Changes { emoji: None, .. },
+        ) => change_content(text, fields),
+        (Command::Direct { message, .. }, Changes { emoji: None, .. }) => {
+            change_content(&mut message.text, &mut message.fields)
+        }
+        (Command::React { emoji, .. }, Changes { emoji: Some(json), text: None, fields: None }) => {
+            let parsed = payload::parse_emoji(&serde_json::from_str::<String>(json).unwrap_or_default());
+            parsed.map(|parsed| *emoji = parsed).map_err(ChatRefusal::invalid_request)
+        }
+        _ => Err(ChatRefusal::invalid_request(
+            "only a message or an edit has text and fields, and only a reaction an emoji",
+        )),
+    };
+    changed.map(|()| command).map_err(|wrong| format!("the change in a response cannot be used: {}", wrong.message))
+}

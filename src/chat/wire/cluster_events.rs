@@ -1,0 +1,97 @@
+//! Wire format of the cluster's events, for `/v1/events` and for the webhook.
+
+use std::collections::HashMap;
+
+use moim_raft::{
+    NodeId, Store,
+    command::{
+        ClusterEvent, ClusterEventKind as Kind, MemberRoom, MessageChange, Reactions, ReadMark, RoomEntry,
+        RoomEntryBody, UnseatReason,
+    },
+};
+use serde_json::json;
+
+use super::server_events;
+
+/// Data of the event `gap`.
+pub const GAP_JSON: &str = r#"{"why":"events between the last one and the next are not kept any more"}"#;
+
+/// Encodes events with the present names of the nodes.
+pub struct ClusterEventEncoder(HashMap<NodeId, String>);
+
+impl ClusterEventEncoder {
+    pub fn new(store: &Store) -> Self {
+        Self(store.read(|state| state.nodes()).into_iter().map(|node| (node.id, node.info.name)).collect())
+    }
+
+    /// The event's data. Messages and their changes have the form in which clients get them, with the namespace in front. The
+    /// users of a conversation are in the member `moim`, because a client can send a field of any other name.
+    pub fn json(&self, ClusterEvent { position, at, kind, direct }: &ClusterEvent) -> String {
+        let name = |node: &NodeId| self.0.get(node).cloned().unwrap_or_else(|| node.to_string());
+        let message = |ns, room, entry, reactions: &Reactions| {
+            server_events::encode_message(Some(ns), direct.as_deref(), room, entry, reactions).to_string()
+        };
+        let complete = |mut data: serde_json::Value| {
+            data["at"] = json!(at);
+            direct.iter().for_each(|users| data["moim"] = json!({ "direct": users }));
+            data.to_string()
+        };
+        complete(match kind {
+            Kind::Entry { ns, room, entry } if entry.what.message().is_some() => {
+                return message(ns, room, entry, &Reactions::default());
+            }
+            Kind::Changed { ns, room, change } => match &**change {
+                MessageChange::Edited { message: entry, reactions } => return message(ns, room, entry, reactions),
+                MessageChange::Reacted { .. } => {
+                    // The two objects are joined as text, so that the emojis keep their order.
+                    let (head, (_, body)) =
+                        (complete(json!({ "ns": ns })), server_events::message_change_event(room, change, false));
+                    return format!("{},{}", &head[..head.len() - 1], &body.get()[1..]);
+                }
+            },
+            Kind::Membership { ns, user, room: MemberRoom::Conversation { room, with }, id, .. } => {
+                json!({ "ns": ns, "room": room, "user": user, "id": id.to_string(), "with": with })
+            }
+            Kind::Entry { ns, room, entry: RoomEntry { what: RoomEntryBody::Deleted { message }, .. } } => {
+                json!({ "ns": ns, "room": room, "id": message.to_string() })
+            }
+            Kind::Membership { ns, user, room: MemberRoom::Ordinary { room, .. }, id, .. }
+            | Kind::Entry { ns, room, entry: RoomEntry { position: id, user, .. } }
+            | Kind::Read(ReadMark { ns, user, room, message: id }) => {
+                json!({ "ns": ns, "room": room, "user": user, "id": id.to_string() })
+            }
+            Kind::Blocked { ns, user, other, removed } => {
+                json!({ "ns": ns, "user": user, "other": other, "removed": removed })
+            }
+            Kind::Online { ns, user } => json!({ "ns": ns, "user": user }),
+            Kind::Offline { ns, user, since } => {
+                json!({ "ns": ns, "user": user, "since": since.to_string(), "until": position.to_string() })
+            }
+            Kind::RoomDeleted { ns, room } => json!({ "ns": ns, "room": room }),
+            Kind::UserDeleted(user) => json!({ "user": user }),
+            Kind::Attached { ns, user, sid, node, resumed, gap_ms } => {
+                let mut data = json!({ "ns": ns, "user": user, "sid": sid, "node": name(node) });
+                if *resumed {
+                    data["gap_ms"] = json!(gap_ms);
+                }
+                data
+            }
+            Kind::Detached { ns, user, sid, why } => match session_closed_by(*why) {
+                Some(by) => json!({ "ns": ns, "user": user, "sid": sid, "by": by }),
+                None => json!({ "ns": ns, "user": user, "sid": sid }),
+            },
+            Kind::Up(node) | Kind::Down(node) | Kind::Draining(node, _) => json!({ "node": name(node) }),
+            Kind::Leader { term, node } => json!({ "node": node.as_ref().map(name), "term": term }),
+        })
+    }
+}
+
+/// Party that closed a session, for the field `by`. `None` if the session was not closed.
+fn session_closed_by(why: UnseatReason) -> Option<&'static str> {
+    match why {
+        UnseatReason::Closed => Some("client"),
+        UnseatReason::Disconnected => Some("operator"),
+        UnseatReason::Evicted => Some("server"),
+        UnseatReason::Lost | UnseatReason::Resumed | UnseatReason::Expired => None,
+    }
+}

@@ -1,0 +1,112 @@
+//! The settings `backend` and `webhook`, and their validation.
+
+use std::time::Duration;
+
+use moim_raft::command::cluster_event_types;
+
+use super::{FullConfig, backend_urls::parse_url_setting, value};
+use crate::protocol::reserved_names::is_reserved_event_name;
+
+/// Events of the chat that the backend can check.
+const CHECKABLE_EVENTS: [&str; 4] = ["message", "edit", "react", "join"];
+
+/// The application's [backend](crate::backend), which checks or handles events of clients.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct Backend {
+    /// Empty: there is none.
+    pub url: String,
+    /// Events of the chat that the backend allows, refuses or changes.
+    pub check: Vec<String>,
+    /// Events that the backend handles.
+    pub forward: Vec<String>,
+    /// Files with the secrets that sign the requests to the backend and to the webhook.
+    pub secret_file: Vec<String>,
+}
+
+/// The address to which the cluster posts its events.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct Webhook {
+    /// Empty: there is none.
+    pub url: String,
+    /// Types of events. Empty: all that concern rooms and users.
+    pub events: Vec<String>,
+    pub timeout: Duration,
+    /// Bytes of undelivered events above which the oldest are dropped.
+    pub backlog: usize,
+}
+
+impl FullConfig {
+    pub(super) fn check_backend_settings(&self) -> Result<(), String> {
+        for (name, url) in [("backend.url", &self.backend.url), ("webhook.url", &self.webhook.url)] {
+            if url.is_empty() {
+                continue;
+            }
+            parse_url_setting(url).map_err(|why| format!("{name} {why}"))?;
+            if self.backend.secret_file.is_empty() {
+                return Err(format!(
+                    "requests to {name} are signed: give all nodes the same --backend-secret-file, and your backend its \
+                     content. \"moim token secret > backend.secret\" makes one"
+                ));
+            }
+        }
+        self.check_event_hooks().and_then(|()| self.check_webhook())
+    }
+
+    fn check_event_hooks(&self) -> Result<(), String> {
+        let Backend { url, check, forward, .. } = &self.backend;
+        if url.is_empty() != (check.is_empty() && forward.is_empty()) {
+            return Err(
+                "--backend-url goes together with the events that it gets: --backend-check, --backend-forward or both"
+                    .to_owned(),
+            );
+        }
+        if !url.is_empty() && self.hook.timeout.is_zero() {
+            return Err("hook.timeout must be longer than 0s, or your backend could never respond".to_owned());
+        }
+        if let Some(name) = check.iter().find(|name| !CHECKABLE_EVENTS.contains(&name.as_str())) {
+            let all = CHECKABLE_EVENTS.join(", ");
+            return Err(format!("backend.check: \"{name}\" cannot be checked; choose some of {all}"));
+        }
+        if let Some(name) = forward.iter().find(|name| is_reserved_event_name(name) || name.starts_with("moim:")) {
+            return Err(format!(
+                "backend.forward: \"{name}\" is an event of moim or of Socket.IO; choose another name"
+            ));
+        }
+        if let Some(name) = forward.iter().find(|name| name.contains('*')) {
+            return Err(format!("backend.forward takes no patterns such as \"{name}\"; name each event"));
+        }
+        let is_in_two =
+            |name: &&String| [check, forward, &self.relay].iter().filter(|it| it.contains(name)).count() > 1;
+        match check.iter().chain(forward).find(is_in_two) {
+            Some(name) => Err(format!("\"{name}\" can be in only one of relay, backend.check and backend.forward")),
+            None => Ok(()),
+        }
+    }
+
+    fn check_webhook(&self) -> Result<(), String> {
+        let Webhook { url, events, timeout, backlog } = &self.webhook;
+        if url.is_empty() {
+            return events.is_empty().then_some(()).ok_or_else(|| "--webhook-events needs --webhook-url".to_owned());
+        }
+        // A change of the leader is no command, so the outbox cannot store it.
+        let types: Vec<_> = cluster_event_types().into_iter().filter(|name| *name != "leader").collect();
+        if let Some(name) = events.iter().find(|name| !types.contains(&name.as_str())) {
+            return Err(format!(
+                "webhook.events: a webhook cannot get \"{name}\"; choose some of {}",
+                types.join(", ")
+            ));
+        }
+        if timeout.is_zero() {
+            return Err("webhook.timeout must be longer than 0s".to_owned());
+        }
+        if *backlog < 2 * self.limits.text {
+            return Err(format!(
+                "webhook.backlog ({}) must be at least twice limits.text",
+                value::bytes::show(backlog)
+            ));
+        }
+        Ok(())
+    }
+}

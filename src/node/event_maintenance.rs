@@ -1,0 +1,77 @@
+//! Maintains this node's [recent events](moim_raft::events): backfills them from the other nodes, and erases deleted texts.
+//!
+//! One task does both, so that a backfill cannot bring back a text during its erasure.
+
+use std::time::Duration;
+
+use moim_raft::{NodeId, command::Incarnation, events::EventScope};
+use tokio::time::sleep;
+
+use super::Node;
+use crate::peer::{self, PeerRequest, PeerResponse};
+
+const BACKFILL_PAGE_TIMEOUT: Duration = Duration::from_secs(2);
+const BACKFILL_RETRY_DELAY: Duration = Duration::from_millis(250);
+/// Interval at which a node that lacks events looks for nodes that have returned.
+const PEER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Node {
+    /// Runs each backfill and erasure that is due. Never returns.
+    pub(crate) async fn maintain_events(&self) {
+        _ = self.store.started().wait_for(|started| *started).await;
+        let events = self.store.events();
+        let (mut backfill, mut compaction) = (events.due_backfill(), self.store.compaction_status());
+        // A node that was down during the backfill may return with older events, so it is repeated then.
+        let mut asked = Vec::new();
+        loop {
+            let (due, peers) = (*backfill.borrow_and_update(), self.live_peers());
+            let is_done = due.is_none() && peers == asked
+                || self.backfill(EventScope::All).await && self.backfill(EventScope::Nodes).await;
+            if is_done {
+                asked = peers;
+            }
+            let compacted = compaction.borrow_and_update().position;
+            if compacted > events.erased_position() {
+                self.store.erase_deleted_events(compacted).await;
+            }
+            due.filter(|_| is_done).inspect(|due| events.complete_backfill(*due));
+            tokio::select! {
+                _ = backfill.changed() => {}
+                _ = compaction.changed() => {}
+                () = sleep(BACKFILL_RETRY_DELAY), if !is_done => {}
+                () = sleep(PEER_CHECK_INTERVAL), if events.missing_up_to(EventScope::All).is_some() => {}
+            }
+        }
+    }
+
+    fn live_peers(&self) -> Vec<(NodeId, Incarnation)> {
+        let nodes = self.store.read(|state| state.nodes()).into_iter();
+        nodes.filter(|it| it.live && it.id != self.store.node()).map(|it| (it.id, it.incarnation)).collect()
+    }
+
+    /// Requests older events from each live node. Returns true if all have responded, or one that has asked all others itself.
+    async fn backfill(&self, scope: EventScope) -> bool {
+        let mut responses = Vec::new();
+        for (node, _) in self.live_peers() {
+            responses.push(self.backfill_from(node, scope).await);
+        }
+        responses.contains(&Some(true)) || !responses.contains(&None)
+    }
+
+    /// Adds all older events of one node. Returns whether that node had all there are, or `None` if it has to be asked again.
+    async fn backfill_from(&self, node: NodeId, scope: EventScope) -> Option<bool> {
+        while let Some(upto) = self.store.events().missing_up_to(scope) {
+            let request = PeerRequest::Events { scope, upto };
+            let page = match peer::send_peer_request(&self.store, node, &request, BACKFILL_PAGE_TIMEOUT).await? {
+                PeerResponse::Events(page) => page?,
+                // The node runs an earlier version.
+                _ => return Some(false),
+            };
+            let is_backfilled = page.is_backfilled;
+            if !self.store.events().prepend(scope, page) {
+                return Some(is_backfilled);
+            }
+        }
+        Some(true)
+    }
+}

@@ -1,0 +1,133 @@
+//! The webhook: one node posts the events of the cluster's outbox, and acknowledges each batch in the log.
+//!
+//! Invariant: a batch begins at the oldest event that is not acknowledged. So the backend first sees the events in their
+//! order, even if two nodes both take themselves for the sender. That causes only duplicates.
+
+mod batch;
+mod sender;
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use moim_raft::{NodeId, Ticket, command::Command, level, state::State};
+use parking_lot::Mutex;
+use tokio::time::timeout;
+
+use self::sender::WebhookSender;
+use super::Node;
+use crate::{
+    backend::signature::RequestSigner,
+    client::pending_work_tracker::{JobGuard, JobTracker},
+    config::FullConfig,
+    limits::log_throttle::LogThrottle,
+    observe::health::recently_seen_leader,
+    peer::{self, PEER_QUERY_TIMEOUT, PeerRequest, PeerResponse},
+};
+
+/// Age of the backlog from which `moim status` warns.
+const BACKLOG_WARNING_AGE: Duration = Duration::from_secs(60);
+
+/// This node's part of the webhook. A node without `webhook.url` only reports the backlog.
+#[derive(Default)]
+pub(crate) struct Webhook {
+    sender: Option<WebhookSender>,
+    /// The batch that is at the backend, until its ack is committed.
+    pub in_flight: JobTracker,
+    pauses: JobTracker,
+    /// The outbox's number of dropped events at the last report.
+    dropped: Mutex<Option<u64>>,
+    warning: Mutex<Option<String>>,
+}
+
+impl Webhook {
+    pub fn open(config: &FullConfig, signer: &Arc<RequestSigner>) -> Result<Self, String> {
+        Ok(Self { sender: WebhookSender::open(config, signer)?, ..Self::default() })
+    }
+
+    /// Runs the sender, if this node has one.
+    pub async fn run(&self, node: &Node) {
+        let Some(sender) = &self.sender else { return };
+        _ = node.store.started().wait_for(|started| *started).await;
+        sender.run(node).await;
+    }
+
+    /// Waits for the batch in flight, and sends no other one until the guard is dropped. So a planned stop repeats none.
+    pub async fn pause(&self, within: Duration) -> JobGuard {
+        let pause = self.pauses.begin();
+        _ = timeout(within, self.in_flight.wait_until_idle()).await;
+        pause
+    }
+
+    pub fn warning(&self) -> Option<String> {
+        self.warning.lock().clone()
+    }
+}
+
+/// The node that sends: the leader, or the first live node with a webhook if the leader has none.
+fn webhook_sender(state: &State, leader: NodeId) -> Option<NodeId> {
+    let subscriptions = &state.outbox().subscriptions;
+    let first_live = || subscriptions.keys().copied().find(|id| state.node(*id).is_some_and(|node| node.live));
+    subscriptions.contains_key(&leader).then_some(leader).or_else(first_live)
+}
+
+impl Node {
+    /// Proposes this node's subscription if the state has another one. Call it periodically.
+    pub(crate) fn declare_webhook(&self) {
+        let own = self.webhook.sender.as_ref().map(|sender| &sender.subscription);
+        let is_declared = self.store.read(|state| state.outbox().subscriptions.get(&self.store.node()) == own);
+        if is_declared || !self.store.cluster_supports(level::WEBHOOKS) {
+            return;
+        }
+        if own.is_none() {
+            tracing::warn!("this node no longer has a webhook.url. The backlog is dropped when no node has one");
+        }
+        self.store.propose(Command::DeclareWebhook(own.cloned()), Ticket::fire_and_forget());
+    }
+
+    /// Updates the metrics and the warning. Call it periodically.
+    pub(crate) fn report_webhook_backlog(&self) {
+        static DROP_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
+        let (outbox, oldest) = self.store.read(|state| (state.outbox().clone(), state.oldest_outbox_event()));
+        let age = Duration::from_millis(oldest.map_or(0, |event| self.store.time().saturating_sub(event.at)));
+        let dropped = self
+            .webhook
+            .dropped
+            .lock()
+            .replace(outbox.dropped)
+            .map_or(0, |before| outbox.dropped.saturating_sub(before));
+        self.chat.metrics.backend.record_backlog(&outbox, age, dropped);
+        if dropped > 0 && outbox.bytes_max() > 0 && DROP_LOG_THROTTLE.is_due("") {
+            tracing::error!("webhook.backlog is full, so its oldest events are dropped. The webhook gets a gap");
+        }
+        let is_late = age >= BACKLOG_WARNING_AGE && outbox.bytes_max() > 0;
+        let problem = match &self.webhook.sender {
+            Some(_) if !self.store.cluster_supports(level::WEBHOOKS) => {
+                Some("it gets no events until all nodes run a version that has webhooks".to_owned())
+            }
+            Some(sender) => {
+                let is_slow = is_late && self.is_webhook_sender();
+                sender.failure.lock().clone().or_else(|| is_slow.then(|| "it is too slow".to_owned()))
+            }
+            None => is_late.then(|| "it is not set here, and the nodes that have it do not keep up".to_owned()),
+        };
+        let (events, seconds) = (outbox.events, age.as_secs());
+        let loss = if outbox.gap().is_some() { "; older ones were dropped (webhook.backlog)" } else { "" };
+        *self.webhook.warning.lock() = problem
+            .map(|why| format!("webhook.url: {why}. Events in the backlog: {events}, for up to {seconds} s{loss}"));
+    }
+
+    fn is_webhook_sender(&self) -> bool {
+        let leader = recently_seen_leader(&self.store.status());
+        let sender = leader.and_then(|leader| self.store.read(|state| webhook_sender(state, leader)));
+        sender == Some(self.store.node()) && self.webhook.pauses.is_idle() && !self.chat.stopping.is_cancelled()
+    }
+
+    /// True if no node that responds has a batch in flight, and this node has applied their acks.
+    async fn has_previous_sender_finished(&self) -> bool {
+        let others = self.store.read(State::nodes).into_iter().filter(|it| it.live && it.id != self.store.node());
+        let request = PeerRequest::WebhookInFlight;
+        let responses =
+            join_all(others.map(|it| peer::send_peer_request(&self.store, it.id, &request, PEER_QUERY_TIMEOUT)));
+        !responses.await.contains(&Some(PeerResponse::WebhookInFlight(true))) && self.store.linearizable().await.is_ok()
+    }
+}

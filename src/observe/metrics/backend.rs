@@ -1,0 +1,74 @@
+//! Metrics of the requests to the application's backend, and of the webhook's backlog.
+
+use std::time::Duration;
+
+use moim_raft::state::Outbox;
+use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntGauge};
+
+use super::{DURATION_BUCKETS, MetricFactory};
+
+/// Labels, in the order of the two enums.
+const KIND_LABELS: [&str; 3] = ["check", "forward", "webhook"];
+const OUTCOME_LABELS: [&str; 3] = ["ok", "refused", "failed"];
+
+#[derive(Clone, Copy)]
+pub enum BackendRequestKind {
+    Check,
+    Forward,
+    Webhook,
+}
+
+#[derive(Clone, Copy)]
+pub enum BackendOutcome {
+    Ok,
+    Refused,
+    Failed,
+}
+
+pub struct BackendMetrics {
+    durations: [[Histogram; 3]; 3],
+    backlog_events: IntGauge,
+    backlog_bytes: IntGauge,
+    backlog_limit: IntGauge,
+    backlog_age: IntGauge,
+    dropped: IntCounter,
+}
+
+impl BackendMetrics {
+    pub(super) fn new(factory: &MetricFactory) -> Self {
+        let help = "From a request to backend.url or webhook.url to its response, by kind and outcome.";
+        let options = HistogramOpts::new("moim_backend_seconds", help).buckets(DURATION_BUCKETS.to_vec());
+        let durations: HistogramVec = factory.register(HistogramVec::new(options, &["kind", "outcome"]));
+        Self {
+            durations: KIND_LABELS
+                .map(|kind| OUTCOME_LABELS.map(|outcome| durations.with_label_values(&[kind, outcome]))),
+            backlog_events: factory.gauge("moim_webhook_backlog_events", "Events that the webhook has not received."),
+            backlog_bytes: factory
+                .gauge("moim_webhook_backlog_bytes", "Size of the events that the webhook has not received."),
+            backlog_limit: factory
+                .gauge("moim_webhook_backlog_limit_bytes", "Size of the backlog above which events are dropped."),
+            backlog_age: factory.gauge(
+                "moim_webhook_backlog_age_seconds",
+                "Age of the oldest event that the webhook has not received.",
+            ),
+            dropped: factory.counter(
+                "moim_webhook_dropped_total",
+                "Events that the webhook never gets, because its backlog was full.",
+            ),
+        }
+    }
+
+    pub fn record_request(&self, kind: BackendRequestKind, outcome: BackendOutcome, took: Duration) {
+        self.durations[kind as usize][outcome as usize].observe(took.as_secs_f64());
+    }
+
+    /// Records the backlog, and the number of events that were dropped since the last call.
+    pub fn record_backlog(&self, outbox: &Outbox, age: Duration, dropped: u64) {
+        let set = |gauge: &IntGauge, value: u64| gauge.set(value.try_into().unwrap_or(i64::MAX));
+        set(&self.backlog_events, outbox.events);
+        set(&self.backlog_bytes, outbox.bytes);
+        set(&self.backlog_limit, outbox.bytes_max());
+        set(&self.backlog_age, age.as_secs());
+        self.dropped.inc_by(dropped);
+    }
+}
