@@ -85,6 +85,7 @@ test("the dashboard", { skip }, withCluster({ settings: { can: "all" } }, async 
     load?.close(); // It is still open if the step before has failed.
     const sessions = () => cluster.list(cluster.nodes[0], "/v1/sids", "sids");
     await eventually("the end of all earlier connections", async () => (await sessions()).every(({ attached }) => !attached));
+    await eventually("their users are offline", async () => (await cluster.list(cluster.nodes[0], "/v1/users", "users")).every(({ online }) => !online));
     const { position } = await cluster.admin(cluster.nodes[0], "/v1/cluster?consistency=linearizable");
     const after = position.toString(36).padStart(11, "0");
     const client = await Client.ready(cluster.nodes[0].url, { user: unique("user") });
@@ -97,12 +98,12 @@ test("the dashboard", { skip }, withCluster({ settings: { can: "all" } }, async 
       return answer.text.includes("event: closed") && answer;
     });
     const answers = await Promise.all(cluster.nodes.map(whole));
-    assert.deepEqual(answers[0].text.match(/(?<=^event: ).*/gm), ["opened", "joined", "message", "closed"]);
+    assert.deepEqual(answers[0].text.match(/(?<=^event: ).*/gm), ["opened", "online", "joined", "message", "closed", "offline"]);
     for (const { text } of answers) assert.equal(text, answers[0].text);
     const [, id] = answers[0].text.match(/^id: (.*)\nevent: joined/m);
     const rest = await http(cluster.nodes[1].admin, "/v1/events?follow=false&type=message,closed", { headers: { "last-event-id": id } });
     assert.deepEqual(rest.text.match(/(?<=^event: ).*/gm), ["message", "closed"]);
-    assert.match((await read(cluster.nodes[0], "after=00000000001")).text, /^event: gap\n/);
+    assert.match((await read(cluster.nodes[0], "after=00000000001&type=up")).text, /^retry/, "the restarts have lost none");
     assert.match((await read(cluster.nodes[0], "after=zzzzzzzzzzz")).text, /^event: gap\n/, "an id of another cluster");
     assert.deepEqual([(await read(cluster.nodes[0], "after=1")).status, (await read(cluster.nodes[0], "type=messages")).status], [400, 400]);
   });

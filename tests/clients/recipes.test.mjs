@@ -2,7 +2,7 @@
 import test, { after } from "node:test";
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
-import { existsSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
+import { existsSync, mkdtempSync, readFileSync, readdirSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
@@ -16,6 +16,7 @@ import { Haproxy } from "./harness/haproxy.mjs";
 import { http } from "./harness/http.mjs";
 import { POSTGRES, startPostgres } from "./harness/postgres.mjs";
 import { during, restartEach } from "./harness/program.mjs";
+import { Proxy } from "./harness/proxy.mjs";
 import { eventually, sleep } from "./harness/wait.mjs";
 
 /// A team's project, with the packages of the tests.
@@ -40,7 +41,7 @@ test("push and archive miss nothing while nodes are restarted and killed", { ski
     return stop;
   }
   const printed = (name) => (existsSync(file(`${name}.log`)) ? readFileSync(file(`${name}.log`), "utf8") : "");
-  const archived = async () => (await db.query("select message from messages order by id")).rows.map(({ message }) => [message.id, message.text]);
+  const archived = async () => (await db.query("select id, message->>'text' as text from messages order by id")).rows.map(({ id, text }) => [id, text]);
   const room = "a room/with?signs";
   const [ada, bob] = await Promise.all(["ada", "bob"].map((user) => Client.ready(balancer.url, { user })));
   for (const client of [ada, bob]) await client.ok("join", room);
@@ -56,10 +57,11 @@ test("push and archive miss nothing while nodes are restarted and killed", { ski
 
   const [sent, expected] = [[], []];
   async function write(n) {
-    const [id, text] = [await say("draft"), `it's "${n}"\0\u2028\n\n가`];
+    const [id, text] = [await say("draft"), `it's "${n}"\0\u2028\n\n가\ud83d\\u0000`];
+    await eventually("it is pushed before its deletion", () => printed("push").includes(id));
     await insist(n % 3 ? "edit" : "delete", { room, id, text });
     sent.push(`bob ${id}`);
-    if (n % 3) expected.push([id, text]);
+    if (n % 3) expected.push([id, text.toWellFormed().replace("\0", "\ufffd")]);
     await sleep(20);
   }
   const archiveIsRight = async () => isDeepStrictEqual((await archived()).filter(([, text]) => text !== "anybody?"), expected);
@@ -73,6 +75,84 @@ test("push and archive miss nothing while nodes are restarted and killed", { ski
   const pushed = printed("push").trim().split("\n");
   assert.deepEqual(pushed.slice(pushed.indexOf(sent[0])), [...sent, `bob ${direct.id}`]);
   assert.equal(printed("archive"), "");
+
+  await db.restart(() => write(1).then(() => eventually("the archive waits", () => printed("archive").includes("Retrying"))));
+  await eventually("the archive continues", archiveIsRight);
+  await db.query("insert into messages values ('0', '/', 'ended long ago', '{}', 'ada')");
+  for (const [path, rest] of [[`rooms/${encodeURIComponent(room)}`, 2], ["users/ada", 0]]) {
+    await http(cluster.nodes[1].admin, `/v1/${path}`, { method: "DELETE" });
+    await eventually(`${path} has left the archive`, async () => (await archived()).length === rest);
+  }
+}));
+
+test("push reaches a locked phone, and survives failures", withCluster({ nodes: 1, settings: { ...CAN_ALL, "presence.grace": "1s" } }, async ({ cluster: { folder, nodes: [node] }, step, cleanup }) => {
+  const [service, pushed] = [await Backend.start(), []];
+  cleanup(() => service.close());
+  const accept = ({ user, text }) => (pushed.push(`${user} ${text}`), { status: 200 });
+  const isPushed = (line) => eventually(line, () => pushed.includes(line));
+  service.answer = accept;
+  for (const name of ["events.mjs", "push.mjs"]) writeFileSync(join(folder, name), readFileSync(file(name)));
+  writeFileSync(join(folder, "notify.mjs"), `export async function notify(user, { text }) {
+    const { ok, status } = await fetch("${service.url}", { method: "POST", body: JSON.stringify({ user, text }) });
+    if (!ok) throw Object.assign(new Error("refused"), { statusCode: status });
+  }`);
+  const run = () => spawnGuarded(process.execPath, [join(folder, "push.mjs")], { env: { MOIM_NODES: `http://127.0.0.1:${node.admin}` }, logFile: join(folder, "push.log") });
+  let program = run();
+  const kill = () => (program.kill("SIGKILL"), program.exit);
+  cleanup(kill);
+  await eventually("it follows the events", () => existsSync(join(folder, "push-state/cursor")));
+  const ada = await Client.ready(node.url, { user: "ada" });
+
+  await step("what came while the phone was silent is pushed once, also by a program that starts later", async () => {
+    const radio = await Proxy.start({ target: node.client });
+    cleanup(() => radio.close());
+    const bob = await Client.ready(`http://127.0.0.1:${radio.port}`, { user: "bob", reconnection: false, transports: ["websocket"] });
+    await kill();
+    await bob.ok("read", await ada.ok("message", { to: "bob", text: "read" }));
+    await bob.next("moim:read");
+    radio.link().drop();
+    await ada.ok("message", { to: "bob", text: "locked" });
+    radio.link().cut();
+    await eventually("bob is offline", async () => !(await http(node.admin, "/v1/users/bob")).json.online);
+    await ada.ok("message", { to: "bob", text: "offline" });
+    program = run();
+    await Promise.all(["bob locked", "bob offline"].map(isPushed));
+    assert.equal(pushed.length, 2);
+  });
+
+  await step("a large room delays no direct message, and continues after failures and a restart", async () => {
+    const users = Array.from({ length: 900 }, (_, n) => `u${100 + n}`);
+    for (const user of ["ada", ...users]) await http(node.admin, `/v1/users/${user}/join`, { method: "POST", body: { room: ".." } });
+    const failures = { u101: { status: 410 }, u102: { status: 500 } };
+    service.answer = (push) => failures[push.user] ?? (push.user < "u140" ? accept(push) : undefined);
+    await ada.ok("message", { room: "..", text: "news" });
+    await eventually("the room is stuck", () => service.questions.some(({ user }) => user === "u159"));
+    await ada.ok("message", { to: "bob", text: "direct" });
+    await isPushed("bob direct");
+    assert.ok(!service.questions.some(({ user }) => user === users.at(-1)));
+    failures.bob = { status: 500 };
+    const regretted = await ada.ok("message", { to: "bob", text: "regretted" });
+    await eventually("its push fails", () => service.questions.some(({ text }) => text === "regretted"));
+    await ada.ok("delete", regretted);
+    await kill();
+    service.answer = accept;
+    program = run();
+    const due = users.filter((user) => user !== "u101").map((user) => `${user} news`);
+    for (const line of due) await isPushed(line);
+    await eventually("all jobs are done", () => readdirSync(join(folder, "push-state")).length === 1);
+    assert.deepEqual(pushed.filter((line) => /news|regretted/.test(line)).sort(), due);
+  });
+}));
+
+test("the emitter reaches rooms, users and sockets on all nodes, with exceptions", withCluster({}, async ({ cluster }) => {
+  process.env.MOIM_NODES = cluster.nodes.map(({ admin }) => `http://127.0.0.1:${admin}`).join();
+  const io = new (await import(file("emitter.mjs"))).Emitter();
+  const clients = await Promise.all(["ada", "bob", "cy"].map((user, n) => Client.ready(cluster.nodes[n].url, { user })));
+  for (const client of clients.slice(0, 2)) await client.ok("join", "lobby");
+  const emitters = [io.to("lobby").except("user:bob "), io.except("lobby"), io.in(["lobby", "user:cy"]).except(`sid:${clients[0].socket.id}`), io.to([]), io.of("group-chat").volatile, io];
+  for (const [n, emitter] of emitters.entries()) await emitter.emit("notice", n);
+  for (const client of clients) await client.next("notice", (n) => n === 5);
+  assert.deepEqual(clients.map(({ log }) => log.filter(({ event }) => event === "notice").map(({ args }) => args[0])), [[0, 5], [2, 5], [1, 2, 5]]);
 }));
 
 test("a picture by its link, and a component in a private room", withCluster({ nodes: 1, settings: { "rights.rooms": "lobby" } }, async ({ cluster: { nodes: [node] }, step, cleanup }) => {

@@ -79,7 +79,9 @@ export class Tenant {
   isLarge = (room) => room.members.size > this.presenceLimit;
 
   report(event, data, { optional = false } = {}) {
-    this.feed.push({ event, data: { at: aNumber, ...data, ns: this.ns }, optional });
+    const pair = this.allRooms().find(({ name }) => name === data.room)?.pair;
+    const moim = pair ? { ...data.moim, direct: pair.filter(Boolean).sort() } : data.moim;
+    this.feed.push({ event, data: { at: aNumber, ...data, moim, ns: this.ns }, optional });
   }
 
   addMember(room, user, { added = false } = {}) {

@@ -44,13 +44,14 @@ function erase(tenant, user) {
   tenant.setOnline(user, false, { optional: true });
   for (const room of tenant.allRooms()) {
     tenant.removeMember(room, user);
+    const isOwn = room.pair?.includes(user);
+    if (isOwn) room.pair = [room.other(user), null];
     for (const message of room.kept) {
       if (message.user === user) messages.remove(tenant, room, message);
       else messages.clearReactions(tenant, room, message, { user });
     }
-    if (!room.pair?.includes(user)) continue;
-    const other = room.other(user);
-    room.pair = [other, null];
+    if (!isOwn) continue;
+    const [other] = room.pair;
     if (!room.members.has(other)) continue;
     for (const session of tenant.sessionsOf(other)) session.expect("moim:conversation", { room: room.name, with: null, listed: true });
   }

@@ -21,14 +21,22 @@ export async function startPostgres() {
   if (NOBODY.uid) chownSync(folder, NOBODY.uid, NOBODY.gid);
   const [data, options] = [join(folder, "data"), { cwd: folder, ...NOBODY }];
   await promisify(execFile)(join(POSTGRES, "initdb"), ["-D", data, "-U", "chat", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync"], options);
-  const server = spawnGuarded(join(POSTGRES, "postgres"), ["-D", data, "-k", folder, "-h", "", "-F"], { logFile: join(folder, "log"), ...options });
-  const pool = new pg.Pool({ host: folder, port: 5432, user: "chat", database: "postgres" });
+  const start = () => spawnGuarded(join(POSTGRES, "postgres"), ["-D", data, "-k", folder, "-h", "", "-F"], { logFile: join(folder, "log"), ...options });
+  let server = start();
+  const pool = new pg.Pool({ host: folder, port: 5432, user: "chat", database: "postgres" }).on("error", () => {});
   await eventually("PostgreSQL is up", () => pool.query("select 1"));
+  /// Ends all connections, and starts again after `meanwhile`.
+  async function restart(meanwhile) {
+    server.kill("SIGINT");
+    await server.exit;
+    await meanwhile();
+    server = start();
+  }
   async function close() {
     await pool.end();
     server.kill("SIGTERM"); // It waits for connections that are still closing.
     await server.exit;
     rmSync(folder, { recursive: true });
   }
-  return { env: { PGHOST: folder, PGUSER: "chat", PGDATABASE: "postgres" }, query: (text) => pool.query(text), close };
+  return { env: { PGHOST: folder, PGUSER: "chat", PGDATABASE: "postgres" }, query: (text) => pool.query(text), restart, close };
 }

@@ -4,7 +4,7 @@ import { fileURLToPath } from "node:url";
 import { withCluster } from "./cluster.mjs";
 import { Haproxy } from "./haproxy.mjs";
 
-const BUILT = process.env.MOIM_TEST_EXAMPLES ?? fileURLToPath(new URL("../../../target/debug/examples", import.meta.url));
+export const BUILT = process.env.MOIM_TEST_EXAMPLES ?? fileURLToPath(new URL("../../../target/debug/examples", import.meta.url));
 const QUICK = { "drain.delay": "50ms", "drain.window": "100ms" };
 
 /// A test body that gets three nodes of the program `name`, and the balancer in front of them.
