@@ -96,6 +96,7 @@
 //! | --- | --- | --- |
 //! | A client is refused permanently (`chat::wire::connect_error`) | its own token, name or ban is wrong; all addresses of keys were read since it came; the cluster's time and the wall clock both say that a token has expired | its transport is cut, and it reconnects |
 //! | The application's backend refuses a client (`auth::hook`) | status 401 or 403 with JSON or nothing; a page or another text may be a firewall's | the client reconnects |
+//! | A worker refuses a client (`workers::connect`) | the program's middleware has returned an error, or it has no such namespace | the client reconnects |
 //! | `Invalid namespace` | all other nodes have responded, and none serves it | the client reconnects |
 //! | A session ends | nobody came back for `session.ttl`, on the leader's monotonic clock | it waits |
 //! | Old messages are deleted, and `mid`s forgotten | the cluster has run for that long since (`moim_raft::state::clock_shifts`) | they stay |
@@ -119,6 +120,7 @@
 //! | [`server`] | starts a node and runs it until its end | `lifecycle.rs` |
 //! | [`admin`], `web/` | requests of operators; the pages | `README.md`, `routes.rs` |
 //! | `node/` | the parts of a node, its planned stop (`drain`), its upgrade in place (`upgrade`), the `webhook` | `wiring.rs` |
+//! | [`workers`] | the application's own Socket.IO processes, and their npm package | `README.md`, `protocol.md` |
 //! | [`handlers`] | the application's handlers, and what they can call | `README.md` |
 //! | [`chat`] | events of clients, and the way from the log to the sockets | `README.md`, `mod.rs` |
 //! | `observe/` | metrics, and the reasons why a node is not ready (`health`) | |
@@ -151,7 +153,8 @@
 //! | *member* | a user in a room; durable, for all of the user's sessions |
 //! | *transport* | the carrier of a client's packets: a WebSocket, or polls and posts |
 //! | *node* | one moim process |
-//! | *application* | the program of moim's user: its handlers, or its backend |
+//! | *application* | the program of moim's user: its handlers, its backend, or its workers |
+//! | *worker* | a process of the application that runs a Socket.IO server for connections that the nodes hold |
 //!
 //! Each of these has its own verbs for its end. A *transport* is cut, or closed gracefully. A *seat* is evicted (with its transport)
 //! or vacated (without). A *session* is closed by its client, lost with its transport, or expires. A *node* drains.
@@ -190,6 +193,7 @@ pub mod tls;
 pub mod web;
 #[doc(hidden)]
 pub mod workarounds;
+pub mod workers;
 
 pub use axum;
 pub use bytes::Bytes;

@@ -68,6 +68,7 @@
 //! | audiences | ns, digest of the audience | [`crate::state::AudienceRecord`] |
 //! | broadcasts | position | [`crate::state::StoredBroadcast`] |
 //! | audience index | ns, digest of the audience, position | position of a broadcast to this audience |
+//! | workers | worker | sequence number and time of its last operation |
 //! | outbox | position, index | the index, and a [`crate::command::ClusterEvent`] that the webhook has not received |
 
 mod parsing;
@@ -76,7 +77,7 @@ use sha2::{Digest, Sha256};
 
 pub use self::parsing::*;
 use crate::{
-    command::{EventId, Incarnation, Namespace, NodeId, PidHash, Position, Room, Sid, Stamp, User},
+    command::{EventId, Incarnation, Namespace, NodeId, PidHash, Position, Room, Sid, Stamp, User, WorkerId},
     disk::kv::KeyBytes,
 };
 
@@ -148,6 +149,7 @@ pub enum Table {
     Audiences = 0x72,
     Broadcasts = 0x73,
     AudienceIndex = 0x74,
+    Workers = 0x75,
     Outbox = 0x80,
 }
 
@@ -443,4 +445,8 @@ pub fn trimmed_authors_key(ns: &Namespace, room: &Room, slot: u64) -> KeyBytes {
 
 pub fn outbox_key(id: EventId) -> KeyBytes {
     TableKeyBuilder::new(Table::Outbox).push_number(id.position.0).push_number(id.index).finish()
+}
+
+pub fn worker_row_key(worker: WorkerId) -> KeyBytes {
+    TableKeyBuilder::new(Table::Workers).push_number(worker).finish()
 }

@@ -173,6 +173,9 @@ features! {
     ROOM_DATA = 12;
     /// The state has the position since which each user is online or offline.
     PRESENCE_SINCE = 12;
+
+    /// The operations of a worker are applied once and in order.
+    WORKERS = 13;
 }
 
 /// A range of levels, both ends included.

@@ -39,7 +39,7 @@ impl AdminCaller {
     pub fn require_role(&self, needed: Role) -> Result<(), AdminFailure> {
         match self {
             Self::Local => Ok(()),
-            Self::Operator(operator) if operator.role >= needed => Ok(()),
+            Self::Operator(operator) if operator.role.includes(needed) => Ok(()),
             Self::Operator(operator) => {
                 let why =
                     format!("this token has the role {}, and the role {needed} is needed for this", operator.role);

@@ -122,6 +122,7 @@ impl HandlerArgument for QueryParams {}
 impl<T> HandlerArgument for PathNameExtractor<T> {}
 impl<T> HandlerArgument for Extension<T> {}
 impl HandlerArgument for http::HeaderMap {}
+impl HandlerArgument for axum::extract::Request {}
 
 impl<T: BodyWithExample> HandlerArgument for JsonBody<T> {
     fn body(schemas: &mut SchemaGenerator) -> Option<ContentSpec> {

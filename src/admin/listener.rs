@@ -40,6 +40,8 @@ pub async fn serve(listener: TcpListener, tls: Option<PortTls>, node: Arc<Node>,
     let connections = AdminConnections::default();
     let tasks = TaskTracker::new();
     while let Some((tcp, from)) = token.run_until_cancelled(accept_admin_connection(&listener)).await {
+        // The link of a worker carries small messages, which must not wait for each other. An error only costs latency.
+        _ = tcp.set_nodelay(true);
         // Each request carries its caller's address, for the audit log.
         let routes = routes.clone().layer(Extension(ConnectInfo(from)));
         tasks.spawn(tls_handshake_and_serve(tcp, tls.clone(), routes, connections.register(), token.clone()));
@@ -90,7 +92,8 @@ async fn serve_admin_connection(
     let http = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(ADMIN_HEADER_TIMEOUT)
-        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(service));
+        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(service))
+        .with_upgrades();
     let mut http = std::pin::pin!(http);
     tokio::select! {
         biased;

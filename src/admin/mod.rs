@@ -47,6 +47,7 @@ pub mod status_types;
 mod streaming_body;
 mod user_actions;
 mod user_queries;
+mod worker_link;
 
 #[doc(hidden)]
 pub use self::{

@@ -108,7 +108,7 @@ impl NodeStatusReport {
             committed: status.committed,
             applied: status.applied,
             incarnation: node.store.incarnation(),
-            sockets: node.chat.seats.len(),
+            sockets: node.chat.seats.len() + node.workers.socket_count(),
             relayed: node.proxy.websocket_count(),
             version: crate::VERSION.to_owned(),
             uptime: node.started_at.elapsed().as_secs(),

@@ -17,7 +17,7 @@ use super::{
     import, messages, node_actions, openapi, push_queries, query_key_check,
     request_response::AdminFailure,
     room_and_user_deletion, room_data, room_queries, session_queries, snapshot, state_dump, status, user_actions,
-    user_queries,
+    user_queries, worker_link,
 };
 use crate::{auth::operators::Role, node::Node};
 
@@ -174,6 +174,8 @@ pub static ROUTES: &[Route] = &[
     mutating_route(POST, "/v1/nodes/{name}/check", &[], "Checks the settings with which a restart would start a node.",
         || post_route_with_schemas(node_actions::check_node_settings)),
     mutating_route(POST, "/v1/cluster/leader", &[], "Transfers leadership.", || post_route_with_schemas(node_actions::transfer_leadership)),
+    Route { method: Method::GET, path: "/v1/workers/link", role: Some(Role::Worker), query: Some(&[]),
+        summary: "Upgrades the connection to the link of a worker.", handler: || get_route_with_schemas(worker_link::open_worker_link) },
 ];
 
 /// Finds the route of a request.

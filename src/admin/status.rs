@@ -198,7 +198,7 @@ pub async fn serve_metrics(State(node): State<Arc<Node>>) -> Response {
     let text = node.chat.metrics.encode_text(&GaugeValues {
         status: node.store.status(),
         stall: node.store.progress().stall,
-        sockets: node.chat.seats.len(),
+        sockets: node.chat.seats.len() + node.workers.socket_count(),
         ready: node.health.check_ready().is_ok(),
         bus_dropped: node.store.bus_dropped(),
         clients: node.chat.transports.counts(),

@@ -21,25 +21,33 @@ const OPERATOR_FILE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Prefix of a hash. It distinguishes a hash from a token, which has the same number of digits.
 const TOKEN_HASH_PREFIX: &str = "sha256:";
 
-/// Rights of an operator. Each role includes the rights of the roles before it.
+/// Rights of an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
     /// Only `GET /metrics`.
     Metrics,
-    /// Every `GET`.
+    /// Every `GET` that shows state.
     Read,
     /// Everything.
     Operate,
+    /// Only the link of a worker.
+    Worker,
 }
 
 impl Role {
-    pub const ALL: [Self; 3] = [Self::Metrics, Self::Read, Self::Operate];
+    pub const ALL: [Self; 4] = [Self::Metrics, Self::Read, Self::Operate, Self::Worker];
+
+    /// True if this role has the rights of `other`.
+    pub fn includes(self, other: Self) -> bool {
+        self == other || matches!((self, other), (Self::Operate, _) | (Self::Read, Self::Metrics))
+    }
 
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Metrics => "metrics",
             Self::Read => "read",
             Self::Operate => "operate",
+            Self::Worker => "worker",
         }
     }
 }
@@ -55,7 +63,7 @@ impl FromStr for Role {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let role = Self::ALL.into_iter().find(|role| role.as_str() == text);
-        role.ok_or_else(|| "a role is metrics, read or operate".to_owned())
+        role.ok_or_else(|| "a role is metrics, read, operate or worker".to_owned())
     }
 }
 
@@ -230,7 +238,7 @@ mod tests {
             (format!("ada operate {secret}"), "sha256:"),
             (format!("ada operate sha256:{secret}0"), "64 hexadecimal digits"),
             (format!("ada operate sha256:{}", &secret[1..]), "64 hexadecimal digits"),
-            (format!("ada admin sha256:{secret}"), "metrics, read or operate"),
+            (format!("ada admin sha256:{secret}"), "metrics, read, operate or worker"),
             (format!("a/b read sha256:{secret}"), "a name has"),
             (secret.clone(), "three words"),
             (format!("ada read sha256:{secret} more"), "three words"),

@@ -28,7 +28,7 @@ mod admission;
 mod attach_session;
 mod authenticate;
 pub(super) mod connect_rate;
-pub(super) mod identity;
+pub(crate) mod identity;
 pub(crate) mod inherited_seats;
 mod namespace_registration;
 mod replay;
@@ -47,8 +47,8 @@ use socketioxide::{
 };
 use tokio::time::timeout;
 
-pub(crate) use self::namespace_registration::register_namespace;
 pub use self::namespace_registration::register_unserved_fallback;
+pub(crate) use self::namespace_registration::{register_namespace, register_with_pattern};
 use self::{
     attach_session::{AttachError, SessionAwaitingSocket},
     identity::IdentifiedClient,

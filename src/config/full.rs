@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::{
-    Backend, Config, Problem, Webhook,
+    Backend, Config, Problem, Webhook, Workers,
     keys::{self, FULL_KEYS, KEYS},
 };
 
@@ -25,6 +25,7 @@ pub struct FullConfig {
     pub base: Config,
     pub backend: Backend,
     pub webhook: Webhook,
+    pub workers: Workers,
 }
 
 impl Default for FullConfig {
@@ -70,7 +71,7 @@ impl FullConfig {
     /// Checks the relations between settings.
     pub(crate) fn check(&self) -> Result<(), Problem> {
         self.base.check()?;
-        self.check_backend_settings().map_err(Problem::new)
+        self.check_backend_settings().and_then(|()| self.check_worker_settings()).map_err(Problem::new)
     }
 
     /// True if a file that these settings name is not there. Its disk may not be mounted yet.

@@ -226,6 +226,9 @@ keys! { in_config {
     "webhook.events" = "", webhook.events as list "TYPE,…": "Types of these events, such as message,edited,deleted [default: all but those of sessions and nodes]";
     "webhook.timeout" = "15s", webhook.timeout as duration "TIME": "Timeout of a request to webhook.url";
     "webhook.backlog" = "256MiB", webhook.backlog as bytes "SIZE": "Bytes of undelivered events above which the oldest are dropped";
+    "workers.namespaces" = "", workers.namespaces as list "NS,…": "Namespaces that your own Socket.IO program serves: names, patterns such as /t/{tenant}, or * for all. Without auth, the node then has no chat";
+    "workers.timeout" = "1m", workers.timeout as duration "TIME": "Time for which a client waits for a worker before it has to reconnect";
+    "workers.backlog" = "256MiB", workers.backlog as bytes "SIZE": "Bytes of events that may wait for workers on one node; clients that send more have to reconnect";
 }}
 
 /// The configuration with all defaults.
@@ -296,7 +299,8 @@ pub(super) fn default_config() -> FullConfig {
         disk: Disk { warn: 0, stop: 0 },
         log: Log { filter: String::new(), format: LogFormat::Text },
     };
-    let mut config = FullConfig { base, backend: Default::default(), webhook: Default::default() };
+    let mut config =
+        FullConfig { base, backend: Default::default(), webhook: Default::default(), workers: Default::default() };
     for key in FULL_KEYS {
         (key.set)(&mut config, key.default).expect("a test parses every default");
     }

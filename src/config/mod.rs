@@ -14,6 +14,7 @@ pub mod keys;
 mod source;
 mod validation;
 pub mod value;
+mod workers;
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -30,10 +31,11 @@ pub use backend::{Backend, Webhook};
 pub use cluster_limits::ExplicitDefaults;
 pub use full::FullConfig;
 pub use source::{FullOrigins, Origin, Origins, Problem, Settings};
+pub use workers::Workers;
 
 /// Settings of one node. The defaults are in [`keys::KEYS`]; [`Config::default`] is made from them.
 ///
-/// [`FullConfig`] has the settings `backend` and `webhook` too.
+/// [`FullConfig`] has the settings `backend`, `webhook` and `workers` too.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
     /// The node's name, unique in its cluster. The default is the host name, followed by the client port if that is
@@ -364,6 +366,12 @@ impl Config {
     /// The `host:port` under which operators reach this node.
     pub fn admin_address(&self) -> String {
         self.advertise_admin.clone().unwrap_or_else(|| self.admin.to_string())
+    }
+
+    /// Time for which the log keeps a broadcast. A lost connection may stay unnoticed for the time of a ping, and its session
+    /// lives on after that.
+    pub(crate) fn broadcast_retention(&self) -> Duration {
+        self.ping.interval + self.ping.timeout + self.session.ttl
     }
 
     /// Fills in defaults that depend on the host and on other settings.

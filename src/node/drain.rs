@@ -27,10 +27,14 @@ use tokio::{
 use tokio_util::task::TaskTracker;
 
 use crate::{
-    chat::{Chat, delivery::graceful_close},
+    chat::{
+        Chat,
+        delivery::{graceful_close, seat::Seat},
+    },
     client::{BalancerProbes, Proxy, Transport, accept::listener::AppRouteRequestTracker},
     config,
     observe::health::{self, NodeHealth},
+    workers::Workers,
 };
 
 /// Timeout for a stopping node to get the drain token. It can drain without one.
@@ -45,6 +49,7 @@ pub struct DrainRefused(pub String);
 /// Drains this node, and takes it back into service.
 pub struct Drainer {
     pub chat: Chat,
+    pub(crate) workers: Arc<Workers>,
     pub proxy: Proxy,
     pub balancers: BalancerProbes,
     pub health: NodeHealth,
@@ -222,16 +227,25 @@ impl Drainer {
         self.health.is_draining() || self.chat.told_to_stop.is_cancelled()
     }
 
+    /// The transports that are in a namespace, each with its seats.
+    fn clients(&self) -> Vec<(Transport, Vec<Arc<Seat>>)> {
+        let mut clients = self.chat.seats.transports();
+        let seated: HashSet<u64> = clients.iter().map(|(transport, _)| transport.id()).collect();
+        let others = self.workers.transports().into_iter().filter(|transport| !seated.contains(&transport.id()));
+        clients.extend(others.map(|transport| (transport, Vec::new())));
+        clients
+    }
+
     /// Closes every transport. Waits for the application's work for a client until `deadline`.
     async fn close_transports(&self, deadline: Instant) {
         let (mut closing, mut begun) = (JoinSet::new(), HashSet::new());
         // Each transport is closed once, so that its client is notified only once, however long closing takes.
         let mut begin = |transport: Transport, seats| {
             if begun.insert(transport.id()) {
-                closing.spawn(graceful_close::close_after_handlers(transport, seats, deadline));
+                closing.spawn(close_client(self.workers.clone(), transport, seats, deadline));
             }
         };
-        let mut transports = self.chat.seats.transports();
+        let mut transports = self.clients();
         transports.retain(|(transport, _)| !transport.is_closed());
         let proxied = self.proxy.websocket_count();
         tracing::info!(transports = transports.len(), passing = proxied, "moving all clients to other nodes");
@@ -253,8 +267,8 @@ impl Drainer {
             begin(transport, seats);
         }
         // These clients had sent their CONNECT when the drain began.
-        while self.is_still_draining() && !self.chat.seats.is_empty() {
-            for (transport, seats) in self.chat.seats.transports() {
+        while self.is_still_draining() && !(self.chat.seats.is_empty() && self.workers.socket_count() == 0) {
+            for (transport, seats) in self.clients() {
                 begin(transport, seats);
             }
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
@@ -267,12 +281,27 @@ impl Drainer {
     /// drain late or never, and still send some. A WebSocket may stay until `handler_timeout`, for the handlers on its node.
     async fn wait_for_proxied_clients(&self, for_work: Instant) {
         let deadline = Instant::now() + self.settings.delay + graceful_close::SOCKET_FLUSH_TIMEOUT;
-        let may_work = || !self.chat.team.is_empty() && self.proxy.websocket_count() > 0 && Instant::now() < for_work;
+        let may_work = || {
+            (!self.chat.team.is_empty() || self.workers.is_enabled())
+                && self.proxy.websocket_count() > 0
+                && Instant::now() < for_work
+        };
         while self.is_still_draining() && !self.proxy.is_empty() && (Instant::now() < deadline || may_work()) {
             self.proxy.drain(std::iter::repeat_with(Instant::now)).await;
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
     }
+}
+
+/// Closes one transport after the work of its worker and of its handlers, or at the deadline.
+pub(super) async fn close_client(
+    workers: Arc<Workers>,
+    transport: Transport,
+    seats: Vec<Arc<Seat>>,
+    deadline: Instant,
+) {
+    workers.drain_client(&transport, deadline).await;
+    graceful_close::close_after_handlers(transport, seats, deadline).await;
 }
 
 /// Times at which transports are closed: the first at once, each other one with random jitter in its part of the

@@ -52,10 +52,21 @@ impl LoadedSettings {
             admin_tls: config.admin_tls.open("admin-tls").map_err(Problem::new)?,
             peer_tls: config.peer_tls.open().map_err(Problem::new)?,
             secret: read_cluster_secrets(config.cluster_secret_file.as_deref()).map_err(|e| Problem::new(e.why()))?,
-            namespaces: ServedNamespaces::new(handlers.app_handlers().served_namespaces(&config.namespaces))
-                .map_err(|why| Problem::new(format!("namespaces: {why}")))?,
+            namespaces: served_namespaces(config, handlers).map_err(Problem::new)?,
         })
     }
+}
+
+/// The namespaces of the chat, of the application's handlers and of workers.
+fn served_namespaces(config: &FullConfig, handlers: &Handlers) -> Result<ServedNamespaces, String> {
+    let (of_chat, of_workers) = (config.chat_namespaces(), config.worker_namespaces());
+    let others = || handlers.app_handlers().served_namespaces(&of_chat);
+    ServedNamespaces::new(others()).map_err(|why| format!("namespaces: {why}"))?;
+    if let Some(ns) = others().find(|ns| of_workers.iter().any(|own| own == ns)) {
+        return Err(format!("workers.namespaces: {ns} has handlers in this program; choose another namespace"));
+    }
+    ServedNamespaces::new(others().chain(of_workers.iter().map(String::as_str)))
+        .map_err(|why| format!("workers.namespaces: {why}"))
 }
 
 /// Checks everything that a node checks before it opens a port.

@@ -41,6 +41,7 @@ use crate::{
         client_count_timeline::ClusterTimeline, disk_usage::DiskUsageReader, health::NodeHealth,
         metrics::PortCertificateExpiry,
     },
+    workers::Workers,
 };
 
 #[doc(hidden)]
@@ -55,6 +56,7 @@ pub struct Node {
     pub handlers: Handlers,
     pub store: Store,
     pub chat: Chat,
+    pub(crate) workers: Arc<Workers>,
     pub health: NodeHealth,
     pub capacity: ConnectionCapacity,
     pub proxy: Proxy,

@@ -12,7 +12,12 @@ use moim_raft::{
 use tokio::{sync::Semaphore, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{Node, drain::Drainer, settings_check::AccessSettingsChecker, upgrade::InPlaceUpgradeState};
+use super::{
+    Node,
+    drain::{Drainer, close_client},
+    settings_check::AccessSettingsChecker,
+    upgrade::InPlaceUpgradeState,
+};
 use crate::{
     auth::{Authenticator, operators::Operators},
     backend::event_hooks::EventHooks,
@@ -20,7 +25,7 @@ use crate::{
     chat::{
         Chat,
         budget::UserBudgets,
-        delivery::{graceful_close, lost_sessions::PendingSessionLosses, player::PlayObservers, seats::Seats},
+        delivery::{lost_sessions::PendingSessionLosses, player::PlayObservers, seats::Seats},
         wire::server_events::EventEncoder,
     },
     client::{
@@ -31,6 +36,7 @@ use crate::{
     limits::capacity::ConnectionCapacity,
     observe::{client_count_timeline::ClusterTimeline, health::NodeHealth, metrics::Metrics},
     socketio::{Hub, SendQueueLimit, namespaces::ServedNamespaces},
+    workers::Workers,
 };
 
 /// Number of log entries after which a snapshot is made, even if they are tiny. Each entry takes 16 bytes of memory
@@ -54,9 +60,7 @@ impl Node {
         let (queue_bytes_max, slow) = (config.limits.queue_bytes, metrics.slow_consumers_counter());
         let seats = Seats::new(store.node(), queue_bytes_max, encoder.clone(), &metrics);
         let seats = Arc::new(seats.with_receipts(config.can.contains(&Ability::Receipts)));
-        // A lost connection may stay unnoticed for the time of a ping, and its session lives on after that.
-        let (app, keep) =
-            (handlers.app_handlers().clone(), config.ping.interval + config.ping.timeout + config.session.ttl);
+        let (app, keep) = (handlers.app_handlers().clone(), config.broadcast_retention());
         let keeps_events = Box::new(move |ns: &str| app.for_namespace(ns)?.keeps_events.then_some(keep));
         let hub = Hub::new(store.clone(), SendQueueLimit { queue_bytes_max, slow }, namespaces, keeps_events);
         let observing = metrics.clone();
@@ -96,14 +100,16 @@ impl Node {
             told_to_stop: CancellationToken::new(),
             stopping: CancellationToken::new(),
         }));
+        let workers = Workers::new(chat.clone(), &config);
         let capacity = ConnectionCapacity::new(config.limits.connections, chat.metrics.limit_hits.clone());
         let health = NodeHealth::new(store.clone(), capacity.clone(), config.node.isolation);
         let (reading, probing) = (store.clone(), store.clone());
-        let proxy = Proxy::new(proxy_callbacks(&chat, config.drain.handler_timeout()))
+        let proxy = Proxy::new(proxy_callbacks(&chat, workers.clone(), config.drain.handler_timeout()))
             .with_upgrade_check(move |node| reading.is_upgrading(node))
             .with_store_check(move |node| probing.responds(node));
         let drain = Drainer {
             chat: chat.clone(),
+            workers: workers.clone(),
             proxy: proxy.clone(),
             balancers: BalancerProbes::default(),
             health: health.clone(),
@@ -122,7 +128,11 @@ impl Node {
             capacity,
             proxy,
             drain: Arc::new(drain),
-            observers: PlayObservers::default(),
+            observers: PlayObservers {
+                consumer: workers.is_enabled().then(|| workers.clone() as _),
+                ..Default::default()
+            },
+            workers,
             event_readers: Arc::new(Semaphore::new(EVENT_READERS_MAX)),
             webhook: Default::default(),
             timeline: ClusterTimeline::default(),
@@ -152,7 +162,7 @@ impl Node {
 }
 
 /// Callbacks through which the proxy reaches other nodes and their clients.
-fn proxy_callbacks(chat: &Chat, for_work: Duration) -> proxy::ProxyCallbacks {
+fn proxy_callbacks(chat: &Chat, workers: Arc<Workers>, for_work: Duration) -> proxy::ProxyCallbacks {
     let (dialing, reading, leaving) = (chat.store.clone(), chat.store.clone(), chat.clone());
     proxy::ProxyCallbacks {
         node_id: chat.store.node(),
@@ -167,7 +177,7 @@ fn proxy_callbacks(chat: &Chat, for_work: Duration) -> proxy::ProxyCallbacks {
         close_transport: Arc::new(move |transport| {
             let seats = leaving.seats.on_transport(&transport);
             leaving.report_drained_proxy(&seats);
-            graceful_close::close_after_handlers(transport, seats, Instant::now() + for_work).boxed()
+            close_client(workers.clone(), transport, seats, Instant::now() + for_work).boxed()
         }),
     }
 }

@@ -29,7 +29,7 @@ impl FullConfig {
     /// # Errors
     /// The error names the setting that is missing or does not fit, and says what to do about it.
     pub(crate) fn check_for_app(&mut self) -> Result<(), Problem> {
-        if self.auth.is_none() {
+        if self.auth.is_none() && self.has_chat() {
             return Err(Problem::new(
                 "the settings do not say how users are known. Set `auth` (MOIM_AUTH): `Auth::Open` believes every client, \
                  for development; `Auth::Jwt` checks signed tokens; `Auth::Hook` asks your backend",

@@ -62,10 +62,13 @@ impl Node {
         // The application finds the server through the hub for as long as this function runs.
         let io = Arc::new(io);
         self.chat.hub.belongs_to(&io);
-        for ns in self.chat.team.served_namespaces(&self.config.namespaces) {
+        for ns in self.chat.team.served_namespaces(&self.config.chat_namespaces()) {
             if let Err(e) = chat::connect::register_namespace(&self.chat, &io, ns, &inherited) {
                 return Error::refused(format!("the namespace {ns} cannot be served: {e}"));
             }
+        }
+        if let Err(why) = self.workers.register(&io) {
+            return Error::refused(why);
         }
         chat::connect::register_unserved_fallback(&self.chat, &io);
         // This is proposed before any command of a client, so that the webhook gets the first message too.
@@ -95,6 +98,7 @@ impl Node {
             self.health.watch_leader_silence(),
             self.run_maintenance(),
             self.schedule_compactions(),
+            self.workers.run(),
             keys,
             timeline
         );

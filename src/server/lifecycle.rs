@@ -269,6 +269,7 @@ impl NodeLauncher {
         let accepted = inheritance.as_ref().map(InheritedState::take_accepted_connections).unwrap_or_default();
         let inherited_namespaces = inheritance.as_ref().map(InheritedState::client_namespaces).unwrap_or_default();
         if let Some(inheritance) = from_predecessor {
+            inheritance.restore_workers(&node);
             let (node, service, stop) = (node.clone(), service.clone(), stop.clone());
             tasks.spawn(async move {
                 _ = stop

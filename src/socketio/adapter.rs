@@ -69,6 +69,13 @@ pub fn public_sid(socket: &Socket<PeerAdapter>) -> Option<Sid> {
     PublicSidRegistry::public_sid(socket)
 }
 
+/// Type of a packet for a client, with the id of the ack that it requests or is.
+#[derive(Clone, Copy)]
+pub(crate) enum PacketType {
+    Event(Option<i64>),
+    Ack(i64),
+}
+
 /// One namespace's adapter on this node.
 pub struct PeerAdapter {
     hub: Hub,
@@ -214,9 +221,27 @@ impl PeerAdapter {
     /// # Errors
     /// If the socket's queue is full, or it has gone.
     pub(crate) fn send_to_local_socket(&self, socket: &SocketRef, event: Value) -> Result<(), SocketError> {
+        self.send_packet_to_local_socket(socket, PacketType::Event(None), event)
+    }
+
+    /// The same as [`Self::send_to_local_socket`], for a packet of any type.
+    pub(crate) fn send_packet_to_local_socket(
+        &self,
+        socket: &SocketRef,
+        kind: PacketType,
+        data: Value,
+    ) -> Result<(), SocketError> {
+        let packet = match kind {
+            PacketType::Ack(id) => Packet::ack(self.local.path().clone(), data, id),
+            PacketType::Event(id) => {
+                let mut packet = self.event_packet(data);
+                id.inspect(|id| packet.inner.set_ack_id(*id));
+                packet
+            }
+        };
         let check_connected = || if socket.connected() { Ok(()) } else { Err(SocketError::Closed) };
         check_connected()?;
-        let sent = self.local.broadcast(self.event_packet(event), BroadcastOptions::new(socket.id));
+        let sent = self.local.broadcast(packet, BroadcastOptions::new(socket.id));
         sent.map_err(|errors| errors.into_iter().next().unwrap_or(SocketError::Closed))?;
         // socketioxide returns no error for a socket that has gone meanwhile, but it is no longer connected.
         check_connected()

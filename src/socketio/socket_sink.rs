@@ -19,10 +19,11 @@ use socketioxide::{
 };
 use socketioxide_core::Str;
 
-use super::{AckSender, Hub, PeerAdapter, SocketRef, queue_limit::large_broadcast_allowance};
+use super::{AckSender, Hub, PeerAdapter, SocketRef, adapter::PacketType, queue_limit::large_broadcast_allowance};
 use crate::{
     client::Transport,
     workarounds::{
+        flush_marker,
         packet_size::{predict_event_wire_size, predict_packet_wire_size},
         preframed_events::BurstCache,
         recovery_offset,
@@ -163,10 +164,25 @@ impl SocketSink {
     /// If the event could not be queued, now or earlier. The sink is poisoned then, and its transport is cut if the
     /// queue was full.
     pub fn send_event(&self, event: &EncodedEvent) -> Result<(), SocketSinkError> {
-        let bytes = event.wire_bytes(self.socket.ns());
-        self.enqueue(bytes, if event.1.is_some() { large_broadcast_allowance(bytes) } else { 0 }, || {
-            self.adapter.send_to_local_socket(
+        self.send_packet(event, PacketType::Event(None), 0)
+    }
+
+    /// The same as [`SocketSink::send_event`], for a packet of any type. The queue gets `extra` capacity until it is empty.
+    pub(crate) fn send_packet(
+        &self,
+        event: &EncodedEvent,
+        kind: PacketType,
+        extra: usize,
+    ) -> Result<(), SocketSinkError> {
+        let id_digits = match kind {
+            PacketType::Event(Some(id)) | PacketType::Ack(id) => 1 + id.checked_ilog10().unwrap_or(0) as usize,
+            PacketType::Event(None) => 0,
+        };
+        let bytes = event.wire_bytes(self.socket.ns()) + id_digits;
+        self.enqueue(bytes, extra + if event.1.is_some() { large_broadcast_allowance(bytes) } else { 0 }, || {
+            self.adapter.send_packet_to_local_socket(
                 &self.socket,
+                kind,
                 Value::Str(event.0.clone(), event.1.as_deref().filter(|all| !all.is_empty()).cloned()),
             )
         })
@@ -229,6 +245,11 @@ impl SocketSink {
         if error.is_none() {
             self.adapter.send_volatile(&self.socket, event.0.clone());
         }
+    }
+
+    /// Queues a flush marker: see [`queue_flush_marker`].
+    pub(crate) fn send_flush_marker(&self) -> Result<(), SocketSinkError> {
+        queue_flush_marker(&self.socket, &self.transport)
     }
 
     /// Ends the sink: nothing more is written, and the transport is cut.
@@ -300,6 +321,18 @@ impl SocketSink {
             SocketError::InternalChannelFull => SocketSinkError::Full,
         })
     }
+}
+
+/// Queues a [marker](flush_marker) that is a pending edit of the transport until all earlier packets are written.
+///
+/// # Errors
+/// If the client polls or has left.
+pub(crate) fn queue_flush_marker(socket: &SocketRef, transport: &Transport) -> Result<(), SocketSinkError> {
+    if !(socket.connected() && transport.is_websocket()) {
+        return Err(SocketSinkError::Closed);
+    }
+    transport.substitute_outbound_packet(flush_marker::flush_marker_removal(socket.ns()));
+    socket.emit(flush_marker::FLUSH_MARKER_EVENT, &[(); 0]).map_err(|_| SocketSinkError::Closed)
 }
 
 fn write_ack(ack: AckHandle, data: &RawValue) -> Result<(), SocketError> {

@@ -23,7 +23,21 @@ pub fn build_connect_reply(ns: &str, sid: &str, pid: Option<&str>) -> Vec<u8> {
 
 /// Adds `data` to the CONNECT_ERROR with this message. `None` if the packet would have more than 64 KiB.
 pub fn connect_error_substitution(ns: &str, message: &str, data: &serde_json::Value) -> Option<PacketSubstitution> {
-    let packet = |error| format!("44{}{error}", NamespacePrefix(ns)).into_bytes();
-    let (from, to) = (packet(json!({ "message": message })), packet(json!({ "message": message, "data": data })));
+    whole_connect_error_substitution(ns, message, &json!({ "message": message, "data": data }).to_string())
+}
+
+/// Replaces the JSON of the CONNECT_ERROR with this message. `None` if the packet would have more than 64 KiB.
+pub fn whole_connect_error_substitution(ns: &str, message: &str, error: &str) -> Option<PacketSubstitution> {
+    let (from, to) = (connect_error(ns, json!({ "message": message })), connect_error(ns, error));
     (to.len() <= u16::MAX.into()).then_some(PacketSubstitution::Exact { from, to })
+}
+
+/// Replaces the CONNECT_ERROR with this message by a text that is no packet. A stock client then reports `connect_error`
+/// and retries, as it does when its first request is refused.
+pub fn transport_error_substitution(ns: &str, message: &str) -> PacketSubstitution {
+    PacketSubstitution::Exact { from: connect_error(ns, json!({ "message": message })), to: b"Forbidden".into() }
+}
+
+fn connect_error(ns: &str, error: impl std::fmt::Display) -> Vec<u8> {
+    format!("44{}{error}", NamespacePrefix(ns)).into_bytes()
 }

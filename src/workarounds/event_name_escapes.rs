@@ -17,6 +17,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
+use super::acks_as_events::plan_ack_rewrite;
 use crate::packet::{
     head::{PacketHeadError, PacketKind, SocketIoPacketHead},
     polling_body,
@@ -26,8 +27,10 @@ use crate::packet::{
 const ESCAPED_EVENT_NAME_MARK: char = '\u{7f}';
 /// Start of the text of a marked event.
 const MARKED_EVENT_PREFIX: &str = "[\"\u{7f}\"";
+/// Start of the text of an event that stands for an [ack](super::acks_as_events).
+pub(super) const ACK_EVENT_PREFIX: &str = "[\"\u{7f}ack\"";
 /// Largest number of bytes by which a packet may grow.
-pub const NAME_REWRITE_EXTRA_BYTES_MAX: usize = MARKED_EVENT_PREFIX.len();
+pub const NAME_REWRITE_EXTRA_BYTES_MAX: usize = ACK_EVENT_PREFIX.len();
 /// Number of bytes at the start of a packet within which the event's name must end. An event with a longer name is
 /// marked, whatever the name is.
 pub const NAME_SCAN_BYTES: usize = 2048;
@@ -85,10 +88,14 @@ pub fn strip_event_name_mark(arguments: &str) -> Cow<'_, str> {
 }
 
 /// Finds where the arguments of an event begin, and where the first of them begins, which is the event's name. The
-/// packet's type, the number of its attachments, its namespace and its ack's id come before the arguments.
+/// packet's type, the number of its attachments, its namespace and its ack's id come before the arguments. For any
+/// other packet, the error is its rewrite.
 fn find_event_arguments(packet: &[u8]) -> Result<(usize, usize), EventNameRewrite> {
     let rest = match SocketIoPacketHead::read(packet) {
         Ok(SocketIoPacketHead { kind: PacketKind::Event, rest, .. }) => rest.ok_or(EventNameRewrite::Incomplete)?,
+        Ok(SocketIoPacketHead { kind: PacketKind::Ack, rest, .. }) => {
+            return Err(plan_ack_rewrite(packet, rest.ok_or(EventNameRewrite::Incomplete)?)?);
+        }
         Err(PacketHeadError::Incomplete) => return Err(EventNameRewrite::Incomplete),
         Ok(_) | Err(PacketHeadError::NotSocketIo) => return Err(EventNameRewrite::Unchanged),
     };
@@ -99,7 +106,7 @@ fn find_event_arguments(packet: &[u8]) -> Result<(usize, usize), EventNameRewrit
 }
 
 /// Skips the bytes at the start of `rest` that match `predicate`. Fails with `Incomplete` if no other byte follows.
-fn skip_while(rest: &[u8], predicate: impl Fn(&u8) -> bool) -> Result<&[u8], EventNameRewrite> {
+pub(super) fn skip_while(rest: &[u8], predicate: impl Fn(&u8) -> bool) -> Result<&[u8], EventNameRewrite> {
     let length = rest.iter().position(|byte| !predicate(byte)).ok_or(EventNameRewrite::Incomplete)?;
     Ok(&rest[length..])
 }

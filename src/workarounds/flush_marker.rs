@@ -16,3 +16,9 @@ pub fn flush_marker_removal(ns: &str) -> PacketSubstitution {
         to: Vec::new(),
     }
 }
+
+/// A substitution that leaves the DISCONNECT packet as it is, and is pending until then. No event can follow that packet.
+pub fn disconnect_as_flush_marker(ns: &str) -> PacketSubstitution {
+    let packet = format!("41{}", NamespacePrefix(ns)).into_bytes();
+    PacketSubstitution::Exact { from: packet.clone(), to: packet }
+}

@@ -11,6 +11,7 @@
 //! | `preframed_events` | copies, queues and frames each packet for each socket | **queues a placeholder such as `[17 ]`**, and replaces it with shared frames | a socket accepts packets that are framed already |
 //! | `flush_marker` | does not report when a packet has been written | **emits the event `moim:last`**, and removes it from the outbound bytes | a `flush` on a socket |
 //! | `event_name_escapes` | closes the connection if an event's name has an escape or is not a string | rewrites the name, or **marks it with U+007F** | the parser reads any JSON value as a name |
+//! | `acks_as_events` | chooses the ids of acks, and passes each ack to another task | **rewrites an ack with a ten-digit id into an event**, for workers | a handler for acks with unknown ids |
 //! | `packet_size` | limits a queue in packets, and does not report their size | predicts the size of each packet, so that the transport can count the queued bytes | a queue with a limit in bytes |
 //! | `outbound_packet_editor` | sends a close packet after a timeout or an invalid packet, and python-socketio then does not reconnect; has one `max_payload` for polls, posts and the OPEN packet | removes the close packet, rewrites the OPEN packet, and applies `connect_reply`, `recovery_offset`, `preframed_events` and `flush_marker` | a session can end without that packet; separate limits; a hook for outbound packets |
 //! | `inbound_websocket_filter` | reads with tungstenite, whose buffer grows to the longest frame and never shrinks | splits long frames, and applies `event_name_escapes` and `connect_tracker` to a WebSocket | tungstenite shrinks its buffer; a hook for inbound packets |
@@ -21,7 +22,7 @@
 //! | `dynamic_namespaces` | never removes a namespace of a pattern by itself, not even that of a refused client | counts, limits and evicts them | empty namespaces are removed, like `cleanupEmptyChildNamespaces` |
 //! | `event_argument_count` | skips the handler if an event has fewer arguments than its `Data` takes, or more than a tuple has | pads or truncates the list, as JavaScript does | `Data` does the same |
 //!
-//! The five rows with bold text recognise a packet by a marker or by its exact bytes. Only that row's module defines
+//! The six rows with bold text recognise a packet by a marker or by its exact bytes. Only that row's module defines
 //! these bytes.
 //!
 //! The other workarounds need the state of a higher layer, so they are in that layer:
@@ -39,6 +40,7 @@
 //! | `socketio::socket_disconnect` | reports a closed transport if a client closes quickly after the server's DISCONNECT | records the server's call, and corrects the reason | the reason is set before the packet is sent |
 //! | `socketio::adapter::hub` | creates a dynamic namespace twice if two clients open it at once | cuts the sockets of the first one, which reconnect | a namespace is created under a lock |
 
+pub(crate) mod acks_as_events;
 pub mod connect_reply;
 pub(crate) mod connect_tracker;
 pub(crate) mod dynamic_namespaces;

@@ -10,7 +10,7 @@ const MODULE_LAYER_ORDER: [(&str, &str); 6] = [
     (
         "src",
         "json limits tls http_client packet workarounds client peer socketio protocol config backend auth observe chat \
-         handlers node web admin server aliases",
+         handlers workers node web admin server aliases",
     ),
     ("src/chat", "budget wire delivery app request connect external"),
     (

@@ -15,7 +15,8 @@ use std::{fs, path::Path};
 use super::layers::for_each_source_file;
 
 /// Files that refuse a client permanently. A stock client does not reconnect by itself after that.
-const PERMANENT_REFUSAL_FILES: [&str; 5] = [
+const PERMANENT_REFUSAL_FILES: [&str; 6] = [
+    "src/workers/connect.rs",
     "src/chat/connect.rs",
     "src/chat/connect/admission.rs",
     "src/chat/connect/authenticate.rs",

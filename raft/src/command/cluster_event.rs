@@ -153,7 +153,8 @@ impl ClusterEventKind {
             | Effect::Broadcast { .. }
             | Effect::Receipt { .. }
             | Effect::VisibilityChanged { .. }
-            | Effect::RoomData { .. } => return None,
+            | Effect::RoomData { .. }
+            | Effect::WorkerSequence { .. } => return None,
         })
     }
 

@@ -43,7 +43,8 @@ impl Command {
             Open { .. } | Resume { .. } | Returned { .. } | Note { .. } | Describe { .. } | EnsureProfile(_) | AwaitEnd(_)
             | Join { .. } | Rejoin { .. } | Leave { .. } | Enter { .. } | UndoEnter { .. } | Exit { .. } | Grant { .. }
             | Publish { .. } | PublishObject { .. } | Direct { .. } | Post { .. } | React { .. } | Read(_) | Block { .. }
-            | ChangeSocket { .. } | Broadcast { .. } | Import(_) | Noop | Rewritten { .. } | PostDirect { .. } => DiskUse::Adds,
+            | ChangeSocket { .. } | Broadcast { .. } | Import(_) | Noop | Rewritten { .. } | PostDirect { .. }
+            | Worker(_) => DiskUse::Adds,
         }
     }
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Broadcast, Incarnation, MessageChange, Namespace, NodeId, Position, ReadMark, Room, RoomEntry, SessionEpoch, Sid,
-    Stamp, User, UserEvent,
+    Stamp, User, UserEvent, WorkerId,
 };
 
 /// A session that was attached, with its rooms at that position.
@@ -86,6 +86,8 @@ pub enum Effect {
     ReactionsRemoved { ns: Namespace, room: Room, change: Box<MessageChange>, remaining: BTreeMap<User, Vec<String>> },
     /// The data of a room has changed. Every receiver of the room is notified.
     RoomData { ns: Namespace, room: Room, data: Option<String> },
+    /// An operation of a worker was applied. This is the last effect of its command.
+    WorkerSequence { worker: WorkerId, sequence: u64 },
 }
 
 /// Reason why a generation lost its seat. It is stored in the record of an ended session.

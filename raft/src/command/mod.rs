@@ -16,6 +16,7 @@ mod room_entry;
 mod socket_change;
 mod user_event;
 mod webhook;
+mod worker;
 
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +35,7 @@ pub use self::{
     socket_change::{Broadcast, SocketChange},
     user_event::{MemberRoom, UserChange, UserEvent},
     webhook::{EventId, WebhookSubscription},
+    worker::{WorkerCommand, WorkerId, WorkerOperation, WorkerSession},
 };
 use crate::level::{self, Level, Levels};
 pub use crate::raft::NodeId;
@@ -261,6 +263,8 @@ pub enum Command {
     PostDirect { ns: Namespace, user: User, as_server: bool, message: Box<DirectMessage> },
     /// Replaces the JSON that a room stores for its members, for an operator. `None` deletes it.
     SetRoomData { ns: Namespace, room: Room, data: Option<String> },
+    /// Applies the next operation of a worker.
+    Worker(Box<WorkerCommand>),
 }
 
 /// Priority of a command in its node's queue. Commands keep their order only within a lane.
@@ -358,6 +362,7 @@ impl Command {
             // Application handlers.
             Self::ChangeSocket { change, .. } => normal(SOCKET_STATE, change.bytes()),
             Self::Broadcast { broadcast, .. } => normal(STORED_BROADCASTS, broadcast.bytes()),
+            Self::Worker(command) => normal(WORKERS, command.operation.bytes()),
 
             // The application's backend.
             Self::DeclareWebhook(_) | Self::AckWebhook(_) => priority(WEBHOOKS, 0),

@@ -102,6 +102,7 @@ impl State {
                 self.post_direct_message(ns, user, *as_server, message, effects)
             }
             Command::SetRoomData { ns, room, data } => self.set_room_data(ns, room, data.as_deref(), effects),
+            Command::Worker(command) => self.apply_worker_command(command, effects),
         }
     }
 }

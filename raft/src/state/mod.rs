@@ -80,6 +80,7 @@ mod stored_broadcasts;
 mod trimmed_messages;
 mod user_events;
 pub(crate) mod user_index;
+pub(crate) mod worker_commands;
 
 use std::ops::Range;
 

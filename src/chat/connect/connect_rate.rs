@@ -74,7 +74,7 @@ impl Chat {
     ///
     /// # Errors
     /// If too many clients are waiting.
-    pub(super) async fn throttle_connect(
+    pub(crate) async fn throttle_connect(
         &self,
         limiter: &ConnectLimiter,
         pid: Option<PidHash>,

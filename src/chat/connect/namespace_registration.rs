@@ -9,7 +9,7 @@ use socketioxide::{extract::TryData, handler::ConnectHandler};
 use super::{SocketExtractor, inherited_seats::InheritedSeats};
 use crate::{
     chat::{Chat, wire::connect_error::ConnectRefusal},
-    socketio::{SocketIo, SocketRef, namespaces::is_namespace_pattern, service},
+    socketio::{PeerAdapter, SocketIo, SocketRef, namespaces::is_namespace_pattern, service},
     workarounds::dynamic_namespaces::DynamicNamespaces,
 };
 
@@ -55,17 +55,28 @@ pub(crate) fn register_namespace(
         let chat = on_connect.clone();
         async move { chat.give_seat_its_socket(socket).await }
     };
+    register_with_pattern(chat, io, (ns, pattern.as_deref()), inherited, || handler.clone().with(middleware.clone()))
+}
+
+/// Registers a handler for a name, or for a pattern and its `inherited` namespaces: see [`register_namespace`].
+pub(crate) fn register_with_pattern<C: ConnectHandler<PeerAdapter, T>, T: Send + Sync + 'static>(
+    chat: &Chat,
+    io: &SocketIo,
+    (ns, pattern): (&str, Option<&DynamicNamespaces<PeerAdapter>>),
+    inherited: &BTreeSet<Namespace>,
+    handler: impl Fn() -> C,
+) -> Result<(), String> {
     let Some(pattern) = pattern else {
-        io.ns(ns.to_owned(), handler.with(middleware));
+        io.ns(ns.to_owned(), handler());
         return Ok(());
     };
     for name in inherited.iter().map(Namespace::as_str).filter(|name| chat.hub.namespace_pattern_of(name) == Some(ns)) {
-        io.ns(name.to_owned(), handler.clone().with(middleware.clone()));
+        io.ns(name.to_owned(), handler());
         // The pattern counts the namespace at once, because it removes one that it does not count when it refuses a client.
         // If the pattern is full, the clients of this namespace will have to reconnect.
         pattern.count_against_limit(name);
     }
-    io.dyn_ns(ns, handler.with(middleware)).map_err(|e| e.to_string())
+    io.dyn_ns(ns, handler()).map_err(|e| e.to_string())
 }
 
 /// Registers a fallback for all namespaces that this node does not serve.

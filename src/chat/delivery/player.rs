@@ -18,6 +18,7 @@ mod backpressure;
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use moim_raft::{
     Play, Ticket,
     command::{Effect, Position},
@@ -28,7 +29,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use self::backpressure::BackpressureBudget;
+pub(crate) use self::backpressure::BackpressureBudget;
 use super::seats::{FanoutWriter, Seats};
 use crate::observe::session_attach_history::SessionAttachHistory;
 
@@ -39,6 +40,17 @@ const SEAT_FLUSH_DELAY: Duration = Duration::from_millis(25);
 #[derive(Default)]
 pub struct PlayObservers {
     pub report: SessionAttachHistory,
+    pub(crate) consumer: Option<Arc<dyn EffectConsumer>>,
+}
+
+/// Plays the log to sockets that have no seat: those of workers.
+pub(crate) trait EffectConsumer: Send + Sync {
+    /// Returns true if the effect concerns no seat.
+    fn consume(&self, position: Position, effect: &Effect) -> bool;
+    /// Called when a snapshot has replaced the state.
+    fn skip_to_snapshot(&self);
+    /// A wait for the sockets whose queues have become half full, if there are any.
+    fn backpressure(&self) -> Option<BoxFuture<'_, ()>>;
 }
 
 /// Plays everything from the feed until the store closes it, or up to the position that `last` returns.
@@ -77,6 +89,9 @@ pub async fn play(
                     played = applied.position;
                     fanout.may_gather = nth + 1 < count || !feed.is_empty();
                     play_command(&seats, observers, applied, ticket, &mut fanout);
+                    if let Some(capacity) = observers.consumer.as_ref().and_then(|it| it.backpressure()) {
+                        budget.wait(capacity).await;
+                    }
                     budget.wait_for_seat_capacity(&std::mem::take(&mut fanout.half_full)).await;
                 }
             }
@@ -84,6 +99,7 @@ pub async fn play(
             Some(Play::Installed) => {
                 tracing::warn!("a snapshot replaced this node's state. All clients are disconnected, and recover");
                 seats.evict_all();
+                observers.consumer.iter().for_each(|it| it.skip_to_snapshot());
             }
             None => break,
         }
@@ -130,7 +146,9 @@ fn play_command(
             );
             seats.evict_all();
         }
-        seats.play(applied.position, effect, fanout);
+        if !observers.consumer.as_ref().is_some_and(|it| it.consume(applied.position, &effect)) {
+            seats.play(applied.position, effect, fanout);
+        }
     }
     seats.finish_command(applied.position, fanout);
     if ticket.resumes_task() {

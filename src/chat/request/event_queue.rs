@@ -34,7 +34,7 @@ use crate::{
 /// Maximum number of events of one socket that may wait. Further ones are refused.
 const EVENT_QUEUE_EVENTS_MAX: usize = 16_384;
 /// Maximum total size of one socket's unprocessed events, in bytes.
-const EVENT_QUEUE_BYTES_MAX: usize = 8 << 20;
+pub(crate) const EVENT_QUEUE_BYTES_MAX: usize = 8 << 20;
 
 /// An event as the client sent it.
 pub struct ClientEvent {

@@ -19,6 +19,7 @@ use crate::{
         engineio::inherited_sessions::{InheritedPollingSession, InheritedWebSocket},
     },
     socketio::service::ClientPortService,
+    workers::upgrade::{InheritedSocket, InheritedSockets},
 };
 
 /// Resumes inherited clients, and counts those that are served again.
@@ -42,8 +43,9 @@ impl<'a> InheritedClientResumer<'a> {
     pub async fn resume_polling(&self, sessions: Vec<PollingUpgradeRecord>) {
         // Nothing is sent on this channel. It ends when each session has dropped its sender.
         let (unnamed, mut all_named) = mpsc::channel::<()>(1);
-        for PollingUpgradeRecord { secret, client, unpolled, uri, headers, seats } in sessions {
-            let (opened, unnamed) = (build_resume_handshake(&uri, &headers, seats, self.played), unnamed.clone());
+        for PollingUpgradeRecord { secret, client, unpolled, uri, headers, seats, worker_sockets } in sessions {
+            let (opened, unnamed) =
+                (build_resume_handshake(&uri, &headers, seats, worker_sockets, self.played), unnamed.clone());
             let (service, resumed_tx) = (self.service.clone(), self.resumed_tx.clone());
             let serve = move |_slot, permit| async move {
                 let (request, namespaces) = opened?;
@@ -58,13 +60,18 @@ impl<'a> InheritedClientResumer<'a> {
 
     /// Starts resuming WebSockets.
     pub async fn resume_websockets(&self, clients: impl Iterator<Item = (OwnedFd, WebSocketUpgradeRecord)>) {
-        for (fd, WebSocketUpgradeRecord { peer, client, unread, uri, headers, seats, relayed_as, .. }) in clients {
+        for (
+            fd,
+            WebSocketUpgradeRecord { peer, client, unread, uri, headers, seats, worker_sockets, relayed_as, .. },
+        ) in clients
+        {
             // A session that began with long-polling is a WebSocket from its beginning now. The order of the keys stays,
             // because it tells clients apart.
             let opened = build_resume_handshake(
                 &uri.replace("transport=polling", "transport=websocket"),
                 &headers,
                 seats,
+                worker_sockets,
                 self.played,
             );
             let (service, resumed_tx) = (self.service.clone(), self.resumed_tx.clone());
@@ -113,6 +120,7 @@ fn build_resume_handshake(
     uri: &str,
     headers: &[(String, String)],
     seats: Vec<InheritedSeat>,
+    worker_sockets: Vec<InheritedSocket>,
     played: Position,
 ) -> io::Result<(Request<()>, Vec<String>)> {
     let mut request = Request::new(());
@@ -121,7 +129,12 @@ fn build_resume_handshake(
         Some((name.parse::<HeaderName>().ok()?, HeaderValue::from_bytes(value.as_bytes()).ok()?))
     });
     headers.for_each(|(name, value)| _ = request.headers_mut().append(name, value));
-    let namespaces = seats.iter().map(|seat| seat.ns.as_str().to_owned()).collect();
+    let namespaces = seats
+        .iter()
+        .map(|seat| seat.ns.as_str().to_owned())
+        .chain(worker_sockets.iter().map(|socket| socket.ns.clone()))
+        .collect();
+    request.extensions_mut().insert(InheritedSockets::new(worker_sockets, played));
     request.extensions_mut().insert(InheritedSeats::new(seats, played));
     Ok((request, namespaces))
 }

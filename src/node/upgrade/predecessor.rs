@@ -167,10 +167,11 @@ impl<'a> NodePausedForUpgrade<'a> {
 
     /// Waits until the clients that were accepted last are in their namespaces.
     async fn wait_for_connects(&self) {
-        let Node { chat, upgrade, .. } = self.node;
+        let Node { chat, upgrade, workers, .. } = self.node;
         // Polling clients cannot finish connecting, because each of their requests may need a new connection.
-        let arrives =
-            |seated: &SeatsByTransport, each: &Transport| each.is_websocket() && !seated.contains_key(&each.id());
+        let arrives = |seated: &SeatsByTransport, each: &Transport| {
+            each.is_websocket() && !seated.contains_key(&each.id()) && !workers.has_client(each)
+        };
         let is_seated = |seated: &SeatsByTransport| !chat.transports.all().iter().any(|each| arrives(seated, each));
         let deadline = Instant::now() + PENDING_CONNECTS_TIMEOUT;
         loop {
@@ -188,9 +189,9 @@ impl<'a> NodePausedForUpgrade<'a> {
         let (mut seated, mut closing) = (seats_by_transport(chat), Vec::new());
         for transport in chat.transports.all() {
             let seats = seated.remove(&transport.id()).unwrap_or_default();
-            match ClientKeptInUpgrade::new(&chat.team, &transport, &seats, self.keeps_all_kinds) {
+            match ClientKeptInUpgrade::new(self.node, &transport, &seats, self.keeps_all_kinds) {
                 Some(client) => self.clients.push(client),
-                None => closing.push(close_unkept_client(transport, seats, self.step_timeout, deadline)),
+                None => closing.push(close_unkept_client(self.node, transport, seats, self.step_timeout, deadline)),
             }
         }
         let proxied_count = || if self.keeps_all_kinds { proxy.tls_websocket_count() } else { proxy.websocket_count() };
@@ -221,7 +222,7 @@ impl<'a> NodePausedForUpgrade<'a> {
         let mut seated = seats_by_transport(chat);
         let paused = self.clients.iter_mut().map(|client| {
             let seats = seated.remove(&client.transport.id()).unwrap_or_default();
-            client.pause(&chat.team, seats, step_timeout)
+            client.pause(self.node, seats, step_timeout)
         });
         join_all(paused).await;
         // Marks that are not in the log within the timeout are lost, as after a crash.

@@ -25,7 +25,10 @@ use super::{
     proxied_websockets::InheritedProxyState,
     successor_record::{RollbackProgramFiles, UpgradeRecord, adopt_inherited_socket},
 };
-use crate::{client::accept::listener::InheritedConnection, node::Node, socketio::service::ClientPortService};
+use crate::{
+    client::accept::listener::InheritedConnection, node::Node, socketio::service::ClientPortService,
+    workers::upgrade::InheritedSocket,
+};
 
 /// Timeout for this node to rejoin its cluster. After it, the clients are cut off, and recover on other nodes.
 const UPGRADE_REJOIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -106,6 +109,13 @@ impl InheritedState {
         websockets.chain(polling).map(|seat| seat.ns.clone()).collect()
     }
 
+    /// Restores the links to workers, and the state of their clients.
+    pub(crate) fn restore_workers(&self, node: &Node) {
+        let inner = self.0.lock();
+        let tables = inner.as_ref().and_then(|inner| inner.record.workers.as_ref());
+        tables.filter(|_| node.workers.is_enabled()).inspect(|tables| node.workers.import_tables(tables));
+    }
+
     /// True if a rollback to the predecessor is possible.
     pub fn can_roll_back(&self) -> bool {
         self.0.lock().as_ref().is_some_and(|inner| inner.predecessor.is_some())
@@ -169,13 +179,19 @@ pub(crate) async fn resume_inherited_clients(
             proxied = InheritedProxyState::default();
         }
     }
+    // A client reconnects if the new settings take one of its namespaces from the workers.
+    let are_served = |sockets: &[InheritedSocket]| sockets.iter().all(|socket| node.workers.serves(&socket.ns));
+    polling.retain(|client| are_served(&client.worker_sockets));
+    let websockets: Vec<_> =
+        sockets.into_iter().zip(clients).filter(|(_, client)| are_served(&client.worker_sockets)).collect();
     let local = async {
         let resuming = InheritedClientResumer::new(played, service, &serving);
         // The requests of polling clients wait at the port, and must find their sessions.
         resuming.resume_polling(polling).await;
         node.upgrade.accept_switch.send_replace(true);
-        resuming.resume_websockets(sockets.into_iter().zip(clients)).await;
+        resuming.resume_websockets(websockets.into_iter()).await;
         let kept = resuming.wait_and_count_resumed().await;
+        node.workers.end_unkept_sockets();
         if kept > 0 {
             presence::emit_presence_changes(node, &online, played);
         }

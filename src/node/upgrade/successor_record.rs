@@ -15,10 +15,11 @@ use std::{
 use moim_raft::command::Position;
 use rustix::io::{FdFlags, fcntl_setfd};
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 use socketioxide::socket::Sid;
 
 use super::{presence::OnlineUsers, proxied_websockets::ProxyUpgradeRecord};
-use crate::{chat::connect::inherited_seats::InheritedSeat, config::FullConfig};
+use crate::{chat::connect::inherited_seats::InheritedSeat, config::FullConfig, workers::upgrade::InheritedSocket};
 
 /// Version of the format. A process upgrades only to a program with the same version.
 pub const UPGRADE_RECORD_VERSION: u32 = 1;
@@ -43,6 +44,9 @@ pub struct UpgradeRecord {
     pub polling: Vec<PollingUpgradeRecord>,
     #[serde(default)]
     pub relayed: ProxyUpgradeRecord,
+    /// The links to workers, and the state of their clients.
+    #[serde(default)]
+    pub(crate) workers: Option<Box<RawValue>>,
     /// The predecessor, for a rollback if the successor cannot start.
     #[serde(default)]
     pub former: Option<PredecessorFds>,
@@ -78,6 +82,8 @@ pub struct WebSocketUpgradeRecord {
     pub uri: String,
     pub headers: Vec<(String, String)>,
     pub seats: Vec<InheritedSeat>,
+    #[serde(default)]
+    pub(crate) worker_sockets: Vec<InheritedSocket>,
     /// Id by which another node names the session, if that node proxies the WebSocket.
     #[serde(default)]
     pub relayed_as: Option<Sid>,
@@ -95,6 +101,8 @@ pub struct PollingUpgradeRecord {
     pub uri: String,
     pub headers: Vec<(String, String)>,
     pub seats: Vec<InheritedSeat>,
+    #[serde(default)]
+    pub(crate) worker_sockets: Vec<InheritedSocket>,
 }
 
 impl UpgradeRecord {

@@ -43,7 +43,7 @@ impl SettingsArgs {
             .merge_sources()
             .and_then(|settings| Ok((settings.explicit_defaults(), settings.explain_full()?.0)))
             .map_err(|problem| settings_problem_to_error(problem, is_missing))?;
-        if config.auth.is_none() {
+        if config.auth.is_none() && config.has_chat() {
             return Err(CliError::Usage(format!(
                 "choose how users are known: --auth open believes every client (for development), \
                  --auth jwt checks signed tokens, --auth hook calls your backend{unread}"

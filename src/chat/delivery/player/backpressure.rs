@@ -38,14 +38,17 @@ impl BackpressureBudget {
         if half_full.is_empty() {
             return;
         }
-        let longest = self.next_timeout(Instant::now());
         let all = async {
             for seat in half_full {
                 seat.wait_for_capacity().await;
             }
         };
-        // Clients that remain after the timeout count as not reading.
-        timeout(longest, all).await.ok();
+        self.wait(all).await;
+    }
+
+    /// Waits for `capacity`, or until the timeout. Clients that remain after it count as not reading.
+    pub async fn wait(&mut self, capacity: impl Future<Output = ()>) {
+        timeout(self.next_timeout(Instant::now()), capacity).await.ok();
         self.charge_wait(Instant::now());
     }
 

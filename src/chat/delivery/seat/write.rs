@@ -7,8 +7,8 @@ use serde_json::value::RawValue;
 use super::{LiveSeatSocket, Seat, SeatGone, SeatPacket, SeatStage, SeatWriteOutcome};
 use crate::{
     chat::wire::server_events::EventEncodings,
-    socketio::{AckHandle, EncodedEvent, SocketSink, SocketSinkError},
-    workarounds::{flush_marker, preframed_events::BurstCache},
+    socketio::{AckHandle, EncodedEvent, SocketSink, SocketSinkError, socket_sink::queue_flush_marker},
+    workarounds::preframed_events::BurstCache,
 };
 
 /// Maximum number of packets that may wait for a socket. `queue_bytes_max` limits their bytes. The seat is evicted if
@@ -128,10 +128,9 @@ impl Seat {
     /// does not show that, because it excludes the acks and events that handlers send to a single socket.
     pub async fn wait_until_written(&self) -> Result<(), SeatGone> {
         let transport = self.transport().ok_or(SeatGone)?;
-        let socket = self.socket().filter(|socket| socket.connected() && transport.is_websocket()).ok_or(SeatGone)?;
+        let socket = self.socket().ok_or(SeatGone)?;
         self.flush()?;
-        transport.substitute_outbound_packet(flush_marker::flush_marker_removal(self.ns.as_str()));
-        socket.emit(flush_marker::FLUSH_MARKER_EVENT, &[(); 0]).map_err(|_| SeatGone)?;
+        queue_flush_marker(&socket, &transport).map_err(|_| SeatGone)?;
         transport.wait_for_outbound_edits().await;
         Ok(())
     }

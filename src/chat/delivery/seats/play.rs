@@ -50,7 +50,7 @@ impl Seats {
                 fanout.write_non_message(self.in_room(&ns, &room), &event);
             }
             Effect::Seated(attached) if attached.node == self.node => self.add_seat(position, attached),
-            Effect::Seated(_) => {}
+            Effect::Seated(_) | Effect::WorkerSequence { .. } => {}
             Effect::Unseated { holder: epoch, why, .. } => self.remove_seat(&epoch, why),
             Effect::Member { ns, user, room, joined } => self.update_membership(&ns, &user, &room, joined),
             Effect::Granted { ns, user, room } => self.grant_room(&ns, &user, &room),

@@ -61,12 +61,13 @@ impl NodePausedForUpgrade<'_> {
     /// paused are cut off.
     pub async fn detach_clients(mut self, service: &ClientPortService) -> PendingUpgradeExec {
         self.is_final = true;
-        let Node { store, chat, upgrade, .. } = self.node;
+        let Node { store, upgrade, workers, .. } = self.node;
+        workers.pause_links().await;
         let stopped = timeout(PLAYER_STOP_TIMEOUT, upgrade.stop_player(store)).await.ok();
         let is_paused = |client: &&ClientKeptInUpgrade| client.is_paused && stopped.is_some();
         self.clients.iter().filter(|client| !is_paused(client)).for_each(|client| client.transport.cut());
         let moving =
-            self.clients.iter().filter(is_paused).map(|client| client.detach(&chat.seats, service, self.step_timeout));
+            self.clients.iter().filter(is_paused).map(|client| client.detach(self.node, service, self.step_timeout));
         let (mut moved, mut clients, mut polling) = (Vec::new(), Vec::new(), Vec::new());
         for client in join_all(moving).await.into_iter().flatten() {
             match client {
@@ -77,6 +78,7 @@ impl NodePausedForUpgrade<'_> {
                 DetachedClient::Polling(record) => polling.push(record),
             }
         }
+        let workers = workers.export_tables();
         let kept = clients.len() + polling.len();
         let tunnels = moved.iter().zip(&clients).filter(|(_, client)| client.relayed_as.is_some());
         let proxied = match self.keeps_all_kinds {
@@ -102,6 +104,7 @@ impl NodePausedForUpgrade<'_> {
             clients,
             polling,
             relayed: proxied.to_upgrade_record(),
+            workers,
             former: None,
             failed: None,
         });

@@ -1,0 +1,50 @@
+//! Acks of clients, rewritten so that they reach a socket's event handler.
+//!
+//! socketioxide chooses the id of each ack itself, begins at 1 in each process, and passes the ack to another task. A worker
+//! needs acks in order with the client's events, also across an upgrade in place. So their ids come from [`REWRITTEN_ACK_IDS`],
+//! and socketioxide gets `421000000007["DELack",1]` for `431000000007[1]`. A client cannot forge that name: see
+//! [`event_name_escapes`](super::event_name_escapes).
+
+use std::ops::Range;
+
+use super::event_name_escapes::{ACK_EVENT_PREFIX, EventNameRewrite, skip_while};
+
+/// Ids that socketioxide's own counter never reaches, and that fit the 32-bit integers of the Java client.
+pub const REWRITTEN_ACK_IDS: Range<i64> = 1_000_000_000..2_000_000_000;
+
+/// Decides how an ack is rewritten. `rest` is the part of `packet` after its namespace.
+pub(super) fn plan_ack_rewrite(packet: &[u8], rest: &[u8]) -> Result<EventNameRewrite, EventNameRewrite> {
+    let list = skip_while(rest, u8::is_ascii_digit)?;
+    let id = std::str::from_utf8(&rest[..rest.len() - list.len()]).ok().and_then(|digits| digits.parse().ok());
+    id.filter(|id| REWRITTEN_ACK_IDS.contains(id)).ok_or(EventNameRewrite::Unchanged)?;
+    let first = skip_while(list.strip_prefix(b"[").ok_or(EventNameRewrite::Unchanged)?, u8::is_ascii_whitespace)?;
+    let comma: &[u8] = if first[0] == b']' { b"" } else { b"," };
+    let mut replacement = [&packet[..packet.len() - list.len()], ACK_EVENT_PREFIX.as_bytes(), comma].concat();
+    // The type of an event is one below that of an ack, with and without attachments.
+    replacement[1] -= 1;
+    Ok(EventNameRewrite::Replace { bytes: packet.len() - first.len(), replacement })
+}
+
+/// The arguments of the ack that this event stands for. `None` for a real event.
+pub fn ack_arguments(event: &str) -> Option<String> {
+    event.strip_prefix(ACK_EVENT_PREFIX).map(|rest| format!("[{}", rest.strip_prefix(',').unwrap_or(rest)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::event_name_escapes::rewrite_event_names_in_post, *};
+
+    fn rewritten(packet: &str) -> (String, Option<String>) {
+        let packet = String::from_utf8(rewrite_event_names_in_post(packet.to_owned().into()).into()).unwrap();
+        let (head, arguments) = packet.split_at(packet.find('[').unwrap());
+        (head.to_owned(), ack_arguments(arguments))
+    }
+
+    #[test]
+    fn only_acks_with_a_reserved_id_become_events() {
+        assert_eq!(rewritten("431000000007[1,2]"), ("421000000007".into(), Some("[1,2]".into())));
+        assert_eq!(rewritten("461-/a,1000000007[ ]"), ("451-/a,1000000007".into(), Some("[]".into())));
+        assert_eq!(rewritten("437[1]"), ("437".into(), None));
+        assert_eq!(rewritten(&format!("421000000007{ACK_EVENT_PREFIX}]")).1, None, "the name cannot be forged");
+    }
+}

@@ -1,0 +1,98 @@
+//! Reads and writes the connection of one worker.
+
+use std::{convert::Infallible, io, mem, time::Duration};
+
+use moim_raft::command::WorkerId;
+use tokio::{
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader},
+    task::coop::consume_budget,
+    time::{Instant, timeout},
+};
+
+use super::{Workers, frame::read_frame, link::LinkSignals, message::Hello};
+use crate::chat::delivery::player::BackpressureBudget;
+
+const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
+const READ_BUFFER_BYTES: usize = 64 << 10;
+/// Longest name or version of a worker, in characters.
+const LABEL_CHARS_MAX: usize = 128;
+
+impl Workers {
+    /// Serves a worker until its connection ends, or its token is `revoked`.
+    pub async fn serve(&self, stream: impl AsyncRead + AsyncWrite, revoked: impl Future<Output = ()>) {
+        let (reader, writer) = tokio::io::split(stream);
+        let mut reader = BufReader::with_capacity(READ_BUFFER_BYTES, reader);
+        let Ok(Ok((mut hello, _))) = timeout(HELLO_TIMEOUT, read_frame::<Hello>(&mut reader)).await else {
+            return tracing::debug!("a worker's connection ended without a hello");
+        };
+        for label in hello.move_version.iter_mut().chain([&mut hello.name]) {
+            *label = label.chars().filter(|c| !c.is_control()).take(LABEL_CHARS_MAX).collect();
+        }
+        let worker = hello.worker;
+        let applied = self.chat.store.read(|state| state.worker_sequence(worker)).unwrap_or(0);
+        let signals = self.router().open_link(hello, applied);
+        let error = tokio::select! {
+            biased;
+            Err(error) = self.write_frames(worker, &signals, writer) => error,
+            Err(error) = self.read_frames(worker, &signals, reader) => error,
+            () = signals.closed.cancelled() => return,
+            () = revoked => io::Error::other("its token is no longer valid"),
+        };
+        let why = if error.kind() == io::ErrorKind::UnexpectedEof {
+            "it has closed the connection".into()
+        } else {
+            error.to_string()
+        };
+        let mut router = self.router();
+        if !signals.closed.is_cancelled() {
+            router.close_link(worker, &why);
+        }
+    }
+
+    async fn read_frames(
+        &self,
+        worker: WorkerId,
+        signals: &LinkSignals,
+        mut reader: impl AsyncRead + Unpin,
+    ) -> io::Result<Infallible> {
+        let mut budget = BackpressureBudget::new(Instant::now());
+        loop {
+            let (message, payload) = read_frame(&mut reader).await?;
+            let half_full = {
+                let mut router = self.router();
+                check_open(signals)?;
+                router.receive(worker, message, payload);
+                mem::take(&mut router.half_full)
+            };
+            if !half_full.is_empty() {
+                budget.wait(self.wait_for_capacity(half_full)).await;
+            }
+            consume_budget().await;
+        }
+    }
+
+    /// Ends only if the link is closed. After a failed write, the reader still handles the worker's last messages.
+    async fn write_frames(
+        &self,
+        worker: WorkerId,
+        signals: &LinkSignals,
+        mut writer: impl AsyncWrite + Unpin,
+    ) -> io::Result<Infallible> {
+        loop {
+            signals.has_output.notified().await;
+            let frames = {
+                let mut router = self.router();
+                check_open(signals)?;
+                router.take_output(worker)
+            };
+            if writer.write_all(&frames).await.is_err() || writer.flush().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    }
+}
+
+/// Fences a connection whose worker has opened another one. The caller holds the router's lock.
+fn check_open(signals: &LinkSignals) -> io::Result<()> {
+    if signals.closed.is_cancelled() { Err(io::ErrorKind::ConnectionAborted.into()) } else { Ok(()) }
+}

@@ -1,0 +1,143 @@
+//! The state of this node's link to one worker. It outlives the connection in an upgrade in place.
+
+use std::{collections::VecDeque, mem, sync::Arc, time::Instant};
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    frame::{Payload, encode_frame, to_json},
+    message::{Hello, NodeMessage, RequestId, WorkerMessage},
+    status::WorkerPhase,
+};
+
+/// Unsent bytes at which the events of clients stay in their inboxes (backpressure).
+const CONGESTED_BYTES: usize = 1 << 20;
+/// Bytes that may wait in each direction. The link is closed above that.
+const BUFFERED_BYTES_MAX: usize = 256 << 20;
+/// Rough size of a message without its payload.
+const MESSAGE_BASE_BYTES: usize = 256;
+
+/// Signals from the router to the task of a link's connection.
+#[derive(Default)]
+pub struct LinkSignals {
+    pub has_output: Notify,
+    pub closed: CancellationToken,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Link {
+    pub hello: Hello,
+    pub phase: WorkerPhase,
+    pub clients: usize,
+    /// True from a `hold` to its `batch_end`.
+    pub is_releasing: bool,
+    /// `sync` requests that wait for the batches of other workers.
+    pub syncs: Vec<RequestId>,
+    /// Last sequence number of the worker that this node has played, and the last one that it has confirmed.
+    pub played: u64,
+    confirmed: u64,
+    /// Frames for the next connection. `None` unless the link is paused.
+    held: Option<Vec<u8>>,
+    /// True once the worker has confirmed a pause.
+    pub is_paused: bool,
+    #[serde(skip, default = "Instant::now")]
+    pub opened_at: Instant,
+    #[serde(skip, default = "Instant::now")]
+    pub heard_at: Instant,
+    #[serde(skip)]
+    pub signals: Arc<LinkSignals>,
+    #[serde(skip)]
+    output: Vec<u8>,
+    /// Messages of the worker that wait at a barrier.
+    #[serde(skip)]
+    input: VecDeque<(WorkerMessage, Payload)>,
+    #[serde(skip)]
+    input_bytes: usize,
+}
+
+impl Link {
+    pub fn new(hello: Hello) -> Self {
+        Self {
+            phase: if hello.emit_only { WorkerPhase::EmitOnly } else { WorkerPhase::Starting },
+            hello,
+            clients: 0,
+            is_releasing: false,
+            syncs: Vec::new(),
+            played: 0,
+            confirmed: 0,
+            held: None,
+            is_paused: false,
+            opened_at: Instant::now(),
+            heard_at: Instant::now(),
+            signals: Arc::default(),
+            output: Vec::new(),
+            input: VecDeque::new(),
+            input_bytes: 0,
+        }
+    }
+
+    pub fn send(&mut self, message: &NodeMessage) {
+        self.send_frame(&encode_frame(message, &Payload::default()));
+    }
+
+    pub fn send_frame(&mut self, frame: &[u8]) {
+        self.held.as_mut().unwrap_or(&mut self.output).extend_from_slice(frame);
+        self.signals.has_output.notify_one();
+    }
+
+    pub fn respond(&mut self, id: RequestId, result: &impl Serialize) {
+        self.send_frame(&encode_frame(&NodeMessage::Response { id }, &to_json(result).into()));
+    }
+
+    /// Confirms the played operations, if there are at least `count` new ones.
+    pub fn confirm(&mut self, count: u64) {
+        if self.played.saturating_sub(self.confirmed) >= count {
+            self.confirmed = self.played;
+            self.send(&NodeMessage::Confirm { sequence: self.played });
+        }
+    }
+
+    pub fn take_output(&mut self) -> Vec<u8> {
+        mem::take(&mut self.output)
+    }
+
+    pub fn is_congested(&self) -> bool {
+        self.held.as_ref().unwrap_or(&self.output).len() >= CONGESTED_BYTES
+    }
+
+    pub fn is_overloaded(&self) -> bool {
+        self.output.len().max(self.input_bytes) > BUFFERED_BYTES_MAX
+    }
+
+    pub fn push_input(&mut self, message: WorkerMessage, payload: Payload) {
+        self.input_bytes += MESSAGE_BASE_BYTES + payload.bytes();
+        self.input.push_back((message, payload));
+    }
+
+    /// The worker's next message, unless it waits for an operation that this node has not played.
+    pub fn pop_input(&mut self) -> Option<(WorkerMessage, Payload)> {
+        let is_blocked =
+            |it: &WorkerMessage| matches!(it, WorkerMessage::Barrier { sequence } if *sequence > self.played);
+        let next = self.input.pop_front_if(|(message, _)| !is_blocked(message))?;
+        self.input_bytes -= MESSAGE_BASE_BYTES + next.1.bytes();
+        Some(next)
+    }
+
+    /// Sends `pause` as the last message of this connection.
+    pub fn pause(&mut self) {
+        if self.held.is_none() {
+            self.send(&NodeMessage::Pause);
+            self.held = Some(Vec::new());
+        }
+    }
+
+    /// Begins a connection with `welcome`, followed by the frames that were held for it.
+    pub fn begin_connection(&mut self, welcome: &NodeMessage) {
+        let held = self.held.take().unwrap_or_default();
+        (self.is_paused, self.heard_at) = (false, Instant::now());
+        self.send(welcome);
+        self.send_frame(&held);
+    }
+}

@@ -1,0 +1,268 @@
+//! Messages between a node and a worker. `protocol.md` describes each of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use moim_raft::command::{Sid, WorkerId};
+use serde::{Deserialize, Serialize};
+
+/// Value of the header `Upgrade`. A change that an earlier peer cannot ignore needs a new number.
+pub const WORKER_PROTOCOL: &str = "moim-worker/1";
+
+/// Number of a client's connection on one node.
+pub type ClientId = u64;
+/// Number of a socket on one node. Unlike a sid, it is not used again after a recovery.
+pub type SocketId = u64;
+/// Number that a worker has chosen for a request, or for an event that wants acks.
+pub type RequestId = u64;
+
+/// The first message of a worker.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Hello {
+    pub worker: WorkerId,
+    pub name: String,
+    pub emit_only: bool,
+    /// The `move.version`. `None` if the worker does not move its sockets.
+    pub move_version: Option<String>,
+    /// Longest absence after which a client recovers. `None` without recovery.
+    pub recovery_ms: Option<u64>,
+    pub confirmed: u64,
+    /// Workers that other nodes have listed.
+    pub peers: Vec<WorkerId>,
+    /// True if the worker continues a link that was paused for an upgrade in place.
+    pub resume: bool,
+}
+
+/// The sockets of a namespace that are in one of `rooms` and in none of `except`. No rooms stand for all sockets.
+#[derive(Deserialize)]
+pub struct Selection {
+    pub ns: String,
+    pub rooms: Vec<String>,
+    pub except: Vec<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub enum WorkerMessage {
+    Heartbeat,
+    Propose {
+        sequence: u64,
+        confirmed: u64,
+        operation: Operation,
+    },
+    Barrier {
+        sequence: u64,
+    },
+    Ready,
+    Sync {
+        id: RequestId,
+    },
+    Accept {
+        socket: SocketId,
+        recovery: bool,
+    },
+    Refuse {
+        socket: SocketId,
+        retry: bool,
+    },
+    Describe {
+        socket: SocketId,
+        handshake: Option<String>,
+        data: Option<String>,
+    },
+    Rooms {
+        socket: SocketId,
+        rooms: Vec<String>,
+        join: bool,
+    },
+    Emit {
+        socket: SocketId,
+        id: Option<RequestId>,
+        #[serde(default)]
+        volatile: bool,
+    },
+    Ack {
+        socket: SocketId,
+        id: i64,
+    },
+    Disconnect {
+        socket: SocketId,
+        close: bool,
+    },
+    Close {
+        client: ClientId,
+        unmovable: Option<String>,
+    },
+    Broadcast {
+        to: Selection,
+        id: Option<RequestId>,
+        #[serde(default)]
+        volatile: bool,
+        #[serde(default)]
+        offset: bool,
+    },
+    FetchSockets {
+        id: RequestId,
+        to: Selection,
+    },
+    ChangeRooms {
+        id: RequestId,
+        to: Selection,
+        rooms: Vec<String>,
+        join: bool,
+    },
+    DisconnectSockets {
+        to: Selection,
+        close: bool,
+    },
+    ServerEvent {
+        ns: String,
+        id: Option<RequestId>,
+    },
+    ServerAck {
+        worker: WorkerId,
+        id: RequestId,
+    },
+    Stopping {
+        id: RequestId,
+    },
+    Hold {
+        id: RequestId,
+        clients: Vec<ClientId>,
+    },
+    Release {
+        client: ClientId,
+    },
+    BatchEnd,
+    Drained {
+        client: ClientId,
+    },
+    Paused,
+}
+
+/// An operation for the log.
+#[derive(Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub enum Operation {
+    Open,
+    Rooms { sid: String, rooms: Vec<String>, join: bool },
+    Data { sid: String },
+    Broadcast { to: Selection },
+}
+
+#[derive(Serialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub enum NodeMessage<'a> {
+    Welcome {
+        resumed: bool,
+        session_ttl_ms: u64,
+    },
+    Status {
+        nodes: &'a [NodeAddress],
+        leader: bool,
+        workers: &'a [ListedWorker],
+    },
+    Confirm {
+        sequence: u64,
+    },
+    Attach {
+        client: ClientId,
+        moved: bool,
+        rooms: BTreeMap<SocketId, &'a BTreeSet<String>>,
+    },
+    Connect {
+        client: ClientId,
+        socket: SocketId,
+        ns: &'a str,
+        sid: &'a Sid,
+        session: Option<String>,
+        recovered: Option<Recovered<'a>>,
+    },
+    Event {
+        client: ClientId,
+        socket: SocketId,
+        id: Option<i64>,
+    },
+    SocketAck {
+        client: ClientId,
+        socket: SocketId,
+        id: RequestId,
+    },
+    Rooms {
+        client: ClientId,
+        socket: SocketId,
+        rooms: &'a [String],
+        join: bool,
+    },
+    Upgrade {
+        client: ClientId,
+    },
+    End {
+        client: ClientId,
+        socket: SocketId,
+        reason: EndReason,
+    },
+    Detach {
+        client: ClientId,
+    },
+    Drain {
+        client: ClientId,
+    },
+    Response {
+        id: RequestId,
+    },
+    Ack {
+        id: RequestId,
+    },
+    ServerEvent {
+        ns: &'a str,
+        worker: WorkerId,
+        id: Option<RequestId>,
+    },
+    Pause,
+}
+
+#[derive(Serialize)]
+pub struct NodeAddress {
+    /// A text, because the number is too large for JavaScript.
+    pub id: String,
+    pub address: String,
+    pub live: bool,
+}
+
+#[derive(Serialize)]
+pub struct ListedWorker {
+    pub id: WorkerId,
+    pub emit_only: bool,
+    pub recovery: bool,
+}
+
+#[derive(Serialize)]
+pub struct Recovered<'a> {
+    pub rooms: &'a BTreeSet<String>,
+    pub data: &'a str,
+}
+
+/// The reasons of Socket.IO's `disconnect` event.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
+pub enum EndReason {
+    #[serde(rename = "client namespace disconnect")]
+    ClientDisconnect,
+    #[serde(rename = "server namespace disconnect")]
+    ServerDisconnect,
+    #[serde(rename = "transport close")]
+    TransportClose,
+    #[serde(rename = "transport error")]
+    TransportError,
+    #[serde(rename = "ping timeout")]
+    PingTimeout,
+    #[serde(rename = "parse error")]
+    ParseError,
+}
+
+impl EndReason {
+    /// True if the client may return to its session.
+    pub fn is_recoverable(self) -> bool {
+        !matches!(self, Self::ClientDisconnect | Self::ServerDisconnect)
+    }
+}

@@ -1,0 +1,182 @@
+#![doc = include_str!("README.md")]
+//!
+#![doc = include_str!("protocol.md")]
+//!
+//! # Implementation
+//!
+//! ```text
+//! client ─▶ socketioxide ─▶ socket_handlers ─▶ router ─▶ link ─▶ connection ─▶ worker (`npm/`)
+//! client ◀─ socketioxide ◀─ output ◀─────────── router ◀─ connection, or with recovery the player ◀─┘
+//! ```
+//!
+//! A socket of a worker has no seat, and without recovery no session either. The modules are layers. From the top:
+//!
+//! | module | purpose |
+//! | --- | --- |
+//! | `upgrade`, `drain` | an upgrade in place and a planned stop of the node |
+//! | `connect`, `recovery` | a CONNECT; the session of a returning client |
+//! | `connection`, `socket_handlers` | I/O of workers and of clients |
+//! | `router` | all decisions, behind one lock |
+//! | `link`, `socket_table`, `output` | the state of a worker's link; sockets and their rooms; the packets for one socket |
+//! | `frame`, `message`, `status`, `namespaces` | the protocol; what operators see; which namespaces belong to workers |
+
+mod connect;
+mod connection;
+mod drain;
+mod frame;
+mod link;
+mod message;
+mod namespaces;
+mod output;
+mod recovery;
+mod router;
+mod socket_handlers;
+mod socket_table;
+#[doc(hidden)]
+pub mod status;
+pub(crate) mod upgrade;
+
+use std::{mem, sync::Arc, time::Duration};
+
+use futures_util::{FutureExt, future::BoxFuture};
+use moim_raft::command::{Effect, Position};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::{
+    sync::Notify,
+    time::{MissedTickBehavior, interval},
+};
+
+pub(crate) use self::message::WORKER_PROTOCOL;
+use self::{
+    message::{EndReason, SocketId},
+    namespaces::WorkerNamespaces,
+    router::Router,
+    status::WorkersStatus,
+};
+use crate::{
+    chat::{Chat, delivery::player::EffectConsumer},
+    client::Transport,
+    config::FullConfig,
+};
+
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The workers of this node, and their clients.
+pub(crate) struct Workers {
+    chat: Chat,
+    namespaces: WorkerNamespaces,
+    /// The setting `workers.timeout`.
+    timeout: Duration,
+    is_client_port_encrypted: bool,
+    router: Mutex<Router>,
+    changed: Arc<Notify>,
+    /// Sockets that socketioxide has ended. They are queued, because the router itself may have caused that under its lock.
+    ended: Mutex<Vec<(SocketId, EndReason)>>,
+    has_ended: Notify,
+}
+
+impl Workers {
+    pub fn new(chat: Chat, config: &FullConfig) -> Arc<Self> {
+        let namespaces = WorkerNamespaces { entries: config.worker_namespaces(), hub: chat.hub.clone() };
+        let changed = Arc::new(Notify::new());
+        Arc::new(Self {
+            router: Mutex::new(Router::new(chat.clone(), config, namespaces.clone(), changed.clone())),
+            chat,
+            namespaces,
+            timeout: config.workers.timeout,
+            is_client_port_encrypted: config.tls.cert.is_some(),
+            changed,
+            ended: Mutex::default(),
+            has_ended: Notify::new(),
+        })
+    }
+
+    pub fn is_enabled(&self) -> bool {
+        !self.namespaces.entries.is_empty()
+    }
+
+    pub fn serves(&self, ns: &str) -> bool {
+        self.namespaces.contains(ns)
+    }
+
+    /// `None` if this node has no `workers.namespaces`.
+    pub fn status(&self) -> Option<WorkersStatus> {
+        self.is_enabled().then(|| self.router().status())
+    }
+
+    pub fn socket_count(&self) -> usize {
+        self.router().tables.sockets.count()
+    }
+
+    pub fn transports(&self) -> Vec<Transport> {
+        self.router().transports()
+    }
+
+    pub fn has_client(&self, transport: &Transport) -> bool {
+        self.router().client_of(transport).is_some()
+    }
+
+    /// Runs the router's periodic checks. Returns only if there are no namespaces of workers.
+    pub async fn run(&self) {
+        let [mut tick, mut heartbeat] = [TICK_INTERVAL, HEARTBEAT_INTERVAL].map(interval);
+        [&mut tick, &mut heartbeat].into_iter().for_each(|it| it.set_missed_tick_behavior(MissedTickBehavior::Delay));
+        while self.is_enabled() {
+            tokio::select! {
+                _ = tick.tick() => self.router().tick(),
+                _ = heartbeat.tick() => self.router().heartbeat(),
+                () = self.has_ended.notified() => drop(self.router()),
+            }
+        }
+    }
+
+    /// Locks the router. Ended sockets are removed first, so that a client's next CONNECT cannot overtake its DISCONNECT.
+    fn router(&self) -> MutexGuard<'_, Router> {
+        let mut router = self.router.lock();
+        let ended = mem::take(&mut *self.ended.lock());
+        for (id, reason) in ended {
+            // Nothing else notifies the transport of a polling client that has timed out.
+            let failed =
+                router.tables.sockets.get(id).and_then(|it| it.output.clone()).filter(|_| reason.is_recoverable());
+            router.end_socket(id, reason);
+            failed.inspect(|output| output.transport.cut());
+        }
+        router
+    }
+
+    fn report_end(&self, socket: SocketId, reason: EndReason) {
+        self.ended.lock().push((socket, reason));
+        self.has_ended.notify_one();
+    }
+
+    async fn wait_for<T>(&self, find: impl Fn(&Router) -> Option<T>) -> T {
+        loop {
+            let changed = self.changed.notified();
+            if let Some(found) = find(&self.router()) {
+                return found;
+            }
+            changed.await;
+        }
+    }
+
+    async fn wait_for_capacity(&self, half_full: Vec<Transport>) {
+        for transport in half_full {
+            transport.wait_until_drained(self.chat.settings.queue_bytes_max / 2).await;
+        }
+    }
+}
+
+impl EffectConsumer for Workers {
+    fn consume(&self, position: Position, effect: &Effect) -> bool {
+        self.router().play(position, effect)
+    }
+
+    fn skip_to_snapshot(&self) {
+        self.router().skip_to_snapshot();
+    }
+
+    fn backpressure(&self) -> Option<BoxFuture<'_, ()>> {
+        let half_full = mem::take(&mut self.router().half_full);
+        (!half_full.is_empty()).then(|| self.wait_for_capacity(half_full).boxed())
+    }
+}

@@ -1,0 +1,17 @@
+//! Decides which namespaces belong to workers. A name goes before a pattern, whether that is the chat's or the workers'.
+
+use crate::socketio::Hub;
+
+#[derive(Clone)]
+pub struct WorkerNamespaces {
+    /// Names and patterns of `workers.namespaces`.
+    pub entries: Vec<String>,
+    pub hub: Hub,
+}
+
+impl WorkerNamespaces {
+    pub fn contains(&self, ns: &str) -> bool {
+        let entry = self.hub.namespace_pattern_of(ns).unwrap_or(ns);
+        self.entries.iter().any(|own| own == entry)
+    }
+}

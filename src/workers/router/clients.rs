@@ -1,0 +1,304 @@
+//! Assigns each client to one worker, with all of its sockets, and queues its messages while that worker cannot take them.
+//!
+//! ```text
+//! Waiting ── attach ──▶ Active ── hold ──▶ Held ── release ──▶ Waiting
+//! ```
+//!
+//! Invariant: a message leaves the inbox once and in order. So no event reaches two workers.
+
+use std::{
+    collections::VecDeque,
+    mem,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use moim_raft::command::WorkerId;
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+
+use super::Router;
+use crate::{
+    chat::request::event_queue::EVENT_QUEUE_BYTES_MAX,
+    client::Transport,
+    limits::log_throttle::LogThrottle,
+    workers::{
+        frame::{Payload, encode_frame},
+        message::{ClientId, EndReason, NodeMessage, SocketId},
+        output::{SocketOutput, flush_and_close},
+    },
+};
+
+/// Time for which a client waits for a worker before the log mentions it.
+const WAITING_WARNING_DELAY: Duration = Duration::from_secs(5);
+
+static CLIENT_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
+
+#[derive(Serialize, Deserialize)]
+pub struct Client {
+    assignment: Assignment,
+    /// Empty once the client has left. The record then stays until a worker has its last messages.
+    pub sockets: Vec<SocketId>,
+    inbox: VecDeque<Vec<u8>>,
+    inbox_bytes: usize,
+    /// True while the worker believes that the client polls.
+    is_polling: bool,
+    #[serde(skip)]
+    transport: Option<Transport>,
+    /// One sender for each `drain` that has no response yet.
+    #[serde(skip)]
+    pub drains: VecDeque<oneshot::Sender<()>>,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Assignment {
+    Waiting {
+        /// The client's first request, or the snapshot of its last worker if it has `moved`.
+        state: String,
+        moved: bool,
+        #[serde(skip, default = "Instant::now")]
+        since: Instant,
+    },
+    Active(WorkerId),
+    Held(WorkerId),
+}
+
+impl Client {
+    pub fn worker(&self) -> Option<WorkerId> {
+        match self.assignment {
+            Assignment::Active(worker) | Assignment::Held(worker) => Some(worker),
+            Assignment::Waiting { .. } => None,
+        }
+    }
+}
+
+impl Router {
+    pub fn client_of(&self, transport: &Transport) -> Option<ClientId> {
+        self.by_transport.get(&transport.id()).copied()
+    }
+
+    pub fn transports(&self) -> Vec<Transport> {
+        self.tables.clients.values().filter_map(|client| client.transport.clone()).collect()
+    }
+
+    pub fn sockets_of(&self, client: ClientId) -> Vec<SocketId> {
+        self.tables.clients.get(&client).map(|client| client.sockets.clone()).unwrap_or_default()
+    }
+
+    pub fn outputs_of(&self, client: ClientId) -> Vec<Arc<SocketOutput>> {
+        self.sockets_of(client).into_iter().filter_map(|id| self.tables.sockets.get(id)?.output.clone()).collect()
+    }
+
+    pub(super) fn clients_of(&self, worker: WorkerId) -> Vec<ClientId> {
+        self.tables.clients.iter().filter(|(_, client)| client.worker() == Some(worker)).map(|(id, _)| *id).collect()
+    }
+
+    pub(super) fn add_client(&mut self, transport: &Transport, request: String, is_polling: bool) -> ClientId {
+        let id = self.tables.next_id();
+        let client = Client {
+            assignment: Assignment::Waiting { state: request, moved: false, since: Instant::now() },
+            sockets: Vec::new(),
+            inbox: VecDeque::new(),
+            inbox_bytes: 0,
+            is_polling,
+            transport: None,
+            drains: VecDeque::new(),
+        };
+        self.tables.clients.insert(id, client);
+        self.tables.waiting.insert(id);
+        self.bind_transport(id, transport);
+        id
+    }
+
+    pub fn bind_transport(&mut self, id: ClientId, transport: &Transport) {
+        let Some(client) = self.tables.clients.get_mut(&id) else { return };
+        client.transport = Some(transport.clone());
+        self.by_transport.insert(transport.id(), id);
+    }
+
+    pub(super) fn assign_waiting_clients(&mut self) {
+        while let Some(worker) = self.least_loaded_worker()
+            && let Some(id) = self.tables.waiting.pop_first()
+        {
+            let Some(client) = self.tables.clients.get_mut(&id) else { continue };
+            let before = mem::replace(&mut client.assignment, Assignment::Active(worker));
+            let Assignment::Waiting { state, moved, .. } = before else { continue };
+            let rooms = client.sockets.iter().filter_map(|id| Some((*id, self.tables.sockets.get(*id)?.rooms())));
+            let frame = encode_frame(&NodeMessage::Attach { client: id, moved, rooms: rooms.collect() }, &state.into());
+            self.with_link(worker, |link| {
+                link.clients += 1;
+                link.send_frame(&frame);
+            });
+            self.flush_inbox(id);
+            self.changed.notify_waiters();
+        }
+    }
+
+    pub(super) fn hold_client(&mut self, worker: WorkerId, id: ClientId) {
+        if let Some(client) = self.tables.clients.get_mut(&id).filter(|client| client.worker() == Some(worker)) {
+            client.assignment = Assignment::Held(worker);
+        }
+    }
+
+    pub(super) fn release_client(&mut self, worker: WorkerId, id: ClientId, snapshot: String) {
+        let Some(client) = self.tables.clients.get_mut(&id).filter(|client| client.worker() == Some(worker)) else {
+            return;
+        };
+        client.assignment = Assignment::Waiting { state: snapshot, moved: true, since: Instant::now() };
+        self.with_link(worker, |link| link.clients -= 1);
+        self.totals.moved += 1;
+        self.tables.waiting.insert(id);
+        self.assign_waiting_clients();
+    }
+
+    /// Sends a message to the client's worker, or to its next one.
+    pub(super) fn enqueue(&mut self, id: ClientId, message: &NodeMessage) {
+        self.enqueue_frame(id, encode_frame(message, &Payload::default()));
+    }
+
+    pub(super) fn enqueue_frame(&mut self, id: ClientId, frame: Vec<u8>) {
+        let Some(client) = self.tables.clients.get_mut(&id) else { return };
+        client.inbox_bytes += frame.len();
+        self.tables.backlog_bytes += frame.len();
+        client.inbox.push_back(frame);
+        self.flush_inbox(id);
+    }
+
+    /// Reconnects a client if too many of its events wait. Those that wait are still handled.
+    pub(super) fn enforce_backlog_limits(&mut self, id: ClientId) {
+        let bytes = self.tables.clients.get(&id).map_or(0, |client| client.inbox_bytes);
+        if bytes > EVENT_QUEUE_BYTES_MAX || bytes > 0 && self.tables.backlog_bytes > self.settings.backlog {
+            if CLIENT_LOG_THROTTLE.is_due("backlog") {
+                tracing::warn!(
+                    "too many events wait for a worker, so their clients reconnect. Start more workers, or see workers.backlog"
+                );
+            }
+            self.totals.backlog_full += 1;
+            self.cut_client(id);
+        }
+    }
+
+    /// Refills the links, beginning with the smallest inboxes, so that one busy client does not starve the others.
+    pub(super) fn flush_inboxes(&mut self) {
+        let mut ids = Vec::from_iter(self.tables.backlogged.iter().copied());
+        ids.sort_by_cached_key(|id| self.tables.clients.get(id).map(|client| client.inbox_bytes));
+        ids.into_iter().for_each(|id| self.flush_inbox(id));
+    }
+
+    fn flush_inbox(&mut self, id: ClientId) {
+        let tables = &mut self.tables;
+        let Some(client) = tables.clients.get_mut(&id) else { return };
+        if let Assignment::Active(worker) = client.assignment
+            && let Some(link) = tables.links.get_mut(&worker)
+        {
+            while let Some(frame) = client.inbox.pop_front_if(|_| !link.is_congested()) {
+                client.inbox_bytes -= frame.len();
+                tables.backlog_bytes -= frame.len();
+                link.send_frame(&frame);
+            }
+        }
+        match (client.inbox.is_empty(), client.sockets.is_empty()) {
+            (false, _) => _ = tables.backlogged.insert(id),
+            (true, false) => _ = tables.backlogged.remove(&id),
+            (true, true) => self.remove_client(id),
+        }
+    }
+
+    /// Removes a socket from its client. The client ends with its last one.
+    pub(super) fn remove_from_client(&mut self, id: ClientId, socket: SocketId) {
+        let Some(client) = self.tables.clients.get_mut(&id) else { return };
+        client.sockets.retain(|other| *other != socket);
+        if !client.sockets.is_empty() {
+            return;
+        }
+        client.drains.clear();
+        client.transport.take().map(|transport| self.by_transport.remove(&transport.id()));
+        match client.assignment {
+            Assignment::Waiting { moved: false, .. } => self.remove_client(id),
+            _ => self.enqueue(id, &NodeMessage::Detach { client: id }),
+        }
+    }
+
+    fn remove_client(&mut self, id: ClientId) {
+        let Some(client) = self.tables.clients.remove(&id) else { return };
+        self.tables.waiting.remove(&id);
+        self.tables.backlogged.remove(&id);
+        self.tables.backlog_bytes -= client.inbox_bytes;
+        if let Some(worker) = client.worker() {
+            self.with_link(worker, |link| link.clients -= 1);
+        }
+    }
+
+    /// Cuts a client's transport. Its worker still gets the messages that wait.
+    pub fn cut_client(&mut self, id: ClientId) {
+        self.tables.clients.get(&id).and_then(|client| client.transport.as_ref()).inspect(|transport| transport.cut());
+        self.end_sockets_of(id, EndReason::TransportClose);
+    }
+
+    /// Closes a client's transport after its packets, and drops the messages that wait.
+    pub(super) fn close_client(&mut self, id: ClientId) {
+        self.close_transport(id, EndReason::TransportClose);
+        self.remove_client(id);
+    }
+
+    /// Ends a client's sockets, and closes its transport after its packets.
+    pub(super) fn close_transport(&mut self, id: ClientId, reason: EndReason) {
+        let Some(transport) = self.tables.clients.get(&id).and_then(|client| client.transport.clone()) else {
+            return self.end_sockets_of(id, reason);
+        };
+        let outputs = self.outputs_of(id);
+        transport.app_work().mark_closing();
+        self.end_sockets_of(id, reason);
+        self.chat.tasks.spawn(flush_and_close(transport, outputs));
+    }
+
+    fn end_sockets_of(&mut self, id: ClientId, reason: EndReason) {
+        self.sockets_of(id).into_iter().for_each(|socket| self.end_socket(socket, reason));
+    }
+
+    /// Asks the client's worker to report when the events so far are handled. `None` if nothing has to be waited for.
+    pub fn request_drain(&mut self, id: ClientId) -> Option<oneshot::Receiver<()>> {
+        let client = self.tables.clients.get_mut(&id).filter(|client| !client.sockets.is_empty())?;
+        if client.worker().is_none() && client.inbox.is_empty() {
+            return None;
+        }
+        let (sender, drained) = oneshot::channel();
+        client.drains.push_back(sender);
+        self.enqueue(id, &NodeMessage::Drain { client: id });
+        Some(drained)
+    }
+
+    pub(super) fn expire_waiting_clients(&mut self) {
+        let clients = self.tables.waiting.len();
+        for id in self.tables.waiting.clone() {
+            let Some(Client { assignment: Assignment::Waiting { since, .. }, .. }) = self.tables.clients.get(&id)
+            else {
+                continue;
+            };
+            let waited = since.elapsed();
+            if waited >= WAITING_WARNING_DELAY.min(self.settings.timeout) && CLIENT_LOG_THROTTLE.is_due("waiting") {
+                tracing::warn!(
+                    clients,
+                    "no worker is ready, so clients wait, and reconnect after workers.timeout. Start your program, and check that it reaches this node's admin port"
+                );
+            }
+            if waited >= self.settings.timeout {
+                self.totals.timed_out += 1;
+                self.close_client(id);
+            }
+        }
+    }
+
+    pub(super) fn report_transport_upgrades(&mut self) {
+        let polling = self.tables.clients.iter().filter(|(_, client)| client.is_polling);
+        polling.map(|(id, _)| *id).collect::<Vec<_>>().into_iter().for_each(|id| self.report_transport_upgrade(id));
+    }
+
+    pub(super) fn report_transport_upgrade(&mut self, id: ClientId) {
+        let Some(client) = self.tables.clients.get_mut(&id) else { return };
+        if client.is_polling && client.transport.as_ref().is_some_and(Transport::is_websocket) {
+            client.is_polling = false;
+            self.enqueue(id, &NodeMessage::Upgrade { client: id });
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! The action for each message of a worker.
+
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
+
+use moim_raft::command::{Sid, WorkerId};
+use serde_json::json;
+
+use super::Router;
+use crate::{
+    limits::log_throttle::LogThrottle,
+    socketio::{EncodedEvent, adapter::PacketType},
+    workers::{
+        frame::{Payload, encode_frame},
+        message::{ClientId, EndReason, NodeMessage, RequestId, Selection, SocketId, WorkerMessage},
+        socket_table::{AckRoute, Socket, Verdict},
+        status::WorkerPhase,
+    },
+};
+
+static UNMOVABLE_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
+
+impl Router {
+    /// Handles a message. Proposals pass a barrier, because it may be waiting for them.
+    pub fn receive(&mut self, worker: WorkerId, message: WorkerMessage, payload: Payload) {
+        if let WorkerMessage::Heartbeat | WorkerMessage::Propose { .. } = message {
+            return self.dispatch(worker, message, payload);
+        }
+        self.with_link(worker, |link| link.push_input(message, payload));
+        self.dispatch_input(worker);
+    }
+
+    /// Handles the messages of a worker up to a barrier that this node has not reached.
+    pub(super) fn dispatch_input(&mut self, worker: WorkerId) {
+        while let Some((message, payload)) = self.tables.links.get_mut(&worker).and_then(|link| link.pop_input()) {
+            self.dispatch(worker, message, payload);
+        }
+    }
+
+    fn dispatch(&mut self, worker: WorkerId, message: WorkerMessage, payload: Payload) {
+        use WorkerMessage::*;
+        let encode =
+            |offset: Option<String>| EncodedEvent::broadcast(&payload.json, &payload.attachments, offset.as_deref());
+        match message {
+            Heartbeat => self.with_link(worker, |link| link.heard_at = Instant::now()),
+            Propose { sequence, confirmed, operation } => {
+                self.propose(worker, (sequence, confirmed), operation, payload)
+            }
+            Barrier { .. } => {}
+            Ready => {
+                self.with_link(worker, |link| link.phase = WorkerPhase::Ready);
+                self.assign_waiting_clients();
+            }
+            Sync { id } => {
+                self.with_link(worker, |link| link.syncs.push(id));
+                self.respond_to_syncs();
+            }
+
+            Accept { socket, recovery } => self.accept_socket(socket, recovery),
+            Refuse { socket, retry: true } => self.refuse_socket(socket, Verdict::RefuseTransport),
+            Refuse { socket, retry: false } => self.refuse_socket(socket, Verdict::Refuse(payload.json)),
+            Describe { socket, handshake, data } => {
+                let Some(socket) = self.tables.sockets.get_mut(socket) else { return };
+                handshake.into_iter().for_each(|handshake| socket.handshake = handshake);
+                data.into_iter().for_each(|data| socket.data = data);
+            }
+            Rooms { socket, rooms, join } => self.tables.sockets.change_rooms(socket, &rooms, join),
+            Emit { socket, id, volatile } => {
+                self.emit(socket, &encode(None), id.map(|id| AckRoute { worker, id, is_broadcast: false }), volatile)
+            }
+            Ack { socket, id } => self.write_packet(socket, &encode(None), PacketType::Ack(id)),
+            Disconnect { socket, close } => self.disconnect(socket, close),
+            Close { client, unmovable } => self.close_for_worker(worker, client, unmovable),
+
+            Broadcast { to, id, volatile, offset } => {
+                let (sockets, event) = (self.select(to), encode(offset.then(|| self.chat.encoder.offset(self.played))));
+                id.inspect(|id| self.with_link(worker, |link| link.respond(*id, &sockets.len())));
+                let ack = id.map(|id| AckRoute { worker, id, is_broadcast: true });
+                sockets.into_iter().for_each(|socket| self.emit(socket, &event, ack, volatile));
+            }
+            FetchSockets { id, to } => {
+                let describe = |it: &Socket| json!({ "sid": it.sid, "rooms": it.rooms(), "handshake": it.handshake, "data": it.data });
+                let sockets = self.select(to).into_iter().filter_map(|id| self.tables.sockets.get(id));
+                let sockets: Vec<_> = sockets.filter(|socket| socket.is_accepted).map(describe).collect();
+                self.with_link(worker, |link| link.respond(id, &sockets));
+            }
+            ChangeRooms { id, to, rooms, join } => {
+                let sockets = self.select(to).into_iter();
+                let sids: Vec<_> =
+                    sockets.filter_map(|socket| self.change_rooms_remotely(socket, &rooms, join)).collect();
+                self.with_link(worker, |link| link.respond(id, &sids));
+            }
+            DisconnectSockets { to, close } => {
+                self.select(to).into_iter().for_each(|socket| self.disconnect(socket, close))
+            }
+            ServerEvent { ns, id } => self.send_to_other_workers(worker, &ns, id, &payload),
+            ServerAck { worker, id } => {
+                self.with_link(worker, |link| link.send_frame(&encode_frame(&NodeMessage::Ack { id }, &payload)))
+            }
+
+            Stopping { id } => {
+                self.with_link(worker, |link| {
+                    link.phase = WorkerPhase::Stopping;
+                    link.respond(id, &());
+                });
+                self.respond_to_syncs();
+            }
+            Hold { id, clients } => {
+                clients.into_iter().for_each(|client| self.hold_client(worker, client));
+                self.with_link(worker, |link| {
+                    link.is_releasing = true;
+                    link.respond(id, &());
+                });
+            }
+            Release { client } => self.release_client(worker, client, payload.json),
+            BatchEnd => {
+                self.with_link(worker, |link| link.is_releasing = false);
+                self.respond_to_syncs();
+            }
+            Drained { client } => _ = self.tables.clients.get_mut(&client).and_then(|client| client.drains.pop_front()),
+            Paused => {
+                self.with_link(worker, |link| link.is_paused = true);
+                self.changed.notify_waiters();
+            }
+        }
+    }
+
+    fn select(&self, Selection { ns, rooms, except }: Selection) -> Vec<SocketId> {
+        let (mut ids, except) = (self.tables.sockets.in_rooms(&ns, &rooms), BTreeSet::from_iter(except));
+        ids.retain(|id| {
+            except.is_empty() || self.tables.sockets.get(*id).is_some_and(|socket| !socket.is_in_any(&except))
+        });
+        ids
+    }
+
+    /// Changes the rooms of another worker's socket. Returns its sid if the change has to go through the log instead.
+    fn change_rooms_remotely(&mut self, id: SocketId, rooms: &[String], join: bool) -> Option<Sid> {
+        let socket = self.tables.sockets.get(id)?;
+        let (client, epoch) = (socket.client, socket.epoch());
+        self.enqueue(client, &NodeMessage::Rooms { client, socket: id, rooms, join });
+        if epoch.is_none() {
+            self.tables.sockets.change_rooms(id, rooms, join);
+        }
+        epoch.map(|epoch| epoch.sid)
+    }
+
+    fn disconnect(&mut self, id: SocketId, closes_transport: bool) {
+        match self.tables.sockets.get(id).filter(|_| closes_transport) {
+            Some(socket) => self.close_transport(socket.client, EndReason::ServerDisconnect),
+            None => self.end_socket(id, EndReason::ServerDisconnect),
+        }
+    }
+
+    fn close_for_worker(&mut self, worker: WorkerId, id: ClientId, unmovable: Option<String>) {
+        if self.tables.clients.get(&id).is_none_or(|client| client.worker() != Some(worker)) {
+            return;
+        }
+        if let Some(why) = unmovable {
+            self.totals.unmovable += 1;
+            if UNMOVABLE_LOG_THROTTLE.is_due(&why) {
+                tracing::warn!(why, "a client cannot be moved to another worker, and reconnects");
+            }
+        }
+        self.close_client(id);
+    }
+
+    fn send_to_other_workers(&mut self, worker: WorkerId, ns: &str, id: Option<RequestId>, payload: &Payload) {
+        let frame = encode_frame(&NodeMessage::ServerEvent { ns, worker, id }, payload);
+        let mut count = 0;
+        for link in self.tables.links.values_mut().filter(|link| link.hello.worker != worker && !link.hello.emit_only) {
+            link.send_frame(&frame);
+            count += 1;
+        }
+        id.inspect(|id| self.with_link(worker, |link| link.respond(*id, &count)));
+    }
+}

@@ -1,0 +1,152 @@
+//! Plays the log to the sockets that have a session.
+
+use std::collections::BTreeSet;
+
+use moim_raft::command::{AttachedSession, Broadcast, Effect, Position, SessionEpoch, Sid, UnseatReason, WorkerId};
+
+use super::Router;
+use crate::{
+    socketio::adapter::PacketType,
+    workers::message::{EndReason, SocketId},
+};
+
+/// Number of operations after which they are confirmed before the next tick.
+const CONFIRM_BATCH: u64 = 256;
+/// Number of broadcasts that may exclude a socket before it gets a new offset. They count towards `replay.limit`.
+const SKIPPED_BROADCASTS_MAX: usize = 256;
+const UNLINKED_WORKERS_MAX: usize = 1024;
+
+impl Router {
+    /// Returns true if the effect concerns no seat of the chat.
+    pub fn play(&mut self, position: Position, effect: &Effect) -> bool {
+        self.played = position;
+        match effect {
+            Effect::Seated(session) if self.namespaces.contains(session.ns.as_str()) => self.bind_session(session),
+            Effect::Broadcast { ns, broadcast } if self.namespaces.contains(ns.as_str()) => {
+                self.play_broadcast(ns.as_str(), broadcast)
+            }
+            Effect::SocketRooms { sid, rooms, joined } if let Some(&id) = self.sessions.get(sid) => {
+                self.tables.sockets.change_rooms(id, rooms, *joined);
+                // A replay is refused unless the client's offset is past all broadcasts of a room that it has left.
+                if !joined {
+                    self.send_offset_if_skipped(id, 1);
+                }
+            }
+            Effect::Unseated { holder, why, .. } if let Some(id) = self.socket_of_session(holder) => match why {
+                UnseatReason::Disconnected => self.end_socket(id, EndReason::ServerDisconnect),
+                _ => self.cut_socket(id),
+            },
+            Effect::WorkerSequence { worker, sequence } => self.advance_sequence(*worker, *sequence),
+            Effect::Down { node, .. } if *node == self.chat.store.node() => {
+                Vec::from_iter(self.sessions.values().copied()).into_iter().for_each(|id| self.cut_socket(id));
+                return false;
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    /// Closes all links, because a snapshot has skipped operations that their clients and barriers wait for.
+    pub fn skip_to_snapshot(&mut self) {
+        self.unlinked_sequences.clear();
+        self.close_links_where("a snapshot replaced this node's state", |_| true);
+        self.tables.sockets.ids_where(|_| true).into_iter().for_each(|id| self.cut_socket(id));
+    }
+
+    /// Gives a socket this sid. It gets the session when the player reaches the command that attaches it.
+    pub fn await_session(&mut self, id: SocketId, sid: Sid) {
+        let Some(socket) = self.tables.sockets.get_mut(id) else { return };
+        (socket.sid, socket.generation) = (sid.clone(), None);
+        self.awaited_sessions.insert(sid, id);
+    }
+
+    pub fn socket_of_session(&self, epoch: &SessionEpoch) -> Option<SocketId> {
+        let id = *self.sessions.get(&epoch.sid)?;
+        (self.tables.sockets.get(id)?.generation == Some(epoch.generation)).then_some(id)
+    }
+
+    /// Takes its session from a socket. The session is reported as lost if it `is_recoverable`, and ends otherwise.
+    pub fn release_session(&mut self, id: SocketId, is_recoverable: bool) {
+        self.tables.sockets.unsubscribe(id);
+        let Some(socket) = self.tables.sockets.get_mut(id) else { return };
+        for index in [&mut self.sessions, &mut self.awaited_sessions] {
+            if index.get(&socket.sid) == Some(&id) {
+                index.remove(&socket.sid);
+            }
+        }
+        match socket.epoch() {
+            Some(epoch) if is_recoverable => self.chat.losses.report(epoch),
+            Some(epoch) => self.chat.end_session(epoch),
+            None => {}
+        }
+        socket.generation = None;
+    }
+
+    pub fn cut_socket(&mut self, id: SocketId) {
+        if let Some(socket) = self.tables.sockets.get(id) {
+            self.cut_client(socket.client);
+        }
+    }
+
+    fn bind_session(&mut self, AttachedSession { holder: epoch, node, incarnation, gap_ms, .. }: &AttachedSession) {
+        if (*node, *incarnation) != (self.chat.store.node(), self.chat.store.incarnation()) {
+            return;
+        }
+        let awaiting = self.awaited_sessions.remove(&epoch.sid);
+        let Some((id, socket)) = awaiting.and_then(|id| Some((id, self.tables.sockets.get_mut(id)?))) else {
+            return self.chat.losses.report(epoch.clone());
+        };
+        (socket.generation, socket.gap_ms) = (Some(epoch.generation), *gap_ms);
+        self.sessions.insert(epoch.sid.clone(), id);
+        self.tables.sockets.subscribe(id);
+    }
+
+    fn play_broadcast(&mut self, ns: &str, broadcast: &Broadcast) {
+        let ids = self.tables.sockets.in_rooms(ns, &broadcast.rooms);
+        // An empty broadcast is the placeholder for one that is too large for the log.
+        if ids.is_empty() || broadcast.json.is_empty() {
+            return;
+        }
+        let event = self.chat.encoder.encode_broadcast(self.played, broadcast);
+        let except = BTreeSet::from_iter(broadcast.except.iter().cloned());
+        for id in ids {
+            let Some(socket) = self.tables.sockets.get_mut(id) else { continue };
+            let has_session = socket.generation.is_some();
+            if socket.is_in_any(&except) {
+                socket.skipped += usize::from(has_session);
+                self.send_offset_if_skipped(id, SKIPPED_BROADCASTS_MAX);
+            } else {
+                socket.skipped = 0;
+                self.write_packet(
+                    id,
+                    if has_session { &event.with_offset } else { &event.plain },
+                    PacketType::Event(None),
+                );
+            }
+        }
+    }
+
+    fn send_offset_if_skipped(&mut self, id: SocketId, count: usize) {
+        if let Some(socket) = self.tables.sockets.get_mut(id).filter(|socket| socket.skipped >= count) {
+            socket.skipped = 0;
+            self.write_packet(
+                id,
+                &self.chat.encoder.encode_offset_only(self.played).with_offset,
+                PacketType::Event(None),
+            );
+        }
+    }
+
+    fn advance_sequence(&mut self, worker: WorkerId, sequence: u64) {
+        let Some(link) = self.tables.links.get_mut(&worker).filter(|link| !link.is_paused) else {
+            if self.unlinked_sequences.len() >= UNLINKED_WORKERS_MAX {
+                self.unlinked_sequences.clear();
+            }
+            self.unlinked_sequences.insert(worker, sequence);
+            return;
+        };
+        link.played = link.played.max(sequence);
+        link.confirm(CONFIRM_BATCH);
+        self.dispatch_input(worker);
+    }
+}

@@ -1,0 +1,53 @@
+//! Proposes the operations of a worker. The worker retries them until they are confirmed, so no outcome is awaited.
+
+use moim_raft::{
+    Ticket,
+    command::{
+        Broadcast, Command, Namespace, Sid, SocketChange, WorkerCommand, WorkerId, WorkerOperation, WorkerSession,
+    },
+    propose::TEXT_BYTES_MAX,
+};
+
+use super::Router;
+use crate::workers::{
+    frame::Payload,
+    message::{Operation, Selection},
+};
+
+impl Router {
+    pub(super) fn propose(
+        &mut self,
+        worker: WorkerId,
+        (sequence, confirmed): (u64, u64),
+        operation: Operation,
+        payload: Payload,
+    ) {
+        let Some(operation) = self.parse_operation(operation, payload).filter(|it| it.bytes() <= TEXT_BYTES_MAX) else {
+            return self.close_link(worker, "it has proposed an invalid operation");
+        };
+        let command = WorkerCommand { worker, sequence, confirmed, operation };
+        self.chat.store.propose(Command::Worker(Box::new(command)), Ticket::fire_and_forget());
+    }
+
+    fn parse_operation(&self, operation: Operation, Payload { json, attachments }: Payload) -> Option<WorkerOperation> {
+        let change = |sid: String, change| Some(WorkerOperation::ChangeSocket { sid: Sid::parse(&sid)?, change });
+        match operation {
+            Operation::Open => {
+                let session: WorkerSession = serde_json::from_str(&json).ok()?;
+                let (sid, ns) = (Sid::parse(session.sid.as_str())?, Namespace::new(session.ns.as_str())?);
+                Some(WorkerOperation::Open(WorkerSession { sid, ns, ..session }))
+            }
+            Operation::Rooms { sid, rooms, join: true } => change(sid, SocketChange::Join(rooms)),
+            Operation::Rooms { sid, rooms, join: false } => change(sid, SocketChange::Leave(rooms)),
+            Operation::Data { sid } => change(sid, SocketChange::Data(json)),
+            Operation::Broadcast { to: Selection { ns, rooms, except } } => {
+                // No client is in a namespace of another owner or with an invalid name, but the sequence must have no gap.
+                let Some(ns) = Namespace::new(&ns).filter(|ns| self.namespaces.contains(ns.as_str())) else {
+                    return Some(WorkerOperation::Noop);
+                };
+                let broadcast = Broadcast { rooms, except, json, attachments };
+                Some(WorkerOperation::Broadcast { ns, broadcast, keep_ms: self.retention.as_millis() as u64 })
+            }
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! Passes the packets and the end of a socket from socketioxide to the router. Both handlers are synchronous, to keep the order.
+
+use std::sync::Arc;
+
+use socketioxide::{
+    handler::{DisconnectHandler, MessageHandler, Value},
+    socket::{DisconnectReason, Socket},
+};
+
+use super::{
+    Workers,
+    frame::Payload,
+    message::{EndReason, SocketId},
+};
+use crate::{
+    client::Transport,
+    socketio::PeerAdapter,
+    workarounds::{acks_as_events::ack_arguments, event_name_escapes::strip_event_name_mark},
+};
+
+#[derive(Clone)]
+pub struct SocketForwarder {
+    pub workers: Arc<Workers>,
+    pub transport: Transport,
+    pub socket: SocketId,
+}
+
+impl MessageHandler<PeerAdapter, Self> for SocketForwarder {
+    fn call(&self, _: Arc<Socket<PeerAdapter>>, data: Value, id: Option<i64>) {
+        let Value::Str(text, attachments) = data else { return };
+        let attachments = attachments.unwrap_or_default().into();
+        if let Some((json, id)) = ack_arguments(&text).zip(id) {
+            return self.workers.router().receive_ack(self.socket, id, &Payload { json, attachments });
+        }
+        // The worker gets no event whose ack could no longer be written, so that the client can retry it.
+        if id.is_none() || !self.transport.app_work().is_closing() {
+            let json = strip_event_name_mark(&text).into_owned();
+            self.workers.router().receive_event(self.socket, id, &Payload { json, attachments });
+        }
+    }
+}
+
+impl DisconnectHandler<PeerAdapter, Self> for SocketForwarder {
+    fn call_with_defer(
+        &self,
+        socket: Arc<Socket<PeerAdapter>>,
+        reason: DisconnectReason,
+        remove: fn(Arc<Socket<PeerAdapter>>),
+    ) {
+        use DisconnectReason::*;
+        let reason = match reason {
+            ClientNSDisconnect => EndReason::ClientDisconnect,
+            ServerNSDisconnect => EndReason::ServerDisconnect,
+            HeartbeatTimeout => EndReason::PingTimeout,
+            PacketParsingError => EndReason::ParseError,
+            MultipleHttpPollingError => EndReason::TransportError,
+            // Socket.IO's own server reports a connection that ends without a close frame as closed too.
+            TransportClose | TransportError | ClosingServer => EndReason::TransportClose,
+        };
+        self.workers.report_end(self.socket, reason);
+        remove(socket);
+    }
+}

@@ -1,0 +1,180 @@
+//! The sockets of this node that workers serve, indexed by room.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::Arc,
+};
+
+use moim_raft::command::{Generation, SessionEpoch, Sid, WorkerId};
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+
+use super::{
+    message::{ClientId, RequestId, SocketId},
+    output::SocketOutput,
+};
+
+/// One client in one namespace.
+#[derive(Serialize, Deserialize)]
+pub struct Socket {
+    pub client: ClientId,
+    pub ns: String,
+    pub sid: Sid,
+    /// Generation of the socket's session. `None` without recovery.
+    pub generation: Option<Generation>,
+    /// Time for which the client was away before it resumed the session.
+    pub gap_ms: Option<u64>,
+    pub is_accepted: bool,
+    /// The worker's encodings of the handshake and of `socket.data`, for `fetchSockets`.
+    pub handshake: String,
+    pub data: String,
+    /// Acks that the client owes, by the ids that it got.
+    pub acks: BTreeMap<i64, AckRoute>,
+    /// Number of stored broadcasts that have excluded the socket since it last got an offset.
+    pub skipped: usize,
+    rooms: BTreeSet<String>,
+    /// `None` after an upgrade in place, until the connection is resumed.
+    #[serde(skip)]
+    pub output: Option<Arc<SocketOutput>>,
+    #[serde(skip)]
+    pub verdict: Option<oneshot::Sender<Verdict>>,
+}
+
+/// The receiver of a client's ack.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct AckRoute {
+    pub worker: WorkerId,
+    pub id: RequestId,
+    pub is_broadcast: bool,
+}
+
+/// A worker's decision on a CONNECT.
+pub enum Verdict {
+    Accept {
+        sid: Sid,
+        recovery: bool,
+    },
+    /// Holds the JSON of the CONNECT_ERROR. The client does not retry.
+    Refuse(String),
+    /// The client gets a transport error, and retries.
+    RefuseTransport,
+}
+
+impl Socket {
+    pub fn new(client: ClientId, ns: &str, sid: Sid, output: Arc<SocketOutput>) -> Self {
+        Self {
+            client,
+            ns: ns.to_owned(),
+            sid,
+            generation: None,
+            gap_ms: None,
+            is_accepted: false,
+            handshake: String::new(),
+            data: String::new(),
+            acks: BTreeMap::new(),
+            skipped: 0,
+            rooms: BTreeSet::new(),
+            output: Some(output),
+            verdict: None,
+        }
+    }
+
+    pub fn rooms(&self) -> &BTreeSet<String> {
+        &self.rooms
+    }
+
+    pub fn is_in_any(&self, rooms: &BTreeSet<String>) -> bool {
+        !self.rooms.is_disjoint(rooms)
+    }
+
+    pub fn epoch(&self) -> Option<SessionEpoch> {
+        Some(SessionEpoch { sid: self.sid.clone(), generation: self.generation? })
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct SocketTable {
+    sockets: HashMap<SocketId, Socket>,
+    namespaces: HashMap<String, NamespaceIndex>,
+}
+
+/// The sockets of a namespace that get broadcasts.
+#[derive(Default, Serialize, Deserialize)]
+struct NamespaceIndex {
+    all: BTreeSet<SocketId>,
+    rooms: HashMap<String, BTreeSet<SocketId>>,
+}
+
+impl SocketTable {
+    pub fn insert(&mut self, id: SocketId, socket: Socket) {
+        self.sockets.insert(id, socket);
+    }
+
+    pub fn remove(&mut self, id: SocketId) -> Option<Socket> {
+        self.unsubscribe(id);
+        self.sockets.remove(&id)
+    }
+
+    pub fn get(&self, id: SocketId) -> Option<&Socket> {
+        self.sockets.get(&id)
+    }
+
+    pub fn get_mut(&mut self, id: SocketId) -> Option<&mut Socket> {
+        self.sockets.get_mut(&id)
+    }
+
+    pub fn count(&self) -> usize {
+        self.sockets.len()
+    }
+
+    pub fn ids_where(&self, condition: impl Fn(&Socket) -> bool) -> Vec<SocketId> {
+        self.sockets.iter().filter(|(_, socket)| condition(socket)).map(|(id, _)| *id).collect()
+    }
+
+    pub fn namespaces(&self) -> impl Iterator<Item = &str> {
+        self.sockets.values().map(|socket| socket.ns.as_str())
+    }
+
+    /// Lets a socket get broadcasts, and puts it into the room of its sid.
+    pub fn subscribe(&mut self, id: SocketId) {
+        let Some(socket) = self.sockets.get(&id) else { return };
+        if self.namespaces.entry(socket.ns.clone()).or_default().all.insert(id) {
+            self.change_rooms(id, &[socket.sid.to_string()], true);
+        }
+    }
+
+    pub fn unsubscribe(&mut self, id: SocketId) {
+        let Some(socket) = self.sockets.get(&id) else { return };
+        let ns = socket.ns.clone();
+        self.change_rooms(id, &Vec::from_iter(socket.rooms.clone()), false);
+        if self.namespaces.get_mut(&ns).is_some_and(|index| index.all.remove(&id) && index.all.is_empty()) {
+            self.namespaces.remove(&ns);
+        }
+    }
+
+    /// Joins or leaves rooms. Does nothing for a socket that is not subscribed.
+    pub fn change_rooms(&mut self, id: SocketId, rooms: &[String], join: bool) {
+        let Some(socket) = self.sockets.get_mut(&id) else { return };
+        let Some(index) = self.namespaces.get_mut(&socket.ns).filter(|index| index.all.contains(&id)) else { return };
+        for room in rooms {
+            if join {
+                socket.rooms.insert(room.clone());
+                index.rooms.entry(room.clone()).or_default().insert(id);
+            } else if socket.rooms.remove(room)
+                && index.rooms.get_mut(room).is_some_and(|ids| ids.remove(&id) && ids.is_empty())
+            {
+                index.rooms.remove(room);
+            }
+        }
+    }
+
+    /// The sockets in one of these rooms, oldest first. No rooms stand for the whole namespace.
+    pub fn in_rooms(&self, ns: &str, rooms: &[String]) -> Vec<SocketId> {
+        let Some(index) = self.namespaces.get(ns) else { return Vec::new() };
+        let sets = rooms.iter().filter_map(|room| index.rooms.get(room)).chain(rooms.is_empty().then_some(&index.all));
+        let mut ids: Vec<SocketId> = sets.flatten().copied().collect();
+        ids.sort_unstable();
+        ids.dedup();
+        ids
+    }
+}

@@ -1,0 +1,53 @@
+//! What operators see of the workers of one node.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The workers of one node.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct WorkersStatus {
+    pub connected: Vec<WorkerStatus>,
+    /// Number of clients that have no worker.
+    pub waiting_clients: usize,
+    /// Size of the events that wait for a worker.
+    pub backlog_bytes: usize,
+    pub totals: WorkerTotals,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct WorkerStatus {
+    pub id: u64,
+    pub name: String,
+    pub phase: WorkerPhase,
+    /// Number of this node's clients that the worker serves.
+    pub clients: usize,
+    /// The worker's `move.version`, which may be empty. Null if it does not move its sockets.
+    pub move_version: Option<String>,
+    pub recovery: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum WorkerPhase {
+    Starting,
+    Ready,
+    Stopping,
+    EmitOnly,
+}
+
+/// Counters since the start of the node's process.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct WorkerTotals {
+    /// Events of clients.
+    pub events: u64,
+    /// Clients that a stopping worker has released to another one.
+    pub moved: u64,
+    /// Clients that were reconnected because they could not be moved.
+    pub unmovable: u64,
+    /// Clients that were reconnected because the link to their worker was lost.
+    pub worker_lost: u64,
+    /// Clients that were reconnected after `workers.timeout`.
+    pub timed_out: u64,
+    /// Clients that were reconnected because too many events were waiting.
+    pub backlog_full: u64,
+}
