@@ -17,7 +17,7 @@ if [ "${1-}" != javascript ]; then
   git grep -lzE --no-index --exclude-standard '^#!.*\b(ba)?sh\b' | xargs -0 shellcheck || failed=1
 fi
 if [ "${1-}" != shell ]; then
-  eslint --config tests/clients/eslint.config.mjs tests src/web || failed=1
-  for page in src/web src/web/dashboard; do tsc --project "$page/jsconfig.json" || failed=1; done
+  eslint --config tests/clients/eslint.config.mjs tests src/web src/workers src/examples || failed=1
+  for project in src/web src/web/dashboard src/workers/npm; do tsc --project "$project/jsconfig.json" || failed=1; done
 fi
 exit "$failed"

@@ -1,4 +1,4 @@
-// Rules for the JavaScript of the tests and of the pages (`src/web`). They find faults, and leave style alone.
+// Rules for the JavaScript of the tests, the pages and the package for workers. They find faults, and leave style alone.
 import js from "@eslint/js";
 import globals from "globals";
 
@@ -20,7 +20,8 @@ export default [
       "preserve-caught-error": "off",
     },
   },
-  { files: ["tests/**"], languageOptions: { globals: globals.node } },
+  { files: ["tests/**", "src/examples/**"], languageOptions: { globals: globals.node } },
+  { files: ["src/workers/npm/**"], languageOptions: { sourceType: "commonjs", globals: globals.node } },
   // These pass functions to the browser, which see the page's own names.
   {
     files: ["tests/clients/{page,dashboard}.test.mjs", "tests/clients/harness/browser.mjs"],

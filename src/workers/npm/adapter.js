@@ -1,0 +1,167 @@
+// Socket.IO's adapter. It keeps the rooms of this worker's sockets as the stock one does, and leaves delivery to the nodes.
+"use strict";
+
+const { REQUEST_TIMEOUT_MS } = require("./outbox");
+const { currentRerun } = require("./rerun");
+const { decodeRoom, deserialize, encodeRoom } = require("./values");
+const { within } = require("./wait");
+
+/** @import { BroadcastOptions } from "socket.io-adapter" */
+
+/** @param {import("./worker").Worker} worker @returns {typeof import("socket.io-adapter").Adapter} */
+function createAdapter(worker) {
+  const { bindings, internals, outbox } = worker;
+
+  /** Returns false if a rerun changes the rooms of another client. @param {string} sid @param {Iterable<string>} rooms @param {boolean} join */
+  function changeRooms(sid, rooms, join) {
+    const [binding, rerun] = [bindings.get(sid), currentRerun()];
+    if (rerun) return !binding || binding.client === rerun.client;
+    binding?.changeRooms(rooms, join);
+    return true;
+  }
+
+  return class MoimAdapter extends internals.Adapter {
+    #ns;
+
+    /** @param {import("socket.io").Namespace} nsp */
+    constructor(nsp) {
+      super(nsp);
+      // A name with half a surrogate pair would make a frame invalid.
+      this.#ns = Buffer.from(nsp.name).toString();
+      internals.adoptNamespace(nsp);
+    }
+
+    async serverCount() {
+      return worker.serverCount;
+    }
+
+    /** @param {string} sid @param {Set<string>} rooms */
+    addAll(sid, rooms) {
+      if (changeRooms(sid, rooms, true)) super.addAll(sid, rooms);
+    }
+
+    /** @param {string} sid @param {string} room */
+    del(sid, room) {
+      if (changeRooms(sid, [room], false)) super.del(sid, room);
+    }
+
+    /** @param {string} sid */
+    delAll(sid) {
+      if (changeRooms(sid, this.sids.get(sid) ?? [], false)) super.delAll(sid);
+    }
+
+    /** @param {{ id?: number, data: unknown[] }} packet @param {BroadcastOptions} options */
+    broadcast(packet, options) {
+      if (currentRerun()?.mute(packet.data[0], packet.id !== undefined)) return;
+      this.#notifyOutgoing(packet, options);
+      // With recovery, `socket.emit` comes here too. The log takes no event with an ack, and none before the session is open.
+      const [room] = options.rooms;
+      if (packet.id !== undefined || (options.rooms.size === 1 && bindings.get(room)?.phase === "connecting")) {
+        return bindings.get(room)?.emit(packet.data, packet.id, options.flags?.volatile);
+      }
+      const to = this.#select(options);
+      if (to) outbox.broadcast(to, internals.encode(packet.data), Boolean(options.flags?.volatile));
+    }
+
+    /** @param {{ data: unknown[] }} packet @param {BroadcastOptions} options @param {(count: number) => void} onCount @param {(...args: any[]) => void} onAck */
+    broadcastWithAck(packet, options, onCount, onAck) {
+      // socket.io expects one count from each server.
+      const { serverCount } = worker;
+      const report = (/** @type {number} */ count) => Array.from({ length: serverCount }, (_, index) => onCount(index === 0 ? count : 0));
+      const to = !currentRerun()?.mute(packet.data[0], true) && this.#select(options);
+      if (!to) return void report(0);
+      this.#notifyOutgoing(packet, options);
+      const message = { type: "broadcast", to, volatile: options.flags?.volatile };
+      void worker.collectAcks("all", message, packet.data, options.flags?.timeout ?? 0, onAck, report);
+    }
+
+    /** @param {BroadcastOptions} options */
+    async fetchSockets(options) {
+      const own = this.#ownSockets(options);
+      if (options.flags?.local) return own;
+      const responses = await within(outbox.request("all", { type: "fetch_sockets", to: this.#selectOthers(options, own) }), REQUEST_TIMEOUT_MS);
+      if (!responses?.length) throw new Error("timeout reached while waiting for fetchSockets response: a moim node does not respond");
+      const others = responses.flat().map(({ sid, rooms, handshake, data }) => {
+        const ordered = rooms.includes(sid) ? new Set([sid, ...rooms]) : rooms;
+        return { id: sid, rooms: Array.from(ordered, decodeRoom), handshake: JSON.parse(handshake || "{}"), data: deserialize(data) };
+      });
+      // A client that recovers is on two nodes for a moment. A rerun sees its own socket only in the rooms that it has so far.
+      const unique = new Map(others.filter(({ id }) => bindings.get(id)?.phase !== "restoring").map((socket) => [socket.id, socket]));
+      return [...own, ...unique.values()].sort((a, b) => a.handshake.issued - b.handshake.issued);
+    }
+
+    /** @param {Set<string>} rooms */
+    async sockets(rooms) {
+      return new Set((await this.fetchSockets({ rooms })).map(({ id }) => id));
+    }
+
+    /** The Redis adapter has this method too. */
+    async allRooms() {
+      return new Set((await this.fetchSockets({ rooms: new Set() })).flatMap(({ rooms }) => [...rooms]));
+    }
+
+    /** @param {BroadcastOptions} options @param {string[]} rooms */
+    addSockets(options, rooms) {
+      for (const socket of this.#forOthers(options, (to) => outbox.changeRooms(to, rooms.map(encodeRoom), true))) socket.join(rooms);
+    }
+
+    /** @param {BroadcastOptions} options @param {string[]} rooms */
+    delSockets(options, rooms) {
+      for (const socket of this.#forOthers(options, (to) => outbox.changeRooms(to, rooms.map(encodeRoom), false))) {
+        for (const room of rooms) socket.leave(room);
+      }
+    }
+
+    /** @param {BroadcastOptions} options @param {boolean} close */
+    disconnectSockets(options, close) {
+      // A handler that ends a user's other sockets would find the moved one in its restored rooms.
+      if (currentRerun()) return;
+      const disconnect = (/** @type {object} */ to) => outbox.send("all", { type: "disconnect_sockets", to, close: Boolean(close) });
+      for (const socket of this.#forOthers(options, disconnect)) socket.disconnect(close);
+    }
+
+    /** @param {any[]} args */
+    serverSideEmit(args) {
+      const callback = typeof args.at(-1) === "function" ? args.pop() : undefined;
+      if (currentRerun()?.mute(args[0], Boolean(callback))) return void callback?.(null, []);
+      const message = { type: "server_event", ns: this.#ns };
+      if (!callback) return outbox.send("any", message, internals.encode(args));
+      /** @type {unknown[]} */
+      const responses = [];
+      void worker.collectAcks("any", message, args, REQUEST_TIMEOUT_MS, (response) => responses.push(response)).then((missing) => {
+        callback(missing === 0 ? null : new Error(`timeout reached: missing ${missing} responses`), responses);
+      });
+    }
+
+    /** Undefined if no socket is selected. @param {BroadcastOptions} options */
+    #select(options) {
+      if (!options.flags?.local) return this.#selectOthers(options, []);
+      const rooms = this.#ownSockets(options).map(({ id }) => id);
+      return rooms.length > 0 ? { ns: this.#ns, rooms, except: /** @type {string[]} */ ([]) } : undefined;
+    }
+
+    /** @param {BroadcastOptions} options @param {{ id: string }[]} own */
+    #selectOthers({ rooms, except = new Set() }, own) {
+      return { ns: this.#ns, rooms: [...rooms].map(encodeRoom), except: [...except].map(encodeRoom).concat(own.map(({ id }) => id)) };
+    }
+
+    /** @param {BroadcastOptions} options */
+    #ownSockets(options) {
+      return internals.selectLocal(this, options).filter(({ id }) => bindings.get(id)?.phase !== "released");
+    }
+
+    /** Runs an action for the sockets of other workers, and returns the own ones. @param {BroadcastOptions} options @param {(to: import("./outbox").Selection) => void} action */
+    #forOthers(options, action) {
+      const own = this.#ownSockets(options);
+      if (!options.flags?.local && !currentRerun()) action(this.#selectOthers(options, own));
+      return own;
+    }
+
+    /** @param {object} packet @param {BroadcastOptions} options */
+    #notifyOutgoing(packet, options) {
+      if (worker.hasOutgoingListeners) for (const socket of this.#ownSockets(options)) internals.notifyOutgoing(socket, packet);
+    }
+  };
+}
+
+exports.createAdapter = createAdapter;

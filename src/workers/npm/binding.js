@@ -1,0 +1,297 @@
+// Binds one of the program's sockets to its counterpart on a node.
+"use strict";
+
+const { Guard } = require("./guard");
+const { after, quote } = require("./jobs");
+const { callListeners } = require("./listeners");
+const { currentRerun } = require("./rerun");
+const { decodeRoom, deserialize, encodeData, encodeRoom, tryJson } = require("./values");
+
+/** @import { Message, Payload } from "./frame" */
+/**
+ * @typedef {object} SocketOrigin
+ * @property {number} id
+ * @property {string} ns
+ * @property {string} sid
+ * @property {string} auth
+ * @property {string} [session] Opens the session of a new socket.
+ * @property {{ rooms: string[], data: string }} [recovered]
+ * @property {() => void} [restore] Gives a moved socket its state.
+ */
+
+const DATA_BYTES_MAX = 256 << 10;
+/** Time for which a new socket counts as busy. Its `connection` handler may have begun work without returning a promise. */
+const NEW_SOCKET_BUSY_MS = 1000;
+
+class Binding {
+  /** @type {"connecting" | "restoring" | "connected" | "released" | "ended"} */
+  phase;
+  /** @type {import("socket.io").Socket} */
+  socket;
+  /** The rooms that the node has, in their encoding. @type {Set<string>} */
+  rooms;
+  /** @type {unknown} */
+  #data = {};
+  /** The encoding of `socket.data` that the cluster has. */
+  savedData = "{}";
+  /** Callbacks for acks that the program owes. @type {Map<number, () => void>} */
+  #owedAcks = new Map();
+  #isApplyingRemote = false;
+  #connectJob;
+
+  /** @param {import("./client").Client} client @param {SocketOrigin} origin */
+  constructor(client, origin) {
+    this.client = client;
+    this.worker = client.worker;
+    this.origin = origin;
+    this.hasMoved = Boolean(origin.restore);
+    this.phase = this.hasMoved ? "restoring" : "connecting";
+    this.rooms = new Set(origin.recovered?.rooms ?? [origin.sid]);
+    this.guard = this.worker.settings.move && new Guard(this);
+    this.#connectJob = client.jobs.begin("connection", "was still in its middleware", () => this.phase === "ended");
+    client.bindings.set(origin.id, this);
+    this.worker.bindings.set(origin.sid, this);
+  }
+
+  /** True if the socket has another worker, whose timers have replaced those that still run here. */
+  get isStale() {
+    return this.phase === "released" && !this.socket.connected;
+  }
+
+  connect() {
+    const { ns, auth } = this.origin;
+    this.client.connecting.set(ns, this);
+    this.client.connection.emit("data", `0${ns},${auth}`);
+  }
+
+  /** @param {import("socket.io").Socket} socket */
+  bind(socket) {
+    const { sid, recovered, restore } = this.origin;
+    const touch = () => this.worker.outbox.markDirty(this);
+    this.socket = socket;
+    if (this.phase === "ended") return;
+    Object.assign(socket, { id: sid, recovered: Boolean(recovered) });
+    // A read counts too, because `socket.data.name = …` only calls the getter.
+    Object.defineProperty(socket, "data", {
+      get: () => {
+        touch();
+        return this.#data;
+      },
+      set: (data) => {
+        touch();
+        this.#data = data;
+      },
+    });
+    if (recovered) {
+      this.#data = deserialize((this.savedData = recovered.data));
+      socket.join([sid, ...recovered.rooms.map(decodeRoom)]);
+    }
+    restore?.();
+  }
+
+  accept() {
+    const { socket, worker, origin } = this;
+    if (this.phase !== "connecting") {
+      this.client.jobs.delete(this.#connectJob);
+      // The saved properties replace those of the middleware, which may have drawn a new random id.
+      return void origin.restore?.();
+    }
+    if (socket.id !== origin.sid) {
+      worker.settings.warn("a client is refused, because a middleware has changed socket.id. Join a room with that name instead");
+      this.refuse({ message: "server error" });
+      return void process.nextTick(() => worker.internals.closeSocket(socket, "forced close"));
+    }
+    const accept = () => this.#send({ type: "accept", recovery: worker.hasRecovery });
+    this.#connectJob.isOver = after(NEW_SOCKET_BUSY_MS);
+    // With recovery, the client learns its pid only when the log has the rooms and the data that the middleware gave it.
+    if (!worker.hasRecovery) accept();
+    else if (origin.session) worker.outbox.propose({ type: "open" }, { json: origin.session });
+    origin.session = origin.recovered = undefined;
+    this.phase = "connected";
+    this.saveData();
+    const rooms = new Set([origin.sid, ...Array.from(socket.rooms, encodeRoom)]);
+    this.#sendRooms([...rooms].filter((room) => !this.rooms.has(room)), true);
+    this.#sendRooms([...this.rooms].filter((room) => !rooms.has(room)), false);
+    this.#send({ type: "describe", handshake: tryJson(socket.handshake) ?? "{}" });
+    if (worker.hasRecovery) accept();
+  }
+
+  /** @param {{ message: string, data?: unknown }} error */
+  refuse(error) {
+    if (this.phase === "restoring") return this.client.close("transport close", `a middleware refused it on the new worker: ${quote(error.message)}`);
+    this.#send({ type: "refuse", retry: false }, { json: JSON.stringify(error) });
+    this.end();
+  }
+
+  /** Returns true if the socket has to end here too. @param {boolean} close */
+  disconnect(close) {
+    const rerun = currentRerun();
+    if (rerun) rerun.refuse(this.client, "disconnected it");
+    else this.#send({ type: "disconnect", close });
+    return !rerun && this.phase !== "released";
+  }
+
+  /** @param {string} reason */
+  close(reason) {
+    this.end();
+    if (this.socket) this.worker.internals.closeSocket(this.socket, reason);
+  }
+
+  /** Stops all output of the socket. Its `disconnect` handlers must not change a session that may be resumed elsewhere. */
+  end() {
+    this.saveData();
+    this.phase = "ended";
+    this.client.bindings.delete(this.origin.id);
+    if (this.worker.bindings.get(this.origin.sid) === this) this.worker.bindings.delete(this.origin.sid);
+  }
+
+  /** @param {unknown[]} data @param {number | undefined} id @param {boolean | undefined} volatile */
+  emit(data, id, volatile) {
+    const { internals } = this.worker;
+    if (currentRerun()?.mute(data[0], id !== undefined)) return;
+    if (id !== undefined) this.client.jobs.begin(String(data[0]), "had no ack from the client", () => !this.socket.connected || !internals.awaitsAck(this.socket, id));
+    this.#send({ type: "emit", id, volatile }, internals.encode(data));
+  }
+
+  /** A replayed event has a negative id, and its ack is never sent. @param {unknown[]} data @param {number} id */
+  ack(data, id) {
+    this.worker.outbox.markDirty(this);
+    if (Number.isSafeInteger(id) && id >= 0) this.#send({ type: "ack", id }, this.worker.internals.encode(data));
+    this.#owedAcks.get(id)?.();
+    this.#owedAcks.delete(id);
+  }
+
+  /** @param {Payload} payload @param {number | undefined} id */
+  receiveEvent(payload, id) {
+    const data = this.worker.internals.decode(payload, "EVENT");
+    if (!data) return void this.client.connection.emit("error", new Error("invalid payload"));
+    this.guard?.record(String(data[0]), payload, id !== undefined);
+    this.worker.internals.deliverEvent(this.socket, data, id);
+  }
+
+  /** @param {Payload} payload @param {number} id */
+  receiveAck(payload, id) {
+    const data = this.worker.internals.decode(payload, "ACK");
+    if (data) this.worker.internals.deliverAck(this.socket, data, id);
+    else this.client.connection.emit("error", new Error("invalid payload"));
+  }
+
+  /** Tracks an event from its middleware until its listeners have finished and its ack is sent. @param {string} name @param {number | undefined} id */
+  beginEvent(name, id) {
+    const { worker, guard } = this;
+    const { jobs } = this.client;
+    // A middleware may drop an event, and a listener may ack only errors. So these jobs expire.
+    const isProbablyOver = after(worker.settings.stopTimeout / 2);
+    const inMiddleware = jobs.begin(name, "was still in its middleware", isProbablyOver);
+    let isAcked = id === undefined;
+    let seesAck = false;
+    let isAsync = false;
+    if (!isAcked) this.#owedAcks.set(id, () => (isAcked = true));
+    return {
+      call: (/** @type {Function[]} */ listeners, /** @type {unknown[]} */ args) => {
+        if (listeners.length === 0) return;
+        seesAck ||= listeners.some(({ length }) => length === 0 || length >= args.length);
+        isAsync = this.#call(name, listeners, this.socket, args) || isAsync;
+      },
+      finish: () => {
+        jobs.delete(inMiddleware);
+        if (isAcked || !seesAck || (isAsync && id < 0)) return void this.#owedAcks.delete(id);
+        const endWatch = guard?.watch(name);
+        const isOld = after(worker.settings.stopTimeout);
+        const expires = isAsync || !guard || guard.isDeclared(name) ? isProbablyOver : () => isOld() && !worker.isStopping;
+        const finish = () => {
+          this.#owedAcks.delete(id);
+          if (jobs.delete(job)) endWatch?.();
+          return true;
+        };
+        const job = jobs.begin(name, "was not acked. If it never is, add it to move.skip", () => expires() && finish());
+        this.#owedAcks.set(id, finish);
+      },
+    };
+  }
+
+  /** @param {Function[]} listeners */
+  callConnectionListeners(listeners) {
+    if (this.phase !== "ended") this.#call("connection", listeners, this.socket.nsp, [this.socket], true);
+  }
+
+  /** Makes a stop wait for promises. A rejection stays unhandled. @param {string} name @param {Promise<unknown>[]} promises */
+  track(name, promises, isConnection = false) {
+    for (const promise of promises) {
+      const job = this.client.jobs.begin(name, "was still being handled");
+      const endWatch = this.guard?.watch(isConnection ? undefined : name);
+      this.worker.unfinished++;
+      void promise.finally(() => {
+        this.worker.unfinished--;
+        this.client.jobs.delete(job);
+        this.worker.outbox.markDirty(this);
+        endWatch?.();
+      });
+    }
+  }
+
+  /** Tells the node of the program's joins and leaves. @param {Iterable<string>} names @param {boolean} join */
+  changeRooms(names, join) {
+    if (this.phase === "connecting" || this.#isApplyingRemote) return;
+    const { ns, sid } = this.origin;
+    const rooms = Array.from(names, encodeRoom).filter((room) => !(join && room === sid && this.rooms.has(sid)));
+    if (this.phase === "released") return this.worker.outbox.changeRooms({ ns, rooms: [sid], except: [] }, rooms, join);
+    if (join && this.guard) this.guard.joins += rooms.length;
+    this.#sendRooms(rooms, join);
+  }
+
+  /** Applies another worker's `socketsJoin` or `socketsLeave`. @param {string[]} rooms @param {boolean} join */
+  applyRemoteRooms(rooms, join) {
+    for (const room of rooms) {
+      this.rooms[join ? "add" : "delete"](room);
+      this.#isApplyingRemote = true;
+      try {
+        this.socket?.[join ? "join" : "leave"](decodeRoom(room));
+      } finally {
+        this.#isApplyingRemote = false;
+      }
+    }
+  }
+
+  /** Sends `socket.data` to the cluster if it has changed. */
+  saveData() {
+    if (this.phase !== "connected") return;
+    let data = encodeData(this.#data);
+    if (Buffer.byteLength(data) > DATA_BYTES_MAX) data = "";
+    if (data === this.savedData) return;
+    this.savedData = data;
+    if (!data) this.worker.settings.warn("a socket.data is circular or larger than 256 KiB. Other workers see it empty, and its client cannot recover");
+    this.#send({ type: "describe", data });
+    if (this.worker.hasRecovery) this.worker.outbox.propose({ type: "data", sid: this.origin.sid }, { json: data });
+  }
+
+  /** Returns true if a listener has returned a promise. @param {string} name @param {Function[]} listeners @param {object} target @param {unknown[]} args */
+  #call(name, listeners, target, args, isConnection = false) {
+    const endWatch = this.guard?.watch(isConnection ? undefined : name, true);
+    try {
+      const promises = callListeners(listeners, target, args);
+      this.track(name, promises, isConnection);
+      return promises.length > 0;
+    } finally {
+      endWatch?.();
+      // A listener may have changed the data through a reference of its own.
+      this.worker.outbox.markDirty(this);
+    }
+  }
+
+  /** @param {string[]} rooms @param {boolean} join */
+  #sendRooms(rooms, join) {
+    if (rooms.length === 0) return;
+    for (const room of rooms) this.rooms[join ? "add" : "delete"](room);
+    if (this.worker.hasRecovery) this.worker.outbox.changeSessionRooms(this.client.link, this.origin.sid, rooms, join);
+    else this.#send({ type: "rooms", rooms, join });
+  }
+
+  /** @param {Message} message @param {Payload} [payload] */
+  #send(message, payload) {
+    message.socket = this.origin.id;
+    if (this.phase !== "ended") this.client.send(message, payload);
+  }
+}
+
+exports.Binding = Binding;

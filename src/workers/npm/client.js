@@ -1,0 +1,160 @@
+// One client of this worker. It handles the node's messages about that client in their order.
+"use strict";
+
+const { Binding } = require("./binding");
+const { Connection } = require("./connection");
+const { Jobs } = require("./jobs");
+const { isolate } = require("./listeners");
+const { currentRerun } = require("./rerun");
+const { nextTurn, until } = require("./wait");
+
+/** @import { Message, Payload } from "./frame" */
+
+class Client {
+  /** Sockets by the node's number. @type {Map<number, Binding>} */
+  bindings = new Map();
+  /** The last socket that began to connect to each namespace. @type {Map<string, Binding>} */
+  connecting = new Map();
+  jobs = new Jobs();
+  /** @type {Connection | undefined} */
+  connection;
+  /** @type {import("./connection").ClientRequest} */
+  request;
+  lastEventAt = -Infinity;
+  /** True while messages wait for an earlier step. */
+  isBlocked = false;
+  /** True once the client has left this worker. */
+  isClosed = false;
+  #isAllowed = false;
+  #closeReason = "transport close";
+  /** @type {[Message, Payload][]} */
+  #queue = [];
+
+  /** @param {import("./worker").Worker} worker @param {import("./link").Link} link @param {number} id */
+  constructor(worker, link, id) {
+    this.worker = worker;
+    this.link = link;
+    this.id = id;
+    link.clients.set(id, this);
+  }
+
+  /** Runs the engine's middleware, and opens the connection. @param {import("./connection").ClientRequest} request @param {(isAllowed: boolean) => void} done */
+  open(request, done) {
+    const { internals } = this.worker;
+    const connection = (this.connection = new Connection(this, request));
+    this.request = request;
+    let isDecided = false;
+    const decide = (/** @type {boolean} */ isAllowed) => {
+      if (isDecided) return;
+      isDecided = true;
+      this.#isAllowed = Boolean(isAllowed) && !this.isClosed;
+      if (this.#isAllowed) internals.openConnection(connection);
+      done(this.#isAllowed);
+    };
+    internals.checkRequest(connection.request, connection.buildResponse(() => decide(false)), decide);
+  }
+
+  /** Makes later messages wait for a step. @param {Promise<unknown> | void} step */
+  async blockOn(step) {
+    this.isBlocked = true;
+    await step;
+    while (this.#queue.length > 0) {
+      for (const [message, payload] of this.#queue.splice(0)) {
+        isolate(() => (step = this.#handle(message, payload)));
+        if (step) await step;
+      }
+    }
+    this.isBlocked = false;
+  }
+
+  /** @param {Message} message @param {Payload} payload */
+  receive(message, payload) {
+    // A middleware that never finishes must not keep a client that has left.
+    if (message.type === "detach" && this.connection && !this.#isAllowed && !this.request.id) return this.end("transport close");
+    if (this.isBlocked) return void this.#queue.push([message, payload]);
+    const step = this.#handle(message, payload);
+    if (step) void this.blockOn(step);
+  }
+
+  /** @param {Message} message @param {Payload} [payload] */
+  send(message, payload) {
+    this.worker.outbox.send(this.link, message, payload);
+  }
+
+  /** Makes the client reconnect. @param {string} reason @param {string} [unmovable] Why it could not be moved. */
+  close(reason, unmovable) {
+    if (this.isClosed) return;
+    if (unmovable) this.worker.settings.warn(`a client reconnects instead of moving, because ${unmovable}`);
+    this.send({ type: "close", client: this.id, unmovable: unmovable && Buffer.from(unmovable).toString() });
+    this.end(reason);
+  }
+
+  closeForProgram() {
+    const rerun = currentRerun();
+    if (rerun) rerun.refuse(this, "closed the connection");
+    else this.close("forced close");
+  }
+
+  /** Ends the client's sockets, which runs their `disconnect` handlers. @param {string} reason */
+  end(reason) {
+    if (this.isClosed) return;
+    this.forget();
+    for (const binding of this.bindings.values()) binding.end();
+    if (!this.connection) return;
+    this.connection.readyState = "closed";
+    isolate(() => this.connection.emit("close", reason));
+  }
+
+  forget() {
+    this.isClosed = true;
+    this.link.clients.delete(this.id);
+  }
+
+  /** @param {Message} message @param {Payload} payload @returns {Promise<unknown> | void} */
+  #handle(message, payload) {
+    if (this.isClosed) return;
+    const binding = this.bindings.get(message.socket);
+    switch (message.type) {
+      case "connect":
+        return this.#connect(message, payload.json);
+      case "event":
+        this.lastEventAt = performance.now();
+        return binding?.receiveEvent(payload, message.id ?? undefined);
+      case "socket_ack":
+        return binding?.receiveAck(payload, message.id);
+      case "rooms":
+        return binding?.applyRemoteRooms(message.rooms, message.join);
+      case "upgrade":
+        return this.connection.markUpgraded();
+      case "end":
+        if (!message.reason.includes("namespace")) this.#closeReason = message.reason;
+        // socket.io drops an event if its socket ends in the same tick.
+        return nextTurn().then(() => isolate(() => binding?.close(message.reason)));
+      case "detach":
+        return this.end(this.#closeReason);
+      case "drain":
+        return void this.#drain();
+    }
+  }
+
+  /** @param {Message} message @param {string} auth */
+  async #connect({ socket, ns, sid, session, recovered }, auth) {
+    if (!this.#isAllowed) return this.send({ type: "refuse", socket, retry: true });
+    // A client may recover before its old connection is known to be lost. That one ends first, after its last events.
+    const previous = this.worker.bindings.get(sid)?.client;
+    if (previous && previous !== this) {
+      await until(() => !previous.isBlocked || previous.isClosed, this.worker.settings.stopTimeout);
+      previous.close("transport close");
+    }
+    if (!this.isClosed) new Binding(this, { id: socket, ns, sid, auth, session, recovered }).connect();
+  }
+
+  async #drain() {
+    await nextTurn();
+    const isDone = this.jobs.watchCurrent();
+    await until(() => this.isClosed || isDone());
+    this.send({ type: "drained", client: this.id });
+  }
+}
+
+exports.Client = Client;

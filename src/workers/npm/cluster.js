@@ -1,0 +1,139 @@
+// Keeps one link to every node. It dials the configured addresses, and those that the nodes list.
+"use strict";
+
+const http = require("node:http");
+const https = require("node:https");
+const { text } = require("node:stream/consumers");
+const { Link } = require("./link");
+const { sleep, until } = require("./wait");
+
+/** @import { LinkListener, NodeStatus } from "./link" */
+
+const PROTOCOL = "moim-worker/1";
+const DIAL_TIMEOUT_MS = 3000;
+const REDIAL_DELAY_MS = 250;
+/** Delay between the attempts to resume a paused link, whose clients wait meanwhile. */
+const RESUME_DELAY_MS = 10;
+/** Time for which a node may be missing before a start continues without it, and before a warning. */
+const MISSING_NODE_MS = 2000;
+
+/** A response that a retry does not change. */
+class Refusal extends Error {}
+
+class Cluster {
+  /** Links by the id of their node. @type {Map<string, Link>} */
+  #links = new Map();
+  /** The nodes of the last status, by origin. @type {Map<string, NodeStatus["nodes"][0]>} */
+  #listed = new Map();
+  /** Origins that are dialled, each with its last error. @type {Map<string, Error | undefined>} */
+  #dialled = new Map();
+  #isClosed = false;
+  #settings;
+  #listener;
+
+  /** @param {import("./options").Settings} settings @param {LinkListener & { hello(): import("./frame").Message }} listener */
+  constructor(settings, listener) {
+    this.#settings = settings;
+    this.#listener = listener;
+  }
+
+  get links() {
+    return [...this.#links.values()].filter((link) => !link.isClosed);
+  }
+
+  /** The link to a node that knows the most workers. */
+  get bestConnected() {
+    return this.links.filter((link) => link.status).sort((a, b) => b.status.workers.length - a.status.workers.length)[0];
+  }
+
+  get workers() {
+    return this.bestConnected?.status.workers ?? [];
+  }
+
+  /** Resolves when all live nodes are linked, or when one is and the others had their time. */
+  async connect() {
+    for (const origin of this.#settings.nodes) void this.#maintain(origin);
+    const errors = () => [...this.#dialled.values()];
+    const refusal = () => errors().every(Boolean) && errors().find((error) => error instanceof Refusal);
+    await until(() => this.#isClosed || this.bestConnected || refusal());
+    if (!this.bestConnected && refusal()) throw new Error(`moim: ${refusal().message}`);
+    await until(() => [...this.#listed.values()].every(({ id, live }) => !live || this.#links.get(id)?.status), MISSING_NODE_MS);
+  }
+
+  /** @param {Link} link @param {NodeStatus} status */
+  update(link, status) {
+    link.status = status;
+    this.#listed = new Map(status.nodes.map((node) => [`${new URL(link.origin).protocol}//${node.address}`, node]));
+    for (const origin of this.#listed.keys()) void this.#maintain(origin);
+  }
+
+  close() {
+    this.#isClosed = true;
+    for (const link of this.links) link.close("the worker stops");
+  }
+
+  /** Dials an address whenever its node has no connection. Several addresses may lead to one node. @param {string} origin */
+  async #maintain(origin) {
+    if (this.#dialled.has(origin)) return;
+    this.#dialled.set(origin, undefined);
+    let node;
+    let failingSince;
+    while (!this.#isClosed && (this.#settings.nodes.includes(origin) || this.#listed.has(origin))) {
+      node = this.#listed.get(origin)?.id ?? node;
+      try {
+        if (!this.#links.get(node)?.socket) node = this.#adopt(origin, await dial(origin, this.#settings));
+        this.#dialled.set(origin, (failingSince = undefined));
+        const { socket } = this.#links.get(node) ?? {};
+        if (socket) await new Promise((resolve) => socket.once("close", resolve));
+      } catch (error) {
+        this.#dialled.set(origin, error);
+        failingSince ??= performance.now();
+        if (performance.now() - failingSince > MISSING_NODE_MS) this.#settings.warn(`${error.message}. The worker keeps trying`);
+      }
+      await sleep(this.#links.get(node)?.isPaused ? RESUME_DELAY_MS : REDIAL_DELAY_MS, undefined, { ref: false });
+    }
+    this.#dialled.delete(origin);
+  }
+
+  /** @param {string} origin @param {Awaited<ReturnType<typeof dial>>} connection */
+  #adopt(origin, { node, socket }) {
+    const known = this.#links.get(node);
+    if (this.#isClosed || known?.socket) {
+      socket.destroy();
+      return node;
+    }
+    if (!known?.isPaused) {
+      // The oldest link comes first, so that a node's return does not change `bestConnected`.
+      this.#links.delete(node);
+      this.#links.set(node, new Link(origin, this.#listener));
+    }
+    // The worker's own timer decides whether the process stays alive.
+    this.#links.get(node).connect(socket.unref(), this.#listener.hello());
+    return node;
+  }
+}
+
+/**
+ * @param {string} origin @param {import("./options").Settings} settings
+ * @returns {Promise<{ node: string, socket: import("node:net").Socket }>}
+ */
+function dial(origin, { token, ca }) {
+  return new Promise((resolve, reject) => {
+    const headers = { connection: "upgrade", upgrade: PROTOCOL, ...(token && { authorization: `Bearer ${token}` }) };
+    const request = (origin.startsWith("https") ? https : http).get(`${origin}/v1/workers/link`, { headers, ca, agent: false, timeout: DIAL_TIMEOUT_MS });
+    request.on("upgrade", (response, socket) => resolve({ node: String(response.headers["moim-node"]), socket }));
+    request.on("timeout", () => request.destroy(new Error("timeout")));
+    request.on("error", (/** @type {NodeJS.ErrnoException} */ error) => {
+      reject(new Error(`cannot reach ${origin} (${error.code ?? error.message}). Check MOIM_NODES, and the node's admin and advertise-admin`));
+    });
+    request.on("response", async (response) => {
+      const body = await text(response).then(JSON.parse).catch(() => ({}));
+      const status = response.statusCode;
+      const why = status === 404 || !body?.error?.message ? "it is not the admin port of a moim version with workers" : body.error.message;
+      const advice = status === 401 || status === 403 ? '. Set MOIM_TOKEN to a token from "moim token admin --role worker"' : "";
+      reject(new (status < 500 ? Refusal : Error)(`${origin} refuses this worker with status ${status}: ${why}${advice}`));
+    });
+  });
+}
+
+exports.Cluster = Cluster;

@@ -1,0 +1,138 @@
+// Records what the next worker needs to rebuild a socket, and notices events whose effects it could not rebuild.
+//
+// An event that joins a room, sets a property or adds a listener has probably also changed a closure or a map of the program.
+// Only a replay rebuilds those, so the program has to declare such an event.
+"use strict";
+
+const { quote } = require("./jobs");
+const { captureFields, encodeRoom, keyPaths, serialize } = require("./values");
+
+const REPLAY_EVENTS_MAX = 64;
+const REPLAY_BYTES_MAX = 1 << 20;
+
+/** @typedef {{ name: string, payload: import("./frame").Payload, hasAck: boolean }} RecordedEvent */
+/** @typedef {ReturnType<Guard["snapshot"]>} SocketSnapshot */
+/** @typedef {{ fields: import("./values").Fields, paths: string[], rooms: string[] }} SocketState */
+
+class Guard {
+  /** Why the socket cannot move. @type {string | undefined} */
+  finding;
+  /** @type {RecordedEvent[]} */
+  events = [];
+  /** The socket's state before the first recorded event. @type {string | undefined} */
+  beforeReplay;
+  joins = 0;
+  /** Numbers of listeners that the next version of the program may lack, and all names that had one. @type {Map<string, number>} */
+  #optionalListeners = new Map();
+  /** Keys that the set-up has created. The next worker deletes those that are gone by the time of the move. @type {Set<string>} */
+  #setUpPaths = new Set();
+  /** Declared work that has begun and ended. Changes during such work are not blamed on other events. */
+  #begun = 0;
+  #ended = 0;
+  #binding;
+  #move;
+
+  /** @param {import("./binding").Binding} binding */
+  constructor(binding) {
+    this.#binding = binding;
+    this.#move = binding.worker.settings.move;
+  }
+
+  /** @param {string} name */
+  isDeclared(name) {
+    return this.#move.replay.has(name) || this.#move.skip.has(name);
+  }
+
+  /** @param {string} name @param {import("./frame").Payload} payload @param {boolean} hasAck */
+  record(name, { json, attachments }, hasAck) {
+    if (this.finding || !this.#move.replay.has(name)) return;
+    this.events.push({ name, payload: { json, attachments: attachments.map((one) => Buffer.from(one)) }, hasAck });
+    const bytes = this.events.flatMap(({ payload }) => [payload.json, ...payload.attachments]).reduce((sum, part) => sum + part.length, 0);
+    if (this.events.length > REPLAY_EVENTS_MAX || bytes > REPLAY_BYTES_MAX) {
+      return this.#fail(`the event ${quote(name)} exceeded the 64 events or 1 MiB that move.replay keeps for a socket`);
+    }
+    try {
+      this.beforeReplay ??= this.#captureState();
+    } catch {
+      this.#fail(`the state of its socket could not be copied before the event ${quote(name)}`);
+    }
+  }
+
+  /**
+   * Watches the socket until the returned function is called.
+   * @param {string | undefined} name Undefined for the `connection` handlers.
+   */
+  watch(name, isSynchronous = false) {
+    if (this.finding) return undefined;
+    if (name === undefined || this.isDeclared(name)) return this.#watchDeclared(name);
+    const { socket, worker } = this.#binding;
+    const [joins, listeners, ended] = [this.joins, this.#countListeners(), this.#ended];
+    const properties = new Map(worker.internals.propertiesOf(socket));
+    return () => {
+      if (this.#binding.phase !== "connected" || (!isSynchronous && this.#begun !== ended)) return;
+      const [key] = worker.internals.propertiesOf(socket).find(([key, value]) => !Object.is(properties.get(key), value)) ?? [];
+      const change = (this.joins > joins && "joined a room") || (key && `set the socket's property ${quote(key)}`) || (this.#countListeners() > listeners && "added a listener");
+      if (change) this.#fail(`the event ${quote(name)} ${change}. Add it to move.replay, or to move.skip if it keeps nothing else in memory`);
+    };
+  }
+
+  snapshot() {
+    const { socket, origin } = this.#binding;
+    const [listeners, paths] = [this.#listeners(), new Set(keyPaths(this.#entries()))];
+    return {
+      origin: { id: origin.id, ns: origin.ns, sid: origin.sid, auth: origin.auth },
+      handshake: { time: socket.handshake.time, issued: socket.handshake.issued },
+      recovered: socket.recovered,
+      state: this.#captureState(),
+      savedData: this.#binding.savedData,
+      beforeReplay: this.beforeReplay,
+      events: this.events,
+      deletedPaths: [...this.#setUpPaths].filter((path) => !paths.has(path)),
+      requiredListeners: new Map([...listeners].filter(([name, count]) => count > (this.#optionalListeners.get(name) ?? 0))),
+      removedListeners: [...this.#optionalListeners.keys()].filter((name) => !listeners.has(name)),
+    };
+  }
+
+  /** @param {string | undefined} name */
+  #watchDeclared(name) {
+    const before = name === undefined ? new Map() : this.#listeners();
+    this.#begun++;
+    return () => {
+      this.#ended++;
+      for (const [event, count] of this.#listeners()) {
+        if (count > (before.get(event) ?? 0)) this.#optionalListeners.set(event, this.#move.replay.has(name) ? 0 : count);
+      }
+      if (!this.#move.skip.has(name)) for (const path of keyPaths(this.#entries())) this.#setUpPaths.add(path);
+    };
+  }
+
+  /** @returns {[string, unknown][]} */
+  #entries() {
+    const { socket, worker } = this.#binding;
+    return [...worker.internals.propertiesOf(socket), ["data", socket.data]];
+  }
+
+  #captureState() {
+    const entries = this.#entries();
+    return serialize({ fields: captureFields(entries), paths: keyPaths(entries), rooms: Array.from(this.#binding.socket.rooms, encodeRoom) });
+  }
+
+  #listeners() {
+    const { socket } = this.#binding;
+    return new Map(socket.eventNames().filter((name) => typeof name === "string").map((name) => [name, socket.listenerCount(name)]));
+  }
+
+  #countListeners() {
+    const { socket } = this.#binding;
+    return socket.eventNames().reduce((sum, name) => sum + socket.listenerCount(name), socket.listenersAny().length);
+  }
+
+  /** @param {string} finding */
+  #fail(finding) {
+    this.finding ??= finding;
+    this.events = [];
+    this.#binding.worker.settings.warn(`a client will reconnect at the next deploy, because ${finding}`);
+  }
+}
+
+exports.Guard = Guard;

@@ -1,0 +1,23 @@
+// The entry point. The other files, from the top:
+//
+//   worker, handover, signals   start and stop
+//   client, binding             one connection, and one of its sockets
+//   restore, rerun, guard       a move: the next worker's part, muted execution, and the checks of the old worker
+//   adapter                     broadcasts and the other calls that reach the whole cluster
+//   outbox, producer            the order of all output; the operations for the log
+//   cluster, link, frame        the connections to the nodes
+//   internals                   every private member of socket.io that the package uses
+"use strict";
+
+const { readOptions } = require("./options");
+const { Worker } = require("./worker");
+
+/**
+ * @param {import("socket.io").Server} io
+ * @param {import("./index").Options} [options]
+ */
+async function moim(io, options = {}) {
+  await new Worker(io, readOptions(options, process.env)).start();
+}
+
+exports.moim = moim;

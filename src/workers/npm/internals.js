@@ -1,0 +1,299 @@
+// Every private member of socket.io that the package uses. They are checked at the start, together with the version.
+"use strict";
+
+const { readFileSync } = require("node:fs");
+const { join } = require("node:path");
+const { callListeners } = require("./listeners");
+
+/** @import { Binding } from "./binding" */
+/** @import { Payload } from "./frame" */
+
+const SUPPORTED_VERSIONS = /^4\.[678]\./;
+const PRIVATE_MEMBERS = {
+  server: ["_nsps", "_opts", "_parser", "encoder", "onconnection", "parentNsps"],
+  namespace: ["_createSocket", "_onServerSideEmit", "emitReserved"],
+  socket: ["_onclose", "_onconnect", "_onerror", "ack", "acks", "emitReserved", "notifyOutgoingListeners", "onack", "onevent", "packet", "run"],
+  engine: ["_applyMiddlewares", "handleRequest", "handleUpgrade", "opts"],
+};
+/** Properties that a socket gets after its construction, and not from the program. */
+const LATE_PROPERTIES = ["_anyListeners", "_anyOutgoingListeners", "pid"];
+const PacketType = { DISCONNECT: 1, EVENT: 2, ACK: 3, CONNECT_ERROR: 4, BINARY_EVENT: 5, BINARY_ACK: 6 };
+
+/** @param {string} found */
+function unsupported(found) {
+  return new Error(`moim: this package supports socket.io 4.6 to 4.8, but ${found}. Install socket.io@4.8, or the package of a newer moim`);
+}
+
+/** @param {keyof typeof PRIVATE_MEMBERS} kind @param {any} object */
+function checkMembers(kind, object) {
+  const missing = PRIVATE_MEMBERS[kind].find((name) => object[name] === undefined);
+  if (missing) throw unsupported(`the ${kind} of this one has no "${missing}"`);
+}
+
+/** The copy of socket.io that made this server; a framework may bring its own. A bundled one has no version. @param {any} io */
+function findLibrary(io) {
+  if (typeof io?.of !== "function" || typeof io.attach !== "function") throw new TypeError("moim: the first argument must be the Server of socket.io");
+  const madeServer = (/** @type {any} */ library) => typeof library === "function" && io instanceof (library.Server ?? library);
+  const modules = Object.values(require.cache ?? {}).filter((module) => /socket\.io[^\\/]*[\\/](dist|lib)[\\/]index\.js$/.test(module.filename));
+  const found = modules.find((module) => madeServer(module.exports));
+  const version = found && JSON.parse(readFileSync(join(found.filename, "../../package.json"), "utf8")).version;
+  if (version && !SUPPORTED_VERSIONS.test(version)) throw unsupported(`the program has ${version}`);
+  const library = found?.exports ?? require("socket.io");
+  if (!madeServer(library)) throw unsupported("the program's copy of it cannot be found");
+  return library;
+}
+
+/** A socket whose packets and listeners go through its binding. @param {any} Socket @returns {any} */
+function extendSocket(Socket) {
+  return class extends Socket {
+    #binding;
+
+    /** @param {Binding} binding @param {unknown[]} args */
+    constructor(binding, ...args) {
+      super(...args);
+      this.#binding = binding;
+    }
+
+    get moved() {
+      return this.#binding.hasMoved;
+    }
+
+    /** Leaves the name to a program that has its own use for it. */
+    set moved(value) {
+      Object.defineProperty(this, "moved", { value, writable: true, enumerable: true, configurable: true });
+    }
+
+    get replaying() {
+      return this.#binding.phase === "restoring";
+    }
+
+    set replaying(value) {
+      Object.defineProperty(this, "replaying", { value, writable: true, enumerable: true, configurable: true });
+    }
+
+    _onconnect() {
+      this.#binding.accept();
+      super._onconnect();
+    }
+
+    /** @param {unknown[]} args */
+    _onclose(...args) {
+      this.#binding.end();
+      return super._onclose(...args);
+    }
+
+    /** @param {{ type: number, id?: number, data: any }} packet @param {{ volatile?: boolean }} [flags] */
+    packet({ type, id, data }, flags) {
+      if (type === PacketType.EVENT) this.#binding.emit(data, id, flags?.volatile);
+      if (type === PacketType.ACK) this.#binding.ack(data, id);
+      if (type === PacketType.CONNECT_ERROR) this.#binding.refuse(data);
+    }
+
+    /** @param {unknown[]} args */
+    emit(...args) {
+      return this.#binding.isStale || super.emit(...args);
+    }
+
+    disconnect(close = false) {
+      return this.connected && this.#binding.disconnect(Boolean(close)) ? super.disconnect(close) : this;
+    }
+
+    /** @param {{ id?: number, data: any[] }} packet */
+    onevent({ id, data }) {
+      const event = id === undefined ? data : [...data, this.ack(id)];
+      const dispatch = this.#binding.beginEvent(String(data[0]), id);
+      dispatch.call(this.listenersAny().slice(), event);
+      // The listeners run in the next tick, as they do in socket.io, so that a middleware cannot catch their exceptions.
+      this.run(event, (/** @type {unknown} */ error) => {
+        process.nextTick(() => {
+          try {
+            if (error) this._onerror(error);
+            else if (this.connected) dispatch.call(this.rawListeners(event[0]), event.slice(1));
+          } finally {
+            dispatch.finish();
+          }
+        });
+      });
+    }
+
+    /** @param {string} name @param {unknown[]} args */
+    emitReserved(name, ...args) {
+      this.#binding.track(name, callListeners(this.rawListeners(name), this, args));
+    }
+
+    /** @param {Function} listener */
+    onAnyOutgoing(listener) {
+      this.#binding.worker.hasOutgoingListeners = true;
+      return super.onAnyOutgoing(listener);
+    }
+
+    /** @param {Function} listener */
+    prependAnyOutgoing(listener) {
+      this.#binding.worker.hasOutgoingListeners = true;
+      return super.prependAnyOutgoing(listener);
+    }
+  };
+}
+
+class Internals {
+  #io;
+  #Socket;
+  #decoder;
+  #builtIn;
+  /** @type {any[] | undefined} */
+  #decoded;
+
+  /** @param {any} io */
+  constructor(io) {
+    const { Server, Socket } = findLibrary(io);
+    checkMembers("server", io);
+    checkMembers("namespace", io.sockets);
+    const stock = new Server();
+    const sample = new Socket(stock.sockets, { conn: {}, request: { headers: {}, connection: {} } }, {});
+    checkMembers("socket", sample);
+    if (io.encoder.encode({ type: PacketType.EVENT, nsp: "/", data: ["a"] })?.[0] !== '2["a"]') {
+      throw new Error("moim: the nodes speak only Socket.IO's default format. Remove the option parser here and in the clients");
+    }
+    this.#io = io;
+    this.#Socket = extendSocket(Socket);
+    this.#builtIn = new Set([...Object.keys(sample), ...LATE_PROPERTIES]);
+    this.#decoder = new io._parser.Decoder();
+    this.#decoder.on("decoded", (/** @type {any} */ packet) => (this.#decoded = packet.data));
+    /** The base class comes from socket.io itself, because another adapter may have installed an older one. @type {typeof import("socket.io-adapter").Adapter} */
+    this.Adapter = stock.adapter();
+    /** @type {import("socket.io").ServerOptions} */
+    this.options = io._opts;
+  }
+
+  /** @returns {import("node:net").Server | undefined} */
+  get httpServer() {
+    return this.#io.httpServer;
+  }
+
+  hasConnectionListener() {
+    return [...this.#io._nsps.values(), ...this.#io.parentNsps.values()].some((nsp) => nsp.listenerCount("connection") + nsp.listenerCount("connect") > 0);
+  }
+
+  /** Makes the program's own port refuse Socket.IO clients, which would get no broadcasts. @param {() => string} explain */
+  closeOwnPort(explain) {
+    const io = this.#io;
+    const close = (/** @type {any} */ engine) => {
+      checkMembers("engine", engine);
+      engine.handleRequest = (/** @type {unknown} */ _, /** @type {any} */ response) => response.writeHead(421).end(explain());
+      engine.handleUpgrade = (/** @type {unknown} */ _, /** @type {any} */ socket) => {
+        socket.on("error", () => {}).end(`HTTP/1.1 421 Misdirected Request\r\nConnection: close\r\n\r\n${explain()}`, () => socket.destroy());
+      };
+      return engine;
+    };
+    if (io.engine) close(io.engine);
+    const { bind } = io;
+    io.bind = (/** @type {any} */ engine) => bind.call(io, close(engine));
+  }
+
+  /**
+   * Runs `io.engine.use` and `allowRequest`.
+   * @param {any} request @param {import("node:http").ServerResponse} response @param {(isAllowed: boolean) => void} done
+   */
+  checkRequest(request, response, done) {
+    const { engine } = this.#io;
+    const { allowRequest } = engine?.opts ?? this.options;
+    request._query = Object.fromEntries(new URLSearchParams(request.url.replace(/^[^?]*/, "")));
+    const next = (/** @type {unknown} */ error) => {
+      if (error || !allowRequest) done(!error);
+      else allowRequest(request, (/** @type {unknown} */ _, /** @type {boolean} */ isAllowed) => done(isAllowed));
+    };
+    if (engine) engine._applyMiddlewares(request, response, next);
+    else next(undefined);
+  }
+
+  /** @param {import("./connection").Connection} connection */
+  openConnection(connection) {
+    const { engine } = this.#io;
+    if (!engine) return void this.#io.onconnection(connection);
+    engine.clientsCount++;
+    connection.once("close", () => engine.clientsCount--);
+    engine.emit("connection", connection);
+  }
+
+  /** Makes a namespace create sockets with bindings. @param {any} nsp */
+  adoptNamespace(nsp) {
+    /** @type {WeakMap<object, Binding>} */
+    const bindings = new WeakMap();
+    nsp._createSocket = async (/** @type {any} */ client, /** @type {object} */ auth) => {
+      const binding = client.conn.bindingOf(nsp.name);
+      const socket = new this.#Socket(binding, nsp, client, auth);
+      bindings.set(socket, binding);
+      binding.bind(socket);
+      return socket;
+    };
+    const { emitReserved } = nsp;
+    nsp.emitReserved = (/** @type {string} */ name, /** @type {object} */ value) => {
+      if (!bindings.has(value)) return emitReserved.call(nsp, name, value);
+      return bindings.get(value).callConnectionListeners(nsp.rawListeners(name));
+    };
+  }
+
+  /** The properties that the program has given a socket. @param {any} socket @returns {[string, unknown][]} */
+  propertiesOf(socket) {
+    return Object.keys(socket).filter((key) => !this.#builtIn.has(key)).map((key) => [key, socket[key]]);
+  }
+
+  /** @param {unknown[]} data @returns {Payload} */
+  encode(data) {
+    const [text, ...binaries] = this.#io.encoder.encode({ type: PacketType.EVENT, nsp: "/", data });
+    const toBuffer = (/** @type {any} */ it) => (ArrayBuffer.isView(it) ? Buffer.from(it.buffer, it.byteOffset, it.byteLength) : Buffer.from(it));
+    return { json: text.slice(text.indexOf("[")), attachments: binaries.map(toBuffer) };
+  }
+
+  /** The arguments of an event or an ack; undefined if socket.io's parser refuses them. @param {Payload} payload @param {"EVENT" | "ACK"} kind */
+  decode({ json, attachments }, kind) {
+    this.#decoded = undefined;
+    try {
+      this.#decoder.add(attachments.length > 0 ? `${PacketType[`BINARY_${kind}`]}${attachments.length}-${json}` : PacketType[kind] + json);
+      for (const attachment of attachments) this.#decoder.add(attachment);
+    } catch {
+      this.#decoder.destroy();
+    }
+    return this.#decoded;
+  }
+
+  /** @param {any} socket @param {unknown[]} data @param {number} [id] */
+  deliverEvent(socket, data, id) {
+    socket.onevent({ type: PacketType.EVENT, nsp: socket.nsp.name, id, data });
+  }
+
+  /** @param {any} socket @param {unknown[]} data @param {number} id */
+  deliverAck(socket, data, id) {
+    process.nextTick(() => socket.onack({ id, data }));
+  }
+
+  /** @param {any} socket @param {number} id @returns {boolean} */
+  awaitsAck(socket, id) {
+    return socket.acks.has(id);
+  }
+
+  /** @param {any} socket @param {string} reason */
+  closeSocket(socket, reason) {
+    socket._onclose(reason);
+  }
+
+  /** @param {any} socket @param {object} packet */
+  notifyOutgoing(socket, packet) {
+    socket.notifyOutgoingListeners(packet);
+  }
+
+  /** @param {string} ns @param {unknown[]} args */
+  deliverServerEvent(ns, args) {
+    this.#io._nsps.get(ns)?._onServerSideEmit(args);
+  }
+
+  /** The sockets of this process that a broadcast selects. @param {any} adapter @param {object} options */
+  selectLocal(adapter, options) {
+    /** @type {import("socket.io").Socket[]} */
+    const sockets = [];
+    adapter.apply(options, (/** @type {any} */ socket) => sockets.push(socket));
+    return sockets;
+  }
+}
+
+exports.Internals = Internals;

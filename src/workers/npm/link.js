@@ -1,0 +1,126 @@
+// The link to one node. It outlives its connection while the node is upgraded in place.
+"use strict";
+
+const { FrameReader, encodeFrame } = require("./frame");
+const { isolate } = require("./listeners");
+
+/** @import { Message, Payload } from "./frame" */
+/** @typedef {{ nodes: { id: string, address: string, live: boolean }[], leader: boolean, workers: { id: number, emit_only: boolean, recovery: boolean }[] }} NodeStatus */
+/** @typedef {{ onMessage(link: Link, message: Message, payload: Payload): void, onClose(link: Link, why: string): void }} LinkListener */
+
+const UNSENT_BYTES_MAX = 256 << 20;
+/** Heartbeats without a message after which a node counts as dead. They are counted, because a blocked event loop hears nothing. */
+const SILENT_HEARTBEATS_MAX = 10;
+const PAUSED_HEARTBEATS_MAX = 30;
+
+class Link {
+  /** @type {import("node:net").Socket | undefined} */
+  socket;
+  /** @type {NodeStatus | undefined} */
+  status;
+  /** @type {Map<number, import("./client").Client>} */
+  clients = new Map();
+  isPaused = false;
+  isClosed = false;
+  /** @type {Buffer[]} */
+  #frames = [];
+  #bytes = 0;
+  #barrier = 0;
+  #silence = 0;
+  /** @type {Map<number, (result: any) => void>} */
+  #requests = new Map();
+  #listener;
+
+  /** @param {string} origin @param {LinkListener} listener */
+  constructor(origin, listener) {
+    this.origin = origin;
+    this.#listener = listener;
+  }
+
+  /** @param {import("node:net").Socket} socket @param {Message} hello */
+  connect(socket, hello) {
+    const reader = new FrameReader();
+    let why = "the node has closed it";
+    this.socket = socket.setNoDelay(true).setTimeout(0);
+    socket.on("error", (error) => (why = error.message));
+    socket.on("end", () => socket.destroy());
+    socket.on("close", () => {
+      this.socket = undefined;
+      if (!this.isPaused) this.close(why);
+    });
+    socket.on("data", (/** @type {Buffer} */ chunk) => {
+      this.#silence = 0;
+      try {
+        for (const [message, payload] of reader.read(chunk)) isolate(() => this.#receive(message, payload));
+      } catch {
+        this.close("the node has sent a malformed frame");
+      }
+    });
+    socket.write(encodeFrame({ ...hello, resume: this.isPaused }));
+  }
+
+  /** Queues a frame. The node handles it after it has played this worker's operation number `after`. @param {Buffer} frame */
+  send(frame, after = 0) {
+    if (after > this.#barrier) {
+      this.#barrier = after;
+      this.send(encodeFrame({ type: "barrier", sequence: after }));
+    }
+    if (this.isClosed) return;
+    if (this.#frames.push(frame) === 1) setImmediate(() => this.flush());
+    this.#bytes += frame.length;
+  }
+
+  /** Resolves to the response, or to undefined if the link is closed first. @param {number} id @returns {Promise<any>} */
+  response(id) {
+    return new Promise((resolve) => (this.isClosed ? resolve(undefined) : this.#requests.set(id, resolve)));
+  }
+
+  flush() {
+    if (this.isPaused || this.isClosed || this.#frames.length === 0) return;
+    this.socket.write(this.#frames.length === 1 ? this.#frames[0] : Buffer.concat(this.#frames, this.#bytes));
+    this.#frames = [];
+    this.#bytes = 0;
+  }
+
+  /** Confirms a pause. Later frames wait for the node's next process. @param {number} after */
+  pause(after) {
+    this.send(encodeFrame({ type: "paused" }), after);
+    this.flush();
+    this.isPaused = true;
+  }
+
+  heartbeat() {
+    if (++this.#silence > (this.isPaused ? PAUSED_HEARTBEATS_MAX : SILENT_HEARTBEATS_MAX)) this.close("the node sends no heartbeat");
+    if (this.#bytes + (this.socket?.writableLength ?? 0) > UNSENT_BYTES_MAX) this.close("the node reads too slowly");
+    this.send(encodeFrame({ type: "heartbeat" }));
+  }
+
+  /** @param {string} why */
+  close(why) {
+    if (this.isClosed) return;
+    this.isClosed = true;
+    this.isPaused = false;
+    this.#frames = [];
+    this.socket?.destroy();
+    for (const resolve of this.#requests.values()) resolve(undefined);
+    this.#listener.onClose(this, why);
+  }
+
+  /** @param {Message} message @param {Payload} payload */
+  #receive(message, payload) {
+    if (this.isClosed) return;
+    if (message.type === "response") {
+      this.#requests.get(message.id)?.(JSON.parse(payload.json));
+      this.#requests.delete(message.id);
+      return;
+    }
+    if (message.type === "welcome" && this.isPaused) {
+      if (!message.resumed) return this.close("the node was restarted");
+      this.isPaused = false;
+      this.flush();
+    }
+    this.#listener.onMessage(this, message, payload);
+  }
+}
+
+exports.Link = Link;

@@ -1,0 +1,7 @@
+import { IoAdapter } from "@nestjs/platform-socket.io";
+import type { Options } from "./index";
+
+/** Makes the gateways of a NestJS application a worker: `app.useWebSocketAdapter(new MoimIoAdapter(app, options))`. */
+export class MoimIoAdapter extends IoAdapter {
+  constructor(app: object, options?: Options);
+}

@@ -1,0 +1,167 @@
+// Keeps all output of the worker in one order. JavaScript does not await an emit, so `a.join(room); io.to(room).emit(…)` has to
+// work whichever nodes hold the sockets.
+//
+// A message for a node waits there for the worker's earlier operations in the log. A step that needs the nodes' responses blocks
+// all later ones.
+"use strict";
+
+const { encodeFrame } = require("./frame");
+const { isolate } = require("./listeners");
+const { Producer } = require("./producer");
+const { until, within } = require("./wait");
+
+/** @import { Message, Payload } from "./frame" */
+/** @import { Link } from "./link" */
+/** @typedef {Link | "all" | "any"} Target */
+/** @typedef {{ ns: string, rooms: string[], except: string[] }} Selection */
+
+const REQUEST_TIMEOUT_MS = 5000;
+/** Largest operation that the log takes, and the size that it adds to each name of a room. */
+const OPERATION_BYTES_MAX = 1_040_000;
+const ROOM_OVERHEAD_BYTES = 32;
+const UNCONFIRMED_BYTES_MAX = 256 << 20;
+
+/** @param {string[]} rooms */
+const roomBytes = (rooms) => rooms.reduce((sum, room) => sum + ROOM_OVERHEAD_BYTES + Buffer.byteLength(room), 0);
+
+class Outbox {
+  /** True if broadcasts go through the log, because this worker or another one has recovery. */
+  usesLog = false;
+  /** Sockets whose data may have changed. It is saved before the next output. @type {Set<{ saveData(): void }>} */
+  #dirty = new Set();
+  /** @type {(() => Promise<unknown> | void)[]} */
+  #steps = [];
+  #isBlocked = false;
+  #lastId = 0;
+  #cluster;
+
+  /** @param {import("./cluster").Cluster} cluster */
+  constructor(cluster) {
+    this.#cluster = cluster;
+    this.producer = new Producer(cluster);
+  }
+
+  nextId() {
+    return ++this.#lastId;
+  }
+
+  /** @param {{ saveData(): void }} binding */
+  markDirty(binding) {
+    if (this.#dirty.size === 0) setImmediate(() => this.#saveData());
+    this.#dirty.add(binding);
+  }
+
+  /** Runs a step after the earlier ones. If it returns a promise, later ones wait for that. @param {() => Promise<unknown> | void} step */
+  enqueue(step) {
+    this.#saveData();
+    if (this.#isBlocked) return void this.#steps.push(step);
+    const blocker = step();
+    if (blocker) void this.#block(blocker);
+  }
+
+  /** @param {Target} link @param {Message} message @param {Payload} [payload] */
+  send(link, message, payload) {
+    const frame = encodeFrame(message, payload);
+    this.enqueue(() => this.#write(link, frame));
+  }
+
+  /**
+   * Resolves to the responses. A node whose link is closed first gives none.
+   * @param {Target} link @param {Message} message @param {Payload} [payload]
+   * @returns {Promise<any[]>}
+   */
+  request(link, message, payload) {
+    return new Promise((resolve) => this.enqueue(() => resolve(Promise.all(this.#request(link, message, payload)).then((all) => all.filter((one) => one !== undefined)))));
+  }
+
+  /** Waits until the nodes have handled all earlier output. @param {number} timeoutMs */
+  sync(timeoutMs) {
+    return within(this.request("all", { type: "sync" }), timeoutMs);
+  }
+
+  /** @param {Message} operation @param {Payload} [payload] */
+  propose(operation, payload) {
+    this.enqueue(() => this.producer.propose(operation, payload));
+  }
+
+  /** @param {Selection} to @param {Payload} payload @param {boolean} volatile */
+  broadcast(to, payload, volatile) {
+    if (this.producer.unconfirmedBytes > UNCONFIRMED_BYTES_MAX) {
+      throw new Error("moim: 256 MiB of events wait for the cluster, so no more can be emitted. See moim status");
+    }
+    this.enqueue(() => {
+      if (volatile || !this.usesLog) return this.#write("all", encodeFrame({ type: "broadcast", to, volatile }, payload));
+      const names = roomBytes(to.rooms) + roomBytes(to.except);
+      const bytes = payload.attachments.reduce((sum, one) => sum + one.length, names + Buffer.byteLength(payload.json));
+      if (bytes <= OPERATION_BYTES_MAX) return this.producer.propose({ type: "broadcast", to }, payload);
+      // The log gets an empty placeholder, so that a client which misses the event does not count as recovered.
+      this.producer.propose({ type: "broadcast", to: names <= OPERATION_BYTES_MAX ? to : { ...to, rooms: [], except: [] } });
+      this.#write("all", encodeFrame({ type: "broadcast", to, offset: true }, payload));
+      return within(Promise.all(this.#request("all", { type: "sync" })), REQUEST_TIMEOUT_MS);
+    });
+  }
+
+  /** Changes the rooms of a socket that has a session. @param {Link} link @param {string} sid @param {string[]} rooms @param {boolean} join */
+  changeSessionRooms(link, sid, rooms, join) {
+    // A node that is being upgraded could not replay the events of a room that was left meanwhile.
+    if (!join) this.enqueue(() => (link.isPaused ? until(() => !link.isPaused, REQUEST_TIMEOUT_MS) : undefined));
+    this.enqueue(() => this.#proposeRooms(sid, rooms, join));
+  }
+
+  /** Changes the rooms of other workers' sockets. @param {Selection} to @param {string[]} rooms @param {boolean} join */
+  changeRooms(to, rooms, join) {
+    this.enqueue(() => {
+      const changes = this.#request("all", { type: "change_rooms", to, rooms, join }).map(async (response) => {
+        for (const sid of (await response) ?? []) this.#proposeRooms(sid, rooms, join);
+      });
+      return this.usesLog ? within(Promise.all(changes), REQUEST_TIMEOUT_MS) : undefined;
+    });
+  }
+
+  /** @param {string} sid @param {string[]} rooms @param {boolean} join */
+  #proposeRooms(sid, rooms, join) {
+    const batches = roomBytes(rooms) <= OPERATION_BYTES_MAX ? [rooms] : rooms.map((room) => [room]);
+    for (const rooms of batches) this.producer.propose({ type: "rooms", sid, rooms, join });
+  }
+
+  /** @param {Target} target */
+  #linksOf(target) {
+    if (target === "all") return this.#cluster.links;
+    return [target === "any" ? this.#cluster.bestConnected : target].filter(Boolean);
+  }
+
+  /** @param {Target} link @param {Buffer} frame */
+  #write(link, frame) {
+    for (const each of this.#linksOf(link)) each.send(frame, this.producer.sequence);
+  }
+
+  /** @param {Target} link @param {Message} message @param {Payload} [payload] */
+  #request(link, message, payload) {
+    const id = message.id ?? this.nextId();
+    this.#write(link, encodeFrame({ ...message, id }, payload));
+    return this.#linksOf(link).map((each) => each.response(id));
+  }
+
+  /** @param {Promise<unknown> | void} blocker */
+  async #block(blocker) {
+    this.#isBlocked = true;
+    await blocker;
+    while (this.#steps.length > 0) {
+      for (const step of this.#steps.splice(0)) {
+        isolate(() => (blocker = step()));
+        if (blocker) await blocker;
+      }
+    }
+    this.#isBlocked = false;
+  }
+
+  #saveData() {
+    if (this.#dirty.size === 0) return;
+    const dirty = this.#dirty;
+    this.#dirty = new Set();
+    for (const binding of dirty) binding.saveData();
+  }
+}
+
+exports.Outbox = Outbox;
+exports.REQUEST_TIMEOUT_MS = REQUEST_TIMEOUT_MS;

@@ -1,0 +1,110 @@
+// Runs code of the program again for a moved client, with its output muted, and waits for the work that it starts.
+//
+// The hooks slow down all promises of the process, so they are enabled only while a rerun is in progress.
+"use strict";
+
+const { AsyncLocalStorage, createHook } = require("node:async_hooks");
+const { promiseHooks } = require("node:v8");
+const { quote } = require("./jobs");
+const { isolate } = require("./listeners");
+const { until } = require("./wait");
+
+/** Timeout for middleware and for the promises that listeners return. */
+const STEP_TIMEOUT_MS = 10_000;
+/** Timeout for other promises. Some never settle, so the rerun continues after it. */
+const HIDDEN_WORK_TIMEOUT_MS = 2000;
+/** Timeouts that are due this soon after the start of a step belong to it. Later ones are not muted. */
+const TIMER_HORIZON_MS = 500;
+
+/** @type {AsyncLocalStorage<Rerun>} */
+const storage = new AsyncLocalStorage();
+/** @type {WeakMap<object, Set<object>>} */
+const promiseOwners = new WeakMap();
+/** @type {Set<Rerun>} */
+const active = new Set();
+const timerHook = createHook({ init: (_id, type, _trigger, timer) => type === "Timeout" && currentRerun()?.addTimer(timer) });
+/** @type {Function} */
+let stopPromiseHooks;
+
+/** The rerun that has started the code which runs now, if it is still in progress. */
+function currentRerun() {
+  const rerun = active.size > 0 ? storage.getStore() : undefined;
+  return active.has(rerun) ? rerun : undefined;
+}
+
+class Rerun {
+  #promises = new Set();
+  /** @type {any[]} */
+  #timers = [];
+  #horizon = 0;
+  #step = "";
+  /** @type {string | undefined} */
+  #failure;
+
+  /** @param {import("./client").Client} client */
+  constructor(client) {
+    this.client = client;
+    if (active.add(this).size > 1) return;
+    timerHook.enable();
+    stopPromiseHooks = promiseHooks.createHook({
+      init(promise) {
+        const rerun = currentRerun();
+        if (rerun) promiseOwners.set(promise, rerun.#promises.add(promise));
+      },
+      settled: (promise) => void promiseOwners.get(promise)?.delete(promise),
+    });
+  }
+
+  end() {
+    active.delete(this);
+    if (active.size > 0) return;
+    timerHook.disable();
+    stopPromiseHooks();
+    storage.disable();
+  }
+
+  /** @param {() => void} action */
+  runMuted(action) {
+    isolate(() => storage.run(this, action));
+  }
+
+  /** Runs a step until it has finished. Throws the reason if it fails. @param {string} name @param {() => void} action */
+  async step(name, action, isDone = () => true) {
+    const { client } = this;
+    const hasFailed = () => this.#failure || client.isClosed;
+    this.#step = name;
+    this.#horizon = performance.now() + TIMER_HORIZON_MS;
+    this.runMuted(action);
+    if (!(await until(() => hasFailed() || (isDone() && client.jobs.pending().length === 0), STEP_TIMEOUT_MS))) {
+      throw new Error(`${name} did not finish on the new worker within 10 s`);
+    }
+    const isQuiet = () => hasFailed() || (this.#promises.size === 0 && this.#timers.every((timer) => timer._destroyed || !timer.hasRef()));
+    if (!isQuiet() && !(await until(isQuiet, HIDDEN_WORK_TIMEOUT_MS))) {
+      client.worker.settings.warn(`${name} left a promise pending, which delayed a move by 2 s. What it emits later is not muted`);
+      this.#promises.clear();
+    }
+    if (hasFailed()) throw new Error(this.#failure);
+  }
+
+  /** @param {any} timer */
+  addTimer(timer) {
+    if (!timer._repeat && performance.now() + timer._idleTimeout <= this.#horizon) this.#timers.push(timer);
+  }
+
+  /** Drops an event. If it wants an ack, the state that depends on the ack cannot be rebuilt. @param {unknown} event @param {boolean} wantsAck */
+  mute(event, wantsAck) {
+    if (wantsAck && !this.client.worker.settings.move.skip.has(String(event))) {
+      this.#failure ??= `${this.#step} wants an ack for ${quote(event)}. Emit it only if !socket.replaying, or add it to move.skip`;
+    }
+    return true;
+  }
+
+  /** Turns the refusal of the moved client into a reconnect, so that it can renew its token. @param {object} client @param {string} action */
+  refuse(client, action) {
+    if (client === this.client) this.#failure ??= `${this.#step} ${action} on the new worker`;
+  }
+}
+
+exports.HIDDEN_WORK_TIMEOUT_MS = HIDDEN_WORK_TIMEOUT_MS;
+exports.Rerun = Rerun;
+exports.currentRerun = currentRerun;

@@ -1,0 +1,142 @@
+// Encodes the program's values for other workers: names of rooms, `socket.data`, and the properties of a socket.
+"use strict";
+
+const { createHash } = require("node:crypto");
+const { isDeepStrictEqual } = require("node:util");
+const v8 = require("node:v8");
+
+/** Longest name of a room that a node gets. A longer one is replaced by its hash. */
+const ROOM_CHARS_MAX = 16_384;
+const DEPTH_MAX = 100;
+const CLONE_PREFIX = "v8:";
+
+/** Socket.IO tells the room 7 from "7", so a name that is no valid text becomes JSON behind a NUL. @param {unknown} room */
+function encodeRoom(room) {
+  const name = typeof room === "string" && !/^\0|\p{Surrogate}/u.test(room) ? room : `\0${tryJson(room) ?? (typeof room === "bigint" ? room : "")}`;
+  return name.length > ROOM_CHARS_MAX ? createHash("sha256").update(name).digest("hex") : name;
+}
+
+/** @param {string} name @returns {string} */
+function decodeRoom(name) {
+  if (name === "\0") return undefined;
+  return name.startsWith("\0") ? JSON.parse(name.slice(1)) : name;
+}
+
+/** @param {unknown} value */
+function tryJson(value) {
+  try {
+    return JSON.stringify(value);
+  } catch {
+    return undefined;
+  }
+}
+
+/** @param {any} value */
+function isRecord(value) {
+  return typeof value === "object" && value !== null && [Object.prototype, null].includes(Object.getPrototypeOf(value));
+}
+
+/** True if a copy of the value is as good as the value: it holds no function and no instance of the program's classes. @param {any} value @returns {boolean} */
+function isPlain(value, depth = 0, seen = new Set()) {
+  if (typeof value !== "object") return typeof value !== "function" && typeof value !== "symbol";
+  if (value === null || seen.has(value) || value instanceof Date || value instanceof ArrayBuffer || ArrayBuffer.isView(value)) return true;
+  seen.add(value);
+  const items = isRecord(value) ? Object.values(value) : [Array, Map, Set].includes(value.constructor) && [...value];
+  return Boolean(items) && depth < DEPTH_MAX && items.every((item) => isPlain(item, depth + 1, seen));
+}
+
+/** @param {unknown} value */
+function serialize(value) {
+  return CLONE_PREFIX + v8.serialize(value).toString("base64");
+}
+
+/** Encodes `socket.data`. Instances of classes become JSON, as with the Redis adapter. Empty if that fails. @param {unknown} data */
+function encodeData(data) {
+  const isScalar = (/** @type {unknown} */ item) => typeof item === "string" || typeof item === "boolean" || Number.isFinite(item);
+  try {
+    return (isRecord(data) && Object.values(data).every(isScalar)) || !isPlain(data) ? (JSON.stringify(data) ?? "") : serialize(data);
+  } catch {
+    return tryJson(data) ?? "";
+  }
+}
+
+/** Reads the result of `serialize` or `encodeData`. @param {string} text */
+function deserialize(text) {
+  return text.startsWith(CLONE_PREFIX) ? v8.deserialize(Buffer.from(text.slice(CLONE_PREFIX.length), "base64")) : JSON.parse(text || "{}");
+}
+
+/**
+ * A record with its plain values, its records that are only partly plain, and the keys of all other values.
+ * @typedef {{ plain: Map<string, unknown>, nested: Map<string, Fields>, opaque: string[] }} Fields
+ * @param {[string, unknown][]} entries @returns {Fields}
+ */
+function captureFields(entries, seen = new Set()) {
+  /** @type {Fields} */
+  const fields = { plain: new Map(), nested: new Map(), opaque: [] };
+  for (const [key, value] of entries) {
+    if (isPlain(value)) fields.plain.set(key, value);
+    else if (isRecord(value) && !seen.has(value)) fields.nested.set(key, captureFields(Object.entries(value), seen.add(value)));
+    else fields.opaque.push(key);
+  }
+  return fields;
+}
+
+/** Writes captured fields to an object. Returns the paths of the opaque values that it lacks. @param {any} target @param {Fields} fields @returns {string[]} */
+function restoreFields(target, { plain, nested, opaque }) {
+  for (const [key, value] of plain) assign(target, key, value);
+  const missing = opaque.filter((key) => isPlain(target[key]));
+  for (const [key, fields] of nested) {
+    if (!Object.hasOwn(target, key) || !isRecord(target[key])) assign(target, key, {});
+    missing.push(...restoreFields(target[key], fields).map((path) => `${key}.${path}`));
+  }
+  return missing;
+}
+
+/** Sets a property. An object that is there is changed in place, because closures and maps may refer to it. @param {any} target @param {string} key @param {any} value */
+function assign(target, key, value, seen = new Set()) {
+  if (!Object.hasOwn(target, key)) return void Reflect.defineProperty(target, key, { value, writable: true, enumerable: true, configurable: true });
+  const current = target[key];
+  if (seen.has(current) || isDeepStrictEqual(current, value)) return;
+  const areBoth = (/** @type {(item: unknown) => boolean} */ is) => is(current) && is(value) && !Object.isFrozen(current);
+  if (areBoth(isRecord) || areBoth(Array.isArray)) {
+    seen.add(current);
+    if (Array.isArray(current)) current.length = value.length;
+    for (const name of Object.keys(value)) assign(current, name, value[name], seen);
+  } else if (areBoth((item) => item instanceof Set)) {
+    current.clear();
+    for (const item of value) current.add(item);
+  } else if (areBoth((item) => item instanceof Map)) {
+    current.clear();
+    for (const [name, item] of value) current.set(name, item);
+  } else {
+    Reflect.set(target, key, value);
+  }
+}
+
+/** The paths of all keys in a record and in its plain records. @param {[string, any][]} entries @param {string[]} [parents] @returns {string[]} */
+function keyPaths(entries, parents = []) {
+  return entries.flatMap(([key, value]) => {
+    const path = [...parents, key];
+    return [JSON.stringify(path), ...(isRecord(value) && path.length < 4 ? keyPaths(Object.entries(value), path) : [])];
+  });
+}
+
+/** @param {any} target @param {string} path One result of `keyPaths`. */
+function deletePath(target, path) {
+  /** @type {string[]} */
+  const keys = JSON.parse(path);
+  const last = keys.pop();
+  const parent = keys.reduce((object, key) => (Object.hasOwn(Object(object), key) ? object[key] : undefined), target);
+  Reflect.deleteProperty(Object(parent), last);
+}
+
+exports.captureFields = captureFields;
+exports.decodeRoom = decodeRoom;
+exports.deletePath = deletePath;
+exports.deserialize = deserialize;
+exports.encodeData = encodeData;
+exports.encodeRoom = encodeRoom;
+exports.keyPaths = keyPaths;
+exports.restoreFields = restoreFields;
+exports.serialize = serialize;
+exports.tryJson = tryJson;
