@@ -26,7 +26,7 @@ async function until(condition, timeoutMs = Infinity) {
  */
 function within(promise, timeoutMs) {
   return new Promise((resolve, reject) => {
-    const timer = setTimeout(resolve, timeoutMs);
+    const timer = setTimeout(() => resolve(undefined), timeoutMs);
     promise.then(resolve, reject).finally(() => clearTimeout(timer));
   });
 }

@@ -1,0 +1,31 @@
+// The chat of `workers.mjs`. It uses Redis if REDIS_URL is set, and moim otherwise.
+import { once } from "node:events";
+import { createServer } from "node:http";
+import { Server } from "socket.io";
+
+const { PORT, RECOVERY, REDIS_URL } = process.env;
+const server = createServer((_, response) => response.end());
+const io = new Server(server, RECOVERY ? { connectionStateRecovery: {} } : {});
+
+if (REDIS_URL) {
+  const { createClient } = await import("redis");
+  const { createAdapter } = await import(RECOVERY ? "@socket.io/redis-streams-adapter" : "@socket.io/redis-adapter");
+  const connect = () => createClient({ url: REDIS_URL }).connect();
+  const redis = await connect();
+  io.adapter(RECOVERY ? createAdapter(redis) : createAdapter(redis, await connect()));
+  // The ping waits until Redis has the sessions.
+  once(process, "SIGTERM").then(() => io.close()).then(() => redis.ping()).then(() => process.exit());
+} else {
+  const { moim } = await import("../../../src/workers/npm/index.js");
+  await moim(io, { move: { replay: ["join"] } });
+}
+
+io.on("connection", (socket) => {
+  socket.on("join", (user, rooms) => {
+    socket.data.user = user;
+    socket.join(rooms);
+    socket.emit("joined");
+  });
+  socket.on("say", (room, message) => io.to(room).emit("said", { ...message, user: socket.data.user }));
+});
+server.listen(PORT, "127.0.0.1");
