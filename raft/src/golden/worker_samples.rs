@@ -29,5 +29,5 @@ pub fn sample_worker_command() -> Command {
 #[test]
 fn worker_values_match_golden_files() {
     check_golden_variants("worker_operation", sample_operations());
-    check_golden_body("state_worker", WorkerRecord { worker: 9, sequence: 5, at: 812 });
+    check_golden_body("state_worker", vec![WorkerRecord { worker: 9, sequence: 5, at: 812 }]);
 }

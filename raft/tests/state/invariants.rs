@@ -16,6 +16,7 @@ mod replay;
 mod sessions;
 mod trimming;
 mod user_index;
+mod workers;
 
 use moim_raft::{
     command::{

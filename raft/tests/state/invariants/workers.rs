@@ -1,0 +1,105 @@
+//! The operations of a worker are applied once and in order.
+
+use moim_raft::command::{Broadcast, SocketChange, WorkerCommand, WorkerId, WorkerOperation, WorkerSession};
+
+use super::*;
+
+const WORKER: WorkerId = 9;
+
+fn open_on(node: u64, incarnation: u64) -> WorkerOperation {
+    WorkerOperation::Open(WorkerSession {
+        sid: test_sid("ada"),
+        ns: test_ns(),
+        pid: test_pid("ada"),
+        node,
+        incarnation,
+    })
+}
+
+impl StateTestDriver {
+    fn apply_operation(&mut self, sequence: u64, operation: WorkerOperation) -> AppliedCommand {
+        self.apply(Command::Worker(Box::new(WorkerCommand { worker: WORKER, sequence, confirmed: 0, operation })))
+    }
+
+    /// Broadcasts the sequence number. Returns true if that was applied.
+    fn worker_broadcast(&mut self, worker: WorkerId, sequence: u64, confirmed: u64) -> bool {
+        let broadcast =
+            Broadcast { rooms: Vec::new(), except: Vec::new(), json: sequence.to_string(), attachments: Vec::new() };
+        let operation = WorkerOperation::Broadcast { ns: test_ns(), broadcast, keep_ms: HOUR_MS };
+        let applied = self.apply(Command::Worker(Box::new(WorkerCommand { worker, sequence, confirmed, operation })));
+        match &applied.effects[..] {
+            [] => false,
+            [Effect::Broadcast { .. }, last] if *last == (Effect::WorkerSequence { worker, sequence }) => true,
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn duplicate_is_ignored() {
+    let mut s = StateTestDriver::at_newest_level(|_| {});
+    let applied = [0, 1, 1, 2, 1].map(|sequence| s.worker_broadcast(WORKER, sequence, 0));
+    assert_eq!(applied, [false, true, false, true, false]);
+    assert!(s.worker_broadcast(WORKER + 1, 1, 0), "each worker has its own sequence");
+}
+
+#[test]
+fn operation_after_a_gap_is_ignored_until_it_is_resent_in_order() {
+    let mut s = StateTestDriver::at_newest_level(|_| {});
+    let applied = [2, 1, 3, u64::MAX, 2, 3].map(|sequence| s.worker_broadcast(WORKER, sequence, 0));
+    assert_eq!(applied, [false, true, false, false, true, true]);
+}
+
+#[test]
+fn every_interleaving_of_two_proposing_nodes_stores_each_broadcast_once() {
+    for interleaving in (0..64_u64).filter(|bits| bits.count_ones() == 3) {
+        let mut s = StateTestDriver::at_newest_level(|_| {});
+        s.apply_operation(1, open_on(3, 1));
+        let mut sequences = [1, 1];
+        for node in (0..6).map(|step| (interleaving >> step) & 1) {
+            s.proposer = node + 1;
+            sequences[node as usize] += 1;
+            s.worker_broadcast(WORKER, sequences[node as usize], 1);
+        }
+        let session = s.state.session(&test_sid("ada")).unwrap();
+        let replay = s.state.replay(&session, Position(0), s.state.position(), LARGE_REPLAY_LIMIT).unwrap();
+        let stored: Vec<_> = replay.broadcasts.into_iter().map(|(_, broadcast)| broadcast.json).collect();
+        assert_eq!(stored, ["2", "3", "4"], "{interleaving:06b}");
+    }
+}
+
+#[test]
+fn worker_continues_after_its_record_has_expired() {
+    let mut s = StateTestDriver::at_newest_level(|_| {});
+    s.worker_broadcast(WORKER, 1, 0);
+    s.stamp += DAY_MS;
+    s.worker_broadcast(WORKER - 1, 1, 0);
+    assert_eq!(s.state.worker_sequence(WORKER), Some(1));
+    s.stamp += 1;
+    s.worker_broadcast(WORKER - 2, 1, 0);
+    assert_eq!([WORKER - 1, WORKER].map(|worker| s.state.worker_sequence(worker)), [Some(1), None]);
+    assert_eq!([1, 3, 2].map(|sequence| s.worker_broadcast(WORKER, sequence, 1)), [false, false, true]);
+}
+
+#[test]
+fn open_for_a_dead_incarnation_is_refused_and_takes_its_sequence_number() {
+    let mut s = StateTestDriver::at_newest_level(|_| {});
+    s.start_node(2);
+    let refused = s.apply_operation(1, open_on(2, 1));
+    assert_eq!(refused.reply, Reply::Refused(Refusal::Moved));
+    assert_eq!(refused.effects, [Effect::WorkerSequence { worker: WORKER, sequence: 1 }]);
+    assert_eq!(s.is_session_attached("ada"), None);
+    let change = WorkerOperation::ChangeSocket { sid: test_sid("ada"), change: SocketChange::Data("{}".into()) };
+    assert_eq!(s.apply_operation(2, change).reply, Reply::Refused(Refusal::UnknownSession));
+    assert!(s.worker_broadcast(WORKER, 3, 0));
+}
+
+#[test]
+fn session_belongs_to_the_node_of_its_client_and_not_to_the_proposer() {
+    let mut s = StateTestDriver::at_newest_level(|_| {});
+    s.apply_operation(1, open_on(2, 1));
+    s.start_node(1);
+    assert_eq!(s.is_session_attached("ada"), Some(true));
+    s.start_node(2);
+    assert_eq!(s.is_session_attached("ada"), Some(false));
+}
