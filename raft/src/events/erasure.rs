@@ -5,7 +5,7 @@ use crate::{
     state::State,
 };
 
-/// What happens to an event that holds deleted text.
+/// The action that removes deleted text from an event.
 pub(crate) enum Erasure {
     Replace(Box<ClusterEventKind>),
     Remove,

@@ -73,7 +73,7 @@ impl HookJob {
     }
 }
 
-/// What a worker remembers for its requests.
+/// The state of one socket's requests to the backend.
 pub(super) struct HookState {
     pub address: IpAddr,
     consecutive_timeouts: u8,
