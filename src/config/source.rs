@@ -279,12 +279,20 @@ fn line_column(text: &str, offset: usize) -> String {
 }
 
 /// Settings that limit who may connect, and what clients may do.
-const ACCESS_CONTROL_SETTINGS: [&str; 7] =
-    ["can", "jwt.issuer", "origins", "peer-tls.ca", "peer-tls.names", "rights.namespaces", "rights.rooms"];
+const ACCESS_CONTROL_SETTINGS: [&str; 8] = [
+    "backend.check",
+    "can",
+    "jwt.issuer",
+    "origins",
+    "peer-tls.ca",
+    "peer-tls.names",
+    "rights.namespaces",
+    "rights.rooms",
+];
 
 /// Variables that are not settings. The first names the configuration file, scripts and container files use the next
-/// three, and CLI commands that send requests to a node read the others.
-const NON_SETTING_ENV_VARS: [&str; 8] = [
+/// three, and CLI commands and workers read the others.
+const NON_SETTING_ENV_VARS: [&str; 9] = [
     "MOIM_CONFIG",
     "MOIM_BIN",
     "MOIM_VERSION",
@@ -293,6 +301,7 @@ const NON_SETTING_ENV_VARS: [&str; 8] = [
     "MOIM_TOKEN",
     "MOIM_ADMIN_TOKEN_FILE",
     "MOIM_ADMIN_CA",
+    "MOIM_WORKER_NAME",
 ];
 
 /// True if a variable is meant as a setting. Kubernetes gives each pod variables such as `MOIM_SERVICE_HOST` and

@@ -330,7 +330,7 @@ fn log_level_synonyms_are_accepted_and_typos_refused() {
 #[test]
 fn empty_variable_of_an_access_setting_is_refused() {
     let empty = |name: &str| Settings::default().environment([(name.to_owned(), String::new())]).err();
-    for guard in ["MOIM_JWT_ISSUER", "MOIM_ORIGINS", "MOIM_RIGHTS_ROOMS", "MOIM_PEER_TLS_CA"] {
+    for guard in ["MOIM_JWT_ISSUER", "MOIM_ORIGINS", "MOIM_RIGHTS_ROOMS", "MOIM_PEER_TLS_CA", "MOIM_BACKEND_CHECK"] {
         assert!(empty(guard).is_some_and(|why| why.to_string().starts_with(&format!("{guard} is empty"))), "{guard}");
     }
     assert_eq!(empty("MOIM_HISTORY_TTL"), None);

@@ -15,7 +15,7 @@ use crate::{
 use parking_lot::Mutex;
 
 /// Settings that are compared by their text. Addresses are not among them, because they may hold a secret.
-const COMPARED_ACCESS_SETTINGS: [&str; 15] = [
+const COMPARED_ACCESS_SETTINGS: [&str; 16] = [
     "auth",
     "can",
     "user-info",
@@ -31,6 +31,7 @@ const COMPARED_ACCESS_SETTINGS: [&str; 15] = [
     "rights.rooms",
     "rights.read",
     "origins",
+    "workers.namespaces",
 ];
 /// Setting whose keys are compared by a fingerprint: the files may have different names.
 const JWT_KEYS_SETTING: &str = "jwt.keys";
@@ -118,6 +119,15 @@ mod tests {
         assert_eq!(compare("lobby"), (difference.clone(), false));
         assert_eq!(compare("lobby"), (difference, true));
         assert_eq!(compare("*"), (Vec::new(), false));
+    }
+
+    #[test]
+    fn node_with_other_namespaces_of_workers_is_detected() {
+        let (own, mut other, access) = (FullConfig::default(), FullConfig::default(), AccessSettingsChecker::default());
+        let auth = Authenticator::open(&own).unwrap();
+        other.workers.namespaces = vec!["/app".to_owned()];
+        access.compare_with_peer(&own, &auth, "b".to_owned(), &comparable_access_settings(&other, &auth));
+        assert_eq!(access.differences.lock()["b"].0, [r#"workers.namespaces is "" here and "/app" there"#]);
     }
 
     #[test]
