@@ -63,7 +63,7 @@ pub async fn post_direct_message(
     params: QueryParams,
     JsonBody(body): JsonBody<PostDirectRequest>,
 ) -> Result<MutationResponse<PostDirectResponse>, AdminFailure> {
-    let ns = params.served_namespace(&node)?;
+    let ns = params.chat_namespace(&node)?;
     let parse = |UncheckedName(name): &UncheckedName| parse_canonical_user_in(&node, &ns, name);
     let sender = body.user.as_ref().map(parse).transpose()?;
     let between = body.between.iter().map(parse).collect::<Result<Vec<_>, _>>()?;

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use super::{
     import_types::{IMPORT_MESSAGES_MAX, ImportCounts, ImportMessage, ImportRequest, ImportRoom, check_imported_room},
     mutation_helpers::{BodyWithExample, JsonBody, MutationResponse, change_refused_error, propose_and_await_play},
-    request_response::{AdminFailure, require_served_namespace},
+    request_response::{AdminFailure, require_chat_namespace},
     user_actions::{parse_canonical_room, parse_canonical_user_in},
 };
 use crate::{
@@ -75,7 +75,7 @@ fn checked_room(node: &Node, import: &ImportRoom) -> Result<RoomImport, AdminFai
     let names = || {
         let ns = import.ns.as_deref().unwrap_or("/");
         let ns = Namespace::new(ns).ok_or_else(|| AdminFailure::bad_request(invalid_name_message("ns", ns)))?;
-        require_served_namespace(node, &ns)?;
+        require_chat_namespace(node, &ns)?;
         let room = parse_canonical_room(node, &ns, &import.room)?;
         check_imported_room(&room).map_err(AdminFailure::bad_request)?;
         Ok((room, ns))

@@ -176,7 +176,7 @@ pub async fn post_message(
     params: QueryParams,
     JsonBody(body): JsonBody<PostMessageRequest>,
 ) -> Result<MutationResponse<PostMessageResponse>, AdminFailure> {
-    let ns = params.served_namespace(&node)?;
+    let ns = params.chat_namespace(&node)?;
     let room = parse_canonical_room(&node, &ns, &name)?;
     let user = body.user.map_or(Ok(User::SERVER), |UncheckedName(name)| parse_canonical_user_in(&node, &ns, &name))?;
     let detail = format!("user: {}", user.name().unwrap_or("(server)"));

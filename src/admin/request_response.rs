@@ -130,6 +130,12 @@ impl QueryParams {
         require_served_namespace(node, &ns).map(|()| ns)
     }
 
+    /// Like [`Self::served_namespace`], but also fails for a namespace of workers.
+    pub fn chat_namespace(&self, node: &Node) -> Result<Namespace, AdminFailure> {
+        let ns = self.ns()?;
+        require_chat_namespace(node, &ns).map(|()| ns)
+    }
+
     pub fn page_limit(&self) -> Result<usize, AdminFailure> {
         match self.get("limit").map(str::parse) {
             None => Ok(PAGE_ROWS_DEFAULT),
@@ -194,13 +200,26 @@ impl FromRequestParts<Arc<Node>> for AdminReadRequest {
     }
 }
 
+/// Refuses a namespace in which a write or an event would reach nobody. Reads and deletions do not use this, because a
+/// namespace of workers may still have data of the chat.
+pub fn require_chat_namespace(node: &Node, ns: &Namespace) -> Result<(), AdminFailure> {
+    if node.workers.serves(ns.as_str()) {
+        return Err(AdminFailure::bad_request(format!(
+            "workers serve the namespace {:?}, and this route does not reach their clients. Emit from a worker; one with \
+             \"emitOnly: true\" takes no clients",
+            ns.as_str()
+        )));
+    }
+    require_served_namespace(node, ns)
+}
+
 /// Refuses a namespace that clients cannot connect to.
-pub fn require_served_namespace(node: &Node, ns: &Namespace) -> Result<(), AdminFailure> {
+fn require_served_namespace(node: &Node, ns: &Namespace) -> Result<(), AdminFailure> {
     // A namespace that is no longer served may still have data in the state.
     if node.chat.hub.serves(ns.as_str()) || node.store.read(|state| state.has_namespace(ns)) {
         return Ok(());
     }
-    let served = node.config.namespaces.join(", ");
+    let served = [node.config.chat_namespaces(), node.config.workers.namespaces.clone()].concat().join(", ");
     Err(AdminFailure::not_found(format!("there is no namespace {:?}; served are {served}", ns.as_str())))
 }
 

@@ -38,7 +38,7 @@ pub async fn set_room_data(
     params: QueryParams,
     JsonBody(body): JsonBody<RoomDataRequest>,
 ) -> Result<MutationResponse, AdminFailure> {
-    let ns = params.served_namespace(&node)?;
+    let ns = params.chat_namespace(&node)?;
     let (room, data) = (parse_canonical_room(&node, &ns, &name)?, json::minify_json(body.data.get()));
     if data.len() > ROOM_DATA_BYTES_MAX {
         let why = format!("data has {} bytes as JSON, and a room stores {ROOM_DATA_BYTES_MAX}", data.len());

@@ -255,7 +255,7 @@ fn parse_membership_request(
     params: &QueryParams,
     body: &RoomMembershipRequest,
 ) -> Result<(Namespace, User, Room), AdminFailure> {
-    let ns = params.served_namespace(node)?;
+    let ns = params.chat_namespace(node)?;
     let room = parse_canonical_room(node, &ns, &body.room.0)?;
     let user = parse_canonical_user_in(node, &ns, name)?;
     Ok((ns, user, room))

@@ -242,7 +242,11 @@ impl NodeLauncher {
         let (transports, hub) = (node.chat.transports.clone(), node.chat.hub.clone());
         // A planned stop does not wait for requests to moim's own pages.
         let routes = if app.is_some() { node.drain.routes.clone() } else { Default::default() };
-        let pages = app.map_or_else(web::client_port_routes, web::client_port_routes_with_app);
+        let pages = match app {
+            Some(app) => web::client_port_routes_with_app(app),
+            None if !node.config.has_chat() || node.workers.serves("/") => web::client_port_routes_for_workers(),
+            None => web::client_port_routes(),
+        };
         let (service, io) = service::build_client_port_service(&socketio, transports, node.proxy.clone(), pages, hub);
         let gate = node.admission_gate();
         let limits = client::ClientPortLimits {
