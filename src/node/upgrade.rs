@@ -34,7 +34,7 @@ mod successor;
 pub mod successor_record;
 mod successor_settings;
 
-pub use predecessor::PendingUpgradeExec;
+pub use predecessor::{PendingUpgradeExec, UPGRADE_START_TIMEOUT};
 pub use successor::InheritedState;
 pub(crate) use {
     predecessor::await_upgrade_and_pause, successor::resume_inherited_clients,

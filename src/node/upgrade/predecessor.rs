@@ -42,6 +42,9 @@ const CLIENT_PAUSE_STEP_TIMEOUT: Duration = Duration::from_millis(250);
 const APP_WORK_TIMEOUT: Duration = Duration::from_secs(7);
 /// Timeout for the batch that is at the webhook. Clients are served meanwhile.
 const WEBHOOK_REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+/// Timeout of an operator's request for an upgrade. It covers both waits above, and the last commits of the paused clients.
+pub const UPGRADE_START_TIMEOUT: Duration =
+    WEBHOOK_REQUEST_TIMEOUT.saturating_add(APP_WORK_TIMEOUT).saturating_add(UPGRADE_COMMIT_TIMEOUT);
 /// Timeout for the other nodes to report whether they can keep proxied WebSockets.
 const UPGRADE_PEER_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 const UPGRADE_PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(5);

@@ -8,6 +8,7 @@ use std::{fmt, time::Duration};
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, StatusCode};
+use moim::node::upgrade::UPGRADE_START_TIMEOUT;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -29,6 +30,8 @@ use crate::http_request::{
 const ADMIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of a change of the cluster's nodes, which may need a leadership transfer first.
 const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout of a request for an upgrade in place. It outlasts that of a node which proxies the request.
+const UPGRADE_REQUEST_TIMEOUT: Duration = UPGRADE_START_TIMEOUT.saturating_add(Duration::from_secs(1));
 /// Time for which an idempotent request is retried, and the delay between two attempts.
 const IDEMPOTENT_RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 const IDEMPOTENT_RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -55,7 +58,12 @@ impl fmt::Display for AdminClient {
 impl AdminClient {
     /// Returns a client for one node that requires no token.
     pub fn for_address(address: String) -> Self {
-        Self { addresses: vec![address], authorization: None }
+        Self::for_addresses(vec![address])
+    }
+
+    /// Returns a client for nodes that require no token.
+    pub fn for_addresses(addresses: Vec<String>) -> Self {
+        Self { addresses, authorization: None }
     }
 
     /// Returns a client for the same cluster that also tries a node's new address.
@@ -113,6 +121,13 @@ impl AdminClient {
         let sent = body.map(|body| body.to_string()).unwrap_or_default();
         let response = self.send_with_failover(method.clone(), path, sent.into(), MEMBERSHIP_CHANGE_TIMEOUT).await?;
         Self::read_change_response(&method, path, response)
+    }
+
+    /// Requests an upgrade in place. The response comes when the node has paused its clients.
+    pub async fn request_upgrade(&self, name: &str) -> Result<Value, CliError> {
+        let path = format!("/v1/nodes/{name}/upgrade");
+        let response = self.send_with_failover(Method::POST, &path, Bytes::new(), UPGRADE_REQUEST_TIMEOUT).await?;
+        Self::read_change_response(&Method::POST, &path, response)
     }
 
     /// Like [`AdminClient::send_change_request`], for a request that may be repeated. It is retried while no node responds

@@ -3,8 +3,6 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use http::Method;
-use serde_json::Value;
 use tokio::time::sleep;
 
 use super::{
@@ -93,22 +91,21 @@ pub async fn upgrade_node(admin: &AdminClient, node: &NodeStatus) -> Result<(Str
         return Err(CliError::failed(format!("{name} does not respond: see its log, and start it if it is down")));
     }
     let mut moved = None;
-    let no_response =
-        match admin.send_change_request::<Value>(Method::POST, &format!("/v1/nodes/{name}/upgrade"), None).await {
-            Ok(response) => {
-                moved = response["admin"].as_str().map(|address| admin.with_extra_address(address));
-                None
-            }
-            // The response may be lost with the process.
-            Err(CliError::Failed(why)) => Some(why),
-            // The node's name is known, so the 404 means that its version does not know the route.
-            Err(CliError::Usage(_)) => {
-                return Err(CliError::NeedsRestart(format!("{name}: its version cannot be upgraded in place")));
-            }
-            Err(CliError::NeedsRestart(why)) => return Err(CliError::NeedsRestart(format!("{name}: {why}"))),
-            Err(CliError::Unsafe(why)) => return Err(CliError::Unsafe(format!("{name}: {why}"))),
-            Err(failure) => return Err(failure),
-        };
+    let no_response = match admin.request_upgrade(name).await {
+        Ok(response) => {
+            moved = response["admin"].as_str().map(|address| admin.with_extra_address(address));
+            None
+        }
+        // The response may be lost with the process.
+        Err(CliError::Failed(why)) => Some(why),
+        // The node's name is known, so the 404 means that its version does not know the route.
+        Err(CliError::Usage(_)) => {
+            return Err(CliError::NeedsRestart(format!("{name}: its version cannot be upgraded in place")));
+        }
+        Err(CliError::NeedsRestart(why)) => return Err(CliError::NeedsRestart(format!("{name}: {why}"))),
+        Err(CliError::Unsafe(why)) => return Err(CliError::Unsafe(format!("{name}: {why}"))),
+        Err(failure) => return Err(failure),
+    };
     let (admin, requested_at, mut ready_since) = (moved.as_ref().unwrap_or(admin), Instant::now(), None);
     loop {
         // A missing response is normal for a moment, because the polled node may be the one that is replaced.
