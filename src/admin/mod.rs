@@ -48,6 +48,8 @@ mod streaming_body;
 mod user_actions;
 mod user_queries;
 mod worker_link;
+mod worker_metrics;
+mod worker_warnings;
 
 #[doc(hidden)]
 pub use self::{

@@ -21,7 +21,7 @@ use super::{
     openapi_parameters::openapi_parameters,
     routes::{ROUTES, Route},
 };
-use crate::auth::operators::Role;
+use crate::{auth::operators::Role, workers::WORKER_PROTOCOL};
 
 /// The manual, whose examples are tested against a node.
 const ADMIN_MANUAL: &str = include_str!("README.md");
@@ -80,7 +80,9 @@ const OPENAPI_COMMON_ERRORS: [OpenApiCommonError; 7] = [
         status: "503",
         codes: &["unavailable"],
         description: "There is no quorum, or a node does not respond. A retry may succeed.",
-        applies: |route| route.role == Some(Role::Operate) || route.query_keys().contains(&"consistency"),
+        applies: |route| {
+            matches!(route.role, Some(Role::Operate | Role::Worker)) || route.query_keys().contains(&"consistency")
+        },
     },
 ];
 
@@ -157,7 +159,14 @@ fn openapi_operation(
     {
         content[response.media_type]["example"] = example.response;
     }
-    let mut responses = json!({ "200": { "description": "It is done, or found.", "content": content } });
+    let mut responses = match route.role {
+        Some(Role::Worker) => {
+            let description =
+                format!("The request had `Upgrade: {WORKER_PROTOCOL}`, and the connection is now a link.");
+            json!({ "101": { "description": description } })
+        }
+        _ => json!({ "200": { "description": "It is done, or found.", "content": content } }),
+    };
     for error in OPENAPI_COMMON_ERRORS.iter().filter(|error| (error.applies)(route)) {
         responses[error.status] = json!({ "$ref": format!("#/components/responses/{}", error.status) });
     }

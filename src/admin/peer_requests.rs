@@ -13,23 +13,28 @@ use serde::{Deserialize, Serialize};
 use super::node_actions;
 use crate::{
     chat::external::emit::EmitRequest,
-    node::{Node, settings_check::limits_warning, upgrade::UpgradeClientImpact},
+    node::{
+        Node,
+        settings_check::limits_warning,
+        upgrade::{UPGRADE_START_TIMEOUT, UpgradeClientImpact},
+    },
     observe::metrics::PortCertificateExpiry,
     peer,
     peer::{JsonText, PEER_QUERY_TIMEOUT, PeerRequest, PeerResponse},
+    workers::status::WorkersStatus,
 };
 
 /// Timeout for starting or ending a drain. It covers the node's requests to other nodes and its write to the log.
 const NODE_ACTION_TIMEOUT: Duration = Duration::from_millis(2500);
-/// Timeout for an upgrade to begin. It covers checking the new program and pausing every client.
-const UPGRADE_START_TIMEOUT: Duration = Duration::from_secs(9);
+/// Timeout for a node to check its new program and settings.
+const SETTINGS_CHECK_TIMEOUT: Duration = Duration::from_secs(9);
 
 /// Timeout of a request with which an operator acts on a node.
 pub fn node_action_timeout(request: &PeerRequest) -> Duration {
-    if matches!(request, PeerRequest::Upgrade | PeerRequest::Check) {
-        UPGRADE_START_TIMEOUT
-    } else {
-        NODE_ACTION_TIMEOUT
+    match request {
+        PeerRequest::Upgrade => UPGRADE_START_TIMEOUT,
+        PeerRequest::Check => SETTINGS_CHECK_TIMEOUT,
+        _ => NODE_ACTION_TIMEOUT,
     }
 }
 
@@ -68,6 +73,9 @@ pub struct NodeStatusReport {
     /// Reason why its last compaction failed.
     #[serde(default)]
     pub compaction_failure: Option<String>,
+    /// `None` from a node without `workers.namespaces`.
+    #[serde(default)]
+    pub workers: Option<WorkersStatus>,
 }
 
 /// Numbers that show whether a node is in trouble.
@@ -121,6 +129,7 @@ impl NodeStatusReport {
             upgraded: node.upgrade.client_impact(),
             compacted: node.store.events().erased_position().0,
             compaction_failure: compaction_failure(node),
+            workers: node.workers.status(),
         }
     }
 }

@@ -18,6 +18,8 @@ use super::{
     peer_requests::{self, NodeStatusReport},
     request_response::{AdminFailure, AdminReadRequest, AdminReadResponse, QueryParams},
     status_types::{ClusterStatus, DivergedStatus, DrainHolder, NodeStatus, StallStatus},
+    worker_metrics::encode_worker_metrics,
+    worker_warnings::add_worker_warnings,
 };
 use crate::{
     auth::operators::Role,
@@ -50,6 +52,7 @@ pub async fn cluster_status(
             add_stall(node, &read.node.store);
             warn_of_crash_loops(node, &starts);
         }
+        add_worker_warnings(&mut cluster.nodes);
         ClusterStatus { deploy, ..cluster }
     })
 }
@@ -116,6 +119,7 @@ fn build_cluster_status(
             warnings: about.map(|about| about.warnings.clone()),
             upgraded: about.and_then(|about| about.upgraded.clone()),
             stall: None,
+            workers: about.and_then(|about| about.workers.clone()),
         }
     };
     let mut rows: Vec<NodeStatus> = members.into_iter().map(row).collect();
@@ -195,7 +199,7 @@ pub async fn list_reconnect_gaps(
 /// `GET /metrics`
 pub async fn serve_metrics(State(node): State<Arc<Node>>) -> Response {
     let measures = node.disk_usage.read(&node.store, &node.config.data).await.gauges;
-    let text = node.chat.metrics.encode_text(&GaugeValues {
+    let mut text = node.chat.metrics.encode_text(&GaugeValues {
         status: node.store.status(),
         stall: node.store.progress().stall,
         sockets: node.chat.seats.len() + node.workers.socket_count(),
@@ -206,6 +210,7 @@ pub async fn serve_metrics(State(node): State<Arc<Node>>) -> Response {
         starts: node.store.incarnation(),
         certificates: node.certificates.clone(),
     });
+    text.extend(node.workers.status().and_then(|workers| encode_worker_metrics(&workers).ok()));
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 pub use super::deploy_summary::DeploySummary;
 use super::peer_requests::NodeVitals;
-use crate::node::upgrade::UpgradeClientImpact;
+use crate::{node::upgrade::UpgradeClientImpact, workers::status::WorkersStatus};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -98,6 +98,9 @@ pub struct NodeStatus {
     pub upgraded: Option<UpgradeClientImpact>,
     /// Stage at which the node makes no progress. `why` or `warnings` has a sentence about it.
     pub stall: Option<StallStatus>,
+    /// Missing if the node has no `workers.namespaces`, or does not respond.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub workers: Option<WorkersStatus>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]

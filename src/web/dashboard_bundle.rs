@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use super::inlined_page::InlinedHtmlPage;
 
 /// Styles and scripts, in the order in which `dashboard/index.html` names them.
-const DASHBOARD_ASSETS: [(&str, &str); 13] = [
+const DASHBOARD_ASSETS: [(&str, &str); 14] = [
     ("base.css", include_str!("base.css")),
     ("dashboard.css", include_str!("dashboard/dashboard.css")),
     ("dom.js", include_str!("dom.js")),
@@ -15,6 +15,7 @@ const DASHBOARD_ASSETS: [(&str, &str); 13] = [
     ("happenings.js", include_str!("dashboard/happenings.js")),
     ("band.js", include_str!("dashboard/band.js")),
     ("nodes.js", include_str!("dashboard/nodes.js")),
+    ("workers.js", include_str!("dashboard/workers.js")),
     ("problems.js", include_str!("dashboard/problems.js")),
     ("deploy.js", include_str!("dashboard/deploy.js")),
     ("search.js", include_str!("dashboard/search.js")),

@@ -35,6 +35,19 @@ pub enum WorkerPhase {
     EmitOnly,
 }
 
+impl WorkerPhase {
+    pub const ALL: [Self; 4] = [Self::Starting, Self::Ready, Self::Stopping, Self::EmitOnly];
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Starting => "starting",
+            Self::Ready => "ready",
+            Self::Stopping => "stopping",
+            Self::EmitOnly => "emit_only",
+        }
+    }
+}
+
 /// Counters since the start of the node's process.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct WorkerTotals {

@@ -12,7 +12,7 @@ import { eventually } from "./harness/wait.mjs";
 const FRESH = "consistency=linearizable";
 const METHODS = ["get", "post", "delete"];
 /// Operations that cannot succeed here with their examples, and the status that they answer.
-const REFUSED = { post_nodes: 404, delete_nodes_name: 404 };
+const REFUSED = { get_workers_link: 400, post_nodes: 404, delete_nodes_name: 404 };
 
 /// Status and JSON of an answer. Only the head is read of a stream without an end.
 async function ask(node, method, path, body) {

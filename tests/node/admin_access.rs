@@ -46,8 +46,9 @@ async fn remote_admin_request_status(node: &SingleNodeFixture, method: &str, pat
 fn role_may_use_route(role: Role, method: &str, path: &str) -> bool {
     match role {
         Role::Metrics => (method, path) == ("GET", "/metrics"),
-        Role::Read => method == "GET" && path != "/v1/backup",
+        Role::Read => method == "GET" && !["/v1/backup", "/v1/workers/link"].contains(&path),
         Role::Operate => true,
+        Role::Worker => (method, path) == ("GET", "/v1/workers/link"),
     }
 }
 
@@ -88,7 +89,7 @@ async fn each_route_is_for_the_roles_that_may_use_it() {
             }
         }
     }
-    let [(_, (metrics, _)), (_, (read, _)), _] = &tokens;
+    let [(_, (metrics, _)), (_, (read, _)), ..] = &tokens;
     let (_, counted) = node
         .admin_request("GET", "/metrics", &format!("Host: a\r\nAuthorization: Bearer {metrics}\r\n"))
         .await

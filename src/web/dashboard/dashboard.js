@@ -36,6 +36,7 @@ function draw(cluster) {
   setText($("facts"), facts(cluster));
   setText($("total"), String(band.sum));
   drawNodes(cluster.nodes);
+  drawWorkers(cluster.nodes);
   drawDeploy(cluster);
   drawProblems(cluster);
 }

@@ -1,5 +1,7 @@
 //! `moim status`: shows the nodes of a cluster, as one of them sees them.
 
+mod worker_table;
+
 use std::{
     io::{IsTerminal, stdout},
     time::Duration,
@@ -153,6 +155,7 @@ fn render_status_table(cluster: &ClusterStatus) -> String {
         text += &format!("  {}\n", hashes.join("\n  "));
     }
     text + &format!("term {}, applied {}\n", cluster.term, cluster.applied)
+        + &worker_table::render_worker_table(cluster)
 }
 
 fn node_status_row(node: &NodeStatus) -> [String; 9] {

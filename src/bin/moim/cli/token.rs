@@ -92,8 +92,8 @@ struct CheckTokenCommand {
 
 #[derive(Args)]
 struct AdminTokenCommand {
-    /// Rights of the token: read /metrics alone, read everything, or change things too
-    #[arg(long, value_name = "metrics|read|operate")]
+    /// Rights of the token: read /metrics alone, read everything, change things too, or connect as a worker
+    #[arg(long, value_name = "metrics|read|operate|worker")]
     role: Role,
     /// Name of its user, for the log [default: the role]
     #[arg(long, value_name = "NAME", value_parser = parse_node_name)]

@@ -1,0 +1,96 @@
+//! Warnings about workers, from the reports of all nodes. None affects readiness: a node must keep its clients while it
+//! has no worker.
+
+use std::collections::BTreeMap;
+
+use moim_raft::command::WorkerId;
+
+use super::status_types::NodeStatus;
+use crate::workers::status::{WorkerPhase, WorkersStatus};
+
+pub fn add_worker_warnings(nodes: &mut [NodeStatus]) {
+    let connected = nodes.iter().flat_map(|node| &node.workers).flat_map(|workers| &workers.connected);
+    let active = connected.filter(|worker| matches!(worker.phase, WorkerPhase::Ready | WorkerPhase::EmitOnly));
+    let active: BTreeMap<_, _> = active.map(|worker| (worker.id, worker.name.clone())).collect();
+    for node in nodes {
+        let warnings = [node.workers.as_ref().and_then(no_worker_warning), missing_worker_warning(node, &active)];
+        for warning in warnings.into_iter().flatten() {
+            node.warnings.get_or_insert_default().push(warning);
+        }
+    }
+}
+
+fn no_worker_warning(workers: &WorkersStatus) -> Option<String> {
+    let has_worker = workers.connected.iter().any(|worker| worker.phase == WorkerPhase::Ready);
+    (workers.waiting_clients > 0 && !has_worker).then(|| {
+        "clients wait, because no worker is ready. Start your program, or check its log, MOIM_NODES and MOIM_TOKEN"
+            .to_owned()
+    })
+}
+
+fn missing_worker_warning(node: &NodeStatus, active: &BTreeMap<WorkerId, String>) -> Option<String> {
+    if node.ready != Some(true) || active.is_empty() {
+        return None;
+    }
+    let Some(workers) = &node.workers else {
+        return Some("it serves no workers, but other nodes do. Give all nodes the same workers.namespaces".to_owned());
+    };
+    let mut missing = active.iter().filter(|(id, _)| workers.connected.iter().all(|worker| worker.id != **id));
+    let (_, name) = missing.next()?;
+    // A worker chooses its own name, and `Debug` escapes quotes and invisible characters in it.
+    let subject = match missing.count() {
+        0 => format!("the worker {name:?} is"),
+        more => format!("the worker {name:?} and {more} more are"),
+    };
+    Some(format!(
+        "{subject} connected only to other nodes, so clients here may miss broadcasts. Check that workers reach this node's \
+         admin address (advertise-admin), and that admin-tokens-file has their token"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::workers::status::WorkerStatus;
+
+    fn node(phases: &[WorkerPhase], waiting_clients: usize) -> NodeStatus {
+        let worker = |(&phase, id)| WorkerStatus {
+            id,
+            name: format!("w{id}\x1b"),
+            phase,
+            clients: 0,
+            move_version: None,
+            recovery: false,
+        };
+        let connected = phases.iter().zip(1..).map(worker).collect();
+        let workers = Some(WorkersStatus { connected, waiting_clients, ..WorkersStatus::default() });
+        NodeStatus { ready: Some(true), workers, ..NodeStatus::default() }
+    }
+
+    fn warnings<const N: usize>(mut nodes: [NodeStatus; N]) -> [String; N] {
+        add_worker_warnings(&mut nodes);
+        nodes.map(|node| node.warnings.unwrap_or_default().concat())
+    }
+
+    #[test]
+    fn lack_of_workers_is_a_problem_only_while_clients_wait() {
+        let [idle, waiting] = warnings([node(&[], 0), node(&[WorkerPhase::Stopping], 1)]);
+        assert!(idle.is_empty() && waiting.starts_with("clients wait"), "{idle}{waiting}");
+        assert_eq!(warnings([node(&[WorkerPhase::Ready], 1)]), [""]);
+    }
+
+    #[test]
+    fn ready_node_must_have_the_active_workers_of_the_others() {
+        let [complete, unready, lacks_one, lacks_two, disabled] = warnings([
+            node(&[WorkerPhase::Ready, WorkerPhase::EmitOnly, WorkerPhase::Starting], 0),
+            NodeStatus { ready: Some(false), ..node(&[], 0) },
+            node(&[WorkerPhase::Starting], 0),
+            node(&[], 0),
+            NodeStatus { workers: None, ..node(&[], 0) },
+        ]);
+        assert_eq!([complete, unready], [""; 2]);
+        assert!(lacks_one.starts_with(r#"the worker "w2\u{1b}" is"#), "{lacks_one}");
+        assert!(lacks_two.contains("and 1 more are"), "{lacks_two}");
+        assert!(disabled.contains("workers.namespaces"), "{disabled}");
+    }
+}
