@@ -1,17 +1,53 @@
-//! Build script: adds the commit to the version of an optimised build, so that operators see which build each node runs.
+//! Build script: lists the files of the npm package, and finds the commit.
 //!
+//! The version of an optimised build has the commit, so that operators see which build each node runs.
 //! `MOIM_COMMIT` names it where git cannot, for example in a container. Other builds leave it out, because they would have to
 //! be compiled again after each commit.
 
-use std::{env, process::Command};
+use std::{collections::BTreeMap, env, fs, io, path::Path, process::Command};
 
-fn main() {
+const NPM_PACKAGE_FOLDER: &str = "src/workers/npm";
+const NPM_EXCLUDED_NAMES: [&str; 2] = ["jsconfig.json", "node_modules"];
+const LICENSE_FILES: [&str; 2] = ["LICENSE-APACHE", "LICENSE-MIT"];
+
+fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed=src/build.rs");
     println!("cargo::rerun-if-env-changed=MOIM_COMMIT");
     let named = env::var("MOIM_COMMIT").ok().filter(|commit| !commit.is_empty());
     let is_optimised = env::var("PROFILE").is_ok_and(|profile| profile == "release");
     let commit = named.or_else(|| is_optimised.then(current_commit).flatten());
     println!("cargo::rustc-env=BUILD_METADATA={}", commit.map(|commit| format!("+{commit}")).unwrap_or_default());
+    if env::var_os("CARGO_FEATURE_CLI").is_some() { write_npm_file_list() } else { Ok(()) }
+}
+
+/// Writes the expression that `src/bin/moim/npm_package.rs` includes.
+fn write_npm_file_list() -> io::Result<()> {
+    println!("cargo::rerun-if-changed={NPM_PACKAGE_FOLDER}");
+    let mut files = BTreeMap::from(LICENSE_FILES.map(|name| (name.to_owned(), name.to_owned())));
+    find_npm_files("", &mut files)?;
+    let row = |(path, source)| {
+        format!(r#"({path:?}, include_bytes!(concat!(env!("CARGO_MANIFEST_DIR"), "/", {source:?}))),"#)
+    };
+    let rows: String = files.iter().map(row).collect();
+    let folder = env::var_os("OUT_DIR").ok_or_else(|| io::Error::other("OUT_DIR is not set"))?;
+    fs::write(Path::new(&folder).join("npm_package_files.rs"), format!("&[{rows}]"))
+}
+
+/// Maps the path of each file in the package to its path in the repository. Hidden files, as of an editor, are left out.
+fn find_npm_files(prefix: &str, files: &mut BTreeMap<String, String>) -> io::Result<()> {
+    for entry in fs::read_dir(format!("{NPM_PACKAGE_FOLDER}/{prefix}"))? {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if name.starts_with('.') || NPM_EXCLUDED_NAMES.contains(&name.as_str()) {
+            continue;
+        }
+        if entry.file_type()?.is_dir() {
+            find_npm_files(&format!("{prefix}{name}/"), files)?;
+        } else {
+            files.insert(format!("{prefix}{name}"), format!("{NPM_PACKAGE_FOLDER}/{prefix}{name}"));
+        }
+    }
+    Ok(())
 }
 
 fn current_commit() -> Option<String> {

@@ -10,7 +10,7 @@
 
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /moim
-COPY Cargo.toml Cargo.lock ./
+COPY Cargo.toml Cargo.lock LICENSE-APACHE LICENSE-MIT ./
 COPY raft raft
 COPY src src
 # Cargo.toml names a workspace member and two examples in these folders. They are not compiled.

@@ -8,7 +8,7 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, PKCS_ECD
 use super::layers::for_each_source_file;
 
 /// Source files that read only files of moim itself or of the system, and so need no tolerant reader.
-const RAW_FILE_READ_ALLOWLIST: [&str; 12] = [
+const RAW_FILE_READ_ALLOWLIST: [&str; 13] = [
     "raft/src/user_file.rs",
     "raft/src/disk/",
     "raft/src/net/replication/snapshot_transfer.rs",
@@ -22,6 +22,8 @@ const RAW_FILE_READ_ALLOWLIST: [&str; 12] = [
     "src/bin/moim/dev/node.rs",
     "src/bin/moim/dev/keyboard.rs",
     "src/bin/moim/bench/server_usage.rs",
+    // It only hashes the bytes.
+    "src/bin/moim/dev/worker/source_watcher.rs",
 ];
 
 /// A form that a text may have in a file, and the function that gives it that form.
@@ -114,5 +116,5 @@ fn user_files_have_a_single_reader() {
             }
         });
     }
-    assert_eq!(wrong, [""; 0], "read these files with moim_raft::user_file, or add them to RAW_READERS");
+    assert_eq!(wrong, [""; 0], "read these files with moim_raft::user_file, or add them to RAW_FILE_READ_ALLOWLIST");
 }

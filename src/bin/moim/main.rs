@@ -5,6 +5,7 @@ mod bench;
 mod cli;
 mod dev;
 mod http_request;
+mod npm_package;
 
 /// See the reason in `Cargo.toml`.
 #[global_allocator]

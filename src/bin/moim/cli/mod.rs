@@ -27,8 +27,9 @@ mod token;
 mod upgrade;
 mod usage_tips;
 mod user;
+mod worker;
 
-pub use admin_client::AdminConnectionArgs;
+pub use admin_client::{AdminClient, AdminConnectionArgs};
 pub use output::{print_progress, print_stdout};
 pub use rolling_restart::{RestartMethods, restart_all_nodes};
 pub use upgrade::upgrade_at_address;
@@ -84,6 +85,8 @@ enum MoimCommand {
     Import(import::ImportCommand),
     /// Make and check the tokens of clients
     Token(token::TokenCommand),
+    /// Write the npm package for your own Socket.IO program
+    Worker(worker::WorkerCommand),
     /// Measure a running cluster with real connections
     Bench(crate::bench::BenchCommand),
     /// Check, show or write a configuration
@@ -193,6 +196,7 @@ async fn run_cli_subcommand(command: MoimCommand) -> Result<(), CliError> {
         MoimCommand::Import(import) => import.run().await,
         MoimCommand::Bench(bench) => bench.run().await,
         MoimCommand::Token(token) => token.run(),
+        MoimCommand::Worker(worker) => worker.run(),
         MoimCommand::Config(config) => config.run(),
         MoimCommand::Completions { shell } => {
             try_write_stdout(&completions::completion_script(shell, Cli::command()));
@@ -225,6 +229,6 @@ mod tests {
     #[test]
     fn the_first_help_screen_fits_a_terminal() {
         let help = Cli::command().term_width(80).render_help().to_string();
-        assert!(help.lines().count() <= 32, "{help}");
+        assert!(help.lines().count() <= 33, "{help}");
     }
 }

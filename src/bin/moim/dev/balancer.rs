@@ -2,6 +2,8 @@
 //!
 //! A request goes to the ready node with the fewest WebSockets; ties are broken round-robin. A node is ready if the
 //! last `GET /readyz` returned 200. A WebSocket stays on its node until one end closes it, as drains expect.
+//!
+//! With `--worker`, only `/socket.io/` goes to the nodes, and every other path to the program.
 
 use std::{
     net::SocketAddr,
@@ -16,7 +18,10 @@ use axum::{
     Router,
     body::Body,
     extract::{Request, State},
-    http::{HeaderValue, Method, StatusCode, header::VIA},
+    http::{
+        HeaderValue, Method, StatusCode,
+        header::{REFRESH, VIA},
+    },
     response::{IntoResponse, Response},
     serve::ListenerExt,
 };
@@ -25,6 +30,7 @@ use hyper_util::rt::TokioIo;
 use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpStream},
+    sync::watch,
     time::{interval, timeout},
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -38,6 +44,9 @@ const BACKEND_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Value of the `Via` header. It shows the chat page that `moim dev` is in front, which restarts nodes for it.
 const VIA_HEADER_VALUE: HeaderValue = HeaderValue::from_static("1.1 moim-dev");
 
+/// Address of the program of `--worker`, while it runs.
+type ProgramAddress = watch::Receiver<Option<SocketAddr>>;
+
 struct BalancerBackend {
     address: SocketAddr,
     is_ready: AtomicBool,
@@ -47,6 +56,7 @@ struct BalancerBackend {
 #[derive(Clone)]
 struct DevLoadBalancer {
     backends: Arc<[BalancerBackend]>,
+    program: Option<ProgramAddress>,
     round_robin: Arc<AtomicUsize>,
     /// Connections to the nodes, and WebSockets.
     tasks: TaskTracker,
@@ -57,10 +67,11 @@ struct DevLoadBalancer {
 pub async fn run_balancer(
     listener: TcpListener,
     backends: Vec<SocketAddr>,
+    program: Option<ProgramAddress>,
     local_routes: Router,
     shutdown: CancellationToken,
 ) {
-    let balancer = DevLoadBalancer::new(backends, shutdown.clone());
+    let balancer = DevLoadBalancer::new(backends, program, shutdown.clone());
     for index in 0..balancer.backends.len() {
         let (backends, shutdown) = (balancer.backends.clone(), shutdown.clone());
         balancer
@@ -87,8 +98,15 @@ async fn poll_backend_readiness(backend: &BalancerBackend) {
 }
 
 async fn forward_to_backend(State(balancer): State<DevLoadBalancer>, request: Request) -> Response {
+    if let Some(program) = balancer.program.as_ref().filter(|_| !request.uri().path().starts_with("/socket.io/")) {
+        let address = *program.borrow();
+        return balancer.forward_to_program(address, request).await.unwrap_or_else(|| {
+            let why = "The program does not respond. The terminal of \"moim dev\" says why.";
+            (StatusCode::SERVICE_UNAVAILABLE, [(REFRESH, "1")], why).into_response()
+        });
+    }
     let mut response = match balancer.connect_to_backend().await {
-        Some((index, node)) => balancer.proxy_request(index, node, request).await.unwrap_or_else(|error| {
+        Some((index, node)) => balancer.proxy_request(Some(index), node, request).await.unwrap_or_else(|error| {
             (StatusCode::BAD_GATEWAY, format!("the node did not respond: {error}")).into_response()
         }),
         None => (StatusCode::SERVICE_UNAVAILABLE, "no node is ready yet").into_response(),
@@ -98,11 +116,11 @@ async fn forward_to_backend(State(balancer): State<DevLoadBalancer>, request: Re
 }
 
 impl DevLoadBalancer {
-    fn new(backends: Vec<SocketAddr>, shutdown: CancellationToken) -> Self {
+    fn new(backends: Vec<SocketAddr>, program: Option<ProgramAddress>, shutdown: CancellationToken) -> Self {
         let backend =
             |address| BalancerBackend { address, is_ready: AtomicBool::new(false), websockets: AtomicUsize::new(0) };
         let backends = backends.into_iter().map(backend).collect();
-        Self { backends, round_robin: Arc::default(), tasks: TaskTracker::new(), shutdown }
+        Self { backends, program, round_robin: Arc::default(), tasks: TaskTracker::new(), shutdown }
     }
 
     /// Connects to the ready backend with the fewest WebSockets that accepts. Returns its index too.
@@ -124,7 +142,18 @@ impl DevLoadBalancer {
         None
     }
 
-    async fn proxy_request(&self, index: usize, node: TcpStream, mut request: Request) -> hyper::Result<Response> {
+    async fn forward_to_program(&self, address: Option<SocketAddr>, request: Request) -> Option<Response> {
+        let program = timeout(BACKEND_CONNECT_TIMEOUT, TcpStream::connect(address?)).await.ok()?.ok()?;
+        self.proxy_request(None, program, request).await.ok()
+    }
+
+    /// `index` is the backend for which a WebSocket is counted. The program has none.
+    async fn proxy_request(
+        &self,
+        index: Option<usize>,
+        node: TcpStream,
+        mut request: Request,
+    ) -> hyper::Result<Response> {
         _ = node.set_nodelay(true);
         let (mut sender, connection) = handshake::<_, Body>(TokioIo::new(node)).await?;
         self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(connection.with_upgrades()));
@@ -133,7 +162,9 @@ impl DevLoadBalancer {
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let node = upgrade::on(&mut response);
             let backends = self.backends.clone();
-            backends[index].websockets.fetch_add(1, Ordering::Relaxed);
+            if let Some(index) = index {
+                backends[index].websockets.fetch_add(1, Ordering::Relaxed);
+            }
             let tunnel = async move {
                 if let (Ok(client), Ok(node)) = tokio::join!(client, node) {
                     // An error ends the connection, and both ends notice that themselves.
@@ -143,7 +174,9 @@ impl DevLoadBalancer {
             let shutdown = self.shutdown.clone();
             self.tasks.spawn(async move {
                 shutdown.run_until_cancelled(tunnel).await;
-                backends[index].websockets.fetch_sub(1, Ordering::Relaxed);
+                if let Some(index) = index {
+                    backends[index].websockets.fetch_sub(1, Ordering::Relaxed);
+                }
             });
         }
         Ok(response.map(Body::new))
@@ -203,7 +236,7 @@ mod tests {
             }
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
             let address = listener.local_addr().expect("bound").to_string();
-            tasks.spawn(run_balancer(listener, backends, Router::new(), stop.clone()));
+            tasks.spawn(run_balancer(listener, backends, None, Router::new(), stop.clone()));
             Self { address, ready, tasks, stop }
         }
 
@@ -261,7 +294,7 @@ mod tests {
     #[tokio::test]
     async fn node_that_refuses_connections_is_skipped() {
         let gone = TcpListener::bind("127.0.0.1:0").await.expect("a free port").local_addr().expect("bound");
-        let balancer = DevLoadBalancer::new(vec![gone], CancellationToken::new());
+        let balancer = DevLoadBalancer::new(vec![gone], None, CancellationToken::new());
         balancer.backends[0].is_ready.store(true, Ordering::Relaxed);
         assert!(balancer.connect_to_backend().await.is_none());
         assert!(!balancer.backends[0].is_ready.load(Ordering::Relaxed), "and not retried before the next check");

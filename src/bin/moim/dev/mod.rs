@@ -7,10 +7,11 @@ mod balancer;
 mod keyboard;
 mod node;
 mod page_buttons;
+mod worker;
 
 use std::{
     io, iter,
-    path::Path,
+    path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
@@ -25,9 +26,12 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use self::node::{DevNode, DevNodeStopTriggers};
+use self::{
+    node::{DevNode, DevNodeStopTriggers},
+    worker::DevWorker,
+};
 use crate::{
-    cli::{CliError, print_stdout, upgrade_at_address},
+    cli::{AdminClient, CliError, print_stdout, upgrade_at_address},
     http_request::fetch_http_response,
 };
 
@@ -39,6 +43,7 @@ const DEV_CLUSTER_READY_TIMEOUT: Duration = Duration::from_secs(30);
 #[command(after_help = "\
 Examples:
   moim dev                          three nodes; open http://127.0.0.1:3000
+  moim dev --worker server.js       your Socket.IO program, deployed as you save
   moim dev --nodes 5 --port 4000    clients at 4001…, admin at 4101…, peers at 4201…")]
 pub struct DevClusterCommand {
     /// Number of nodes
@@ -47,6 +52,10 @@ pub struct DevClusterCommand {
     /// The balancer's port; node N has this + N, its admin listener 100 more, its peer listener 200 more
     #[arg(long, default_value_t = 3000, value_parser = clap::value_parser!(u16).range(1..=65_000))]
     port: u16,
+    /// Run this Socket.IO program instead of the chat, and deploy it when a source file changes: a script, or a folder with a
+    /// package.json. It must listen on $PORT. Missing packages are installed
+    #[arg(long, value_name = "PATH")]
+    worker: Option<PathBuf>,
 }
 
 impl DevClusterCommand {
@@ -67,6 +76,13 @@ impl DevClusterCommand {
         let program =
             std::env::current_exe().map_err(|error| CliError::failed(format!("this program is gone: {error}")))?;
         let nodes = self.plan_nodes(folder.path(), &program);
+        let mut worker = match &self.worker {
+            Some(path) => tokio::select! {
+                worker = DevWorker::prepare(path, dev_admin_client(&nodes)) => Some(worker?),
+                () = stop.recv() => return Ok(()),
+            },
+            None => None,
+        };
 
         let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
         let started = Instant::now();
@@ -76,14 +92,18 @@ impl DevClusterCommand {
         let backends = nodes.iter().map(|node| ([127, 0, 0, 1], node.client_port).into()).collect();
         let balancer = CancellationToken::new();
         let buttons = page_buttons::dev_node_control_routes(nodes.clone(), self.port);
-        let balancer_task = tokio::spawn(balancer::run_balancer(listener, backends, buttons, balancer.clone()));
+        let pages = worker.as_ref().map(DevWorker::address);
+        let balancer_task = tokio::spawn(balancer::run_balancer(listener, backends, pages, buttons, balancer.clone()));
 
         let outcome = tokio::select! {
-            outcome = run_dev_until_stopped(&nodes, started, self.port, folder.path()) => outcome,
+            outcome = run_dev_until_stopped(&nodes, worker.as_mut(), started, self.port, folder.path()) => outcome,
             () = stop.recv() => Ok(()),
         };
         print_stdout(&format!("Stopping {} nodes; once more Ctrl-C kills them.\n", nodes.len()));
         shutdown.cancel();
+        if let Some(worker) = worker {
+            tasks.spawn(worker.stop());
+        }
         tasks.close();
         tokio::select! {
             () = tasks.wait() => {}
@@ -104,6 +124,7 @@ impl DevClusterCommand {
             program: program.to_path_buf(),
             folder: folder.to_path_buf(),
             peer_ports: (1..=self.nodes).map(|n| self.port + 200 + n).collect(),
+            has_workers: self.worker.is_some(),
             stop: DevNodeStopTriggers::default(),
         };
         (1..=self.nodes).map(node).collect()
@@ -148,7 +169,13 @@ async fn bind_loopback_port(port: u16) -> Result<TcpListener, CliError> {
 }
 
 /// Prints instructions once all nodes are ready. Then waits until the user ends the cluster.
-async fn run_dev_until_stopped(nodes: &[DevNode], started: Instant, port: u16, folder: &Path) -> Result<(), CliError> {
+async fn run_dev_until_stopped(
+    nodes: &[DevNode],
+    worker: Option<&mut DevWorker>,
+    started: Instant,
+    port: u16,
+    folder: &Path,
+) -> Result<(), CliError> {
     let ready = async {
         for node in nodes {
             while !is_node_ready(node.client_port).await {
@@ -165,6 +192,11 @@ async fn run_dev_until_stopped(nodes: &[DevNode], started: Instant, port: u16, f
         )));
     }
     let enter = keyboard::watch_enter_key();
+    if let Some(worker) = worker {
+        print_stdout(&dev_worker_instructions(nodes, worker, port, folder, enter.is_some()));
+        worker.supervise(enter).await;
+        return Ok(());
+    }
     print_stdout(&dev_cluster_instructions(nodes, started.elapsed(), port, folder, enter.is_some()));
     if let Some(mut enter) = enter {
         while enter.recv().await.is_some() {
@@ -190,9 +222,30 @@ async fn is_node_ready(port: u16) -> bool {
     matches!(response, Ok((StatusCode::OK, _)))
 }
 
+fn dev_admin_client(nodes: &[DevNode]) -> AdminClient {
+    AdminClient::for_addresses(nodes.iter().map(|node| format!("127.0.0.1:{}", node.admin_port)).collect())
+}
+
+fn dev_worker_instructions(nodes: &[DevNode], worker: &DevWorker, port: u16, folder: &Path, has_enter: bool) -> String {
+    let (sources, folder) = (worker.folder().display(), folder.display());
+    let enter = if has_enter { " Enter does that too." } else { "" };
+    let dashboard = nodes.first().map_or(0, |node| node.admin_port);
+    format!(
+        "\
+The nodes are ready. Open http://127.0.0.1:{port} in two tabs.
+
+Then change a source file in {sources}.
+Saving it deploys the program.{enter}
+
+Dashboard: http://127.0.0.1:{dashboard}
+Logs of the nodes: {folder}/*.log. Ctrl-C stops everything.
+
+"
+    )
+}
+
 fn dev_cluster_instructions(nodes: &[DevNode], took: Duration, port: u16, folder: &Path, has_enter: bool) -> String {
-    let admin: Vec<String> = nodes.iter().map(|node| format!("127.0.0.1:{}", node.admin_port)).collect();
-    let admin = admin.join(",");
+    let admin = dev_admin_client(nodes);
     let binary = std::env::current_exe().map_or("moim".into(), |path| path.display().to_string());
     let folder = folder.display();
     // A cluster of fewer than three nodes cannot spare one for a restart.

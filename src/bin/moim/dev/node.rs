@@ -24,8 +24,8 @@ use tokio_util::sync::CancellationToken;
 use crate::cli::print_stdout;
 
 /// Settings for quick drains: the balancer checks five times a second, and nobody wants to wait after Ctrl-C.
-const QUICK_DRAIN_FLAGS: [&str; 5] =
-    ["--auth=open", "--drain-delay=200ms", "--drain-window=2s", "--drain-deadline=6s", "--parent-stdin"];
+const QUICK_DRAIN_FLAGS: [&str; 4] =
+    ["--drain-delay=200ms", "--drain-window=2s", "--drain-deadline=6s", "--parent-stdin"];
 /// Timeout for a node to stop: its drain deadline and a little more.
 const DEV_NODE_STOP_TIMEOUT: Duration = Duration::from_secs(8);
 /// Delay after a crash, so that a node that always crashes does not become a busy loop. A clean exit has none.
@@ -46,6 +46,8 @@ pub struct DevNode {
     pub folder: PathBuf,
     /// Peer ports of all nodes.
     pub peer_ports: Vec<u16>,
+    /// True if workers serve all namespaces, instead of the chat.
+    pub has_workers: bool,
     pub stop: DevNodeStopTriggers,
 }
 
@@ -123,6 +125,7 @@ impl DevNode {
                 &local(self.peer_port),
             ])
             .args(["--join", &join.join(","), "--expect", &self.peer_ports.len().to_string()])
+            .arg(if self.has_workers { "--workers-namespaces=*" } else { "--auth=open" })
             .args(QUICK_DRAIN_FLAGS)
             .env_remove("MOIM_CONFIG")
             .env("MOIM_CAN", env::var_os("MOIM_CAN").unwrap_or_else(|| abilities::show(&Ability::ALL).into()))
@@ -146,7 +149,7 @@ async fn wait_for_exit_or_kill(mut child: Child) {
     }
 }
 
-fn describe_exit_status(ended: &io::Result<ExitStatus>) -> String {
+pub fn describe_exit_status(ended: &io::Result<ExitStatus>) -> String {
     match ended {
         Ok(status) => format!("ended ({status})"),
         Err(error) => format!("could not be started ({error})"),

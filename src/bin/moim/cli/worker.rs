@@ -1,0 +1,51 @@
+//! `moim worker`: writes the npm package with which a Socket.IO program becomes a worker.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use clap::{Args, Subcommand};
+
+use super::{CliError, output::shell_quote, print_stdout};
+use crate::npm_package::{NPM_TARBALL_NAME, build_npm_tarball};
+
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  moim worker package vendor    then: npm install ./vendor/moim-*.tgz
+  moim dev --worker .           try your program behind three nodes")]
+pub struct WorkerCommand {
+    #[command(subcommand)]
+    action: WorkerAction,
+}
+
+#[derive(Subcommand)]
+enum WorkerAction {
+    /// Write the npm package "moim" as a tarball
+    Package {
+        /// Folder for the tarball; it is created if it is missing
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+    },
+}
+
+impl WorkerCommand {
+    pub fn run(self) -> Result<(), CliError> {
+        let WorkerAction::Package { folder } = self.action;
+        if folder.is_file() {
+            return Err(CliError::Usage(format!(
+                "{} is a file; name a folder for {NPM_TARBALL_NAME}",
+                folder.display()
+            )));
+        }
+        // Without "./", npm may take a relative path for a repository on GitHub.
+        let file: PathBuf = Path::new(".").join(&folder).join(NPM_TARBALL_NAME).components().collect();
+        let shown = file.display().to_string();
+        fs::create_dir_all(&folder)
+            .and_then(|()| fs::write(&file, build_npm_tarball()?))
+            .map_err(|error| CliError::failed(format!("cannot write {shown}: {error}; choose another folder")))?;
+        print_stdout(&format!("Wrote {shown}. Add it to your program:\n  npm install {}\n", shell_quote(&shown)));
+        Ok(())
+    }
+}

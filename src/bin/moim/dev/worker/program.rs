@@ -1,0 +1,84 @@
+//! Finds the user's program, and the command that starts it.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
+
+use moim_raft::user_file;
+use serde::Deserialize;
+use tokio::process::Command;
+
+/// Runs before a start script. With the trap, the shell waits for the program after SIGTERM.
+const START_SCRIPT_PRELUDE: &str = r#"trap : TERM; PATH="$PWD/node_modules/.bin:$PATH""#;
+
+pub struct WorkerProgram {
+    /// The folder with its `package.json`, or that of a script without one.
+    pub folder: PathBuf,
+    /// Names of the packages that `package.json` requires.
+    pub dependencies: Vec<String>,
+    entry: EntryPoint,
+}
+
+enum EntryPoint {
+    File(PathBuf),
+    StartScript(String),
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct PackageJson {
+    main: Option<String>,
+    scripts: PackageScripts,
+    dependencies: BTreeMap<String, String>,
+}
+
+#[derive(Default, Deserialize)]
+struct PackageScripts {
+    start: Option<String>,
+}
+
+impl WorkerProgram {
+    /// `path` is a script, or a folder with a `package.json`.
+    pub fn find(path: &Path) -> Result<Self, String> {
+        let explain = |why: &str| format!("{}: {why}; name a script, or a folder with a package.json", path.display());
+        let path = path.canonicalize().map_err(|error| explain(&error.to_string()))?;
+        let package_folder = path.ancestors().find(|folder| folder.join("package.json").is_file());
+        if path.is_dir() && package_folder != Some(&path) {
+            return Err(explain("it has no package.json"));
+        }
+        let package = package_folder.map(read_package_json).transpose()?.unwrap_or_default();
+        let folder = package_folder.or(path.parent()).unwrap_or(&path).to_owned();
+        let entry = match package.scripts.start {
+            _ if !path.is_dir() => EntryPoint::File(path),
+            Some(script) => EntryPoint::StartScript(script),
+            None => {
+                let names = package.main.as_deref().into_iter().chain(["server.js", "index.js"]);
+                let file = names.map(|name| folder.join(name)).find(|file| file.exists());
+                let why =
+                    || format!("{} has no \"start\" script and no \"main\" file; name the script", folder.display());
+                EntryPoint::File(file.ok_or_else(why)?)
+            }
+        };
+        Ok(Self { folder, dependencies: package.dependencies.into_keys().collect(), entry })
+    }
+
+    pub fn command(&self) -> Command {
+        let (program, arguments) = match &self.entry {
+            EntryPoint::File(file) => ("node", vec![file.as_os_str().to_owned()]),
+            EntryPoint::StartScript(script) => {
+                ("/bin/sh", vec!["-c".into(), format!("{START_SCRIPT_PRELUDE}; {script}").into()])
+            }
+        };
+        let mut command = Command::new(program);
+        command.args(arguments).current_dir(&self.folder);
+        command
+    }
+}
+
+fn read_package_json(folder: &Path) -> Result<PackageJson, String> {
+    let file = folder.join("package.json");
+    let text = user_file::read(&file).and_then(|content| user_file::text(&content));
+    let text = text.map_err(|why| format!("{}: {why}", file.display()))?;
+    serde_json::from_str(&text).map_err(|error| format!("{} is invalid: {error}", file.display()))
+}

@@ -1,0 +1,109 @@
+//! Watches the source files of a folder. It polls, which also works in containers and on network file systems.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    hash::{DefaultHasher, Hash, Hasher},
+    mem,
+    path::{Path, PathBuf},
+    time::{Duration, SystemTime},
+};
+
+use tokio::{task::block_in_place, time::sleep};
+
+const SOURCE_POLL_INTERVAL: Duration = Duration::from_millis(150);
+/// JSON is left out, because programs write their data to it.
+const SOURCE_EXTENSIONS: [&str; 10] = ["js", "mjs", "cjs", "jsx", "ts", "mts", "cts", "tsx", "html", "css"];
+
+type ModificationTimes = BTreeMap<PathBuf, SystemTime>;
+
+pub struct SourceWatcher {
+    folder: PathBuf,
+    times: ModificationTimes,
+    /// Contents are compared too, or a program that compiles itself at its start would be deployed without end.
+    digest: u64,
+    is_dirty: bool,
+}
+
+impl SourceWatcher {
+    pub fn new(folder: &Path) -> Self {
+        let times = scan_sources(folder);
+        Self { folder: folder.to_owned(), digest: digest_contents(&times), times, is_dirty: false }
+    }
+
+    /// Waits for a change. It is debounced, because an editor may save in several steps. Cancel safe.
+    pub async fn changed(&mut self) {
+        while !block_in_place(|| self.poll()) {
+            sleep(SOURCE_POLL_INTERVAL).await;
+        }
+    }
+
+    fn poll(&mut self) -> bool {
+        let times = scan_sources(&self.folder);
+        let was_dirty = mem::replace(&mut self.is_dirty, times != self.times);
+        self.times = times;
+        if self.is_dirty || !was_dirty {
+            return false;
+        }
+        let digest = digest_contents(&self.times);
+        mem::replace(&mut self.digest, digest) != digest
+    }
+}
+
+/// Skips `node_modules`, hidden names, links to folders, and whatever cannot be read.
+fn scan_sources(folder: &Path) -> ModificationTimes {
+    let (mut times, mut folders) = (ModificationTimes::new(), vec![folder.to_owned()]);
+    while let Some(folder) = folders.pop() {
+        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+            let (name, path) = (entry.file_name(), entry.path());
+            if name == "node_modules" || name.as_encoded_bytes().starts_with(b".") {
+                continue;
+            }
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                folders.push(path);
+            } else if path.extension().is_some_and(|found| SOURCE_EXTENSIONS.iter().any(|known| found == *known))
+                && let Ok(time) = path.metadata().and_then(|metadata| metadata.modified())
+            {
+                times.insert(path, time);
+            }
+        }
+    }
+    times
+}
+
+fn digest_contents(files: &ModificationTimes) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    files.keys().for_each(|path| (path, fs::read(path).ok()).hash(&mut hasher));
+    hasher.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_new_content_of_a_source_file_is_a_change() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (mut watcher, mut time) = (SourceWatcher::new(folder.path()), SystemTime::UNIX_EPOCH);
+        for (name, content, is_change) in [
+            ("src/a.js", "1", true),
+            ("src/a.js", "1", false),
+            ("src/a.js", "2", true),
+            ("data.json", "1", false),
+            ("node_modules/a.js", "1", false),
+            (".cache/a.js", "1", false),
+        ] {
+            let file = folder.path().join(name);
+            fs::create_dir_all(file.parent().expect("a folder"))
+                .and_then(|()| fs::write(&file, content))
+                .expect("written");
+            time += Duration::from_secs(1);
+            fs::File::open(file).and_then(|file| file.set_modified(time)).expect("dated");
+            assert_eq!(
+                [watcher.poll(), watcher.poll(), watcher.poll()],
+                [false, is_change, false],
+                "{name}: {content}"
+            );
+        }
+    }
+}
