@@ -235,6 +235,7 @@ pub struct ListedWorker {
     pub id: WorkerId,
     pub emit_only: bool,
     pub recovery: bool,
+    pub move_version: Option<String>,
 }
 
 #[derive(Serialize)]

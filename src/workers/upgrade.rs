@@ -17,7 +17,7 @@ use super::{Workers, connect::Admission, link::Link, message::SocketId, output::
 use crate::{chat::wire::connect_error::ConnectRefusal, client::Transport, socketio::SocketRef};
 
 /// Timeout for a worker to confirm the pause. Its clients reconnect otherwise.
-const LINK_PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
+const LINK_PAUSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A client's socket in one namespace, as stored in the upgrade record.
 #[derive(Serialize, Deserialize)]

@@ -15,7 +15,11 @@ function createAdapter(worker) {
   /** Returns false if a rerun changes the rooms of another client. @param {string} sid @param {Iterable<string>} rooms @param {boolean} join */
   function changeRooms(sid, rooms, join) {
     const [binding, rerun] = [bindings.get(sid), currentRerun()];
-    if (rerun) return !binding || binding.client === rerun.client;
+    if (rerun) {
+      if (binding && binding.client !== rerun.client) return false;
+      if (binding && join) binding.guard.joins += [...rooms].filter((room) => room !== sid).length;
+      return true;
+    }
     binding?.changeRooms(rooms, join);
     return true;
   }

@@ -1,6 +1,7 @@
 // Binds one of the program's sockets to its counterpart on a node.
 "use strict";
 
+const { Dispatch } = require("./dispatch");
 const { Guard } = require("./guard");
 const { after, quote } = require("./jobs");
 const { callListeners } = require("./listeners");
@@ -34,8 +35,8 @@ class Binding {
   #data = {};
   /** The encoding of `socket.data` that the cluster has. */
   savedData = "{}";
-  /** Callbacks for acks that the program owes. @type {Map<number, () => void>} */
-  #owedAcks = new Map();
+  /** The outcome of the event that is being delivered. @type {import("./recording").Outcome | undefined} */
+  #outcome;
   #isApplyingRemote = false;
   #connectJob;
 
@@ -157,16 +158,13 @@ class Binding {
   ack(data, id) {
     this.worker.outbox.markDirty(this);
     if (Number.isSafeInteger(id) && id >= 0) this.#send({ type: "ack", id }, this.worker.internals.encode(data));
-    this.#owedAcks.get(id)?.();
-    this.#owedAcks.delete(id);
   }
 
   /** @param {Payload} payload @param {number | undefined} id */
   receiveEvent(payload, id) {
     const data = this.worker.internals.decode(payload, "EVENT");
     if (!data) return void this.client.connection.emit("error", new Error("invalid payload"));
-    this.guard?.record(String(data[0]), payload, id !== undefined);
-    this.worker.internals.deliverEvent(this.socket, data, id);
+    this.deliverEvent(data, id, this.guard?.record(String(data[0]), payload, id !== undefined));
   }
 
   /** @param {Payload} payload @param {number} id */
@@ -176,43 +174,20 @@ class Binding {
     else this.client.connection.emit("error", new Error("invalid payload"));
   }
 
-  /** Tracks an event from its middleware until its listeners have finished and its ack is sent. @param {string} name @param {number | undefined} id */
-  beginEvent(name, id) {
-    const { worker, guard } = this;
-    const { jobs } = this.client;
-    // A middleware may drop an event, and a listener may ack only errors. So these jobs expire.
-    const isProbablyOver = after(worker.settings.stopTimeout / 2);
-    const inMiddleware = jobs.begin(name, "was still in its middleware", isProbablyOver);
-    let isAcked = id === undefined;
-    let seesAck = false;
-    let isAsync = false;
-    if (!isAcked) this.#owedAcks.set(id, () => (isAcked = true));
-    return {
-      call: (/** @type {Function[]} */ listeners, /** @type {unknown[]} */ args) => {
-        if (listeners.length === 0) return;
-        seesAck ||= listeners.some(({ length }) => length === 0 || length >= args.length);
-        isAsync = this.#call(name, listeners, this.socket, args) || isAsync;
-      },
-      finish: () => {
-        jobs.delete(inMiddleware);
-        if (isAcked || !seesAck || (isAsync && id < 0)) return void this.#owedAcks.delete(id);
-        const endWatch = guard?.watch(name);
-        const isOld = after(worker.settings.stopTimeout);
-        const expires = isAsync || !guard || guard.isDeclared(name) ? isProbablyOver : () => isOld() && !worker.isStopping;
-        const finish = () => {
-          this.#owedAcks.delete(id);
-          if (jobs.delete(job)) endWatch?.();
-          return true;
-        };
-        const job = jobs.begin(name, "was not acked. If it never is, add it to move.skip", () => expires() && finish());
-        this.#owedAcks.set(id, finish);
-      },
-    };
+  /** @param {unknown[]} data @param {number | undefined} id @param {import("./recording").Outcome} [outcome] Is filled in. */
+  deliverEvent(data, id, outcome) {
+    this.#outcome = outcome;
+    this.worker.internals.deliverEvent(this.socket, data, id);
+  }
+
+  /** @param {string} name */
+  beginEvent(name) {
+    return new Dispatch(this, name, this.#outcome ?? {});
   }
 
   /** @param {Function[]} listeners */
   callConnectionListeners(listeners) {
-    if (this.phase !== "ended") this.#call("connection", listeners, this.socket.nsp, [this.socket], true);
+    if (this.phase !== "ended") this.call("connection", listeners, this.socket.nsp, [this.socket], true);
   }
 
   /** Makes a stop wait for promises. A rejection stays unhandled. @param {string} name @param {Promise<unknown>[]} promises */
@@ -266,7 +241,7 @@ class Binding {
   }
 
   /** Returns true if a listener has returned a promise. @param {string} name @param {Function[]} listeners @param {object} target @param {unknown[]} args */
-  #call(name, listeners, target, args, isConnection = false) {
+  call(name, listeners, target, args, isConnection = false) {
     const endWatch = this.guard?.watch(isConnection ? undefined : name, true);
     try {
       const promises = callListeners(listeners, target, args);

@@ -6,6 +6,8 @@ const { until } = require("./wait");
 
 /** Time without progress after which the restored clients no longer wait for the others. */
 const STRAGGLER_TIMEOUT_MS = 300;
+/** Time for which a step waits until the other clients have reached theirs. */
+const STEP_TIMEOUT_MS = 50;
 const SYNC_TIMEOUT_MS = 1000;
 /** Bounds the wait while further batches keep arriving. */
 const ROUNDS_MAX = 3;
@@ -15,6 +17,10 @@ class Gate {
   opened;
   #begun = 0;
   #ended = 0;
+  /** @type {{ at: number, start: () => void }[]} */
+  #steps = [];
+  /** @type {Promise<unknown> | undefined} */
+  #arrived;
   #outbox;
 
   /** @param {import("./outbox").Outbox} outbox */
@@ -33,10 +39,25 @@ class Gate {
     await Promise.all([this.close(), restored.finally(() => this.#ended++)]);
   }
 
+  /**
+   * Resolves when a client may take its next step. The steps of a batch start in their original order, so that the first user
+   * of a room is the first again.
+   * @param {number} at @returns {Promise<void>}
+   */
+  schedule(at) {
+    return new Promise((start) => this.#steps.push({ at, start }) === 1 && void this.#startSteps());
+  }
+
+  async #startSteps() {
+    await this.#arrived;
+    await until(() => this.#steps.length >= this.#begun - this.#ended, STEP_TIMEOUT_MS);
+    for (const { start } of this.#steps.splice(0).sort((a, b) => a.at - b.at)) start();
+  }
+
   async #waitForBatch() {
     const endedBefore = this.#ended;
     for (let round = 0; round < ROUNDS_MAX; round++) {
-      await this.#outbox.sync(SYNC_TIMEOUT_MS);
+      await (this.#arrived = this.#outbox.sync(SYNC_TIMEOUT_MS));
       const begun = this.#begun;
       while (this.#ended < begun) {
         const ended = this.#ended;

@@ -5,12 +5,10 @@
 "use strict";
 
 const { quote } = require("./jobs");
+const { copyPayload, exceedsLimits, withoutRefused } = require("./recording");
 const { captureFields, encodeRoom, keyPaths, serialize } = require("./values");
 
-const REPLAY_EVENTS_MAX = 64;
-const REPLAY_BYTES_MAX = 1 << 20;
-
-/** @typedef {{ name: string, payload: import("./frame").Payload, hasAck: boolean }} RecordedEvent */
+/** @import { RecordedEvent } from "./recording" */
 /** @typedef {ReturnType<Guard["snapshot"]>} SocketSnapshot */
 /** @typedef {{ fields: import("./values").Fields, paths: string[], rooms: string[] }} SocketState */
 
@@ -43,19 +41,18 @@ class Guard {
     return this.#move.replay.has(name) || this.#move.skip.has(name);
   }
 
-  /** @param {string} name @param {import("./frame").Payload} payload @param {boolean} hasAck */
-  record(name, { json, attachments }, hasAck) {
-    if (this.finding || !this.#move.replay.has(name)) return;
-    this.events.push({ name, payload: { json, attachments: attachments.map((one) => Buffer.from(one)) }, hasAck });
-    const bytes = this.events.flatMap(({ payload }) => [payload.json, ...payload.attachments]).reduce((sum, part) => sum + part.length, 0);
-    if (this.events.length > REPLAY_EVENTS_MAX || bytes > REPLAY_BYTES_MAX) {
-      return this.#fail(`the event ${quote(name)} exceeded the 64 events or 1 MiB that move.replay keeps for a socket`);
-    }
+  /** Returns the outcome to fill in, if the event is recorded. @param {string} name @param {import("./frame").Payload} payload @param {boolean} hasAck */
+  record(name, payload, hasAck) {
+    if (this.finding || !this.#move.replay.has(name)) return undefined;
+    const outcome = {};
+    this.events.push({ name, payload: copyPayload(payload), hasAck, at: performance.timeOrigin + performance.now(), outcome });
+    if (exceedsLimits(this.events)) this.#fail(`the event ${quote(name)} exceeded the 64 events or 1 MiB that move.replay keeps for a socket`);
     try {
       this.beforeReplay ??= this.#captureState();
     } catch {
       this.#fail(`the state of its socket could not be copied before the event ${quote(name)}`);
     }
+    return outcome;
   }
 
   /**
@@ -86,7 +83,7 @@ class Guard {
       state: this.#captureState(),
       savedData: this.#binding.savedData,
       beforeReplay: this.beforeReplay,
-      events: this.events,
+      events: withoutRefused(this.events),
       deletedPaths: [...this.#setUpPaths].filter((path) => !paths.has(path)),
       requiredListeners: new Map([...listeners].filter(([name, count]) => count > (this.#optionalListeners.get(name) ?? 0))),
       removedListeners: [...this.#optionalListeners.keys()].filter((name) => !listeners.has(name)),

@@ -1,8 +1,9 @@
 // The entry point. The other files, from the top:
 //
 //   worker, handover, signals   start and stop
-//   client, binding             one connection, and one of its sockets
-//   restore, rerun, guard       a move: the next worker's part, muted execution, and the checks of the old worker
+//   client, binding, dispatch   one connection, one of its sockets, and one of its events
+//   restore, gate, rerun        a move on the new worker: one client, a batch, and muted execution
+//   guard, recording            a move on the old worker: its checks, and the events to replay
 //   adapter                     broadcasts and the other calls that reach the whole cluster
 //   outbox, producer            the order of all output; the operations for the log
 //   cluster, link, frame        the connections to the nodes

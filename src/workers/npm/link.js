@@ -5,7 +5,7 @@ const { FrameReader, encodeFrame } = require("./frame");
 const { isolate } = require("./listeners");
 
 /** @import { Message, Payload } from "./frame" */
-/** @typedef {{ nodes: { id: string, address: string, live: boolean }[], leader: boolean, workers: { id: number, emit_only: boolean, recovery: boolean }[] }} NodeStatus */
+/** @typedef {{ nodes: { id: string, address: string, live: boolean }[], leader: boolean, workers: { id: number, emit_only: boolean, recovery: boolean, move_version: string | null }[] }} NodeStatus */
 /** @typedef {{ onMessage(link: Link, message: Message, payload: Payload): void, onClose(link: Link, why: string): void }} LinkListener */
 
 const UNSENT_BYTES_MAX = 256 << 20;

@@ -63,9 +63,9 @@ class Rerun {
     storage.disable();
   }
 
-  /** @param {() => void} action */
+  /** @template T @param {() => T} action */
   runMuted(action) {
-    isolate(() => storage.run(this, action));
+    return storage.run(this, action);
   }
 
   /** Runs a step until it has finished. Throws the reason if it fails. @param {string} name @param {() => void} action */
@@ -74,7 +74,7 @@ class Rerun {
     const hasFailed = () => this.#failure || client.isClosed;
     this.#step = name;
     this.#horizon = performance.now() + TIMER_HORIZON_MS;
-    this.runMuted(action);
+    isolate(() => this.runMuted(action));
     if (!(await until(() => hasFailed() || (isDone() && client.jobs.pending().length === 0), STEP_TIMEOUT_MS))) {
       throw new Error(`${name} did not finish on the new worker within 10 s`);
     }
@@ -94,7 +94,7 @@ class Rerun {
   /** Drops an event. If it wants an ack, the state that depends on the ack cannot be rebuilt. @param {unknown} event @param {boolean} wantsAck */
   mute(event, wantsAck) {
     if (wantsAck && !this.client.worker.settings.move.skip.has(String(event))) {
-      this.#failure ??= `${this.#step} wants an ack for ${quote(event)}. Emit it only if !socket.replaying, or add it to move.skip`;
+      this.#failure ??= `${this.#step} wants an ack for ${quote(event)}. If the program does not need that ack, add the event to move.skip`;
     }
     return true;
   }

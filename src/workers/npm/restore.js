@@ -5,6 +5,7 @@
 
 const { Binding } = require("./binding");
 const { quote } = require("./jobs");
+const { checkOutcome, copyPayload } = require("./recording");
 const { HIDDEN_WORK_TIMEOUT_MS, Rerun } = require("./rerun");
 const { decodeRoom, deletePath, deserialize, encodeRoom, restoreFields, serialize } = require("./values");
 const { until } = require("./wait");
@@ -16,11 +17,26 @@ const { until } = require("./wait");
 const SNAPSHOT_FORMAT = 1;
 const SNAPSHOT_BYTES_MAX = 4 << 20;
 
+/**
+ * Throws the reason if sockets cannot move between two workers.
+ * @typedef {{ move_version: string | null, recovery: boolean }} Switches
+ * @param {Switches} from @param {Switches} to
+ */
+function checkCompatible(from, to) {
+  if (to.move_version === null) throw new Error("the next worker does not have the option move");
+  if (from.move_version !== to.move_version) throw new Error(`move.version has changed from ${quote(from.move_version)} to ${quote(to.move_version)}`);
+  if (from.recovery !== to.recovery) throw new Error("connectionStateRecovery was switched on or off");
+}
+
 /** Throws the reason if the client cannot be moved. @param {Client} client */
 function takeSnapshot({ worker, bindings, request, connection }) {
   const guards = Array.from(bindings.values(), (binding) => binding.guard);
   const finding = guards.find((guard) => guard.finding)?.finding;
   if (finding) throw new Error(finding);
+  // The next worker checks this too, but only this one can run the `disconnect` handlers.
+  const servers = worker.cluster.workers.filter(({ emit_only }) => !emit_only);
+  const own = servers.find(({ id }) => id === worker.id);
+  if (own) for (const other of servers) checkCompatible(own, other);
   const snapshot = serialize({
     format: SNAPSHOT_FORMAT,
     version: worker.settings.move.version,
@@ -39,9 +55,7 @@ async function restoreClient(client, text, rooms) {
   try {
     const { format, version, hasRecovery, request, sockets } = deserialize(text);
     if (format !== SNAPSHOT_FORMAT) throw new Error("its last worker has another version of this package");
-    if (!worker.settings.move) throw new Error("this worker does not have the option move");
-    if (version !== worker.settings.move.version) throw new Error(`move.version has changed from ${quote(version)} to ${quote(worker.settings.move.version)}`);
-    if (hasRecovery !== worker.hasRecovery) throw new Error("connectionStateRecovery was switched on or off");
+    checkCompatible({ move_version: version, recovery: hasRecovery }, { move_version: worker.settings.move?.version ?? null, recovery: worker.hasRecovery });
     /** @type {boolean | undefined} */
     let isAllowed;
     await rerun.step("the engine's middleware", () => client.open(request, (result) => (isAllowed = result)), () => isAllowed !== undefined);
@@ -58,15 +72,16 @@ async function restoreClient(client, text, rooms) {
 /** @param {Rerun} rerun @param {SocketSnapshot} snapshot @param {string[] | undefined} rooms Undefined if the client has left meanwhile. */
 async function restoreSocket(rerun, snapshot, rooms) {
   const { client } = rerun;
-  const { internals, bindings } = client.worker;
+  const { bindings, gate } = client.worker;
+  await gate.schedule(snapshot.handshake.issued);
+  if (client.isClosed) return;
   if (bindings.has(snapshot.origin.sid)) throw new Error("it has recovered on another connection");
   /** Each use gets its own copy, because the program changes the objects. @type {() => SocketState} */
   const state = () => deserialize(snapshot.state);
   /** @type {() => string[]} */
   const restore = () => {
     Object.assign(binding.socket.handshake, snapshot.handshake);
-    setRooms(rerun, binding, binding.rooms);
-    return restoreFields(binding.socket, state().fields);
+    return applyState(rerun, binding, state().fields, binding.rooms, []);
   };
   const binding = new Binding(client, { ...snapshot.origin, restore });
   // The snapshot has the order of the rooms, and the node has the later changes.
@@ -84,21 +99,17 @@ async function restoreSocket(rerun, snapshot, rooms) {
     /** @type {SocketState} */
     const before = deserialize(snapshot.beforeReplay);
     const known = new Set(before.paths);
-    for (const path of state().paths) if (!known.has(path)) deletePath(socket, path);
-    restoreFields(socket, before.fields);
-    setRooms(rerun, binding, new Set(before.rooms));
+    applyState(rerun, binding, before.fields, new Set(before.rooms), state().paths.filter((path) => !known.has(path)));
   }
-  for (const [index, { name, payload, hasAck }] of snapshot.events.entries()) {
-    if (snapshot.requiredListeners.has(name)) await waitForListeners(name, 1);
-    const data = internals.decode({ ...payload, attachments: payload.attachments.map((one) => Buffer.from(one)) }, "EVENT");
-    await rerun.step(`the event ${quote(name)}`, () => internals.deliverEvent(socket, data, hasAck ? -1 - index : undefined));
+  for (const event of snapshot.events) {
+    if (snapshot.requiredListeners.has(event.name)) await waitForListeners(event.name, 1);
+    await replayEvent(rerun, binding, event);
   }
   for (const [name, count] of snapshot.requiredListeners) await waitForListeners(name, count);
 
   if (binding.phase === "ended") return;
   for (const name of snapshot.removedListeners) socket.removeAllListeners(name);
-  for (const path of snapshot.deletedPaths) deletePath(socket, path);
-  const [missing] = restore();
+  const [missing] = applyState(rerun, binding, state().fields, binding.rooms, snapshot.deletedPaths);
   if (missing) throw new Error(`its property ${quote(missing)} is not plain data, and the new worker did not set it. Add the event that sets it to move.replay`);
   Object.assign(socket, { recovered: snapshot.recovered });
   Object.assign(guard, { events: snapshot.events, beforeReplay: snapshot.beforeReplay });
@@ -106,12 +117,32 @@ async function restoreSocket(rerun, snapshot, rooms) {
   binding.savedData = snapshot.savedData;
 }
 
-/** Changes the rooms only in this process. @param {Rerun} rerun @param {Binding} binding @param {Set<string>} rooms */
-function setRooms(rerun, { socket }, rooms) {
-  rerun.runMuted(() => {
-    const missing = new Set(rooms);
-    for (const room of [...socket.rooms]) if (!missing.delete(encodeRoom(room))) socket.leave(room);
-    socket.join(Array.from(missing, decodeRoom));
+/** @param {Rerun} rerun @param {Binding} binding @param {import("./recording").RecordedEvent} event */
+async function replayEvent(rerun, binding, event) {
+  const { worker, guard } = binding;
+  const data = worker.internals.decode(copyPayload(event.payload), "EVENT");
+  /** @type {import("./recording").Outcome} */
+  const outcome = {};
+  await worker.gate.schedule(event.at);
+  const { joins } = guard;
+  await rerun.step(`the event ${quote(event.name)}`, () => binding.deliverEvent(data, event.hasAck ? -1 : undefined, outcome));
+  // A listener with callbacks has finished when it acks.
+  if (event.outcome.ack && !outcome.ack && !outcome.isAsync) await until(() => outcome.ack, HIDDEN_WORK_TIMEOUT_MS);
+  checkOutcome(event, outcome, guard.joins > joins);
+}
+
+/**
+ * Changes the socket only in this process. That is muted, because the program may observe its rooms and its data.
+ * @param {Rerun} rerun @param {Binding} binding @param {SocketState["fields"]} fields @param {Set<string>} rooms @param {string[]} deletedPaths
+ * @returns {string[]} The properties that are not plain, and that the socket lacks.
+ */
+function applyState(rerun, { socket }, fields, rooms, deletedPaths) {
+  return rerun.runMuted(() => {
+    for (const path of deletedPaths) deletePath(socket, path);
+    const [missing, toJoin] = [restoreFields(socket, fields), new Set(rooms)];
+    for (const room of [...socket.rooms]) if (!toJoin.delete(encodeRoom(room))) socket.leave(room);
+    socket.join(Array.from(toJoin, decodeRoom));
+    return missing;
   });
 }
 

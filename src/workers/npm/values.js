@@ -45,9 +45,24 @@ function isPlain(value, depth = 0, seen = new Set()) {
   return Boolean(items) && depth < DEPTH_MAX && items.every((item) => isPlain(item, depth + 1, seen));
 }
 
+/** A copy without proxies, which V8 cannot serialize. Socket.IO's Admin UI wraps `socket.data` in them. @param {any} value @returns {unknown} */
+function unwrap(value, copies = new Map()) {
+  if (copies.has(value)) return copies.get(value);
+  const copy = value instanceof Map ? new Map() : Array.isArray(value) ? [] : isRecord(value) && {};
+  if (!copy) return value;
+  copies.set(value, copy);
+  if (copy instanceof Map) for (const [key, item] of value) copy.set(key, unwrap(item, copies));
+  else for (const [key, item] of Object.entries(value)) assign(copy, key, unwrap(item, copies));
+  return copy;
+}
+
 /** @param {unknown} value */
 function serialize(value) {
-  return CLONE_PREFIX + v8.serialize(value).toString("base64");
+  try {
+    return CLONE_PREFIX + v8.serialize(value).toString("base64");
+  } catch {
+    return CLONE_PREFIX + v8.serialize(unwrap(value)).toString("base64");
+  }
 }
 
 /** Encodes `socket.data`. Instances of classes become JSON, as with the Redis adapter. Empty if that fails. @param {unknown} data */

@@ -49,7 +49,6 @@ class Worker {
   #ackListeners = new Map();
   /** @type {Promise<void> | undefined} */
   #stopped;
-  #gate;
   #timer;
   #signalRemovers;
 
@@ -62,7 +61,7 @@ class Worker {
     /** @type {Cluster} */
     this.cluster = new Cluster(settings, this);
     this.outbox = new Outbox(this.cluster);
-    this.#gate = new Gate(this.outbox);
+    this.gate = new Gate(this.outbox);
     this.#install(io);
     this.#timer = setInterval(() => this.#heartbeat(), HEARTBEAT_INTERVAL_MS);
     this.#signalRemovers = settings.signals.map((signal) => stopAtSignal(signal, () => this.#stop()));
@@ -205,16 +204,16 @@ class Worker {
     if (this.isStopping) return;
     this.#isReady = true;
     this.outbox.send("all", { type: "ready" });
-    await this.#gate.close();
+    await this.gate.close();
   }
 
   /** @param {Client} client @param {Message} message @param {string} state */
   #attach(client, { moved, rooms }, state) {
     const open = async () => {
-      await this.#gate.opened;
+      await this.gate.opened;
       await new Promise((resolve) => client.open(JSON.parse(state), resolve));
     };
-    void client.blockOn(moved ? this.#gate.pass(restoreClient(client, state, rooms)) : open());
+    void client.blockOn(moved ? this.gate.pass(restoreClient(client, state, rooms)) : open());
   }
 
   /** @param {Link} link @param {Message} message @param {unknown[] | undefined} args */

@@ -125,6 +125,7 @@ impl Router {
                 id: hello.worker,
                 emit_only: hello.emit_only,
                 recovery: hello.recovery_ms.is_some(),
+                move_version: hello.move_version.clone(),
             })
             .collect();
         let message =
