@@ -9,7 +9,8 @@ import { flush } from "./workers/probes.mjs";
 
 const LIBRARIES = { "4.6": "socket.io-4.6", "4.7": "socket.io-4.7", "4.8": "socket.io" };
 const LINK_DELAYS_MS = [0, 2, 5];
-const ROUNDS_PER_SENDER = 10;
+/// With recovery, each round waits for two commits in a row.
+const ROUNDS_PER_SENDER = 3;
 const BINARY = { text: "안녕 \u0000", parts: [Buffer.from([0, 30, 255]), { nested: Buffer.alloc(70_000, 7) }] };
 
 const ids = (clients) => clients.map(({ id }) => id).sort();

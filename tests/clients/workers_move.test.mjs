@@ -23,6 +23,10 @@ test("a client moves with all of its state", withWorkers({ nodes: 1 }, async ({ 
   assert.equal(await acks.request("ask", "delete a draft?", 1), "timeout");
   for (const event of [["enter", "attic"], ["enter", "garden"], ["exit", "lobby"], ["exit", "attic"]]) await rooms.request(...event);
   await Promise.all([late.received("ready"), slow.received("ready"), timers.received("inside"), state.request("store")]);
+  const [rival, owner] = [await app.connect("/names"), await app.connect("/names")];
+  await owner.request("claim", "ada");
+  assert.equal(await rival.request("claim", "ada"), "taken");
+  await rival.request("claim", "bob");
   await old.term();
   const waiting = { whisper: fast.request("whisper", "slow"), late: late.request("worker") };
   const next = await app.start("traps");
@@ -55,13 +59,17 @@ test("a client moves with all of its state", withWorkers({ nodes: 1 }, async ({ 
     assert.deepEqual([timers.values("inside"), timers.values("outside")], [[old.name], [old.name, next.name]]);
   });
 
+  await step("an attempt that was refused does not succeed in the replay", async () => {
+    assert.deepEqual([await owner.request("name"), await rival.request("name")], ["ada", "bob"]);
+  });
+
   await step("plain values keep their types, and the program can tell a move", async () => {
     assert.deepEqual(await state.request("load"), [0, "png", true, false]);
     assert.deepEqual([old.lines("flags"), next.lines("flags"), old.lines("disconnected")], [["false false"], ["true true"], []]);
   });
 
   await step("none of these clients was disconnected", async () => {
-    for (const client of [acks, rooms, late, timers, state, fast, slow]) await client.hasHistory("new");
+    for (const client of [acks, rooms, late, timers, state, fast, slow, rival, owner]) await client.hasHistory("new");
   });
 
   for (const [name, config, code, order] of [
@@ -119,6 +127,8 @@ const CASES = {
   "the connection handler disconnects it": { auth: { kind: "disconnected" }, reason: "disconnected it on the new worker" },
   "the connection handler wants an ack": { auth: { kind: "challenge" }, reason: 'wants an ack for "challenge"' },
   "the connection handler wants an ack for an event of skip": { auth: { kind: "skipped challenge" } },
+  "a replayed event no longer joins its room": { events: [["join once"]], reason: '"join once" joined a room the first time, but not' },
+  "a replayed event gets an error": { events: [["redeem"]], reason: '"redeem" got another kind of ack' },
   "a listener does not come back": { events: [["add listener once"]], reason: 'did not add its listener for "lost listener"' },
   "a property that is not plain does not come back": { events: [["open stream"]], reason: 'property "stream" is not plain data' },
 };
@@ -168,12 +178,12 @@ test("a client that cannot move reconnects, and the logs say why", withWorkers({
       [false, ["lost", "new"], "does not have the option move"],
       [false, ["lost", "new"]],
     ]) {
-      const expected = [...client.history, ...changes];
-      worker = await app.deploy(worker, { options: { move } });
+      const [old, expected] = [worker, [...client.history, ...changes]];
+      worker = await app.deploy(old, { options: { move } });
       await client.hasHistory(...expected);
       assert.equal(await client.request("say", "hello"), worker.name);
       assert.deepEqual(client.history, expected);
-      if (reason) await explained(reason, worker);
+      if (reason) await explained(reason, old, worker);
     }
   });
 }));

@@ -13,6 +13,8 @@ import { PATIENCE, eventually, within } from "../harness/wait.mjs";
 
 /// Lets the package find its peer dependencies, although it is not installed beside them.
 const NODE_PATH = fileURLToPath(new URL("../node_modules", import.meta.url));
+/// No test here cuts a node off, so a stall of a busy machine must not count as that.
+const SETTINGS = { "workers.namespaces": "*", "node.isolation": "40s" };
 
 export const range = (length) => Array.from({ length }, (_, index) => index);
 
@@ -208,7 +210,7 @@ class Application {
 /// As `withCluster`, for nodes that give all namespaces to workers. The body also gets `app`, and `scenario(name, fn)` for a
 /// step that begins without workers and clients.
 export function withWorkers({ settings, ...options }, body) {
-  return withCluster({ ...options, settings: { "workers.namespaces": "*", ...settings } }, (context) => {
+  return withCluster({ ...options, settings: { ...SETTINGS, ...settings } }, (context) => {
     const app = new Application(context.cluster);
     context.cleanup(() => app.close());
     const scenario = (name, fn) => context.step(name, () => app.reset().then(fn));

@@ -37,6 +37,17 @@ io.of("/whispers").on("connection", async (socket) => {
   socket.emit("ready");
 });
 
+const names = new Map();
+io.of("/names").on("connection", (socket) => {
+  socket.on("name", (ack) => ack(names.get(socket.id)));
+  socket.on("claim", (name, ack) => {
+    if ([...names.values()].includes(name)) return ack("taken");
+    names.set(socket.id, name);
+    socket.join("named");
+    ack();
+  });
+});
+
 io.of("/late").on("connection", (socket) => {
   setTimeout(() => {
     socket.on("worker", (ack) => ack(config.name));
@@ -80,5 +91,5 @@ const listen = (name) => process.on("SIGTERM", () => {
 });
 if (config.hasListeners) listen("earlier");
 if (config.closes) process.on("SIGTERM", () => io.close(() => process.exit(8)));
-await serve(io, { move: { replay: ["enter"], skip: ["store"] } });
+await serve(io, { move: { replay: ["enter", "claim"], skip: ["store"] } });
 if (config.hasListeners) listen("later");

@@ -26,6 +26,7 @@ io.on("connection", (socket) => {
     "often": () => {},
     "large": () => {},
     "add listener once": () => socket.moved || socket.on("lost listener", () => {}),
+    "join once": () => socket.moved || socket.join("room"),
     "open stream": () => (socket.stream = new AbortController()),
   };
   for (const [event, handle] of Object.entries(handlers)) {
@@ -34,6 +35,7 @@ io.on("connection", (socket) => {
       args.pop()(config.name);
     });
   }
+  socket.on("redeem", (ack) => (socket.moved ? ack("already redeemed") : ack()));
   socket.on("join later", async (ack) => {
     await new Promise(setImmediate);
     socket.join("room");
@@ -45,4 +47,4 @@ io.on("connection", (socket) => {
   // The signal comes from here, because a worker forgets an ack that has been missing for a long time.
   socket.on("stop without ack", () => process.kill(process.pid, "SIGTERM"));
 });
-await serve(io, { move: { replay: ["often", "large", "add listener once"], skip: ["skipped challenge", "open stream"] } });
+await serve(io, { move: { replay: ["often", "large", "add listener once", "join once", "redeem"], skip: ["skipped challenge", "open stream"] } });
