@@ -164,7 +164,7 @@ class Binding {
   receiveEvent(payload, id) {
     const data = this.worker.internals.decode(payload, "EVENT");
     if (!data) return void this.client.connection.emit("error", new Error("invalid payload"));
-    this.deliverEvent(data, id, this.guard?.record(String(data[0]), payload, id !== undefined));
+    this.deliverEvent(data, id, this.guard?.record(this.guard.nameOf(data), payload, id !== undefined));
   }
 
   /** @param {Payload} payload @param {number} id */
@@ -180,9 +180,9 @@ class Binding {
     this.worker.internals.deliverEvent(this.socket, data, id);
   }
 
-  /** @param {string} name */
-  beginEvent(name) {
-    return new Dispatch(this, name, this.#outcome ?? {});
+  /** @param {unknown[]} data */
+  beginEvent(data) {
+    return new Dispatch(this, this.guard?.nameOf(data) ?? String(data[0]), this.#outcome ?? {});
   }
 
   /** @param {Function[]} listeners */

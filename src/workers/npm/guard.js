@@ -6,7 +6,7 @@
 
 const { quote } = require("./jobs");
 const { copyPayload, exceedsLimits, withoutRefused } = require("./recording");
-const { captureFields, encodeRoom, keyPaths, serialize } = require("./values");
+const { captureFields, encodeRoom, keyPaths, serialize, sizeOf } = require("./values");
 
 /** @import { RecordedEvent } from "./recording" */
 /** @typedef {ReturnType<Guard["snapshot"]>} SocketSnapshot */
@@ -34,6 +34,11 @@ class Guard {
   constructor(binding) {
     this.#binding = binding;
     this.#move = binding.worker.settings.move;
+  }
+
+  /** The name of an event, with its first argument if `move.replay` has that pair. @param {unknown[]} data */
+  nameOf([name, first]) {
+    return this.#move.pairs.find((pair) => pair[0] === name && pair[1] === first)?.join(" ") ?? String(name);
   }
 
   /** @param {string} name */
@@ -64,10 +69,11 @@ class Guard {
     if (name === undefined || this.isDeclared(name)) return this.#watchDeclared(name);
     const { socket, worker } = this.#binding;
     const [joins, listeners, ended] = [this.joins, this.#countListeners(), this.#ended];
-    const properties = new Map(worker.internals.propertiesOf(socket));
+    const properties = new Map(worker.internals.propertiesOf(socket).map(([key, value]) => [key, { value, size: sizeOf(value) }]));
+    const isChanged = (/** @type {[string, unknown]} */ [key, value]) => !Object.is(properties.get(key)?.value, value) || sizeOf(value) > properties.get(key)?.size;
     return () => {
       if (this.#binding.phase !== "connected" || (!isSynchronous && this.#begun !== ended)) return;
-      const [key] = worker.internals.propertiesOf(socket).find(([key, value]) => !Object.is(properties.get(key), value)) ?? [];
+      const [key] = worker.internals.propertiesOf(socket).find(isChanged) ?? [];
       const change = (this.joins > joins && "joined a room") || (key && `set the socket's property ${quote(key)}`) || (this.#countListeners() > listeners && "added a listener");
       if (change) this.#fail(`the event ${quote(name)} ${change}. Add it to move.replay, or to move.skip if it keeps nothing else in memory`);
     };

@@ -1,8 +1,11 @@
 import type { Server } from "socket.io";
 
 export interface MoveOptions {
-  /** Events that set a socket up, such as a login or a join. The next worker runs them again, with their output muted. */
-  replay?: string[];
+  /**
+   * Events that set a socket up, such as a login or a join. The next worker runs them again, with their output muted.
+   * A pair matches only the events with that first argument.
+   */
+  replay?: (string | [name: string, firstArgument: string])[];
   /** Events that change only a socket's rooms or plain properties. These move by themselves. */
   skip?: string[];
   /** Version of the sockets' state. A client reconnects if its next worker has another one. */

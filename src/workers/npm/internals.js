@@ -100,7 +100,7 @@ function extendSocket(Socket) {
 
     /** @param {{ id?: number, data: any[] }} packet */
     onevent({ id, data }) {
-      const dispatch = this.#binding.beginEvent(String(data[0]));
+      const dispatch = this.#binding.beginEvent(data);
       const event = id === undefined ? data : [...data, dispatch.wrapAck(this.ack(id))];
       dispatch.call(this.listenersAny().slice(), event);
       // The listeners run in the next tick, as they do in socket.io, so that a middleware cannot catch their exceptions.

@@ -15,6 +15,8 @@ const isText = (value) => typeof value === "string";
 const isTexts = (value) => Array.isArray(value) && value.every(isText);
 /** @param {unknown} value */
 const isObject = (value) => typeof value === "object" && value !== null && !Array.isArray(value);
+/** @param {unknown} value */
+const isReplayEntry = (value) => isText(value) || (isTexts(value) && value.length === 2);
 
 /** @type {Schema} */
 const OPTIONS = {
@@ -30,7 +32,7 @@ const OPTIONS = {
 };
 /** @type {Schema} */
 const MOVE_OPTIONS = {
-  replay: ["an array of event names", isTexts],
+  replay: ["an array of event names, or of pairs of a name and a first argument", (value) => Array.isArray(value) && value.every(isReplayEntry)],
   skip: ["an array of event names", isTexts],
   version: ["a string or a number", (value) => isText(value) || Number.isFinite(value)],
 };
@@ -61,9 +63,10 @@ function parseAddress(address) {
 /** @param {import("./index").MoveOptions} move */
 function readMoveOptions(move) {
   validate(move, MOVE_OPTIONS, "move.");
-  const both = move.replay?.find((name) => move.skip?.includes(name));
+  const replay = move.replay?.map((entry) => [entry].flat().join(" "));
+  const both = replay?.find((name) => move.skip?.includes(name));
   if (both !== undefined) throw new TypeError(`moim: "${both}" can be in only one of move.replay and move.skip`);
-  return { replay: new Set(move.replay), skip: new Set(move.skip), version: String(move.version ?? "") };
+  return { replay: new Set(replay), pairs: move.replay?.filter(Array.isArray) ?? [], skip: new Set(move.skip), version: String(move.version ?? "") };
 }
 
 /** @param {import("./index").Options} options @param {NodeJS.ProcessEnv} env */

@@ -36,6 +36,12 @@ function isRecord(value) {
   return typeof value === "object" && value !== null && [Object.prototype, null].includes(Object.getPrototypeOf(value));
 }
 
+/** The number of items in a collection or a record; 0 for other values. @param {any} value @returns {number} */
+function sizeOf(value) {
+  if (value instanceof Map || value instanceof Set) return value.size;
+  return (isRecord(value) ? Object.keys(value) : Array.isArray(value) ? value : []).length;
+}
+
 /** True if a copy of the value is as good as the value: it holds no function and no instance of the program's classes. @param {any} value @returns {boolean} */
 function isPlain(value, depth = 0, seen = new Set()) {
   if (typeof value !== "object") return typeof value !== "function" && typeof value !== "symbol";
@@ -154,4 +160,5 @@ exports.encodeRoom = encodeRoom;
 exports.keyPaths = keyPaths;
 exports.restoreFields = restoreFields;
 exports.serialize = serialize;
+exports.sizeOf = sizeOf;
 exports.tryJson = tryJson;

@@ -185,6 +185,9 @@ class Worker {
       await this.#stop();
       await this.#flush();
       this.#disconnect();
+      io.attach = () => {
+        throw new Error("moim: a worker that was closed cannot listen again. Make a new Server");
+      };
       return io.engine ? close.call(io, callback) : callback?.();
     };
     if (io.path() !== "/socket.io") settings.warn(`the nodes serve only the path /socket.io/. Make the balancer rewrite ${io.path()}/`);
