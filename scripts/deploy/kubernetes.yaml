@@ -85,6 +85,7 @@ spec:
             - serve
             - --name=$(POD_NAME)
             - --data=/var/lib/moim/node
+            # For your own Socket.IO program, see workers-kubernetes.yaml.
             - --auth=jwt
             - --jwt-keys=/etc/moim/jwt.secret
             # A cluster with IPv6 alone needs [::] in place of each 0.0.0.0, and --client=[::]:3000.

@@ -101,6 +101,28 @@ groups:
         annotations:
           summary: The backlog of moim's webhook is full
           description: The oldest events are dropped, and the backend gets a gap in their place.
+      - alert: MoimHasNoWorker
+        expr: max_over_time(moim_worker_waiting_clients[1m]) > 0 and on (job, instance) moim_workers{phase="ready"} == 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: Clients of the moim node {{ $labels.instance }} wait, because no worker is ready
+          description: Start your program. If it runs, check its log, MOIM_NODES and MOIM_TOKEN.
+      - alert: MoimWorkerMissing
+        expr: >-
+          moim_workers{phase=~"ready|emit_only"} < on (job, phase) group_left () max by (job, phase) (moim_workers)
+          and on (job, instance) moim_ready == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: The moim node {{ $labels.instance }} has fewer workers than another node
+          description: Its clients may miss broadcasts. "moim status" names the worker, which must reach this node's admin port.
+      - alert: MoimWorkerClientsReconnect
+        expr: sum by (job, cause) (increase(moim_worker_reconnects_total{cause=~"worker_lost|backlog_full"}[10m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: Clients of moim's workers had to reconnect ({{ $labels.cause }})
+          description: A worker has crashed, was killed without SIGTERM, or is too slow. Read its log.
       - alert: MoimFull
         expr: sum by (job, instance, limit) (increase(moim_limits_reached_total{limit=~"connections|files"}[5m])) > 0
         labels: { severity: critical }

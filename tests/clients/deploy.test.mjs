@@ -44,7 +44,7 @@ async function startPods(cluster, set) {
     assert.doesNotMatch(own.join(" "), /0\.0\.0\.0|moim-peers|\$\(/);
     // Kubernetes describes the service "moim" in variables that begin like moim's own.
     const env = { MOIM_PORT: "tcp://10.0.0.9:80", MOIM_SERVICE_HOST: "10.0.0.9", MOIM_SERVICE_PORT_HTTP: "80" };
-    node.start = () => (node.child = spawnGuarded(BIN, [...own, `--client=127.0.0.1:${node.client}`], { env, logFile: node.logFile }));
+    node.start = () => (node.child = spawnGuarded(BIN, [...own, "--workers-namespaces=/app", `--client=127.0.0.1:${node.client}`], { env, logFile: node.logFile }));
     node.start();
   });
   await cluster.allReady();
@@ -83,6 +83,15 @@ test("the files for containers, Kubernetes, Prometheus and Grafana fit moim", { 
           for (const value of values) assert.ok(these.some((line) => line.includes(`${label}="${value}"`)), `${name} has no ${label}="${value}"`);
         }
       }
+    });
+
+    await step("the files for workers fit those of the nodes", () => {
+      const { env } = manifests.find(({ kind }) => kind === "Deployment").spec.template.spec.containers[0];
+      const [, advertised] = read("kubernetes.yaml").match(/--advertise-admin=(.*)/);
+      const addresses = cluster.nodes.map((_, nth) => advertised.replace("$(POD_NAME)", `moim-${nth}`));
+      assert.equal(env.find(({ name }) => name === "MOIM_NODES").value, addresses.join());
+      const backend = (name) => read(name).match(/^backend moim.*/ms)[0];
+      assert.equal(backend("workers-haproxy.cfg"), backend("haproxy.cfg"));
     });
 
     await step("promtool takes the configuration, the alerts and the names of the metrics", (t) => {

@@ -34,9 +34,10 @@ backend nodes
 ${nodes.map((node) => `  server ${node.name} 127.0.0.1:${node.client} ${send}`).join("\n")}
 `;
 
-/// The file that `scripts/deploy/` offers to operators, with this cluster's addresses.
-function offered(_options, port, nodes, control) {
-  const text = readFileSync(new URL("../../../scripts/deploy/haproxy.cfg", import.meta.url), "utf8")
+/// The file that `scripts/deploy/` offers to operators, with this cluster's addresses. `workerPorts` selects the one for workers.
+function offered({ workerPorts }, port, nodes, control) {
+  const text = readFileSync(new URL(`../../../scripts/deploy/${workerPorts ? "workers-" : ""}haproxy.cfg`, import.meta.url), "utf8")
+    .replace(/10\.0\.1\.(\d):8080/g, (_, nth) => `127.0.0.1:${workerPorts[nth - 1]}`)
     .replace("global\n", `global\n  stats socket ${control} mode 600\n`)
     .replace("bind :80", `bind 127.0.0.1:${port}`)
     .replaceAll("backend moim", "backend nodes");
@@ -47,14 +48,14 @@ export class Haproxy {
   /// `check` says how soon a node counts as gone. The default suits tests that stop nodes; on a busy machine it also
   /// removes a node that is only slow. `alive` is the path that is asked and the status that is expected.
   /// `send` is the option of HAProxy with which it says for whom it connects. The mode "offered" takes none of these.
-  static async start(cluster, { mode = "http", check = "inter 200ms fall 1 rise 1", send = "", alive = {} } = {}) {
+  static async start(cluster, { mode = "http", check = "inter 200ms fall 1 rise 1", send = "", alive = {}, workerPorts } = {}) {
     const program = requireProgram("haproxy");
     const haproxy = new Haproxy();
     const port = await freePort();
     haproxy.control = join(cluster.folder, "haproxy.sock");
     const file = join(cluster.folder, "haproxy.cfg");
     const written = mode === "offered" ? offered : config;
-    writeFileSync(file, written({ mode, check, send, alive }, port, cluster.nodes, haproxy.control));
+    writeFileSync(file, written({ mode, check, send, alive, workerPorts }, port, cluster.nodes, haproxy.control));
     Object.assign(haproxy, { port, url: `http://127.0.0.1:${port}` });
     haproxy.child = spawnGuarded(program, ["-db", "-f", file], { logFile: join(cluster.folder, "haproxy.log") });
     await eventually("HAProxy sees every node", async () => (await haproxy.up()).length === cluster.nodes.length);

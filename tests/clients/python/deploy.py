@@ -36,7 +36,7 @@ def selectors(expression):
 
 
 folder = Path(sys.argv[1])
-manifests = list(yaml.safe_load_all((folder / "kubernetes.yaml").read_text()))
+manifests = [each for file in sorted(folder.glob("*kubernetes.yaml")) for each in yaml.safe_load_all(file.read_text())]
 for manifest in manifests:
     kubernetes_validate.validate(manifest, kubernetes_validate.latest_version(), strict=True)
 metrics = [metric for expression in expressions(folder) for metric in selectors(expression)]
