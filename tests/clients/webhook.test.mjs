@@ -7,7 +7,7 @@ import { Haproxy } from "./harness/haproxy.mjs";
 import { http } from "./harness/http.mjs";
 import { upgrade } from "./harness/in_place.mjs";
 import { during, restartEach } from "./harness/program.mjs";
-import { ALLOW, gate, refusal, withBackend } from "./harness/signed_backend.mjs";
+import { ALLOW, gate, never, refusal, withBackend } from "./harness/signed_backend.mjs";
 import { PATIENCE, eventually, sleep } from "./harness/wait.mjs";
 
 const room = "lobby";
@@ -110,4 +110,16 @@ test("the backlog is bounded, and batches fit the backend", withBackend({ settin
     backend.events = () => ALLOW;
     await eventually("it is delivered", () => idsAt(backend).includes(id));
   });
+}));
+
+test("an upgrade that waits for the webhook and then for a check still tells the operator why it is refused", withBackend({}, async ({ cluster, backend }) => {
+  const leader = await cluster.leader();
+  const ada = await Client.ready(leader.url, { user: "ada" });
+  const [batch, check] = [gate(), gate()];
+  backend.events = () => (batch.open(), never());
+  backend.check = () => (check.open(), never());
+  await eventually("a batch at the webhook", async () => (await post(leader, "hi")) && backend.requests.length > 0);
+  ada.socket.emit("join", room);
+  await Promise.all([batch, check]);
+  assert.match(await moim(["upgrade", leader.name, ...adminOf(cluster.others(leader)[0])], { code: 3 }), /still running/);
 }));

@@ -29,7 +29,7 @@ class Dev {
   constructor(t) {
     this.folder = mkdtempSync(join(tmpdir(), "moim-test-"));
     this.app = copyWorkerExample(this.folder);
-    appendFileSync(join(this.app, "server.js"), "console.log(`pid ${process.pid}`);\n");
+    appendFileSync(join(this.app, "server.js"), 'console.log("pid %s", process.pid);\n');
     t.after(async () => {
       this.child?.kill("SIGTERM");
       await this.child?.exit;
@@ -81,18 +81,18 @@ test("two tabs use an edited program without a reconnect", { skip: !CHROMIUM && 
   }
   await bothWrite("one", "says: one");
 
-  dev.edit("server.js", "says: ${text}", "shouts: ${text.toUpperCase()}");
+  dev.edit("server.js", "says:", "shouts:");
   await dev.says(/worker2 has replaced worker1/);
-  await bothWrite("two", "shouts: TWO");
+  await bothWrite("two", "shouts: two");
 
   dev.edit("server.js", "const format", "const const format");
   await dev.says(/SyntaxError.*The deploy has failed.*worker2 keeps running/s);
-  await bothWrite("three", "shouts: THREE");
+  await bothWrite("three", "shouts: three");
   assert.equal((await http(dev.port, "/")).status, 200);
 
   dev.edit("server.js", "const const", "const");
   await dev.says(/worker4 has replaced worker2/);
-  await bothWrite("four", "shouts: FOUR");
+  await bothWrite("four", "shouts: four");
   assert.deepEqual(dev.pids().map(hasEnded), [true, true, false]);
 
   await browser.close();
