@@ -50,6 +50,7 @@ impl WorkerPhase {
 
 /// Counters since the start of the node's process.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
 pub struct WorkerTotals {
     /// Events of clients.
     pub events: u64,

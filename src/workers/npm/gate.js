@@ -5,7 +5,7 @@
 const { until } = require("./wait");
 
 /** Time without progress after which the restored clients no longer wait for the others. */
-const STRAGGLER_TIMEOUT_MS = 300;
+const STRAGGLER_TIMEOUT_MS = 2500;
 /** Time for which a step waits until the other clients have reached theirs. */
 const STEP_TIMEOUT_MS = 50;
 const SYNC_TIMEOUT_MS = 1000;
@@ -22,9 +22,11 @@ class Gate {
   /** @type {Promise<unknown> | undefined} */
   #arrived;
   #outbox;
+  #warn;
 
-  /** @param {import("./outbox").Outbox} outbox */
-  constructor(outbox) {
+  /** @param {import("./outbox").Outbox} outbox @param {(message: string) => void} warn */
+  constructor(outbox, warn) {
+    this.#warn = warn;
     this.#outbox = outbox;
   }
 
@@ -61,7 +63,9 @@ class Gate {
       const begun = this.#begun;
       while (this.#ended < begun) {
         const ended = this.#ended;
-        if (!(await until(() => this.#ended > ended, ended > endedBefore ? STRAGGLER_TIMEOUT_MS : Infinity))) return;
+        if (!(await until(() => this.#ended > ended, ended > endedBefore ? STRAGGLER_TIMEOUT_MS : Infinity))) {
+          return this.#warn("some moved clients are slow to restore. The others go on, and their events may not find those yet");
+        }
       }
       if (this.#begun === begun) return;
     }

@@ -26,6 +26,7 @@ const DATA_SWEEP_HEARTBEATS = 5;
 /** Options of socket.io that have no effect, each with its replacement. */
 const IGNORED_OPTIONS = {
   allowEIO3: "clients need socket.io 3 or later",
+  connectTimeout: "the nodes wait 45 s",
   maxHttpBufferSize: "set limits.packet on the nodes",
   pingInterval: "set ping.interval on the nodes",
   pingTimeout: "set ping.timeout on the nodes",
@@ -61,7 +62,7 @@ class Worker {
     /** @type {Cluster} */
     this.cluster = new Cluster(settings, this);
     this.outbox = new Outbox(this.cluster);
-    this.gate = new Gate(this.outbox);
+    this.gate = new Gate(this.outbox, settings.warn);
     this.#install(io);
     this.#timer = setInterval(() => this.#heartbeat(), HEARTBEAT_INTERVAL_MS);
     this.#signalRemovers = settings.signals.map((signal) => stopAtSignal(signal, () => this.#stop()));
