@@ -128,7 +128,8 @@ class Binding {
   disconnect(close) {
     const rerun = currentRerun();
     if (rerun) rerun.refuse(this.client, "disconnected it");
-    else this.#send({ type: "disconnect", close });
+    else if (!this.client.isInRestartedTimeout) this.#send({ type: "disconnect", close });
+    else this.client.close("forced close", "a timeout that began again in the move disconnected it. Add the event that clears it to move.replay");
     return !rerun && this.phase !== "released";
   }
 
@@ -187,7 +188,7 @@ class Binding {
 
   /** @param {Function[]} listeners */
   callConnectionListeners(listeners) {
-    if (this.phase !== "ended") this.call("connection", listeners, this.socket.nsp, [this.socket], true);
+    if (this.phase !== "ended" && listeners.length > 0) this.call("connection", listeners, this.socket.nsp, [this.socket], true);
   }
 
   /** Makes a stop wait for promises. A rejection stays unhandled. @param {string} name @param {Promise<unknown>[]} promises */

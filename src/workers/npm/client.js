@@ -25,6 +25,8 @@ class Client {
   isBlocked = false;
   /** True once the client has left this worker. */
   isClosed = false;
+  /** True while a timeout runs that a rerun has started. The last worker may have cleared the original. */
+  isInRestartedTimeout = false;
   #isAllowed = false;
   #closeReason = "transport close";
   /** @type {[Message, Payload][]} */

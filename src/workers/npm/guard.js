@@ -5,12 +5,18 @@
 "use strict";
 
 const { quote } = require("./jobs");
-const { copyPayload, exceedsLimits, withoutRefused } = require("./recording");
-const { captureFields, encodeRoom, keyPaths, serialize, sizeOf } = require("./values");
+const { encodePayload, exceedsLimits, withoutRefused } = require("./recording");
+const { captureFields, encodeRoom, findInstances, keyPaths, serialize, sizeOf } = require("./values");
 
 /** @import { RecordedEvent } from "./recording" */
 /** @typedef {ReturnType<Guard["snapshot"]>} SocketSnapshot */
 /** @typedef {{ fields: import("./values").Fields, paths: string[], rooms: string[] }} SocketState */
+
+/** The fields of an object, and their sizes. @param {object} object */
+function observe(object) {
+  const values = Object.values(object);
+  return [values.length, ...values, ...values.map(sizeOf)];
+}
 
 class Guard {
   /** Why the socket cannot move. @type {string | undefined} */
@@ -50,7 +56,7 @@ class Guard {
   record(name, payload, hasAck) {
     if (this.finding || !this.#move.replay.has(name)) return undefined;
     const outcome = {};
-    this.events.push({ name, payload: copyPayload(payload), hasAck, at: performance.timeOrigin + performance.now(), outcome });
+    this.events.push({ name, payload: encodePayload(payload), hasAck, at: performance.timeOrigin + performance.now(), outcome });
     if (exceedsLimits(this.events)) this.#fail(`the event ${quote(name)} exceeded the 64 events or 1 MiB that move.replay keeps for a socket`);
     try {
       this.beforeReplay ??= this.#captureState();
@@ -70,12 +76,15 @@ class Guard {
     const { socket, worker } = this.#binding;
     const [joins, listeners, ended] = [this.joins, this.#countListeners(), this.#ended];
     const properties = new Map(worker.internals.propertiesOf(socket).map(([key, value]) => [key, { value, size: sizeOf(value) }]));
+    const immovable = this.#immovableObjects().map(([path, object]) => ({ path, object, before: observe(object) }));
     const isChanged = (/** @type {[string, unknown]} */ [key, value]) => !Object.is(properties.get(key)?.value, value) || sizeOf(value) > properties.get(key)?.size;
     return () => {
       if (this.#binding.phase !== "connected" || (!isSynchronous && this.#begun !== ended)) return;
       const [key] = worker.internals.propertiesOf(socket).find(isChanged) ?? [];
       const change = (this.joins > joins && "joined a room") || (key && `set the socket's property ${quote(key)}`) || (this.#countListeners() > listeners && "added a listener");
       if (change) this.#fail(`the event ${quote(name)} ${change}. Add it to move.replay, or to move.skip if it keeps nothing else in memory`);
+      const changed = !change && immovable.find(({ object, before }) => observe(object).some((value, index) => !Object.is(value, before[index])));
+      if (changed) this.#fail(`the event ${quote(name)} changed ${quote(changed.path)}, which does not move. Add it to move.replay, or to move.skip if a database has the change`);
     };
   }
 
@@ -91,7 +100,7 @@ class Guard {
       beforeReplay: this.beforeReplay,
       events: withoutRefused(this.events),
       deletedPaths: [...this.#setUpPaths].filter((path) => !paths.has(path)),
-      requiredListeners: new Map([...listeners].filter(([name, count]) => count > (this.#optionalListeners.get(name) ?? 0))),
+      requiredListeners: [...listeners].filter(([name, count]) => count > (this.#optionalListeners.get(name) ?? 0)),
       removedListeners: [...this.#optionalListeners.keys()].filter((name) => !listeners.has(name)),
     };
   }
@@ -115,6 +124,12 @@ class Guard {
     return [...worker.internals.propertiesOf(socket), ["data", socket.data]];
   }
 
+  /** The objects of a socket that the next worker makes again, instead of getting a copy. @returns {[string, object][]} */
+  #immovableObjects() {
+    const { request, handshake } = this.#binding.socket;
+    return [["request", request ?? {}], ["handshake", handshake], ["handshake.auth", handshake.auth ?? {}], ...findInstances(this.#entries())];
+  }
+
   #captureState() {
     const entries = this.#entries();
     return serialize({ fields: captureFields(entries), paths: keyPaths(entries), rooms: Array.from(this.#binding.socket.rooms, encodeRoom) });
@@ -126,8 +141,8 @@ class Guard {
   }
 
   #countListeners() {
-    const { socket } = this.#binding;
-    return socket.eventNames().reduce((sum, name) => sum + socket.listenerCount(name), socket.listenersAny().length);
+    const { socket, worker } = this.#binding;
+    return socket.eventNames().reduce((sum, name) => sum + socket.listenerCount(name), socket.listenersAny().length + worker.internals.countMiddleware(socket));
   }
 
   /** @param {string} finding */

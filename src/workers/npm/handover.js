@@ -16,6 +16,8 @@ const BATCH_TIMEOUT_MS = 250;
 const QUIET_MS = 50;
 /** While other workers run, clients move in batches with a delay, so that each pause stays short. */
 const BATCH_CLIENTS_MIN = 1000;
+/** Smaller batches suit a program that runs as several processes, because it cannot rely on maps of all users. */
+const SCALED_OUT_BATCH_CLIENTS_MIN = 100;
 const BATCHES_MAX = 8;
 
 /** @param {Client} client */
@@ -33,7 +35,9 @@ async function handOver(worker) {
   const canBeHeld = (/** @type {Client} */ client) => earlierWork.get(client)?.() ?? true;
   await until(() => isHalfOver() || worker.clients.every(canBeHeld));
 
-  const size = worker.serverCount > 1 ? Math.max(BATCH_CLIENTS_MIN, Math.ceil(worker.clients.length / BATCHES_MAX)) : Infinity;
+  const isScaledOut = worker.serverCount > 2;
+  const smallest = isScaledOut ? SCALED_OUT_BATCH_CLIENTS_MIN : BATCH_CLIENTS_MIN;
+  const size = worker.serverCount > 1 ? Math.max(smallest, Math.ceil(worker.clients.length / BATCHES_MAX)) : Infinity;
   const [requested, held] = [new Set(), new Set()];
   const releaseIdle = () => worker.clients.filter((client) => held.has(client) && isIdle(client)).forEach(release);
   while (worker.clients.length > 0 && !isOver()) {
@@ -49,6 +53,7 @@ async function handOver(worker) {
       await until(() => batch.every(isIdle), BATCH_TIMEOUT_MS);
     }
     releaseIdle();
+    if (isScaledOut) removeReleasedSockets(worker);
     if (batch.length > 0) outbox.send("all", { type: "batch_end" });
     if (worker.clients.length > 0) await sleep(batch.length === size ? settings.stopTimeout / BATCHES_MAX / 4 : 5);
   }
@@ -81,11 +86,12 @@ function release(client) {
  * @param {Worker} worker
  */
 function removeReleasedSockets({ bindings }) {
-  for (const { socket } of bindings.values()) {
+  for (const [sid, { socket, phase }] of bindings) {
+    if (phase !== "released") continue;
+    bindings.delete(sid);
     socket.connected = false;
     socket.nsp.sockets.delete(socket.id);
   }
-  bindings.clear();
 }
 
 exports.handOver = handOver;

@@ -2,7 +2,7 @@
 //
 //   worker, handover, signals   start and stop
 //   client, binding, dispatch   one connection, one of its sockets, and one of its events
-//   restore, gate, rerun        a move on the new worker: one client, a batch, and muted execution
+//   restore, batch, rerun       a move on the new worker: one client, a batch, and muted execution
 //   guard, recording            a move on the old worker: its checks, and the events to replay
 //   adapter                     broadcasts and the other calls that reach the whole cluster
 //   outbox, producer            the order of all output; the operations for the log

@@ -12,7 +12,7 @@ const SUPPORTED_VERSIONS = /^4\.[678]\./;
 const PRIVATE_MEMBERS = {
   server: ["_nsps", "_opts", "_parser", "encoder", "onconnection", "parentNsps"],
   namespace: ["_createSocket", "_onServerSideEmit", "emitReserved"],
-  socket: ["_onclose", "_onconnect", "_onerror", "ack", "acks", "emitReserved", "notifyOutgoingListeners", "onack", "onevent", "packet", "run"],
+  socket: ["_onclose", "_onconnect", "_onerror", "ack", "acks", "emitReserved", "fns", "notifyOutgoingListeners", "onack", "onevent", "packet", "run"],
   engine: ["_applyMiddlewares", "handleRequest", "handleUpgrade", "opts"],
 };
 /** Properties that a socket gets after its construction, and not from the program. */
@@ -236,6 +236,11 @@ class Internals {
   /** The properties that the program has given a socket. @param {any} socket @returns {[string, unknown][]} */
   propertiesOf(socket) {
     return Object.keys(socket).filter((key) => !this.#builtIn.has(key)).map((key) => [key, socket[key]]);
+  }
+
+  /** The number of functions that `socket.use` has added. @param {any} socket @returns {number} */
+  countMiddleware(socket) {
+    return socket.fns.length;
   }
 
   /** @param {unknown[]} data @returns {Payload} */

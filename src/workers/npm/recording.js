@@ -9,7 +9,7 @@ const EVENTS_MAX = 64;
 const BYTES_MAX = 1 << 20;
 
 /** @typedef {{ hasJoined?: boolean, isAsync?: boolean, ack?: string }} Outcome Whether the listeners joined a room at once or returned a promise, and the kind of their ack. */
-/** @typedef {{ name: string, payload: import("./frame").Payload, hasAck: boolean, at: number, outcome: Outcome }} RecordedEvent */
+/** @typedef {{ name: string, payload: string[], hasAck: boolean, at: number, outcome: Outcome }} RecordedEvent */
 
 /** Tells the usual forms of success and failure apart, and ignores the values in them. @param {any[]} args */
 function classifyAck([first]) {
@@ -40,17 +40,23 @@ function withoutRefused(events) {
 
 /** @param {RecordedEvent[]} events */
 function exceedsLimits(events) {
-  const parts = events.flatMap(({ payload }) => [payload.json, ...payload.attachments]);
+  const parts = events.flatMap(({ payload }) => payload);
   return events.length > EVENTS_MAX || parts.reduce((sum, part) => sum + part.length, 0) > BYTES_MAX;
 }
 
-/** The program may change the buffers that it gets. @param {import("./frame").Payload} payload */
-function copyPayload({ json, attachments }) {
-  return { json, attachments: attachments.map((one) => Buffer.from(one)) };
+/** @param {import("./frame").Payload} payload */
+function encodePayload({ json, attachments }) {
+  return [json, ...attachments.map((one) => one.toString("base64"))];
+}
+
+/** @param {string[]} parts */
+function decodePayload([json, ...attachments]) {
+  return { json, attachments: attachments.map((one) => Buffer.from(one, "base64")) };
 }
 
 exports.checkOutcome = checkOutcome;
 exports.classifyAck = classifyAck;
-exports.copyPayload = copyPayload;
+exports.decodePayload = decodePayload;
+exports.encodePayload = encodePayload;
 exports.exceedsLimits = exceedsLimits;
 exports.withoutRefused = withoutRefused;

@@ -15,6 +15,8 @@ const STEP_TIMEOUT_MS = 10_000;
 const HIDDEN_WORK_TIMEOUT_MS = 2000;
 /** Timeouts that are due this soon after the start of a step belong to it. Later ones are not muted. */
 const TIMER_HORIZON_MS = 500;
+/** Requests of Node.js that always end with one callback. */
+const SINGLE_CALLBACK_TYPES = new Set(["FSREQCALLBACK", "GETADDRINFOREQWRAP"]);
 
 /** @type {AsyncLocalStorage<Rerun>} */
 const storage = new AsyncLocalStorage();
@@ -22,7 +24,16 @@ const storage = new AsyncLocalStorage();
 const promiseOwners = new WeakMap();
 /** @type {Set<Rerun>} */
 const active = new Set();
-const timerHook = createHook({ init: (_id, type, _trigger, timer) => type === "Timeout" && currentRerun()?.addTimer(timer) });
+/** @type {Map<number, Set<unknown>>} */
+const callbackOwners = new Map();
+const callbackHook = createHook({
+  init(id, type, _trigger, resource) {
+    const rerun = type === "PROMISE" ? undefined : currentRerun();
+    if (type === "Timeout") rerun?.addTimer(resource);
+    else if (rerun && SINGLE_CALLBACK_TYPES.has(type)) callbackOwners.set(id, rerun.pending.add(id));
+  },
+  after: (id) => callbackOwners.get(id)?.delete(id),
+});
 /** @type {Function} */
 let stopPromiseHooks;
 
@@ -33,7 +44,8 @@ function currentRerun() {
 }
 
 class Rerun {
-  #promises = new Set();
+  /** Promises that have not settled, and the async ids of callbacks that have not run. */
+  pending = new Set();
   /** @type {any[]} */
   #timers = [];
   #horizon = 0;
@@ -41,15 +53,16 @@ class Rerun {
   /** @type {string | undefined} */
   #failure;
 
-  /** @param {import("./client").Client} client */
-  constructor(client) {
+  /** @param {import("./client").Client} client @param {import("./batch").Batch} batch */
+  constructor(client, batch) {
+    this.batch = batch;
     this.client = client;
     if (active.add(this).size > 1) return;
-    timerHook.enable();
+    callbackHook.enable();
     stopPromiseHooks = promiseHooks.createHook({
       init(promise) {
         const rerun = currentRerun();
-        if (rerun) promiseOwners.set(promise, rerun.#promises.add(promise));
+        if (rerun) promiseOwners.set(promise, rerun.pending.add(promise));
       },
       settled: (promise) => void promiseOwners.get(promise)?.delete(promise),
     });
@@ -58,7 +71,8 @@ class Rerun {
   end() {
     active.delete(this);
     if (active.size > 0) return;
-    timerHook.disable();
+    callbackHook.disable();
+    callbackOwners.clear();
     stopPromiseHooks();
     storage.disable();
   }
@@ -78,17 +92,27 @@ class Rerun {
     if (!(await until(() => hasFailed() || (isDone() && client.jobs.pending().length === 0), STEP_TIMEOUT_MS))) {
       throw new Error(`${name} did not finish on the new worker within 10 s`);
     }
-    const isQuiet = () => hasFailed() || (this.#promises.size === 0 && this.#timers.every((timer) => timer._destroyed || !timer.hasRef()));
+    const isQuiet = () => hasFailed() || (this.pending.size === 0 && this.#timers.every((timer) => timer._destroyed || !timer.hasRef()));
     if (!isQuiet() && !(await until(isQuiet, HIDDEN_WORK_TIMEOUT_MS))) {
       client.worker.settings.warn(`${name} left a promise pending, which delayed a move by 2 s. What it emits later is not muted`);
-      this.#promises.clear();
+      this.pending.clear();
     }
     if (hasFailed()) throw new Error(this.#failure);
   }
 
   /** @param {any} timer */
   addTimer(timer) {
-    if (!timer._repeat && performance.now() + timer._idleTimeout <= this.#horizon) this.#timers.push(timer);
+    if (timer._repeat) return;
+    if (performance.now() + timer._idleTimeout <= this.#horizon) this.#timers.push(timer);
+    const [{ client }, callback] = [this, timer._onTimeout];
+    timer._onTimeout = (/** @type {unknown[]} */ ...args) => {
+      client.isInRestartedTimeout = true;
+      try {
+        return callback.apply(timer, args);
+      } finally {
+        client.isInRestartedTimeout = false;
+      }
+    };
   }
 
   /** Drops an event. If it wants an ack, the state that depends on the ack cannot be rebuilt. @param {unknown} event @param {boolean} wantsAck */

@@ -5,9 +5,9 @@
 
 const { Binding } = require("./binding");
 const { quote } = require("./jobs");
-const { checkOutcome, copyPayload } = require("./recording");
+const { checkOutcome, decodePayload } = require("./recording");
 const { HIDDEN_WORK_TIMEOUT_MS, Rerun } = require("./rerun");
-const { decodeRoom, deletePath, deserialize, encodeRoom, restoreFields, serialize } = require("./values");
+const { decodeRoom, deletePath, deserialize, encodeRoom, restoreFields } = require("./values");
 const { until } = require("./wait");
 
 /** @import { Client } from "./client" */
@@ -37,23 +37,23 @@ function takeSnapshot({ worker, bindings, request, connection }) {
   const servers = worker.cluster.workers.filter(({ emit_only }) => !emit_only);
   const own = servers.find(({ id }) => id === worker.id);
   if (own) for (const other of servers) checkCompatible(own, other);
-  const snapshot = serialize({
+  const snapshot = JSON.stringify({
     format: SNAPSHOT_FORMAT,
     version: worker.settings.move.version,
     hasRecovery: worker.hasRecovery,
     request: { ...request, id: connection.id, transport: connection.transport.name },
     sockets: guards.map((guard) => guard.snapshot()),
   });
-  if (snapshot.length > SNAPSHOT_BYTES_MAX) throw new Error("the data and the properties of its sockets exceed 2 MiB");
+  if (snapshot.length > SNAPSHOT_BYTES_MAX) throw new Error("the data and the properties of its sockets exceed 4 MiB");
   return snapshot;
 }
 
-/** Restores a client, or makes it reconnect. @param {Client} client @param {string} text @param {Record<number, string[]>} rooms The node's, by socket. */
-async function restoreClient(client, text, rooms) {
+/** Restores a client, or makes it reconnect. @param {Client} client @param {import("./batch").Batch} batch @param {string} text @param {Record<number, string[]>} rooms The node's, by socket. */
+async function restoreClient(client, batch, text, rooms) {
   const { worker } = client;
-  const rerun = new Rerun(client);
+  const rerun = new Rerun(client, batch);
   try {
-    const { format, version, hasRecovery, request, sockets } = deserialize(text);
+    const { format, version, hasRecovery, request, sockets } = JSON.parse(text);
     if (format !== SNAPSHOT_FORMAT) throw new Error("its last worker has another version of this package");
     checkCompatible({ move_version: version, recovery: hasRecovery }, { move_version: worker.settings.move?.version ?? null, recovery: worker.hasRecovery });
     /** @type {boolean | undefined} */
@@ -72,8 +72,8 @@ async function restoreClient(client, text, rooms) {
 /** @param {Rerun} rerun @param {SocketSnapshot} snapshot @param {string[] | undefined} rooms Undefined if the client has left meanwhile. */
 async function restoreSocket(rerun, snapshot, rooms) {
   const { client } = rerun;
-  const { bindings, gate } = client.worker;
-  await gate.schedule(snapshot.handshake.issued);
+  const { bindings } = client.worker;
+  await rerun.batch.schedule(snapshot.handshake.issued);
   if (client.isClosed) return;
   if (bindings.has(snapshot.origin.sid)) throw new Error("it has recovered on another connection");
   /** Each use gets its own copy, because the program changes the objects. @type {() => SocketState} */
@@ -102,7 +102,7 @@ async function restoreSocket(rerun, snapshot, rooms) {
     applyState(rerun, binding, before.fields, new Set(before.rooms), state().paths.filter((path) => !known.has(path)));
   }
   for (const event of snapshot.events) {
-    if (snapshot.requiredListeners.has(event.name)) await waitForListeners(event.name, 1);
+    if (snapshot.requiredListeners.some(([name]) => name === event.name)) await waitForListeners(event.name, 1);
     await replayEvent(rerun, binding, event);
   }
   for (const [name, count] of snapshot.requiredListeners) await waitForListeners(name, count);
@@ -120,10 +120,10 @@ async function restoreSocket(rerun, snapshot, rooms) {
 /** @param {Rerun} rerun @param {Binding} binding @param {import("./recording").RecordedEvent} event */
 async function replayEvent(rerun, binding, event) {
   const { worker, guard } = binding;
-  const data = worker.internals.decode(copyPayload(event.payload), "EVENT");
+  const data = worker.internals.decode(decodePayload(event.payload), "EVENT");
   /** @type {import("./recording").Outcome} */
   const outcome = {};
-  await worker.gate.schedule(event.at);
+  await rerun.batch.schedule(event.at);
   const { joins } = guard;
   await rerun.step(`the event ${quote(event.name)}`, () => binding.deliverEvent(data, event.hasAck ? -1 : undefined, outcome));
   // A listener with callbacks has finished when it acks.

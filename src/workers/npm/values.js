@@ -42,6 +42,19 @@ function sizeOf(value) {
   return (isRecord(value) ? Object.keys(value) : Array.isArray(value) ? value : []).length;
 }
 
+/**
+ * The instances of classes among these entries and in their records, with their paths. Timers and connections are left out,
+ * because they change by themselves.
+ * @param {[string, any][]} entries @returns {[string, object][]}
+ */
+function findInstances(entries, prefix = "") {
+  return entries.flatMap(([key, value]) => {
+    if (isRecord(value)) return prefix ? [] : findInstances(Object.entries(value), `${key}.`);
+    const isInstance = Object.prototype.toString.call(value) === "[object Object]" && !value.hasRef && !value.emit;
+    return isInstance ? [[prefix + key, value]] : [];
+  });
+}
+
 /** True if a copy of the value is as good as the value: it holds no function and no instance of the program's classes. @param {any} value @returns {boolean} */
 function isPlain(value, depth = 0, seen = new Set()) {
   if (typeof value !== "object") return typeof value !== "function" && typeof value !== "symbol";
@@ -62,8 +75,18 @@ function unwrap(value, copies = new Map()) {
   return copy;
 }
 
+/** True if JSON gives an exact copy. It is several times faster than V8's format. @param {any} value @returns {boolean} */
+function isJson(value, depth = 0, seen = new Set()) {
+  if (value === null || typeof value === "string" || typeof value === "boolean" || Number.isFinite(value)) return true;
+  if (!(Array.isArray(value) || isRecord(value)) || seen.has(value) || depth > DEPTH_MAX) return false;
+  seen.add(value);
+  const items = Object.values(value);
+  return (!Array.isArray(value) || items.length === value.length) && items.every((item) => isJson(item, depth + 1, seen));
+}
+
 /** @param {unknown} value */
 function serialize(value) {
+  if (isJson(value)) return JSON.stringify(value);
   try {
     return CLONE_PREFIX + v8.serialize(value).toString("base64");
   } catch {
@@ -73,9 +96,8 @@ function serialize(value) {
 
 /** Encodes `socket.data`. Instances of classes become JSON, as with the Redis adapter. Empty if that fails. @param {unknown} data */
 function encodeData(data) {
-  const isScalar = (/** @type {unknown} */ item) => typeof item === "string" || typeof item === "boolean" || Number.isFinite(item);
   try {
-    return (isRecord(data) && Object.values(data).every(isScalar)) || !isPlain(data) ? (JSON.stringify(data) ?? "") : serialize(data);
+    return isJson(data) || !isPlain(data) ? (JSON.stringify(data) ?? "") : serialize(data);
   } catch {
     return tryJson(data) ?? "";
   }
@@ -88,15 +110,15 @@ function deserialize(text) {
 
 /**
  * A record with its plain values, its records that are only partly plain, and the keys of all other values.
- * @typedef {{ plain: Map<string, unknown>, nested: Map<string, Fields>, opaque: string[] }} Fields
+ * @typedef {{ plain: [string, unknown][], nested: [string, Fields][], opaque: string[] }} Fields
  * @param {[string, unknown][]} entries @returns {Fields}
  */
 function captureFields(entries, seen = new Set()) {
   /** @type {Fields} */
-  const fields = { plain: new Map(), nested: new Map(), opaque: [] };
+  const fields = { plain: [], nested: [], opaque: [] };
   for (const [key, value] of entries) {
-    if (isPlain(value)) fields.plain.set(key, value);
-    else if (isRecord(value) && !seen.has(value)) fields.nested.set(key, captureFields(Object.entries(value), seen.add(value)));
+    if (isPlain(value)) fields.plain.push([key, value]);
+    else if (isRecord(value) && !seen.has(value)) fields.nested.push([key, captureFields(Object.entries(value), seen.add(value))]);
     else fields.opaque.push(key);
   }
   return fields;
@@ -117,7 +139,7 @@ function restoreFields(target, { plain, nested, opaque }) {
 function assign(target, key, value, seen = new Set()) {
   if (!Object.hasOwn(target, key)) return void Reflect.defineProperty(target, key, { value, writable: true, enumerable: true, configurable: true });
   const current = target[key];
-  if (seen.has(current) || isDeepStrictEqual(current, value)) return;
+  if (current === value || seen.has(current) || (!isRecord(current) && isDeepStrictEqual(current, value))) return;
   const areBoth = (/** @type {(item: unknown) => boolean} */ is) => is(current) && is(value) && !Object.isFrozen(current);
   if (areBoth(isRecord) || areBoth(Array.isArray)) {
     seen.add(current);
@@ -157,6 +179,7 @@ exports.deletePath = deletePath;
 exports.deserialize = deserialize;
 exports.encodeData = encodeData;
 exports.encodeRoom = encodeRoom;
+exports.findInstances = findInstances;
 exports.keyPaths = keyPaths;
 exports.restoreFields = restoreFields;
 exports.serialize = serialize;

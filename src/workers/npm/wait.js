@@ -1,9 +1,19 @@
 // Waits with a timeout.
 "use strict";
 
-const { setImmediate: nextTurn, setTimeout: sleep } = require("node:timers/promises");
+const { setTimeout: sleep } = require("node:timers/promises");
 
 const POLL_INTERVAL_MS = 5;
+
+/** Lets all callers wait for one timer, because thousands of clients wait at once in a move. @param {(fire: () => void) => void} setTimer */
+function shareTimer(setTimer) {
+  /** @type {Promise<void> | undefined} */
+  let pending;
+  return () => (pending ??= new Promise((resolve) => setTimer(() => resolve((pending = undefined)))));
+}
+
+const nextTurn = shareTimer((fire) => setImmediate(fire));
+const nextPoll = shareTimer((fire) => setTimeout(fire, POLL_INTERVAL_MS));
 
 /**
  * Polls a condition, and resolves to false after the timeout. Time in which the event loop is blocked does not count, because
@@ -14,7 +24,7 @@ async function until(condition, timeoutMs = Infinity) {
   await nextTurn();
   for (let waited = 0; !condition(); waited += POLL_INTERVAL_MS) {
     if (waited >= timeoutMs) return false;
-    await sleep(POLL_INTERVAL_MS);
+    await nextPoll();
   }
   return true;
 }

@@ -3,9 +3,9 @@
 
 const { randomInt } = require("node:crypto");
 const { createAdapter } = require("./adapter");
+const { Batch } = require("./batch");
 const { Client } = require("./client");
 const { Cluster } = require("./cluster");
-const { Gate } = require("./gate");
 const { handOver } = require("./handover");
 const { Internals } = require("./internals");
 const { Outbox } = require("./outbox");
@@ -50,6 +50,8 @@ class Worker {
   #ackListeners = new Map();
   /** @type {Promise<void> | undefined} */
   #stopped;
+  /** The last batch of moved clients. New clients wait for it too. @type {Batch | undefined} */
+  #batch;
   #timer;
   #signalRemovers;
 
@@ -62,7 +64,6 @@ class Worker {
     /** @type {Cluster} */
     this.cluster = new Cluster(settings, this);
     this.outbox = new Outbox(this.cluster);
-    this.gate = new Gate(this.outbox, settings.warn);
     this.#install(io);
     this.#timer = setInterval(() => this.#heartbeat(), HEARTBEAT_INTERVAL_MS);
     this.#signalRemovers = settings.signals.map((signal) => stopAtSignal(signal, () => this.#stop()));
@@ -208,16 +209,17 @@ class Worker {
     if (this.isStopping) return;
     this.#isReady = true;
     this.outbox.send("all", { type: "ready" });
-    await this.gate.close();
+    this.#batch = new Batch(this);
   }
 
   /** @param {Client} client @param {Message} message @param {string} state */
   #attach(client, { moved, rooms }, state) {
     const open = async () => {
-      await this.gate.opened;
+      await this.#batch?.restored;
       await new Promise((resolve) => client.open(JSON.parse(state), resolve));
     };
-    void client.blockOn(moved ? this.gate.pass(restoreClient(client, state, rooms)) : open());
+    if (moved && this.#batch.isComplete) this.#batch = new Batch(this);
+    void client.blockOn(moved ? this.#batch.add(restoreClient(client, this.#batch, state, rooms)) : open());
   }
 
   /** @param {Link} link @param {Message} message @param {unknown[] | undefined} args */

@@ -1,4 +1,5 @@
 // Each event, and each `kind` in a handshake, is one reason for which a client cannot be moved.
+import { readFile } from "node:fs";
 import { config, createIo, serve } from "../runtime.mjs";
 
 const io = createIo();
@@ -13,8 +14,17 @@ io.on("connection", (socket) => {
   const { kind } = socket.handshake.auth;
   if (kind === "disconnected" && socket.moved) socket.disconnect();
   if (kind === "challenge" || kind === "skipped challenge") socket.emit(kind, () => {});
+  if (kind === "timeout" && socket.moved) setTimeout(() => socket.disconnect(), 600);
+  socket.data.user = new (class User {})();
+  socket.channels = {};
+  if (kind === "file" && socket.moved) readFile(process.argv[1], () => socket.emit("file was read", () => {}));
+  if (kind === "proxy") socket.data = new Proxy({ since: new Date() }, {});
 
   const handlers = {
+    "mute": () => (socket.data.user.isMuted = true),
+    "renew": () => (socket.handshake.auth.token = "new"),
+    "filter": () => socket.use((_event, next) => next()),
+    "create": () => (socket.channels.news = true),
     "worker": () => {},
     "join": () => socket.join("room"),
     "rename": () => (socket.username = "ada"),
@@ -47,4 +57,4 @@ io.on("connection", (socket) => {
   // The signal comes from here, because a worker forgets an ack that has been missing for a long time.
   socket.on("stop without ack", () => process.kill(process.pid, "SIGTERM"));
 });
-await serve(io, { move: { replay: ["often", "large", "add listener once", "join once", "redeem"], skip: ["skipped challenge", "open stream"] } });
+await serve(io, { move: { replay: ["often", "large", "add listener once", "join once", "redeem", ["create", "login"]], skip: ["skipped challenge", "open stream"] } });

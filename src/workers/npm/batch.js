@@ -1,0 +1,63 @@
+// The clients that arrive together in a move. Their events wait until all of them are restored, because an event could otherwise
+// look for a user who is not in the program's maps yet.
+"use strict";
+
+const { until } = require("./wait");
+
+const SYNC_TIMEOUT_MS = 1000;
+/** Time for which a step waits until the other clients have reached theirs. */
+const STEP_TIMEOUT_MS = 50;
+/** Time without progress after which the restored clients no longer wait for the others. */
+const STRAGGLER_TIMEOUT_MS = 2500;
+
+class Batch {
+  /** True once every node has sent its clients. */
+  isComplete = false;
+  #size = 0;
+  #finished = 0;
+  /** @type {{ at: number, start: () => void }[]} */
+  #steps = [];
+
+  /** @param {import("./worker").Worker} worker */
+  constructor(worker) {
+    this.restored = this.#waitForClients(worker);
+  }
+
+  /** Resolves when this client and the others are restored. @param {Promise<void>} restored */
+  async add(restored) {
+    this.#size++;
+    await restored;
+    this.#finished++;
+    await this.restored;
+  }
+
+  /**
+   * Resolves when a client may take its next step. The steps start in their original order, so that the first user of a room
+   * is the first again.
+   * @param {number} at @returns {Promise<void>}
+   */
+  schedule(at) {
+    return new Promise((start) => this.#steps.push({ at, start }) === 1 && void this.#startSteps());
+  }
+
+  async #startSteps() {
+    await until(() => this.isComplete);
+    await until(() => this.#steps.length >= this.#size - this.#finished, STEP_TIMEOUT_MS);
+    for (const { start } of this.#steps.splice(0).sort((a, b) => a.at - b.at)) start();
+  }
+
+  /** @param {import("./worker").Worker} worker */
+  async #waitForClients({ outbox, settings }) {
+    void outbox.request("all", { type: "sync" }).then(() => (this.isComplete = true));
+    await until(() => this.isComplete, SYNC_TIMEOUT_MS);
+    this.isComplete = true;
+    while (this.#finished < this.#size) {
+      const finished = this.#finished;
+      if (!(await until(() => this.#finished > finished, finished > 0 ? STRAGGLER_TIMEOUT_MS : Infinity))) {
+        return settings.warn("some moved clients are slow to restore. The others continue, and their events may not find those yet");
+      }
+    }
+  }
+}
+
+exports.Batch = Batch;
