@@ -134,6 +134,7 @@ pub enum WorkerMessage {
         client: ClientId,
     },
     BatchEnd,
+    Stopped,
     Drained {
         client: ClientId,
     },

@@ -93,6 +93,27 @@ test("a client moves with all of its state", withWorkers({ nodes: 1 }, async ({ 
     });
   }
 
+  await scenario("objects that sockets share stay as the new program made them", async () => {
+    let worker = await app.start("roles");
+    const [admin, guest] = [await app.connect(), await app.connect()];
+    await admin.request("promote");
+    for (const score of [1, 2, 3]) {
+      worker = await app.deploy(worker);
+      assert.deepEqual(await admin.request("play"), [["read", "ban"], worker.name, score]);
+      assert.deepEqual(await guest.request("play"), [["read"], worker.name, score]);
+      assert.doesNotMatch(worker.log(), /left a promise pending/);
+    }
+  });
+
+  await scenario("a client does not recover past a refusal or a new move.version", async () => {
+    const old = await app.start("roles", { recovery: {} });
+    const [expired, valid] = [await app.connect("/", { auth: { isExpired: true } }), await app.connect()];
+    const next = await app.deploy(old, { recovery: {} });
+    await expired.hasHistory(...RECONNECTED);
+    await app.deploy(next, { recovery: {}, options: { move: { version: 2 } } });
+    await valid.hasHistory(...RECONNECTED);
+  });
+
   await scenario("NestJS finishes its handlers, greets once, and lets a client renew its token", async () => {
     const old = await app.start("nest");
     const [ada, bob] = [await app.connect("/nest"), await app.connect("/nest", { auth: { token: "old" } })];

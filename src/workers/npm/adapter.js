@@ -89,8 +89,8 @@ function createAdapter(worker) {
         const ordered = rooms.includes(sid) ? new Set([sid, ...rooms]) : rooms;
         return { id: sid, rooms: Array.from(ordered, decodeRoom), handshake: JSON.parse(handshake || "{}"), data: deserialize(data) };
       });
-      // A client that recovers is on two nodes for a moment. A rerun sees its own socket only in the rooms that it has so far.
-      const unique = new Map(others.filter(({ id }) => bindings.get(id)?.phase !== "restoring").map((socket) => [socket.id, socket]));
+      // A client that recovers is on two nodes for a moment. A rerun sees the sockets of its batch only in the rooms that they have so far.
+      const unique = new Map(others.filter(({ id }) => !currentRerun() || bindings.get(id)?.phase !== "restoring").map((socket) => [socket.id, socket]));
       return [...own, ...unique.values()].sort((a, b) => a.handshake.issued - b.handshake.issued);
     }
 

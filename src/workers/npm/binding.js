@@ -119,7 +119,10 @@ class Binding {
 
   /** @param {{ message: string, data?: unknown }} error */
   refuse(error) {
-    if (this.phase === "restoring") return this.client.close("transport close", `a middleware refused it on the new worker: ${quote(error.message)}`);
+    if (this.phase === "restoring") {
+      this.client.forbidRecovery();
+      return this.client.close("transport close", `a middleware refused it on the new worker: ${quote(error.message)}`);
+    }
     this.#send({ type: "refuse", retry: false }, { json: JSON.stringify(error) });
     this.end();
   }
@@ -127,6 +130,8 @@ class Binding {
   /** Returns true if the socket has to end here too. @param {boolean} close */
   disconnect(close) {
     const rerun = currentRerun();
+    // The socket's node ends the session too, unless it dies first.
+    if (!rerun) this.client.forbidRecovery([this.origin.sid]);
     if (rerun) rerun.refuse(this.client, "disconnected it");
     else if (!this.client.isInRestartedTimeout) this.#send({ type: "disconnect", close });
     else this.client.close("forced close", "a timeout that began again in the move disconnected it. Add the event that clears it to move.replay");

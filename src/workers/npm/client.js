@@ -15,6 +15,8 @@ class Client {
   bindings = new Map();
   /** The last socket that began to connect to each namespace. @type {Map<string, Binding>} */
   connecting = new Map();
+  /** The sids with which the client came from another worker. @type {string[]} */
+  movedSids = [];
   jobs = new Jobs();
   /** @type {Connection | undefined} */
   connection;
@@ -89,6 +91,13 @@ class Client {
     if (unmovable) this.worker.settings.warn(`a client reconnects instead of moving, because ${unmovable}`);
     this.send({ type: "close", client: this.id, unmovable: unmovable && Buffer.from(unmovable).toString() });
     this.end(reason);
+  }
+
+  /** Makes the client's next connection a new one, because a recovery would skip the middleware and restore the old state. */
+  forbidRecovery(sids = [...this.movedSids, ...Array.from(this.bindings.values(), ({ origin }) => origin.sid)]) {
+    if (!this.worker.hasRecovery) return;
+    for (const binding of this.bindings.values()) binding.saveData();
+    for (const sid of new Set(sids)) this.worker.outbox.propose({ type: "data", sid }, { json: "" });
   }
 
   closeForProgram() {

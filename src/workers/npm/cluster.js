@@ -124,7 +124,7 @@ function dial(origin, { token, ca }) {
     request.on("upgrade", (response, socket) => resolve({ node: String(response.headers["moim-node"]), socket }));
     request.on("timeout", () => request.destroy(new Error("timeout")));
     request.on("error", (/** @type {NodeJS.ErrnoException} */ error) => {
-      reject(new Error(`cannot reach ${origin} (${error.code ?? error.message}). Check MOIM_NODES, and the node's admin and advertise-admin`));
+      reject(new Error(`cannot reach ${origin} (${error.code ?? error.message}). ${adviceFor(error.code)}`));
     });
     request.on("response", async (response) => {
       const body = await text(response).then(JSON.parse).catch(() => ({}));
@@ -134,6 +134,13 @@ function dial(origin, { token, ca }) {
       reject(new (status < 500 ? Refusal : Error)(`${origin} refuses this worker with status ${status}: ${why}${advice}`));
     });
   });
+}
+
+/** @param {string} [code] */
+function adviceFor(code = "") {
+  if (/CERT|SIGNATURE/.test(code)) return "Set MOIM_ADMIN_CA to the authority that signed a certificate for this address";
+  if (/^HPE_|EPROTO|SSL/.test(code)) return "The addresses in MOIM_NODES need https:// exactly if the nodes have admin-tls";
+  return "Check MOIM_NODES, and the node's admin and advertise-admin";
 }
 
 exports.Cluster = Cluster;

@@ -6,11 +6,12 @@
 
 const { quote } = require("./jobs");
 const { encodePayload, exceedsLimits, withoutRefused } = require("./recording");
-const { captureFields, encodeRoom, findInstances, keyPaths, serialize, sizeOf } = require("./values");
+const { SetUp, valuesByPath } = require("./state");
+const { encodeRoom, findInstances, serialize, sizeOf } = require("./values");
 
 /** @import { RecordedEvent } from "./recording" */
 /** @typedef {ReturnType<Guard["snapshot"]>} SocketSnapshot */
-/** @typedef {{ fields: import("./values").Fields, paths: string[], rooms: string[] }} SocketState */
+/** @typedef {ReturnType<SetUp["capture"]> & { rooms: string[] }} SocketState */
 
 /** The fields of an object, and their sizes. @param {object} object */
 function observe(object) {
@@ -26,10 +27,9 @@ class Guard {
   /** The socket's state before the first recorded event. @type {string | undefined} */
   beforeReplay;
   joins = 0;
+  setUp = new SetUp();
   /** Numbers of listeners that the next version of the program may lack, and all names that had one. @type {Map<string, number>} */
   #optionalListeners = new Map();
-  /** Keys that the set-up has created. The next worker deletes those that are gone by the time of the move. @type {Set<string>} */
-  #setUpPaths = new Set();
   /** Declared work that has begun and ended. Changes during such work are not blamed on other events. */
   #begun = 0;
   #ended = 0;
@@ -76,21 +76,26 @@ class Guard {
     const { socket, worker } = this.#binding;
     const [joins, listeners, ended] = [this.joins, this.#countListeners(), this.#ended];
     const properties = new Map(worker.internals.propertiesOf(socket).map(([key, value]) => [key, { value, size: sizeOf(value) }]));
-    const immovable = this.#immovableObjects().map(([path, object]) => ({ path, object, before: observe(object) }));
+    const immovable = new Map(this.#immovableObjects().map(([, object]) => [object, observe(object)]));
     const isChanged = (/** @type {[string, unknown]} */ [key, value]) => !Object.is(properties.get(key)?.value, value) || sizeOf(value) > properties.get(key)?.size;
     return () => {
       if (this.#binding.phase !== "connected" || (!isSynchronous && this.#begun !== ended)) return;
       const [key] = worker.internals.propertiesOf(socket).find(isChanged) ?? [];
       const change = (this.joins > joins && "joined a room") || (key && `set the socket's property ${quote(key)}`) || (this.#countListeners() > listeners && "added a listener");
       if (change) this.#fail(`the event ${quote(name)} ${change}. Add it to move.replay, or to move.skip if it keeps nothing else in memory`);
-      const changed = !change && immovable.find(({ object, before }) => observe(object).some((value, index) => !Object.is(value, before[index])));
-      if (changed) this.#fail(`the event ${quote(name)} changed ${quote(changed.path)}, which does not move. Add it to move.replay, or to move.skip if a database has the change`);
+      const differs = (/** @type {object} */ object) => observe(object).some((value, index) => !Object.is(value, immovable.get(object)?.[index]));
+      const [changed] = (!change && this.#immovableObjects().find(([, object]) => differs(object))) || [];
+      if (changed) this.#fail(`the event ${quote(name)} changed ${quote(changed)}, which does not move. Add it to move.replay, or to move.skip if a database has the change`);
     };
+  }
+
+  values() {
+    return valuesByPath(this.#entries());
   }
 
   snapshot() {
     const { socket, origin } = this.#binding;
-    const [listeners, paths] = [this.#listeners(), new Set(keyPaths(this.#entries()))];
+    const listeners = this.#listeners();
     return {
       origin: { id: origin.id, ns: origin.ns, sid: origin.sid, auth: origin.auth },
       handshake: { time: socket.handshake.time, issued: socket.handshake.issued },
@@ -99,7 +104,6 @@ class Guard {
       savedData: this.#binding.savedData,
       beforeReplay: this.beforeReplay,
       events: withoutRefused(this.events),
-      deletedPaths: [...this.#setUpPaths].filter((path) => !paths.has(path)),
       requiredListeners: [...listeners].filter(([name, count]) => count > (this.#optionalListeners.get(name) ?? 0)),
       removedListeners: [...this.#optionalListeners.keys()].filter((name) => !listeners.has(name)),
     };
@@ -108,13 +112,14 @@ class Guard {
   /** @param {string | undefined} name */
   #watchDeclared(name) {
     const before = name === undefined ? new Map() : this.#listeners();
-    this.#begun++;
+    // The first watch also covers the middleware. The data of a recovered socket consists of copies.
+    const values = this.#begun++ === 0 && !this.#binding.socket.recovered ? new Map() : this.values();
     return () => {
       this.#ended++;
       for (const [event, count] of this.#listeners()) {
         if (count > (before.get(event) ?? 0)) this.#optionalListeners.set(event, this.#move.replay.has(name) ? 0 : count);
       }
-      if (!this.#move.skip.has(name)) for (const path of keyPaths(this.#entries())) this.#setUpPaths.add(path);
+      if (!this.#move.skip.has(name)) this.setUp.record(values, this.values());
     };
   }
 
@@ -127,12 +132,11 @@ class Guard {
   /** The objects of a socket that the next worker makes again, instead of getting a copy. @returns {[string, object][]} */
   #immovableObjects() {
     const { request, handshake } = this.#binding.socket;
-    return [["request", request ?? {}], ["handshake", handshake], ["handshake.auth", handshake.auth ?? {}], ...findInstances(this.#entries())];
+    return [...Object.entries({ request, "handshake.auth": handshake.auth, handshake }).filter(([, object]) => object), ...findInstances(this.#entries())];
   }
 
   #captureState() {
-    const entries = this.#entries();
-    return serialize({ fields: captureFields(entries), paths: keyPaths(entries), rooms: Array.from(this.#binding.socket.rooms, encodeRoom) });
+    return serialize({ ...this.setUp.capture(this.#entries()), rooms: Array.from(this.#binding.socket.rooms, encodeRoom) });
   }
 
   #listeners() {

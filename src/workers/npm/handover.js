@@ -63,6 +63,9 @@ async function handOver(worker) {
     client.close("server shutting down", settings.move && `after stopTimeout ${why}`);
   }
   removeReleasedSockets(worker);
+  // The sync lets this worker ack the last events of `serverSideEmit`.
+  outbox.send("all", { type: "stopped" });
+  if (cluster.links.length > 0) await outbox.sync(SLOW_NODE_MS);
   await until(() => worker.unfinished === 0 || isOver());
 }
 

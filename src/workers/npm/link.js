@@ -12,6 +12,8 @@ const UNSENT_BYTES_MAX = 256 << 20;
 /** Heartbeats without a message after which a node counts as dead. They are counted, because a blocked event loop hears nothing. */
 const SILENT_HEARTBEATS_MAX = 10;
 const PAUSED_HEARTBEATS_MAX = 30;
+/** Time without a heartbeat after which a node gives this worker up. */
+const WORKER_SILENCE_MS = 20_000;
 
 class Link {
   /** @type {import("node:net").Socket | undefined} */
@@ -27,6 +29,7 @@ class Link {
   #bytes = 0;
   #barrier = 0;
   #silence = 0;
+  #heartbeatAt = performance.now();
   /** @type {Map<number, (result: any) => void>} */
   #requests = new Map();
   #listener;
@@ -50,6 +53,7 @@ class Link {
     });
     socket.on("data", (/** @type {Buffer} */ chunk) => {
       this.#silence = 0;
+      this.#closeIfStalled();
       try {
         for (const [message, payload] of reader.read(chunk)) isolate(() => this.#receive(message, payload));
       } catch {
@@ -90,6 +94,8 @@ class Link {
   }
 
   heartbeat() {
+    this.#closeIfStalled();
+    this.#heartbeatAt = performance.now();
     if (++this.#silence > (this.isPaused ? PAUSED_HEARTBEATS_MAX : SILENT_HEARTBEATS_MAX)) this.close("the node sends no heartbeat");
     if (this.#bytes + (this.socket?.writableLength ?? 0) > UNSENT_BYTES_MAX) this.close("the node reads too slowly");
     this.send(encodeFrame({ type: "heartbeat" }));
@@ -104,6 +110,11 @@ class Link {
     this.socket?.destroy();
     for (const resolve of this.#requests.values()) resolve(undefined);
     this.#listener.onClose(this, why);
+  }
+
+  /** Drops the events that have waited in the connection, because their clients have another worker by now. */
+  #closeIfStalled() {
+    if (performance.now() - this.#heartbeatAt > WORKER_SILENCE_MS) this.close("this process was blocked for more than 20 s");
   }
 
   /** @param {Message} message @param {Payload} payload */

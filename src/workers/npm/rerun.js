@@ -60,8 +60,9 @@ class Rerun {
     if (active.add(this).size > 1) return;
     callbackHook.enable();
     stopPromiseHooks = promiseHooks.createHook({
-      init(promise) {
-        const rerun = currentRerun();
+      // Only continuations count. A new connection of `pg` has a promise that nobody awaits, and that lasts as long as it does.
+      init(promise, parent) {
+        const rerun = parent && currentRerun();
         if (rerun) promiseOwners.set(promise, rerun.pending.add(promise));
       },
       settled: (promise) => void promiseOwners.get(promise)?.delete(promise),
@@ -125,7 +126,9 @@ class Rerun {
 
   /** Turns the refusal of the moved client into a reconnect, so that it can renew its token. @param {object} client @param {string} action */
   refuse(client, action) {
-    if (client === this.client) this.#failure ??= `${this.#step} ${action} on the new worker`;
+    if (client !== this.client) return;
+    this.client.forbidRecovery();
+    this.#failure ??= `${this.#step} ${action} on the new worker`;
   }
 }
 

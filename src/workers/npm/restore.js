@@ -7,7 +7,7 @@ const { Binding } = require("./binding");
 const { quote } = require("./jobs");
 const { checkOutcome, decodePayload } = require("./recording");
 const { HIDDEN_WORK_TIMEOUT_MS, Rerun } = require("./rerun");
-const { decodeRoom, deletePath, deserialize, encodeRoom, restoreFields } = require("./values");
+const { decodeRoom, deserialize, encodeRoom, isPlain } = require("./values");
 const { until } = require("./wait");
 
 /** @import { Client } from "./client" */
@@ -20,23 +20,27 @@ const SNAPSHOT_BYTES_MAX = 4 << 20;
 /**
  * Throws the reason if sockets cannot move between two workers.
  * @typedef {{ move_version: string | null, recovery: boolean }} Switches
- * @param {Switches} from @param {Switches} to
+ * @param {Client} client @param {Switches} from @param {Switches} to
  */
-function checkCompatible(from, to) {
+function checkCompatible(client, from, to) {
   if (to.move_version === null) throw new Error("the next worker does not have the option move");
-  if (from.move_version !== to.move_version) throw new Error(`move.version has changed from ${quote(from.move_version)} to ${quote(to.move_version)}`);
+  if (from.move_version !== to.move_version) {
+    client.forbidRecovery();
+    throw new Error(`move.version has changed from ${quote(from.move_version)} to ${quote(to.move_version)}`);
+  }
   if (from.recovery !== to.recovery) throw new Error("connectionStateRecovery was switched on or off");
 }
 
 /** Throws the reason if the client cannot be moved. @param {Client} client */
-function takeSnapshot({ worker, bindings, request, connection }) {
+function takeSnapshot(client) {
+  const { worker, bindings, request, connection } = client;
   const guards = Array.from(bindings.values(), (binding) => binding.guard);
-  const finding = guards.find((guard) => guard.finding)?.finding;
-  if (finding) throw new Error(finding);
   // The next worker checks this too, but only this one can run the `disconnect` handlers.
   const servers = worker.cluster.workers.filter(({ emit_only }) => !emit_only);
   const own = servers.find(({ id }) => id === worker.id);
-  if (own) for (const other of servers) checkCompatible(own, other);
+  if (own) for (const other of servers) checkCompatible(client, own, other);
+  const finding = guards.find((guard) => guard.finding)?.finding;
+  if (finding) throw new Error(finding);
   const snapshot = JSON.stringify({
     format: SNAPSHOT_FORMAT,
     version: worker.settings.move.version,
@@ -55,11 +59,11 @@ async function restoreClient(client, batch, text, rooms) {
   try {
     const { format, version, hasRecovery, request, sockets } = JSON.parse(text);
     if (format !== SNAPSHOT_FORMAT) throw new Error("its last worker has another version of this package");
-    checkCompatible({ move_version: version, recovery: hasRecovery }, { move_version: worker.settings.move?.version ?? null, recovery: worker.hasRecovery });
-    /** @type {boolean | undefined} */
-    let isAllowed;
-    await rerun.step("the engine's middleware", () => client.open(request, (result) => (isAllowed = result)), () => isAllowed !== undefined);
-    if (!isAllowed) throw new Error("io.engine.use or allowRequest refused it on the new worker");
+    client.movedSids = sockets.map((/** @type {SocketSnapshot} */ { origin }) => origin.sid);
+    checkCompatible(client, { move_version: version, recovery: hasRecovery }, { move_version: worker.settings.move?.version ?? null, recovery: worker.hasRecovery });
+    let isOpen = false;
+    const onResult = (/** @type {boolean} */ isAllowed) => (isAllowed ? (isOpen = true) : rerun.refuse(client, "refused it"));
+    await rerun.step("io.engine.use or allowRequest", () => client.open(request, onResult), () => isOpen);
     for (const snapshot of sockets) await restoreSocket(rerun, snapshot, rooms[snapshot.origin.id]);
     for (const binding of client.bindings.values()) binding.phase = "connected";
   } catch (error) {
@@ -78,10 +82,12 @@ async function restoreSocket(rerun, snapshot, rooms) {
   if (bindings.has(snapshot.origin.sid)) throw new Error("it has recovered on another connection");
   /** Each use gets its own copy, because the program changes the objects. @type {() => SocketState} */
   const state = () => deserialize(snapshot.state);
+  /** @type {SocketState} */
+  const before = deserialize(snapshot.beforeReplay ?? snapshot.state);
   /** @type {() => string[]} */
   const restore = () => {
     Object.assign(binding.socket.handshake, snapshot.handshake);
-    return applyState(rerun, binding, state().fields, binding.rooms, []);
+    return applyState(rerun, binding, { ...state(), ownership: before.ownership, deleted: [] }, binding.rooms);
   };
   const binding = new Binding(client, { ...snapshot.origin, restore });
   // The snapshot has the order of the rooms, and the node has the later changes.
@@ -96,10 +102,9 @@ async function restoreSocket(rerun, snapshot, rooms) {
 
   if (snapshot.beforeReplay) {
     // A handler such as `if (socket.username) return` has to find the socket as it was the first time.
-    /** @type {SocketState} */
-    const before = deserialize(snapshot.beforeReplay);
-    const known = new Set(before.paths);
-    applyState(rerun, binding, before.fields, new Set(before.rooms), state().paths.filter((path) => !known.has(path)));
+    const [known, values] = [new Set(before.paths), guard.values()];
+    const deleted = state().paths.filter((path) => !known.has(path) && isPlain(values.get(path)));
+    applyState(rerun, binding, { ...before, deleted }, new Set(before.rooms));
   }
   for (const event of snapshot.events) {
     if (snapshot.requiredListeners.some(([name]) => name === event.name)) await waitForListeners(event.name, 1);
@@ -109,7 +114,9 @@ async function restoreSocket(rerun, snapshot, rooms) {
 
   if (binding.phase === "ended") return;
   for (const name of snapshot.removedListeners) socket.removeAllListeners(name);
-  const [missing] = applyState(rerun, binding, state().fields, binding.rooms, snapshot.deletedPaths);
+  const last = state();
+  const [missing] = applyState(rerun, binding, last, binding.rooms);
+  guard.setUp.retain(last.ownership);
   if (missing) throw new Error(`its property ${quote(missing)} is not plain data, and the new worker did not set it. Add the event that sets it to move.replay`);
   Object.assign(socket, { recovered: snapshot.recovered });
   Object.assign(guard, { events: snapshot.events, beforeReplay: snapshot.beforeReplay });
@@ -133,13 +140,12 @@ async function replayEvent(rerun, binding, event) {
 
 /**
  * Changes the socket only in this process. That is muted, because the program may observe its rooms and its data.
- * @param {Rerun} rerun @param {Binding} binding @param {SocketState["fields"]} fields @param {Set<string>} rooms @param {string[]} deletedPaths
+ * @param {Rerun} rerun @param {Binding} binding @param {SocketState} state @param {Set<string>} rooms
  * @returns {string[]} The properties that are not plain, and that the socket lacks.
  */
-function applyState(rerun, { socket }, fields, rooms, deletedPaths) {
+function applyState(rerun, { socket, guard }, { fields, ownership, deleted }, rooms) {
   return rerun.runMuted(() => {
-    for (const path of deletedPaths) deletePath(socket, path);
-    const [missing, toJoin] = [restoreFields(socket, fields), new Set(rooms)];
+    const [missing, toJoin] = [guard.setUp.restore(socket, fields, ownership, new Set(deleted)), new Set(rooms)];
     for (const room of [...socket.rooms]) if (!toJoin.delete(encodeRoom(room))) socket.leave(room);
     socket.join(Array.from(toJoin, decodeRoom));
     return missing;

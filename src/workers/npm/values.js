@@ -2,7 +2,6 @@
 "use strict";
 
 const { createHash } = require("node:crypto");
-const { isDeepStrictEqual } = require("node:util");
 const v8 = require("node:v8");
 
 /** Longest name of a room that a node gets. A longer one is replaced by its hash. */
@@ -71,7 +70,7 @@ function unwrap(value, copies = new Map()) {
   if (!copy) return value;
   copies.set(value, copy);
   if (copy instanceof Map) for (const [key, item] of value) copy.set(key, unwrap(item, copies));
-  else for (const [key, item] of Object.entries(value)) assign(copy, key, unwrap(item, copies));
+  else for (const [key, item] of Object.entries(value)) define(copy, key, unwrap(item, copies));
   return copy;
 }
 
@@ -108,80 +107,20 @@ function deserialize(text) {
   return text.startsWith(CLONE_PREFIX) ? v8.deserialize(Buffer.from(text.slice(CLONE_PREFIX.length), "base64")) : JSON.parse(text || "{}");
 }
 
-/**
- * A record with its plain values, its records that are only partly plain, and the keys of all other values.
- * @typedef {{ plain: [string, unknown][], nested: [string, Fields][], opaque: string[] }} Fields
- * @param {[string, unknown][]} entries @returns {Fields}
- */
-function captureFields(entries, seen = new Set()) {
-  /** @type {Fields} */
-  const fields = { plain: [], nested: [], opaque: [] };
-  for (const [key, value] of entries) {
-    if (isPlain(value)) fields.plain.push([key, value]);
-    else if (isRecord(value) && !seen.has(value)) fields.nested.push([key, captureFields(Object.entries(value), seen.add(value))]);
-    else fields.opaque.push(key);
-  }
-  return fields;
+/** Sets an own property, also one that a client has named `__proto__`. @param {object} target @param {string} key @param {unknown} value */
+function define(target, key, value) {
+  if (Object.hasOwn(target, key)) Reflect.set(target, key, value);
+  else Reflect.defineProperty(target, key, { value, writable: true, enumerable: true, configurable: true });
 }
 
-/** Writes captured fields to an object. Returns the paths of the opaque values that it lacks. @param {any} target @param {Fields} fields @returns {string[]} */
-function restoreFields(target, { plain, nested, opaque }) {
-  for (const [key, value] of plain) assign(target, key, value);
-  const missing = opaque.filter((key) => isPlain(target[key]));
-  for (const [key, fields] of nested) {
-    if (!Object.hasOwn(target, key) || !isRecord(target[key])) assign(target, key, {});
-    missing.push(...restoreFields(target[key], fields).map((path) => `${key}.${path}`));
-  }
-  return missing;
-}
-
-/** Sets a property. An object that is there is changed in place, because closures and maps may refer to it. @param {any} target @param {string} key @param {any} value */
-function assign(target, key, value, seen = new Set()) {
-  if (!Object.hasOwn(target, key)) return void Reflect.defineProperty(target, key, { value, writable: true, enumerable: true, configurable: true });
-  const current = target[key];
-  if (current === value || seen.has(current) || (!isRecord(current) && isDeepStrictEqual(current, value))) return;
-  const areBoth = (/** @type {(item: unknown) => boolean} */ is) => is(current) && is(value) && !Object.isFrozen(current);
-  if (areBoth(isRecord) || areBoth(Array.isArray)) {
-    seen.add(current);
-    if (Array.isArray(current)) current.length = value.length;
-    for (const name of Object.keys(value)) assign(current, name, value[name], seen);
-  } else if (areBoth((item) => item instanceof Set)) {
-    current.clear();
-    for (const item of value) current.add(item);
-  } else if (areBoth((item) => item instanceof Map)) {
-    current.clear();
-    for (const [name, item] of value) current.set(name, item);
-  } else {
-    Reflect.set(target, key, value);
-  }
-}
-
-/** The paths of all keys in a record and in its plain records. @param {[string, any][]} entries @param {string[]} [parents] @returns {string[]} */
-function keyPaths(entries, parents = []) {
-  return entries.flatMap(([key, value]) => {
-    const path = [...parents, key];
-    return [JSON.stringify(path), ...(isRecord(value) && path.length < 4 ? keyPaths(Object.entries(value), path) : [])];
-  });
-}
-
-/** @param {any} target @param {string} path One result of `keyPaths`. */
-function deletePath(target, path) {
-  /** @type {string[]} */
-  const keys = JSON.parse(path);
-  const last = keys.pop();
-  const parent = keys.reduce((object, key) => (Object.hasOwn(Object(object), key) ? object[key] : undefined), target);
-  Reflect.deleteProperty(Object(parent), last);
-}
-
-exports.captureFields = captureFields;
 exports.decodeRoom = decodeRoom;
-exports.deletePath = deletePath;
+exports.define = define;
 exports.deserialize = deserialize;
 exports.encodeData = encodeData;
 exports.encodeRoom = encodeRoom;
 exports.findInstances = findInstances;
-exports.keyPaths = keyPaths;
-exports.restoreFields = restoreFields;
+exports.isPlain = isPlain;
+exports.isRecord = isRecord;
 exports.serialize = serialize;
 exports.sizeOf = sizeOf;
 exports.tryJson = tryJson;

@@ -258,6 +258,7 @@ class Worker {
   async #flush() {
     const { producer } = this.outbox;
     const { sequence } = producer;
+    if (this.cluster.links.length === 0 && producer.confirmed === sequence) return;
     const responses = await this.outbox.sync(Math.max(FINAL_SYNC_TIMEOUT_MS, this.#stopDeadline - performance.now()));
     if (!responses || (responses.length === 0 && producer.confirmed < sequence)) {
       this.settings.warn("a node has not confirmed the last events of this worker, so they may be lost");

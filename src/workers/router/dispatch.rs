@@ -119,6 +119,7 @@ impl Router {
                 self.with_link(worker, |link| link.is_releasing = false);
                 self.respond_to_syncs();
             }
+            Stopped => self.with_link(worker, |link| link.hello.emit_only = true),
             Drained { client } => _ = self.tables.clients.get_mut(&client).and_then(|client| client.drains.pop_front()),
             Paused => {
                 self.with_link(worker, |link| link.is_paused = true);
