@@ -21,6 +21,7 @@ const { decodeRoom, deserialize, encodeData, encodeRoom, tryJson } = require("./
  */
 
 const DATA_BYTES_MAX = 256 << 10;
+const SMALL_DATA_CHARS = 4096;
 /** Time for which a new socket counts as busy. Its `connection` handler may have begun work without returning a promise. */
 const NEW_SOCKET_BUSY_MS = 1000;
 
@@ -31,8 +32,8 @@ class Binding {
   socket;
   /** The rooms that the node has, in their encoding. @type {Set<string>} */
   rooms;
-  /** @type {unknown} */
-  #data = {};
+  /** The value of `socket.data`. @type {unknown} */
+  data = {};
   /** The encoding of `socket.data` that the cluster has. */
   savedData = "{}";
   /** The outcome of the event that is being delivered. @type {import("./recording").Outcome | undefined} */
@@ -76,15 +77,15 @@ class Binding {
     Object.defineProperty(socket, "data", {
       get: () => {
         touch();
-        return this.#data;
+        return this.data;
       },
       set: (data) => {
         touch();
-        this.#data = data;
+        this.data = data;
       },
     });
     if (recovered) {
-      this.#data = deserialize((this.savedData = recovered.data));
+      this.data = deserialize((this.savedData = recovered.data));
       socket.join([sid, ...recovered.rooms.map(decodeRoom)]);
     }
     restore?.();
@@ -162,7 +163,7 @@ class Binding {
 
   /** A replayed event has a negative id, and its ack is never sent. @param {unknown[]} data @param {number} id */
   ack(data, id) {
-    this.worker.outbox.markDirty(this);
+    this.#checkData();
     if (Number.isSafeInteger(id) && id >= 0) this.#send({ type: "ack", id }, this.worker.internals.encode(data));
   }
 
@@ -205,7 +206,7 @@ class Binding {
       void promise.finally(() => {
         this.worker.unfinished--;
         this.client.jobs.delete(job);
-        this.worker.outbox.markDirty(this);
+        this.#checkData();
         endWatch?.();
       });
     }
@@ -237,7 +238,7 @@ class Binding {
   /** Sends `socket.data` to the cluster if it has changed. */
   saveData() {
     if (this.phase !== "connected") return;
-    let data = encodeData(this.#data);
+    let data = encodeData(this.data);
     if (Buffer.byteLength(data) > DATA_BYTES_MAX) data = "";
     if (data === this.savedData) return;
     this.savedData = data;
@@ -255,9 +256,13 @@ class Binding {
       return promises.length > 0;
     } finally {
       endWatch?.();
-      // A listener may have changed the data through a reference of its own.
-      this.worker.outbox.markDirty(this);
+      this.#checkData();
     }
+  }
+
+  /** A listener may have changed the data through a reference of its own. Large data is left to the periodic sweep. */
+  #checkData() {
+    if (this.savedData.length <= SMALL_DATA_CHARS && this.savedData !== "") this.worker.outbox.markDirty(this);
   }
 
   /** @param {string[]} rooms @param {boolean} join */

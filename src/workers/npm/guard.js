@@ -126,7 +126,7 @@ class Guard {
   /** @returns {[string, unknown][]} */
   #entries() {
     const { socket, worker } = this.#binding;
-    return [...worker.internals.propertiesOf(socket), ["data", socket.data]];
+    return [...worker.internals.propertiesOf(socket), ["data", this.#binding.data]];
   }
 
   /** The objects of a socket that the next worker makes again, instead of getting a copy. @returns {[string, object][]} */
