@@ -178,7 +178,7 @@ test("a picture by its link, and a component in a private room", withCluster({ n
       import { io } from "socket.io-client";
       import type { ChatSocket } from "./moim";
       declare const token: string;
-      ${codeOf("../../README.md", "js")[0].replace("const socket", "$&: ChatSocket")}`);
+      ${codeOf("../../README.md", "js").find((code) => code.includes("const socket")).replace("const socket", "$&: ChatSocket")}`);
     writeFileSync(file("wrong.ts"), `
       import { io } from "socket.io-client";
       import type { ChatSocket } from "./moim";

@@ -36,6 +36,8 @@ async function setUp(app, config) {
   async function reaches(expected, ...path) {
     const event = `broadcast ${++broadcasts}`;
     await call(own[0], ...path, ["emit", event]);
+    // With recovery, the event of `flush` can overtake a volatile one.
+    await Promise.all(expected.map((client) => client.received(event)));
     await flush(own[0], clients);
     assert.deepEqual(ids(clients.flatMap((client) => client.values(event).map(() => client))), ids(expected), JSON.stringify(path));
   }
