@@ -1,4 +1,4 @@
-//! What operators see of the workers of one node.
+//! The status of one node's workers, for operators.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -22,7 +22,7 @@ const RAW_FILE_READ_ALLOWLIST: [&str; 13] = [
     "src/bin/moim/dev/node.rs",
     "src/bin/moim/dev/keyboard.rs",
     "src/bin/moim/bench/server_usage.rs",
-    // It only hashes the bytes.
+    // The source watcher only hashes the bytes of its files.
     "src/bin/moim/dev/worker/source_watcher.rs",
 ];
 

@@ -131,12 +131,15 @@ class Binding {
   /** Returns true if the socket has to end here too. @param {boolean} close */
   disconnect(close) {
     const rerun = currentRerun();
+    if (rerun) {
+      rerun.refuse(this.client, "disconnected it");
+      return false;
+    }
     // The socket's node ends the session too, unless it dies first.
-    if (!rerun) this.client.forbidRecovery([this.origin.sid]);
-    if (rerun) rerun.refuse(this.client, "disconnected it");
-    else if (!this.client.isInRestartedTimeout) this.#send({ type: "disconnect", close });
+    this.client.forbidRecovery([this.origin.sid]);
+    if (!this.client.isInRestartedTimeout) this.#send({ type: "disconnect", close });
     else this.client.close("forced close", "a timeout that began again in the move disconnected it. Add the event that clears it to move.replay");
-    return !rerun && this.phase !== "released";
+    return this.phase !== "released";
   }
 
   /** @param {string} reason */

@@ -1,4 +1,4 @@
-// What socket.io and the program see as a client's Engine.IO connection and as its first request. A node holds the real ones.
+// A client's Engine.IO connection and its first request, as socket.io and the program see them. A node holds the real ones.
 "use strict";
 
 const { randomBytes } = require("node:crypto");

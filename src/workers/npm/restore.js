@@ -80,8 +80,9 @@ async function restoreSocket(rerun, snapshot, rooms) {
   await rerun.batch.schedule(snapshot.handshake.issued);
   if (client.isClosed) return;
   if (bindings.has(snapshot.origin.sid)) throw new Error("it has recovered on another connection");
-  /** Each use gets its own copy, because the program changes the objects. @type {() => SocketState} */
+  /** Each restore gets its own copy, because the program changes the objects. @type {() => SocketState} */
   const state = () => deserialize(snapshot.state);
+  const last = state();
   /** @type {SocketState} */
   const before = deserialize(snapshot.beforeReplay ?? snapshot.state);
   /** @type {() => string[]} */
@@ -92,7 +93,7 @@ async function restoreSocket(rerun, snapshot, rooms) {
   const binding = new Binding(client, { ...snapshot.origin, restore });
   // The snapshot has the order of the rooms, and the node has the later changes.
   const current = rooms && new Set(rooms);
-  binding.rooms = new Set([...state().rooms.filter((room) => current?.has(room) ?? true), ...(rooms ?? [])]);
+  binding.rooms = new Set([...last.rooms.filter((room) => current?.has(room) ?? true), ...(rooms ?? [])]);
   await rerun.step("the middleware or the connection handler", () => binding.connect());
   const { socket, guard } = binding;
   const waitForListeners = async (/** @type {string} */ name, /** @type {number} */ count) => {
@@ -103,7 +104,7 @@ async function restoreSocket(rerun, snapshot, rooms) {
   if (snapshot.beforeReplay) {
     // A handler such as `if (socket.username) return` has to find the socket as it was the first time.
     const [known, values] = [new Set(before.paths), guard.values()];
-    const deleted = state().paths.filter((path) => !known.has(path) && isPlain(values.get(path)));
+    const deleted = last.paths.filter((path) => !known.has(path) && isPlain(values.get(path)));
     applyState(rerun, binding, { ...before, deleted }, new Set(before.rooms));
   }
   for (const event of snapshot.events) {
@@ -114,7 +115,6 @@ async function restoreSocket(rerun, snapshot, rooms) {
 
   if (binding.phase === "ended") return;
   for (const name of snapshot.removedListeners) socket.removeAllListeners(name);
-  const last = state();
   const [missing] = applyState(rerun, binding, last, binding.rooms);
   guard.setUp.retain(last.ownership);
   if (missing) throw new Error(`its property ${quote(missing)} is not plain data, and the new worker did not set it. Add the event that sets it to move.replay`);

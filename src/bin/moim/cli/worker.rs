@@ -39,7 +39,7 @@ impl WorkerCommand {
                 folder.display()
             )));
         }
-        // Without "./", npm may take a relative path for a repository on GitHub.
+        // A relative path gets "./", because npm may otherwise take it for a repository on GitHub.
         let file: PathBuf = Path::new(".").join(&folder).join(NPM_TARBALL_NAME).components().collect();
         let shown = file.display().to_string();
         fs::create_dir_all(&folder)

@@ -3,7 +3,7 @@
 //! A request goes to the ready node with the fewest WebSockets; ties are broken round-robin. A node is ready if the
 //! last `GET /readyz` returned 200. A WebSocket stays on its node until one end closes it, as drains expect.
 //!
-//! With `--worker`, only `/socket.io/` goes to the nodes, and every other path to the program.
+//! The program of `--worker` gets every path except `/socket.io/`, which goes to the nodes.
 
 use std::{
     net::SocketAddr,

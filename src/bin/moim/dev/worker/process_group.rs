@@ -13,11 +13,11 @@ use tokio::process::{Child, Command};
 
 const WATCHDOG_SCRIPT: &str = "trap '' TERM HUP; read -r line; kill -s KILL -- -$$";
 
-/// Dropping it kills the whole group.
+/// A process group, which is killed when this value is dropped.
 pub struct ProcessGroup {
     id: Pid,
     child: Child,
-    /// It is not waited for, so no other group can get its id.
+    /// The watchdog is never waited for, so no other group can get its id.
     _watchdog: Child,
 }
 
