@@ -15,6 +15,7 @@
 
 mod cache;
 mod cost;
+mod gap_cache;
 mod key_watch;
 mod merged_scan;
 
@@ -31,6 +32,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 use cache::CheckpointRowCache;
 pub use cost::Cost;
 use cost::CostMeter;
+use gap_cache::{CheckpointGapCache, is_past_end};
 use key_watch::KeyWatch;
 pub use merged_scan::{KeyRange, Scan};
 
@@ -121,6 +123,7 @@ pub struct Kv {
     checkpoint: Option<CheckpointReader>,
     /// Cache of the checkpoint's pairs. A `RefCell` is enough, because all readers hold the lock of the state.
     cache: RefCell<CheckpointRowCache>,
+    gaps: RefCell<CheckpointGapCache>,
     sum: KvChecksum,
     meter: CostMeter,
     watch: KeyWatch,
@@ -324,6 +327,7 @@ impl Kv {
     /// Removes the oldest frozen changes, because the checkpoint has them now. They are returned so that the caller can
     /// drop them off the critical path.
     pub fn pop_frozen_overlay(&mut self) -> Option<Arc<Overlay>> {
+        self.gaps.get_mut().clear();
         self.frozen.pop_front()
     }
 
@@ -345,12 +349,23 @@ impl Kv {
         let mut scan = Scan::new(back, &self.meter);
         if !merged_scan::is_empty_range(range) {
             self.overlays_newest_first().for_each(|layer| scan.add_layer(layer.rows(range, back)));
-            if let Some(checkpoint) = &self.checkpoint {
-                let rows = checkpoint.rows(range, back);
-                scan.add_layer(rows.map(|(key, value)| (KvBytes::Checkpoint(key), Some(KvBytes::Checkpoint(value)))));
-            }
+            self.add_checkpoint_layer(&mut scan, range, back);
         }
         scan
+    }
+
+    fn add_checkpoint_layer<'a>(&'a self, scan: &mut Scan<'a>, range: KeyRange<'_>, back: bool) {
+        let Some(checkpoint) = self.checkpoint.as_ref().filter(|_| !self.gaps.borrow().covers(range)) else { return };
+        let layer_row = |(key, value)| (KvBytes::Checkpoint(key), Some(KvBytes::Checkpoint(value)));
+        if back {
+            return scan.add_layer(checkpoint.rows(range, true).map(layer_row));
+        }
+        // The first row is read even if it lies after the range, because it ends the gap.
+        let mut rows = checkpoint.rows((range.0, Bound::Unbounded), false).peekable();
+        self.gaps.borrow_mut().record(range, rows.peek().map(|(key, _)| &**key));
+        let end = range.1.map(KeyBytes::from);
+        let rows = rows.take_while(move |(key, _)| !is_past_end(Some(key), end.as_ref().map(KeyBytes::as_slice)));
+        scan.add_layer(rows.map(layer_row));
     }
 }
 

@@ -1,0 +1,97 @@
+//! A cache of the ranges of keys in which the checkpoint has no row.
+//!
+//! A scan of sled copies a whole leaf even if it finds nothing, and most scans of a replay find nothing there: they look
+//! for rows that are newer than the checkpoint. Invariant: a row that a checkpoint writes into a cached gap is in a frozen
+//! overlay, and the cache is cleared when that overlay is dropped.
+
+use std::{collections::BTreeMap, ops::Bound};
+
+use super::{KeyBytes, KeyRange};
+
+/// Largest number of gaps. All are removed when there are more.
+const CACHED_GAPS_MAX: usize = 4096;
+
+/// The lowest key of each gap, and the key of the row that ends it; `None` if no row follows.
+#[derive(Debug, Default)]
+pub struct CheckpointGapCache(BTreeMap<KeyBytes, Option<KeyBytes>>);
+
+impl CheckpointGapCache {
+    /// True if the range is known to have no row.
+    pub fn covers(&self, (from, to): KeyRange<'_>) -> bool {
+        let nearest = self.0.range(..=lowest_key(from)).next_back();
+        nearest.is_some_and(|(_, next_row)| is_past_end(next_row.as_deref(), to))
+    }
+
+    /// Records the first row that a scan without an end has found, if it shows that the range has none.
+    pub fn record(&mut self, (from, to): KeyRange<'_>, next_row: Option<&[u8]>) {
+        if is_past_end(next_row, to) {
+            if self.0.len() >= CACHED_GAPS_MAX {
+                self.clear();
+            }
+            self.0.insert(lowest_key(from), next_row.map(KeyBytes::from));
+        }
+    }
+
+    pub fn clear(&mut self) {
+        self.0.clear();
+    }
+}
+
+/// True if a key lies after the end of a range. `None` lies after all keys.
+pub fn is_past_end(key: Option<&[u8]>, end: Bound<&[u8]>) -> bool {
+    key.is_none_or(|key| match end {
+        Bound::Included(end) => key > end,
+        Bound::Excluded(end) => key >= end,
+        Bound::Unbounded => false,
+    })
+}
+
+fn lowest_key(from: Bound<&[u8]>) -> KeyBytes {
+    match from {
+        Bound::Included(key) => key.into(),
+        Bound::Excluded(key) => key.iter().copied().chain([0]).collect(),
+        Bound::Unbounded => KeyBytes::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Bound::{Excluded, Included, Unbounded};
+
+    use super::*;
+    use crate::disk::{
+        checkpoint::{AppliedPoint, Checkpoints, LoadedCheckpoint},
+        snapshot::Snapshots,
+    };
+
+    #[test]
+    fn a_gap_covers_only_the_keys_between_its_start_and_the_next_row() {
+        let mut gaps = CheckpointGapCache::default();
+        gaps.record((Excluded(b"b"), Excluded(b"c")), Some(b"f"));
+        gaps.record((Included(b"x"), Excluded(b"y")), None);
+        assert!(gaps.covers((Excluded(b"b"), Excluded(b"f"))));
+        assert!(gaps.covers((Included(b"d"), Included(b"e"))));
+        assert!(gaps.covers((Included(b"z"), Unbounded)));
+        assert!(!gaps.covers((Included(b"b"), Excluded(b"c"))));
+        assert!(!gaps.covers((Included(b"d"), Included(b"f"))));
+        assert!(!gaps.covers((Included(b"g"), Excluded(b"h"))));
+        assert!(!gaps.covers((Included(b"d"), Unbounded)));
+    }
+
+    #[tokio::test]
+    async fn a_scan_finds_a_row_that_a_checkpoint_writes_into_a_cached_gap() {
+        let dir = tempfile::tempdir().unwrap();
+        let snapshots = Snapshots::open(&dir.path().join("snapshots")).unwrap();
+        let (mut checkpoints, LoadedCheckpoint { mut kv, .. }) =
+            Checkpoints::open(&dir.path().join("state"), &snapshots).unwrap();
+        kv.put(b"ab"[..].into(), b"1"[..].into());
+        let changes = kv.freeze();
+        assert_eq!(kv.scan(b"a").count(), 1);
+        assert!(kv.gaps.borrow().covers((Included(b"a"), Excluded(b"b"))));
+        let membership = (&crate::raft::StoredMembership::default()).into();
+        checkpoints.checkpoint(changes, AppliedPoint { applied: None, membership, hash: kv.sum().hash, pairs: 1 });
+        checkpoints.wait_idle().await.unwrap();
+        kv.pop_frozen_overlay();
+        assert_eq!(kv.scan(b"a").count(), 1);
+    }
+}
