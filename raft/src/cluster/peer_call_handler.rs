@@ -57,10 +57,14 @@ impl PeerCallHandler {
                     Err(e) => return Err(e),
                 })
             }
-            CallRequest::ReadIndex => CallResponse::ReadIndex(match self.consensus.read_index().await {
-                Ok(index) => FromLeader::Leader(index),
-                Err(_) => FromLeader::not_leader(),
-            }),
+            CallRequest::ReadIndex => {
+                // The caller is about to wait for entries. If it has just restarted, replication to it still backs off.
+                _ = self.consensus.raft.trigger().reset_backoff([from.node]).await;
+                CallResponse::ReadIndex(match self.consensus.read_index().await {
+                    Ok(index) => FromLeader::Leader(index),
+                    Err(_) => FromLeader::not_leader(),
+                })
+            }
             CallRequest::Ask(payload) => match self.request_handler.get() {
                 Some(handler) => CallResponse::Ask(handler(payload).await),
                 None => return Err(Error::unavailable("this node is still starting")),

@@ -181,6 +181,12 @@ impl StateMachine {
         }
     }
 
+    /// Writes a checkpoint of the applied state. Apply continues meanwhile.
+    pub(crate) fn checkpoint(&mut self) -> impl Future<Output = Result<()>> + use<> {
+        self.ensure_checkpoint();
+        self.checkpoints.requested_are_written()
+    }
+
     /// Writes a snapshot of the applied state. Apply continues meanwhile.
     pub fn snapshot(&mut self) -> impl Future<Output = Result<(PathBuf, AppliedPoint)>> + use<> {
         receive_checkpoint_result(self.begin_snapshot())

@@ -91,6 +91,17 @@ async fn a_replaced_checkpoint_stays_on_disk_while_it_is_read() {
 }
 
 #[tokio::test]
+async fn a_requested_checkpoint_leaves_nothing_for_the_next_one() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let mut machine = open_test_state_machine(dir.path());
+    apply_commands(&mut machine, 1, vec![Command::Started(NodeInfo::default())]).await;
+    for _ in 0..2 {
+        machine.checkpoint().await.expect("there is space");
+        assert_eq!(machine.checkpoints.written(), 1);
+    }
+}
+
+#[tokio::test]
 async fn an_entry_that_is_not_the_next_stops_the_node() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut machine = open_test_state_machine(dir.path());

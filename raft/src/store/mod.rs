@@ -67,6 +67,8 @@ pub use crate::aliases::store::*;
 
 /// Timeout of a linearizable read.
 const LINEARIZABLE_READ_TIMEOUT: Duration = Duration::from_secs(3);
+/// Delay before the read index is requested again, unless the leader changes.
+const READ_INDEX_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Timeout for the last checkpoint when the store closes.
 const FINAL_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of a change of the cluster's nodes, including a leadership transfer before it; and the delay before the
@@ -279,11 +281,13 @@ impl Store {
             CallResponse::ReadIndex(index) => Some(index),
             _ => None,
         };
+        let mut leaders = self.0.consensus.watch_leader();
         loop {
+            let tried = leaders.current();
             let local = async { self.0.consensus.read_index().await.map(FromLeader::Leader) };
             match self.0.leader.request(LINEARIZABLE_READ_TIMEOUT, local, || Ok(CallRequest::ReadIndex), read).await {
                 Ok(index) => return index,
-                Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+                Err(_) => _ = timeout(READ_INDEX_RETRY_DELAY, leaders.wait_for(|now| *now != tried)).await,
             }
         }
     }
@@ -553,6 +557,11 @@ impl Store {
             }
         }
         .boxed()
+    }
+
+    /// Writes a checkpoint now, so that [`Store::close`] has little left to write.
+    pub fn checkpoint(&self) -> BoxFuture<'_, Result<()>> {
+        self.0.consensus.run_machine_job(|machine| machine.checkpoint()).boxed()
     }
 
     /// Closes the store: refuses proposals, syncs the log, writes a last checkpoint and unlocks the data folder.

@@ -87,6 +87,8 @@ impl Store {
         async move {
             wait_until_folder_unlocked(&config.data).await?;
             let (proposals, tasks) = (Arc::new(Proposals::default()), StoreTasks::default());
+            // The first histogram of a process builds 25 MiB of tables. openraft would do that after the files have opened.
+            tasks.tracker.spawn_blocking(base2histogram::Histogram::<()>::new);
             let files = NodeFiles::open(&config.data, config.disk, &proposals.observer).await?;
             rollback::check_stored_verdict(&config.data, files.identity.node())?;
             let (feed, plays) = mpsc::channel(FEED_ENTRIES);

@@ -36,6 +36,8 @@ use crate::{
 const PENDING_CONNECTS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for committing one command. With a slower log, the clients would be paused for too long.
 const UPGRADE_COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for the checkpoint before the pause, which shortens the one within it. Writing continues after the timeout.
+const EARLY_CHECKPOINT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout of each step for each client. The time that the log takes for two commands is added to it.
 const CLIENT_PAUSE_STEP_TIMEOUT: Duration = Duration::from_millis(250);
 /// Timeout for the application's handlers and requests. The operator's request waits meanwhile, and so do new clients.
@@ -131,6 +133,8 @@ impl<'a> NodePausedForUpgrade<'a> {
             is_final: false,
         };
         node.store.transfer_leadership().await;
+        // A failure of the checkpoint ends the node by itself.
+        _ = timeout(EARLY_CHECKPOINT_TIMEOUT, node.store.checkpoint()).await;
         node.chat.growth.set_log_rate_suspended(true);
         if let Some(hooks) = &node.chat.hooks {
             // A request that begins just before the cutoff still ends before the deadline, unless `hook.timeout` is long.
