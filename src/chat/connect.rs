@@ -23,6 +23,7 @@
 //! | `attach_session` | opens a session, or resumes the client's earlier one |
 //! | `replay`, `transport_loss_cause` | the events that a returning client missed; the time and cause of its absence |
 //! | `inherited_seats` | sessions that are inherited with their connection in an upgrade in place |
+//! | `resume_barrier` | lets inherited sessions share their commits |
 
 mod admission;
 mod attach_session;
@@ -32,6 +33,7 @@ pub(crate) mod identity;
 pub(crate) mod inherited_seats;
 mod namespace_registration;
 mod replay;
+pub(crate) mod resume_barrier;
 mod transport_loss_cause;
 mod user_limit;
 

@@ -17,6 +17,7 @@ use serde_json::value::RawValue;
 use super::{
     attach_session::{AttachError, ResumeOutcome, SessionAwaitingSocket},
     identity::IdentifiedClient,
+    resume_barrier::ResumeBarrier,
 };
 use crate::{
     auth::{Rights, ShortKeyFingerprint},
@@ -48,20 +49,22 @@ pub struct InheritedSeat {
 /// The seats of one client, in the request that opens its session for socketioxide. Each is taken by the first CONNECT
 /// to its namespace. Any later CONNECT comes from the client itself.
 #[derive(Clone)]
-pub struct InheritedSeats(Arc<Mutex<Vec<InheritedSeat>>>, Position);
+pub struct InheritedSeats(Arc<Mutex<Vec<(InheritedSeat, ResumeBarrier)>>>, Position);
 
 impl InheritedSeats {
     /// The seats, and the position up to which everything has been written to them.
-    pub fn new(seats: Vec<InheritedSeat>, played: Position) -> Self {
+    pub fn new(seats: Vec<InheritedSeat>, played: Position, barrier: &ResumeBarrier) -> Self {
+        let seats = seats.into_iter().map(|seat| (seat, barrier.clone())).collect();
         Self(Arc::new(Mutex::new(seats)), played)
     }
 
     /// Takes the seat that this socket continues, if there is one.
-    pub fn take(socket: &SocketRef) -> Option<(InheritedSeat, Position)> {
+    pub fn take(socket: &SocketRef) -> Option<(InheritedSeat, Position, ResumeBarrier)> {
         let Self(seats, played) = socket.req_parts().extensions.get()?;
         let mut seats = seats.lock();
-        let nth = seats.iter().position(|seat| seat.ns.as_str() == socket.ns())?;
-        Some((seats.swap_remove(nth), *played))
+        let nth = seats.iter().position(|(seat, _)| seat.ns.as_str() == socket.ns())?;
+        let (seat, barrier) = seats.swap_remove(nth);
+        Some((seat, *played, barrier))
     }
 }
 

@@ -34,7 +34,8 @@ pub(crate) fn register_namespace(
     let middleware = move |socket: SocketRef, auth: TryData<Box<RawValue>>| {
         let (chat, pattern) = (on_middleware.clone(), middleware_pattern.clone());
         async move {
-            if let Some((seat, played)) = InheritedSeats::take(&socket) {
+            if let Some((seat, played, barrier)) = InheritedSeats::take(&socket) {
+                barrier.wait().await;
                 return chat.continue_inherited_seat(socket, seat, played, pattern.as_deref()).await;
             }
             let auth = auth.0.ok();

@@ -12,7 +12,10 @@ use tokio::{
 
 use super::successor_record::{PollingUpgradeRecord, WebSocketUpgradeRecord};
 use crate::{
-    chat::connect::inherited_seats::{InheritedSeat, InheritedSeats},
+    chat::connect::{
+        inherited_seats::{InheritedSeat, InheritedSeats},
+        resume_barrier::ResumeBarrier,
+    },
     client::{
         accept::listener::InheritedConnection,
         address_limit::AddressSlot,
@@ -26,6 +29,8 @@ use crate::{
 pub(super) struct InheritedClientResumer<'a> {
     /// Position up to which everything has been written to the clients.
     played: Position,
+    /// Keeps the barrier closed while clients are added.
+    barrier: ResumeBarrier,
     service: ClientPortService,
     serving: &'a mpsc::Sender<InheritedConnection>,
     /// One message for each client that is served again.
@@ -36,7 +41,7 @@ pub(super) struct InheritedClientResumer<'a> {
 impl<'a> InheritedClientResumer<'a> {
     pub fn new(played: Position, service: ClientPortService, serving: &'a mpsc::Sender<InheritedConnection>) -> Self {
         let (resumed_tx, resumed_rx) = mpsc::unbounded_channel();
-        Self { played, service, serving, resumed_tx, resumed_rx }
+        Self { played, barrier: ResumeBarrier::new(), service, serving, resumed_tx, resumed_rx }
     }
 
     /// Starts resuming polling sessions. Returns when their requests can find them.
@@ -44,8 +49,10 @@ impl<'a> InheritedClientResumer<'a> {
         // Nothing is sent on this channel. It ends when each session has dropped its sender.
         let (unnamed, mut all_named) = mpsc::channel::<()>(1);
         for PollingUpgradeRecord { secret, client, unpolled, uri, headers, seats, worker_sockets } in sessions {
-            let (opened, unnamed) =
-                (build_resume_handshake(&uri, &headers, seats, worker_sockets, self.played), unnamed.clone());
+            let (opened, unnamed) = (
+                build_resume_handshake(&uri, &headers, seats, worker_sockets, self.played, &self.barrier),
+                unnamed.clone(),
+            );
             let (service, resumed_tx) = (self.service.clone(), self.resumed_tx.clone());
             let serve = move |_slot, permit| async move {
                 let (request, namespaces) = opened?;
@@ -73,6 +80,7 @@ impl<'a> InheritedClientResumer<'a> {
                 seats,
                 worker_sockets,
                 self.played,
+                &self.barrier,
             );
             let (service, resumed_tx) = (self.service.clone(), self.resumed_tx.clone());
             let serve = move |slot, permit| async move {
@@ -88,8 +96,8 @@ impl<'a> InheritedClientResumer<'a> {
 
     /// Waits until each client is served again or closed. Returns the number of those that are served.
     pub async fn wait_and_count_resumed(self) -> usize {
-        let Self { resumed_tx, mut resumed_rx, .. } = self;
-        drop(resumed_tx);
+        let Self { barrier, resumed_tx, mut resumed_rx, .. } = self;
+        drop((barrier, resumed_tx));
         let mut kept = 0;
         while resumed_rx.recv().await.is_some() {
             kept += 1;
@@ -122,6 +130,7 @@ fn build_resume_handshake(
     seats: Vec<InheritedSeat>,
     worker_sockets: Vec<InheritedSocket>,
     played: Position,
+    barrier: &ResumeBarrier,
 ) -> io::Result<(Request<()>, Vec<String>)> {
     let mut request = Request::new(());
     *request.uri_mut() = uri.parse::<Uri>().map_err(io::Error::other)?;
@@ -135,6 +144,6 @@ fn build_resume_handshake(
         .chain(worker_sockets.iter().map(|socket| socket.ns.clone()))
         .collect();
     request.extensions_mut().insert(InheritedSockets::new(worker_sockets, played));
-    request.extensions_mut().insert(InheritedSeats::new(seats, played));
+    request.extensions_mut().insert(InheritedSeats::new(seats, played, barrier));
     Ok((request, namespaces))
 }

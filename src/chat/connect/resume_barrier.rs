@@ -1,0 +1,52 @@
+//! Lets the inherited clients of an upgrade in place propose their sessions together.
+//!
+//! Setting up a connection takes longer than proposing. Without the barrier the sessions would take many small commits,
+//! each of which costs every node a sync.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
+
+/// Timeout for the other clients. One never arrives if the new program does not serve its namespace.
+const RESUME_BARRIER_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Opens when each of its clones waits or is dropped.
+#[derive(Clone)]
+pub struct ResumeBarrier(TaskTrackerToken);
+
+impl ResumeBarrier {
+    pub fn new() -> Self {
+        let missing = TaskTracker::new();
+        missing.close();
+        Self(missing.token())
+    }
+
+    pub async fn wait(self) {
+        let missing = self.0.task_tracker().clone();
+        drop(self);
+        _ = timeout(RESUME_BARRIER_TIMEOUT, missing.wait()).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_barrier_opens_when_each_client_has_arrived_or_gone() {
+        let gone = ResumeBarrier::new();
+        let (mut first, last) = (gone.clone().wait().boxed(), gone.clone());
+        drop(gone);
+        assert!((&mut first).now_or_never().is_none());
+        assert!(last.wait().now_or_never().is_some() && first.now_or_never().is_some());
+    }
+
+    #[tokio::test]
+    async fn a_client_that_never_arrives_does_not_block_the_others() {
+        let missing = ResumeBarrier::new();
+        assert!(timeout(Duration::from_secs(10), missing.clone().wait()).await.is_ok());
+    }
+}
