@@ -169,11 +169,20 @@ impl BenchClient {
             }
         }
         self.send_text_frame(format!("40{}{auth}", self.prefix)).await?;
+        let ready = first_event_argument(&self.wait_for_event("ready").await?, "ready").unwrap_or_default();
+        Ok(serde_json::from_value::<ReadyEventPayload>(ready).unwrap_or_default().recovered)
+    }
+
+    /// Returns the next event with this name. Other packets are dropped.
+    ///
+    /// # Errors
+    /// Fails if the connection is gone, or if the server is silent.
+    pub async fn wait_for_event(&mut self, name: &str) -> Result<PacketJsonSlice, CliError> {
         loop {
             if let ReceivedBenchPacket::Event(body) = with_packet_timeout(self.next_packet()).await??
-                && let Some(ready) = first_event_argument(&body, "ready")
+                && is_event_named(&body, name)
             {
-                return Ok(serde_json::from_value::<ReadyEventPayload>(ready).unwrap_or_default().recovered);
+                return Ok(body);
             }
         }
     }
@@ -273,10 +282,13 @@ fn parse_ack(body: &str) -> Option<ReceivedBenchPacket> {
     Some(ReceivedBenchPacket::Ack { id: id.parse().ok()?, body: body.to_owned() })
 }
 
+fn is_event_named(body: &str, name: &str) -> bool {
+    body.strip_prefix("[\"").and_then(|rest| rest.strip_prefix(name)).is_some_and(|rest| rest.starts_with('"'))
+}
+
 /// Returns the first argument of an event, if the event has this name.
 pub fn first_event_argument(body: &str, name: &str) -> Option<Value> {
-    let rest = body.strip_prefix("[\"")?.strip_prefix(name)?;
-    if !rest.starts_with('"') {
+    if !is_event_named(body, name) {
         return None;
     }
     let args: Vec<Value> = serde_json::from_str(body).ok()?;

@@ -9,6 +9,8 @@ mod client;
 mod connect_latency;
 mod fanout;
 mod join_leave;
+mod message_load;
+mod ramp;
 mod reconnect_storm;
 mod result_figures;
 mod rolling_restart;
@@ -48,6 +50,8 @@ enum BenchKind {
     Connect(connect_latency::ConnectBench),
     /// One room: messages at a steady rate to all of its members
     Fanout(fanout::FanoutBench),
+    /// Many small rooms: messages at a rising rate, up to saturation
+    Ramp(ramp::RampBench),
     /// Join and leave, one request at a time on each socket
     Rooms(join_leave::JoinLeaveBench),
     /// Cut all connections at once and come back at once
@@ -93,6 +97,7 @@ impl BenchCommand {
         match self.kind {
             BenchKind::Connect(kind) => print_and_check_figures(kind.run().await?, &kind.common),
             BenchKind::Fanout(kind) => print_and_check_figures(kind.run().await?, &kind.common),
+            BenchKind::Ramp(kind) => print_and_check_figures(kind.run().await?, &kind.common),
             BenchKind::Rooms(kind) => print_and_check_figures(kind.run().await?, &kind.common),
             BenchKind::Storm(kind) => print_and_check_figures(kind.run().await?, &kind.common),
             BenchKind::RollingRestart(kind) => print_and_check_figures(kind.run().await?, &kind.common),

@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use clap::Args;
 use futures_util::{FutureExt, future::join_all};
+use serde_json::json;
 use tokio::task::unconstrained;
 
 use super::client::{ClientResumeState, ReceivedBenchPacket, event_recovery_offset};
@@ -23,6 +24,9 @@ pub struct ReconnectStormBench {
     /// Number of rounds; the figures are of all rounds together
     #[arg(long, default_value_t = 3, value_parser = parse_positive::<usize>)]
     rounds: usize,
+    /// Send a message to each room before each round: Socket.IO on Node.js only recovers clients that have an offset
+    #[arg(long)]
+    message: bool,
 }
 
 /// A client without a connection.
@@ -33,13 +37,15 @@ struct DisconnectedBenchClient {
 
 impl ReconnectStormBench {
     pub async fn run(&self) -> Result<BenchFigures, CliError> {
-        let room = |number| format!("bench-{}-{}", std::process::id(), number / STORM_MEMBERS_PER_ROOM);
-        let mut clients = self.common.connect_and_join(self.sockets, room).await?;
+        let mut clients = self.common.connect_and_join(self.sockets, storm_room_of).await?;
         let servers = self.common.server_processes();
         let cpu = servers.cpu_seconds();
         let (latency, last, mut recovered) = (LatencyHistogram::new(), LatencyHistogram::new(), 0);
         let mut offsets: Vec<Option<String>> = vec![None; self.sockets];
         for round in 1..=self.rounds {
+            if self.message {
+                send_to_each_room(&mut clients, &mut offsets).await?;
+            }
             let away = cut_bench_connections(std::mem::take(&mut clients), &mut offsets).await;
             let begun = Instant::now();
             let back = away.into_iter().map(|away| tokio::spawn(reconnect_bench_client(away, begun, latency.clone())));
@@ -62,6 +68,21 @@ impl ReconnectStormBench {
         }
         Ok(report)
     }
+}
+
+fn storm_room_of(number: usize) -> String {
+    format!("bench-{}-{}", std::process::id(), number / STORM_MEMBERS_PER_ROOM)
+}
+
+/// Sends one message to each room, and records its offset for each member.
+async fn send_to_each_room(clients: &mut [BenchClient], offsets: &mut [Option<String>]) -> Result<(), CliError> {
+    for (number, client) in clients.iter_mut().enumerate().step_by(STORM_MEMBERS_PER_ROOM) {
+        client.emit("message", &json!({ "room": storm_room_of(number), "text": "x" }).to_string()).await?;
+    }
+    for (client, seen) in clients.iter_mut().zip(offsets) {
+        *seen = event_recovery_offset(&client.wait_for_event("message").await?);
+    }
+    Ok(())
 }
 
 /// Cuts all connections. Reads the packets that have arrived first, to find the last offset of each client.

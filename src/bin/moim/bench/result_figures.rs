@@ -135,6 +135,10 @@ impl LatencyHistogram {
         self.0.lock().len()
     }
 
+    pub fn quantile(&self, quantile: f64) -> Duration {
+        Duration::from_micros(self.0.lock().value_at_quantile(quantile))
+    }
+
     pub fn record(&self, latency: Duration) {
         self.0.lock().saturating_record(to_micros(latency));
     }
