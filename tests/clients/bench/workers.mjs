@@ -11,14 +11,13 @@ import { spawnGuarded } from "../harness/guard.mjs";
 import { http } from "../harness/http.mjs";
 import { freePort } from "../harness/ports.mjs";
 import { eventually, sleep } from "../harness/wait.mjs";
-import { processorTime, sum } from "./common.mjs";
+import { median, processorTime, sum } from "./common.mjs";
 
 const PROGRAM = fileURLToPath(new URL("workers_program.mjs", import.meta.url));
 const [CLIENTS, SENDERS, ROUNDS, ROUND_MS] = [1000, 900, 5, 3000];
 /// Events a second, by the size of their room.
 const RATES = { 6: 300, 300: 30 };
 const roomOf = (client, size) => `${size}:${Math.floor(client / size)}`;
-const median = (numbers) => numbers.toSorted((a, b) => a - b)[numbers.length >> 1];
 
 class Stack {
   programs = [];

@@ -3,8 +3,10 @@
 import test from "node:test";
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
+import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import { BIN, withCluster } from "../harness/cluster.mjs";
+import { skipWithout } from "../harness/installed.mjs";
 
 const run = promisify(execFile);
 
@@ -25,6 +27,10 @@ test("each row of moim bench measures what it says", withCluster({}, async ({ cl
     assert.deepEqual({ acked, missing }, { acked: 1, missing: 0 });
     assert.ok(deliveries_per_second > 0);
   });
+  await step("ramp", async () => {
+    const figures = await bench("ramp", "--rooms", "4", "--rate", "20", "--steps", "2", "--seconds", "1", "--p99-ms", "60000");
+    assert.deepEqual([figures.sockets, figures.at_20_missing, figures.at_25_missing, figures.sustained_messages_per_second], [20, 0, 0, 25]);
+  });
   // Several tasks read at once, and some clients may not have heard anything yet.
   await step("storm", async () => assert.equal((await bench("storm", "--sockets", "200", "--rounds", "2")).recovered, 1));
   await step("rolling-restart", async () => {
@@ -41,3 +47,14 @@ test("each row of moim bench measures what it says", withCluster({}, async ({ cl
     assert.match(error.stderr, /recovered/);
   });
 }));
+
+test("bench-peer.sh delays the links of both stacks, and both recover sessions", { skip: skipWithout("redis-server", "cc") }, async () => {
+  const script = fileURLToPath(new URL("../../../scripts/bench-peer.sh", import.meta.url));
+  const options = { env: { ...process.env, MOIM_BIN: BIN }, timeout: 300_000 };
+  const { stdout } = await run(script, ["--peers", "node", "--seconds", "1", "delay40", "recovery"], options);
+  const row = (name) => stdout.split("\n").find((line) => line.includes(name)).split("|").slice(2, 5).map(Number);
+  const [moim, node, ratio] = row("lone ack at a follower");
+  assert.ok(moim >= 1 && node >= 1, stdout);
+  assert.ok(Math.abs(moim / node / ratio - 1) < 0.02, stdout);
+  assert.ok(row("recovered").every((figure) => figure > 0), stdout);
+});

@@ -1,0 +1,84 @@
+// The servers that are measured: three nodes of moim, or three processes of a peer with their Redis.
+import { execFile } from "node:child_process";
+import { once } from "node:events";
+import { mkdtempSync, rmSync } from "node:fs";
+import { connect } from "node:net";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { promisify } from "node:util";
+import { Cluster } from "../../harness/cluster.mjs";
+import { spawnGuarded } from "../../harness/guard.mjs";
+import { freePort } from "../../harness/ports.mjs";
+import { eventually } from "../../harness/wait.mjs";
+import { compile } from "../../hosts/command.mjs";
+
+/// Settings that make Redis as durable as moim: a write is on disk before it is acknowledged.
+const DURABLE = ["--appendonly", "yes", "--appendfsync", "always", "--save", ""];
+
+export class Stack {
+  folder = mkdtempSync(join(tmpdir(), "moim-bench-"));
+  children = [];
+  /// URLs of the three servers. The first is the leader, or the process beside Redis.
+  urls = [];
+
+  /// `generator` is the binary that runs `moim bench`. `roundTrip` is the time between two nodes in ms, if there is a delay.
+  constructor({ name, generator, roundTrip }) {
+    Object.assign(this, { name, generator, roundTrip });
+  }
+
+  async startMoim() {
+    const cluster = (this.cluster = await Cluster.start({ start: false }));
+    for (const node of cluster.nodes) node.advertised = await this.delayed(node.peer);
+    cluster.join = cluster.nodes.map(({ advertised }) => `127.0.0.1:${advertised}`);
+    for (const node of cluster.nodes) node.start();
+    await cluster.allReady();
+    const leader = await cluster.leader();
+    this.urls = [leader, ...cluster.others(leader)].map(({ url }) => url);
+  }
+
+  /// Starts a peer, whose last two arguments are its port and the URL of Redis.
+  async startPeer(program, ...args) {
+    this.redis = await this.listen("redis-server", (port) => ["--port", port, "--bind", "127.0.0.1", "--dir", this.folder, ...DURABLE]);
+    const remote = await this.delayed(this.redis.port);
+    for (const redisPort of [this.redis.port, remote, remote]) {
+      const server = await this.listen(program, (port) => [...args, port, `redis://127.0.0.1:${redisPort}/`]);
+      this.urls.push(`http://127.0.0.1:${server.port}`);
+    }
+  }
+
+  /// Starts a program on a free port, and waits until it accepts connections.
+  async listen(program, argsFor) {
+    const port = await freePort();
+    const child = spawnGuarded(program, argsFor(port), { logFile: join(this.folder, `${port}.log`) });
+    this.children.push(child);
+    await eventually(`${program} listens`, () => {
+      const socket = connect(port, "127.0.0.1");
+      return once(socket, "connect").then(() => socket.destroy(), () => !child.running);
+    });
+    if (!child.running) throw new Error(`${program} did not start`);
+    return { port, pid: child.pid };
+  }
+
+  /// Returns a port that leads to `target` with the stack's round trip.
+  async delayed(target) {
+    if (!this.roundTrip) return target;
+    this.proxy ??= await compile(new URL("delay_proxy.c", import.meta.url), join(this.folder, "delay_proxy"), "-pthread");
+    return (await this.listen(this.proxy, (port) => [port, target, (this.roundTrip * 1000) / 2])).port;
+  }
+
+  /// Runs `moim bench` with these arguments. Prints its figures to stderr, and returns them.
+  async bench(command) {
+    const args = ["bench", ...command.split(" "), "--json", "--url", this.urls.join(), ...(this.redis ? ["--pid", this.redis.pid] : [])];
+    const { bench, ...figures } = JSON.parse((await promisify(execFile)(this.generator, args)).stdout);
+    const shown = Object.entries(figures).map(([name, value]) => `${name}=${Number(value?.toPrecision(4))}`);
+    console.error(`== ${this.name} ${command}\n${shown.join(" ")}`);
+    return figures;
+  }
+
+  async stop({ keepLogs }) {
+    for (const child of this.children) child.kill("SIGKILL");
+    await Promise.all([...this.children.map(({ exit }) => exit), this.cluster?.destroy({ keepLogs })]);
+    if (keepLogs) console.error(`logs kept in ${this.folder}`);
+    else rmSync(this.folder, { recursive: true });
+  }
+}
