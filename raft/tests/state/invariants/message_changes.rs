@@ -89,6 +89,22 @@ fn a_thousand_reactions_evict_no_message_and_are_replayed_as_one() {
 }
 
 #[test]
+fn reaction_after_the_seam_does_not_hide_the_readers_own_from_the_replay() {
+    let mut s = StateTestDriver::at_newest_level(|_| {});
+    let [ann, bob] = ["ann", "bob"].map(|name| s.open_session_and_join(name, name));
+    let plan = s.publish(&ann, "r", "the plan").position;
+    s.react(&ann, "r", plan, "+1");
+    let seam = s.state.position();
+    let later = s.publish(&bob, "r", "later").position;
+    s.react(&bob, "r", plan, "+1");
+    s.react(&bob, "r", later, "+1");
+    s.edit_message(&ann, "r", plan, "a new plan");
+    let replay = s.state.replay(&s.state.session(&ann.sid).unwrap(), plan, seam, LARGE_REPLAY_LIMIT).unwrap();
+    let [(_, at, MessageChange::Reacted { reactions, .. })] = &replay.changes[..] else { panic!("{replay:?}") };
+    assert_eq!((*at, reactions.mine.clone()), (seam, Some(vec!["+1".to_owned()])));
+}
+
+#[test]
 fn reactions_are_bounded_for_a_message_and_for_a_room() {
     let too_many = Reply::Refused(Refusal::TooManyReactions);
     let mut s = StateTestDriver::at_newest_level(|_| {});
