@@ -8,6 +8,7 @@
 //! | `access_facts` | the facts about a seat for the access rule |
 //! | `read_barriers` | orders the results of reads with a seat's events |
 //! | `volatile_events` | events that bypass the log |
+//! | `typing_throttle` | the rates of `typing` in crowded rooms |
 //! | `graceful_close` | closes a transport gracefully, without losing an ack |
 //! | `seat_cleanup`, `lost_sessions` | ends seats without a socket, and reports their sessions to the log |
 //! | `message_trace` | log lines that trace one message |
@@ -21,4 +22,5 @@ pub mod read_barriers;
 pub mod seat;
 mod seat_cleanup;
 pub mod seats;
+mod typing_throttle;
 mod volatile_events;

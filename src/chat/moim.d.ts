@@ -154,7 +154,7 @@ export interface ServerEvents<Text = string, Fields = unknown> {
   typing: (event: { room: string; user: string }) => void;
   "moim:edited": (message: Message<Text, Fields>) => void;
   "moim:deleted": (event: Deleted) => void;
-  /** `user`, `emoji` and `removed` are missing if the event stands for several reactions. */
+  /** `user`, `emoji` and `removed` are missing if the event stands for several reactions: in a replay, or in a crowded room. */
   "moim:reacted": (event: { room: string; id: Id; reactions: Reactions; mine?: string[]; user?: string; emoji?: string; removed?: boolean }) => void;
   "moim:read": (event: { room: string; id: Id }) => void;
   "moim:receipt": (event: Receipt & { room: string }) => void;

@@ -9,7 +9,7 @@
 //! - A seat that cannot accept a packet is evicted. The player does not wait for clients that do not read. It only
 //!   gives socket writers a short time to catch up (`backpressure`).
 //! - In a large room, events other than messages may be held for `SEAT_FLUSH_DELAY`. Their order among a socket's packets
-//!   stays the same.
+//!   stays the same. Reactions in a crowded room may be held for `REACTION_FLUSH_INTERVAL`, and are merged meanwhile.
 //! - Consecutive messages in the feed reach a large room as one burst. They are written before any other command is
 //!   played, and before a task that waits for one of them resumes.
 //! - When the node's incarnation is over, or its state skipped entries, every seat is evicted.
@@ -35,6 +35,8 @@ use crate::observe::session_attach_history::SessionAttachHistory;
 
 /// Maximum time that seats hold events before they are flushed.
 const SEAT_FLUSH_DELAY: Duration = Duration::from_millis(25);
+/// Minimum time between two flushes of merged reactions.
+const REACTION_FLUSH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Observers that record the played commands.
 #[derive(Default)]
@@ -63,9 +65,10 @@ pub async fn play(
 ) -> Position {
     let (mut budget, mut fanout, mut due) = (BackpressureBudget::new(Instant::now()), FanoutWriter::default(), None);
     let (mut stop_position, mut last, mut played) = (std::pin::pin!(last), None, Position(0));
+    let mut reactions_due = Instant::now();
     loop {
         if last.is_some_and(|last| played >= last) {
-            fanout.flush();
+            fanout.flush_reactions();
             break;
         }
         let play = tokio::select! {
@@ -77,6 +80,12 @@ pub async fn play(
             () = sleep_until_due(due) => {
                 due = None;
                 fanout.flush();
+                budget.wait_for_seat_capacity(&std::mem::take(&mut fanout.half_full)).await;
+                continue;
+            }
+            () = sleep_until_due(fanout.holds_reactions().then_some(reactions_due)) => {
+                fanout.flush_reactions();
+                reactions_due = Instant::now() + REACTION_FLUSH_INTERVAL;
                 budget.wait_for_seat_capacity(&std::mem::take(&mut fanout.half_full)).await;
                 continue;
             }

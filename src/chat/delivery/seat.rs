@@ -11,6 +11,7 @@
 
 mod ack_queue;
 mod attach_socket;
+mod merged_reactions;
 mod pause;
 mod write;
 
@@ -29,6 +30,7 @@ use prometheus::IntCounter;
 use serde_json::value::RawValue;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
+pub(crate) use self::merged_reactions::MergeableReaction;
 pub use self::pause::PausedSeat;
 use self::{ack_queue::AckQueue, pause::DeferredPackets};
 use crate::{
@@ -83,6 +85,8 @@ struct LiveSeatSocket {
     batched_events: Vec<EncodedEvent>,
     /// Index of the `moim:offset` among `batched_events`. A later one replaces it.
     batched_offset: Option<usize>,
+    /// The newest held reaction to each message. They follow `batched_events`.
+    merged_reactions: Vec<(Position, EncodedEvent)>,
     /// `Some` while the seat is paused.
     deferred: Option<Box<DeferredPackets>>,
 }

@@ -14,7 +14,7 @@ mod tables;
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use moim_raft::{
@@ -27,7 +27,7 @@ use prometheus::IntCounter;
 
 pub use self::fanout::FanoutWriter;
 use self::tables::{PendingAttach, SeatTables, SeatWithRooms};
-use super::{read_barriers::ReadBarriers, seat::Seat};
+use super::{read_barriers::ReadBarriers, seat::Seat, typing_throttle::TypingThrottle};
 use crate::{
     auth::Rights, chat::wire::server_events::EventEncoder, client::Transport, observe::metrics::Metrics,
     socketio::EncodedEvent,
@@ -35,6 +35,8 @@ use crate::{
 
 /// Timeout for a new seat to be claimed for its socket.
 const SEAT_CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
+/// Minimum number of this node's seats in a *crowded* room: one whose reactions are merged, and whose `typing` is throttled.
+const CROWDED_ROOM_SEATS_MIN: usize = 101;
 
 /// The seats of this node, and the rooms of each.
 pub struct Seats {
@@ -44,6 +46,7 @@ pub struct Seats {
     slow_consumers: IntCounter,
     delivered: IntCounter,
     tables: Mutex<SeatTables>,
+    typing: Mutex<TypingThrottle>,
     /// True if clients get the read marks of other users.
     pub(crate) has_receipts: bool,
     pub(crate) read_barriers: ReadBarriers,
@@ -60,6 +63,7 @@ impl Seats {
             slow_consumers: slow,
             delivered,
             tables: Mutex::default(),
+            typing: Mutex::default(),
             has_receipts: false,
             read_barriers: ReadBarriers::default(),
         }
@@ -86,6 +90,12 @@ impl Seats {
     /// Number of seats that receive in a room.
     pub(crate) fn count_in_room(&self, ns: &Namespace, room: &Room) -> usize {
         self.tables.lock().by_room.get(&(ns.clone(), room.clone())).map_or(0, |seats| seats.len())
+    }
+
+    /// Counts a user's `typing`. Returns false if it has to be dropped, which happens only in a crowded room.
+    pub(crate) fn admit_typing(&self, ns: &Namespace, room: &Room, user: &User) -> bool {
+        self.count_in_room(ns, room) < CROWDED_ROOM_SEATS_MIN
+            || self.typing.lock().admit(ns, room, user, Instant::now())
     }
 
     pub fn node(&self) -> NodeId {

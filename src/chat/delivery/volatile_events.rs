@@ -2,6 +2,7 @@
 //! nodes.
 
 use moim_raft::command::{Namespace, Room, Sid, User};
+use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::{
@@ -16,11 +17,13 @@ use crate::{
     socketio::{EncodedEvent, TargetNodes},
 };
 
+const TYPING_EVENT: &str = "typing";
+
 impl Chat {
     /// # Errors
     /// The same as for [`Chat::send_volatile`].
     pub fn send_typing(&self, ns: &Namespace, room: &Room, user: &User, from: &Sid) -> Result<(), ChatRefusal> {
-        self.send_volatile(ns, room, from, "typing", &server_events::typing_body(room, user))
+        self.send_volatile(ns, room, from, TYPING_EVENT, &server_events::typing_body(room, user))
     }
 
     /// Sends an event to the room's sockets on all nodes, except the socket that it came from.
@@ -48,8 +51,21 @@ impl Chat {
 
     /// Sends an event from another node to the room's sockets on this node.
     pub fn receive_volatile(&self, event: VolatileRoomEvent) {
+        if typing_user(&event).is_some_and(|user| !self.seats.admit_typing(&event.ns, &event.room, &user)) {
+            return;
+        }
         if let Ok(encoded) = EncodedEvent::from_json(&event.name, event.body) {
             self.seats.send_volatile(&event.ns, &event.room, None, &encoded);
         }
     }
+}
+
+/// The user of a `typing`; `None` for any other event.
+fn typing_user(event: &VolatileRoomEvent) -> Option<User> {
+    #[derive(Deserialize)]
+    struct TypingBody {
+        user: User,
+    }
+    let body = (event.name == TYPING_EVENT).then_some(&event.body)?;
+    serde_json::from_str(body).ok().map(|TypingBody { user }| user)
 }

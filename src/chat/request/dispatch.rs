@@ -209,6 +209,9 @@ impl EventWorker {
 
     async fn send_typing(&self, payload: &EventPayload<'_>) -> Result<(), ChatRefusal> {
         let room = self.require_access(payload.room()?, Action::Write).await?;
+        if !self.chat.seats.admit_typing(&self.seat.ns, &room, &self.seat.user) {
+            return Ok(());
+        }
         self.charge_fanout(&room, 0);
         self.chat.send_typing(&self.seat.ns, &room, &self.seat.user, &self.seat.holder.sid)
     }

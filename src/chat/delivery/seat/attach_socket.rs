@@ -77,6 +77,7 @@ impl Seat {
                         sink,
                         batched_events: Vec::new(),
                         batched_offset: None,
+                        merged_reactions: Vec::new(),
                         deferred: None,
                     });
                     self.stage_changed.notify_waiters();

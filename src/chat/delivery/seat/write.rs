@@ -48,10 +48,11 @@ impl Seat {
     /// Writes a `moim:offset`. A batch needs only its last one, so the offsets of a large room cost next to nothing.
     pub fn write_offset(&self, offset: &EventEncodings) -> Result<SeatWriteOutcome, SeatGone> {
         self.is_offset_stale.store(false, Ordering::Relaxed);
-        if let SeatStage::Live(LiveSeatSocket { batched_events, batched_offset, deferred: None, .. }) =
-            &mut *self.stage.lock()
-            && !batched_events.is_empty()
+        if let SeatStage::Live(live @ LiveSeatSocket { deferred: None, .. }) = &mut *self.stage.lock()
+            && !live.batched_events.is_empty()
         {
+            live.end_merging();
+            let LiveSeatSocket { batched_events, batched_offset, .. } = live;
             if let Some(earlier) = *batched_offset {
                 batched_events.remove(earlier);
             }
@@ -64,13 +65,14 @@ impl Seat {
 
     /// Holds an event. `None` if the seat is not live, is paused, or its batch is full.
     fn hold_event(&self, event: &EncodedEvent) -> Option<SeatWriteOutcome> {
-        let SeatStage::Live(LiveSeatSocket { batched_events: held, deferred: None, .. }) = &mut *self.stage.lock()
-        else {
+        let SeatStage::Live(live @ LiveSeatSocket { deferred: None, .. }) = &mut *self.stage.lock() else {
             return None;
         };
-        (held.len() < SEAT_BATCHED_EVENTS_MAX).then(|| {
-            held.push(event.clone());
-            if held.len() == 1 { SeatWriteOutcome::Held } else { SeatWriteOutcome::Unchanged }
+        let batched = live.batched_events.len();
+        (batched < SEAT_BATCHED_EVENTS_MAX).then(|| {
+            live.end_merging();
+            live.batched_events.push(event.clone());
+            if batched == 0 { SeatWriteOutcome::Held } else { SeatWriteOutcome::Unchanged }
         })
     }
 
@@ -177,6 +179,7 @@ impl Seat {
     }
 
     pub(super) fn send_held(&self, live: &mut LiveSeatSocket, last: &mut BurstCache) -> Result<(), SeatGone> {
+        live.end_merging();
         live.batched_offset = None;
         live.sink
             .send_events(&std::mem::take(&mut live.batched_events), last)

@@ -1,13 +1,14 @@
 //! Writes an event to many seats, and tracks those that the player has to flush or wait for.
 //!
 //! The seats of a large room get their events in bursts. Messages are batched only while further ones wait to be
-//! played, so batching never delays a message. Other events are held until the player flushes them.
+//! played, so batching never delays a message. Other events are held until the player flushes them. Reactions in a
+//! crowded room have a flush of their own, which is less frequent, and are merged meanwhile.
 
 use std::sync::Arc;
 
 use crate::{
     chat::{
-        delivery::seat::{Seat, SeatGone, SeatWriteOutcome},
+        delivery::seat::{MergeableReaction, Seat, SeatGone, SeatWriteOutcome},
         wire::server_events::EventEncodings,
     },
     socketio::EncodedEvent,
@@ -32,6 +33,8 @@ pub struct FanoutWriter {
     batched_bytes: usize,
     /// Seats whose offset has to move at the end of the command, because it has sent them an event without one.
     stale_offsets: Vec<Arc<Seat>>,
+    /// Seats that hold reactions.
+    merging: Vec<Arc<Seat>>,
 }
 
 impl FanoutWriter {
@@ -69,6 +72,23 @@ impl FanoutWriter {
     pub(super) fn write_non_message(&mut self, seats: Vec<Arc<Seat>>, event: &EventEncodings) {
         let write = if seats.len() >= LARGE_ROOM_SEATS_MIN { Seat::batch_event } else { Seat::write_event };
         self.write_to_seats(seats, |seat| write(seat, event));
+    }
+
+    /// Lets each seat merge a reaction with those that it holds, until [`FanoutWriter::flush_reactions`] at the latest.
+    pub(super) fn merge_reaction(&mut self, seats: Vec<Arc<Seat>>, reaction: &MergeableReaction) {
+        let others = self.holding.len();
+        self.write_to_seats(seats, |seat| seat.merge_reaction(reaction));
+        self.merging.extend(self.holding.drain(others..));
+    }
+
+    pub(crate) fn holds_reactions(&self) -> bool {
+        !self.merging.is_empty()
+    }
+
+    /// The same as [`FanoutWriter::flush`], also for the seats that hold only reactions.
+    pub(crate) fn flush_reactions(&mut self) {
+        self.holding.extend(std::mem::take(&mut self.merging));
+        self.flush();
     }
 
     /// Moves the offsets past the events of [`FanoutWriter::write_without_offset`], so that no replay repeats them.

@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use moim_raft::command::{MessageChange, Namespace, Position, ReadMark, Room, User};
 
-use super::{FanoutWriter, Seats};
-use crate::chat::delivery::seat::Seat;
+use super::{CROWDED_ROOM_SEATS_MIN, FanoutWriter, Seats};
+use crate::chat::delivery::seat::{MergeableReaction, Seat};
 
 impl Seats {
     pub(super) fn play_message_change(
@@ -22,10 +22,20 @@ impl Seats {
         };
         let (reactor_seats, others): (Vec<Arc<Seat>>, _) =
             self.in_room(ns, room).into_iter().partition(|seat| Some(&seat.user) == reactor);
-        for (seats, with_mine) in [(reactor_seats, true), (others, false)] {
-            if !seats.is_empty() {
-                fanout.write_non_message(seats, &self.encoder.encode_message_change(room, at, change, with_mine));
+        let is_crowded = reactor_seats.len() + others.len() >= CROWDED_ROOM_SEATS_MIN;
+        let encode =
+            |change: &MessageChange, with_mine| self.encoder.encode_message_change(room, at, change, with_mine);
+        if !reactor_seats.is_empty() {
+            fanout.write_non_message(reactor_seats, &encode(change, true));
+        }
+        match change {
+            _ if others.is_empty() => {}
+            MessageChange::Reacted { message, reactions, .. } if is_crowded => {
+                let merged = MessageChange::Reacted { message: *message, reactions: reactions.clone(), cause: None };
+                let (single, merged) = (encode(change, false), encode(&merged, false));
+                fanout.merge_reaction(others, &MergeableReaction { message: *message, single, merged });
             }
+            _ => fanout.write_non_message(others, &encode(change, false)),
         }
     }
 

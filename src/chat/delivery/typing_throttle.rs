@@ -1,0 +1,72 @@
+//! Throttles `typing` in crowded rooms, for each user and for the room as a whole.
+//!
+//! Each node throttles what its own seats get, so a user gains nothing from devices on several nodes. An event above the rate
+//! is dropped, not delayed: it has no state, and a late one could follow its user's message.
+
+use std::{
+    collections::HashMap,
+    time::{Duration, Instant},
+};
+
+use moim_raft::command::{Namespace, Room, User};
+
+use crate::limits::rate::{RateLimit, RateMeter};
+
+/// Rate of one user in a room. The burst allows for the jitter of a client that sends once a second.
+const USER_TYPING_RATE: RateLimit = RateLimit { per_second: 1, burst: 2 };
+/// Rate of all users of a room together. Without it, the events would be quadratic in the number of members.
+const ROOM_TYPING_RATE: RateLimit = RateLimit { per_second: 5, burst: 10 };
+/// Number of meters below which none is pruned.
+const TYPING_PRUNE_THRESHOLD: usize = 256;
+
+/// The meters of the users and rooms that have had a `typing` lately.
+#[derive(Default)]
+pub struct TypingThrottle {
+    /// A key without a user is that of the whole room.
+    meters: HashMap<(Namespace, Room, Option<User>), RateMeter>,
+    /// Number of meters at which the table is pruned next.
+    prune_at: usize,
+}
+
+impl TypingThrottle {
+    /// Counts an event, and returns true if it is within both rates. The user's is checked first, so that one user cannot
+    /// use up the room's.
+    pub fn admit(&mut self, ns: &Namespace, room: &Room, user: &User, now: Instant) -> bool {
+        if self.meters.len() >= self.prune_at {
+            self.meters.retain(|_, meter| !meter.is_replenished(now));
+            self.prune_at = TYPING_PRUNE_THRESHOLD.max(2 * self.meters.len());
+        }
+        let mut spend = |user, rate| {
+            let meter = self.meters.entry((ns.clone(), room.clone(), user)).or_default();
+            meter.spend_and_get_delay(1, rate, Duration::ZERO, now).is_some()
+        };
+        spend(Some(user.clone()), USER_TYPING_RATE) && spend(None, ROOM_TYPING_RATE)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn admit(throttle: &mut TypingThrottle, room: &str, user: &str, now: Instant) -> bool {
+        throttle.admit(&Namespace::new("/").unwrap(), &Room::new(room).unwrap(), &User::new(user).unwrap(), now)
+    }
+
+    #[test]
+    fn flood_of_one_user_leaves_other_users_and_rooms_their_rate() {
+        let (mut throttle, now) = (TypingThrottle::default(), Instant::now());
+        assert_eq!((0..100).filter(|_| admit(&mut throttle, "hall", "ada", now)).count(), 2);
+        assert!(admit(&mut throttle, "hall", "bob", now));
+        assert!(admit(&mut throttle, "lobby", "ada", now));
+    }
+
+    #[test]
+    fn only_replenished_meters_are_pruned() {
+        let (mut throttle, start) = (TypingThrottle::default(), Instant::now());
+        for minute in 0..10 {
+            let now = start + Duration::from_secs(60 * minute);
+            assert_eq!((0..500).filter(|n| admit(&mut throttle, "hall", &format!("{minute}-{n}"), now)).count(), 10);
+        }
+        assert!(throttle.meters.len() < 1500);
+    }
+}
