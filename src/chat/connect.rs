@@ -216,7 +216,7 @@ impl Chat {
         let (app, socket) = (SocketHandlers::of(&connected), SocketRef::from(connected.clone()));
         let mut connecting = app.clone().and_then(SocketHandlers::begin_connect_phase);
         let SessionAwaitingSocket { seat, transport_loss: resumed, replay, is_inherited, former, last_node, .. } =
-            match socket.extensions.get::<AdmissionOutcomeCell>().and_then(AdmissionOutcomeCell::take) {
+            match socket.extensions.remove::<AdmissionOutcomeCell>().and_then(AdmissionOutcomeCell::take) {
                 Some(AdmissionOutcome::Seat(attachment)) => attachment,
                 Some(AdmissionOutcome::Rejected(refused)) => return self.reject_and_close(socket, &refused).await,
                 None => return,

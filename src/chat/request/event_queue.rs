@@ -9,12 +9,14 @@
 
 use std::sync::Arc;
 
+use futures_channel::mpsc;
+use futures_util::StreamExt;
 use serde_json::value::RawValue;
 use socketioxide::{
     handler::{DisconnectHandler, FromMessageParts, MessageHandler, Value},
     socket::{DisconnectReason, Socket},
 };
-use tokio::sync::mpsc::{self, error::TrySendError};
+use tokio::task::coop::cooperative;
 
 use super::{
     EventWorker,
@@ -70,7 +72,7 @@ pub fn event_name_and_payload(json: &str) -> (String, Option<&str>) {
     (name.unwrap_or_default(), args.get(1).map(|payload| payload.get()))
 }
 
-/// A job in the queue. Its data is boxed, because the queue of an idle socket reserves memory for 32 jobs.
+/// A job in the queue. Its data is boxed, because the queue of an idle socket keeps the memory of one job.
 enum EventQueueItem {
     Event(Box<(ClientEvent, Option<HookJob>)>),
     /// An event that may have an application handler.
@@ -90,7 +92,8 @@ pub fn register_socket_handlers(
     seat: Arc<Seat>,
     rights: Arc<Rights>,
 ) {
-    let (queue, jobs) = mpsc::channel(EVENT_QUEUE_EVENTS_MAX);
+    // `EventQueue::reserve` limits the events. The two jobs that end a socket always fit.
+    let (queue, jobs) = mpsc::unbounded();
     let acks = Arc::new(AckWriter::new(seat.clone()));
     let app = (!chat.team.is_empty()).then(|| SocketHandlers::new(socket, chat, &seat, transport));
     let budget = chat.budget_of(&seat.user);
@@ -118,7 +121,11 @@ pub fn register_socket_handlers(
 
 /// Processes the queued events. Ends when the socket is gone, which drops the queue's sender. The futures of the jobs
 /// are boxed, because otherwise the task of every idle socket would reserve memory for them.
-async fn run_event_worker(mut worker: EventWorker, mut jobs: mpsc::Receiver<EventQueueItem>, transport: Transport) {
+async fn run_event_worker(
+    mut worker: EventWorker,
+    mut jobs: mpsc::UnboundedReceiver<EventQueueItem>,
+    transport: Transport,
+) {
     let seat = worker.seat.clone();
     let finish_event = |size| {
         if seat.end_event(size) {
@@ -131,7 +138,8 @@ async fn run_event_worker(mut worker: EventWorker, mut jobs: mpsc::Receiver<Even
             // expired.
             biased;
             () = worker.wait_for_token_expiry() => break,
-            job = jobs.recv() => job,
+            // `cooperative` yields now and then, so that a long queue does not starve other tasks.
+            job = cooperative(jobs.next()) => job,
         };
         match job {
             None => return,
@@ -155,7 +163,7 @@ async fn run_event_worker(mut worker: EventWorker, mut jobs: mpsc::Receiver<Even
         }
     }
     Box::pin(worker.close_connection()).await;
-    while let Some(job) = jobs.recv().await {
+    while let Some(job) = jobs.next().await {
         match job {
             EventQueueItem::Close => worker.chat.end_session(worker.seat.holder.clone()),
             EventQueueItem::End(end) => return end.call_disconnect_handlers(),
@@ -169,7 +177,7 @@ struct EventQueue {
     chat: Chat,
     transport: Transport,
     seat: Arc<Seat>,
-    queue: mpsc::Sender<EventQueueItem>,
+    queue: mpsc::UnboundedSender<EventQueueItem>,
     acks: Arc<AckWriter>,
     /// The application's handlers, if the socket may have any.
     app: Option<Arc<SocketHandlers>>,
@@ -191,29 +199,34 @@ impl MessageHandler<PeerAdapter, EventQueue> for EventQueue {
             drop(job);
             return self.reject_late_event(event);
         }
-        if self.seat.begin_event(event.size()) > EVENT_QUEUE_BYTES_MAX || !self.transport.admit_event() {
+        if !self.reserve(event.size()) || !self.transport.admit_event() {
             return self.reject_event(event);
         }
-        if let Err(TrySendError::Full(EventQueueItem::Event(item))) =
-            self.queue.try_send(EventQueueItem::Event(Box::new((event, job))))
-        {
-            self.reject_event(item.0);
-        }
+        self.push(EventQueueItem::Event(Box::new((event, job))));
     }
 }
 
 impl EventQueue {
+    /// Adds an event of this size to the seat's backlog. Returns false if it exceeds a limit of the queue. The caller
+    /// then has to remove it from the backlog.
+    fn reserve(&self, size: usize) -> bool {
+        self.seat.begin_event(size) <= EVENT_QUEUE_BYTES_MAX && self.queue.len() < EVENT_QUEUE_EVENTS_MAX
+    }
+
+    fn push(&self, item: EventQueueItem) {
+        // An error means that the worker has ended with its socket, so nobody waits for an ack.
+        _ = self.queue.unbounded_send(item);
+    }
+
     /// Queues an event that may have an application handler. `limits.events` does not apply to it, unless it turns out
     /// to be a chat event.
     fn queue_app_event(&self, call: AppHandlerEvent) {
         let size = call.bytes();
         let job = HookJob::begin(&self.chat, &self.transport, || call.name());
-        let fits = self.seat.begin_event(size) <= EVENT_QUEUE_BYTES_MAX;
-        let refused = match fits.then(|| self.queue.try_reserve()) {
-            Some(Ok(permit)) => return permit.send(EventQueueItem::AppEvent(Box::new((call, job)))),
-            Some(Err(TrySendError::Closed(()))) => return,
-            Some(Err(TrySendError::Full(()))) | None => call.into_client_event(),
-        };
+        if self.reserve(size) {
+            return self.push(EventQueueItem::AppEvent(Box::new((call, job))));
+        }
+        let refused = call.into_client_event();
         self.seat.end_event(size);
         self.acks.reject_rate_limited(&event_name_and_payload(&refused.json).0, refused.ack);
     }
@@ -239,7 +252,7 @@ struct DisconnectListener {
     chat: Chat,
     transport: Transport,
     seat: Arc<Seat>,
-    queue: mpsc::Sender<EventQueueItem>,
+    queue: mpsc::UnboundedSender<EventQueueItem>,
     app: Option<Arc<SocketHandlers>>,
 }
 
@@ -249,10 +262,10 @@ impl DisconnectListener {
         let Some(app) = &self.app else { return };
         app.save_final_rooms(socket);
         let end = SocketEnd { own: app.clone(), socket: socket.clone(), reason };
-        match self.queue.try_reserve() {
-            Ok(permit) => permit.send(EventQueueItem::End(Box::new(end))),
+        let queued = self.queue.unbounded_send(EventQueueItem::End(Box::new(end)));
+        if let Err(EventQueueItem::End(end)) = queued.map_err(mpsc::TrySendError::into_inner) {
             // Application code is not called here, because the task that has ended the socket may hold a lock.
-            Err(_) => _ = self.chat.tasks.spawn(async { end.call_disconnect_handlers() }),
+            self.chat.tasks.spawn(async { end.call_disconnect_handlers() });
         }
     }
 }
@@ -275,7 +288,7 @@ impl DisconnectHandler<PeerAdapter, DisconnectListener> for DisconnectListener {
             if reason == DisconnectReason::ServerNSDisconnect {
                 self.transport.forget_namespace(socket.ns());
             }
-            if self.queue.try_send(EventQueueItem::Close).is_err() {
+            if self.queue.unbounded_send(EventQueueItem::Close).is_err() {
                 chat.release_seat(&seat);
             }
             self.queue_app_handler(&socket, reason);

@@ -71,7 +71,8 @@ impl EventWorker {
             // The time left is recalculated after the wait, because the wall clock may have been changed.
             match self.chat.auth.time_left(expires, self.chat.cluster_time()) {
                 Duration::ZERO => return,
-                left => sleep(left).await,
+                // The timer is boxed, so that a socket without a token reserves no memory for it.
+                left => Box::pin(sleep(left)).await,
             }
         }
     }

@@ -38,6 +38,10 @@ impl<T> AckQueue<T> {
             due.extend(self.slots.pop_front().flatten());
             self.first += 1;
         }
+        if self.slots.is_empty() {
+            // The buffer is freed, because most sockets are idle most of the time.
+            self.slots.shrink_to_fit();
+        }
         due
     }
 }
@@ -56,5 +60,6 @@ mod tests {
         let four = acks.reserve_slot();
         assert_eq!(acks.fill_slot(four, "played"), ["played"]);
         assert!(acks.fill_slot(one, "twice").is_empty());
+        assert_eq!(acks.slots.capacity(), 0, "an empty queue holds no memory");
     }
 }
