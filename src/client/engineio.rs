@@ -34,7 +34,7 @@ use std::{
 use axum::{Router, body::Body, extract::ConnectInfo};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
-use http::{HeaderMap, Request, Response, StatusCode, request::Parts};
+use http::{Request, Response, StatusCode, request::Parts};
 use http_body_util::{BodyExt, Full};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
@@ -65,8 +65,9 @@ use crate::workarounds::{
     upgrade_probe_replay::ProbeReplayingWebSocket,
 };
 
-/// WebSocket that a polling client has switched to, with the request that names its session for socketioxide.
-type UpgradedWebSocket = (ProbeReplayingWebSocket<TokioIo<Upgraded>>, Request<()>);
+/// An accepted WebSocket, with the request that opens or names its session for socketioxide. It is boxed, because
+/// socketioxide's task reserves memory for several copies of it.
+type UpgradedWebSocket = (Box<ProbeReplayingWebSocket<TokioIo<Upgraded>>>, Request<()>);
 
 /// The request layer; see the module. `S` is socketioxide's service. Requests that are not for Engine.IO go to `pages`,
 /// even those for paths below `/socket.io`, which socketioxide itself would not forward.
@@ -121,7 +122,7 @@ where
             Ok(EngineIoRequest::Open { websocket }) => {
                 deep_copy_request_head(&mut parts);
                 return match websocket {
-                    true => self.open_websocket(parts, &connection, client).await,
+                    true => self.open_websocket(parts, &connection, client),
                     false => self.open_polling(parts, client).await,
                 };
             }
@@ -206,12 +207,12 @@ where
         }
     }
 
-    async fn open_websocket(
-        &mut self,
-        mut parts: Parts,
-        connection: &Connection,
-        client: SocketAddr,
-    ) -> Response<Body> {
+    /// Accepts a WebSocket that opens a session. socketioxide gets it after the handshake: if it did the handshake
+    /// itself, its task would reserve memory for two more copies of the request.
+    fn open_websocket(self, mut parts: Parts, connection: &Connection, client: SocketAddr) -> Response<Body> {
+        let Some((response, upgrade)) = accept_websocket(&mut parts, connection) else {
+            return ENGINEIO_BAD_REQUEST_ERROR.response();
+        };
         let transport =
             self.transports.open(InitialTransport::WebSocket, client, self.max_payload, self.close_session.clone());
         transport.set_address_slot(parts.extensions.remove());
@@ -219,15 +220,14 @@ where
         parts.extensions.insert(TransportGuard::new(transport.clone()));
         transport.outbound_editor().set_needs_close_frame(needs_close_frame(&parts.uri, &parts.headers));
         transport.attach_websocket(connection, client, false);
-        let mut protocol = HeaderMap::new();
-        websocket_handshake::choose_subprotocol(&parts.headers, &mut protocol);
-        let Ok(mut response) = self.inner.call(Request::from_parts(parts, Full::default())).await;
-        match response.status() {
-            StatusCode::SWITCHING_PROTOCOLS => connection.hold_handshake_response(),
-            _ => transport.cut(),
-        }
-        response.headers_mut().extend(protocol);
-        response.map(Body::new)
+        let mut inner = self.inner;
+        // A failure in this task drops the request, whose guard ends the transport.
+        self.transports.spawn_websocket_upgrade(async move {
+            let Ok(io) = upgrade.await else { return };
+            let websocket = Box::new(ProbeReplayingWebSocket::without_probe(TokioIo::new(io)));
+            _ = inner.call((websocket, Request::from_parts(parts, ()))).await;
+        });
+        response
     }
 
     async fn open_polling(&mut self, mut parts: Parts, client: SocketAddr) -> Response<Body> {
@@ -255,17 +255,22 @@ where
 
     /// Rejects a WebSocket for a transient reason, in a way that makes the client retry.
     fn reject_websocket(&self, mut parts: Parts, connection: &Connection) -> Response<Body> {
-        let upgrade = parts.extensions.remove::<OnUpgrade>();
-        let (Some(response), Some(upgrade)) = (websocket_handshake::websocket_accept_response(&parts.headers), upgrade)
-        else {
+        let Some((response, upgrade)) = accept_websocket(&mut parts, connection) else {
             return ENGINEIO_BAD_REQUEST_ERROR.response();
         };
-        connection.hold_handshake_response();
         let with_close_frame = needs_close_frame(&parts.uri, &parts.headers);
         self.transports
             .spawn_websocket_upgrade(websocket_handshake::open_and_close_websocket(upgrade, with_close_frame));
         response
     }
+}
+
+/// Accepts the handshake of a new WebSocket. Its response is held until the first frame. `None` if the request is no
+/// valid handshake.
+fn accept_websocket(parts: &mut Parts, connection: &Connection) -> Option<(Response<Body>, OnUpgrade)> {
+    let accepted = (websocket_handshake::websocket_accept_response(&parts.headers)?, parts.extensions.remove()?);
+    connection.hold_handshake_response();
+    Some(accepted)
 }
 
 fn empty_response(status: StatusCode) -> Response<Body> {

@@ -16,9 +16,9 @@ use crate::{
 /// (`socket_sink`) is reached first. The sink is poisoned if there are more.
 pub const SEND_QUEUE_PACKETS_MAX: usize = 32_768;
 
-/// Bytes that are read from a WebSocket at once. Each connection has a buffer of this size. Larger frames are read in
-/// several steps.
-const WEBSOCKET_READ_BUFFER_BYTES: usize = 1024;
+/// Initial size of tungstenite's read buffer, which each WebSocket keeps. It does not limit the size of a read from the
+/// kernel, because the client's stream reads ahead.
+const WEBSOCKET_READ_BUFFER_BYTES: usize = 256;
 
 /// Largest number of binary attachments of one incoming packet. The connection is closed if there are more.
 pub const ATTACHMENTS_MAX: usize = 16;

@@ -65,6 +65,8 @@ impl ConnectTracker {
                 head.len() < CONNECT_PACKET_SCAN_BYTES && all[nth].pending_connect.as_deref() == Some(head)
             }
             (true, None) => {
+                // The list grows by one, because most clients have one namespace.
+                all.reserve_exact(1);
                 all.push(NamespaceConnectState { name: ns.into(), pending_connect: Some(head.into()) });
                 all.len() <= NAMESPACES_PER_TRANSPORT_MAX
             }

@@ -127,6 +127,10 @@ impl OutboundEditor {
         let mut substitutions = self.substitutions.lock();
         let found = substitutions.iter().enumerate().find_map(|(n, each)| Some((n, each.apply(packet)?)));
         found.as_ref().inspect(|(n, _)| _ = substitutions.swap_remove(*n));
+        if substitutions.is_empty() {
+            // The buffer is freed, because most clients need none after their CONNECT reply.
+            substitutions.shrink_to_fit();
+        }
         drop(substitutions);
         wake();
         found.map(|(_, to)| to)

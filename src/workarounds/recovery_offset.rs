@@ -63,6 +63,8 @@ impl OffsetTracker {
     pub fn set_initial(&self, ns: &str, offset: &str) {
         let mut state = self.0.lock();
         state.namespaces.retain(|known| *known.name != *ns.as_bytes());
+        // The list grows by one, because most clients have one namespace.
+        state.namespaces.reserve_exact(1);
         state.namespaces.push(NamespaceRecoveryOffset { name: ns.as_bytes().into(), offset: offset.as_bytes().into() });
     }
 

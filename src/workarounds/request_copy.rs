@@ -6,6 +6,8 @@ use http::{HeaderValue, Uri, request::Parts};
 /// connection's read buffer of 8 KiB, and socketioxide keeps the request that opened a session for as long as the
 /// session lasts.
 pub fn deep_copy_request_head(parts: &mut Parts) {
+    // A clone has no spare capacity, which is up to half of the map that hyper has built.
+    parts.headers = parts.headers.clone();
     for value in parts.headers.values_mut() {
         // The copy cannot fail, because the bytes come from a valid header value.
         let Ok(copy) = HeaderValue::from_bytes(value.as_bytes()) else { continue };

@@ -23,6 +23,11 @@ impl<I> ProbeReplayingWebSocket<I> {
     pub fn new(io: I, received: Bytes, sent: usize) -> Self {
         Self { io, received, bytes_to_skip: sent }
     }
+
+    /// Wraps a WebSocket that opens its session, and so has nothing to replay.
+    pub fn without_probe(io: I) -> Self {
+        Self::new(io, Bytes::new(), 0)
+    }
 }
 
 impl<I: AsyncRead + Unpin> AsyncRead for ProbeReplayingWebSocket<I> {

@@ -22,7 +22,7 @@ use tokio::{
     sync::{OwnedSemaphorePermit, mpsc, watch},
     time::{Instant, sleep, timeout_at},
 };
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::{future::FutureExt as _, sync::CancellationToken, task::TaskTracker};
 use tower::Service;
 
 use super::{
@@ -196,7 +196,7 @@ pub async fn serve_client_port<S>(
                 // A connection that gets no slots is closed, and its client reconnects like after any restart.
                 let slots = (limits.capacity.try_acquire(), limits.address_limit.try_acquire(client, &limits.proxies));
                 if let (Some(slot), Ok(address_slot)) = slots {
-                    tasks.spawn(token.clone().run_until_cancelled_owned(serve(slot, address_slot)));
+                    tasks.spawn(serve(slot, address_slot).with_cancellation_token_owned(token.clone()));
                 }
                 continue;
             }
@@ -246,13 +246,13 @@ pub async fn serve_client_port<S>(
                 }
             }
         });
-        tasks.spawn(token.run_until_cancelled_owned(async move {
+        let connection = async move {
             let _overflow_permit = overflow_permit;
-            let served = requests.await;
-            if let Some(served) = served {
-                served.ended().await;
-            }
-        }));
+            let Some(served) = requests.await else { return };
+            served.ended().await;
+        };
+        // This adapter holds the future once. `run_until_cancelled_owned` would reserve memory for three copies.
+        tasks.spawn(connection.with_cancellation_token_owned(token));
     }
     drop((listener, localhost, tunnels));
     tasks.close();

@@ -155,7 +155,7 @@ where
                 *request.uri_mut() = engineio_session_uri("websocket", sid);
                 // socketioxide serves the WebSocket in a task of its own. The result is not needed, because the stream
                 // shows when the WebSocket ends.
-                _ = inner.call((chosen, request)).await;
+                _ = inner.call((Box::new(chosen), request)).await;
             }
         });
         response

@@ -42,7 +42,7 @@ pub(super) fn websocket_accept_response(request: &HeaderMap) -> Option<Response<
 }
 
 /// Chooses the first of the protocols that the client names, if any. Browsers close the connection if none is chosen.
-pub(super) fn choose_subprotocol(request: &HeaderMap, response: &mut HeaderMap) {
+fn choose_subprotocol(request: &HeaderMap, response: &mut HeaderMap) {
     let named = request.get(SEC_WEBSOCKET_PROTOCOL).and_then(|names| names.to_str().ok());
     let first = named.and_then(|names| names.split(',').next()).map(str::trim).filter(|name| !name.is_empty());
     if let Some(Ok(name)) = first.map(HeaderValue::from_str) {

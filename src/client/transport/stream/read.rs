@@ -2,6 +2,7 @@
 
 use std::{
     io,
+    mem::MaybeUninit,
     pin::Pin,
     task::{Context, Poll, ready},
 };
@@ -20,6 +21,9 @@ use crate::{
     },
     workarounds::inbound_websocket_filter::FilteredInboundBytes,
 };
+
+/// Size of a read from a WebSocket. Its buffer is on the stack, so an idle connection has none.
+const WEBSOCKET_READ_BYTES: usize = 4096;
 
 impl ClientStream {
     /// Reads and discards everything until the peer closes.
@@ -143,18 +147,18 @@ impl ClientStream {
             }
         }
     }
-}
 
-impl AsyncRead for ClientStream {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    /// Reads the next bytes that have passed the inbound filter. Those that do not fit into `buf` are buffered.
+    fn poll_read_filtered(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         loop {
             let before = buf.filled().len();
-            ready!(self.poll_rate_limit_delay(cx));
-            let phase = self.phase();
-            if !self.buffered.is_empty() && phase.is_open() {
+            // Buffered bytes are not delayed, because the rate limit applies to reads from the kernel.
+            if !self.buffered.is_empty() && self.phase().is_open() {
                 self.copy_buffered(buf);
                 return Poll::Ready(Ok(()));
             }
+            ready!(self.poll_rate_limit_delay(cx));
+            let phase = self.phase();
             if phase == ConnectionPhase::Paused && self.incoming.is_between_packets() {
                 ready!(self.poll_resumed(cx));
                 continue;
@@ -189,5 +193,23 @@ impl AsyncRead for ClientStream {
             }
             return Poll::Ready(result);
         }
+    }
+}
+
+impl AsyncRead for ClientStream {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        // Only an attached WebSocket reads ahead: bytes that are read earlier bypass the inbound filter.
+        if !self.buffered.is_empty() || !self.connection.is_upgraded() {
+            return self.poll_read_filtered(cx, buf);
+        }
+        let mut stack = [MaybeUninit::uninit(); WEBSOCKET_READ_BYTES];
+        let mut read = ReadBuf::uninit(&mut stack);
+        ready!(self.poll_read_filtered(cx, &mut read))?;
+        let (taken, ahead) = read.filled().split_at(read.filled().len().min(buf.remaining()));
+        buf.put_slice(taken);
+        if !ahead.is_empty() {
+            self.buffered = [ahead, &self.buffered].concat().into();
+        }
+        Poll::Ready(Ok(()))
     }
 }

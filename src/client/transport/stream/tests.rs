@@ -28,6 +28,20 @@ async fn stream_pair() -> (ClientStream, TcpStream) {
 }
 
 #[tokio::test]
+async fn bytes_that_were_read_ahead_keep_their_order() {
+    let (mut stream, mut client, _transport) = websocket_pair().await;
+    let sent: Vec<u8> = (0..300).flat_map(|n| masked_text_frame(format!("42[\"count\",{n}]").as_bytes())).collect();
+    client.write_all(&sent).await.unwrap();
+    drop(client);
+    let mut seen = vec![stream.read_u8().await.unwrap()];
+    assert!(!stream.buffered.is_empty());
+    while let Ok(byte) = stream.read_u8().await {
+        seen.push(byte);
+    }
+    assert_eq!(seen, sent);
+}
+
+#[tokio::test]
 async fn small_writes_are_not_held_back() {
     let (stream, _client) = stream_pair().await;
     assert!(stream.socket.tcp.nodelay().unwrap());
