@@ -2,7 +2,7 @@
 # Makes the files of a release in target/package/: the program without debug symbols, a Debian package with it, and checksums.
 # Its version is that of Cargo.toml. Raise it for each release, so that machines see the new package.
 #
-#   scripts/package.sh               builds the program first
+#   scripts/package.sh               builds the program first (scripts/build-dist.sh)
 #   scripts/package.sh PROGRAM       packages one that is built already
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -14,8 +14,8 @@ if [ -n "$missing" ]; then
   echo "package.sh: missing:$missing. On Debian: apt-get install binutils dpkg-dev" >&2
   exit 2
 fi
-[ $# -gt 0 ] || cargo build --release --locked --bin moim
-program=${1:-${CARGO_TARGET_DIR:-target}/release/moim}
+[ $# -gt 0 ] || scripts/build-dist.sh
+program=${1:-${CARGO_TARGET_DIR:-target}/dist/moim}
 
 files=scripts/deploy
 out=target/package

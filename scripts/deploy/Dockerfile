@@ -9,21 +9,23 @@
 # --stop-timeout (in a Compose file: stop_grace_period) says otherwise.
 
 FROM rust:1.95-slim-bookworm AS build
+RUN rustup component add llvm-tools
 WORKDIR /moim
 COPY Cargo.toml Cargo.lock LICENSE-APACHE LICENSE-MIT ./
 COPY raft raft
 COPY src src
+COPY scripts/build-dist.sh scripts/build-dist.sh
 # Cargo.toml names a workspace member and two examples in these folders. They are not compiled.
 COPY tests/peer tests/peer
 COPY tests/library tests/library
 # Appended to the version, so that operators see which build each node runs.
 ARG MOIM_COMMIT=
-RUN cargo build --release --locked --bin moim && strip target/release/moim
+RUN scripts/build-dist.sh && strip target/dist/moim
 
 FROM debian:bookworm-slim
 # Certificates that are trusted when moim calls your backend or fetches keys.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
-COPY --from=build /moim/target/release/moim /usr/bin/moim
+COPY --from=build /moim/target/dist/moim /usr/bin/moim
 RUN install --directory --owner=10001 --group=10001 --mode=0700 /var/lib/moim
 USER 10001:10001
 VOLUME /var/lib/moim
