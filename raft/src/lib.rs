@@ -15,7 +15,7 @@
 //!
 //! ```text
 //!              propose                 batch_sender                 openraft, net
-//!  Store ───▶ queue ───▶ one batch in flight ───▶ leader: stamp, append ───▶ quorum: wal, one fdatasync a group
+//!  Store ───▶ queue ───▶ batches in flight ─────▶ leader: stamp, append ───▶ quorum: wal, one fdatasync a group
 //!                                                                               │ committed
 //!  Ticket ◀── player ◀── feed (bounded, lossless) ◀── machine: State::apply ◀───┘
 //!                                                        │ every couple of seconds
@@ -34,6 +34,7 @@
 //! | [`events`] | recent events, for backends and operators | [`events`] |
 //! | [`access`] | who may do and see what in a room | [`access`] |
 //! | [`net`] | connections and messages between nodes | [`net`] |
+//! | [`tick`] | periodic checks that share their wake-ups | [`tick`] |
 //! | [`user_file`] | the reader for all files that people write or copy | [`user_file`] |
 //!
 //! A command passes between them: [`propose`] gets it into the log once, and [`machine`] applies it. [`store`] puts
@@ -103,6 +104,7 @@ pub mod store;
 #[cfg(test)]
 #[path = "../tests/cluster/harness.rs"]
 mod test_cluster;
+pub mod tick;
 pub mod user_file;
 pub mod wire;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use moim_raft::tick::next_tick;
 use moim_raft::{Ticket, command::Command};
-use tokio::time::sleep;
 
 use super::Node;
 
@@ -25,7 +25,7 @@ impl Node {
     /// Requests a compaction when a deletion has waited long enough, if this node leads. Never returns.
     pub(crate) async fn schedule_compactions(&self) {
         loop {
-            sleep(DELETION_CHECK_INTERVAL).await;
+            next_tick(DELETION_CHECK_INTERVAL).await;
             let (deleted_at, drain) =
                 self.store.read(|state| (state.first_uncompacted_deletion(), state.drain_token()));
             // The difference is absolute, so that a clock which was set back postpones nothing.

@@ -204,11 +204,12 @@ impl NodeHealth {
 
     /// Runs forever. Declares the node not ready after a silence of the leader, until the node has caught up.
     pub async fn watch_leader_silence(&self) {
-        let mut poll = tokio::time::interval(LEADER_POLL_INTERVAL);
-        poll.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let catching_up = &self.0.catching_up;
         loop {
-            poll.tick().await;
+            // Nothing can change before the last contact is as old as the timeout.
+            let silent = self.time_since_leader_contact().filter(|_| !catching_up.load(Ordering::Relaxed));
+            let left = silent.and_then(|silent| READY_WITHOUT_LEADER_TIMEOUT.checked_sub(silent));
+            tokio::time::sleep(left.unwrap_or(LEADER_POLL_INTERVAL)).await;
             if self.time_since_leader_contact().is_none_or(|silent| silent >= READY_WITHOUT_LEADER_TIMEOUT) {
                 catching_up.store(self.was_ever_ready(), Ordering::Relaxed);
             } else if catching_up.load(Ordering::Relaxed)

@@ -3,7 +3,8 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use moim_raft::{Error, Play, command::Namespace};
+use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
+use moim_raft::{Error, Play, command::Namespace, tick::Ticker};
 use tokio::{
     sync::mpsc,
     time::{sleep, timeout},
@@ -90,18 +91,18 @@ impl Node {
         let marks = self.chat.marks.run(&self.store);
         let timeline = admin::record_cluster_timeline(&self);
         let keys = async { tokio::join!(self.chat.auth.watch(), self.chat.close_clients_on_key_removal()) };
-        tokio::join!(
-            play,
-            volatile,
-            losses,
-            marks,
-            self.health.watch_leader_silence(),
-            self.run_maintenance(),
-            self.schedule_compactions(),
-            self.workers.run(),
-            keys,
-            timeline
-        );
+        // The set polls only those that were woken. `join!` would poll all of them for each command.
+        let periodic = FuturesUnordered::from_iter([
+            losses.boxed(),
+            marks.boxed(),
+            self.health.watch_leader_silence().boxed(),
+            self.run_maintenance().boxed(),
+            self.schedule_compactions().boxed(),
+            self.workers.run().boxed(),
+            keys.map(drop).boxed(),
+            timeline.boxed(),
+        ]);
+        tokio::join!(play, volatile, periodic.collect::<()>());
         Error::fatal("the store has closed its feed")
     }
 
@@ -121,13 +122,12 @@ impl Node {
 
     /// Runs the periodic checks. Never ends.
     pub(super) async fn run_maintenance(&self) {
-        let mut tick = tokio::time::interval(MAINTENANCE_INTERVAL);
-        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut ticker = Ticker::new(MAINTENANCE_INTERVAL);
         let (mut has_released, mut limits_check, mut status_log) =
             (false, ClusterLimitsChecker::default(), ClusterStatusLogger::default());
         let mut level = 0;
         loop {
-            tick.tick().await;
+            ticker.tick().await;
             limits_check.log_differences(self);
             status_log.log_changes(&self.health, &self.store);
             self.access_check.broadcast(&self.config, &self.chat.auth, &self.chat.hub);

@@ -22,7 +22,10 @@ use tokio::time::{Instant, sleep};
 use super::{
     leadership::Leadership, limits::WRONG_CLOCK_CAMPAIGN_DELAY, raft_handle::RaftHandle, rollback::RollbackCheck,
 };
-use crate::raft::{TypeConfig, Vote};
+use crate::{
+    raft::{TypeConfig, Vote},
+    tick::next_tick,
+};
 
 /// The timer counts steps of this length instead of time, so that a pause of this process does not count as silence of
 /// the leader.
@@ -62,7 +65,10 @@ impl Election {
             let (left, timeout) = (self.support_left(), self.consensus.latency().election_timeout(self.base_timeout));
             if !left.is_zero() {
                 waited = Duration::ZERO;
-                sleep(left.min(self.base_timeout)).await;
+                tokio::select! {
+                () = sleep(left) => {}
+                () = next_tick(self.base_timeout) => {}
+                }
             } else if waited >= timeout.mul_f64(jitter) || self.consensus.is_only_voter() {
                 return;
             } else {

@@ -34,6 +34,7 @@ use crate::{
     error::{Error, Result},
     machine::Replica,
     net::LocalNode,
+    tick::next_tick,
 };
 
 /// Interval between two checks of whether this node may lead.
@@ -129,7 +130,7 @@ impl Leadership {
                 tracing::warn!("this node is the leader but should not be: {why}. It transfers leadership");
                 self.transfer_leadership().await;
             }
-            sleep(LEADER_FITNESS_INTERVAL).await;
+            next_tick(LEADER_FITNESS_INTERVAL).await;
         }
     }
 

@@ -25,10 +25,7 @@ mod policy;
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::{
-    task::spawn_blocking,
-    time::{Instant, MissedTickBehavior, interval},
-};
+use tokio::{task::spawn_blocking, time::Instant};
 
 use self::policy::{LOG_HELD_FOR_PEERS_BYTES_MAX, LogStats, RetentionPolicy, TRAILING_LOG_BYTES};
 use super::{limits::FOLLOWER_LOG_HOLD_TIMEOUT, raft_handle::RaftHandle};
@@ -42,6 +39,7 @@ use crate::{
     },
     error::{Error, Result},
     net::OutgoingSnapshots,
+    tick::next_tick,
 };
 
 /// The log is not held for a snapshot transfer that takes longer than this.
@@ -90,11 +88,9 @@ struct LogRetentionHistory {
 impl LogRetention {
     pub async fn run(self: Arc<Self>) {
         let policy = RetentionPolicy { snapshot_every: self.snapshot_every };
-        let mut tick = interval(RETENTION_CHECK_INTERVAL);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut state = LogRetentionHistory::default();
         loop {
-            tick.tick().await;
+            next_tick(RETENTION_CHECK_INTERVAL).await;
             if let Some(index) = self.transfers.take_rejected_index() {
                 self.verify_snapshot(index, &mut state).await;
             }

@@ -22,7 +22,7 @@ use openraft::{ChangeMembers, Precondition};
 use parking_lot::Mutex;
 use tokio::{
     sync::{oneshot, watch},
-    time::{Instant, MissedTickBehavior, interval, timeout},
+    time::{Instant, timeout},
 };
 
 use self::next_step::{
@@ -43,6 +43,7 @@ use crate::{
     net::{CallRequest, CallResponse, FollowerAcks, FromLeader, Member, MembershipChange, NODE_REMOVED_MESSAGE},
     propose::{Proposals, Ticket},
     raft::{LogId, Peer},
+    tick::next_tick,
 };
 
 /// Interval at which a leader checks the nodes.
@@ -92,11 +93,10 @@ struct LeaderCatchUpTracker {
 
 impl MembershipManager {
     pub async fn run(self: Arc<Self>) {
-        let mut tick = interval(MEMBERSHIP_CHECK_INTERVAL);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut polled, mut failed) = (None::<Instant>, None::<(Instant, String)>);
         loop {
-            let now = tick.tick().await;
+            next_tick(MEMBERSHIP_CHECK_INTERVAL).await;
+            let now = Instant::now();
             self.track_lag(now);
             let leads = self.consensus.leading_term().is_some();
             if polled.is_none_or(|at| now.duration_since(at) >= LEARNER_REASON_POLL_INTERVAL) {

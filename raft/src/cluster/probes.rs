@@ -9,15 +9,13 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep},
-};
+use tokio::{sync::watch, time::Instant};
 
 use super::{limits::PROBE_INTERVAL, raft_handle::RaftHandle};
 use crate::{
     net::{DurablePoint, PeerClientFactory, ProbeOutcome, ProgressReport},
     raft::NodeId,
+    tick::next_tick,
 };
 
 /// The round trip is a moving average, in which each new sample has the weight 1 / this.
@@ -106,17 +104,17 @@ impl Probes {
             running.extend(new.map(|(id, _)| self.probe_while_member(id, &consensus, &network)));
             tokio::select! {
                 Some(former) = running.next() => { probed.remove(&former); }
-                () = sleep(PROBE_INTERVAL) => {}
+                () = next_tick(PROBE_INTERVAL) => {}
             }
         }
     }
 
     async fn probe_while_member(&self, id: NodeId, consensus: &RaftHandle, network: &PeerClientFactory) -> NodeId {
         while let Some(peer) = consensus.member_by_id(id) {
-            let began = Instant::now();
+            let (began, next) = (Instant::now(), next_tick(PROBE_INTERVAL));
             let outcome = network.probe(id, &peer, self.of(id).unwrap_or_default().durable).await;
             self.0.send_modify(|nodes| nodes.entry(id).or_default().record(outcome, began));
-            sleep(PROBE_INTERVAL.saturating_sub(began.elapsed())).await;
+            next.await;
         }
         self.0.send_modify(|nodes| _ = nodes.remove(&id));
         id

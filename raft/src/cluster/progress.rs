@@ -38,6 +38,7 @@ use crate::{
     net::{DurablePoint, ProgressReport},
     propose::Proposals,
     raft::NodeId,
+    tick::next_tick,
 };
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
@@ -137,7 +138,7 @@ impl ProgressMonitor {
         let (mut sampler, mut history, mut logged) = (Sampler::new(), History::default(), None);
         loop {
             let before = Instant::now();
-            sleep(SAMPLE_INTERVAL).await;
+            next_tick(SAMPLE_INTERVAL).await;
             if before.elapsed() >= PROCESS_PAUSE_MIN {
                 sleep(PROBE_INTERVAL).await;
             }

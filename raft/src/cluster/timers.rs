@@ -12,10 +12,7 @@ mod session_expiry;
 
 use std::{future, sync::Arc, time::Duration};
 
-use tokio::{
-    sync::watch,
-    time::{Instant, MissedTickBehavior, interval},
-};
+use tokio::{sync::watch, time::Instant};
 
 pub(crate) use self::limit_agreement::LimitAgreement;
 use self::{expired_row_scan::ExpiredRowScan, session_expiry::SessionExpiryQueue};
@@ -32,6 +29,7 @@ use crate::{
     net::{LocalNode, PeerClientFactory, Peers},
     propose::{PendingTicketCounter, Proposals, Ticket},
     state::RoomName,
+    tick::Ticker,
 };
 
 const TIMER_TICK_INTERVAL: Duration = Duration::from_millis(100);
@@ -82,14 +80,13 @@ struct LeaderTimers {
 
 impl ClusterTimers {
     pub async fn run(mut self) {
-        let mut tick = interval(TIMER_TICK_INTERVAL);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticker = Ticker::new(TIMER_TICK_INTERVAL);
         let mut leading: Option<LeaderTimers> = None;
         let mut refusing = true;
         let declarations = PendingTicketCounter::default();
         loop {
             let now = tokio::select! {
-                now = tick.tick() => now,
+                now = ticker.tick() => now,
                 () = wait_for_session_expiry_slot(leading.as_ref()) => {
                     if let Some(leading) = &mut leading {
                         self.expire_sessions(leading);

@@ -29,6 +29,7 @@ use crate::{
     },
     error::{Error, Result},
     net::replication::snapshot_file::remove_outdated_partial_snapshot,
+    tick::next_tick,
 };
 
 const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -114,7 +115,10 @@ impl Store {
         // Largest size of the state since the last compaction began.
         let mut peak = 0;
         loop {
-            _ = timeout(COMPACTION_CHECK_INTERVAL, requested_here.changed()).await;
+            tokio::select! {
+                () = next_tick(COMPACTION_CHECK_INTERVAL) => {}
+                _ = requested_here.changed() => {}
+            }
             let Some((requested, position)) = self.0.replica.try_read(|it| (it.requested_compaction(), it.position()))
             else {
                 continue;

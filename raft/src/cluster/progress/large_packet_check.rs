@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::{
     cluster::{leader_client::LeaderClient, limits::LINK_STALL_AGE, probes::ProbedNode},
     error::Error,
     net::CallRequest,
     raft::NodeId,
+    tick::next_tick,
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -34,7 +35,7 @@ impl LargePacketCheck {
         let waits = |node: &ProbedNode| node.report().is_some_and(|report| report.ages.link >= LINK_STALL_AGE / 4);
         let request = CallRequest::Padding(Bytes::from_static(&PADDING));
         loop {
-            sleep(CHECK_INTERVAL).await;
+            next_tick(CHECK_INTERVAL).await;
             let leader = consensus.leader().filter(|(id, _)| *id != consensus.own_node_id());
             if let Some((id, peer)) = leader.filter(|_| consensus.probes.all().values().any(waits)) {
                 let since = self.failing_since(id).unwrap_or_else(Instant::now);

@@ -1,0 +1,49 @@
+//! Timer coalescing: periodic checks run at multiples of their period, counted from one instant for the whole process.
+//!
+//! Waking a thread costs more than most checks do. This way, checks with the periods 100, 200 and 500 ms share their
+//! wake-ups.
+
+use std::{mem, sync::LazyLock, time::Duration};
+
+use tokio::time::{Instant, Sleep, sleep_until};
+
+static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+
+/// Waits for the next multiple of `period`, which is at most one period away.
+pub fn next_tick(period: Duration) -> Sleep {
+    let (origin, now) = (*ORIGIN, Instant::now());
+    sleep_until(now + time_to_next_tick(now - origin, period))
+}
+
+/// Ticks at once, and then like [`next_tick`]. A tick stays due when its wait is cancelled.
+pub struct Ticker {
+    period: Duration,
+    due: Instant,
+}
+
+impl Ticker {
+    pub fn new(period: Duration) -> Self {
+        Self { period, due: Instant::now() }
+    }
+
+    /// Waits for the next tick, and returns the time at which it was due.
+    pub async fn tick(&mut self) -> Instant {
+        sleep_until(self.due).await;
+        mem::replace(&mut self.due, next_tick(self.period).deadline())
+    }
+}
+
+fn time_to_next_tick(since_origin: Duration, period: Duration) -> Duration {
+    period - Duration::from_nanos(since_origin.as_nanos().checked_rem(period.as_nanos()).unwrap_or(0) as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tick_is_the_next_multiple_of_its_period() {
+        let wait = |at, period| time_to_next_tick(Duration::from_millis(at), Duration::from_millis(period)).as_millis();
+        assert_eq!([wait(930, 100), wait(930, 500), wait(1000, 100), wait(1001, 500)], [70, 70, 100, 499]);
+    }
+}
