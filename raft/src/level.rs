@@ -176,6 +176,9 @@ features! {
 
     /// The operations of a worker are applied once and in order.
     WORKERS = 13;
+
+    /// A node starts the requests of a connection in order, so appends and batches may be pipelined.
+    PIPELINING = 14;
 }
 
 /// A range of levels, both ends included.

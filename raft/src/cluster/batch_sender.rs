@@ -1,12 +1,18 @@
-//! The task that sends this node's batches to the leader, one after another. Each is retried until this node has
-//! applied it.
+//! The task that sends this node's batches to the leader.
+//!
+//! Batches are pipelined within a [`BatchWindow`]. After a failure or a change of the leader, the oldest batch is
+//! retried alone until this node has applied it. Then the later ones are sent again (go-back-N).
+
+mod window;
 
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use tokio::sync::watch;
+use futures_util::{StreamExt, stream::FuturesOrdered};
+use tokio::{sync::watch, task::unconstrained, time::Instant};
 use tokio_util::task::TaskTracker;
 
+use self::window::BatchWindow;
 use super::{
     clock::{self, Clock},
     leader_client::LeaderClient,
@@ -15,7 +21,7 @@ use super::{
 };
 use crate::{
     codec::{self, EnvelopeKind},
-    command::{Batch, Command},
+    command::{Batch, Command, Incarnation},
     disk::space::SpaceMonitor,
     error::{Error, Result},
     level,
@@ -98,24 +104,80 @@ impl BatchSender {
         self.proposals.begin_incarnation(incarnation);
         tracing::info!(incarnation, "this node starts in its cluster");
         let started = vec![self.start_command(is_cold)];
-        let mut batch =
+        let first =
             self.proposals.start_batch(self.local.node(), incarnation, 1, started, vec![Ticket::fire_and_forget()]);
-        let mut progress = self.proposals.watch_batch_progress();
-        loop {
-            let last = self.send_until_applied(&batch).await?;
-            if last.over {
-                return Ok(());
-            }
-            if batch.sequence == 1 {
-                self.proposals.accept();
-                self.started.send_replace(true);
-            }
-            let over = progress.wait_for(|l| l.incarnation == incarnation && l.over);
-            batch = tokio::select! {
-                batch = self.proposals.next_batch(self.local.node(), last) => batch,
-                _ = over => return Ok(()),
-            };
+        if self.send_until_applied(&first).await?.over {
+            return Ok(());
         }
+        self.proposals.accept();
+        self.started.send_replace(true);
+        let mut window = BatchWindow::default();
+        while let Some(oldest) = self.send_pipelined(incarnation, &mut window).await {
+            self.send_until_applied(&oldest).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends the batches of the window, then new ones. Returns the oldest batch when it needs a retry, and `None` when the
+    /// incarnation has ended.
+    async fn send_pipelined(&self, incarnation: Incarnation, window: &mut BatchWindow) -> Option<Arc<Batch>> {
+        let (mut progress, mut leaders) = (self.proposals.watch_batch_progress(), self.leader.consensus.watch_leader());
+        let mut leader = leaders.current();
+        // tokio must not make an attempt yield before it has sent its batch, or a later one would overtake it.
+        let attempt = |batch: &Arc<Batch>| unconstrained(self.send_once(batch.clone()));
+        window.remove_applied(progress.borrow().sequence);
+        let mut attempts: FuturesOrdered<_> = window.batches().map(attempt).collect();
+        // Batches up to this sequence number have had their attempt, and need a retry unless they are applied.
+        let mut attempted = 0;
+        loop {
+            let applied = *progress.borrow_and_update();
+            if applied.over || applied.incarnation != incarnation {
+                return None;
+            }
+            window.remove_applied(applied.sequence);
+            if let Some(oldest) = window.batches().next().filter(|oldest| oldest.sequence <= attempted) {
+                self.proposals.mark_committed_up_to(applied.sequence);
+                return Some(oldest.clone());
+            }
+            let newest = window.batches().next_back().map_or(applied.sequence, |batch| batch.sequence);
+            tokio::select! {
+                biased;
+                _ = progress.changed() => {}
+                () = leaders.wait_for(|now| *now != leader) => {
+                    (leader, attempted, attempts) = (leaders.current(), newest, FuturesOrdered::new());
+                }
+                Some(sequence) = attempts.next() => attempted = sequence,
+                Some(batch) = self.next_batch(window, OwnBatchProgress { sequence: newest, ..applied }) => {
+                    attempts.push_back(attempt(&batch));
+                    window.push(batch, Instant::now());
+                }
+            }
+        }
+    }
+
+    /// Waits for commands, and puts them in flight when the window allows it. `None` if the window is full.
+    async fn next_batch(&self, window: &BatchWindow, after: OwnBatchProgress) -> Option<Arc<Batch>> {
+        self.proposals.wait_for_commands().await;
+        let round_trip =
+            self.local.round_trips.most_distant().filter(|_| self.proposals.cluster_supports(level::PIPELINING));
+        let delay = window.delay_of_next(round_trip.unwrap_or_default(), Instant::now())?;
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
+        Some(Arc::new(self.proposals.next_batch(self.local.node(), after).await))
+    }
+
+    /// Sends a batch, and waits until this node has applied its entry or the attempt has failed. Returns the batch's
+    /// sequence number.
+    async fn send_once(&self, batch: Arc<Batch>) -> u64 {
+        match self.send_to_leader(&batch).await {
+            Ok(index) => {
+                self.proposals.mark_committed_up_to(batch.sequence);
+                _ = self.replica.applied().wait_for(|applied| *applied >= index).await;
+            }
+            Err(why) => tracing::debug!("a batch was not accepted, and is retried: {why}"),
+        }
+        batch.sequence
     }
 
     /// Stores the next incarnation. The write holds neither a lock nor a thread of the runtime, so that the node still
@@ -153,7 +215,7 @@ impl BatchSender {
                 sent = self.send_to_leader(batch) => match sent {
                     // The batch is committed. It is sent again only if it turns out to have had no effect.
                     Ok(index) => {
-                        self.proposals.mark_committed();
+                        self.proposals.mark_committed_up_to(batch.sequence);
                         match self.wait_for_applied_index(index, progress()).await {
                             Some(last) => return last,
                             None => tokio::time::sleep(BATCH_RETRY_DELAY).await,

@@ -20,7 +20,7 @@ use openraft::{
     type_config::alias::{InstantOf, WatchReceiverOf},
 };
 use parking_lot::Mutex;
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::{
     latency::Latency,
@@ -28,6 +28,7 @@ use super::{
         HEARTBEAT_PAUSE_DURATION, HEARTBEAT_PAUSE_THRESHOLD, NODE_UP_TIMEOUT, READY_WITHOUT_LEADER_TIMEOUT,
         VOTE_TIMEOUT,
     },
+    majority,
     probes::Probes,
 };
 use crate::{
@@ -35,8 +36,9 @@ use crate::{
     disk::{log::Log, space::SpaceMonitor},
     error::{Error, Result},
     machine::StateMachine,
-    net::LeaderContact,
+    net::{LeaderConfirmations, LeaderContact},
     raft::{LogId, Peer, TypeConfig, Vote},
+    tick::next_tick,
 };
 
 /// Handle on Raft. Cheap to clone.
@@ -48,6 +50,7 @@ pub(crate) struct RaftHandle {
     pub log: Log,
     pub probes: Probes,
     leader_contact: LeaderContact,
+    confirmations: LeaderConfirmations,
     /// Vote and commit index in the last request of a leader.
     leader_request: Arc<Mutex<Option<(Vote, u64)>>>,
     node: NodeId,
@@ -70,6 +73,7 @@ impl RaftHandle {
     pub fn new(
         raft: Raft<TypeConfig, StateMachine>,
         leader_contact: LeaderContact,
+        confirmations: LeaderConfirmations,
         node: NodeId,
         space: SpaceMonitor,
         log: Log,
@@ -80,6 +84,7 @@ impl RaftHandle {
             log,
             probes: Probes::default(),
             leader_contact,
+            confirmations,
             leader_request: Arc::default(),
             node,
             quiet: Arc::default(),
@@ -231,10 +236,19 @@ impl RaftHandle {
     /// Index up to which this leader has committed, after a quorum confirmed that it leads.
     pub async fn read_index(&self) -> Result<u64> {
         self.check_not_paused()?;
-        match timeout(READY_WITHOUT_LEADER_TIMEOUT, self.raft.get_read_linearizer(ReadPolicy::ReadIndex)).await {
-            Ok(Ok(linearizer)) => Ok(linearizer.read_log_id().index()),
-            _ => Err(Error::unavailable("no quorum confirms that this node leads")),
-        }
+        let (term, began) = (self.vote().leader_id().term, Instant::now());
+        let confirmed = async {
+            let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
+            self.confirmations.wait_for(term, began, |followers| self.is_quorum_with(followers)).await;
+            Some(linearizer.read_log_id().index())
+        };
+        let index = timeout(READY_WITHOUT_LEADER_TIMEOUT, confirmed).await.ok().flatten();
+        index.ok_or_else(|| Error::unavailable("no quorum confirms that this node leads"))
+    }
+
+    fn is_quorum_with(&self, mut nodes: BTreeSet<NodeId>) -> bool {
+        nodes.insert(self.node);
+        self.voter_sets().0.iter().all(|voters| voters.intersection(&nodes).count() >= majority(voters.len()))
     }
 
     /// Fails while this leader pauses its heartbeats, because a read or a write would act as one.
@@ -245,26 +259,31 @@ impl RaftHandle {
         }
     }
 
-    /// Sends heartbeats at this interval while this node leads. Returns when Raft has stopped. A leader to which no
+    /// Sends heartbeats at this interval while this node leads. A leader to which no
     /// quorum responds alternately pauses and resumes them, so that nodes which receive its heartbeats but cannot reach
     /// it can elect another leader.
     pub async fn run_heartbeat_loop(self, period: Duration) {
-        let mut ticker = interval(period);
-        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut last_ack = Instant::now();
         loop {
-            ticker.tick().await;
-            last_ack = match self.leading_term() {
+            next_tick(period).await;
+            let term = self.leading_term();
+            last_ack = match term {
                 Some(_) => self.last_cluster_contact().map_or(last_ack, |at| at.max(last_ack)),
                 None => Instant::now(),
             };
             let quiet = should_pause_heartbeats(last_ack.elapsed());
             self.quiet.store(quiet, Ordering::Relaxed);
-            // Does nothing on a node that does not lead.
-            if !quiet && self.raft.trigger().heartbeat().await.is_err() {
+            let is_due = term.is_some_and(|term| !self.have_all_confirmed(term, Instant::now() - period / 2));
+            if is_due && !quiet && self.raft.trigger().heartbeat().await.is_err() {
                 return;
             }
         }
+    }
+
+    /// True if all followers have accepted a request since then. A recent append replaces a heartbeat.
+    fn have_all_confirmed(&self, term: u64, since: Instant) -> bool {
+        let confirmed = self.confirmations.followers_since(term, since);
+        self.members().iter().all(|(id, _)| *id == self.node || confirmed.contains(id))
     }
 
     /// Waits until Raft has stopped by itself, and returns the reason.

@@ -3,12 +3,12 @@
 use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, BufReader},
     net::{TcpListener, TcpStream},
     sync::Semaphore,
-    task::JoinSet,
+    task::{JoinSet, unconstrained},
     time::timeout,
 };
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
@@ -171,7 +171,7 @@ impl PeerServer {
         Ok(())
     }
 
-    /// Handles requests concurrently. Each response is sent as soon as it is ready.
+    /// Starts requests in their order, and handles them concurrently. Each response is sent as soon as it is ready.
     async fn serve_requests(self, stream: PeerStream, remote: RemoteNode) -> Result<()> {
         let (read, write) = stream.into_split();
         let mut read = BufReader::with_capacity(64 << 10, read);
@@ -189,7 +189,7 @@ impl PeerServer {
                 work.join_next().await;
             }
             let (server, remote, out) = (self.clone(), remote.clone(), out.clone());
-            work.spawn(async move {
+            let mut respond = Box::pin(async move {
                 let response = server.handle_request(remote, body).await;
                 if frame.id == ONE_WAY_FRAME_ID {
                     return;
@@ -200,6 +200,12 @@ impl PeerServer {
                 };
                 let _ = out.send(&Frame { id: frame.id, what }).await; // Fails when the peer is gone: nobody waits.
             });
+            // The first poll passes an append or a batch to Raft. It runs here, because tasks start in any order, and a
+            // pipelined request that overtakes another one has to be sent again. A one-way request is a commit index, which
+            // needs no more than that: its sender repeats it.
+            if unconstrained(&mut respond).now_or_never().is_none() && frame.id != ONE_WAY_FRAME_ID {
+                work.spawn(respond);
+            }
         }
         Ok(())
     }

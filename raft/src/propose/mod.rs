@@ -1,24 +1,23 @@
 //! Proposals: the path of a command from any node into the log, in order and once.
 //!
 //! ```text
-//! propose(command, ticket) ─▶ queue ─▶ one batch in flight ─▶ leader ─▶ log ─▶ own apply ─▶ feed ─▶ ticket
+//! propose(command, ticket) ─▶ queue ─▶ batches in flight ─▶ leader ─▶ log ─▶ own apply ─▶ feed ─▶ ticket
 //! ```
 //!
 //! Invariants:
-//! - Each node has one batch in flight at a time, and commands that arrive meanwhile go into the next. So the sequence
-//!   number of a batch is always one more than the last, and a retry is idempotent: `apply` executes a batch once.
+//! - The batches of a node have consecutive sequence numbers, and `apply` executes only the one that follows the last.
+//!   So a retry is idempotent, and a batch that overtakes another one has no effect until it is sent again.
 //! - A ticket is resolved exactly once: by the player when it reaches the command, or with `unavailable`. The command
 //!   may still take effect after an `unavailable`, unless it had not left the queue.
 //! - A reply is computed by this node's own `apply`, so a proposer reads its own writes.
 //! - When the node's incarnation ends, its queue is dropped, and it continues under the next incarnation.
-//!
-//! One batch in flight is enough: openraft combines the proposals of several nodes by itself. A second batch from one
-//! node gained nothing on the leader, and their order of arrival would matter.
 
 mod queue;
 mod ticket;
 
 use std::{
+    collections::VecDeque,
+    mem,
     sync::atomic::{AtomicU16, AtomicU64, Ordering},
     time::Duration,
 };
@@ -67,12 +66,13 @@ pub struct OwnBatchProgress {
     pub over: bool,
 }
 
-/// The queue, the batch in flight, and the progress of earlier ones. Shared by the proposers, the task that sends, and
+/// The queue, the batches in flight, and the progress of earlier ones. Shared by the proposers, the task that sends, and
 /// apply. Everything behind its locks is consistent between any two statements.
 pub struct Proposals {
     queue: Mutex<ProposalQueue>,
     arrived: Notify,
-    in_flight: Mutex<Option<InFlightBatch>>,
+    /// Oldest first.
+    in_flight: Mutex<VecDeque<InFlightBatch>>,
     progress: watch::Sender<OwnBatchProgress>,
     incarnation: AtomicU64,
     /// Level of the cluster. Commands of a higher level are refused.
@@ -171,7 +171,7 @@ impl Proposals {
     /// timeouts any more.
     pub fn close(&self, why: &str) {
         self.refuse(why);
-        let flight = self.in_flight.lock().take();
+        let flight = mem::take(&mut *self.in_flight.lock());
         drop(flight);
     }
 
@@ -185,12 +185,19 @@ impl Proposals {
         }
     }
 
+    /// Waits until the queue has a command.
+    pub(crate) async fn wait_for_commands(&self) {
+        while self.queued() == 0 {
+            self.arrived.notified().await;
+        }
+    }
+
     fn try_start_batch(&self, node: u64, after: OwnBatchProgress) -> Option<Batch> {
         let (commands, tickets) = self.queue.lock().pop_batch();
         (!commands.is_empty()).then(|| self.start_batch(node, after.incarnation, after.sequence + 1, commands, tickets))
     }
 
-    /// Puts a batch in flight.
+    /// Puts a batch in flight, behind the earlier ones of its incarnation.
     pub fn start_batch(
         &self,
         node: u64,
@@ -200,23 +207,31 @@ impl Proposals {
         tickets: Vec<Ticket>,
     ) -> Batch {
         self.observer.notify(Observation::Batch(commands.len()));
-        let before = self.in_flight.lock().replace(InFlightBatch {
+        drop(self.take_in_flight(|flight| flight.incarnation != incarnation || flight.sequence >= sequence));
+        self.in_flight.lock().push_back(InFlightBatch {
             incarnation,
             sequence,
             tickets,
             since: Instant::now(),
             is_committed: false,
         });
-        drop(before); // Dropped outside the lock: proposers that still wait get `unavailable`.
         Batch { node, incarnation, sequence, stamp: 0, commands }
     }
 
+    /// Removes batches in flight. The caller drops them outside the lock, because that fails their tickets.
+    fn take_in_flight(&self, is_taken: impl Fn(&InFlightBatch) -> bool) -> VecDeque<InFlightBatch> {
+        let mut in_flight = self.in_flight.lock();
+        let taken;
+        (taken, *in_flight) = in_flight.drain(..).partition(is_taken);
+        taken
+    }
+
     /// Fails all proposals that have timed out with `unavailable`. A batch in flight stays in flight without its
-    /// tickets, because no other may follow before it is applied.
+    /// tickets, because no later one is applied before it.
     pub fn time_out(&self, now: Instant) {
         let late = |since: Instant| now.saturating_duration_since(since) >= PROPOSAL_TIMEOUT;
         let mut dropped = self.queue.lock().pop_expired(late);
-        if let Some(flight) = self.in_flight.lock().as_mut().filter(|flight| late(flight.since)) {
+        for flight in self.in_flight.lock().iter_mut().filter(|flight| late(flight.since)) {
             dropped.append(&mut flight.tickets);
         }
         for ticket in dropped {
@@ -224,21 +239,24 @@ impl Proposals {
         }
     }
 
-    /// Records that the batch in flight is committed. Only this node's own apply is missing now.
+    /// Records that all batches in flight are committed. Only this node's own apply is missing now.
     pub fn mark_committed(&self) {
-        if let Some(flight) = &mut *self.in_flight.lock() {
-            flight.is_committed = true;
-        }
+        self.mark_committed_up_to(u64::MAX);
     }
 
-    /// Age of the batch in flight if it is not in the log yet and nobody waits for it any more.
+    /// Records that the batches up to this sequence number are committed, and that later ones are not known to be.
+    pub(crate) fn mark_committed_up_to(&self, sequence: u64) {
+        self.in_flight.lock().iter_mut().for_each(|flight| flight.is_committed = flight.sequence <= sequence);
+    }
+
+    /// Age of the oldest batch that is not in the log yet, if nobody waits for it any more.
     pub fn stuck_for(&self) -> Option<Duration> {
         self.uncommitted_for().filter(|time| *time >= PROPOSAL_TIMEOUT)
     }
 
-    /// Age of the batch in flight if it is not known to be committed.
+    /// Age of the oldest batch in flight, unless it is known to be committed.
     pub(crate) fn uncommitted_for(&self) -> Option<Duration> {
-        self.in_flight.lock().as_ref().filter(|flight| !flight.is_committed).map(|flight| flight.since.elapsed())
+        self.in_flight.lock().front().filter(|flight| !flight.is_committed).map(|flight| flight.since.elapsed())
     }
 
     /// Records that apply has reached a batch of this node. Returns the tickets of its commands, in order.
@@ -265,7 +283,7 @@ impl Proposals {
 
     fn is_in_flight(&self, batch: &Batch) -> bool {
         let is = |f: &InFlightBatch| f.incarnation == batch.incarnation && f.sequence == batch.sequence;
-        self.in_flight.lock().as_ref().is_some_and(is)
+        self.in_flight.lock().iter().any(is)
     }
 
     /// True if this node's incarnation is live and `incarnation` is a later one. Then another process runs as this
@@ -292,10 +310,8 @@ impl Proposals {
     }
 
     fn record_progress(&self, progress: OwnBatchProgress) -> Vec<Ticket> {
-        let mut flight = self.in_flight.lock();
         let mine = |f: &InFlightBatch| f.incarnation == progress.incarnation && f.sequence <= progress.sequence;
-        let completed = flight.take_if(|f| mine(f));
-        drop(flight);
+        let completed = self.take_in_flight(mine).pop_back();
         self.progress.send_replace(progress);
         let Some(InFlightBatch { tickets, since, .. }) = completed else { return Vec::new() };
         self.observer.notify(Observation::Commit(since.elapsed()));
@@ -304,8 +320,7 @@ impl Proposals {
 
     /// Records that the log has ended an incarnation of this node.
     pub fn end_incarnation(&self, incarnation: Incarnation) {
-        let flight = self.in_flight.lock().take_if(|flight| flight.incarnation <= incarnation);
-        drop(flight);
+        drop(self.take_in_flight(|flight| flight.incarnation <= incarnation));
         self.progress.send_if_modified(|progress| {
             let news = progress.incarnation <= incarnation && !(progress.over && progress.incarnation == incarnation);
             if news {

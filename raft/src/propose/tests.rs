@@ -177,6 +177,20 @@ fn an_applied_batch_gives_its_tickets_to_the_player_and_a_skipped_one_keeps_them
 }
 
 #[test]
+fn each_batch_in_flight_keeps_its_tickets_until_it_is_applied_or_its_incarnation_ends() {
+    let (outcomes, (proposals, _)) = (TicketOutcomes::default(), started_test_proposals());
+    let [second, third, _] = [2, 3, 4]
+        .map(|n| proposals.start_batch(9, 1, n, Vec::new(), vec![recording_ticket(&outcomes, &n.to_string())]));
+    let resolved = || outcomes.lock().unwrap().iter().map(|outcome| &outcome[..1]).collect::<String>();
+    proposals.complete_batch(&third, &BatchOutcome::Skipped(BatchSkipReason::TooEarly));
+    proposals.complete_batch(&second, &BatchOutcome::Applied(Vec::new()));
+    proposals.complete_batch(&second, &BatchOutcome::Skipped(BatchSkipReason::Repeated));
+    assert_eq!(resolved(), "2");
+    proposals.end_incarnation(1);
+    assert_eq!(resolved(), "234");
+}
+
+#[test]
 fn a_reused_sequence_number_ends_the_incarnation_and_a_later_incarnation_supersedes_it() {
     let (outcomes, (proposals, _)) = (TicketOutcomes::default(), started_test_proposals());
     let started = vec![Command::Started(Default::default())];

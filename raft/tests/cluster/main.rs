@@ -21,6 +21,7 @@ mod log_retention;
 mod membership_changes;
 mod mixed_versions;
 mod partition;
+mod pipelining;
 mod replication_pitfalls;
 mod scale_out;
 mod snapshot_damage;

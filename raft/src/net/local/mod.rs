@@ -6,12 +6,14 @@
 //! | `refusals` | backoff for addresses that refused this node; throttling of log lines about refusals |
 //! | `moved_addresses` | new addresses of peers that the cluster has not recorded yet |
 //! | `verified_processes` | the process that was verified for each node id |
+//! | `round_trips` | the network's delay to each node |
 //! | `snapshot_progress` | progress of the snapshot that this node is receiving |
 //! | `runtimes` | the runtime on which each task of the network runs |
 
 pub(super) mod liveness;
 mod moved_addresses;
 mod refusals;
+mod round_trips;
 pub(super) mod runtimes;
 pub(super) mod snapshot_progress;
 mod verified_processes;
@@ -29,6 +31,7 @@ use self::{
     liveness::{Liveness, LivenessTracker},
     moved_addresses::MovedNodeAddresses,
     refusals::DialRefusals,
+    round_trips::RoundTrips,
     runtimes::StoreAndAppRuntimes,
     snapshot_progress::SnapshotReceiveProgress,
     verified_processes::VerifiedPeerProcesses,
@@ -96,6 +99,7 @@ pub struct LocalNode {
     last_encrypted: Mutex<HashMap<NodeId, bool>>,
     /// Progress of a snapshot that this node receives.
     pub(crate) snapshot_progress: Arc<SnapshotReceiveProgress>,
+    pub(crate) round_trips: RoundTrips,
     pub(super) refusals: DialRefusals,
     pub(super) address_hints: MovedNodeAddresses,
     pub(super) known_processes: VerifiedPeerProcesses,
@@ -127,6 +131,7 @@ impl LocalNode {
             liveness: LivenessTracker::default(),
             tls_config: OnceLock::new(),
             last_encrypted: Mutex::default(),
+            round_trips: RoundTrips::default(),
             snapshot_progress: Arc::default(),
             refusals: DialRefusals::default(),
             address_hints: MovedNodeAddresses::default(),
@@ -193,7 +198,7 @@ impl LocalNode {
     }
 
     /// True if the cluster's level includes this feature, as far as this node has applied it.
-    fn cluster_supports(&self, feature: Level) -> bool {
+    pub(super) fn cluster_supports(&self, feature: Level) -> bool {
         self.level().unwrap_or(level::BASE) >= feature
     }
 

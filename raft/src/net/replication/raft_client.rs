@@ -5,12 +5,9 @@
 //! `Unreachable` means that there is no connection; openraft then backs off before it retries. `Network` means that a
 //! request failed on an existing connection.
 
-use std::{
-    collections::HashMap,
-    future::{self, Future},
-    sync::Arc,
-    time::Duration,
-};
+mod append_pipeline;
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -18,10 +15,10 @@ use openraft::{
     OptionalSend,
     base::{BoxFuture, BoxStream},
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
-    network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential},
+    network::{RPCOption, RaftNetworkFactory, RaftNetworkV2},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-        TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+        VoteRequest, VoteResponse,
     },
     storage::Snapshot,
     type_config::alias::SnapshotOf,
@@ -29,8 +26,10 @@ use openraft::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use self::append_pipeline::{AppendOutcome, AppendPipeline};
 use super::{
-    follower_acks::FollowerAcks, outgoing_snapshots::OutgoingSnapshots, snapshot_file::SnapshotFile, snapshot_transfer,
+    follower_acks::FollowerAcks, leader_confirmations::LeaderConfirmations, outgoing_snapshots::OutgoingSnapshots,
+    snapshot_file::SnapshotFile, snapshot_transfer,
 };
 use crate::{
     codec,
@@ -45,7 +44,7 @@ use crate::{
         },
         rpc::on_demand_link::OnDemandLink,
     },
-    raft::{EncodedBatch, LogEntry, NodeId, Peer, TypeConfig, Vote},
+    raft::{EncodedBatch, LogEntry, LogId, NodeId, Peer, TypeConfig, Vote},
 };
 
 /// Payload bytes in one append; the rest goes with the next one, because openraft only limits the number of entries. A
@@ -81,6 +80,7 @@ pub struct PeerClientFactory {
     local: Arc<LocalNode>,
     addrs: PeerAddrs,
     follower_acks: Arc<FollowerAcks>,
+    confirmations: LeaderConfirmations,
     /// Connection for urgent requests to each peer. Bounded by the addresses that peers had during the life of this
     /// process.
     beat_links: LinkSlots,
@@ -93,6 +93,7 @@ impl PeerClientFactory {
             local,
             addrs: PeerAddrs::default(),
             follower_acks: Arc::default(),
+            confirmations: LeaderConfirmations::default(),
             beat_links: LinkSlots::default(),
             transfers: Arc::default(),
         }
@@ -101,6 +102,10 @@ impl PeerClientFactory {
     /// The entries that followers have acknowledged.
     pub(crate) fn follower_acks(&self) -> Arc<FollowerAcks> {
         Arc::clone(&self.follower_acks)
+    }
+
+    pub(crate) fn confirmations(&self) -> LeaderConfirmations {
+        self.confirmations.clone()
     }
 
     /// Sets the present addresses of all peers. Existing connections are kept.
@@ -130,6 +135,7 @@ impl PeerClientFactory {
                 Ok(_) | Err(Error::Refused(_)) => None,
                 Err(e) => return Err(e),
             };
+            self.local.round_trips.record(target, sent.elapsed(), Instant::now());
             Ok(ProbeOutcome::Responded { round_trip: sent.elapsed(), report })
         };
         match exchange.await {
@@ -155,6 +161,7 @@ impl PeerClientFactory {
             addr,
             addrs,
             follower_acks,
+            confirmations: self.confirmations.clone(),
             lane,
             append_link,
             beat_link,
@@ -188,6 +195,7 @@ pub struct PeerClient {
     addr: String,
     addrs: PeerAddrs,
     follower_acks: Arc<FollowerAcks>,
+    confirmations: LeaderConfirmations,
     /// The lane for which openraft made this client. Votes and leadership transfers are urgent even on an ordinary
     /// client.
     lane: Lane,
@@ -197,6 +205,19 @@ pub struct PeerClient {
     beat_link: Arc<OnDemandLink>,
     transfers: Arc<OutgoingSnapshots>,
     logged_at: Option<Instant>,
+}
+
+/// An append that waits for its response.
+struct SentAppend {
+    vote: Vote,
+    prev: Option<LogId>,
+    last: Option<LogId>,
+    /// True if entries after `last` were left out.
+    is_partial: bool,
+    /// Last entry that the follower had acknowledged before. It may acknowledge more on the other lane meanwhile, which
+    /// it did not necessarily have when it responded to this append.
+    acked_before: Option<u64>,
+    at: Instant,
 }
 
 impl PeerClient {
@@ -224,11 +245,49 @@ impl PeerClient {
             self.log_wrong_peer(&e);
             RPCError::Unreachable(peer_unreachable_error(&e))
         })?;
-        let body = codec::body(request).map_err(|e| RPCError::Network(NetworkError::new(&e)))?;
+        let body = codec::body(request).map_err(network_error)?;
         let left = deadline.saturating_duration_since(Instant::now());
         let response = link.request(Bytes::from(body), left).await;
         let reply = response.and_then(|body| codec::from_body(&body));
-        reply.map_err(|e| RPCError::Network(NetworkError::new(&e)))
+        reply.map_err(network_error)
+    }
+
+    fn prepare_append(&self, mut rpc: AppendEntriesRequest<TypeConfig>) -> (SentAppend, RaftRequest) {
+        let all = rpc.entries.len();
+        rpc.entries.truncate(entries_per_append(&rpc.entries));
+        let sent = SentAppend {
+            vote: rpc.vote,
+            prev: rpc.prev_log_id,
+            last: rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id),
+            is_partial: rpc.entries.len() < all,
+            acked_before: self.follower_acks.acked_index(self.target, &rpc.vote),
+            at: Instant::now(),
+        };
+        (sent, RaftRequest::from(&rpc))
+    }
+
+    /// Records what the follower has acknowledged, and fails if it has lost an entry.
+    fn check_append_response(
+        &mut self,
+        sent: &SentAppend,
+        response: RaftResponse,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let response = response.into_append().map_err(network_error)?;
+        let acked = match (&response, sent.prev) {
+            (AppendEntriesResponse::HigherVote(_), _) => return Ok(response),
+            (AppendEntriesResponse::Conflict, Some(prev)) if Some(prev.index) <= sent.acked_before => {
+                return Err(self.report_lost_entry(prev.index));
+            }
+            (AppendEntriesResponse::Conflict, _) => None,
+            (AppendEntriesResponse::Success, _) => sent.last,
+            (AppendEntriesResponse::PartialSuccess(upto), _) => *upto,
+        };
+        acked.inspect(|acked| self.follower_acks.record_ack(self.target, &sent.vote, acked.index));
+        self.confirmations.record(self.target, sent.vote.leader_id().term, sent.at);
+        Ok(match response {
+            AppendEntriesResponse::Success if sent.is_partial => AppendEntriesResponse::PartialSuccess(sent.last),
+            response => response,
+        })
     }
 
     /// Logs that the wrong node responds at the peer's address, so that an operator learns of it. A peer that does not
@@ -289,15 +348,6 @@ impl PeerClient {
     }
 }
 
-/// Sends a request without waiting for a response; false when that is not possible now.
-fn try_send_append(slot: &OnDemandLink, rpc: &AppendEntriesRequest<TypeConfig>) -> bool {
-    let (Some(link), Ok(body)) = (slot.open_link(), codec::body(&RaftRequest::from(rpc))) else { return false };
-    link.try_send_one_way(body.into()).unwrap_or(false)
-}
-
-/// The responses to a stream of appends.
-type AppendResponses<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
-
 type CommittedLeaderId = openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>;
 
 impl RaftNetworkV2<TypeConfig> for PeerClient {
@@ -305,55 +355,23 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
 
     async fn append_entries(
         &mut self,
-        mut rpc: AppendEntriesRequest<TypeConfig>,
+        rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let all = rpc.entries.len();
-        rpc.entries.truncate(entries_per_append(&rpc.entries));
-        let (prev, last) = (rpc.prev_log_id, rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id));
-        // Read before the request is sent. The follower may acknowledge more entries on the other lane meanwhile, which
-        // it did not necessarily have when it responded here.
-        let promised = self.follower_acks.acked_index(self.target, &rpc.vote);
-        let reply = self.request(&RaftRequest::from(&rpc), &option).await?;
-        let reply = reply.into_append().map_err(|e| RPCError::Network(NetworkError::new(&e)))?;
-        match (&reply, prev) {
-            (AppendEntriesResponse::Conflict, Some(prev)) if Some(prev.index) <= promised => {
-                return Err(self.report_lost_entry(prev.index));
-            }
-            (AppendEntriesResponse::Success, _) if last.is_some() => {
-                self.follower_acks.record_ack(self.target, &rpc.vote, last.map_or(0, |id| id.index));
-            }
-            (AppendEntriesResponse::PartialSuccess(Some(upto)), _) => {
-                self.follower_acks.record_ack(self.target, &rpc.vote, upto.index);
-            }
-            _ => {}
-        }
-        Ok(match reply {
-            AppendEntriesResponse::Success if rpc.entries.len() < all => {
-                AppendEntriesResponse::PartialSuccess(rpc.entries.last().map(|entry| entry.log_id))
-            }
-            reply => reply,
-        })
+        let (sent, request) = self.prepare_append(rpc);
+        let response = self.request(&request, &option).await?;
+        self.check_append_response(&sent, response)
     }
 
-    /// Sends entries one append after another. A new commit index alone is sent without waiting for the response, which
-    /// would delay the next entry by a whole round trip. If the message is lost, the next entry or heartbeat repeats
-    /// the index. The first request always waits, because it finds out which entries the peer has.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<AppendResponses<'s>, RPCError<TypeConfig>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, AppendOutcome>, RPCError<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        let (slot, mut has_begun) = (Arc::clone(&self.append_link), false);
-        let awaited = input.filter_map(move |rpc| {
-            let is_sent = has_begun && rpc.entries.is_empty() && try_send_append(&slot, &rpc);
-            has_begun = true;
-            future::ready((!is_sent).then_some(rpc))
-        });
-        stream_append_sequential(self, awaited, option)
+        Box::pin(async { Ok(AppendPipeline::new(self, input, option).into_outcomes().boxed()) })
     }
 
     async fn vote(
@@ -362,7 +380,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let reply = self.request(&RaftRequest::Vote((&rpc).into()), &option).await?;
-        reply.into_vote().map_err(|e| RPCError::Network(NetworkError::new(&e)))
+        reply.into_vote().map_err(network_error)
     }
 
     async fn pre_vote(
@@ -371,7 +389,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let reply = self.request(&RaftRequest::PreVote((&rpc).into()), &option).await?;
-        reply.into_vote().map_err(|e| RPCError::Network(NetworkError::new(&e)))
+        reply.into_vote().map_err(network_error)
     }
 
     async fn full_snapshot(
@@ -394,7 +412,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         let reply = self.request(&RaftRequest::from(&rpc), &option).await?;
-        reply.into_leader_transfer().map_err(|e| RPCError::Network(NetworkError::new(&e)))
+        reply.into_leader_transfer().map_err(network_error)
     }
 }
 
@@ -408,6 +426,10 @@ fn entries_per_append(entries: &[LogEntry]) -> usize {
         bytes <= APPEND_REQUEST_BYTES_MAX
     };
     entries.iter().take_while(|entry| fits(entry)).count().max(1).min(entries.len())
+}
+
+fn network_error(error: Error) -> RPCError<TypeConfig> {
+    RPCError::Network(NetworkError::new(&error))
 }
 
 fn peer_unreachable_error(error: &Error) -> Unreachable<TypeConfig> {

@@ -168,11 +168,62 @@ impl Link {
     /// `Unavailable` when the link is closed or full, or the request timed out; the outcome is unknown then. Otherwise
     /// the error of the other side.
     pub async fn request(&self, body: Bytes, within: Duration) -> Result<Bytes> {
-        let (id, response) = self.register_request()?;
-        let _guard = PendingRequestGuard { id, pending: &self.pending };
+        let pending = self.register_request()?;
+        let frame = Frame { id: pending.id, what: FrameBody::Request(body) };
+        pending.wait_after(self.outbox.send(&frame), within).await
+    }
+
+    /// Queues a request at once, so that requests leave in the order of the calls. `Unavailable` if the link is full.
+    pub(crate) fn try_request(&self, body: Bytes) -> Result<PendingResponse> {
+        let pending = self.register_request()?;
+        match self.outbox.try_send(&Frame { id: pending.id, what: FrameBody::Request(body) })? {
+            true => Ok(pending),
+            false => Err(Error::unavailable("the connection is closed, or its queue is full")),
+        }
+    }
+
+    /// Queues bytes that need no response, and waits for capacity if the queue is full.
+    pub async fn send(&self, body: Bytes) -> Result<()> {
+        self.outbox.send(&Frame { id: ONE_WAY_FRAME_ID, what: FrameBody::OneWay(body) }).await
+    }
+
+    /// Queues a request that needs no response, and that the receiver drops if it would have to wait; false if the queue is full.
+    pub fn try_send_one_way(&self, body: Bytes) -> Result<bool> {
+        self.outbox.try_send(&Frame { id: ONE_WAY_FRAME_ID, what: FrameBody::Request(body) })
+    }
+
+    fn register_request(&self) -> Result<PendingResponse> {
+        let mut pending = self.pending.lock();
+        if pending.responders.len() >= REQUESTS_IN_FLIGHT_MAX {
+            return Err(Error::unavailable(format!("{REQUESTS_IN_FLIGHT_MAX} requests are in flight already")));
+        }
+        let (sender, response) = oneshot::channel();
+        pending.last_id += 1;
+        let id = pending.last_id;
+        pending.responders.insert(id, sender);
+        pending.silent_since.get_or_insert_with(Instant::now);
+        Ok(PendingResponse { id, response, pending: Arc::clone(&self.pending), closed: self.closed.clone() })
+    }
+}
+
+/// The response to one request. Dropping it removes the request from its link.
+pub(crate) struct PendingResponse {
+    id: u64,
+    response: oneshot::Receiver<FrameBody>,
+    pending: Arc<Mutex<PendingRequests>>,
+    closed: CancellationToken,
+}
+
+impl PendingResponse {
+    /// Waits for at most `within`, with the errors of [`Link::request`].
+    pub async fn wait(self, within: Duration) -> Result<Bytes> {
+        self.wait_after(async { Ok(()) }, within).await
+    }
+
+    async fn wait_after(mut self, send: impl Future<Output = Result<()>>, within: Duration) -> Result<Bytes> {
         let exchange = async {
-            self.outbox.send(&Frame { id, what: FrameBody::Request(body) }).await?;
-            response.await.map_err(|_| link_closed_error())
+            send.await?;
+            (&mut self.response).await.map_err(|_| link_closed_error())
         };
         let outcome = tokio::select! {
             outcome = timeout(within, exchange) => outcome,
@@ -193,29 +244,6 @@ impl Link {
         }
     }
 
-    /// Queues bytes that need no response, and waits for capacity if the queue is full.
-    pub async fn send(&self, body: Bytes) -> Result<()> {
-        self.outbox.send(&Frame { id: ONE_WAY_FRAME_ID, what: FrameBody::OneWay(body) }).await
-    }
-
-    /// Queues a request that needs no response; false if the queue is full.
-    pub fn try_send_one_way(&self, body: Bytes) -> Result<bool> {
-        self.outbox.try_send(&Frame { id: ONE_WAY_FRAME_ID, what: FrameBody::Request(body) })
-    }
-
-    fn register_request(&self) -> Result<(u64, oneshot::Receiver<FrameBody>)> {
-        let mut pending = self.pending.lock();
-        if pending.responders.len() >= REQUESTS_IN_FLIGHT_MAX {
-            return Err(Error::unavailable(format!("{REQUESTS_IN_FLIGHT_MAX} requests are in flight already")));
-        }
-        let (sender, response) = oneshot::channel();
-        pending.last_id += 1;
-        let id = pending.last_id;
-        pending.responders.insert(id, sender);
-        pending.silent_since.get_or_insert_with(Instant::now);
-        Ok((id, response))
-    }
-
     fn close_if_silent(&self) {
         if self.pending.lock().silent_since.is_some_and(|since| since.elapsed() >= LINK_SILENCE_TIMEOUT) {
             self.closed.cancel();
@@ -223,13 +251,7 @@ impl Link {
     }
 }
 
-/// Removes a pending request when it ends, also when its future is dropped.
-struct PendingRequestGuard<'a> {
-    id: u64,
-    pending: &'a Mutex<PendingRequests>,
-}
-
-impl Drop for PendingRequestGuard<'_> {
+impl Drop for PendingResponse {
     fn drop(&mut self) {
         self.pending.lock().responders.remove(&self.id);
     }

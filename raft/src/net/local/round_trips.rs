@@ -1,0 +1,66 @@
+//! The network's delay to each node, which decides whether requests to it are pipelined.
+//!
+//! The estimate is the shortest recent round trip of a probe. An average would grow when a node is busy, and
+//! pipelining would then add to its load.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::raft::NodeId;
+
+/// Age up to which a sample counts.
+const ROUND_TRIP_WINDOW: Duration = Duration::from_secs(10);
+/// A node is distant from this round trip on. Between nearer nodes, pipelining costs more CPU time than it saves waiting.
+const DISTANT_ROUND_TRIP_MIN: Duration = Duration::from_millis(1);
+
+/// Samples with their times, oldest first.
+type Samples = VecDeque<(Instant, Duration)>;
+
+#[derive(Debug, Default)]
+pub(crate) struct RoundTrips(Mutex<HashMap<NodeId, Samples>>);
+
+impl RoundTrips {
+    pub fn record(&self, node: NodeId, round_trip: Duration, now: Instant) {
+        let mut nodes = self.0.lock();
+        nodes.entry(node).or_default().push_back((now, round_trip));
+        nodes.retain(|_, samples| {
+            samples.retain(|(at, _)| now - *at < ROUND_TRIP_WINDOW);
+            !samples.is_empty()
+        });
+    }
+
+    pub fn is_distant(&self, node: NodeId) -> bool {
+        self.0.lock().get(&node).and_then(distant_round_trip).is_some()
+    }
+
+    /// Round trip to the most distant node; `None` if no node is distant.
+    pub fn most_distant(&self) -> Option<Duration> {
+        self.0.lock().values().filter_map(distant_round_trip).max()
+    }
+}
+
+fn distant_round_trip(samples: &Samples) -> Option<Duration> {
+    samples.iter().map(|(_, round_trip)| *round_trip).min().filter(|shortest| *shortest >= DISTANT_ROUND_TRIP_MIN)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_distant_only_while_all_of_its_recent_round_trips_are_long() {
+        let (round_trips, start, long) = (RoundTrips::default(), Instant::now(), Duration::from_millis(40));
+        round_trips.record(1, Duration::from_micros(200), start);
+        round_trips.record(1, long, start);
+        assert_eq!((round_trips.is_distant(1), round_trips.most_distant()), (false, None));
+        round_trips.record(2, long * 2, start);
+        assert_eq!(round_trips.most_distant(), Some(long * 2));
+        round_trips.record(1, long, start + ROUND_TRIP_WINDOW);
+        assert_eq!((round_trips.is_distant(1), round_trips.most_distant()), (true, Some(long)));
+    }
+}

@@ -1,0 +1,135 @@
+//! Pipelined replication: an append to a distant follower leaves without waiting for the responses to earlier ones.
+//!
+//! Invariants:
+//! - The first append is sent alone, because it finds out which entries the follower has.
+//! - All appends use one connection, and their responses are reported in order. The first failure ends the pipeline.
+//!   openraft then starts a new one after the last acknowledged entry.
+//! - The timeout of an append begins when it is the oldest in flight, so waiting behind others does not count.
+//! - A commit index travels with the next entries. If there are none, it is sent alone and needs no response: the next
+//!   append or heartbeat repeats it.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use futures_util::{FutureExt, Stream, StreamExt, future::BoxFuture, stream};
+use openraft::{
+    errors::RPCError,
+    network::RPCOption,
+    raft::{AppendEntriesRequest, StreamAppendResult},
+};
+
+use super::{APPEND_REQUEST_TIMEOUT, PeerClient, SentAppend, network_error};
+use crate::{
+    codec,
+    error::Result,
+    level,
+    net::{
+        protocol::raft_rpc::{RaftRequest, RaftResponse},
+        rpc::link::Link,
+    },
+    raft::TypeConfig,
+};
+
+/// Appends in flight to one follower. Further entries collect for the next append.
+const APPENDS_IN_FLIGHT_MAX: usize = 128;
+/// No further append is sent while this many bytes are in flight. It bounds the memory of a follower with a slow disk.
+const APPEND_BYTES_IN_FLIGHT_MAX: usize = 1 << 20;
+
+pub(super) type AppendOutcome = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+
+struct InFlightAppend {
+    sent: SentAppend,
+    bytes: usize,
+    response: BoxFuture<'static, Result<RaftResponse>>,
+}
+
+pub(super) struct AppendPipeline<'c, S> {
+    client: &'c mut PeerClient,
+    /// `None` once no more requests are sent.
+    requests: Option<S>,
+    option: RPCOption,
+    /// The connection, once the first append has succeeded on it.
+    link: Option<Arc<Link>>,
+    in_flight: VecDeque<InFlightAppend>,
+    /// True once the cluster's level says that followers handle appends in order.
+    is_supported: bool,
+}
+
+impl<'c, S> AppendPipeline<'c, S>
+where
+    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin,
+{
+    pub fn new(client: &'c mut PeerClient, requests: S, option: RPCOption) -> Self {
+        Self { client, requests: Some(requests), option, link: None, in_flight: VecDeque::new(), is_supported: false }
+    }
+
+    pub fn into_outcomes(self) -> impl Stream<Item = AppendOutcome> {
+        stream::unfold(Some(self), |pipeline| async {
+            let mut pipeline = pipeline?;
+            let (sent, response) = pipeline.next_response().await?;
+            let outcome = response.and_then(|response| pipeline.client.check_append_response(&sent, response));
+            let outcome = outcome.map(|response| response.into_stream_result(sent.prev, sent.last));
+            let continues = !sent.is_partial && matches!(outcome, Ok(Ok(matched)) if matched == sent.last);
+            Some((outcome, continues.then_some(pipeline)))
+        })
+    }
+
+    /// Sends requests as they come, until the oldest one has its response. `None` after the last one.
+    async fn next_response(&mut self) -> Option<(SentAppend, Result<RaftResponse, RPCError<TypeConfig>>)> {
+        let Some(link) = self.link.clone() else {
+            let rpc = self.requests.as_mut()?.next().await?;
+            return Some(self.send_alone(rpc).await);
+        };
+        loop {
+            let has_capacity = self.has_capacity();
+            let (oldest, requests) = (self.in_flight.front_mut(), self.requests.as_mut().filter(|_| has_capacity));
+            tokio::select! {
+                biased;
+                Some(response) = async { Some(oldest?.response.as_mut().await) } => {
+                    return Some((self.in_flight.pop_front()?.sent, response.map_err(network_error)));
+                }
+                Some(rpc) = async { Some(requests?.next().await) } => match rpc {
+                    None => self.requests = None,
+                    // The follower closes a connection that has been idle. That is no failure.
+                    Some(rpc) if link.is_closed() && self.in_flight.is_empty() => return Some(self.send_alone(rpc).await),
+                    Some(rpc) => self.send(&link, rpc),
+                },
+                else => return None,
+            }
+        }
+    }
+
+    fn has_capacity(&mut self) -> bool {
+        let PeerClient { local, target, .. } = &self.client;
+        self.is_supported = self.is_supported || local.cluster_supports(level::PIPELINING);
+        let window = if self.is_supported && local.round_trips.is_distant(*target) { APPENDS_IN_FLIGHT_MAX } else { 1 };
+        let bytes: usize = self.in_flight.iter().map(|append| append.bytes).sum();
+        self.in_flight.len() < window && bytes < APPEND_BYTES_IN_FLIGHT_MAX
+    }
+
+    /// Connects if necessary, sends one append and waits for its response.
+    async fn send_alone(
+        &mut self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+    ) -> (SentAppend, Result<RaftResponse, RPCError<TypeConfig>>) {
+        let (sent, request) = self.client.prepare_append(rpc);
+        let response = self.client.request(&request, &self.option).await;
+        self.link = self.client.append_link.open_link();
+        (sent, response)
+    }
+
+    fn send(&mut self, link: &Link, rpc: AppendEntriesRequest<TypeConfig>) {
+        if rpc.entries.is_empty() {
+            _ = codec::body(&RaftRequest::from(&rpc)).and_then(|body| link.try_send_one_way(body.into()));
+            return;
+        }
+        let (sent, request) = self.client.prepare_append(rpc);
+        if sent.is_partial {
+            self.requests = None;
+        }
+        let body = codec::body(&request);
+        let bytes = body.as_ref().map_or(0, Vec::len);
+        let pending = body.and_then(|body| link.try_request(body.into()));
+        let response = async { codec::from_body(&pending?.wait(APPEND_REQUEST_TIMEOUT).await?) }.boxed();
+        self.in_flight.push_back(InFlightAppend { sent, bytes, response });
+    }
+}

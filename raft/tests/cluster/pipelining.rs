@@ -1,0 +1,71 @@
+//! Distant nodes: batches and appends overlap, and commands still take effect once and in order.
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use moim_raft::{Ticket, level};
+
+use crate::fault_link_setup::cluster_with_fault_links;
+use crate::fault_proxy::{LinkMode, Links};
+use crate::harness::{InProcessCluster, publish_command, wait_until};
+
+/// Three nodes that have measured a round trip of 40 ms, and their leader.
+async fn distant_cluster() -> (InProcessCluster, Links, usize) {
+    let (mut c, links) = cluster_with_fault_links(3).await;
+    (0..3).for_each(|i| links.set_delay(i, (i + 1) % 3, Duration::from_millis(20)));
+    let leader = c.restart_with_endless_lease().await;
+    wait_until(|| c.running_nodes().all(|node| node.store.cluster_supports(level::PIPELINING))).await;
+    (c, links, leader)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn batches_and_appends_do_not_wait_for_the_responses_to_earlier_ones() {
+    let (c, links, leader) = distant_cluster().await;
+    let [proposer, other] = [1, 2].map(|nth| (leader + nth) % 3);
+    let by = c.node(proposer).open_lobby_session("a").await;
+    c.assert_converged().await;
+    // No entry can be committed: one follower receives nothing, and the acks of the other do not arrive.
+    links.set(leader, proposer, LinkMode::Hold);
+    links.set(other, leader, LinkMode::Hold);
+    let texts = ["1", "2", "3"].map(|digit| digit.repeat(3000));
+    for text in &texts {
+        let before = c.store(other).status().log_bytes;
+        c.store(proposer).propose(publish_command(&by, text), Ticket::fire_and_forget());
+        wait_until(|| c.store(other).status().log_bytes >= before + 3000).await;
+    }
+    assert!(c.node(leader).lobby_texts().is_empty());
+    links.heal();
+    wait_until(|| c.running_nodes().all(|node| node.lobby_texts() == texts)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn overlapping_batches_take_effect_once_and_in_order_through_resets_and_a_new_leader() {
+    const COMMANDS: usize = 90;
+    let (c, links, leader) = distant_cluster().await;
+    let proposer = (leader + 1) % 3;
+    let (by, store) = (c.node(proposer).open_lobby_session("a").await, c.store(proposer));
+    let outcomes = Arc::new(Mutex::new(Vec::new()));
+    let propose = async |numbers: std::ops::Range<usize>| {
+        for n in numbers {
+            let outcomes = outcomes.clone();
+            let ticket = Ticket::new(move |outcome| outcomes.lock().unwrap().push(outcome.ok().map(|_| n)));
+            store.propose(publish_command(&by, n.to_string()), ticket);
+            wait_until(|| store.gauges().queued_commands == 0).await;
+        }
+    };
+    // First batches are lost, then the responses to batches that were committed. Healing resets the connections.
+    for (first, (from, to)) in [(0, (proposer, leader)), (20, (leader, proposer))] {
+        propose(first..first + 17).await;
+        links.set(from, to, LinkMode::Drop);
+        propose(first + 17..first + 20).await;
+        links.heal();
+        wait_until(|| outcomes.lock().unwrap().len() == first + 20).await;
+    }
+    tokio::join!(propose(40..COMMANDS), c.replace_leader(leader));
+    wait_until(|| outcomes.lock().unwrap().len() == COMMANDS).await;
+    c.assert_converged().await;
+    assert_eq!(*outcomes.lock().unwrap(), Vec::from_iter((0..COMMANDS).map(Some)));
+    assert_eq!(c.node(leader).lobby_texts(), Vec::from_iter((0..COMMANDS).map(|n| n.to_string())));
+}
