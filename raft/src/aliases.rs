@@ -429,7 +429,7 @@ impl Proposals {
     #[doc(hidden)] pub fn jump(&self, incarnation: Incarnation, sequence: u64, live: bool) { self.resume_from_snapshot(incarnation, sequence, live) }
     #[doc(hidden)] pub fn land(&self, batch: &Batch, outcome: &BatchOutcome) -> Vec<Ticket> { self.complete_batch(batch, outcome) }
     #[doc(hidden)] pub fn landed(&self) -> watch::Receiver<OwnBatchProgress> { self.watch_batch_progress() }
-    #[doc(hidden)] pub fn taken(&self) { self.mark_committed() }
+    #[doc(hidden)] pub fn taken(&self) { self.mark_committed_up_to(u64::MAX) }
 }
 
 #[rustfmt::skip]

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use moim_raft::tick::next_tick;
-use moim_raft::{Ticket, command::Command};
+use moim_raft::{Ticket, command::Command, tick::next_tick};
 
 use super::Node;
 

@@ -39,12 +39,12 @@ pub(crate) mod upgrade;
 use std::{mem, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, future::BoxFuture};
-use moim_raft::command::{Effect, Position};
-use parking_lot::{Mutex, MutexGuard};
-use tokio::{
-    sync::Notify,
-    time::{MissedTickBehavior, interval},
+use moim_raft::{
+    command::{Effect, Position},
+    tick::Ticker,
 };
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Notify;
 
 pub(crate) use self::message::WORKER_PROTOCOL;
 use self::{
@@ -119,8 +119,7 @@ impl Workers {
 
     /// Runs the router's periodic checks. Returns only if there are no namespaces of workers.
     pub async fn run(&self) {
-        let [mut tick, mut heartbeat] = [TICK_INTERVAL, HEARTBEAT_INTERVAL].map(interval);
-        [&mut tick, &mut heartbeat].into_iter().for_each(|it| it.set_missed_tick_behavior(MissedTickBehavior::Delay));
+        let [mut tick, mut heartbeat] = [TICK_INTERVAL, HEARTBEAT_INTERVAL].map(Ticker::new);
         while self.is_enabled() {
             tokio::select! {
                 _ = tick.tick() => self.router().tick(),

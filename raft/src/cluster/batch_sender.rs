@@ -124,9 +124,15 @@ impl BatchSender {
         let (mut progress, mut leaders) = (self.proposals.watch_batch_progress(), self.leader.consensus.watch_leader());
         let mut leader = leaders.current();
         // tokio must not make an attempt yield before it has sent its batch, or a later one would overtake it.
-        let attempt = |batch: &Arc<Batch>| unconstrained(self.send_once(batch.clone()));
+        let attempt = |batch: Arc<Batch>| {
+            unconstrained(async move {
+                // The retry reports a fatal error.
+                _ = self.send_once(&batch).await;
+                batch.sequence
+            })
+        };
         window.remove_applied(progress.borrow().sequence);
-        let mut attempts: FuturesOrdered<_> = window.batches().map(attempt).collect();
+        let mut attempts: FuturesOrdered<_> = window.batches().cloned().map(attempt).collect();
         // Batches up to this sequence number have had their attempt, and need a retry unless they are applied.
         let mut attempted = 0;
         loop {
@@ -148,7 +154,7 @@ impl BatchSender {
                 }
                 Some(sequence) = attempts.next() => attempted = sequence,
                 Some(batch) = self.next_batch(window, OwnBatchProgress { sequence: newest, ..applied }) => {
-                    attempts.push_back(attempt(&batch));
+                    attempts.push_back(attempt(batch.clone()));
                     window.push(batch, Instant::now());
                 }
             }
@@ -167,17 +173,18 @@ impl BatchSender {
         Some(Arc::new(self.proposals.next_batch(self.local.node(), after).await))
     }
 
-    /// Sends a batch, and waits until this node has applied its entry or the attempt has failed. Returns the batch's
-    /// sequence number.
-    async fn send_once(&self, batch: Arc<Batch>) -> u64 {
-        match self.send_to_leader(&batch).await {
+    /// Sends a batch, and waits until this node has applied its entry or the attempt has failed. Returns only fatal
+    /// errors. Apply has no timeout: while the player's backpressure delays it, a retry would only make the log longer.
+    async fn send_once(&self, batch: &Batch) -> Result<()> {
+        match self.send_to_leader(batch).await {
             Ok(index) => {
                 self.proposals.mark_committed_up_to(batch.sequence);
                 _ = self.replica.applied().wait_for(|applied| *applied >= index).await;
             }
+            Err(Error::Fatal(why)) => return Err(Error::Fatal(why)),
             Err(why) => tracing::debug!("a batch was not accepted, and is retried: {why}"),
         }
-        batch.sequence
+        Ok(())
     }
 
     /// Stores the next incarnation. The write holds neither a lock nor a thread of the runtime, so that the node still
@@ -212,40 +219,15 @@ impl BatchSender {
             tokio::select! {
                 biased;
                 last = progress() => return last,
-                sent = self.send_to_leader(batch) => match sent {
-                    // The batch is committed. It is sent again only if it turns out to have had no effect.
-                    Ok(index) => {
-                        self.proposals.mark_committed_up_to(batch.sequence);
-                        match self.wait_for_applied_index(index, progress()).await {
-                            Some(last) => return last,
-                            None => tokio::time::sleep(BATCH_RETRY_DELAY).await,
-                        }
+                sent = self.send_once(batch) => {
+                    sent?;
+                    if let Ok(last) = tokio::time::timeout(BATCH_RETRY_DELAY, progress()).await {
+                        return last;
                     }
-                    Err(Error::Fatal(why)) => return Err(Error::Fatal(why)),
-                    Err(why) => {
-                        tracing::debug!("a batch was not accepted, and is retried: {why}");
-                        tokio::time::sleep(BATCH_RETRY_DELAY).await;
-                    }
-                },
+                }
                 // Stops a call to a leader that is gone as soon as another one is elected.
                 () = leaders.wait_for(|now| *now != leads) => {}
             }
-        }
-    }
-
-    /// Waits until this node has applied that index. Returns the progress, or `None` if the batch had no effect there.
-    /// There is no timeout: while the player's backpressure delays apply, a retry would only make the log longer.
-    async fn wait_for_applied_index(
-        &self,
-        index: u64,
-        progress: impl Future<Output = Result<OwnBatchProgress>>,
-    ) -> Option<Result<OwnBatchProgress>> {
-        let mut applied = self.replica.applied();
-        tokio::select! {
-            biased;
-            last = progress => Some(last),
-            // This ends early only if the state machine stops, which the other branch reports.
-            Ok(_) = applied.wait_for(|applied| *applied >= index) => None,
         }
     }
 

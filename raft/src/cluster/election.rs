@@ -66,8 +66,8 @@ impl Election {
             if !left.is_zero() {
                 waited = Duration::ZERO;
                 tokio::select! {
-                () = sleep(left) => {}
-                () = next_tick(self.base_timeout) => {}
+                    () = sleep(left) => {}
+                    () = next_tick(self.base_timeout) => {}
                 }
             } else if waited >= timeout.mul_f64(jitter) || self.consensus.is_only_voter() {
                 return;

@@ -17,7 +17,6 @@ mod ticket;
 
 use std::{
     collections::VecDeque,
-    mem,
     sync::atomic::{AtomicU16, AtomicU64, Ordering},
     time::Duration,
 };
@@ -171,8 +170,7 @@ impl Proposals {
     /// timeouts any more.
     pub fn close(&self, why: &str) {
         self.refuse(why);
-        let flight = mem::take(&mut *self.in_flight.lock());
-        drop(flight);
+        drop(self.take_in_flight(|_| true));
     }
 
     /// Waits for commands and puts the next batch of them in flight.
@@ -237,11 +235,6 @@ impl Proposals {
         for ticket in dropped {
             ticket.resolve(Err(Error::unavailable("no quorum responded in time; the outcome is not known")));
         }
-    }
-
-    /// Records that all batches in flight are committed. Only this node's own apply is missing now.
-    pub fn mark_committed(&self) {
-        self.mark_committed_up_to(u64::MAX);
     }
 
     /// Records that the batches up to this sequence number are committed, and that later ones are not known to be.

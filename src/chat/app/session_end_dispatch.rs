@@ -9,12 +9,10 @@ use futures_util::future::{BoxFuture, FutureExt, join_all};
 use moim_raft::{
     command::{Command, SessionEpoch, Sid, UnseatReason},
     state::EndedSession,
+    tick::Ticker,
 };
 use socketioxide::socket;
-use tokio::{
-    task::JoinSet,
-    time::{MissedTickBehavior, interval, timeout},
-};
+use tokio::{task::JoinSet, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::AppHandlers;
@@ -98,8 +96,7 @@ pub(crate) async fn run_session_end_handlers(chat: Chat, stop: CancellationToken
     }
     let mut ends =
         SessionEndWorker { chat, calls: JoinSet::new(), claimed: HashSet::new(), handled: Vec::new(), cursor: None };
-    let mut tick = interval(SESSION_END_POLL_INTERVAL);
-    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut tick = Ticker::new(SESSION_END_POLL_INTERVAL);
     loop {
         tokio::select! {
             () = stop.cancelled() => break,

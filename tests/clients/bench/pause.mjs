@@ -11,7 +11,7 @@ import { io } from "socket.io-client";
 import { Cluster } from "../harness/cluster.mjs";
 import { upgrade } from "../harness/in_place.mjs";
 import { sleep } from "../harness/wait.mjs";
-import { print } from "./common.mjs";
+import { median, print } from "./common.mjs";
 
 const ROOM_MEMBERS = 20;
 /// Time before and after each upgrade, in milliseconds.
@@ -19,7 +19,6 @@ const SETTLE_TIME = 500;
 
 const option = (value) => ({ type: "string", default: String(value) });
 const { values } = parseArgs({ options: { nodes: option(3), clients: option(1000), rate: option(100), upgrades: option(9) } });
-const median = (numbers) => numbers.toSorted((a, b) => a - b)[Math.floor(numbers.length / 2)];
 
 const cluster = await Cluster.start({ nodes: Number(values.nodes) });
 const [node] = cluster.nodes;
