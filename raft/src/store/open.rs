@@ -140,7 +140,8 @@ impl StartedRaftParts {
         replica.events.load(&config.data, replica.read(|state| state.hash()))?;
         log.protect_committed();
         replica.refuse_gaps();
-        let network = PeerClientFactory::new(local.clone());
+        // Unacknowledged appends can delay an election by their grace period, so it is a fraction of the timeout.
+        let network = PeerClientFactory::new(local.clone()).with_append_grace(config.election / 3);
         let settings = Arc::new(raft_handle::raft_config(config.election)?);
         let raft = Raft::build(node, settings, network.clone(), log.clone(), machine).await.map_err(Error::fatal)?;
         let leader_contact = LeaderContact::default();

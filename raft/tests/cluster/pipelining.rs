@@ -22,7 +22,10 @@ async fn distant_cluster() -> (InProcessCluster, Links, usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn batches_and_appends_do_not_wait_for_the_responses_to_earlier_ones() {
-    let (c, links, leader) = distant_cluster().await;
+    let (c, links, first_leader) = distant_cluster().await;
+    // The other nodes have an endless election timeout, so no response becomes overdue for them.
+    c.replace_leader(first_leader).await;
+    let leader = c.leader_index().await;
     let [proposer, other] = [1, 2].map(|nth| (leader + nth) % 3);
     let by = c.node(proposer).open_lobby_session("a").await;
     c.assert_converged().await;
@@ -38,6 +41,23 @@ async fn batches_and_appends_do_not_wait_for_the_responses_to_earlier_ones() {
     assert!(c.node(leader).lobby_texts().is_empty());
     links.heal();
     wait_until(|| c.running_nodes().all(|node| node.lobby_texts() == texts)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_gets_no_responses_stops_renewing_its_lease_with_appends() {
+    let (c, links, leader) = distant_cluster().await;
+    let (by, follower) = (c.node(leader).open_lobby_session("a").await, (leader + 1) % 3);
+    c.assert_converged().await;
+    let before = c.store(follower).status().log_bytes;
+    links.set(follower, leader, LinkMode::Hold);
+    // Each commit takes at least a round trip to the third node, and the first response is overdue after four of them.
+    for _ in 0..20 {
+        c.node(leader).execute_with_retry(publish_command(&by, "x".repeat(3000))).await;
+    }
+    let received = (c.store(follower).status().log_bytes - before) / 3000;
+    assert!(received < 10, "the follower has received {received} of 20 entries");
+    links.heal();
+    c.assert_converged().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

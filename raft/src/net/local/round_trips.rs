@@ -34,8 +34,9 @@ impl RoundTrips {
         });
     }
 
-    pub fn is_distant(&self, node: NodeId) -> bool {
-        self.0.lock().get(&node).and_then(distant_round_trip).is_some()
+    /// Round trip to a node; `None` if it is not distant.
+    pub fn to_distant(&self, node: NodeId) -> Option<Duration> {
+        self.0.lock().get(&node).and_then(distant_round_trip)
     }
 
     /// Round trip to the most distant node; `None` if no node is distant.
@@ -57,10 +58,10 @@ mod tests {
         let (round_trips, start, long) = (RoundTrips::default(), Instant::now(), Duration::from_millis(40));
         round_trips.record(1, Duration::from_micros(200), start);
         round_trips.record(1, long, start);
-        assert_eq!((round_trips.is_distant(1), round_trips.most_distant()), (false, None));
+        assert_eq!((round_trips.to_distant(1), round_trips.most_distant()), (None, None));
         round_trips.record(2, long * 2, start);
         assert_eq!(round_trips.most_distant(), Some(long * 2));
         round_trips.record(1, long, start + ROUND_TRIP_WINDOW);
-        assert_eq!((round_trips.is_distant(1), round_trips.most_distant()), (true, Some(long)));
+        assert_eq!((round_trips.to_distant(1), round_trips.most_distant()), (Some(long), Some(long)));
     }
 }

@@ -85,6 +85,7 @@ pub struct PeerClientFactory {
     /// process.
     beat_links: LinkSlots,
     transfers: Arc<OutgoingSnapshots>,
+    append_grace: Duration,
 }
 
 impl PeerClientFactory {
@@ -96,7 +97,13 @@ impl PeerClientFactory {
             confirmations: LeaderConfirmations::default(),
             beat_links: LinkSlots::default(),
             transfers: Arc::default(),
+            append_grace: Duration::ZERO,
         }
+    }
+
+    /// Sets the time beyond one round trip after which the response to an append is overdue, and pipelining pauses.
+    pub(crate) fn with_append_grace(self, append_grace: Duration) -> Self {
+        Self { append_grace, ..self }
     }
 
     /// The entries that followers have acknowledged.
@@ -166,6 +173,7 @@ impl PeerClientFactory {
             append_link,
             beat_link,
             transfers,
+            append_grace: self.append_grace,
             logged_at: None,
         }
     }
@@ -204,6 +212,7 @@ pub struct PeerClient {
     /// Connection for urgent requests, shared by all clients of this peer.
     beat_link: Arc<OnDemandLink>,
     transfers: Arc<OutgoingSnapshots>,
+    append_grace: Duration,
     logged_at: Option<Instant>,
 }
 

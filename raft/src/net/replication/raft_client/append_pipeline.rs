@@ -5,17 +5,24 @@
 //! - All appends use one connection, and their responses are reported in order. The first failure ends the pipeline.
 //!   openraft then starts a new one after the last acknowledged entry.
 //! - The timeout of an append begins when it is the oldest in flight, so waiting behind others does not count.
+//! - Nothing is sent while a response is overdue. Each append renews the leader's lease, so a leader that can send but
+//!   not receive would delay the election of its successor.
 //! - A commit index travels with the next entries. If there are none, it is sent alone and needs no response: the next
 //!   append or heartbeat repeats it.
 
 use std::{collections::VecDeque, sync::Arc};
 
-use futures_util::{FutureExt, Stream, StreamExt, future::BoxFuture, stream};
+use futures_util::{
+    FutureExt, Stream, StreamExt,
+    future::{BoxFuture, OptionFuture},
+    stream,
+};
 use openraft::{
     errors::RPCError,
     network::RPCOption,
     raft::{AppendEntriesRequest, StreamAppendResult},
 };
+use tokio::time::{Instant, sleep_until};
 
 use super::{APPEND_REQUEST_TIMEOUT, PeerClient, SentAppend, network_error};
 use crate::{
@@ -80,13 +87,15 @@ where
             return Some(self.send_alone(rpc).await);
         };
         loop {
-            let has_capacity = self.has_capacity();
-            let (oldest, requests) = (self.in_flight.front_mut(), self.requests.as_mut().filter(|_| has_capacity));
+            let deadline = self.pipelining_deadline();
+            let may_send = self.in_flight.is_empty() || deadline.is_some();
+            let (oldest, requests) = (self.in_flight.front_mut(), self.requests.as_mut().filter(|_| may_send));
             tokio::select! {
                 biased;
                 Some(response) = async { Some(oldest?.response.as_mut().await) } => {
                     return Some((self.in_flight.pop_front()?.sent, response.map_err(network_error)));
                 }
+                Some(()) = OptionFuture::from(deadline.map(sleep_until)) => {}
                 Some(rpc) = async { Some(requests?.next().await) } => match rpc {
                     None => self.requests = None,
                     // The follower closes a connection that has been idle. That is no failure.
@@ -98,12 +107,15 @@ where
         }
     }
 
-    fn has_capacity(&mut self) -> bool {
-        let PeerClient { local, target, .. } = &self.client;
+    /// Time until which a further append may follow those in flight. `None` if it has to wait for a response.
+    fn pipelining_deadline(&mut self) -> Option<Instant> {
+        let PeerClient { local, target, append_grace, .. } = &self.client;
+        let response_due = self.in_flight.front()?.sent.at + local.round_trips.to_distant(*target)?;
+        let deadline = response_due + *append_grace;
         self.is_supported = self.is_supported || local.cluster_supports(level::PIPELINING);
-        let window = if self.is_supported && local.round_trips.is_distant(*target) { APPENDS_IN_FLIGHT_MAX } else { 1 };
         let bytes: usize = self.in_flight.iter().map(|append| append.bytes).sum();
-        self.in_flight.len() < window && bytes < APPEND_BYTES_IN_FLIGHT_MAX
+        let has_capacity = self.in_flight.len() < APPENDS_IN_FLIGHT_MAX && bytes < APPEND_BYTES_IN_FLIGHT_MAX;
+        (self.is_supported && has_capacity && Instant::now() < deadline).then_some(deadline)
     }
 
     /// Connects if necessary, sends one append and waits for its response.
