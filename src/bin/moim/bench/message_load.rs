@@ -21,7 +21,7 @@ use tokio::{
 use super::client::ReceivedBenchPacket;
 use super::result_figures::{LatencyHistogram, LatencyRecorder};
 use super::{BENCH_PROGRESS_INTERVAL, BenchClient, MeasuredServerPids, print_progress};
-use crate::cli::CliError;
+use crate::cli::{CliError, pad_right};
 
 /// Time after the end of the run in which the last messages can still arrive.
 const DELIVERY_GRACE_PERIOD: Duration = Duration::from_secs(2);
@@ -132,7 +132,7 @@ impl MessageLoad {
 
     fn timestamped_message(&self, room: &str, due: Duration) -> String {
         let stamp = format!("{TIMESTAMP_DELIMITER}{}{TIMESTAMP_DELIMITER}", due.as_micros());
-        format!("{{\"room\":\"{room}\",\"text\":\"{stamp:x<width$}\"}}", width = self.text_length)
+        format!("{{\"room\":\"{room}\",\"text\":\"{}\"}}", pad_right(&stamp, 'x', self.text_length))
     }
 }
 
@@ -226,10 +226,11 @@ mod tests {
 
     #[test]
     fn bench_message_carries_its_send_time() {
-        let message = LOAD.timestamped_message("r", Duration::from_micros(1_234_567));
+        let message =
+            MessageLoad { text_length: 70_000, ..LOAD }.timestamped_message("r", Duration::from_micros(1_234_567));
         assert_eq!(parse_message_send_time(&message), Some(Duration::from_micros(1_234_567)));
         let text = serde_json::from_str::<serde_json::Value>(&message).unwrap()["text"].as_str().unwrap().len();
-        assert_eq!(text, 40);
+        assert_eq!(text, 70_000);
         assert_eq!(parse_message_send_time("[\"joined\",{\"user\":\"a\"}]"), None);
     }
 }

@@ -30,7 +30,7 @@ mod user;
 mod worker;
 
 pub use admin_client::{AdminClient, AdminConnectionArgs};
-pub use output::{print_progress, print_stdout};
+pub use output::{pad_right, print_progress, print_stdout};
 pub use rolling_restart::{RestartMethods, restart_all_nodes};
 pub use upgrade::upgrade_at_address;
 

@@ -122,6 +122,11 @@ pub fn sanitize_for_terminal(text: impl AsRef<str>) -> String {
     text.as_ref().chars().map(|c| if c.is_control() || is_mark(c) { ' ' } else { c }).collect()
 }
 
+/// Pads a text to `width` characters. The padding of `format!` panics above 65,535.
+pub fn pad_right(text: &str, fill: char, width: usize) -> String {
+    text.to_owned() + &fill.to_string().repeat(width.saturating_sub(text.chars().count()))
+}
+
 /// Formats a table. Each column is as wide as its widest cell.
 pub fn format_table<const N: usize>(headings: [&str; N], rows: &[[String; N]]) -> String {
     let headings = headings.map(str::to_string);
@@ -130,7 +135,7 @@ pub fn format_table<const N: usize>(headings: [&str; N], rows: &[[String; N]]) -
     let widths: Vec<usize> = (0..N).map(|i| all().map(|row| row[i].chars().count()).max().unwrap_or(0)).collect();
     let mut text = String::new();
     for row in all() {
-        let cells: Vec<String> = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
+        let cells: Vec<String> = row.iter().zip(&widths).map(|(cell, width)| pad_right(cell, ' ', *width)).collect();
         text += cells.join("  ").trim_end();
         text.push('\n');
     }
@@ -140,6 +145,12 @@ pub fn format_table<const N: usize>(headings: [&str; N], rows: &[[String; N]]) -
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_table_has_cells_of_any_width() {
+        let table = format_table(["A", "B"], &[["모".repeat(70_000), "b".to_owned()]]);
+        assert_eq!(Vec::from_iter(table.lines().map(|line| line.chars().count())), [70_003; 2]);
+    }
 
     #[test]
     fn arguments_are_quoted_for_the_shell() {
