@@ -260,8 +260,10 @@ fn release_reason(
         Some("this node's state differs from that of the majority")
     } else if progress.service == ServiceLevel::Release {
         Some("this node has stalled, and the others have not")
-    } else if silent.max(stuck).max(progress.cut_off_for) >= isolation {
+    } else if silent.max(stuck) >= isolation {
         Some("this node has had no contact with a leader for node.isolation")
+    } else if progress.cut_off_for >= isolation {
+        Some("this node's link has been stalled or flapping for node.isolation")
     } else {
         None
     }
