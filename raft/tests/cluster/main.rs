@@ -24,5 +24,6 @@ mod partition;
 mod pipelining;
 mod replication_pitfalls;
 mod scale_out;
+mod slow_link;
 mod snapshot_damage;
 mod store_guarantees;

@@ -206,7 +206,7 @@ impl MembershipView {
             return Err(format!("{name} has not been heard of for {} s", seen.silent_for.as_secs()));
         }
         if !seen.started {
-            return Err(format!("{name} has not started in the cluster yet"));
+            return Err(format!("{name} has not started in the cluster yet; it can have a vote when it has caught up"));
         }
         match seen.lag {
             _ if seen.caught_up => Ok(()),

@@ -6,6 +6,7 @@
 //! request failed on an existing connection.
 
 mod append_pipeline;
+mod append_size;
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -26,7 +27,10 @@ use openraft::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use self::append_pipeline::{AppendOutcome, AppendPipeline};
+use self::{
+    append_pipeline::{AppendOutcome, AppendPipeline},
+    append_size::AppendSizeLimit,
+};
 use super::{
     follower_acks::FollowerAcks, leader_confirmations::LeaderConfirmations, outgoing_snapshots::OutgoingSnapshots,
     snapshot_file::SnapshotFile, snapshot_transfer,
@@ -46,10 +50,6 @@ use crate::{
     },
     raft::{EncodedBatch, LogEntry, LogId, NodeId, Peer, TypeConfig, Vote},
 };
-
-/// Payload bytes in one append; the rest goes with the next one, because openraft only limits the number of entries. A
-/// single larger entry is still sent alone: a batch is far below the limit of a frame.
-const APPEND_REQUEST_BYTES_MAX: usize = 16 << 20;
 
 /// Minimum interval between two log lines of one client about a wrong node at its peer's address.
 const WRONG_PEER_LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -174,6 +174,7 @@ impl PeerClientFactory {
             beat_link,
             transfers,
             append_grace: self.append_grace,
+            append_size: AppendSizeLimit::new(),
             logged_at: None,
         }
     }
@@ -213,6 +214,7 @@ pub struct PeerClient {
     beat_link: Arc<OnDemandLink>,
     transfers: Arc<OutgoingSnapshots>,
     append_grace: Duration,
+    append_size: AppendSizeLimit,
     logged_at: Option<Instant>,
 }
 
@@ -221,6 +223,7 @@ struct SentAppend {
     vote: Vote,
     prev: Option<LogId>,
     last: Option<LogId>,
+    payload_bytes: usize,
     /// True if entries after `last` were left out.
     is_partial: bool,
     /// Last entry that the follower had acknowledged before. It may acknowledge more on the other lane meanwhile, which
@@ -263,25 +266,32 @@ impl PeerClient {
 
     fn prepare_append(&self, mut rpc: AppendEntriesRequest<TypeConfig>) -> (SentAppend, RaftRequest) {
         let all = rpc.entries.len();
-        rpc.entries.truncate(entries_per_append(&rpc.entries));
+        let (count, payload_bytes) = self.append_size.fit(rpc.entries.iter().map(payload_size));
+        rpc.entries.truncate(count);
         let sent = SentAppend {
             vote: rpc.vote,
             prev: rpc.prev_log_id,
             last: rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id),
-            is_partial: rpc.entries.len() < all,
+            payload_bytes,
+            is_partial: count < all,
             acked_before: self.follower_acks.acked_index(self.target, &rpc.vote),
             at: Instant::now(),
         };
         (sent, RaftRequest::from(&rpc))
     }
 
-    /// Records what the follower has acknowledged, and fails if it has lost an entry.
+    /// Records what the follower has acknowledged, and adapts the size limit. Fails if the follower has lost an entry.
     fn check_append_response(
         &mut self,
         sent: &SentAppend,
-        response: RaftResponse,
+        response: Result<RaftResponse, RPCError<TypeConfig>>,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let response = response.into_append().map_err(network_error)?;
+        match response {
+            Ok(_) if sent.is_partial => self.append_size.record_success(sent.at.elapsed()),
+            Err(RPCError::Network(_)) => self.append_size.record_failure(sent.payload_bytes, sent.at.elapsed()),
+            _ => {}
+        }
+        let response = response?.into_append().map_err(network_error)?;
         let acked = match (&response, sent.prev) {
             (AppendEntriesResponse::HigherVote(_), _) => return Ok(response),
             (AppendEntriesResponse::Conflict, Some(prev)) if Some(prev.index) <= sent.acked_before => {
@@ -368,7 +378,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let (sent, request) = self.prepare_append(rpc);
-        let response = self.request(&request, &option).await?;
+        let response = self.request(&request, &option).await;
         self.check_append_response(&sent, response)
     }
 
@@ -425,16 +435,11 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     }
 }
 
-/// Number of entries that go into one append: at least one.
-fn entries_per_append(entries: &[LogEntry]) -> usize {
-    let mut bytes = 0;
-    let mut fits = |entry: &LogEntry| {
-        if let openraft::EntryPayload::Normal(EncodedBatch(payload)) = &entry.payload {
-            bytes += payload.len();
-        }
-        bytes <= APPEND_REQUEST_BYTES_MAX
-    };
-    entries.iter().take_while(|entry| fits(entry)).count().max(1).min(entries.len())
+fn payload_size(entry: &LogEntry) -> usize {
+    match &entry.payload {
+        openraft::EntryPayload::Normal(EncodedBatch(payload)) => payload.len(),
+        _ => 0,
+    }
 }
 
 fn network_error(error: Error) -> RPCError<TypeConfig> {

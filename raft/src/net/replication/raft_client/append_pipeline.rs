@@ -45,7 +45,6 @@ pub(super) type AppendOutcome = Result<StreamAppendResult<TypeConfig>, RPCError<
 
 struct InFlightAppend {
     sent: SentAppend,
-    bytes: usize,
     response: BoxFuture<'static, Result<RaftResponse>>,
 }
 
@@ -73,7 +72,7 @@ where
         stream::unfold(Some(self), |pipeline| async {
             let mut pipeline = pipeline?;
             let (sent, response) = pipeline.next_response().await?;
-            let outcome = response.and_then(|response| pipeline.client.check_append_response(&sent, response));
+            let outcome = pipeline.client.check_append_response(&sent, response);
             let outcome = outcome.map(|response| response.into_stream_result(sent.prev, sent.last));
             let continues = !sent.is_partial && matches!(outcome, Ok(Ok(matched)) if matched == sent.last);
             Some((outcome, continues.then_some(pipeline)))
@@ -113,7 +112,7 @@ where
         let response_due = self.in_flight.front()?.sent.at + local.round_trips.to_distant(*target)?;
         let deadline = response_due + *append_grace;
         self.is_supported = self.is_supported || local.cluster_supports(level::PIPELINING);
-        let bytes: usize = self.in_flight.iter().map(|append| append.bytes).sum();
+        let bytes: usize = self.in_flight.iter().map(|append| append.sent.payload_bytes).sum();
         let has_capacity = self.in_flight.len() < APPENDS_IN_FLIGHT_MAX && bytes < APPEND_BYTES_IN_FLIGHT_MAX;
         (self.is_supported && has_capacity && Instant::now() < deadline).then_some(deadline)
     }
@@ -138,10 +137,8 @@ where
         if sent.is_partial {
             self.requests = None;
         }
-        let body = codec::body(&request);
-        let bytes = body.as_ref().map_or(0, Vec::len);
-        let pending = body.and_then(|body| link.try_request(body.into()));
+        let pending = codec::body(&request).and_then(|body| link.try_request(body.into()));
         let response = async { codec::from_body(&pending?.wait(APPEND_REQUEST_TIMEOUT).await?) }.boxed();
-        self.in_flight.push_back(InFlightAppend { sent, bytes, response });
+        self.in_flight.push_back(InFlightAppend { sent, response });
     }
 }

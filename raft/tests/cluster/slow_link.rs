@@ -1,0 +1,26 @@
+//! A follower behind a link with little bandwidth.
+
+use moim_raft::Ticket;
+
+use crate::fault_link_setup::cluster_with_fault_links;
+use crate::fault_proxy::LinkMode;
+use crate::harness::{publish_command, wait_until};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_catches_up_although_its_backlog_takes_longer_than_the_timeout_of_an_append() {
+    let (mut c, links) = cluster_with_fault_links(3).await;
+    let leader = c.restart_with_endless_lease().await;
+    let [slow, other] = [1, 2].map(|nth| (leader + nth) % 3);
+    let by = c.node(leader).open_lobby_session("a").await;
+    c.assert_converged().await;
+    links.set(leader, slow, LinkMode::Reset);
+    for _ in 0..20 {
+        c.node(leader).execute_with_retry(publish_command(&by, "x".repeat(60_000))).await;
+    }
+    links.set_bandwidth(leader, slow, Some(400_000));
+    links.heal();
+    // The next commit needs the ack of the slow follower.
+    links.set_all_of(other, LinkMode::Reset);
+    c.store(leader).propose(publish_command(&by, "last"), Ticket::fire_and_forget());
+    wait_until(|| c.node(slow).lobby_texts().last().is_some_and(|text| text == "last")).await;
+}
