@@ -27,6 +27,10 @@ test("each row of moim bench measures what it says", withCluster({}, async ({ cl
     assert.deepEqual({ acked, missing }, { acked: 1, missing: 0 });
     assert.ok(deliveries_per_second > 0);
   });
+  await step("fanout with refused messages", async () => {
+    const args = "bench fanout --sockets 1 --rate 1 --seconds 1 --text 70000 --url".split(" ");
+    assert.match((await run(BIN, [...args, urls], { timeout: 300_000 })).stderr, /refused messages.*too_large/);
+  });
   await step("ramp", async () => {
     const figures = await bench("ramp", "--rooms", "4", "--rate", "20", "--steps", "2", "--seconds", "1", "--p99-ms", "60000");
     assert.deepEqual([figures.sockets, figures.at_20_missing, figures.at_25_missing, figures.sustained_messages_per_second], [20, 0, 0, 25]);

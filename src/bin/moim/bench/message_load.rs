@@ -6,7 +6,7 @@
 use std::{
     pin::pin,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -63,6 +63,8 @@ struct LoadRun {
     sent: AtomicU64,
     acked: AtomicU64,
     received: AtomicU64,
+    /// The first ack that was an error.
+    refusal: OnceLock<String>,
 }
 
 impl MessageLoad {
@@ -88,6 +90,7 @@ impl MessageLoad {
             sent: AtomicU64::new(0),
             acked: AtomicU64::new(0),
             received: AtomicU64::new(0),
+            refusal: OnceLock::new(),
         });
         let (mut tasks, mut stops) = (JoinSet::new(), Vec::new());
         for (number, client) in clients.drain(..).enumerate() {
@@ -105,6 +108,11 @@ impl MessageLoad {
         let mut numbered = tasks.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
         numbered.sort_by_key(|(number, _)| *number);
         clients.extend(numbered.into_iter().map(|(_, client)| client));
+        if let Some(refusal) = run.refusal.get() {
+            print_progress(&format!(
+                "the server refused messages, which count as missing. The first response: {refusal}"
+            ));
+        }
         let sent = run.sent.load(Ordering::Relaxed);
         Ok(LoadOutcome {
             latency: run.latency.clone(),
@@ -181,7 +189,7 @@ impl LoadRun {
             ReceivedBenchPacket::Ack { body, .. } if body.contains("\"ok\":true") => {
                 _ = self.acked.fetch_add(1, Ordering::Relaxed)
             }
-            ReceivedBenchPacket::Ack { .. } => {}
+            ReceivedBenchPacket::Ack { body, .. } => _ = self.refusal.get_or_init(|| body.to_string()),
             ReceivedBenchPacket::Event(body) => {
                 let Some(due) = parse_message_send_time(body) else { return };
                 latency.record(self.start.elapsed().saturating_sub(due));
