@@ -3,8 +3,11 @@
 import test from "node:test";
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
+import { once } from "node:events";
+import { createServer } from "node:http";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
+import { Server } from "socket.io";
 import { BIN, withCluster } from "../harness/cluster.mjs";
 import { skipWithout } from "../harness/installed.mjs";
 
@@ -51,6 +54,20 @@ test("each row of moim bench measures what it says", withCluster({}, async ({ cl
     assert.match(error.stderr, /recovered/);
   });
 }));
+
+test("a storm with messages joins again on a server without recovery", async () => {
+  const http = createServer().listen(0, "127.0.0.1");
+  const io = new Server(http);
+  io.on("connection", (socket) => {
+    socket.on("join", (room, ack) => (socket.join(room), ack({ ok: true })));
+    socket.on("message", (message) => io.to(message.room).emit("message", message));
+    socket.emit("ready", { recovered: false });
+  });
+  await once(http, "listening");
+  const args = `bench storm --message --sockets 20 --rounds 2 --json --url http://127.0.0.1:${http.address().port}`.split(" ");
+  const { stdout } = await run(BIN, args, { timeout: 300_000 }).finally(() => io.close());
+  assert.equal(JSON.parse(stdout).recovered, 0);
+});
 
 test("bench-peer.sh delays the links of both stacks, and both recover sessions", { skip: skipWithout("redis-server", "cc") }, async () => {
   const script = fileURLToPath(new URL("../../../scripts/bench-peer.sh", import.meta.url));

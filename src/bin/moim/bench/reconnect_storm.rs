@@ -49,13 +49,18 @@ impl ReconnectStormBench {
             let away = cut_bench_connections(std::mem::take(&mut clients), &mut offsets).await;
             let begun = Instant::now();
             let back = away.into_iter().map(|away| tokio::spawn(reconnect_bench_client(away, begun, latency.clone())));
-            for client in join_all(back).await {
-                let (client, again) = client.map_err(CliError::failed)??;
-                recovered += usize::from(again);
-                clients.push(client);
-            }
+            let back = join_all(back).await.into_iter().map(|task| task.map_err(CliError::failed)?);
+            let back = back.collect::<Result<Vec<_>, _>>()?;
             last.record(begun.elapsed());
             print_progress(&format!("round {round}: all back after {} ms", begun.elapsed().as_millis()));
+            for (number, (mut client, again)) in back.into_iter().enumerate() {
+                recovered += usize::from(again);
+                // A new session may have no rooms, and would then miss the next round's message.
+                if self.message && !again {
+                    client.emit_and_await_ok("join", &json!(storm_room_of(number)).to_string()).await?;
+                }
+                clients.push(client);
+            }
         }
         let connects = (self.sockets * self.rounds) as f64;
         let mut report = BenchFigures::new("storm");
