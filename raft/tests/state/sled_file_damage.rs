@@ -7,7 +7,7 @@ use std::{
     os::unix::fs::FileExt,
     panic::catch_unwind,
     path::{Path, PathBuf},
-    process::{self, Stdio},
+    process,
     time::Duration,
 };
 
@@ -133,26 +133,25 @@ fn one_start() {
         let failed = disk.wait_for_verification();
         failed.map_or_else(|| Ok(format!("{:?}", disk.state.kv().sum())), Err)
     });
-    if let Ok(Ok(sum)) = started {
-        fs::write(dir.join("sum"), sum).unwrap();
+    match started {
+        Ok(Ok(sum)) => fs::write(dir.join("sum"), sum).unwrap(),
+        failed => eprintln!("{failed:?}"),
     }
 }
 
 /// Retries the start until it succeeds. Returns the number of starts and the sum of the state.
 fn start_until_recovered(dir: &Path) -> (usize, String) {
+    let mut errors = Vec::new();
     for nth in 1..=2 {
         let mut start = process::Command::new(std::env::current_exe().unwrap());
-        let start = start
-            .args(["--exact", "sled_file_damage::one_start"])
-            .env(STATE_FOLDER_VAR, dir)
-            .stdout(Stdio::null())
-            .stderr(Stdio::null());
-        start.status().unwrap();
+        start.args(["--exact", "sled_file_damage::one_start", "--nocapture"]).env(STATE_FOLDER_VAR, dir);
+        let output = start.output().unwrap();
+        errors.push(format!("start {nth}, {}: {}", output.status, String::from_utf8_lossy(&output.stderr)));
         if let Ok(sum) = fs::read_to_string(dir.join("sum")) {
             return (nth, sum);
         }
     }
-    panic!("the second start still finds damage");
+    panic!("the second start still finds damage\n{}", errors.join("\n"));
 }
 
 fn copy_dir(from: &Path, to: &Path) {

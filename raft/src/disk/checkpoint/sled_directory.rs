@@ -3,6 +3,7 @@
 use std::{
     ffi::OsStr,
     fs, io,
+    mem::ManuallyDrop,
     ops::Bound,
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
@@ -260,17 +261,17 @@ fn open_sled_dir_if_usable(dir: &Path, path: &Path) -> Result<Option<SledDirecto
 /// Opens the files and reads the point. `Refused` when they are damaged.
 pub fn load_sled_dir(path: &Path) -> Result<SledDirectory> {
     let io = |e| classify_sled_open_error(path, &e);
-    let db = open_sled_files(path).map_err(io)?;
+    // The handle is leaked after a failure, because closing it flushes, and sled aborts the process if that fails.
+    let db = ManuallyDrop::new(open_sled_files(path).map_err(io)?);
     let point = db
         .get(APPLIED_POINT_KEY)
         .map_err(io)?
         .map(|bytes| codec::decode::<AppliedPoint>(EnvelopeKind::Meta, &bytes))
         .transpose()?;
-    let found = SledDirectory::new(db, path.to_path_buf(), point);
-    let unknown = found.point.is_none() && found.db.iter().next().transpose().map_err(io)?.is_some();
+    let unknown = point.is_none() && db.iter().next().transpose().map_err(io)?.is_some();
     match unknown {
         true => Err(Error::refused(format!("{} holds pairs of an unknown point", path.display()))),
-        false => Ok(found),
+        false => Ok(SledDirectory::new(ManuallyDrop::into_inner(db), path.to_path_buf(), point)),
     }
 }
 
@@ -341,6 +342,15 @@ mod tests {
     use rustix::fs::{FlockOperation, flock};
 
     use super::*;
+
+    #[test]
+    fn damaged_directory_is_not_closed() {
+        let dir = tempfile::tempdir().expect("a folder");
+        open_sled_db(dir.path()).expect("an empty one").insert(APPLIED_POINT_KEY, b"no point").expect("it is written");
+        assert!(load_sled_dir(dir.path()).is_err());
+        let lock = fs::File::open(dir.path()).expect("it is there");
+        assert!(flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err(), "sled still has its lock");
+    }
 
     #[test]
     fn briefly_locked_directory_is_not_rebuilt() {
