@@ -47,12 +47,17 @@ peer() { cargo clippy --locked -p moim-peer --all-targets -- -D warnings && carg
 
 fuzz() { scripts/fuzz.sh 20; }
 
-api() {
+api() (
   export PATH="$PATH:$PWD/target/tools/bin"
   command -v cargo-semver-checks >/dev/null ||
     cargo install cargo-semver-checks --version 0.51.0 --locked --debug --root target/tools || return
-  cargo semver-checks -p moim -p moim-raft --default-features --baseline-rev 8ed09d9 --release-type minor
-}
+  baseline=$(mktemp -d) || return
+  trap 'rm -rf "$baseline"' EXIT
+  git archive 8ed09d9 | tar -x -C "$baseline" || return
+  # The check ignores lock files, so the release needs the pins of openraft's parts too.
+  printf '[dependencies.openraft-%s]\nversion = "=0.10.0-alpha.37"\n' macros rt rt-tokio >>"$baseline/raft/Cargo.toml"
+  cargo semver-checks -p moim -p moim-raft --default-features --baseline-root "$baseline" --release-type minor
+)
 
 release() {
   cargo build --release --locked && npm ci --prefix tests/clients --no-audit --no-fund &&
