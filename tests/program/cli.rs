@@ -159,7 +159,7 @@ fn an_address_without_a_port_is_wrong_usage() {
 
 #[test]
 fn invalid_name_or_count_is_refused_before_any_request() {
-    let cases: [&[&str]; 7] = [
+    let cases: [&[&str]; 8] = [
         &["node", "add", ""],
         &["node", "add", "my node"],
         &["node", "remove", ""],
@@ -167,6 +167,7 @@ fn invalid_name_or_count_is_refused_before_any_request() {
         &["upgrade", ""],
         &["token", "admin", "--role", "read", "--name", ""],
         &["bench", "connect", "--sockets", "0"],
+        &["bench", "fanout", "--text", "18446744073709551615"],
     ];
     for case in cases {
         let (code, error) = run_for_exit_code_and_stderr(moim_command(case));

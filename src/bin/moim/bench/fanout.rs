@@ -6,7 +6,7 @@ use clap::Args;
 
 use super::message_load::MessageLoad;
 use super::result_figures::BenchFigures;
-use super::{CommonBenchArgs, parse_positive};
+use super::{CommonBenchArgs, parse_positive, parse_run_seconds, text_length_parser};
 use crate::cli::CliError;
 
 /// Number of sockets that send. The others only receive.
@@ -19,13 +19,13 @@ pub struct FanoutBench {
     /// Members of the room
     #[arg(long, default_value_t = 300, value_parser = parse_positive::<usize>)]
     sockets: usize,
-    /// Messages a second
+    /// Messages a second; 0 counts as 1
     #[arg(long, default_value_t = 400)]
     rate: u64,
-    #[arg(long, default_value_t = 10, value_parser = parse_positive::<u64>)]
+    #[arg(long, default_value_t = 10, value_parser = parse_run_seconds)]
     seconds: u64,
     /// Characters of a message's text
-    #[arg(long, default_value_t = 100)]
+    #[arg(long, default_value_t = 100, value_parser = text_length_parser())]
     text: usize,
 }
 

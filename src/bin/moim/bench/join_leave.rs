@@ -9,7 +9,7 @@ use clap::Args;
 use futures_util::future::{join, try_join_all};
 
 use super::result_figures::{BenchFigures, LatencyHistogram};
-use super::{BENCH_PROGRESS_INTERVAL, BenchClient, CommonBenchArgs, parse_positive, print_progress};
+use super::{BENCH_PROGRESS_INTERVAL, BenchClient, CommonBenchArgs, parse_positive, parse_run_seconds, print_progress};
 use crate::cli::CliError;
 
 /// Number of rooms that each socket joins and leaves, one after another.
@@ -21,7 +21,7 @@ pub struct JoinLeaveBench {
     pub common: CommonBenchArgs,
     #[arg(long, default_value_t = 32, value_parser = parse_positive::<usize>)]
     sockets: usize,
-    #[arg(long, default_value_t = 10, value_parser = parse_positive::<u64>)]
+    #[arg(long, default_value_t = 10, value_parser = parse_run_seconds)]
     seconds: u64,
 }
 

@@ -19,7 +19,7 @@ mod tokens;
 
 use std::{num::ParseIntError, str::FromStr, time::Duration};
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, builder::RangedU64ValueParser};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::cli::{CliError, print_progress, print_stdout};
@@ -36,6 +36,16 @@ const BENCH_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 fn parse_positive<T: FromStr<Err = ParseIntError> + PartialOrd + From<u8>>(text: &str) -> Result<T, String> {
     let number: T = text.parse().map_err(|error: ParseIntError| error.to_string())?;
     if number >= T::from(1) { Ok(number) } else { Err("it is at least 1".to_owned()) }
+}
+
+/// Parses the duration of a run. It is capped at 136 years, so that the end of the run does not overflow an `Instant`.
+fn parse_run_seconds(text: &str) -> Result<u64, String> {
+    parse_positive(text).map(|seconds: u64| seconds.min(u32::MAX.into()))
+}
+
+/// Parser for the length of a message's text. The limit is far above what a server accepts, and fits into memory.
+fn text_length_parser() -> RangedU64ValueParser<usize> {
+    RangedU64ValueParser::new().range(..=1 << 27)
 }
 
 #[derive(Args)]

@@ -6,7 +6,7 @@ use clap::Args;
 
 use super::message_load::MessageLoad;
 use super::result_figures::BenchFigures;
-use super::{CommonBenchArgs, parse_positive, print_progress};
+use super::{CommonBenchArgs, parse_positive, parse_run_seconds, print_progress, text_length_parser};
 use crate::cli::CliError;
 
 /// Number of steps in which the rate doubles.
@@ -26,7 +26,7 @@ pub struct RampBench {
     #[arg(long, default_value_t = 1000, value_parser = parse_positive::<u64>)]
     rate: u64,
     /// Duration of a step
-    #[arg(long, default_value_t = 3, value_parser = parse_positive::<u64>)]
+    #[arg(long, default_value_t = 3, value_parser = parse_run_seconds)]
     seconds: u64,
     /// Largest number of steps
     #[arg(long, default_value_t = 30, value_parser = parse_positive::<u32>)]
@@ -35,7 +35,7 @@ pub struct RampBench {
     #[arg(long, value_name = "MS", default_value_t = 250, value_parser = parse_positive::<u64>)]
     p99_ms: u64,
     /// Characters of a message's text
-    #[arg(long, default_value_t = 100)]
+    #[arg(long, default_value_t = 100, value_parser = text_length_parser())]
     text: usize,
 }
 

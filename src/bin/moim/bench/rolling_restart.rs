@@ -20,7 +20,7 @@ use tokio::{task::JoinSet, time::sleep};
 
 use self::reconnecting_client::{ReconnectingClient, RestartBenchState};
 use super::{
-    BenchConnectTarget, CommonBenchArgs, parse_positive, print_progress,
+    BenchConnectTarget, CommonBenchArgs, parse_positive, parse_run_seconds, print_progress,
     result_figures::{BenchFigures, LatencyHistogram},
 };
 use crate::cli::{AdminConnectionArgs, CliError, RestartMethods, restart_all_nodes};
@@ -41,11 +41,11 @@ pub struct RollingRestartBench {
     #[arg(long)]
     in_place: bool,
     /// Seconds to run if you restart the nodes yourself
-    #[arg(long, default_value_t = 60, value_parser = parse_positive::<u64>)]
+    #[arg(long, default_value_t = 60, value_parser = parse_run_seconds)]
     seconds: u64,
     #[arg(long, default_value_t = 300, value_parser = parse_positive::<usize>)]
     sockets: usize,
-    /// Messages a second, in all rooms together
+    /// Messages a second, in all rooms together; 0 counts as 1
     #[arg(long, default_value_t = 100)]
     rate: u64,
 }
@@ -95,7 +95,8 @@ impl RollingRestartBench {
             let url = self.common.url[(number + shift) % self.common.url.len()].clone();
             BenchConnectTarget { url, ..self.common.connect_target(number) }
         });
-        let send_interval = Duration::from_secs_f64(self.sockets as f64 / self.rate.max(1) as f64);
+        let send_interval =
+            Duration::from_secs_f64(self.sockets as f64 / self.rate.max(1) as f64).max(Duration::from_nanos(1));
         let (targets, received) = (targets.collect(), Vec::new());
         ReconnectingClient {
             run,
