@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { randomBytes } from "node:crypto";
-import { mkdirSync, statSync, truncateSync } from "node:fs";
+import { mkdirSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { adminOf, moim } from "./harness/cli.mjs";
@@ -88,12 +88,8 @@ test("three full disks are emptied without a larger disk", withSmallDisks(3, asy
 test("a disk that another file has filled still gives a backup and takes deletions", withSmallDisks(1, async ({ cluster }) => {
   const [node] = cluster.nodes;
   for (let n = 0; n < 120; n++) assert.equal((await post(node, `room-${n % ROOMS}`)).status, 200);
-  // The reserve follows the state with a delay, so the test fixes its size. This size holds the checkpoint and a snapshot
-  // of these 7 MiB, but not the sum of their estimates.
-  const [reserve, bytes] = [join(node.data, "reserve-2"), 16 * 2 ** 20];
-  await eventually("the reserve", () => statSync(reserve).size >= bytes);
+  await eventually("the reserve", () => statSync(join(node.data, "reserve-2")).size >= 10 * 2 ** 20);
   await node.kill9();
-  truncateSync(reserve, bytes);
   assert.notEqual(spawnSync("dd", ["if=/dev/zero", `of=${node.data}-other`, "bs=64k"]).status, 0);
   node.start();
   await eventually("a backup", () => moim(["backup", join(cluster.folder, "backup"), ...adminOf(node)]));

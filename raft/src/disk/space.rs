@@ -161,11 +161,6 @@ impl SpaceMonitor {
         self.0.state.bytes()
     }
 
-    /// Space that the next checkpoint may need, with the leaves that it writes again.
-    pub fn checkpoint_bytes(&self) -> u64 {
-        self.0.state.checkpoint_margin_bytes()
-    }
-
     /// Space that a snapshot needs, with the checkpoint before it.
     pub fn snapshot_bytes(&self) -> u64 {
         self.state_bytes() + self.0.state.pending_disk_bytes()
@@ -193,7 +188,7 @@ impl SpaceMonitor {
                 scarcest.describe_usage(stop),
                 stop.saturating_sub(DISK_HYSTERESIS_PERCENT),
                 scarcest.describe_ample_threshold(),
-                (self.state_bytes() + self.checkpoint_bytes()).div_ceil(1 << 20)
+                (self.state_bytes() + self.0.state.checkpoint_margin_bytes()).div_ceil(1 << 20)
             )
         })
     }

@@ -7,11 +7,7 @@ use tokio::time::timeout;
 
 use super::Store;
 use crate::{
-    disk::{
-        check_free_space,
-        snapshot::SnapshotReader,
-        space::{ReserveGuard, SpaceMonitor},
-    },
+    disk::{check_free_space, snapshot::SnapshotReader, space::ReserveGuard},
     error::{Error, Result},
 };
 
@@ -23,28 +19,17 @@ const COMPACTION_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 const SNAPSHOT_TRIGGER_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl Store {
-    /// Makes space for one more snapshot and the checkpoint before it. If each fits but their sum does not, the
-    /// checkpoint is written first: it usually takes less than its estimate, and an idle node writes none by itself.
+    /// Makes space for one more snapshot: releases the reserve, and deletes the older snapshot if that is not enough.
     ///
     /// # Errors
     /// `Unavailable` if the space is still lacking.
     pub(super) async fn make_space_for_snapshot(&self) -> Result<ReserveGuard> {
-        let space = self.0.consensus.space.clone();
-        let reserve = self.0.tasks.run_blocking(move || Ok(space.release_reserve())).await?;
-        if let Err(lacking) = self.make_space(SpaceMonitor::snapshot_bytes).await {
-            self.make_space(|space| space.checkpoint_bytes().max(space.state_bytes())).await.map_err(|_| lacking)?;
-            self.checkpoint().await?;
-            self.make_space(SpaceMonitor::snapshot_bytes).await?;
-        }
-        Ok(reserve)
-    }
-
-    /// Checks that the `needed` bytes are free, and deletes the older snapshot if they are not.
-    async fn make_space(&self, needed: fn(&SpaceMonitor) -> u64) -> Result<()> {
         let (space, snapshots) = (self.0.consensus.space.clone(), self.0.snapshots.clone());
         let make_space = move || {
-            let check = || check_free_space(snapshots.dir(), needed(&space));
-            check().or_else(|_| snapshots.remove_all_but_newest().and_then(|()| check()))
+            let reserve = space.release_reserve();
+            let check = || check_free_space(snapshots.dir(), space.snapshot_bytes());
+            check().or_else(|_| snapshots.remove_all_but_newest().and_then(|()| check()))?;
+            Ok(reserve)
         };
         self.0.tasks.run_blocking(make_space).await
     }
