@@ -176,13 +176,15 @@ impl BenchClient {
     /// Returns the next event with this name. Other packets are dropped.
     ///
     /// # Errors
-    /// Fails if the connection is gone, or if the server is silent.
+    /// Fails if the connection is gone, or if the server is silent or refuses an earlier event.
     pub async fn wait_for_event(&mut self, name: &str) -> Result<PacketJsonSlice, CliError> {
         loop {
-            if let ReceivedBenchPacket::Event(body) = with_packet_timeout(self.next_packet()).await??
-                && is_event_named(&body, name)
-            {
-                return Ok(body);
+            match with_packet_timeout(self.next_packet()).await?? {
+                ReceivedBenchPacket::Event(body) if is_event_named(&body, name) => return Ok(body),
+                ReceivedBenchPacket::Ack { body, .. } if !is_ok_ack(&body) => {
+                    return Err(CliError::failed(format!("the server refused an event: {body}")));
+                }
+                _ => {}
             }
         }
     }
@@ -214,7 +216,7 @@ impl BenchClient {
             }
         };
         let body = with_packet_timeout(response).await??;
-        if body.contains("\"ok\":true") {
+        if is_ok_ack(&body) {
             return Ok(());
         }
         Err(CliError::failed(format!("the server refused {event} {payload}: {body}")))
@@ -280,6 +282,11 @@ fn parse_ack(body: &str) -> Option<ReceivedBenchPacket> {
     let digits = body.bytes().take_while(u8::is_ascii_digit).count();
     let (id, body) = body.split_at(digits);
     Some(ReceivedBenchPacket::Ack { id: id.parse().ok()?, body: body.to_owned() })
+}
+
+/// True if the body of an ack reports success.
+pub fn is_ok_ack(body: &str) -> bool {
+    body.contains("\"ok\":true")
 }
 
 fn is_event_named(body: &str, name: &str) -> bool {

@@ -38,7 +38,7 @@ impl ConnectBench {
         let (resident, cpu) = (servers.resident_kib(), servers.cpu_seconds());
         let (total, tcp, upgrade, ready) =
             (LatencyHistogram::new(), LatencyHistogram::new(), LatencyHistogram::new(), LatencyHistogram::new());
-        let mut held = Vec::with_capacity(self.sockets);
+        let mut held = Vec::new();
         let (begun, mut reported) = (Instant::now(), Instant::now());
         let due = stream::iter(0..self.sockets).then(async |number| {
             if let Some(rate) = self.rate {

@@ -18,7 +18,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use super::client::ReceivedBenchPacket;
+use super::client::{ReceivedBenchPacket, is_ok_ack};
 use super::result_figures::{LatencyHistogram, LatencyRecorder};
 use super::{BENCH_PROGRESS_INTERVAL, BenchClient, MeasuredServerPids, print_progress};
 use crate::cli::{CliError, pad_right};
@@ -186,9 +186,7 @@ impl LoadRun {
 
     fn record_delivery(&self, packet: &ReceivedBenchPacket, latency: &mut LatencyRecorder) {
         match packet {
-            ReceivedBenchPacket::Ack { body, .. } if body.contains("\"ok\":true") => {
-                _ = self.acked.fetch_add(1, Ordering::Relaxed)
-            }
+            ReceivedBenchPacket::Ack { body, .. } if is_ok_ack(body) => _ = self.acked.fetch_add(1, Ordering::Relaxed),
             ReceivedBenchPacket::Ack { body, .. } => _ = self.refusal.get_or_init(|| body.to_string()),
             ReceivedBenchPacket::Event(body) => {
                 let Some(due) = parse_message_send_time(body) else { return };
