@@ -46,6 +46,8 @@ const DISK_PROBE_FILE: &str = "scratch";
 
 /// Exit code of a process that is ended because of sled.
 const SLED_FAILURE_EXIT_CODE: i32 = 1;
+/// Delay of that exit. Another thread may write the log, and a library cannot flush it.
+const LOG_FLUSH_DELAY: Duration = Duration::from_millis(200);
 
 /// Heartbeat of one user of sled: a counter that is odd during a call.
 #[derive(Clone, Debug, Default)]
@@ -90,6 +92,7 @@ pub fn run_sled_watchdog(dir: &Path, health: &SledHealth, timeout: SledTimeouts,
         if let Some(stuck) = find_stuck_sled_call(&mut calls, elapsed, || is_disk_responsive(dir)) {
             let path = sled_directory::current_sled_dir_path(dir).ok().flatten().unwrap_or_else(|| PathBuf::from(dir));
             health.report_damage(&path, &format!("sled has not responded for {stuck:?}"));
+            std::thread::sleep(LOG_FLUSH_DELAY);
             std::process::exit(SLED_FAILURE_EXIT_CODE);
         }
     }
