@@ -161,6 +161,12 @@ impl SpaceMonitor {
         self.0.state.bytes()
     }
 
+    /// `Unavailable` if the disk is full, or if a checkpoint may not fit beside the reserve. Blocks.
+    pub fn check_space_for_checkpoint(&self) -> Result<()> {
+        self.check_not_full()?;
+        disk::check_free_space(&self.0.dir, self.0.state.checkpoint_margin_bytes())
+    }
+
     /// Space that a snapshot needs, with the checkpoint before it.
     pub fn snapshot_bytes(&self) -> u64 {
         self.state_bytes() + self.0.state.pending_disk_bytes()
@@ -294,6 +300,20 @@ mod tests {
         let (rises, falls) = seen.split_at(8);
         assert_eq!(rises, [Enough, Enough, Enough, Low, Low, Low, None, None]);
         assert_eq!(falls, [None, None, None, Low, Low, Low, Enough, Enough]);
+    }
+
+    #[test]
+    fn a_periodic_checkpoint_needs_space_and_a_disk_that_is_not_full() {
+        let (dir, state) = (tempfile::tempdir().unwrap(), StateSize::default());
+        let space = SpaceMonitor::new(dir.path(), DiskThresholds::default(), state.clone());
+        let fits = |level, growth| {
+            space.0.free_space.send_replace(level);
+            state.record_applied(growth);
+            space.check_space_for_checkpoint().is_ok()
+        };
+        assert!(fits(DiskSpaceLevel::Low, 1));
+        assert!(!fits(DiskSpaceLevel::Low, 1 << 60));
+        assert!(!fits(DiskSpaceLevel::None, 1));
     }
 
     #[test]

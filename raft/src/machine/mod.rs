@@ -11,17 +11,14 @@
 
 mod applied_state;
 
-use std::{io, path::PathBuf, sync::Arc, time::Duration};
+use std::{io, path::PathBuf, sync::Arc};
 
 use futures_util::{Stream, TryStreamExt};
 use openraft::{
     RaftSnapshotBuilder, storage::EntryResponder, storage::RaftStateMachine, storage::Snapshot,
     type_config::alias::SnapshotOf,
 };
-use tokio::{
-    sync::{mpsc, oneshot},
-    time::Instant,
-};
+use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 pub use self::applied_state::Replica;
@@ -43,8 +40,6 @@ use crate::{
 #[doc(hidden)]
 pub use crate::aliases::machine::*;
 
-/// Longest interval between two checkpoints, roughly. A start applies the entries after the last one again.
-const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(4);
 /// Bytes of changes in memory after which a checkpoint is written at once. Few large checkpoints are cheaper than many
 /// small ones, because sled writes whole leaves.
 const CHECKPOINT_AFTER_BYTES: usize = 32 << 20;
@@ -76,7 +71,6 @@ pub struct StateMachine {
     snapshots: Snapshots,
     feed: mpsc::Sender<Play>,
     stop: CancellationToken,
-    last_checkpoint_at: Instant,
     /// Last log entry covered by the newest checkpoint (requested, or found at the start).
     checkpointed_id: Option<LogId>,
     /// Number of written checkpoints whose overlay was dropped from memory.
@@ -103,18 +97,8 @@ impl StateMachine {
         let replica = Arc::new(Replica::open(node, levels, proposals, found)?);
         let checkpointed_id = replica.lock().applied;
         let (alive, gone) = oneshot::channel();
-        let last_checkpoint_at = Instant::now();
-        let machine = Self {
-            replica,
-            checkpoints,
-            snapshots,
-            feed,
-            stop,
-            last_checkpoint_at,
-            checkpointed_id,
-            released_overlays: 0,
-            _alive: alive,
-        };
+        let machine =
+            Self { replica, checkpoints, snapshots, feed, stop, checkpointed_id, released_overlays: 0, _alive: alive };
         Ok((machine, gone))
     }
 
@@ -147,10 +131,9 @@ impl StateMachine {
         }
     }
 
-    /// Starts a checkpoint if one is due, or in any case if `now` is set.
+    /// Starts a checkpoint if enough has changed, or in any case if `now` is set.
     fn checkpoint_if_due(&mut self, now: bool) {
         self.drop_checkpointed_overlays();
-        let late = self.last_checkpoint_at.elapsed() >= CHECKPOINT_INTERVAL;
         let (changes, point) = {
             let mut inner = self.replica.lock();
             let kv = inner.state.kv();
@@ -161,7 +144,7 @@ impl StateMachine {
             let (keys, bytes) = (kv.changed_keys(), kv.changed_bytes());
             // Each key can change one leaf, but no more leaves than there are.
             let leaves = keys.min(kv.sum().pairs as usize / checkpoint::LEAF_PAIRS);
-            let due = leaves >= CHECKPOINT_LEAVES_MAX || bytes >= CHECKPOINT_AFTER_BYTES || (late && keys > 0);
+            let due = leaves >= CHECKPOINT_LEAVES_MAX || bytes >= CHECKPOINT_AFTER_BYTES;
             if !(now || due) {
                 return;
             }
@@ -170,7 +153,6 @@ impl StateMachine {
         };
         self.checkpointed_id = point.applied.map(LogId::from);
         self.checkpoints.checkpoint(changes, point);
-        self.last_checkpoint_at = Instant::now();
     }
 
     /// Makes sure that a checkpoint of the present state exists or was requested.
@@ -187,6 +169,15 @@ impl StateMachine {
         self.checkpoints.requested_are_written()
     }
 
+    /// Like [`StateMachine::checkpoint`], but only waits if an earlier checkpoint is not written yet.
+    pub(crate) fn checkpoint_unless_busy(&mut self) -> impl Future<Output = Result<()>> + use<> {
+        self.drop_checkpointed_overlays();
+        if !self.checkpoints.is_busy() {
+            self.ensure_checkpoint();
+        }
+        self.checkpoints.requested_are_written()
+    }
+
     /// Writes a snapshot of the applied state. Apply continues meanwhile.
     pub fn snapshot(&mut self) -> impl Future<Output = Result<(PathBuf, AppliedPoint)>> + use<> {
         receive_checkpoint_result(self.begin_snapshot())
@@ -194,7 +185,7 @@ impl StateMachine {
 
     /// Like [`StateMachine::snapshot`], for a backup.
     pub(crate) fn export(&mut self) -> impl Future<Output = Result<[SnapshotReader; 2]>> + use<> {
-        self.checkpoint_if_due(true);
+        self.ensure_checkpoint();
         receive_checkpoint_result(self.checkpoints.export())
     }
 
@@ -206,7 +197,11 @@ impl StateMachine {
     /// Requests a checkpoint of the present state and then the snapshot, with no other checkpoint in between: so the
     /// snapshot is of exactly this state.
     fn begin_snapshot(&mut self) -> ResultReceiver<(PathBuf, AppliedPoint)> {
-        self.checkpoint_if_due(true);
+        match self.checkpointed_id {
+            // A snapshot needs a checkpoint even if nothing is applied yet.
+            None => self.checkpoint_if_due(true),
+            Some(_) => self.ensure_checkpoint(),
+        }
         self.checkpoints.snapshot()
     }
 

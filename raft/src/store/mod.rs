@@ -7,6 +7,7 @@ mod gauges;
 pub(crate) mod node_files;
 mod on_demand_snapshot;
 mod open;
+mod periodic_checkpoint;
 mod progress;
 mod task_tracker;
 #[cfg(test)]

@@ -347,6 +347,7 @@ impl StartedRaftParts {
         }));
         store.0.tasks.spawn(store.clone().run_node(formation, config.join, sender));
         store.0.tasks.spawn(store.clone().run_compactions(retention));
+        store.0.tasks.spawn(store.clone().run_periodic_checkpoints());
         (store, Feeds { plays, bus, tunnels })
     }
 }
