@@ -53,9 +53,7 @@ api() (
     cargo install cargo-semver-checks --version 0.51.0 --locked --debug --root target/tools || return
   baseline=$(mktemp -d) || return
   trap 'rm -rf "$baseline"' EXIT
-  git archive 8ed09d9 | tar -x -C "$baseline" || return
-  # The check ignores lock files, so the release needs the pins of openraft's parts too.
-  printf '[dependencies.openraft-%s]\nversion = "=0.10.0-alpha.37"\n' macros rt rt-tokio >>"$baseline/raft/Cargo.toml"
+  git archive a7cd9a81 | tar -x -C "$baseline" || return
   cargo semver-checks -p moim -p moim-raft --default-features --baseline-root "$baseline" --release-type minor
 )
 
