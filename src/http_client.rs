@@ -94,8 +94,12 @@ impl HttpClient {
     /// Sends a request, and returns the status and the body of the response. The body may have at most `bytes_max` bytes.
     ///
     /// # Errors
-    /// Names the reason why there is no response, or says that it is a redirect. The text contains nothing of the request.
-    pub async fn fetch(&self, request: Request<Full<Bytes>>, bytes_max: usize) -> Result<(StatusCode, Bytes), String> {
+    /// If there is no response, or it is a redirect.
+    pub async fn fetch(
+        &self,
+        request: Request<Full<Bytes>>,
+        bytes_max: usize,
+    ) -> Result<(StatusCode, Bytes), FetchError> {
         let is_idempotent = request.method() == Method::GET || request.extensions().get::<Idempotent>().is_some();
         let response = match self.send(request.clone()).await {
             // An idempotent request is retried once: the server may have closed an idle connection just when the request
@@ -103,16 +107,27 @@ impl HttpClient {
             Err(error) if !error.0.is_connect() && is_idempotent => self.send(request).await,
             response => response,
         };
-        let response = response.map_err(|error| error.to_string())?;
+        let response =
+            response.map_err(|error| FetchError { why: error.to_string(), is_connect: error.0.is_connect() })?;
+        let unusable = |why| FetchError { why, is_connect: false };
         if response.status().is_redirection() {
-            return Err(format!(
+            return Err(unusable(format!(
                 "status {}, a redirect, which is not followed: name the address that it leads to, or let this one respond \
                  without a login",
                 response.status().as_u16()
-            ));
+            )));
         }
-        read_status_and_body(response, bytes_max).await
+        read_status_and_body(response, bytes_max).await.map_err(unusable)
     }
+}
+
+/// Reason why [`HttpClient::fetch`] has no usable response.
+#[derive(Debug)]
+pub struct FetchError {
+    /// The text contains nothing of the request.
+    pub why: String,
+    /// True if no connection could be made.
+    pub is_connect: bool,
 }
 
 /// Returns the status and the whole body of a response.

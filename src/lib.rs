@@ -94,10 +94,11 @@
 //!
 //! | step | evidence | otherwise |
 //! | --- | --- | --- |
-//! | A client is refused permanently (`chat::wire::connect_error`) | its own token, name or ban is wrong; all addresses of keys were read since it came; the cluster's time and the wall clock both say that a token has expired | its transport is cut, and it reconnects |
+//! | A client is refused permanently (`chat::wire::connect_error`) | its own token, name or ban is wrong; all addresses of keys were read since it came; the cluster's time and the wall clock both say that a token has expired; if it has a session, no older node has other rules, or it has retried for 15 s | its transport is cut, and it reconnects |
 //! | The application's backend refuses a client (`auth::hook`) | status 401 or 403 with JSON or nothing; a page or another text may be a firewall's | the client reconnects |
 //! | A worker refuses a client (`workers::connect`) | the program's middleware has returned an error, or it has no such namespace | the client reconnects |
 //! | `Invalid namespace` | all other nodes have responded, and none serves it | the client reconnects |
+//! | A deploy stops the next node (`bin/moim/cli/gate`) | all other nodes are ready now, and the restarted ones serve as well as the old ones | it waits, or ends and puts the node back into service |
 //! | A session ends | nobody came back for `session.ttl`, on the leader's monotonic clock | it waits |
 //! | Old messages are deleted, and `mid`s forgotten | the cluster has run for that long since (`moim_raft::state::clock_shifts`) | they stay |
 //! | A limit of the state falls, such as `history.size` | every voter was given a lower value | the cluster keeps its value, and the nodes warn |
@@ -123,7 +124,7 @@
 //! | [`workers`] | the application's own Socket.IO processes, and their npm package | `README.md`, `protocol.md` |
 //! | [`handlers`] | the application's handlers, and what they can call | `README.md` |
 //! | [`chat`] | events of clients, and the way from the log to the sockets | `README.md`, `mod.rs` |
-//! | `observe/` | metrics, and the reasons why a node is not ready (`health`) | |
+//! | `observe/` | metrics, the reasons why a node is not ready (`health`), and whether it serves its clients (`service`) | |
 //! | [`auth`] | who a client is, and what it may do | `README.md` |
 //! | [`backend`] | signed requests to the application's backend, and its verdicts | `README.md` |
 //! | [`config`] | every setting | `keys.rs`: one table |
@@ -154,6 +155,7 @@
 //! | *transport* | the carrier of a client's packets: a WebSocket, or polls and posts |
 //! | *node* | one moim process |
 //! | *application* | the program of moim's user: its handlers, its backend, or its workers |
+//! | *rules* | the keys and settings of a node that can decide whether a client or an event is accepted |
 //! | *worker* | a process of the application that runs a Socket.IO server for connections that the nodes hold |
 //!
 //! Each of these has its own verbs for its end. A *transport* is cut, or closed gracefully. A *seat* is evicted (with its transport)

@@ -24,7 +24,7 @@ pub async fn get_client_count_history(read: AdminReadRequest) -> AdminReadRespon
     read.read_state(|_| history)
 }
 
-/// Records the states that the nodes report, every two seconds. Never ends.
+/// Records the states that the nodes report every two seconds, for the timeline and for the service monitor. Never ends.
 pub async fn record_cluster_timeline(node: &Arc<Node>) {
     let mut tick = interval(TIMELINE_SAMPLE_INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -32,6 +32,9 @@ pub async fn record_cluster_timeline(node: &Arc<Node>) {
         tick.tick().await;
         let status = node.store.status();
         let reports = peer_requests::fetch_node_reports(node, status.peers.iter().map(|(id, _)| *id)).await;
+        let (others, uptime) =
+            (reports.iter().filter(|(id, _)| **id != status.node), node.started_at.elapsed().as_secs());
+        node.service.set_other_nodes(others.map(|(_, about)| about.as_other_node(uptime)).collect());
         let leader = health::recently_seen_leader(&status);
         let seen = status
             .peers
@@ -43,7 +46,7 @@ pub async fn record_cluster_timeline(node: &Arc<Node>) {
                     leader: leader == Some(id),
                     sockets: about.map(|about| about.sockets),
                     draining: about.map(|about| about.draining),
-                    ready: about.map(|about| about.ready),
+                    ready: about.map(|about| about.is_ready_for_clients()),
                 }
             })
             .collect();

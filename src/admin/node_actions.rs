@@ -1,4 +1,4 @@
-//! Operators' actions on nodes: drain, undrain, upgrade in place, settings check, and leadership transfer.
+//! Operators' actions on nodes: drain, undrain, upgrade in place, preflight, and leadership transfer.
 
 use std::{
     collections::BTreeMap,
@@ -22,10 +22,10 @@ use super::{
 use crate::{
     node::{
         Node,
-        upgrade::{self, UpgradeRefused},
+        upgrade::{self, NodePlan, UpgradeRefused},
     },
     observe::health,
-    peer::{PeerRequest, PeerResponse},
+    peer::{JsonText, PeerRequest, PeerResponse},
 };
 
 /// Timeout for committing a change of the drain token. After it the request gets its response, the work continues, and
@@ -80,13 +80,38 @@ pub async fn upgrade_node(
     Ok(MutationResponse::new(NodeUpgradeResponse { admin: node.upgrade.next_admin_address() }))
 }
 
-/// `POST /v1/nodes/{name}/check`
+/// `POST /v1/nodes/{name}/check`, with `{ in_place? }`: runs the node's preflight.
 pub async fn check_node_settings(
     State(node): State<Arc<Node>>,
     PathNameExtractor(name): PathNameExtractor,
-) -> Result<MutationResponse, AdminFailure> {
+    JsonBody(PreflightRequest { in_place }): JsonBody<PreflightRequest>,
+) -> Result<MutationResponse<PreflightResponse>, AdminFailure> {
     let id = node_id_by_name(&node, &name)?;
-    request_node_action(&node, id, PeerRequest::Check).await
+    let plan = match send_node_action(&node, id, PeerRequest::Plan { in_place }).await? {
+        PeerResponse::Plan(plan) => plan.parse(),
+        // An earlier version only checks its settings, and a still earlier one is restarted without a check.
+        _ => send_node_action(&node, id, PeerRequest::Check).await.map(|_| None)?,
+    };
+    Ok(MutationResponse::new(PreflightResponse { plan }))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[schemars(rename = "Check")]
+pub struct PreflightRequest {
+    /// True for an upgrade in place, false for a restart.
+    #[serde(default)]
+    in_place: bool,
+}
+
+impl BodyWithExample for PreflightRequest {
+    const EXAMPLE: &'static str = r#"{ "in_place": true }"#;
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Checked")]
+pub struct PreflightResponse {
+    /// `null` if the node's version cannot tell.
+    plan: Option<NodePlan>,
 }
 
 /// Response when a node's process is about to be replaced.
@@ -132,19 +157,24 @@ async fn request_node_action(
     id: NodeId,
     request: PeerRequest,
 ) -> Result<MutationResponse, AdminFailure> {
-    let timeout = peer_requests::node_action_timeout(&request);
     let unknown = match request {
-        PeerRequest::Upgrade => Err(needs_restart_error("its version cannot be upgraded in place")),
-        // An earlier version cannot check its settings, so it is restarted without the check.
-        PeerRequest::Check => Ok(MutationResponse::new(EmptyResponseData {})),
-        _ => Err(AdminFailure::service_unavailable("that node does not know this request; it may run another version")),
+        PeerRequest::Upgrade => needs_restart_error("its version cannot be upgraded in place"),
+        _ => AdminFailure::service_unavailable("that node does not know this request; it may run another version"),
     };
+    match send_node_action(node, id, request).await? {
+        PeerResponse::Done => Ok(MutationResponse::new(EmptyResponseData {})),
+        _ => Err(unknown),
+    }
+}
+
+/// Sends a request to a node. A refusal and a missing response are errors.
+async fn send_node_action(node: &Arc<Node>, id: NodeId, request: PeerRequest) -> Result<PeerResponse, AdminFailure> {
+    let timeout = peer_requests::node_action_timeout(&request);
     match peer_requests::send_request_to_node(node, id, request, timeout).await {
-        Some(PeerResponse::Done) => Ok(MutationResponse::new(EmptyResponseData {})),
         Some(PeerResponse::Refused(why)) => Err(change_refused_error(why)),
         Some(PeerResponse::NeedsRestart(why)) => Err(needs_restart_error(why)),
         Some(PeerResponse::Unavailable(why)) => Err(AdminFailure::service_unavailable(why)),
-        Some(_) => unknown,
+        Some(response) => Ok(response),
         None => Err(AdminFailure::service_unavailable(
             "that node does not respond; GET /v1/cluster shows whether it has done it",
         )),
@@ -201,11 +231,12 @@ pub async fn upgrade_self(node: &Arc<Node>) -> PeerResponse {
     }
 }
 
-/// Checks the settings with which a restart would start this node.
-pub async fn check_own_restart_settings(node: &Node) -> PeerResponse {
-    upgrade::check_restart_settings(node)
-        .await
-        .map_or_else(|wrong| PeerResponse::Refused(wrong.to_string()), |()| PeerResponse::Done)
+/// Runs this node's preflight, and responds with its plan.
+pub async fn plan_own_deploy(node: &Node, in_place: bool) -> PeerResponse {
+    match upgrade::plan_deploy(node, in_place).await {
+        Ok(plan) => PeerResponse::Plan(JsonText::of(&plan)),
+        Err(refused) => PeerResponse::Refused(refused.to_string()),
+    }
 }
 
 /// Takes this node back into service.

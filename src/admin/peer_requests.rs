@@ -18,7 +18,10 @@ use crate::{
         settings_check::limits_warning,
         upgrade::{UPGRADE_START_TIMEOUT, UpgradeClientImpact},
     },
-    observe::metrics::PortCertificateExpiry,
+    observe::{
+        metrics::PortCertificateExpiry,
+        service::{ServiceStatus, withdrawal::OtherNode},
+    },
     peer,
     peer::{JsonText, PEER_QUERY_TIMEOUT, PeerRequest, PeerResponse},
     workers::status::WorkersStatus,
@@ -33,7 +36,7 @@ const SETTINGS_CHECK_TIMEOUT: Duration = Duration::from_secs(9);
 pub fn node_action_timeout(request: &PeerRequest) -> Duration {
     match request {
         PeerRequest::Upgrade => UPGRADE_START_TIMEOUT,
-        PeerRequest::Check => SETTINGS_CHECK_TIMEOUT,
+        PeerRequest::Check | PeerRequest::Plan { .. } => SETTINGS_CHECK_TIMEOUT,
         _ => NODE_ACTION_TIMEOUT,
     }
 }
@@ -52,8 +55,9 @@ pub struct NodeStatusReport {
     /// Uptime in seconds.
     pub uptime: u64,
     pub draining: bool,
+    /// True also for a node that has withdrawn, because its vote still counts when another node wants to drain.
     pub ready: bool,
-    /// Reasons why the node is not ready.
+    /// Reasons why the node is not ready, or has withdrawn.
     pub why: Vec<String>,
     /// Reason why the node is still a learner. Empty for a voter.
     #[serde(default)]
@@ -76,6 +80,9 @@ pub struct NodeStatusReport {
     /// `None` from a node without `workers.namespaces`.
     #[serde(default)]
     pub workers: Option<WorkersStatus>,
+    /// `None` from a node whose version does not report it.
+    #[serde(default)]
+    pub service: Option<ServiceStatus>,
 }
 
 /// Numbers that show whether a node is in trouble.
@@ -107,11 +114,23 @@ impl NodeVitals {
 }
 
 impl NodeStatusReport {
+    /// Readiness as operators see it.
+    pub fn is_ready_for_clients(&self) -> bool {
+        self.ready && !self.service.as_ref().is_some_and(|service| service.withdrawn)
+    }
+
+    /// This report as a node with the uptime `own_uptime` compares itself with it.
+    pub fn as_other_node(&self, own_uptime: u64) -> OtherNode {
+        OtherNode { is_ready: self.ready, is_older: self.uptime > own_uptime, service: self.service.clone() }
+    }
+
     async fn of(node: &Node) -> Self {
         let vitals = NodeVitals::of(node).await;
         let (status, reasons) = (node.store.status(), node.health.not_ready_reasons());
         let stall = node.store.progress().stall.filter(|_| reasons.iter().all(|reason| reason.word != "stalled"));
-        let why: Vec<String> = reasons.into_iter().map(|reason| reason.why).collect();
+        let (ready, withdrawal) = (reasons.is_empty(), node.health.withdrawal());
+        let service = ServiceStatus { withdrawn: ready && withdrawal.is_some(), ..node.service_status() };
+        let why = reasons.into_iter().chain(withdrawal).map(|reason| reason.why).collect();
         Self {
             committed: status.committed,
             applied: status.applied,
@@ -121,7 +140,7 @@ impl NodeStatusReport {
             version: crate::VERSION.to_owned(),
             uptime: node.started_at.elapsed().as_secs(),
             draining: node.health.is_draining(),
-            ready: why.is_empty(),
+            ready,
             why,
             warnings: stall.iter().map(ToString::to_string).chain(node_warnings(node, &status)).collect(),
             note: status.learner,
@@ -130,15 +149,14 @@ impl NodeStatusReport {
             compacted: node.store.events().erased_position().0,
             compaction_failure: compaction_failure(node),
             workers: node.workers.status(),
+            service: Some(service),
         }
     }
 }
 
 /// Problems that do not stop the node from working.
 fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
-    let certificates = node.certificates.iter().filter_map(|PortCertificateExpiry { port, expiry }| {
-        expiry.warning().map(|warning| format!("{port} port: {warning}"))
-    });
+    let certificates = node.certificates.iter().filter_map(PortCertificateExpiry::warning);
     let compaction = compaction_failure(node).map(|why| format!("a compaction has failed, and is retried: {why}"));
     let of_store = [&status.disk_low, &status.clock_leap, &status.newcomer].into_iter().flatten().cloned();
     let limits = limits_warning(node).filter(|_| status.started);
@@ -148,7 +166,8 @@ fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
         .chain(compaction)
         .chain(limits)
         .chain(node.webhook.warning())
-        .chain(node.chat.hooks.iter().filter_map(|hooks| hooks.warning()))
+        .chain(node.chat.hooks.iter().filter_map(|hooks| Some(hooks.failures.last_failure()?.why)))
+        .chain(node.authentication_problem().map(|problem| problem.why))
         .collect()
 }
 
@@ -176,7 +195,11 @@ async fn handle_peer_request(node: &Arc<Node>, request: PeerRequest) -> PeerResp
             PeerResponse::Emitted { sockets: emit.send_locally(&node.chat) }
         }),
         PeerRequest::Upgrade => node_actions::upgrade_self(node).await,
-        PeerRequest::Check => node_actions::check_own_restart_settings(node).await,
+        PeerRequest::Check => match node_actions::plan_own_deploy(node, false).await {
+            PeerResponse::Plan(_) => PeerResponse::Done,
+            refused => refused,
+        },
+        PeerRequest::Plan { in_place } => node_actions::plan_own_deploy(node, in_place).await,
         PeerRequest::Events { scope, upto } => PeerResponse::Events(node.store.events().backfill_page(scope, upto)),
         PeerRequest::WebhookInFlight => PeerResponse::WebhookInFlight(!node.webhook.in_flight.is_idle()),
         of_adapter => node.chat.hub.handle_adapter_request(of_adapter).await,

@@ -171,7 +171,7 @@ pub static ROUTES: &[Route] = &[
     mutating_route(POST, "/v1/nodes/{name}/undrain", &[], "Takes a node back into service.", || post_route_with_schemas(node_actions::undrain_node)),
     mutating_route(POST, "/v1/nodes/{name}/upgrade", &[], "Replaces a node's program; its clients stay connected.",
         || post_route_with_schemas(node_actions::upgrade_node)),
-    mutating_route(POST, "/v1/nodes/{name}/check", &[], "Checks the settings with which a restart would start a node.",
+    mutating_route(POST, "/v1/nodes/{name}/check", &[], "Checks the program and the settings with which a node would start, and reports what changes.",
         || post_route_with_schemas(node_actions::check_node_settings)),
     mutating_route(POST, "/v1/cluster/leader", &[], "Transfers leadership.", || post_route_with_schemas(node_actions::transfer_leadership)),
     Route { method: Method::GET, path: "/v1/workers/link", role: Some(Role::Worker), query: Some(&[]),

@@ -112,13 +112,15 @@ fn build_cluster_status(
             relayed: about.map(|about| about.relayed),
             uptime: about.map(|about| about.uptime),
             draining: about.map(|about| about.draining),
-            ready: about.map(|about| about.ready),
+            ready: about.map(NodeStatusReport::is_ready_for_clients),
+            live: known.map(|node| node.live),
             why: about.map(|about| about.why.clone()),
             note: about.map(|about| about.note.clone()).filter(|note| !note.is_empty()),
             vitals: about.and_then(|about| about.vitals.clone()),
             warnings: about.map(|about| about.warnings.clone()),
             upgraded: about.and_then(|about| about.upgraded.clone()),
             stall: None,
+            service: about.and_then(|about| about.service.clone()),
             workers: about.and_then(|about| about.workers.clone()),
         }
     };
@@ -209,6 +211,7 @@ pub async fn serve_metrics(State(node): State<Arc<Node>>) -> Response {
         store_gauges: measures,
         starts: node.store.incarnation(),
         certificates: node.certificates.clone(),
+        problems: node.service_problems(),
     });
     text.extend(node.workers.status().and_then(|workers| encode_worker_metrics(&workers).ok()));
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 pub use super::deploy_summary::DeploySummary;
 use super::peer_requests::NodeVitals;
-use crate::{node::upgrade::UpgradeClientImpact, workers::status::WorkersStatus};
+use crate::{node::upgrade::UpgradeClientImpact, observe::service::ServiceStatus, workers::status::WorkersStatus};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -41,6 +41,16 @@ pub struct ClusterStatus {
     #[serde(skip_serializing)]
     #[schemars(skip)]
     pub applied: u64,
+}
+
+impl ClusterStatus {
+    pub fn node_by_id(&self, id: &str) -> Option<&NodeStatus> {
+        self.nodes.iter().find(|node| node.id == id)
+    }
+
+    pub fn has_leader(&self) -> bool {
+        self.nodes.iter().any(|node| node.leader)
+    }
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -88,6 +98,8 @@ pub struct NodeStatus {
     pub uptime: Option<u64>,
     pub draining: Option<bool>,
     pub ready: Option<bool>,
+    /// False if the cluster has declared the node down.
+    pub live: Option<bool>,
     pub why: Option<Vec<String>>,
     /// Reason why the node is still a learner.
     pub note: Option<String>,
@@ -98,9 +110,32 @@ pub struct NodeStatus {
     pub upgraded: Option<UpgradeClientImpact>,
     /// Stage at which the node makes no progress. `why` or `warnings` has a sentence about it.
     pub stall: Option<StallStatus>,
+    /// The node's problems, and what it has accepted and refused. `null` also if its version does not report that.
+    pub service: Option<ServiceStatus>,
     /// Missing if the node has no `workers.namespaces`, or does not respond.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub workers: Option<WorkersStatus>,
+}
+
+impl NodeStatus {
+    pub fn is_voter(&self) -> bool {
+        self.role == "voter"
+    }
+
+    /// True if the node is ready, or would be if it could admit clients.
+    pub fn is_operational(&self) -> bool {
+        self.ready == Some(true) || self.service.as_ref().is_some_and(|service| service.withdrawn)
+    }
+
+    /// True if the node does not respond, and the cluster has declared it down.
+    pub fn is_down(&self) -> bool {
+        self.ready.is_none() && self.live == Some(false)
+    }
+
+    /// Fingerprint of the node's rules, if it reports one.
+    pub fn rules(&self) -> Option<&str> {
+        self.service.as_ref().map(|service| service.rules.as_str())
+    }
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]

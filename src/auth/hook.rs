@@ -29,7 +29,8 @@ use super::{
 };
 use crate::{
     backend::{
-        endpoint::{Endpoint, JsonRequest},
+        endpoint::{Endpoint, JsonRequest, RequestFailure},
+        failure_streak::FailureStreak,
         response::{is_app_refusal, refusal_message},
     },
     config::{Config, backend_urls},
@@ -59,6 +60,8 @@ pub struct AuthHookClient {
     /// Name of the field that other users may see.
     info_field: Option<String>,
     outage: Mutex<AuthHookOutage>,
+    /// Failures of every kind, for the node's status. `outage` has only those that justify a cached response.
+    pub(crate) failures: FailureStreak,
     /// Throttles log lines about failed requests.
     log_throttle: LogThrottle,
 }
@@ -174,6 +177,7 @@ impl AuthHookClient {
             rights,
             info_field: config.user_info.clone(),
             outage: Mutex::default(),
+            failures: FailureStreak::default(),
             log_throttle: LogThrottle::new(HOOK_FAILURE_LOG_INTERVAL),
         })
     }
@@ -249,11 +253,13 @@ impl AuthHookClient {
             .acquire_slot(address)
             .await
             .map_err(|busy| AuthHookFailure::Inconclusive(busy.to_string()))?;
-        let result = match self.endpoint.post(request).await {
+        let response = self.endpoint.post(request).await;
+        let is_connect = matches!(response, Err(RequestFailure::Connect(_)));
+        let result = match response {
             Ok((status, body)) => self.parse_response(status, &body, now),
             Err(why) => Err(AuthHookFailure::Unreachable(why.to_string())),
         };
-        self.record_result(&result, address);
+        self.record_result(&result, address, is_connect);
         result
     }
 
@@ -336,7 +342,7 @@ impl AuthHookClient {
         self.outage.lock().last_response.is_some_and(|at| at >= begun)
     }
 
-    fn record_result<T>(&self, result: &Result<T, AuthHookFailure>, address: IpAddr) {
+    fn record_result<T>(&self, result: &Result<T, AuthHookFailure>, address: IpAddr, is_connect: bool) {
         let mut outage = self.outage.lock();
         let why = match result {
             Err(AuthHookFailure::Unreachable(why) | AuthHookFailure::ServerError(why)) => {
@@ -349,17 +355,19 @@ impl AuthHookClient {
             }
             result => {
                 *outage = AuthHookOutage { last_response: Some(Instant::now()), ..AuthHookOutage::default() };
-                let Err(AuthHookFailure::Inconclusive(why)) = result else { return };
+                let Err(AuthHookFailure::Inconclusive(why)) = result else { return self.failures.record_response() };
                 why
             }
         };
         drop(outage);
-        if self.log_throttle.is_due(why) {
-            tracing::error!(
-                "hook.url: {why}. New clients retry until your backend responds; those that were admitted before can \
-                 reconnect while it is down"
-            );
+        let why = format!(
+            "hook.url: {why}. New clients retry until your backend responds; those that were admitted before can \
+             reconnect while it is down"
+        );
+        if self.log_throttle.is_due(&why) {
+            tracing::error!("{why}");
         }
+        self.failures.record_failure(why, is_connect);
     }
 }
 

@@ -24,13 +24,16 @@ use super::{
     token::{self, TokenRefusal},
     token_key::{ShortKeyFingerprint, TokenKey},
 };
-use crate::{config::backend_urls, http_client::HttpClient};
+use crate::{
+    config::{backend_urls, comparison::url_origin},
+    http_client::HttpClient,
+};
 
 /// Interval at which the files are polled, and the age of the keys from URLs is checked.
 const KEY_FILE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between two fetches of the URLs, unless a token names an unknown key.
 const KEY_URL_REFRESH_INTERVAL: Duration = Duration::from_secs(300);
-/// Delay before the next fetch after one of the URLs has failed.
+/// Delay before the next fetch after one of the URLs has failed. A URL without any keys is fetched at each poll.
 const KEY_FETCH_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Rate limit: shortest interval between two fetches that tokens cause, whatever keys they name.
 const KEY_FETCH_INTERVAL_MIN: Duration = Duration::from_secs(10);
@@ -51,6 +54,13 @@ pub struct Keyring {
     last_fetch: Mutex<LastKeyFetch>,
     /// Notified when a key is removed from its file.
     key_removed: Notify,
+}
+
+/// Keys that a node should have, and lacks.
+pub struct MissingKeys {
+    pub why: String,
+    /// True if the node has no key at all.
+    pub are_all: bool,
 }
 
 /// State of the last fetch of the URLs.
@@ -137,6 +147,24 @@ impl Keyring {
         })
     }
 
+    /// Describes the first URL from which this process has never got keys, if there is one.
+    pub fn missing_keys(&self) -> Option<MissingKeys> {
+        let sources = self.sources();
+        let source = sources.iter().find(|source| source.keys.is_empty())?;
+        let why = match &source.version {
+            KeySourceDigest::Unreadable(why) if why.is_empty() => "it has not responded yet",
+            KeySourceDigest::Unreadable(why) => why,
+            KeySourceDigest::Digest(_) => "its response has no usable key",
+        };
+        Some(MissingKeys {
+            why: format!(
+                "jwt.keys: {}: {why}. Clients with tokens of these keys cannot connect until it can be read",
+                url_origin(&source.name)
+            ),
+            are_all: sources.iter().all(|source| source.keys.is_empty()),
+        })
+    }
+
     /// Waits until a key is removed from its file.
     pub async fn wait_for_key_removal(&self) {
         self.key_removed.notified().await;
@@ -181,9 +209,8 @@ impl Keyring {
     async fn refresh_endpoints(&self) {
         while !self.endpoints.is_empty() {
             let LastKeyFetch { begun, has_failed, .. } = *self.last_fetch.lock().await;
-            if begun.is_none_or(|begun| {
-                begun.elapsed() >= if has_failed { KEY_FETCH_RETRY_DELAY } else { KEY_URL_REFRESH_INTERVAL }
-            }) {
+            let interval = if has_failed { KEY_FETCH_RETRY_DELAY } else { KEY_URL_REFRESH_INTERVAL };
+            if begun.is_none_or(|begun| begun.elapsed() >= interval) || self.missing_keys().is_some() {
                 self.fetch_endpoints(Instant::now(), false).await;
             }
             sleep(KEY_FILE_POLL_INTERVAL).await;
@@ -287,7 +314,10 @@ impl JwksEndpoint {
     async fn fetch(&self) -> Result<Vec<u8>, String> {
         let request = Request::get(&self.uri).body(Full::new(Bytes::new())).map_err(|error| error.to_string())?;
         let response = timeout(KEY_FETCH_TIMEOUT, self.client.fetch(request, KEY_RESPONSE_BYTES_MAX)).await;
-        match response.map_err(|_| format!("no response within {} s", KEY_FETCH_TIMEOUT.as_secs()))?? {
+        match response
+            .map_err(|_| format!("no response within {} s", KEY_FETCH_TIMEOUT.as_secs()))?
+            .map_err(|error| error.why)?
+        {
             // Everybody can read the page at this URL. If it were used as a secret, anybody could sign tokens with it.
             (StatusCode::OK, body) if !key_file::is_pem_or_json(&body) => {
                 Err("its response is neither a JWKS nor PEM".to_owned())

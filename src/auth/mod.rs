@@ -42,7 +42,7 @@ pub use self::{
 };
 pub(crate) use claims::extract_user_info;
 
-use keyring::Keyring;
+use keyring::{Keyring, MissingKeys};
 use moim_raft::command::User;
 
 use crate::{
@@ -173,6 +173,10 @@ impl TokenVerifier {
         let (keys, refusal_log) =
             (Keyring::open(&settings.keys, settings.plain_http)?, LogThrottle::new(Duration::from_secs(3600)));
         Ok(Self { keys, rules, allows_guests: settings.guests, allows_any_origin, refusal_log })
+    }
+
+    pub(crate) fn missing_keys(&self) -> Option<MissingKeys> {
+        self.keys.missing_keys()
     }
 
     /// Token in the `Authorization` header of a client's first request. This token counts only if the request comes

@@ -7,6 +7,7 @@ use serde::{Deserialize, de::IgnoredAny};
 use serde_json::json;
 
 use super::{jwk, token_key::TokenKey};
+use crate::limits::outcomes::ClientCause;
 
 #[doc(hidden)]
 pub use crate::aliases::auth_token::*;
@@ -63,6 +64,21 @@ impl TokenRefusal {
     /// True if the same client may be admitted on a retry.
     pub fn is_transient(&self) -> bool {
         matches!(self, Self::NoKeys | Self::NoToken | Self::Clocks)
+    }
+
+    /// The cause under which a node counts this refusal.
+    pub(crate) fn cause(&self) -> ClientCause {
+        match self {
+            Self::Missing => ClientCause::NoToken,
+            Self::Malformed | Self::NoToken => ClientCause::Malformed,
+            Self::NoKeys => ClientCause::Keys,
+            Self::Algorithm | Self::UnknownKey | Self::Signature => ClientCause::Signature,
+            Self::Clocks | Self::Expired | Self::Early => ClientCause::Expired,
+            Self::Issuer => ClientCause::Issuer,
+            Self::Audience | Self::NoAudience => ClientCause::Audience,
+            Self::Namespace => ClientCause::Rights,
+            Self::Claim(_) => ClientCause::Claim,
+        }
     }
 }
 

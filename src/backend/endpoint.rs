@@ -36,6 +36,8 @@ pub enum RequestFailure {
     /// No slot of this owner became free within the timeout.
     Busy(&'static str),
     Timeout(Duration),
+    /// No connection could be made.
+    Connect(String),
     Other(String),
 }
 
@@ -44,7 +46,7 @@ impl fmt::Display for RequestFailure {
         match self {
             Self::Busy(owner) => write!(f, "a request was not sent, because {owner} has too many in flight"),
             Self::Timeout(timeout) => write!(f, "no response within {} ms", timeout.as_millis()),
-            Self::Other(why) => f.write_str(why),
+            Self::Connect(why) | Self::Other(why) => f.write_str(why),
         }
     }
 }
@@ -76,6 +78,9 @@ impl Endpoint {
             request.extensions_mut().insert(Idempotent);
         }
         let response = timeout(self.timeout, self.client.fetch(request, response_bytes_max)).await;
-        response.map_err(|_| RequestFailure::Timeout(self.timeout))?.map_err(RequestFailure::Other)
+        response.map_err(|_| RequestFailure::Timeout(self.timeout))?.map_err(|error| match error.is_connect {
+            true => RequestFailure::Connect(error.why),
+            false => RequestFailure::Other(error.why),
+        })
     }
 }

@@ -12,6 +12,7 @@ use tokio::{
 
 use super::{
     endpoint::{Endpoint, JsonRequest, RequestFailure},
+    failure_streak::FailureStreak,
     signature::RequestSigner,
 };
 use crate::{
@@ -37,7 +38,7 @@ pub struct EventHooks {
     pub in_flight: JobTracker,
     /// Time from which no further request begins, because an upgrade in place could not wait for it.
     cutoff: Mutex<Option<Instant>>,
-    failure: Mutex<Option<(Instant, String)>>,
+    pub failures: FailureStreak,
     log_throttle: LogThrottle,
 }
 
@@ -59,7 +60,7 @@ impl EventHooks {
             queued: JobTracker::default(),
             in_flight: JobTracker::default(),
             cutoff: Mutex::default(),
-            failure: Mutex::default(),
+            failures: FailureStreak::default(),
             log_throttle: LogThrottle::new(FAILURE_LOG_INTERVAL),
         }))
     }
@@ -105,17 +106,13 @@ impl EventHooks {
         self.endpoint.post(request).await
     }
 
-    /// Records the outcome of a request, for the log and for [`EventHooks::warning`].
+    /// Records the outcome of a request, for the log and for the node's status.
     pub fn record_outcome(&self, failure: Option<&RequestFailure>) {
-        let failure = failure.map(|why| format!("backend.url: {why}. Clients get the error \"unavailable\""));
-        if let Some(why) = failure.as_ref().filter(|why| self.log_throttle.is_due(why)) {
+        let Some(failure) = failure else { return self.failures.record_response() };
+        let why = format!("backend.url: {failure}. Clients get the error \"unavailable\"");
+        if self.log_throttle.is_due(&why) {
             tracing::error!("{why}");
         }
-        *self.failure.lock() = failure.map(|why| (Instant::now(), why));
-    }
-
-    /// Reason why the last request failed, if that was recently.
-    pub fn warning(&self) -> Option<String> {
-        self.failure.lock().clone().filter(|(at, _)| at.elapsed() < FAILURE_LOG_INTERVAL).map(|(_, why)| why)
+        self.failures.record_failure(why, matches!(failure, RequestFailure::Connect(_)));
     }
 }

@@ -5,6 +5,7 @@
 //! | file | purpose |
 //! | --- | --- |
 //! | `endpoint` | posts JSON with a timeout and a concurrency limit, also for `auth = "hook"` |
+//! | `failure_streak` | the requests that have failed in a row, for the node's status |
 //! | `signature` | the secrets, and the headers of Standard Webhooks |
 //! | `event_hooks`, `response` | requests about the events of clients; what each response means |
 //! | `chat/request/backend_hooks.rs` | makes these requests, after the middleware and the access rule |
@@ -12,5 +13,6 @@
 
 pub(crate) mod endpoint;
 pub(crate) mod event_hooks;
+pub(crate) mod failure_streak;
 pub(crate) mod response;
 pub(crate) mod signature;

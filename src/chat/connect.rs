@@ -20,6 +20,7 @@
 //! | `identity`, `authenticate` | reads the identity that the client claims, and verifies it |
 //! | `connect_rate`, `user_limit` | limits on connects per second, and on the connections of one user |
 //! | `admission` | runs the application's admission checks |
+//! | `refused_sessions` | counts refusals, and delays that of a client with a session during a deploy |
 //! | `attach_session` | opens a session, or resumes the client's earlier one |
 //! | `replay`, `transport_loss_cause` | the events that a returning client missed; the time and cause of its absence |
 //! | `inherited_seats` | sessions that are inherited with their connection in an upgrade in place |
@@ -32,6 +33,7 @@ pub(super) mod connect_rate;
 pub(crate) mod identity;
 pub(crate) mod inherited_seats;
 mod namespace_registration;
+pub(super) mod refused_sessions;
 mod replay;
 pub(crate) mod resume_barrier;
 mod transport_loss_cause;
@@ -64,6 +66,7 @@ use super::{
 };
 use crate::{
     client::Transport,
+    limits::outcomes::ClientCause,
     socketio::{PeerAdapter, SocketRef, SocketSink, SocketStateSaver, service, socket_disconnect},
     workarounds::connect_reply,
 };
@@ -139,6 +142,7 @@ impl Chat {
                 return Ok(());
             }
             Err(AttachError::Banned(reason)) => {
+                self.metrics.outcomes.count_refused_client(ClientCause::Banned);
                 return Err(self.add_connect_error_reason(&socket, &transport, ConnectRefusal::Banned(reason)));
             }
             Err(AttachError::Cut(why)) => {
@@ -147,6 +151,7 @@ impl Chat {
                 return Err(ConnectRefusal::Cut);
             }
         };
+        self.metrics.outcomes.count_admitted_client(attachment.transport_loss.is_some());
         let sid = attachment.seat.holder.sid.as_str();
         let reply = connect_reply::build_connect_reply(socket.ns(), sid, client.recovery.then_some(&attachment.pid));
         self.prepare_socket_for_seat(&socket, &transport, &client, attachment, reply)

@@ -122,6 +122,7 @@ pub struct ChatState {
     pub turns: ConnectLimiter,
     /// Rate limiter for CONNECTs to namespaces that this node does not serve.
     pub unserved: UnservedNamespaceLimiter,
+    pub(crate) refused_sessions: connect::refused_sessions::RefusedSessions,
     /// Tasks that handle sockets and their requests. The node waits for them when it stops.
     pub tasks: TaskTracker,
     /// Cancelled when the node's shutdown is requested, before its drain.

@@ -9,6 +9,8 @@
 mod backend;
 pub(crate) mod backend_urls;
 pub(crate) mod cluster_limits;
+#[doc(hidden)]
+pub mod comparison;
 mod full;
 pub mod keys;
 mod source;

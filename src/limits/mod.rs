@@ -7,6 +7,7 @@
 //! | `file_descriptors` | raises the system's limit of open files, and reserves the last ones for the node itself |
 //! | `limit_hits` | counts how often each limit on clients was reached |
 //! | `log_throttle` | keeps log lines about clients from filling the disk |
+//! | `outcomes` | counts the clients and events that are accepted and refused, by cause |
 //! | `rate` | rate limits: an amount per second, and a burst |
 
 pub mod address_quota;
@@ -14,4 +15,5 @@ pub mod capacity;
 pub mod file_descriptors;
 pub mod limit_hits;
 pub mod log_throttle;
+pub mod outcomes;
 pub(crate) mod rate;

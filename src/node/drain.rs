@@ -204,6 +204,9 @@ impl Drainer {
         let deadline = Instant::now() + self.settings.handler_timeout();
         self.store().transfer_leadership().await;
         self.wait_for_balancers().await;
+        if !self.is_still_draining() {
+            return;
+        }
         self.health.stop_admitting();
         self.close_transports(deadline).await;
         self.chat.marks.flush(self.store()).await;

@@ -5,6 +5,7 @@
 //! | `loaded_settings`, `ports` | opened first: the files that the settings name, and the ports |
 //! | `wiring` | creates the parts of a node from its settings |
 //! | `settings_check` | checks that this node has the same settings as the cluster |
+//! | `service_monitor` | collects the node's problems and refusals, and withdraws a node that admits nobody |
 //! | `compaction` | requests a compaction after a deletion |
 //! | `event_maintenance` | backfills the recent events from other nodes, and erases deleted texts from them |
 //! | `webhook` | posts the cluster's events to the application |
@@ -18,6 +19,7 @@ pub mod drain;
 mod event_maintenance;
 pub(crate) mod loaded_settings;
 pub(crate) mod ports;
+mod service_monitor;
 pub(crate) mod settings_check;
 pub mod upgrade;
 mod webhook;
@@ -29,7 +31,10 @@ use moim_raft::Store;
 use tokio::sync::Semaphore;
 
 pub use self::loaded_settings::check_config_and_files;
-use self::{drain::Drainer, settings_check::AccessSettingsChecker, upgrade::InPlaceUpgradeState, webhook::Webhook};
+use self::{
+    drain::Drainer, service_monitor::ServiceMonitor, settings_check::AccessSettingsChecker,
+    upgrade::InPlaceUpgradeState, webhook::Webhook,
+};
 use crate::{
     auth::operators::Operators,
     chat::{Chat, delivery::player::PlayObservers},
@@ -72,5 +77,6 @@ pub struct Node {
     /// Certificates of the ports that have one.
     pub certificates: Vec<PortCertificateExpiry>,
     pub started_at: Instant,
+    pub(crate) service: ServiceMonitor,
     pub(crate) access_check: AccessSettingsChecker,
 }

@@ -27,6 +27,7 @@ pub(crate) mod app;
 mod client_pause_and_detach;
 mod client_resumer;
 mod predecessor;
+mod preflight;
 mod presence;
 pub mod program_check_and_exec;
 mod proxied_websockets;
@@ -35,11 +36,9 @@ pub mod successor_record;
 mod successor_settings;
 
 pub use predecessor::{PendingUpgradeExec, UPGRADE_START_TIMEOUT};
+pub use preflight::NodePlan;
 pub use successor::InheritedState;
-pub(crate) use {
-    predecessor::await_upgrade_and_pause, successor::resume_inherited_clients,
-    successor_settings::check_restart_settings,
-};
+pub(crate) use {predecessor::await_upgrade_and_pause, preflight::plan_deploy, successor::resume_inherited_clients};
 
 use std::{fmt, net::SocketAddr};
 

@@ -61,6 +61,11 @@ impl Webhook {
     pub fn warning(&self) -> Option<String> {
         self.warning.lock().clone()
     }
+
+    /// The warning, if the last request of this node has failed.
+    pub fn failure_warning(&self) -> Option<String> {
+        self.warning().filter(|_| self.sender.as_ref().is_some_and(|sender| sender.failure.lock().is_some()))
+    }
 }
 
 /// The node that sends: the leader, or the first live node with a webhook if the leader has none.

@@ -33,7 +33,7 @@ use crate::{
     },
     config::{Ability, Config, ExplicitDefaults, FullConfig},
     handlers::Handlers,
-    limits::capacity::ConnectionCapacity,
+    limits::{capacity::ConnectionCapacity, outcomes::ClientCause},
     observe::{client_count_timeline::ClusterTimeline, health::NodeHealth, metrics::Metrics},
     socketio::{Hub, SendQueueLimit, namespaces::ServedNamespaces},
     workers::Workers,
@@ -94,6 +94,7 @@ impl Node {
             hooks,
             metrics,
             settings,
+            refused_sessions: Default::default(),
             turns: Default::default(),
             unserved: Default::default(),
             tasks: TaskTracker::new(),
@@ -141,6 +142,7 @@ impl Node {
             disk_usage: Default::default(),
             certificates: Vec::new(),
             started_at,
+            service: Default::default(),
             access_check: AccessSettingsChecker::default(),
         }
     }
@@ -151,8 +153,11 @@ impl Node {
 
     pub(crate) fn admission_gate(&self) -> AdmissionGate {
         let (admit, ready) = (self.health.clone(), self.health.clone());
+        let outcomes = self.chat.metrics.outcomes.clone();
         AdmissionGate {
-            admit: Arc::new(move || admit.check_admission()),
+            admit: Arc::new(move || {
+                admit.check_admission().inspect_err(|_| outcomes.count_refused_client(ClientCause::NotReady))
+            }),
             ready: Arc::new(move || ready.check_ready()),
             is_full: false,
             live: Arc::new(|| Ok(())),

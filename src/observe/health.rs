@@ -6,6 +6,7 @@
 //! - A node that is not ready admits no new clients, because it could not serve them. A drain is the exception:
 //!   balancers send clients until they notice it, and the node can still serve them.
 //! - A node that cannot serve for a lasting reason also releases its clients, unless the other nodes are no better.
+//! - A node that admits nobody [withdraws](super::service): it is not ready for balancers, but keeps its clients and its vote.
 //! - A rolling replacement of machines reads "ready" as "the next one may be stopped". So a new node without a vote is
 //!   not ready while the loss of one more voter would cost the quorum. This check ends once the node has been ready.
 //! - A node that was cut off is not ready before it has everything that was committed meanwhile. The others may have
@@ -66,6 +67,8 @@ struct NodeHealthInner {
     catching_up: AtomicBool,
     /// True once this node was ready.
     was_ready: AtomicBool,
+    /// Reason why the node has withdrawn.
+    withdrawal: Mutex<Option<String>>,
 }
 
 impl NodeHealth {
@@ -84,6 +87,7 @@ impl NodeHealth {
             serving,
             catching_up,
             was_ready,
+            withdrawal: Mutex::default(),
         }))
     }
 
@@ -121,11 +125,20 @@ impl NodeHealth {
         self.0.serving.load(Ordering::Relaxed)
     }
 
-    /// All reasons why balancers should send no clients, the most important one first. A full node is healthy, but has
-    /// no capacity for them.
+    pub fn set_withdrawal(&self, why: Option<String>) {
+        *self.0.withdrawal.lock() = why;
+    }
+
+    /// Reason why this node leaves new clients to the others, if it admits nobody.
+    pub fn withdrawal(&self) -> Option<NotReadyReason> {
+        self.0.withdrawal.lock().clone().map(|why| NotReadyReason { word: "cannot_admit", why })
+    }
+
+    /// All reasons why balancers should send no clients, the most important one first. A full node and a withdrawn one are
+    /// healthy, but cannot take them.
     pub fn balancer_unready_reasons(&self) -> Vec<NotReadyReason> {
         let full = self.0.capacity.full_reason().map(|why| NotReadyReason { word: "full", why });
-        self.not_ready_reasons().into_iter().chain(full).collect()
+        self.not_ready_reasons().into_iter().chain(self.withdrawal()).chain(full).collect()
     }
 
     /// All reasons why the node is not ready, the most important one first.

@@ -24,7 +24,10 @@ pub use self::{
     gauges::{GaugeValues, PortCertificateExpiry},
 };
 use super::latency_and_disk::RecentMaxDuration;
-use crate::{auth::hook::HookOutcome, limits::limit_hits::LimitHits};
+use crate::{
+    auth::hook::HookOutcome,
+    limits::{limit_hits::LimitHits, outcomes::OutcomeCounters},
+};
 
 /// Buckets for durations, from half a millisecond to half a minute.
 const DURATION_BUCKETS: [f64; 15] =
@@ -74,6 +77,7 @@ pub struct Metrics {
     elections: DeltaCounter,
     snapshots: DeltaCounter,
     pub limit_hits: LimitHits,
+    pub outcomes: OutcomeCounters,
     pub backend: BackendMetrics,
     reconnect_gap: HistogramVec,
     connections_refused: IntCounterVec,
@@ -169,8 +173,13 @@ impl Default for Metrics {
         HookOutcome::ALL.iter().for_each(|outcome| _ = hook.with_label_values(&[outcome.as_str()]));
         let limit_hits = LimitHits::default();
         factory.register(Ok(limit_hits.prometheus_counter()));
+        let outcomes = OutcomeCounters::default();
+        for counter in outcomes.prometheus_counters() {
+            factory.0.register(counter).expect("each name is made once");
+        }
         Self {
             limit_hits,
+            outcomes,
             backend: BackendMetrics::new(&factory),
             reconnect_gap: gap,
             connections_refused,

@@ -3,6 +3,7 @@
 //! | file | purpose |
 //! | --- | --- |
 //! | `health` | decides whether the node may get clients, and names the reason if not |
+//! | `service` | the node's problems and refusals, and their comparison with those of other nodes |
 //! | `metrics` | counters and times for Prometheus |
 //! | `latency_and_disk` | the numbers that matter first during an incident |
 //! | `disk_usage` | queries of the file system that survive its hang |
@@ -17,5 +18,6 @@ pub mod health;
 pub mod latency_and_disk;
 pub mod log;
 pub mod metrics;
+pub mod service;
 pub mod session_attach_history;
 pub mod status_log;

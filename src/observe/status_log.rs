@@ -33,7 +33,12 @@ impl ClusterStatusLogger {
         let nodes = store.read(|state| state.nodes());
         let others = nodes.iter().filter(|node| node.id != status.node && !node.removed);
         let now = ClusterStatusSnapshot {
-            not_ready: health.not_ready_reasons().into_iter().next().map(|reason| (reason.word, reason.why)),
+            not_ready: health
+                .not_ready_reasons()
+                .into_iter()
+                .next()
+                .or_else(|| health.withdrawal())
+                .map(|reason| (reason.word, reason.why)),
             leader,
             others: others.filter_map(|node| Some((name(node.id)?, (node.live, node.incarnation)))).collect(),
         };

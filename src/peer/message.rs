@@ -109,6 +109,10 @@ pub enum PeerRequest {
     },
     /// Report whether this node has a batch at the webhook.
     WebhookInFlight,
+    /// Like `Check`, and report what a restart or an upgrade in place would change.
+    Plan {
+        in_place: bool,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -147,6 +151,7 @@ pub enum PeerResponse {
     /// `None` if the node has not applied the requested position.
     Events(Option<BackfillPage>),
     WebhookInFlight(bool),
+    Plan(JsonText),
 }
 
 /// A socket, as the handlers of other nodes see it.
@@ -287,6 +292,8 @@ mod tests {
         assert_eq!(encode_as_hex(&PeerRequest::Drain { force: true }), "010d01");
         assert_eq!(encode_as_hex(&PeerRequest::Emit(JsonText::of(&[1]))), "0110035b315d");
         assert_eq!(encode_as_hex(&PeerRequest::Check), "0112");
+        assert_eq!(encode_as_hex(&PeerRequest::Plan { in_place: true }), "011501");
+        assert_eq!(encode_as_hex(&PeerResponse::Plan(JsonText::of(&1))), "01110131");
         assert_eq!(encode_as_hex(&PeerResponse::About(JsonText::of(&1))), "01090131");
         assert_eq!(encode_as_hex(&PeerResponse::NeedsRestart("x".into())), "010e0178");
     }

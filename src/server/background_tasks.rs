@@ -129,6 +129,7 @@ impl Node {
         loop {
             ticker.tick().await;
             limits_check.log_differences(self);
+            self.check_service();
             status_log.log_changes(&self.health, &self.store);
             self.access_check.broadcast(&self.config, &self.chat.auth, &self.chat.hub);
             self.chat.metrics.count_store_status_changes(&self.store.status());

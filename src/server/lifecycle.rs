@@ -255,6 +255,7 @@ impl NodeLauncher {
             capacity: node.capacity.clone(),
             address_limit: node.new_per_address_limit(),
             tls: tls.clone(),
+            outcomes: node.chat.metrics.outcomes.clone(),
             idle_timeout: node.config.limits.idle,
             ..Default::default()
         };

@@ -70,6 +70,10 @@ impl CertificateExpiry {
         self.current.lock().map(|current| current.end)
     }
 
+    pub fn has_expired(&self) -> bool {
+        self.expires_at().is_some_and(|end| end <= SystemTime::now())
+    }
+
     /// Logs that the certificate has expired or is about to.
     pub(super) fn log_warning(&self, file: &Path) {
         if let Some(warning) = self.warning() {

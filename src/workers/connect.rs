@@ -25,6 +25,7 @@ use crate::{
         connect::{identity::PID_CHARS, inherited_seats::InheritedSeats, register_with_pattern},
         wire::{connect_error::ConnectRefusal, random_ids::random_text},
     },
+    limits::outcomes::ClientCause,
     socketio::{PeerAdapter, SocketIo, SocketRef, SocketSink, namespaces::is_namespace_pattern, service},
     workarounds::{connect_reply, dynamic_namespaces::DynamicNamespaces},
 };
@@ -140,11 +141,13 @@ impl Workers {
             }
             None => None,
         };
+        let has_session = recovered.is_some();
         let (pid, offset) = recovered.unwrap_or_else(|| (random_text::<PID_CHARS>(), Position(0)));
         let verdict = self.router().request_verdict(id, auth, pid_hash(&pid)).ok_or(ConnectRefusal::Cut)?;
         let (word, transport) = ("refused", &output.transport);
         match verdict.await.map_err(|_| ConnectRefusal::Cut)? {
             Verdict::Accept { sid, recovery } => {
+                self.chat.metrics.outcomes.count_admitted_client(has_session);
                 let reply = connect_reply::build_connect_reply(socket.ns(), sid.as_str(), recovery.then_some(&pid));
                 return Ok(Admission { socket: id, sid, reply, offset: recovery.then_some(offset) });
             }
@@ -160,6 +163,7 @@ impl Workers {
             }
         }
         self.chat.metrics.count_refused_connection("not_admitted");
+        self.chat.metrics.outcomes.count_refused_client(ClientCause::Application);
         Err(ConnectRefusal::NotAdmitted(word.to_owned(), None))
     }
 

@@ -337,15 +337,21 @@ impl Store {
     /// # Errors
     /// `Refused` if one of them does not accept it.
     pub fn try_secret(&self, secret: Secret) -> BoxFuture<'_, Result<()>> {
+        self.try_credentials(secret, None)
+    }
+
+    /// The same as [`Store::try_secret`], also with other certificates if there are any.
+    #[doc(hidden)]
+    pub fn try_credentials(&self, secret: Secret, certificates: Option<Certificates>) -> BoxFuture<'_, Result<()>> {
         async move {
-            if secret.is_same(&self.0.local.secret) {
+            if secret.is_same(&self.0.local.secret) && certificates.is_none() {
                 return Ok(());
             }
-            let (now, next, me) = (&self.0.local, &self.0.local.with_secret(secret), self.node());
+            let (now, next, me) = (&self.0.local, &self.0.local.with_credentials(secret, certificates), self.node());
             let others = self.status().peers.into_iter().filter(|(id, _)| *id != me);
             let refused = join_all(others.map(async |(id, peer)| {
                 let refused = dial(next, &peer.addr, Lane::Call, Some(id)).await.err();
-                // A node that refuses the present secret too has another reason.
+                // A node that refuses the present credentials too has another reason.
                 let accepts_present = dial(now, &peer.addr, Lane::Call, Some(id)).await.is_ok();
                 refused.filter(|error| accepts_present && matches!(error, Error::Refused(_)))
             }));

@@ -3,6 +3,7 @@
 use super::Store;
 use crate::{
     cluster::{
+        limits::PROBE_INTERVAL,
         majority,
         progress::{Progress, Stall},
     },
@@ -35,7 +36,12 @@ impl Store {
         let (mut others, probes) = (self.0.consensus.voters(), &self.0.consensus.probes);
         let voters = others.len();
         others.retain(|(id, _)| *id != self.node());
-        let is_down = |id| probes.of(id).is_some_and(|node| !node.responds()) || self.peer_liveness(id).is_gone();
+        let is_down = |id| {
+            // A node that has just returned sends frames before the next probe reaches it.
+            let liveness = self.peer_liveness(id);
+            let is_heard = liveness.heard.is_some_and(|heard| heard < PROBE_INTERVAL * 2);
+            liveness.is_gone() || !is_heard && probes.of(id).is_some_and(|node| !node.responds())
+        };
         let missing = others.iter().filter(|(id, _)| is_down(*id) || self.stall_of(*id).is_some());
         let missing: Vec<String> = missing.map(|(_, peer)| peer.name.clone()).collect();
         let is_needed = others.len() < voters && others.len() - missing.len() < majority(voters);

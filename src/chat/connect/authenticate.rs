@@ -10,6 +10,7 @@ use serde_json::value::RawValue;
 use super::{
     attach_session::pid_hash,
     identity::{ConnectRequest, IdentifiedClient},
+    refused_sessions::Denial,
 };
 use crate::{
     auth::{
@@ -17,26 +18,35 @@ use crate::{
         hook::{AuthHookAdmission, AuthHookDenial},
     },
     chat::{Chat, wire::connect_error::ConnectRefusal},
+    limits::outcomes::ClientCause,
     socketio::{SocketRef, service},
 };
 
 impl Chat {
+    /// Authenticates a client, and runs the application's admission checks.
+    ///
     /// # Errors
     /// If the client is refused. `Cut` means that it may retry. Every other refusal is permanent.
-    pub(super) async fn authenticate(
+    pub(super) async fn authenticate_and_check(
         &self,
         socket: &SocketRef,
-        auth: Option<&RawValue>,
+        auth: Option<Box<RawValue>>,
     ) -> Result<IdentifiedClient, ConnectRefusal> {
-        let connect = ConnectRequest::read(socket.ns(), auth, socket.req_parts())?;
+        let connect = ConnectRequest::read(socket.ns(), auth.as_deref(), socket.req_parts())?;
         let pid = connect.pid().map(|pid| pid_hash(&pid));
+        let client = self.authenticate(socket, connect).await.map_err(|denial| self.count_denial(denial, pid))?;
+        // Only authenticated clients count against the rate limit, so nobody else can delay them.
+        self.throttle_connect(&self.turns, pid).await?;
+        self.run_admission_checks(socket, client, auth).await.map_err(|refusal| self.count_denial(refusal.into(), pid))
+    }
+
+    async fn authenticate(&self, socket: &SocketRef, connect: ConnectRequest<'_>) -> Result<IdentifiedClient, Denial> {
         let client = match &self.auth.mode {
             AuthMode::Open => {
                 let is_checked =
                     self.team.for_namespace(socket.ns()).is_some_and(|handlers| !handlers.admit.is_empty());
-                connect
-                    .claimed_identity(&self.auth, is_checked)
-                    .and_then(|identity| connect.into_client(&self.auth, identity))
+                let identity = connect.claimed_identity(&self.auth, is_checked)?;
+                connect.into_client(&self.auth, identity)
             }
             AuthMode::Tokens(tokens) => {
                 let identity = connect.token_identity(tokens, self.cluster_time()).await?;
@@ -45,8 +55,6 @@ impl Chat {
             // Boxed, because otherwise every task would reserve memory for this future.
             AuthMode::Hook(hook) => Box::pin(self.authenticate_by_hook(hook, connect, socket)).await,
         }?;
-        // Only authenticated clients count against the rate limit, so nobody else can delay them.
-        self.throttle_connect(&self.turns, pid).await?;
         Ok(IdentifiedClient { user: self.canonical_user_in(&client.ns, client.user), ..client })
     }
 
@@ -55,7 +63,7 @@ impl Chat {
         hook: &AuthHookClient,
         connect: ConnectRequest<'_>,
         socket: &SocketRef,
-    ) -> Result<IdentifiedClient, ConnectRefusal> {
+    ) -> Result<IdentifiedClient, Denial> {
         let transport = service::transport_of_socket(socket).ok_or(ConnectRefusal::Cut)?;
         let note = connect.pid().and_then(|pid| {
             self.store.read(|state| {
@@ -67,8 +75,10 @@ impl Chat {
         let observe = |outcome, took| self.metrics.record_hook_request(outcome, took);
         let admitted = hook.admit(&request, note, self.cluster_time(), observe).await;
         let AuthHookAdmission { identity, note } = admitted.map_err(|denied| match denied {
-            AuthHookDenial::Final(reason) => ConnectRefusal::Unauthorized(reason),
-            AuthHookDenial::Passing => ConnectRefusal::Cut,
+            AuthHookDenial::Final(reason) => {
+                Denial::new(ClientCause::Application, ConnectRefusal::Unauthorized(reason))
+            }
+            AuthHookDenial::Passing => Denial::new(ClientCause::Hook, ConnectRefusal::Cut),
         })?;
         Ok(IdentifiedClient { session_note: note, ..connect.into_client(&self.auth, Some(identity))? })
     }

@@ -10,6 +10,7 @@ use http::{Uri, request::Parts};
 use moim_raft::command::{Namespace, User};
 use serde_json::value::RawValue;
 
+use super::refused_sessions::Denial;
 use crate::{
     auth,
     auth::{Authenticator, Identity, Rights, ShortKeyFingerprint, TokenRefusal, TokenVerifier, hook::AuthHookRequest},
@@ -102,20 +103,13 @@ impl<'a> ConnectRequest<'a> {
     }
 
     /// Identity from the client's token, verified at `time`. The token is in the client's `auth`, or else in a header.
-    pub async fn token_identity(
-        &self,
-        tokens: &TokenVerifier,
-        time: Duration,
-    ) -> Result<Option<Identity>, ConnectRefusal> {
+    pub async fn token_identity(&self, tokens: &TokenVerifier, time: Duration) -> Result<Option<Identity>, Denial> {
         // An empty token counts as none, because pages often send one while no user is logged in. A value that is not a
         // string counts as an invalid token.
         let given = self.auth_field("token").filter(|token| *token != r#""""#);
         let given = given.map(|json| self.auth_string("token").unwrap_or_else(|| json.to_owned()));
         let token = given.as_deref().or_else(|| tokens.bearer(&self.first_request.headers));
-        tokens.admit(token, time).await.map_err(|why| match why {
-            why if why.is_transient() => ConnectRefusal::Cut,
-            why => ConnectRefusal::Unauthorized(why.to_string()),
-        })
+        tokens.admit(token, time).await.map_err(token_denial)
     }
 
     /// Builds the request to the application's backend about this client.
@@ -154,7 +148,7 @@ impl<'a> ConnectRequest<'a> {
         self,
         authenticator: &Authenticator,
         identity: Option<Identity>,
-    ) -> Result<IdentifiedClient, ConnectRefusal> {
+    ) -> Result<IdentifiedClient, Denial> {
         let guest = identity.is_none();
         let Identity { user, expires, rights, key, info } = match identity {
             Some(identity) => identity,
@@ -163,7 +157,7 @@ impl<'a> ConnectRequest<'a> {
             }
         };
         if !rights.namespaces.matches(self.ns.as_str()) {
-            return Err(ConnectRefusal::Unauthorized(TokenRefusal::Namespace.to_string()));
+            return Err(token_denial(TokenRefusal::Namespace));
         }
         // A client that has received nothing yet leaves the offset out. A value that is not a string cannot be from
         // this server: it becomes an empty offset, which no cluster knows.
@@ -184,6 +178,11 @@ impl<'a> ConnectRequest<'a> {
             arrived_at: Instant::now(),
         })
     }
+}
+
+fn token_denial(why: TokenRefusal) -> Denial {
+    let refusal = if why.is_transient() { ConnectRefusal::Cut } else { ConnectRefusal::Unauthorized(why.to_string()) };
+    Denial::new(why.cause(), refusal)
 }
 
 /// Reads the name of the user that a client claims to be. `user` is JSON.
@@ -244,8 +243,8 @@ mod tests {
             let (request, ()) = Request::get("/socket.io/?EIO=4&transport=polling").body(()).unwrap().into_parts();
             let connect = ConnectRequest::read("/", Some(&auth), &request)?;
             let AuthMode::Tokens(tokens) = &authenticator.mode else { panic!("the mode requires tokens") };
-            let identity = connect.token_identity(tokens, auth::now()).await?;
-            let client = connect.into_client(&authenticator, identity)?;
+            let identity = connect.token_identity(tokens, auth::now()).await.map_err(|denial| denial.refusal)?;
+            let client = connect.into_client(&authenticator, identity).map_err(|denial| denial.refusal)?;
             Ok(client.guest && client.user.as_str().starts_with("guest-"))
         };
         for none in ["{}", r#"{"token":null}"#, r#"{"token":""}"#, r#"{"user":"ada"}"#] {

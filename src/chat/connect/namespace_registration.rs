@@ -9,6 +9,7 @@ use socketioxide::{extract::TryData, handler::ConnectHandler};
 use super::{SocketExtractor, inherited_seats::InheritedSeats};
 use crate::{
     chat::{Chat, wire::connect_error::ConnectRefusal},
+    limits::outcomes::ClientCause,
     socketio::{PeerAdapter, SocketIo, SocketRef, namespaces::is_namespace_pattern, service},
     workarounds::dynamic_namespaces::DynamicNamespaces,
 };
@@ -38,11 +39,7 @@ pub(crate) fn register_namespace(
                 barrier.wait().await;
                 return chat.continue_inherited_seat(socket, seat, played, pattern.as_deref()).await;
             }
-            let auth = auth.0.ok();
-            let client = match chat.authenticate(&socket, auth.as_deref()).await {
-                Ok(client) => chat.run_admission_checks(&socket, client, auth).await,
-                refused => refused,
-            };
+            let client = chat.authenticate_and_check(&socket, auth.0.ok()).await;
             let Some(pattern) = pattern else { return chat.run_connect_middleware(socket, client).await };
             let ns = socket.ns().to_owned();
             let client = client.inspect_err(|_| pattern.remove_if_uncounted(&ns));
@@ -92,6 +89,7 @@ pub fn register_unserved_fallback(chat: &Chat, io: &SocketIo) {
         async move {
             let ns = &socket.ns().to_owned();
             let Some(transport) = service::transport_of_socket(&socket) else { return Err(ConnectRefusal::Cut) };
+            chat.metrics.outcomes.count_refused_client(ClientCause::Namespace);
             let refusal = match chat.throttle_unserved_connect(transport.client_address().ip()).await {
                 Err(cut) => cut,
                 Ok(_permit) => match chat.hub.is_served_elsewhere(ns).await {

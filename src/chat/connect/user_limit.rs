@@ -5,7 +5,10 @@
 
 use moim_raft::command::{Namespace, User};
 
-use crate::{chat::Chat, limits::limit_hits::ClientLimit};
+use crate::{
+    chat::Chat,
+    limits::{limit_hits::ClientLimit, outcomes::ClientCause},
+};
 
 impl Chat {
     /// True if the user has as many connections to the namespace as one user may have.
@@ -23,6 +26,7 @@ impl Chat {
     /// once a minute.
     pub(super) fn count_user_limit_refusal(&self, ns: &Namespace, user: &User) {
         self.metrics.count_refused_connection("too_many_sessions");
+        self.metrics.outcomes.count_refused_client(ClientCause::UserLimit);
         if let Some(refused) = self.metrics.limit_hits.record(ClientLimit::ConnectionsPerUser) {
             let connections = self.store.read(|state| state.sids_of_user(ns, user).len());
             let max = self.settings.connections_per_user;

@@ -16,10 +16,11 @@ use crate::{
     chat::{
         delivery::seat::{AckOrderSlot, Seat},
         wire::{
-            refusal::{ChatRefusal, RATE_LIMITED_REFUSAL},
+            refusal::{BACKEND_UNAVAILABLE, ChatRefusal, RATE_LIMITED_REFUSAL},
             server_events,
         },
     },
+    limits::outcomes::{BACKEND_EVENT_CAUSE, OutcomeCounters},
     socketio::AckHandle,
 };
 
@@ -31,6 +32,7 @@ const ERROR_EVENT_RATE_WINDOW: Duration = Duration::from_secs(1);
 pub struct AckWriter {
     seat: Arc<Seat>,
     errors: Mutex<ErrorEventCounter>,
+    outcomes: OutcomeCounters,
 }
 
 /// Counts the `moim:error` events of the current window.
@@ -40,8 +42,8 @@ struct ErrorEventCounter {
 }
 
 impl AckWriter {
-    pub fn new(seat: Arc<Seat>) -> Self {
-        Self { seat, errors: Mutex::new(ErrorEventCounter { since: Instant::now(), count: 0 }) }
+    pub fn new(seat: Arc<Seat>, outcomes: OutcomeCounters) -> Self {
+        Self { seat, outcomes, errors: Mutex::new(ErrorEventCounter { since: Instant::now(), count: 0 }) }
     }
 
     /// Acks an event as soon as all earlier ones have been acked.
@@ -63,13 +65,15 @@ impl AckWriter {
         _ = self.seat.write_ack(ack, body);
     }
 
-    /// Returns the ack for a refusal, and sends `moim:error` if the client has requested none.
+    /// Counts a refusal, returns its ack, and sends `moim:error` if the client has requested none.
     pub fn report_refusal(
         &self,
         event: &str,
         ack: &AckHandle,
         refused: &ChatRefusal<impl AsRef<str>>,
     ) -> Box<RawValue> {
+        let is_of_backend = refused.message == BACKEND_UNAVAILABLE.message;
+        self.outcomes.count_refused_event(if is_of_backend { BACKEND_EVENT_CAUSE } else { refused.code.as_ref() });
         // The refusal of a `moim:error` event is not reported: a client that sends back every event would cause an
         // endless loop.
         if !ack.is_requested() && event != server_events::ERROR_EVENT && self.may_send_error() {

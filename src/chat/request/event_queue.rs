@@ -94,7 +94,7 @@ pub fn register_socket_handlers(
 ) {
     // `EventQueue::reserve` limits the events. The two jobs that end a socket always fit.
     let (queue, jobs) = mpsc::unbounded();
-    let acks = Arc::new(AckWriter::new(seat.clone()));
+    let acks = Arc::new(AckWriter::new(seat.clone(), chat.metrics.outcomes.clone()));
     let app = (!chat.team.is_empty()).then(|| SocketHandlers::new(socket, chat, &seat, transport));
     let budget = chat.budget_of(&seat.user);
     let hook_state = HookState::new(transport.client_address().ip());
@@ -185,6 +185,7 @@ struct EventQueue {
 
 impl MessageHandler<PeerAdapter, EventQueue> for EventQueue {
     fn call(&self, socket: Arc<Socket<PeerAdapter>>, data: Value, id: Option<i64>) {
+        self.chat.metrics.outcomes.count_received_event();
         // The application gets no event whose ack could no longer be written, so that the client can retry it.
         let is_too_late = || id.is_some() && self.transport.app_work().is_closing();
         if let Some(app) = &self.app {

@@ -41,6 +41,11 @@ impl BalancerProbes {
         self.time_to_detect_unready_at(Instant::now())
     }
 
+    /// True if anybody has probed this process.
+    pub fn was_probed(&self) -> bool {
+        !self.0.lock().is_empty()
+    }
+
     fn record_probe_at(&self, from: IpAddr, now: Instant) {
         let mut all = self.0.lock();
         if all.len() >= BALANCER_ADDRESSES_MAX {

@@ -16,10 +16,13 @@ use tokio::{io::AsyncReadExt, net::TcpStream, sync::OwnedSemaphorePermit};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::listener::{ClientPortLimits, reject_as_full};
-use crate::client::{
-    address_limit::{AddressLimitReached, AddressSlot},
-    protocol_mismatch_warnings::warn_if_proxy_header,
-    transport::{stream::ClientStream, tls_stream::MaybeTlsSocket},
+use crate::{
+    client::{
+        address_limit::{AddressLimitReached, AddressSlot},
+        protocol_mismatch_warnings::warn_if_proxy_header,
+        transport::{stream::ClientStream, tls_stream::MaybeTlsSocket},
+    },
+    limits::outcomes::ClientCause,
 };
 
 /// Largest length of a PROXY header in bytes. Version 2 may carry many fields that are not read here.
@@ -55,7 +58,7 @@ pub(super) async fn accept_proxy_header_and_tls(
     slot: Option<OwnedSemaphorePermit>,
     setup_token: TaskTrackerToken,
     is_tunnel: bool,
-    ClientPortLimits { proxies, address_limit, tls, .. }: &ClientPortLimits,
+    ClientPortLimits { proxies, address_limit, tls, outcomes, .. }: &ClientPortLimits,
 ) -> io::Result<ReadyConnection> {
     let peer = tcp.peer_addr()?;
     let (peer, peer_kind, read) = match () {
@@ -69,6 +72,7 @@ pub(super) async fn accept_proxy_header_and_tls(
     let address_slot = match peer_kind {
         ConnectionOpenerKind::Client => {
             Some(address_limit.try_acquire(peer.ip(), proxies).map_err(|AddressLimitReached| {
+                outcomes.count_refused_client(ClientCause::AddressLimit);
                 if tls.is_none() {
                     reject_as_full(&tcp);
                 }
@@ -79,8 +83,14 @@ pub(super) async fn accept_proxy_header_and_tls(
     };
     let (socket, read) = match tls.as_ref().filter(|_| !is_tunnel) {
         Some(tls) => {
-            reject_plain_http(&tcp, &read).await?;
-            (MaybeTlsSocket::accept_tls(tcp, &read, tls.config.clone()).await?, Bytes::new())
+            // A connection that ends without a byte is a balancer's check, and no client.
+            let count = |error: &io::Error| {
+                if error.kind() == InvalidData {
+                    outcomes.count_refused_client(ClientCause::Tls);
+                }
+            };
+            reject_plain_http(&tcp, &read).await.inspect_err(count)?;
+            (MaybeTlsSocket::accept_tls(tcp, &read, tls.config.clone()).await.inspect_err(count)?, Bytes::new())
         }
         None => (MaybeTlsSocket::plain(tcp), read),
     };
@@ -99,7 +109,7 @@ async fn reject_plain_http(tcp: &TcpStream, read: &[u8]) -> io::Result<()> {
     }
     if first[0].is_ascii_uppercase() {
         tcp.try_write(TLS_REQUIRED_RESPONSE).ok();
-        return Err(io::Error::other("it speaks HTTP on a port with TLS"));
+        return Err(io::Error::new(InvalidData, "it speaks HTTP on a port with TLS"));
     }
     Ok(())
 }

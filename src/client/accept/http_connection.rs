@@ -35,7 +35,11 @@ use crate::{
         request::{ProxiedMarker, is_poll, opens_session},
         transport::connection::Connection,
     },
-    limits::{address_quota::ip_to_quota_network, log_throttle::LogThrottle},
+    limits::{
+        address_quota::ip_to_quota_network,
+        log_throttle::LogThrottle,
+        outcomes::{ClientCause, OutcomeCounters},
+    },
     packet::SOCKET_IO_PATH,
 };
 
@@ -85,7 +89,7 @@ where
     // Empty once the client has sent its first request. A poll drops the token at once: it may wait for long, and its
     // client is not new.
     let setup_token = Arc::new(Mutex::new(Some(setup_token)));
-    let ClientPortLimits { origins, proxies, address_limit, tls, .. } = limits.clone();
+    let ClientPortLimits { origins, proxies, address_limit, tls, outcomes, .. } = limits.clone();
     let (is_tls, is_full) = (tls.is_some(), gate.is_full);
     let (shared_token, idle_state) = (setup_token.clone(), Arc::new(idle_state));
     let idle = idle_state.clone();
@@ -117,17 +121,21 @@ where
                 if BALANCER_LOG_THROTTLE.is_due("no header") {
                     tracing::warn!("{} is refused: {NO_PROXY_HEADER_MESSAGE}", conn.peer().ip());
                 }
+                outcomes.count_refused_client(ClientCause::ProxyHeader);
                 Some(error_response(StatusCode::BAD_REQUEST, NO_PROXY_HEADER_MESSAGE))
             }
             OriginVerdict::Refused if request.uri().path().starts_with(SOCKET_IO_PATH) => {
                 origins::log_refused_origin(request.headers());
+                outcomes.count_refused_client(ClientCause::Origin);
                 Some(error_response(StatusCode::FORBIDDEN, ORIGIN_REFUSED_MESSAGE))
             }
             _ => is_ours
                 .then(|| preflight_response(&request))
                 .flatten()
                 .or_else(|| gate.respond_to_probe_or_reject(&mut request, conn.peer().ip()))
-                .or_else(|| acquire_address_slot(&mut request, address, conn.peer(), &address_limit, &proxies)),
+                .or_else(|| {
+                    acquire_address_slot(&mut request, address, conn.peer(), &address_limit, &proxies, &outcomes)
+                }),
         };
         let (service, idle) = (service.clone(), idle.clone());
         async move {
@@ -205,6 +213,7 @@ fn acquire_address_slot(
     peer: SocketAddr,
     address_limit: &AddressConnectionLimit,
     proxies: &TrustedProxies,
+    outcomes: &OutcomeCounters,
 ) -> Option<Response<Body>> {
     if client.ip() == peer.ip().to_canonical() || !opens_session(request.uri()) {
         return None;
@@ -214,7 +223,10 @@ fn acquire_address_slot(
             request.extensions_mut().insert(address_slot);
             None
         }
-        Err(AddressLimitReached) => session_rejection_response(request, "full"),
+        Err(AddressLimitReached) => {
+            outcomes.count_refused_client(ClientCause::AddressLimit);
+            session_rejection_response(request, "full")
+        }
     }
 }
 

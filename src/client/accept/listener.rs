@@ -38,7 +38,7 @@ use crate::{
         address_limit::{AddressConnectionLimit, AddressSlot},
         pending_work_tracker::JobTracker,
     },
-    limits::{address_quota::AddressQuota, capacity::ConnectionCapacity},
+    limits::{address_quota::AddressQuota, capacity::ConnectionCapacity, outcomes::OutcomeCounters},
     tls::PortTls,
 };
 
@@ -70,6 +70,8 @@ pub struct ClientPortLimits {
     pub address_limit: AddressConnectionLimit,
     /// Certificate of the port; without one the port speaks plain HTTP.
     pub tls: Option<PortTls>,
+    /// Counts the clients that the port refuses.
+    pub outcomes: OutcomeCounters,
 }
 
 impl Default for ClientPortLimits {
@@ -85,6 +87,7 @@ impl Default for ClientPortLimits {
             proxies: TrustedProxies::default(),
             address_limit: AddressConnectionLimit::default(),
             tls: None,
+            outcomes: OutcomeCounters::default(),
         }
     }
 }

@@ -19,7 +19,6 @@ use super::{
         self, ProgramCapabilities, TAKE_OVER_CHECK_FLAG, TAKE_OVER_FLAG, TAKE_OVER_SETTINGS_FLAG, UpgradableProgram,
     },
     successor_record::read_predecessor_settings,
-    successor_settings::SuccessorSettings,
 };
 use crate::{config::FullConfig, node::Node};
 
@@ -99,13 +98,17 @@ pub(super) fn parse_app_capabilities(
     mut output: Output,
     level: Option<Level>,
     node: &Node,
-) -> Result<Option<SuccessorSettings>, UpgradeRefused> {
+) -> Result<ProgramCapabilities, UpgradeRefused> {
     if !output.status.success() && String::from_utf8_lossy(&output.stderr).contains(" in use") {
         let why = "opens a port before it calls Builder::build, or has an earlier version of moim";
         return Err(UpgradeRefused::NeedsRestart(why.to_owned()));
     }
     output.stdout = String::from_utf8_lossy(&output.stdout).lines().last().unwrap_or_default().into();
-    // The setting `client` is not probed, because the application may serve a port of its own choice.
-    Ok(program_check_and_exec::parse_program_capabilities(&output, level)?
-        .map(|next| SuccessorSettings { client: node.config.client, ..next }))
+    let mut next = program_check_and_exec::parse_program_capabilities(&output, level)?;
+    // The setting `client` is neither probed nor compared, because the application may serve a port of its own choice.
+    if let Some(settings) = &mut next.settings {
+        settings.client = node.config.client;
+        settings.written.remove("client");
+    }
+    Ok(next)
 }

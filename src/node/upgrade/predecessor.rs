@@ -21,6 +21,7 @@ pub use self::exec::PendingUpgradeExec;
 use super::{
     UpgradeRefused, UpgradeResponder,
     client_pause_and_detach::{ClientKeptInUpgrade, UNKEPT_CLIENT_CLOSE_TIMEOUT, close_unkept_client},
+    preflight::{NOT_REPLACEABLE, run_preflight},
     program_check_and_exec::UpgradableProgram,
 };
 use crate::{
@@ -64,7 +65,7 @@ pub async fn await_upgrade_and_pause(
         };
         let begun = match &node.upgrade.program {
             Some(program) => NodePausedForUpgrade::begin(node, program, listener).await,
-            None => Err(UpgradeRefused::NeedsRestart("this process cannot replace itself".to_owned())),
+            None => Err(UpgradeRefused::NeedsRestart(NOT_REPLACEABLE.to_owned())),
         };
         match begun {
             Ok(paused) => {
@@ -111,9 +112,10 @@ impl<'a> NodePausedForUpgrade<'a> {
         let deadline = Instant::now() + APP_WORK_TIMEOUT;
         node.upgrade.wait_until_resumed().await;
         ensure_ready_for_upgrade(node)?;
-        let next = program.check_new_version(node, node.store.read(|state| state.level())).await?;
+        let capabilities = run_preflight(node, program).await?;
+        program.check_can_take_over(&capabilities)?;
+        let next = capabilities.settings;
         if let Some(next) = &next {
-            next.validate(node).await?;
             node.upgrade.next_admin.send_replace(Some(next.admin).filter(|admin| *admin != node.config.admin));
         }
         take_drain_token(node).await?;

@@ -27,7 +27,7 @@ use super::{
     successor_record::{self, RollbackProgramFiles},
     successor_settings::SuccessorSettings,
 };
-use crate::{config::Config, node::Node};
+use crate::{config::FullConfig, node::Node};
 
 /// Flag that passes the predecessor's record to a program.
 pub(super) const TAKE_OVER_FLAG: &str = "--take-over";
@@ -54,32 +54,38 @@ pub struct ProgramCapabilities {
     record: u32,
     /// Format of the data folder.
     format: u8,
-    levels: Levels,
+    pub(super) levels: Levels,
+    /// Earlier versions do not report it.
+    #[serde(default)]
+    pub(super) version: Option<String>,
     /// Settings with which the program would run. Earlier versions do not report them.
     #[serde(default)]
-    settings: Option<SuccessorSettings>,
+    pub(super) settings: Option<SuccessorSettings>,
 }
 
 impl ProgramCapabilities {
     /// The capabilities of this program, with the settings that it was started with.
-    pub fn from_config(config: &Config) -> Self {
+    pub fn from_config(config: &FullConfig) -> Self {
         let settings = Some(SuccessorSettings::from_config(config));
         Self {
             record: successor_record::UPGRADE_RECORD_VERSION,
             format: codec::ENVELOPE_FORMAT_VERSION,
             levels: KNOWN,
+            version: Some(crate::VERSION.to_owned()),
             settings,
         }
     }
 
-    /// Checks that the program can take over from this one. `level` is the cluster's current level.
-    fn check_compatible(&self, level: Option<Level>) -> Result<(), UpgradeRefused> {
-        let Self { record, format, levels, .. } = self;
-        if let Some(level) = level.filter(|level| !levels.contains(*level)) {
-            let why = format!("is a version that does not understand this cluster's data any more (level {level})");
-            return Err(UpgradeRefused::NotNow(why));
-        }
-        match (*record, *format) == (successor_record::UPGRADE_RECORD_VERSION, codec::ENVELOPE_FORMAT_VERSION) {
+    /// Checks that the program understands the data of the cluster's `level`.
+    fn check_level(&self, level: Option<Level>) -> Result<(), UpgradeRefused> {
+        let Some(level) = level.filter(|level| !self.levels.contains(*level)) else { return Ok(()) };
+        let why = format!("is a version that does not understand this cluster's data any more (level {level})");
+        Err(UpgradeRefused::NotNow(why))
+    }
+
+    /// Checks that the program reads the record and the data folder as this one leaves them.
+    fn check_formats(&self) -> Result<(), UpgradeRefused> {
+        match (self.record, self.format) == (successor_record::UPGRADE_RECORD_VERSION, codec::ENVELOPE_FORMAT_VERSION) {
             true => Ok(()),
             false => Err(incompatible_version_error()),
         }
@@ -103,8 +109,11 @@ impl UpgradableProgram {
         Ok(Self { path, arguments: all.filter(|argument| !is_ours(argument)).collect(), is_app: false })
     }
 
-    /// Checks that the program on disk starts with the current settings, and can continue the work of this process.
-    /// Returns these settings, if the program reports them. `level` is the cluster's current level.
+    pub(super) fn exists(&self) -> bool {
+        self.path.exists()
+    }
+
+    /// Checks that the program on disk starts with the current settings, and understands the data of the cluster's `level`.
     ///
     /// # Errors
     /// Returns the reason if it cannot.
@@ -112,7 +121,7 @@ impl UpgradableProgram {
         &self,
         node: &Node,
         level: Option<Level>,
-    ) -> Result<Option<SuccessorSettings>, UpgradeRefused> {
+    ) -> Result<ProgramCapabilities, UpgradeRefused> {
         if self.is_app && app::has_several_servers() {
             return Err(UpgradeRefused::NeedsRestart("this process runs several servers".to_owned()));
         }
@@ -126,12 +135,33 @@ impl UpgradableProgram {
                 Err(UpgradeRefused::NotNow(format!("does not respond within {} s", SUCCESSOR_CHECK_TIMEOUT.as_secs())))
             }
         };
+        result.map_err(|refused| self.with_path(refused))
+    }
+
+    /// Checks that a program with these capabilities can continue the work of this process.
+    pub(super) fn check_can_take_over(&self, next: &ProgramCapabilities) -> Result<(), UpgradeRefused> {
+        next.check_formats().map_err(|refused| self.with_path(refused))
+    }
+
+    /// Asks the program on disk for its version, which the check of an earlier release does not report.
+    pub(super) async fn read_version(&self) -> Option<String> {
+        if self.is_app {
+            return None;
+        }
+        let mut command = tokio::process::Command::new(&self.path);
+        let output = command.arg("--version").stdin(Stdio::null()).kill_on_drop(true).output();
+        let output = timeout(SUCCESSOR_CHECK_TIMEOUT, output).await.ok()?.ok()?;
+        Some(str::from_utf8(&output.stdout).ok()?.trim().strip_prefix("moim ")?.to_owned())
+    }
+
+    /// Makes the program the subject of a refusal.
+    fn with_path(&self, refused: UpgradeRefused) -> UpgradeRefused {
         let named = |why| format!("{} {why}", self.path.display());
-        result.map_err(|refused| match refused {
+        match refused {
             UpgradeRefused::Settings(why) => UpgradeRefused::Settings(named(why)),
             UpgradeRefused::NotNow(why) => UpgradeRefused::NotNow(named(why)),
             UpgradeRefused::NeedsRestart(why) => UpgradeRefused::NeedsRestart(named(why)),
-        })
+        }
     }
 
     /// Replaces this process. The successor gets `record`, and every descriptor in `kept`. If the program cannot be run,
@@ -202,10 +232,10 @@ fn logical_current_dir() -> io::Result<PathBuf> {
 pub(super) fn parse_program_capabilities(
     output: &Output,
     level: Option<Level>,
-) -> Result<Option<SuccessorSettings>, UpgradeRefused> {
+) -> Result<ProgramCapabilities, UpgradeRefused> {
     let stderr = String::from_utf8_lossy(&output.stderr);
     match (output.status.success(), serde_json::from_slice::<ProgramCapabilities>(&output.stdout)) {
-        (true, Ok(capabilities)) => capabilities.check_compatible(level).map(|()| capabilities.settings),
+        (true, Ok(capabilities)) => capabilities.check_level(level).map(|()| capabilities),
         (true, Err(_)) => Err(UpgradeRefused::NotNow("is not moim, or not a whole one".to_owned())),
         // Versions without the upgrade in place print this.
         (false, _) if stderr.contains(&format!("unexpected argument '{TAKE_OVER_CHECK_FLAG}'")) => {
@@ -247,15 +277,17 @@ mod tests {
             record,
             format,
             levels: Levels { min: 1, max },
+            version: None,
             settings: None,
         };
         let (record, format) = (successor_record::UPGRADE_RECORD_VERSION, codec::ENVELOPE_FORMAT_VERSION);
-        assert!(capabilities(record, format, 3).check_compatible(Some(3)).is_ok());
-        assert!(capabilities(record, format, 3).check_compatible(None).is_ok());
+        assert!(capabilities(record, format, 3).check_level(Some(3)).is_ok());
+        assert!(capabilities(record, format, 3).check_formats().is_ok());
+        assert!(capabilities(record, format, 3).check_level(None).is_ok());
         // A restart would not help here.
-        assert!(matches!(capabilities(record, format, 2).check_compatible(Some(3)), Err(UpgradeRefused::NotNow(_))));
+        assert!(matches!(capabilities(record, format, 2).check_level(Some(3)), Err(UpgradeRefused::NotNow(_))));
         for other in [capabilities(record + 1, format, 3), capabilities(record, format + 1, 3)] {
-            assert!(matches!(other.check_compatible(Some(3)), Err(UpgradeRefused::NeedsRestart(_))));
+            assert!(matches!(other.check_formats(), Err(UpgradeRefused::NeedsRestart(_))));
         }
     }
 }

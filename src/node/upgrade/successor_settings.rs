@@ -1,19 +1,22 @@
-//! The settings with which the successor of an upgrade in place would run. Everything in them that could keep the node
-//! from serving is validated while the predecessor still runs.
+//! The settings with which the node's next process would run. Everything in them that could keep the node from running in its
+//! cluster is validated while the present process still runs.
 
 use std::{
+    collections::BTreeMap,
     fs::Metadata,
     net::SocketAddr,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
+use moim_raft::Certificates;
 use serde::{Deserialize, Serialize};
 
 use super::UpgradeRefused;
 use crate::{
-    config::Config,
+    config::{Config, FullConfig, keys},
     node::{Node, loaded_settings, ports},
+    tls::peer::PeerTls,
 };
 
 /// Settings that the new program reports in its [check](super::program_check_and_exec).
@@ -27,12 +30,20 @@ pub struct SuccessorSettings {
     /// True if the program takes over proxied WebSockets and polling sessions. Earlier versions do not.
     #[serde(default)]
     pub keeps_all_kinds: bool,
+    /// All settings by name. Earlier versions report none.
+    #[serde(default)]
+    pub written: BTreeMap<String, String>,
+    /// Names of those that do not have their default.
+    #[serde(default)]
+    pub given: Vec<String>,
 }
 
 impl SuccessorSettings {
-    pub fn from_config(config: &Config) -> Self {
-        let Config { data, client, admin, peer, cluster_secret_file, .. } = config.clone();
-        Self { data, client, admin, peer, cluster_secret_file, keeps_all_kinds: true }
+    pub fn from_config(config: &FullConfig) -> Self {
+        let Config { data, client, admin, peer, cluster_secret_file, .. } = config.base.clone();
+        let (written, defaults) = (config.written(), FullConfig::default().written());
+        let given = written.keys().filter(|name| written.get(*name) != defaults.get(*name)).cloned().collect();
+        Self { data, client, admin, peer, cluster_secret_file, keeps_all_kinds: true, written, given }
     }
 
     /// Validates these settings on this node.
@@ -54,7 +65,19 @@ impl SuccessorSettings {
         opened.unwrap_or_else(|error| Err(moim_raft::Error::fatal(error))).map_err(|error| refused(error.why()))?;
         let secret = loaded_settings::read_cluster_secrets(self.cluster_secret_file.as_deref())
             .map_err(|error| refused(error.why()))?;
-        node.store.try_secret(secret).await.map_err(|error| refused(error.why()))
+        let certificates = self.changed_peer_certificates(&node.config).map_err(|why| refused(&why))?;
+        node.store.try_credentials(secret, certificates).await.map_err(|error| refused(error.why()))
+    }
+
+    /// The certificates for other nodes, if these settings change them.
+    fn changed_peer_certificates(&self, now: &Config) -> Result<Option<Certificates>, String> {
+        let mut written = self.written.clone();
+        written.retain(|name, _| name.starts_with("peer-tls.") && keys::find(name).is_ok());
+        let next = Config::read_back(&written).map_err(|problem| problem.to_string())?.peer_tls;
+        if written.is_empty() || next == now.peer_tls {
+            return Ok(None);
+        }
+        Ok(Some(next.open()?.as_ref().map(PeerTls::certificates).unwrap_or_default()))
     }
 
     /// Opens each port that these settings change, and closes it again. A port number that this node already uses stays
@@ -68,21 +91,6 @@ impl SuccessorSettings {
             ports::check_port_can_be_bound(name, next, is_taken)?;
         }
         Ok(())
-    }
-}
-
-/// Checks the settings with which a restart would start this node.
-///
-/// # Errors
-/// If the node could not run with them. A program that cannot be run is not an error, because the restart may bring
-/// another one.
-pub async fn check_restart_settings(node: &Node) -> Result<(), UpgradeRefused> {
-    // An application may do anything before it builds its server, so it is run only for an upgrade in place.
-    let Some(program) = node.upgrade.program.as_ref().filter(|program| !program.is_app) else { return Ok(()) };
-    match program.check_new_version(node, None).await {
-        Ok(Some(next)) => next.validate(node).await,
-        Err(wrong @ UpgradeRefused::Settings(_)) => Err(wrong),
-        Ok(None) | Err(_) => Ok(()),
     }
 }
 

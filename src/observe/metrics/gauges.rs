@@ -9,7 +9,14 @@ use moim_raft::{
 use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts};
 
 use super::MetricFactory;
-use crate::{client::TransportCounts, observe::health, tls::expiry::CertificateExpiry};
+use crate::{
+    client::TransportCounts,
+    observe::{
+        health,
+        service::{ServiceProblem, problem_kind},
+    },
+    tls::expiry::CertificateExpiry,
+};
 
 /// Transports of clients, in the order of [`TransportCounts`].
 const TRANSPORT_LABELS: [&str; 2] = ["websocket", "polling"];
@@ -29,6 +36,7 @@ pub struct GaugeValues {
     /// Number of times that the node was started.
     pub starts: u64,
     pub certificates: Vec<PortCertificateExpiry>,
+    pub problems: Vec<ServiceProblem>,
 }
 
 /// The certificate of a port that has one.
@@ -37,6 +45,13 @@ pub struct PortCertificateExpiry {
     /// One of `TLS_PORT_LABELS`.
     pub port: &'static str,
     pub expiry: CertificateExpiry,
+}
+
+impl PortCertificateExpiry {
+    /// The warning for a certificate that has expired or is about to, with its port.
+    pub fn warning(&self) -> Option<String> {
+        self.expiry.warning().map(|warning| format!("{} port: {warning}", self.port))
+    }
 }
 
 pub(super) struct Gauges {
@@ -63,6 +78,7 @@ pub(super) struct Gauges {
     bus_dropped: IntCounter,
     starts: IntCounter,
     certificates: IntGaugeVec,
+    problems: IntGaugeVec,
 }
 
 impl Gauges {
@@ -89,7 +105,10 @@ impl Gauges {
             "moim_stall_seconds",
             "Age of the oldest entry that waits for a stalled disk, link to a peer, or apply; otherwise 0.",
         );
+        let problems =
+            Opts::new("moim_problem", "1 while this node has a problem of this kind; moim status describes it.");
         Self {
+            problems: factory.register(IntGaugeVec::new(problems, &["kind"])),
             stall: factory.register(IntGaugeVec::new(stall, &["cause", "peer"])),
             diverged: factory.gauge("moim_diverged", "1 while this node sees that not all nodes have the same state."),
             opened,
@@ -136,6 +155,7 @@ impl Gauges {
             store_gauges: measures,
             starts,
             certificates,
+            problems,
         } = now;
         let set = |gauge: &IntGauge, value: u64| gauge.set(value.try_into().unwrap_or(i64::MAX));
         let raise = |counter: &IntCounter, to: u64| counter.inc_by(to.saturating_sub(counter.get()));
@@ -146,6 +166,9 @@ impl Gauges {
         for PortCertificateExpiry { port, expiry } in certificates {
             let end = expiry.expires_at().and_then(|end| end.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
             set(&self.certificates.with_label_values(&[*port]), end.as_secs());
+        }
+        for kind in problem_kind::ALL {
+            set(&self.problems.with_label_values(&[kind]), problems.iter().any(|problem| problem.kind == kind).into());
         }
         // The reset removes the series of peers whose link works again.
         self.stall.reset();

@@ -141,11 +141,11 @@ impl LocalNode {
         }
     }
 
-    /// This node as it would present itself with another secret.
-    pub(crate) fn with_secret(&self, secret: Secret) -> Self {
-        let Self { certificates, levels, .. } = self;
+    /// This node as it would present itself with another secret, and with other certificates if there are any.
+    pub(crate) fn with_credentials(&self, secret: Secret, certificates: Option<Certificates>) -> Self {
+        let certificates = certificates.unwrap_or_else(|| self.certificates.clone());
         let local = Self::with_shared_identity(self.identity.clone(), self.peer.clone(), secret);
-        Self { certificates: certificates.clone(), levels: *levels, ..local }
+        Self { certificates, levels: self.levels, ..local }
     }
 
     pub fn node(&self) -> NodeId {

@@ -1,0 +1,66 @@
+//! The requests to one address of the backend that have failed in a row.
+
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::limits::outcomes::RECENT_WINDOW;
+
+/// Number of failures in a row from which the backend counts as failing. Fewer may be chance.
+const FAILING_STREAK_MIN: u32 = 3;
+
+#[derive(Default)]
+pub struct FailureStreak(Mutex<Option<(Instant, RecentFailure)>>);
+
+/// The last request, which has failed.
+#[derive(Clone, Debug)]
+pub struct RecentFailure {
+    pub why: String,
+    pub age: Duration,
+    /// True if no connection could be made. No client can cause that, while its data may cause any other failure.
+    pub is_connect: bool,
+    count: u32,
+}
+
+impl RecentFailure {
+    /// True if the requests before this one have failed too.
+    pub fn is_repeated(&self) -> bool {
+        self.count >= FAILING_STREAK_MIN
+    }
+}
+
+impl FailureStreak {
+    pub fn record_response(&self) {
+        *self.0.lock() = None;
+    }
+
+    pub fn record_failure(&self, why: String, is_connect: bool) {
+        let mut last = self.0.lock();
+        let earlier = last.take().filter(|(at, _)| at.elapsed() < RECENT_WINDOW).map_or(0, |(_, it)| it.count);
+        let failure = RecentFailure { why, age: Duration::ZERO, is_connect, count: earlier.saturating_add(1) };
+        *last = Some((Instant::now(), failure));
+    }
+
+    /// `None` if the last request has succeeded, or was long ago.
+    pub fn last_failure(&self) -> Option<RecentFailure> {
+        let (at, failure) = self.0.lock().clone()?;
+        Some(RecentFailure { age: at.elapsed(), ..failure }).filter(|failure| failure.age < RECENT_WINDOW)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_response_ends_the_streak() {
+        let streak = FailureStreak::default();
+        let fail = || {
+            streak.record_failure("status 404".to_owned(), false);
+            streak.last_failure().unwrap().is_repeated()
+        };
+        assert_eq!([fail(), fail(), fail()], [false, false, true]);
+        streak.record_response();
+        assert!(streak.last_failure().is_none() && !fail());
+    }
+}

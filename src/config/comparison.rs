@@ -1,0 +1,165 @@
+//! Compares the settings of two processes, and shows them without secrets.
+
+use std::collections::BTreeMap;
+
+use moim_raft::{command::bytes_to_url_safe_chars, user_file};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::{
+    FullConfig,
+    keys::{self, FULL_KEYS, FullKey},
+};
+
+/// Settings and sections that differ from node to node, or never decide whether a client or an event is accepted. All others,
+/// and every new one, count as the node's *rules*.
+const SETTINGS_BESIDE_RULES: [&str; 26] = [
+    "name",
+    "data",
+    "client",
+    "admin",
+    "advertise-admin",
+    "admin-tokens-file",
+    "admin-tls",
+    "peer",
+    "advertise-peer",
+    "peer-tls",
+    "join",
+    "expect",
+    "cluster-secret-file",
+    "session",
+    "node",
+    "drain",
+    "history",
+    "replay",
+    "mid",
+    "presence",
+    "ping",
+    "disk",
+    "log",
+    "webhook",
+    "workers.timeout",
+    "workers.backlog",
+];
+/// Number of bytes of the hash that a fingerprint has.
+const FINGERPRINT_BYTES: usize = 8;
+
+/// A setting whose value changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SettingChange {
+    pub setting: String,
+    /// The present value, without secrets. `null` if the running version does not know the setting.
+    pub from: Option<String>,
+    /// The next value, without secrets. It equals `from` if only a hidden part changes.
+    pub to: Option<String>,
+}
+
+/// Fingerprint that is equal on nodes with the same rules. Files count only as set or not, because their names may differ.
+pub(crate) fn rules_fingerprint(config: &FullConfig) -> String {
+    let mut hash = Sha256::new();
+    for key in FULL_KEYS.iter().filter(|key| is_rule(key.name)) {
+        let value = (key.show)(config);
+        let value = if names_files(key) { value.is_empty().to_string() } else { value };
+        hash.update(format!("{}={value}\n", key.name));
+    }
+    bytes_to_url_safe_chars(&hash.finalize()[..FINGERPRINT_BYTES]).to_string()
+}
+
+fn is_rule(setting: &str) -> bool {
+    let section = setting.split_once('.').map_or(setting, |(section, _)| section);
+    !SETTINGS_BESIDE_RULES.contains(&setting) && !SETTINGS_BESIDE_RULES.contains(&section)
+}
+
+fn names_files(key: &FullKey) -> bool {
+    key.kind.starts_with("FILE")
+}
+
+/// The settings that differ between `now` and `next`, which [`FullConfig::written`] has returned in another program. `next_given`
+/// names those of its settings that do not have their default.
+pub(crate) fn setting_changes(
+    now: &FullConfig,
+    next: &BTreeMap<String, String>,
+    next_given: &[String],
+) -> Vec<SettingChange> {
+    let change = |(name, value): (&String, &String)| match keys::find_full(name) {
+        Ok(key) => Some((key.show)(now)).filter(|present| present != value).map(|present| SettingChange {
+            setting: name.clone(),
+            from: Some(without_secrets(key, &present)),
+            to: Some(without_secrets(key, value)),
+        }),
+        // This version cannot know whether the value is a secret.
+        Err(_) => next_given.contains(name).then(|| SettingChange { setting: name.clone(), from: None, to: None }),
+    };
+    next.iter().filter_map(change).collect()
+}
+
+/// Hides a secret that was given instead of its file's name.
+pub fn without_pasted_secret(key: &FullKey, value: &str) -> String {
+    let is_file = |name: &str| names_files(key) && !name.is_empty() && !name.contains("://");
+    let shown = |name: &str| if is_file(name) { user_file::redacted_path(name.as_ref()) } else { name.to_owned() };
+    value.split(',').map(shown).collect::<Vec<_>>().join(",")
+}
+
+/// Also hides the path and the query of a URL, because services put secrets into both.
+fn without_secrets(key: &FullKey, value: &str) -> String {
+    match key.kind {
+        "URL" => url_origin(value),
+        _ if names_files(key) => {
+            without_pasted_secret(key, value).split(',').map(url_origin).collect::<Vec<_>>().join(",")
+        }
+        _ => value.to_owned(),
+    }
+}
+
+/// A URL without its path and query. Any other text is returned as it is.
+pub(crate) fn url_origin(text: &str) -> String {
+    let Some((scheme, rest)) = text.split_once("://") else { return text.to_owned() };
+    match rest.split_once(['/', '?', '#']) {
+        Some((host, _)) => format!("{scheme}://{host}/…"),
+        None => text.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with(settings: &[(&str, &str)]) -> FullConfig {
+        FullConfig::read_back(&settings.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect())
+            .expect("valid")
+    }
+
+    #[test]
+    fn each_setting_beside_the_rules_exists() {
+        for name in SETTINGS_BESIDE_RULES {
+            let is_meant = |key: &FullKey| key.name == name || key.name.starts_with(&format!("{name}."));
+            assert!(FULL_KEYS.iter().any(is_meant), "{name}");
+        }
+    }
+
+    #[test]
+    fn nodes_of_one_deploy_have_the_same_rules() {
+        let of = |settings| rules_fingerprint(&with(settings));
+        let own = of(&[("tls.cert", "a.pem")]);
+        assert_eq!(own, of(&[("tls.cert", "b.pem"), ("name", "b"), ("history.size", "5")]));
+        assert_ne!(own, of(&[]));
+        assert_ne!(own, of(&[("tls.cert", "a.pem"), ("jwt.issuer", "x")]));
+    }
+
+    #[test]
+    fn changes_show_no_secret() {
+        let now = with(&[("hook.url", "https://app.example/who?key=secret")]);
+        let pasted = "secret".repeat(8);
+        let keys = format!("https://login.example/secret,{pasted}");
+        let mut next =
+            with(&[("hook.url", "https://app.example/secret"), ("jwt.keys", &keys), ("can", "none")]).written();
+        next.extend(["later.given", "later.default"].map(|name| (name.to_owned(), "secret".to_owned())));
+        let changes = setting_changes(&now, &next, &["later.given".to_owned()]);
+        let names: Vec<_> = changes.iter().map(|change| change.setting.as_str()).collect();
+        assert_eq!(names, ["can", "hook.url", "jwt.keys", "later.given"]);
+        assert_eq!(changes[1].to.as_deref(), Some("https://app.example/…"));
+        let text = format!("{changes:?}").replace("the secret itself", "");
+        assert!(!text.contains("secret"), "{text}");
+    }
+}

@@ -1,0 +1,293 @@
+//! Counts the clients and events that a node accepts and refuses, by cause: in total for Prometheus, and for the last minute
+//! for the node's status.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+use prometheus::{IntCounter, IntCounterVec, Opts, core::Collector};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Time for which an outcome counts as recent.
+pub const RECENT_WINDOW: Duration = Duration::from_secs(60);
+/// Interval between two samples of the totals. An outcome stays recent for up to this much longer than the window.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+
+macro_rules! client_causes {
+    ($($(#[$doc:meta])* $variant:ident = $label:literal,)*) => {
+        /// Cause of the refusal of a client.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum ClientCause { $($(#[$doc])* $variant,)* }
+
+        impl ClientCause {
+            const ALL: &[Self] = &[$(Self::$variant),*];
+
+            pub fn as_str(self) -> &'static str {
+                match self { $(Self::$variant => $label,)* }
+            }
+        }
+    };
+}
+
+client_causes! {
+    NotReady = "not_ready",
+    /// The TLS handshake has failed, or the client speaks plain HTTP on a port with TLS.
+    Tls = "tls",
+    /// A trusted balancer has sent no PROXY header.
+    ProxyHeader = "proxy_header",
+    Origin = "origin",
+    AddressLimit = "address_limit",
+    /// This node does not serve the namespace.
+    Namespace = "namespace",
+    NoToken = "no_token",
+    /// The token or the client's `auth` cannot be read.
+    Malformed = "malformed",
+    /// The keys cannot be fetched.
+    Keys = "keys",
+    /// None of the keys has signed the token.
+    Signature = "signature",
+    /// The token has expired, or is not valid yet.
+    Expired = "expired",
+    Issuer = "issuer",
+    Audience = "audience",
+    Claim = "claim",
+    /// The client has no right to be in the namespace.
+    Rights = "rights",
+    /// The backend at `hook.url` has given no valid response.
+    Hook = "hook",
+    /// The application's backend, admission check or worker has refused the client.
+    Application = "application",
+    Banned = "banned",
+    UserLimit = "user_limit",
+}
+
+impl ClientCause {
+    /// `None` for a cause that only another version knows.
+    pub fn from_label(label: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|cause| cause.as_str() == label)
+    }
+
+    /// False if a node with any other settings or program would have refused the client too.
+    pub fn depends_on_deploy(self) -> bool {
+        !matches!(self, Self::NotReady | Self::Expired | Self::Banned)
+    }
+
+    /// True if the client's token has a valid signature, which a stranger cannot make.
+    pub fn follows_valid_signature(self) -> bool {
+        matches!(self, Self::Issuer | Self::Audience | Self::Claim)
+    }
+}
+
+/// Cause of the refusal of an event whose code the application's backend has chosen.
+pub const APPLICATION_EVENT_CAUSE: &str = "application";
+/// Cause of the refusal of an event about which `backend.url` has given no valid response.
+pub const BACKEND_EVENT_CAUSE: &str = "backend";
+/// Cause of the refusal of an event during an election or a drain.
+pub const TRANSIENT_EVENT_CAUSE: &str = "unavailable";
+/// Causes of the refusal of an event. All but the first two are the error codes that clients get.
+const EVENT_CAUSES: [&str; 17] = [
+    APPLICATION_EVENT_CAUSE,
+    BACKEND_EVENT_CAUSE,
+    TRANSIENT_EVENT_CAUSE,
+    "bad_request",
+    "blocked",
+    "forbidden",
+    "mid_reused",
+    "not_found",
+    "not_member",
+    "rate_limited",
+    "room_name",
+    "too_large",
+    "too_many_blocks",
+    "too_many_reactions",
+    "too_many_rooms",
+    "unauthorized",
+    "unknown_event",
+];
+
+/// Numbers of clients or of events.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+pub struct Outcomes {
+    pub accepted: u64,
+    /// Refusals by cause. A cause without any is missing.
+    pub refused: BTreeMap<String, u64>,
+}
+
+impl Outcomes {
+    pub fn refused_for(&self, cause: &str) -> u64 {
+        self.refused.get(cause).copied().unwrap_or_default()
+    }
+
+    pub fn refused_count(&self) -> u64 {
+        self.refused.values().sum()
+    }
+
+    fn since(&self, earlier: &Self) -> Self {
+        let growth = |(cause, count): (&String, &u64)| (cause.clone(), count - earlier.refused_for(cause));
+        let refused = self.refused.iter().map(growth).filter(|(_, count)| *count > 0).collect();
+        Self { accepted: self.accepted.saturating_sub(earlier.accepted), refused }
+    }
+}
+
+/// The outcomes of a node in some period.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+pub struct NodeOutcomes {
+    /// Attempts of clients to connect.
+    pub clients: Outcomes,
+    /// Clients that came with a session, so that a node had admitted them before. A refused one counts once.
+    pub sessions: Outcomes,
+    pub events: Outcomes,
+}
+
+/// The counters of a node. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct OutcomeCounters(Arc<OutcomeCountersInner>);
+
+#[derive(Debug)]
+struct OutcomeCountersInner {
+    admitted: IntCounter,
+    refused_clients: IntCounterVec,
+    received_events: IntCounter,
+    refused_events: IntCounterVec,
+    sessions: Mutex<Outcomes>,
+    last_admission: Mutex<Option<Instant>>,
+    /// Earlier totals, the oldest first.
+    samples: Mutex<VecDeque<(Instant, NodeOutcomes)>>,
+}
+
+impl Default for OutcomeCountersInner {
+    fn default() -> Self {
+        let counter = |name, help| IntCounter::new(name, help).expect("the name is a constant");
+        let by_cause =
+            |name, help| IntCounterVec::new(Opts::new(name, help), &["cause"]).expect("the name is a constant");
+        Self {
+            admitted: counter("moim_clients_admitted_total", "Clients that were admitted to a namespace."),
+            refused_clients: by_cause(
+                "moim_clients_refused_total",
+                "Attempts to connect that were refused, for now or permanently, by cause.",
+            ),
+            received_events: counter(
+                "moim_events_received_total",
+                "Events that clients have sent, except to workers. Refused ones are included.",
+            ),
+            refused_events: by_cause("moim_events_refused_total", "Events of clients that were refused, by cause."),
+            sessions: Mutex::default(),
+            last_admission: Mutex::default(),
+            samples: Mutex::new(VecDeque::from([(Instant::now(), NodeOutcomes::default())])),
+        }
+    }
+}
+
+impl OutcomeCounters {
+    pub fn count_admitted_client(&self, has_session: bool) {
+        self.0.admitted.inc();
+        self.0.sessions.lock().accepted += u64::from(has_session);
+        *self.0.last_admission.lock() = Some(Instant::now());
+    }
+
+    pub fn count_refused_client(&self, cause: ClientCause) {
+        self.0.refused_clients.with_label_values(&[cause.as_str()]).inc();
+    }
+
+    pub fn count_refused_session(&self, cause: ClientCause) {
+        *self.0.sessions.lock().refused.entry(cause.as_str().to_owned()).or_default() += 1;
+    }
+
+    pub fn count_received_event(&self) {
+        self.0.received_events.inc();
+    }
+
+    /// Counts a refused event. A `code` that is none of moim's own counts as the application's, which bounds the labels.
+    pub fn count_refused_event(&self, code: &str) {
+        let cause = if EVENT_CAUSES.contains(&code) { code } else { APPLICATION_EVENT_CAUSE };
+        self.0.refused_events.with_label_values(&[cause]).inc();
+    }
+
+    /// Time since a client was last admitted. `None` if this process has admitted none.
+    pub fn time_since_admission(&self) -> Option<Duration> {
+        self.0.last_admission.lock().map(|at| at.elapsed())
+    }
+
+    /// The outcomes of the last [`RECENT_WINDOW`]. Call it periodically, because it also takes the samples.
+    pub fn recent(&self, now: Instant) -> NodeOutcomes {
+        // The totals are read under the lock, so that no sample is newer than they are.
+        let mut samples = self.0.samples.lock();
+        let totals = self.totals();
+        if samples.back().is_none_or(|(at, _)| now.duration_since(*at) >= SAMPLE_INTERVAL) {
+            samples.push_back((now, totals.clone()));
+        }
+        while samples.get(1).is_some_and(|(at, _)| now.duration_since(*at) >= RECENT_WINDOW) {
+            samples.pop_front();
+        }
+        let (_, oldest) = &samples[0];
+        NodeOutcomes {
+            clients: totals.clients.since(&oldest.clients),
+            sessions: totals.sessions.since(&oldest.sessions),
+            events: totals.events.since(&oldest.events),
+        }
+    }
+
+    fn totals(&self) -> NodeOutcomes {
+        let counts = |counter: &IntCounterVec, causes: &mut dyn Iterator<Item = &str>| -> BTreeMap<String, u64> {
+            let all = causes.map(|cause| (cause, counter.with_label_values(&[cause]).get()));
+            all.filter(|(_, count)| *count > 0).map(|(cause, count)| (cause.to_owned(), count)).collect()
+        };
+        let clients = counts(&self.0.refused_clients, &mut ClientCause::ALL.iter().map(|cause| cause.as_str()));
+        let events = counts(&self.0.refused_events, &mut EVENT_CAUSES.into_iter());
+        NodeOutcomes {
+            clients: Outcomes { accepted: self.0.admitted.get(), refused: clients },
+            sessions: self.0.sessions.lock().clone(),
+            events: Outcomes {
+                accepted: self.0.received_events.get().saturating_sub(events.values().sum()),
+                refused: events,
+            },
+        }
+    }
+
+    /// The counters for a registry of Prometheus.
+    pub fn prometheus_counters(&self) -> [Box<dyn Collector>; 4] {
+        // Reading the totals uses each label value once. A value that was never used is missing from the output.
+        self.totals();
+        let OutcomeCountersInner { admitted, refused_clients, received_events, refused_events, .. } = &*self.0;
+        [
+            Box::new(admitted.clone()),
+            Box::new(refused_clients.clone()),
+            Box::new(received_events.clone()),
+            Box::new(refused_events.clone()),
+        ]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn outcome_is_recent_for_one_window() {
+        let (counters, start) = (OutcomeCounters::default(), Instant::now());
+        counters.count_refused_client(ClientCause::Issuer);
+        assert_eq!(counters.recent(start + SAMPLE_INTERVAL).clients.refused_for("issuer"), 1);
+        counters.count_admitted_client(true);
+        assert_eq!(counters.recent(start + RECENT_WINDOW).clients.refused_count(), 1);
+        let later = counters.recent(start + RECENT_WINDOW + SAMPLE_INTERVAL);
+        assert_eq!((later.clients, later.sessions.accepted), (Outcomes { accepted: 1, refused: BTreeMap::new() }, 1));
+        assert_eq!(counters.recent(start + RECENT_WINDOW * 2), NodeOutcomes::default());
+    }
+
+    #[test]
+    fn code_of_the_backend_adds_no_label() {
+        let counters = OutcomeCounters::default();
+        (0..3).for_each(|_| counters.count_received_event());
+        ["muted", "too_large"].into_iter().for_each(|code| counters.count_refused_event(code));
+        let refused = [("application".to_owned(), 1), ("too_large".to_owned(), 1)].into();
+        assert_eq!(counters.recent(Instant::now()).events, Outcomes { accepted: 1, refused });
+    }
+}

@@ -1,0 +1,109 @@
+//! Collects a node's [`ServiceStatus`], and acts on it: the node withdraws if it admits nobody.
+
+use std::{
+    sync::OnceLock,
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+
+use super::Node;
+use crate::{
+    auth::AuthMode,
+    config::comparison,
+    observe::{
+        metrics::PortCertificateExpiry,
+        service::{
+            ServiceProblem, ServiceStatus, problem_kind,
+            withdrawal::{OtherNode, withdrawal_reason},
+        },
+    },
+};
+
+/// Time after the hook's last failure for which the node counts as admitting nobody. A withdrawn node gets no clients, so it
+/// learns of the hook's recovery only when it is ready again.
+const HOOK_RETRY_DELAY: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub struct ServiceMonitor {
+    /// The other nodes that have responded last.
+    others: Mutex<Vec<OtherNode>>,
+    settings_fingerprint: OnceLock<String>,
+}
+
+impl ServiceMonitor {
+    pub fn set_other_nodes(&self, others: Vec<OtherNode>) {
+        *self.others.lock() = others;
+    }
+}
+
+impl Node {
+    /// This node's report. `withdrawn` is left to the caller, which knows the other reasons against readiness.
+    pub(crate) fn service_status(&self) -> ServiceStatus {
+        let outcomes = &self.chat.metrics.outcomes;
+        let settings = self.service.settings_fingerprint.get_or_init(|| comparison::rules_fingerprint(&self.config));
+        ServiceStatus {
+            rules: format!("{settings}{}", self.chat.auth.fingerprint()),
+            program: program_fingerprint().to_owned(),
+            problems: self.service_problems(),
+            withdrawn: false,
+            recent: outcomes.recent(Instant::now()),
+            last_admission_ms: outcomes.time_since_admission().map(|time| time.as_millis() as u64),
+            has_balancer: !self.drain.balancers.time_to_detect_unready().is_zero(),
+            was_probed: self.drain.balancers.was_probed(),
+        }
+    }
+
+    /// Compares this node with the others, and updates its readiness. Call it periodically.
+    pub(crate) fn check_service(&self) {
+        let (own, others) = (self.service_status(), self.service.others.lock());
+        self.health.set_withdrawal(withdrawal_reason(&own, &others));
+        let has_old_node = others.iter().any(|other| other.is_older && other.may_decide_otherwise(&own));
+        self.chat.refused_sessions.set_old_node_may_admit(has_old_node);
+    }
+
+    pub(crate) fn service_problems(&self) -> Vec<ServiceProblem> {
+        let backend = self.chat.hooks.as_ref().and_then(|hooks| hooks.failures.last_failure());
+        let others = [
+            (problem_kind::BACKEND, backend.filter(|failure| failure.is_repeated()).map(|failure| failure.why)),
+            (problem_kind::WEBHOOK, self.webhook.failure_warning()),
+            (problem_kind::FULL, self.capacity.full_reason()),
+        ];
+        let others = others.into_iter().filter_map(|(kind, why)| Some(ServiceProblem::new(kind, why?)));
+        let certificates = self.certificates.iter().filter_map(certificate_problem);
+        self.authentication_problem().into_iter().chain(certificates).chain(others).collect()
+    }
+
+    pub(crate) fn authentication_problem(&self) -> Option<ServiceProblem> {
+        match &self.chat.auth.mode {
+            AuthMode::Open => None,
+            AuthMode::Tokens(tokens) => tokens.missing_keys().map(|missing| ServiceProblem {
+                admits_nobody: missing.are_all && !self.config.jwt.guests,
+                ..ServiceProblem::new(problem_kind::KEYS, missing.why)
+            }),
+            AuthMode::Hook(hook) => {
+                let failure = hook.failures.last_failure().filter(|failure| failure.is_repeated())?;
+                Some(ServiceProblem {
+                    admits_nobody: failure.age < HOOK_RETRY_DELAY,
+                    may_be_provoked: !failure.is_connect,
+                    ..ServiceProblem::new(problem_kind::HOOK, failure.why)
+                })
+            }
+        }
+    }
+}
+
+fn certificate_problem(certificate: &PortCertificateExpiry) -> Option<ServiceProblem> {
+    let why = certificate.warning().filter(|_| certificate.expiry.has_expired())?;
+    let problem = ServiceProblem::new(&format!("{}_certificate", certificate.port), why);
+    Some(ServiceProblem { admits_nobody: problem.kind == problem_kind::CLIENT_CERTIFICATE, ..problem })
+}
+
+/// The version and the size of the running program. The size tells builds of an application apart, which have moim's version.
+fn program_fingerprint() -> &'static str {
+    static FINGERPRINT: OnceLock<String> = OnceLock::new();
+    FINGERPRINT.get_or_init(|| {
+        let file = std::fs::metadata("/proc/self/exe").or_else(|_| std::env::current_exe()?.metadata());
+        format!("{}/{}", crate::VERSION, file.map_or(0, |file| file.len()))
+    })
+}

@@ -1,0 +1,102 @@
+//! The preflight of a restart and of an upgrade in place: checks that the program on the disk can run this node, and reports what
+//! would change. The node is not touched.
+
+use std::{collections::BTreeMap, net::SocketAddr};
+
+use moim_raft::level::{self, Level};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    UpgradeRefused,
+    program_check_and_exec::{ProgramCapabilities, UpgradableProgram},
+    successor_settings::SuccessorSettings,
+};
+use crate::{
+    config::comparison::{SettingChange, setting_changes},
+    node::Node,
+};
+
+/// The changes that a restart or an upgrade in place would bring to one node.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default, rename = "Plan")]
+pub struct NodePlan {
+    /// Version of the program on the disk. `null` if it is not known.
+    pub version: Option<String>,
+    /// Highest format level that this program understands.
+    pub max_level: Option<Level>,
+    pub changes: Vec<SettingChange>,
+    /// Reason why the version or the changes are not known.
+    pub unknown: Option<String>,
+    /// Reason why the node cannot be upgraded in place.
+    pub needs_restart: Option<String>,
+}
+
+/// Runs the preflight, and returns the plan. `in_place` is true for an upgrade in place.
+///
+/// # Errors
+/// If the program on the disk could not run this node.
+pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<NodePlan, UpgradeRefused> {
+    let unknown = |why: &str| Ok(NodePlan { unknown: Some(why.to_owned()), ..NodePlan::default() });
+    let program = match &node.upgrade.program {
+        None => return Ok(restart_only_plan(NOT_REPLACEABLE.to_owned())),
+        // An application may do anything before it builds its server.
+        Some(program) if program.is_app && !in_place => return unknown("an application is not run for a restart"),
+        // The restart may start a program from another path.
+        Some(program) if !in_place && !program.exists() => return unknown("the program's file is gone"),
+        Some(program) => program,
+    };
+    let next = match run_preflight(node, program).await {
+        // The one release without a check knows no level that has the deploy record.
+        Err(UpgradeRefused::NeedsRestart(why))
+            if !program.is_app && node.store.cluster_supports(level::DEPLOY_RECORD) =>
+        {
+            return Err(UpgradeRefused::NotNow(format!("{why}, and does not understand this cluster's data any more")));
+        }
+        Err(UpgradeRefused::NeedsRestart(why)) => return Ok(restart_only_plan(why)),
+        next => next?,
+    };
+    let needs_restart = program.check_can_take_over(&next).err().map(|refused| refused.to_string());
+    let ProgramCapabilities { version, levels, settings, .. } = next;
+    let all = settings.as_ref().filter(|settings| !settings.written.is_empty());
+    Ok(NodePlan {
+        version: match version {
+            Some(version) => Some(version),
+            None => program.read_version().await,
+        },
+        max_level: Some(levels.max),
+        unknown: all.is_none().then(|| "that version does not report all of its settings".to_owned()),
+        changes: match (all, &settings) {
+            (Some(all), _) => setting_changes(&node.config, &all.written, &all.given),
+            (None, Some(few)) => setting_changes(&node.config, &addresses_by_setting(few), &[]),
+            (None, None) => Vec::new(),
+        },
+        needs_restart,
+    })
+}
+
+/// Reason why a process without a known program cannot be upgraded in place.
+pub(super) const NOT_REPLACEABLE: &str = "this process cannot replace itself";
+
+/// Checks that the program starts with its settings, understands the cluster's data, and is accepted by the other nodes.
+pub(super) async fn run_preflight(
+    node: &Node,
+    program: &UpgradableProgram,
+) -> Result<ProgramCapabilities, UpgradeRefused> {
+    let next = program.check_new_version(node, node.store.read(|state| state.level())).await?;
+    if let Some(settings) = &next.settings {
+        settings.validate(node).await?;
+    }
+    Ok(next)
+}
+
+fn restart_only_plan(why: String) -> NodePlan {
+    NodePlan { unknown: Some(why.clone()), needs_restart: Some(why), ..NodePlan::default() }
+}
+
+fn addresses_by_setting(settings: &SuccessorSettings) -> BTreeMap<String, String> {
+    let all: [(&str, SocketAddr); 3] =
+        [("client", settings.client), ("admin", settings.admin), ("peer", settings.peer)];
+    all.into_iter().map(|(name, address)| (name.to_owned(), address.to_string())).collect()
+}

@@ -1,0 +1,87 @@
+//! Whether a node serves its clients: its problems, and what it has accepted and refused recently.
+//!
+//! Readiness (`health`) is about the node's store. A node with a healthy store may still refuse every client, because a setting
+//! is wrong or a dependency fails. The node reports that here. The other nodes and the gate of a deploy compare these reports.
+//!
+//! | file | purpose |
+//! | --- | --- |
+//! | `new_refusals` | decides whether nodes refuse what nodes with other settings accept |
+//! | `withdrawal` | decides whether a node that admits nobody leaves new clients to the others |
+
+pub mod new_refusals;
+pub(crate) mod withdrawal;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::limits::outcomes::NodeOutcomes;
+
+/// A node's report of how it serves clients. The counts are those of the last minute.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default, rename = "Service")]
+pub struct ServiceStatus {
+    /// Fingerprint of the settings and keys that decide which clients and events are accepted.
+    pub rules: String,
+    /// Fingerprint of the program.
+    pub program: String,
+    pub problems: Vec<ServiceProblem>,
+    /// True if the only reason why the node is not ready is that it admits nobody, while another node can.
+    pub withdrawn: bool,
+    #[serde(flatten)]
+    pub recent: NodeOutcomes,
+    /// Milliseconds since a client was last admitted. `null` if this process has admitted none.
+    pub last_admission_ms: Option<u64>,
+    /// True while a balancer polls `/readyz` on the client port.
+    pub has_balancer: bool,
+    /// True if anybody has requested `/readyz` on the client port of this process.
+    pub was_probed: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default, rename = "Problem")]
+pub struct ServiceProblem {
+    /// `keys`, `client_certificate`, `admin_certificate`, `peer_certificate`, `hook`, `backend`, `webhook` or `full`.
+    pub kind: String,
+    /// The same sentence as in the node's `warnings`.
+    pub why: String,
+    /// True if the node can admit no new client.
+    pub admits_nobody: bool,
+    /// True if a client may have caused the failures with its data. Only the node itself knows this.
+    #[serde(skip)]
+    #[schemars(skip)]
+    pub(crate) may_be_provoked: bool,
+}
+
+/// Kinds of problems. A report names them as text, because another version may have more.
+pub mod problem_kind {
+    pub const KEYS: &str = "keys";
+    pub const CLIENT_CERTIFICATE: &str = "client_certificate";
+    pub const ADMIN_CERTIFICATE: &str = "admin_certificate";
+    pub const PEER_CERTIFICATE: &str = "peer_certificate";
+    pub const HOOK: &str = "hook";
+    pub const BACKEND: &str = "backend";
+    pub const WEBHOOK: &str = "webhook";
+    pub const FULL: &str = "full";
+    pub const ALL: [&str; 8] =
+        [KEYS, CLIENT_CERTIFICATE, ADMIN_CERTIFICATE, PEER_CERTIFICATE, HOOK, BACKEND, WEBHOOK, FULL];
+}
+
+impl ServiceProblem {
+    /// A problem with which the node still admits clients.
+    pub fn new(kind: &str, why: String) -> Self {
+        Self { kind: kind.to_owned(), why, ..Self::default() }
+    }
+}
+
+impl ServiceStatus {
+    pub fn can_admit(&self) -> bool {
+        !self.withdrawn && self.problems.iter().all(|problem| !problem.admits_nobody)
+    }
+
+    /// True if both nodes decide alike about every client and event.
+    pub fn is_same_deploy(&self, other: &Self) -> bool {
+        self.rules == other.rules && self.program == other.program
+    }
+}
