@@ -200,6 +200,15 @@ async fn each_node_is_drained_then_restarted_and_the_leader_is_last() {
 }
 
 #[tokio::test]
+async fn failure_is_reported_as_json_with_the_steps_before_it() {
+    let run = run_rolling_restart(|mock| mock.failing_node = Some("c")).await;
+    let report: Value = serde_json::from_str(&run.stdout).expect("JSON");
+    assert_eq!((&report["ok"], &report["error"]["exit_code"]), (&json!(false), &json!(1)));
+    assert!(report["error"]["message"].as_str().expect("a message").starts_with("stopped at c"), "{report}");
+    assert_eq!((&report["nodes"][0]["node"], &report["versions"]["a"]), (&json!("b"), &json!("0.1.0")));
+}
+
+#[tokio::test]
 async fn closed_output_does_not_stop_the_restart() {
     let run = run_rolling_restart(|mock| mock.output_closed = true).await;
     assert_eq!((run.code, run.restarted.len()), (Some(0), 3));
@@ -253,7 +262,7 @@ async fn rolling_restart_stops_if_a_node_does_not_come_back() {
     assert!(run.stderr.contains("stopped at c"), "{}", run.stderr);
     assert_eq!(run.restarted, ["b", "c"], "the leader was not touched");
     assert!(
-        run.stderr.contains("c is not in service: see its log, start it if it is down, and run this again"),
+        run.stderr.contains("c is not in service") && run.stderr.contains("see its log, and start it if it is down"),
         "{}",
         run.stderr
     );

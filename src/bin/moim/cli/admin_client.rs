@@ -2,6 +2,7 @@
 //! used.
 
 mod args;
+mod cluster_poller;
 mod cluster_status;
 
 use std::{fmt, time::Duration};
@@ -12,11 +13,13 @@ use moim::node::upgrade::UPGRADE_START_TIMEOUT;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use self::cluster_status::is_unique_admin_address;
 pub use self::{
     args::AdminConnectionArgs,
+    cluster_poller::{ClusterPoller, STATUS_POLL_INTERVAL},
     cluster_status::{
         CAUGHT_UP_LAG_ENTRIES_MAX, ClusterStatus, NO_LEADER_TABLE_NOTE, NodeStatus, UpgradeClientImpact,
-        describe_upgrade_outcome, is_unique_admin_address, no_quorum_reason, node_readiness, restart_obstacles,
+        describe_upgrade_outcome, no_quorum_reason, node_readiness,
     },
 };
 use super::CliError;
@@ -66,11 +69,9 @@ impl AdminClient {
         Self { addresses, authorization: None }
     }
 
-    /// Returns a client for the same cluster that also tries a node's new address.
-    pub fn with_extra_address(&self, address: &str) -> Self {
-        let address = format!("{}{address}", self.url_scheme());
-        let addresses = self.addresses.iter().cloned().chain([address]).collect();
-        Self { addresses, authorization: self.authorization.clone() }
+    /// Returns a client with the same token for one address.
+    fn at_address(&self, address: &str) -> Self {
+        Self { addresses: vec![address.to_owned()], authorization: self.authorization.clone() }
     }
 
     /// Scheme for the addresses that nodes report, which are host and port only. If one given address uses TLS, the
@@ -90,6 +91,10 @@ impl AdminClient {
 
     /// Reads JSON from the first node that responds.
     pub async fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, CliError> {
+        Ok(self.get_json_and_responder(path).await?.0)
+    }
+
+    async fn get_json_and_responder<T: DeserializeOwned>(&self, path: &str) -> Result<(T, &str), CliError> {
         let (status, body, address) = self.request(Method::GET, path).await?;
         if !status.is_success() {
             return Err(CliError::failed(format!(
@@ -97,7 +102,7 @@ impl AdminClient {
                 describe_http_error(status, &body)
             )));
         }
-        serde_json::from_slice(&body).map_err(|error| {
+        serde_json::from_slice(&body).map(|json| (json, address)).map_err(|error| {
             CliError::failed(format!(
                 "{address} responds to GET {path} with something that moim's admin port would not send: {error}"
             ))
@@ -231,9 +236,15 @@ impl AdminClient {
 
     /// Returns a client that tries the given addresses first, and then those that the cluster's nodes report.
     pub fn with_discovered_nodes(&self, cluster: &ClusterStatus) -> Self {
-        let Self { addresses: known, authorization } = self.avoiding_node(cluster, "");
-        let others = known.into_iter().filter(|address| !self.addresses.contains(address));
-        Self { addresses: self.addresses.iter().cloned().chain(others).collect(), authorization }
+        let reported = cluster.nodes.iter().filter_map(|node| node.admin.as_deref());
+        let others = reported
+            .filter(|address| is_unique_admin_address(cluster, address))
+            .map(|address| format!("{}{address}", self.url_scheme()))
+            .filter(|address| !self.addresses.contains(address));
+        Self {
+            addresses: self.addresses.iter().cloned().chain(others).collect(),
+            authorization: self.authorization.clone(),
+        }
     }
 
     /// Streams a response of any length to `on_chunk`, from the first node that sends one. Returns that node's address.
@@ -260,30 +271,6 @@ impl AdminClient {
             }
         }
         Err(CliError::Failed(tried.join("; ")))
-    }
-
-    /// Returns a client for the same cluster that prefers the addresses reported by its nodes to those that were given.
-    /// The node `avoid` is left out if its address is known, unless there is no other.
-    pub fn avoiding_node(&self, cluster: &ClusterStatus, avoid: &str) -> Self {
-        let of = |wanted: bool| cluster.nodes.iter().filter(move |node| (node.name == avoid) != wanted);
-        let scheme = self.url_scheme();
-        let known = |wanted: bool| {
-            let named = of(wanted).filter_map(|node| node.admin.as_deref());
-            named
-                .filter(|address| is_unique_admin_address(cluster, address))
-                .map(|address| format!("{scheme}{address}"))
-        };
-        let avoided: Vec<String> = known(false).collect();
-        let mut addresses: Vec<String> = known(true).collect();
-        for address in &self.addresses {
-            if !avoided.contains(address) && !addresses.contains(address) {
-                addresses.push(address.clone());
-            }
-        }
-        if addresses.is_empty() {
-            addresses = avoided;
-        }
-        Self { addresses, authorization: self.authorization.clone() }
     }
 }
 
@@ -378,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn reported_addresses_come_first_and_the_avoided_node_is_left_out() {
+    fn reported_addresses_that_lead_to_one_node_follow_the_given_ones() {
         let addresses = ["127.0.0.1:1", "127.0.0.1:2"].map(str::to_string).to_vec();
         let admin = AdminClient { addresses, authorization: None };
         let nodes = |a: &str, b: &str| {
@@ -386,17 +373,12 @@ mod tests {
             serde_json::from_value::<ClusterStatus>(serde_json::json!({ "nodes": nodes })).expect("a response")
         };
         let named = nodes("127.0.0.1:1", "127.0.0.1:3");
-        assert_eq!(admin.avoiding_node(&named, "a").addresses, ["127.0.0.1:3", "127.0.0.1:2"]);
-        assert_eq!(admin.avoiding_node(&named, "b").addresses, ["127.0.0.1:1", "127.0.0.1:2"]);
-        let unnamed = nodes("0.0.0.0:3100", "0.0.0.0:3100");
-        assert_eq!(admin.avoiding_node(&unnamed, "a").addresses, admin.addresses, "what was given is all there is");
-        let alone = AdminClient { addresses: vec!["127.0.0.1:1".to_owned()], authorization: None };
-        let one = serde_json::json!({ "nodes": [{ "name": "a", "admin": "127.0.0.1:1" }] });
-        let one = serde_json::from_value(one).expect("a response");
-        assert_eq!(alone.avoiding_node(&one, "a").addresses, ["127.0.0.1:1"], "there is no other");
+        assert_eq!(admin.with_discovered_nodes(&named).addresses, ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]);
+        let unnamed = nodes("0.0.0.0:3100", "0.0.0.0:3101");
+        assert_eq!(admin.with_discovered_nodes(&unnamed).addresses, admin.addresses, "what was given is all there is");
         let secure = AdminClient { addresses: vec!["https://node1:3100".to_owned()], authorization: None };
-        assert_eq!(secure.avoiding_node(&named, "a").addresses, ["https://127.0.0.1:3", "https://node1:3100"]);
+        assert_eq!(secure.with_discovered_nodes(&named).addresses[1..], ["https://127.0.0.1:1", "https://127.0.0.1:3"]);
         let loopback = nodes("127.0.0.1:3100", "127.0.0.1:3100");
-        assert_eq!(admin.avoiding_node(&loopback, "a").addresses, admin.addresses, "each on its own machine");
+        assert_eq!(admin.with_discovered_nodes(&loopback).addresses, admin.addresses, "each on its own machine");
     }
 }

@@ -3,10 +3,10 @@
 
 use clap::{Args, Subcommand};
 use moim::config::{
-    FullConfig, Origin,
+    Origin,
+    comparison::without_pasted_secret,
     keys::{FULL_KEYS, FullKey},
 };
-use moim_raft::user_file;
 
 use super::{CliError, print_error, print_stdout, print_wrapped, setting_flags::SettingsArgs};
 
@@ -47,7 +47,7 @@ impl ConfigCommand {
                 let (mut config, origins) = sources.explain_full()?;
                 config.history.bytes = config.history_bytes(&defaults);
                 let line = |(key, origin): &(&FullKey, Origin)| {
-                    format!("{:26} {:28} {origin}\n", key.name, format_setting_value(key, &config))
+                    format!("{:26} {:28} {origin}\n", key.name, without_pasted_secret(key, &(key.show)(&config)))
                 };
                 print_stdout(&origins.iter().map(line).collect::<String>());
             }
@@ -55,16 +55,6 @@ impl ConfigCommand {
         }
         Ok(())
     }
-}
-
-/// Formats the value of a setting. A secret that was given instead of its file's name is not shown.
-fn format_setting_value(key: &FullKey, config: &FullConfig) -> String {
-    let value = (key.show)(config);
-    let is_file = |name: &str| key.kind.starts_with("FILE") && !name.is_empty() && !name.contains("://");
-    let names = value
-        .split(',')
-        .map(|name| if is_file(name) { user_file::redacted_path(name.as_ref()) } else { name.to_owned() });
-    names.collect::<Vec<_>>().join(",")
 }
 
 /// Writes every default, commented out, under its section. The table of keys begins with those that have no section,
@@ -97,7 +87,7 @@ fn setting_default_as_toml(key: &FullKey) -> String {
 
 #[cfg(test)]
 mod tests {
-    use moim::config::Settings;
+    use moim::config::{FullConfig, Settings};
 
     use super::*;
 

@@ -1,38 +1,56 @@
 //! `moim rolling-restart`: restarts node after node, the leader last, and reports what the clients noticed.
 //!
-//! The next node is restarted only when the last one is ready in a later incarnation and has caught up. Any other
-//! outcome stops the command and leaves the cluster as it is then.
+//! ```text
+//! gate ─▶ plan ─▶ for each node: gate ─▶ drain (gate) ─▶ gate ─▶ restart ─▶ watch (gate) ─▶ report
+//!                                gate ─▶ upgrade in place ──────────────────▶
+//! ```
+//!
+//! The command stops when the [gate](super::gate) says so, and at any failure or signal. It then puts a drained node back into
+//! service, and says what state it has left.
 
+mod aftermath;
 mod client_moves;
+mod plan;
 mod report;
 mod restart_one_node;
+mod shell_command;
 
-use std::time::Duration;
+use std::{
+    pin::{Pin, pin},
+    time::{Duration, Instant},
+};
 
 use clap::Args;
-use http::Method;
-use serde_json::Value;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::sleep;
 
+pub use self::client_moves::ClientMoves;
 use self::{
     client_moves::MoveCursor,
-    report::{NodeRestartReport, print_restart_summary},
+    plan::DeployPlan,
+    report::{DeployReport, NodeRestartReport, NodeVersions},
+    restart_one_node::CurrentStep,
 };
 use super::{
     CliError,
-    admin_client::{AdminClient, AdminConnectionArgs, ClusterStatus, NodeStatus, restart_obstacles},
+    admin_client::{AdminConnectionArgs, ClusterPoller, ClusterStatus, NodeStatus, STATUS_POLL_INTERVAL},
+    gate::{Gate, Phase, Step, Verdict},
     print_error, print_progress, print_stdout,
-    upgrade::warn_if_upgrade_irreversible,
+    terminal_screen::catch_stop_signal,
 };
 
-const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Default timeout for a node to drain, and again to come back.
+/// Default timeout for a node to drain, again for its restart command, and again for its return.
 const DEFAULT_TIMEOUT_SECONDS: u64 = 90;
+const DEFAULT_WATCH_SECONDS: u64 = 1;
+/// Timeout for the nodes to be ready at the beginning. Nothing is lost if the deploy is refused.
+const BEGIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// Fewest voters with which the others still have a majority while one restarts.
+const SAFE_RESTART_VOTERS_MIN: usize = 3;
 
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
   moim rolling-restart --admin a:3100,b:3100 --restart 'ssh {name} systemctl restart moim'
+  moim rolling-restart --in-place --dry-run
   scripts/cluster.sh rolling-restart
   (\"moim dev\" prints the line for its own cluster)")]
 pub struct RollingRestartCommand {
@@ -44,30 +62,38 @@ pub struct RollingRestartCommand {
     /// Upgrade the nodes in place, so that their clients stay connected; a node that cannot do that is restarted by CMD
     #[arg(long)]
     in_place: bool,
-    /// Seconds that each node may take to drain, and again to come back
+    /// Print only the plan, and touch no node
+    #[arg(long)]
+    dry_run: bool,
+    /// Seconds that each of these may take: a drain, CMD, and the return of the node
     #[arg(long, value_name = "SECONDS", default_value_t = DEFAULT_TIMEOUT_SECONDS, value_parser = clap::value_parser!(u64).range(1..))]
     timeout: u64,
-    /// Print the report as JSON, and the progress to standard error
+    /// Seconds for which each restarted node is watched before the next one is touched
+    #[arg(long, value_name = "SECONDS", default_value_t = DEFAULT_WATCH_SECONDS)]
+    watch: u64,
+    /// Continue although clients are refused or do not return, because that is intended
+    #[arg(long)]
+    allow_refusals: bool,
+    /// Print the report as JSON, also after a failure, and the progress to standard error
     #[arg(long)]
     json: bool,
 }
 
 impl RollingRestartCommand {
     pub async fn run(self) -> Result<(), CliError> {
-        let methods = match (self.restart, self.in_place) {
-            (None, false) => return Err(CliError::Usage(RESTART_USAGE.into())),
-            (command, in_place) => RestartMethods { command, in_place },
-        };
-        let report_progress: fn(&str) =
-            if self.json { print_progress } else { |text| print_stdout(&format!("{text}\n")) };
-        let run = RollingRestarter {
-            admin: self.admin.open_client()?,
-            methods,
+        let options = DeployOptions {
+            methods: RestartMethods { command: self.restart, in_place: self.in_place },
             timeout: Duration::from_secs(self.timeout),
-            progress_sink: report_progress,
+            watch: Duration::from_secs(self.watch),
+            allows_refusals: self.allow_refusals,
+            is_dry_run: self.dry_run,
+            is_json: self.json,
+            progress: if self.json { print_progress } else { |text| print_stdout(&format!("{text}\n")) },
         };
-        print_restart_summary(&run.restart_nodes().await?, self.json);
-        Ok(())
+        let mut report = DeployReport::default();
+        let result = run_deploy(self.admin, options, &mut report).await;
+        print_stdout(&if self.json { report.to_json(&result) } else { report.to_text(result.is_ok()) });
+        result
     }
 }
 
@@ -79,25 +105,36 @@ pub struct RestartMethods {
     pub command: Option<String>,
 }
 
-/// Restarts node after node, as `moim rolling-restart` does, and passes its progress to `report_progress`.
+struct DeployOptions {
+    methods: RestartMethods,
+    timeout: Duration,
+    watch: Duration,
+    allows_refusals: bool,
+    is_dry_run: bool,
+    is_json: bool,
+    progress: fn(&str),
+}
+
+/// Restarts node after node, as `moim rolling-restart` does, and passes its progress to `progress`.
 ///
 /// # Errors
 /// `Unsafe` if a restart would be unsafe; that node is then untouched. `Failed` at the first other problem.
 pub async fn restart_all_nodes(
     admin: AdminConnectionArgs,
     methods: RestartMethods,
-    report_progress: fn(&str),
+    progress: fn(&str),
 ) -> Result<(), CliError> {
-    let timeout = Duration::from_secs(DEFAULT_TIMEOUT_SECONDS);
-    RollingRestarter { admin: admin.open_client()?, methods, timeout, progress_sink: report_progress }
-        .restart_nodes()
-        .await
-        .map(|_| ())
+    let options = DeployOptions {
+        methods,
+        timeout: Duration::from_secs(DEFAULT_TIMEOUT_SECONDS),
+        watch: Duration::from_secs(DEFAULT_WATCH_SECONDS),
+        allows_refusals: false,
+        is_dry_run: false,
+        is_json: false,
+        progress,
+    };
+    run_deploy(admin, options, &mut DeployReport::default()).await
 }
-
-const VOTER_ROLE: &str = "voter";
-/// Fewest voters with which the others still have a majority while one restarts.
-const SAFE_RESTART_VOTERS_MIN: usize = 3;
 
 const RESTART_USAGE: &str = "\
 give the command that restarts a node; {name} stands for its name
@@ -106,151 +143,141 @@ give the command that restarts a node; {name} stands for its name
   --restart 'kill -TERM $(cat DIR/{name}.pid)'     (\"moim dev\" prints its DIR)
 or --in-place, where the new program has replaced the old one on disk already";
 
-/// Chooses the next node to restart: followers first, the leader last. Each transfer of leadership makes writers wait,
-/// and this order needs only one.
-fn next_node_to_restart<'a>(cluster: &'a ClusterStatus, remaining: &[String]) -> Option<&'a NodeStatus> {
-    let candidates = || cluster.nodes.iter().filter(|node| remaining.contains(&node.name));
-    candidates().find(|node| !node.leader).or_else(|| candidates().next())
+/// Runs a deploy, and fills `report` as far as it gets.
+async fn run_deploy(
+    admin: AdminConnectionArgs,
+    options: DeployOptions,
+    report: &mut DeployReport,
+) -> Result<(), CliError> {
+    match &options.methods.command {
+        None if options.methods.in_place || options.is_dry_run => {}
+        Some(command) if command.contains("{name}") => {}
+        Some(command) if !command.trim().is_empty() => print_error(
+            "--restart has no {name}, so the same command runs for each node: it has to find out itself which node is drained",
+        ),
+        _ => return Err(CliError::Usage(RESTART_USAGE.into())),
+    }
+    let mut interrupt = pin!(catch_stop_signal()?);
+    let (mut deploy, plan) = tokio::select! {
+        prepared = Deploy::prepare(admin, options) => prepared?,
+        () = &mut interrupt => return Err(CliError::failed("it was interrupted. No node was restarted")),
+    };
+    deploy.say(&plan.to_string());
+    let plan = report.plan.insert(plan);
+    if !deploy.options.methods.in_place {
+        check_spare_voter(&deploy.before)?;
+    }
+    if deploy.options.is_dry_run {
+        return Ok(());
+    }
+    let result = deploy.restart_nodes(plan, interrupt).await;
+    report.versions = NodeVersions::new(&deploy.before, deploy.poller.latest(), &deploy.done);
+    report.steps = deploy.reports;
+    result
 }
 
-struct RollingRestarter {
-    admin: AdminClient,
-    methods: RestartMethods,
-    timeout: Duration,
-    progress_sink: fn(&str),
+/// A deploy that is under way.
+struct Deploy {
+    options: DeployOptions,
+    poller: ClusterPoller,
+    gate: Gate,
+    /// The cluster at the beginning.
+    before: ClusterStatus,
+    began: Instant,
+    /// Ids of the nodes that were restarted and have come back.
+    done: Vec<String>,
+    reports: Vec<NodeRestartReport>,
+    /// True if the gate has stopped the deploy only because of refusals.
+    may_be_intended: bool,
 }
 
-impl RollingRestarter {
-    fn report_progress(&self, text: &str) {
-        (self.progress_sink)(text);
+impl Deploy {
+    /// Checks that a deploy may begin, and makes its plan.
+    async fn prepare(admin: AdminConnectionArgs, options: DeployOptions) -> Result<(Self, DeployPlan), CliError> {
+        let (mut poller, began) = (ClusterPoller::open(admin.open_client()?).await?, Instant::now());
+        poller.prefer_newer_version().await;
+        wait_until_deploy_may_begin(&mut poller).await?;
+        let plan = DeployPlan::request(&poller, &options.methods).await?;
+        plan.announce_admin_ports(&mut poller);
+        let before = poller.latest().clone();
+        let gate = Gate::new(Some(before.clone()), options.allows_refusals);
+        Ok((
+            Self {
+                options,
+                poller,
+                gate,
+                before,
+                began,
+                done: Vec::new(),
+                reports: Vec::new(),
+                may_be_intended: false,
+            },
+            plan,
+        ))
     }
 
-    async fn restart_nodes(&self) -> Result<Vec<NodeRestartReport>, CliError> {
-        match &self.methods.command {
-            Some(command) if command.trim().is_empty() => return Err(CliError::Usage(RESTART_USAGE.into())),
-            Some(command) if !command.contains("{name}") => print_error(
-                "--restart has no {name}, so the same command runs for each node: it has to find out itself which node \
-                 is drained",
-            ),
-            _ => {}
-        }
-        // Registered here, so that an interrupt between two steps is remembered until the next step sees it.
-        let mut interrupts = signal(SignalKind::interrupt()).map_err(CliError::failed)?;
-        let cluster = self.require_healthy_cluster().await?;
-        let mut remaining: Vec<String> = cluster.nodes.iter().map(|node| node.name.clone()).collect();
-        self.check_node_settings(&remaining).await?;
-        let mut cursor = MoveCursor::begin(&self.admin, &cluster).await?;
-        let mut steps = Vec::new();
-        while !remaining.is_empty() {
-            let cluster = self.require_healthy_cluster().await?;
-            let next = next_node_to_restart(&cluster, &remaining).ok_or_else(|| {
-                CliError::failed(format!(
-                    "stopped: {} left the cluster in the meantime; see moim status",
-                    remaining.join(", ")
-                ))
-            })?;
-            remaining.retain(|name| *name != next.name);
-            let others = self.admin.avoiding_node(&cluster, &next.name);
-            let done = tokio::select! {
+    fn say(&self, text: &str) {
+        (self.options.progress)(text);
+    }
+
+    async fn restart_nodes(
+        &mut self,
+        plan: &DeployPlan,
+        mut interrupt: Pin<&mut impl Future<Output = ()>>,
+    ) -> Result<(), CliError> {
+        let mut cursor = MoveCursor::begin(&self.poller).await?;
+        while let Some(node) = next_node_to_restart(&self.before, self.poller.latest(), &self.done) {
+            let mut step = CurrentStep::new(node.clone(), cursor);
+            let result = tokio::select! {
                 biased;
-                _ = interrupts.recv() => Err(restart_stopped_error(&next.name, "it was interrupted")),
-                done = self.upgrade_or_restart(&cluster, next, &others, &mut cursor) => done,
+                () = &mut interrupt => Err(CliError::failed("it was interrupted")),
+                result = self.run_step(&mut step, plan) => result,
             };
-            let step = match done {
-                // Only a failed step needs a description of the node's condition, because an unsafe one was not started.
-                Err(CliError::Failed(why)) => {
-                    return Err(CliError::Failed(format!(
-                        "{why}. {}",
-                        self.recovery_advice(&others, &next.name).await
-                    )));
-                }
-                done => done?,
-            };
-            self.report_progress(&step.to_string());
-            steps.push(step);
-        }
-        Ok(steps)
-    }
-
-    /// Returns the cluster's status if every node is ready, caught up and not stalled, and there is a leader.
-    async fn require_healthy_cluster(&self) -> Result<ClusterStatus, CliError> {
-        let cluster = self.admin.cluster_status().await?;
-        let problems = restart_obstacles(&cluster);
-        if !problems.is_empty() {
-            return Err(CliError::Unsafe(format!(
-                "not every node is ready ({}); fix that first, then run the command again",
-                problems.join("; ")
-            )));
-        }
-        if !cluster.nodes.iter().any(|node| node.leader) {
-            return Err(CliError::Unsafe("the cluster has no leader just now; try again in a moment".into()));
-        }
-        Ok(cluster)
-    }
-
-    /// Refuses if a node would not start with its current settings.
-    async fn check_node_settings(&self, names: &[String]) -> Result<(), CliError> {
-        for name in names {
-            match self.admin.send_change_request::<Value>(Method::POST, &format!("/v1/nodes/{name}/check"), None).await
-            {
-                // `Usage` is the 404 of an earlier version, which cannot check its settings.
-                Ok(_) | Err(CliError::Usage(_)) => {}
-                Err(CliError::Unsafe(why)) => {
-                    return Err(CliError::Unsafe(format!("{name}: {why}. No node was restarted")));
-                }
-                Err(failure) => return Err(failure),
+            if let Err(failure) = result {
+                return Err(self.clean_up(&step, failure).await);
             }
+            cursor = step.end_cursor();
         }
         Ok(())
     }
+}
 
-    /// Restarts one node, in place if that is wanted and possible.
-    async fn upgrade_or_restart(
-        &self,
-        cluster: &ClusterStatus,
-        node: &NodeStatus,
-        others: &AdminClient,
-        cursor: &mut MoveCursor,
-    ) -> Result<NodeRestartReport, CliError> {
-        if !self.methods.in_place {
-            check_spare_voter(cluster)?;
-        }
-        warn_if_upgrade_irreversible(others, &node.name, self.progress_sink).await;
-        if self.methods.in_place {
-            match self.upgrade_and_measure(node, others, cursor).await {
-                Ok(step) => return Ok(step),
-                Err(CliError::NeedsRestart(why)) if self.methods.command.is_some() => {
-                    self.report_progress(&format!("{why}; it is restarted instead"));
-                    check_spare_voter(cluster)?;
-                }
-                Err(CliError::Failed(why)) => return Err(restart_stopped_error(&node.name, &why)),
-                Err(failure) => return Err(failure),
+/// Waits briefly for the gate. The latest status is the beginning, so only the readiness of the nodes counts.
+async fn wait_until_deploy_may_begin(poller: &mut ClusterPoller) -> Result<(), CliError> {
+    let (mut gate, began) = (Gate::new(Some(poller.latest().clone()), false), Instant::now());
+    loop {
+        match gate.judge(poller.latest(), Step::of_cluster(Phase::Begin), began.elapsed()) {
+            Verdict::Continue => return Ok(()),
+            Verdict::Wait(_) if began.elapsed() < BEGIN_TIMEOUT => sleep(STATUS_POLL_INTERVAL).await,
+            Verdict::Wait(why) | Verdict::Stop { why, .. } => {
+                return Err(CliError::Unsafe(format!(
+                    "not every node is ready ({why}); fix that first, then run the command again"
+                )));
             }
         }
-        self.restart_and_measure(node, others, cursor).await
+        poller.poll().await?;
     }
+}
 
-    /// Describes the condition of the node at which the command stopped, and how to continue.
-    async fn recovery_advice(&self, others: &AdminClient, name: &str) -> String {
-        let cluster = others.cluster_status().await.ok();
-        let node = cluster.and_then(|cluster| cluster.nodes.into_iter().find(|node| node.name == name));
-        let then = "and run this again";
-        match node.map(|node| (node.draining, node.ready)) {
-            Some((Some(true), _)) => format!(
-                "{name} is still draining and gets no clients: restart it by hand, or take it back into service with \
-                 \"moim undrain {name} --admin {}\", {then}",
-                self.admin
-            ),
-            Some((_, Some(true))) => format!("{name} is in service; fix what was wrong {then}"),
-            _ => format!("{name} is not in service: see its log, start it if it is down, {then}"),
-        }
-    }
+/// Chooses the next node, and returns it as it was at the beginning.
+///
+/// Nodes that admit nobody come first, and then those that a stopped deploy has left with other rules than the oldest node. So no
+/// clients are moved to a node that is still wrong. The leader is the last of the others: each transfer of leadership makes
+/// writers wait, and this order needs only one.
+fn next_node_to_restart<'a>(before: &'a ClusterStatus, now: &ClusterStatus, done: &[String]) -> Option<&'a NodeStatus> {
+    let oldest_rules = before.nodes.iter().max_by_key(|node| node.uptime).and_then(NodeStatus::rules);
+    let order = |node: &&NodeStatus| {
+        let can_admit = node.service.as_ref().is_none_or(|service| service.can_admit());
+        let has_old_rules = oldest_rules.is_none() || node.rules() == oldest_rules;
+        (can_admit, has_old_rules, now.node_by_id(&node.id).is_some_and(|now| now.leader))
+    };
+    before.nodes.iter().filter(|node| !done.contains(&node.id)).min_by_key(order)
 }
 
 /// Refuses if the others have no majority while one node restarts. An upgrade in place takes only a moment, in which they
 /// can wait.
 fn check_spare_voter(cluster: &ClusterStatus) -> Result<(), CliError> {
-    let voters = cluster.nodes.iter().filter(|node| node.role == VOTER_ROLE).count();
+    let voters = cluster.nodes.iter().filter(|node| node.is_voter()).count();
     if voters >= SAFE_RESTART_VOTERS_MIN {
         return Ok(());
     }
@@ -260,35 +287,38 @@ fn check_spare_voter(cluster: &ClusterStatus) -> Result<(), CliError> {
     )))
 }
 
-fn restart_stopped_error(name: &str, why: &str) -> CliError {
-    CliError::failed(format!("stopped at {name}: {why}. The nodes after it were not touched"))
-}
-
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     fn sample_status_with_leader(leader: &str) -> ClusterStatus {
-        let nodes: Vec<_> =
-            ["a", "b", "c"].iter().map(|name| serde_json::json!({ "name": name, "leader": *name == leader })).collect();
-        serde_json::from_value(serde_json::json!({ "nodes": nodes })).expect("a response")
+        let nodes = ["a", "b", "c"].map(|id| json!({ "id": id, "leader": id == leader, "uptime": 9, "service": {} }));
+        serde_json::from_value(json!({ "nodes": nodes })).expect("a response")
+    }
+
+    fn next(before: &ClusterStatus, leader: &str, done: &[&str]) -> Option<String> {
+        let done: Vec<_> = done.iter().map(|id| id.to_string()).collect();
+        next_node_to_restart(before, &sample_status_with_leader(leader), &done).map(|node| node.id.clone())
     }
 
     #[test]
     fn leader_is_restarted_last_even_if_leadership_moves() {
-        let names = |names: &[&str]| names.iter().map(|name| name.to_string()).collect::<Vec<_>>();
-        assert_eq!(
-            next_node_to_restart(&sample_status_with_leader("a"), &names(&["a", "b", "c"])).map(|n| n.name.as_str()),
-            Some("b")
-        );
-        assert_eq!(
-            next_node_to_restart(&sample_status_with_leader("c"), &names(&["a", "c"])).map(|n| n.name.as_str()),
-            Some("a")
-        );
-        assert_eq!(
-            next_node_to_restart(&sample_status_with_leader("a"), &names(&["a"])).map(|n| n.name.as_str()),
-            Some("a")
-        );
-        assert!(next_node_to_restart(&sample_status_with_leader("a"), &names(&["d"])).is_none());
+        let before = sample_status_with_leader("a");
+        assert_eq!(next(&before, "a", &[]).as_deref(), Some("b"));
+        assert_eq!(next(&before, "c", &["b"]).as_deref(), Some("a"));
+        assert_eq!(next(&before, "a", &["b", "c"]).as_deref(), Some("a"));
+        assert_eq!(next(&before, "a", &["a", "b", "c"]), None);
+    }
+
+    #[test]
+    fn node_that_a_stopped_deploy_has_left_comes_first() {
+        let mut before = sample_status_with_leader("a");
+        before.nodes[2].uptime = Some(1);
+        before.nodes[2].service.as_mut().expect("a report").rules = "wrong".to_owned();
+        assert_eq!(next(&before, "c", &[]).as_deref(), Some("c"));
+        before.nodes[0].service.as_mut().expect("a report").withdrawn = true;
+        assert_eq!(next(&before, "a", &[]).as_deref(), Some("a"));
     }
 }

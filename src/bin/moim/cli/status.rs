@@ -4,23 +4,25 @@ mod worker_table;
 
 use std::{
     io::{IsTerminal, stdout},
+    path::PathBuf,
     time::Duration,
 };
 
 use clap::Args;
+use moim::limits::outcomes::{NodeOutcomes, Outcomes};
 use serde_json::Value;
 use tokio::time::sleep;
 
 use super::{
     CliError,
     admin_client::{
-        AdminClient, AdminConnectionArgs, ClusterStatus, NodeStatus, no_quorum_reason, node_readiness,
-        restart_obstacles,
+        AdminClient, AdminConnectionArgs, ClusterPoller, ClusterStatus, NodeStatus, no_quorum_reason, node_readiness,
     },
+    deploy_check::{check_all_nodes, read_saved_status},
     format_table,
-    output::{print_or_exit_if_closed, terminal_line_width, wrap_lines},
+    output::{pluralize, print_or_exit_if_closed, terminal_line_width, wrap_lines},
     print_stdout,
-    terminal_screen::{AlternateScreen, TerminalColour, colour_lines, wait_for_stop_signal},
+    terminal_screen::{AlternateScreen, TerminalColour, catch_stop_signal, colour_lines},
 };
 
 /// Interval between two updates of `--watch`.
@@ -32,7 +34,9 @@ Examples:
   moim status --admin 127.0.0.1:3101 --watch
   moim status --admin a:3100,b:3100 --json | jq '.nodes[].lag'
   moim status --check && deploy       exit code 1 without a quorum
-  moim status --check-all && restart  exit code 1 unless all nodes are well")]
+  moim status --check-all && restart  exit code 1 unless all nodes are well
+  moim status --json > before.json    and after each step of a rollout:
+  moim status --check-all --since before.json")]
 pub struct StatusCommand {
     #[command(flatten)]
     admin: AdminConnectionArgs,
@@ -45,9 +49,15 @@ pub struct StatusCommand {
     /// Write nothing if there is a quorum
     #[arg(long, conflicts_with_all = ["json", "watch"])]
     check: bool,
-    /// Write nothing if every node is ready, caught up and not stalled
+    /// Write nothing if every node is ready and caught up, and serves its clients
     #[arg(long, conflicts_with_all = ["json", "watch"])]
     check_all: bool,
+    /// With --check-all: compare with this earlier output of --json, so that only what is new counts
+    #[arg(long, value_name = "FILE", requires = "check_all")]
+    since: Option<PathBuf>,
+    /// With --check-all: accept that clients are refused or do not return
+    #[arg(long, requires = "check_all")]
+    allow_refusals: bool,
 }
 
 impl StatusCommand {
@@ -56,17 +66,17 @@ impl StatusCommand {
         if self.watch {
             return watch_cluster_status(admin).await;
         }
+        if self.check_all {
+            let before = self.since.as_deref().map(read_saved_status).transpose()?;
+            return check_all_nodes(ClusterPoller::open(admin).await?, before, self.allow_refusals).await;
+        }
         let response: Value = admin.get_json("/v1/cluster").await?;
         if self.json {
             print_stdout(&format!("{response:#}\n"));
         }
         let cluster: ClusterStatus = serde_json::from_value(response).map_err(CliError::failed)?;
         let no_quorum = no_quorum_reason(&cluster);
-        let obstacles = restart_obstacles(&cluster);
-        if self.check_all && !obstacles.is_empty() {
-            return Err(CliError::failed(format!("not every node is ready ({})", obstacles.join("; "))));
-        }
-        match (self.json, self.check || self.check_all, no_quorum) {
+        match (self.json, self.check, no_quorum) {
             (true, ..) | (false, true, None) => {}
             (false, true, Some(why)) => return Err(CliError::failed(why.trim_end())),
             (false, false, _) => print_cluster_status(&cluster),
@@ -111,7 +121,7 @@ async fn watch_cluster_status(admin: AdminClient) -> Result<(), CliError> {
     };
     tokio::select! {
         () = polling => Ok(()),
-        done = wait_for_stop_signal() => done,
+        () = catch_stop_signal()? => Ok(()),
     }
 }
 
@@ -144,6 +154,7 @@ fn render_status_table(cluster: &ClusterStatus) -> String {
             text += &format!("{}: {warning}\n", node.name);
         }
     }
+    text.extend(cluster.nodes.iter().filter_map(describe_recent_outcomes));
     // If there are no voters yet, the nodes' own reasons are more informative.
     if let Some(why) = no_quorum_reason(cluster).filter(|_| cluster.nodes.iter().any(|node| node.role == "voter")) {
         text += why;
@@ -156,6 +167,20 @@ fn render_status_table(cluster: &ClusterStatus) -> String {
     }
     text + &format!("term {}, applied {}\n", cluster.term, cluster.applied)
         + &worker_table::render_worker_table(cluster)
+}
+
+/// A line about the clients and events of a node in the last minute, if it had any.
+fn describe_recent_outcomes(node: &NodeStatus) -> Option<String> {
+    let describe = |outcomes: &Outcomes, noun: &str, verb: &str| {
+        let causes: Vec<_> = outcomes.refused.iter().map(|(cause, count)| format!("{cause} {count}")).collect();
+        let refused =
+            (!causes.is_empty()).then(|| format!(", {} refused ({})", outcomes.refused_count(), causes.join(", ")));
+        format!("{} {verb}{}", pluralize(outcomes.accepted, noun), refused.unwrap_or_default())
+    };
+    let recent = Some(&node.service.as_ref()?.recent).filter(|recent| **recent != NodeOutcomes::default())?;
+    let (clients, events) =
+        (describe(&recent.clients, "client", "admitted"), describe(&recent.events, "event", "accepted"));
+    Some(format!("last minute on {}: {clients}; {events}\n", node.name))
 }
 
 fn node_status_row(node: &NodeStatus) -> [String; 9] {
@@ -213,7 +238,8 @@ mod tests {
             "term": 3, "applied": 90,
             "nodes": [
                 { "name": "node1", "role": "voter", "leader": true, "ready": true, "applied": 90, "lag": 0, "sockets": 12, "relayed": 3,
-                  "version": "0.1.0", "uptime": 75, "draining": false },
+                  "version": "0.1.0", "uptime": 75, "draining": false,
+                  "service": { "clients": { "accepted": 1, "refused": { "expired": 1, "issuer": 3 } } } },
                 { "name": "node2", "role": "voter", "ready": false, "why": ["no leader", "behind"], "uptime": 90061 },
                 { "name": "n3", "role": "learner", "ready": null, "sockets": null, "note": "it is catching up" },
             ],
@@ -228,6 +254,7 @@ n3     learner          ?      -    -        -        -        -
 node2 is not ready: no leader; behind
 n3 is not ready: no answer
 n3 has no vote: it is catching up
+last minute on node1: 1 client admitted, 4 refused (expired 1, issuer 3); 0 events accepted
 term 3, applied 90
 ";
         assert_eq!(text, expected);

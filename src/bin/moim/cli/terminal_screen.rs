@@ -70,16 +70,17 @@ pub fn colour_lines(text: &str, colour: impl Fn(usize) -> Option<TerminalColour>
     text.split_inclusive('\n').enumerate().map(paint).collect()
 }
 
-/// Waits for SIGINT or SIGTERM.
-pub async fn wait_for_stop_signal() -> Result<(), CliError> {
+/// Catches SIGINT and SIGTERM from now on. The future completes at the first of them.
+pub fn catch_stop_signal() -> Result<impl Future<Output = ()>, CliError> {
     use tokio::signal::unix::{SignalKind, signal};
     let listen = |kind| signal(kind).map_err(CliError::failed);
     let (mut interrupt, mut term) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
-    tokio::select! {
-        _ = interrupt.recv() => {}
-        _ = term.recv() => {}
-    }
-    Ok(())
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = term.recv() => {}
+        }
+    })
 }
 
 #[cfg(test)]

@@ -3,14 +3,16 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use moim_raft::level::{KNOWN, Level};
 use tokio::time::sleep;
 
 use super::{
     CliError,
     admin_client::{
-        AdminClient, AdminConnectionArgs, ClusterStatus, NodeStatus, UpgradeClientImpact, describe_upgrade_outcome,
-        node_readiness,
+        AdminClient, AdminConnectionArgs, ClusterPoller, ClusterStatus, NodeStatus, STATUS_POLL_INTERVAL,
+        UpgradeClientImpact, describe_upgrade_outcome, node_readiness,
     },
+    deploy_check::new_problems_of_node,
     node_membership::parse_node_name,
     print_error, print_stdout,
 };
@@ -19,7 +21,6 @@ use super::{
 const UPGRADE_READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a ready node to report the effect on its clients.
 const UPGRADE_OUTCOME_TIMEOUT: Duration = Duration::from_secs(8);
-const UPGRADE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay after the warning that the upgrade is irreversible, so that the operator can stop the command.
 const IRREVERSIBLE_WARNING_DELAY: Duration = Duration::from_secs(3);
 
@@ -41,24 +42,34 @@ pub struct UpgradeCommand {
 impl UpgradeCommand {
     pub async fn run(self) -> Result<(), CliError> {
         let admin = self.admin.open_client_for_change()?;
-        let cluster = admin.cluster_status().await?;
-        let node = choose_node_to_upgrade(&cluster, self.node.as_deref(), admin.has_one_address())?;
-        warn_if_upgrade_irreversible(&admin.avoiding_node(&cluster, &node.name), &node.name, print_error).await;
-        print_stdout(&format!("{}\n", upgrade_and_describe(&admin, node).await?));
+        let has_one_address = admin.has_one_address();
+        let mut poller = ClusterPoller::open(admin).await?;
+        let node = choose_node_to_upgrade(poller.latest(), self.node.as_deref(), has_one_address)?.clone();
+        // A node of an earlier version may not know the levels of the others.
+        poller.prefer_newer_version().await;
+        warn_if_upgrade_irreversible(poller.latest(), &node.id, None, print_error).await;
+        print_stdout(&format!("{}\n", upgrade_and_describe(poller, &node).await?));
         Ok(())
     }
 }
 
 /// Upgrades the node whose admin port is at this address, as `moim upgrade` does. Returns the same line.
 pub async fn upgrade_at_address(address: String) -> Result<String, CliError> {
-    let admin = AdminClient::for_address(address);
-    let cluster = admin.cluster_status().await?;
-    upgrade_and_describe(&admin, choose_node_to_upgrade(&cluster, None, true)?).await
+    let poller = ClusterPoller::open(AdminClient::for_address(address)).await?;
+    let node = choose_node_to_upgrade(poller.latest(), None, true)?.clone();
+    upgrade_and_describe(poller, &node).await
 }
 
-async fn upgrade_and_describe(admin: &AdminClient, node: &NodeStatus) -> Result<String, CliError> {
-    let (version, upgraded) = upgrade_node(admin, node).await?;
-    Ok(format!("{} runs {version}: {}", node.name, describe_upgrade_outcome(&upgraded)))
+async fn upgrade_and_describe(mut poller: ClusterPoller, node: &NodeStatus) -> Result<String, CliError> {
+    let before = poller.latest().clone();
+    let (version, upgraded) = upgrade_node(&mut poller, node, UPGRADE_READY_TIMEOUT).await?;
+    let line = format!("{} runs {version}: {}", node.name, describe_upgrade_outcome(&upgraded));
+    match new_problems_of_node(&mut poller, &before, &node.id).await {
+        None => Ok(line),
+        Some(why) => Err(CliError::failed(format!(
+            "{line}. But it has a new problem ({why}). Remove the cause or restore the former settings, and upgrade it again"
+        ))),
+    }
 }
 
 /// Finds the node with this name. Without a name, returns the node that responded, if no other node could have.
@@ -85,15 +96,18 @@ fn choose_node_to_upgrade<'a>(
 /// # Errors
 /// `NeedsRestart` if this can never be done with this node. `Unsafe` if something has to be fixed first; the node then
 /// continues as before.
-pub async fn upgrade_node(admin: &AdminClient, node: &NodeStatus) -> Result<(String, UpgradeClientImpact), CliError> {
+pub async fn upgrade_node(
+    poller: &mut ClusterPoller,
+    node: &NodeStatus,
+    timeout: Duration,
+) -> Result<(String, UpgradeClientImpact), CliError> {
     let name = &node.name;
     if node.ready.is_none() {
         return Err(CliError::failed(format!("{name} does not respond: see its log, and start it if it is down")));
     }
-    let mut moved = None;
-    let no_response = match admin.request_upgrade(name).await {
+    let no_response = match poller.client().request_upgrade(name).await {
         Ok(response) => {
-            moved = response["admin"].as_str().map(|address| admin.with_extra_address(address));
+            response["admin"].as_str().inspect(|address| poller.expect_address(address));
             None
         }
         // The response may be lost with the process.
@@ -106,13 +120,12 @@ pub async fn upgrade_node(admin: &AdminClient, node: &NodeStatus) -> Result<(Str
         Err(CliError::Unsafe(why)) => return Err(CliError::Unsafe(format!("{name}: {why}"))),
         Err(failure) => return Err(failure),
     };
-    let (admin, requested_at, mut ready_since) = (moved.as_ref().unwrap_or(admin), Instant::now(), None);
+    let (requested_at, mut ready_since) = (Instant::now(), None);
     loop {
         // A missing response is normal for a moment, because the polled node may be the one that is replaced.
-        let nodes = admin.cluster_status().await.map_or(Vec::new(), |cluster| cluster.nodes);
         // Its name may have changed with its settings.
-        let ready = nodes.into_iter().find(|now| now.id == node.id && node_readiness(now).is_ok());
-        match (ready, &no_response) {
+        let seen = poller.poll().await.map(|cluster| cluster.node_by_id(&node.id).cloned().unwrap_or_default());
+        match (seen.as_ref().ok().filter(|now| now.is_operational()).cloned(), &no_response) {
             (Some(now), _) if now.incarnation > node.incarnation => {
                 if let Some(upgraded) = now.upgraded {
                     if let Some(why) = upgraded.failed {
@@ -133,22 +146,31 @@ pub async fn upgrade_node(admin: &AdminClient, node: &NodeStatus) -> Result<(Str
                 "{name} is ready again, but its process was started anew: its clients have reconnected. See its log for the reason"
             )));
         }
-        if requested_at.elapsed() > UPGRADE_READY_TIMEOUT {
-            return Err(CliError::failed(format!(
-                "{name} is not ready {} s after its process was replaced: see its log, and start it if it is down",
-                UPGRADE_READY_TIMEOUT.as_secs()
-            )));
+        if requested_at.elapsed() > timeout && ready_since.is_none() {
+            let seconds = timeout.as_secs();
+            return Err(CliError::failed(match seen {
+                Ok(now) => format!(
+                    "{name} is not ready {seconds} s after its process was replaced ({}): see its log, and start it if it is down",
+                    node_readiness(&now).err().unwrap_or_else(|| "its old process still runs".to_owned())
+                ),
+                Err(why) => format!(
+                    "{name} cannot be reached {seconds} s after its process was replaced, and may well run: {why}"
+                ),
+            }));
         }
-        sleep(UPGRADE_POLL_INTERVAL).await;
+        sleep(STATUS_POLL_INTERVAL).await;
     }
 }
 
-/// Warns if no rollback is possible once this node runs the new version, and leaves a moment to stop. The status comes
-/// from the other nodes, because a node with an older version may not know the levels of the cluster's nodes.
-pub async fn warn_if_upgrade_irreversible(others: &AdminClient, name: &str, warn: impl Fn(&str)) {
-    // There is no warning if no node responds: the next step uses the same nodes, and reports the error.
-    let cluster = others.cluster_status().await.ok();
-    if let Some(warning) = cluster.and_then(|cluster| no_rollback_warning(&cluster, name)) {
+/// Warns if no rollback is possible once the node with this id runs the new version, and leaves a moment to stop. `next_level` is
+/// the highest level of that version, if it is known.
+pub async fn warn_if_upgrade_irreversible(
+    cluster: &ClusterStatus,
+    id: &str,
+    next_level: Option<Level>,
+    warn: impl Fn(&str),
+) {
+    if let Some(warning) = no_rollback_warning(cluster, id, next_level) {
         warn(&warning);
         sleep(IRREVERSIBLE_WARNING_DELAY).await;
     }
@@ -156,11 +178,13 @@ pub async fn warn_if_upgrade_irreversible(others: &AdminClient, name: &str, warn
 
 /// Warning before the last node of an upgrade. The others can roll back to the older version as long as one node runs
 /// it. When all run the newer one, the cluster's level rises, and the older version no longer understands the data.
-fn no_rollback_warning(cluster: &ClusterStatus, name: &str) -> Option<String> {
+fn no_rollback_warning(cluster: &ClusterStatus, id: &str, next_level: Option<Level>) -> Option<String> {
     let level = cluster.level?;
-    let (last, others): (Vec<&NodeStatus>, Vec<&NodeStatus>) = cluster.nodes.iter().partition(|node| node.name == name);
-    let next = others.iter().map(|node| node.max_level).min()??;
-    (last.first()?.max_level? <= level && level < next).then(|| {
+    let (last, others): (Vec<&NodeStatus>, Vec<&NodeStatus>) = cluster.nodes.iter().partition(|node| node.id == id);
+    // A program that is not known is assumed to be the one that runs this command.
+    let next = others.iter().map(|node| node.max_level).chain([next_level.or(Some(KNOWN.max))]).min()??;
+    let NodeStatus { name, max_level, .. } = last.first()?;
+    ((*max_level)? <= level && level < next).then(|| {
         format!(
             "{name}: the last node with the older version. Once it runs the new one, no node can go back to the older one \
              (level {level} becomes {next}). Ctrl-C stops here"
@@ -173,7 +197,7 @@ mod tests {
     use super::*;
 
     fn sample_cluster_status() -> ClusterStatus {
-        let nodes = ["a", "b", "c"].map(|name| serde_json::json!({ "name": name }));
+        let nodes = ["a", "b", "c"].map(|name| serde_json::json!({ "id": name, "name": name }));
         serde_json::from_value(serde_json::json!({ "node": "b", "nodes": nodes })).expect("a response")
     }
 
@@ -192,6 +216,15 @@ mod tests {
     }
 
     #[test]
+    fn lone_node_gets_the_no_rollback_warning_unless_its_level_stays() {
+        let mut cluster = sample_cluster_status();
+        cluster.nodes.truncate(1);
+        (cluster.level, cluster.nodes[0].max_level) = (Some(6), Some(6));
+        let warns = |next_level| no_rollback_warning(&cluster, "a", next_level).is_some();
+        assert_eq!([warns(None), warns(Some(7)), warns(Some(6))], [true, true, false]);
+    }
+
+    #[test]
     fn only_the_last_upgraded_node_gets_the_no_rollback_warning() {
         let warning = |level: u16, max_levels: [Option<u16>; 3]| {
             let mut cluster = sample_cluster_status();
@@ -199,7 +232,7 @@ mod tests {
             for (node, max_level) in cluster.nodes.iter_mut().zip(max_levels) {
                 node.max_level = max_level;
             }
-            no_rollback_warning(&cluster, "c")
+            no_rollback_warning(&cluster, "c", None)
         };
         let text = warning(2, [Some(3), Some(4), Some(2)]).expect("a warning");
         assert!(text.contains("no node can go back") && text.contains("level 2 becomes 3"), "{text}");

@@ -21,7 +21,7 @@ pub const ISOLATED_NODE_TABLE_NOTE: &str = "this node hears none of the others: 
 /// Reason why nothing can be written, as far as the responding node knows; `None` if there is a leader with a quorum.
 pub fn no_quorum_reason(cluster: &ClusterStatus) -> Option<&'static str> {
     let others = || cluster.nodes.iter().filter(|node| node.name != cluster.node);
-    match cluster.nodes.iter().any(|node| node.leader) {
+    match cluster.has_leader() {
         true => None,
         false if !cluster.node.is_empty() && others().count() > 0 && others().all(|node| node.ready.is_none()) => {
             Some(ISOLATED_NODE_TABLE_NOTE)
@@ -46,16 +46,6 @@ pub fn node_readiness(node: &NodeStatus) -> Result<(), String> {
         (Some(false), why) => Err(why.join("; ")),
         (None, _) => Err("no answer".to_owned()),
     }
-}
-
-/// Reasons why no node should be restarted now: one for each node that is not ready, is stalled or is behind.
-pub fn restart_obstacles(cluster: &ClusterStatus) -> Vec<String> {
-    let obstacle = |node: &NodeStatus| match (node_readiness(node), &node.stall) {
-        (Err(why), _) => Some(format!("{}: {why}", node.name)),
-        (Ok(()), Some(stall)) => Some(format!("{} is stalled ({})", node.name, stall.cause)),
-        (Ok(()), None) => (node.lag >= Some(CAUGHT_UP_LAG_ENTRIES_MAX)).then(|| format!("{} is behind", node.name)),
-    };
-    cluster.nodes.iter().filter_map(obstacle).collect()
 }
 
 /// Describes the effect of an upgrade in place on a node's clients.

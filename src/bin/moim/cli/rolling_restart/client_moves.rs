@@ -1,30 +1,19 @@
 //! Measures what clients noticed of each restart.
 //!
-//! The numbers are the growth of the cluster's deploy record, which the dashboard shows, so the two agree. They are read
-//! from a node that is not being restarted. Each measurement continues where the last one ended: a client that returns
+//! The numbers are the growth of the cluster's deploy record, which the dashboard shows, so the two agree.
+//! Each measurement continues where the last one ended: a client that returns
 //! late counts for the next node, and the sum is exact.
 
-use std::{
-    iter,
-    time::{Duration, Instant},
-};
+use std::iter;
 
 use moim::admin::status_types::DeploySummary;
 use moim_raft::level;
 use serde::Deserialize;
-use tokio::time::sleep;
 
-use super::{
-    super::{
-        CliError,
-        admin_client::{AdminClient, ClusterStatus},
-    },
-    RESTART_POLL_INTERVAL,
+use crate::cli::{
+    CliError,
+    admin_client::{ClusterPoller, ClusterStatus},
 };
-
-/// Timeout for clients that have not returned when their node is already back. It is needed because a client may have
-/// left permanently.
-const LATE_RETURN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Clients that lost their connection because of a restart, and their outcomes.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -52,7 +41,7 @@ impl ClientMoves {
     }
 
     /// Growth of the deploy record. All of `now` is new if another deploy has begun.
-    fn between(before: Option<&DeploySummary>, now: &DeploySummary) -> Self {
+    pub fn between(before: Option<&DeploySummary>, now: &DeploySummary) -> Self {
         let before = before.filter(|before| before.at == now.at);
         let growth = |count: fn(&DeploySummary) -> u64| count(now).saturating_sub(before.map_or(0, count));
         let earlier = |ms| {
@@ -101,7 +90,8 @@ struct SessionGapRow {
 
 impl MoveCursor {
     /// Returns a cursor at the present. Ends the last deploy, so that the next record has only this command's restarts.
-    pub async fn begin(admin: &AdminClient, cluster: &ClusterStatus) -> Result<Self, CliError> {
+    pub async fn begin(poller: &ClusterPoller) -> Result<Self, CliError> {
+        let (admin, cluster) = (poller.client(), poller.latest());
         Ok(match cluster.level >= Some(level::DEPLOY_MARKS) {
             true => {
                 admin.post("/v1/deploy/end").await?;
@@ -111,37 +101,23 @@ impl MoveCursor {
         })
     }
 
-    /// Returns the moves since the cursor, and advances it. Waits until `expected` clients and all others that have moved are
-    /// back, but no longer than [`LATE_RETURN_TIMEOUT`].
-    pub async fn advance(&mut self, others: &AdminClient, expected: u64) -> Result<ClientMoves, CliError> {
-        let deadline = Instant::now() + LATE_RETURN_TIMEOUT;
-        loop {
-            let (moves, next) = self.read(others, expected).await?;
-            if (moves.away() == 0 && moves.moved >= expected) || Instant::now() >= deadline {
-                *self = next;
-                return Ok(moves);
-            }
-            sleep(RESTART_POLL_INTERVAL).await;
-        }
-    }
-
-    /// Reads the moves since the cursor, and returns them with the cursor behind them.
-    async fn read(&self, others: &AdminClient, expected: u64) -> Result<(ClientMoves, Self), CliError> {
+    /// Reads the moves since the cursor, and returns them with the cursor behind them. `expected` is the number of clients that
+    /// the node had. `None` if the responding node is behind the cursor.
+    pub async fn read(&self, poller: &ClusterPoller, expected: u64) -> Result<Option<(ClientMoves, Self)>, CliError> {
         match self {
-            Self::Deploy { position, record } => match others.cluster_status().await? {
-                ClusterStatus { position: now, deploy: Some(deploy), .. } if now >= *position => Ok((
-                    ClientMoves::between(record.as_ref(), &deploy),
-                    Self::Deploy { position: now, record: Some(deploy) },
-                )),
-                // The responding node is behind the one that was read last.
-                _ => Ok((ClientMoves::default(), self.clone())),
+            Self::Deploy { position, record } => match poller.latest() {
+                ClusterStatus { position: now, deploy: Some(deploy), .. } if now >= position => Ok(Some((
+                    ClientMoves::between(record.as_ref(), deploy),
+                    Self::Deploy { position: *now, record: Some(deploy.clone()) },
+                ))),
+                _ => Ok(None),
             },
             Self::Gaps { position } => {
-                let seen: SessionGapsResponse = others.get_json(&format!("/v1/gaps?after={position}")).await?;
+                let seen: SessionGapsResponse = poller.client().get_json(&format!("/v1/gaps?after={position}")).await?;
                 let gaps_ms: Vec<u64> = seen.gaps.iter().map(|gap| gap.ms).collect();
                 let (recovered, longest_gap_ms) = (seen.resumed + seen.fresh, gaps_ms.iter().copied().max());
                 let moves = ClientMoves { moved: recovered.max(expected), recovered, lost: 0, gaps_ms, longest_gap_ms };
-                Ok((moves, Self::Gaps { position: seen.position.max(*position) }))
+                Ok(Some((moves, Self::Gaps { position: seen.position.max(*position) })))
             }
         }
     }

@@ -1,17 +1,18 @@
-//! Effect of a rolling restart on the clients, for people and as JSON.
+//! The report of a deploy: its effect on the clients and the versions that run afterwards, for people and as JSON.
 
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{
     super::{
-        admin_client::{UpgradeClientImpact, describe_upgrade_outcome},
+        CliError,
+        admin_client::{ClusterStatus, NodeStatus, UpgradeClientImpact, describe_upgrade_outcome},
         output::pluralize,
-        print_stdout,
     },
     client_moves::ClientMoves,
+    plan::DeployPlan,
 };
 
 /// Restart of one node, as its clients noticed it.
@@ -37,9 +38,13 @@ impl NodeRestartReport {
         Self { node: node.to_owned(), moves, took_ms, in_place: None }
     }
 
-    /// Marks the node as upgraded in place. The clients that moved are then those that could not be kept.
-    pub fn in_place(self, upgraded: UpgradeClientImpact) -> Self {
-        Self { in_place: Some(upgraded), ..self }
+    pub fn recovered(&self) -> u64 {
+        self.moves.recovered
+    }
+
+    /// Marks the node as upgraded in place, if it was. The clients that moved are then those that could not be kept.
+    pub fn in_place(self, upgraded: Option<UpgradeClientImpact>) -> Self {
+        Self { in_place: upgraded, ..self }
     }
 
     /// The numbers that the JSON report has for each node, and for all together.
@@ -85,22 +90,78 @@ impl fmt::Display for NodeRestartReport {
     }
 }
 
-/// Writes the effect of all steps together.
-pub fn print_restart_summary(steps: &[NodeRestartReport], json: bool) {
-    if json {
-        let mut report = sum_restart_reports("all", steps).totals_json();
-        report["nodes"] = steps.iter().map(NodeRestartReport::to_json).collect();
-        print_stdout(&format!("{report:#}\n"));
-        return;
+/// The version of each node at the end of a deploy.
+#[derive(Default)]
+pub struct NodeVersions {
+    versions: BTreeMap<String, String>,
+    /// Names of the nodes that were restarted, and run another version than the deploy has brought.
+    behind: Vec<String>,
+}
+
+impl NodeVersions {
+    /// `restarted` has the ids of the nodes that the deploy has restarted.
+    pub fn new(before: &ClusterStatus, now: &ClusterStatus, restarted: &[String]) -> Self {
+        let has_changed = |node: &NodeStatus| before.node_by_id(&node.id).is_some_and(|it| it.version != node.version);
+        let share = |node: &NodeStatus| now.nodes.iter().filter(|other| other.version == node.version).count();
+        let newest = now.nodes.iter().max_by_key(|node| (has_changed(node), node.max_level, share(node)));
+        let is_behind = |node: &&NodeStatus| {
+            restarted.contains(&node.id) && newest.is_some_and(|newest| newest.version != node.version)
+        };
+        let version = |node: &NodeStatus| (node.name.clone(), node.version.clone().unwrap_or_else(|| "?".to_owned()));
+        Self {
+            versions: now.nodes.iter().map(version).collect(),
+            behind: now.nodes.iter().filter(is_behind).map(|node| node.name.clone()).collect(),
+        }
     }
-    let (in_place, restarted): (Vec<_>, Vec<_>) = steps.iter().partition(|step| step.in_place.is_some());
-    match (in_place.is_empty(), restarted.is_empty()) {
-        (false, false) => print_stdout(&format!(
-            "{}\n{}\n",
-            sum_restart_reports("in place", in_place),
-            sum_restart_reports("restarted", restarted)
-        )),
-        _ => print_stdout(&format!("{}\n", sum_restart_reports("all", steps))),
+}
+
+impl fmt::Display for NodeVersions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let all: Vec<_> = self.versions.iter().map(|(name, version)| format!("{name} {version}")).collect();
+        if !all.is_empty() {
+            writeln!(f, "versions: {}", all.join(", "))?;
+        }
+        for (name, version) in self.versions.iter().filter(|(name, _)| self.behind.contains(name)) {
+            writeln!(f, "{name} stayed behind: it still runs {version}. Install the new program there")?;
+        }
+        Ok(())
+    }
+}
+
+/// Everything that a deploy has found and done.
+#[derive(Default)]
+pub struct DeployReport {
+    pub plan: Option<DeployPlan>,
+    pub steps: Vec<NodeRestartReport>,
+    pub versions: NodeVersions,
+}
+
+impl DeployReport {
+    pub fn to_json(&self, result: &Result<(), CliError>) -> String {
+        let mut report = sum_restart_reports("all", &self.steps).totals_json();
+        let error = result.as_ref().err();
+        report["ok"] = json!(error.is_none());
+        report["error"] =
+            json!(error.map(|error| json!({ "message": error.to_string(), "exit_code": error.exit_code() })));
+        report["plan"] = json!(self.plan);
+        report["nodes"] = self.steps.iter().map(NodeRestartReport::to_json).collect();
+        report["versions"] = json!(self.versions.versions);
+        report["behind"] = json!(self.versions.behind);
+        format!("{report:#}\n")
+    }
+
+    /// The last lines of the command. The plan and each step were printed as progress.
+    pub fn to_text(&self, is_complete: bool) -> String {
+        let (in_place, restarted): (Vec<_>, Vec<_>) = self.steps.iter().partition(|step| step.in_place.is_some());
+        let sums = match (in_place.is_empty(), restarted.is_empty()) {
+            _ if !is_complete => Vec::new(),
+            (true, true) => Vec::new(),
+            (false, false) => {
+                vec![sum_restart_reports("in place", in_place), sum_restart_reports("restarted", restarted)]
+            }
+            _ => vec![sum_restart_reports("all", &self.steps)],
+        };
+        sums.iter().fold(self.versions.to_string(), |text, sum| format!("{text}{sum}\n"))
     }
 }
 
@@ -140,7 +201,7 @@ mod tests {
     fn restart_report_shows_the_longest_pause_of_all_nodes() {
         let upgraded = |kept, silence_ms| {
             let impact = UpgradeClientImpact { kept, closed: 1, silence_ms, failed: None };
-            NodeRestartReport::new("a", moves([1, 1, 0], &[9]), 1000).in_place(impact)
+            NodeRestartReport::new("a", moves([1, 1, 0], &[9]), 1000).in_place(Some(impact))
         };
         let text = sum_restart_reports("all", &[upgraded(7, 300), upgraded(8, 200)]).to_string();
         assert_eq!(text, "all: 15 connections kept, 2 closed, silent for 300 ms, took 2.0 s");
@@ -161,6 +222,24 @@ mod tests {
         assert!(
             sum_restart_reports("all", &steps).to_string().starts_with("all: 4 clients moved, 4 recovered, 0 lost")
         );
+    }
+
+    #[test]
+    fn node_that_keeps_its_version_while_others_change_has_stayed_behind() {
+        let cluster = |versions: [&str; 3]| -> ClusterStatus {
+            let nodes =
+                ["a", "b", "c"].iter().zip(versions).map(|(id, it)| json!({ "id": id, "name": id, "version": it }));
+            serde_json::from_value(json!({ "nodes": nodes.collect::<Vec<_>>() })).expect("a response")
+        };
+        let all = ["a", "b", "c"].map(str::to_owned);
+        let text = |before, now, done| NodeVersions::new(&cluster(before), &cluster(now), done).to_string();
+        assert_eq!(text(["1"; 3], ["2"; 3], &all), "versions: a 2, b 2, c 2\n");
+        assert!(
+            text(["1"; 3], ["2", "1", "2"], &all)
+                .ends_with("c 2\nb stayed behind: it still runs 1. Install the new program there\n")
+        );
+        assert!(text(["2", "1", "2"], ["2", "1", "2"], &all).contains("\nb stayed behind"), "it was behind before");
+        assert!(!text(["1"; 3], ["2", "1", "1"], &all[..1]).contains("behind"), "the deploy has stopped");
     }
 
     #[test]

@@ -1,117 +1,229 @@
-//! The ordinary restart of a node: drains it, runs the operator's command, and measures what its clients saw.
+//! One step of a deploy: restarts one node or upgrades it in place, and asks the gate before, during and after that.
 
-use std::{process::Stdio, time::Instant};
+use std::time::{Duration, Instant};
 
-use tokio::{process::Command, time::sleep};
+use tokio::time::sleep;
 
 use super::{
     super::{
         CliError,
-        admin_client::{AdminClient, CAUGHT_UP_LAG_ENTRIES_MAX, NodeStatus, node_readiness},
+        admin_client::{
+            CAUGHT_UP_LAG_ENTRIES_MAX, NodeStatus, STATUS_POLL_INTERVAL, UpgradeClientImpact, node_readiness,
+        },
         drain::request_drain,
+        gate::{Phase, Step, StepMoves, Verdict},
         output::pluralize,
-        upgrade::upgrade_node,
+        upgrade::{upgrade_node, warn_if_upgrade_irreversible},
     },
-    RESTART_POLL_INTERVAL, RollingRestarter, VOTER_ROLE,
-    client_moves::MoveCursor,
+    Deploy, check_spare_voter,
+    client_moves::{ClientMoves, MoveCursor},
+    plan::DeployPlan,
     report::NodeRestartReport,
-    restart_stopped_error,
+    shell_command::{run_shell_command, shell_command_for},
 };
 
-impl RollingRestarter {
-    /// Takes one node out of service, restarts it, and measures what its clients saw.
-    pub(super) async fn restart_and_measure(
-        &self,
-        node: &NodeStatus,
-        others: &AdminClient,
-        cursor: &mut MoveCursor,
-    ) -> Result<NodeRestartReport, CliError> {
-        let command = self.shell_command_for(&node.name)?;
-        let started = Instant::now();
-        self.drain_and_restart(others, node, &command).await?;
-        let moves = cursor.advance(others, node.sockets.unwrap_or(0) as u64).await?;
-        Ok(NodeRestartReport::new(&node.name, moves, started.elapsed().as_millis() as u64))
+/// Timeout for clients that have not returned when their node is already back. It is needed because a client may have
+/// left permanently.
+const LATE_RETURN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Shortest timeout for the gate to open. It outlasts every grace period, and ends a series of objections that each pass.
+const GATE_TIMEOUT_MIN: Duration = Duration::from_secs(30);
+/// Time after which the command says what it waits for.
+const WAIT_NOTICE_DELAY: Duration = Duration::from_millis(1500);
+
+/// The step that is under way.
+pub struct CurrentStep {
+    /// The node before the step.
+    pub node: NodeStatus,
+    /// True from the request for a drain on.
+    pub is_drained: bool,
+    /// True once the node may have been stopped.
+    pub is_stopped: bool,
+    began: Instant,
+    /// Number of clients that are expected to move.
+    expected: u64,
+    /// The clients that have moved so far, and the cursor behind them.
+    moves: (ClientMoves, MoveCursor),
+    start: MoveCursor,
+}
+
+impl CurrentStep {
+    pub fn new(node: NodeStatus, start: MoveCursor) -> Self {
+        let moves = (ClientMoves::default(), start.clone());
+        Self { node, is_drained: false, is_stopped: false, began: Instant::now(), expected: 0, moves, start }
     }
 
-    /// Upgrades one node in place, and measures what those of its clients saw that could not be kept.
-    pub(super) async fn upgrade_and_measure(
-        &self,
-        node: &NodeStatus,
-        others: &AdminClient,
-        cursor: &mut MoveCursor,
-    ) -> Result<NodeRestartReport, CliError> {
-        let started = Instant::now();
-        let (_, upgraded) = upgrade_node(others, node).await?;
-        let took_ms = started.elapsed().as_millis() as u64;
-        let moves = cursor.advance(others, upgraded.closed as u64).await?;
-        Ok(NodeRestartReport::new(&node.name, moves, took_ms).in_place(upgraded))
-    }
-
-    async fn drain_and_restart(&self, others: &AdminClient, node: &NodeStatus, command: &str) -> Result<(), CliError> {
-        let sockets = pluralize(node.sockets.unwrap_or(0) as u64, "socket");
-        self.report_progress(&format!("{}: draining ({sockets})", node.name));
-        request_drain(others, &node.name).await?;
-        self.wait_for_node(others, &node.name, "is not empty", |now| now.sockets == Some(0)).await?;
-
-        self.report_progress(&format!("{}: restarting", node.name));
-        run_restart_shell_command(&node.name, command).await?;
-        self.wait_for_node(others, &node.name, "is not ready and caught up in a later incarnation", |now| {
-            node_readiness(now).is_ok()
-                && now.lag.is_some_and(|lag| lag < CAUGHT_UP_LAG_ENTRIES_MAX)
-                // A learner may have become a voter meanwhile.
-                && (now.role == node.role || now.role == VOTER_ROLE)
-                && now.incarnation > node.incarnation
-        })
-        .await
-    }
-
-    /// Returns the shell command that restarts this node.
-    fn shell_command_for(&self, name: &str) -> Result<String, CliError> {
-        // The configuration only allows plain words as names, but this name came over the network, so it is checked
-        // again.
-        if !name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.')) {
-            return Err(CliError::Unsafe(format!("the name {name:?} cannot be put into a shell command")));
-        }
-        Ok(self.methods.command.as_deref().unwrap_or_default().replace("{name}", name))
-    }
-
-    /// Polls the other nodes until `done` is true for `name`. A request without a response is retried, because the
-    /// leader may be silent for a moment during a leadership transfer.
-    async fn wait_for_node(
-        &self,
-        others: &AdminClient,
-        name: &str,
-        not_yet: &str,
-        done: impl Fn(&NodeStatus) -> bool,
-    ) -> Result<(), CliError> {
-        let deadline = Instant::now() + self.timeout;
-        loop {
-            let last = match others.cluster_status().await {
-                Ok(cluster) => match cluster.nodes.into_iter().find(|node| node.name == name) {
-                    Some(node) if done(&node) => return Ok(()),
-                    Some(node) => {
-                        node_readiness(&node).err().unwrap_or(format!("sockets {:?}, lag {:?}", node.sockets, node.lag))
-                    }
-                    None => return Err(restart_stopped_error(name, "it is no longer in the cluster")),
-                },
-                Err(failure) => failure.to_string(),
-            };
-            if Instant::now() >= deadline {
-                return Err(restart_stopped_error(
-                    name,
-                    &format!("it {not_yet} after {} s ({last})", self.timeout.as_secs()),
-                ));
-            }
-            sleep(RESTART_POLL_INTERVAL).await;
-        }
+    /// The cursor at which the next step begins.
+    pub fn end_cursor(&self) -> MoveCursor {
+        self.moves.1.clone()
     }
 }
 
-async fn run_restart_shell_command(name: &str, command: &str) -> Result<(), CliError> {
-    let status = Command::new("sh").arg("-c").arg(command).stdin(Stdio::null()).kill_on_drop(true).status().await;
-    match status {
-        Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(restart_stopped_error(name, &format!("`{command}` ended with {status}"))),
-        Err(error) => Err(restart_stopped_error(name, &format!("`{command}` could not be run: {error}"))),
+impl Deploy {
+    /// Restarts one node, in place if that is wanted and possible.
+    pub(super) async fn run_step(&mut self, step: &mut CurrentStep, plan: &DeployPlan) -> Result<(), CliError> {
+        let id = step.node.id.clone();
+        warn_if_upgrade_irreversible(self.poller.latest(), &id, plan.next_level(&id), self.options.progress).await;
+        let upgraded = match self.options.methods.in_place {
+            true => self.try_upgrade(step).await?,
+            false => None,
+        };
+        if upgraded.is_none() {
+            self.drain_and_restart(step).await?;
+        }
+        let took_ms = step.began.elapsed().as_millis() as u64;
+        let node = self.poller.latest().node_by_id(&id).cloned().unwrap_or_default();
+        self.gate.record_restart(&node);
+        self.done.push(id);
+        if node.client != step.node.client {
+            let address = node.client.as_deref().unwrap_or_default();
+            self.say(&format!("{}: now serves clients at {address}, which the balancer must know", node.name));
+        }
+        let watched = self.watch(step).await;
+        let report = NodeRestartReport::new(&node.name, step.moves.0.clone(), took_ms).in_place(upgraded);
+        self.say(&report.to_string());
+        self.reports.push(report);
+        watched
+    }
+
+    /// Upgrades a node in place. Returns `None` if it has to be restarted instead.
+    async fn try_upgrade(&mut self, step: &mut CurrentStep) -> Result<Option<UpgradeClientImpact>, CliError> {
+        self.pass_gate(step, Phase::BeforeUpgrade, |_, _| true).await?;
+        self.say(&format!("{}: upgrading in place", step.node.name));
+        (step.began, step.is_stopped) = (Instant::now(), true);
+        let result = upgrade_node(&mut self.poller, &step.node, self.options.timeout).await;
+        step.is_stopped = !matches!(result, Err(CliError::NeedsRestart(_) | CliError::Unsafe(_)));
+        match result {
+            Ok((_, upgraded)) => {
+                step.expected = upgraded.closed as u64;
+                Ok(Some(upgraded))
+            }
+            Err(CliError::NeedsRestart(why)) if self.options.methods.command.is_some() => {
+                self.say(&format!("{why}; it is restarted instead"));
+                check_spare_voter(self.poller.latest()).map(|()| None)
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+
+    async fn drain_and_restart(&mut self, step: &mut CurrentStep) -> Result<(), CliError> {
+        let (name, timeout) = (step.node.name.clone(), self.options.timeout);
+        let command = shell_command_for(self.options.methods.command.as_deref().unwrap_or_default(), &name)?;
+        self.pass_gate(step, Phase::BeforeDrain, |_, _| true).await?;
+        let sockets = self.poller.latest().node_by_id(&step.node.id).and_then(|node| node.sockets).unwrap_or(0) as u64;
+        self.say(&format!("{name}: draining ({})", pluralize(sockets, "socket")));
+        (step.began, step.expected, step.is_drained) = (Instant::now(), sockets, true);
+        let drained = request_drain(&self.poller.client(), &name).await;
+        step.is_drained = !matches!(drained, Err(CliError::Unsafe(_)));
+        drained?;
+        let is_empty = |node: &NodeStatus| node.sockets == Some(0);
+        let (began, id) = (step.began, step.node.id.clone());
+        self.pass_gate(step, Phase::Draining, |node, _| is_empty(node) || began.elapsed() >= timeout).await?;
+        if let Some(left) = self.poller.latest().node_by_id(&id).filter(|node| !is_empty(node)) {
+            let sockets = pluralize(left.sockets.unwrap_or(0) as u64, "socket");
+            return Err(CliError::failed(format!("it is not empty after {} s ({sockets})", timeout.as_secs())));
+        }
+        self.pass_gate(step, Phase::BeforeStop, |_, _| true).await?;
+
+        self.say(&format!("{name}: restarting"));
+        step.is_stopped = true;
+        run_shell_command(&command, timeout, self.options.is_json).await?;
+        self.wait_for_return(&step.node).await
+    }
+
+    /// Waits until the node is ready in a later incarnation. The gate is not asked, because nothing is left to prevent.
+    async fn wait_for_return(&mut self, before: &NodeStatus) -> Result<(), CliError> {
+        let is_back = |now: &NodeStatus| {
+            now.is_operational()
+                && now.lag.is_some_and(|lag| lag < CAUGHT_UP_LAG_ENTRIES_MAX)
+                // A learner may have become a voter meanwhile.
+                && (now.role == before.role || now.is_voter())
+                && now.incarnation > before.incarnation
+        };
+        let began = Instant::now();
+        loop {
+            let last = match self.poller.poll().await.map(|cluster| cluster.node_by_id(&before.id)) {
+                Ok(Some(node)) if is_back(node) => return Ok(()),
+                Ok(Some(node)) if node.ready.is_some() && node.incarnation == before.incarnation => {
+                    "its old process still runs: check that --restart restarts this node".to_owned()
+                }
+                Ok(Some(node)) => node_readiness(node).err().unwrap_or_else(|| "it is behind".to_owned()),
+                Ok(None) => "it is no longer in the cluster".to_owned(),
+                Err(failure) => failure.to_string(),
+            };
+            if began.elapsed() >= self.options.timeout {
+                let seconds = self.options.timeout.as_secs();
+                return Err(CliError::failed(format!("it was not seen ready again within {seconds} s ({last})")));
+            }
+            sleep(STATUS_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Watches a node that is back for `--watch`, and until its clients have returned.
+    async fn watch(&mut self, step: &mut CurrentStep) -> Result<(), CliError> {
+        self.poller.prefer_newer_version().await;
+        let (began, watch, expected) = (Instant::now(), self.options.watch, step.expected);
+        let is_done = |_: &NodeStatus, moves: &ClientMoves| {
+            let are_back = moves.away() == 0 && moves.moved >= expected;
+            began.elapsed() >= if are_back { watch } else { watch.max(LATE_RETURN_TIMEOUT) }
+        };
+        let is_last = self.done.len() == self.before.nodes.len();
+        self.pass_gate(step, if is_last { Phase::End } else { Phase::Watch }, is_done).await
+    }
+
+    /// Asks the gate about each new status, until `is_done` is true and the gate lets the deploy continue. The end of a drain
+    /// needs only `is_done`, because the gate is asked again before the stop.
+    async fn pass_gate(
+        &mut self,
+        step: &mut CurrentStep,
+        phase: Phase,
+        is_done: impl Fn(&NodeStatus, &ClientMoves) -> bool,
+    ) -> Result<(), CliError> {
+        let (mut responded_at, mut open_at, mut has_said_why) = (Instant::now(), Instant::now(), false);
+        loop {
+            match self.poll_moves(step).await {
+                // A node may be silent for a moment, as during a leadership transfer.
+                Err(failure) if responded_at.elapsed() >= self.options.timeout => return Err(failure),
+                Err(_) => {}
+                Ok(()) => {
+                    responded_at = Instant::now();
+                    let verdict = self.judge(step, phase);
+                    let node = self.poller.latest().node_by_id(&step.node.id);
+                    let is_done = node.is_some_and(|node| is_done(node, &step.moves.0));
+                    match verdict {
+                        Verdict::Stop { why, may_be_intended } => {
+                            self.may_be_intended = may_be_intended;
+                            return Err(CliError::Failed(why));
+                        }
+                        Verdict::Continue if is_done => return Ok(()),
+                        Verdict::Continue => open_at = Instant::now(),
+                        Verdict::Wait(_) if is_done && phase == Phase::Draining => return Ok(()),
+                        Verdict::Wait(why) if open_at.elapsed() >= self.options.timeout.max(GATE_TIMEOUT_MIN) => {
+                            return Err(CliError::failed(format!("the cluster does not become stable ({why})")));
+                        }
+                        Verdict::Wait(why) if !has_said_why && open_at.elapsed() >= WAIT_NOTICE_DELAY => {
+                            has_said_why = true;
+                            self.say(&format!("waiting: {why}"));
+                        }
+                        Verdict::Wait(_) => {}
+                    }
+                }
+            }
+            sleep(STATUS_POLL_INTERVAL).await;
+        }
+    }
+
+    async fn poll_moves(&mut self, step: &mut CurrentStep) -> Result<(), CliError> {
+        self.poller.poll().await?;
+        if let Some(moves) = step.start.read(&self.poller, step.expected).await? {
+            step.moves = moves;
+        }
+        Ok(())
+    }
+
+    fn judge(&mut self, step: &CurrentStep, phase: Phase) -> Verdict {
+        let ClientMoves { moved, recovered, .. } = step.moves.0;
+        let returned_earlier = self.reports.iter().map(NodeRestartReport::recovered).sum();
+        let moves = StepMoves { moved, returned: recovered, returned_earlier, elapsed: step.began.elapsed() };
+        self.gate.judge(self.poller.latest(), Step { phase, node: Some(&step.node.id), moves }, self.began.elapsed())
     }
 }

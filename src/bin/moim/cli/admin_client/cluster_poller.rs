@@ -1,0 +1,125 @@
+//! Polls the status of one cluster while its nodes restart, and follows nodes whose admin address or TLS changes.
+
+use std::{net::SocketAddr, time::Duration};
+
+use futures_util::{StreamExt, stream::FuturesUnordered};
+
+use super::{AdminClient, ClusterStatus};
+use crate::cli::CliError;
+
+pub const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub struct ClusterPoller {
+    /// Client with the addresses that the operator has given.
+    given: AdminClient,
+    /// Every address at which a node may respond.
+    candidates: Vec<String>,
+    /// The address that has responded last.
+    responder: String,
+    latest: ClusterStatus,
+}
+
+impl ClusterPoller {
+    /// Reads the first status.
+    pub async fn open(given: AdminClient) -> Result<Self, CliError> {
+        let (latest, responder) = given.get_json_and_responder("/v1/cluster").await?;
+        let mut poller = Self { responder: responder.to_owned(), candidates: Vec::new(), given, latest };
+        poller.add_reported_addresses();
+        Ok(poller)
+    }
+
+    /// The last status that was read.
+    pub fn latest(&self) -> &ClusterStatus {
+        &self.latest
+    }
+
+    /// A client for the node that has responded last. It has no failover, which could send a change twice.
+    pub fn client(&self) -> AdminClient {
+        self.given.at_address(&self.responder)
+    }
+
+    /// Reads the status, from a node with a leader if there is one.
+    ///
+    /// # Errors
+    /// If no node of this cluster responds.
+    pub async fn poll(&mut self) -> Result<&ClusterStatus, CliError> {
+        let own = self.read(&self.responder).await;
+        let found = match own.as_ref().is_ok_and(ClusterStatus::has_leader) {
+            true => None,
+            false => self.find(|cluster| cluster.has_leader() || own.is_err()).await,
+        };
+        (self.responder, self.latest) = match found {
+            Some(found) => found,
+            None => (self.responder.clone(), own?),
+        };
+        self.add_reported_addresses();
+        Ok(&self.latest)
+    }
+
+    /// Changes to a node that passes on whole reports, if the responding one has an earlier version.
+    pub async fn prefer_newer_version(&mut self) {
+        let is_complete = |cluster: &ClusterStatus| cluster.nodes.iter().any(|node| node.live.is_some());
+        if !is_complete(&self.latest)
+            && let Some(found) = self.find(|cluster| cluster.has_leader() && is_complete(cluster)).await
+        {
+            (self.responder, self.latest) = found;
+        }
+    }
+
+    /// Also tries the address to which a node's admin port moves. The hosts that the operator has given are tried with its port,
+    /// because a node that listens on every address cannot name its host.
+    pub fn expect_address(&mut self, address: &str) {
+        let (scheme, port) = (self.given.url_scheme(), address.rsplit_once(':').map_or("", |(_, port)| port));
+        let hosts = self.given.addresses.iter().filter_map(|given| given.rsplit_once(':'));
+        let mut all: Vec<_> = hosts.map(|(host, _)| format!("{host}:{port}")).collect();
+        if !address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified()) {
+            all.push(format!("{scheme}{address}"));
+        }
+        all.into_iter().for_each(|address| self.add_with_tls_too(address));
+    }
+
+    /// Also tries all addresses without TLS. This needs a node's own word, because the token is then sent in the clear.
+    pub fn expect_plain_http(&mut self) {
+        let plain: Vec<_> = self.candidates.iter().map(|address| without_scheme(address).to_owned()).collect();
+        plain.into_iter().for_each(|address| self.add_with_tls_too(address));
+    }
+
+    fn add_reported_addresses(&mut self) {
+        for address in self.given.with_discovered_nodes(&self.latest).addresses {
+            self.add_with_tls_too(address);
+        }
+    }
+
+    fn add_with_tls_too(&mut self, address: String) {
+        for address in [format!("https://{}", without_scheme(&address)), address] {
+            if !self.candidates.contains(&address) {
+                self.candidates.push(address);
+            }
+        }
+    }
+
+    async fn read(&self, address: &str) -> Result<ClusterStatus, CliError> {
+        let cluster = self.given.at_address(address).cluster_status().await?;
+        match cluster.cluster == self.latest.cluster {
+            true => Ok(cluster),
+            false => Err(CliError::failed(format!("the node at {address} is not in this cluster"))),
+        }
+    }
+
+    /// Requests the status at all other addresses at once, and returns the first that is wanted.
+    async fn find(&self, is_wanted: impl Fn(&ClusterStatus) -> bool) -> Option<(String, ClusterStatus)> {
+        let others = self.candidates.iter().filter(|address| **address != self.responder);
+        let mut responses: FuturesUnordered<_> =
+            others.map(|address| async move { (address.clone(), self.read(address).await) }).collect();
+        while let Some((address, response)) = responses.next().await {
+            if let Some(cluster) = response.ok().filter(&is_wanted) {
+                return Some((address, cluster));
+            }
+        }
+        None
+    }
+}
+
+fn without_scheme(address: &str) -> &str {
+    address.split_once("://").map_or(address, |(_, host_port)| host_port)
+}

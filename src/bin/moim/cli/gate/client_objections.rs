@@ -1,0 +1,167 @@
+//! The gate's objections about clients: restarted nodes refuse them or are not reached, or moved ones do not return.
+
+use std::time::Duration;
+
+use moim::{
+    limits::outcomes::ClientCause,
+    observe::service::{ServiceStatus, new_refusals::find_new_refusals, problem_kind},
+    workers::status::WorkerPhase,
+};
+
+use super::{Objection, ObjectionKind, Phase, Step, StepMoves, history::History};
+use crate::cli::admin_client::{ClusterStatus, NodeStatus, node_readiness};
+
+/// Time for which a deploy waits for more evidence after a refusal that may be chance.
+const SUSPICION_GRACE: Duration = Duration::from_secs(5);
+/// Time for which a deploy waits for the first clients and events that nodes with new rules judge.
+const FIRST_TRAFFIC_GRACE: Duration = Duration::from_secs(3);
+/// Time in which a balancer or a worker finds a restarted node, and in which a stock client retries twice.
+const RECONNECT_GRACE: Duration = Duration::from_secs(10);
+/// Number of moved clients of which at least one must return. Fewer may all be bots and closed tabs.
+const RETURN_SAMPLE_MIN: u64 = 20;
+/// The same, if the nodes have changed and the clients of earlier steps did return.
+const RETURN_SAMPLE_AFTER_CHANGE_MIN: u64 = 5;
+
+pub fn find(history: &History, now: &ClusterStatus, step: Step) -> Vec<Objection> {
+    // Without a history, each node is compared with those that began before it.
+    let judged: Vec<_> =
+        now.nodes.iter().filter(|node| history.before.is_none() || history.is_restarted(node)).collect();
+    let mut found: Vec<_> = judged.iter().flat_map(|node| new_refusals(history, now, &judged, node)).collect();
+    found.extend(judged.iter().filter_map(|node| unreached(history, now, node)));
+    found.extend(judged.iter().filter_map(|node| lost_workers(history, node)));
+    found.extend(untried_rules(history, &judged));
+    found.extend(last_admitting_node(now, step));
+    found.extend(missing_returns(history, now, step));
+    found.retain(|objection| objection.kind != ObjectionKind::Doubt || step.phase != Phase::End);
+    found
+}
+
+fn refusal(key: String, why: String, grace: Duration) -> Objection {
+    Objection { key, why, grace, kind: ObjectionKind::Refusal }
+}
+
+/// Compares the restarted nodes that are like `node` with the old ones. Only the first of them gives an objection.
+fn new_refusals(
+    history: &History,
+    now: &ClusterStatus,
+    judged: &[&NodeStatus],
+    node: &NodeStatus,
+) -> Option<Objection> {
+    let own = node.service.as_ref()?;
+    let alike = judged.iter().filter_map(|other| Some((*other, other.service.as_ref()?)));
+    let (nodes, new): (Vec<_>, Vec<_>) = alike.filter(|(_, service)| service.is_same_deploy(own)).unzip();
+    let old: Vec<_> = match history.before {
+        Some(_) => history.old_processes().collect(),
+        None => now.nodes.iter().filter(|other| other.uptime > node.uptime).collect(),
+    };
+    let old: Vec<_> = old.into_iter().map(|other| other.service.as_ref()).collect();
+    let found = find_new_refusals(&new, &old).into_iter().next();
+    if !found.as_ref().is_some_and(|found| found.is_proven) && own.withdrawn && own.problems.is_empty() {
+        let why = format!("{}: {}", node.name, node_readiness(node).err()?);
+        return Some(refusal(format!("{}/withdrawn", node.id), why, Duration::ZERO));
+    }
+    let found = found.filter(|_| nodes[0].id == node.id)?;
+    let names: Vec<_> = nodes.iter().map(|node| node.name.as_str()).collect();
+    let (key, why) = (format!("{:?}/{}", found.subject, found.cause), format!("on {}, {found}", names.join(" and ")));
+    Some(match found.is_proven {
+        true => refusal(key, why, Duration::ZERO),
+        false => Objection { key, why, grace: SUSPICION_GRACE, kind: ObjectionKind::Doubt },
+    })
+}
+
+/// Objects to a restarted node that nobody has reached on its client port, while the others are reached.
+fn unreached(history: &History, now: &ClusterStatus, node: &NodeStatus) -> Option<Objection> {
+    let (own, before) = (node.service.as_ref()?, history.at_beginning(node)?);
+    if own.was_probed || own.last_admission_ms.is_some() {
+        return None;
+    }
+    let others = || now.nodes.iter().filter(|other| other.id != node.id).filter_map(|other| other.service.as_ref());
+    let had_balancer = before.service.as_ref().is_some_and(|service| service.has_balancer);
+    let uptime = Duration::from_secs(node.uptime?);
+    let is_left_out = had_balancer && others().any(|other| other.has_balancer)
+        || node.client != before.client && others().any(|other| has_admitted_within(other, uptime));
+    let why = format!(
+        "the balancer does not reach {} at {}: check the address, TLS and proxy-protocol there",
+        node.name,
+        node.client.as_deref()?
+    );
+    is_left_out.then(|| refusal(format!("{}/unreached", node.id), why, RECONNECT_GRACE))
+}
+
+fn has_admitted_within(service: &ServiceStatus, time: Duration) -> bool {
+    service.last_admission_ms.is_some_and(|ms| Duration::from_millis(ms) <= time)
+}
+
+fn lost_workers(history: &History, node: &NodeStatus) -> Option<Objection> {
+    let has_worker = |node: &NodeStatus| {
+        node.workers.iter().flat_map(|workers| &workers.connected).any(|worker| worker.phase == WorkerPhase::Ready)
+    };
+    let why =
+        format!("no worker has returned to {}: check workers.namespaces, its admin address and their token", node.name);
+    (has_worker(history.at_beginning(node)?) && node.service.is_some() && !has_worker(node))
+        .then(|| refusal(format!("{}/workers", node.id), why, RECONNECT_GRACE))
+}
+
+/// Doubts new rules that have judged no client or no event yet, although the old nodes had some.
+fn untried_rules(history: &History, restarted: &[&NodeStatus]) -> Option<Objection> {
+    let has_new_rules = |node: &&&NodeStatus| {
+        history.at_beginning(node).and_then(NodeStatus::rules).is_some_and(|old| Some(old) != node.rules())
+    };
+    let new: Vec<_> = restarted.iter().filter(has_new_rules).filter_map(|node| node.service.as_ref()).collect();
+    let old: Vec<_> = history.old_processes().filter_map(|node| node.service.as_ref()).collect();
+    let is_untried = |accepted: fn(&ServiceStatus) -> u64| {
+        old.iter().any(|old| accepted(old) > 0) && new.iter().all(|new| accepted(new) == 0)
+    };
+    let is_doubtful = is_untried(|it| it.recent.clients.accepted) || is_untried(|it| it.recent.events.accepted);
+    let why = "the new settings have not been tried by a client yet".to_owned();
+    (!new.is_empty() && is_doubtful).then(|| Objection {
+        key: why.clone(),
+        why,
+        grace: FIRST_TRAFFIC_GRACE,
+        kind: ObjectionKind::Doubt,
+    })
+}
+
+/// Objects to touching the only node that can admit clients.
+fn last_admitting_node(now: &ClusterStatus, step: Step) -> Option<Objection> {
+    let node =
+        now.node_by_id(step.node?).filter(|_| matches!(step.phase, Phase::BeforeDrain | Phase::BeforeUpgrade))?;
+    let own = node.service.as_ref().filter(|own| own.can_admit() && now.nodes.len() > 1)?;
+    // A hook that fails for nodes with the same rules would fail for this one too.
+    let is_worse = |other: &ServiceStatus| {
+        !other.can_admit()
+            && (other.rules != own.rules || other.problems.iter().any(|it| it.kind != problem_kind::HOOK))
+    };
+    let mut others = now.nodes.iter().filter(|other| other.id != node.id);
+    let why = format!("{} is the only node that can admit clients: see moim status", node.name);
+    others.all(|other| other.service.as_ref().is_some_and(is_worse)).then(|| refusal(why.clone(), why, Duration::ZERO))
+}
+
+/// Objects if no moved client has returned, and nothing else shows that clients reach the other nodes.
+fn missing_returns(history: &History, now: &ClusterStatus, step: Step) -> Option<Objection> {
+    let StepMoves { moved, returned, returned_earlier, elapsed } = step.moves;
+    let has_changed = |node: &NodeStatus| {
+        history.at_beginning(node).is_some_and(|old| {
+            (&old.version, old.rules()) != (&node.version, node.rules()) || old.client != node.client
+        })
+    };
+    let sample_min = match returned_earlier > 0 && now.nodes.iter().any(has_changed) {
+        true => RETURN_SAMPLE_AFTER_CHANGE_MIN,
+        false => RETURN_SAMPLE_MIN,
+    };
+    if step.phase == Phase::Draining || returned > 0 || moved < sample_min {
+        return None;
+    }
+    // Clients without a balancer retry at their own node, and expired ones come back to be refused.
+    let accounts_for_them = |node: &NodeStatus| {
+        let Some(service) = &node.service else { return false };
+        let came_back = match step.node == Some(&node.id) {
+            true => service.recent.clients.refused_for(ClientCause::NotReady.as_str()),
+            false => service.recent.sessions.refused_for(ClientCause::Expired.as_str()),
+        };
+        came_back * 4 >= moved || has_admitted_within(service, elapsed) && step.node != Some(&node.id)
+    };
+    let why =
+        format!("none of the {moved} moved clients has returned: check that the balancer reaches the other nodes");
+    (!now.nodes.iter().any(accounts_for_them)).then(|| refusal("returns".to_owned(), why, RECONNECT_GRACE))
+}

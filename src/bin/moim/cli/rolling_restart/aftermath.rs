@@ -1,0 +1,92 @@
+//! The end of a deploy that has stopped: puts a drained node back into service, and says what state is left and how to continue.
+
+use super::{Deploy, restart_one_node::CurrentStep};
+use crate::cli::{
+    CliError,
+    admin_client::{NodeStatus, node_readiness},
+    drain::request_undrain,
+};
+
+impl Deploy {
+    /// Cleans up after `failure`, and returns it with the state and the way back.
+    pub(super) async fn clean_up(&mut self, step: &CurrentStep, failure: CliError) -> CliError {
+        let was_refused = matches!(failure, CliError::Unsafe(_) | CliError::NeedsRestart(_));
+        if was_refused && self.reports.is_empty() {
+            return failure;
+        }
+        let state = self.restore_node(step).await;
+        let rest = format!("{state}. {}", self.describe_way_back(step));
+        match failure {
+            CliError::Unsafe(why) => CliError::Unsafe(format!("{why}. {rest}")),
+            CliError::NeedsRestart(why) => CliError::Unsafe(format!("{why}; restart it instead. {rest}")),
+            failure => CliError::failed(format!("stopped at {}: {failure}. {rest}", step.node.name)),
+        }
+    }
+
+    /// Ends the node's drain if its old process still runs. Returns a sentence about its state.
+    async fn restore_node(&mut self, step: &CurrentStep) -> String {
+        let before = &step.node;
+        let Ok(cluster) = self.poller.poll().await else {
+            return format!(
+                "No node can be reached from here, so the state of {} is not known: run \"moim status\" with its present admin \
+                 address",
+                before.name
+            );
+        };
+        let Some(now) = cluster.node_by_id(&before.id).cloned() else {
+            return format!("{} is no longer in the cluster", before.name);
+        };
+        let NodeStatus { name, .. } = &now;
+        if step.is_drained && now.incarnation == before.incarnation && !now.is_down() {
+            let admin = self.poller.client();
+            return match request_undrain(&admin, name).await {
+                Ok(()) => format!("{name} is in service again"),
+                Err(CliError::Unsafe(why)) if step.is_stopped => format!("{name} is not in service: {why}"),
+                Err(_) if now.ready.is_none() => not_in_service(name),
+                Err(_) => format!(
+                    "{name} is still draining and gets no clients: restart it by hand, or take it back into service with \
+                     \"moim undrain {name} --admin {admin}\""
+                ),
+            };
+        }
+        match node_readiness(&now) {
+            Ok(()) if step.is_stopped && now.incarnation == before.incarnation => {
+                format!("{name} is in service, and its upgrade may still be under way")
+            }
+            Ok(()) => format!("{name} is in service"),
+            Err(_) if now.is_operational() => format!("{name} keeps its clients, and leaves new ones to the others"),
+            Err(why) if now.ready.is_some() => format!("{name} runs, but is not ready: {why}"),
+            Err(_) => not_in_service(name),
+        }
+    }
+
+    fn describe_way_back(&self, step: &CurrentStep) -> String {
+        let is_new = |before: &&NodeStatus| {
+            self.poller.latest().node_by_id(&before.id).is_some_and(|now| now.incarnation > before.incarnation)
+        };
+        let is_touched =
+            |before: &&NodeStatus| self.done.contains(&before.id) || before.id == step.node.id && step.is_stopped;
+        let names =
+            |nodes: Vec<&NodeStatus>| nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ");
+        let restarted = names(self.before.nodes.iter().filter(is_touched).filter(is_new).collect());
+        let untouched = names(self.before.nodes.iter().filter(|node| !is_touched(node)).collect());
+        let mut sentences = Vec::new();
+        sentences.extend((!restarted.is_empty()).then(|| format!("Restarted: {restarted}")));
+        sentences.extend((!untouched.is_empty()).then(|| format!("Not restarted by this command: {untouched}")));
+        sentences.push(match restarted.is_empty() {
+            true => "Remove the cause, and run this command again".to_owned(),
+            false => {
+                "Remove the cause, or restore the former settings and program to go back, and run this command again"
+                    .to_owned()
+            }
+        });
+        sentences.extend(self.may_be_intended.then(|| "If this is intended, add --allow-refusals".to_owned()));
+        sentences.join(". ")
+    }
+}
+
+fn not_in_service(name: &str) -> String {
+    format!(
+        "{name} is not in service, because the other nodes get no response from it: see its log, and start it if it is down"
+    )
+}

@@ -1,0 +1,230 @@
+//! The plan of a deploy: what changes on each node, and what the operator must know before any node is touched.
+
+use std::{collections::BTreeMap, fmt};
+
+use http::Method;
+use moim::{
+    config::{FullConfig, comparison::SettingChange},
+    node::upgrade::NodePlan,
+};
+use moim_raft::level::{KNOWN, Level};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::RestartMethods;
+use crate::cli::{
+    CliError,
+    admin_client::{ClusterPoller, ClusterStatus, NodeStatus},
+    output::{pluralize, sanitize_for_terminal},
+};
+
+/// Reason why a node that responds without a plan has none.
+const NO_PLAN_TEXT: &str = "a node of an earlier version cannot tell what changes";
+
+#[derive(Serialize)]
+pub struct DeployPlan {
+    in_place: bool,
+    nodes: Vec<PlannedNode>,
+    /// Sentences about steps that cannot be undone, and about nodes that stay behind.
+    warnings: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct PlannedNode {
+    #[serde(skip)]
+    id: String,
+    node: String,
+    /// The version that runs now.
+    version: Option<String>,
+    next: NodePlan,
+}
+
+#[derive(Default, Deserialize)]
+struct PreflightResponse {
+    plan: Option<NodePlan>,
+}
+
+impl DeployPlan {
+    /// Runs the preflight of each node.
+    ///
+    /// # Errors
+    /// `Unsafe` if a node would not start, `NeedsRestart` if none of the methods works for it.
+    pub async fn request(poller: &ClusterPoller, methods: &RestartMethods) -> Result<Self, CliError> {
+        let (cluster, admin, body) = (poller.latest(), poller.client(), json!({ "in_place": methods.in_place }));
+        let mut plans = Vec::new();
+        for NodeStatus { name, .. } in &cluster.nodes {
+            let path = format!("/v1/nodes/{name}/check");
+            let response = match admin.send_change_request(Method::POST, &path, Some(&body)).await {
+                // `Usage` is the 404 of an earlier version, which cannot check its settings.
+                Err(CliError::Usage(_)) => PreflightResponse::default(),
+                Err(CliError::Unsafe(why)) => {
+                    return Err(CliError::Unsafe(format!("{name}: {why}. No node was restarted")));
+                }
+                response => response?,
+            };
+            let unknown = || NodePlan { unknown: Some(NO_PLAN_TEXT.to_owned()), ..NodePlan::default() };
+            let plan = response.plan.unwrap_or_else(unknown);
+            if let Some(why) = plan.needs_restart.as_ref().filter(|_| methods.in_place && methods.command.is_none()) {
+                return Err(CliError::NeedsRestart(format!("{name}: {why}")));
+            }
+            plans.push(plan);
+        }
+        Ok(Self::new(cluster, plans, methods.in_place))
+    }
+
+    /// `plans` are in the order of the cluster's nodes.
+    fn new(cluster: &ClusterStatus, plans: Vec<NodePlan>, in_place: bool) -> Self {
+        let planned = |(node, next): (&NodeStatus, NodePlan)| PlannedNode {
+            id: node.id.clone(),
+            node: node.name.clone(),
+            version: node.version.clone(),
+            next,
+        };
+        let nodes: Vec<_> = cluster.nodes.iter().zip(plans).map(planned).collect();
+        let warnings = [level_warning(cluster, &nodes), retention_warning(&nodes), mixed_versions_warning(&nodes)];
+        Self { in_place, warnings: warnings.into_iter().flatten().collect(), nodes }
+    }
+
+    /// The highest format level of a node's next program, if that is known.
+    pub fn next_level(&self, id: &str) -> Option<Level> {
+        self.nodes.iter().find(|node| node.id == id)?.next.max_level
+    }
+
+    /// Tells the poller where the admin ports will be.
+    pub fn announce_admin_ports(&self, poller: &mut ClusterPoller) {
+        let changes = || self.nodes.iter().flat_map(|node| &node.next.changes);
+        let moves = changes().filter(|change| ["admin", "advertise-admin"].contains(&change.setting.as_str()));
+        moves
+            .filter_map(|change| change.to.as_deref())
+            .filter(|to| !to.is_empty())
+            .for_each(|to| poller.expect_address(to));
+        if changes().any(|change| change.setting == "admin-tls.cert" && change.to.as_deref() == Some("")) {
+            poller.expect_plain_http();
+        }
+    }
+}
+
+/// Warns if the cluster's level rises. A program that is not known is assumed to be the one that runs this command.
+fn level_warning(cluster: &ClusterStatus, nodes: &[PlannedNode]) -> Option<String> {
+    let (level, next) = (cluster.level?, nodes.iter().map(|node| node.next.max_level.unwrap_or(KNOWN.max)).min()?);
+    let condition = match nodes.iter().all(|node| node.next.max_level.is_some()) {
+        true => String::new(),
+        false => format!("if the new program is {}, ", moim::VERSION),
+    };
+    let step = if nodes.len() == 1 { "this step" } else { "the last step" };
+    (next > level).then(|| {
+        format!("{condition}{step} cannot be undone: format level {level} becomes {next}, which the older version cannot read")
+    })
+}
+
+/// Warns if every node gets a lower limit of the history, with which the cluster deletes messages.
+fn retention_warning(nodes: &[PlannedNode]) -> Option<String> {
+    let limits = |change: &SettingChange, value: &Option<String>| {
+        let history =
+            FullConfig::read_back(&BTreeMap::from([(change.setting.clone(), value.clone()?)])).ok()?.base.history;
+        Some((history.size, history.ttl, history.bytes))
+    };
+    let is_lower = |change: &&SettingChange| {
+        change.setting.starts_with("history.") && limits(change, &change.to) < limits(change, &change.from)
+    };
+    let lowered: Option<Vec<_>> = nodes.iter().map(|node| node.next.changes.iter().find(is_lower)).collect();
+    let setting = &lowered?.first()?.setting;
+    Some(format!("a lower {setting} cannot be undone: the cluster deletes the messages beyond it"))
+}
+
+fn mixed_versions_warning(nodes: &[PlannedNode]) -> Option<String> {
+    let is_new = |node: &&PlannedNode| node.next.version.is_some() && node.next.version != node.version;
+    let new = nodes.iter().find(is_new)?.next.version.as_ref()?;
+    let behind = nodes.iter().filter(|node| node.next.version.as_ref().is_some_and(|next| next != new));
+    let names: Vec<_> = behind.map(|node| node.node.as_str()).collect();
+    (!names.is_empty()).then(|| format!("the program on the disk of {} is not {new}", names.join(" and ")))
+}
+
+impl fmt::Display for DeployPlan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let nodes = pluralize(self.nodes.len() as u64, "node");
+        let mut lines = vec![match self.in_place {
+            true => format!("plan: upgrade {nodes} in place"),
+            false => format!("plan: restart {nodes}"),
+        }];
+        for PlannedNode { node, version, next, .. } in &self.nodes {
+            let version = version.as_deref().unwrap_or("?");
+            lines.push(match next.version.as_deref() {
+                Some(same) if same == version && next.changes.is_empty() => format!("  {node}: {version}, unchanged"),
+                Some(same) if same == version => format!("  {node}: {version}, with other settings"),
+                other => format!("  {node}: {version} -> {}", other.unwrap_or("?")),
+            });
+            let restart =
+                next.needs_restart.as_ref().filter(|_| self.in_place).map(|why| format!("it is restarted: {why}"));
+            let notes = next.changes.iter().map(describe_change).chain(restart.or_else(|| next.unknown.clone()));
+            lines.extend(notes.map(|note| format!("    {note}")));
+        }
+        lines.extend(self.warnings.iter().map(|warning| format!("  warning: {warning}")));
+        f.write_str(&lines.iter().map(sanitize_for_terminal).collect::<Vec<_>>().join("\n"))
+    }
+}
+
+fn describe_change(SettingChange { setting, from, to }: &SettingChange) -> String {
+    let (Some(from), Some(to)) = (from, to) else {
+        return format!("{setting} is set, which only the new version knows");
+    };
+    let concerns_balancer = match setting.as_str() {
+        "client" | "proxy-protocol" => true,
+        "tls.cert" => from.is_empty() || to.is_empty(),
+        _ => false,
+    };
+    let note = match () {
+        () if concerns_balancer => " (the balancer must know this)",
+        () if from == to => " (the hidden part changes)",
+        () => "",
+    };
+    format!("{setting}: \"{from}\" -> \"{to}\"{note}")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    fn plan_text(level: Level, plans: Value) -> String {
+        let plans: Vec<NodePlan> = serde_json::from_value(plans).expect("plans");
+        let nodes: Vec<_> =
+            ["a", "b", "c"][..plans.len()].iter().map(|name| json!({ "name": name, "version": "1" })).collect();
+        let cluster = serde_json::from_value(json!({ "level": level, "nodes": nodes })).expect("a response");
+        DeployPlan::new(&cluster, plans, true).to_string()
+    }
+
+    #[test]
+    fn plan_names_versions_changes_and_the_node_that_stays_behind() {
+        let changes = json!([{ "setting": "client", "from": "0.0.0.0:1", "to": "0.0.0.0:2" }, { "setting": "later" }]);
+        let plans = json!([
+            { "version": "2", "max_level": 4, "changes": changes },
+            { "version": "2", "max_level": 4, "needs_restart": "too old" },
+            { "version": "1", "max_level": 3 },
+        ]);
+        let expected = r#"plan: upgrade 3 nodes in place
+  a: 1 -> 2
+    client: "0.0.0.0:1" -> "0.0.0.0:2" (the balancer must know this)
+    later is set, which only the new version knows
+  b: 1 -> 2
+    it is restarted: too old
+  c: 1, unchanged
+  warning: the program on the disk of c is not 2"#;
+        assert_eq!(plan_text(3, plans), expected);
+    }
+
+    #[test]
+    fn plan_of_a_lone_node_says_what_cannot_be_undone() {
+        assert!(
+            plan_text(3, json!([{ "max_level": 4 }]))
+                .contains("warning: this step cannot be undone: format level 3 becomes 4")
+        );
+        assert!(plan_text(3, json!([{}])).contains("warning: if the new program is"));
+        assert!(!plan_text(KNOWN.max, json!([{}])).contains("warning"));
+        let ttl = |to| {
+            plan_text(3, json!([{ "max_level": 3, "changes": [{ "setting": "history.ttl", "from": "7d", "to": to }] }]))
+        };
+        assert!(ttl("36h").contains("a lower history.ttl cannot be undone") && !ttl("30d").contains("warning"));
+    }
+}

@@ -1,0 +1,72 @@
+//! Runs the operator's command that restarts a node.
+
+use std::{fs, io, process::Stdio, time::Duration};
+
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::{
+    process::{Child, Command},
+    time::timeout,
+};
+
+use crate::cli::CliError;
+
+/// Returns the command for one node.
+pub fn shell_command_for(template: &str, name: &str) -> Result<String, CliError> {
+    // The configuration only allows plain words as names, but this name came over the network, so it is checked again.
+    if !name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.')) {
+        return Err(CliError::Unsafe(format!("the name {name:?} cannot be put into a shell command")));
+    }
+    Ok(template.replace("{name}", name))
+}
+
+/// Runs a command. Its output goes to standard error if `keeps_stdout_clean` is true.
+///
+/// # Errors
+/// If it fails, or has not ended within `time`.
+pub async fn run_shell_command(command: &str, time: Duration, keeps_stdout_clean: bool) -> Result<(), CliError> {
+    let output = if keeps_stdout_clean { io::stderr().into() } else { Stdio::inherit() };
+    let run = async {
+        let child =
+            Command::new("sh").arg("-c").arg(command).stdin(Stdio::null()).stdout(output).kill_on_drop(true).spawn()?;
+        RunningShell(child).0.wait().await
+    };
+    let why = match timeout(time, run).await {
+        Ok(Ok(status)) if status.success() => return Ok(()),
+        Ok(Ok(status)) => format!("ended with {status}"),
+        Ok(Err(error)) => format!("could not be run: {error}"),
+        Err(_) => format!("was ended, because it still ran after {} s (--timeout)", time.as_secs()),
+    };
+    Err(CliError::failed(format!("`{command}` {why}")))
+}
+
+/// A shell whose descendants get SIGTERM if it is dropped while it runs. One of them could otherwise stop a node that is back in
+/// service. The shell has no process group of its own, in which `ssh` could not ask for a password.
+struct RunningShell(Child);
+
+impl Drop for RunningShell {
+    fn drop(&mut self) {
+        let Some(shell) = self.0.id() else { return };
+        let descendants = descendants_of(shell);
+        // The shell ends first, or it would run its next command. An error means that a process has ended already.
+        _ = self.0.start_kill();
+        for pid in descendants.into_iter().filter_map(|id| Pid::from_raw(id.try_into().ok()?)) {
+            _ = kill_process(pid, Signal::TERM);
+        }
+    }
+}
+
+/// The descendants of a process, each after its parent. Only Linux lists them.
+fn descendants_of(ancestor: u32) -> Vec<u32> {
+    let id_and_parent = |entry: fs::DirEntry| -> Option<(u32, u32)> {
+        let (id, stat) =
+            (entry.file_name().to_str()?.parse().ok()?, fs::read_to_string(entry.path().join("stat")).ok()?);
+        Some((id, stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()?))
+    };
+    let all: Vec<_> = fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(id_and_parent).collect();
+    let (mut found, mut next) = (vec![ancestor], 0);
+    while let Some(&parent) = found.get(next) {
+        found.extend(all.iter().filter(|(_, of)| *of == parent).map(|(id, _)| *id));
+        next += 1;
+    }
+    found.split_off(1)
+}
