@@ -8,7 +8,7 @@
 #   kubectl apply -f kubernetes.yaml
 #
 # A rollout replaces moim-2, moim-1 and moim-0 in turn, and waits only for the pods that it has already replaced. If moim-0 is not
-# ready, it still deletes moim-2, which ends the quorum. So run "moim status --check-all" before each pod: upgrades.md has the commands.
+# ready, it still deletes moim-2, which ends the quorum. So ask "moim status --check-all" between the pods: upgrades.md has the commands.
 
 apiVersion: v1
 kind: Service

@@ -23,6 +23,13 @@ groups:
         annotations:
           summary: The moim node {{ $labels.instance }} takes no clients
           description: "\"moim status\" says why. A node that an operator drains is not ready either."
+      - alert: MoimNodeHasProblem
+        expr: moim_problem{kind=~"keys|.*_certificate"} == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: The moim node {{ $labels.instance }} has a problem with its {{ $labels.kind }}
+          description: It lacks keys for tokens, or a certificate has expired. "moim status" says what to do.
       - alert: MoimNodeStalled
         expr: count_over_time((moim_stall_seconds > 0)[5m:15s]) > 2
         labels: { severity: warning }
