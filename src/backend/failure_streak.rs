@@ -1,6 +1,9 @@
 //! The requests to one address of the backend that have failed in a row.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::{Duration, Instant},
+};
 
 use parking_lot::Mutex;
 
@@ -10,7 +13,10 @@ use crate::limits::outcomes::RECENT_WINDOW;
 const FAILING_STREAK_MIN: u32 = 3;
 
 #[derive(Default)]
-pub struct FailureStreak(Mutex<Option<(Instant, RecentFailure)>>);
+pub struct FailureStreak {
+    last: Mutex<Option<(Instant, RecentFailure)>>,
+    has_responded: AtomicBool,
+}
 
 /// The last request, which has failed.
 #[derive(Clone, Debug)]
@@ -31,11 +37,17 @@ impl RecentFailure {
 
 impl FailureStreak {
     pub fn record_response(&self) {
-        *self.0.lock() = None;
+        *self.last.lock() = None;
+        self.has_responded.store(true, Relaxed);
+    }
+
+    /// True if any request of this process has got a valid response.
+    pub fn has_responded(&self) -> bool {
+        self.has_responded.load(Relaxed)
     }
 
     pub fn record_failure(&self, why: String, is_connect: bool) {
-        let mut last = self.0.lock();
+        let mut last = self.last.lock();
         let earlier = last.take().filter(|(at, _)| at.elapsed() < RECENT_WINDOW).map_or(0, |(_, it)| it.count);
         let failure = RecentFailure { why, age: Duration::ZERO, is_connect, count: earlier.saturating_add(1) };
         *last = Some((Instant::now(), failure));
@@ -43,7 +55,7 @@ impl FailureStreak {
 
     /// `None` if the last request has succeeded, or was long ago.
     pub fn last_failure(&self) -> Option<RecentFailure> {
-        let (at, failure) = self.0.lock().clone()?;
+        let (at, failure) = self.last.lock().clone()?;
         Some(RecentFailure { age: at.elapsed(), ..failure }).filter(|failure| failure.age < RECENT_WINDOW)
     }
 }

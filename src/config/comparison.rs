@@ -57,13 +57,15 @@ pub struct SettingChange {
 
 /// Fingerprint that is equal on nodes with the same rules. Files count only as set or not, because their names may differ.
 pub(crate) fn rules_fingerprint(config: &FullConfig) -> String {
-    let mut hash = Sha256::new();
-    for key in FULL_KEYS.iter().filter(|key| is_rule(key.name)) {
+    let line = |key: &FullKey| {
         let value = (key.show)(config);
-        let value = if names_files(key) { value.is_empty().to_string() } else { value };
-        hash.update(format!("{}={value}\n", key.name));
-    }
-    bytes_to_url_safe_chars(&hash.finalize()[..FINGERPRINT_BYTES]).to_string()
+        format!("{}={}\n", key.name, if names_files(key) { value.is_empty().to_string() } else { value })
+    };
+    fingerprint(&FULL_KEYS.iter().filter(|key| is_rule(key.name)).map(line).collect::<String>())
+}
+
+pub(crate) fn fingerprint(text: &str) -> String {
+    bytes_to_url_safe_chars(&Sha256::digest(text)[..FINGERPRINT_BYTES])
 }
 
 fn is_rule(setting: &str) -> bool {

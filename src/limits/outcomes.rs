@@ -71,15 +71,34 @@ impl ClientCause {
         Self::ALL.iter().copied().find(|cause| cause.as_str() == label)
     }
 
-    /// False if a node with any other settings or program would have refused the client too.
-    pub fn depends_on_deploy(self) -> bool {
-        !matches!(self, Self::NotReady | Self::Expired | Self::Banned)
+    pub fn class(self) -> CauseClass {
+        match self {
+            Self::NotReady | Self::Expired | Self::Banned => CauseClass::Unrelated,
+            Self::Issuer | Self::Audience | Self::Claim => CauseClass::SignedToken,
+            Self::NoToken | Self::Malformed | Self::Signature => CauseClass::BadToken,
+            Self::Keys | Self::Hook => CauseClass::Dependency,
+            Self::Application => CauseClass::Application,
+            Self::Tls | Self::ProxyHeader | Self::Origin | Self::AddressLimit => CauseClass::Connection,
+            Self::Namespace | Self::Rights | Self::UserLimit => CauseClass::Connection,
+        }
     }
+}
 
-    /// True if the client's token has a valid signature, which a stranger cannot make.
-    pub fn follows_valid_signature(self) -> bool {
-        matches!(self, Self::Issuer | Self::Audience | Self::Claim)
-    }
+/// Causes that say the same about a node's settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CauseClass {
+    /// A node with any other settings or program would have refused the client too.
+    Unrelated,
+    /// The token has a valid signature, which a stranger cannot make.
+    SignedToken,
+    /// There is no token with a valid signature.
+    BadToken,
+    /// The client could not be checked.
+    Dependency,
+    /// The application has refused the client, as it does after a logout.
+    Application,
+    /// The way in which the client connects is not allowed, whatever its token.
+    Connection,
 }
 
 /// Cause of the refusal of an event whose code the application's backend has chosen.

@@ -14,7 +14,7 @@ use crate::{
     observe::{
         metrics::PortCertificateExpiry,
         service::{
-            ServiceProblem, ServiceStatus, problem_kind,
+            Certainty, ServiceProblem, ServiceStatus, problem_kind,
             withdrawal::{OtherNode, withdrawal_reason},
         },
     },
@@ -42,8 +42,11 @@ impl Node {
     pub(crate) fn service_status(&self) -> ServiceStatus {
         let outcomes = &self.chat.metrics.outcomes;
         let settings = self.service.settings_fingerprint.get_or_init(|| comparison::rules_fingerprint(&self.config));
+        let keys = self.chat.auth.fingerprint();
         ServiceStatus {
-            rules: format!("{settings}{}", self.chat.auth.fingerprint()),
+            rules: format!("{settings}{keys}"),
+            credentials: comparison::fingerprint(&format!("{:?} {} {keys}", self.config.auth, self.config.jwt.guests)),
+            differs_from_peers: self.access_check.has_differences(),
             program: program_fingerprint().to_owned(),
             problems: self.service_problems(),
             withdrawn: false,
@@ -83,9 +86,14 @@ impl Node {
             }),
             AuthMode::Hook(hook) => {
                 let failure = hook.failures.last_failure().filter(|failure| failure.is_repeated())?;
+                let certainty = match () {
+                    () if failure.is_connect => Certainty::Certain,
+                    () if hook.failures.has_responded() => Certainty::Uncertain,
+                    () => Certainty::IfRulesDiffer,
+                };
                 Some(ServiceProblem {
                     admits_nobody: failure.age < HOOK_RETRY_DELAY,
-                    may_be_provoked: !failure.is_connect,
+                    certainty,
                     ..ServiceProblem::new(problem_kind::HOOK, failure.why)
                 })
             }

@@ -23,6 +23,11 @@ use crate::limits::outcomes::NodeOutcomes;
 pub struct ServiceStatus {
     /// Fingerprint of the settings and keys that decide which clients and events are accepted.
     pub rules: String,
+    /// Fingerprint of the part of the rules that decides whether a token is needed, and which signatures are valid.
+    pub credentials: String,
+    /// True if another node has broadcast other access settings. `null` until one has broadcast any. Nodes of earlier versions
+    /// report their rules only in this way.
+    pub differs_from_peers: Option<bool>,
     /// Fingerprint of the program.
     pub program: String,
     pub problems: Vec<ServiceProblem>,
@@ -48,10 +53,21 @@ pub struct ServiceProblem {
     pub why: String,
     /// True if the node can admit no new client.
     pub admits_nobody: bool,
-    /// True if a client may have caused the failures with its data. Only the node itself knows this.
+    /// Only the node itself knows this.
     #[serde(skip)]
     #[schemars(skip)]
-    pub(crate) may_be_provoked: bool,
+    pub(crate) certainty: Certainty,
+}
+
+/// How certain it is that a problem is the node's own, and not provoked by a client's data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Certainty {
+    #[default]
+    Certain,
+    /// The dependency fails, and has never worked for this process. So the node's settings may be wrong.
+    IfRulesDiffer,
+    /// The dependency can be reached, and has worked before.
+    Uncertain,
 }
 
 /// Kinds of problems. A report names them as text, because another version may have more.

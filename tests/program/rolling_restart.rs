@@ -23,6 +23,8 @@ struct MockAdminCluster {
     unready_node: Option<&'static str>,
     /// Node during whose restart the command is interrupted.
     interrupt_during: Option<&'static str>,
+    /// Name of the signal that interrupts it.
+    signal: &'static str,
     /// Node whose restart command fails.
     failing_node: Option<&'static str>,
     /// Node after whose return the command is interrupted, while it waits for clients that do not come.
@@ -131,6 +133,7 @@ async fn run_rolling_restart(change: impl FnOnce(&mut MockAdminCluster)) -> Roll
         refuses_requests: false,
         unready_node: None,
         interrupt_during: None,
+        signal: "INT",
         failing_node: None,
         interrupt_after: None,
         learner: None,
@@ -143,7 +146,7 @@ async fn run_rolling_restart(change: impl FnOnce(&mut MockAdminCluster)) -> Roll
     change(&mut mock);
     let [fails, interrupted, stragglers] =
         [mock.failing_node, mock.interrupt_during, mock.interrupt_after].map(Option::unwrap_or_default);
-    let unread = mock.output_closed;
+    let (unread, signal) = (mock.output_closed, mock.signal);
     let in_place = mock.needs_restart.map(|_| "--in-place");
     let shared = Arc::new(Mutex::new(mock));
     let routes = Router::new()
@@ -157,7 +160,7 @@ async fn run_rolling_restart(change: impl FnOnce(&mut MockAdminCluster)) -> Roll
     let _server = AbortOnDropHandle::new(tokio::spawn(async move { axum::serve(listener, routes).await }));
 
     let restart = format!(
-        "test {{name}} != '{interrupted}' || {{ kill -INT $PPID; exec sleep 30; }}; \
+        "test {{name}} != '{interrupted}' || {{ kill -{signal} $PPID; exec sleep 30; }}; \
          test {{name}} != '{stragglers}' || {{ sleep 0.5; kill -INT $PPID; }} >&- 2>&- & \
          test {{name}} != '{fails}' && echo {{name}} >> {0}/order && touch {0}/{{name}}",
         folder.path().display()
@@ -279,14 +282,16 @@ async fn node_left_draining_is_reported_with_the_undrain_command() {
 
 #[tokio::test]
 async fn interrupt_reports_the_state_of_the_current_node() {
-    let run = run_rolling_restart(|mock| mock.interrupt_during = Some("c")).await;
-    assert_eq!(run.code, Some(1), "{}", run.stderr);
-    assert!(
-        run.stderr.contains("stopped at c: it was interrupted") && run.stderr.contains("moim undrain c"),
-        "{}",
-        run.stderr
-    );
-    assert_eq!((run.drained, run.restarted), (vec!["b".to_owned(), "c".to_owned()], vec!["b".to_owned()]));
+    for signal in ["INT", "TERM"] {
+        let run = run_rolling_restart(|mock| (mock.interrupt_during, mock.signal) = (Some("c"), signal)).await;
+        assert_eq!(run.code, Some(1), "{}", run.stderr);
+        assert!(
+            run.stderr.contains("stopped at c: it was interrupted") && run.stderr.contains("moim undrain c"),
+            "{}",
+            run.stderr
+        );
+        assert_eq!((run.drained, run.restarted), (vec!["b".to_owned(), "c".to_owned()], vec!["b".to_owned()]));
+    }
 }
 
 #[tokio::test]

@@ -15,13 +15,14 @@ use std::{fs, path::Path};
 use super::layers::for_each_source_file;
 
 /// Files that refuse a client permanently. A stock client does not reconnect by itself after that.
-const PERMANENT_REFUSAL_FILES: [&str; 6] = [
+const PERMANENT_REFUSAL_FILES: [&str; 7] = [
     "src/workers/connect.rs",
     "src/chat/connect.rs",
     "src/chat/connect/admission.rs",
     "src/chat/connect/authenticate.rs",
     "src/chat/connect/identity.rs",
     "src/chat/connect/namespace_registration.rs",
+    "src/chat/connect/refused_sessions.rs",
 ];
 
 /// Pools that do not go through `limits::address_quota`, with the reason.

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 use crate::{
     chat::{Chat, wire::connect_error::ConnectRefusal},
-    limits::outcomes::{ClientCause, RECENT_WINDOW},
+    limits::outcomes::{CauseClass, ClientCause, RECENT_WINDOW},
 };
 
 /// Longest delay of a refusal. A client that reaches no other node in this time must learn that it is refused.
@@ -85,7 +85,7 @@ impl Chat {
         if refused_for.is_none() {
             self.metrics.outcomes.count_refused_session(cause);
         }
-        let is_delayed = cause.depends_on_deploy()
+        let is_delayed = cause.class() != CauseClass::Unrelated
             && self.refused_sessions.old_node_may_admit.load(Relaxed)
             && refused_for.unwrap_or_default() < REFUSAL_DELAY_MAX;
         if is_delayed { ConnectRefusal::Cut } else { refusal }

@@ -59,6 +59,11 @@ impl AccessSettingsChecker {
         }
     }
 
+    /// True if the last settings of any other node differ from this one's. `None` if none has broadcast its settings yet.
+    pub fn has_differences(&self) -> Option<bool> {
+        self.differences.lock().values().map(|(found, _)| !found.is_empty()).max()
+    }
+
     /// Compares the settings of another node with this one's. Logs a difference once, when it is received for the
     /// second time, because keys are rotated on one node after the other.
     pub fn compare_with_peer(

@@ -1,20 +1,14 @@
 //! Decides whether restarted nodes refuse what the old ones accept.
 //!
-//! Every cluster refuses some clients, so each cause is compared with its share on the old nodes. The number of refusals that
-//! counts as proof depends on who can cause them:
-//!
-//! | the refused client | proof | holds if the old nodes differ in |
-//! | --- | --- | --- |
-//! | has a session, and a token with a valid signature | 1 | rules or program |
-//! | has one of the two | 2 | rules or program |
-//! | has neither, so it may be a stranger; any event | 3 | rules, and they report their own counts |
+//! Every cluster refuses some clients, so each cause is compared with its share on the old nodes. The number of refusals that is
+//! proof depends on who can cause them, and on what the deploy changes: see `Subject::proof_count`.
 //!
 //! Nodes with the same rules and program decide alike, so a difference between them is due to their clients.
 
 use std::{collections::BTreeSet, fmt};
 
 use super::ServiceStatus;
-use crate::limits::outcomes::{ClientCause, NodeOutcomes, Outcomes, TRANSIENT_EVENT_CAUSE};
+use crate::limits::outcomes::{CauseClass, ClientCause, NodeOutcomes, Outcomes, TRANSIENT_EVENT_CAUSE};
 
 /// Smallest share of refusals that counts: one in this many.
 const NOTABLE_SHARE_DIVISOR: u64 = 10;
@@ -31,8 +25,16 @@ pub struct NewRefusal {
     pub cause: String,
     new: Share,
     old: Share,
-    /// False while the refusals are too few to rule out chance.
-    pub is_proven: bool,
+    pub evidence: Evidence,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Evidence {
+    Proven,
+    /// The refusals count only if the rules have changed, and no old node has broadcast its settings yet.
+    RulesUnknown,
+    /// The refusals are too few to rule out chance.
+    TooFew,
 }
 
 /// The things that are refused.
@@ -50,6 +52,15 @@ struct Share {
     accepted: u64,
 }
 
+/// What tells the restarted nodes from the old ones.
+#[derive(Clone, Copy)]
+struct Change {
+    rules: bool,
+    credentials: bool,
+    /// False if all old nodes have a version that reports nothing.
+    has_old_counts: bool,
+}
+
 impl Subject {
     fn outcomes(self, of: &NodeOutcomes) -> &Outcomes {
         match self {
@@ -59,19 +70,28 @@ impl Subject {
         }
     }
 
-    /// Number of refusals that are proof. `None` if no number is. `counts_anybody` is true if the third row of the
-    /// module's table holds.
-    fn proof_count(self, cause: &str, counts_anybody: bool) -> Option<u64> {
-        let known = ClientCause::from_label(cause);
-        let is_signed = known.is_some_and(ClientCause::follows_valid_signature);
-        match self {
-            Self::Events => (counts_anybody && cause != TRANSIENT_EVENT_CAUSE).then_some(3),
-            _ if known.is_some_and(|cause| !cause.depends_on_deploy()) => None,
-            Self::Sessions => Some(if is_signed { 1 } else { 2 }),
-            Self::Clients if is_signed => Some(2),
-            Self::Clients => counts_anybody.then_some(3),
+    /// Number of refusals that are proof. `None` if no number is.
+    fn proof_count(self, cause: &str, new: Share, change: Change) -> Option<u64> {
+        // Without the counts of the old nodes, only a node that accepts nothing is suspect.
+        let has_new_rules = change.rules && (change.has_old_counts || new.accepted == 0);
+        match (self, class_of(cause)) {
+            (Self::Events, _) => (has_new_rules && cause != TRANSIENT_EVENT_CAUSE).then_some(3),
+            (_, CauseClass::Unrelated) => None,
+            (Self::Sessions, CauseClass::SignedToken) => Some(1),
+            // Logins end while their tabs are open, so most of the sessions must be refused.
+            (Self::Sessions, CauseClass::Application) => Some((new.accepted * 3).max(5)),
+            (Self::Sessions, _) => Some(2),
+            // Another application may get its tokens from the same login service.
+            (Self::Clients, CauseClass::SignedToken) => (change.has_old_counts || has_new_rules).then_some(2),
+            (Self::Clients, CauseClass::BadToken) => (has_new_rules && change.credentials).then_some(3),
+            (Self::Clients, _) => has_new_rules.then_some(3),
         }
     }
+}
+
+/// The class of a client's cause. One that only a later version knows gets the class that proves least.
+fn class_of(cause: &str) -> CauseClass {
+    ClientCause::from_label(cause).map_or(CauseClass::Application, ClientCause::class)
 }
 
 impl Share {
@@ -91,9 +111,13 @@ impl Share {
 }
 
 impl NewRefusal {
-    /// True if no stranger can have caused these refusals.
-    pub fn concerns_known_clients(&self) -> bool {
-        self.subject.proof_count(&self.cause, false).is_some()
+    /// True if a stranger's bad tokens or events can have caused these refusals.
+    pub fn may_be_of_stranger(&self) -> bool {
+        match (self.subject, class_of(&self.cause)) {
+            (Subject::Sessions, _) | (Subject::Clients, CauseClass::Connection) => false,
+            (Subject::Clients, CauseClass::SignedToken) => self.old.accepted == 0,
+            _ => true,
+        }
     }
 }
 
@@ -121,21 +145,31 @@ pub fn find_new_refusals(new: &[&ServiceStatus], old: &[Option<&ServiceStatus>])
     if reporting.is_empty() && !old.contains(&None) {
         return Vec::new();
     }
-    let have_other_rules = reporting.iter().any(|old| old.rules != first.rules);
+    let has_old_counts = !reporting.is_empty();
+    let differs = |field: fn(&ServiceStatus) -> &str| match has_old_counts {
+        true => Some(reporting.iter().any(|old| field(old) != field(first))),
+        false => new.iter().filter_map(|node| node.differs_from_peers).max(),
+    };
+    let (rules, credentials) = (differs(|it| &it.rules), differs(|it| &it.credentials));
+    let change = |if_unknown| Change {
+        rules: rules.unwrap_or(if_unknown),
+        credentials: credentials.unwrap_or(if_unknown),
+        has_old_counts,
+    };
+    let judge = |subject: Subject, cause: &String| {
+        let (new, old) = (Share::of(new, subject, cause), Share::of(&reporting, subject, cause));
+        let evidence = match subject.proof_count(cause, new, change(false)) {
+            Some(proof) if new.refused >= proof && new.refused > COUNT_FACTOR_MIN * old.refused => Evidence::Proven,
+            Some(_) => Evidence::TooFew,
+            None => subject.proof_count(cause, new, change(true)).map(|_| Evidence::RulesUnknown)?,
+        };
+        new.is_far_above(old).then(|| NewRefusal { subject, cause: cause.clone(), new, old, evidence })
+    };
     let mut found = Vec::new();
     for subject in [Subject::Sessions, Subject::Clients, Subject::Events] {
-        let causes = new.iter().flat_map(|node| subject.outcomes(&node.recent).refused.keys());
-        for cause in causes.collect::<BTreeSet<_>>() {
-            let (new, old) = (Share::of(new, subject, cause), Share::of(&reporting, subject, cause));
-            let counts_anybody = have_other_rules && old.accepted > 0;
-            if let Some(proof) = subject.proof_count(cause, counts_anybody)
-                && new.is_far_above(old)
-            {
-                let is_proven = new.refused >= proof && new.refused > COUNT_FACTOR_MIN * old.refused;
-                found.push(NewRefusal { subject, cause: cause.clone(), new, old, is_proven });
-            }
-        }
+        let causes: BTreeSet<_> = new.iter().flat_map(|node| subject.outcomes(&node.recent).refused.keys()).collect();
+        found.extend(causes.into_iter().filter_map(|cause| judge(subject, cause)));
     }
-    found.sort_by_key(|refusal| !refusal.is_proven);
+    found.sort_by_key(|refusal| refusal.evidence);
     found
 }

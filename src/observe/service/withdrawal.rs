@@ -2,12 +2,12 @@
 //!
 //! Invariants:
 //! - A node withdraws only while another ready node can admit clients. A cluster never withdraws as a whole.
-//! - A stranger's tokens or events make no node withdraw.
+//! - A stranger's tokens or events make no node withdraw, unless they make a new hook fail before it has ever worked.
 //! - A withdrawn node keeps its clients and its vote, and still admits whom it can.
 
 use super::{
-    ServiceProblem, ServiceStatus,
-    new_refusals::{Subject, find_new_refusals},
+    Certainty, ServiceProblem, ServiceStatus,
+    new_refusals::{Evidence, find_new_refusals},
 };
 
 /// Another node, as it has last described itself.
@@ -34,10 +34,11 @@ impl OtherNode {
 /// The reason why the node with the report `own` withdraws, if it does.
 pub fn withdrawal_reason(own: &ServiceStatus, others: &[OtherNode]) -> Option<String> {
     let able: Vec<_> = others.iter().filter(|other| other.can_admit()).collect();
-    let has_other_rules = |other: &&OtherNode| other.service.as_ref().is_some_and(|it| it.rules != own.rules);
-    let is_reason = |problem: &&ServiceProblem| match problem.may_be_provoked {
-        true => able.iter().any(has_other_rules),
-        false => !able.is_empty(),
+    let may_have_other_rules = |other: &&OtherNode| other.service.as_ref().is_none_or(|it| it.rules != own.rules);
+    let is_reason = |problem: &&ServiceProblem| match problem.certainty {
+        Certainty::Certain => !able.is_empty(),
+        Certainty::IfRulesDiffer => able.iter().any(may_have_other_rules),
+        Certainty::Uncertain => false,
     };
     let why = match own.problems.iter().filter(|problem| problem.admits_nobody).find(is_reason) {
         Some(problem) => problem.why.clone(),
@@ -52,11 +53,8 @@ fn refusal_of_everybody(own: &ServiceStatus, able: &[&OtherNode]) -> Option<Stri
         return None;
     }
     let old: Vec<_> = able.iter().filter(|other| other.is_older).map(|other| other.service.as_ref()).collect();
-    // A signed token may be one for another application. Only the counts of the old nodes can rule that out.
-    let has_counts = old.iter().flatten().any(|old| old.rules != own.rules && old.recent.clients.accepted > 0);
     let mut refusals = find_new_refusals(&[own], &old).into_iter();
-    let found = refusals
-        .find(|it| it.is_proven && it.concerns_known_clients() && (it.subject == Subject::Sessions || has_counts))?;
+    let found = refusals.find(|it| it.evidence == Evidence::Proven && !it.may_be_of_stranger())?;
     Some(format!("{found}. Compare its settings with those of the others"))
 }
 
@@ -86,14 +84,19 @@ mod tests {
 
     #[test]
     fn failures_that_a_client_may_provoke_count_only_beside_other_rules() {
-        let problem = ServiceProblem { admits_nobody: true, may_be_provoked: true, ..ServiceProblem::default() };
-        let own = ServiceStatus { problems: vec![problem], ..ServiceStatus::default() };
-        assert!(withdrawal_reason(&own, &[older(json!({})), older(Value::Null)]).is_none());
-        assert!(withdrawal_reason(&own, &[older(json!({ "rules": "old" }))]).is_some());
+        let withdraws = |certainty, other: Value| {
+            let problem = ServiceProblem { admits_nobody: true, certainty, ..ServiceProblem::default() };
+            let own = ServiceStatus { problems: vec![problem], ..ServiceStatus::default() };
+            withdrawal_reason(&own, &[older(other)]).is_some()
+        };
+        assert!(!withdraws(Certainty::IfRulesDiffer, json!({})));
+        assert!(withdraws(Certainty::IfRulesDiffer, json!({ "rules": "old" })));
+        assert!(withdraws(Certainty::IfRulesDiffer, Value::Null), "the rules of a released version are not known");
+        assert!(!withdraws(Certainty::Uncertain, json!({ "rules": "old" })));
     }
 
     #[test]
-    fn only_refusals_of_known_clients_make_a_node_withdraw() {
+    fn bad_tokens_and_events_of_a_stranger_make_no_node_withdraw() {
         let old = [older(json!({ "rules": "old", "clients": { "accepted": 9 } }))];
         let withdraws = |own: &Value, others: &[OtherNode]| withdrawal_reason(&service(own.clone()), others).is_some();
         let signed = json!({ "clients": { "refused": { "issuer": 2 } } });
@@ -101,7 +104,8 @@ mod tests {
         assert!(!withdraws(&signed, &[older(json!({ "clients": { "accepted": 9 } }))]), "the rules are the same");
         assert!(!withdraws(&signed, &[older(Value::Null)]), "the old node may refuse them too");
         assert!(withdraws(&json!({ "sessions": { "refused": { "signature": 2 } } }), &[older(Value::Null)]));
-        assert!(!withdraws(&json!({ "clients": { "refused": { "signature": 999 } } }), &old));
+        assert!(withdraws(&json!({ "clients": { "refused": { "origin": 3 } } }), &old));
+        assert!(!withdraws(&json!({ "credentials": "new", "clients": { "refused": { "signature": 999 } } }), &old));
         assert!(!withdraws(&json!({ "events": { "refused": { "bad_request": 999 } } }), &old));
         assert!(!withdraws(&json!({ "last_admission_ms": 5, "sessions": { "refused": { "issuer": 9 } } }), &old));
     }

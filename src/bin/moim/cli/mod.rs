@@ -24,6 +24,7 @@ mod rolling_restart;
 mod serve;
 mod setting_flags;
 mod status;
+mod stop_signal;
 mod terminal_screen;
 mod token;
 mod upgrade;

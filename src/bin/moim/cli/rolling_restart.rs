@@ -35,7 +35,7 @@ use super::{
     admin_client::{AdminConnectionArgs, ClusterPoller, ClusterStatus, NodeStatus, STATUS_POLL_INTERVAL},
     gate::{Gate, Phase, Step, Verdict},
     print_error, print_progress, print_stdout,
-    terminal_screen::catch_stop_signal,
+    stop_signal::catch_stop_signal,
 };
 
 /// Default timeout for a node to drain, again for its restart command, and again for its return.

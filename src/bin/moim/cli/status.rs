@@ -22,7 +22,8 @@ use super::{
     format_table,
     output::{pluralize, print_or_exit_if_closed, terminal_line_width, wrap_lines},
     print_stdout,
-    terminal_screen::{AlternateScreen, TerminalColour, catch_stop_signal, colour_lines},
+    stop_signal::catch_stop_signal,
+    terminal_screen::{AlternateScreen, TerminalColour, colour_lines},
 };
 
 /// Interval between two updates of `--watch`.

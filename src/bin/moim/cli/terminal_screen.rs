@@ -5,10 +5,7 @@ use std::{
     io::{IsTerminal, stdout},
 };
 
-use super::{
-    CliError,
-    output::{print_or_exit_if_closed, print_stdout, terminal_line_width, wrap_lines},
-};
+use super::output::{print_or_exit_if_closed, print_stdout, terminal_line_width, wrap_lines};
 
 /// Colours of a line.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -68,19 +65,6 @@ pub fn colour_lines(text: &str, colour: impl Fn(usize) -> Option<TerminalColour>
         (Some(colour), None) => format!("\x1b[{}m{line}\x1b[0m", colour as u8),
     };
     text.split_inclusive('\n').enumerate().map(paint).collect()
-}
-
-/// Catches SIGINT and SIGTERM from now on. The future completes at the first of them.
-pub fn catch_stop_signal() -> Result<impl Future<Output = ()>, CliError> {
-    use tokio::signal::unix::{SignalKind, signal};
-    let listen = |kind| signal(kind).map_err(CliError::failed);
-    let (mut interrupt, mut term) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
-    Ok(async move {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = term.recv() => {}
-        }
-    })
 }
 
 #[cfg(test)]

@@ -4,15 +4,23 @@ use std::time::Duration;
 
 use moim::{
     limits::outcomes::ClientCause,
-    observe::service::{ServiceStatus, new_refusals::find_new_refusals, problem_kind},
+    observe::service::{
+        ServiceStatus,
+        new_refusals::{Evidence, find_new_refusals},
+        problem_kind,
+    },
     workers::status::WorkerPhase,
 };
 
-use super::{Objection, ObjectionKind, Phase, Step, StepMoves, history::History};
-use crate::cli::admin_client::{ClusterStatus, NodeStatus, node_readiness};
+use super::{Objection, ObjectionKind, Phase, Step, StepMoves, history::History, node_objections::problems_of};
+use crate::cli::admin_client::{ClusterStatus, NodeStatus};
 
 /// Time for which a deploy waits for more evidence after a refusal that may be chance.
 const SUSPICION_GRACE: Duration = Duration::from_secs(5);
+/// Time in which a node is ready again after the problem has ended for which it has withdrawn.
+const WITHDRAWAL_GRACE: Duration = Duration::from_secs(2);
+/// Time in which a node of an earlier version broadcasts its access settings.
+const SETTINGS_BROADCAST_GRACE: Duration = Duration::from_secs(11);
 /// Time for which a deploy waits for the first clients and events that nodes with new rules judge.
 const FIRST_TRAFFIC_GRACE: Duration = Duration::from_secs(3);
 /// Time in which a balancer or a worker finds a restarted node, and in which a stock client retries twice.
@@ -27,9 +35,12 @@ pub fn find(history: &History, now: &ClusterStatus, step: Step) -> Vec<Objection
     let judged: Vec<_> =
         now.nodes.iter().filter(|node| history.before.is_none() || history.is_restarted(node)).collect();
     let mut found: Vec<_> = judged.iter().flat_map(|node| new_refusals(history, now, &judged, node)).collect();
+    if found.iter().all(|objection| objection.kind == ObjectionKind::Doubt) {
+        found.extend(judged.iter().filter_map(|node| withdrawn(node)));
+    }
     found.extend(judged.iter().filter_map(|node| unreached(history, now, node)));
     found.extend(judged.iter().filter_map(|node| lost_workers(history, node)));
-    found.extend(untried_rules(history, &judged));
+    found.extend(untried_rules(history, &judged, step));
     found.extend(last_admitting_node(now, step));
     found.extend(missing_returns(history, now, step));
     found.retain(|objection| objection.kind != ObjectionKind::Doubt || step.phase != Phase::End);
@@ -40,6 +51,10 @@ fn refusal(key: String, why: String, grace: Duration) -> Objection {
     Objection { key, why, grace, kind: ObjectionKind::Refusal }
 }
 
+fn doubt(key: String, why: String, grace: Duration) -> Objection {
+    Objection { key, why, grace, kind: ObjectionKind::Doubt }
+}
+
 /// Compares the restarted nodes that are like `node` with the old ones. Only the first of them gives an objection.
 fn new_refusals(
     history: &History,
@@ -48,25 +63,33 @@ fn new_refusals(
     node: &NodeStatus,
 ) -> Option<Objection> {
     let own = node.service.as_ref()?;
-    let alike = judged.iter().filter_map(|other| Some((*other, other.service.as_ref()?)));
-    let (nodes, new): (Vec<_>, Vec<_>) = alike.filter(|(_, service)| service.is_same_deploy(own)).unzip();
+    let is_alike = |other: &&NodeStatus| other.service.as_ref().is_some_and(|service| service.is_same_deploy(own));
+    let nodes: Vec<_> = judged.iter().copied().filter(is_alike).collect();
     let old: Vec<_> = match history.before {
         Some(_) => history.old_processes().collect(),
         None => now.nodes.iter().filter(|other| other.uptime > node.uptime).collect(),
     };
-    let old: Vec<_> = old.into_iter().map(|other| other.service.as_ref()).collect();
-    let found = find_new_refusals(&new, &old).into_iter().next();
-    if !found.as_ref().is_some_and(|found| found.is_proven) && own.withdrawn && own.problems.is_empty() {
-        let why = format!("{}: {}", node.name, node_readiness(node).err()?);
-        return Some(refusal(format!("{}/withdrawn", node.id), why, Duration::ZERO));
-    }
-    let found = found.filter(|_| nodes[0].id == node.id)?;
+    // The refusals of an earlier run of this deploy still count if a restart has changed nothing.
+    let repeated = old.iter().copied().filter(|old| history.is_restarted(old)).filter(is_alike);
+    let new: Vec<_> = nodes.iter().copied().chain(repeated).filter_map(|node| node.service.as_ref()).collect();
+    let old: Vec<_> = old.iter().map(|other| other.service.as_ref()).collect();
+    let found = find_new_refusals(&new, &old).into_iter().next().filter(|_| nodes[0].id == node.id)?;
     let names: Vec<_> = nodes.iter().map(|node| node.name.as_str()).collect();
-    let (key, why) = (format!("{:?}/{}", found.subject, found.cause), format!("on {}, {found}", names.join(" and ")));
-    Some(match found.is_proven {
-        true => refusal(key, why, Duration::ZERO),
-        false => Objection { key, why, grace: SUSPICION_GRACE, kind: ObjectionKind::Doubt },
+    let key = format!("{:?}/{}/{:?}", found.subject, found.cause, found.evidence);
+    let why = format!("on {}, {found}", names.join(" and "));
+    Some(match found.evidence {
+        Evidence::Proven => refusal(key, why, Duration::ZERO),
+        Evidence::RulesUnknown => doubt(key, why, SETTINGS_BROADCAST_GRACE),
+        Evidence::TooFew => doubt(key, why, SUSPICION_GRACE),
     })
+}
+
+/// Objects to a node that has withdrawn because of its refusals.
+fn withdrawn(node: &NodeStatus) -> Option<Objection> {
+    let why = node.why.as_ref()?.last()?;
+    // An earlier version passes on only the reason, and calls the node ready.
+    (node.is_operational() && problems_of(node).is_empty())
+        .then(|| refusal(format!("{}/withdrawn", node.id), format!("{}: {why}", node.name), WITHDRAWAL_GRACE))
 }
 
 /// Objects to a restarted node that nobody has reached on its client port, while the others are reached.
@@ -103,23 +126,20 @@ fn lost_workers(history: &History, node: &NodeStatus) -> Option<Objection> {
 }
 
 /// Doubts new rules that have judged no client or no event yet, although the old nodes had some.
-fn untried_rules(history: &History, restarted: &[&NodeStatus]) -> Option<Objection> {
-    let has_new_rules = |node: &&&NodeStatus| {
-        history.at_beginning(node).and_then(NodeStatus::rules).is_some_and(|old| Some(old) != node.rules())
-    };
-    let new: Vec<_> = restarted.iter().filter(has_new_rules).filter_map(|node| node.service.as_ref()).collect();
+fn untried_rules(history: &History, restarted: &[&NodeStatus], step: Step) -> Option<Objection> {
+    if !matches!(step.phase, Phase::BeforeStop | Phase::BeforeUpgrade) {
+        return None;
+    }
+    let has_new_rules =
+        |new: &&ServiceStatus| history.old_processes().filter_map(NodeStatus::rules).any(|old| old != new.rules);
+    let new: Vec<_> = restarted.iter().filter_map(|node| node.service.as_ref()).filter(has_new_rules).collect();
     let old: Vec<_> = history.old_processes().filter_map(|node| node.service.as_ref()).collect();
     let is_untried = |accepted: fn(&ServiceStatus) -> u64| {
         old.iter().any(|old| accepted(old) > 0) && new.iter().all(|new| accepted(new) == 0)
     };
     let is_doubtful = is_untried(|it| it.recent.clients.accepted) || is_untried(|it| it.recent.events.accepted);
     let why = "the new settings have not been tried by a client yet".to_owned();
-    (!new.is_empty() && is_doubtful).then(|| Objection {
-        key: why.clone(),
-        why,
-        grace: FIRST_TRAFFIC_GRACE,
-        kind: ObjectionKind::Doubt,
-    })
+    (!new.is_empty() && is_doubtful).then(|| doubt(why.clone(), why, FIRST_TRAFFIC_GRACE))
 }
 
 /// Objects to touching the only node that can admit clients.

@@ -35,7 +35,7 @@ pub fn find(history: &History, now: &ClusterStatus, step: Step) -> Vec<Objection
     for node in &now.nodes {
         found.extend(unplanned_restart(history, node));
         found.extend(unavailability(now, node, step));
-        let new_problems = problems_of(node).into_iter().filter(|problem| is_new(history, now, node, &problem.kind));
+        let new_problems = problems_of(node).into_iter().filter(|problem| is_new(history, now, node, problem));
         found.extend(new_problems.map(|ServiceProblem { kind, why, .. }| {
             let is_retried = [problem_kind::KEYS, problem_kind::WEBHOOK].contains(&kind.as_str());
             let grace = if is_retried { RETRIED_PROBLEM_GRACE } else { PROBLEM_GRACE };
@@ -67,6 +67,9 @@ fn unavailability(now: &ClusterStatus, node: &NodeStatus, step: Step) -> Option<
     let (why, grace) = match (node_readiness(node), &node.stall) {
         _ if node.is_down() => (format!("{name} is down"), DOWN_GRACE),
         _ if is_drained && step.node == Some(&node.id) && node.ready.is_some() => return None,
+        (Err(why), _) if node.draining == Some(true) => {
+            (format!("{name}: {why}; \"moim undrain {name}\" ends that"), TRANSIENT_GRACE)
+        }
         (Err(why), _) if !node.is_operational() => (format!("{name}: {why}"), TRANSIENT_GRACE),
         (_, Some(stall)) => (format!("{name} is stalled ({})", stall.cause), TRANSIENT_GRACE),
         // The returning clients of a drain are a burst of commands.
@@ -89,7 +92,7 @@ fn ends_quorum(now: &ClusterStatus, stopped: &NodeStatus) -> bool {
     stopped.is_voter() && left.count() < majority(voters().count())
 }
 
-fn problems_of(node: &NodeStatus) -> Vec<ServiceProblem> {
+pub fn problems_of(node: &NodeStatus) -> Vec<ServiceProblem> {
     let of_warning = |warning: &String| {
         let (kind, _) = PROBLEM_WARNINGS.iter().find(|(_, beginning)| warning.starts_with(beginning))?;
         Some(ServiceProblem::new(kind, warning.clone()))
@@ -105,12 +108,17 @@ fn has_problem(node: &NodeStatus, kind: &str) -> bool {
 }
 
 /// True unless the problem was there before the deploy.
-fn is_new(history: &History, now: &ClusterStatus, node: &NodeStatus, kind: &str) -> bool {
+fn is_new(history: &History, now: &ClusterStatus, node: &NodeStatus, problem: &ServiceProblem) -> bool {
+    let kind = problem.kind.as_str();
     // A webhook loses nothing while it fails, and its warning is also that of mixed versions.
     if kind == problem_kind::WEBHOOK && (history.before.is_none() || node.service.is_none()) {
         return false;
     }
     let Some(before) = history.at_beginning(node) else { return true };
+    // An earlier version does not report missing keys. If the node has others, its refusals show whether they are needed.
+    if kind == problem_kind::KEYS && before.service.is_none() && node.service.is_some() && !problem.admits_nobody {
+        return false;
+    }
     // A node notices that the application fails only when it has a request for it.
     let is_shared = [problem_kind::HOOK, problem_kind::BACKEND, problem_kind::WEBHOOK].contains(&kind);
     let mut witnesses = history.nodes_at_beginning().iter().filter(|other| match is_shared {

@@ -80,6 +80,15 @@ impl Deploy {
                     .to_owned()
             }
         });
+        let takes_clients = |before: &&NodeStatus| {
+            self.poller.latest().node_by_id(&before.id).is_some_and(|now| now.ready == Some(true))
+        };
+        let suspect = self.before.nodes.iter().filter(is_touched).filter(is_new).find(takes_clients);
+        if let Some(NodeStatus { name, .. }) = suspect.filter(|_| self.may_be_intended && !untouched.is_empty()) {
+            sentences.push(format!(
+                "\"moim drain {name}\" keeps clients away from {name} meanwhile; undrain it before the next run"
+            ));
+        }
         sentences.extend(self.may_be_intended.then(|| "If this is intended, add --allow-refusals".to_owned()));
         sentences.join(". ")
     }

@@ -81,7 +81,12 @@ impl DeployPlan {
             next,
         };
         let nodes: Vec<_> = cluster.nodes.iter().zip(plans).map(planned).collect();
-        let warnings = [level_warning(cluster, &nodes), retention_warning(&nodes), mixed_versions_warning(&nodes)];
+        let warnings = [
+            level_warning(cluster, &nodes),
+            retention_warning(&nodes),
+            mixed_versions_warning(&nodes),
+            blind_gate_warning(cluster),
+        ];
         Self { in_place, warnings: warnings.into_iter().flatten().collect(), nodes }
     }
 
@@ -140,6 +145,11 @@ fn mixed_versions_warning(nodes: &[PlannedNode]) -> Option<String> {
     (!names.is_empty()).then(|| format!("the program on the disk of {} is not {new}", names.join(" and ")))
 }
 
+fn blind_gate_warning(cluster: &ClusterStatus) -> Option<String> {
+    let why = "nodes of an earlier version report no refusals, so a wrong setting may pass: change settings in a later deploy";
+    cluster.nodes.iter().all(|node| node.service.is_none()).then(|| why.to_owned())
+}
+
 impl fmt::Display for DeployPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let nodes = pluralize(self.nodes.len() as u64, "node");
@@ -189,8 +199,10 @@ mod tests {
 
     fn plan_text(level: Level, plans: Value) -> String {
         let plans: Vec<NodePlan> = serde_json::from_value(plans).expect("plans");
-        let nodes: Vec<_> =
-            ["a", "b", "c"][..plans.len()].iter().map(|name| json!({ "name": name, "version": "1" })).collect();
+        let nodes: Vec<_> = ["a", "b", "c"][..plans.len()]
+            .iter()
+            .map(|name| json!({ "name": name, "version": "1", "service": {} }))
+            .collect();
         let cluster = serde_json::from_value(json!({ "level": level, "nodes": nodes })).expect("a response");
         DeployPlan::new(&cluster, plans, true).to_string()
     }
