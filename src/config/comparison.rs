@@ -14,7 +14,7 @@ use super::{
 
 /// Settings and sections that differ from node to node, or never decide whether a client or an event is accepted. All others,
 /// and every new one, count as the node's *rules*.
-const SETTINGS_BESIDE_RULES: [&str; 26] = [
+const SETTINGS_BESIDE_RULES: [&str; 25] = [
     "name",
     "data",
     "client",
@@ -35,7 +35,6 @@ const SETTINGS_BESIDE_RULES: [&str; 26] = [
     "replay",
     "mid",
     "presence",
-    "ping",
     "disk",
     "log",
     "webhook",

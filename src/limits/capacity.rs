@@ -1,11 +1,15 @@
 //! A node's capacity for client connections. It is exhausted when `limits.connections` are open, or when the process
 //! has no file descriptor to spare.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering::Relaxed},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use tokio::{
     net::TcpStream,
     sync::{OwnedSemaphorePermit, Semaphore},
@@ -26,6 +30,8 @@ struct ConnectionCapacityInner {
     slots: Arc<Semaphore>,
     /// True after a connection was rejected for lack of file descriptors, until one is free again.
     lacks_files: AtomicBool,
+    /// Time and cause of the last moment at which the node was found full.
+    last_full: Mutex<Option<(Instant, ClientLimit)>>,
     limit_hits: LimitHits,
 }
 
@@ -36,6 +42,7 @@ impl ConnectionCapacity {
             size,
             slots: Arc::new(Semaphore::new(size)),
             lacks_files: false.into(),
+            last_full: Mutex::default(),
             limit_hits,
         }))
     }
@@ -49,6 +56,7 @@ impl ConnectionCapacity {
             Some(_) => ClientLimit::Files,
         };
         self.0.lacks_files.fetch_or(limit == ClientLimit::Files, Relaxed);
+        *self.0.last_full.lock() = Some((Instant::now(), limit));
         if let Some(refused) = self.0.limit_hits.record(limit) {
             tracing::warn!(refused, "{}", self.describe_limit(limit));
         }
@@ -68,12 +76,22 @@ impl ConnectionCapacity {
     /// Reason why the next client would be rejected; `None` if there is capacity for it.
     pub fn full_reason(&self) -> Option<String> {
         if self.0.slots.available_permits() == 0 {
+            *self.0.last_full.lock() = Some((Instant::now(), ClientLimit::Connections));
             return Some(self.describe_limit(ClientLimit::Connections));
         }
         // Probe the system only after it has run out of descriptors.
         let lacks_files = self.0.lacks_files.load(Relaxed) && file_descriptors::are_client_fds_exhausted();
         self.0.lacks_files.store(lacks_files, Relaxed);
         lacks_files.then(|| self.describe_limit(ClientLimit::Files))
+    }
+
+    /// The same as [`Self::full_reason`], also if the node was full within `time`. A node at its limit is full only now and then,
+    /// because connections of probes and polls come and go.
+    pub fn recent_full_reason(&self, time: Duration) -> Option<String> {
+        self.full_reason().or_else(|| {
+            let (_, limit) = self.0.last_full.lock().filter(|(at, _)| at.elapsed() < time)?;
+            Some(self.describe_limit(limit))
+        })
     }
 
     fn describe_limit(&self, limit: ClientLimit) -> String {

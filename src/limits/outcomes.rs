@@ -63,6 +63,8 @@ client_causes! {
     Application = "application",
     Banned = "banned",
     UserLimit = "user_limit",
+    /// The client was admitted, and is disconnected because it has not responded to a ping in time.
+    PingTimeout = "ping_timeout",
 }
 
 impl ClientCause {
@@ -76,7 +78,7 @@ impl ClientCause {
             Self::NotReady | Self::Expired | Self::Banned => CauseClass::Unrelated,
             Self::Issuer | Self::Audience | Self::Claim => CauseClass::SignedToken,
             Self::NoToken | Self::Malformed | Self::Signature => CauseClass::BadToken,
-            Self::Keys | Self::Hook => CauseClass::Dependency,
+            Self::Keys | Self::Hook | Self::PingTimeout => CauseClass::NoResponse,
             Self::Application => CauseClass::Application,
             Self::Tls | Self::ProxyHeader | Self::Origin | Self::AddressLimit => CauseClass::Connection,
             Self::Namespace | Self::Rights | Self::UserLimit => CauseClass::Connection,
@@ -93,8 +95,8 @@ pub enum CauseClass {
     SignedToken,
     /// There is no token with a valid signature.
     BadToken,
-    /// The client could not be checked.
-    Dependency,
+    /// A dependency or the client has given no valid response.
+    NoResponse,
     /// The application has refused the client, as it does after a logout.
     Application,
     /// The way in which the client connects is not allowed, whatever its token.
@@ -191,7 +193,7 @@ impl Default for OutcomeCountersInner {
             admitted: counter("moim_clients_admitted_total", "Clients that were admitted to a namespace."),
             refused_clients: by_cause(
                 "moim_clients_refused_total",
-                "Attempts to connect that were refused, for now or permanently, by cause.",
+                "Clients that were refused, for now or permanently, or disconnected at a ping timeout, by cause.",
             ),
             received_events: counter(
                 "moim_events_received_total",

@@ -24,6 +24,9 @@ use crate::{
 /// learns of the hook's recovery only when it is ready again.
 const HOOK_RETRY_DELAY: Duration = Duration::from_secs(10);
 
+/// Time for which a node that was full keeps that problem.
+const FULL_MEMORY: Duration = Duration::from_secs(5);
+
 #[derive(Default)]
 pub struct ServiceMonitor {
     /// The other nodes that have responded last.
@@ -70,7 +73,7 @@ impl Node {
         let others = [
             (problem_kind::BACKEND, backend.filter(|failure| failure.is_repeated()).map(|failure| failure.why)),
             (problem_kind::WEBHOOK, self.webhook.failure_warning()),
-            (problem_kind::FULL, self.capacity.full_reason()),
+            (problem_kind::FULL, self.capacity.recent_full_reason(FULL_MEMORY)),
         ];
         let others = others.into_iter().filter_map(|(kind, why)| Some(ServiceProblem::new(kind, why?)));
         let certificates = self.certificates.iter().filter_map(certificate_problem);
@@ -108,7 +111,7 @@ fn certificate_problem(certificate: &PortCertificateExpiry) -> Option<ServicePro
 }
 
 /// The version and the size of the running program. The size tells builds of an application apart, which have moim's version.
-fn program_fingerprint() -> &'static str {
+pub(super) fn program_fingerprint() -> &'static str {
     static FINGERPRINT: OnceLock<String> = OnceLock::new();
     FINGERPRINT.get_or_init(|| {
         let file = std::fs::metadata("/proc/self/exe").or_else(|_| std::env::current_exe()?.metadata());

@@ -49,7 +49,7 @@ pub struct ServiceStatus {
 pub struct ServiceProblem {
     /// `keys`, `client_certificate`, `admin_certificate`, `peer_certificate`, `hook`, `backend`, `webhook` or `full`.
     pub kind: String,
-    /// The same sentence as in the node's `warnings`.
+    /// A sentence for people.
     pub why: String,
     /// True if the node can admit no new client.
     pub admits_nobody: bool,

@@ -29,6 +29,7 @@ use crate::{
     chat::{Chat, app::SocketHandlers, delivery::seat::Seat, wire::refusal::CONNECTION_CLOSING},
     client::Transport,
     json,
+    limits::outcomes::ClientCause,
     socketio::{AckHandle, PeerAdapter, SocketRef, socket_disconnect},
     workarounds::event_name_escapes,
 };
@@ -294,6 +295,9 @@ impl DisconnectHandler<PeerAdapter, DisconnectListener> for DisconnectListener {
             }
             self.queue_app_handler(&socket, reason);
             return remove(socket);
+        }
+        if reason == DisconnectReason::HeartbeatTimeout {
+            chat.metrics.outcomes.count_refused_client(ClientCause::PingTimeout);
         }
         self.queue_app_handler(&socket, reason);
         let transport = self.transport.clone();

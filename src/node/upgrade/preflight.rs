@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     config::comparison::{SettingChange, setting_changes},
-    node::Node,
+    node::{Node, service_monitor::program_fingerprint},
 };
 
 /// The changes that a restart or an upgrade in place would bring to one node.
@@ -26,6 +26,8 @@ pub struct NodePlan {
     pub version: Option<String>,
     /// Highest format level that this program understands.
     pub max_level: Option<Level>,
+    /// True if it is another build than the one that runs, which may have the same version.
+    pub is_other_build: bool,
     pub changes: Vec<SettingChange>,
     /// Reason why the version or the changes are not known.
     pub unknown: Option<String>,
@@ -43,8 +45,6 @@ pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<NodePlan, Upgrad
         None => return Ok(restart_only_plan(NOT_REPLACEABLE.to_owned())),
         // An application may do anything before it builds its server.
         Some(program) if program.is_app && !in_place => return unknown("an application is not run for a restart"),
-        // The restart may start a program from another path.
-        Some(program) if !in_place && !program.exists() => return unknown("the program's file is gone"),
         Some(program) => program,
     };
     let next = match run_preflight(node, program).await {
@@ -58,7 +58,7 @@ pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<NodePlan, Upgrad
         next => next?,
     };
     let needs_restart = program.check_can_take_over(&next).err().map(|refused| refused.to_string());
-    let ProgramCapabilities { version, levels, settings, .. } = next;
+    let ProgramCapabilities { version, build, levels, settings, .. } = next;
     let all = settings.as_ref().filter(|settings| !settings.written.is_empty());
     Ok(NodePlan {
         version: match version {
@@ -66,6 +66,7 @@ pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<NodePlan, Upgrad
             None => program.read_version().await,
         },
         max_level: Some(levels.max),
+        is_other_build: build.as_deref() != Some(program_fingerprint()),
         unknown: all.is_none().then(|| "that version does not report all of its settings".to_owned()),
         changes: match (all, &settings) {
             (Some(all), _) => setting_changes(&node.config, &all.written, &all.given),

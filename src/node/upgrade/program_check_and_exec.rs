@@ -27,7 +27,10 @@ use super::{
     successor_record::{self, RollbackProgramFiles},
     successor_settings::SuccessorSettings,
 };
-use crate::{config::FullConfig, node::Node};
+use crate::{
+    config::FullConfig,
+    node::{Node, service_monitor::program_fingerprint},
+};
 
 /// Flag that passes the predecessor's record to a program.
 pub(super) const TAKE_OVER_FLAG: &str = "--take-over";
@@ -55,9 +58,11 @@ pub struct ProgramCapabilities {
     /// Format of the data folder.
     format: u8,
     pub(super) levels: Levels,
-    /// Earlier versions do not report it.
+    /// Earlier versions report neither their version nor the fingerprint of their build.
     #[serde(default)]
     pub(super) version: Option<String>,
+    #[serde(default)]
+    pub(super) build: Option<String>,
     /// Settings with which the program would run. Earlier versions do not report them.
     #[serde(default)]
     pub(super) settings: Option<SuccessorSettings>,
@@ -72,6 +77,7 @@ impl ProgramCapabilities {
             format: codec::ENVELOPE_FORMAT_VERSION,
             levels: KNOWN,
             version: Some(crate::VERSION.to_owned()),
+            build: Some(program_fingerprint().to_owned()),
             settings,
         }
     }
@@ -107,10 +113,6 @@ impl UpgradableProgram {
         };
         let is_ours = |argument: &OsString| argument.to_string_lossy().starts_with(TAKE_OVER_FLAG);
         Ok(Self { path, arguments: all.filter(|argument| !is_ours(argument)).collect(), is_app: false })
-    }
-
-    pub(super) fn exists(&self) -> bool {
-        self.path.exists()
     }
 
     /// Checks that the program on disk starts with the current settings, and understands the data of the cluster's `level`.
@@ -278,6 +280,7 @@ mod tests {
             format,
             levels: Levels { min: 1, max },
             version: None,
+            build: None,
             settings: None,
         };
         let (record, format) = (successor_record::UPGRADE_RECORD_VERSION, codec::ENVELOPE_FORMAT_VERSION);

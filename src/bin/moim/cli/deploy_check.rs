@@ -42,7 +42,10 @@ pub async fn check_all_nodes(
         let moves = before.as_ref().map(|before| moves_since(before, now)).unwrap_or_default();
         match gate.judge(now, Step { moves, ..Step::of_cluster(Phase::End) }, began.elapsed()) {
             Verdict::Continue => return Ok(()),
-            Verdict::Stop { why, .. } => return Err(CliError::failed(format!("not every node is ready ({why})"))),
+            Verdict::Stop { why, .. } => {
+                let lacks = if now.nodes.iter().all(|node| node.ready == Some(true)) { "well" } else { "ready" };
+                return Err(CliError::failed(format!("not every node is {lacks} ({why})")));
+            }
             Verdict::Wait(_) => sleep(STATUS_POLL_INTERVAL).await,
         }
         poller.poll().await?;

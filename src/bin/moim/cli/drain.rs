@@ -46,7 +46,8 @@ impl UndrainCommand {
     pub async fn run(self) -> Result<(), CliError> {
         let admin = self.admin.open_client_for_change()?;
         check_node_exists(&admin.cluster_status().await?, &self.node)?;
-        request_undrain(&admin, &self.node).await?;
+        // Only the node itself can accept clients again. Any other node forwards the request to it.
+        admin.post(&format!("/v1/nodes/{}/undrain", self.node)).await?;
         print_wrapped(&format!("{} is in service again.\n", self.node));
         Ok(())
     }
@@ -55,11 +56,6 @@ impl UndrainCommand {
 /// Requests a drain of `node`. The cluster refuses if another node is draining or the quorum would be lost.
 pub async fn request_drain(admin: &AdminClient, node: &str) -> Result<(), CliError> {
     admin.post(&format!("/v1/nodes/{node}/drain")).await
-}
-
-/// Takes `node` back into service. Any other node forwards the request to it.
-pub async fn request_undrain(admin: &AdminClient, node: &str) -> Result<(), CliError> {
-    admin.post(&format!("/v1/nodes/{node}/undrain")).await
 }
 
 fn check_node_exists(cluster: &ClusterStatus, name: &str) -> Result<(), CliError> {

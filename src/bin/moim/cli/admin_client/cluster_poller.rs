@@ -2,7 +2,10 @@
 
 use std::{net::SocketAddr, time::Duration};
 
+use bytes::Bytes;
 use futures_util::{StreamExt, stream::FuturesUnordered};
+use http::Method;
+use serde::de::IgnoredAny;
 
 use super::{AdminClient, ClusterStatus};
 use crate::cli::CliError;
@@ -36,6 +39,17 @@ impl ClusterPoller {
     /// A client for the node that has responded last. It has no failover, which could send a change twice.
     pub fn client(&self) -> AdminClient {
         self.given.at_address(&self.responder)
+    }
+
+    /// Sends an action that may be repeated, `drain` or `undrain`, for the node with this name. It is retried for a while, also at the
+    /// other given addresses, because a busy node may respond too late.
+    pub async fn send_node_action(&self, name: &str, action: &str) -> Result<(), CliError> {
+        let mut admin = self.client();
+        admin.addresses.extend(self.given.addresses.iter().filter(|address| **address != self.responder).cloned());
+        admin
+            .send_idempotent::<IgnoredAny>(Method::POST, &format!("/v1/nodes/{name}/{action}"), Bytes::new())
+            .await
+            .map(drop)
     }
 
     /// Reads the status, from a node with a leader if there is one.

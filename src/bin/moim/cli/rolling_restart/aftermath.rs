@@ -4,7 +4,6 @@ use super::{Deploy, restart_one_node::CurrentStep};
 use crate::cli::{
     CliError,
     admin_client::{NodeStatus, node_readiness},
-    drain::request_undrain,
 };
 
 impl Deploy {
@@ -39,12 +38,12 @@ impl Deploy {
         let NodeStatus { name, .. } = &now;
         if step.is_drained && now.incarnation == before.incarnation && !now.is_down() {
             let admin = self.poller.client();
-            return match request_undrain(&admin, name).await {
+            return match self.poller.send_node_action(name, "undrain").await {
                 Ok(()) => format!("{name} is in service again"),
                 Err(CliError::Unsafe(why)) if step.is_stopped => format!("{name} is not in service: {why}"),
-                Err(_) if now.ready.is_none() => not_in_service(name),
+                Err(_) if now.ready.is_none() && step.is_stopped => not_in_service(name),
                 Err(_) => format!(
-                    "{name} is still draining and gets no clients: restart it by hand, or take it back into service with \
+                    "{name} is still draining, as far as this command knows: restart it by hand, or take it back into service with \
                      \"moim undrain {name} --admin {admin}\""
                 ),
             };

@@ -160,6 +160,7 @@ impl fmt::Display for DeployPlan {
         for PlannedNode { node, version, next, .. } in &self.nodes {
             let version = version.as_deref().unwrap_or("?");
             lines.push(match next.version.as_deref() {
+                Some(same) if same == version && next.is_other_build => format!("  {node}: {version}, another build"),
                 Some(same) if same == version && next.changes.is_empty() => format!("  {node}: {version}, unchanged"),
                 Some(same) if same == version => format!("  {node}: {version}, with other settings"),
                 other => format!("  {node}: {version} -> {}", other.unwrap_or("?")),

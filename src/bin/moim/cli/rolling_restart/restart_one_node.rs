@@ -10,7 +10,6 @@ use super::{
         admin_client::{
             CAUGHT_UP_LAG_ENTRIES_MAX, NodeStatus, STATUS_POLL_INTERVAL, UpgradeClientImpact, node_readiness,
         },
-        drain::request_drain,
         gate::{Phase, Step, StepMoves, Verdict},
         output::pluralize,
         upgrade::{upgrade_node, warn_if_upgrade_irreversible},
@@ -112,7 +111,7 @@ impl Deploy {
         let sockets = self.poller.latest().node_by_id(&step.node.id).and_then(|node| node.sockets).unwrap_or(0) as u64;
         self.say(&format!("{name}: draining ({})", pluralize(sockets, "socket")));
         (step.began, step.expected, step.is_drained) = (Instant::now(), sockets, true);
-        let drained = request_drain(&self.poller.client(), &name).await;
+        let drained = self.poller.send_node_action(&name, "drain").await;
         step.is_drained = !matches!(drained, Err(CliError::Unsafe(_)));
         drained?;
         let is_empty = |node: &NodeStatus| node.sockets == Some(0);
