@@ -24,7 +24,7 @@ groups:
           summary: The moim node {{ $labels.instance }} takes no clients
           description: "\"moim status\" says why. A node that an operator drains is not ready either."
       - alert: MoimNodeHasProblem
-        expr: moim_problem{kind=~"keys|.*_certificate"} == 1
+        expr: moim_problem{kind=~"keys|client_certificate|admin_certificate|peer_certificate"} == 1
         for: 1m
         labels: { severity: critical }
         annotations:
