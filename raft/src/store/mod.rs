@@ -347,13 +347,14 @@ impl Store {
             if secret.is_same(&self.0.local.secret) && certificates.is_none() {
                 return Ok(());
             }
+            let has_other_certificates = certificates.is_some();
             let (now, next, me) = (&self.0.local, &self.0.local.with_credentials(secret, certificates), self.node());
             let others = self.status().peers.into_iter().filter(|(id, _)| *id != me);
             let refused = join_all(others.map(async |(id, peer)| {
                 let refused = dial(next, &peer.addr, Lane::Call, Some(id)).await.err();
-                // A node that refuses the present credentials too has another reason.
-                let accepts_present = dial(now, &peer.addr, Lane::Call, Some(id)).await.is_ok();
-                refused.filter(|error| accepts_present && matches!(error, Error::Refused(_)))
+                // A node that refuses the present credentials too has another reason, unless the certificates have expired.
+                let counts = has_other_certificates || dial(now, &peer.addr, Lane::Call, Some(id)).await.is_ok();
+                refused.filter(|error| counts && matches!(error, Error::Refused(_)))
             }));
             refused.await.into_iter().flatten().next().map_or(Ok(()), Err)
         }

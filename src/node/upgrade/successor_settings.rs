@@ -65,19 +65,28 @@ impl SuccessorSettings {
         opened.unwrap_or_else(|error| Err(moim_raft::Error::fatal(error))).map_err(|error| refused(error.why()))?;
         let secret = loaded_settings::read_cluster_secrets(self.cluster_secret_file.as_deref())
             .map_err(|error| refused(error.why()))?;
-        let certificates = self.changed_peer_certificates(&node.config).map_err(|why| refused(&why))?;
+        let certificates = self.check_certificates(node).map_err(|why| refused(&why))?;
         node.store.try_credentials(secret, certificates).await.map_err(|error| refused(error.why()))
     }
 
-    /// The certificates for other nodes, if these settings change them.
-    fn changed_peer_certificates(&self, now: &Config) -> Result<Option<Certificates>, String> {
+    /// Checks that no expired certificate would replace a valid one. Returns those for other nodes, if these settings change them.
+    fn check_certificates(&self, node: &Node) -> Result<Option<Certificates>, String> {
         let mut written = self.written.clone();
-        written.retain(|name, _| name.starts_with("peer-tls.") && keys::find(name).is_ok());
-        let next = Config::read_back(&written).map_err(|problem| problem.to_string())?.peer_tls;
-        if written.is_empty() || next == now.peer_tls {
+        written.retain(|name, _| name.contains("tls.") && keys::find(name).is_ok());
+        if written.is_empty() {
             return Ok(None);
         }
-        Ok(Some(next.open()?.as_ref().map(PeerTls::certificates).unwrap_or_default()))
+        let next = Config::read_back(&written).map_err(|problem| problem.to_string())?;
+        for (port, setting, files) in [("client", "tls", &next.tls), ("admin", "admin-tls", &next.admin_tls)] {
+            let was_expired = node.certificates.iter().any(|now| now.port == port && now.expiry.has_expired());
+            if !was_expired && files.open(setting)?.is_some_and(|tls| tls.expiry().has_expired()) {
+                return Err(format!("the certificate in {setting}.cert has expired"));
+            }
+        }
+        match next.peer_tls == node.config.peer_tls {
+            true => Ok(None),
+            false => Ok(Some(next.peer_tls.open()?.as_ref().map(PeerTls::certificates).unwrap_or_default())),
+        }
     }
 
     /// Opens each port that these settings change, and closes it again. A port number that this node already uses stays

@@ -11,7 +11,10 @@ use super::ServiceStatus;
 use crate::limits::outcomes::{CauseClass, ClientCause, NodeOutcomes, Outcomes, TRANSIENT_EVENT_CAUSE};
 
 /// Smallest share of refusals that counts: one in this many.
-const NOTABLE_SHARE_DIVISOR: u64 = 10;
+const NOTABLE_SHARE_DIVISOR: u64 = 100;
+/// A share below one in this many needs [`SMALL_SHARE_PROOF_MIN`] refusals, because one client may cause a few.
+const SMALL_SHARE_DIVISOR: u64 = 10;
+const SMALL_SHARE_PROOF_MIN: u64 = 10;
 /// Factor by which the share of refusals must exceed that of the old nodes.
 const SHARE_FACTOR_MIN: u64 = 4;
 /// Factor by which the number of refusals must exceed that of all old nodes. The share alone misleads, because a restarted node
@@ -104,6 +107,12 @@ impl Share {
         self.refused + self.accepted
     }
 
+    fn is_proof(self, count_min: u64, old: Self) -> bool {
+        let is_small = self.refused * SMALL_SHARE_DIVISOR < self.total();
+        self.refused >= count_min.max(if is_small { SMALL_SHARE_PROOF_MIN } else { 0 })
+            && self.refused > COUNT_FACTOR_MIN * old.refused
+    }
+
     fn is_far_above(self, old: Self) -> bool {
         self.refused * NOTABLE_SHARE_DIVISOR >= self.total()
             && self.refused * old.total() >= SHARE_FACTOR_MIN * old.refused * self.total()
@@ -159,7 +168,7 @@ pub fn find_new_refusals(new: &[&ServiceStatus], old: &[Option<&ServiceStatus>])
     let judge = |subject: Subject, cause: &String| {
         let (new, old) = (Share::of(new, subject, cause), Share::of(&reporting, subject, cause));
         let evidence = match subject.proof_count(cause, new, change(false)) {
-            Some(proof) if new.refused >= proof && new.refused > COUNT_FACTOR_MIN * old.refused => Evidence::Proven,
+            Some(proof) if new.is_proof(proof, old) => Evidence::Proven,
             Some(_) => Evidence::TooFew,
             None => subject.proof_count(cause, new, change(true)).map(|_| Evidence::RulesUnknown)?,
         };

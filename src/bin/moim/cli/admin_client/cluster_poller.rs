@@ -19,6 +19,8 @@ pub struct ClusterPoller {
     candidates: Vec<String>,
     /// The address that has responded last.
     responder: String,
+    /// The last address whose node has passed on whole reports. It is tried first.
+    complete_responder: Option<String>,
     latest: ClusterStatus,
 }
 
@@ -26,7 +28,8 @@ impl ClusterPoller {
     /// Reads the first status.
     pub async fn open(given: AdminClient) -> Result<Self, CliError> {
         let (latest, responder) = given.get_json_and_responder("/v1/cluster").await?;
-        let mut poller = Self { responder: responder.to_owned(), candidates: Vec::new(), given, latest };
+        let mut poller =
+            Self { responder: responder.to_owned(), complete_responder: None, candidates: Vec::new(), given, latest };
         poller.add_reported_addresses();
         Ok(poller)
     }
@@ -57,14 +60,18 @@ impl ClusterPoller {
     /// # Errors
     /// If no node of this cluster responds.
     pub async fn poll(&mut self) -> Result<&ClusterStatus, CliError> {
-        let own = self.read(&self.responder).await;
+        if is_complete(&self.latest) || self.complete_responder.as_ref() == Some(&self.responder) {
+            self.complete_responder = is_complete(&self.latest).then(|| self.responder.clone());
+        }
+        let first = self.complete_responder.as_ref().unwrap_or(&self.responder).clone();
+        let own = self.read(&first).await;
         let found = match own.as_ref().is_ok_and(ClusterStatus::has_leader) {
             true => None,
-            false => self.find(|cluster| cluster.has_leader() || own.is_err()).await,
+            false => self.find(&first, |cluster| cluster.has_leader() || own.is_err()).await,
         };
         (self.responder, self.latest) = match found {
             Some(found) => found,
-            None => (self.responder.clone(), own?),
+            None => (first, own?),
         };
         self.add_reported_addresses();
         Ok(&self.latest)
@@ -72,9 +79,9 @@ impl ClusterPoller {
 
     /// Changes to a node that passes on whole reports, if the responding one has an earlier version.
     pub async fn prefer_newer_version(&mut self) {
-        let is_complete = |cluster: &ClusterStatus| cluster.nodes.iter().any(|node| node.live.is_some());
         if !is_complete(&self.latest)
-            && let Some(found) = self.find(|cluster| cluster.has_leader() && is_complete(cluster)).await
+            && let Some(found) =
+                self.find(&self.responder, |cluster| cluster.has_leader() && is_complete(cluster)).await
         {
             (self.responder, self.latest) = found;
         }
@@ -120,9 +127,9 @@ impl ClusterPoller {
         }
     }
 
-    /// Requests the status at all other addresses at once, and returns the first that is wanted.
-    async fn find(&self, is_wanted: impl Fn(&ClusterStatus) -> bool) -> Option<(String, ClusterStatus)> {
-        let others = self.candidates.iter().filter(|address| **address != self.responder);
+    /// Requests the status at all addresses but one at once, and returns the first that is wanted.
+    async fn find(&self, except: &str, is_wanted: impl Fn(&ClusterStatus) -> bool) -> Option<(String, ClusterStatus)> {
+        let others = self.candidates.iter().filter(|address| *address != except);
         let mut responses: FuturesUnordered<_> =
             others.map(|address| async move { (address.clone(), self.read(address).await) }).collect();
         while let Some((address, response)) = responses.next().await {
@@ -132,6 +139,11 @@ impl ClusterPoller {
         }
         None
     }
+}
+
+/// False for the response of an earlier version, which leaves out parts of the other nodes' reports.
+fn is_complete(cluster: &ClusterStatus) -> bool {
+    cluster.nodes.iter().any(|node| node.live.is_some())
 }
 
 fn without_scheme(address: &str) -> &str {

@@ -23,6 +23,8 @@ const WITHDRAWAL_GRACE: Duration = Duration::from_secs(2);
 const SETTINGS_BROADCAST_GRACE: Duration = Duration::from_secs(11);
 /// Time for which a deploy waits for the first clients and events that nodes with new rules judge.
 const FIRST_TRAFFIC_GRACE: Duration = Duration::from_secs(3);
+/// Number of accepted clients, and of events, after which new rules count as tried.
+const TRIAL_SAMPLE_MIN: u64 = 50;
 /// Time in which a balancer or a worker finds a restarted node, and in which a stock client retries twice.
 const RECONNECT_GRACE: Duration = Duration::from_secs(10);
 /// Number of moved clients of which at least one must return. Fewer may all be bots and closed tabs.
@@ -76,7 +78,7 @@ fn new_refusals(
     let found = find_new_refusals(&new, &old).into_iter().next().filter(|_| nodes[0].id == node.id)?;
     let names: Vec<_> = nodes.iter().map(|node| node.name.as_str()).collect();
     let key = format!("{:?}/{}/{:?}", found.subject, found.cause, found.evidence);
-    let why = format!("on {}, {found}", names.join(" and "));
+    let why = format!("on {}, {found}", names.join(", "));
     Some(match found.evidence {
         Evidence::Proven => refusal(key, why, Duration::ZERO),
         Evidence::RulesUnknown => doubt(key, why, SETTINGS_BROADCAST_GRACE),
@@ -125,7 +127,7 @@ fn lost_workers(history: &History, node: &NodeStatus) -> Option<Objection> {
         .then(|| refusal(format!("{}/workers", node.id), why, RECONNECT_GRACE))
 }
 
-/// Doubts new rules that have judged no client or no event yet, although the old nodes had some.
+/// Doubts new rules that have judged few clients or events, although the old nodes had more.
 fn untried_rules(history: &History, restarted: &[&NodeStatus], step: Step) -> Option<Objection> {
     if !matches!(step.phase, Phase::BeforeStop | Phase::BeforeUpgrade) {
         return None;
@@ -135,10 +137,11 @@ fn untried_rules(history: &History, restarted: &[&NodeStatus], step: Step) -> Op
     let new: Vec<_> = restarted.iter().filter_map(|node| node.service.as_ref()).filter(has_new_rules).collect();
     let old: Vec<_> = history.old_processes().filter_map(|node| node.service.as_ref()).collect();
     let is_untried = |accepted: fn(&ServiceStatus) -> u64| {
-        old.iter().any(|old| accepted(old) > 0) && new.iter().all(|new| accepted(new) == 0)
+        let sum = |nodes: &[&ServiceStatus]| nodes.iter().map(|node| accepted(node)).sum::<u64>();
+        sum(&new) < sum(&old).min(TRIAL_SAMPLE_MIN)
     };
     let is_doubtful = is_untried(|it| it.recent.clients.accepted) || is_untried(|it| it.recent.events.accepted);
-    let why = "the new settings have not been tried by a client yet".to_owned();
+    let why = "few clients have tried the new settings yet".to_owned();
     (!new.is_empty() && is_doubtful).then(|| doubt(why.clone(), why, FIRST_TRAFFIC_GRACE))
 }
 

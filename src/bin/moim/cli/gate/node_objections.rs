@@ -95,7 +95,10 @@ fn ends_quorum(now: &ClusterStatus, stopped: &NodeStatus) -> bool {
 pub fn problems_of(node: &NodeStatus) -> Vec<ServiceProblem> {
     let of_warning = |warning: &String| {
         let (kind, _) = PROBLEM_WARNINGS.iter().find(|(_, beginning)| warning.starts_with(beginning))?;
-        Some(ServiceProblem::new(kind, warning.clone()))
+        // A ready node has a reason against readiness only if it has withdrawn.
+        let mut problem = ServiceProblem::new(kind, warning.clone());
+        problem.admits_nobody = node.why.as_ref().is_some_and(|why| !why.is_empty());
+        Some(problem)
     };
     match &node.service {
         Some(service) => service.problems.clone(),
@@ -116,7 +119,7 @@ fn is_new(history: &History, now: &ClusterStatus, node: &NodeStatus, problem: &S
     }
     let Some(before) = history.at_beginning(node) else { return true };
     // An earlier version does not report missing keys. If the node has others, its refusals show whether they are needed.
-    if kind == problem_kind::KEYS && before.service.is_none() && node.service.is_some() && !problem.admits_nobody {
+    if kind == problem_kind::KEYS && before.service.is_none() && !problem.admits_nobody {
         return false;
     }
     // A node notices that the application fails only when it has a request for it.
@@ -126,14 +129,18 @@ fn is_new(history: &History, now: &ClusterStatus, node: &NodeStatus, problem: &S
         false => other.id == before.id,
     });
     let was_there = witnesses.any(|other| has_problem(other, kind) || is_shared && fails_often(other, kind));
-    // An earlier run of this deploy has given the node its rules and the problem. The nodes with the old rules are well.
-    let is_well_with_old_rules =
-        |other: &NodeStatus| !history.is_restarted(other) && other.rules() != node.rules() && !has_problem(other, kind);
+    // An earlier run of this deploy has given the node the problem, and would give it to the others: they are well only because they
+    // have the old rules, or the keys that they fetched before.
+    let is_still_well = |other: &NodeStatus| {
+        !history.is_restarted(other)
+            && (kind == problem_kind::KEYS || other.rules() != node.rules())
+            && !has_problem(other, kind)
+    };
     let is_repeated = history.is_restarted(node)
         && node.rules().is_some()
-        && node.rules() == before.rules()
+        && (kind == problem_kind::KEYS || node.rules() == before.rules())
         && has_problem(before, kind)
-        && now.nodes.iter().filter(|other| other.rules().is_some()).any(is_well_with_old_rules);
+        && now.nodes.iter().filter(|other| other.rules().is_some()).any(is_still_well);
     !was_there || is_repeated
 }
 

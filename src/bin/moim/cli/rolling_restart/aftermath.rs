@@ -28,7 +28,7 @@ impl Deploy {
         let Ok(cluster) = self.poller.poll().await else {
             return format!(
                 "No node can be reached from here, so the state of {} is not known: run \"moim status\" with its present admin \
-                 address",
+                 address, and with https:// and --admin-ca if that has TLS now",
                 before.name
             );
         };

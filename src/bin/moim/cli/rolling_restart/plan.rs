@@ -17,6 +17,7 @@ use crate::cli::{
     admin_client::{ClusterPoller, ClusterStatus, NodeStatus},
     output::{pluralize, sanitize_for_terminal},
 };
+use crate::http_request::trusted_certs::cli_tls_config;
 
 /// Reason why a node that responds without a plan has none.
 const NO_PLAN_TEXT: &str = "a node of an earlier version cannot tell what changes";
@@ -86,6 +87,7 @@ impl DeployPlan {
             retention_warning(&nodes),
             mixed_versions_warning(&nodes),
             blind_gate_warning(cluster),
+            admin_tls_warning(&nodes),
         ];
         Self { in_place, warnings: warnings.into_iter().flatten().collect(), nodes }
     }
@@ -143,6 +145,13 @@ fn mixed_versions_warning(nodes: &[PlannedNode]) -> Option<String> {
     let behind = nodes.iter().filter(|node| node.next.version.as_ref().is_some_and(|next| next != new));
     let names: Vec<_> = behind.map(|node| node.node.as_str()).collect();
     (!names.is_empty()).then(|| format!("the program on the disk of {} is not {new}", names.join(" and ")))
+}
+
+fn admin_tls_warning(nodes: &[PlannedNode]) -> Option<String> {
+    let mut changes = nodes.iter().flat_map(|node| &node.next.changes);
+    let is_switched_on = changes.any(|change| change.setting == "admin-tls.cert" && change.from.as_deref() == Some(""));
+    let why = "the admin ports get TLS: add --admin-ca FILE unless this machine trusts their certificate, or this command loses them";
+    (is_switched_on && cli_tls_config().is_none()).then(|| why.to_owned())
 }
 
 fn blind_gate_warning(cluster: &ClusterStatus) -> Option<String> {
