@@ -118,7 +118,7 @@ struct DeployOptions {
 /// Restarts node after node, as `moim rolling-restart` does, and passes its progress to `progress`.
 ///
 /// # Errors
-/// `Unsafe` if a restart would be unsafe; that node is then untouched. `Failed` at the first other problem.
+/// `Unsafe` if the deploy is refused, and no node has changed. `Failed` if it has stopped later.
 pub async fn restart_all_nodes(
     admin: AdminConnectionArgs,
     methods: RestartMethods,

@@ -10,16 +10,11 @@ impl Deploy {
     /// Cleans up after `failure`, and returns it with the state and the way back.
     pub(super) async fn clean_up(&mut self, step: &CurrentStep, failure: CliError) -> CliError {
         let was_refused = matches!(failure, CliError::Unsafe(_) | CliError::NeedsRestart(_));
-        if was_refused && self.reports.is_empty() {
+        if was_refused && self.done.is_empty() {
             return failure;
         }
         let state = self.restore_node(step).await;
-        let rest = format!("{state}. {}", self.describe_way_back(step));
-        match failure {
-            CliError::Unsafe(why) => CliError::Unsafe(format!("{why}. {rest}")),
-            CliError::NeedsRestart(why) => CliError::Unsafe(format!("{why}; restart it instead. {rest}")),
-            failure => CliError::failed(format!("stopped at {}: {failure}. {rest}", step.node.name)),
-        }
+        CliError::failed(format!("stopped at {}: {failure}. {state}. {}", step.node.name, self.describe_way_back(step)))
     }
 
     /// Ends the node's drain if its old process still runs. Returns a sentence about its state.

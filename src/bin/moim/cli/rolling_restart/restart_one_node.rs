@@ -26,6 +26,8 @@ use super::{
 const LATE_RETURN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Shortest timeout for the gate to open. It outlasts every grace period, and ends a series of objections that each pass.
 const GATE_TIMEOUT_MIN: Duration = Duration::from_secs(30);
+/// Timeout for the gate to name the cause of a failed request. The cluster declares a killed node down in this time.
+const CAUSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time after which the command says what it waits for.
 const WAIT_NOTICE_DELAY: Duration = Duration::from_millis(1500);
 
@@ -100,7 +102,7 @@ impl Deploy {
                 self.say(&format!("{why}; it is restarted instead"));
                 check_spare_voter(self.poller.latest()).map(|()| None)
             }
-            Err(failure) => Err(failure),
+            Err(failure) => Err(self.find_cause(step, Phase::BeforeUpgrade, failure).await),
         }
     }
 
@@ -113,7 +115,9 @@ impl Deploy {
         (step.began, step.expected, step.is_drained) = (Instant::now(), sockets, true);
         let drained = self.poller.send_node_action(&name, "drain").await;
         step.is_drained = !matches!(drained, Err(CliError::Unsafe(_)));
-        drained?;
+        if let Err(failure) = drained {
+            return Err(self.find_cause(step, Phase::Draining, failure).await);
+        }
         let is_empty = |node: &NodeStatus| node.sockets == Some(0);
         let (began, id) = (step.began, step.node.id.clone());
         self.pass_gate(step, Phase::Draining, |node, _| is_empty(node) || began.elapsed() >= timeout).await?;
@@ -209,6 +213,27 @@ impl Deploy {
             }
             sleep(STATUS_POLL_INTERVAL).await;
         }
+    }
+
+    /// Replaces the failure of a request by the gate's reason, if it has one. A node that has just died makes a request fail
+    /// before the gate has seen that.
+    async fn find_cause(&mut self, step: &mut CurrentStep, phase: Phase, failure: CliError) -> CliError {
+        if self.done.is_empty() && !matches!(failure, CliError::Failed(_)) {
+            return failure;
+        }
+        let began = Instant::now();
+        while began.elapsed() < CAUSE_TIMEOUT && self.poll_moves(step).await.is_ok() {
+            let node = self.poller.latest().node_by_id(&step.node.id);
+            if !node.is_some_and(|node| node.ready.is_some() && node.incarnation == step.node.incarnation) {
+                break;
+            }
+            match self.judge(step, phase) {
+                Verdict::Continue => break,
+                Verdict::Wait(_) => sleep(STATUS_POLL_INTERVAL).await,
+                Verdict::Stop { why, .. } => return CliError::Failed(why),
+            }
+        }
+        failure
     }
 
     async fn poll_moves(&mut self, step: &mut CurrentStep) -> Result<(), CliError> {
