@@ -7,9 +7,10 @@
 # Minutes on a machine with two cores:
 #
 #   store     22   random faults for 10 minutes, each failpoint in both roles, 100 power cuts (as root), long random histories
-#   clients   20   stock clients during random faults for 10 minutes; a client in Rust (which needs libssl-dev and pkg-config), a
-#                  project outside the checkout, the Debian package, also in a real systemd (as root, with Debian's packages
-#                  systemd-container and debootstrap); kubernetes.yaml in a real API server (fetched with micromamba, if there is one)
+#   clients   70   stock clients during random faults for 10 minutes; every bad deploy, and a hundred healthy ones; a client in Rust
+#                  (which needs libssl-dev and pkg-config), a project outside the checkout, the Debian package, also in a real systemd
+#                  (as root, with Debian's packages systemd-container and debootstrap); kubernetes.yaml in a real API server
+#                  (fetched with micromamba, if there is one)
 #   hosts     25   each fault of a disk, link or machine on hosts in network namespaces, and random pairs of them (as root)
 #   peer      13   our log beside an independent one, on the same random operations
 #   fuzz       9   damaged input for our parsers, 20 seconds for each kind
