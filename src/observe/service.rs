@@ -59,7 +59,7 @@ pub struct ServiceProblem {
     pub(crate) certainty: Certainty,
 }
 
-/// How certain it is that a problem is the node's own, and not provoked by a client's data.
+/// The certainty that a problem is the node's own, and not provoked by a client's data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Certainty {
     #[default]

@@ -55,7 +55,7 @@ struct Share {
     accepted: u64,
 }
 
-/// What tells the restarted nodes from the old ones.
+/// The differences between the restarted nodes and the old ones.
 #[derive(Clone, Copy)]
 struct Change {
     rules: bool,

@@ -1,4 +1,4 @@
-//! What the gate remembers of a deploy.
+//! The history of a deploy: its beginning, the old processes, and the nodes that were restarted.
 
 use std::collections::BTreeMap;
 
