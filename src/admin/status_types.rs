@@ -9,7 +9,11 @@ use serde::{Deserialize, Serialize};
 
 pub use super::deploy_summary::DeploySummary;
 use super::peer_requests::NodeVitals;
-use crate::{node::upgrade::UpgradeClientImpact, observe::service::ServiceStatus, workers::status::WorkersStatus};
+use crate::{
+    node::upgrade::UpgradeClientImpact,
+    observe::service::{ServiceStatus, WITHDRAWAL_TEXT},
+    workers::status::WorkersStatus,
+};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -125,6 +129,11 @@ impl NodeStatus {
     /// True if the node is ready, or would be if it could admit clients.
     pub fn is_operational(&self) -> bool {
         self.ready == Some(true) || self.service.as_ref().is_some_and(|service| service.withdrawn)
+    }
+
+    /// The reason why the node leaves new clients to the others, if it does.
+    pub fn withdrawal_reason(&self) -> Option<&String> {
+        self.why.iter().flatten().find(|why| why.starts_with(WITHDRAWAL_TEXT))
     }
 
     /// True if the node does not respond, and the cluster has declared it down.

@@ -16,6 +16,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::outcomes::NodeOutcomes;
 
+/// Beginning of the reason why a node has withdrawn. An earlier version passes on only that reason, and calls the node ready.
+pub const WITHDRAWAL_TEXT: &str = "this node admits nobody";
+
 /// A node's report of how it serves clients. The counts are those of the last minute.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]

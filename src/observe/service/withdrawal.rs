@@ -6,7 +6,7 @@
 //! - A withdrawn node keeps its clients and its vote, and still admits whom it can.
 
 use super::{
-    Certainty, ServiceProblem, ServiceStatus,
+    Certainty, ServiceProblem, ServiceStatus, WITHDRAWAL_TEXT,
     new_refusals::{Evidence, find_new_refusals},
 };
 
@@ -44,7 +44,7 @@ pub fn withdrawal_reason(own: &ServiceStatus, others: &[OtherNode]) -> Option<St
         Some(problem) => problem.why.clone(),
         None => refusal_of_everybody(own, &able)?,
     };
-    Some(format!("this node admits nobody, while another one can: {why}"))
+    Some(format!("{WITHDRAWAL_TEXT}, while another one can: {why}"))
 }
 
 /// Describes the refusals of a node that has admitted nobody since its start, if older nodes accept such clients.

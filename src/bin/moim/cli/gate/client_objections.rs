@@ -88,8 +88,7 @@ fn new_refusals(
 
 /// Objects to a node that has withdrawn because of its refusals.
 fn withdrawn(node: &NodeStatus) -> Option<Objection> {
-    let why = node.why.as_ref()?.last()?;
-    // An earlier version passes on only the reason, and calls the node ready.
+    let why = node.withdrawal_reason()?;
     (node.is_operational() && problems_of(node).is_empty())
         .then(|| refusal(format!("{}/withdrawn", node.id), format!("{}: {why}", node.name), WITHDRAWAL_GRACE))
 }

@@ -95,9 +95,8 @@ fn ends_quorum(now: &ClusterStatus, stopped: &NodeStatus) -> bool {
 pub fn problems_of(node: &NodeStatus) -> Vec<ServiceProblem> {
     let of_warning = |warning: &String| {
         let (kind, _) = PROBLEM_WARNINGS.iter().find(|(_, beginning)| warning.starts_with(beginning))?;
-        // A ready node has a reason against readiness only if it has withdrawn.
         let mut problem = ServiceProblem::new(kind, warning.clone());
-        problem.admits_nobody = node.why.as_ref().is_some_and(|why| !why.is_empty());
+        problem.admits_nobody = node.withdrawal_reason().is_some();
         Some(problem)
     };
     match &node.service {
