@@ -197,7 +197,7 @@ impl Default for OutcomeCountersInner {
             ),
             received_events: counter(
                 "moim_events_received_total",
-                "Events that clients have sent, except to workers. Refused ones are included.",
+                "Events that clients have sent to the chat or to handlers. Refused ones are included.",
             ),
             refused_events: by_cause("moim_events_refused_total", "Events of clients that were refused, by cause."),
             sessions: Mutex::default(),
