@@ -66,6 +66,7 @@ impl Node {
         self.health.set_withdrawal(withdrawal_reason(&own, &others));
         let has_old_node = others.iter().any(|other| other.is_older && other.may_decide_otherwise(&own));
         self.chat.refused_sessions.set_old_node_may_admit(has_old_node);
+        self.chat.refused_sessions.forget_old_refusals();
     }
 
     pub(crate) fn service_problems(&self) -> Vec<ServiceProblem> {

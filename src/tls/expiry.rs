@@ -105,6 +105,8 @@ impl CertificateExpiry {
 
 fn format_duration(time: Duration) -> String {
     match time.as_secs() / 3600 {
+        0 => "less than an hour".to_owned(),
+        1 => "1 hour".to_owned(),
         hours @ ..48 => format!("{hours} hours"),
         hours => format!("{} days", hours / 24),
     }

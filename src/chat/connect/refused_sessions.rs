@@ -20,8 +20,6 @@ use crate::{
 
 /// Longest delay of a refusal. A client that reaches no other node in this time must learn that it is refused.
 const REFUSAL_DELAY_MAX: Duration = Duration::from_secs(15);
-/// Largest number of sessions that are remembered. Each attempt of a further one counts as its first.
-const REFUSED_SESSIONS_MAX: usize = 4096;
 
 /// The refusal of a CONNECT, with its cause for the counts.
 #[derive(Debug)]
@@ -51,7 +49,7 @@ impl From<ConnectRefusal> for Denial {
 #[derive(Default)]
 pub struct RefusedSessions {
     old_node_may_admit: AtomicBool,
-    /// Time at which each session was first refused.
+    /// Time at which each session was first refused. The table needs no limit, because it takes only sessions of the state.
     first_refusals: Mutex<BTreeMap<PidHash, Instant>>,
 }
 
@@ -59,6 +57,10 @@ impl RefusedSessions {
     /// Records whether a node that began before this one has other rules or another program.
     pub fn set_old_node_may_admit(&self, may_admit: bool) {
         self.old_node_may_admit.store(may_admit, Relaxed);
+    }
+
+    /// Forgets the refusals that are too old for the counts. Call it periodically.
+    pub fn forget_old_refusals(&self) {
         self.first_refusals.lock().retain(|_, at| at.elapsed() < RECENT_WINDOW);
     }
 
@@ -66,9 +68,7 @@ impl RefusedSessions {
     fn record(&self, pid: PidHash) -> Option<Duration> {
         let mut all = self.first_refusals.lock();
         let earlier = all.get(&pid).map(Instant::elapsed);
-        if earlier.is_none() && all.len() < REFUSED_SESSIONS_MAX {
-            all.insert(pid, Instant::now());
-        }
+        all.entry(pid).or_insert_with(Instant::now);
         earlier
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A node withdraws only while another ready node can admit clients. A cluster never withdraws as a whole.
-//! - A stranger's tokens or events make no node withdraw, unless they make a new hook fail before it has ever worked.
+//! - A stranger's forged tokens or bad events make no node withdraw, unless they make a new hook fail before it has ever worked.
 //! - A withdrawn node keeps its clients and its vote, and still admits whom it can.
 
 use super::{

@@ -16,14 +16,15 @@ use std::{
 };
 
 use clap::Args;
-use tokio::{task::JoinSet, time::sleep};
+use futures_util::FutureExt;
+use tokio::{sync::Mutex, task::JoinSet, time::sleep};
 
 use self::reconnecting_client::{ReconnectingClient, RestartBenchState};
 use super::{
     BenchConnectTarget, CommonBenchArgs, parse_positive, parse_run_seconds, print_progress,
     result_figures::{BenchFigures, LatencyHistogram},
 };
-use crate::cli::{AdminConnectionArgs, CliError, RestartMethods, restart_all_nodes};
+use crate::cli::{AdminConnectionArgs, CliError, RestartMethods, catch_stop_signal, restart_all_nodes};
 
 /// Time with traffic before the restart and after it. The last messages then get the same time to arrive.
 const TRAFFIC_TIME_AROUND_RESTART: Duration = Duration::from_secs(2);
@@ -52,18 +53,32 @@ pub struct RollingRestartBench {
 
 impl RollingRestartBench {
     pub async fn run(&self) -> Result<BenchFigures, CliError> {
+        // A deploy that is under way gets the signal too, and must first put its node back into service.
+        let (signal, deploying) = (catch_stop_signal()?, Mutex::new(()));
+        tokio::select! {
+            biased;
+            figures = self.measure_rounds(&deploying) => figures,
+            _ = signal.then(|()| deploying.lock()) => Err(CliError::failed("it was interrupted")),
+        }
+    }
+
+    async fn measure_rounds(&self, deploying: &Mutex<()>) -> Result<BenchFigures, CliError> {
         let command = self.restart.clone().map(|command| RestartMethods { in_place: false, command: Some(command) });
         let in_place = self.in_place.then_some(RestartMethods { in_place: true, command: None });
         let (first, second) = if command.is_some() { (command, in_place) } else { (in_place, None) };
-        let mut report = self.measure_restart_round(first).await?;
+        let mut report = self.measure_restart_round(first, deploying).await?;
         if second.is_some() {
-            report.append_with_prefix("in_place_", self.measure_restart_round(second).await?);
+            report.append_with_prefix("in_place_", self.measure_restart_round(second, deploying).await?);
         }
         Ok(report)
     }
 
     /// Runs new clients while every node is restarted with one of these methods, or by somebody else.
-    async fn measure_restart_round(&self, methods: Option<RestartMethods>) -> Result<BenchFigures, CliError> {
+    async fn measure_restart_round(
+        &self,
+        methods: Option<RestartMethods>,
+        deploying: &Mutex<()>,
+    ) -> Result<BenchFigures, CliError> {
         let (run, gaps) = (Arc::new(RestartBenchState::default()), LatencyHistogram::new());
         let mut members = JoinSet::new();
         // All clients join before the first message is sent, because each message must reach all members.
@@ -77,16 +92,18 @@ impl RollingRestartBench {
             members.spawn(member.run(client));
         }
         sleep(TRAFFIC_TIME_AROUND_RESTART).await;
-        let restarted = match methods {
-            Some(methods) => restart_all_nodes(self.admin.clone(), methods, print_progress).await,
-            None => self.wait_for_manual_restart(&gaps).await,
-        };
+        match methods {
+            Some(methods) => {
+                let _deploying = deploying.lock().await;
+                restart_all_nodes(self.admin.clone(), methods, print_progress).await?;
+            }
+            None => self.wait_for_manual_restart(&gaps).await?,
+        }
         sleep(TRAFFIC_TIME_AROUND_RESTART).await;
         run.stop_sending.cancel();
         sleep(TRAFFIC_TIME_AROUND_RESTART).await;
         run.finished.cancel();
         let members: Vec<ReconnectingClient> = members.join_all().await;
-        restarted?;
         Ok(self.collect_figures(&run, &gaps, &members))
     }
 

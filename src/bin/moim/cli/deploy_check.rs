@@ -1,4 +1,4 @@
-//! Asks the gate about a deploy that this command does not carry out node by node: `moim status --check-all`, and one upgrade.
+//! Asks the gate outside of the steps of a deploy: at its beginning, in `moim status --check-all`, and after one upgrade.
 
 use std::{
     path::Path,
@@ -10,8 +10,8 @@ use tokio::time::sleep;
 
 use super::{
     CliError,
-    admin_client::{ClusterPoller, ClusterStatus, NodeStatus, STATUS_POLL_INTERVAL},
-    gate::{Gate, Phase, Step, StepMoves, Verdict},
+    admin_client::{ClusterPoller, ClusterStatus, STATUS_POLL_INTERVAL},
+    gate::{GATE_TIMEOUT, Gate, Phase, Step, StepMoves, Verdict},
     rolling_restart::ClientMoves,
 };
 
@@ -35,18 +35,32 @@ pub async fn check_all_nodes(
         return Err(CliError::Usage("--since has the status of another cluster".to_owned()));
     }
     poller.prefer_newer_version().await;
-    let (mut gate, began) = (Gate::new(before.clone(), allows_refusals), Instant::now());
-    loop {
-        let now = poller.latest();
+    let mut gate = Gate::new(before.clone(), allows_refusals);
+    let judge = |now: &ClusterStatus, at| {
         gate.assume_planned_restarts(now);
         let moves = before.as_ref().map(|before| moves_since(before, now)).unwrap_or_default();
-        match gate.judge(now, Step { moves, ..Step::of_cluster(Phase::End) }, began.elapsed()) {
-            Verdict::Continue => return Ok(()),
-            Verdict::Stop { why, .. } => {
-                let lacks = if now.nodes.iter().all(|node| node.ready == Some(true)) { "well" } else { "ready" };
-                return Err(CliError::failed(format!("not every node is {lacks} ({why})")));
-            }
-            Verdict::Wait(_) => sleep(STATUS_POLL_INTERVAL).await,
+        gate.judge(now, Step { moves, ..Step::of_cluster(Phase::End) }, at)
+    };
+    let Some(why) = wait_for_gate(&mut poller, GATE_TIMEOUT, judge).await? else { return Ok(()) };
+    let lacks = if poller.latest().nodes.iter().all(|node| node.ready == Some(true)) { "well" } else { "ready" };
+    Err(CliError::failed(format!("not every node is {lacks} ({why})")))
+}
+
+/// Polls the cluster until the gate decides, or until the timeout. Returns its objections, or `None` if it has none.
+///
+/// # Errors
+/// If a poll fails.
+pub async fn wait_for_gate(
+    poller: &mut ClusterPoller,
+    timeout: Duration,
+    mut judge: impl FnMut(&ClusterStatus, Duration) -> Verdict,
+) -> Result<Option<String>, CliError> {
+    let began = Instant::now();
+    loop {
+        match judge(poller.latest(), began.elapsed()) {
+            Verdict::Continue => return Ok(None),
+            Verdict::Wait(_) if began.elapsed() < timeout => sleep(STATUS_POLL_INTERVAL).await,
+            Verdict::Wait(why) | Verdict::Stop { why, .. } => return Ok(Some(why)),
         }
         poller.poll().await?;
     }
@@ -61,19 +75,14 @@ fn moves_since(before: &ClusterStatus, now: &ClusterStatus) -> StepMoves {
 
 /// Returns the new problems of the node with this id, which has been upgraded since `before`. The other nodes are left out,
 /// because one upgrade is allowed beside a node that is down.
-pub async fn new_problems_of_node(poller: &mut ClusterPoller, before: &ClusterStatus, id: &str) -> Option<String> {
-    let alone = |cluster: &ClusterStatus| {
-        let nodes = cluster.node_by_id(id).map(|node| NodeStatus { leader: true, ..node.clone() });
-        ClusterStatus { nodes: nodes.into_iter().collect(), ..ClusterStatus::default() }
-    };
-    let (mut gate, began) = (Gate::new(Some(alone(before)), true), Instant::now());
-    gate.record_restart(poller.latest().node_by_id(id)?);
-    loop {
-        match gate.judge(&alone(poller.latest()), Step::of_cluster(Phase::End), began.elapsed()) {
-            Verdict::Continue => return None,
-            Verdict::Stop { why, .. } => return Some(why),
-            Verdict::Wait(_) => sleep(STATUS_POLL_INTERVAL).await,
-        }
-        poller.poll().await.ok()?;
+pub async fn new_problems_of_node(
+    poller: &mut ClusterPoller,
+    before: ClusterStatus,
+    id: &str,
+) -> Result<Option<String>, CliError> {
+    let mut gate = Gate::for_one_node(before, id);
+    if let Some(node) = poller.latest().node_by_id(id) {
+        gate.record_restart(node);
     }
+    wait_for_gate(poller, GATE_TIMEOUT, |now, at| gate.judge(now, Step::of_cluster(Phase::End), at)).await
 }

@@ -27,6 +27,9 @@ use std::{collections::BTreeMap, time::Duration};
 use self::history::History;
 use super::admin_client::{ClusterStatus, NodeStatus};
 
+/// Timeout for the gate to open. It outlasts every grace period, and ends a series of objections that each pass.
+pub const GATE_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// The point of a deploy at which the gate is asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
@@ -97,6 +100,8 @@ enum ObjectionKind {
 pub struct Gate {
     history: History,
     allows_refusals: bool,
+    /// Id of the only node that is judged. `None` if the whole cluster is.
+    only_node: Option<String>,
     /// Time since which each objection has held.
     held_since: BTreeMap<String, Duration>,
     /// Time at which each doubt first arose.
@@ -114,7 +119,12 @@ impl Gate {
     /// A gate for a deploy that begins in the state `before`. Without one, every problem counts as new, and nothing is waited for.
     pub fn new(before: Option<ClusterStatus>, allows_refusals: bool) -> Self {
         let history = History::new(before);
-        Self { history, allows_refusals, held_since: BTreeMap::new(), doubted_at: BTreeMap::new() }
+        Self { history, allows_refusals, only_node: None, held_since: BTreeMap::new(), doubted_at: BTreeMap::new() }
+    }
+
+    /// A gate that judges only the node with this id, and not its clients.
+    pub fn for_one_node(before: ClusterStatus, id: &str) -> Self {
+        Self { only_node: Some(id.to_owned()), ..Self::new(Some(before), true) }
     }
 
     /// Records that the deploy has restarted a node, which now has this status.
@@ -130,7 +140,10 @@ impl Gate {
     /// Judges the status `now`. `at` is the time since any fixed moment.
     pub fn judge(&mut self, now: &ClusterStatus, step: Step, at: Duration) -> Verdict {
         self.history.observe(now);
-        let mut objections = node_objections::find(&self.history, now, step);
+        let mut objections = match &self.only_node {
+            Some(id) => node_objections::find_for_node(&self.history, now, id, step),
+            None => node_objections::find(&self.history, now, step),
+        };
         if !self.allows_refusals {
             objections.extend(client_objections::find(&self.history, now, step));
         }

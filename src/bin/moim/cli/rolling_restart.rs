@@ -21,7 +21,6 @@ use std::{
 };
 
 use clap::Args;
-use tokio::time::sleep;
 
 pub use self::client_moves::ClientMoves;
 use self::{
@@ -32,8 +31,9 @@ use self::{
 };
 use super::{
     CliError,
-    admin_client::{AdminConnectionArgs, ClusterPoller, ClusterStatus, NodeStatus, STATUS_POLL_INTERVAL},
-    gate::{Gate, Phase, Step, Verdict},
+    admin_client::{AdminConnectionArgs, ClusterPoller, ClusterStatus, NodeStatus},
+    deploy_check::wait_for_gate,
+    gate::{Gate, Phase, Step},
     print_error, print_progress, print_stdout,
     stop_signal::catch_stop_signal,
 };
@@ -244,19 +244,10 @@ impl Deploy {
 
 /// Waits briefly for the gate. The latest status is the beginning, so only the readiness of the nodes counts.
 async fn wait_until_deploy_may_begin(poller: &mut ClusterPoller) -> Result<(), CliError> {
-    let (mut gate, began) = (Gate::new(Some(poller.latest().clone()), false), Instant::now());
-    loop {
-        match gate.judge(poller.latest(), Step::of_cluster(Phase::Begin), began.elapsed()) {
-            Verdict::Continue => return Ok(()),
-            Verdict::Wait(_) if began.elapsed() < BEGIN_TIMEOUT => sleep(STATUS_POLL_INTERVAL).await,
-            Verdict::Wait(why) | Verdict::Stop { why, .. } => {
-                return Err(CliError::Unsafe(format!(
-                    "not every node is ready ({why}); fix that first, then run the command again"
-                )));
-            }
-        }
-        poller.poll().await?;
-    }
+    let mut gate = Gate::new(Some(poller.latest().clone()), false);
+    let judge = |now: &ClusterStatus, at| gate.judge(now, Step::of_cluster(Phase::Begin), at);
+    let Some(why) = wait_for_gate(poller, BEGIN_TIMEOUT, judge).await? else { return Ok(()) };
+    Err(CliError::Unsafe(format!("not every node is ready ({why}); fix that first, then run the command again")))
 }
 
 /// Chooses the next node, and returns it as it was at the beginning.

@@ -64,7 +64,7 @@ async fn upgrade_and_describe(mut poller: ClusterPoller, node: &NodeStatus) -> R
     let before = poller.latest().clone();
     let (version, upgraded) = upgrade_node(&mut poller, node, UPGRADE_READY_TIMEOUT).await?;
     let line = format!("{} runs {version}: {}", node.name, describe_upgrade_outcome(&upgraded));
-    match new_problems_of_node(&mut poller, &before, &node.id).await {
+    match new_problems_of_node(&mut poller, before, &node.id).await? {
         None => Ok(line),
         Some(why) => Err(CliError::failed(format!(
             "{line}. But it has a new problem ({why}). Remove the cause or restore the former settings, and upgrade it again"

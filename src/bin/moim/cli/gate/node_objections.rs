@@ -31,17 +31,7 @@ const PROBLEM_WARNINGS: [(&str, &str); 7] = [
 ];
 
 pub fn find(history: &History, now: &ClusterStatus, step: Step) -> Vec<Objection> {
-    let mut found = Vec::new();
-    for node in &now.nodes {
-        found.extend(unplanned_restart(history, node));
-        found.extend(unavailability(now, node, step));
-        let new_problems = problems_of(node).into_iter().filter(|problem| is_new(history, now, node, problem));
-        found.extend(new_problems.map(|ServiceProblem { kind, why, .. }| {
-            let is_retried = [problem_kind::KEYS, problem_kind::WEBHOOK].contains(&kind.as_str());
-            let grace = if is_retried { RETRIED_PROBLEM_GRACE } else { PROBLEM_GRACE };
-            fault(node, &kind, format!("{}: {why}", node.name), grace)
-        }));
-    }
+    let mut found: Vec<_> = now.nodes.iter().flat_map(|node| find_for_node(history, now, &node.id, step)).collect();
     for gone in history.nodes_at_beginning().iter().filter(|node| now.node_by_id(&node.id).is_none()) {
         found.push(fault(gone, "gone", format!("{} has left the cluster", gone.name), TRANSIENT_GRACE));
     }
@@ -50,6 +40,17 @@ pub fn find(history: &History, now: &ClusterStatus, step: Step) -> Vec<Objection
         found.push(Objection { key: why.clone(), why, grace: TRANSIENT_GRACE, kind: ObjectionKind::Fault });
     }
     found
+}
+
+pub fn find_for_node(history: &History, now: &ClusterStatus, id: &str, step: Step) -> Vec<Objection> {
+    let Some(node) = now.node_by_id(id) else { return Vec::new() };
+    let new_problems = problems_of(node).into_iter().filter(|problem| is_new(history, now, node, problem));
+    let problems = new_problems.map(|ServiceProblem { kind, why, .. }| {
+        let is_retried = [problem_kind::KEYS, problem_kind::WEBHOOK].contains(&kind.as_str());
+        let grace = if is_retried { RETRIED_PROBLEM_GRACE } else { PROBLEM_GRACE };
+        fault(node, &kind, format!("{}: {why}", node.name), grace)
+    });
+    unplanned_restart(history, node).into_iter().chain(unavailability(now, node, step)).chain(problems).collect()
 }
 
 fn fault(node: &NodeStatus, topic: &str, why: String, grace: Duration) -> Objection {

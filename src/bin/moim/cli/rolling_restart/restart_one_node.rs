@@ -10,7 +10,7 @@ use super::{
         admin_client::{
             CAUGHT_UP_LAG_ENTRIES_MAX, NodeStatus, STATUS_POLL_INTERVAL, UpgradeClientImpact, node_readiness,
         },
-        gate::{Phase, Step, StepMoves, Verdict},
+        gate::{GATE_TIMEOUT, Phase, Step, StepMoves, Verdict},
         output::pluralize,
         upgrade::{upgrade_node, warn_if_upgrade_irreversible},
     },
@@ -24,8 +24,6 @@ use super::{
 /// Timeout for clients that have not returned when their node is already back. It is needed because a client may have
 /// left permanently.
 const LATE_RETURN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Shortest timeout for the gate to open. It outlasts every grace period, and ends a series of objections that each pass.
-const GATE_TIMEOUT_MIN: Duration = Duration::from_secs(30);
 /// Timeout for the gate to name the cause of a failed request. The cluster declares a killed node down in this time.
 const CAUSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time after which the command says what it waits for.
@@ -200,7 +198,7 @@ impl Deploy {
                         Verdict::Continue if is_done => return Ok(()),
                         Verdict::Continue => open_at = Instant::now(),
                         Verdict::Wait(_) if is_done && phase == Phase::Draining => return Ok(()),
-                        Verdict::Wait(why) if open_at.elapsed() >= self.options.timeout.max(GATE_TIMEOUT_MIN) => {
+                        Verdict::Wait(why) if open_at.elapsed() >= self.options.timeout.max(GATE_TIMEOUT) => {
                             return Err(CliError::failed(format!("the cluster does not become stable ({why})")));
                         }
                         Verdict::Wait(why) if !has_said_why && open_at.elapsed() >= WAIT_NOTICE_DELAY => {
