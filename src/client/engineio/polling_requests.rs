@@ -132,7 +132,7 @@ where
             (_, _, Err(PollingError::Paused)) if proxied => return empty_response(NODE_UPGRADING_HTTP_STATUS),
             _ => return ENGINEIO_BAD_REQUEST_ERROR.response(),
         };
-        let mut inner = self.inner.clone();
+        let (mut inner, probe) = (self.inner.clone(), self.transports.begin_websocket_probe());
         self.transports.spawn_websocket_upgrade(async move {
             let chosen = async {
                 let io = tokio::select! {
@@ -149,7 +149,7 @@ where
                 transport.attach_websocket(&connection, client, proxied).then_some(probed)
             }
             .await;
-            drop(guard);
+            drop((guard, probe));
             if let Some(chosen) = chosen {
                 let mut request = Request::new(());
                 *request.uri_mut() = engineio_session_uri("websocket", sid);

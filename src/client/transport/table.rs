@@ -12,10 +12,12 @@ use std::{
 
 use parking_lot::{Mutex, MutexGuard};
 use socketioxide::socket::Sid;
+use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 
-use super::{CloseSessionFn, PollingIds, Transport};
+use super::{CloseSessionFn, PollingIds, Transport, connection::GRACEFUL_CLOSE_TIMEOUT};
 use crate::{
+    client::pending_work_tracker::{JobGuard, JobTracker},
     client::rate_limit::ClientRateLimits,
     limits::address_quota::{AddressQuota, QuotaPermit},
 };
@@ -50,6 +52,8 @@ pub struct Transports {
     tables: Arc<Mutex<TransportTables>>,
     /// Upgrades to a WebSocket that are in progress.
     upgrades: TaskTracker,
+    /// WebSockets that a polling client has offered and not chosen yet. One may outlast its transport.
+    probes: JobTracker,
     /// Rates at which each client may send.
     rates: ClientRateLimits,
     /// Quota for sessions that poll and have no namespace yet. Such sessions have no connection that would count
@@ -147,6 +151,21 @@ impl Transports {
     /// Runs an upgrade as a task, which ends with its connection.
     pub(in crate::client) fn spawn_websocket_upgrade(&self, upgrade: impl Future<Output = ()> + Send + 'static) {
         self.upgrades.spawn(upgrade);
+    }
+
+    /// Counts a WebSocket as being probed, until the guard is dropped.
+    pub(in crate::client) fn begin_websocket_probe(&self) -> JobGuard {
+        self.probes.begin()
+    }
+
+    pub(crate) fn has_websocket_probes(&self) -> bool {
+        !self.probes.is_idle()
+    }
+
+    /// Waits briefly until the clients that probe a WebSocket have chosen it. Call it before the port is closed: a client
+    /// that loses the WebSocket earlier notices nothing until its ping times out (see `engineio::websocket_upgrade`).
+    pub(crate) async fn wait_for_websocket_probes(&self) {
+        _ = timeout(GRACEFUL_CLOSE_TIMEOUT, self.probes.wait_for_current_jobs()).await;
     }
 
     /// Waits until no upgrade is in progress any more. Must be called after the port was closed.
