@@ -25,8 +25,10 @@ function drawResult() {
 /// next node would then connect all tabs to the same one of two nodes. Seven requests a tab spread them over up to six nodes.
 async function findDev() {
   const answers = await Promise.all(Array.from({ length: 5 }, () => fetch(`${base}livez`, { cache: "no-store" }).catch(() => null)));
-  if (!answers.some((answer) => answer?.headers.get("via")?.includes("moim-dev"))) return;
+  const via = answers.map((answer) => answer?.headers.get("via")).find((text) => text?.includes("moim-dev"));
+  if (!via) return;
   $("restarts").hidden = $("dev").hidden = false;
+  $("upgrade").hidden = via.includes("(no upgrade)");
 }
 
 /// The buttons name the node that they restart, kill or upgrade.

@@ -8,7 +8,7 @@
 use std::{
     net::SocketAddr,
     sync::{
-        Arc,
+        Arc, LazyLock,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
@@ -27,6 +27,7 @@ use axum::{
 };
 use hyper::{client::conn::http1::handshake, upgrade};
 use hyper_util::rt::TokioIo;
+use moim::node::upgrade::successor_record::check_system_support;
 use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpStream},
@@ -41,8 +42,11 @@ const READY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout of a readiness check. A backend that takes longer is not ready.
 const READY_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 const BACKEND_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Value of the `Via` header. It shows the chat page that `moim dev` is in front, which restarts nodes for it.
-const VIA_HEADER_VALUE: HeaderValue = HeaderValue::from_static("1.1 moim-dev");
+/// Value of the `Via` header. It shows the chat page that `moim dev` is in front, which restarts nodes for it, and whether this
+/// system can upgrade them in place.
+static VIA_HEADER_VALUE: LazyLock<HeaderValue> = LazyLock::new(|| {
+    HeaderValue::from_static(if check_system_support().is_ok() { "1.1 moim-dev" } else { "1.1 moim-dev (no upgrade)" })
+});
 
 /// Address of the program of `--worker`, while it runs.
 type ProgramAddress = watch::Receiver<Option<SocketAddr>>;
@@ -111,7 +115,7 @@ async fn forward_to_backend(State(balancer): State<DevLoadBalancer>, request: Re
         }),
         None => (StatusCode::SERVICE_UNAVAILABLE, "no node is ready yet").into_response(),
     };
-    response.headers_mut().append(VIA, VIA_HEADER_VALUE);
+    response.headers_mut().append(VIA, VIA_HEADER_VALUE.clone());
     response
 }
 
