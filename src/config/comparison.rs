@@ -10,6 +10,7 @@ use sha2::{Digest, Sha256};
 use super::{
     FullConfig,
     keys::{self, FULL_KEYS, FullKey},
+    open_connections::{OpenConnections, effects_of_changes},
 };
 
 /// Settings and sections that differ from node to node, or never decide whether a client or an event is accepted. All others,
@@ -52,6 +53,8 @@ pub struct SettingChange {
     pub from: Option<String>,
     /// The next value, without secrets. It equals `from` if only a hidden part changes.
     pub to: Option<String>,
+    /// Effect of the change in an upgrade in place. `null` if the running version does not know it.
+    pub open_connections: Option<OpenConnections>,
 }
 
 /// Fingerprint that is equal on nodes with the same rules. Files count only as set or not, because their names may differ.
@@ -83,14 +86,16 @@ pub(crate) fn setting_changes(
     next: &BTreeMap<String, String>,
     next_given: &[String],
 ) -> Vec<SettingChange> {
+    let effects = effects_of_changes(now, &FullConfig::read_known(next));
     let change = |(name, value): (&String, &String)| match keys::find_full(name) {
         Ok(key) => Some((key.show)(now)).filter(|present| present != value).map(|present| SettingChange {
             setting: name.clone(),
             from: Some(without_secrets(key, &present)),
             to: Some(without_secrets(key, value)),
+            open_connections: effects.get(key.name).copied(),
         }),
         // This version cannot know whether the value is a secret.
-        Err(_) => next_given.contains(name).then(|| SettingChange { setting: name.clone(), from: None, to: None }),
+        Err(_) => next_given.contains(name).then(|| SettingChange { setting: name.clone(), ..Default::default() }),
     };
     next.iter().filter_map(change).collect()
 }
@@ -159,6 +164,7 @@ mod tests {
         let changes = setting_changes(&now, &next, &["later.given".to_owned()]);
         let names: Vec<_> = changes.iter().map(|change| change.setting.as_str()).collect();
         assert_eq!(names, ["can", "hook.url", "jwt.keys", "later.given"]);
+        assert_eq!(changes[0].open_connections, Some(OpenConnections::Reconnect));
         assert_eq!(changes[1].to.as_deref(), Some("https://app.example/…"));
         let text = format!("{changes:?}").replace("the secret itself", "");
         assert!(!text.contains("secret"), "{text}");

@@ -100,6 +100,17 @@ impl FullConfig {
         }
         Ok(config)
     }
+
+    /// The same as [`FullConfig::read_back`], for the settings of another version. Those that this one cannot read are skipped.
+    pub(crate) fn read_known(written: &BTreeMap<String, String>) -> Self {
+        let mut config = Self::default();
+        for key in FULL_KEYS {
+            if let Some(text) = written.get(key.name).filter(|text| **text != (key.show)(&config)) {
+                _ = (key.set)(&mut config, text);
+            }
+        }
+        config
+    }
 }
 
 impl Config {

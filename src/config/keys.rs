@@ -1,4 +1,5 @@
-//! The table of settings: name, default, format and purpose. Flags, variables, files and help are made from it.
+//! The table of settings: name, default, format, effect of a change on open connections, and purpose. Flags, variables,
+//! files and help are made from it.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -6,7 +7,7 @@ use strsim::levenshtein;
 
 use super::{
     Config, Disk, Drain, FullConfig, History, Hook, Jwt, Limits, Log, LogFormat, Mid, Node, PeerTlsFiles, Ping,
-    Presence, Problem, Replay, Rights, Session, TlsFiles, value,
+    Presence, Problem, Replay, Rights, Session, TlsFiles, open_connections::OpenConnections, value,
 };
 
 /// One setting: `name` under its section in a file, `--section-name` as a flag, `MOIM_SECTION_NAME` as a variable.
@@ -43,6 +44,13 @@ impl<C> Key<C> {
     /// The environment variable.
     pub fn variable(&self) -> String {
         env_var_name(self.name)
+    }
+
+    /// What a change means for the connections that stay open in an upgrade in place.
+    #[doc(hidden)]
+    pub fn open_connections(&self) -> OpenConnections {
+        let declared = OPEN_CONNECTIONS.iter().find(|(name, _)| *name == self.name);
+        declared.map_or(OpenConnections::Reconnect, |(_, effect)| *effect)
     }
 }
 
@@ -118,8 +126,13 @@ macro_rules! keys {
         pub static KEYS: &[Key] = keys!($($base)*);
         /// Every setting there is.
         pub static FULL_KEYS: &[FullKey] = keys!($($base)* $($further)*);
+        /// This column is no field of [`Key`], because a new field would break the programs that name all of its fields.
+        static OPEN_CONNECTIONS: &[(&str, OpenConnections)] = keys!(open_connections $($base)* $($further)*);
     };
-    ($($name:literal = $default:literal, $($field:ident).+ as $kind:ident $shown:literal: $help:literal;)*) => {
+    (open_connections $($name:literal = $default:literal, $($field:ident).+ as $kind:ident $shown:literal, $effect:ident: $help:literal;)*) => {
+        &[$(($name, OpenConnections::$effect)),*]
+    };
+    ($($name:literal = $default:literal, $($field:ident).+ as $kind:ident $shown:literal, $effect:ident: $help:literal;)*) => {
         &[$(Key {
             name: $name,
             default: $default,
@@ -136,99 +149,99 @@ macro_rules! keys {
 }
 
 keys! { in_config {
-    "name" = "", name as name "NAME": "This node's name, unique in its cluster [default: the host name, and the client port if it is not 3000]";
-    "data" = "data", data as path "DIR": "Folder for this node's log, snapshots and state";
-    "client" = "0.0.0.0:3000", client as public_address "ADDR": "Address for chat clients, or only its port";
-    "admin" = "127.0.0.1:3100", admin as address "ADDR": "Address for operators";
-    "advertise-admin" = "", advertise_admin as host_port "HOST:PORT": "Address at which operators reach --admin, if that is another one";
-    "admin-tokens-file" = "", admin_tokens_file as path_or_none "FILE": "Operators and the hashes of their tokens, from \"moim token admin\"; needed when --admin is not loopback";
-    "peer" = "127.0.0.1:3200", peer as address "ADDR": "Address for the other nodes";
-    "advertise-peer" = "", advertise_peer as host_port "HOST:PORT": "Address at which other nodes reach --peer, if that is another one";
-    "join" = "", join as host_ports "HOST:PORT,…": "Peer addresses of nodes through which to find the cluster; this node's own may be among them";
-    "expect" = "", expect as count_or_none "N": "Form a new cluster when N empty nodes have found each other [default: 1 without --join; with it, only join]";
-    "cluster-secret-file" = "", cluster_secret_file as paths_or_none "FILE,…": "Secret that all nodes share; needed when --peer is not loopback. If there are several, the node proves the first and accepts all";
-    "auth" = "", auth as auth "open|jwt|hook": "Way to identify users: by the client's own claim (open), by a signed token (jwt), or by your backend (hook)";
-    "namespaces" = "/,/normal-chat,/group-chat", namespaces as list "NS,…": "Namespaces that clients may connect to; a pattern such as /t/{tenant}/chat stands for up to 1000";
-    "origins" = "*", origins as list "ORIGIN,…": "Origins whose pages may connect, such as https://chat.example; * allows all [default with --auth hook: the server's own]";
-    "trusted-proxies" = "", trusted_proxies as networks "NETWORK,…": "Balancers in front, such as 10.0.0.0/8, whose reports of a client's address are trusted";
-    "forwarded-header" = "x-forwarded-for", forwarded_header as text "NAME": "Header to which these balancers add a client's address";
-    "proxy-protocol" = "false", proxy_protocol as switch "true|false": "True if connections from trusted proxies begin with a PROXY header (version 1 or 2)";
-    "relay" = "", relay as list "EVENT,…": "Events that are relayed to a room unchanged and are not stored";
-    "can" = "react,read", can as abilities "ABILITY,…": "Further things that clients may do: some of edit, delete, react, read, direct and receipts, or all, or none";
-    "user-info" = "", user_info as claim_or_none "NAME": "Claim of a token, or field of your backend's response, that other members may see; they then also see when the user was last online";
-    "tls.cert" = "", tls.cert as path_or_none "FILE": "Certificate of the client port in PEM, with those that signed it; reloaded when it changes";
-    "tls.key" = "", tls.key as path_or_none "FILE": "Private key of tls.cert";
-    "admin-tls.cert" = "", admin_tls.cert as path_or_none "FILE": "Certificate of the admin port";
-    "admin-tls.key" = "", admin_tls.key as path_or_none "FILE": "Private key of admin-tls.cert";
-    "peer-tls.cert" = "", peer_tls.cert as path_or_none "FILE": "Certificate that this node shows the other nodes, besides the secret";
-    "peer-tls.key" = "", peer_tls.key as path_or_none "FILE": "Private key of peer-tls.cert";
-    "peer-tls.ca" = "", peer_tls.ca as path_or_none "FILE": "Authorities that must have signed the certificates of other nodes; set it once all nodes have theirs";
-    "peer-tls.names" = "", peer_tls.names as list "NAME,…": "Names of which each node's certificate must have one, where the authority signs those of other programs too";
+    "name" = "", name as name "NAME", Stay: "This node's name, unique in its cluster [default: the host name, and the client port if it is not 3000]";
+    "data" = "data", data as path "DIR", Stay: "Folder for this node's log, snapshots and state";
+    "client" = "0.0.0.0:3000", client as public_address "ADDR", Reconnect: "Address for chat clients, or only its port";
+    "admin" = "127.0.0.1:3100", admin as address "ADDR", Stay: "Address for operators";
+    "advertise-admin" = "", advertise_admin as host_port "HOST:PORT", Stay: "Address at which operators reach --admin, if that is another one";
+    "admin-tokens-file" = "", admin_tokens_file as path_or_none "FILE", Stay: "Operators and the hashes of their tokens, from \"moim token admin\"; needed when --admin is not loopback";
+    "peer" = "127.0.0.1:3200", peer as address "ADDR", Stay: "Address for the other nodes";
+    "advertise-peer" = "", advertise_peer as host_port "HOST:PORT", Stay: "Address at which other nodes reach --peer, if that is another one";
+    "join" = "", join as host_ports "HOST:PORT,…", Stay: "Peer addresses of nodes through which to find the cluster; this node's own may be among them";
+    "expect" = "", expect as count_or_none "N", Stay: "Form a new cluster when N empty nodes have found each other [default: 1 without --join; with it, only join]";
+    "cluster-secret-file" = "", cluster_secret_file as paths_or_none "FILE,…", Stay: "Secret that all nodes share; needed when --peer is not loopback. If there are several, the node proves the first and accepts all";
+    "auth" = "", auth as auth "open|jwt|hook", Reconnect: "Way to identify users: by the client's own claim (open), by a signed token (jwt), or by your backend (hook)";
+    "namespaces" = "/,/normal-chat,/group-chat", namespaces as list "NS,…", Recheck: "Namespaces that clients may connect to; a pattern such as /t/{tenant}/chat stands for up to 1000";
+    "origins" = "*", origins as list "ORIGIN,…", Reconnect: "Origins whose pages may connect, such as https://chat.example; * allows all [default with --auth hook: the server's own]";
+    "trusted-proxies" = "", trusted_proxies as networks "NETWORK,…", Reconnect: "Balancers in front, such as 10.0.0.0/8, whose reports of a client's address are trusted";
+    "forwarded-header" = "x-forwarded-for", forwarded_header as text "NAME", Reconnect: "Header to which these balancers add a client's address";
+    "proxy-protocol" = "false", proxy_protocol as switch "true|false", Reconnect: "True if connections from trusted proxies begin with a PROXY header (version 1 or 2)";
+    "relay" = "", relay as list "EVENT,…", Stay: "Events that are relayed to a room unchanged and are not stored";
+    "can" = "react,read", can as abilities "ABILITY,…", Reconnect: "Further things that clients may do: some of edit, delete, react, read, direct and receipts, or all, or none";
+    "user-info" = "", user_info as claim_or_none "NAME", Reconnect: "Claim of a token, or field of your backend's response, that other members may see; they then also see when the user was last online";
+    "tls.cert" = "", tls.cert as path_or_none "FILE", Reconnect: "Certificate of the client port in PEM, with those that signed it; reloaded when it changes";
+    "tls.key" = "", tls.key as path_or_none "FILE", Reconnect: "Private key of tls.cert";
+    "admin-tls.cert" = "", admin_tls.cert as path_or_none "FILE", Stay: "Certificate of the admin port";
+    "admin-tls.key" = "", admin_tls.key as path_or_none "FILE", Stay: "Private key of admin-tls.cert";
+    "peer-tls.cert" = "", peer_tls.cert as path_or_none "FILE", Stay: "Certificate that this node shows the other nodes, besides the secret";
+    "peer-tls.key" = "", peer_tls.key as path_or_none "FILE", Stay: "Private key of peer-tls.cert";
+    "peer-tls.ca" = "", peer_tls.ca as path_or_none "FILE", Stay: "Authorities that must have signed the certificates of other nodes; set it once all nodes have theirs";
+    "peer-tls.names" = "", peer_tls.names as list "NAME,…", Stay: "Names of which each node's certificate must have one, where the authority signs those of other programs too";
 
-    "jwt.keys" = "", jwt.keys as list "FILE,…": "Files with an HMAC secret, PEM public keys or a JWKS, or https:// addresses of a JWKS; reloaded when they change";
-    "jwt.plain-http" = "false", jwt.plain_http as switch "true|false": "True if keys may come from http:// addresses, in a network that nobody else can change";
-    "jwt.issuer" = "", jwt.issuer as list "NAME,…": "Accepted issuers of tokens (iss) [default: any that has the key]";
-    "jwt.audience" = "", jwt.audience as list "NAME,…": "Accepted audiences of tokens (aud) [default: tokens that name an audience are refused]";
-    "jwt.leeway" = "30s", jwt.leeway as duration "TIME": "Largest difference between two clocks that is allowed for when a token expires";
-    "jwt.user-claim" = "sub", jwt.user_claim as claim "NAME": "Claim with the user's name";
-    "jwt.rooms-claim" = "rooms", jwt.rooms_claim as claim "NAME": "Claim with the rooms to read and write, such as https://chat.example/rooms";
-    "jwt.read-claim" = "read", jwt.read_claim as claim "NAME": "Claim with further rooms to read";
-    "jwt.namespaces-claim" = "namespaces", jwt.namespaces_claim as claim "NAME": "Claim with the namespaces to connect to";
-    "jwt.guests" = "false", jwt.guests as switch "true|false": "True if clients without a token are admitted as guests";
-    "hook.url" = "", hook.url as text "URL": "Address of your backend, which identifies the user of each client";
-    "hook.headers" = "cookie,authorization", hook.headers as list "NAME,…": "Headers of a client that your backend gets";
-    "hook.timeout" = "3s", hook.timeout as duration "TIME": "Timeout of a request to your backend, at hook.url or backend.url";
-    "hook.keep" = "5m", hook.keep as duration "TIME": "Time in which a client reconnects without another request to your backend";
-    "rights.namespaces" = "", rights.namespaces as list "PATTERN,…": "Namespaces for clients whose token names none [default: all]";
-    "rights.rooms" = "*", rights.rooms as list "PATTERN,…": "Rooms to read and write for clients whose token names none";
-    "rights.read" = "", rights.read as list "PATTERN,…": "Further rooms that they may read only";
-    "session.ttl" = "120s", session.ttl as duration "TIME": "Time for which a session is kept without a connection";
-    "node.timeout" = "5s", node.timeout as duration "TIME": "Time after which a silent node is declared down; a third of it for one that was killed";
-    "node.isolation" = "10s", node.isolation as duration "TIME": "Time after which a node without a leader disconnects its clients";
-    "node.replace-after" = "10m", node.replace_after as duration "TIME": "Time after which an empty node may replace a dead one automatically";
-    "drain.delay" = "1s", drain.delay as duration "TIME": "Time for the balancer to notice, before the first client is moved; longer while one polls /readyz every 2s or less";
-    "drain.window" = "10s", drain.window as duration "TIME": "Time over which clients are moved";
-    "drain.deadline" = "30s", drain.deadline as duration "TIME": "Time from the start of a drain to the end of the process";
-    "history.size" = "1000", history.size as count "N": "Messages kept of each room";
-    "history.ttl" = "7d", history.ttl as duration "TIME": "Time for which a room's messages are kept";
-    "history.bytes" = "4MiB", history.bytes as bytes "SIZE": "Bytes of messages kept of each room; if not set, the default for each 1000 of history.size";
-    "replay.limit" = "10000", replay.limit as count "N": "Entries that a recovering client is sent at most";
-    "replay.bytes" = "8MiB", replay.bytes as bytes "SIZE": "Bytes that a recovering client is sent at most";
-    "mid.window" = "10m", mid.window as duration "TIME": "Time for which a retried message is recognised";
-    "mid.per-user" = "1024", mid.per_user as count "N": "Messages of one user that a retry is compared with";
-    "presence.grace" = "20s", presence.grace as duration "TIME": "Time after which a user without a connection counts as offline";
-    "presence.limit" = "1000", presence.limit as count "N": "Rooms with more members are not notified of who comes, goes, joins and leaves";
-    "ping.interval" = "25s", ping.interval as duration "TIME": "Interval between two pings to a client; must be below the balancer's idle timeout";
-    "ping.timeout" = "20s", ping.timeout as duration "TIME": "Timeout for a client's response to a ping";
-    "limits.text" = "64KiB", limits.text as bytes "SIZE": "Size of one message: its text and other fields, as JSON";
-    "limits.packet" = "", limits.packet as bytes_or_none "SIZE": "Size of one packet of a client, like maxHttpBufferSize; if not set, 1MB or as much as limits.text needs";
-    "limits.rooms-per-user" = "1000", limits.rooms_per_user as count "N": "Rooms that one user is a member of; direct conversations do not count";
-    "limits.sessions-per-user" = "32", limits.sessions_per_user as count "N": "Sessions of one user that wait for a client to come back; if there are more, the oldest ends";
-    "limits.connections-per-user" = "1000", limits.connections_per_user as count "N": "Connections of one user to one namespace; further ones are refused";
-    "limits.connections" = "20000", limits.connections as count "N": "Connections to one node; further clients are rejected";
-    "limits.connections-per-address" = "12000", limits.connections_per_address as count "N": "Connections of one client address to one node; IPv6 addresses count by /64";
-    "limits.handshakes" = "5000", limits.handshakes as count "N": "Clients that connect to one node a second; further ones are queued";
-    "limits.events" = "1000", limits.events as count "N": "Events of one connection a second; ten seconds' worth, or 1000, may come at once";
-    "limits.bytes" = "8MiB", limits.bytes as bytes "SIZE": "Bytes that are read from one connection a second; a user may read four times as many of the state, and at least 32MiB";
-    "limits.history-per-user" = "32MiB", limits.history_per_user as bytes "SIZE": "Bytes by which one user may make the state grow in an hour: messages, joins, reactions and all else";
-    "limits.idle" = "620s", limits.idle as duration "TIME": "Time for which an unused connection is kept; must be longer than the balancer keeps it (Google Cloud: 600s)";
-    "limits.queue-bytes" = "1MiB", limits.queue_bytes as bytes "SIZE": "Bytes queued for one socket before it is cut off";
-    "disk.warn" = "80%", disk.warn as percent "PERCENT": "Used part of the data folder's disk above which the node warns; never while 4 GiB are free";
-    "disk.stop" = "90%", disk.stop as percent "PERCENT": "Used part, 10% to 99%, above which the node takes no clients, so that its disk never runs full; never while 4 GiB are free";
-    "log.filter" = "info", log.filter as log_filter "FILTER": "Filter for log lines, such as info or moim=debug";
-    "log.format" = "text", log.format as log_format "text|json": "Format of log lines";
+    "jwt.keys" = "", jwt.keys as list "FILE,…", Recheck: "Files with an HMAC secret, PEM public keys or a JWKS, or https:// addresses of a JWKS; reloaded when they change";
+    "jwt.plain-http" = "false", jwt.plain_http as switch "true|false", Stay: "True if keys may come from http:// addresses, in a network that nobody else can change";
+    "jwt.issuer" = "", jwt.issuer as list "NAME,…", Reconnect: "Accepted issuers of tokens (iss) [default: any that has the key]";
+    "jwt.audience" = "", jwt.audience as list "NAME,…", Reconnect: "Accepted audiences of tokens (aud) [default: tokens that name an audience are refused]";
+    "jwt.leeway" = "30s", jwt.leeway as duration "TIME", Reconnect: "Largest difference between two clocks that is allowed for when a token expires";
+    "jwt.user-claim" = "sub", jwt.user_claim as claim "NAME", Reconnect: "Claim with the user's name";
+    "jwt.rooms-claim" = "rooms", jwt.rooms_claim as claim "NAME", Reconnect: "Claim with the rooms to read and write, such as https://chat.example/rooms";
+    "jwt.read-claim" = "read", jwt.read_claim as claim "NAME", Reconnect: "Claim with further rooms to read";
+    "jwt.namespaces-claim" = "namespaces", jwt.namespaces_claim as claim "NAME", Reconnect: "Claim with the namespaces to connect to";
+    "jwt.guests" = "false", jwt.guests as switch "true|false", Reconnect: "True if clients without a token are admitted as guests";
+    "hook.url" = "", hook.url as text "URL", Reconnect: "Address of your backend, which identifies the user of each client";
+    "hook.headers" = "cookie,authorization", hook.headers as list "NAME,…", Reconnect: "Headers of a client that your backend gets";
+    "hook.timeout" = "3s", hook.timeout as duration "TIME", Stay: "Timeout of a request to your backend, at hook.url or backend.url";
+    "hook.keep" = "5m", hook.keep as duration "TIME", Reconnect: "Time in which a client reconnects without another request to your backend";
+    "rights.namespaces" = "", rights.namespaces as list "PATTERN,…", Reconnect: "Namespaces for clients whose token names none [default: all]";
+    "rights.rooms" = "*", rights.rooms as list "PATTERN,…", Reconnect: "Rooms to read and write for clients whose token names none";
+    "rights.read" = "", rights.read as list "PATTERN,…", Reconnect: "Further rooms that they may read only";
+    "session.ttl" = "120s", session.ttl as duration "TIME", Stay: "Time for which a session is kept without a connection";
+    "node.timeout" = "5s", node.timeout as duration "TIME", Stay: "Time after which a silent node is declared down; a third of it for one that was killed";
+    "node.isolation" = "10s", node.isolation as duration "TIME", Stay: "Time after which a node without a leader disconnects its clients";
+    "node.replace-after" = "10m", node.replace_after as duration "TIME", Stay: "Time after which an empty node may replace a dead one automatically";
+    "drain.delay" = "1s", drain.delay as duration "TIME", Stay: "Time for the balancer to notice, before the first client is moved; longer while one polls /readyz every 2s or less";
+    "drain.window" = "10s", drain.window as duration "TIME", Stay: "Time over which clients are moved";
+    "drain.deadline" = "30s", drain.deadline as duration "TIME", Stay: "Time from the start of a drain to the end of the process";
+    "history.size" = "1000", history.size as count "N", Stay: "Messages kept of each room";
+    "history.ttl" = "7d", history.ttl as duration "TIME", Stay: "Time for which a room's messages are kept";
+    "history.bytes" = "4MiB", history.bytes as bytes "SIZE", Stay: "Bytes of messages kept of each room; if not set, the default for each 1000 of history.size";
+    "replay.limit" = "10000", replay.limit as count "N", Stay: "Entries that a recovering client is sent at most";
+    "replay.bytes" = "8MiB", replay.bytes as bytes "SIZE", Stay: "Bytes that a recovering client is sent at most";
+    "mid.window" = "10m", mid.window as duration "TIME", Stay: "Time for which a retried message is recognised";
+    "mid.per-user" = "1024", mid.per_user as count "N", Stay: "Messages of one user that a retry is compared with";
+    "presence.grace" = "20s", presence.grace as duration "TIME", Stay: "Time after which a user without a connection counts as offline";
+    "presence.limit" = "1000", presence.limit as count "N", Stay: "Rooms with more members are not notified of who comes, goes, joins and leaves";
+    "ping.interval" = "25s", ping.interval as duration "TIME", Reconnect: "Interval between two pings to a client; must be below the balancer's idle timeout";
+    "ping.timeout" = "20s", ping.timeout as duration "TIME", Reconnect: "Timeout for a client's response to a ping";
+    "limits.text" = "64KiB", limits.text as bytes "SIZE", Recheck: "Size of one message: its text and other fields, as JSON";
+    "limits.packet" = "", limits.packet as bytes_or_none "SIZE", Reconnect: "Size of one packet of a client, like maxHttpBufferSize; if not set, 1MB or as much as limits.text needs";
+    "limits.rooms-per-user" = "1000", limits.rooms_per_user as count "N", Stay: "Rooms that one user is a member of; direct conversations do not count";
+    "limits.sessions-per-user" = "32", limits.sessions_per_user as count "N", Stay: "Sessions of one user that wait for a client to come back; if there are more, the oldest ends";
+    "limits.connections-per-user" = "1000", limits.connections_per_user as count "N", Reconnect: "Connections of one user to one namespace; further ones are refused";
+    "limits.connections" = "20000", limits.connections as count "N", Recheck: "Connections to one node; further clients are rejected";
+    "limits.connections-per-address" = "12000", limits.connections_per_address as count "N", Recheck: "Connections of one client address to one node; IPv6 addresses count by /64";
+    "limits.handshakes" = "5000", limits.handshakes as count "N", Stay: "Clients that connect to one node a second; further ones are queued";
+    "limits.events" = "1000", limits.events as count "N", Stay: "Events of one connection a second; ten seconds' worth, or 1000, may come at once";
+    "limits.bytes" = "8MiB", limits.bytes as bytes "SIZE", Stay: "Bytes that are read from one connection a second; a user may read four times as many of the state, and at least 32MiB";
+    "limits.history-per-user" = "32MiB", limits.history_per_user as bytes "SIZE", Stay: "Bytes by which one user may make the state grow in an hour: messages, joins, reactions and all else";
+    "limits.idle" = "620s", limits.idle as duration "TIME", Stay: "Time for which an unused connection is kept; must be longer than the balancer keeps it (Google Cloud: 600s)";
+    "limits.queue-bytes" = "1MiB", limits.queue_bytes as bytes "SIZE", Stay: "Bytes queued for one socket before it is cut off";
+    "disk.warn" = "80%", disk.warn as percent "PERCENT", Stay: "Used part of the data folder's disk above which the node warns; never while 4 GiB are free";
+    "disk.stop" = "90%", disk.stop as percent "PERCENT", Stay: "Used part, 10% to 99%, above which the node takes no clients, so that its disk never runs full; never while 4 GiB are free";
+    "log.filter" = "info", log.filter as log_filter "FILTER", Stay: "Filter for log lines, such as info or moim=debug";
+    "log.format" = "text", log.format as log_format "text|json", Stay: "Format of log lines";
 } only_in_full_config {
-    "backend.url" = "", backend.url as text "URL": "Address of your backend for the events in backend.check and backend.forward";
-    "backend.check" = "", backend.check as list "EVENT,…": "Events that your backend allows, refuses or changes first: some of message, edit, react and join";
-    "backend.forward" = "", backend.forward as list "EVENT,…": "Events that your backend handles; its response is the client's ack";
-    "backend.secret-file" = "", backend.secret_file as list "FILE,…": "Secret that signs the requests to backend.url and webhook.url, from \"moim token secret\"; reloaded when it changes. Several give several signatures";
-    "webhook.url" = "", webhook.url as text "URL": "Address to which the cluster posts its events, in order and at least once";
-    "webhook.events" = "", webhook.events as list "TYPE,…": "Types of these events, such as message,edited,deleted [default: all but those of sessions and nodes]";
-    "webhook.timeout" = "15s", webhook.timeout as duration "TIME": "Timeout of a request to webhook.url";
-    "webhook.backlog" = "256MiB", webhook.backlog as bytes "SIZE": "Bytes of undelivered events above which the oldest are dropped";
-    "workers.namespaces" = "", workers.namespaces as list "NS,…": "Namespaces that your own Socket.IO program serves: names, patterns such as /t/{tenant}, or * for all. Without auth, the node then has no chat";
-    "workers.timeout" = "1m", workers.timeout as duration "TIME": "Time for which a client waits for a worker before it has to reconnect";
-    "workers.backlog" = "256MiB", workers.backlog as bytes "SIZE": "Bytes of events that may wait for workers on one node; clients that send more have to reconnect";
+    "backend.url" = "", backend.url as text "URL", Stay: "Address of your backend for the events in backend.check and backend.forward";
+    "backend.check" = "", backend.check as list "EVENT,…", Stay: "Events that your backend allows, refuses or changes first: some of message, edit, react and join";
+    "backend.forward" = "", backend.forward as list "EVENT,…", Stay: "Events that your backend handles; its response is the client's ack";
+    "backend.secret-file" = "", backend.secret_file as list "FILE,…", Stay: "Secret that signs the requests to backend.url and webhook.url, from \"moim token secret\"; reloaded when it changes. Several give several signatures";
+    "webhook.url" = "", webhook.url as text "URL", Stay: "Address to which the cluster posts its events, in order and at least once";
+    "webhook.events" = "", webhook.events as list "TYPE,…", Stay: "Types of these events, such as message,edited,deleted [default: all but those of sessions and nodes]";
+    "webhook.timeout" = "15s", webhook.timeout as duration "TIME", Stay: "Timeout of a request to webhook.url";
+    "webhook.backlog" = "256MiB", webhook.backlog as bytes "SIZE", Stay: "Bytes of undelivered events above which the oldest are dropped";
+    "workers.namespaces" = "", workers.namespaces as list "NS,…", Recheck: "Namespaces that your own Socket.IO program serves: names, patterns such as /t/{tenant}, or * for all. Without auth, the node then has no chat";
+    "workers.timeout" = "1m", workers.timeout as duration "TIME", Stay: "Time for which a client waits for a worker before it has to reconnect";
+    "workers.backlog" = "256MiB", workers.backlog as bytes "SIZE", Stay: "Bytes of events that may wait for workers on one node; clients that send more have to reconnect";
 }}
 
 /// The configuration with all defaults.

@@ -13,6 +13,8 @@ pub(crate) mod cluster_limits;
 pub mod comparison;
 mod full;
 pub mod keys;
+#[doc(hidden)]
+pub mod open_connections;
 mod source;
 mod validation;
 pub mod value;

@@ -168,6 +168,7 @@ impl Drainer {
             },
             () = self.transfer_and_close_clients() => {}
         }
+        self.chat.transports.wait_for_websocket_probes().await;
         self.routes.close.cancel();
         self.routes.in_flight.wait_until_idle().await;
         self.wait_for_handlers().await;
@@ -296,26 +297,33 @@ impl Drainer {
     }
 }
 
-/// Closes one transport after the work of its worker and of its handlers, or at the deadline.
-pub(super) async fn close_client(
+/// Closes one transport although this process does not drain. Its sessions count as moved by the deploy.
+pub(super) fn move_client(
+    chat: &Chat,
     workers: Arc<Workers>,
     transport: Transport,
-    seats: Vec<Arc<Seat>>,
     deadline: Instant,
-) {
+) -> impl Future<Output = ()> + use<> {
+    let seats = chat.seats.on_transport(&transport);
+    chat.report_moving_sessions(&seats);
+    close_client(workers, transport, seats, deadline)
+}
+
+/// Closes one transport after the work of its worker and of its handlers, or at the deadline.
+async fn close_client(workers: Arc<Workers>, transport: Transport, seats: Vec<Arc<Seat>>, deadline: Instant) {
     workers.drain_client(&transport, deadline).await;
     graceful_close::close_after_handlers(transport, seats, deadline).await;
 }
 
 /// Times at which transports are closed: the first at once, each other one with random jitter in its part of the
 /// window. If there are more than `count`, the rest are closed at the end of the window.
-fn jittered_close_times(window: Duration, count: usize) -> impl Iterator<Item = Instant> {
+pub(super) fn jittered_close_times(window: Duration, count: usize) -> impl Iterator<Item = Instant> {
     let (begin, interval) = (Instant::now(), window / count.max(1) as u32);
     let within = move |nth: u32| interval * nth + interval.mul_f64(f64::from(random_u32()) / f64::from(u32::MAX));
     std::iter::once(begin).chain((0..).map(move |nth| begin + within(nth).min(window)))
 }
 
-fn shuffle<T>(items: &mut [T]) {
+pub(super) fn shuffle<T>(items: &mut [T]) {
     for last in (1..items.len()).rev() {
         items.swap(last, random_u32() as usize % (last + 1));
     }

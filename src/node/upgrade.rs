@@ -11,11 +11,13 @@
 //!   ─▶ the player stops at a position ─▶ everything that was written before has left this process
 //!   ─▶ the store closes ─▶ the new program runs, starts, and is in its cluster
 //!   ─▶ it resumes the clients' sessions from that position ─▶ reading from clients resumes
+//!   ─▶ if the settings have changed, the clients that they concern are closed at the pace of a drain
 //! ```
 //!
 //! Invariants:
 //! - No client misses an event, gets one twice or loses an ack: an event that has not left the predecessor does not
 //!   count as played, and the successor plays it again.
+//! - Afterwards, every client can do exactly what it could do after a restart (`config::open_connections`).
 //! - A client that cannot be paused in time is cut off, and recovers as after any restart.
 //! - The predecessor finishes the application's handlers and requests, or the upgrade is refused.
 //!
@@ -24,8 +26,10 @@
 //! polling sessions, as long as one node runs a version that cannot keep them.
 
 pub(crate) mod app;
+mod changed_settings;
 mod client_pause_and_detach;
 mod client_resumer;
+mod leaving_clients;
 mod predecessor;
 mod preflight;
 mod presence;
@@ -97,8 +101,8 @@ pub struct InPlaceUpgradeState {
     /// True if this process has taken over the clients of another one.
     is_successor: bool,
     outcome: watch::Sender<Option<UpgradeClientImpact>>,
-    /// Reason why the other nodes reject this node with its new settings.
-    join_refusal: watch::Sender<Option<String>>,
+    /// Reason why this node cannot serve with its new settings.
+    rollback_reason: watch::Sender<Option<String>>,
     /// Address of the successor's admin port, if it changes.
     next_admin: watch::Sender<Option<SocketAddr>>,
 }
@@ -109,8 +113,14 @@ pub struct InPlaceUpgradeState {
 pub struct UpgradeClientImpact {
     /// Number of connections that were kept.
     pub kept: usize,
-    /// Number of connections that were closed.
+    /// Number of connections that were closed, or are about to be.
     pub closed: usize,
+    /// Number of those that are still open. They are closed over `drain.window`.
+    #[serde(default)]
+    pub leaving: usize,
+    /// Names of the changed settings for which clients reconnect.
+    #[serde(default)]
+    pub changed: Vec<String>,
     /// Time for which the kept clients were neither read nor written to, in milliseconds.
     pub silence_ms: u64,
     /// Reason why the new program could not start. The former one continues with its settings.
@@ -132,7 +142,7 @@ impl InPlaceUpgradeState {
             played: watch::Sender::default(),
             is_successor: !accepts,
             outcome: watch::Sender::default(),
-            join_refusal: watch::Sender::default(),
+            rollback_reason: watch::Sender::default(),
             next_admin: watch::Sender::default(),
         };
         (state, requests)
@@ -162,12 +172,21 @@ impl InPlaceUpgradeState {
 
     /// Waits until a rollback to the predecessor is necessary, and returns the reason.
     pub(crate) async fn wait_for_rollback_reason(&self) -> String {
-        wait_for_watch_value(&self.join_refusal).await
+        wait_for_watch_value(&self.rollback_reason).await
     }
 
     /// True until all inherited clients are served.
     pub(crate) fn is_resuming_clients(&self) -> bool {
         self.is_successor && self.outcome.borrow().is_none()
+    }
+
+    /// True while inherited clients that have to reconnect are still connected.
+    pub(crate) fn has_leaving_clients(&self) -> bool {
+        self.outcome.borrow().as_ref().is_some_and(|outcome| outcome.leaving > 0)
+    }
+
+    fn count_client_as_left(&self) {
+        self.outcome.send_modify(|outcome| outcome.iter_mut().for_each(|outcome| outcome.leaving -= 1));
     }
 
     /// Waits until all inherited clients are served.

@@ -14,7 +14,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
     Node,
-    drain::{Drainer, close_client},
+    drain::{Drainer, move_client},
     settings_check::AccessSettingsChecker,
     upgrade::InPlaceUpgradeState,
 };
@@ -180,9 +180,7 @@ fn proxy_callbacks(chat: &Chat, workers: Arc<Workers>, for_work: Duration) -> pr
             reading.read(|state| state.node(node)).is_some_and(|node| node.live) && !reading.has_released_clients(node)
         }),
         close_transport: Arc::new(move |transport| {
-            let seats = leaving.seats.on_transport(&transport);
-            leaving.report_drained_proxy(&seats);
-            close_client(workers.clone(), transport, seats, Instant::now() + for_work).boxed()
+            move_client(&leaving, workers.clone(), transport, Instant::now() + for_work).boxed()
         }),
     }
 }

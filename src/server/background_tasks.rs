@@ -167,8 +167,9 @@ impl Node {
         let me = self.store.node();
         let held = self.store.read(|state| state.drain_token()).filter(|held| held.node == me);
         let Some(held) = held.filter(|held| held.incarnation < self.store.incarnation()) else { return };
-        // The next node must not be replaced while tunnels to it are parked.
-        if self.health.not_ready_reasons().is_empty() && !self.upgrade.is_resuming_clients() {
+        // The next node must not be replaced while tunnels to it are parked, or while clients move.
+        let is_upgrading = self.upgrade.is_resuming_clients() || self.upgrade.has_leaving_clients();
+        if self.health.not_ready_reasons().is_empty() && !is_upgrading {
             // Fencing: the command names the token that was read, because an operator may have requested another drain
             // meanwhile.
             self.store.propose(self.store.end_drain_command(held.incarnation), moim_raft::Ticket::fire_and_forget());

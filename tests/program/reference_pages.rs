@@ -15,7 +15,8 @@ fn setting_row(key: &FullKey) -> String {
         None if key.default.is_empty() => (key.help, "not set".to_owned()),
         None => (key.help, format!("`{}`", key.default)),
     };
-    format!("| `{}` | `{}` | {default} | {help} |\n", key.name, key.kind.replace('|', "\\|"))
+    let effect = format!("{:?}", key.open_connections()).to_lowercase();
+    format!("| `{}` | `{}` | {default} | {effect} | {help} |\n", key.name, key.kind.replace('|', "\\|"))
 }
 
 fn settings_tables() -> String {
@@ -23,7 +24,9 @@ fn settings_tables() -> String {
     let table = |keys: &[FullKey]| {
         let heading = section(&keys[0]).map_or("Main settings".to_owned(), |section| format!("`[{section}]`"));
         let rows: String = keys.iter().map(setting_row).collect();
-        format!("\n## {heading}\n\n| setting | value | default | meaning |\n| --- | --- | --- | --- |\n{rows}")
+        format!(
+            "\n## {heading}\n\n| setting | value | default | open connections | meaning |\n| --- | --- | --- | --- | --- |\n{rows}"
+        )
     };
     FULL_KEYS.chunk_by(|a, b| section(a) == section(b)).map(table).collect()
 }

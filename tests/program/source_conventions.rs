@@ -37,13 +37,17 @@ const POOLS_WITHOUT_ADDRESS_QUOTA: [(&str, &str); 7] = [
 ];
 
 /// Files that read the wall clock, with the reason. A wall clock may be wrong for a moment, so nothing else depends on it.
-const WALL_CLOCK_READER_FILES: [(&str, &str); 9] = [
+const WALL_CLOCK_READER_FILES: [(&str, &str); 10] = [
     ("raft/src/cluster/batch_sender.rs", "skips positions by it, because the state's time may have gone back"),
     ("raft/src/cluster/clock.rs", "compares it with those of the other nodes"),
     ("raft/src/cluster/formation.rs", "tells it to the other nodes"),
     ("raft/src/backup", "dates a backup"),
     ("src/auth/mod.rs", "is the second witness for the time of a token"),
     ("src/bin", "shows times to people, and makes tokens"),
+    (
+        "src/node/upgrade/changed_settings.rs",
+        "dates the settings file; a wrong result is a reconnect too many or too few",
+    ),
     ("src/node/upgrade/predecessor.rs", "measures the silence of an upgrade, which is only shown"),
     ("raft/src/store/events.rs", "dates an event"),
     ("src/tls/expiry.rs", "warns of a certificate that ends soon"),

@@ -31,8 +31,9 @@ impl Chat {
         }
     }
 
-    /// Tells the deploy record that these seats are about to be closed, because the node that proxies them drains.
-    pub fn report_drained_proxy(&self, seats: &[Arc<Seat>]) {
+    /// Tells the deploy record that these seats are about to be closed although this process does not drain: the node that proxies
+    /// them drains, or the settings have changed in an upgrade in place.
+    pub fn report_moving_sessions(&self, seats: &[Arc<Seat>]) {
         if !seats.is_empty() && self.store.cluster_supports(level::DEPLOY_MARKS) {
             let epochs = seats.iter().map(|seat| seat.holder.clone()).collect();
             self.store.propose(Command::ProxyDrained(epochs), Ticket::fire_and_forget());

@@ -62,7 +62,7 @@ where
         websocket: InheritedWebSocket,
         slot: OwnedSemaphorePermit,
         address_slot: AddressSlot,
-        on_resumed: impl FnOnce(),
+        on_resumed: impl FnOnce(Transport),
     ) -> io::Result<()> {
         let InheritedWebSocket { tcp, peer, client, unread, namespaces, mut request, proxied_id } = websocket;
         let connects: Vec<Vec<u8>> = namespaces.iter().map(|ns| connect_packet(ns)).collect();
@@ -87,7 +87,7 @@ where
         timeout(CONNECT_REPLY_TIMEOUT, transport.wait_for_outbound_edits()).await?;
         connection.resume_reading();
         if !transport.is_closed() {
-            on_resumed();
+            on_resumed(transport);
         }
         tokio::select! {
             () = connection.closed() => {}

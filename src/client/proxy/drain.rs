@@ -40,17 +40,20 @@ impl Proxy {
         let (polls, websockets): (Vec<_>, Vec<_>) =
             all.into_iter().partition(|each| each.kind == ProxiedTrafficKind::Request);
         stream::iter(polls)
-            .for_each_concurrent(CONCURRENT_POLL_RELEASES_MAX, |in_flight| self.request_client_release(in_flight))
+            .for_each_concurrent(CONCURRENT_POLL_RELEASES_MAX, |in_flight| async move {
+                self.request_client_release(in_flight.target_node, &in_flight.id).await
+            })
             .await;
         for (in_flight, close_time) in websockets.into_iter().zip(close_times) {
             sleep_until(close_time).await;
             let proxy = self.clone();
-            self.0.tasks.spawn(async move { proxy.request_client_release(in_flight).await });
+            self.0.tasks.spawn(async move { proxy.request_client_release(in_flight.target_node, &in_flight.id).await });
         }
     }
 
-    async fn request_client_release(&self, in_flight: ProxiedRequest) {
-        let request = self.send_control(Method::DELETE, in_flight.target_node, &in_flight.id);
+    /// Requests that the node `to` releases the client of its session `id`.
+    pub(crate) async fn request_client_release(&self, to: u64, id: &str) {
+        let request = self.send_control(Method::DELETE, to, id);
         // A client that is not released is cut when this node stops, and recovers then.
         if let Ok(Err(why)) = timeout(GRACEFUL_CLOSE_TIMEOUT * 2, request).await {
             tracing::debug!("a proxied connection could not be closed: {why}");

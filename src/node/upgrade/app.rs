@@ -65,8 +65,9 @@ impl AppUpgradeState {
     /// settings are validated.
     pub fn print_capabilities_if_asked(&self, config: &FullConfig) -> io::Result<()> {
         if self.is_check {
-            let mut out = io::stdout().lock();
-            writeln!(out, "\n{}", serde_json::to_string(&ProgramCapabilities::from_config(config))?)?;
+            let (mut config, mut out) = (config.clone(), io::stdout().lock());
+            config.fill_derived_defaults().map_err(io::Error::other)?;
+            writeln!(out, "\n{}", serde_json::to_string(&ProgramCapabilities::from_config(&config))?)?;
             process::exit(0);
         }
         Ok(())

@@ -10,54 +10,92 @@ use tokio::{
     sync::{OwnedSemaphorePermit, mpsc},
 };
 
-use super::successor_record::{PollingUpgradeRecord, WebSocketUpgradeRecord};
+use super::{
+    changed_settings::{ChangedSettings, serves_all_namespaces},
+    leaving_clients::ResumedClient,
+    successor_record::{PollingUpgradeRecord, WebSocketUpgradeRecord},
+};
 use crate::{
     chat::connect::{
         inherited_seats::{InheritedSeat, InheritedSeats},
         resume_barrier::ResumeBarrier,
     },
     client::{
+        Transport,
         accept::listener::InheritedConnection,
         address_limit::AddressSlot,
         engineio::inherited_sessions::{InheritedPollingSession, InheritedWebSocket},
     },
+    node::Node,
     socketio::service::ClientPortService,
     workers::upgrade::{InheritedSocket, InheritedSockets},
 };
 
-/// Resumes inherited clients, and counts those that are served again.
+/// Resumes inherited clients, and sorts those that are served again.
 pub(super) struct InheritedClientResumer<'a> {
+    node: &'a Node,
+    changes: &'a ChangedSettings,
     /// Position up to which everything has been written to the clients.
     played: Position,
     /// Keeps the barrier closed while clients are added.
     barrier: ResumeBarrier,
     service: ClientPortService,
     serving: &'a mpsc::Sender<InheritedConnection>,
-    /// One message for each client that is served again.
-    resumed_tx: mpsc::UnboundedSender<()>,
-    resumed_rx: mpsc::UnboundedReceiver<()>,
+    /// One message for each client that is served again: `None` if it is kept, or else the client, which has to reconnect.
+    resumed_tx: mpsc::UnboundedSender<Option<ResumedClient>>,
+    resumed_rx: mpsc::UnboundedReceiver<Option<ResumedClient>>,
+}
+
+/// The clients that are served again.
+#[derive(Default)]
+pub(super) struct ResumedClients {
+    pub kept: usize,
+    /// Clients that have to reconnect.
+    pub leaving: Vec<ResumedClient>,
 }
 
 impl<'a> InheritedClientResumer<'a> {
-    pub fn new(played: Position, service: ClientPortService, serving: &'a mpsc::Sender<InheritedConnection>) -> Self {
+    pub fn new(
+        node: &'a Node,
+        changes: &'a ChangedSettings,
+        played: Position,
+        service: ClientPortService,
+        serving: &'a mpsc::Sender<InheritedConnection>,
+    ) -> Self {
         let (resumed_tx, resumed_rx) = mpsc::unbounded_channel();
-        Self { played, barrier: ResumeBarrier::new(), service, serving, resumed_tx, resumed_rx }
+        Self { node, changes, played, barrier: ResumeBarrier::new(), service, serving, resumed_tx, resumed_rx }
+    }
+
+    /// Checks a client against the new settings. Returns the function to call when it is served again, or `None` if it
+    /// cannot be served even for a moment.
+    fn recheck(
+        &self,
+        seats: &mut [InheritedSeat],
+        worker_sockets: &[InheritedSocket],
+    ) -> Option<impl FnOnce(Transport) + use<>> {
+        let (must_reconnect, resumed_tx) = (self.changes.must_reconnect(self.node, seats), self.resumed_tx.clone());
+        if must_reconnect {
+            // A seat whose key is gone would be cut at once, and not at the pace of a drain.
+            seats.iter_mut().for_each(|seat| seat.key = None);
+        }
+        // An error of the channel means that nobody waits for the result any more.
+        let on_resumed =
+            move |transport| _ = resumed_tx.send(must_reconnect.then_some(ResumedClient::Local(transport)));
+        serves_all_namespaces(self.node, seats, worker_sockets).then_some(on_resumed)
     }
 
     /// Starts resuming polling sessions. Returns when their requests can find them.
     pub async fn resume_polling(&self, sessions: Vec<PollingUpgradeRecord>) {
         // Nothing is sent on this channel. It ends when each session has dropped its sender.
         let (unnamed, mut all_named) = mpsc::channel::<()>(1);
-        for PollingUpgradeRecord { secret, client, unpolled, uri, headers, seats, worker_sockets } in sessions {
-            let (opened, unnamed) = (
-                build_resume_handshake(&uri, &headers, seats, worker_sockets, self.played, &self.barrier),
-                unnamed.clone(),
-            );
-            let (service, resumed_tx) = (self.service.clone(), self.resumed_tx.clone());
+        for PollingUpgradeRecord { secret, client, unpolled, uri, headers, mut seats, worker_sockets } in sessions {
+            let Some(on_resumed) = self.recheck(&mut seats, &worker_sockets) else { continue };
+            let opened = build_resume_handshake(&uri, &headers, seats, worker_sockets, self.played, &self.barrier);
+            let (service, unnamed) = (self.service.clone(), unnamed.clone());
             let serve = move |_slot, permit| async move {
                 let (request, namespaces) = opened?;
                 let session = InheritedPollingSession { secret, client, unpolled, namespaces, request };
-                service.take_over_polling(session, permit, || drop(unnamed)).await.map(|()| _ = resumed_tx.send(()))
+                service.take_over_polling(session, permit, || drop(unnamed)).await.map(on_resumed)
             };
             serve_with_connection_slot(self.serving, client, serve).await;
         }
@@ -69,40 +107,39 @@ impl<'a> InheritedClientResumer<'a> {
     pub async fn resume_websockets(&self, clients: impl Iterator<Item = (OwnedFd, WebSocketUpgradeRecord)>) {
         for (
             fd,
-            WebSocketUpgradeRecord { peer, client, unread, uri, headers, seats, worker_sockets, relayed_as, .. },
+            WebSocketUpgradeRecord {
+                peer, client, unread, uri, headers, mut seats, worker_sockets, relayed_as, ..
+            },
         ) in clients
         {
+            let Some(on_resumed) = self.recheck(&mut seats, &worker_sockets) else { continue };
             // A session that began with long-polling is a WebSocket from its beginning now. The order of the keys stays,
             // because it tells clients apart.
-            let opened = build_resume_handshake(
-                &uri.replace("transport=polling", "transport=websocket"),
-                &headers,
-                seats,
-                worker_sockets,
-                self.played,
-                &self.barrier,
-            );
-            let (service, resumed_tx) = (self.service.clone(), self.resumed_tx.clone());
+            let uri = uri.replace("transport=polling", "transport=websocket");
+            let opened = build_resume_handshake(&uri, &headers, seats, worker_sockets, self.played, &self.barrier);
+            let service = self.service.clone();
             let serve = move |slot, permit| async move {
                 let ((request, namespaces), tcp) = (opened?, TcpStream::from_std(fd.into())?);
                 let websocket =
                     InheritedWebSocket { tcp, peer, client, unread, namespaces, request, proxied_id: relayed_as };
-                // An error of the channel means that nobody waits for the result any more.
-                service.take_over_websocket(websocket, slot, permit, move || _ = resumed_tx.send(())).await
+                service.take_over_websocket(websocket, slot, permit, on_resumed).await
             };
             serve_with_connection_slot(self.serving, client, serve).await;
         }
     }
 
-    /// Waits until each client is served again or closed. Returns the number of those that are served.
-    pub async fn wait_and_count_resumed(self) -> usize {
+    /// Waits until each client is served again or closed.
+    pub async fn wait_until_resumed(self) -> ResumedClients {
         let Self { barrier, resumed_tx, mut resumed_rx, .. } = self;
         drop((barrier, resumed_tx));
-        let mut kept = 0;
-        while resumed_rx.recv().await.is_some() {
-            kept += 1;
+        let mut resumed = ResumedClients::default();
+        while let Some(leaving) = resumed_rx.recv().await {
+            match leaving {
+                Some(client) => resumed.leaving.push(client),
+                None => resumed.kept += 1,
+            }
         }
-        kept
+        resumed
     }
 }
 

@@ -23,6 +23,7 @@ use super::{
     client_pause_and_detach::{ClientKeptInUpgrade, UNKEPT_CLIENT_CLOSE_TIMEOUT, close_unkept_client},
     preflight::{NOT_REPLACEABLE, run_preflight},
     program_check_and_exec::UpgradableProgram,
+    successor_record::RollbackProgramFiles,
 };
 use crate::{
     chat::{
@@ -92,8 +93,8 @@ pub struct NodePausedForUpgrade<'a> {
     silent_since: SystemTime,
     /// Number of clients that were closed because they cannot be kept.
     closed_count: usize,
-    /// True if the successor has reported its settings.
-    has_next_settings: bool,
+    /// This program and its settings. `None` if the successor is of an earlier version, which cannot roll back.
+    rollback_files: Option<RollbackProgramFiles>,
     /// True if the successor and all other nodes can keep proxied WebSockets and polling sessions.
     keeps_all_kinds: bool,
     webhook_pause: Option<JobGuard>,
@@ -118,6 +119,9 @@ impl<'a> NodePausedForUpgrade<'a> {
         if let Some(next) = &next {
             node.upgrade.next_admin.send_replace(Some(next.admin).filter(|admin| *admin != node.config.admin));
         }
+        let rollback_files = next.as_ref().map(|_| RollbackProgramFiles::current(&node.config)).transpose();
+        let rollback_files = rollback_files
+            .map_err(|error| UpgradeRefused::NotNow(format!("a rollback cannot be prepared: {error}")))?;
         take_drain_token(node).await?;
         let keeps_all_kinds = next.as_ref().is_some_and(|next| next.keeps_all_kinds)
             && node.store.can_park_tunnels(UPGRADE_PEER_REPLY_TIMEOUT).await;
@@ -129,7 +133,7 @@ impl<'a> NodePausedForUpgrade<'a> {
             step_timeout: CLIENT_PAUSE_STEP_TIMEOUT,
             silent_since: SystemTime::now(),
             closed_count: 0,
-            has_next_settings: next.is_some(),
+            rollback_files,
             keeps_all_kinds,
             webhook_pause: Some(webhook_pause),
             is_final: false,
@@ -174,7 +178,7 @@ impl<'a> NodePausedForUpgrade<'a> {
         Ok(paused)
     }
 
-    /// Waits until the clients that were accepted last are in their namespaces.
+    /// Waits until the clients that were accepted last are in their namespaces, and have chosen their transports.
     async fn wait_for_connects(&self) {
         let Node { chat, upgrade, workers, .. } = self.node;
         // Polling clients cannot finish connecting, because each of their requests may need a new connection.
@@ -186,7 +190,8 @@ impl<'a> NodePausedForUpgrade<'a> {
         loop {
             // The client port may still accept one more connection.
             sleep(UPGRADE_PAUSE_POLL_INTERVAL).await;
-            if Instant::now() > deadline || upgrade.new_connections.is_empty() && is_seated(&seats_by_transport(chat)) {
+            let have_transports = upgrade.new_connections.is_empty() && !chat.transports.has_websocket_probes();
+            if Instant::now() > deadline || have_transports && is_seated(&seats_by_transport(chat)) {
                 return;
             }
         }
@@ -216,6 +221,7 @@ impl<'a> NodePausedForUpgrade<'a> {
         };
         // Clients that are still here after that are cut off when the process ends.
         _ = tokio::join!(join_all(closing), timeout(UNKEPT_CLIENT_CLOSE_TIMEOUT, proxied));
+        chat.transports.wait_for_websocket_probes().await;
     }
 
     /// Pauses the clients that are kept.
@@ -286,6 +292,11 @@ fn upgrade_too_slow_error() -> UpgradeRefused {
 }
 
 fn ensure_ready_for_upgrade(node: &Node) -> Result<(), UpgradeRefused> {
+    // The next process could not know that these clients have to reconnect.
+    if node.upgrade.has_leaving_clients() {
+        let why = "clients still reconnect after its last upgrade; try again after drain.window";
+        return Err(UpgradeRefused::NotNow(why.to_owned()));
+    }
     match node.health.not_ready_reasons().into_iter().next() {
         None => Ok(()),
         Some(reason) => Err(UpgradeRefused::NotNow(format!("{}; upgrade it when it is ready", reason.why))),

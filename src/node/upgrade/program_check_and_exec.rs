@@ -140,8 +140,12 @@ impl UpgradableProgram {
         result.map_err(|refused| self.with_path(refused))
     }
 
-    /// Checks that a program with these capabilities can continue the work of this process.
+    /// Checks that a program with these capabilities can continue the work of this process, on this system.
     pub(super) fn check_can_take_over(&self, next: &ProgramCapabilities) -> Result<(), UpgradeRefused> {
+        successor_record::check_system_support().map_err(|error| {
+            let why = format!("an upgrade in place needs memfd_create and /proc, which fail on this system: {error}");
+            UpgradeRefused::NeedsRestart(why)
+        })?;
         next.check_formats().map_err(|refused| self.with_path(refused))
     }
 

@@ -14,9 +14,11 @@ use futures_util::{StreamExt, future, stream};
 use moim_raft::net::{ParkedTunnel, TunnelId};
 use serde::{Deserialize, Serialize};
 use tokio::{net::TcpStream, sync::mpsc};
+use tokio_util::sync::CancellationToken;
 
 use super::{
     client_resumer::{log_dropped_connection, serve_with_connection_slot},
+    leaving_clients::ResumedClient,
     successor_record::adopt_inherited_socket,
 };
 use crate::{
@@ -133,23 +135,27 @@ impl InheritedProxyState {
         websockets.chain(self.tunnels.iter().map(|each| each.end.as_fd()))
     }
 
-    /// Resumes proxying the WebSockets, and resumes all tunnels. Returns the number of WebSockets that were lost.
-    pub async fn resume(self, node: &Node, serving: &mpsc::Sender<InheritedConnection>) -> usize {
+    /// Resumes proxying the WebSockets, and resumes all tunnels. Returns the WebSockets that are served again, and the number of
+    /// tunnels that were lost.
+    pub async fn resume(self, node: &Node, serving: &mpsc::Sender<InheritedConnection>) -> (Vec<ResumedClient>, usize) {
+        let (resumed_tx, mut resumed_rx) = mpsc::unbounded_channel();
         for (ProxiedSocketUpgradeRecord { peer, to, id, .. }, fds) in self.websockets {
-            let proxy = node.proxy.clone();
+            let (proxy, resumed_tx) = (node.proxy.clone(), resumed_tx.clone());
             let serve = move |slot, permit| async move {
                 let (_permit, [client, tunnel]) = (permit, fds.map(|fd| TcpStream::from_std(fd.into())));
-                proxy
-                    .serve_inherited_websocket(
-                        DetachedProxiedWebSocket { client: client?, peer, tunnel: tunnel?, to, id },
-                        slot,
-                    )
-                    .await
+                let websocket = DetachedProxiedWebSocket { client: client?, peer, tunnel: tunnel?, to, id: id.clone() };
+                let end = CancellationToken::new();
+                let _end = end.drop_guard_ref();
+                _ = resumed_tx.send(ResumedClient::Proxied { to, id, end: end.clone() });
+                drop(resumed_tx);
+                end.run_until_cancelled(proxy.serve_inherited_websocket(websocket, slot)).await.unwrap_or(Ok(()))
             };
             serve_with_connection_slot(serving, peer, serve).await;
         }
+        drop(resumed_tx);
         let resumed = stream::iter(self.tunnels).map(|tunnel| node.store.resume_tunnel(tunnel));
         let failed = resumed.buffer_unordered(TUNNEL_RESUMES_MAX).filter_map(|resumed| future::ready(resumed.err()));
-        failed.map(|error| log_dropped_connection(&error)).count().await
+        let lost = failed.map(|error| log_dropped_connection(&error)).count().await;
+        (stream::poll_fn(|context| resumed_rx.poll_recv(context)).collect().await, lost)
     }
 }

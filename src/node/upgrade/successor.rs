@@ -5,11 +5,12 @@ use std::{
     io,
     net::{SocketAddr, TcpListener},
     os::fd::{AsFd, AsRawFd, OwnedFd, RawFd},
+    path::Path,
     sync::Arc,
     time::Duration,
 };
 
-use moim_raft::command::Namespace;
+use moim_raft::{command::Namespace, level};
 use parking_lot::Mutex;
 use tokio::{
     net::TcpStream,
@@ -19,16 +20,15 @@ use tokio::{
 
 use super::{
     UpgradeClientImpact,
-    client_resumer::InheritedClientResumer,
+    changed_settings::{ChangedSettings, FormerSettings, was_written_since_process_start},
+    client_resumer::{InheritedClientResumer, ResumedClients},
+    leaving_clients::close_leaving_clients,
     presence,
     program_check_and_exec::UpgradableProgram,
     proxied_websockets::InheritedProxyState,
     successor_record::{RollbackProgramFiles, UpgradeRecord, adopt_inherited_socket},
 };
-use crate::{
-    client::accept::listener::InheritedConnection, node::Node, socketio::service::ClientPortService,
-    workers::upgrade::InheritedSocket,
-};
+use crate::{client::accept::listener::InheritedConnection, node::Node, socketio::service::ClientPortService};
 
 /// Timeout for this node to rejoin its cluster. After it, the clients are cut off, and recover on other nodes.
 const UPGRADE_REJOIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -49,6 +49,7 @@ struct InheritedStateInner {
     sockets: Vec<OwnedFd>,
     proxied: InheritedProxyState,
     predecessor: Option<RollbackProgramFiles>,
+    former_settings: FormerSettings,
 }
 
 impl InheritedState {
@@ -63,6 +64,11 @@ impl InheritedState {
             record.clients.iter().map(|client| adopt_inherited_socket(client.fd)).collect::<io::Result<_>>()?;
         let proxied = InheritedProxyState::adopt(&record.relayed)?;
         let predecessor = record.former.map(RollbackProgramFiles::adopt).transpose()?;
+        let former_settings = match predecessor.as_ref().map(RollbackProgramFiles::read_settings) {
+            Some(Ok(settings)) => FormerSettings::Known(Box::new(settings)),
+            Some(Err(_)) => FormerSettings::Unknown,
+            None => FormerSettings::Same,
+        };
         Ok(Self(Arc::new(Mutex::new(Some(InheritedStateInner {
             record,
             listener,
@@ -70,7 +76,18 @@ impl InheritedState {
             sockets,
             proxied,
             predecessor,
+            former_settings,
         })))))
+    }
+
+    /// Takes note of the settings file. It is the only evidence of a change if the predecessor's version leaves no settings.
+    pub fn note_settings_file(&self, file: &Path) {
+        let mut inner = self.0.lock();
+        if let Some(inner) = inner.as_mut().filter(|inner| inner.predecessor.is_none() && inner.record.failed.is_none())
+            && was_written_since_process_start(file)
+        {
+            inner.former_settings = FormerSettings::Unknown;
+        }
     }
 
     /// The inherited client port, if it has this address. Otherwise it is closed, because the new one may have the same
@@ -143,7 +160,8 @@ impl InheritedState {
     }
 }
 
-/// Resumes the inherited connections as soon as this node is in its cluster, and admits new clients.
+/// Resumes the inherited connections as soon as this node is in its cluster, and admits new clients. Then closes the clients
+/// that have to reconnect.
 pub(crate) async fn resume_inherited_clients(
     node: &Node,
     inheritance: InheritedState,
@@ -155,58 +173,96 @@ pub(crate) async fn resume_inherited_clients(
             sleep(REJOIN_POLL_INTERVAL).await;
         }
     };
-    let ready = timeout(UPGRADE_REJOIN_TIMEOUT, ready).await;
-    // The predecessor was in its cluster, so the new settings are the reason.
-    if let Some(why) = node.store.status().refused.filter(|_| ready.is_err() && inheritance.can_roll_back()) {
-        node.upgrade.join_refusal.send_replace(Some(why));
+    let is_ready = timeout(UPGRADE_REJOIN_TIMEOUT, ready).await.is_ok();
+    if !is_ready && let Some(why) = inheritance.0.lock().as_ref().and_then(|inner| inner.rollback_reason(node)) {
+        node.upgrade.rollback_reason.send_replace(Some(why));
         return;
     }
-    let Some(InheritedStateInner { record, mut sockets, mut proxied, .. }) = inheritance.0.lock().take() else {
-        return;
-    };
-    let UpgradeRecord { played, online, silent_since, closed, clients, mut polling, failed, .. } = record;
-    let total = clients.len() + polling.len() + proxied.websocket_count() + closed;
-    match ready {
-        Ok(()) => {
-            tracing::info!(clients = clients.len() + polling.len(), "upgrading in place: the clients are resumed")
-        }
-        Err(_) => {
-            tracing::warn!(
-                "this node does not find its cluster. Its clients are disconnected, and recover on other nodes"
-            );
-            sockets.clear();
-            polling.clear();
-            proxied = InheritedProxyState::default();
-        }
+    let Some(mut inner) = inheritance.0.lock().take() else { return };
+    let total = inner.client_count() + inner.record.closed;
+    if is_ready {
+        tracing::info!(clients = inner.client_count(), "upgrading in place: the clients are resumed");
+    } else {
+        tracing::warn!("this node does not find its cluster. Its clients are disconnected, and recover on other nodes");
+        inner.drop_clients();
     }
-    // A client reconnects if the new settings take one of its namespaces from the workers.
-    let are_served = |sockets: &[InheritedSocket]| sockets.iter().all(|socket| node.workers.serves(&socket.ns));
-    polling.retain(|client| are_served(&client.worker_sockets));
-    let websockets: Vec<_> =
-        sockets.into_iter().zip(clients).filter(|(_, client)| are_served(&client.worker_sockets)).collect();
-    let local = async {
-        let resuming = InheritedClientResumer::new(played, service, &serving);
-        // The requests of polling clients wait at the port, and must find their sessions.
-        resuming.resume_polling(polling).await;
-        node.upgrade.accept_switch.send_replace(true);
-        resuming.resume_websockets(websockets.into_iter()).await;
-        let kept = resuming.wait_and_count_resumed().await;
-        node.workers.end_unkept_sockets();
-        if kept > 0 {
-            presence::emit_presence_changes(node, &online, played);
-        }
-        kept
+    let changes = ChangedSettings::new(&inner.former_settings, &node.config);
+    let (silent_since, failed) = (inner.record.silent_since, inner.record.failed.take());
+    let inherited = inner.client_count();
+    let ResumedClients { kept, leaving } = inner.resume(node, &changes, service, &serving).await;
+    let outcome = UpgradeClientImpact {
+        kept,
+        closed: total - kept,
+        leaving: leaving.len(),
+        changed: if kept < inherited { changes.names } else { Vec::new() },
+        silence_ms: silent_since.elapsed().unwrap_or_default().as_millis() as u64,
+        failed,
     };
-    let proxied_count = proxied.websocket_count();
-    let (local, lost) = tokio::join!(local, proxied.resume(node, &serving));
-    let kept = (local + proxied_count).saturating_sub(lost);
-    let silence_ms = silent_since.elapsed().unwrap_or_default().as_millis() as u64;
-    let outcome = UpgradeClientImpact { kept, closed: total - kept, silence_ms, failed };
-    match &outcome.failed {
-        None => tracing::info!(kept, closed = outcome.closed, silence_ms, "upgraded in place"),
-        Some(why) => {
-            tracing::warn!(kept, closed = outcome.closed, silence_ms, "not upgraded, this program goes on: {why}")
-        }
-    }
+    log_outcome(&outcome);
     node.upgrade.outcome.send_replace(Some(outcome));
+    close_leaving_clients(node, leaving, changes.window, || node.upgrade.count_client_as_left()).await;
+}
+
+impl InheritedStateInner {
+    fn client_count(&self) -> usize {
+        self.sockets.len() + self.record.polling.len() + self.proxied.websocket_count()
+    }
+
+    fn drop_clients(&mut self) {
+        self.sockets.clear();
+        self.record.polling.clear();
+        self.proxied = InheritedProxyState::default();
+    }
+
+    /// The reason for a rollback of a node that is not ready in time. The predecessor was ready, so a refusal by another node or
+    /// a changed setting is the likely cause.
+    fn rollback_reason(&self, node: &Node) -> Option<String> {
+        self.predecessor.as_ref()?;
+        let status = node.store.status();
+        // The cluster's level may rise once this version has started, and the predecessor could not open the data then.
+        let is_safe = !status.started || self.record.former_max_level >= Some(level::KNOWN.max);
+        let has_changes = ChangedSettings::new(&self.former_settings, &node.config).has_changes;
+        let own_reason = node.health.not_ready_reasons().into_iter().next().filter(|_| has_changes && is_safe);
+        status.refused.or(own_reason.map(|reason| reason.why))
+    }
+
+    /// Resumes all clients that this node can serve.
+    async fn resume(
+        self,
+        node: &Node,
+        changes: &ChangedSettings,
+        service: ClientPortService,
+        serving: &mpsc::Sender<InheritedConnection>,
+    ) -> ResumedClients {
+        let Self { record: UpgradeRecord { played, online, clients, polling, .. }, sockets, proxied, .. } = self;
+        let local = async {
+            let resuming = InheritedClientResumer::new(node, changes, played, service, serving);
+            // The requests of polling clients wait at the port, and must find their sessions.
+            resuming.resume_polling(polling).await;
+            node.upgrade.accept_switch.send_replace(true);
+            resuming.resume_websockets(sockets.into_iter().zip(clients)).await;
+            let resumed = resuming.wait_until_resumed().await;
+            node.workers.end_unkept_sockets();
+            if resumed.kept + resumed.leaving.len() > 0 {
+                presence::emit_presence_changes(node, &online, played);
+            }
+            resumed
+        };
+        let (mut resumed, (proxied, lost_tunnels)) = tokio::join!(local, proxied.resume(node, serving));
+        match changes.must_all_reconnect {
+            true => resumed.leaving.extend(proxied),
+            false => resumed.kept = (resumed.kept + proxied.len()).saturating_sub(lost_tunnels),
+        }
+        resumed
+    }
+}
+
+fn log_outcome(UpgradeClientImpact { kept, closed, leaving, changed, silence_ms, failed }: &UpgradeClientImpact) {
+    match failed {
+        None => tracing::info!(kept, closed, silence_ms, "upgraded in place"),
+        Some(why) => tracing::warn!(kept, closed, silence_ms, "not upgraded, this program goes on: {why}"),
+    }
+    if *leaving > 0 || !changed.is_empty() {
+        tracing::info!(settings = changed.join(","), "clients have to reconnect, because settings have changed");
+    }
 }

@@ -9,10 +9,11 @@ use std::{
     io::{self, Seek, SeekFrom, Write},
     net::SocketAddr,
     os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd},
+    path::PathBuf,
     time::SystemTime,
 };
 
-use moim_raft::command::Position;
+use moim_raft::{command::Position, level::Level};
 use rustix::io::{FdFlags, fcntl_setfd};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -50,6 +51,9 @@ pub struct UpgradeRecord {
     /// The predecessor, for a rollback if the successor cannot start.
     #[serde(default)]
     pub former: Option<PredecessorFds>,
+    /// Highest format level that the predecessor understands. Earlier versions do not report it.
+    #[serde(default)]
+    pub former_max_level: Option<Level>,
     /// Reason why the successor could not start. Set in a rollback, where the reader is the program that served the
     /// clients before.
     #[serde(default)]
@@ -143,6 +147,11 @@ impl RollbackProgramFiles {
         Ok(Self { program, settings: settings.into() })
     }
 
+    /// The predecessor's settings, as far as this version knows them.
+    pub fn read_settings(&self) -> io::Result<FullConfig> {
+        Ok(FullConfig::read_known(&read_written_settings(self.settings.try_clone()?)?))
+    }
+
     pub fn to_record_fds(&self) -> PredecessorFds {
         PredecessorFds { program: self.program.as_raw_fd(), settings: self.settings.as_raw_fd() }
     }
@@ -158,10 +167,26 @@ impl RollbackProgramFiles {
 /// # Errors
 /// If they are not there, or this program does not know one of them.
 pub fn read_predecessor_settings(fd: RawFd) -> io::Result<FullConfig> {
-    let mut file = File::from(adopt_inherited_fd(fd, MEMFD_NAME)?);
+    FullConfig::read_back(&read_written_settings(adopt_inherited_fd(fd, MEMFD_NAME)?)?).map_err(io::Error::other)
+}
+
+fn read_written_settings(file: OwnedFd) -> io::Result<BTreeMap<String, String>> {
+    let mut file = File::from(file);
     file.seek(SeekFrom::Start(0))?;
-    let written: BTreeMap<String, String> = serde_json::from_reader(io::BufReader::new(file))?;
-    FullConfig::read_back(&written).map_err(io::Error::other)
+    Ok(serde_json::from_reader(io::BufReader::new(file))?)
+}
+
+/// Checks that this system can pass a record from one program to the next.
+///
+/// # Errors
+/// If it has no files in memory, or no `/proc`.
+pub fn check_system_support() -> io::Result<()> {
+    let file = memory_file()?;
+    descriptor_target(file.as_raw_fd()).map(drop)
+}
+
+fn descriptor_target(fd: RawFd) -> io::Result<PathBuf> {
+    std::fs::read_link(format!("/proc/self/fd/{fd}"))
 }
 
 #[cfg(target_os = "linux")]
@@ -171,7 +196,7 @@ fn memory_file() -> io::Result<File> {
 
 #[cfg(not(target_os = "linux"))]
 fn memory_file() -> io::Result<File> {
-    Err(io::Error::new(io::ErrorKind::Unsupported, "an upgrade in place needs Linux"))
+    Err(io::Error::new(io::ErrorKind::Unsupported, "it is not Linux"))
 }
 
 /// Takes ownership of an inherited socket.
@@ -182,8 +207,7 @@ pub fn adopt_inherited_socket(fd: RawFd) -> io::Result<OwnedFd> {
 /// Takes ownership of an inherited descriptor, if it is of this kind. Sets close-on-exec, so that child programs do not
 /// inherit it.
 fn adopt_inherited_fd(fd: RawFd, kind: &str) -> io::Result<OwnedFd> {
-    let target = std::fs::read_link(format!("/proc/self/fd/{fd}"))?;
-    if !target.to_string_lossy().contains(kind) {
+    if !descriptor_target(fd)?.to_string_lossy().contains(kind) {
         return Err(io::Error::other(format!("descriptor {fd} is not what the process before this one left")));
     }
     // SAFETY: The descriptor is open, as the link shows. Nothing else in this process owns it: it was open before the

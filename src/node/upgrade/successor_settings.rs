@@ -60,6 +60,9 @@ impl SuccessorSettings {
                 node.config.data.display()
             )));
         }
+        if let Some(name) = self.written.get("name").filter(|name| is_name_taken(node, name)) {
+            return Err(refused(&format!("another node that is up has the name {name}; choose another --name")));
+        }
         let (next, now) = (self.clone(), Self::from_config(&node.config));
         let opened = tokio::task::spawn_blocking(move || next.probe_new_ports(&now)).await;
         opened.unwrap_or_else(|error| Err(moim_raft::Error::fatal(error))).map_err(|error| refused(error.why()))?;
@@ -101,6 +104,12 @@ impl SuccessorSettings {
         }
         Ok(())
     }
+}
+
+/// True if the leader would refuse this node under a new name.
+fn is_name_taken(node: &Node, name: &str) -> bool {
+    let others = node.store.read(|state| state.nodes());
+    name != node.config.name && others.iter().any(|other| other.live && other.info.name == name)
 }
 
 fn is_same_folder(one: &Path, other: &Path) -> bool {

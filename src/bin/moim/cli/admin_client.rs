@@ -9,7 +9,7 @@ use std::{fmt, time::Duration};
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, StatusCode};
-use moim::node::upgrade::UPGRADE_START_TIMEOUT;
+use moim::node::upgrade::{NodePlan, UPGRADE_START_TIMEOUT};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -126,6 +126,20 @@ impl AdminClient {
         let sent = body.map(|body| body.to_string()).unwrap_or_default();
         let response = self.send_with_failover(method.clone(), path, sent.into(), MEMBERSHIP_CHANGE_TIMEOUT).await?;
         Self::read_change_response(&method, path, response)
+    }
+
+    /// Runs the preflight of a node. Returns its plan, or `None` if its version has none.
+    pub async fn request_plan(&self, name: &str, in_place: bool) -> Result<Option<NodePlan>, CliError> {
+        #[derive(serde::Deserialize)]
+        struct PreflightResponse {
+            plan: Option<NodePlan>,
+        }
+        let (path, body) = (format!("/v1/nodes/{name}/check"), serde_json::json!({ "in_place": in_place }));
+        match self.send_change_request::<PreflightResponse>(Method::POST, &path, Some(&body)).await {
+            // `Usage` is the 404 of an earlier version, which cannot check its settings.
+            Err(CliError::Usage(_)) => Ok(None),
+            response => Ok(response?.plan),
+        }
     }
 
     /// Requests an upgrade in place. The response comes when the node has paused its clients.

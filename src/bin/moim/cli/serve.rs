@@ -54,6 +54,9 @@ impl ServeCommand {
             return Ok(());
         }
         let legacy = self.take_over.map(InheritedState::open).transpose().map_err(CliError::failed)?;
+        if let (Some(legacy), Some(file)) = (&legacy, self.settings.file()) {
+            legacy.note_settings_file(file);
+        }
         let (mut format, mut log) = (self.settings.log_format(), None);
         let Err(failure) = self.serve(legacy.clone(), &mut format, &mut log).await else { return Ok(()) };
         let Some(legacy) = legacy.filter(InheritedState::can_roll_back) else {

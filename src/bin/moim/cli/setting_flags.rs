@@ -23,6 +23,11 @@ pub struct SettingsArgs {
 }
 
 impl SettingsArgs {
+    /// The settings file, if there is one.
+    pub fn file(&self) -> Option<&Path> {
+        self.file.as_deref()
+    }
+
     /// Merges the file, the environment and the flags. Later ones override earlier ones.
     pub fn merge_sources(self) -> Result<Settings, Problem> {
         let settings = self.file.map_or_else(|| Ok(Settings::default()), |file| Settings::default().open(&file))?;

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use moim::config::{comparison::SettingChange, open_connections::OpenConnections};
 use moim_raft::level::{KNOWN, Level};
 use tokio::time::sleep;
 
@@ -14,7 +15,8 @@ use super::{
     },
     deploy_check::new_problems_of_node,
     node_membership::parse_node_name,
-    print_error, print_stdout,
+    output::sanitize_for_terminal,
+    print_error, print_progress, print_stdout,
 };
 
 /// Timeout for the new process to become ready.
@@ -47,7 +49,12 @@ impl UpgradeCommand {
         let node = choose_node_to_upgrade(poller.latest(), self.node.as_deref(), has_one_address)?.clone();
         // A node of an earlier version may not know the levels of the others.
         poller.prefer_newer_version().await;
-        warn_if_upgrade_irreversible(poller.latest(), &node.id, None, print_error).await;
+        // The upgrade itself reports a failed preflight.
+        let plan = poller.client().request_plan(&node.name, true).await.ok().flatten().unwrap_or_default();
+        if let Some(notice) = reconnect_notice(&plan.changes) {
+            print_progress(&sanitize_for_terminal(format!("{}: {notice}", node.name)));
+        }
+        warn_if_upgrade_irreversible(poller.latest(), &node.id, plan.max_level, print_error).await;
         print_stdout(&format!("{}\n", upgrade_and_describe(poller, &node).await?));
         Ok(())
     }
@@ -72,6 +79,19 @@ async fn upgrade_and_describe(mut poller: ClusterPoller, node: &NodeStatus) -> R
     }
 }
 
+/// Says which of these changes make clients reconnect, if any does.
+fn reconnect_notice(changes: &[SettingChange]) -> Option<String> {
+    let notice = |effect, who: &str| {
+        let causes = changes.iter().filter(|change| change.open_connections == effect);
+        let names: Vec<_> = causes.map(|change| change.setting.as_str()).collect();
+        let verb = if names.len() == 1 { "changes" } else { "change" };
+        (!names.is_empty()).then(|| format!("{who}, because {} {verb}", names.join(" and ")))
+    };
+    notice(Some(OpenConnections::Reconnect), "clients reconnect")
+        .or_else(|| notice(Some(OpenConnections::Recheck), "clients that are no longer admitted reconnect"))
+        .or_else(|| notice(None, "clients may reconnect"))
+}
+
 /// Finds the node with this name. Without a name, returns the node that responded, if no other node could have.
 fn choose_node_to_upgrade<'a>(
     cluster: &'a ClusterStatus,
@@ -91,7 +111,8 @@ fn choose_node_to_upgrade<'a>(
     }
 }
 
-/// Upgrades a node in place, and waits until it is ready again. Returns its version, and the effect on its clients.
+/// Upgrades a node in place, and waits until it is ready again and the clients that have to reconnect have left. Returns its
+/// version, and the effect on its clients.
 ///
 /// # Errors
 /// `NeedsRestart` if this can never be done with this node. `Unsafe` if something has to be fixed first; the node then
@@ -120,23 +141,23 @@ pub async fn upgrade_node(
         Err(CliError::Unsafe(why)) => return Err(CliError::Unsafe(format!("{name}: {why}"))),
         Err(failure) => return Err(failure),
     };
-    let (requested_at, mut ready_since) = (Instant::now(), None);
+    let (mut progress_at, mut ready_since) = (Instant::now(), None);
     loop {
         // A missing response is normal for a moment, because the polled node may be the one that is replaced.
         // Its name may have changed with its settings.
         let seen = poller.poll().await.map(|cluster| cluster.node_by_id(&node.id).cloned().unwrap_or_default());
         match (seen.as_ref().ok().filter(|now| now.is_operational()).cloned(), &no_response) {
-            (Some(now), _) if now.incarnation > node.incarnation => {
-                if let Some(upgraded) = now.upgraded {
-                    if let Some(why) = upgraded.failed {
-                        return Err(CliError::Unsafe(format!(
-                            "{name}: the new program could not start, and the former one goes on with its settings: {why}"
-                        )));
-                    }
-                    return Ok((now.version.unwrap_or_default(), upgraded));
+            (Some(now), _) if now.incarnation > node.incarnation => match now.upgraded {
+                Some(UpgradeClientImpact { failed: Some(why), .. }) => {
+                    return Err(CliError::Unsafe(format!(
+                        "{name}: the new program could not start, and the former one goes on with its settings: {why}"
+                    )));
                 }
-                ready_since.get_or_insert_with(Instant::now);
-            }
+                Some(upgraded) if upgraded.leaving == 0 => return Ok((now.version.unwrap_or_default(), upgraded)),
+                // The node closes these clients within its own deadline.
+                Some(_) => (progress_at, ready_since) = (Instant::now(), None),
+                None => _ = ready_since.get_or_insert_with(Instant::now),
+            },
             // The old process is still there, so it is not being replaced.
             (Some(_), Some(why)) => return Err(CliError::failed(why)),
             _ => {}
@@ -146,7 +167,7 @@ pub async fn upgrade_node(
                 "{name} is ready again, but its process was started anew: its clients have reconnected. See its log for the reason"
             )));
         }
-        if requested_at.elapsed() > timeout && ready_since.is_none() {
+        if progress_at.elapsed() > timeout && ready_since.is_none() {
             let seconds = timeout.as_secs();
             return Err(CliError::failed(match seen {
                 Ok(now) => format!(
@@ -213,6 +234,19 @@ mod tests {
         assert_eq!(chosen(&cluster, Some("d"), true), None);
         cluster.nodes.truncate(1);
         assert_eq!(chosen(&cluster, None, false).as_deref(), Some("a"), "a node that is alone");
+    }
+
+    #[test]
+    fn notice_names_the_changes_with_the_widest_effect() {
+        let notice = |changes: &[(&str, &str)]| {
+            let change =
+                |(setting, effect): &(_, _)| serde_json::json!({ "setting": setting, "open_connections": effect });
+            reconnect_notice(&serde_json::from_value::<Vec<_>>(changes.iter().map(change).collect()).expect("changes"))
+        };
+        let all = [("log.filter", "stay"), ("namespaces", "recheck"), ("auth", "reconnect"), ("can", "reconnect")];
+        assert_eq!(notice(&all[..1]), None);
+        assert!(notice(&all[..2]).is_some_and(|text| text.ends_with("admitted reconnect, because namespaces changes")));
+        assert_eq!(notice(&all).as_deref(), Some("clients reconnect, because auth and can change"));
     }
 
     #[test]

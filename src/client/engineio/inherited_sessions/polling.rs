@@ -73,7 +73,7 @@ where
         session: InheritedPollingSession,
         address_slot: AddressSlot,
         on_registered: impl FnOnce(),
-    ) -> io::Result<()> {
+    ) -> io::Result<Transport> {
         let transport = self.transports.open(
             InitialTransport::Inherited,
             session.client,
@@ -88,7 +88,7 @@ where
             Ok(()) => transport.unpause_polling(),
             Err(_) => transport.cut(),
         }
-        resumed
+        resumed.map(|()| transport)
     }
 
     async fn restore_polling_session(

@@ -8,6 +8,7 @@ use std::{
 };
 
 use futures_util::future::join_all;
+use moim_raft::level;
 use tokio::{net::TcpListener, time::timeout};
 
 use super::{NodePausedForUpgrade, UPGRADE_PEER_REPLY_TIMEOUT};
@@ -79,6 +80,8 @@ impl NodePausedForUpgrade<'_> {
             }
         }
         let workers = workers.export_tables();
+        // A probe that has begun since the clients were sorted ends with this process.
+        self.node.chat.transports.wait_for_websocket_probes().await;
         let kept = clients.len() + polling.len();
         let tunnels = moved.iter().zip(&clients).filter(|(_, client)| client.relayed_as.is_some());
         let proxied = match self.keeps_all_kinds {
@@ -106,18 +109,16 @@ impl NodePausedForUpgrade<'_> {
             relayed: proxied.to_upgrade_record(),
             workers,
             former: None,
+            former_max_level: Some(level::KNOWN.max),
             failed: None,
         });
-        // A successor of an earlier version does not report its settings, and cannot roll back.
-        let predecessor =
-            self.has_next_settings.then(|| RollbackProgramFiles::current(&self.node.config).ok()).flatten();
         PendingUpgradeExec {
             program: self.program.clone(),
             record,
             listener: self.listener.clone(),
             clients: moved,
             proxied,
-            predecessor,
+            predecessor: self.rollback_files.take(),
             _webhook_pause: self.webhook_pause.take(),
         }
     }

@@ -7,7 +7,7 @@ pub use moim::{
     node::upgrade::UpgradeClientImpact,
 };
 
-use crate::cli::pluralize;
+use crate::cli::{output::sanitize_for_terminal, pluralize};
 
 /// A node counts as caught up if it is fewer log entries behind than this.
 pub const CAUGHT_UP_LAG_ENTRIES_MAX: u64 = 100;
@@ -49,6 +49,11 @@ pub fn node_readiness(node: &NodeStatus) -> Result<(), String> {
 }
 
 /// Describes the effect of an upgrade in place on a node's clients.
-pub fn describe_upgrade_outcome(UpgradeClientImpact { kept, closed, silence_ms, .. }: &UpgradeClientImpact) -> String {
-    format!("{} kept, {closed} closed, silent for {silence_ms} ms", pluralize(*kept as u64, "connection"))
+pub fn describe_upgrade_outcome(
+    UpgradeClientImpact { kept, closed, changed, silence_ms, .. }: &UpgradeClientImpact,
+) -> String {
+    let cause =
+        if changed.is_empty() { String::new() } else { format!(" for the change of {}", changed.join(" and ")) };
+    let kept = pluralize(*kept as u64, "connection");
+    sanitize_for_terminal(format!("{kept} kept, {closed} closed{cause}, silent for {silence_ms} ms"))
 }

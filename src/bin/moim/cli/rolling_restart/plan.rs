@@ -2,14 +2,12 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use http::Method;
 use moim::{
-    config::{FullConfig, comparison::SettingChange},
+    config::{FullConfig, comparison::SettingChange, open_connections::OpenConnections},
     node::upgrade::NodePlan,
 };
 use moim_raft::level::{KNOWN, Level};
-use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde::Serialize;
 
 use super::RestartMethods;
 use crate::cli::{
@@ -40,31 +38,22 @@ struct PlannedNode {
     next: NodePlan,
 }
 
-#[derive(Default, Deserialize)]
-struct PreflightResponse {
-    plan: Option<NodePlan>,
-}
-
 impl DeployPlan {
     /// Runs the preflight of each node.
     ///
     /// # Errors
     /// `Unsafe` if a node would not start, `NeedsRestart` if none of the methods works for it.
     pub async fn request(poller: &ClusterPoller, methods: &RestartMethods) -> Result<Self, CliError> {
-        let (cluster, admin, body) = (poller.latest(), poller.client(), json!({ "in_place": methods.in_place }));
-        let mut plans = Vec::new();
+        let (cluster, mut plans) = (poller.latest(), Vec::new());
         for NodeStatus { name, .. } in &cluster.nodes {
-            let path = format!("/v1/nodes/{name}/check");
-            let response = match admin.send_change_request(Method::POST, &path, Some(&body)).await {
-                // `Usage` is the 404 of an earlier version, which cannot check its settings.
-                Err(CliError::Usage(_)) => PreflightResponse::default(),
+            let plan = match poller.client().request_plan(name, methods.in_place).await {
                 Err(CliError::Unsafe(why)) => {
                     return Err(CliError::Unsafe(format!("{name}: {why}. No node was restarted")));
                 }
-                response => response?,
+                plan => plan?,
             };
             let unknown = || NodePlan { unknown: Some(NO_PLAN_TEXT.to_owned()), ..NodePlan::default() };
-            let plan = response.plan.unwrap_or_else(unknown);
+            let plan = plan.unwrap_or_else(unknown);
             if let Some(why) = plan.needs_restart.as_ref().filter(|_| methods.in_place && methods.command.is_none()) {
                 return Err(CliError::NeedsRestart(format!("{name}: {why}")));
             }
@@ -176,7 +165,9 @@ impl fmt::Display for DeployPlan {
             });
             let restart =
                 next.needs_restart.as_ref().filter(|_| self.in_place).map(|why| format!("it is restarted: {why}"));
-            let notes = next.changes.iter().map(describe_change).chain(restart.or_else(|| next.unknown.clone()));
+            let stays_open = self.in_place && next.needs_restart.is_none();
+            let describe = |change| describe_change(change) + if stays_open { effect_note(change) } else { "" };
+            let notes = next.changes.iter().map(describe).chain(restart.or_else(|| next.unknown.clone()));
             lines.extend(notes.map(|note| format!("    {note}")));
         }
         lines.extend(self.warnings.iter().map(|warning| format!("  warning: {warning}")));
@@ -184,7 +175,17 @@ impl fmt::Display for DeployPlan {
     }
 }
 
-fn describe_change(SettingChange { setting, from, to }: &SettingChange) -> String {
+/// Says what a change means for the clients of an upgrade in place.
+fn effect_note(change: &SettingChange) -> &'static str {
+    match change.open_connections {
+        Some(OpenConnections::Stay) => "",
+        Some(OpenConnections::Recheck) => " (clients that it no longer admits reconnect)",
+        Some(OpenConnections::Reconnect) => " (clients reconnect)",
+        None => " (clients may reconnect)",
+    }
+}
+
+fn describe_change(SettingChange { setting, from, to, .. }: &SettingChange) -> String {
     let (Some(from), Some(to)) = (from, to) else {
         return format!("{setting} is set, which only the new version knows");
     };
@@ -203,7 +204,7 @@ fn describe_change(SettingChange { setting, from, to }: &SettingChange) -> Strin
 
 #[cfg(test)]
 mod tests {
-    use serde_json::Value;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -219,7 +220,7 @@ mod tests {
 
     #[test]
     fn plan_names_versions_changes_and_the_node_that_stays_behind() {
-        let changes = json!([{ "setting": "client", "from": "0.0.0.0:1", "to": "0.0.0.0:2" }, { "setting": "later" }]);
+        let changes = json!([{ "setting": "client", "from": "0.0.0.0:1", "to": "0.0.0.0:2", "open_connections": "reconnect" }, { "setting": "later" }]);
         let plans = json!([
             { "version": "2", "max_level": 4, "changes": changes },
             { "version": "2", "max_level": 4, "needs_restart": "too old" },
@@ -227,8 +228,8 @@ mod tests {
         ]);
         let expected = r#"plan: upgrade 3 nodes in place
   a: 1 -> 2
-    client: "0.0.0.0:1" -> "0.0.0.0:2" (the balancer must know this)
-    later is set, which only the new version knows
+    client: "0.0.0.0:1" -> "0.0.0.0:2" (the balancer must know this) (clients reconnect)
+    later is set, which only the new version knows (clients may reconnect)
   b: 1 -> 2
     it is restarted: too old
   c: 1, unchanged

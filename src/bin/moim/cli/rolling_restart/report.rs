@@ -200,7 +200,7 @@ mod tests {
     #[test]
     fn restart_report_shows_the_longest_pause_of_all_nodes() {
         let upgraded = |kept, silence_ms| {
-            let impact = UpgradeClientImpact { kept, closed: 1, silence_ms, failed: None };
+            let impact = UpgradeClientImpact { kept, closed: 1, silence_ms, ..Default::default() };
             NodeRestartReport::new("a", moves([1, 1, 0], &[9]), 1000).in_place(Some(impact))
         };
         let text = sum_restart_reports("all", &[upgraded(7, 300), upgraded(8, 200)]).to_string();

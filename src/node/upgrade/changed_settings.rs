@@ -1,0 +1,130 @@
+//! Decides which inherited clients have to reconnect, because the successor has other settings than its predecessor.
+
+use std::{fs, os::unix::fs::MetadataExt, path::Path, time::Duration};
+
+use crate::{
+    chat::connect::inherited_seats::InheritedSeat,
+    config::{
+        FullConfig,
+        open_connections::{OpenConnections, effects_of_changes},
+    },
+    node::Node,
+    workers::upgrade::InheritedSocket,
+};
+
+/// Precision of a process's start time and of a file's times, which both come from coarse clocks.
+const START_TIME_PRECISION: Duration = Duration::from_millis(50);
+
+/// The predecessor's settings, as far as the successor knows them.
+pub(super) enum FormerSettings {
+    Known(Box<FullConfig>),
+    /// They are the successor's own, as in a rollback.
+    Same,
+    /// The predecessor's version leaves no settings, and their file was written while it ran.
+    Unknown,
+}
+
+/// The differences between the settings of the predecessor and those of the successor.
+#[derive(Debug, PartialEq)]
+pub(super) struct ChangedSettings {
+    /// True if any setting differs.
+    pub has_changes: bool,
+    /// Names of the changed settings that make clients reconnect.
+    pub names: Vec<String>,
+    pub must_all_reconnect: bool,
+    /// True if `jwt.keys` has lost a URL. A client does not record which URL had its key.
+    has_lost_key_url: bool,
+    /// Time over which the clients are closed.
+    pub window: Duration,
+}
+
+impl ChangedSettings {
+    pub fn new(former: &FormerSettings, now: &FullConfig) -> Self {
+        let before = match former {
+            FormerSettings::Known(before) => before,
+            FormerSettings::Same => now,
+            FormerSettings::Unknown => {
+                return Self { has_changes: true, must_all_reconnect: true, ..Self::new(&FormerSettings::Same, now) };
+            }
+        };
+        let effects = effects_of_changes(before, now);
+        let must_all_reconnect = effects.values().any(|effect| *effect == OpenConnections::Reconnect);
+        let cause = if must_all_reconnect { OpenConnections::Reconnect } else { OpenConnections::Recheck };
+        // A client keeps the timing of its handshake. It must be closed before it misses a ping.
+        let ping_deadline = (before.ping != now.ping).then(|| (before.ping.interval + before.ping.timeout) / 2);
+        Self {
+            has_changes: !effects.is_empty(),
+            names: effects.iter().filter(|(_, effect)| **effect == cause).map(|(name, _)| name.to_string()).collect(),
+            must_all_reconnect,
+            has_lost_key_url: before.jwt.keys.iter().any(|name| name.contains("://") && !now.jwt.keys.contains(name)),
+            window: now.drain.window.min(ping_deadline.unwrap_or(Duration::MAX)),
+        }
+    }
+
+    /// True if the client with these seats has to reconnect. It is served until then.
+    pub fn must_reconnect(&self, node: &Node, seats: &[InheritedSeat]) -> bool {
+        let has_lost_key = |seat: &InheritedSeat| match seat.key {
+            Some(key) => !node.chat.auth.has_key(key),
+            None => self.has_lost_key_url && seat.expires.is_some(),
+        };
+        self.must_all_reconnect || seats.iter().any(has_lost_key)
+    }
+}
+
+/// True if each namespace of a client is still served in the same way: by the chat and handlers, or by workers.
+pub(super) fn serves_all_namespaces(node: &Node, seats: &[InheritedSeat], sockets: &[InheritedSocket]) -> bool {
+    let has_seats = |ns: &str| node.chat.hub.serves(ns) && !node.workers.serves(ns);
+    seats.iter().all(|seat| has_seats(seat.ns.as_str())) && sockets.iter().all(|socket| node.workers.serves(&socket.ns))
+}
+
+/// True if this file was written or replaced after the process began, or if that cannot be found out. An upgrade in place
+/// does not change the time at which the process began.
+pub(super) fn was_written_since_process_start(file: &Path) -> bool {
+    let changed = fs::metadata(file).ok().map(|file| Duration::new(file.ctime() as u64, file.ctime_nsec() as u32));
+    let age = changed.map(|changed| crate::auth::now().saturating_sub(changed));
+    age.zip(process_age()).is_none_or(|(file, process)| file + START_TIME_PRECISION < process)
+}
+
+fn process_age() -> Option<Duration> {
+    /// Index of `starttime` among the fields that follow the name of the program. It counts hundredths of a second.
+    const START_TIME_FIELD: usize = 19;
+    let [stat, uptime] = ["/proc/self/stat", "/proc/uptime"].map(|file| fs::read_to_string(file).unwrap_or_default());
+    let started: u64 = stat.rsplit_once(')')?.1.split_whitespace().nth(START_TIME_FIELD)?.parse().ok()?;
+    let uptime = Duration::try_from_secs_f64(uptime.split_whitespace().next()?.parse().ok()?).ok()?;
+    uptime.checked_sub(Duration::from_millis(started * 10))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn changes(before: &[(&str, &str)], now: &[(&str, &str)]) -> ChangedSettings {
+        let [before, now] = [before, now].map(|settings| {
+            FullConfig::read_known(
+                &settings.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect(),
+            )
+        });
+        ChangedSettings::new(&FormerSettings::Known(Box::new(before)), &now)
+    }
+
+    #[test]
+    fn only_the_settings_that_make_clients_reconnect_are_named() {
+        let harmless = changes(&[], &[("history.size", "5")]);
+        assert!(harmless.has_changes && !harmless.must_all_reconnect && harmless.names.is_empty());
+        assert_eq!(changes(&[], &[("namespaces", "/"), ("history.size", "5")]).names, ["namespaces"]);
+        assert_eq!(changes(&[], &[("namespaces", "/"), ("can", "none")]).names, ["can"]);
+    }
+
+    #[test]
+    fn clients_leave_before_they_miss_a_ping() {
+        let short = [("ping.interval", "2s"), ("ping.timeout", "1s")];
+        assert_eq!(changes(&short, &[]).window, Duration::from_millis(1500));
+        assert_eq!(changes(&[], &short).window, FullConfig::default().drain.window);
+    }
+
+    #[test]
+    fn removed_url_of_keys_is_noticed_and_an_added_one_is_not() {
+        let (one, both) = ([("jwt.keys", "https://a/keys")], [("jwt.keys", "https://a/keys,https://b/keys")]);
+        assert!(changes(&both, &one).has_lost_key_url && !changes(&one, &both).has_lost_key_url);
+    }
+}
