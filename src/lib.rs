@@ -108,6 +108,7 @@
 | A node stops permanently | it was removed, or its log holds what it does not know | it is started again |
 //! | The cluster's level rises | every member has announced that it knows the level | it stays |
 //! | An earlier secret, key or certificate ends | an operator has taken it out of its file | a broken or missing file changes nothing |
+//! | A key of `jwt.keys` ends with its file | the file has been missing for 6 s, while its folder was there and another file or URL had usable keys | the key stays, and the node warns |
 //!
 //! `tests/program/source_conventions.rs` finds new code that takes such steps.
 //!

@@ -168,6 +168,7 @@ fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
         .chain(node.webhook.warning())
         .chain(node.chat.hooks.iter().filter_map(|hooks| Some(hooks.failures.last_failure()?.why)))
         .chain(node.authentication_problem().map(|problem| problem.why))
+        .chain(node.chat.auth.key_file_warnings())
         .collect()
 }
 

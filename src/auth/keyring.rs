@@ -2,6 +2,8 @@
 //!
 //! Invariants:
 //! - Keys stay in use until there are new ones. A broken file, or a URL that does not respond, removes none.
+//! - The keys of a deleted file end, but only when it has stayed deleted for a while and another source has usable keys.
+//!   A node starts without such a file, and warns: it cannot tell a deleted file from a mistyped name.
 //! - Fetches of URLs are rate-limited, whatever tokens clients send.
 //! - A token that names an unknown key is refused permanently only if all URLs were fetched after the token arrived.
 
@@ -10,17 +12,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, StatusCode, Uri};
 use http_body_util::Full;
-use moim_raft::user_file::{FileReadResult, FileWatcher, redacted_path};
+use moim_raft::user_file::redacted_path;
 use parking_lot::{RwLock, RwLockReadGuard};
 use ring::digest::{SHA256, digest};
 use tokio::{
     sync::{Mutex, Notify},
+    task::spawn_blocking,
     time::{Instant, sleep, sleep_until, timeout},
 };
 
 use super::{
     claims::SignatureCheckedClaims,
     key_file,
+    polled_file::PolledFile,
     token::{self, TokenRefusal},
     token_key::{ShortKeyFingerprint, TokenKey},
 };
@@ -29,8 +33,12 @@ use crate::{
     http_client::HttpClient,
 };
 
-/// Interval at which the files are polled, and the age of the keys from URLs is checked.
-const KEY_FILE_POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval at which the files are polled.
+const KEY_FILE_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Number of polls in a row that must find a file deleted before its keys end. Some tools delete a file to write it anew.
+pub(super) const DELETION_DEBOUNCE_POLLS: u32 = 4;
+/// Interval at which the age of the keys from URLs is checked.
+const KEY_URL_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between two fetches of the URLs, unless a token names an unknown key.
 const KEY_URL_REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 /// Delay before the next fetch after one of the URLs has failed. A URL without any keys is fetched at each poll.
@@ -47,7 +55,8 @@ const KEY_RESPONSE_BYTES_MAX: usize = 256 << 10;
 pub struct Keyring {
     /// The files, then the URLs.
     sources: RwLock<Vec<KeySource>>,
-    watcher: FileWatcher,
+    /// The files, as they were at the start.
+    files: Vec<PolledFile>,
     /// The URLs, each with its index in `sources`.
     endpoints: Vec<(usize, JwksEndpoint)>,
     /// State of the last fetch of the URLs. The lock is held during a fetch.
@@ -78,8 +87,10 @@ struct KeySource {
     keys: Vec<TokenKey>,
     /// Result of the last check, so that each change is applied and logged once.
     version: KeySourceDigest,
-    /// True if that check found usable keys.
-    is_usable: bool,
+    /// Reason why that check found no usable keys; `None` if it found some.
+    failure: Option<String>,
+    /// Number of polls in a row that found the file deleted, while another source had usable keys.
+    deleted_polls: u32,
 }
 
 struct JwksEndpoint {
@@ -97,30 +108,39 @@ impl Keyring {
     /// Loads the key files and checks the URLs. `plain_http` allows URLs that begin with `http://`.
     ///
     /// # Errors
-    /// If a file holds no usable key, or a URL is invalid. The text names it, and says what to do.
+    /// If a file holds no usable key, or a URL is invalid. The text names it, and says what to do. A deleted file is an
+    /// error only if there is no other source.
     pub fn open(names: &[String], plain_http: bool) -> Result<Self, String> {
         let (mut sources, mut endpoints) = (Vec::new(), Vec::new());
         // Files come first, because a key that is also in a file counts as the file's.
-        let (uris, files): (Vec<&String>, Vec<&String>) = names.iter().partition(|name| name.contains("://"));
-        let watcher = FileWatcher::open(files.iter().map(Into::into).collect(), KEY_FILE_POLL_INTERVAL);
-        for (name, content) in files.into_iter().zip(watcher.contents()) {
-            let keys = content.clone().and_then(|content| parse_public_keys(name, &content));
-            let keys = keys.map_err(|why| format!("jwt.keys: {}: {why}", redacted_path(name.as_ref())))?;
+        let (uris, paths): (Vec<&String>, Vec<&String>) = names.iter().partition(|name| name.contains("://"));
+        let files: Vec<PolledFile> = paths.iter().map(|path| PolledFile::new(path.as_ref())).collect();
+        let has_source = !uris.is_empty() || files.iter().any(|file| !file.is_deleted);
+        for (path, file) in paths.into_iter().zip(&files) {
+            let name = redacted_path(path.as_ref());
+            let (keys, failure) = match file.content.clone().and_then(|content| parse_public_keys(&name, &content)) {
+                Ok(keys) => (keys, None),
+                Err(why) if file.is_deleted && has_source => (Vec::new(), Some(why)),
+                Err(why) => return Err(format!("jwt.keys: {name}: {why}")),
+            };
             sources.push(KeySource {
-                name: name.clone(),
+                name,
                 keys,
-                version: KeySourceDigest::of(content),
-                is_usable: true,
+                version: KeySourceDigest::of(&file.content),
+                failure,
+                deleted_polls: 0,
             });
         }
         for name in uris {
             let endpoint = JwksEndpoint::new(name, plain_http)
                 .map_err(|why| format!("jwt.keys: {}: {why}", strip_url_query(name)));
             endpoints.push((sources.len(), endpoint?));
-            let version = KeySourceDigest::Unreadable(String::new());
-            sources.push(KeySource { name: name.clone(), keys: Vec::new(), version, is_usable: false });
+            let (version, failure) = (KeySourceDigest::Unreadable(String::new()), Some(String::new()));
+            sources.push(KeySource { name: name.clone(), keys: Vec::new(), version, failure, deleted_polls: 0 });
         }
-        Ok(Self { sources: RwLock::new(sources), watcher, endpoints, ..Self::default() })
+        let keyring = Self { sources: RwLock::new(sources), files, endpoints, ..Self::default() };
+        keyring.file_warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
+        Ok(keyring)
     }
 
     /// Returns the claims of a token that one of the keys has signed. If none has, the URLs are fetched first, because
@@ -150,7 +170,7 @@ impl Keyring {
     /// Describes the first URL from which this process has never got keys, if there is one.
     pub fn missing_keys(&self) -> Option<MissingKeys> {
         let sources = self.sources();
-        let source = sources.iter().find(|source| source.keys.is_empty())?;
+        let source = sources.iter().skip(self.files.len()).find(|source| source.keys.is_empty())?;
         let why = match &source.version {
             KeySourceDigest::Unreadable(why) if why.is_empty() => "it has not responded yet",
             KeySourceDigest::Unreadable(why) => why,
@@ -165,7 +185,12 @@ impl Keyring {
         })
     }
 
-    /// Waits until a key is removed from its file.
+    /// A warning for each file that is missing or broken.
+    pub fn file_warnings(&self) -> Vec<String> {
+        self.sources().iter().take(self.files.len()).filter_map(KeySource::file_warning).collect()
+    }
+
+    /// Waits until a key is removed from its file, or with it.
     pub async fn wait_for_key_removal(&self) {
         self.key_removed.notified().await;
     }
@@ -197,12 +222,22 @@ impl Keyring {
 
     /// Reloads the files and refreshes the keys from URLs. Never returns.
     pub async fn watch_key_sources(&self) {
-        // Each source logs its own errors, because a broken file must not hold back the others.
-        let reload = |contents: &[FileReadResult]| {
-            self.reload_key_files(contents);
-            Ok(())
-        };
-        tokio::join!(self.watcher.clone().run(reload, |error| tracing::warn!("{error}")), self.refresh_endpoints());
+        tokio::join!(self.poll_files(), self.refresh_endpoints());
+        std::future::pending().await
+    }
+
+    /// Polls the files. Returns if there is none.
+    async fn poll_files(&self) {
+        let mut files = self.files.clone();
+        while !files.is_empty() {
+            sleep(KEY_FILE_POLL_INTERVAL).await;
+            // The files are read on another thread, because a file system may hang.
+            let before = files.clone();
+            if let Ok(polled) = spawn_blocking(move || before.iter().map(PolledFile::poll).collect()).await {
+                files = polled;
+                self.reload_key_files(&files);
+            }
+        }
     }
 
     /// Fetches the URLs whenever their keys are too old. Returns if there is no URL.
@@ -213,15 +248,19 @@ impl Keyring {
             if begun.is_none_or(|begun| begun.elapsed() >= interval) || self.missing_keys().is_some() {
                 self.fetch_endpoints(Instant::now(), false).await;
             }
-            sleep(KEY_FILE_POLL_INTERVAL).await;
+            sleep(KEY_URL_POLL_INTERVAL).await;
         }
     }
 
-    /// Reloads the keys of those files that have changed.
-    pub(super) fn reload_key_files(&self, contents: &[FileReadResult]) {
+    /// Applies one poll of the files: reloads those that have changed, and ends the keys of deleted ones.
+    pub(super) fn reload_key_files(&self, files: &[PolledFile]) {
         let before = self.file_fingerprints();
-        for (index, content) in contents.iter().enumerate() {
-            self.update_source(index, content.clone());
+        for (index, file) in files.iter().enumerate() {
+            self.update_source(index, file.content.clone());
+        }
+        let has_usable_source = self.sources().iter().any(KeySource::is_usable);
+        for (source, file) in self.sources.write().iter_mut().zip(files) {
+            source.debounce_deletion(file.is_deleted && has_usable_source);
         }
         let now = self.file_fingerprints();
         if before.iter().any(|key| !now.contains(key)) {
@@ -268,12 +307,12 @@ impl KeySource {
     fn update(&mut self, content: Result<Vec<u8>, String>) -> bool {
         let version = KeySourceDigest::of(&content);
         if version == self.version {
-            return self.is_usable;
+            return self.is_usable();
         }
         self.version = version;
         let name = strip_url_query(&self.name);
         let keys = content.and_then(|content| parse_public_keys(name, &content));
-        self.is_usable = keys.is_ok();
+        self.failure = keys.as_ref().err().cloned();
         match keys {
             Ok(keys) => {
                 tracing::info!("jwt.keys: {name} has changed, and its keys are in use from now on: {}", keys.len());
@@ -286,7 +325,33 @@ impl KeySource {
             }
             Err(why) => tracing::warn!("jwt.keys: {name}: {why}. The keys that it held before stay in use"),
         }
-        self.is_usable
+        self.is_usable()
+    }
+
+    fn is_usable(&self) -> bool {
+        self.failure.is_none()
+    }
+
+    /// Counts one poll of a file, and ends its keys once it has stayed deleted.
+    fn debounce_deletion(&mut self, is_deleted: bool) {
+        self.deleted_polls = if is_deleted { self.deleted_polls.saturating_add(1) } else { 0 };
+        if self.deleted_polls >= DELETION_DEBOUNCE_POLLS && !self.keys.is_empty() {
+            tracing::warn!("jwt.keys: {} was deleted, so its keys have ended. Remove it from the setting", self.name);
+            self.keys.clear();
+        }
+    }
+
+    fn file_warning(&self) -> Option<String> {
+        let (name, why) = (&self.name, self.failure.as_ref()?);
+        Some(match self.keys.is_empty() {
+            true => format!(
+                "jwt.keys names {name}, which gives no key: {why}. Correct the name, or remove it from the setting if its key \
+                 has ended"
+            ),
+            false => {
+                format!("jwt.keys names {name}, which cannot be used: {why}. The keys that it held before stay in use")
+            }
+        })
     }
 }
 

@@ -20,6 +20,7 @@ pub mod key_file;
 mod keyring;
 #[doc(hidden)]
 pub mod operators;
+mod polled_file;
 pub(crate) mod rights;
 #[doc(hidden)]
 pub mod token;
@@ -133,6 +134,14 @@ impl Authenticator {
         match &self.mode {
             AuthMode::Open | AuthMode::Hook(_) => std::future::pending().await,
             AuthMode::Tokens(tokens) => tokens.keys.wait_for_key_removal().await,
+        }
+    }
+
+    /// A warning for each file of `jwt.keys` that is missing or broken.
+    pub fn key_file_warnings(&self) -> Vec<String> {
+        match &self.mode {
+            AuthMode::Open | AuthMode::Hook(_) => Vec::new(),
+            AuthMode::Tokens(tokens) => tokens.keys.file_warnings(),
         }
     }
 

@@ -9,7 +9,7 @@ use ring::{
 };
 use serde_json::{Value, json};
 
-use super::{claims::SignatureCheckedClaims, *};
+use super::{claims::SignatureCheckedClaims, keyring::DELETION_DEBOUNCE_POLLS, polled_file::PolledFile, *};
 
 const TEST_SECRET: &str = "a secret of more than thirty-two bytes";
 const TEST_NOW_UNIX_SECONDS: u64 = 1_767_225_600;
@@ -474,6 +474,9 @@ fn claimed_rights_override_configured_defaults() {
 fn secret_given_as_a_file_name_is_not_quoted_in_the_error() {
     let why = Keyring::open(&["hunter2".repeat(5)], false).err().unwrap();
     assert!(!why.contains("hunter") && why.contains("write it into a file"), "{why}");
+    let ring = Keyring::open(&["hunter2".repeat(5), "https://login.example/keys".to_owned()], false).unwrap();
+    let warning = ring.file_warnings().concat();
+    assert!(!warning.contains("hunter") && warning.contains("write it into a file"), "{warning}");
 }
 
 #[test]
@@ -499,13 +502,95 @@ async fn reload_applies_a_valid_key_file_and_ignores_an_invalid_one() {
     assert!(taken(&old).await && !taken(&new).await);
     for broken in ["", "short", "-----BEGIN PUBLIC KEY-----"] {
         std::fs::write(&path, broken).unwrap();
-        ring.reload_key_files(&[moim_raft::user_file::read(&path)]);
+        ring.reload_key_files(&[PolledFile::new(&path)]);
         assert!(taken(&old).await, "{broken:?}");
     }
     std::fs::remove_file(&path).unwrap();
-    ring.reload_key_files(&[moim_raft::user_file::read(&path)]);
+    ring.reload_key_files(&[PolledFile::new(&path)]);
     assert!(taken(&old).await);
     std::fs::write(&path, &new).unwrap();
-    ring.reload_key_files(&[moim_raft::user_file::read(&path)]);
+    ring.reload_key_files(&[PolledFile::new(&path)]);
     assert!(taken(&new).await && !taken(&old).await);
+}
+
+/// Two key files in one folder. The secret in each is its name, repeated.
+struct RotatedKeys {
+    folder: tempfile::TempDir,
+}
+
+impl RotatedKeys {
+    const NAMES: [&str; 2] = ["old", "new"];
+
+    fn new() -> Self {
+        let keys = Self { folder: tempfile::tempdir().unwrap() };
+        Self::NAMES.into_iter().for_each(|name| keys.write(name));
+        keys
+    }
+
+    fn write(&self, name: &str) {
+        std::fs::write(self.folder.path().join(name), name.repeat(16)).unwrap();
+    }
+
+    fn delete(&self, name: &str) {
+        std::fs::remove_file(self.folder.path().join(name)).unwrap();
+    }
+
+    fn open(&self, names: [&str; 2]) -> Result<Keyring, String> {
+        Keyring::open(&names.map(|name| self.folder.path().join(name).display().to_string()), false)
+    }
+
+    /// Polls the files several times. Returns whether the old and the new key are valid then.
+    async fn poll(&self, ring: &Keyring, polls: u32) -> [bool; 2] {
+        for _ in 0..polls {
+            ring.reload_key_files(&Self::NAMES.map(|name| PolledFile::new(&self.folder.path().join(name))));
+        }
+        let [old, new] = Self::NAMES
+            .map(|name| token::create(&TokenKey::secret(name.repeat(16).as_bytes()).unwrap(), &json!({})).unwrap());
+        [ring.verify_token(&old).await.is_ok(), ring.verify_token(&new).await.is_ok()]
+    }
+}
+
+#[tokio::test]
+async fn key_ends_when_its_file_stays_deleted_and_returns_with_it() {
+    let keys = RotatedKeys::new();
+    let ring = keys.open(RotatedKeys::NAMES).unwrap();
+    for _ in 0..2 {
+        keys.delete("old");
+        assert_eq!(keys.poll(&ring, DELETION_DEBOUNCE_POLLS - 1).await, [true, true]);
+        assert!(ring.file_warnings().concat().contains("stay in use"));
+        keys.write("old");
+        assert_eq!(keys.poll(&ring, 1).await, [true, true]);
+    }
+    keys.delete("old");
+    assert_eq!(keys.poll(&ring, DELETION_DEBOUNCE_POLLS).await, [false, true]);
+    assert!(futures_util::FutureExt::now_or_never(ring.wait_for_key_removal()).is_some());
+    let restarted = keys.open(RotatedKeys::NAMES).unwrap();
+    assert_eq!((ring.fingerprint(), ring.file_warnings()), (restarted.fingerprint(), restarted.file_warnings()));
+    assert!(ring.file_warnings().concat().contains("gives no key") && ring.missing_keys().is_none());
+    keys.write("old");
+    for ring in [ring, restarted] {
+        assert_eq!(keys.poll(&ring, 1).await, [true, true]);
+        assert_eq!(ring.file_warnings(), [""; 0]);
+    }
+}
+
+#[tokio::test]
+async fn no_key_ends_while_no_other_file_is_usable() {
+    let keys = RotatedKeys::new();
+    let ring = keys.open(RotatedKeys::NAMES).unwrap();
+    RotatedKeys::NAMES.into_iter().for_each(|name| keys.delete(name));
+    assert_eq!(keys.poll(&ring, 2 * DELETION_DEBOUNCE_POLLS).await, [true, true]);
+    keys.write("new");
+    assert_eq!(keys.poll(&ring, DELETION_DEBOUNCE_POLLS - 1).await, [true, true], "the other file may follow");
+    assert_eq!(keys.poll(&ring, 1).await, [false, true]);
+}
+
+#[test]
+fn node_starts_without_a_deleted_file_but_not_without_a_folder_or_any_key() {
+    let keys = RotatedKeys::new();
+    assert!(keys.open(["odl", "new"]).unwrap().file_warnings().concat().contains("odl"));
+    assert!(keys.open(["unmounted/old", "new"]).err().unwrap().contains("unmounted/old"));
+    assert!(keys.open(["odl", "nwe"]).err().unwrap().contains("No such file"));
+    std::fs::write(keys.folder.path().join("broken"), "").unwrap();
+    assert!(keys.open(["odl", "broken"]).err().unwrap().contains("broken"));
 }

@@ -1,16 +1,18 @@
 // `jwt.keys` with an https:// address: a login service changes its keys and is away at times, and no client is
-// disconnected.
+// disconnected. And with files: a key ends when an operator takes it away, and never by a fault.
 import test, { after } from "node:test";
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { mkdirSync, mkdtempSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { createServer as createProxy } from "node:http";
 import { createServer } from "node:https";
 import { connect } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { adminOf, moim } from "./harness/cli.mjs";
 import { Client, unique } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
+import { stayed, upgrade } from "./harness/in_place.mjs";
 import { skipWithout } from "./harness/installed.mjs";
 import { Ledger } from "./harness/ledger.mjs";
 import { publish } from "./harness/load.mjs";
@@ -217,3 +219,60 @@ test("a key that is taken out of its file takes its clients along", async (t) =>
     assert.deepEqual([other.readies.length, other.outages.length], [1, 0]);
   })(t);
 });
+
+test("a rotation ends the key of a deleted file, and a missing folder ends none",
+  withCluster({ nodes: 1, auth: "jwt", start: false }, async ({ cluster, step }) => {
+    const [node] = cluster.nodes;
+    const volume = join(cluster.folder, "volume");
+    mkdirSync(volume);
+    const files = { old: join(cluster.folder, "old.secret"), next: join(cluster.folder, "next.secret"), mounted: join(volume, "key") };
+    const keys = { old: newSecret(), next: newSecret(), mounted: newSecret() };
+    for (const [name, file] of Object.entries(files)) writeFileSync(file, keys[name]);
+    const setting = Object.values(files).join(",");
+    cluster.settings = { "jwt.keys": setting };
+    node.start();
+    await cluster.ready(node);
+    const clientOf = (name) => new Client(node.url, { auth: { token: token(keys[name], { sub: unique("user") }) } });
+    const refused = (client) => eventually("it is refused for good", () => client.finals.length > 0);
+    const warnings = async () => (await cluster.admin(node, "/v1/cluster")).nodes[0].warnings.join("\n");
+    const check = (options) => moim(["config", "check", "--auth", "jwt", "--jwt-keys", setting], options);
+    const [old, next, mounted] = Object.keys(files).map(clientOf);
+    await Promise.all([old, next, mounted].map((client) => client.waitReady()));
+
+    await step("the deleted key ends, and that of an unmounted volume stays", async () => {
+      renameSync(volume, `${volume}.away`);
+      mkdirSync(volume);
+      await eventually("the node warns", async () => /volume.key, which cannot be used.*stay in use/.test(await warnings()));
+      rmSync(files.old);
+      await Promise.all([old, clientOf("old")].map(refused));
+      await clientOf("mounted").waitReady();
+      [next, mounted].forEach(stayed);
+      rmSync(volume, { recursive: true });
+      renameSync(`${volume}.away`, volume);
+    });
+
+    await step("the same settings pass the check, an upgrade in place and a restart, with a warning", async () => {
+      assert.match(await check(), /warning: jwt\.keys names\s+\S+old\.secret,.*is valid/s);
+      await upgrade(node);
+      [next, mounted].forEach(stayed);
+      await cluster.restart(node);
+      await node.logged(/moim has stopped[^]*WARN.*old\.secret, which gives no key/);
+      await moim(["status", "--check-all", ...adminOf(node)]);
+      assert.match(await moim(["status", ...adminOf(node)]), /old\.secret, which gives no key/);
+      await refused(clientOf("old"));
+    });
+
+    await step("a file that returns is used again", async () => {
+      writeFileSync(files.old, keys.old);
+      await eventually("the warning ends", async () => (await warnings()) === "");
+      await clientOf("old").waitReady();
+    });
+
+    await step("a node without any key does not start", async () => {
+      await node.term();
+      for (const file of Object.values(files)) rmSync(file);
+      node.start();
+      assert.equal((await node.exit).code, 1);
+      assert.match(await check({ code: 2 }), /No such file/);
+    });
+  }));

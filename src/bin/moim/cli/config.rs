@@ -2,10 +2,13 @@
 //! from.
 
 use clap::{Args, Subcommand};
-use moim::config::{
-    Origin,
-    comparison::without_pasted_secret,
-    keys::{FULL_KEYS, FullKey},
+use moim::{
+    auth::Authenticator,
+    config::{
+        Origin,
+        comparison::without_pasted_secret,
+        keys::{FULL_KEYS, FullKey},
+    },
 };
 
 use super::{CliError, print_error, print_stdout, print_wrapped, setting_flags::SettingsArgs};
@@ -34,7 +37,9 @@ impl ConfigCommand {
                 let warn = |warning: &str| print_wrapped(&format!("warning: {warning}\n"));
                 let unread = settings.unread_file_warning();
                 let (config, defaults) = settings.node_config()?;
-                config.warnings_with(&defaults).iter().map(String::as_str).chain(unread).for_each(warn);
+                let mut warnings = config.warnings_with(&defaults);
+                warnings.extend(Authenticator::open(&config).iter().flat_map(Authenticator::key_file_warnings));
+                warnings.iter().map(String::as_str).chain(unread).for_each(warn);
                 print_wrapped(match unread {
                     Some(_) => "The configuration is valid without that file.\n",
                     None => "The configuration is valid.\n",
