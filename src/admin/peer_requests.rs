@@ -169,7 +169,21 @@ fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
         .chain(node.chat.hooks.iter().filter_map(|hooks| Some(hooks.failures.last_failure()?.why)))
         .chain(node.authentication_problem().map(|problem| problem.why))
         .chain(node.chat.auth.key_file_warnings())
+        .chain(missing_join_warning(&node.config.join, status))
         .collect()
+}
+
+/// Warns of a member whose `join` names no other node. It would not find its cluster without its data folder.
+fn missing_join_warning(join: &[String], status: &StoreStatus) -> Option<String> {
+    let is_own = |addr: &String| status.peers.iter().any(|(id, peer)| *id == status.node && peer.addr == *addr);
+    (status.peers.len() > 1 && join.iter().all(is_own)).then(|| {
+        let addresses: Vec<&str> = status.peers.iter().map(|(_, peer)| peer.addr.as_str()).collect();
+        format!(
+            "join names no other node, so this node would not find its cluster after the loss of its data folder: start it \
+             with --join {}",
+            addresses.join(",")
+        )
+    })
 }
 
 fn compaction_failure(node: &Node) -> Option<String> {

@@ -200,6 +200,16 @@ impl FromRequestParts<Arc<Node>> for AdminReadRequest {
     }
 }
 
+/// Refuses a request that bypasses the log, if this node has yielded its address. The store itself refuses all writes then.
+pub(super) fn require_address_not_yielded(node: &Node) -> Result<(), AdminFailure> {
+    match node.store.has_yielded_address() {
+        true => Err(AdminFailure::service_unavailable(
+            "this node serves nobody, because another cluster has a member at its address",
+        )),
+        false => Ok(()),
+    }
+}
+
 /// Refuses a namespace in which a write or an event would reach nobody. Reads and deletions do not use this, because a
 /// namespace of workers may still have data of the chat.
 pub fn require_chat_namespace(node: &Node, ns: &Namespace) -> Result<(), AdminFailure> {

@@ -11,7 +11,10 @@ use http::{StatusCode, header};
 use hyper_util::rt::TokioIo;
 use moim_raft::level;
 
-use super::{access_control::AdminCaller, request_response::AdminFailure};
+use super::{
+    access_control::AdminCaller,
+    request_response::{AdminFailure, require_address_not_yielded},
+};
 use crate::{node::Node, workers::WORKER_PROTOCOL};
 
 pub async fn open_worker_link(
@@ -27,6 +30,7 @@ pub async fn open_worker_link(
     if !node.workers.is_enabled() {
         return Err(AdminFailure::bad_request("this node serves no workers; start it with --workers-namespaces"));
     }
+    require_address_not_yielded(&node)?;
     if !node.health.was_ever_ready() || node.upgrade.is_resuming_clients() {
         return Err(AdminFailure::service_unavailable("this node is starting"));
     }
@@ -36,11 +40,19 @@ pub async fn open_worker_link(
     let (upgrade, id, drain) = (hyper::upgrade::on(&mut request), node.store.node().to_string(), node.drain.clone());
     drain.spawn_tracked_task(async move {
         if let Ok(stream) = upgrade.await {
-            node.workers.serve(TokioIo::new(stream), wait_for_revocation(&node, &caller)).await;
+            node.workers.serve(TokioIo::new(stream), wait_for_end_of_service(&node, &caller)).await;
         }
     });
     let headers = [("connection", "upgrade"), ("upgrade", WORKER_PROTOCOL), ("moim-node", &id)];
     Ok((StatusCode::SWITCHING_PROTOCOLS, headers).into_response())
+}
+
+/// Waits until the worker's token is revoked, or the node has yielded its address.
+async fn wait_for_end_of_service(node: &Node, caller: &AdminCaller) {
+    tokio::select! {
+        () = wait_for_revocation(node, caller) => {}
+        () = node.store.wait_until_address_yielded() => {}
+    }
 }
 
 async fn wait_for_revocation(node: &Node, caller: &AdminCaller) {

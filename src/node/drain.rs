@@ -190,12 +190,13 @@ impl Drainer {
 
     /// Waits until this node has neither a transport nor a quorum. Then nothing can get into the log, and nothing
     /// needs to: the start of the node's next incarnation ends all of its sessions. This makes a stop of all nodes
-    /// quick. A node that has stalled counts as one without a quorum.
+    /// quick. A node that has stalled, or has yielded its address, counts as one without a quorum.
     async fn wait_until_isolated(&self) {
         let silent =
             || self.health.time_since_leader_contact().is_none_or(|silent| silent >= READY_WITHOUT_LEADER_TIMEOUT);
-        let is_stalled = || self.store().has_released_clients(self.store().node());
-        while !((silent() || is_stalled()) && self.chat.transports.is_empty()) {
+        let has_given_up =
+            || self.store().has_released_clients(self.store().node()) || self.store().has_yielded_address();
+        while !((silent() || has_given_up()) && self.chat.transports.is_empty()) {
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
     }

@@ -124,7 +124,9 @@ impl Node {
     fn is_webhook_sender(&self) -> bool {
         let leader = recently_seen_leader(&self.store.status());
         let sender = leader.and_then(|leader| self.store.read(|state| webhook_sender(state, leader)));
-        sender == Some(self.store.node()) && self.webhook.pauses.is_idle() && !self.chat.stopping.is_cancelled()
+        // A node that has yielded its address could commit no ack, and would send the same batch for ever.
+        let has_stopped = self.chat.stopping.is_cancelled() || self.store.has_yielded_address();
+        sender == Some(self.store.node()) && self.webhook.pauses.is_idle() && !has_stopped
     }
 
     /// True if no node that responds has a batch in flight, and this node has applied their acks.

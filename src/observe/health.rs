@@ -208,6 +208,9 @@ impl NodeHealth {
 
     /// Reason why this node must disconnect its clients, if there is one. It is not ready then either.
     pub fn release_reason(&self) -> Option<&'static str> {
+        if self.0.store.has_yielded_address() {
+            return Some("another cluster has a member at this node's address");
+        }
         let (status, progress) = (self.0.store.status(), self.0.store.progress());
         // A node that has had no contact yet is isolated since its start.
         let silent = status.silent_for.unwrap_or_else(|| self.0.started_at.elapsed());

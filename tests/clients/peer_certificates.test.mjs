@@ -75,3 +75,17 @@ test("nodes begin to demand certificates from each other, and clients lose nothi
       await cluster.restart(three);
     });
   }));
+
+test("a cluster with the secret but without a demanded certificate cannot claim a new node's address", { skip: skipWithout("openssl") },
+  withCluster({ encrypted: true }, async ({ cluster }) => {
+    const [node] = cluster.nodes;
+    const file = (name) => join(cluster.folder, name);
+    certificate(cluster.folder, "authority");
+    certificate(cluster.folder, "own", "authority");
+    await node.kill9();
+    const env = { MOIM_PEER_TLS_CERT: file("own.pem"), MOIM_PEER_TLS_KEY: file("own.key"), MOIM_PEER_TLS_CA: file("authority.pem") };
+    Object.assign(node, { env, join: [], data: file("empty") }).start();
+    await node.logged(/a peer connection was refused: node \w+ is wanted/);
+    await cluster.ready(node);
+    assert.equal((await http(node.admin, "/v1/rooms/lobby/messages", { method: "POST", body: { text: "served" } })).status, 200);
+  }));

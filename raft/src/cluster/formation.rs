@@ -25,10 +25,12 @@
 //! cluster id again; after step 3 it returns [`FormationOutcome::Found`] again until Raft has been initialised. A
 //! member that stopped is still bound. If a founder loses its disk between steps 1 and 3, its members stay bound. They
 //! report that, and an operator empties their folders, which hold nothing yet. A folder that belonged to a cluster and
-//! is found empty takes no part ([`Identity::check_may_form`]).
+//! is found empty takes no part ([`Identity::check_may_form`]). A node that has lost its whole disk and has no `--join`
+//! cannot know that, and founds a cluster. It yields when its former cluster calls (`claimed_address`).
 //!
 //! [`Identity::check_may_form`]: crate::disk::identity::Identity::may_form
 
+mod claimed_address;
 mod join_to_other_cluster;
 mod next_step;
 
@@ -37,6 +39,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use tokio::{sync::watch, time::sleep};
 
+pub(crate) use self::claimed_address::AddressClaimMonitor;
 pub use self::join_to_other_cluster::{ForeignClusterStatus, OwnClusterFacts};
 use self::next_step::{FormationProbeResults, FormationStep, next_formation_step, waiting_for_founder_message};
 use super::clock::wall_clock;

@@ -48,8 +48,8 @@ pub mod transport;
 pub use connect::{dial::dial, handshake::RemoteNode};
 pub(crate) use connect::{duplicate_id::clone_refusal, recovered_cluster_notice::REFUSAL_HAS_MAJORITY_SUFFIX};
 pub use listener::{PeerApp, serve};
-pub(crate) use local::runtimes::StoreAndAppRuntimes;
 pub use local::{ClusterView, LocalNode, liveness::Liveness};
+pub(crate) use local::{address_claims::AddressClaim, runtimes::StoreAndAppRuntimes};
 pub use protocol::{
     call::{BatchForwardResult, CallHandler, CallRequest, CallResponse, FromLeader, ProbeResponse},
     hello::Lane,

@@ -166,9 +166,9 @@ impl Proposals {
         self.queue.lock().start_accepting();
     }
 
-    /// Ends proposing permanently: all waiting proposers get `unavailable`. Called when no task sends batches or checks
-    /// timeouts any more.
+    /// Ends proposing permanently: all waiting and later proposers get `unavailable`, also after [`Proposals::accept`].
     pub fn close(&self, why: &str) {
+        self.queue.lock().close(why);
         self.refuse(why);
         drop(self.take_in_flight(|_| true));
     }

@@ -37,6 +37,8 @@ pub struct ProposalQueue {
     bytes: usize,
     /// Reason why all commands are refused, while they are.
     refusing: Option<String>,
+    /// Reason why all commands are refused permanently, once they are.
+    closed: Option<String>,
     /// Reason why commands that add data are refused, and until when.
     refusing_growth: Option<(String, Instant)>,
 }
@@ -49,6 +51,7 @@ impl ProposalQueue {
             normal: VecDeque::new(),
             bytes: 0,
             refusing: Some(why.to_owned()),
+            closed: None,
             refusing_growth: None,
         }
     }
@@ -68,7 +71,7 @@ impl ProposalQueue {
             return Some(Error::unavailable(why));
         }
         let full = self.len() >= QUEUED_COMMANDS_MAX || self.bytes >= QUEUED_COMMAND_BYTES_MAX;
-        let why = self.refusing.as_deref().or(full.then_some("overloaded"))?;
+        let why = self.closed.as_deref().or(self.refusing.as_deref()).or(full.then_some("overloaded"))?;
         Some(Error::unavailable(why))
     }
 
@@ -113,6 +116,11 @@ impl ProposalQueue {
         self.refusing = Some(why.to_owned());
         self.bytes = 0;
         self.priority.drain(..).chain(self.normal.drain(..)).map(|proposal| proposal.ticket).collect()
+    }
+
+    /// Refuses all further commands, also after [`ProposalQueue::start_accepting`].
+    pub fn close(&mut self, why: &str) {
+        self.closed = Some(why.to_owned());
     }
 
     /// Reason why commands that add data are refused now.

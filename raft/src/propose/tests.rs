@@ -148,7 +148,7 @@ fn every_ticket_is_resolved_whatever_ends_the_wait() {
     send_and_queue(&proposals);
     proposals.close("stopping");
     assert_eq!(names(&outcomes), ["waiting", "flying"]);
-    proposals.accept();
+    let (proposals, _) = started_test_proposals();
     send_and_queue(&proposals);
     drop(proposals);
     assert_eq!(names(&outcomes).len(), 2);
@@ -248,4 +248,14 @@ fn an_installed_snapshot_ends_only_an_incarnation_that_was_live() {
     proposals.resume_from_snapshot(5, 2, true);
     assert!(proposals.watch_batch_progress().borrow().over, "sessions that skipped entries attached are lost");
     assert_eq!(outcomes.lock().unwrap().len(), 2);
+}
+
+#[test]
+fn closed_proposals_never_accept_again() {
+    let (outcomes, (proposals, _)) = (TicketOutcomes::default(), started_test_proposals());
+    proposals.close("closed");
+    proposals.refuse("no quorum");
+    proposals.accept();
+    proposals.push(sample_publish_command("1".into()), recording_ticket(&outcomes, "one"));
+    assert_eq!(*outcomes.lock().unwrap(), ["one: unavailable: closed"]);
 }

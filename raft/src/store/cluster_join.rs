@@ -32,7 +32,7 @@ impl Store {
         let why = match self.is_removed() {
             true => sender.wait_for_expulsion().await,
             false => match self.form_or_join_cluster(&formation, &join).await {
-                Ok(()) => sender.run().await,
+                Ok(outcome) => self.run_in_cluster(&outcome, &sender).await,
                 Err(e) => e,
             },
         };
@@ -41,10 +41,21 @@ impl Store {
         self.0.fatal.send_replace(Some(why));
     }
 
-    async fn form_or_join_cluster(&self, formation: &Formation, join: &[String]) -> Result<()> {
-        if let FormationOutcome::Found { cluster, members } = formation.run(join).await? {
+    /// Sends this node's proposals, and reacts to claims of its address.
+    async fn run_in_cluster(&self, outcome: &FormationOutcome, sender: &BatchSender) -> Error {
+        let is_founder = matches!(outcome, FormationOutcome::Found { .. });
+        self.0.address_claims.check_before_start(is_founder).await;
+        tokio::select! {
+            why = sender.run() => why,
+            never = self.0.address_claims.run(is_founder) => match never {},
+        }
+    }
+
+    async fn form_or_join_cluster(&self, formation: &Formation, join: &[String]) -> Result<FormationOutcome> {
+        let outcome = formation.run(join).await?;
+        if let FormationOutcome::Found { cluster, members } = &outcome {
             tracing::info!(%cluster, voters = members.len(), "forming the cluster");
-            let members: BTreeMap<_, Peer> = members.into_iter().collect();
+            let members: BTreeMap<_, Peer> = members.iter().cloned().collect();
             match self.0.consensus.raft.initialize(members).await {
                 Ok(()) => {}
                 // Raft was initialised by an earlier try.
@@ -58,7 +69,7 @@ impl Store {
         }
         // Compare clocks before anybody can take this node for ready.
         self.0.clock.compare_clocks().await;
-        Ok(())
+        Ok(outcome)
     }
 
     /// Probes the members until one refuses this process as a clone. A process that has caught up does not stop for

@@ -41,7 +41,7 @@ use crate::{
     cluster::{
         clock::Clock,
         divergence::{Divergence, DivergenceChecker},
-        formation::ForeignClusterStatus,
+        formation::{AddressClaimMonitor, ForeignClusterStatus},
         leader_client::LeaderClient,
         leadership::Leadership,
         members::MembershipManager,
@@ -127,9 +127,11 @@ pub struct StoreStatus {
     pub peers: Vec<(NodeId, Peer)>,
     /// Reason why the node is not in a cluster yet; empty when it is in one.
     pub waiting: String,
-    /// Set while the node is alone in its cluster and `join` leads to a node of another one; empty otherwise.
+    /// Set while the node is alone in its cluster and `join` leads to a node of another one, or once it has yielded its
+    /// address to another one; empty otherwise.
     pub elsewhere: String,
-    /// Warning that `join` leads to a node of another cluster, which is kept out while this one serves clients.
+    /// Warning that `join` leads to a node of another cluster, or that another cluster claims this node's address. That
+    /// cluster is kept out while this one serves clients.
     pub newcomer: Option<String>,
     /// Reason why the node has not started in its cluster yet; empty once it has, or while nothing is known.
     pub entering: String,
@@ -199,6 +201,7 @@ struct StoreInner {
     fatal: watch::Sender<Option<Error>>,
     wait_reason: watch::Receiver<String>,
     foreign_cluster: watch::Receiver<ForeignClusterStatus>,
+    address_claims: AddressClaimMonitor,
     startup_note: watch::Sender<String>,
     started: watch::Receiver<bool>,
     last_contact: watch::Receiver<Option<Instant>>,
@@ -448,8 +451,10 @@ impl Store {
             voters: membership.voter_ids().collect(),
             peers: membership.nodes().map(|(id, peer)| (*id, peer.clone())).collect(),
             waiting: self.0.wait_reason.borrow().clone(),
-            elsewhere: foreign.gives_way,
-            newcomer: Some(foreign.warning).filter(|warning| !warning.is_empty()),
+            elsewhere: self.0.local.address_claims.yielded.borrow().clone().unwrap_or(foreign.gives_way),
+            newcomer: Some(foreign.warning)
+                .filter(|warning| !warning.is_empty())
+                .or_else(|| self.0.address_claims.warning()),
             entering: self.0.startup_note.borrow().clone(),
             // The note is polled from the leader every other second. A node that got a vote meanwhile has none.
             learner: match membership.voter_ids().any(|id| id == self.node()) {
@@ -538,6 +543,19 @@ impl Store {
     #[cfg(test)]
     pub(crate) fn membership_manager(&self) -> &MembershipManager {
         &self.0.members
+    }
+
+    /// True if this node serves nobody, because another cluster has a member at its address. [`StoreStatus::elsewhere`] says
+    /// what to do.
+    #[doc(hidden)]
+    pub fn has_yielded_address(&self) -> bool {
+        self.0.local.address_claims.has_yielded()
+    }
+
+    /// Waits until [`Store::has_yielded_address`] is true.
+    #[doc(hidden)]
+    pub async fn wait_until_address_yielded(&self) {
+        _ = self.0.local.address_claims.yielded.subscribe().wait_for(Option::is_some).await;
     }
 
     /// True if this node was permanently removed from its cluster.

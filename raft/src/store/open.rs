@@ -22,7 +22,7 @@ use crate::{
         divergence::DivergenceChecker,
         election::Election,
         failover::Failover,
-        formation::{Formation, OwnClusterFacts},
+        formation::{AddressClaimMonitor, Formation, OwnClusterFacts},
         leader_client::LeaderClient,
         leadership::Leadership,
         limits::LOST_CLUSTER_TIMEOUT,
@@ -91,12 +91,13 @@ impl Store {
             tasks.tracker.spawn_blocking(base2histogram::Histogram::<()>::new);
             let files = NodeFiles::open(&config.data, config.disk, &proposals.observer).await?;
             rollback::check_stored_verdict(&config.data, files.identity.node())?;
+            let stored_claim = AddressClaimMonitor::read_stored_claim(&config.data)?;
             let (feed, plays) = mpsc::channel(FEED_ENTRIES);
             // Boxed by itself, because it holds all of Raft by value, and the future around it is built on the caller's stack.
             let core =
                 Box::pin(StartedRaftParts::start(&config, caller_runtime, files, proposals, feed, tasks.stop_token()))
                     .await?;
-            Ok(core.spawn_node_tasks(config, explicit, listener, tasks, plays))
+            Ok(core.spawn_node_tasks(config, explicit, stored_claim, listener, tasks, plays))
         }
         .boxed()
     }
@@ -169,6 +170,7 @@ impl StartedRaftParts {
         self,
         config: StoreConfig,
         explicit: Option<ExplicitLimits>,
+        stored_claim: Option<String>,
         listener: TcpListener,
         tasks: StoreTasks,
         plays: mpsc::Receiver<Play>,
@@ -235,6 +237,16 @@ impl StartedRaftParts {
             progress: progress.clone(),
         });
         let formation = Arc::new(Formation::new(local.clone(), peers.clone(), receiving.clone(), config.expect));
+        let address_claims = AddressClaimMonitor::new(
+            local.clone(),
+            consensus.clone(),
+            replica.clone(),
+            proposals.clone(),
+            tasks.tracker.clone(),
+        );
+        if let Some(claim) = stored_claim {
+            address_claims.stop_serving(&claim);
+        }
         let (contact_now, contact) = watch::channel(None);
 
         tasks.spawn(consensus.clone().run_heartbeat_loop(config.heartbeat));
@@ -322,6 +334,7 @@ impl StartedRaftParts {
         let store = Store(Arc::new(StoreInner {
             wait_reason: formation.waiting(),
             foreign_cluster: formation.foreign_cluster_status(),
+            address_claims,
             local,
             consensus,
             clock,

@@ -61,7 +61,9 @@ export class Node {
   }
 
   start() {
-    const { join: peers, settings, auth, program } = this.cluster;
+    const { settings, auth, program } = this.cluster;
+    // A test may give one node its own list. With an empty one, the node has no `join`.
+    const peers = this.join ?? this.cluster.join;
     const at = (port) => `127.0.0.1:${port}`;
     const own = { name: this.name, data: this.data, auth, client: at(this.client), admin: at(this.admin), peer: at(this.peer) };
     if (this.advertised !== this.peer) own["advertise-peer"] = at(this.advertised);

@@ -14,9 +14,9 @@ use super::{
 use crate::{
     error::{Error, Result},
     net::{
-        local::LocalNode,
+        local::{LocalNode, address_claims::AddressClaim},
         protocol::{
-            hello::{HandshakeStep, Lane},
+            hello::{HandshakeStep, Hello, Lane},
             preamble::PeerPreamble,
         },
         transport::{stream::PeerStream, tls},
@@ -65,6 +65,10 @@ async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Re
         return Err(Error::refused(format!("{} belongs to a cluster that was given up for this one", theirs.name)));
     }
     let is_proved = proved.is_ok();
+    if is_proved {
+        check_not_yielded(local, stream, &theirs).await?;
+        record_address_claim(local, stream, &theirs);
+    }
     let agreed = proved
         .and_then(|()| check_hellos_compatible(&mine, &theirs, &theirs.wanted, mine.node))
         .and_then(|()| refuse_plain_if_tls_expected(local, stream, &mine, &theirs))
@@ -95,4 +99,32 @@ async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Re
     }
     send_handshake_step(stream, &HandshakeStep::Proof(proof)).await?;
     Ok(remote)
+}
+
+/// Records the claim of a dialer that has proved the secret, if it wants another node here.
+fn record_address_claim(local: &LocalNode, stream: &PeerStream, theirs: &Hello) {
+    let wants_other = theirs.settled && theirs.wanted.is_some_and(|wanted| wanted != local.node());
+    // A version without TLS may claim an address too, unless certificates are required.
+    let is_trusted = match stream.is_encrypted() {
+        true => local.check_certificate(stream, &theirs.name).is_ok(),
+        false => !local.certificates.are_required(),
+    };
+    if let Some(cluster) = theirs.cluster.clone().filter(|_| wants_other && is_trusted) {
+        local.address_claims.newest.send_replace(Some(AddressClaim { cluster, caller: theirs.name.clone() }));
+    }
+}
+
+/// Ends the handshake if this node has yielded its address, so that no new node joins its cluster.
+///
+/// The claiming cluster gets no refusal, because it would back off. The next process at this address, which may have an empty
+/// folder again, must get its claim at once.
+async fn check_not_yielded(local: &LocalNode, stream: &mut PeerStream, theirs: &Hello) -> Result<()> {
+    if !local.address_claims.has_yielded() {
+        return Ok(());
+    }
+    let why = format!("{} serves nobody, because another cluster has a member at its address", local.peer.name);
+    if theirs.wanted.is_none() {
+        send_handshake_step(stream, &HandshakeStep::Refuse(why.clone())).await?;
+    }
+    Err(Error::unavailable(why))
 }

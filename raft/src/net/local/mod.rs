@@ -4,12 +4,14 @@
 //! | --- | --- |
 //! | `liveness` | when each peer last sent a frame, and when one of its connections last ended |
 //! | `refusals` | backoff for addresses that refused this node; throttling of log lines about refusals |
+//! | `address_claims` | calls of other clusters that expect one of their members at this node's address |
 //! | `moved_addresses` | new addresses of peers that the cluster has not recorded yet |
 //! | `verified_processes` | the process that was verified for each node id |
 //! | `round_trips` | the network's delay to each node |
 //! | `snapshot_progress` | progress of the snapshot that this node is receiving |
 //! | `runtimes` | the runtime on which each task of the network runs |
 
+pub(super) mod address_claims;
 pub(super) mod liveness;
 mod moved_addresses;
 mod refusals;
@@ -28,6 +30,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use self::{
+    address_claims::AddressClaims,
     liveness::{Liveness, LivenessTracker},
     moved_addresses::MovedNodeAddresses,
     refusals::DialRefusals,
@@ -101,6 +104,7 @@ pub struct LocalNode {
     pub(crate) snapshot_progress: Arc<SnapshotReceiveProgress>,
     pub(crate) round_trips: RoundTrips,
     pub(super) refusals: DialRefusals,
+    pub(crate) address_claims: AddressClaims,
     pub(super) address_hints: MovedNodeAddresses,
     pub(super) known_processes: VerifiedPeerProcesses,
     pub(crate) tunnels: TunnelRegistry,
@@ -134,6 +138,7 @@ impl LocalNode {
             round_trips: RoundTrips::default(),
             snapshot_progress: Arc::default(),
             refusals: DialRefusals::default(),
+            address_claims: AddressClaims::default(),
             address_hints: MovedNodeAddresses::default(),
             known_processes: VerifiedPeerProcesses::default(),
             tunnels: TunnelRegistry::default(),

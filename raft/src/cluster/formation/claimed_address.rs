@@ -1,0 +1,230 @@
+//! A node that is alone in its cluster, while another cluster has a member at its address.
+//!
+//! A member without `--join` founds a cluster of its own when it starts with an empty folder. Its former cluster keeps calling
+//! it, and each such call is a [claim](AddressClaim). A claim counts only with a proof of the secret. Nodes without a secret
+//! listen on loopback and trust every process of their machine, which could join them and change everything anyway.
+//!
+//! | the claimed node | then |
+//! | --- | --- |
+//! | is alone, and this process has founded its cluster within [`NEW_CLUSTER_AGE_MAX`] | yields |
+//! | is alone, and holds no data | yields |
+//! | is alone, and established | serves, and warns: the claim may be stale |
+//! | has other nodes | serves |
+//!
+//! A node that yields refuses all proposals and all peers, and is not ready. It deletes nothing. It stays so when the calls end,
+//! and after a restart, because it is still a second cluster when the first one is down or has replaced the member.
+
+use std::{
+    convert::Infallible,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout, timeout_at},
+};
+use tokio_util::task::TaskTracker;
+
+use crate::{
+    cluster::{limits::HEARTBEAT_INTERVAL, raft_handle::RaftHandle},
+    disk,
+    error::{Error, Result},
+    machine::Replica,
+    net::{AddressClaim, LocalNode},
+    propose::Proposals,
+};
+
+/// Name of the file in the data folder of a node that has yielded. It describes the claim. Earlier versions ignore it.
+const CLAIM_FILE: &str = "identity.claimed";
+/// Time after its founding for which a cluster yields although it holds data. The other nodes may return minutes later.
+const NEW_CLUSTER_AGE_MAX: Duration = Duration::from_secs(10 * 60);
+/// Time from the opening of the peer port for which a lone founder waits for a claim. A leader redials at each heartbeat.
+const FIRST_CLAIM_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
+/// Time for which an established node warns of a claim. It is longer than the caller's backoff.
+const CLAIM_WARNING_DURATION: Duration = Duration::from_secs(15);
+
+/// Facts about this node's own cluster that decide how it reacts to a claim.
+#[derive(Clone, Copy)]
+struct ClaimedCluster {
+    is_alone: bool,
+    /// Time since this process has founded the cluster; `None` if it has not.
+    age: Option<Duration>,
+    has_data: bool,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum ClaimReaction {
+    Yield,
+    Warn,
+    Ignore,
+}
+
+/// Implements the table above.
+fn decide_claim_reaction(own: ClaimedCluster) -> ClaimReaction {
+    match own.is_alone {
+        true if own.age.is_some_and(|age| age < NEW_CLUSTER_AGE_MAX) || !own.has_data => ClaimReaction::Yield,
+        true => ClaimReaction::Warn,
+        false => ClaimReaction::Ignore,
+    }
+}
+
+/// Reacts to the claims that the handshake records.
+pub(crate) struct AddressClaimMonitor {
+    local: Arc<LocalNode>,
+    consensus: RaftHandle,
+    replica: Arc<Replica>,
+    proposals: Arc<Proposals>,
+    /// Tracks writes to the data folder, so that the store waits for them before it unlocks the folder.
+    tasks: TaskTracker,
+    opened_at: Instant,
+    warning: watch::Sender<Option<String>>,
+}
+
+impl AddressClaimMonitor {
+    pub fn new(
+        local: Arc<LocalNode>,
+        consensus: RaftHandle,
+        replica: Arc<Replica>,
+        proposals: Arc<Proposals>,
+        tasks: TaskTracker,
+    ) -> Self {
+        Self {
+            local,
+            consensus,
+            replica,
+            proposals,
+            tasks,
+            opened_at: Instant::now(),
+            warning: watch::Sender::default(),
+        }
+    }
+
+    /// Reads the claim to which an earlier process in this data folder has yielded, if one has.
+    ///
+    /// # Errors
+    /// `Fatal` when the disk fails.
+    pub fn read_stored_claim(dir: &Path) -> Result<Option<String>> {
+        let file = dir.join(CLAIM_FILE);
+        let claim = disk::read_if_exists(&file).map_err(|e| disk::fatal_io_error("read", &file, &e))?;
+        Ok(claim.map(|claim| String::from_utf8_lossy(&claim).into_owned()))
+    }
+
+    /// Warning of an established node whose address is claimed.
+    pub fn warning(&self) -> Option<String> {
+        self.warning.borrow().clone()
+    }
+
+    /// Reacts to the claims so far, before the node serves. A lone founder waits a moment for the first one, so that it is
+    /// never ready beside a cluster that runs.
+    pub async fn check_before_start(&self, is_founder: bool) {
+        let mut claims = self.local.address_claims.newest.subscribe();
+        if is_founder && self.is_alone() {
+            _ = timeout_at(self.opened_at + FIRST_CLAIM_TIMEOUT, claims.wait_for(Option::is_some)).await;
+        }
+        self.react_to_newest_claim(is_founder).await;
+    }
+
+    /// Reacts to each claim. The node must have caught up, because its state shows whether it holds data.
+    pub async fn run(&self, is_founder: bool) -> Infallible {
+        let mut claims = self.local.address_claims.newest.subscribe();
+        loop {
+            self.react_to_newest_claim(is_founder).await;
+            while timeout(CLAIM_WARNING_DURATION, claims.changed()).await.is_err() {
+                self.warning.send_replace(None);
+            }
+        }
+    }
+
+    async fn react_to_newest_claim(&self, is_founder: bool) {
+        if self.local.address_claims.has_yielded() {
+            return;
+        }
+        let newest = self.local.address_claims.newest.borrow().clone();
+        // A node that replaces a lost one was claimed by the cluster that it has joined since.
+        let Some(AddressClaim { cluster, caller }) =
+            newest.filter(|claim| self.local.cluster().as_ref() != Some(&claim.cluster))
+        else {
+            return;
+        };
+        let own = ClaimedCluster {
+            is_alone: self.is_alone(),
+            age: is_founder.then(|| self.opened_at.elapsed()),
+            has_data: self
+                .replica
+                .read(|state| state.namespaces_after(None).next().is_some() || !state.predecessors().is_empty()),
+        };
+        let claim = format!("cluster {cluster}, in which {caller} runs, has a member at this node's address");
+        match decide_claim_reaction(own) {
+            ClaimReaction::Yield => {
+                self.stop_serving(&claim);
+                self.store_claim(claim).await;
+            }
+            ClaimReaction::Warn => self.warn(&claim),
+            ClaimReaction::Ignore => _ = self.warning.send_replace(None),
+        }
+    }
+
+    /// Yields to a claim, for the life of this process.
+    pub fn stop_serving(&self, claim: &str) {
+        let why = format!(
+            "{claim}, and this node has founded a cluster of its own: there would be two chats, so it serves nobody. Stop it. \
+             If {folder} is the wrong data folder or its disk is not mounted, correct that and start it. If its data is lost, \
+             move that folder away, start it with --join and the peer addresses of that cluster, and run \"moim node replace \
+             {name}\" there once it has caught up. If this node belongs alone, remove the member from that cluster, delete \
+             {file} and start it",
+            folder = self.local.dir().display(),
+            name = self.local.peer.name,
+            file = self.claim_file().display(),
+        );
+        // Clients and backends get this text, so it has no paths.
+        self.proposals.close("this node serves nobody, because another cluster has a member at its address");
+        self.warning.send_replace(None);
+        tracing::error!("{why}");
+        self.local.address_claims.yielded.send_replace(Some(why));
+    }
+
+    async fn store_claim(&self, claim: String) {
+        let file = self.claim_file();
+        let stored = self.tasks.spawn_blocking(move || disk::write_atomically(&file, claim.as_bytes())).await;
+        if let Err(error) = stored.unwrap_or_else(|e| Err(Error::fatal(e))) {
+            tracing::warn!("the next start of this node will not know of that cluster: {}", error.why());
+        }
+    }
+
+    fn warn(&self, claim: &str) {
+        let warning = format!(
+            "{claim}. This node keeps serving its own cluster. If it should be that member, start it with that member's data \
+             folder. Otherwise remove the member from that cluster (moim node remove)"
+        );
+        if self.warning.send_replace(Some(warning.clone())).is_none() {
+            tracing::warn!("{warning}");
+        }
+    }
+
+    fn is_alone(&self) -> bool {
+        matches!(self.consensus.members()[..], [(only, _)] if only == self.local.node())
+    }
+
+    fn claim_file(&self) -> PathBuf {
+        self.local.dir().join(CLAIM_FILE)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_lone_node_that_is_new_or_empty_yields() {
+        let decide = |is_alone, age, has_data| decide_claim_reaction(ClaimedCluster { is_alone, age, has_data });
+        let (new, old) = (Some(Duration::ZERO), Some(NEW_CLUSTER_AGE_MAX));
+        assert_eq!(decide(true, new, true), ClaimReaction::Yield);
+        for age in [old, None] {
+            assert_eq!(decide(true, age, false), ClaimReaction::Yield);
+            assert_eq!(decide(true, age, true), ClaimReaction::Warn);
+        }
+        assert_eq!(decide(false, new, false), ClaimReaction::Ignore);
+    }
+}

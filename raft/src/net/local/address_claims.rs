@@ -1,0 +1,26 @@
+//! Claims of other clusters to this node's address. The handshake records them, and `formation::claimed_address` decides.
+
+use tokio::sync::watch;
+
+use crate::disk::identity::ClusterId;
+
+/// A call of a node that has proved the secret, and expects another member of its own cluster at this address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct AddressClaim {
+    pub cluster: ClusterId,
+    /// Name of the calling node.
+    pub caller: String,
+}
+
+#[derive(Default)]
+pub(crate) struct AddressClaims {
+    pub newest: watch::Sender<Option<AddressClaim>>,
+    /// Reason why this node has stopped serving, once it has yielded to a claim.
+    pub yielded: watch::Sender<Option<String>>,
+}
+
+impl AddressClaims {
+    pub fn has_yielded(&self) -> bool {
+        self.yielded.borrow().is_some()
+    }
+}
