@@ -7,7 +7,7 @@
 //! - Fetches of URLs are rate-limited, whatever tokens clients send.
 //! - A token that names an unknown key is refused permanently only if all URLs were fetched after the token arrived.
 
-use std::time::Duration;
+use std::{sync::OnceLock, time::Duration};
 
 use bytes::Bytes;
 use http::{Request, StatusCode, Uri};
@@ -63,6 +63,8 @@ pub struct Keyring {
     last_fetch: Mutex<LastKeyFetch>,
     /// Notified when a key is removed from its file.
     key_removed: Notify,
+    /// Result of [`Keyring::fingerprint`] since the last poll of the files.
+    fingerprint: RwLock<OnceLock<String>>,
 }
 
 /// Keys that a node should have, and lacks.
@@ -205,6 +207,10 @@ impl Keyring {
     /// Fingerprint that is equal on nodes with the same keys in their files and the same URLs. Keys from URLs are left
     /// out, because the nodes fetch them at different times.
     pub fn fingerprint(&self) -> String {
+        self.fingerprint.read().get_or_init(|| self.hash_keys()).clone()
+    }
+
+    fn hash_keys(&self) -> String {
         let sources = self.sources();
         let is_file = |index: usize| self.endpoints.iter().all(|(of, _)| *of != index);
         let mut all: Vec<Vec<u8>> = sources
@@ -262,6 +268,7 @@ impl Keyring {
         for (source, file) in self.sources.write().iter_mut().zip(files) {
             source.debounce_deletion(file.is_deleted && has_usable_source);
         }
+        self.fingerprint.write().take();
         let now = self.file_fingerprints();
         if before.iter().any(|key| !now.contains(key)) {
             self.key_removed.notify_one();
