@@ -55,6 +55,8 @@ const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(1);
 const MEMBERSHIP_STEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for an operator's change to wait for another one that is being made.
 const MEMBERSHIP_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for a member to respond at its new address.
+const NEW_ADDRESS_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before a failed step is retried.
 const MEMBERSHIP_STEP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -183,6 +185,9 @@ impl MembershipManager {
         if self.replica.read(|state| state.is_removed(id)) {
             return FromLeader::Leader(Err(NODE_REMOVED_MESSAGE.to_owned()));
         }
+        if let Err(why) = self.check_new_address(id, &peer.addr).await {
+            return FromLeader::Leader(Err(why));
+        }
         let Ok(_guard) = timeout(MEMBERSHIP_LOCK_TIMEOUT, self.state.lock.lock()).await else {
             return FromLeader::Leader(Err("another change is under way".to_owned()));
         };
@@ -207,6 +212,20 @@ impl MembershipManager {
             tracing::info!(node = %peer, id, "is a node of this cluster");
         }
         FromLeader::Leader(admitted.map_err(|e| e.why().to_owned()))
+    }
+
+    /// Checks that a member that has moved responds at its new address. A wrong one would replace the address that works.
+    async fn check_new_address(&self, id: NodeId, addr: &str) -> std::result::Result<(), String> {
+        if id == self.node || self.consensus.member_by_id(id).is_none_or(|known| known.addr == addr) {
+            return Ok(());
+        }
+        let probed = self.leader.peers.call(id, addr, &CallRequest::Probe, NEW_ADDRESS_PROBE_TIMEOUT).await;
+        probed.map(drop).map_err(|error| {
+            format!(
+                "the leader does not reach this node at its new address ({}): check --advertise-peer and --peer",
+                error.why()
+            )
+        })
     }
 
     /// Like [`MembershipManager::execute_change`], whichever node leads.
