@@ -7,6 +7,7 @@
 //! a command that arrives late changes nothing.
 
 mod expired_row_scan;
+mod incarnation_starts;
 mod limit_agreement;
 mod session_expiry;
 
@@ -15,7 +16,9 @@ use std::{future, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::Instant};
 
 pub(crate) use self::limit_agreement::LimitAgreement;
-use self::{expired_row_scan::ExpiredRowScan, session_expiry::SessionExpiryQueue};
+use self::{
+    expired_row_scan::ExpiredRowScan, incarnation_starts::IncarnationStarts, session_expiry::SessionExpiryQueue,
+};
 use super::{
     clock::Clock,
     condition_timer::{ConditionTimer, time_since_node_contact},
@@ -65,7 +68,7 @@ pub(crate) struct ClusterTimers {
 /// Timers and cursors of a leader. They are dropped when it stops leading.
 struct LeaderTimers {
     term: u64,
-    since: Instant,
+    incarnations: IncarnationStarts,
     lost_sessions: ConditionTimer<SessionEpoch>,
     away_users: ConditionTimer<AwayUser>,
     last_check: Instant,
@@ -194,9 +197,10 @@ impl ClusterTimers {
         }
     }
 
-    fn declare_nodes_down(&self, leading: &LeaderTimers, now: Instant) {
+    fn declare_nodes_down(&self, leading: &mut LeaderTimers, now: Instant) {
         let Some(responses) = self.consensus.last_responses(leading.term) else { return };
         for node in self.replica.read(|state| state.nodes()) {
+            let since = leading.incarnations.observe(node.id, node.incarnation, now);
             if node.id == self.local.node() || !node.live {
                 continue;
             }
@@ -206,7 +210,7 @@ impl ClusterTimers {
             // A stalled node responds to heartbeats, but cannot record that its clients have gone.
             let report = self.consensus.probes.report_of(node.id).filter(|report| report.has_released_clients);
             let is_stalled = report.and_then(|report| report.stall).is_some_and(|stall| stall.age >= self.node_timeout);
-            if is_stalled || time_since_node_contact(last_response, leading.since, now) >= timeout {
+            if is_stalled || time_since_node_contact(last_response, since, now) >= timeout {
                 let fault = if is_stalled { "has stalled" } else { "does not respond" };
                 tracing::warn!(
                     node = %node.info.name,
@@ -295,7 +299,7 @@ impl LeaderTimers {
         let last_check = now.checked_sub(LEADER_TIMERS_INTERVAL).unwrap_or(now);
         Self {
             term,
-            since: now,
+            incarnations: IncarnationStarts::new(now),
             lost_sessions: ConditionTimer::default(),
             away_users: ConditionTimer::default(),
             last_check,

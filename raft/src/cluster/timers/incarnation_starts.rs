@@ -1,0 +1,46 @@
+//! Times from which a leader counts the silence of each node.
+//!
+//! A new process may start in the cluster before the leader's next heartbeat reaches it. The silence of the process before it
+//! must not count then, or the node would be declared down just after its start.
+
+use std::collections::BTreeMap;
+
+use tokio::time::Instant;
+
+use crate::command::{Incarnation, NodeId};
+
+pub(super) struct IncarnationStarts {
+    leads_since: Instant,
+    seen: BTreeMap<NodeId, (Incarnation, Instant)>,
+}
+
+impl IncarnationStarts {
+    pub fn new(leads_since: Instant) -> Self {
+        Self { leads_since, seen: BTreeMap::new() }
+    }
+
+    /// Returns the time at which the node changed to this incarnation, or the start of the leadership if it has not changed.
+    pub fn observe(&mut self, node: NodeId, incarnation: Incarnation, now: Instant) -> Instant {
+        let seen = self.seen.entry(node).or_insert((incarnation, self.leads_since));
+        if seen.0 != incarnation {
+            *seen = (incarnation, now);
+        }
+        seen.1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn silence_counts_anew_for_a_new_incarnation() {
+        let begin = Instant::now();
+        let (mut starts, at) = (IncarnationStarts::new(begin), |seconds| begin + Duration::from_secs(seconds));
+        assert_eq!(starts.observe(7, 1, at(1)), begin);
+        assert_eq!(starts.observe(7, 2, at(2)), at(2));
+        assert_eq!(starts.observe(7, 2, at(3)), at(2));
+    }
+}
