@@ -187,6 +187,11 @@ impl Keyring {
         })
     }
 
+    /// True if this process has this URL, and has never got keys from it.
+    pub fn lacks_keys_of(&self, url: &str) -> bool {
+        self.sources().iter().any(|source| source.name == url && source.keys.is_empty())
+    }
+
     /// A warning for each file that is missing or broken.
     pub fn file_warnings(&self) -> Vec<String> {
         self.sources().iter().take(self.files.len()).filter_map(KeySource::file_warning).collect()
@@ -303,6 +308,15 @@ impl Keyring {
     fn sources(&self) -> RwLockReadGuard<'_, Vec<KeySource>> {
         self.sources.read()
     }
+}
+
+/// Fetches a URL once, and discards its keys.
+///
+/// # Errors
+/// If it has none. The text does not have its path or query.
+pub async fn check_key_url(url: &str, plain_http: bool) -> Result<(), String> {
+    let keys = async { parse_public_keys(strip_url_query(url), &JwksEndpoint::new(url, plain_http)?.fetch().await?) };
+    keys.await.map(drop).map_err(|why| format!("jwt.keys: {}: {why}", url_origin(url)))
 }
 
 fn may_need_new_key(why: &TokenRefusal) -> bool {

@@ -31,6 +31,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
+use futures_util::future::try_join_all;
 use http::{HeaderMap, header::AUTHORIZATION};
 
 #[doc(hidden)]
@@ -127,6 +128,18 @@ impl Authenticator {
     /// True if a file of `jwt.keys` has this key.
     pub fn has_key(&self, key: ShortKeyFingerprint) -> bool {
         matches!(&self.mode, AuthMode::Tokens(tokens) if tokens.keys.file_fingerprints().contains(&key))
+    }
+
+    /// Checks that a process with the settings `next` would get keys from its URLs. One that has never given this process any is
+    /// skipped, because nothing is lost then.
+    ///
+    /// # Errors
+    /// Names a URL that fails.
+    pub(crate) async fn check_next_key_urls(&self, next: &Config) -> Result<(), String> {
+        let is_lacking = |url: &str| matches!(&self.mode, AuthMode::Tokens(tokens) if tokens.keys.lacks_keys_of(url));
+        let is_needed = |name: &&String| next.auth == Some(Auth::Jwt) && name.contains("://") && !is_lacking(name);
+        let checks = next.jwt.keys.iter().filter(is_needed).map(|url| keyring::check_key_url(url, next.jwt.plain_http));
+        try_join_all(checks).await.map(drop)
     }
 
     /// Waits until a key is removed from its file.

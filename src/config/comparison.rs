@@ -92,7 +92,7 @@ pub(crate) fn setting_changes(
             setting: name.clone(),
             from: Some(without_secrets(key, &present)),
             to: Some(without_secrets(key, value)),
-            open_connections: effects.get(key.name).copied(),
+            open_connections: Some(effects.get(key.name).copied().unwrap_or(OpenConnections::Stay)),
         }),
         // This version cannot know whether the value is a secret.
         Err(_) => next_given.contains(name).then(|| SettingChange { setting: name.clone(), ..Default::default() }),

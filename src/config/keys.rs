@@ -166,7 +166,7 @@ keys! { in_config {
     "trusted-proxies" = "", trusted_proxies as networks "NETWORK,…", Reconnect: "Balancers in front, such as 10.0.0.0/8, whose reports of a client's address are trusted";
     "forwarded-header" = "x-forwarded-for", forwarded_header as text "NAME", Reconnect: "Header to which these balancers add a client's address";
     "proxy-protocol" = "false", proxy_protocol as switch "true|false", Reconnect: "True if connections from trusted proxies begin with a PROXY header (version 1 or 2)";
-    "relay" = "", relay as list "EVENT,…", Stay: "Events that are relayed to a room unchanged and are not stored";
+    "relay" = "", relay as list "EVENT,…", Recheck: "Events that are relayed to a room unchanged and are not stored";
     "can" = "react,read", can as abilities "ABILITY,…", Reconnect: "Further things that clients may do: some of edit, delete, react, read, direct and receipts, or all, or none";
     "user-info" = "", user_info as claim_or_none "NAME", Reconnect: "Claim of a token, or field of your backend's response, that other members may see; they then also see when the user was last online";
     "tls.cert" = "", tls.cert as path_or_none "FILE", Reconnect: "Certificate of the client port in PEM, with those that signed it; reloaded when it changes";

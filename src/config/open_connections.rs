@@ -3,12 +3,15 @@
 //! The rule: after an upgrade in place, every client can do exactly what it could do after a restart. When in doubt, a
 //! setting declares [`OpenConnections::Reconnect`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{FullConfig, keys::FULL_KEYS};
+use super::{
+    Ability, FullConfig,
+    keys::{FULL_KEYS, FullKey},
+};
 
 /// What a change of a setting means for open connections. The table of settings declares it for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -24,13 +27,27 @@ pub enum OpenConnections {
 
 /// The settings that differ between two processes of a node, each with its effect.
 pub(crate) fn effects_of_changes(before: &FullConfig, now: &FullConfig) -> BTreeMap<&'static str, OpenConnections> {
-    let changed = FULL_KEYS.iter().filter(|key| (key.show)(before) != (key.show)(now));
+    let changed = FULL_KEYS.iter().filter(|key| items(key, before) != items(key, now));
     let mut effects: BTreeMap<_, _> = changed.map(|key| (key.name, key.open_connections())).collect();
-    // A client learns the size of a packet in its handshake, and that size may follow from `limits.text`.
-    if before.limits.packet_bytes() != now.limits.packet_bytes() {
-        effects.entry("limits.text").and_modify(|effect| *effect = OpenConnections::Reconnect);
+    // A client learns the size of a packet and its abilities only when it connects. Other settings may change them too.
+    let derived = [
+        ("limits.text", before.limits.packet_bytes() != now.limits.packet_bytes()),
+        ("relay", usable_abilities(before) != usable_abilities(now)),
+    ];
+    for (setting, _) in derived.into_iter().filter(|(_, differs)| *differs) {
+        effects.entry(setting).and_modify(|effect| *effect = OpenConnections::Reconnect);
     }
     effects
+}
+
+/// The value of a setting. The order of a list means nothing to clients.
+fn items(key: &FullKey, config: &FullConfig) -> BTreeSet<String> {
+    let value = (key.show)(config);
+    if key.many { value.split(',').map(str::to_owned).collect() } else { BTreeSet::from([value]) }
+}
+
+fn usable_abilities(config: &FullConfig) -> [bool; Ability::ALL.len()] {
+    Ability::ALL.map(|ability| config.can.contains(&ability) && ability.has_usable_event(&config.relay, |_| true))
 }
 
 #[cfg(test)]
@@ -50,7 +67,20 @@ mod tests {
 
     #[test]
     fn another_spelling_or_an_unknown_setting_is_no_change() {
-        assert_eq!(effects(&[("ping.interval", "25000ms"), ("of.a-later-version", "1")]), []);
+        assert_eq!(
+            effects(&[
+                ("ping.interval", "25000ms"),
+                ("hook.headers", "authorization,cookie"),
+                ("of.a-later-version", "1")
+            ]),
+            []
+        );
+    }
+
+    #[test]
+    fn relayed_event_makes_all_reconnect_only_if_it_replaces_an_ability() {
+        assert_eq!(effects(&[("relay", "cursor")]), [("relay", Recheck)]);
+        assert_eq!(effects(&[("relay", "react")]), [("relay", Reconnect)]);
     }
 
     #[test]

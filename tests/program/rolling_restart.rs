@@ -230,7 +230,8 @@ async fn a_node_that_cannot_be_upgraded_in_place_is_restarted() {
     assert!(run.stderr.contains("a: the last node with the older version"), "{}", run.stderr);
     assert_eq!(run.stderr.matches("no node can go back").count(), 1, "{}", run.stderr);
     let report: Value = serde_json::from_str(&run.stdout).expect("JSON");
-    assert_eq!(report["nodes"][0]["in_place"], json!({ "kept": 2, "closed": 0, "silence_ms": 7 }));
+    let in_place = json!({ "kept": 2, "closed": 0, "leaving": 0, "changed": [], "silence_ms": 7 });
+    assert_eq!(report["nodes"][0]["in_place"], in_place);
     assert!(report["nodes"][1]["in_place"].is_null());
 }
 

@@ -8,12 +8,13 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, PKCS_ECD
 use super::layers::for_each_source_file;
 
 /// Source files that read only files of moim itself or of the system, and so need no tolerant reader.
-const RAW_FILE_READ_ALLOWLIST: [&str; 15] = [
+const RAW_FILE_READ_ALLOWLIST: [&str; 16] = [
     "raft/src/user_file.rs",
     "raft/src/disk/",
     "raft/src/net/replication/snapshot_transfer.rs",
     "raft/src/backup/",
     "raft/src/golden/",
+    "src/node/upgrade/changed_settings.rs",
     "src/node/upgrade/successor_record.rs",
     "src/config/mod.rs",
     "src/bin/moim/cli/backup.rs",

@@ -39,15 +39,24 @@ pub(super) struct ChangedSettings {
 }
 
 impl ChangedSettings {
-    pub fn new(former: &FormerSettings, now: &FullConfig) -> Self {
+    /// `connections` is the number that the inherited clients may need at once.
+    pub fn new(former: &FormerSettings, now: &FullConfig, connections: usize) -> Self {
         let before = match former {
             FormerSettings::Known(before) => before,
             FormerSettings::Same => now,
             FormerSettings::Unknown => {
-                return Self { has_changes: true, must_all_reconnect: true, ..Self::new(&FormerSettings::Same, now) };
+                return Self {
+                    has_changes: true,
+                    must_all_reconnect: true,
+                    ..Self::new(&FormerSettings::Same, now, 0)
+                };
             }
         };
-        let effects = effects_of_changes(before, now);
+        let mut effects = effects_of_changes(before, now);
+        // A polling client has no connection yet, so nobody can tell which clients a lower limit will leave out.
+        if now.limits.connections < before.limits.connections.min(connections) {
+            effects.insert("limits.connections", OpenConnections::Reconnect);
+        }
         let must_all_reconnect = effects.values().any(|effect| *effect == OpenConnections::Reconnect);
         let cause = if must_all_reconnect { OpenConnections::Reconnect } else { OpenConnections::Recheck };
         // A client keeps the timing of its handshake. It must be closed before it misses a ping.
@@ -104,7 +113,7 @@ mod tests {
                 &settings.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect(),
             )
         });
-        ChangedSettings::new(&FormerSettings::Known(Box::new(before)), &now)
+        ChangedSettings::new(&FormerSettings::Known(Box::new(before)), &now, 10)
     }
 
     #[test]
@@ -113,6 +122,12 @@ mod tests {
         assert!(harmless.has_changes && !harmless.must_all_reconnect && harmless.names.is_empty());
         assert_eq!(changes(&[], &[("namespaces", "/"), ("history.size", "5")]).names, ["namespaces"]);
         assert_eq!(changes(&[], &[("namespaces", "/"), ("can", "none")]).names, ["can"]);
+    }
+
+    #[test]
+    fn lower_limit_of_connections_makes_all_reconnect_only_if_they_do_not_fit() {
+        let must_reconnect = |limit| changes(&[], &[("limits.connections", limit)]).must_all_reconnect;
+        assert_eq!([must_reconnect("10"), must_reconnect("9")], [false, true]);
     }
 
     #[test]

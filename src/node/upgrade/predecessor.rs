@@ -113,7 +113,7 @@ impl<'a> NodePausedForUpgrade<'a> {
         let deadline = Instant::now() + APP_WORK_TIMEOUT;
         node.upgrade.wait_until_resumed().await;
         ensure_ready_for_upgrade(node)?;
-        let capabilities = run_preflight(node, program).await?;
+        let capabilities = run_preflight(node, program, true).await?;
         program.check_can_take_over(&capabilities)?;
         let next = capabilities.settings;
         if let Some(next) = &next {

@@ -47,7 +47,7 @@ pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<NodePlan, Upgrad
         Some(program) if program.is_app && !in_place => return unknown("an application is not run for a restart"),
         Some(program) => program,
     };
-    let next = match run_preflight(node, program).await {
+    let next = match run_preflight(node, program, in_place).await {
         // The one release without a check knows no level that has the deploy record.
         Err(UpgradeRefused::NeedsRestart(why))
             if !program.is_app && node.store.cluster_supports(level::DEPLOY_RECORD) =>
@@ -84,10 +84,11 @@ pub(super) const NOT_REPLACEABLE: &str = "this process cannot replace itself";
 pub(super) async fn run_preflight(
     node: &Node,
     program: &UpgradableProgram,
+    in_place: bool,
 ) -> Result<ProgramCapabilities, UpgradeRefused> {
     let next = program.check_new_version(node, node.store.read(|state| state.level())).await?;
     if let Some(settings) = &next.settings {
-        settings.validate(node).await?;
+        settings.validate(node, in_place).await?;
     }
     Ok(next)
 }

@@ -33,6 +33,8 @@ use crate::{client::accept::listener::InheritedConnection, node::Node, socketio:
 /// Timeout for this node to rejoin its cluster. After it, the clients are cut off, and recover on other nodes.
 const UPGRADE_REJOIN_TIMEOUT: Duration = Duration::from_secs(5);
 const REJOIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// Words of `/readyz` that a setting causes, and that waiting does not end: those of `join` and of `disk.stop`.
+const UNREADY_BY_SETTINGS: [&str; 2] = ["elsewhere", "disk"];
 
 /// Everything that this process has inherited from its predecessor. The node takes it when it can serve the clients.
 /// Until then, a rollback can return it to the predecessor. Clones share it.
@@ -186,7 +188,7 @@ pub(crate) async fn resume_inherited_clients(
         tracing::warn!("this node does not find its cluster. Its clients are disconnected, and recover on other nodes");
         inner.drop_clients();
     }
-    let changes = ChangedSettings::new(&inner.former_settings, &node.config);
+    let changes = inner.changed_settings(node);
     let (silent_since, failed) = (inner.record.silent_since, inner.record.failed.take());
     let inherited = inner.client_count();
     let ResumedClients { kept, leaving } = inner.resume(node, &changes, service, &serving).await;
@@ -208,21 +210,30 @@ impl InheritedStateInner {
         self.sockets.len() + self.record.polling.len() + self.proxied.websocket_count()
     }
 
+    fn changed_settings(&self, node: &Node) -> ChangedSettings {
+        // A polling client needs a second connection while it sends.
+        ChangedSettings::new(&self.former_settings, &node.config, self.client_count() + self.record.polling.len())
+    }
+
     fn drop_clients(&mut self) {
         self.sockets.clear();
         self.record.polling.clear();
         self.proxied = InheritedProxyState::default();
     }
 
-    /// The reason for a rollback of a node that is not ready in time. The predecessor was ready, so a refusal by another node or
-    /// a changed setting is the likely cause.
+    /// The reason for a rollback of a node that is not ready in time, if its new settings are the cause. A node that is only
+    /// slow continues, because the predecessor would be as slow.
     fn rollback_reason(&self, node: &Node) -> Option<String> {
         self.predecessor.as_ref()?;
         let status = node.store.status();
         // The cluster's level may rise once this version has started, and the predecessor could not open the data then.
         let is_safe = !status.started || self.record.former_max_level >= Some(level::KNOWN.max);
-        let has_changes = ChangedSettings::new(&self.former_settings, &node.config).has_changes;
-        let own_reason = node.health.not_ready_reasons().into_iter().next().filter(|_| has_changes && is_safe);
+        let (name, address) = (&node.config.name, node.config.peer_address());
+        let is_move_pending =
+            status.peers.iter().any(|(id, known)| *id == status.node && (known.name != *name || known.addr != address));
+        let mut reasons = node.health.not_ready_reasons().into_iter();
+        let own_reason = reasons.find(|reason| is_move_pending || UNREADY_BY_SETTINGS.contains(&reason.word));
+        let own_reason = own_reason.filter(|_| is_safe && self.changed_settings(node).has_changes);
         status.refused.or(own_reason.map(|reason| reason.why))
     }
 

@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use moim_raft::Certificates;
+use moim_raft::{Certificates, user_file::redacted_path};
 use serde::{Deserialize, Serialize};
 
 use super::UpgradeRefused;
@@ -46,11 +46,12 @@ impl SuccessorSettings {
         Self { data, client, admin, peer, cluster_secret_file, keeps_all_kinds: true, written, given }
     }
 
-    /// Validates these settings on this node.
+    /// Validates these settings on this node. `in_place` is true for an upgrade in place, which must not exchange a process that has
+    /// its keys for one without. A node may have to be restarted whether its login service responds or not.
     ///
     /// # Errors
     /// If the node could not run with them. The reason names the setting.
-    pub async fn validate(&self, node: &Node) -> Result<(), UpgradeRefused> {
+    pub async fn validate(&self, node: &Node, in_place: bool) -> Result<(), UpgradeRefused> {
         let refused =
             |why: &str| UpgradeRefused::Settings(format!("with its new settings this node could not continue: {why}"));
         if !is_same_folder(&self.data, &node.config.data) {
@@ -60,8 +61,10 @@ impl SuccessorSettings {
                 node.config.data.display()
             )));
         }
-        if let Some(name) = self.written.get("name").filter(|name| is_name_taken(node, name)) {
-            return Err(refused(&format!("another node that is up has the name {name}; choose another --name")));
+        let config = FullConfig::read_known(&self.written);
+        self.check_name(node).and_then(|()| check_new_key_files(node, &config)).map_err(|why| refused(&why))?;
+        if in_place {
+            node.chat.auth.check_next_key_urls(&config).await.map_err(|why| refused(&why))?;
         }
         let (next, now) = (self.clone(), Self::from_config(&node.config));
         let opened = tokio::task::spawn_blocking(move || next.probe_new_ports(&now)).await;
@@ -70,6 +73,15 @@ impl SuccessorSettings {
             .map_err(|error| refused(error.why()))?;
         let certificates = self.check_certificates(node).map_err(|why| refused(&why))?;
         node.store.try_credentials(secret, certificates).await.map_err(|error| refused(error.why()))
+    }
+
+    /// Checks that the leader would accept a new name.
+    fn check_name(&self, node: &Node) -> Result<(), String> {
+        let Some(name) = self.written.get("name").filter(|name| **name != node.config.name) else { return Ok(()) };
+        match node.store.read(|state| state.nodes()).iter().any(|other| other.live && other.info.name == *name) {
+            true => Err(format!("another node that is up has the name {name}; choose another --name")),
+            false => Ok(()),
+        }
     }
 
     /// Checks that no expired certificate would replace a valid one. Returns those for other nodes, if these settings change them.
@@ -106,10 +118,14 @@ impl SuccessorSettings {
     }
 }
 
-/// True if the leader would refuse this node under a new name.
-fn is_name_taken(node: &Node, name: &str) -> bool {
-    let others = node.store.read(|state| state.nodes());
-    name != node.config.name && others.iter().any(|other| other.live && other.info.name == name)
+/// Checks that the files which `jwt.keys` gains are there. The program starts without one, as after a rotation, but a file that
+/// was never in use is mistyped or not installed yet.
+fn check_new_key_files(node: &Node, next: &Config) -> Result<(), String> {
+    let added = next.jwt.keys.iter().filter(|name| !name.contains("://") && !node.config.jwt.keys.contains(name));
+    match added.map(Path::new).find(|file| !file.exists()) {
+        Some(file) => Err(format!("jwt.keys: there is no file {}", redacted_path(file))),
+        None => Ok(()),
+    }
 }
 
 fn is_same_folder(one: &Path, other: &Path) -> bool {

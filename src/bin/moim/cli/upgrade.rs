@@ -148,9 +148,10 @@ pub async fn upgrade_node(
         let seen = poller.poll().await.map(|cluster| cluster.node_by_id(&node.id).cloned().unwrap_or_default());
         match (seen.as_ref().ok().filter(|now| now.is_operational()).cloned(), &no_response) {
             (Some(now), _) if now.incarnation > node.incarnation => match now.upgraded {
-                Some(UpgradeClientImpact { failed: Some(why), .. }) => {
+                Some(ref upgraded @ UpgradeClientImpact { failed: Some(ref why), .. }) => {
                     return Err(CliError::Unsafe(format!(
-                        "{name}: the new program could not start, and the former one goes on with its settings: {why}"
+                        "{name}: the new program could not start, and the former one goes on with its settings: {why} ({})",
+                        describe_upgrade_outcome(upgraded)
                     )));
                 }
                 Some(upgraded) if upgraded.leaving == 0 => return Ok((now.version.unwrap_or_default(), upgraded)),
