@@ -53,8 +53,9 @@ impl Nodes {
         config.jwt.keys = vec![keys.path().display().to_string()];
         (config.limits.history_per_user, config.limits.text) = (BUDGET_BYTES, TEXT_BYTES);
         config.history.size = HISTORY_SIZE as _;
-        // The clients send no pongs, and read only while they wait for an ack.
-        (config.ping.interval, config.limits.queue_bytes) = (Duration::from_secs(86_400), 64 << 20);
+        // The clients send no pongs, not even to the first ping, and read only while they wait for an ack.
+        (config.ping.interval, config.ping.timeout) = (Duration::from_secs(86_400), Duration::from_secs(86_400));
+        config.limits.queue_bytes = 64 << 20;
         let cluster = TestCluster::start_with(config, count, |server| server).await.unwrap();
         let chat = cluster.cluster(0).wait_for_chat().await.unwrap();
         let is_set_up = || {
