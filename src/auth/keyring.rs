@@ -20,6 +20,7 @@ use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep, sleep_until, timeout},
 };
+use tokio_util::sync::CancellationToken;
 
 use super::{
     claims::SignatureCheckedClaims,
@@ -61,6 +62,8 @@ pub struct Keyring {
     endpoints: Vec<(usize, JwksEndpoint)>,
     /// State of the last fetch of the URLs. The lock is held during a fetch.
     last_fetch: Mutex<LastKeyFetch>,
+    /// Cancelled after the first poll of the files.
+    has_polled: CancellationToken,
     /// Notified when a key is removed from its file.
     key_removed: Notify,
     /// Result of [`Keyring::fingerprint`] since the last poll of the files.
@@ -123,6 +126,11 @@ impl Keyring {
             let (keys, failure) = match file.content.clone().and_then(|content| parse_public_keys(&name, &content)) {
                 Ok(keys) => (keys, None),
                 Err(why) if file.is_deleted && has_source => (Vec::new(), Some(why)),
+                Err(why) if file.is_deleted && files.len() > 1 => {
+                    return Err(format!(
+                        "jwt.keys: {name}: {why}. Its other files are missing too: restore the one with the current key"
+                    ));
+                }
                 Err(why) => return Err(format!("jwt.keys: {name}: {why}")),
             };
             sources.push(KeySource {
@@ -148,6 +156,13 @@ impl Keyring {
     /// Returns the claims of a token that one of the keys has signed. If none has, the URLs are fetched first, because
     /// they may have new keys. A new key may have no `kid`, so a wrong signature can indicate one too.
     pub async fn verify_token(&self, token: &str) -> Result<SignatureCheckedClaims, TokenRefusal> {
+        // A file that was missing at the start may have been away only for that moment, and a refusal is permanent.
+        if !self.has_polled.is_cancelled()
+            && self.files.iter().any(|file| file.is_deleted)
+            && self.verify_with_known_keys(token).is_err_and(|why| may_need_new_key(&why))
+        {
+            _ = Box::pin(timeout(2 * KEY_FILE_POLL_INTERVAL, self.has_polled.cancelled())).await;
+        }
         match self.verify_with_known_keys(token) {
             Err(why) if may_need_new_key(&why) && !self.endpoints.is_empty() => {
                 // Boxed, because otherwise every task would reserve memory for this future.
@@ -274,6 +289,7 @@ impl Keyring {
             source.debounce_deletion(file.is_deleted && has_usable_source);
         }
         self.fingerprint.write().take();
+        self.has_polled.cancel();
         let now = self.file_fingerprints();
         if before.iter().any(|key| !now.contains(key)) {
             self.key_removed.notify_one();

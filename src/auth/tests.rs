@@ -575,6 +575,17 @@ async fn key_ends_when_its_file_stays_deleted_and_returns_with_it() {
 }
 
 #[tokio::test]
+async fn token_waits_for_a_file_that_was_away_at_the_start() {
+    let keys = RotatedKeys::new();
+    keys.delete("new");
+    let ring = keys.open(RotatedKeys::NAMES).unwrap();
+    keys.write("new");
+    let token = token::create(&TokenKey::secret("new".repeat(16).as_bytes()).unwrap(), &json!({})).unwrap();
+    let (verified, _) = tokio::join!(biased; ring.verify_token(&token), keys.poll(&ring, 1));
+    assert!(verified.is_ok());
+}
+
+#[tokio::test]
 async fn no_key_ends_while_no_other_file_is_usable() {
     let keys = RotatedKeys::new();
     let ring = keys.open(RotatedKeys::NAMES).unwrap();
