@@ -2,7 +2,7 @@
 // calls, and no other node is stopped that way.
 import test from "node:test";
 import assert from "node:assert/strict";
-import { renameSync, rmSync, writeFileSync } from "node:fs";
+import { renameSync, rmSync, utimesSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { adminOf, moim } from "./harness/cli.mjs";
 import { Client } from "./harness/client.mjs";
@@ -125,12 +125,21 @@ test("a cluster with another secret stops no node, and an established node only 
       assert.equal(await warningsOf(cluster, first), "");
     });
 
-    await step("the same secret, after a restart with data", async () => {
+    await step("the same secret, an hour after the founding", async () => {
       first.env = {};
+      const founded = new Date(Date.now() - 3_600_000);
+      utimesSync(join(first.data, "lock"), founded, founded);
       await cluster.restart(first);
       await eventually("it warns", async () => /has a member at this node's address.*keeps serving/.test(await warningsOf(cluster, first)));
       await client.waitReady(2);
       await client.ok("message", { room: "lobby", text: "established" });
+    });
+
+    await step("a restart does not make a new cluster an established one", async () => {
+      utimesSync(join(first.data, "lock"), new Date(), new Date());
+      await first.kill9();
+      first.start();
+      await yields(first);
     });
   }));
 

@@ -6,7 +6,7 @@
 //!
 //! | the claimed node | then |
 //! | --- | --- |
-//! | is alone, and this process has founded its cluster within [`NEW_CLUSTER_AGE_MAX`] | yields |
+//! | is alone, and has founded its cluster within [`NEW_CLUSTER_AGE_MAX`] | yields |
 //! | is alone, and holds no data | yields |
 //! | is alone, and established | serves, and warns: the claim may be stale |
 //! | has other nodes | serves |
@@ -29,7 +29,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::{
     cluster::{limits::HEARTBEAT_INTERVAL, raft_handle::RaftHandle},
-    disk,
+    disk::{self, identity::data_folder::data_folder_age},
     error::{Error, Result},
     machine::Replica,
     net::{AddressClaim, LocalNode},
@@ -49,7 +49,7 @@ const CLAIM_WARNING_DURATION: Duration = Duration::from_secs(15);
 #[derive(Clone, Copy)]
 struct ClaimedCluster {
     is_alone: bool,
-    /// Time since this process has founded the cluster; `None` if it has not.
+    /// Time since the founding of the cluster; `None` if it is not known.
     age: Option<Duration>,
     has_data: bool,
 }
@@ -150,7 +150,7 @@ impl AddressClaimMonitor {
         };
         let own = ClaimedCluster {
             is_alone: self.is_alone(),
-            age: is_founder.then(|| self.opened_at.elapsed()),
+            age: if is_founder { Some(self.opened_at.elapsed()) } else { data_folder_age(self.local.dir()) },
             has_data: self
                 .replica
                 .read(|state| state.namespaces_after(None).next().is_some() || !state.predecessors().is_empty()),
@@ -196,7 +196,8 @@ impl AddressClaimMonitor {
     fn warn(&self, claim: &str) {
         let warning = format!(
             "{claim}. This node keeps serving its own cluster. If it should be that member, start it with that member's data \
-             folder. Otherwise remove the member from that cluster (moim node remove)"
+             folder, or with an empty one and --join if that data is lost. If it belongs alone, remove the member from that \
+             cluster (moim node remove)"
         );
         if self.warning.send_replace(Some(warning.clone())).is_none() {
             tracing::warn!("{warning}");

@@ -100,6 +100,11 @@ pub(crate) async fn wait_until_folder_unlocked(dir: &Path) -> Result<()> {
     }
 }
 
+/// Time since a node first opened this folder, by the wall clock. The lock file has that time, because it is never written.
+pub(crate) fn data_folder_age(dir: &Path) -> Option<Duration> {
+    dir.join(DATA_FOLDER_LOCK_FILE).metadata().ok()?.modified().ok()?.elapsed().ok()
+}
+
 fn folder_in_use_message(dir: &Path) -> String {
     format!("another process is using the data folder {}; each node needs its own folder", dir.display())
 }
