@@ -8,8 +8,7 @@
 //! | --- | --- |
 //! | is alone, and has founded its cluster within [`NEW_CLUSTER_AGE_MAX`] | yields |
 //! | is alone, and holds no data | yields |
-//! | is alone, and established | serves, and warns: the claim may be stale |
-//! | has other nodes | serves |
+//! | is established, or has other nodes | serves, and warns: the claim may be stale |
 //!
 //! A node that yields refuses all proposals and all peers, and is not ready. It deletes nothing. It stays so when the calls end,
 //! and after a restart, because it is still a second cluster when the first one is down or has replaced the member.
@@ -54,19 +53,10 @@ struct ClaimedCluster {
     has_data: bool,
 }
 
-#[derive(Debug, PartialEq, Eq)]
-enum ClaimReaction {
-    Yield,
-    Warn,
-    Ignore,
-}
-
-/// Implements the table above.
-fn decide_claim_reaction(own: ClaimedCluster) -> ClaimReaction {
-    match own.is_alone {
-        true if own.age.is_some_and(|age| age < NEW_CLUSTER_AGE_MAX) || !own.has_data => ClaimReaction::Yield,
-        true => ClaimReaction::Warn,
-        false => ClaimReaction::Ignore,
+impl ClaimedCluster {
+    /// Implements the table above.
+    fn must_yield(self) -> bool {
+        self.is_alone && (self.age.is_some_and(|age| age < NEW_CLUSTER_AGE_MAX) || !self.has_data)
     }
 }
 
@@ -156,13 +146,11 @@ impl AddressClaimMonitor {
                 .read(|state| state.namespaces_after(None).next().is_some() || !state.predecessors().is_empty()),
         };
         let claim = format!("cluster {cluster}, in which {caller} runs, has a member at this node's address");
-        match decide_claim_reaction(own) {
-            ClaimReaction::Yield => {
-                self.stop_serving(&claim);
-                self.store_claim(claim).await;
-            }
-            ClaimReaction::Warn => self.warn(&claim),
-            ClaimReaction::Ignore => _ = self.warning.send_replace(None),
+        if own.must_yield() {
+            self.stop_serving(&claim);
+            self.store_claim(claim).await;
+        } else {
+            self.warn(&claim);
         }
     }
 
@@ -196,8 +184,8 @@ impl AddressClaimMonitor {
     fn warn(&self, claim: &str) {
         let warning = format!(
             "{claim}. This node keeps serving its own cluster. If it should be that member, start it with that member's data \
-             folder, or with an empty one and --join if that data is lost. If it belongs alone, remove the member from that \
-             cluster (moim node remove)"
+             folder, or with an empty one and --join if that data is lost. If it belongs here, remove the member from that \
+             cluster (moim node remove), or stop that cluster's nodes if it was given up"
         );
         if self.warning.send_replace(Some(warning.clone())).is_none() {
             tracing::warn!("{warning}");
@@ -219,13 +207,11 @@ mod tests {
 
     #[test]
     fn only_a_lone_node_that_is_new_or_empty_yields() {
-        let decide = |is_alone, age, has_data| decide_claim_reaction(ClaimedCluster { is_alone, age, has_data });
+        let yields = |is_alone, age, has_data| ClaimedCluster { is_alone, age, has_data }.must_yield();
         let (new, old) = (Some(Duration::ZERO), Some(NEW_CLUSTER_AGE_MAX));
-        assert_eq!(decide(true, new, true), ClaimReaction::Yield);
+        assert!(yields(true, new, true) && !yields(false, new, false));
         for age in [old, None] {
-            assert_eq!(decide(true, age, false), ClaimReaction::Yield);
-            assert_eq!(decide(true, age, true), ClaimReaction::Warn);
+            assert!(yields(true, age, false) && !yields(true, age, true));
         }
-        assert_eq!(decide(false, new, false), ClaimReaction::Ignore);
     }
 }
