@@ -17,6 +17,7 @@ use std::{
 
 use clap::Args;
 use http::{Method, StatusCode};
+use moim::node::upgrade::successor_record::check_system_support;
 use moim::web::is_browser_blocked_port;
 use tempfile::TempDir;
 use tokio::{
@@ -260,11 +261,13 @@ fn dev_cluster_instructions(nodes: &[DevNode], took: Duration, port: u16, folder
         ""
     };
     let last = nodes.last().map_or("node1", |node| &node.name);
+    let other_buttons =
+        if check_system_support().is_ok() { ", kill it, or upgrade it in place" } else { " or kill it" };
     format!(
         "\
 {} nodes are ready after {:.1} s. Open http://127.0.0.1:{port} in two tabs and chat.
 
-Each tab has buttons that restart its node, kill it, or upgrade it in place.
+Each tab has buttons that restart its node{other_buttons}.
 {enter}Or use another terminal, and watch the page:
   {binary} status --admin {admin}
 {rolling}  kill -9 $(cat {folder}/{last}.pid)
