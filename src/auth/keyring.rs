@@ -7,7 +7,7 @@
 //! - Fetches of URLs are rate-limited, whatever tokens clients send.
 //! - A token that names an unknown key is refused permanently only if all URLs were fetched after the token arrived.
 
-use std::{sync::OnceLock, time::Duration};
+use std::{path::Path, sync::OnceLock, time::Duration};
 
 use bytes::Bytes;
 use http::{Request, StatusCode, Uri};
@@ -205,6 +205,16 @@ impl Keyring {
     /// True if this process has this URL, and has never got keys from it.
     pub fn lacks_keys_of(&self, url: &str) -> bool {
         self.sources().iter().any(|source| source.name == url && source.keys.is_empty())
+    }
+
+    /// True if this process keeps the keys of this file only in memory, because of a fault such as a missing volume.
+    pub fn keeps_keys_of_lost_file(&self, file: &Path) -> bool {
+        let is_lost = |source: &KeySource| !source.is_usable() && !source.keys.is_empty() && source.deleted_polls == 0;
+        self.sources().iter().any(|source| source.name == redacted_path(file) && is_lost(source))
+    }
+
+    pub fn has_urls(&self) -> bool {
+        !self.endpoints.is_empty()
     }
 
     /// A warning for each file that is missing or broken.

@@ -27,6 +27,7 @@ pub mod token;
 mod token_key;
 
 use std::{
+    path::Path,
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -45,7 +46,7 @@ pub use self::{
 pub(crate) use claims::extract_user_info;
 
 use keyring::{Keyring, MissingKeys};
-use moim_raft::command::User;
+use moim_raft::{command::User, user_file::redacted_path};
 
 use crate::{
     client::{
@@ -128,6 +129,34 @@ impl Authenticator {
     /// True if a file of `jwt.keys` has this key.
     pub fn has_key(&self, key: ShortKeyFingerprint) -> bool {
         matches!(&self.mode, AuthMode::Tokens(tokens) if tokens.keys.file_fingerprints().contains(&key))
+    }
+
+    /// True if a token may have been signed with a key that is in no file any more. `key` is `None` for a key from a URL, and
+    /// for a client that was inherited from a version that does not record it.
+    pub(crate) fn may_have_lost_key(&self, key: Option<ShortKeyFingerprint>) -> bool {
+        match key {
+            Some(key) => !self.has_key(key),
+            None => matches!(&self.mode, AuthMode::Tokens(tokens) if !tokens.keys.has_urls()),
+        }
+    }
+
+    /// Checks that a process with the settings `next` would find its key files. It would start without one, as after a rotation.
+    ///
+    /// # Errors
+    /// Names a missing file that `now` does not name yet, or whose keys have not ended.
+    pub(crate) fn check_next_key_files(&self, now: &Config, next: &Config) -> Result<(), String> {
+        let is_in_use =
+            |file: &Path| matches!(&self.mode, AuthMode::Tokens(tokens) if tokens.keys.keeps_keys_of_lost_file(file));
+        let is_needed =
+            |name: &&String| !name.contains("://") && (!now.jwt.keys.contains(name) || is_in_use(name.as_ref()));
+        let missing = next.jwt.keys.iter().filter(is_needed).map(Path::new).find(|file| !file.exists());
+        match missing.filter(|_| next.auth == Some(Auth::Jwt)) {
+            Some(file) => Err(format!(
+                "jwt.keys: there is no file {}; provide it, or remove it from the setting",
+                redacted_path(file)
+            )),
+            None => Ok(()),
+        }
     }
 
     /// Checks that a process with the settings `next` would get keys from its URLs. One that has never given this process any is

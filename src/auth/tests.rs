@@ -591,8 +591,11 @@ async fn no_key_ends_while_no_other_file_is_usable() {
     let ring = keys.open(RotatedKeys::NAMES).unwrap();
     RotatedKeys::NAMES.into_iter().for_each(|name| keys.delete(name));
     assert_eq!(keys.poll(&ring, 2 * DELETION_DEBOUNCE_POLLS).await, [true, true]);
+    let old = keys.folder.path().join("old");
+    assert!(ring.keeps_keys_of_lost_file(&old));
     keys.write("new");
     assert_eq!(keys.poll(&ring, DELETION_DEBOUNCE_POLLS - 1).await, [true, true], "the other file may follow");
+    assert!(!ring.keeps_keys_of_lost_file(&old), "it is deleted, and its keys are about to end");
     assert_eq!(keys.poll(&ring, 1).await, [false, true]);
 }
 

@@ -25,7 +25,8 @@ impl Chat {
     pub async fn close_clients_on_key_removal(&self) {
         loop {
             self.auth.wait_for_key_removal().await;
-            let is_void = |seat: &Arc<Seat>| seat.signing_key().is_some_and(|key| !self.auth.has_key(key));
+            let is_void =
+                |seat: &Arc<Seat>| seat.expires().is_some() && self.auth.may_have_lost_key(seat.signing_key());
             let void = self.seats.transports().into_iter().filter(|(_, seats)| seats.iter().any(is_void));
             let closing: Vec<_> =
                 void.map(|(transport, seats)| graceful_close::flush_and_close_transport(transport, seats)).collect();

@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use moim_raft::{Certificates, user_file::redacted_path};
+use moim_raft::Certificates;
 use serde::{Deserialize, Serialize};
 
 use super::UpgradeRefused;
@@ -62,7 +62,8 @@ impl SuccessorSettings {
             )));
         }
         let config = FullConfig::read_known(&self.written);
-        self.check_name(node).and_then(|()| check_new_key_files(node, &config)).map_err(|why| refused(&why))?;
+        self.check_name(node).map_err(|why| refused(&why))?;
+        node.chat.auth.check_next_key_files(&node.config, &config).map_err(|why| refused(&why))?;
         if in_place {
             node.chat.auth.check_next_key_urls(&config).await.map_err(|why| refused(&why))?;
         }
@@ -115,16 +116,6 @@ impl SuccessorSettings {
             ports::check_port_can_be_bound(name, next, is_taken)?;
         }
         Ok(())
-    }
-}
-
-/// Checks that the files which `jwt.keys` gains are there. The program starts without one, as after a rotation, but a file that
-/// was never in use is mistyped or not installed yet.
-fn check_new_key_files(node: &Node, next: &Config) -> Result<(), String> {
-    let added = next.jwt.keys.iter().filter(|name| !name.contains("://") && !node.config.jwt.keys.contains(name));
-    match added.map(Path::new).find(|file| !file.exists()) {
-        Some(file) => Err(format!("jwt.keys: there is no file {}", redacted_path(file))),
-        None => Ok(()),
     }
 }
 
