@@ -85,25 +85,35 @@ test("a reload changes everything or nothing", withCluster({ start: false }, asy
   ]) {
     await step(`${name} gives way to the former one, with its clients`, async () => {
       write();
-      // The settings are changed just after the check. The program keeps the name by which it is found again.
+      // The settings are changed after the last check. The program keeps the name by which it is found again.
       install(`#!/bin/bash
-case "$*" in *--take-over-check*) ${BIN} "$@"; code=$?; echo '${setting}' >>${config}; exit $code ;; esac
+case "$*" in *--take-over=*) echo '${setting}' >>${config} ;; esac
 exec -a "$0" ${BIN} "$@"
 `);
       await isRefused(why);
     });
   }
 
-  await step("another name, another admin port and more addresses for clients are taken at once", async () => {
-    const port = await freePort();
-    write({ name: "renamed", admin: at(port), client: `0.0.0.0:${node.client}` });
+  const port = await freePort();
+  const renamed = { name: "renamed", admin: at(port) };
+  await step("another name and another admin port are taken at once", async () => {
+    write(renamed);
     install();
     const { code, said } = await moim(node.admin, "upgrade");
     assert.deepEqual([code, /1 connection kept/.test(said)], [0, true], said);
     assert.match((await moim(port, "status")).said, /renamed/);
     await ada.ok("message", { room, text: "still here" });
   });
-  assert.deepEqual([ada.outages, ada.readies.length, node.pid, node.running], [[], 1, pid, true]);
+  assert.deepEqual([ada.outages, ada.readies.length], [[], 1]);
+
+  await step("so are more addresses for clients, which reconnect", async () => {
+    write({ ...renamed, client: `0.0.0.0:${node.client}` });
+    const { code, said } = await moim(port, "upgrade");
+    assert.deepEqual([code, /0 connections kept, 1 closed/.test(said)], [0, true], said);
+    assert.equal((await ada.waitReady(2)).recovered, true);
+    await ada.ok("message", { room, text: "here again" });
+  });
+  assert.deepEqual([node.pid, node.running], [pid, true]);
   const states = readFileSync(told, "utf8");
   assert.match(states, /RELOADING=1/);
   assert.doesNotMatch(states, /STOPPING=1/, "systemd would end the process that goes on");

@@ -6,7 +6,7 @@ import { eventually } from "./wait.mjs";
 export const ask = (node) => http(node.admin, `/v1/nodes/${node.name}/upgrade`, { method: "POST" });
 
 /// Upgrades `node` in place, as soon as the cluster can do without it. Returns the numbers of connections that were kept
-/// and closed.
+/// and closed, when those that have to reconnect have left.
 export async function upgrade(node) {
   const row = async () => (await http(node.admin, "/v1/cluster")).json.nodes.find(({ name }) => name === node.name);
   const { incarnation } = await row();
@@ -19,7 +19,7 @@ export async function upgrade(node) {
   await eventually(`${node.name} can be upgraded`, begins, { every: 100 });
   const over = async () => {
     const now = await row();
-    return now.incarnation > incarnation && now.upgraded;
+    return now.incarnation > incarnation && !now.upgraded?.leaving && now.upgraded;
   };
   const { kept, closed, silence_ms } = await eventually(`${node.name} is upgraded`, over, { every: 50 });
   console.log(`${node.name}: ${kept} connections kept, ${closed} closed, silent for ${silence_ms} ms`);
