@@ -121,7 +121,7 @@ class Client {
 }
 
 /// The programs and the clients of one cluster.
-class Application {
+export class Application {
   /// Token for the status, if the nodes want one.
   readToken;
   #programs = [];
