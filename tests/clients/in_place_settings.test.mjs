@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { withConfiguredNodes } from "./changed_settings/configured_node.mjs";
 import { EXIT } from "./deploys/command.mjs";
 import { address } from "./deploys/deployment.mjs";
-import { SigningKey } from "./deploys/services.mjs";
+import { SigningKey, deadUrl } from "./deploys/services.mjs";
 import { Backend } from "./harness/backend.mjs";
 import { Client, closeAll, unique } from "./harness/client.mjs";
 import { BIN, withCluster } from "./harness/cluster.mjs";
@@ -157,6 +157,13 @@ test("only the clients that a changed list or limit no longer admits reconnect",
     await step("a new key file that is missing is refused, and nothing changes", async () => {
       const { stderr } = await node.reload({ "jwt.keys": [first.file, join(cluster.folder, "missing.json")] }).exits(EXIT.refused);
       assert.match(stderr, /missing\.json/);
+      assert.equal((await node.row()).upgraded, null);
+      await allStayed(others);
+    });
+
+    await step("a URL that gives no keys is refused, and nothing changes", async () => {
+      const { stderr } = await node.reload({ "jwt.keys": [first.file, await deadUrl()] }).exits(EXIT.refused);
+      assert.match(stderr, /jwt\.keys: http:/);
       assert.equal((await node.row()).upgraded, null);
       await allStayed(others);
     });
