@@ -106,7 +106,7 @@
 //! | A voter is replaced | it was silent for `node.replace-after`, and a new node has its name; or an operator says so | the new node is a learner, and not ready while the cluster cannot spare another voter |
 //! | An upgrade in place replaces the process | the preflight has passed; the successor can roll back until it serves | it is refused, and nothing changes |
 //! | A node stops permanently | it was removed, or its log holds what it does not know | it is started again |
-//! | A node serves nobody, also after a restart (`moim_raft::cluster::formation`) | it is alone, and has just founded its cluster or holds no data; and a node that proves the secret expects a member of another cluster at its address | it serves, and warns |
+//! | A node serves nobody, also after a restart (`moim_raft::cluster::formation`) | it is alone, was not restored, and has just founded its cluster or holds no data; and a node that proves the secret expects a member of another cluster at its address | it serves, and warns |
 //! | The cluster's level rises | every member has announced that it knows the level | it stays |
 //! | An earlier secret, key or certificate ends | an operator has taken it out of its file | a broken or missing file changes nothing |
 //! | A key of `jwt.keys` ends with its file | the file has been missing for 6 s, while its folder was there and another file or URL had usable keys | the key stays, and the node warns |

@@ -6,6 +6,7 @@
 //!
 //! | the claimed node | then |
 //! | --- | --- |
+//! | was restored or recovered | serves, and warns: the caller is probably of the cluster that it replaces |
 //! | is alone, and has founded its cluster within [`NEW_CLUSTER_AGE_MAX`] | yields |
 //! | is alone, and holds no data | yields |
 //! | is established, or has other nodes | serves, and warns: the claim may be stale |
@@ -51,12 +52,15 @@ struct ClaimedCluster {
     /// Time since the founding of the cluster; `None` if it is not known.
     age: Option<Duration>,
     has_data: bool,
+    /// True if the cluster was restored from a backup, or recovered from one node.
+    has_predecessor: bool,
 }
 
 impl ClaimedCluster {
     /// Implements the table above.
     fn must_yield(self) -> bool {
-        self.is_alone && (self.age.is_some_and(|age| age < NEW_CLUSTER_AGE_MAX) || !self.has_data)
+        let is_new = self.age.is_some_and(|age| age < NEW_CLUSTER_AGE_MAX);
+        self.is_alone && !self.has_predecessor && (is_new || !self.has_data)
     }
 }
 
@@ -141,9 +145,8 @@ impl AddressClaimMonitor {
         let own = ClaimedCluster {
             is_alone: self.is_alone(),
             age: if is_founder { Some(self.opened_at.elapsed()) } else { data_folder_age(self.local.dir()) },
-            has_data: self
-                .replica
-                .read(|state| state.namespaces_after(None).next().is_some() || !state.predecessors().is_empty()),
+            has_data: self.replica.read(|state| state.namespaces_after(None).next().is_some()),
+            has_predecessor: self.replica.read(|state| !state.predecessors().is_empty()),
         };
         let claim = format!("cluster {cluster}, in which {caller} runs, has a member at this node's address");
         if own.must_yield() {
@@ -207,9 +210,11 @@ mod tests {
 
     #[test]
     fn only_a_lone_node_that_is_new_or_empty_yields() {
-        let yields = |is_alone, age, has_data| ClaimedCluster { is_alone, age, has_data }.must_yield();
+        let yields =
+            |is_alone, age, has_data| ClaimedCluster { is_alone, age, has_data, has_predecessor: false }.must_yield();
         let (new, old) = (Some(Duration::ZERO), Some(NEW_CLUSTER_AGE_MAX));
         assert!(yields(true, new, true) && !yields(false, new, false));
+        assert!(!ClaimedCluster { is_alone: true, age: new, has_data: false, has_predecessor: true }.must_yield());
         for age in [old, None] {
             assert!(yields(true, age, false) && !yields(true, age, true));
         }
