@@ -112,9 +112,12 @@ test("the program of a start script gets SIGTERM, and does not outlive a killed 
   await dev.says(/clean exit.*worker2 has replaced worker1/s);
   assert.match((await http(dev.port, "/")).text, /<h1>New: /);
   assert.deepEqual(dev.pids().map(hasEnded), [true, false]);
+  const nodeFolder = readdirSync(dev.folder).find((name) => name.startsWith("moim-dev-"));
+  const nodePid = Number(readFileSync(join(dev.folder, nodeFolder, "node1.pid"), "utf8"));
+  assert.equal(hasEnded(nodePid), false);
   dev.child.kill("SIGKILL");
   await eventually("the program has ended", () => dev.pids().every(hasEnded));
-  await eventually("the node has ended", () => http(dev.port + 101, "/livez").then(() => false, () => true));
+  await eventually("the node has ended", () => hasEnded(nodePid));
 });
 
 test("a script that has crashed starts again at the next change", async (t) => {
