@@ -46,7 +46,7 @@ impl<C> Key<C> {
         env_var_name(self.name)
     }
 
-    /// What a change means for the connections that stay open in an upgrade in place.
+    /// Effect of a change of this setting on the connections that stay open in an upgrade in place.
     #[doc(hidden)]
     pub fn open_connections(&self) -> OpenConnections {
         let declared = OPEN_CONNECTIONS.iter().find(|(name, _)| *name == self.name);

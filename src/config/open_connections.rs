@@ -13,7 +13,7 @@ use super::{
     keys::{FULL_KEYS, FullKey},
 };
 
-/// What a change of a setting means for open connections. The table of settings declares it for each.
+/// Effect of a changed setting on open connections. The table of settings declares it for each setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum OpenConnections {

@@ -1,4 +1,4 @@
-//! A node that is alone in its cluster, while another cluster has a member at its address.
+//! The reaction of a node to another cluster that has a member at the node's address.
 //!
 //! A member without `--join` founds a cluster of its own when it starts with an empty folder. Its former cluster keeps calling
 //! it, and each such call is a [claim](AddressClaim). A claim counts only with a proof of the secret. Nodes without a secret
