@@ -9,6 +9,7 @@
 //!
 //! A [`FileWatcher`] reloads the files that may change while a node runs.
 
+mod deletion;
 mod pem;
 mod secret_extraction;
 mod watcher;

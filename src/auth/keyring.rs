@@ -7,17 +7,20 @@
 //! - Fetches of URLs are rate-limited, whatever tokens clients send.
 //! - A token that names an unknown key is refused permanently only if all URLs were fetched after the token arrived.
 
-use std::{path::Path, sync::OnceLock, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    sync::OnceLock,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use http::{Request, StatusCode, Uri};
 use http_body_util::Full;
-use moim_raft::user_file::redacted_path;
+use moim_raft::user_file::{FileWatcher, redacted_path};
 use parking_lot::{RwLock, RwLockReadGuard};
 use ring::digest::{SHA256, digest};
 use tokio::{
     sync::{Mutex, Notify},
-    task::spawn_blocking,
     time::{Instant, sleep, sleep_until, timeout},
 };
 use tokio_util::sync::CancellationToken;
@@ -25,7 +28,6 @@ use tokio_util::sync::CancellationToken;
 use super::{
     claims::SignatureCheckedClaims,
     key_file,
-    polled_file::PolledFile,
     token::{self, TokenRefusal},
     token_key::{ShortKeyFingerprint, TokenKey},
 };
@@ -57,7 +59,7 @@ pub struct Keyring {
     /// The files, then the URLs.
     sources: RwLock<Vec<KeySource>>,
     /// The files, as they were at the start.
-    files: Vec<PolledFile>,
+    watcher: FileWatcher,
     /// The URLs, each with its index in `sources`.
     endpoints: Vec<(usize, JwksEndpoint)>,
     /// State of the last fetch of the URLs. The lock is held during a fetch.
@@ -119,27 +121,21 @@ impl Keyring {
         let (mut sources, mut endpoints) = (Vec::new(), Vec::new());
         // Files come first, because a key that is also in a file counts as the file's.
         let (uris, paths): (Vec<&String>, Vec<&String>) = names.iter().partition(|name| name.contains("://"));
-        let files: Vec<PolledFile> = paths.iter().map(|path| PolledFile::new(path.as_ref())).collect();
-        let has_source = !uris.is_empty() || files.iter().any(|file| !file.is_deleted);
-        for (path, file) in paths.into_iter().zip(&files) {
-            let name = redacted_path(path.as_ref());
-            let (keys, failure) = match file.content.clone().and_then(|content| parse_public_keys(&name, &content)) {
+        let watcher = FileWatcher::open(paths.iter().map(PathBuf::from).collect(), KEY_FILE_POLL_INTERVAL);
+        let has_source = !uris.is_empty() || (0..paths.len()).any(|index| !watcher.is_deleted(index));
+        for (index, content) in watcher.contents().iter().enumerate() {
+            let (name, is_deleted) = (redacted_path(&watcher.files()[index]), watcher.is_deleted(index));
+            let (keys, failure) = match content.clone().and_then(|content| parse_public_keys(&name, &content)) {
                 Ok(keys) => (keys, None),
-                Err(why) if file.is_deleted && has_source => (Vec::new(), Some(why)),
-                Err(why) if file.is_deleted && files.len() > 1 => {
+                Err(why) if is_deleted && has_source => (Vec::new(), Some(why)),
+                Err(why) if is_deleted && paths.len() > 1 => {
                     return Err(format!(
                         "jwt.keys: {name}: {why}. Its other files are missing too: restore the one with the current key"
                     ));
                 }
                 Err(why) => return Err(format!("jwt.keys: {name}: {why}")),
             };
-            sources.push(KeySource {
-                name,
-                keys,
-                version: KeySourceDigest::of(&file.content),
-                failure,
-                deleted_polls: 0,
-            });
+            sources.push(KeySource { name, keys, version: KeySourceDigest::of(content), failure, deleted_polls: 0 });
         }
         for name in uris {
             let endpoint = JwksEndpoint::new(name, plain_http)
@@ -148,7 +144,7 @@ impl Keyring {
             let (version, failure) = (KeySourceDigest::Unreadable(String::new()), Some(String::new()));
             sources.push(KeySource { name: name.clone(), keys: Vec::new(), version, failure, deleted_polls: 0 });
         }
-        let keyring = Self { sources: RwLock::new(sources), files, endpoints, ..Self::default() };
+        let keyring = Self { sources: RwLock::new(sources), watcher, endpoints, ..Self::default() };
         keyring.file_warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
         Ok(keyring)
     }
@@ -158,7 +154,7 @@ impl Keyring {
     pub async fn verify_token(&self, token: &str) -> Result<SignatureCheckedClaims, TokenRefusal> {
         // A file that was missing at the start may have been away only for that moment, and a refusal is permanent.
         if !self.has_polled.is_cancelled()
-            && self.files.iter().any(|file| file.is_deleted)
+            && (0..self.file_count()).any(|index| self.watcher.is_deleted(index))
             && self.verify_with_known_keys(token).is_err_and(|why| may_need_new_key(&why))
         {
             _ = Box::pin(timeout(2 * KEY_FILE_POLL_INTERVAL, self.has_polled.cancelled())).await;
@@ -187,7 +183,7 @@ impl Keyring {
     /// Describes the first URL from which this process has never got keys, if there is one.
     pub fn missing_keys(&self) -> Option<MissingKeys> {
         let sources = self.sources();
-        let source = sources.iter().skip(self.files.len()).find(|source| source.keys.is_empty())?;
+        let source = sources.iter().skip(self.file_count()).find(|source| source.keys.is_empty())?;
         let why = match &source.version {
             KeySourceDigest::Unreadable(why) if why.is_empty() => "it has not responded yet",
             KeySourceDigest::Unreadable(why) => why,
@@ -219,7 +215,7 @@ impl Keyring {
 
     /// A warning for each file that is missing or broken.
     pub fn file_warnings(&self) -> Vec<String> {
-        self.sources().iter().take(self.files.len()).filter_map(KeySource::file_warning).collect()
+        self.sources().iter().take(self.file_count()).filter_map(KeySource::file_warning).collect()
     }
 
     /// Waits until a key is removed from its file, or with it.
@@ -258,22 +254,8 @@ impl Keyring {
 
     /// Reloads the files and refreshes the keys from URLs. Never returns.
     pub async fn watch_key_sources(&self) {
-        tokio::join!(self.poll_files(), self.refresh_endpoints());
-        std::future::pending().await
-    }
-
-    /// Polls the files. Returns if there is none.
-    async fn poll_files(&self) {
-        let mut files = self.files.clone();
-        while !files.is_empty() {
-            sleep(KEY_FILE_POLL_INTERVAL).await;
-            // The files are read on another thread, because a file system may hang.
-            let before = files.clone();
-            if let Ok(polled) = spawn_blocking(move || before.iter().map(PolledFile::poll).collect()).await {
-                files = polled;
-                self.reload_key_files(&files);
-            }
-        }
+        let reload_files = self.watcher.clone().report_each_poll(|watcher| self.reload_key_files(watcher));
+        tokio::join!(reload_files, self.refresh_endpoints());
     }
 
     /// Fetches the URLs whenever their keys are too old. Returns if there is no URL.
@@ -289,14 +271,14 @@ impl Keyring {
     }
 
     /// Applies one poll of the files: reloads those that have changed, and ends the keys of deleted ones.
-    pub(super) fn reload_key_files(&self, files: &[PolledFile]) {
+    pub(super) fn reload_key_files(&self, watcher: &FileWatcher) {
         let before = self.file_fingerprints();
-        for (index, file) in files.iter().enumerate() {
-            self.update_source(index, file.content.clone());
+        for (index, content) in watcher.contents().iter().enumerate() {
+            self.update_source(index, content.clone());
         }
         let has_usable_source = self.sources().iter().any(KeySource::is_usable);
-        for (source, file) in self.sources.write().iter_mut().zip(files) {
-            source.debounce_deletion(file.is_deleted && has_usable_source);
+        for (index, source) in self.sources.write()[..self.file_count()].iter_mut().enumerate() {
+            source.debounce_deletion(watcher.is_deleted(index) && has_usable_source);
         }
         self.fingerprint.write().take();
         self.has_polled.cancel();
@@ -329,6 +311,10 @@ impl Keyring {
     fn update_source(&self, index: usize, content: Result<Vec<u8>, String>) -> bool {
         let mut sources = self.sources.write();
         sources[index].update(content)
+    }
+
+    fn file_count(&self) -> usize {
+        self.watcher.files().len()
     }
 
     fn sources(&self) -> RwLockReadGuard<'_, Vec<KeySource>> {

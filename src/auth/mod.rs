@@ -20,7 +20,6 @@ pub mod key_file;
 mod keyring;
 #[doc(hidden)]
 pub mod operators;
-mod polled_file;
 pub(crate) mod rights;
 #[doc(hidden)]
 pub mod token;
@@ -95,6 +94,15 @@ pub struct TokenVerifier {
     refusal_log: LogThrottle,
 }
 
+/// A way in which `jwt.keys` has lost keys.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum KeyRemoval {
+    /// A key was taken out of its file, or deleted with it.
+    FromFile,
+    /// A URL was taken out of the setting.
+    WithUrl,
+}
+
 impl Authenticator {
     /// # Errors
     /// If a file with keys or another setting cannot be used.
@@ -128,15 +136,26 @@ impl Authenticator {
 
     /// True if a file of `jwt.keys` has this key.
     pub fn has_key(&self, key: ShortKeyFingerprint) -> bool {
-        matches!(&self.mode, AuthMode::Tokens(tokens) if tokens.keys.file_fingerprints().contains(&key))
+        self.keyring().is_some_and(|keys| keys.file_fingerprints().contains(&key))
     }
 
-    /// True if a token may have been signed with a key that is in no file any more. `key` is `None` for a key from a URL, and
-    /// for a client that was inherited from a version that does not record it.
-    pub(crate) fn may_have_lost_key(&self, key: Option<ShortKeyFingerprint>) -> bool {
-        match key {
-            Some(key) => !self.has_key(key),
-            None => matches!(&self.mode, AuthMode::Tokens(tokens) if !tokens.keys.has_urls()),
+    /// True if a client has to reconnect, because its token may have been signed with a key that `jwt.keys` has lost.
+    ///
+    /// `key` is `None` for a key from a URL, and for a client that was inherited from a version that does not record it. The
+    /// `removal` that the caller knows of decides then. Only a client without a token never `expires`.
+    pub(crate) fn may_have_lost_key(
+        &self,
+        key: Option<ShortKeyFingerprint>,
+        expires: Option<Duration>,
+        removal: Option<KeyRemoval>,
+    ) -> bool {
+        match (key, removal) {
+            (Some(key), _) => !self.has_key(key),
+            (None, Some(KeyRemoval::FromFile)) => {
+                expires.is_some() && self.keyring().is_some_and(|keys| !keys.has_urls())
+            }
+            (None, Some(KeyRemoval::WithUrl)) => expires.is_some(),
+            (None, None) => false,
         }
     }
 
@@ -145,8 +164,7 @@ impl Authenticator {
     /// # Errors
     /// Names a missing file that `now` does not name yet, or whose keys have not ended.
     pub(crate) fn check_next_key_files(&self, now: &Config, next: &Config) -> Result<(), String> {
-        let is_in_use =
-            |file: &Path| matches!(&self.mode, AuthMode::Tokens(tokens) if tokens.keys.keeps_keys_of_lost_file(file));
+        let is_in_use = |file: &Path| self.keyring().is_some_and(|keys| keys.keeps_keys_of_lost_file(file));
         let is_needed =
             |name: &&String| !name.contains("://") && (!now.jwt.keys.contains(name) || is_in_use(name.as_ref()));
         let missing = next.jwt.keys.iter().filter(is_needed).map(Path::new).find(|file| !file.exists());
@@ -165,7 +183,7 @@ impl Authenticator {
     /// # Errors
     /// Names a URL that fails.
     pub(crate) async fn check_next_key_urls(&self, next: &Config) -> Result<(), String> {
-        let is_lacking = |url: &str| matches!(&self.mode, AuthMode::Tokens(tokens) if tokens.keys.lacks_keys_of(url));
+        let is_lacking = |url: &str| self.keyring().is_some_and(|keys| keys.lacks_keys_of(url));
         let is_needed = |name: &&String| next.auth == Some(Auth::Jwt) && name.contains("://") && !is_lacking(name);
         let checks = next.jwt.keys.iter().filter(is_needed).map(|url| keyring::check_key_url(url, next.jwt.plain_http));
         try_join_all(checks).await.map(drop)
@@ -173,33 +191,35 @@ impl Authenticator {
 
     /// Waits until a key is removed from its file.
     pub async fn wait_for_key_removal(&self) {
-        match &self.mode {
-            AuthMode::Open | AuthMode::Hook(_) => std::future::pending().await,
-            AuthMode::Tokens(tokens) => tokens.keys.wait_for_key_removal().await,
+        match self.keyring() {
+            Some(keys) => keys.wait_for_key_removal().await,
+            None => std::future::pending().await,
         }
     }
 
     /// A warning for each file of `jwt.keys` that is missing or broken.
     pub fn key_file_warnings(&self) -> Vec<String> {
-        match &self.mode {
-            AuthMode::Open | AuthMode::Hook(_) => Vec::new(),
-            AuthMode::Tokens(tokens) => tokens.keys.file_warnings(),
-        }
+        self.keyring().map(Keyring::file_warnings).unwrap_or_default()
     }
 
     /// Fingerprint that is equal on nodes with the same token keys. Empty without such keys.
     pub fn fingerprint(&self) -> String {
-        match &self.mode {
-            AuthMode::Open | AuthMode::Hook(_) => String::new(),
-            AuthMode::Tokens(tokens) => tokens.keys.fingerprint(),
-        }
+        self.keyring().map(Keyring::fingerprint).unwrap_or_default()
     }
 
     /// Reloads the keys when they change. Never returns.
     pub async fn watch(&self) {
+        match self.keyring() {
+            Some(keys) => keys.watch_key_sources().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// The keys of tokens. `None` if clients are identified in another way.
+    fn keyring(&self) -> Option<&Keyring> {
         match &self.mode {
-            AuthMode::Open | AuthMode::Hook(_) => std::future::pending().await,
-            AuthMode::Tokens(tokens) => tokens.keys.watch_key_sources().await,
+            AuthMode::Open | AuthMode::Hook(_) => None,
+            AuthMode::Tokens(tokens) => Some(&tokens.keys),
         }
     }
 }

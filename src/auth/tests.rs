@@ -2,6 +2,7 @@ use base64::{
     Engine,
     engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD},
 };
+use moim_raft::user_file::FileWatcher;
 use pem::Pem;
 use ring::{
     rand::SystemRandom,
@@ -9,7 +10,7 @@ use ring::{
 };
 use serde_json::{Value, json};
 
-use super::{claims::SignatureCheckedClaims, keyring::DELETION_DEBOUNCE_POLLS, polled_file::PolledFile, *};
+use super::{claims::SignatureCheckedClaims, keyring::DELETION_DEBOUNCE_POLLS, *};
 
 const TEST_SECRET: &str = "a secret of more than thirty-two bytes";
 const TEST_NOW_UNIX_SECONDS: u64 = 1_767_225_600;
@@ -239,6 +240,7 @@ fn each_key_type_verifies_its_own_signatures() {
 /// Java's jjwt chooses an algorithm by the length of the secret or key.
 #[test]
 fn key_accepts_each_algorithm_of_its_type() {
+    use moim_raft::user_file::FileWatcher;
     use ring::hmac::{HMAC_SHA256, HMAC_SHA384, HMAC_SHA512, Key, sign};
     let claims = json!({ "sub": "ada" });
     let signed = |name: &str, algorithm| {
@@ -502,14 +504,14 @@ async fn reload_applies_a_valid_key_file_and_ignores_an_invalid_one() {
     assert!(taken(&old).await && !taken(&new).await);
     for broken in ["", "short", "-----BEGIN PUBLIC KEY-----"] {
         std::fs::write(&path, broken).unwrap();
-        ring.reload_key_files(&[PolledFile::new(&path)]);
+        ring.reload_key_files(&FileWatcher::open(vec![path.clone()], Duration::ZERO));
         assert!(taken(&old).await, "{broken:?}");
     }
     std::fs::remove_file(&path).unwrap();
-    ring.reload_key_files(&[PolledFile::new(&path)]);
+    ring.reload_key_files(&FileWatcher::open(vec![path.clone()], Duration::ZERO));
     assert!(taken(&old).await);
     std::fs::write(&path, &new).unwrap();
-    ring.reload_key_files(&[PolledFile::new(&path)]);
+    ring.reload_key_files(&FileWatcher::open(vec![path.clone()], Duration::ZERO));
     assert!(taken(&new).await && !taken(&old).await);
 }
 
@@ -542,7 +544,8 @@ impl RotatedKeys {
     /// Polls the files several times. Returns whether the old and the new key are valid then.
     async fn poll(&self, ring: &Keyring, polls: u32) -> [bool; 2] {
         for _ in 0..polls {
-            ring.reload_key_files(&Self::NAMES.map(|name| PolledFile::new(&self.folder.path().join(name))));
+            let files = Self::NAMES.map(|name| self.folder.path().join(name));
+            ring.reload_key_files(&FileWatcher::open(files.into(), Duration::ZERO));
         }
         let [old, new] = Self::NAMES
             .map(|name| token::create(&TokenKey::secret(name.repeat(16).as_bytes()).unwrap(), &json!({})).unwrap());

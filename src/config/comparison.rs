@@ -80,13 +80,14 @@ fn names_files(key: &FullKey) -> bool {
 }
 
 /// The settings that differ between `now` and `next`, which [`FullConfig::written`] has returned in another program. `next_given`
-/// names those of its settings that do not have their default.
+/// names those of its settings that do not have their default. `connections` is the number that the node's clients need.
 pub(crate) fn setting_changes(
     now: &FullConfig,
     next: &BTreeMap<String, String>,
     next_given: &[String],
+    connections: usize,
 ) -> Vec<SettingChange> {
-    let effects = effects_of_changes(now, &FullConfig::read_known(next));
+    let effects = effects_of_changes(now, &FullConfig::read_known(next), connections);
     let change = |(name, value): (&String, &String)| match keys::find_full(name) {
         Ok(key) => Some((key.show)(now)).filter(|present| present != value).map(|present| SettingChange {
             setting: name.clone(),
@@ -161,7 +162,7 @@ mod tests {
         let mut next =
             with(&[("hook.url", "https://app.example/secret"), ("jwt.keys", &keys), ("can", "none")]).written();
         next.extend(["later.given", "later.default"].map(|name| (name.to_owned(), "secret".to_owned())));
-        let changes = setting_changes(&now, &next, &["later.given".to_owned()]);
+        let changes = setting_changes(&now, &next, &["later.given".to_owned()], 0);
         let names: Vec<_> = changes.iter().map(|change| change.setting.as_str()).collect();
         assert_eq!(names, ["can", "hook.url", "jwt.keys", "later.given"]);
         assert_eq!(changes[0].open_connections, Some(OpenConnections::Reconnect));

@@ -25,16 +25,29 @@ pub enum OpenConnections {
     Reconnect,
 }
 
-/// The settings that differ between two processes of a node, each with its effect.
-pub(crate) fn effects_of_changes(before: &FullConfig, now: &FullConfig) -> BTreeMap<&'static str, OpenConnections> {
+/// Number of connections that these clients may need at once. A polling client needs a second one while it sends.
+pub(crate) fn needed_connections(websockets: usize, polling_sessions: usize) -> usize {
+    websockets + 2 * polling_sessions
+}
+
+/// The settings that differ between two processes of a node, each with its effect. `connections` is the number that the
+/// node's clients [need](needed_connections).
+pub(crate) fn effects_of_changes(
+    before: &FullConfig,
+    now: &FullConfig,
+    connections: usize,
+) -> BTreeMap<&'static str, OpenConnections> {
     let changed = FULL_KEYS.iter().filter(|key| items(key, before) != items(key, now));
     let mut effects: BTreeMap<_, _> = changed.map(|key| (key.name, key.open_connections())).collect();
-    // A client learns the size of a packet and its abilities only when it connects. Other settings may change them too.
+    let abilities = |config: &FullConfig| Ability::usable_names(&config.can, &config.relay, |_| true);
     let derived = [
+        // A client learns the size of a packet and its abilities only when it connects. Other settings may change them too.
         ("limits.text", before.limits.packet_bytes() != now.limits.packet_bytes()),
-        ("relay", usable_abilities(before) != usable_abilities(now)),
+        ("relay", abilities(before) != abilities(now)),
+        // A polling client has no connection yet, so nobody can tell which clients a lower limit will leave out.
+        ("limits.connections", now.limits.connections < before.limits.connections.min(connections)),
     ];
-    for (setting, _) in derived.into_iter().filter(|(_, differs)| *differs) {
+    for (setting, _) in derived.into_iter().filter(|(_, affects_all)| *affects_all) {
         effects.entry(setting).and_modify(|effect| *effect = OpenConnections::Reconnect);
     }
     effects
@@ -46,17 +59,15 @@ fn items(key: &FullKey, config: &FullConfig) -> BTreeSet<String> {
     if key.many { value.split(',').map(str::to_owned).collect() } else { BTreeSet::from([value]) }
 }
 
-fn usable_abilities(config: &FullConfig) -> [bool; Ability::ALL.len()] {
-    Ability::ALL.map(|ability| config.can.contains(&ability) && ability.has_usable_event(&config.relay, |_| true))
-}
-
 #[cfg(test)]
 mod tests {
     use super::{OpenConnections::*, *};
 
     fn effects(settings: &[(&str, &str)]) -> Vec<(&'static str, OpenConnections)> {
         let written = settings.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
-        effects_of_changes(&FullConfig::default(), &FullConfig::read_known(&written)).into_iter().collect()
+        effects_of_changes(&FullConfig::default(), &FullConfig::read_known(&written), needed_connections(4, 3))
+            .into_iter()
+            .collect()
     }
 
     #[test]
@@ -81,6 +92,12 @@ mod tests {
     fn relayed_event_makes_all_reconnect_only_if_it_replaces_an_ability() {
         assert_eq!(effects(&[("relay", "cursor")]), [("relay", Recheck)]);
         assert_eq!(effects(&[("relay", "react")]), [("relay", Reconnect)]);
+    }
+
+    #[test]
+    fn lower_limit_of_connections_makes_all_reconnect_only_if_they_do_not_fit() {
+        assert_eq!(effects(&[("limits.connections", "10")]), [("limits.connections", Recheck)]);
+        assert_eq!(effects(&[("limits.connections", "9")]), [("limits.connections", Reconnect)]);
     }
 
     #[test]

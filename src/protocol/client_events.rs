@@ -153,6 +153,16 @@ impl Ability {
         }
     }
 
+    /// Names of the abilities in the setting `can` that have a [usable event](Self::has_usable_event).
+    pub(crate) fn usable_names(
+        can: &[Self],
+        relay: &[String],
+        is_supported: impl Fn(Level) -> bool,
+    ) -> Vec<&'static str> {
+        let is_usable = |ability: &Self| can.contains(ability) && ability.has_usable_event(relay, &is_supported);
+        Self::ALL.into_iter().filter(is_usable).map(Self::as_str).collect()
+    }
+
     /// True if this ability has an event that the setting `relay` leaves to the chat, and whose level `is_supported`.
     pub(crate) fn has_usable_event(self, relay: &[String], is_supported: impl Fn(Level) -> bool) -> bool {
         EventKind::ALL.iter().any(|&kind| {

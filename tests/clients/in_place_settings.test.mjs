@@ -235,6 +235,16 @@ test("the commands refuse a change that cannot work, and say beforehand which on
       await allStayed(clients);
     });
 
+    await step("the plan says that all reconnect only where they do not fit into limits.connections", async () => {
+      // Each node has a WebSocket, and a polling client that may need two connections.
+      node.configure({ "limits.connections": 2 });
+      other.configure({ "limits.connections": 3 });
+      const { plan } = JSON.parse((await roll("--dry-run", "--json")).stdout);
+      const effects = plan.nodes.flatMap(({ next }) => next.changes).filter(({ setting }) => setting === "limits.connections");
+      assert.deepEqual(effects.map(({ to, open_connections }) => [to, open_connections]).sort(), [["2", "reconnect"], ["3", "recheck"]]);
+      for (const each of [node, other]) each.configure({ "limits.connections": undefined });
+    });
+
     await step("a roll reports its plan and the true counts, when all clients have left", async () => {
       const report = JSON.parse((await roll("--json", "--watch", "0")).stdout);
       const declared = ({ next }) => Object.fromEntries(next.changes.map((change) => [change.setting, change.open_connections]));

@@ -119,13 +119,13 @@ test("connections are kept if the program allows it", withPort({ keep: "connecti
     assert.equal((await ada.call("handshake"))[0], account, "the checks were asked again");
   };
   await step("no event is lost", () => keeps("upgraded"));
-  await step("the former program goes on if the new one cannot start", async () => {
+  await step("the former program continues if the new one cannot start", async () => {
     // This program passes its check, and then asks for a port that is taken.
     const broken = `#!/bin/bash\n[[ $_MOIM_UPGRADE == *check ]] || export MOIM_ADMIN=127.0.0.1:${other.admin}\nexec ${program}\n`;
     writeFileSync(`${node.bin}.new`, broken);
     chmodSync(`${node.bin}.new`, 0o755);
     renameSync(`${node.bin}.new`, node.bin);
     await keeps("back");
-    await node.logged(/not upgraded, this program goes on/);
+    await node.logged(/not upgraded, this program continues/);
   });
 }));

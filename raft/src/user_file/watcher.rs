@@ -10,6 +10,8 @@ use tokio::{
     time::sleep,
 };
 
+use super::deletion::DeletionDetector;
+
 /// The content of a file, or the reason why it cannot be [read](super::read).
 pub type FileReadResult = Result<Vec<u8>, String>;
 
@@ -18,6 +20,8 @@ pub type FileReadResult = Result<Vec<u8>, String>;
 pub struct FileWatcher {
     files: Vec<PathBuf>,
     contents: Vec<FileReadResult>,
+    /// One for each file.
+    deletions: Vec<DeletionDetector>,
     interval: Duration,
     /// Name of the files in the log line about a SIGHUP. `None` if the watcher ignores that signal.
     sighup_subject: Option<&'static str>,
@@ -30,7 +34,8 @@ pub struct FileWatcher {
 impl FileWatcher {
     /// Reads the files. The caller loads their [`contents`](Self::contents), so no later change is missed.
     pub fn open(files: Vec<PathBuf>, interval: Duration) -> Self {
-        Self { contents: read_all_files(&files), files, interval, ..Self::default() }
+        let mut deletions = vec![DeletionDetector::default(); files.len()];
+        Self { contents: read_all_files(&files, &mut deletions), files, deletions, interval, ..Self::default() }
     }
 
     /// Makes the watcher also poll at once on SIGHUP. `subject` names the files in the log.
@@ -47,10 +52,38 @@ impl FileWatcher {
         &self.contents
     }
 
+    /// True if the file at this index does not exist, while its folder does. A missing folder is a fault, not a deletion.
+    pub fn is_deleted(&self, index: usize) -> bool {
+        self.deletions[index].is_deleted
+    }
+
     /// Calls `reload` with the contents of all files whenever one of them changes. Never returns.
     ///
     /// `warn` gets each error of `reload` once. The caller logs it, so that a log filter for the caller's module shows it.
-    pub async fn run(mut self, mut reload: impl FnMut(&[FileReadResult]) -> Result<(), String>, warn: fn(&str)) {
+    pub async fn run(self, mut reload: impl FnMut(&[FileReadResult]) -> Result<(), String>, warn: fn(&str)) {
+        self.poll_forever(|watcher, contents, is_signaled| {
+            let is_same = contents == watcher.contents && watcher.error.is_none();
+            if let Some(subject) = watcher.sighup_subject.filter(|_| is_signaled && is_same) {
+                tracing::info!("SIGHUP: {subject} is the same as before");
+            }
+            if let Some(error) = watcher.reload_if_changed(contents, is_signaled, &mut reload) {
+                warn(&error);
+            }
+        })
+        .await;
+    }
+
+    /// Calls `on_poll` after each poll, also if nothing has changed, so that it can debounce a deletion. Never returns.
+    pub async fn report_each_poll(self, mut on_poll: impl FnMut(&Self)) {
+        self.poll_forever(|watcher, contents, _| {
+            watcher.contents = contents;
+            on_poll(watcher);
+        })
+        .await;
+    }
+
+    /// Polls the files. `on_poll` gets their new contents, and whether a SIGHUP has caused the poll.
+    async fn poll_forever(mut self, mut on_poll: impl FnMut(&mut Self, Vec<FileReadResult>, bool)) {
         if self.files.is_empty() {
             return pending().await;
         }
@@ -61,15 +94,11 @@ impl FileWatcher {
                 () = sleep(self.interval) => false,
             };
             // The files are read on another thread, because a file system may hang.
-            let files = self.files.clone();
-            let Ok(contents) = spawn_blocking(move || read_all_files(&files)).await else { continue };
-            let is_same = contents == self.contents && self.error.is_none();
-            if let Some(subject) = self.sighup_subject.filter(|_| is_signaled && is_same) {
-                tracing::info!("SIGHUP: {subject} is the same as before");
-            }
-            if let Some(error) = self.reload_if_changed(contents, is_signaled, &mut reload) {
-                warn(&error);
-            }
+            let (files, mut deletions) = (self.files.clone(), self.deletions.clone());
+            let read = spawn_blocking(move || (read_all_files(&files, &mut deletions), deletions));
+            let Ok((contents, deletions)) = read.await else { continue };
+            self.deletions = deletions;
+            on_poll(&mut self, contents, is_signaled);
         }
     }
 
@@ -101,8 +130,13 @@ impl fmt::Debug for FileWatcher {
     }
 }
 
-fn read_all_files(files: &[PathBuf]) -> Vec<FileReadResult> {
-    files.iter().map(|file| super::read(file)).collect()
+fn read_all_files(files: &[PathBuf], deletions: &mut [DeletionDetector]) -> Vec<FileReadResult> {
+    let read = |(file, deletion): (&PathBuf, &mut DeletionDetector)| {
+        let content = super::read(file);
+        deletion.observe(file, content.is_ok());
+        content
+    };
+    files.iter().zip(deletions).map(read).collect()
 }
 
 fn listen_for_sighup(subject: &str) -> Option<Signal> {

@@ -108,9 +108,6 @@ impl Chat {
         transport: &Transport,
     ) -> Result<(IdentifiedClient, SessionAwaitingSocket), &'static str> {
         let InheritedSeat { holder: epoch, ns, recovery, rights, expires, key, auth } = seat;
-        if key.is_some_and(|key| !self.auth.has_key(key)) {
-            return Err("the key of its token is not in jwt.keys any more");
-        }
         let before = self.store.read(|state| state.session(&epoch.sid)).filter(|session| session.epoch() == epoch);
         let before = before.ok_or("another node has its session, or it has ended")?;
         let client = IdentifiedClient {

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use super::EventWorker;
 use crate::{
-    auth::{AuthMode, TokenRefusal},
+    auth::{AuthMode, KeyRemoval, TokenRefusal},
     chat::{
         Chat,
         delivery::{graceful_close, seat::Seat},
@@ -25,8 +25,9 @@ impl Chat {
     pub async fn close_clients_on_key_removal(&self) {
         loop {
             self.auth.wait_for_key_removal().await;
-            let is_void =
-                |seat: &Arc<Seat>| seat.expires().is_some() && self.auth.may_have_lost_key(seat.signing_key());
+            let is_void = |seat: &Arc<Seat>| {
+                self.auth.may_have_lost_key(seat.signing_key(), seat.expires(), Some(KeyRemoval::FromFile))
+            };
             let void = self.seats.transports().into_iter().filter(|(_, seats)| seats.iter().any(is_void));
             let closing: Vec<_> =
                 void.map(|(transport, seats)| graceful_close::flush_and_close_transport(transport, seats)).collect();

@@ -3,6 +3,7 @@
 use std::{fs, os::unix::fs::MetadataExt, path::Path, time::Duration};
 
 use crate::{
+    auth::KeyRemoval,
     chat::connect::inherited_seats::InheritedSeat,
     config::{
         FullConfig,
@@ -32,8 +33,8 @@ pub(super) struct ChangedSettings {
     /// Names of the changed settings that make clients reconnect.
     pub names: Vec<String>,
     pub must_all_reconnect: bool,
-    /// True if `jwt.keys` has lost a URL. A client does not record which URL had its key.
-    has_lost_key_url: bool,
+    /// Set if `jwt.keys` has lost a URL. A client does not record which URL had its key.
+    key_removal: Option<KeyRemoval>,
     /// Time over which the clients are closed.
     pub window: Duration,
 }
@@ -52,30 +53,25 @@ impl ChangedSettings {
                 };
             }
         };
-        let mut effects = effects_of_changes(before, now);
-        // A polling client has no connection yet, so nobody can tell which clients a lower limit will leave out.
-        if now.limits.connections < before.limits.connections.min(connections) {
-            effects.insert("limits.connections", OpenConnections::Reconnect);
-        }
+        let effects = effects_of_changes(before, now, connections);
         let must_all_reconnect = effects.values().any(|effect| *effect == OpenConnections::Reconnect);
         let cause = if must_all_reconnect { OpenConnections::Reconnect } else { OpenConnections::Recheck };
         // A client keeps the timing of its handshake. It must be closed before it misses a ping.
         let ping_deadline = (before.ping != now.ping).then(|| (before.ping.interval + before.ping.timeout) / 2);
+        let has_lost_key_url = before.jwt.keys.iter().any(|name| name.contains("://") && !now.jwt.keys.contains(name));
         Self {
             has_changes: !effects.is_empty(),
             names: effects.iter().filter(|(_, effect)| **effect == cause).map(|(name, _)| name.to_string()).collect(),
             must_all_reconnect,
-            has_lost_key_url: before.jwt.keys.iter().any(|name| name.contains("://") && !now.jwt.keys.contains(name)),
+            key_removal: has_lost_key_url.then_some(KeyRemoval::WithUrl),
             window: now.drain.window.min(ping_deadline.unwrap_or(Duration::MAX)),
         }
     }
 
     /// True if the client with these seats has to reconnect. It is served until then.
     pub fn must_reconnect(&self, node: &Node, seats: &[InheritedSeat]) -> bool {
-        let has_lost_key = |seat: &InheritedSeat| match seat.key {
-            Some(key) => !node.chat.auth.has_key(key),
-            None => self.has_lost_key_url && seat.expires.is_some(),
-        };
+        let has_lost_key =
+            |seat: &InheritedSeat| node.chat.auth.may_have_lost_key(seat.key, seat.expires, self.key_removal);
         self.must_all_reconnect || seats.iter().any(has_lost_key)
     }
 }
@@ -125,12 +121,6 @@ mod tests {
     }
 
     #[test]
-    fn lower_limit_of_connections_makes_all_reconnect_only_if_they_do_not_fit() {
-        let must_reconnect = |limit| changes(&[], &[("limits.connections", limit)]).must_all_reconnect;
-        assert_eq!([must_reconnect("10"), must_reconnect("9")], [false, true]);
-    }
-
-    #[test]
     fn clients_leave_before_they_miss_a_ping() {
         let short = [("ping.interval", "2s"), ("ping.timeout", "1s")];
         assert_eq!(changes(&short, &[]).window, Duration::from_millis(1500));
@@ -140,6 +130,6 @@ mod tests {
     #[test]
     fn removed_url_of_keys_is_noticed_and_an_added_one_is_not() {
         let (one, both) = ([("jwt.keys", "https://a/keys")], [("jwt.keys", "https://a/keys,https://b/keys")]);
-        assert!(changes(&both, &one).has_lost_key_url && !changes(&one, &both).has_lost_key_url);
+        assert!(changes(&both, &one).key_removal.is_some() && changes(&one, &both).key_removal.is_none());
     }
 }

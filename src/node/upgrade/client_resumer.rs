@@ -70,14 +70,10 @@ impl<'a> InheritedClientResumer<'a> {
     /// cannot be served even for a moment.
     fn recheck(
         &self,
-        seats: &mut [InheritedSeat],
+        seats: &[InheritedSeat],
         worker_sockets: &[InheritedSocket],
     ) -> Option<impl FnOnce(Transport) + use<>> {
         let (must_reconnect, resumed_tx) = (self.changes.must_reconnect(self.node, seats), self.resumed_tx.clone());
-        if must_reconnect {
-            // A seat whose key is gone would be cut at once, and not at the pace of a drain.
-            seats.iter_mut().for_each(|seat| seat.key = None);
-        }
         // An error of the channel means that nobody waits for the result any more.
         let on_resumed =
             move |transport| _ = resumed_tx.send(must_reconnect.then_some(ResumedClient::Local(transport)));
@@ -88,8 +84,8 @@ impl<'a> InheritedClientResumer<'a> {
     pub async fn resume_polling(&self, sessions: Vec<PollingUpgradeRecord>) {
         // Nothing is sent on this channel. It ends when each session has dropped its sender.
         let (unnamed, mut all_named) = mpsc::channel::<()>(1);
-        for PollingUpgradeRecord { secret, client, unpolled, uri, headers, mut seats, worker_sockets } in sessions {
-            let Some(on_resumed) = self.recheck(&mut seats, &worker_sockets) else { continue };
+        for PollingUpgradeRecord { secret, client, unpolled, uri, headers, seats, worker_sockets } in sessions {
+            let Some(on_resumed) = self.recheck(&seats, &worker_sockets) else { continue };
             let opened = build_resume_handshake(&uri, &headers, seats, worker_sockets, self.played, &self.barrier);
             let (service, unnamed) = (self.service.clone(), unnamed.clone());
             let serve = move |_slot, permit| async move {
@@ -107,12 +103,10 @@ impl<'a> InheritedClientResumer<'a> {
     pub async fn resume_websockets(&self, clients: impl Iterator<Item = (OwnedFd, WebSocketUpgradeRecord)>) {
         for (
             fd,
-            WebSocketUpgradeRecord {
-                peer, client, unread, uri, headers, mut seats, worker_sockets, relayed_as, ..
-            },
+            WebSocketUpgradeRecord { peer, client, unread, uri, headers, seats, worker_sockets, relayed_as, .. },
         ) in clients
         {
-            let Some(on_resumed) = self.recheck(&mut seats, &worker_sockets) else { continue };
+            let Some(on_resumed) = self.recheck(&seats, &worker_sockets) else { continue };
             // A session that began with long-polling is a WebSocket from its beginning now. The order of the keys stays,
             // because it tells clients apart.
             let uri = uri.replace("transport=polling", "transport=websocket");

@@ -13,7 +13,10 @@ use super::{
     successor_settings::SuccessorSettings,
 };
 use crate::{
-    config::comparison::{SettingChange, setting_changes},
+    config::{
+        comparison::{SettingChange, setting_changes},
+        open_connections::needed_connections,
+    },
     node::{Node, service_monitor::program_fingerprint},
 };
 
@@ -60,6 +63,8 @@ pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<NodePlan, Upgrad
     let needs_restart = program.check_can_take_over(&next).err().map(|refused| refused.to_string());
     let ProgramCapabilities { version, build, levels, settings, .. } = next;
     let all = settings.as_ref().filter(|settings| !settings.written.is_empty());
+    let [websockets, polling] = node.chat.transports.counts().open.map(|count| count as usize);
+    let connections = needed_connections(websockets + node.proxy.websocket_count(), polling);
     Ok(NodePlan {
         version: match version {
             Some(version) => Some(version),
@@ -69,8 +74,8 @@ pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<NodePlan, Upgrad
         is_other_build: build.as_deref() != Some(program_fingerprint()),
         unknown: all.is_none().then(|| "that version does not report all of its settings".to_owned()),
         changes: match (all, &settings) {
-            (Some(all), _) => setting_changes(&node.config, &all.written, &all.given),
-            (None, Some(few)) => setting_changes(&node.config, &addresses_by_setting(few), &[]),
+            (Some(all), _) => setting_changes(&node.config, &all.written, &all.given, connections),
+            (None, Some(few)) => setting_changes(&node.config, &addresses_by_setting(few), &[], connections),
             (None, None) => Vec::new(),
         },
         needs_restart,

@@ -28,7 +28,10 @@ use super::{
     proxied_websockets::InheritedProxyState,
     successor_record::{RollbackProgramFiles, UpgradeRecord, adopt_inherited_socket},
 };
-use crate::{client::accept::listener::InheritedConnection, node::Node, socketio::service::ClientPortService};
+use crate::{
+    client::accept::listener::InheritedConnection, config::open_connections::needed_connections, node::Node,
+    socketio::service::ClientPortService,
+};
 
 /// Timeout for this node to rejoin its cluster. After it, the clients are cut off, and recover on other nodes.
 const UPGRADE_REJOIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -211,8 +214,9 @@ impl InheritedStateInner {
     }
 
     fn changed_settings(&self, node: &Node) -> ChangedSettings {
-        // A polling client needs a second connection while it sends.
-        ChangedSettings::new(&self.former_settings, &node.config, self.client_count() + self.record.polling.len())
+        let connections =
+            needed_connections(self.sockets.len() + self.proxied.websocket_count(), self.record.polling.len());
+        ChangedSettings::new(&self.former_settings, &node.config, connections)
     }
 
     fn drop_clients(&mut self) {
@@ -271,7 +275,7 @@ impl InheritedStateInner {
 fn log_outcome(UpgradeClientImpact { kept, closed, leaving, changed, silence_ms, failed }: &UpgradeClientImpact) {
     match failed {
         None => tracing::info!(kept, closed, silence_ms, "upgraded in place"),
-        Some(why) => tracing::warn!(kept, closed, silence_ms, "not upgraded, this program goes on: {why}"),
+        Some(why) => tracing::warn!(kept, closed, silence_ms, "not upgraded, this program continues: {why}"),
     }
     if *leaving > 0 || !changed.is_empty() {
         tracing::info!(settings = changed.join(","), "clients have to reconnect, because settings have changed");

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::UpgradeRefused;
 use crate::{
-    config::{Config, FullConfig, keys},
+    config::{Config, FullConfig},
     node::{Node, loaded_settings, ports},
     tls::peer::PeerTls,
 };
@@ -72,7 +72,7 @@ impl SuccessorSettings {
         opened.unwrap_or_else(|error| Err(moim_raft::Error::fatal(error))).map_err(|error| refused(error.why()))?;
         let secret = loaded_settings::read_cluster_secrets(self.cluster_secret_file.as_deref())
             .map_err(|error| refused(error.why()))?;
-        let certificates = self.check_certificates(node).map_err(|why| refused(&why))?;
+        let certificates = self.check_certificates(node, &config).map_err(|why| refused(&why))?;
         node.store.try_credentials(secret, certificates).await.map_err(|error| refused(error.why()))
     }
 
@@ -86,13 +86,11 @@ impl SuccessorSettings {
     }
 
     /// Checks that no expired certificate would replace a valid one. Returns those for other nodes, if these settings change them.
-    fn check_certificates(&self, node: &Node) -> Result<Option<Certificates>, String> {
-        let mut written = self.written.clone();
-        written.retain(|name, _| name.contains("tls.") && keys::find(name).is_ok());
-        if written.is_empty() {
+    fn check_certificates(&self, node: &Node, next: &Config) -> Result<Option<Certificates>, String> {
+        // A version that reports no settings keeps its certificates, although `next` has the defaults.
+        if self.written.is_empty() {
             return Ok(None);
         }
-        let next = Config::read_back(&written).map_err(|problem| problem.to_string())?;
         for (port, setting, files) in [("client", "tls", &next.tls), ("admin", "admin-tls", &next.admin_tls)] {
             let was_expired = node.certificates.iter().any(|now| now.port == port && now.expiry.has_expired());
             if !was_expired && files.open(setting)?.is_some_and(|tls| tls.expiry().has_expired()) {

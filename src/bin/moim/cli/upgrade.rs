@@ -150,7 +150,7 @@ pub async fn upgrade_node(
             (Some(now), _) if now.incarnation > node.incarnation => match now.upgraded {
                 Some(ref upgraded @ UpgradeClientImpact { failed: Some(ref why), .. }) => {
                     return Err(CliError::Unsafe(format!(
-                        "{name}: the new program could not start, and the former one goes on with its settings: {why} ({})",
+                        "{name}: the new program could not start, and the former one continues with its settings: {why} ({})",
                         describe_upgrade_outcome(upgraded)
                     )));
                 }

@@ -1,4 +1,4 @@
-//! Polls a key file, and tells a file that was deleted from one whose folder is missing.
+//! Tells a file that was deleted from one whose folder is missing.
 //!
 //! An operator deletes a file to end its key. A folder that is missing is a fault, and must end none. An unmounted volume
 //! leaves its mount point behind, so an empty folder counts as missing if it is another one than the file was in.
@@ -9,18 +9,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use moim_raft::user_file::{self, FileReadResult};
-
 /// Largest number of symbolic links that are followed. Links may form a cycle.
 const LINKS_MAX: usize = 8;
 
-/// The result of the last poll of a file.
-#[derive(Clone)]
-pub(super) struct PolledFile {
-    path: PathBuf,
+/// Finds out whether one file was deleted.
+#[derive(Clone, Default)]
+pub(super) struct DeletionDetector {
     /// The folders of the file and of the links to it, when it was last read. Empty if it never was.
     folders: Vec<FolderId>,
-    pub content: FileReadResult,
     /// True if the file does not exist, while its folder does.
     pub is_deleted: bool,
 }
@@ -31,26 +27,16 @@ struct FolderId {
     inode: u64,
 }
 
-impl PolledFile {
-    pub fn new(path: &Path) -> Self {
-        Self::read(path, &[])
-    }
-
-    /// Reads the file again.
-    pub fn poll(&self) -> Self {
-        Self::read(&self.path, &self.folders)
-    }
-
-    fn read(path: &Path, known: &[FolderId]) -> Self {
-        let (content, folders) = (user_file::read(path), folders_along_links(path));
-        let is_deleted = content.is_err()
-            && matches!(path.try_exists(), Ok(false))
-            && folders.last().is_some_and(|folder| is_folder_present(folder, known));
-        let folders = match content {
-            Ok(_) => folders.iter().filter_map(|folder| FolderId::of(folder)).collect(),
-            Err(_) => known.to_vec(),
-        };
-        Self { path: path.to_owned(), folders, content, is_deleted }
+impl DeletionDetector {
+    /// Takes note of an attempt to read `file`.
+    pub fn observe(&mut self, file: &Path, was_read: bool) {
+        let folders = folders_along_links(file);
+        self.is_deleted = !was_read
+            && matches!(file.try_exists(), Ok(false))
+            && folders.last().is_some_and(|folder| is_folder_present(folder, &self.folders));
+        if was_read {
+            self.folders = folders.iter().filter_map(|folder| FolderId::of(folder)).collect();
+        }
     }
 }
 
@@ -79,6 +65,16 @@ mod tests {
 
     use super::*;
 
+    /// Polls the file once. Returns true if it counts as deleted.
+    fn poll(detector: &mut DeletionDetector, file: &Path) -> bool {
+        detector.observe(file, fs::read(file).is_ok());
+        detector.is_deleted
+    }
+
+    fn is_deleted_at_start(file: &Path) -> bool {
+        poll(&mut DeletionDetector::default(), file)
+    }
+
     #[test]
     fn a_file_is_deleted_only_while_its_folder_is_present() {
         let temp = tempfile::tempdir().unwrap();
@@ -86,18 +82,19 @@ mod tests {
         let key = folder.join("key");
         fs::create_dir(&folder).unwrap();
         fs::write(&key, "key").unwrap();
-        let file = PolledFile::new(&key);
-        assert!(!file.is_deleted);
+        let mut detector = DeletionDetector::default();
+        let mut is_deleted = || poll(&mut detector, &key);
+        assert!(!is_deleted());
         fs::rename(&folder, &away).unwrap();
-        assert!(!file.poll().is_deleted && !PolledFile::new(&key).is_deleted, "the folder is missing");
+        assert!(!is_deleted() && !is_deleted_at_start(&key), "the folder is missing");
         fs::create_dir(&folder).unwrap();
-        assert!(!file.poll().poll().is_deleted, "only its mount point is left");
+        assert!(!is_deleted() && !is_deleted(), "only its mount point is left");
         fs::write(folder.join("other"), "other").unwrap();
-        assert!(file.poll().is_deleted, "a folder with other files has replaced it");
+        assert!(is_deleted(), "a folder with other files has replaced it");
         fs::remove_dir_all(&folder).unwrap();
         fs::rename(&away, &folder).unwrap();
         fs::remove_file(&key).unwrap();
-        assert!(file.poll().is_deleted && PolledFile::new(&key).is_deleted, "it was the only file in its folder");
+        assert!(is_deleted() && is_deleted_at_start(&key), "it was the only file in its folder");
     }
 
     /// Kubernetes links each file of a secret through `..data`, and swaps that link.
@@ -111,17 +108,19 @@ mod tests {
         }
         symlink("..1", path("..data")).unwrap();
         symlink("..data/old", path("old")).unwrap();
-        let file = PolledFile::new(&path("old"));
+        let mut detector = DeletionDetector::default();
+        let mut is_deleted = || poll(&mut detector, &path("old"));
+        assert!(!is_deleted());
         fs::remove_file(path("..data")).unwrap();
-        assert!(file.poll().content.is_err() && !file.poll().is_deleted);
+        assert!(!path("old").exists() && !is_deleted());
         symlink("..2", path("..data")).unwrap();
-        assert!(file.poll().is_deleted);
+        assert!(is_deleted());
         fs::remove_file(path("old")).unwrap();
-        assert!(file.poll().is_deleted);
+        assert!(is_deleted());
     }
 
     #[test]
     fn a_bare_name_is_in_the_working_folder() {
-        assert!(PolledFile::new(Path::new("no-such-key")).is_deleted);
+        assert!(is_deleted_at_start(Path::new("no-such-key")));
     }
 }
