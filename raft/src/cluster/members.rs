@@ -40,7 +40,10 @@ use crate::{
     command::{Command, NodeId},
     error::{Error, Result},
     machine::Replica,
-    net::{CallRequest, CallResponse, FollowerAcks, FromLeader, Member, MembershipChange, NODE_REMOVED_MESSAGE},
+    net::{
+        CallRequest, CallResponse, FollowerAcks, FromLeader, Member, MembershipChange, NODE_REMOVED_MESSAGE,
+        connect::handshake::HANDSHAKE_TIMEOUT,
+    },
     propose::{Proposals, Ticket},
     raft::{LogId, Peer},
     tick::next_tick,
@@ -55,8 +58,6 @@ const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(1);
 const MEMBERSHIP_STEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for an operator's change to wait for another one that is being made.
 const MEMBERSHIP_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for a member to respond at its new address.
-const NEW_ADDRESS_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before a failed step is retried.
 const MEMBERSHIP_STEP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -219,7 +220,7 @@ impl MembershipManager {
         if id == self.node || self.consensus.member_by_id(id).is_none_or(|known| known.addr == addr) {
             return Ok(());
         }
-        let probed = self.leader.peers.call(id, addr, &CallRequest::Probe, NEW_ADDRESS_PROBE_TIMEOUT).await;
+        let probed = self.leader.peers.call(id, addr, &CallRequest::Probe, HANDSHAKE_TIMEOUT).await;
         probed.map(drop).map_err(|error| {
             format!(
                 "the leader does not reach this node at its new address ({}): check --advertise-peer and --peer",

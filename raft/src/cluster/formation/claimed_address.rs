@@ -32,7 +32,7 @@ use crate::{
     disk::{self, identity::data_folder::data_folder_age},
     error::{Error, Result},
     machine::Replica,
-    net::{AddressClaim, LocalNode},
+    net::{AddressClaim, LocalNode, yielded_refusal},
     propose::Proposals,
 };
 
@@ -169,8 +169,7 @@ impl AddressClaimMonitor {
             name = self.local.peer.name,
             file = self.claim_file().display(),
         );
-        // Clients and backends get this text, so it has no paths.
-        self.proposals.close("this node serves nobody, because another cluster has a member at its address");
+        self.proposals.close(&yielded_refusal("this node"));
         self.warning.send_replace(None);
         tracing::error!("{why}");
         self.local.address_claims.yielded.send_replace(Some(why));

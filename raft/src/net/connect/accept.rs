@@ -14,7 +14,10 @@ use super::{
 use crate::{
     error::{Error, Result},
     net::{
-        local::{LocalNode, address_claims::AddressClaim},
+        local::{
+            LocalNode,
+            address_claims::{AddressClaim, yielded_refusal},
+        },
         protocol::{
             hello::{HandshakeStep, Hello, Lane},
             preamble::PeerPreamble,
@@ -122,7 +125,7 @@ async fn check_not_yielded(local: &LocalNode, stream: &mut PeerStream, theirs: &
     if !local.address_claims.has_yielded() {
         return Ok(());
     }
-    let why = format!("{} serves nobody, because another cluster has a member at its address", local.peer.name);
+    let why = yielded_refusal(&local.peer.name);
     if theirs.wanted.is_none() {
         send_handshake_step(stream, &HandshakeStep::Refuse(why.clone())).await?;
     }

@@ -24,3 +24,8 @@ impl AddressClaims {
         self.yielded.borrow().is_some()
     }
 }
+
+/// The refusal of a `node` that has yielded. Peers, clients and backends get it, so it has no paths.
+pub(crate) fn yielded_refusal(node: &str) -> String {
+    format!("{node} serves nobody, because another cluster has a member at its address")
+}
