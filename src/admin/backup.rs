@@ -13,6 +13,7 @@ use schemars::SchemaGenerator;
 use super::{
     handler_schemas::{ContentSpec, HandlerResponse},
     request_response::{AdminFailure, QueryParams},
+    requirement::Requirement,
     streaming_body,
 };
 use crate::node::Node;
@@ -41,7 +42,11 @@ pub async fn download_backup(
 ) -> Result<BackupResponse, AdminFailure> {
     let taken = match params.is_flag_set("stale")? {
         true => node.store.stale_backup(crate::VERSION).await,
-        false => node.store.backup(crate::VERSION).await,
+        false => {
+            // A node that has yielded its address is its own quorum, but its data is not the cluster's.
+            Requirement::Membership.check(&node)?;
+            node.store.backup(crate::VERSION).await
+        }
     };
     let taken = taken.map_err(|e| AdminFailure::service_unavailable(e.why()))?;
     let about = &taken.about;

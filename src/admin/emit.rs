@@ -6,7 +6,7 @@ use axum::extract::State;
 
 use super::{
     mutation_helpers::{BodyWithExample, JsonBody, MutationResponse},
-    request_response::{AdminFailure, require_address_not_yielded, require_chat_namespace},
+    request_response::{AdminFailure, require_chat_namespace},
 };
 use crate::{
     chat::external::emit::{EmitRequest, EmitResponse},
@@ -27,7 +27,6 @@ pub async fn emit_event(
 ) -> Result<MutationResponse<EmitResponse>, AdminFailure> {
     // An invalid request is refused before its namespace is checked.
     emit.check()?;
-    require_address_not_yielded(&node)?;
     require_chat_namespace(&node, emit.ns())?;
     Ok(MutationResponse::new(emit.send(&node.chat).await?))
 }

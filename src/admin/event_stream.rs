@@ -75,9 +75,6 @@ pub async fn stream_cluster_events(
             "this node has too many readers of events; use another one",
         )
     })?;
-    if let Some(reason) = node.health.not_ready_reasons().first() {
-        return Err(AdminFailure::service_unavailable(format!("{}; read the events from another node", reason.why)));
-    }
     let events = node.store.events();
     let (cursor, missed) = match last_id {
         None | Some("") if follow => (events.cursor_at_end(scope), false),

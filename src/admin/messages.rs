@@ -15,7 +15,7 @@ use serde_json::value::RawValue;
 
 use super::{
     mutation_helpers::{BodyWithExample, EmptyResponseData, JsonBody, MutationResponse, propose_and_await_play},
-    request_response::{AdminFailure, AdminReadRequest, PathNameExtractor, QueryParams},
+    request_response::{AdminFailure, AdminReadRequest, PathNameExtractor, QueryParams, await_fresh_state},
     room_queries::AdminReadResult,
     user_actions::{parse_canonical_room, parse_canonical_user_in},
 };
@@ -207,7 +207,7 @@ pub async fn delete_message(
     let (ns, id) = (params.served_namespace(&node)?, parse_message_id(&id)?);
     let room = parse_canonical_room(&node, &ns, &name)?;
     // The same id may be that of a join, which this command would delete too.
-    node.store.linearizable().await.map_err(|e| AdminFailure::service_unavailable(e.why()))?;
+    await_fresh_state(&node).await?;
     if node.store.read(|state| state.message(&ns, &room, id)).is_some() {
         match propose_and_await_play(
             &node,

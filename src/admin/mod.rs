@@ -1,7 +1,7 @@
 //! Admin HTTP interface of a node, for operators, scripts and balancers: queries about the cluster, and commands to it.
 //!
 //! ```text
-//! request ─▶ access (token and role) ─▶ routes ─▶ handler (state, other nodes) ─▶ JSON
+//! request ─▶ access (token and role) ─▶ routes ─▶ requirement ─▶ handler (state, other nodes) ─▶ JSON
 //! ```
 //!
 //! Requests and their responses:
@@ -18,6 +18,7 @@ mod deploy_summary;
 mod direct_messages;
 mod dot_name_rewrite;
 mod emit;
+mod empty_values;
 mod event_stream;
 mod handler_schemas;
 mod import;
@@ -34,6 +35,7 @@ mod peer_requests;
 mod push_queries;
 mod query_key_check;
 mod request_response;
+mod requirement;
 mod room_and_user_deletion;
 mod room_data;
 mod room_queries;

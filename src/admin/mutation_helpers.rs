@@ -16,17 +16,17 @@ use moim_raft::{
 use schemars::JsonSchema;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::request_response::AdminFailure;
+use super::{empty_values::normalize_empty_values, request_response::AdminFailure};
 use crate::{chat::external::commit_change::ExternalChangeError, node::Node};
 
 /// Type of a request's body.
-pub trait BodyWithExample: DeserializeOwned + JsonSchema {
+pub trait BodyWithExample: DeserializeOwned + JsonSchema + 'static {
     /// A valid body, for error messages and the OpenAPI document.
     const EXAMPLE: &'static str;
 }
 
 /// Extractor for a JSON body. An empty body counts as an empty object, so it suffices for types whose fields are all
-/// optional.
+/// optional. The [empty values](super::empty_values) of other languages are accepted.
 pub struct JsonBody<T>(pub T);
 
 impl<T: BodyWithExample> FromRequest<Arc<Node>> for JsonBody<T> {
@@ -35,13 +35,14 @@ impl<T: BodyWithExample> FromRequest<Arc<Node>> for JsonBody<T> {
     async fn from_request(request: Request, node: &Arc<Node>) -> Result<Self, AdminFailure> {
         let body = Bytes::from_request(request, node).await;
         let body = body.map_err(|e| AdminFailure::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", e.body_text()))?;
-        let json = if body.is_empty() { b"{}" } else { body.trim_ascii() };
         let wrong = |why: String| AdminFailure::bad_request(format!("the body is, for example, {}: {why}", T::EXAMPLE));
+        let json = if body.is_empty() { b"{}" } else { body.trim_ascii() };
+        let json = normalize_empty_values::<T>(str::from_utf8(json).map_err(|why| wrong(why.to_string()))?);
         // serde would accept an array as a struct with positional fields.
-        if !json.starts_with(b"{") {
+        if !json.starts_with('{') {
             return Err(wrong("this one is no JSON object".to_owned()));
         }
-        serde_json::from_slice(json).map(Self).map_err(|why| wrong(why.to_string()))
+        serde_json::from_str(&json).map(Self).map_err(|why| wrong(why.to_string()))
     }
 }
 
@@ -101,6 +102,7 @@ impl From<ExternalChangeError> for AdminFailure {
         match why {
             ExternalChangeError::Refused(Refusal::NotFound) => Self::not_found(message),
             ExternalChangeError::Refused(Refusal::MidReused) => Self::new(StatusCode::CONFLICT, "mid_reused", message),
+            ExternalChangeError::NotKnown(nodes) if nodes.is_empty() => Self::not_executed(message),
             ExternalChangeError::Refused(_) | ExternalChangeError::NotKnown(_) => change_refused_error(message),
             ExternalChangeError::Unavailable(_) => Self::service_unavailable(message),
         }

@@ -1,7 +1,7 @@
 //! `GET /openapi.json`: the description of this API in OpenAPI 3.1, for client generators and API browsers.
 //!
 //! ```text
-//! routes (table) ─▶ paths, query keys, roles ──┐
+//! routes (table) ─▶ paths, roles, requirements ┐
 //! handlers' types ─▶ JSON schemas ─────────────┼─▶ document
 //! manual (README.md) ─▶ example responses ─────┘
 //! ```
@@ -19,6 +19,7 @@ use serde_json::{Map, Value, json};
 use super::{
     handler_schemas::{ContentSpec, HandlerResponse},
     openapi_parameters::openapi_parameters,
+    requirement::Requirement,
     routes::{ROUTES, Route},
 };
 use crate::{auth::operators::Role, workers::WORKER_PROTOCOL};
@@ -79,10 +80,9 @@ const OPENAPI_COMMON_ERRORS: [OpenApiCommonError; 7] = [
     OpenApiCommonError {
         status: "503",
         codes: &["unavailable"],
-        description: "There is no quorum, or a node does not respond. A retry may succeed.",
-        applies: |route| {
-            matches!(route.role, Some(Role::Operate | Role::Worker)) || route.query_keys().contains(&"consistency")
-        },
+        description: "This node lacks what the route needs, there is no quorum, or a node does not respond. A retry may \
+                succeed. With `executed: false`, the request has had no effect and can be sent to another node.",
+        applies: |route| route.requirement > Requirement::Process || route.query_keys().contains(&"consistency"),
     },
 ];
 
@@ -129,7 +129,8 @@ fn build_openapi_document() -> Value {
     let errors: Map<String, Value> =
         OPENAPI_COMMON_ERRORS.iter().map(|error| (error.status.to_owned(), error.response())).collect();
     let about = "Every node serves the whole cluster on its admin port. Each response to a read has `applied`, the log \
-                 index that it is at least as new as, and `consistency`.";
+                 index that it is at least as new as, and `consistency`. In a request, `null`, `[]` and `{}` all stand \
+                 for an empty object or list.";
     json!({
         "openapi": "3.1.0",
         "info": { "title": "moim", "version": env!("CARGO_PKG_VERSION"), "description": about, "license": openapi_license() },
@@ -176,6 +177,8 @@ fn openapi_operation(
     let mut operation = json!({
         "operationId": openapi_operation_id(route),
         "summary": route.summary,
+        "description": route.requirement.description(),
+        "x-requirement": route.requirement,
         "tags": [openapi_operation_tag(route)],
         "parameters": openapi_parameters(route),
         "responses": responses,
@@ -183,7 +186,8 @@ fn openapi_operation(
     if let Some(role) = route.role {
         // An empty requirement means that none is needed: a port on loopback may have no tokens.
         operation["security"] = json!([{ "token": [] }, {}]);
-        operation["description"] = json!(format!("Needs a token with the role `{role}`, if the node has tokens."));
+        let token = format!("Needs a token with the role `{role}`, if the node has tokens.");
+        operation["description"] = json!(format!("{token} {}", route.requirement.description()));
     }
     if let Some(body) = (typed.body)(request_schemas) {
         let example: Option<Value> = body.example.and_then(|example| serde_json::from_str(example).ok());
@@ -203,11 +207,14 @@ fn openapi_content(content: &ContentSpec) -> Value {
 
 impl OpenApiCommonError {
     fn response(&self) -> Value {
-        let error = json!({
+        let mut error = json!({
             "type": "object",
             "properties": { "code": { "enum": self.codes }, "message": { "type": "string" } },
             "required": ["code", "message"],
         });
+        if self.status == "503" {
+            error["properties"]["executed"] = json!({ "type": "boolean" });
+        }
         let schema = json!({ "type": "object", "properties": { "error": error }, "required": ["error"] });
         json!({ "description": self.description, "content": { "application/json": { "schema": schema } } })
     }

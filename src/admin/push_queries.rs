@@ -13,7 +13,7 @@ use tokio::task::yield_now;
 
 use super::{
     messages::parse_message_id,
-    request_response::{AdminFailure, AdminReadRequest, PathNameExtractor, STATE_SCAN_BATCH_ROWS},
+    request_response::{AdminFailure, AdminReadRequest, PathNameExtractor, STATE_SCAN_BATCH_ROWS, await_fresh_state},
     room_queries::AdminReadResult,
     user_actions::{parse_canonical_room, parse_canonical_user_in},
 };
@@ -125,7 +125,7 @@ async fn catch_up_with(
     position: Position,
 ) -> Result<(), AdminFailure> {
     match node.store.read(State::position) < position {
-        true => node.store.linearizable().await.map_err(|e| AdminFailure::service_unavailable(e.why())),
+        true => await_fresh_state(node).await,
         false => Ok(()),
     }
 }

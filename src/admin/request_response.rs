@@ -37,11 +37,13 @@ pub struct AdminFailure {
     /// Stable error code that programs can test.
     pub code: &'static str,
     pub message: String,
+    /// True for a 503 that has had no effect and will have none, so that any request may be sent to another node.
+    pub is_unexecuted: bool,
 }
 
 impl AdminFailure {
     pub fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> Self {
-        Self { status, code, message: message.into() }
+        Self { status, code, message: message.into(), is_unexecuted: false }
     }
 
     pub fn bad_request(message: impl Into<String>) -> Self {
@@ -58,18 +60,27 @@ impl AdminFailure {
         Self::new(StatusCode::UNAUTHORIZED, "unauthorized", why)
     }
 
+    /// Status 503 for a request that may have been executed, or may be later.
     pub fn service_unavailable(message: impl Into<String>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", message)
     }
 
+    /// Status 503 for a request that was refused before it had any effect.
+    pub fn not_executed(message: impl Into<String>) -> Self {
+        Self { is_unexecuted: true, ..Self::service_unavailable(message) }
+    }
+
     pub fn no_leader() -> Self {
-        Self::service_unavailable("there is no leader with a quorum now: start the nodes that are down, then try again")
+        Self::not_executed("there is no leader with a quorum now: start the nodes that are down, then try again")
     }
 }
 
 impl IntoResponse for AdminFailure {
     fn into_response(self) -> Response {
-        let body = serde_json::json!({ "error": { "code": self.code, "message": self.message } });
+        let mut body = serde_json::json!({ "error": { "code": self.code, "message": self.message } });
+        if self.is_unexecuted {
+            body["error"]["executed"] = false.into();
+        }
         let mut response = (self.status, Json(body)).into_response();
         if self.status == StatusCode::UNAUTHORIZED {
             response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
@@ -191,7 +202,7 @@ impl FromRequestParts<Arc<Node>> for AdminReadRequest {
         let consistency = match params.get("consistency") {
             None | Some("local") => "local",
             Some("linearizable") => {
-                node.store.linearizable().await.map_err(|e| AdminFailure::service_unavailable(e.why()))?;
+                await_fresh_state(node).await?;
                 "linearizable"
             }
             Some(_) => return Err(AdminFailure::bad_request("consistency is local or linearizable")),
@@ -200,14 +211,10 @@ impl FromRequestParts<Arc<Node>> for AdminReadRequest {
     }
 }
 
-/// Refuses a request that bypasses the log, if this node has yielded its address. The store itself refuses all writes then.
-pub(super) fn require_address_not_yielded(node: &Node) -> Result<(), AdminFailure> {
-    match node.store.has_yielded_address() {
-        true => Err(AdminFailure::service_unavailable(
-            "this node serves nobody, because another cluster has a member at its address",
-        )),
-        false => Ok(()),
-    }
+/// Waits until the node's state has everything that was acknowledged before. A handler calls this before it changes
+/// anything, because the error says that the request was not executed.
+pub(super) async fn await_fresh_state(node: &Node) -> Result<(), AdminFailure> {
+    node.store.linearizable().await.map_err(|e| AdminFailure::not_executed(e.why()))
 }
 
 /// Refuses a namespace in which a write or an event would reach nobody. Reads and deletions do not use this, because a

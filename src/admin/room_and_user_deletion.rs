@@ -17,7 +17,7 @@ use tokio::task::yield_now;
 
 use super::{
     mutation_helpers::{MutationResponse, propose_and_await_play},
-    request_response::{AdminFailure, PathNameExtractor, QueryParams},
+    request_response::{AdminFailure, PathNameExtractor, QueryParams, await_fresh_state},
     user_actions,
 };
 use crate::node::Node;
@@ -44,7 +44,7 @@ pub async fn delete_room(
 ) -> Result<MutationResponse<DeleteRoomResponse>, AdminFailure> {
     let ns = params.served_namespace(&node)?;
     let room = user_actions::parse_canonical_room(&node, &ns, &name)?;
-    node.store.linearizable().await.map_err(|e| AdminFailure::service_unavailable(e.why()))?;
+    await_fresh_state(&node).await?;
     let members = node.store.read(|state| state.room(&ns, &room)).map_or(0, |record| record.members);
     repeat_command_until_done(&node, Command::DeleteRoom { ns, room }).await?;
     Ok(MutationResponse::new(DeleteRoomResponse { members, note: DELETED_TEXT_COPIES_NOTE }))

@@ -1,4 +1,4 @@
-//! Table of the admin routes. The router, the checks of roles and query keys, and the OpenAPI document
+//! Table of the admin routes. The router, the checks of roles, query keys and requirements, and the OpenAPI document
 //! ([`super::openapi`]) are generated from it.
 
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use super::{
     handler_schemas::{HandlerWithSchemas, delete_route_with_schemas, get_route_with_schemas, post_route_with_schemas},
     import, messages, node_actions, openapi, push_queries, query_key_check,
     request_response::AdminFailure,
+    requirement::{Requirement, enforce_requirement},
     room_and_user_deletion, room_data, room_queries, session_queries, snapshot, state_dump, status, user_actions,
     user_queries, worker_link,
 };
@@ -30,6 +31,8 @@ pub struct Route {
     pub role: Option<Role>,
     /// Keys that the query may have. `None` allows any key, because balancers and scrapers add their own.
     pub(super) query: Option<&'static [&'static str]>,
+    /// What the route needs of the node. Each kind of route has its default, which [`Route::needs`] replaces.
+    pub(super) requirement: Requirement,
     /// One sentence on the route's purpose, for the OpenAPI document.
     pub(super) summary: &'static str,
     handler: fn() -> HandlerWithSchemas,
@@ -43,7 +46,7 @@ const fn monitoring_route(
     summary: &'static str,
     handler: fn() -> HandlerWithSchemas,
 ) -> Route {
-    Route { method: Method::GET, path, role, query: None, summary, handler }
+    Route { method: Method::GET, path, role, query: None, requirement: Requirement::Process, summary, handler }
 }
 
 const fn read_only_route(
@@ -52,7 +55,8 @@ const fn read_only_route(
     summary: &'static str,
     handler: fn() -> HandlerWithSchemas,
 ) -> Route {
-    Route { method: Method::GET, path, role: Some(Role::Read), query: Some(query), summary, handler }
+    let (role, requirement) = (Some(Role::Read), Requirement::State);
+    Route { method: Method::GET, path, role, query: Some(query), requirement, summary, handler }
 }
 
 /// A read route that needs the role `operate`.
@@ -62,7 +66,8 @@ const fn privileged_read_route(
     summary: &'static str,
     handler: fn() -> HandlerWithSchemas,
 ) -> Route {
-    Route { method: Method::GET, path, role: Some(Role::Operate), query: Some(query), summary, handler }
+    let (role, requirement) = (Some(Role::Operate), Requirement::State);
+    Route { method: Method::GET, path, role, query: Some(query), requirement, summary, handler }
 }
 
 const fn mutating_route(
@@ -72,10 +77,16 @@ const fn mutating_route(
     summary: &'static str,
     handler: fn() -> HandlerWithSchemas,
 ) -> Route {
-    Route { method, path, role: Some(Role::Operate), query: Some(query), summary, handler }
+    let (role, requirement) = (Some(Role::Operate), Requirement::Membership);
+    Route { method, path, role, query: Some(query), requirement, summary, handler }
 }
 
 impl Route {
+    const fn needs(mut self, requirement: Requirement) -> Self {
+        self.requirement = requirement;
+        self
+    }
+
     pub(super) fn handler(&self) -> HandlerWithSchemas {
         (self.handler)()
     }
@@ -98,12 +109,14 @@ pub static ROUTES: &[Route] = &[
     monitoring_route("/readyz", None, "Readiness probe: whether the node may get clients, or in a word why not.",
         || get_route_with_schemas(status::readyz)),
     monitoring_route("/metrics", Some(Role::Metrics), "Metrics for Prometheus.", || get_route_with_schemas(status::serve_metrics)),
-    read_only_route("/openapi.json", &[], "This description.", || get_route_with_schemas(openapi::serve_openapi)),
-    read_only_route("/v1/cluster", &["consistency"], "The cluster and each of its nodes.", || get_route_with_schemas(status::cluster_status)),
+    read_only_route("/openapi.json", &[], "This description.",
+        || get_route_with_schemas(openapi::serve_openapi)).needs(Requirement::Process),
+    read_only_route("/v1/cluster", &["consistency"], "The cluster and each of its nodes.",
+        || get_route_with_schemas(status::cluster_status)).needs(Requirement::Process),
     read_only_route("/v1/cluster/history", &["consistency"], "Clients of each node in the last minutes.",
-        || get_route_with_schemas(client_count_history::get_client_count_history)),
+        || get_route_with_schemas(client_count_history::get_client_count_history)).needs(Requirement::Process),
     read_only_route("/v1/events", &["type", "after", "follow"], "What happens in the cluster, as server-sent events.",
-        || get_route_with_schemas(event_stream::stream_cluster_events)),
+        || get_route_with_schemas(event_stream::stream_cluster_events)).needs(Requirement::Readiness),
     read_only_route("/v1/gaps", &["after", "consistency"], "Sessions that were opened or resumed since a position.",
         || get_route_with_schemas(status::list_reconnect_gaps)),
     read_only_route("/v1/namespaces", &["consistency"], "Namespaces with their counts.", || get_route_with_schemas(room_queries::list_namespaces)),
@@ -153,19 +166,23 @@ pub static ROUTES: &[Route] = &[
     read_only_route("/v1/bans", &["limit", "after", "consistency"], "Bans that are in force.", || get_route_with_schemas(user_actions::list_bans)),
     read_only_route("/v1/state", &["ns", "consistency"], "The maps of a whole namespace.", || get_route_with_schemas(state_dump::dump_state)),
     read_only_route("/v1/state/hash", &["index", "consistency"], "Hash of the state, which is equal on all nodes.",
-        || get_route_with_schemas(state_dump::get_state_hash)),
+        || get_route_with_schemas(state_dump::get_state_hash)).needs(Requirement::Process),
     privileged_read_route("/v1/backup", &["stale"], "A backup: rooms, members, messages, reactions, read marks, blocks and bans of the cluster, as a file.", || get_route_with_schemas(backup::download_backup)),
     mutating_route(POST, "/v1/emit", &[], "Sends an event that is not kept.",
-        || post_route_with_schemas(emit::emit_event).with_body_limit(emit::EMIT_BODY_BYTES_MAX)),
-    mutating_route(POST, "/v1/snapshot", &[], "Writes a snapshot of the state on this node.", || post_route_with_schemas(snapshot::take_snapshot)),
+        || post_route_with_schemas(emit::emit_event).with_body_limit(emit::EMIT_BODY_BYTES_MAX)).needs(Requirement::Service),
+    mutating_route(POST, "/v1/snapshot", &[], "Writes a snapshot of the state on this node.",
+        || post_route_with_schemas(snapshot::take_snapshot)).needs(Requirement::State),
     mutating_route(POST, "/v1/compact", &[], "Removes deleted data from the files of all nodes.", || post_route_with_schemas(compaction::compact)),
-    read_only_route("/v1/compact", &["consistency"], "Progress of the last compaction on each node.", || get_route_with_schemas(compaction::get_compaction)),
+    read_only_route("/v1/compact", &["consistency"], "Progress of the last compaction on each node.",
+        || get_route_with_schemas(compaction::get_compaction)).needs(Requirement::Membership),
     mutating_route(POST, "/v1/deploy/end", &[], "Makes the next restart begin another deploy record.", || post_route_with_schemas(deploy_summary::end_deploy)),
     mutating_route(POST, "/v1/drain", &["force"], "Takes this node out of service.", || post_route_with_schemas(node_actions::drain_this_node)),
     mutating_route(POST, "/v1/undrain", &[], "Takes this node back into service.", || post_route_with_schemas(node_actions::undrain_this_node)),
-    read_only_route("/v1/nodes", &["consistency"], "The cluster's members, as the leader sees them.", || get_route_with_schemas(cluster_membership::list_nodes)),
+    read_only_route("/v1/nodes", &["consistency"], "The cluster's members, as the leader sees them.",
+        || get_route_with_schemas(cluster_membership::list_nodes)).needs(Requirement::Membership),
     mutating_route(POST, "/v1/nodes", &[], "Gives a node a vote.", || post_route_with_schemas(cluster_membership::promote_node)),
-    read_only_route("/v1/nodes/{name}", &["consistency"], "One of the cluster's members.", || get_route_with_schemas(cluster_membership::get_node)),
+    read_only_route("/v1/nodes/{name}", &["consistency"], "One of the cluster's members.",
+        || get_route_with_schemas(cluster_membership::get_node)).needs(Requirement::Membership),
     mutating_route(DELETE, "/v1/nodes/{name}", &[], "Removes a node permanently.", || delete_route_with_schemas(cluster_membership::remove_node)),
     mutating_route(POST, "/v1/nodes/{name}/drain", &["force"], "Takes a node out of service.", || post_route_with_schemas(node_actions::drain_node)),
     mutating_route(POST, "/v1/nodes/{name}/undrain", &[], "Takes a node back into service.", || post_route_with_schemas(node_actions::undrain_node)),
@@ -174,7 +191,7 @@ pub static ROUTES: &[Route] = &[
     mutating_route(POST, "/v1/nodes/{name}/check", &[], "Checks the program and the settings with which a node would start, and reports what changes.",
         || post_route_with_schemas(node_actions::check_node_settings)),
     mutating_route(POST, "/v1/cluster/leader", &[], "Transfers leadership.", || post_route_with_schemas(node_actions::transfer_leadership)),
-    Route { method: Method::GET, path: "/v1/workers/link", role: Some(Role::Worker), query: Some(&[]),
+    Route { method: Method::GET, path: "/v1/workers/link", role: Some(Role::Worker), query: Some(&[]), requirement: Requirement::Service,
         summary: "Upgrades the connection to the link of a worker.", handler: || get_route_with_schemas(worker_link::open_worker_link) },
 ];
 
@@ -196,6 +213,7 @@ pub(super) fn required_role(method: &Method, path: &str) -> Option<Role> {
 pub(super) fn admin_router(node: Arc<Node>) -> Router {
     let routes = ROUTES.iter().fold(Router::new(), |router, route| router.route(route.path, route.handler().router));
     let routes = routes
+        .route_layer(from_fn_with_state(node.clone(), enforce_requirement))
         .route_layer(from_fn(query_key_check::refuse_unknown_query_keys))
         .fallback(async || AdminFailure::not_found("there is no such route; GET /openapi.json describes all"))
         .method_not_allowed_fallback(async |path: MatchedPath| {

@@ -17,6 +17,7 @@ use super::{
     deploy_summary::DeploySummary,
     peer_requests::{self, NodeStatusReport},
     request_response::{AdminFailure, AdminReadRequest, AdminReadResponse, QueryParams},
+    requirement::Requirement,
     status_types::{ClusterStatus, DivergedStatus, DrainHolder, NodeStatus, StallStatus},
     worker_metrics::encode_worker_metrics,
     worker_warnings::add_worker_warnings,
@@ -36,6 +37,7 @@ pub async fn cluster_status(
     Extension(caller): Extension<AdminCaller>,
     read: AdminReadRequest,
 ) -> AdminReadResponse<ClusterStatus> {
+    let not_member = Requirement::Membership.unmet_reason(&read.node);
     let status = read.node.store.status();
     let this_node = Peer { name: read.node.config.name.clone(), addr: read.node.config.peer_address() };
     let members = cluster_peers_by_id(&status, this_node);
@@ -53,7 +55,7 @@ pub async fn cluster_status(
             warn_of_crash_loops(node, &starts);
         }
         add_worker_warnings(&mut cluster.nodes);
-        ClusterStatus { deploy, ..cluster }
+        ClusterStatus { deploy, not_member, ..cluster }
     })
 }
 

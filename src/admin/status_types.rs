@@ -40,6 +40,9 @@ pub struct ClusterStatus {
     pub diverged: Option<DivergedStatus>,
     /// The last planned restarts, as clients noticed them. `null` before the first one.
     pub deploy: Option<DeploySummary>,
+    /// Reason why the responding node is no member of a cluster, so that another node knows more. Left out for a member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub not_member: Option<String>,
     pub nodes: Vec<NodeStatus>,
     /// Index of the enclosing response. Not serialized, because that response has the field itself.
     #[serde(skip_serializing)]

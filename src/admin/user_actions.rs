@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     mutation_helpers::{BodyWithExample, EmptyResponseData, JsonBody, MutationResponse, propose_and_await_play},
-    request_response::{AdminFailure, AdminReadRequest, PathNameExtractor, QueryParams, scan_page},
+    request_response::{AdminFailure, AdminReadRequest, PathNameExtractor, QueryParams, await_fresh_state, scan_page},
     room_queries::AdminReadResult,
 };
 use crate::{
@@ -263,7 +263,7 @@ fn parse_membership_request(
 
 /// Returns the user's sessions in all namespaces, at least as new as this request.
 pub(super) async fn sessions_of_user(node: &Node, user: &User) -> Result<Vec<SessionEpoch>, AdminFailure> {
-    node.store.linearizable().await.map_err(|e| AdminFailure::service_unavailable(e.why()))?;
+    await_fresh_state(node).await?;
     Ok(node.store.read(|state| {
         let sessions = state.namespaces_of_user(user).into_iter().flat_map(|ns| state.sessions_of(&ns, user));
         sessions.map(|session| session.epoch()).collect()

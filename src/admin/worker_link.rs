@@ -11,10 +11,7 @@ use http::{StatusCode, header};
 use hyper_util::rt::TokioIo;
 use moim_raft::level;
 
-use super::{
-    access_control::AdminCaller,
-    request_response::{AdminFailure, require_address_not_yielded},
-};
+use super::{access_control::AdminCaller, request_response::AdminFailure};
 use crate::{node::Node, workers::WORKER_PROTOCOL};
 
 pub async fn open_worker_link(
@@ -29,10 +26,6 @@ pub async fn open_worker_link(
     }
     if !node.workers.is_enabled() {
         return Err(AdminFailure::bad_request("this node serves no workers; start it with --workers-namespaces"));
-    }
-    require_address_not_yielded(&node)?;
-    if !node.health.was_ever_ready() || node.upgrade.is_resuming_clients() {
-        return Err(AdminFailure::service_unavailable("this node is starting"));
     }
     if !node.store.cluster_supports(level::WORKERS) {
         return Err(AdminFailure::service_unavailable("some nodes run a version without workers; upgrade all of them"));

@@ -92,6 +92,31 @@ test("api", withCluster({ settings }, async ({ cluster, step }) => {
     }
   });
 
+  await step("the empty values of PHP and Go are accepted, and an empty list of receivers reaches nobody", async () => {
+    const post = async (path, body) => (await ask(two, "post", path, JSON.stringify(body))).status;
+    for (const [at, empty] of [null, [], {}].entries()) {
+      const imported = { room: "empty", messages: [{ text: "x", at: Date.now() + at, fields: empty }] };
+      for (const [path, body] of [
+        ["/v1/users/mallory/ban", empty],
+        ["/v1/users/mallory/ban", { for: "1h", reason: null }],
+        ["/v1/users/mallory/disconnect", empty],
+        ["/v1/direct", { between: ["cy", "di"], text: "x", fields: empty }],
+        ["/v1/import", { rooms: [imported, { room: "other", messages: empty }] }],
+        ["/v1/import", { rooms: empty }],
+      ]) assert.equal(await post(path, body), 200, `${path} ${JSON.stringify(body)}`);
+      const { id } = (await send(two, "post", "/v1/rooms/empty/messages", { text: empty, fields: empty })).json;
+      const stored = await cluster.admin(two, `/v1/rooms/empty/messages/${id}`);
+      assert.deepEqual([stored.text, stored.fields], [empty, undefined]);
+      const nobody = { rooms: empty, users: empty, sids: empty, except: empty, all: null, args: empty };
+      assert.equal(await post("/v1/emit", { ...nobody, event: "nobody" }), 400);
+      assert.equal(await post("/v1/emit", { ...nobody, event: "nobody", except: { users: ["bob"] } }), 400);
+      assert.equal((await send(two, "post", "/v1/emit", { ...nobody, users: ["ada"], event: `to ada ${at}` })).json.sockets, 1);
+      await ada.next(`to ada ${at}`);
+    }
+    assert.deepEqual(ada.events("nobody"), []);
+    assert.equal(await post("/v1/users/mallory/ban", { for: [] }), 400);
+  });
+
   await step("a deleted message disappears everywhere, also for clients that were away", async () => {
     const { id } = await ada.ok("message", { room: "lobby", text: "a slip", mid: "slip" });
     await bob.next("message", (message) => message.id === id);

@@ -90,6 +90,8 @@ const disconnect = (user) => mayChange ? [
 ] : [];
 
 class Search {
+  /// Message of the last refused search. It is taken back when a search succeeds, as on a node that has joined since.
+  #refusal = "";
   limit = PAGE;
   opened = null; // name of the row whose details are shown
   asked = 0;
@@ -130,9 +132,13 @@ class Search {
       const rows = kind.rows(answer);
       const open = rows.some(({ name }) => name === this.opened) ? this.opened : null;
       const details = open === null ? [] : await kind.details(open, this.ns);
-      if (asked === this.asked) this.#draw(kind, rows, open, details, answer.next !== undefined);
+      if (asked !== this.asked) return;
+      if ($("said").textContent === this.#refusal) setText($("said"), "");
+      this.#draw(kind, rows, open, details, answer.next !== undefined);
     } catch (error) {
-      if (asked === this.asked && error instanceof Refused && error.status !== 401) setText($("said"), error.message);
+      if (asked !== this.asked || !(error instanceof Refused) || error.status === 401) return;
+      this.#refusal = error.message;
+      setText($("said"), error.message);
     }
   }
 
