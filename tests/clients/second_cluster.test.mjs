@@ -78,6 +78,9 @@ test("the first node of a grown cluster yields when it returns on another folder
       assert.equal((await post(first, "/v1/emit", { rooms: ["lobby"], event: "notice" })).status, 503);
       const link = await http(first.admin, "/v1/workers/link", { headers: { connection: "upgrade", upgrade: "moim-worker/1" } });
       assert.match(link.text, /serves nobody/);
+      for (const path of ["/v1/backup", "/v1/nodes"]) assert.match((await http(first.admin, path)).text, /serves nobody/);
+      await cluster.ready(second);
+      assert.match(await moim(["status", "--json", "--admin", `${first.admin},${second.admin}`]), /"node": "node2"/);
       assert.equal((await balanced.waitReady(2)).node, second.name);
       await eventually("it is refused when it reconnects", () => direct.outages[0]?.attempts > 1);
       assert.deepEqual([direct.readies.length, direct.finals], [1, []]);

@@ -1,5 +1,5 @@
-//! Client of the admin port for all commands. Any node can respond for the cluster, so the first one that responds is
-//! used.
+//! Client of the admin port for all commands. Any member can respond for the cluster, so a request goes to one address
+//! after the other until a node serves it.
 
 mod args;
 mod cluster_poller;
@@ -13,7 +13,7 @@ use moim::node::upgrade::{NodePlan, UPGRADE_START_TIMEOUT};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use self::cluster_status::is_unique_admin_address;
+use self::cluster_status::{is_status_of_non_member, is_unique_admin_address};
 pub use self::{
     args::AdminConnectionArgs,
     cluster_poller::{ClusterPoller, STATUS_POLL_INTERVAL},
@@ -41,6 +41,7 @@ const IDEMPOTENT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Timeout for the head of an event stream. A node that lags first waits until it has the last event that the reader has.
 const EVENT_STREAM_HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+const STATUS_PATH: &str = "/v1/cluster";
 /// Error code of a node that permanently refuses an upgrade in place.
 const NEEDS_RESTART_ERROR_CODE: &str = "needs_restart";
 
@@ -86,23 +87,42 @@ impl AdminClient {
     }
 
     pub async fn cluster_status(&self) -> Result<ClusterStatus, CliError> {
-        self.get_json("/v1/cluster").await
+        Ok(self.status_and_responder().await?.0)
     }
 
-    /// Reads JSON from the first node that responds.
+    /// Reads the status from the first member of a cluster, or else from the first node that responds.
+    pub async fn status_and_responder<T: DeserializeOwned>(&self) -> Result<(T, &str), CliError> {
+        let first = self.request(Method::GET, STATUS_PATH).await?;
+        let (_, body, responder) = &first;
+        if is_status_of_non_member(body) {
+            for address in self.addresses.iter().skip_while(|address| address != responder).skip(1) {
+                if let Ok((StatusCode::OK, body, _)) = self.at_address(address).request(Method::GET, STATUS_PATH).await
+                    && !is_status_of_non_member(&body)
+                {
+                    return Ok((Self::read_json_response(STATUS_PATH, (StatusCode::OK, body, address))?, address));
+                }
+            }
+        }
+        let responder = *responder;
+        Ok((Self::read_json_response(STATUS_PATH, first)?, responder))
+    }
+
+    /// Reads JSON from the first node that serves the request.
     pub async fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, CliError> {
-        Ok(self.get_json_and_responder(path).await?.0)
+        Self::read_json_response(path, self.request(Method::GET, path).await?)
     }
 
-    async fn get_json_and_responder<T: DeserializeOwned>(&self, path: &str) -> Result<(T, &str), CliError> {
-        let (status, body, address) = self.request(Method::GET, path).await?;
+    fn read_json_response<T: DeserializeOwned>(
+        path: &str,
+        (status, body, address): (StatusCode, Bytes, &str),
+    ) -> Result<T, CliError> {
         if !status.is_success() {
             return Err(CliError::failed(format!(
                 "{address} responds to GET {path} with {}",
                 describe_http_error(status, &body)
             )));
         }
-        serde_json::from_slice(&body).map(|json| (json, address)).map_err(|error| {
+        serde_json::from_slice(&body).map_err(|error| {
             CliError::failed(format!(
                 "{address} responds to GET {path} with something that moim's admin port would not send: {error}"
             ))
@@ -189,12 +209,12 @@ impl AdminClient {
         })
     }
 
-    /// Returns the first response. The next node is tried only if the previous one did not respond, never after a
-    /// refusal.
     async fn request(&self, method: Method, path: &str) -> Result<(StatusCode, bytes::Bytes, &str), CliError> {
         self.send_with_failover(method, path, Bytes::new(), ADMIN_REQUEST_TIMEOUT).await
     }
 
+    /// Returns the first response. The next node is tried if the previous one did not respond or [`may_fail_over`], never
+    /// after a refusal.
     async fn send_with_failover(
         &self,
         method: Method,
@@ -202,15 +222,22 @@ impl AdminClient {
         body: Bytes,
         timeout: Duration,
     ) -> Result<(StatusCode, Bytes, &str), CliError> {
-        let mut tried = Vec::new();
+        let (mut tried, mut has_response) = (Vec::new(), false);
         let extra = HttpRequestOptions { body, authorization: self.authorization.clone() };
         for address in &self.addresses {
             match fetch_http_with_options(method.clone(), address, path, extra.clone(), timeout).await {
+                Ok((status, body)) if may_fail_over(&method, status, &body) => {
+                    has_response = true;
+                    tried.push(format!(
+                        "{address} responds to {method} {path} with {}",
+                        describe_http_error(status, &body)
+                    ));
+                }
                 Ok((status, body)) => return Ok((status, body, address)),
                 Err(why) => tried.push(why),
             }
         }
-        Err(no_node_responded_error(&tried))
+        Err(if has_response { CliError::Failed(tried.join("; ")) } else { no_node_responded_error(&tried) })
     }
 
     /// Passes the events of one node to `on_event` until its response ends, and returns the index of that node. The
@@ -286,6 +313,12 @@ impl AdminClient {
         }
         Err(CliError::Failed(tried.join("; ")))
     }
+}
+
+/// True for a 503 after which another node may get the request: it changes nothing, or was not executed.
+fn may_fail_over(method: &Method, status: StatusCode, body: &[u8]) -> bool {
+    let is_unexecuted = || serde_json::from_slice::<Value>(body).is_ok_and(|body| body["error"]["executed"] == false);
+    status == StatusCode::SERVICE_UNAVAILABLE && (method.is_safe() || is_unexecuted())
 }
 
 fn no_node_responded_error(tried: &[String]) -> CliError {

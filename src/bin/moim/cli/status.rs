@@ -71,7 +71,7 @@ impl StatusCommand {
             let before = self.since.as_deref().map(read_saved_status).transpose()?;
             return check_all_nodes(ClusterPoller::open(admin).await?, before, self.allow_refusals).await;
         }
-        let response: Value = admin.get_json("/v1/cluster").await?;
+        let (response, _) = admin.status_and_responder::<Value>().await?;
         if self.json {
             print_stdout(&format!("{response:#}\n"));
         }

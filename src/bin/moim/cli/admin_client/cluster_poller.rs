@@ -27,7 +27,7 @@ pub struct ClusterPoller {
 impl ClusterPoller {
     /// Reads the first status.
     pub async fn open(given: AdminClient) -> Result<Self, CliError> {
-        let (latest, responder) = given.get_json_and_responder("/v1/cluster").await?;
+        let (latest, responder) = given.status_and_responder().await?;
         let mut poller =
             Self { responder: responder.to_owned(), complete_responder: None, candidates: Vec::new(), given, latest };
         poller.add_reported_addresses();

@@ -30,6 +30,13 @@ pub fn no_quorum_reason(cluster: &ClusterStatus) -> Option<&'static str> {
     }
 }
 
+/// True for the JSON of a node's status, if that node is no member of a cluster. An earlier version only lacks the
+/// cluster's id then.
+pub fn is_status_of_non_member(json: &[u8]) -> bool {
+    serde_json::from_slice::<ClusterStatus>(json)
+        .is_ok_and(|status| status.not_member.is_some() || status.cluster.is_none())
+}
+
 /// True if this address leads to exactly one node. A node that listens on every address reports no usable one. If
 /// several nodes report the same loopback address, each means its own machine, so the address leads to the caller's
 /// machine.
