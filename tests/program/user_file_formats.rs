@@ -8,7 +8,7 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, PKCS_ECD
 use super::layers::for_each_source_file;
 
 /// Source files that read only files of moim itself or of the system, and so need no tolerant reader.
-const RAW_FILE_READ_ALLOWLIST: [&str; 16] = [
+const RAW_FILE_READ_ALLOWLIST: [&str; 15] = [
     "raft/src/user_file.rs",
     "raft/src/disk/",
     "raft/src/net/replication/snapshot_transfer.rs",
@@ -17,9 +17,8 @@ const RAW_FILE_READ_ALLOWLIST: [&str; 16] = [
     "src/node/upgrade/changed_settings.rs",
     "src/node/upgrade/successor_record.rs",
     "src/config/mod.rs",
-    "src/bin/moim/cli/backup.rs",
-    // An import may not fit into memory, so each of its lines goes through `user_file::text`.
-    "src/bin/moim/cli/import.rs",
+    // A backup is binary. An import may not fit into memory, so each of its lines goes through `user_file::text`.
+    "src/bin/moim/cli/file_argument.rs",
     "src/bin/moim/cli/rolling_restart/shell_command.rs",
     "src/bin/moim/cli/stop_signal.rs",
     "src/bin/moim/dev/node.rs",

@@ -91,7 +91,9 @@ fn applied_point_without_log(durable: &DurableRows) -> AppliedPoint {
 /// A backup whose header was read.
 #[derive(Debug)]
 pub struct Backup {
+    /// Name in messages.
     path: PathBuf,
+    file: File,
     pub about: BackupHeader,
     /// Offset at which the snapshot begins.
     rows_offset: u64,
@@ -103,32 +105,31 @@ impl Backup {
     /// # Errors
     /// `Refused` when the file cannot be read, is no backup, damaged, or from a newer version.
     pub fn open(path: &Path) -> Result<Self> {
-        let failed = |e: io::Error| Error::refused(format!("cannot read {}: {e}", path.display()));
-        let mut input = BufReader::new(File::open(path).map_err(failed)?);
-        let line = read_magic_line(&mut input).map_err(failed)?;
-        let Some(format) = line.as_deref().and_then(|line| line.strip_prefix(BACKUP_MAGIC_PREFIX)?.parse::<u32>().ok())
-        else {
-            return Err(Error::refused(format!(
-                "{} is no backup of moim. Name a file that \"moim backup\" has written, as it was written",
-                path.display()
-            )));
-        };
-        if format != BACKUP_FORMAT_VERSION {
-            return Err(backup_too_new_error(
-                path,
-                &format!("its format is {format}, and this version reads {BACKUP_FORMAT_VERSION}"),
-            ));
-        }
-        let about: BackupHeader =
-            read_backup_header(&mut input).map_err(|why| damaged_backup_error(&format!("{} {why}", path.display())))?;
-        if let Some(level) = about.level.filter(|level| *level > KNOWN.max) {
-            return Err(backup_too_new_error(
-                path,
-                &format!("its cluster was at level {level}, and this version knows {}", KNOWN.max),
-            ));
-        }
-        let rows_at = input.stream_position().map_err(failed)?;
-        Ok(Self { path: path.to_owned(), about, rows_offset: rows_at })
+        Self::from_file(BufReader::new(File::open(path).map_err(|e| read_error(path, &e))?), path)
+    }
+
+    /// Like [`Backup::open`], for a regular file that is open. `name` stands for it in messages.
+    #[doc(hidden)]
+    pub fn from_file(mut input: BufReader<File>, name: &Path) -> Result<Self> {
+        let about = read_preamble(&mut input, name)?;
+        let rows_offset = input.stream_position().map_err(|e| read_error(name, &e))?;
+        Ok(Self { path: name.to_owned(), file: input.into_inner(), about, rows_offset })
+    }
+
+    /// Like [`Backup::from_file`], for a stream. Its rows are copied to the empty file `spool`, because a restore reads
+    /// them twice.
+    #[doc(hidden)]
+    pub fn from_stream(mut input: impl BufRead, name: &Path, mut spool: File) -> Result<Self> {
+        let about = read_preamble(&mut input, name)?;
+        io::copy(&mut input, &mut spool).map_err(|e| {
+            Error::unavailable(format!("cannot copy {} to a temporary file in TMPDIR: {e}", name.display()))
+        })?;
+        Ok(Self { path: name.to_owned(), file: spool, about, rows_offset: 0 })
+    }
+
+    /// Size of the file, or 0 if it is unknown.
+    pub(super) fn size_bytes(&self) -> u64 {
+        self.file.metadata().map_or(0, |file| file.len())
     }
 
     /// Reads the whole file.
@@ -149,12 +150,39 @@ impl Backup {
         }
     }
 
+    /// Begins to read the rows. All readers share the file's offset, so only the newest one may be used.
     pub(super) fn open_rows(&self) -> Result<SnapshotReader> {
-        let failed = |e: io::Error| Error::refused(format!("cannot read {}: {e}", self.path.display()));
-        let mut input = BufReader::new(File::open(&self.path).map_err(failed)?);
+        let failed = |e: io::Error| read_error(&self.path, &e);
+        let mut input = BufReader::new(self.file.try_clone().map_err(failed)?);
         input.seek(SeekFrom::Start(self.rows_offset)).map_err(failed)?;
         SnapshotReader::of(input, &self.path)
     }
+}
+
+/// Reads everything before the rows, and refuses what this version cannot restore.
+fn read_preamble(input: &mut impl BufRead, path: &Path) -> Result<BackupHeader> {
+    let line = read_magic_line(input).map_err(|e| read_error(path, &e))?;
+    let Some(format) = line.as_deref().and_then(|line| line.strip_prefix(BACKUP_MAGIC_PREFIX)?.parse::<u32>().ok())
+    else {
+        return Err(Error::refused(format!(
+            "{} is no backup of moim. Name a file that \"moim backup\" has written, as it was written",
+            path.display()
+        )));
+    };
+    if format != BACKUP_FORMAT_VERSION {
+        return Err(backup_too_new_error(
+            path,
+            &format!("its format is {format}, and this version reads {BACKUP_FORMAT_VERSION}"),
+        ));
+    }
+    let about = read_backup_header(input).map_err(|why| damaged_backup_error(&format!("{} {why}", path.display())))?;
+    if let Some(level) = about.level.filter(|level| *level > KNOWN.max) {
+        return Err(backup_too_new_error(
+            path,
+            &format!("its cluster was at level {level}, and this version knows {}", KNOWN.max),
+        ));
+    }
+    Ok(about)
 }
 
 /// Reads the first line without its line feed; `None` if there is no short one.
@@ -174,6 +202,10 @@ fn read_backup_header(input: &mut impl Read) -> Result<BackupHeader, String> {
     let mut bytes = vec![0; length as usize];
     input.read_exact(&mut bytes).map_err(|_| "is cut short")?;
     codec::decode(EnvelopeKind::Backup, &bytes).map_err(|e| format!("is damaged: {}", e.why()))
+}
+
+fn read_error(path: &Path, error: &io::Error) -> Error {
+    Error::refused(format!("cannot read {}: {error}", path.display()))
 }
 
 fn damaged_backup_error(why: &str) -> Error {

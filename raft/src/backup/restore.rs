@@ -1,6 +1,6 @@
 //! Restores a backup as the first state of a new cluster.
 
-use std::{fs, path::Path};
+use std::path::Path;
 
 use futures_util::{
     FutureExt,
@@ -45,24 +45,35 @@ pub struct RestoredBackup {
 /// is not empty, or when a node is at one of the addresses. `Unavailable` when the disk has too little free space. The
 /// folder is unchanged after any error.
 pub fn restore<'a>(file: &'a Path, data: &'a Path, old: &'a [String]) -> BoxFuture<'a, Result<RestoredBackup>> {
-    async move {
-        check_folder_empty(data)?;
-        let backup = Backup::open(file)?;
-        check_old_nodes_down(old).await?;
-        let mut durable = backup.summarize_rows()?;
-        check_space_for_node(data, fs::metadata(file).map_or(0, |file| file.len()))?;
-        let BackupHeader { cluster, position, clock, .. } = backup.about.clone();
-        durable.add_predecessor(Predecessor::new(cluster, position, clock, wall_clock(), false))?;
-        let folder = DataFolder::acquire(data)?;
-        // Somebody may have started a node there meanwhile.
-        check_folder_empty(&folder.path)?;
-        // The node sets its own name and address when it starts.
-        let cluster =
-            create_cluster_from_rows(SuccessorNode::prepare(&folder)?, &durable, backup.open_rows()?, Peer::default())
-                .await?;
-        Ok(RestoredBackup { about: backup.about, cluster })
+    async move { Backup::open(file)?.restore(data, old).await }.boxed()
+}
+
+impl Backup {
+    /// Like [`restore`], for a backup that is open.
+    #[doc(hidden)]
+    pub fn restore<'a>(self, data: &'a Path, old: &'a [String]) -> BoxFuture<'a, Result<RestoredBackup>> {
+        async move {
+            check_folder_empty(data)?;
+            check_old_nodes_down(old).await?;
+            let mut durable = self.summarize_rows()?;
+            check_space_for_node(data, self.size_bytes())?;
+            let BackupHeader { cluster, position, clock, .. } = self.about.clone();
+            durable.add_predecessor(Predecessor::new(cluster, position, clock, wall_clock(), false))?;
+            let folder = DataFolder::acquire(data)?;
+            // Somebody may have started a node there meanwhile.
+            check_folder_empty(&folder.path)?;
+            // The node sets its own name and address when it starts.
+            let cluster = create_cluster_from_rows(
+                SuccessorNode::prepare(&folder)?,
+                &durable,
+                self.open_rows()?,
+                Peer::default(),
+            )
+            .await?;
+            Ok(RestoredBackup { about: self.about, cluster })
+        }
+        .boxed()
     }
-    .boxed()
 }
 
 /// Refuses while a node of any cluster is at one of these addresses: there would be two chats. An address that accepts

@@ -1,20 +1,19 @@
-//! `moim backup`: downloads a backup through any node, verifies it, and only then gives the file its final name.
+//! `moim backup`: downloads a backup through any node, verifies it, and only then writes it to its file or stream.
 
 use std::{
-    fs::{self, File, OpenOptions},
-    io::{IsTerminal, Write},
-    os::unix::fs::OpenOptionsExt,
+    io::{self, IsTerminal, Write},
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
 use clap::Args;
-use moim_raft::backup::{self, BackupCounts, BackupHeader};
+use moim_raft::backup::{Backup, BackupCounts, BackupHeader};
 
 use super::{
     CliError,
     admin_client::{AdminClient, AdminConnectionArgs},
-    pluralize, print_stdout,
+    file_argument::{Output, output_name},
+    pluralize,
 };
 use crate::http_request::DownloadTimeouts;
 
@@ -30,9 +29,10 @@ It holds rooms, members, messages, reactions, read marks, blocks and bans as of 
 
 Examples:
   moim backup chat.backup --admin 127.0.0.1:3101
+  moim backup - | gzip > chat.backup.gz
   moim restore chat.backup --data /var/lib/moim/a     a new cluster begins with it")]
 pub struct BackupCommand {
-    /// File to write; an earlier backup of that name is replaced once the new one is complete
+    /// File to write, or - for standard output; an earlier backup of that name is replaced once the new one is complete
     file: PathBuf,
     /// Take what the node has, although it has no quorum: the newest messages may be missing
     #[arg(long)]
@@ -43,16 +43,15 @@ pub struct BackupCommand {
 
 impl BackupCommand {
     pub async fn run(self) -> Result<(), CliError> {
-        let (admin, file) = (self.admin.open_client()?, self.file);
-        refuse_non_backup_overwrite(&file)?;
-        let unfinished = PartialBackupFile::create(&file)?;
-        let from = download_backup(&admin, self.stale, &unfinished).await?;
-        let about = unfinished.verify()?;
-        unfinished.rename_to_final(&file)?;
-        let size = fs::metadata(&file).map_or(0, |file| file.len());
-        print_stdout(&format!(
-            "{} has {}, up to position {} of cluster {}: {}, from {from}.\n{}{}",
-            file.display(),
+        let (admin, name) = (self.admin.open_client()?, output_name(&self.file).display());
+        let output = Output::open(&self.file, refuse_non_backup);
+        let output = output.map_err(|error| CliError::Usage(format!("cannot write {name}: {error}")))?;
+        let from = download_backup(&admin, self.stale, &output).await?;
+        let about = verify_download(&output)?;
+        output.commit().map_err(|error| CliError::failed(format!("cannot write {name}: {error}")))?;
+        let size = output.draft().metadata().map_or(0, |file| file.len());
+        output.print_summary(&format!(
+            "{name} has {}, up to position {} of cluster {}: {}, from {from}.\n{}{}",
             describe_backup_contents(&about.counts),
             about.position,
             about.cluster,
@@ -65,65 +64,31 @@ impl BackupCommand {
 }
 
 /// Refuses to replace a file that is no backup.
-fn refuse_non_backup_overwrite(file: &Path) -> Result<(), CliError> {
-    match file.exists() && backup::Backup::open(file).is_err() {
-        true => Err(CliError::Usage(format!("{} exists and is no backup: name another file", file.display()))),
-        false => Ok(()),
-    }
+fn refuse_non_backup(file: &Path) -> io::Result<()> {
+    Backup::open(file).map(drop).map_err(|_| io::Error::other("it exists and is no backup, so name another file"))
 }
 
-async fn download_backup(admin: &AdminClient, stale: bool, to: &PartialBackupFile) -> Result<String, CliError> {
-    let (mut progress, mut out) = (DownloadProgressLine::begin(), &to.file);
+async fn download_backup(admin: &AdminClient, stale: bool, to: &Output) -> Result<String, CliError> {
+    let (mut progress, mut out) = (DownloadProgressLine::begin(), to.draft());
     // Versions that do not know the parameter refuse it.
     let path = if stale { "/v1/backup?stale=true" } else { "/v1/backup" };
     let from = admin.download(path, BACKUP_DOWNLOAD_TIMEOUTS, |chunk| {
         progress.add_bytes(chunk.len());
-        out.write_all(chunk).map_err(|error| format!("cannot write {}: {error}", to.path.display()))
+        out.write_all(chunk).map_err(|error| format!("cannot write {}: {error}", to.draft_name()))
     });
     let from = from.await.map(str::to_owned);
     progress.clear();
     from
 }
 
-/// A file under a temporary name, which only this user can read. It is deleted on drop unless it was persisted.
-struct PartialBackupFile {
-    path: PathBuf,
-    file: File,
-}
-
-impl PartialBackupFile {
-    fn create(named: &Path) -> Result<Self, CliError> {
-        let mut path = named.as_os_str().to_owned();
-        path.push(".unfinished");
-        let path = PathBuf::from(path);
-        let file = OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(&path);
-        let file = file.map_err(|error| CliError::Usage(format!("cannot write {}: {error}", path.display())))?;
-        Ok(Self { path, file })
-    }
-
-    /// Reads the whole file as a restore would.
-    fn verify(&self) -> Result<BackupHeader, CliError> {
-        self.file
-            .sync_all()
-            .map_err(|error| CliError::failed(format!("cannot write {}: {error}", self.path.display())))?;
-        let checked = backup::Backup::open(&self.path).and_then(|backup| backup.check().map(|()| backup.about));
-        checked.map_err(|error| {
-            CliError::failed(format!("the download is not a complete backup, take it again: {}", error.why()))
-        })
-    }
-
-    fn rename_to_final(&self, named: &Path) -> Result<(), CliError> {
-        let folder = named.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let renamed = fs::rename(&self.path, named).and_then(|()| File::open(folder)?.sync_all());
-        renamed.map_err(|error| CliError::failed(format!("cannot write {}: {error}", named.display())))
-    }
-}
-
-impl Drop for PartialBackupFile {
-    fn drop(&mut self) {
-        // Renamed by now, if everything went well.
-        _ = fs::remove_file(&self.path);
-    }
+/// Reads the whole download as a restore would.
+fn verify_download(output: &Output) -> Result<BackupHeader, CliError> {
+    let name = output.draft_name();
+    let draft = output.read_draft().map_err(|error| CliError::failed(format!("cannot read {name}: {error}")))?;
+    let checked = Backup::from_file(draft, Path::new(&name)).and_then(|backup| backup.check().map(|()| backup.about));
+    checked.map_err(|error| {
+        CliError::failed(format!("the download is not a complete backup, take it again: {}", error.why()))
+    })
 }
 
 /// A line on standard error with the number of bytes received so far, if that is a terminal.
@@ -135,7 +100,7 @@ struct DownloadProgressLine {
 
 impl DownloadProgressLine {
     fn begin() -> Self {
-        let progress = Self { is_visible: std::io::stderr().is_terminal(), bytes: 0, last_update: Instant::now() };
+        let progress = Self { is_visible: io::stderr().is_terminal(), bytes: 0, last_update: Instant::now() };
         progress.show("the node writes a snapshot …");
         progress
     }
@@ -154,7 +119,7 @@ impl DownloadProgressLine {
 
     fn show(&self, what: &str) {
         if self.is_visible {
-            _ = write!(std::io::stderr(), "\r\x1b[K{what}");
+            _ = write!(io::stderr(), "\r\x1b[K{what}");
         }
     }
 }

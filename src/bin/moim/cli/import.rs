@@ -15,8 +15,7 @@ mod record;
 mod time;
 
 use std::{
-    fs::File,
-    io::{self, BufRead, BufReader, IsTerminal},
+    io::{self, BufRead},
     path::PathBuf,
     time::{Duration, Instant},
 };
@@ -34,6 +33,7 @@ use self::{
 use super::{
     CliError,
     admin_client::{AdminClient, AdminConnectionArgs},
+    file_argument::{input_name, open_input, refuse_compressed},
     output::sanitize_for_terminal,
     pluralize, print_error, print_progress, print_wrapped,
 };
@@ -77,7 +77,8 @@ struct ImportSource {
 
 impl ImportCommand {
     pub async fn run(self) -> Result<(), CliError> {
-        let (input, mut admin) = (self.source.open()?, self.admin.open_client_for_change()?);
+        let input = open_input(&self.source.file).map_err(|error| self.source.read_error(error))?;
+        let mut admin = self.admin.open_client_for_change()?;
         // A wrong address or token is reported before a large file is read.
         admin.cluster_status().await?;
         let (records, totals) = self.source.read(input)?;
@@ -98,18 +99,9 @@ impl ImportCommand {
 }
 
 impl ImportSource {
-    fn open(&self) -> Result<Box<dyn BufRead>, CliError> {
-        if self.file.as_os_str() != "-" {
-            Ok(Box::new(BufReader::new(File::open(&self.file).map_err(|error| self.read_error(error))?)))
-        } else if io::stdin().is_terminal() {
-            Err(CliError::Usage("name a file, as in \"moim import history.jsonl\", or pipe one in".to_owned()))
-        } else {
-            Ok(Box::new(io::stdin().lock()))
-        }
-    }
-
     /// Reads all messages, and reports each bad line.
-    fn read(&self, input: impl BufRead) -> Result<(ExternalSort<Record>, RoomTotals), CliError> {
+    fn read(&self, mut input: impl BufRead) -> Result<(ExternalSort<Record>, RoomTotals), CliError> {
+        refuse_compressed(&mut input).map_err(|error| self.read_error(error))?;
         let (mut records, mut totals) = (ExternalSort::new(SORT_BUFFER_BYTES), RoomTotals::new());
         let mut lines = Lines::new(input).map_err(|error| self.read_error(error))?;
         let (mut bad, mut progress) = (0, Progress { due: Instant::now() + PROGRESS_INTERVAL });
@@ -137,7 +129,7 @@ impl ImportSource {
     }
 
     fn read_error(&self, error: io::Error) -> CliError {
-        CliError::Usage(format!("cannot read {}: {error}; nothing was imported", self.file.display()))
+        CliError::Usage(format!("cannot read {}: {error}; nothing was imported", input_name(&self.file).display()))
     }
 }
 

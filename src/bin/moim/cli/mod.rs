@@ -12,6 +12,7 @@ mod config;
 mod deploy_check;
 mod drain;
 mod events;
+mod file_argument;
 mod folder_owner;
 mod gate;
 mod import;

@@ -1,13 +1,17 @@
 //! `moim restore`: makes the data folder of a new cluster's first node from a backup.
 
-use std::path::PathBuf;
+use std::{io, path::PathBuf};
 
 use clap::Args;
-use moim_raft::{backup, cluster::clock::wall_clock};
+use moim_raft::{
+    backup::{Backup, RestoredBackup},
+    cluster::clock::wall_clock,
+};
 
 use super::{
     CliError,
     backup::{describe_backup_contents, stale_backup_warning},
+    file_argument::{input_name, open_input, refuse_compressed, temporary_file},
     folder_owner, output, print_stdout,
     status::format_duration,
 };
@@ -16,10 +20,11 @@ use super::{
 #[command(after_help = "\
 The other nodes are started with empty folders, and join this one.
 
-Example:
+Examples:
+  gzip -dc chat.backup.gz | moim restore - --data /var/lib/moim/a
   moim restore chat.backup --data /var/lib/moim/a --join 10.0.0.1:3200,10.0.0.2:3200")]
 pub struct RestoreCommand {
-    /// File that "moim backup" has written
+    /// File that "moim backup" has written, or - for standard input
     file: PathBuf,
     /// Folder to make: empty, or not there yet
     #[arg(long, value_name = "DIR")]
@@ -31,11 +36,10 @@ pub struct RestoreCommand {
 
 impl RestoreCommand {
     pub async fn run(self) -> Result<(), CliError> {
-        let restored =
-            backup::restore(&self.file, &self.data, &self.join).await.map_err(|error| match error.into() {
-                CliError::Unsafe(why) => CliError::Unsafe(format!("{why}. Nothing was written")),
-                failure => failure,
-            })?;
+        let restored = self.restore().await.map_err(|error| match error {
+            CliError::Unsafe(why) => CliError::Unsafe(format!("{why}. Nothing was written")),
+            failure => failure,
+        })?;
         folder_owner::chown_data_folder(&self.data)?;
         let (about, data) = (&restored.about, self.data.display());
         let argument = output::shell_quote(&data.to_string());
@@ -52,5 +56,17 @@ impl RestoreCommand {
             stale_backup_warning(about),
         ));
         Ok(())
+    }
+
+    async fn restore(&self) -> Result<RestoredBackup, CliError> {
+        let name = input_name(&self.file);
+        let unreadable = |error: io::Error| CliError::Unsafe(format!("cannot read {}: {error}", name.display()));
+        let mut input = open_input(&self.file).map_err(unreadable)?;
+        refuse_compressed(&mut input).map_err(unreadable)?;
+        let backup = match input.get_ref().metadata().map_err(unreadable)?.is_file() {
+            true => Backup::from_file(input, name)?,
+            false => Backup::from_stream(input, name, temporary_file().map_err(CliError::failed)?)?,
+        };
+        Ok(backup.restore(&self.data, &self.join).await?)
     }
 }

@@ -23,7 +23,6 @@ impl<R: BufRead> Lines<R> {
         let mut start = Vec::new();
         input.by_ref().take(2).read_to_end(&mut start)?;
         let (mark, line_feed): (&[u8], &[u8]) = match start[..] {
-            [0x1f, 0x8b] | [b'P', b'K'] => return Err(io::Error::other("it is compressed, so unpack it first")),
             [0xff, 0xfe] | [_, 0] => (b"\xff\xfe", b"\n\0"),
             [0xfe, 0xff] | [0, _] => (b"\xfe\xff", b"\0\n"),
             _ => (BYTE_ORDER_MARK.as_bytes(), b"\n"),
@@ -88,7 +87,6 @@ mod tests {
     #[test]
     fn bytes_that_are_no_text_are_reported() {
         assert!(matches!(read(b"one\ntw\xf6\nthree")[..], [(1, Ok(_)), (2, Err(_)), (3, Ok(_))]));
-        assert!(Lines::new(&b"\x1f\x8b"[..]).is_err());
         assert!(Lines::new(io::BufReader::new(io::repeat(b'x'))).unwrap().next_line().is_err());
     }
 }

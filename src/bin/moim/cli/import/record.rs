@@ -123,6 +123,7 @@ fn describe_bad_json(json: &str, error: &serde_json::Error) -> String {
             "this is a JSON array; write one message a line, with \"jq -c '.[]' FILE\"".into()
         }
         "{" => "this object has several lines; write one message a line, with \"jq -c . FILE\"".into(),
+        _ if error.is_eof() => "this is no JSON object: the line is cut short".into(),
         _ => format!("this is no JSON object: {:.200}", error.to_string().replace(" at line 1 ", " at ")),
     }
 }
