@@ -169,6 +169,11 @@ impl State {
         self.get_row(&keys::room_entry_key(Table::MessageChanges, ns, room, message)).unwrap_or_default()
     }
 
+    /// True if the entry is a message whose content was written after this position.
+    pub(super) fn is_edited_after(&self, ns: &Namespace, room: &Room, entry: &RoomEntry, after: Position) -> bool {
+        entry.what.is_changed() && self.message_changes(ns, room, entry.position).edited > after
+    }
+
     /// The record of a room's changes; `None` if no message was changed or deleted.
     pub(super) fn room_change_counts(&self, ns: &Namespace, room: &Room) -> Option<RoomChanges> {
         self.get_row(&keys::per_room_key(Table::RoomChanges, ns, room))

@@ -21,6 +21,7 @@
 //! The state leaves two decisions to others: a token's rights (the server checks them before it proposes), and when a lost
 //! session expires and a disconnected user goes offline (the leader's monotonic clock, `cluster::timers`).
 
+mod access_ends;
 mod access_facts;
 mod blocks;
 mod canonical_names;

@@ -9,10 +9,16 @@
 //! limit, the replay names the room and contains none of its member events. The same holds for edits and reactions,
 //! which are replayed for the rooms in which the session still receives. A deletion counts as a message, because a
 //! client must not keep showing the deleted text.
+//!
+//! A replay shows nothing from after the end of access to a room (`access_ends`), although it reads current rows.
+//! So it has only the entries of such a room, and leaves out a message that was edited later, like a deleted one.
 
 use std::collections::BTreeMap;
 
-use super::{MemberNotice, MembershipSpan, MembershipSpans, RoomData, Session, SilencedRange, State, StoredReadMark};
+use super::{
+    MemberNotice, MembershipSpan, MembershipSpans, RoomData, Session, SilencedRange, State, StoredReadMark,
+    access_ends::{AccessEnds, access_ends},
+};
 use crate::{
     command::{Broadcast, MessageChange, Namespace, Position, Room, RoomEntry, UserChange, UserEvent},
     keys::Table,
@@ -108,11 +114,12 @@ impl State {
         }
         let spans = self.membership_spans_since(session, offset).ok_or(ReplayRefusalReason::Trimmed)?;
         let mut user_events = self.user_events_after(session, offset, &spans).ok_or(ReplayRefusalReason::Trimmed)?;
+        let ends = access_ends(session, &spans, &user_events);
         let received = self.session_receiving_ranges(session, spans, &user_events, (offset, seam))?;
-        let replay = self.replay_ranges(session, &received, (offset, seam), limit)?;
+        let replay = self.replay_ranges(session, &received, &ends, (offset, seam), limit)?;
         user_events.retain(|event| event.position <= seam);
-        let last_ranges = received.iter().filter_map(|(room, ranges)| Some((room, ranges.last()?)));
-        let current = last_ranges.filter(|(_, (_, upto))| *upto == seam).map(|(room, (from, _))| (room, *from));
+        let current = received.iter().filter(|(room, _)| !ends.contains_key(room));
+        let current = current.filter_map(|(room, ranges)| Some((room, receives_since(ranges, seam)?)));
         let room_data = current.clone().filter_map(|(room, since)| {
             let data = self.room_data(&session.ns, room);
             (since < data.changed && data.changed <= seam).then(|| (room.clone(), data))
@@ -135,6 +142,7 @@ impl State {
         &self,
         session: &Session,
         received: &BTreeMap<Room, Vec<PositionRange>>,
+        ends: &AccessEnds,
         (offset, seam): PositionRange,
         limit: ReplayLimit,
     ) -> Result<Replay, ReplayRefusalReason> {
@@ -142,7 +150,7 @@ impl State {
         let mut replay = Replay::default();
         let (ns, mut changed) = (&session.ns, Vec::new());
         for (room, ranges) in received {
-            let changes = self.room_change_counts(ns, room);
+            let (changes, end) = (self.room_change_counts(ns, room), ends.get(room));
             let floor =
                 self.last_trimmed_position(ns, room).max(changes.as_ref().map_or(Position(0), |changes| changes.floor));
             for (from, upto) in ranges {
@@ -154,11 +162,14 @@ impl State {
                 for entry in
                     lists.flat_map(|(list, (from, upto))| self.room_entries_in_range(list, ns, room, from, upto))
                 {
+                    if end.is_some_and(|end| self.is_edited_after(ns, room, &entry, *end)) {
+                        continue;
+                    }
                     budget.spend(1, entry.what.message().map_or(0, |content| content.bytes()))?;
                     replay.entries.push((room.clone(), entry));
                 }
             }
-            let still_receives = ranges.last().is_some_and(|(_, upto)| *upto == seam);
+            let still_receives = end.is_none() && receives_since(ranges, seam).is_some();
             changed.extend(changes.filter(|_| still_receives).map(|changes| (room, ranges[0].0, changes)));
         }
         self.replay_broadcasts(session, (offset, seam), &mut budget, &mut replay)?;
@@ -253,6 +264,11 @@ impl State {
 
 /// A range of positions that excludes its start and includes its end.
 type PositionRange = (Position, Position);
+
+/// The start of the range that reaches the seam, if there is one.
+fn receives_since(ranges: &[PositionRange], seam: Position) -> Option<Position> {
+    ranges.last().filter(|(_, upto)| *upto == seam).map(|(from, _)| *from)
+}
 
 /// Merges overlapping ranges, so that no position is in two: a session can enter a room that its user has joined.
 fn merge_ranges(mut ranges: Vec<PositionRange>) -> Vec<PositionRange> {
