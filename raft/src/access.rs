@@ -63,7 +63,7 @@ pub enum RoomKind {
     Ordinary,
     /// A conversation of this user.
     Conversation(ConversationStatus),
-    /// A conversation of others, one that has ended, or an unused name with the prefix of conversations.
+    /// A conversation of others, one that has ended or not begun, or an unused name with the prefix of conversations.
     Reserved,
 }
 
@@ -89,7 +89,7 @@ pub struct OtherUser {
 pub enum Action {
     /// Make the user a member.
     Join,
-    /// End the user's membership.
+    /// End the user's membership. This needs no right, because a membership outlives the right that began it.
     Leave,
     /// Join with this session alone.
     Enter,
@@ -105,7 +105,8 @@ pub enum Action {
     Write,
     /// Delete an own message.
     Delete,
-    /// Write to a user by name, or change a block. This concerns no room.
+    /// Write to a user by name, or change a block. The room of such a message is the conversation with that user, and the
+    /// token's rights are those for `@` and the user's name.
     Contact,
     /// See a user's presence, profile and read mark.
     See(OtherUser),
@@ -128,26 +129,27 @@ impl AccessFacts {
         let may_read = right >= Right::Read;
         let may_write = right == Right::Write && !token.is_read_only;
         let may_return = may_read || membership.may_rejoin;
-        let may_change_membership = is_listed || !token.is_read_only;
+        let may_become_member = is_listed || !token.is_read_only;
+        let may_contact = !token.is_read_only && (room != RoomKind::Reserved || token.listed == Right::Write);
 
         let is_in_room = membership.has_entered || membership.is_member && !membership.is_silenced;
         let in_room = require(is_in_room, Refusal::NotMember);
+        let in_list = require(membership.has_entered || membership.is_member, Refusal::NotMember);
         let exists = permit(room != RoomKind::Reserved);
         let unblocked = require(room != RoomKind::Conversation(ConversationStatus::Blocked), Refusal::Blocked);
         let has_recipient =
             require(room != RoomKind::Conversation(ConversationStatus::OtherUserDeleted), Refusal::RecipientDeleted);
 
         match action {
-            Action::Join => exists.and(permit(may_return && (may_change_membership || membership.is_member))),
-            Action::Leave => permit(may_return && may_change_membership),
+            Action::Join => exists.and(permit(may_return && (may_become_member || membership.is_member))),
+            Action::Leave | Action::Exit => Ok(()),
             Action::Enter => exists.and(permit(may_read)),
-            Action::Exit => permit(may_return),
-            Action::List => permit(may_read),
+            Action::List => exists.and(permit(may_read)).and(in_list),
             Action::Read => permit(may_read).and(in_room),
             Action::Send => permit(may_write).and(in_room).and(unblocked).and(has_recipient),
             Action::Write => permit(may_write).and(in_room).and(unblocked),
             Action::Delete => permit(may_write).and(in_room),
-            Action::Contact => permit(!token.is_read_only),
+            Action::Contact => permit(may_contact).and(unblocked),
             Action::See(other) => permit(may_read && other.is_member && !other.is_stranger).and(unblocked),
         }
     }
@@ -188,8 +190,8 @@ mod tests {
             (Right::Write, false, "lrswdv", "lrv"),
             (Right::Read, false, "lrv", "lrv"),
             (Right::Read, true, "lrv", "lrv"),
-            (Right::None, true, "lrswdv", "rv"),
-            (Right::None, false, "", ""),
+            (Right::None, true, "lrswdv", "lrv"),
+            (Right::None, false, "l", "l"),
         ] {
             let found = [false, true].map(|read_only| allowed(listed, read_only, is_granted, RoomKind::Ordinary));
             assert_eq!(found, [expected, if_read_only], "{listed:?}, granted: {is_granted}");
@@ -203,7 +205,7 @@ mod tests {
                 [Open, Blocked, OtherUserDeleted]
                     .map(|it| allowed(listed, read_only, false, RoomKind::Conversation(it)))
             };
-            assert_eq!([found(false), found(true)], [["lrswdv", "lrd", "lrwdv"], ["rv", "r", "rv"]]);
+            assert_eq!([found(false), found(true)], [["lrswdv", "lrd", "lrwdv"], ["lrv", "lr", "lrv"]]);
         }
     }
 
@@ -211,6 +213,18 @@ mod tests {
     fn no_token_opens_a_reserved_room() {
         let facts = AccessFacts { room: RoomKind::Reserved, ..AccessFacts::of_token(TokenRights::ALL) };
         assert!(![Join, Enter, Read, Send, Write, Delete].into_iter().any(|action| facts.allows(action)));
+    }
+
+    #[test]
+    fn only_a_new_conversation_needs_a_pattern() {
+        let contact = |listed, is_read_only, room| {
+            AccessFacts { room, ..AccessFacts::of_token(TokenRights { listed, is_read_only }) }.check(Contact)
+        };
+        let new = [Right::None, Right::Read, Right::Write].map(|listed| contact(listed, false, RoomKind::Reserved));
+        assert_eq!(new, [Err(Refusal::Forbidden), Err(Refusal::Forbidden), Ok(())]);
+        let begun = [Open, Blocked].map(|status| contact(Right::None, false, RoomKind::Conversation(status)));
+        assert_eq!(begun, [Ok(()), Err(Refusal::Blocked)]);
+        assert_eq!(contact(Right::Write, true, RoomKind::Conversation(Open)), Err(Refusal::Forbidden));
     }
 
     #[test]

@@ -179,6 +179,9 @@ features! {
 
     /// A node starts the requests of a connection in order, so appends and batches may be pipelined.
     PIPELINING = 14;
+
+    /// [`Command::Rejoin`](crate::command::Command::Rejoin) accepts any member, so a join can depend on a membership.
+    MEMBER_REJOIN = 15;
 }
 
 /// A range of levels, both ends included.

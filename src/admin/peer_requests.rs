@@ -169,6 +169,7 @@ fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
         .chain(node.chat.hooks.iter().filter_map(|hooks| Some(hooks.failures.last_failure()?.why)))
         .chain(node.authentication_problem().map(|problem| problem.why))
         .chain(node.chat.auth.key_file_warnings())
+        .chain(node.chat.user_pattern_room_warnings())
         .chain(missing_join_warning(&node.config.join, status))
         .collect()
 }

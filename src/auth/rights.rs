@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use moim_raft::{
-    access::{AccessFacts, Action, Right, TokenRights},
+    access::{AccessFacts, Action, Right, RoomKind, TokenRights},
     command::normalize_name,
 };
 use serde::{Deserialize, Serialize};
@@ -15,6 +15,8 @@ pub const READ_ONLY_CLAIM: &str = "moim_readonly";
 /// The only pattern in [`Rights::rooms`] of a read-only token. It matches no name, and unlike an empty list it also denies
 /// the rooms that need no pattern. A new field would break programs that construct [`Rights`].
 const DENY_ALL_PATTERN: &str = "\0deny";
+/// First character of a *user pattern*: one that names the users with whom a client may begin a conversation.
+pub(crate) const USER_PATTERN_PREFIX: char = '@';
 
 /// Glob patterns for names. `*` stands for any number of characters, or none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,9 +87,17 @@ impl Rights {
 
     /// The facts about this token that the access rule needs for a room.
     pub fn in_room(&self, room: &str) -> TokenRights {
+        self.token_rights(|patterns| patterns.matches(room))
+    }
+
+    /// The same as [`Rights::in_room`], as if the token had no user patterns.
+    pub(crate) fn without_user_patterns(&self, room: &str) -> TokenRights {
+        self.token_rights(|patterns| patterns.matches_among(room, |pattern| !pattern.starts_with(USER_PATTERN_PREFIX)))
+    }
+
+    fn token_rights(&self, covers: impl Fn(&GlobPatterns) -> bool) -> TokenRights {
         let lists = [(&self.rooms, Right::Write), (&self.read, Right::Read)];
-        let listed =
-            lists.into_iter().find(|(patterns, _)| patterns.matches(room)).map_or(Right::None, |(_, right)| right);
+        let listed = lists.into_iter().find(|(patterns, _)| covers(patterns)).map_or(Right::None, |(_, right)| right);
         TokenRights { listed, is_read_only: self.is_read_only() }
     }
 
@@ -106,7 +116,8 @@ impl Rights {
 
     /// True if a client may begin a direct conversation with this user.
     pub fn may_start_direct_chat(&self, user: &str) -> bool {
-        self.may_write(&format!("@{user}"))
+        let token = self.in_room(&format!("{USER_PATTERN_PREFIX}{user}"));
+        AccessFacts { room: RoomKind::Reserved, ..AccessFacts::of_token(token) }.allows(Action::Contact)
     }
 }
 
@@ -124,10 +135,14 @@ impl GlobPatterns {
     }
 
     pub fn matches(&self, name: &str) -> bool {
+        self.matches_among(name, |_| true)
+    }
+
+    fn matches_among(&self, name: &str, applies: impl Fn(&str) -> bool) -> bool {
         // Rooms of earlier versions may have another form of the name that the pattern is for.
         let normalized = normalize_name(name);
         let name = normalized.as_deref().unwrap_or(name);
-        self.0.iter().any(|pattern| glob_matches(pattern, name))
+        self.0.iter().any(|pattern| applies(pattern) && glob_matches(pattern, name))
     }
 }
 
@@ -182,6 +197,15 @@ mod tests {
     }
 
     #[test]
+    fn only_a_pattern_that_begins_with_an_at_sign_is_a_user_pattern() {
+        let (rooms, read) = (GlobPatterns::new(["@support", " @sales", "*@b"]), GlobPatterns::new(["@*", "*les"]));
+        let rights = Rights { rooms, read, ..Rights::default() };
+        let listed = ["@support", "@sales", "@other", "@b"].map(|room| rights.without_user_patterns(room).listed);
+        assert_eq!(listed, [Right::None, Right::Read, Right::None, Right::Write]);
+        assert_eq!(["support", "other"].map(|user| rights.may_start_direct_chat(user)), [true, false]);
+    }
+
+    #[test]
     fn read_only_rooms_are_not_writable() {
         let rights = Rights {
             namespaces: GlobPatterns::new(["*"]),
@@ -191,7 +215,7 @@ mod tests {
         let right = |event| {
             crate::protocol::EventKind::classify(event, false, &["cursor".into()]).unwrap().spec().action.unwrap()
         };
-        for event in ["join", "leave", "history", "users", "read"] {
+        for event in ["join", "history", "users", "read"] {
             let may = ["team-1", "news", "other"].map(|room| rights.allows(right(event), room));
             assert_eq!(may, [true, true, false], "{event}");
         }

@@ -249,6 +249,9 @@ impl Chat {
             return self.release_seat(&seat);
         };
         let sink = sink.with_limit(self.settings.queue_bytes_max);
+        if let Some(rights) = self.seats.rights(&seat.holder) {
+            seat.rooms.iter().for_each(|room| self.warn_of_user_pattern_member(&seat, &rights, room));
+        }
         let is_supported = |level| self.store.cluster_supports(level);
         let ready = server_events::ready(&server_events::ReadyPayload {
             user: seat.user.as_str(),

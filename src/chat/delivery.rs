@@ -6,6 +6,7 @@
 //! | `seats` | the seats of this node by session, user and room, and the effects that are played to them |
 //! | `seat` | the queue between the player and one socket |
 //! | `access_facts` | the facts about a seat for the access rule |
+//! | `user_patterns` | the rule for ordinary rooms that a pattern such as `@support` covers |
 //! | `read_barriers` | orders the results of reads with a seat's events |
 //! | `volatile_events` | events that bypass the log |
 //! | `typing_throttle` | the rates of `typing` in crowded rooms |
@@ -23,4 +24,5 @@ pub mod seat;
 mod seat_cleanup;
 pub mod seats;
 mod typing_throttle;
+pub(crate) mod user_patterns;
 mod volatile_events;

@@ -123,6 +123,7 @@ pub struct ChatState {
     /// Rate limiter for CONNECTs to namespaces that this node does not serve.
     pub unserved: UnservedNamespaceLimiter,
     pub(crate) refused_sessions: connect::refused_sessions::RefusedSessions,
+    pub(crate) user_pattern_warnings: delivery::user_patterns::UserPatternWarnings,
     /// Tasks that handle sockets and their requests. The node waits for them when it stops.
     pub tasks: TaskTracker,
     /// Cancelled when the node's shutdown is requested, before its drain.

@@ -59,6 +59,7 @@ impl Node {
         let metrics = Arc::new(Metrics::default());
         let (queue_bytes_max, slow) = (config.limits.queue_bytes, metrics.slow_consumers_counter());
         let seats = Seats::new(store.node(), queue_bytes_max, encoder.clone(), &metrics);
+        let seats = seats.with_direct_messages(config.can.contains(&Ability::Direct));
         let seats = Arc::new(seats.with_receipts(config.can.contains(&Ability::Receipts)));
         let (app, keep) = (handlers.app_handlers().clone(), config.broadcast_retention());
         let keeps_events = Box::new(move |ns: &str| app.for_namespace(ns)?.keeps_events.then_some(keep));
@@ -95,6 +96,7 @@ impl Node {
             metrics,
             settings,
             refused_sessions: Default::default(),
+            user_pattern_warnings: Default::default(),
             turns: Default::default(),
             unserved: Default::default(),
             tasks: TaskTracker::new(),

@@ -220,7 +220,7 @@ pub enum Command {
     /// Sets the profile of the session's user: the JSON that other users see. `None` deletes the profile.
     Describe { by: SessionEpoch, info: Option<String> },
     /// Joins like [`Command::Join`], for a session whose own rights do not cover the room. The session needs a grant, a
-    /// rejoin right, or a user who belongs to the conversation.
+    /// rejoin right, or a user who belongs to the conversation. Since level 15, a membership is enough.
     Rejoin { by: SessionEpoch, room: Room },
     /// Reports that these sessions are about to lose their transport, because the node that proxies it drains. It changes
     /// only the [deploy record](crate::state::Deploy).

@@ -47,7 +47,23 @@ impl State {
         self.room_facts(ns, room, user).allows(Action::See(other))
     }
 
-    fn room_facts(&self, ns: &Namespace, room: &Room, user: &User) -> AccessFacts {
+    /// The facts about a message from `user` to the user `to`. `listed` is the sender's right to begin their conversation.
+    pub(super) fn contact_facts(
+        &self,
+        ns: &Namespace,
+        [user, to]: [&User; 2],
+        has_begun: bool,
+        listed: Right,
+    ) -> AccessFacts {
+        let room = match has_begun {
+            _ if self.is_either_user_blocked(ns, user, to) => RoomKind::Conversation(ConversationStatus::Blocked),
+            true => RoomKind::Conversation(ConversationStatus::Open),
+            false => RoomKind::Reserved,
+        };
+        AccessFacts { room, ..AccessFacts::of_token(TokenRights { listed, is_read_only: false }) }
+    }
+
+    pub(super) fn room_facts(&self, ns: &Namespace, room: &Room, user: &User) -> AccessFacts {
         AccessFacts { room: self.room_kind(ns, room, user), ..AccessFacts::of_token(TokenRights::ALL) }
     }
 

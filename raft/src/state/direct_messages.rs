@@ -12,6 +12,7 @@ use super::{
     State, conversation_visibility::DELETED_USER, decode_state_value_or_panic, deduplication::recipient_scope,
 };
 use crate::{
+    access::{Action, Right},
     command::{
         DirectMessage, Effect, MessageContent, Namespace, Refusal, Reply, Room, SessionEpoch, User, UserChange,
         bytes_to_url_safe_chars,
@@ -98,13 +99,12 @@ impl State {
         {
             return Ok(Reply::Direct { room: known, position: first.position, at: first.at });
         }
-        if self.is_either_user_blocked(ns, user, to) {
-            return Err(Refusal::Blocked);
-        }
-        let room = match (known, name) {
-            (Some(room), _) => room,
-            (None, Some(name)) if user != to => self.begin_conversation(ns, name, [user, to])?,
-            (None, _) => return Err(Refusal::Forbidden),
+        // The proposer names a new conversation only if the sender has the right to begin it.
+        let listed = if name.is_some() && user != to { Right::Write } else { Right::None };
+        self.contact_facts(ns, [user, to], known.is_some(), listed).check(Action::Contact)?;
+        let room = match known {
+            Some(room) => room,
+            None => self.begin_conversation(ns, name.as_ref().ok_or(Refusal::Forbidden)?, [user, to])?,
         };
         self.add_message(ns, &room, &scope, &sender, content, effects)?;
         Ok(Reply::Direct { room: Some(room), position: self.position, at: self.time() })
@@ -135,7 +135,8 @@ impl State {
     ) -> Result<(), Refusal> {
         let Some(conversation) = self.conversation(ns, room) else { return Ok(()) };
         if self.is_conversation_blocked(ns, room) {
-            return if conversation.has_user(sender) { Err(Refusal::Blocked) } else { Ok(()) };
+            // The server may still write there, but its message brings nobody back.
+            return self.room_facts(ns, room, sender).check(Action::Contact);
         }
         let has_gone = |user: &User| conversation.guests.contains(user) && !self.has_sessions(ns, user);
         let absent: Vec<&User> =

@@ -12,14 +12,16 @@ use crate::{
 };
 
 impl State {
-    /// Joins a room that the session's own rights do not cover.
+    /// Joins a room that the session's own rights do not cover, or cover only as long as its user is a member.
     pub(super) fn rejoin_granted_room(
         &mut self,
         by: &SessionEpoch,
         room: &Room,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        match self.may_rejoin(&self.session_at_epoch(by)?, room) {
+        let session = self.session_at_epoch(by)?;
+        let stays = self.cluster_supports(level::MEMBER_REJOIN) && self.is_member(&session.ns, &session.user, room);
+        match stays || self.may_rejoin(&session, room) {
             true => self.join_room_as_member(by, room, effects),
             false => Err(Refusal::Forbidden),
         }

@@ -12,10 +12,13 @@ use moim_raft::{
 };
 
 use super::identity::IdentifiedClient;
-use crate::chat::{
-    Chat,
-    delivery::seat::Seat,
-    wire::{server_events, server_events::EventEncodings},
+use crate::{
+    auth::Rights,
+    chat::{
+        Chat,
+        delivery::seat::Seat,
+        wire::{server_events, server_events::EventEncodings},
+    },
 };
 
 impl Chat {
@@ -39,7 +42,7 @@ impl Chat {
             events.push((*at, self.encode_member_notice(room, *at, notice)));
         }
         let last_notice = events.iter().map(|(at, _)| *at).max();
-        events.extend(self.replay_gap_notices(seat, missed));
+        events.extend(self.replay_gap_notices(seat, &client.rights, missed));
         let own = notices.user_events.iter().filter(|event| seat.gets_user_event(&client.rights, &event.change));
         let own: HashMap<Position, EventEncodings> =
             own.map(|it| (it.position, self.encoder.encode_user_event(&seat.user, it))).collect();
@@ -77,12 +80,15 @@ impl Chat {
     ///
     /// A client that is cut off before the notice returns with an offset below the floor, and so gets it again. If the
     /// events are omitted for another reason, the floor is below the whole replay, and the notice comes first.
-    fn replay_gap_notices(&self, seat: &Seat, missed: &Replay) -> Vec<(Position, EventEncodings)> {
+    fn replay_gap_notices(&self, seat: &Seat, rights: &Rights, missed: &Replay) -> Vec<(Position, EventEncodings)> {
         let is_in = |room: &&Room| seat.rooms.binary_search(room).is_ok();
-        let members = missed.untold.iter().filter(is_in).map(|room| {
-            let (floor, record) =
-                self.store.read(|state| (state.member_events_floor(&seat.ns, room), state.room(&seat.ns, room)));
-            (floor, server_events::member_count_event(room, record.map_or(0, |record| record.members)))
+        let members = missed.untold.iter().filter(is_in).filter_map(|room| {
+            let (floor, record) = self.store.read(|state| {
+                // The count is the current one, and the client may have lost the room since the seam.
+                self.access_facts_in(state, seat, rights, room)?.check(Action::List).ok()?;
+                Some((state.member_events_floor(&seat.ns, room), state.room(&seat.ns, room)))
+            })?;
+            Some((floor, server_events::member_count_event(room, record.map_or(0, |record| record.members))))
         });
         let changes = missed.missed.iter().filter(is_in).map(|room| {
             (self.store.read(|state| state.changes_floor(&seat.ns, room)), server_events::missed_changes_event(room))

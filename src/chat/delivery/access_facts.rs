@@ -17,16 +17,23 @@ impl Chat {
             return self.seats.access_facts(&seat.holder, room);
         }
         let rights = self.seats.rights(&seat.holder)?;
-        self.store.read(|state| seat.access_facts_in(state, &rights, room))
+        self.store.read(|state| self.access_facts_in(state, seat, &rights, room))
+    }
+
+    /// The facts about a seat in a room, according to the state. `None` if its session has ended.
+    pub(crate) fn access_facts_in(
+        &self,
+        state: &State,
+        seat: &Seat,
+        rights: &Rights,
+        room: &Room,
+    ) -> Option<AccessFacts> {
+        let token = self.seats.user_patterns.token_rights(rights, room, || state.is_member(&seat.ns, &seat.user, room));
+        Some(state.access_facts(&state.session(&seat.holder.sid)?, room, token))
     }
 }
 
 impl Seat {
-    /// The facts about this seat in a room, according to the state. `None` if its session has ended.
-    pub(crate) fn access_facts_in(&self, state: &State, rights: &Rights, room: &Room) -> Option<AccessFacts> {
-        Some(state.access_facts(&state.session(&self.holder.sid)?, room, rights.in_room(room.as_str())))
-    }
-
     /// True if this seat gets an event of its user, live or in a replay. The event has the facts of its own time, because a grant
     /// ends with its membership.
     pub(crate) fn gets_user_event(&self, rights: &Rights, change: &UserChange) -> bool {

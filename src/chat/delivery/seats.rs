@@ -27,7 +27,9 @@ use prometheus::IntCounter;
 
 pub use self::fanout::FanoutWriter;
 use self::tables::{PendingAttach, SeatTables, SeatWithRooms};
-use super::{read_barriers::ReadBarriers, seat::Seat, typing_throttle::TypingThrottle};
+use super::{
+    read_barriers::ReadBarriers, seat::Seat, typing_throttle::TypingThrottle, user_patterns::UserPatternScope,
+};
 use crate::{
     auth::Rights, chat::wire::server_events::EventEncoder, client::Transport, observe::metrics::Metrics,
     socketio::EncodedEvent,
@@ -49,6 +51,7 @@ pub struct Seats {
     typing: Mutex<TypingThrottle>,
     /// True if clients get the read marks of other users.
     pub(crate) has_receipts: bool,
+    pub(crate) user_patterns: UserPatternScope,
     pub(crate) read_barriers: ReadBarriers,
 }
 
@@ -65,12 +68,17 @@ impl Seats {
             tables: Mutex::default(),
             typing: Mutex::default(),
             has_receipts: false,
+            user_patterns: UserPatternScope::Everybody,
             read_barriers: ReadBarriers::default(),
         }
     }
 
     pub fn with_receipts(self, has_receipts: bool) -> Self {
         Self { has_receipts, ..self }
+    }
+
+    pub(crate) fn with_direct_messages(self, are_on: bool) -> Self {
+        Self { user_patterns: if are_on { UserPatternScope::Members } else { UserPatternScope::Everybody }, ..self }
     }
 
     /// The seat of this session and generation, if it is on this node.

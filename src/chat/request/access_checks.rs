@@ -10,7 +10,7 @@ use super::EventWorker;
 use crate::{
     chat::wire::{
         payload::EventPayload,
-        refusal::{ChatRefusal, FORBIDDEN_IN_ROOM, READ_ONLY_TOKEN, SESSION_MOVED_REFUSAL},
+        refusal::{ChatRefusal, FORBIDDEN_IN_ROOM, READ_ONLY_TOKEN, SESSION_MOVED_REFUSAL, USER_PATTERN_OPENS_NO_ROOM},
     },
     protocol::EventKind,
 };
@@ -25,7 +25,6 @@ impl EventWorker {
                 return self.rights.allows(Action::Contact, "").then_some(()).ok_or(READ_ONLY_TOKEN);
             }
             (Some(Action::Join), Ok(true)) => Action::Enter,
-            (Some(Action::Leave), Ok(true)) if !payload.mutes_room()? => return Ok(()),
             (Some(Action::Leave), Ok(true)) => Action::Exit,
             (Some(action), _) => action,
         };
@@ -33,15 +32,32 @@ impl EventWorker {
         let Ok(room) = payload.room() else { return Ok(()) };
         // The token alone decides most events. Only a read-only one allows less in a conversation than its patterns say.
         let is_read_only = self.rights.is_read_only();
-        if self.rights.allows(action, room.as_str()) && !(is_read_only && Conversation::has_room_name_prefix(&room)) {
+        if self.token_allows(action, &room) && !(is_read_only && Conversation::has_room_name_prefix(&room)) {
             return Ok(());
         }
-        self.check_facts(&room, |facts| match facts.has_right(action) {
+        // This token may only repeat a join here. The log does not know that, and an earlier `leave` may be in flight.
+        if is_read_only && action == Action::Join {
+            drop(self.seat.wait_until_commands_acked().await);
+        }
+        self.chat.warn_of_user_pattern_member(&self.seat, &self.rights, &room);
+        let has_user_pattern = || self.rights.allows(action, room.as_str()) && !self.token_allows(action, &room);
+        let checked = self.check_facts(&room, |facts| match facts.has_right(action) {
             true => Ok(()),
+            false if has_user_pattern() => Err(USER_PATTERN_OPENS_NO_ROOM),
             false if is_read_only && facts.has_right(Action::Enter) => Err(READ_ONLY_TOKEN),
             false => Err(FORBIDDEN_IN_ROOM),
+        });
+        checked.await.inspect_err(|refused| {
+            if *refused == USER_PATTERN_OPENS_NO_ROOM {
+                self.chat.warn_of_user_pattern_refusal(&self.seat.ns, &room);
+            }
         })
-        .await
+    }
+
+    /// True if the token gives the right to this action in an ordinary room, even if its user is no member.
+    pub(super) fn token_allows(&self, action: Action, room: &Room) -> bool {
+        let token = self.chat.seats.user_patterns.token_rights(&self.rights, room, || false);
+        AccessFacts::of_token(token).has_right(action)
     }
 
     /// Returns the room if the session may do this there.
@@ -63,6 +79,6 @@ impl EventWorker {
     }
 
     pub(super) fn access_facts_in(&self, state: &State, room: &Room) -> Result<AccessFacts, ChatRefusal> {
-        self.seat.access_facts_in(state, &self.rights, room).ok_or(SESSION_MOVED_REFUSAL)
+        self.chat.access_facts_in(state, &self.seat, &self.rights, room).ok_or(SESSION_MOVED_REFUSAL)
     }
 }

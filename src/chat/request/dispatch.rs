@@ -100,13 +100,17 @@ impl EventWorker {
         let subject = AckEchoedFields::JoinedRoom(room.clone());
         let command = match self.is_session_only(payload)? {
             true => Command::Enter { by, room },
-            // The log decides, because an earlier `leave` of this client may end the grant that allows this join.
-            false if !self.rights.may_read(room.as_str()) && self.chat.store.cluster_supports(level::REJOIN) => {
-                Command::Rejoin { by, room }
-            }
+            false if self.is_rejoin(&room) => Command::Rejoin { by, room },
             false => Command::Join { by, room },
         };
         Ok(AcceptedEventAction::Propose(command, subject))
+    }
+
+    /// True if a grant or a membership allows this join, and not the token alone. The log then has to decide, because a
+    /// `leave` or an operator's removal may end them first.
+    fn is_rejoin(&self, room: &Room) -> bool {
+        let level = if self.rights.may_read(room.as_str()) { level::MEMBER_REJOIN } else { level::REJOIN };
+        !self.token_allows(Action::Read, room) && self.chat.store.cluster_supports(level)
     }
 
     fn leave(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {

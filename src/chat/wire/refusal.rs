@@ -31,6 +31,11 @@ pub const FORBIDDEN_CONVERSATION: ChatRefusal = static_refusal(
     "this client has no right to write to this user, or to join this room; a conversation that has ended begins again with a message that has \"to\"",
     false,
 );
+pub const USER_PATTERN_OPENS_NO_ROOM: ChatRefusal = static_refusal(
+    "forbidden",
+    "a right that begins with @ is for direct messages, and opens no room; send a message with \"to\" and the user's name instead of \"room\"",
+    false,
+);
 pub const READ_ONLY_TOKEN: ChatRefusal =
     static_refusal("forbidden", "this client's token is read-only (moim_readonly)", false);
 pub const RECIPIENT_DELETED: ChatRefusal = static_refusal(

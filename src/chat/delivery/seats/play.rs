@@ -83,7 +83,7 @@ impl Seats {
             self.tables.lock().pending_attaches.get(&sid).map(|expected| expected.rights.clone()).unwrap_or_default();
         let [member_of, entered, silenced, granted] =
             [rooms, entered, silenced, granted].map(HashSet::<Room>::from_iter);
-        let rooms = SeatRooms { member_of, entered, silenced, granted, rights };
+        let rooms = SeatRooms { member_of, entered, silenced, granted, rights, user_patterns: self.user_patterns };
         let mut all: Vec<Room> = rooms.received().cloned().collect();
         all.sort_unstable();
         let bounds = SeatBounds { queue_bytes_max: self.queue_bytes_max, slow: self.slow_consumers.clone() };

@@ -11,7 +11,10 @@ use moim_raft::{
 };
 
 use super::stored_broadcasts::SocketRoomIndex;
-use crate::{auth::Rights, chat::delivery::seat::Seat};
+use crate::{
+    auth::Rights,
+    chat::delivery::{seat::Seat, user_patterns::UserPatternScope},
+};
 
 /// The seats and their indexes. `by_room` has each seat in exactly the rooms in which it receives.
 #[derive(Default)]
@@ -47,6 +50,7 @@ pub struct SeatRooms {
     /// Rooms that need no right: those of which an operator made its user a member, and direct conversations.
     pub granted: HashSet<Room>,
     pub rights: Arc<Rights>,
+    pub user_patterns: UserPatternScope,
 }
 
 impl SeatRooms {
@@ -59,7 +63,8 @@ impl SeatRooms {
             has_entered: self.entered.contains(room),
             is_silenced: self.silenced.contains(room),
         };
-        AccessFacts { membership, ..AccessFacts::of_token(self.rights.in_room(room.as_str())) }
+        let token = self.user_patterns.token_rights(&self.rights, room, || membership.is_member);
+        AccessFacts { membership, ..AccessFacts::of_token(token) }
     }
 
     pub fn receives_in(&self, room: &Room) -> bool {
@@ -68,7 +73,7 @@ impl SeatRooms {
 
     /// True if the room is in the seat's list, even if it is silenced.
     pub fn lists(&self, room: &Room) -> bool {
-        (self.member_of.contains(room) || self.entered.contains(room)) && self.access_facts(room).allows(Action::List)
+        self.access_facts(room).allows(Action::List)
     }
 
     pub fn received(&self) -> impl Iterator<Item = &Room> {

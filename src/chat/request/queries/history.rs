@@ -1,6 +1,7 @@
 //! Builds the acks of `history`.
 
 use moim_raft::{
+    access::Action,
     command::{Namespace, Position, Reactions, Room, RoomEntry},
     state::{PageStart, State, read::EntryKind},
 };
@@ -12,7 +13,12 @@ use super::{Query, QueryResult};
 use crate::chat::{
     budget::YIELD_INTERVAL_BYTES,
     delivery::seat::Seat,
-    wire::{payload::EventPayload, refusal::ChatRefusal, server_events},
+    request::EventWorker,
+    wire::{
+        payload::EventPayload,
+        refusal::{ChatRefusal, FORBIDDEN_IN_ROOM},
+        server_events,
+    },
 };
 
 /// Size at which a page ends, even if it has fewer messages than were requested.
@@ -95,16 +101,20 @@ impl Query<'_> {
         Ok(self.history_ack(page.encode().await))
     }
 
-    /// The history of the conversation with another user. Both of its users may read it, also after they have left.
+    /// The history of the conversation with another user. The client needs the right to read it, but need not be in it.
     pub(super) async fn direct_history(&mut self) -> QueryResult {
-        let (seat, to) = (&self.worker.seat, self.worker.parse_other_user(self.payload, "to")?);
+        let worker @ EventWorker { seat, .. } = self.worker;
+        let to = worker.parse_other_user(self.payload, "to")?;
         let (range, limit) = self.history_request().await?;
         let (found, position) = self.read(|state| {
-            let room = state.conversation_of(&seat.ns, &seat.user, &to);
-            (room.map(|room| UnencodedPage::read(state, seat, &room, range, limit)), Some(state.position().to_string()))
+            let read = |room: Room| match worker.access_facts_in(state, &room)?.has_right(Action::Read) {
+                true => Ok(UnencodedPage::read(state, seat, &room, range, limit)),
+                false => Err(FORBIDDEN_IN_ROOM),
+            };
+            (state.conversation_of(&seat.ns, &seat.user, &to).map(read), Some(state.position().to_string()))
         });
         let empty = HistoryPage { room: Some(None), position: position.clone(), ..HistoryPage::default() };
-        Ok(self.history_ack(match (found, range) {
+        Ok(self.history_ack(match (found.transpose()?, range) {
             (Some(page), _) => HistoryPage { room: Some(Some(page.room.clone())), ..page.encode().await },
             (None, HistoryRange::Since(_)) => {
                 HistoryPage { deleted: Some(Vec::new()), next: position, trimmed: true, ..empty }

@@ -143,7 +143,7 @@ impl EventWorker {
     /// A room's entry in the list. `None` if the client has lost the room since the list was read.
     fn describe_room(&self, state: &State, room: &Room) -> Option<RoomListEntry> {
         let (ns, user) = (&self.seat.ns, &self.seat.user);
-        self.access_facts_in(state, room).ok()?.check(Action::Enter).ok()?;
+        self.access_facts_in(state, room).ok()?.check(Action::List).ok()?;
         let direct = state.conversation(ns, room).map(|conversation| {
             let other = conversation.other_user(user);
             let view = other.map(|other| self.view_user(state, room, other, false)).unwrap_or_default();

@@ -1,0 +1,111 @@
+//! The rule for an ordinary room whose name a token's user pattern covers, such as `@support`, and the warning about it.
+//!
+//! Where direct messages are on, such a pattern is meant for conversations. So it applies to an ordinary room only for the
+//! room's members. Otherwise all users who may write to one user could meet in a room of that name.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use moim_raft::{
+    access::TokenRights,
+    command::{Namespace, Room},
+};
+use parking_lot::Mutex;
+
+use super::seat::Seat;
+use crate::{
+    auth::{Rights, rights::USER_PATTERN_PREFIX},
+    chat::Chat,
+    limits::log_throttle::LogThrottle,
+};
+
+/// Minimum interval between two log lines about one room.
+const LOG_INTERVAL: Duration = Duration::from_secs(3600);
+/// Largest number of rooms that the status names.
+const NAMED_ROOMS_MAX: usize = 10;
+
+/// Whether user patterns open ordinary rooms.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum UserPatternScope {
+    /// Direct messages are off, so these patterns are like all others.
+    Everybody,
+    Members,
+}
+
+impl UserPatternScope {
+    /// The rights of a token in a room. `is_member` is called only if they depend on it.
+    pub fn token_rights(self, rights: &Rights, room: &Room, is_member: impl FnOnce() -> bool) -> TokenRights {
+        match self.needs_membership(rights, room) && !is_member() {
+            true => rights.without_user_patterns(room.as_str()),
+            false => rights.in_room(room.as_str()),
+        }
+    }
+
+    /// True if the token gives a member of the room more rights than anybody else.
+    pub fn needs_membership(self, rights: &Rights, room: &Room) -> bool {
+        let name = room.as_str();
+        // Rooms of earlier versions may have whitespace in front, which patterns ignore.
+        let may_match = name.trim_start().starts_with(USER_PATTERN_PREFIX);
+        self == Self::Members && may_match && rights.without_user_patterns(name) != rights.in_room(name)
+    }
+}
+
+/// The rooms that this node warns of.
+pub(crate) struct UserPatternWarnings {
+    /// Rooms that a member has used by a user pattern.
+    used: Mutex<BTreeSet<(Namespace, Room)>>,
+    used_log: LogThrottle,
+    /// Throttled separately, because clients choose these names, and could otherwise suppress the other lines.
+    refused_log: LogThrottle,
+}
+
+impl Default for UserPatternWarnings {
+    fn default() -> Self {
+        let throttle = || LogThrottle::new(LOG_INTERVAL);
+        Self { used: Mutex::default(), used_log: throttle(), refused_log: throttle() }
+    }
+}
+
+impl Chat {
+    /// Warns if the seat's user is in the room by a user pattern, and not because the backend has added it.
+    pub(crate) fn warn_of_user_pattern_member(&self, seat: &Seat, rights: &Rights, room: &Room) {
+        let has_joined = || {
+            let facts = self.seats.access_facts(&seat.holder, room);
+            facts.is_some_and(|facts| facts.membership.is_member && !facts.membership.is_granted)
+        };
+        if !self.seats.user_patterns.needs_membership(rights, room) || !has_joined() {
+            return;
+        }
+        let UserPatternWarnings { used, used_log, .. } = &self.user_pattern_warnings;
+        if used_log.is_due(&format!("{} {room}", seat.ns)) {
+            tracing::warn!("{}", member_warning(&seat.ns, room));
+        }
+        let mut used = used.lock();
+        if used.len() < NAMED_ROOMS_MAX {
+            used.insert((seat.ns.clone(), room.clone()));
+        }
+    }
+
+    pub(crate) fn warn_of_user_pattern_refusal(&self, ns: &Namespace, room: &Room) {
+        if self.user_pattern_warnings.refused_log.is_due(&format!("{ns} {room}")) {
+            tracing::warn!(
+                ns = ns.as_str(),
+                room = room.as_str(),
+                "a client is refused an ordinary room, because a pattern that begins with @ is for direct messages; it has to send \"to\" instead of \"room\""
+            );
+        }
+    }
+
+    /// The warnings for the status. Each lasts as long as its room has members.
+    pub(crate) fn user_pattern_room_warnings(&self) -> Vec<String> {
+        let mut used = self.user_pattern_warnings.used.lock();
+        used.retain(|(ns, room)| self.store.read(|state| state.room(ns, room)).is_some_and(|it| it.members > 0));
+        used.iter().map(|(ns, room)| member_warning(ns, room)).collect()
+    }
+}
+
+fn member_warning(ns: &Namespace, room: &Room) -> String {
+    format!(
+        "the ordinary room {room} in {ns} has members by a pattern that is meant for direct messages, and they read each \
+         other's messages: delete the room, or remove its members"
+    )
+}
