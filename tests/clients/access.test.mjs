@@ -38,7 +38,8 @@ const replayOf = (client, act) => during(client, async () => {
 
 const names = (events) => events.map(([name]) => name);
 
-test("access", withCluster({ nodes: 1, auth: "jwt", settings }, async ({ cluster: { nodes: [node] }, step }) => {
+test("access", withCluster({ nodes: 1, auth: "jwt", settings }, async ({ cluster, step }) => {
+  const [node] = cluster.nodes;
   const connect = ({ user = unique("user"), ...claims } = {}) =>
     Client.ready(node.url, { user, auth: { token: token(key, { sub: user, exp: Date.now() / 1000 + 3600, ...claims }) } });
   const admin = (method, path, body) => http(node.admin, path, { method, body });
@@ -59,7 +60,7 @@ test("access", withCluster({ nodes: 1, auth: "jwt", settings }, async ({ cluster
     const { room: conversation, id } = await bob.ok("message", { to: user, text: "hello" });
     await admin("POST", `/v1/users/${user}/join`, { room: "granted" });
     await reader.ok("join", "news");
-    const refused = [["join", "other"], ["leave", conversation], ["block", { user: bob.user }], ["message", { to: bob.user, text: "x" }]];
+    const refused = [["join", "other"], ["block", { user: bob.user }], ["message", { to: bob.user, text: "x" }]];
     for (const room of ["news", "granted", conversation]) {
       await reader.ok("history", room);
       refused.push(...["message", "edit", "delete", "react", "typing", "cursor"].map((event) => [event, { room, id, text: "x", emoji: "x" }]));
@@ -223,6 +224,88 @@ test("access", withCluster({ nodes: 1, auth: "jwt", settings }, async ({ cluster
     await admin("DELETE", `/v1/users/${to}`);
     assert.equal(await refusalOf(ada, "message", { room, text: "y" }), "not_found");
   });
+
+  await step("a removed member's replay has no later edit, and is complete in other rooms", async () => {
+    const [{ ada, bob, room }, other] = [await pair(), unique("room")];
+    for (const client of [ada, bob]) await client.ok("join", other);
+    const replay = await replayOf(bob, async () => {
+      const [kept, edited] = [await ada.ok("message", { room, text: "kept" }), await ada.ok("message", { room, text: "harmless" })];
+      await admin("POST", `/v1/users/${bob.user}/leave`, { room });
+      await ada.ok("edit", { room, id: edited.id, text: "harmless", code: 4711 });
+      await ada.ok("react", { room, id: kept.id, emoji: "👍" });
+      await ada.ok("message", { room: other, text: "elsewhere" });
+    });
+    assert.deepEqual(replay.map(([name, { text, moim }]) => [name, text, moim]), [["message", "kept", undefined], ["left", undefined, undefined], ["message", "elsewhere", undefined]]);
+  });
+
+  await step("a token that has lost a room can leave it, which ends its pushes", async () => {
+    for (const claims of [{ rooms: [] }, { rooms: [], moim_readonly: true }]) {
+      const { ada, bob: before, room } = await pair();
+      const { user } = before;
+      const after = await connect({ user, ...claims });
+      await ada.ok("message", { room, text: "secret" });
+      const unread = async () => (await admin("GET", `/v1/users/${user}/unread`)).text.includes("secret");
+      assert.equal(await unread(), true);
+      assert.deepEqual(await after.ok("leave", { room, only: "session" }), { ok: true, room });
+      assert.deepEqual(await after.ok("leave", room), { ok: true, room });
+      await before.next("left", (left) => left.room === room && left.user === user);
+      assert.deepEqual([await unread(), await refusalOf(after, "join", room)], [false, "forbidden"]);
+      assert.deepEqual(after.log.filter(({ event }) => !["ack", "ready", "moim:offset"].includes(event)), []);
+    }
+  });
+
+  await step("a read-only token can leave a granted room and a conversation, but not return", async () => {
+    const [reader, bob, granted] = [await connect({ rooms: [], moim_readonly: true }), await connect(), unique("room")];
+    const { room: conversation } = await bob.ok("message", { to: reader.user, text: "hello" });
+    await admin("POST", `/v1/users/${reader.user}/join`, { room: granted });
+    for (const room of [granted, conversation]) {
+      const [, refusal] = await Promise.all([reader.ok("leave", room), refusalOf(reader, "join", room)]);
+      assert.equal(refusal, "forbidden");
+    }
+    assert.deepEqual((await reader.ok("rooms", { details: true })).rooms, []);
+  });
+
+  await step("a pattern with `@` opens no ordinary room", async () => {
+    const to = unique("support");
+    const room = `@${to}`;
+    for (const claims of [{ rooms: [room] }, { rooms: ["@*"] }, { rooms: [], read: [room] }]) {
+      const customer = await connect(claims);
+      for (const [event, payload] of [["join", room], ["join", { room, only: "session" }], ["history", room]]) {
+        const { error } = await customer.request(event, payload);
+        assert.match(`${error?.code} ${error?.message}`, /^forbidden .*"to"/);
+      }
+    }
+    await (await connect({ rooms: [room] })).ok("message", { to, text: "help" });
+    await node.logged(new RegExp(`refused an ordinary room.*${room}`));
+  });
+
+  await step("members of a room with `@` stay until they leave, and the status names the room", async () => {
+    const [room, staff] = [`@${unique("support")}`, await connect()];
+    const warnings = async () => (await cluster.admin(node, "/v1/cluster")).nodes[0].warnings?.join() ?? "";
+    const added = await connect({ rooms: [room] });
+    await admin("POST", `/v1/users/${added.user}/join`, { room });
+    await added.ok("message", { room, text: "added" });
+    assert.ok(!(await warnings()).includes(room));
+
+    await staff.ok("join", room);
+    const member = await connect({ user: staff.user, rooms: [room] });
+    assert.ok((await warnings()).includes(room));
+    await node.logged(new RegExp(`ordinary room ${room}`));
+    for (const request of [["join", room], ["join", { room, only: "session" }], ["message", { room, text: "hello" }]]) await member.ok(...request);
+    await staff.ok("leave", room);
+    assert.deepEqual(await during(member, () => added.ok("message", { room, text: "later" })), []);
+
+    await staff.ok("join", room);
+    const [, refusal] = await Promise.all([member.ok("leave", room), refusalOf(member, "join", room)]);
+    assert.equal(refusal, "forbidden");
+    await admin("DELETE", `/v1/rooms/${room}`);
+    assert.ok(!(await warnings()).includes(room));
+  });
+}));
+
+test("without direct messages, a pattern with `@` is like any other", withCluster({ nodes: 1, settings: { "rights.rooms": "@support" } }, async ({ cluster }) => {
+  const client = await Client.ready(cluster.nodes[0].url, { user: "ada" });
+  assert.equal((await client.ok("join", "@support")).count, 1);
 }));
 
 test("a backend's response can be read-only, and receipts are off by default", async (t) => {

@@ -20,6 +20,16 @@ export async function disconnected(devices) {
   }
 }
 
+/// A device loses its connection. It returns with a token that has `claims`, if these are given, and that decides what is replayed.
+export const goAway = (world, device, claims) =>
+  world.step(async () => {
+    world.verdict.note(`${device.name} loses its connection`);
+    device.client.dropTransport();
+    await disconnected([device]);
+    if (claims) device.useClaims(claims);
+    await world.presenceSettled();
+  });
+
 /// Stops nodes with `term` or `kill9`, and starts them again. Their clients then return one by one.
 async function restart(world, nodes, how) {
   const { cluster, random, verdict } = world;
@@ -42,14 +52,7 @@ export const CONNECTION_STEPS = {
   async away(world) {
     const device = draw.device(world);
     if (!device) return;
-    await world.step(async () => {
-      world.verdict.note(`${device.name} loses its connection`);
-      device.client.dropTransport();
-      await disconnected([device]);
-      // The token with which it will return decides what is replayed.
-      if (world.random.chance(0.25)) device.useClaims(draw.claims(world));
-      await world.presenceSettled();
-    });
+    await goAway(world, device, world.random.chance(0.25) && draw.claims(world));
     return device;
   },
 

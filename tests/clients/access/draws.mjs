@@ -2,7 +2,7 @@
 import { receives, rowOf } from "./table.mjs";
 import { USERS } from "./world.mjs";
 
-export const ROOMS = ["lobby", "team-1", "news", "vault"];
+export const ROOMS = ["lobby", "team-1", "news", "vault", "@bob"];
 export const EMOJIS = ["\u2764", "\u2764\ufe0f", "👍"];
 
 const RIGHTS = [

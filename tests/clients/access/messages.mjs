@@ -30,7 +30,7 @@ export function publish(tenant, room, content) {
 }
 
 export function edit(tenant, room, message, content) {
-  Object.assign(message, content);
+  Object.assign(message, content, { editStep: tenant.step });
   for (const session of tenant.audience(room)) session.expect("moim:edited", shown(message, session.user));
   tenant.report("edited", without(["ns"], shown(message)));
 }

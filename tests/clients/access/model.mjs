@@ -1,6 +1,6 @@
 // The state of one namespace as the manual describes it, and the events that are due to its sessions and to `/v1/events`.
 import { aNumber, aString } from "./match.mjs";
-import { mayRead, receives, sees } from "./table.mjs";
+import { hasRoom, mayRead, receives, sees } from "./table.mjs";
 
 class Room {
   members = new Map(); // user → { added, mark, earlier: the number of messages before the join }
@@ -31,6 +31,7 @@ export class Session {
   muted = new Set();
   mayRejoin = new Set();
   deniedUntil = new Map(); // room → the last position at which the session had no right to read it
+  hadUntil = new Map(); // room → the last step after which the user was a member, or the session had joined
   connected = false;
   due = []; // { event, data, optional, step }: of this step, or of the whole gap while its client is away
   relayed = []; // events that are not stored, and so may come late or never
@@ -135,9 +136,12 @@ export class Tenant {
     for (const room of this.roomsOf(session.user)) this.removeMember(room, session.user);
   }
 
-  noteDenials(position) {
+  noteAccess(position) {
     for (const session of this.sessions) {
-      for (const room of this.allRooms()) if (!mayRead(session, room)) session.deniedUntil.set(room, position);
+      for (const room of this.allRooms()) {
+        if (!mayRead(session, room)) session.deniedUntil.set(room, position);
+        if (hasRoom(session, room)) session.hadUntil.set(room, this.step);
+      }
     }
   }
 

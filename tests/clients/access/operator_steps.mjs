@@ -40,6 +40,11 @@ function evict(tenant, room, user, { deleted = false } = {}) {
   tenant.removeMember(room, user, { deleted });
 }
 
+export async function removeUser(world, tenant, room, user) {
+  await call(world, "POST", `/v1/users/${user}/leave?ns=${tenant.ns}`, { room: room.name });
+  evict(tenant, room, user);
+}
+
 function erase(tenant, user) {
   tenant.setOnline(user, false, { optional: true });
   for (const room of tenant.allRooms()) {
@@ -84,8 +89,7 @@ export const OPERATOR_STEPS = {
 
   removeUser: inRoom(hasMembers, async (world, tenant, room) => {
     const user = world.random.pick([...room.members.keys(), ...tenant.audience(room).map(({ user }) => user)]);
-    await call(world, "POST", `/v1/users/${user}/leave?ns=${tenant.ns}`, { room: room.name });
-    evict(tenant, room, user);
+    await removeUser(world, tenant, room, user);
   }),
 
   post: inRoom((room) => hasMembers(room) && !room.pair, async (world, tenant, room) => {

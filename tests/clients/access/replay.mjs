@@ -1,7 +1,7 @@
 // "Recovery" of the manual: turns the events that a session missed into those that its replay must or may have.
 import { aNumber, inAnyOrder, maybe, oneOf } from "./match.mjs";
 import { countsOf, emojisOf, shown } from "./messages.mjs";
-import { mayRead, receives, sees } from "./table.mjs";
+import { hasRoom, mayRead, receives, sees } from "./table.mjs";
 
 /// Events of which a replay has only the last one, and the field that says of what.
 const LAST_ONLY = { "moim:edited": "id", "moim:reacted": "id", "moim:read": "room" };
@@ -11,6 +11,9 @@ const subject = ({ event, data }) => `${event} ${data.room} ${data[LAST_ONLY[eve
 /// A replay may leave the reactions to an event of their own.
 const newestForm = (message, user) => oneOf(shown(message, user), shown({ ...message, reactions: [] }, user));
 const allReactions = (message, user) => ({ room: message.room, id: message.id, reactions: countsOf(message), mine: maybe(inAnyOrder(emojisOf(message, user))) });
+
+/// True if the message has a text from after the session's last membership or join.
+const isEditedSinceEnd = (session, room, message) => !hasRoom(session, room) && message?.editStep > session.hadUntil.get(room);
 
 /// The event as it is replayed, or nothing if it must not be. `got(event, id)` says whether the replay has that for the same room.
 function replayed(session, due, got) {
@@ -24,11 +27,14 @@ function replayed(session, due, got) {
 
   const room = session.tenant.room(data.room);
   const message = room.messages.find(({ id }) => id === data.id);
+  const ended = !hasRoom(session, room);
+  if (ended && (event === "moim:edited" || event === "moim:reacted")) return undefined;
+  if (event === "message" && isEditedSinceEnd(session, room, message)) return undefined;
   const gone = !receives(session, room);
   const unless = (excused, form = data) => ({ ...due, data: form, optional: due.optional || excused || !mayRead(session, room) || due.step <= room.deletedAt });
   const changeExcused = gone || got("moim:missed") || got("message", data.id) || message?.trimmed;
   const allowedText = mayRead(session, room) || session.due.some((each) => each.data.text === message?.text);
-  const anyForm = () => (allowedText ? oneOf(data, newestForm(message, session.user)) : data);
+  const anyForm = () => (allowedText ? oneOf(data, newestForm(ended ? { ...message, reactions: [] } : message, session.user)) : data);
   switch (event) {
     case "message":
       return message && !message.deleted && unless(false, anyForm());
@@ -80,7 +86,7 @@ export function replayOf(session, received) {
   const rooms = tenant.allRooms().filter((room) => receives(session, room) || missed.some(({ data }) => data.room === room.name));
   return [
     ...latest.map((due) => replayed(session, due, got(due.data.room))).filter(Boolean),
-    ...rooms.flatMap((room) => [...currentState(session, room), ...changesOutside(session, room)]),
+    ...rooms.filter((room) => hasRoom(session, room)).flatMap((room) => [...currentState(session, room), ...changesOutside(session, room)]),
   ];
 }
 
@@ -93,5 +99,6 @@ export function mayBeLost({ due: missed, tenant, user, joined }, offset) {
 /// A replay begins at the client's offset, so it may have events for which the session has got the right only since.
 export function wasWithheld(session, { data, position }, offset) {
   const room = session.tenant.rooms.get(data.room);
+  if (room && isEditedSinceEnd(session, room, room.find(data.id))) return false;
   return room && !room.pair && mayRead(session, room) && position > offset && position <= session.deniedUntil.get(room);
 }

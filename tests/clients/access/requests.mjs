@@ -5,7 +5,7 @@
 // a request that the manual allows to end either way.
 import { aNumber, aString, inAnyOrder } from "./match.mjs";
 import * as messages from "./messages.mjs";
-import { covers, mayMove, mayRead, refusals } from "./table.mjs";
+import { covers, mayJoin, mayRead, refusals } from "./table.mjs";
 import * as views from "./views.mjs";
 
 const rule = (codes, accept, possible = []) => ({ codes: codes.filter(Boolean), accept, possible });
@@ -24,7 +24,7 @@ const relay = (event) => ({ tenant, session, user, room }, fields) =>
 
 export const RULES = {
   join: ({ tenant, session, user, room }, { only }) =>
-    rule([!mayMove(session, room, "join", only) && "forbidden"], () => {
+    rule([!mayJoin(session, room, only) && "forbidden"], () => {
       session.muted.delete(room);
       if (only) {
         session.joined.add(room);
@@ -35,7 +35,7 @@ export const RULES = {
     }),
 
   leave: ({ tenant, session, user, room }, { only, mute = true }) =>
-    rule([mute && !mayMove(session, room, "leave", only) && "forbidden"], () => {
+    rule([], () => {
       session.joined.delete(room);
       if (only) {
         if (mute && room.members.has(user)) session.muted.add(room);

@@ -10,6 +10,7 @@ import { CLIENT_STEPS, crowd, tryNewRows } from "./client_steps.mjs";
 import { CONNECTION_STEPS, connect } from "./connection_steps.mjs";
 import { DEFAULT_RIGHTS } from "./device.mjs";
 import * as draw from "./draws.mjs";
+import { endsOfAccess } from "./ends_of_access.mjs";
 import { OPERATOR_STEPS } from "./operator_steps.mjs";
 import { Aborted, Verdict } from "./verdict.mjs";
 import { TENANTS, World } from "./world.mjs";
@@ -73,6 +74,7 @@ async function run(world, draws, planned) {
   }
   await connectAll();
   await crowd(world);
+  await endsOfAccess(world);
   await world.cluster.stateHashes();
 }
 

@@ -2,7 +2,7 @@
 
 const ALL = { read: true, write: true, delete: true };
 
-/// In the manual's order. A column that is missing says "no", and "join, leave" always equals "read".
+/// In the manual's order. A column that is missing says "no", and "join" always equals "read".
 export const ROWS = [
   { name: "blocked", fits: (is) => is.own && is.blocked, ...ALL, write: "blocked" },
   { name: "other deleted", fits: (is) => is.own && is.otherDeleted, ...ALL, message: "not_found" },
@@ -13,15 +13,20 @@ export const ROWS = [
   { name: "rooms", fits: (is) => is.underRooms, ...ALL, sees: true },
   { name: "read", fits: (is) => is.underRead, read: true, sees: true },
   { name: "added", fits: (is) => is.added, ...ALL, sees: true },
+  { name: "user pattern", fits: (is) => is.underUserPattern },
   { name: "any other", fits: () => true },
 ];
 
 /// The test's patterns have `*` only at their end.
 export const covers = (patterns, name) => patterns.some((each) => (each.endsWith("*") ? name.startsWith(each.slice(0, -1)) : each === name));
 
-const covered = ({ rights }, room) => covers(rights.rooms, room.name) || covers(rights.read, room.name);
+/// Whether the right `rooms` or `read` covers a room. A pattern that begins with `@` does so only for a member.
+const under = ({ rights, user }, right, room) => covers(rights[right].filter((each) => !each.startsWith("@") || room.members.has(user)), room.name);
 
-export function rowOf({ tenant, user, rights }, room) {
+const covered = (session, room) => under(session, "rooms", room) || under(session, "read", room);
+
+export function rowOf(session, room) {
+  const { tenant, user, rights } = session;
   const own = room.pair?.includes(user);
   const other = own && room.other(user);
   const facts = {
@@ -31,8 +36,9 @@ export function rowOf({ tenant, user, rights }, room) {
     otherLeft: !room.members.has(other),
     stranger: other && !room.writers.has(other) && !tenant.shareRoom(user, other),
     reserved: room.reserved,
-    underRooms: covers(rights.rooms, room.name),
-    underRead: covers(rights.read, room.name),
+    underRooms: under(session, "rooms", room),
+    underRead: under(session, "read", room),
+    underUserPattern: covers([...rights.rooms, ...rights.read], room.name),
     added: room.members.get(user)?.added,
   };
   return ROWS.find(({ fits }) => fits(facts));
@@ -41,6 +47,9 @@ export function rowOf({ tenant, user, rights }, room) {
 export const mayRead = (session, room) => rowOf(session, room).read === true;
 
 export const sees = (session, room, user) => user === session.user || rowOf(session, room).sees === true;
+
+/// Whether the user is a member or the session has joined alone, whatever its rights.
+export const hasRoom = (session, room) => room.members.has(session.user) || session.joined.has(room);
 
 /// Whether the session is in the room, and may read it.
 export function receives(session, room) {
@@ -53,15 +62,14 @@ export function refusals(session, room, action, { inRoom = receives(session, roo
   const row = rowOf(session, room);
   const cell = action === "message" ? (row.message ?? row.write) : row[action];
   const readonly = action !== "read" && session.rights.readonly && "forbidden";
-  const hasRight = action === "read" ? covered(session, room) : covers(session.rights.rooms, room.name);
+  const hasRight = action === "read" ? covered(session, room) : under(session, "rooms", room);
   if (!row.read) return [readonly, room.reserved && hasRight ? "not_member" : "forbidden"];
   return [readonly, cell !== true && (cell ?? "forbidden"), !inRoom && "not_member"];
 }
 
-/// Whether `join` or `leave` is allowed, for the user or with `only: "session"`.
-export function mayMove(session, room, event, only) {
-  const changesMembership = !only && (event === "leave" || !room.members.has(session.user));
-  if (changesMembership && session.rights.readonly && (room.pair?.includes(session.user) || !covered(session, room))) return false;
-  if (mayRead(session, room) || (session.mayRejoin.has(room) && (event === "leave" || !only))) return true;
-  return event === "leave" && room.reserved && covered(session, room);
+/// Whether `join` is allowed, for the user or with `only: "session"`.
+export function mayJoin(session, room, only) {
+  const beginsMembership = !only && !room.members.has(session.user);
+  if (beginsMembership && session.rights.readonly && (room.pair?.includes(session.user) || !covered(session, room))) return false;
+  return mayRead(session, room) || (session.mayRejoin.has(room) && !only);
 }

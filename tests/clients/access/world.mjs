@@ -93,7 +93,7 @@ export class World {
     }
 
     const id = await this.barrier();
-    for (const tenant of tenants) tenant.noteDenials(id);
+    for (const tenant of tenants) tenant.noteAccess(id);
     const due = tenants.flatMap(({ feed }) => feed.splice(0));
     for (const [node, feed] of this.feeds) {
       const events = (await feed.until(id)).filter(({ data }) => data.room !== BARRIER);
