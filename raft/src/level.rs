@@ -180,6 +180,11 @@ features! {
     /// A node starts the requests of a connection in order, so appends and batches may be pipelined.
     PIPELINING = 14;
 
+    /// Operators skip an event of the webhook.
+    WEBHOOK_SKIPS = 15;
+    /// A new cluster skips positions, so that its ids are above those of every earlier cluster.
+    NEW_CLUSTER_POSITIONS = 15;
+
     /// [`Command::Rejoin`](crate::command::Command::Rejoin) accepts any member, so a join can depend on a membership.
     MEMBER_REJOIN = 15;
 }

@@ -21,7 +21,7 @@ use crate::{
     keys::{self, Table},
     level::Level,
     state::{
-        MemberEventCounts, Predecessor, RoomChanges, RoomData, RoomRecord, Session, Shifts, decode_state_value,
+        MemberEventCounts, Outbox, Predecessor, RoomChanges, RoomData, RoomRecord, Session, Shifts, decode_state_value,
         encode_state_value, user_index::USER_INDEX_BACKFILL_ROW,
     },
 };
@@ -161,6 +161,7 @@ impl DurableRows {
     /// Makes this the first state of a new cluster.
     pub fn add_predecessor(&mut self, predecessor: Predecessor) -> Result<()> {
         self.put_meta("position", &predecessor.skipped);
+        self.put_meta("outbox", &Outbox::with_gap_at(predecessor.skipped));
         let mut predecessors: Vec<Predecessor> = self.read_meta("predecessors")?.unwrap_or_default();
         predecessors.push(predecessor);
         self.put_meta("predecessors", &predecessors);

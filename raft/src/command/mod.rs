@@ -265,6 +265,8 @@ pub enum Command {
     SetRoomData { ns: Namespace, room: Room, data: Option<String> },
     /// Applies the next operation of a worker.
     Worker(Box<WorkerCommand>),
+    /// Drops this event from the outbox if it is the oldest, for an operator. The webhook gets a gap in its place.
+    SkipWebhookEvent(EventId),
 }
 
 /// Priority of a command in its node's queue. Commands keep their order only within a lane.
@@ -366,6 +368,7 @@ impl Command {
 
             // The application's backend.
             Self::DeclareWebhook(_) | Self::AckWebhook(_) => priority(WEBHOOKS, 0),
+            Self::SkipWebhookEvent(_) => priority(WEBHOOK_SKIPS, 0),
             Self::Rewritten { message, .. } => normal(REWRITTEN_MESSAGES, message.payload_bytes()),
             Self::PostDirect { message, .. } => normal(POSTED_DIRECT, message.text.len() + message.fields.len()),
             Self::SetRoomData { data, .. } => normal(ROOM_DATA, data.as_ref().map_or(0, String::len)),

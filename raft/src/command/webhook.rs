@@ -1,6 +1,6 @@
 //! The replicated part of a webhook's settings, and the ids of its events.
 
-use std::{collections::BTreeSet, fmt};
+use std::{collections::BTreeSet, fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
@@ -26,5 +26,16 @@ pub struct EventId {
 impl fmt::Display for EventId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{:06x}", self.position, self.index)
+    }
+}
+
+impl FromStr for EventId {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        let (position, index) = text.split_once('-').ok_or(())?;
+        let id = Self { position: position.parse()?, index: u64::from_str_radix(index, 16).map_err(|_| ())? };
+        // A text that was cut short would name another event.
+        if id.to_string() == text { Ok(id) } else { Err(()) }
     }
 }

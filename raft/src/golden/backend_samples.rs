@@ -1,4 +1,4 @@
-//! Samples of the commands and values of level 12, which serve the application's backend.
+//! Samples of the commands and values that serve the application's backend.
 
 use super::{
     check_golden_body, check_golden_variants,
@@ -31,6 +31,10 @@ pub fn sample_backend_commands() -> Vec<Command> {
         Command::PostDirect { ns: ns(), user: user(), as_server: true, message },
         Command::SetRoomData { ns: ns(), room: room(), data: Some("{}".into()) },
     ]
+}
+
+pub fn sample_skip_command() -> Command {
+    Command::SkipWebhookEvent(EVENT_ID)
 }
 
 #[test]

@@ -147,7 +147,7 @@ fn sample_commands() -> Vec<Command> {
     .chain(super::history_samples::sample_limit_commands())
     .chain([super::history_samples::sample_import_command(), Command::Noop])
     .chain(super::backend_samples::sample_backend_commands())
-    .chain([super::worker_samples::sample_worker_command()])
+    .chain([super::worker_samples::sample_worker_command(), super::backend_samples::sample_skip_command()])
     .collect()
 }
 

@@ -109,6 +109,7 @@ fn requesting_session(command: &Command) -> Option<&SessionEpoch> {
 
         Started(_) | ColdStarted { .. } | Down { .. } | Removed { .. } | SetLimits(_) | DeclareLimits(_) | ChangeLimits { .. }
         | SetLevel(_) | SetExpected { .. } | TakeDrain { .. } | EndDrain { .. } | Undrain { .. } | ProxyDrained(_) | EndDeploy
-        | Shift { .. } | Compact | DiskFull | Sweep(_) | ForgetMids(_) | Noop | DeclareWebhook(_) | AckWebhook(_) => None,
+        | Shift { .. } | Compact | DiskFull | Sweep(_) | ForgetMids(_) | Noop | DeclareWebhook(_) | AckWebhook(_)
+        | SkipWebhookEvent(_) => None,
     }
 }

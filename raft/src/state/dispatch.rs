@@ -97,6 +97,7 @@ impl State {
             Command::EnsureProfile(by) => self.ensure_profile(by),
             Command::DeclareWebhook(subscription) => self.declare_webhook(by.node, subscription.as_ref()),
             Command::AckWebhook(id) => self.ack_webhook(*id),
+            Command::SkipWebhookEvent(id) => self.skip_webhook_event(*id),
             Command::Rewritten { message, original } => self.publish_rewritten(by, message, original, effects),
             Command::PostDirect { ns, user, as_server, message } => {
                 self.post_direct_message(ns, user, *as_server, message, effects)

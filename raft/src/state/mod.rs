@@ -325,7 +325,9 @@ impl State {
     fn raise_cluster_level(&mut self, level: Level) -> Result<Reply, Refusal> {
         if self.level.is_none_or(|now| now < level) {
             self.record_unlogged_leaves(level);
-            self.level = Some(level);
+            if self.level.replace(level).is_none() && self.cluster_supports(level::NEW_CLUSTER_POSITIONS) {
+                self.skip_positions_of_earlier_clusters();
+            }
             self.put_row(keys::meta_row_key("level"), &level);
         }
         Ok(Reply::Done)

@@ -2,10 +2,11 @@
 //!
 //! Invariants:
 //! - An event is stored by the command that causes it. So it is as durable as the acknowledged change itself.
-//! - Events leave in order: when they are acknowledged, or dropped because the outbox is full. A drop is remembered until
-//!   the webhook has been told of it.
+//! - Events leave in order: when they are acknowledged, dropped because the outbox is full, or skipped by an operator.
+//!   A drop or a skip is remembered as a gap until the webhook has been told of it.
+//! - A restored or recovered cluster begins with a gap, because it lacks the outbox of its predecessor.
 //! - An event is stored if any node subscribes to its type. So a rollout of other settings loses nothing.
-//! - One command deletes a bounded number of events. A cluster that never had a webhook has no row.
+//! - One command deletes a bounded number of events. A cluster that never had a webhook or a predecessor has no row.
 
 use std::{collections::BTreeMap, ops::Bound};
 
@@ -31,7 +32,7 @@ pub struct Outbox {
     pub bytes: u64,
     /// The last event that was acknowledged.
     pub acked: EventId,
-    /// The last event that was acknowledged or dropped.
+    /// The last event that was acknowledged, dropped or skipped.
     pub deleted: EventId,
     /// Number of all events that were dropped.
     pub dropped: u64,
@@ -42,7 +43,12 @@ pub struct Outbox {
 }
 
 impl Outbox {
-    /// The last dropped event, if the webhook has yet to be told of it.
+    /// An empty outbox that has lost the events up to this position.
+    pub(crate) fn with_gap_at(position: Position) -> Self {
+        Self { deleted: EventId { position, index: 0 }, ..Self::default() }
+    }
+
+    /// The last dropped or skipped event, if the webhook has yet to be told of it.
     pub fn gap(&self) -> Option<EventId> {
         (self.deleted > self.acked).then_some(self.deleted)
     }
@@ -100,6 +106,15 @@ impl State {
     pub(super) fn ack_webhook(&mut self, last: EventId) -> Result<Reply, Refusal> {
         self.delete_oldest_events(OUTBOX_DELETE_BATCH, |id, _| id <= last);
         self.outbox.acked = self.outbox.acked.max(last.min(self.outbox.deleted));
+        self.store_outbox_record();
+        Ok(Reply::Done)
+    }
+
+    /// Drops the oldest event, if it has this id. So a late or repeated command drops no other event.
+    pub(super) fn skip_webhook_event(&mut self, id: EventId) -> Result<Reply, Refusal> {
+        if self.delete_oldest_events(1, |oldest, _| oldest == id) == 0 {
+            return Err(Refusal::NotFound);
+        }
         self.store_outbox_record();
         Ok(Reply::Done)
     }

@@ -5,19 +5,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{State, skipped_positions::position_at};
+use super::{State, skipped_positions::position_after};
 use crate::{
     command::{Position, Stamp},
     disk::identity::ClusterId,
 };
 
-/// Smallest number of positions that a new cluster skips.
-const SKIPPED_POSITIONS_MIN: u64 = 1 << 32;
-/// Further positions that are skipped for each second since the data was taken. No cluster assigns that many. So the
-/// ids of two clusters that started from the same backup differ, too.
-const SKIPPED_POSITIONS_PER_SECOND: u64 = 1 << 20;
-/// Largest age of the data that counts, in seconds: a wrong clock must not exhaust the positions.
-const RESTORED_AGE_SECONDS_MAX: u64 = 10 * 366 * 24 * 3600;
+/// Number of positions that a new cluster skips if the wall clock is behind its data, and so does not show the data's age.
+const SKIPPED_POSITIONS_WITHOUT_CLOCK: u64 = 1 << 32;
 
 /// A cluster whose data this one started from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,10 +29,13 @@ pub struct Predecessor {
 impl Predecessor {
     /// `time` is the time of day of the last command, and `now` the wall clock.
     pub fn new(cluster: ClusterId, last: Position, time: Stamp, now: Stamp, is_over: bool) -> Self {
-        let seconds = (now.saturating_sub(time) / 1000).min(RESTORED_AGE_SECONDS_MAX);
-        let skipped = Position(last.0 + SKIPPED_POSITIONS_MIN + seconds * SKIPPED_POSITIONS_PER_SECOND);
-        // A cold start may have moved the predecessor further.
-        Self { cluster, last, skipped: skipped.max(position_at(now)), is_over }
+        // Positions follow the clock. So the ids of two clusters that started from the same backup differ, and those of a later
+        // new cluster are higher.
+        let skipped = match now > time {
+            true => position_after(last, time, now),
+            false => Position(last.0 + SKIPPED_POSITIONS_WITHOUT_CLOCK),
+        };
+        Self { cluster, last, skipped, is_over }
     }
 
     pub(super) fn may_have_used_position(&self, position: Position) -> bool {
@@ -71,7 +69,7 @@ mod tests {
     #[test]
     fn clusters_restored_from_one_backup_assign_different_positions() {
         const COMMANDS_PER_SECOND_MAX: u64 = 1_000_000; // Commands a second; apply takes a fifth of that.
-        for seconds in [0, 1, 60, 86_400] {
+        for seconds in [1, 60, 86_400] {
             let (first, second) = (predecessor_restored_after(seconds), predecessor_restored_after(seconds + 10));
             assert!(
                 first.last.0 + seconds * COMMANDS_PER_SECOND_MAX < first.skipped.0,

@@ -1,8 +1,9 @@
-//! Positions that a cluster skips at each cold start, when all of its nodes start at once.
+//! Positions that a cluster skips when it is new, and at each cold start, when all of its nodes start at once.
 //!
-//! All nodes may have gone back to a snapshot of their disks then, and none of them can tell. Clients may hold ids of
-//! messages that are lost. So the cluster continues at a position that follows from the wall clock, which did not go
-//! back, and records the range in between. No id is assigned twice, and a cursor in such a range is known to be invalid.
+//! All nodes may have lost their disks or gone back to a snapshot of them, and none of them can tell. Clients and backends
+//! may hold ids of messages that are lost. So the cluster continues at a position that follows from the wall clock, which
+//! did not go back, and records the range in between. No id is assigned twice, and a cursor in such a range is known to be
+//! invalid.
 
 use std::ops::Range;
 
@@ -23,16 +24,29 @@ const SKIP_TARGET_MAX: u64 = 1 << 52;
 const SKIPPED_RANGES_MAX: usize = 256;
 
 /// A position above all that any cluster with a right clock has assigned before `now`.
-pub(super) fn position_at(now: Stamp) -> Position {
+fn position_at(now: Stamp) -> Position {
     Position(now.saturating_sub(POSITION_EPOCH).saturating_mul(POSITIONS_PER_MS).min(SKIP_TARGET_MAX))
 }
 
+/// A position above all that a cluster can have assigned by `now`, if it was at the position `last` at `time`. The time in
+/// between counts as well, because positions are ahead of a clock that was once wrong.
+pub(super) fn position_after(last: Position, time: Stamp, now: Stamp) -> Position {
+    let elapsed = now.saturating_sub(time).saturating_mul(POSITIONS_PER_MS);
+    Position(last.0.saturating_add(elapsed).min(SKIP_TARGET_MAX)).max(position_at(now)).max(last)
+}
+
 impl State {
-    /// Position at which a cold start continues. The idle time counts as well, because positions are ahead of the
-    /// clock after a restore, or if the clock was once wrong.
+    /// Position at which a cold start continues.
     pub(crate) fn cold_start_position(&self, now: Stamp) -> Position {
-        let idle = now.saturating_sub(self.time()).saturating_mul(POSITIONS_PER_MS);
-        Position(self.position.0.saturating_add(idle).min(SKIP_TARGET_MAX)).max(position_at(now))
+        // A restore has counted the age of its data already. Counting it again would put the positions ahead of the clock, and
+        // so above those of the next new cluster.
+        let is_restored = self.predecessors.last().is_some_and(|before| before.skipped == self.position);
+        position_after(self.position, if is_restored { now } else { self.time() }, now)
+    }
+
+    /// Moves a new cluster above the ids that any earlier one has given to the same backend.
+    pub(super) fn skip_positions_of_earlier_clusters(&mut self) {
+        self.skip_to_position(position_at(self.time()));
     }
 
     /// Moves the command that is being applied to the position `to`, and skips all before it.
@@ -93,6 +107,25 @@ mod tests {
             assert!(!kept.iter().chain(&assigned).any(|position| restored.is_skipped_position(*position)));
             lost.extend(assigned);
         }
+    }
+
+    #[test]
+    fn a_new_cluster_begins_above_an_earlier_one_that_was_restored() {
+        let found = |level, stamp| {
+            let (mut state, commands) = (State::default(), vec![Command::Started(Default::default()), level]);
+            state.apply(&Batch { node: 1, incarnation: 1, sequence: 1, stamp, commands });
+            state
+        };
+        let newest = || Command::SetLevel(crate::level::KNOWN.max);
+        assert_eq!(found(Command::SetLevel(crate::level::PIPELINING), NOW).position(), Position(2));
+
+        let (mut restored, next_day) = (found(newest(), NOW), NOW + 86_400_000);
+        let before = super::super::Predecessor::new("abc".to_owned(), restored.position(), NOW, next_day, false);
+        (restored.position, restored.predecessors) = (before.skipped, vec![before]);
+        cold_start(&mut restored, next_day + 1);
+        let [.., last] = cold_start(&mut restored, next_day + 2);
+        let new = found(newest(), next_day + 3);
+        assert!(new.position() > last && new.is_skipped_position(last));
     }
 
     #[test]

@@ -56,6 +56,17 @@ fn a_full_outbox_drops_the_oldest_events_and_has_a_gap_until_that_is_acked() {
 }
 
 #[test]
+fn only_the_oldest_event_is_skipped_and_leaves_a_gap() {
+    let (mut s, alice) = lobby_with_alice(|_| {});
+    subscribe(&mut s, "message", 1000);
+    let sent = publish(&mut s, &alice, 3);
+    let replies = [1, 0, 0].map(|nth| s.apply_for_reply(Command::SkipWebhookEvent(sent[nth])));
+    assert_eq!(replies, [Reply::Refused(Refusal::NotFound), Reply::Done, Reply::Refused(Refusal::NotFound)]);
+    assert_eq!((&outbox(&s)[..], s.state.outbox().gap()), (&sent[1..], Some(sent[0])));
+    assert_eq!(sent[0].to_string().parse(), Ok(sent[0]));
+}
+
+#[test]
 fn the_outbox_lasts_as_long_as_any_node_has_a_webhook() {
     let (mut s, alice) = lobby_with_alice(|_| {});
     subscribe(&mut s, "left", 1000);
