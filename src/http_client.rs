@@ -1,6 +1,8 @@
 //! The HTTP client: for a node's requests to the application's backend and to its login service, and for a command's requests to a
 //! node. The client follows no redirects. Callers set their own timeouts.
 
+mod connector;
+
 use std::{error::Error, fmt, io, iter, time::Duration};
 
 use bytes::Bytes;
@@ -10,16 +12,15 @@ use hyper::body::Incoming;
 use hyper_rustls::{ConfigBuilderExt, HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
     client::{
-        legacy::{
-            self, Client,
-            connect::{HttpConnector, proxy::Tunnel},
-        },
+        legacy::{self, Client, connect::proxy::Tunnel},
         proxy::matcher::Matcher,
     },
     rt::{TokioExecutor, TokioTimer},
 };
+use moim_raft::resolver::{self, Host};
 use rustls::{ClientConfig, RootCertStore};
 
+use self::connector::TcpConnector;
 use crate::tls::crypto_provider;
 
 /// Time for which an idle connection is kept. Servers keep one longer (Node.js: 5 s). So this side closes it first, because a
@@ -34,9 +35,11 @@ pub(crate) struct Idempotent;
 
 /// An HTTP client for one address.
 pub struct HttpClient {
-    direct: PooledHttpsClient<HttpConnector>,
+    direct: PooledHttpsClient<TcpConnector>,
     /// Connections through the proxy that the variable `HTTPS_PROXY` names for this address.
-    proxied: Option<PooledHttpsClient<Tunnel<HttpConnector>>>,
+    proxied: Option<PooledHttpsClient<Tunnel<TcpConnector>>>,
+    /// The host that is dialed. While it is held, a node refreshes its address.
+    _host_in_use: Option<Host>,
 }
 
 type PooledHttpsClient<C> = Client<HttpsConnector<C>, Full<Bytes>>;
@@ -56,25 +59,26 @@ impl HttpClient {
     /// If `uri` is an `https://` address and the machine has no certificates.
     pub fn from_env(uri: &Uri) -> Result<Self, String> {
         let proxy = Some(Matcher::from_env()).filter(|_| uri.scheme() == Some(&Scheme::HTTPS));
-        let tunnel = proxy.and_then(|proxy| proxy.intercept(uri)).map(|proxy| {
-            let mut http = HttpConnector::new();
-            http.enforce_http(false);
-            let tunnel = Tunnel::new(proxy.uri().clone(), http);
+        let proxy = proxy.and_then(|proxy| proxy.intercept(uri));
+        let dialed = proxy.as_ref().map_or(uri, |proxy| proxy.uri()).host().map(resolver::host);
+        let tunnel = proxy.map(|proxy| {
+            let tunnel = Tunnel::new(proxy.uri().clone(), TcpConnector);
             match proxy.basic_auth() {
                 Some(login) => tunnel.with_auth(login.clone()),
                 None => tunnel,
             }
         });
-        Ok(Self::with_proxy(system_tls_config(uri)?, tunnel))
+        Ok(Self { _host_in_use: dialed, ..Self::with_proxy(system_tls_config(uri)?, tunnel) })
     }
 
-    fn with_proxy(tls: ClientConfig, tunnel: Option<Tunnel<HttpConnector>>) -> Self {
+    fn with_proxy(tls: ClientConfig, tunnel: Option<Tunnel<TcpConnector>>) -> Self {
         let mut builder = Client::builder(TokioExecutor::new());
         builder.pool_timer(TokioTimer::new()).pool_idle_timeout(HTTP_POOL_IDLE_TIMEOUT);
         let connector = || HttpsConnectorBuilder::new().with_tls_config(tls.clone()).https_or_http().enable_http1();
         Self {
-            direct: builder.build(connector().build()),
+            direct: builder.build(connector().wrap_connector(TcpConnector)),
             proxied: tunnel.map(|tunnel| builder.build(connector().wrap_connector(tunnel))),
+            _host_in_use: None,
         }
     }
 
@@ -91,15 +95,11 @@ impl HttpClient {
         self.direct.request(request).await.map_err(HttpRequestError)
     }
 
-    /// Sends a request, and returns the status and the body of the response. The body may have at most `bytes_max` bytes.
+    /// Sends a request, and returns the whole response. Its body may have at most `bytes_max` bytes.
     ///
     /// # Errors
     /// If there is no response, or it is a redirect.
-    pub async fn fetch(
-        &self,
-        request: Request<Full<Bytes>>,
-        bytes_max: usize,
-    ) -> Result<(StatusCode, Bytes), FetchError> {
+    pub async fn fetch(&self, request: Request<Full<Bytes>>, bytes_max: usize) -> Result<Response<Bytes>, FetchError> {
         let is_idempotent = request.method() == Method::GET || request.extensions().get::<Idempotent>().is_some();
         let response = match self.send(request.clone()).await {
             // An idempotent request is retried once: the server may have closed an idle connection just when the request
@@ -117,7 +117,7 @@ impl HttpClient {
                 response.status().as_u16()
             )));
         }
-        read_status_and_body(response, bytes_max).await.map_err(unusable)
+        read_whole_response(response, bytes_max).await.map_err(unusable)
     }
 }
 
@@ -130,17 +130,18 @@ pub struct FetchError {
     pub is_connect: bool,
 }
 
-/// Returns the status and the whole body of a response.
+/// Reads the whole body of a response.
 ///
 /// # Errors
 /// If the body is cut off, or has more than `bytes_max` bytes.
-pub async fn read_status_and_body(
-    response: Response<Incoming>,
-    bytes_max: usize,
-) -> Result<(StatusCode, Bytes), String> {
+pub async fn read_whole_response(response: Response<Incoming>, bytes_max: usize) -> Result<Response<Bytes>, String> {
     let (head, body) = response.into_parts();
     let body = Limited::new(body, bytes_max).collect().await.map_err(|error| root_cause(&*error))?;
-    Ok((head.status, body.to_bytes()))
+    Ok(Response::from_parts(head, body.to_bytes()))
+}
+
+pub fn status_and_body(response: Response<Bytes>) -> (StatusCode, Bytes) {
+    (response.status(), response.into_body())
 }
 
 /// A TLS configuration with the certificates that this machine trusts. They are read only for an `https://` address.
@@ -163,7 +164,7 @@ pub struct HttpRequestError(legacy::Error);
 impl HttpRequestError {
     /// True if the TCP connection was made, and the TLS handshake has failed.
     pub fn is_tls_handshake_failure(&self) -> bool {
-        // hyper-rustls reports a handshake as an `io::Error`. hyper wraps the errors of TCP in a type of its own.
+        // hyper-rustls reports a handshake as an `io::Error`. The connector has its own type for the errors of TCP.
         self.0.is_connect() && self.0.source().is_some_and(|source| source.is::<io::Error>())
     }
 

@@ -34,6 +34,7 @@
 //! | [`events`] | recent events, for backends and operators | [`events`] |
 //! | [`access`] | who may do and see what in a room | [`access`] |
 //! | [`net`] | connections and messages between nodes | [`net`] |
+//! | `resolver` | name resolution for all outgoing connections | `resolver` |
 //! | [`tick`] | periodic checks that share their wake-ups | [`tick`] |
 //! | [`user_file`] | the reader for all files that people write or copy | [`user_file`] |
 //!
@@ -99,6 +100,8 @@ pub mod net;
 mod observe;
 pub mod propose;
 pub mod raft;
+#[doc(hidden)]
+pub mod resolver;
 pub mod state;
 pub mod store;
 #[cfg(test)]

@@ -128,6 +128,7 @@ impl NodeStatusReport {
         let vitals = NodeVitals::of(node).await;
         let (status, reasons) = (node.store.status(), node.health.not_ready_reasons());
         let stall = node.store.progress().stall.filter(|_| reasons.iter().all(|reason| reason.word != "stalled"));
+        let stall = stall.filter(|stall| !node.is_caused_by_name_resolution(stall));
         let (ready, withdrawal) = (reasons.is_empty(), node.health.withdrawal());
         let service = ServiceStatus { withdrawn: ready && withdrawal.is_some(), ..node.service_status() };
         let why = reasons.into_iter().chain(withdrawal).map(|reason| reason.why).collect();
@@ -161,6 +162,7 @@ fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
     let of_store = [&status.disk_low, &status.clock_leap, &status.newcomer].into_iter().flatten().cloned();
     let limits = limits_warning(node).filter(|_| status.started);
     of_store
+        .chain(moim_raft::resolver::problems().iter().map(ToString::to_string))
         .chain(node.capacity.full_reason())
         .chain(certificates)
         .chain(compaction)

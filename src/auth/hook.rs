@@ -256,7 +256,7 @@ impl AuthHookClient {
         let response = self.endpoint.post(request).await;
         let is_connect = matches!(response, Err(RequestFailure::Connect(_)));
         let result = match response {
-            Ok((status, body)) => self.parse_response(status, &body, now),
+            Ok(response) => self.parse_response(response.status(), response.body(), now),
             Err(why) => Err(AuthHookFailure::Unreachable(why.to_string())),
         };
         self.record_result(&result, address, is_connect);

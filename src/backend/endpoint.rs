@@ -4,7 +4,7 @@
 use std::{fmt, net::IpAddr, time::Duration};
 
 use bytes::Bytes;
-use http::{HeaderMap, Request, StatusCode, Uri, header};
+use http::{HeaderMap, Request, Response, Uri, header};
 use http_body_util::Full;
 use tokio::time::timeout;
 
@@ -66,7 +66,7 @@ impl Endpoint {
         timeout(self.timeout, self.quota.acquire(address)).await.map_err(|_| RequestFailure::Busy("this node"))
     }
 
-    pub async fn post(&self, request: JsonRequest) -> Result<(StatusCode, Bytes), RequestFailure> {
+    pub async fn post(&self, request: JsonRequest) -> Result<Response<Bytes>, RequestFailure> {
         let JsonRequest { headers, body, response_bytes_max, is_idempotent } = request;
         let mut request = Request::post(&self.url)
             .header(header::CONTENT_TYPE, "application/json")

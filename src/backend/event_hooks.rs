@@ -103,7 +103,7 @@ impl EventHooks {
         }
         request.body = json::portable_json(&request.body);
         request.headers = self.signer.headers(id, now(), &request.body);
-        self.endpoint.post(request).await
+        self.endpoint.post(request).await.map(crate::http_client::status_and_body)
     }
 
     /// Records the outcome of a request, for the log and for the node's status.

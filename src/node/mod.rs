@@ -8,6 +8,7 @@
 //! | `service_monitor` | collects the node's problems and refusals, and withdraws a node that admits nobody |
 //! | `compaction` | requests a compaction after a deletion |
 //! | `event_maintenance` | backfills the recent events from other nodes, and erases deleted texts from them |
+//! | `name_resolution` | refreshes and saves the addresses of the names in use, and reports failing lookups |
 //! | `webhook` | posts the cluster's events to the application |
 //! | [`drain`] | takes the node out of service without losing an ack |
 //! | [`upgrade`] | an upgrade in place, through which clients stay connected |
@@ -18,11 +19,12 @@ mod compaction;
 pub mod drain;
 mod event_maintenance;
 pub(crate) mod loaded_settings;
+mod name_resolution;
 pub(crate) mod ports;
 mod service_monitor;
 pub(crate) mod settings_check;
 pub mod upgrade;
-mod webhook;
+pub(crate) mod webhook;
 pub(crate) mod wiring;
 
 use std::{sync::Arc, time::Instant};

@@ -188,6 +188,8 @@ impl NodeLauncher {
         let admin_port = ports::into_tokio_listener(ports.admin)?;
         let certificates = peer_tls.as_ref().map(PeerTls::certificates).unwrap_or_default();
         let config_of_store = store_config(&config, &defaults, secret, certificates);
+        let known_addresses = moim_raft::disk::address_file::read(&config.data);
+        moim_raft::resolver::add_known_addresses(&known_addresses);
         let (store_runtime, store, Feeds { plays, bus, tunnels }) = systemd::extend_systemd_timeout_while(
             StoreRuntime::open_store(config_of_store, config.explicit_limits(&defaults), ports.peer),
         )
@@ -226,6 +228,7 @@ impl NodeLauncher {
                 watching.operators.watch(),
                 signer.watch(),
                 watching.maintain_events(),
+                watching.maintain_name_resolution(known_addresses),
                 watching.webhook.run(&watching)
             );
         }));

@@ -10,6 +10,7 @@
 //! DATA/reserve-2    reserved space for a compaction or a backup            space
 //! DATA/compacted    the position of the last compaction                    compaction_mark
 //! DATA/events       recent events, from a clean stop to the next start     events::buffer
+//! DATA/addresses    the last good addresses of the names in use            address_file
 //! DATA/successor/   a new node that replaces all of this                   successor_node
 //! DATA/went-back-ID exists if the folder was found to be an old copy       cluster::rollback
 //! DATA.cluster      beside the folder: shows whether the folder was lost   folder_marker
@@ -17,6 +18,8 @@
 //!
 //! `cluster::log_retention` decides when a snapshot is written and how much of the log is kept behind it.
 
+#[doc(hidden)]
+pub mod address_file;
 pub mod checkpoint;
 pub(crate) mod compaction_mark;
 pub(crate) mod data_folder_replacement;

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use moim::http_client::{HttpClient, read_status_and_body};
+use moim::http_client::{HttpClient, read_whole_response, status_and_body};
+use moim_raft::resolver;
 use tokio::time::timeout;
 
 /// Size limit of a response. A longer one is an error: nothing that the commands request comes near this size.
@@ -43,10 +44,12 @@ pub async fn fetch_http_with_options(
     options: HttpRequestOptions,
     duration: Duration,
 ) -> Result<(StatusCode, Bytes), String> {
-    let exchange = async {
-        read_status_and_body(start_http_request(method, address, path, options).await?, HTTP_RESPONSE_BYTES_MAX).await
+    wait_for_first_lookup(address).await;
+    let exchange = async { read_status_and_body(start_http_request(method, address, path, options).await?).await };
+    let late = |_| match resolver::host_and_port(without_scheme(address)) {
+        Ok((host, _)) if !host.has_address() => Err("its name resolution has timed out; check DNS".to_owned()),
+        _ => Err(format!("no response within {} ms", duration.as_millis())),
     };
-    let late = |_| Err(format!("no response within {} ms", duration.as_millis()));
     timeout(duration, exchange).await.unwrap_or_else(late).map_err(|why| format!("{address}: {why}"))
 }
 
@@ -88,15 +91,29 @@ pub async fn start_download(
     authorization: Option<HeaderValue>,
     head_timeout: Duration,
 ) -> Result<Result<Response<Incoming>, (StatusCode, Bytes)>, String> {
+    wait_for_first_lookup(address).await;
     let options = HttpRequestOptions { body: Bytes::new(), authorization };
     let exchange = async {
         let response = start_http_request(Method::GET, address, path, options).await?;
         match response.status() {
             StatusCode::OK => Ok(Ok(response)),
-            _ => read_status_and_body(response, HTTP_RESPONSE_BYTES_MAX).await.map(Err),
+            _ => read_status_and_body(response).await.map(Err),
         }
     };
     timeout(head_timeout, exchange).await.map_err(|_| DOWNLOAD_TIMED_OUT)?
+}
+
+/// Resolves the name of an address before the timeout of a request begins, which is shorter than a slow lookup.
+async fn wait_for_first_lookup(address: &str) {
+    resolver::wait_for_first_lookup(without_scheme(address)).await;
+}
+
+fn without_scheme(address: &str) -> &str {
+    address.split_once("://").map_or(address, |(_, host_and_port)| host_and_port)
+}
+
+async fn read_status_and_body(response: Response<Incoming>) -> Result<(StatusCode, Bytes), String> {
+    read_whole_response(response, HTTP_RESPONSE_BYTES_MAX).await.map(status_and_body)
 }
 
 /// Sends a request on a connection of its own, and returns the response as soon as its head has arrived.

@@ -25,6 +25,7 @@ use crate::{
     error::{Error, Result},
     net::{local::LocalNode, protocol::hello::Lane, transport::stream::PeerStream},
     raft::NodeId,
+    resolver,
 };
 
 /// Connects to a node, and authenticates both sides. A node that has announced a new address is tried there first, then
@@ -76,7 +77,12 @@ pub(super) async fn dial_exact_address(
     lane: Lane,
     wanted: Option<NodeId>,
 ) -> Result<(PeerStream, RemoteNode)> {
-    let timed_out = |_| Error::unavailable(format!("{addr} does not answer within {HANDSHAKE_TIMEOUT:?}"));
+    let timed_out = |_| match resolver::host_and_port(addr) {
+        Ok((host, _)) if !host.has_address() => {
+            Error::unavailable(format!("name resolution of {} takes more than {HANDSHAKE_TIMEOUT:?}", host.name()))
+        }
+        _ => Error::unavailable(format!("{addr} does not answer within {HANDSHAKE_TIMEOUT:?}")),
+    };
     let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
     let connected = timeout_at(deadline, connect_tcp(addr)).await.map_err(timed_out)??;
     match timeout_at(deadline, handshake_as_dialer(local, addr, connected, lane, wanted)).await.map_err(timed_out)? {
@@ -119,7 +125,7 @@ async fn handshake_as_dialer(
 }
 
 async fn connect_tcp(addr: &str) -> Result<TcpStream> {
-    let connected = TcpStream::connect(addr).await.map_err(|e| match e.kind() {
+    let connected = resolver::connect(addr).await.map_err(|e| match e.kind() {
         io::ErrorKind::ConnectionRefused => Error::unavailable(format!("{addr} does not answer")),
         _ => Error::unavailable(format!("{addr} is not reached: {e}")),
     })?;

@@ -30,7 +30,7 @@ use std::{io::ErrorKind, time::Duration};
 
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
-use tokio::{io::AsyncWriteExt, net::TcpStream, time::timeout};
+use tokio::{io::AsyncWriteExt, time::timeout};
 
 use super::recovered_cluster_notice;
 use crate::{
@@ -48,6 +48,7 @@ use crate::{
         transport::{secret, stream::PeerStream, tls},
     },
     raft::NodeId,
+    resolver,
 };
 
 /// Timeout of the handshake.
@@ -135,7 +136,8 @@ pub(crate) enum ListenerAtAddress {
 /// Exchanges hellos to find out who listens at an address, and disconnects. Nothing is proved, and the cluster's secret
 /// is not needed.
 pub(crate) async fn identify_listener_at_address(addr: &str) -> ListenerAtAddress {
-    let stream = match timeout(HANDSHAKE_TIMEOUT, TcpStream::connect(addr)).await {
+    resolver::wait_for_first_lookup(addr).await;
+    let stream = match timeout(HANDSHAKE_TIMEOUT, resolver::connect(addr)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return ListenerAtAddress::Nobody,
         Ok(Err(_)) | Err(_) => return ListenerAtAddress::Unreachable,

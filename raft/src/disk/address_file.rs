@@ -1,0 +1,49 @@
+//! The last good addresses of the names that a node uses. With them it starts, or is upgraded in place, while its name server
+//! is dead.
+//!
+//! Each line has a name and its addresses. The file is only a cache, so whatever cannot be read is ignored.
+
+use std::path::Path;
+
+use super::{read_if_exists, write_atomically};
+use crate::{error::Result, resolver::KnownAddresses};
+
+pub(super) const ADDRESS_FILE: &str = "addresses";
+
+/// Reads the file of a data folder. Blocks.
+pub fn read(data: &Path) -> KnownAddresses {
+    let bytes = read_if_exists(&data.join(ADDRESS_FILE)).ok().flatten().unwrap_or_default();
+    let parse = |line: &str| {
+        let mut words = line.split_whitespace();
+        Some((words.next()?.to_owned(), words.filter_map(|word| word.parse().ok()).collect()))
+    };
+    String::from_utf8_lossy(&bytes).lines().filter_map(parse).collect()
+}
+
+/// Replaces the file of a data folder. Blocks.
+///
+/// # Errors
+/// If the disk fails or is full.
+pub fn write(data: &Path, known: &KnownAddresses) -> Result<()> {
+    let lines = known.iter().map(|(name, addresses)| {
+        let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
+        format!("{name} {}\n", addresses.join(" "))
+    });
+    write_atomically(&data.join(ADDRESS_FILE), lines.collect::<String>().as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_read_back_and_damage_is_ignored() {
+        let data = tempfile::tempdir().unwrap();
+        assert!(read(data.path()).is_empty());
+        let known = KnownAddresses::from([("b".to_owned(), ["10.0.0.2", "::1"].map(|it| it.parse().unwrap()).into())]);
+        write(data.path(), &known).unwrap();
+        assert_eq!(read(data.path()), known);
+        std::fs::write(data.path().join(ADDRESS_FILE), b"\nb 10.0.0.2 \xff\0 ::1").unwrap();
+        assert_eq!(read(data.path()), known);
+    }
+}

@@ -1,0 +1,101 @@
+//! Name resolution for all outgoing connections of the process: to other nodes, to the application, and for keys.
+//!
+//! A name server may be slow or dead, often together with a node. So a connection does not depend on a lookup once its host
+//! has had an address. Invariants:
+//!
+//! - A host keeps its last good addresses until a lookup returns others. A failed lookup changes nothing.
+//! - A host has at most one pending lookup, because the C library cannot cancel one.
+//! - Each connection begins a lookup, and also dials what that one finds. So it follows a host to a new address.
+
+mod host;
+mod lookup_state;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::BTreeMap,
+    io,
+    net::{IpAddr, SocketAddr, ToSocketAddrs},
+    sync::Arc,
+};
+
+use parking_lot::Mutex;
+use tokio::net::TcpStream;
+
+pub use self::{host::Host, lookup_state::LookupProblem};
+
+/// Addresses by the name of their host.
+pub type KnownAddresses = BTreeMap<String, Vec<IpAddr>>;
+
+/// All names of this process. They come from its settings and from the members of its cluster, which bounds their number.
+static HOSTS: Mutex<BTreeMap<String, Host>> = Mutex::new(BTreeMap::new());
+
+/// The host with this name or IP address. It counts as in use while the result is held, and for a while after this call.
+pub fn host(name: &str) -> Host {
+    if let Ok(address) = name.trim_matches(['[', ']']).parse() {
+        return Host::at_address(address);
+    }
+    let host = registered_host(name);
+    host.record_use();
+    host
+}
+
+/// The host and the port of `HOST:PORT`.
+///
+/// # Errors
+/// If it has no port.
+pub fn host_and_port(address: &str) -> io::Result<(Host, u16)> {
+    let parts = address.rsplit_once(':').and_then(|(name, port)| Some((name, port.parse().ok()?)));
+    let (name, port) = parts.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "it is no HOST:PORT"))?;
+    Ok((host(name), port))
+}
+
+/// Connects to `HOST:PORT`. The caller sets the timeout.
+///
+/// # Errors
+/// If the name has no address, or no address accepts the connection.
+pub async fn connect(address: &str) -> io::Result<TcpStream> {
+    // The IP address of an interface, such as `[fe80::1%2]:3200`, is valid only together with its port.
+    if let Ok(address) = address.parse::<SocketAddr>() {
+        return TcpStream::connect(address).await;
+    }
+    let (host, port) = host_and_port(address)?;
+    host.connect(port).await
+}
+
+/// Waits for the first lookup of `HOST:PORT`, see [`Host::wait_for_first_lookup`].
+pub async fn wait_for_first_lookup(address: &str) {
+    if let Ok((host, _)) = host_and_port(address) {
+        host.wait_for_first_lookup().await;
+    }
+}
+
+/// Looks up each name in use whose addresses are due for a refresh. Call it periodically.
+pub fn refresh() {
+    hosts_in_use().iter().for_each(Host::refresh);
+}
+
+/// The names in use whose lookups are slow or fail.
+pub fn problems() -> Vec<LookupProblem> {
+    hosts_in_use().iter().filter_map(Host::problem).collect()
+}
+
+/// The addresses of the names in use, for the next start of this node.
+pub fn known_addresses() -> KnownAddresses {
+    let all = hosts_in_use().into_iter().map(|host| (host.name().to_owned(), host.sorted_addresses()));
+    all.filter(|(_, addresses)| !addresses.is_empty()).collect()
+}
+
+/// Gives these addresses to the names that have none yet.
+pub fn add_known_addresses(known: &KnownAddresses) {
+    known.iter().for_each(|(name, addresses)| registered_host(name).set_initial_addresses(addresses));
+}
+
+fn registered_host(name: &str) -> Host {
+    let new = || Host::named(name, Arc::new(|name: &str| Ok((name, 0).to_socket_addrs()?.collect())));
+    HOSTS.lock().entry(name.to_owned()).or_insert_with(new).clone()
+}
+
+fn hosts_in_use() -> Vec<Host> {
+    HOSTS.lock().values().filter(|host| host.is_in_use()).cloned().collect()
+}

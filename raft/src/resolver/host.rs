@@ -1,0 +1,183 @@
+//! One host: runs its lookups, and connects to its addresses.
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    thread,
+    time::{Duration, Instant},
+};
+
+use futures_util::{StreamExt, stream::FuturesUnordered};
+use tokio::{
+    net::TcpStream,
+    sync::watch,
+    time::{sleep, timeout},
+};
+
+use super::lookup_state::{LookupProblem, LookupState};
+
+/// Time from the beginning of a lookup for which a connection waits for it, although the host has an address. A healthy name
+/// server responds within it, so an address that now belongs to another machine is not dialed.
+const LOOKUP_HEAD_START: Duration = Duration::from_millis(20);
+/// Delay after which the next address is dialed beside one that does not respond, as in RFC 8305.
+const CONNECTION_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+/// Timeout of the wait for a first lookup. The C library waits 5 s for each name server that is dead.
+const FIRST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// A blocking lookup of a name.
+pub(super) type LookupFunction = Arc<dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync>;
+
+/// A name with its addresses, or an IP address. Clones share the addresses and the pending lookup.
+#[derive(Clone)]
+pub struct Host(Arc<SharedHost>);
+
+struct SharedHost {
+    name: String,
+    /// `None` for an IP address.
+    lookup: Option<LookupFunction>,
+    state: watch::Sender<LookupState>,
+}
+
+impl Host {
+    pub(super) fn named(name: &str, lookup: LookupFunction) -> Self {
+        Self(Arc::new(SharedHost { name: name.to_owned(), lookup: Some(lookup), state: watch::Sender::default() }))
+    }
+
+    pub(super) fn at_address(address: IpAddr) -> Self {
+        let host = Self(Arc::new(SharedHost { name: address.to_string(), lookup: None, state: Default::default() }));
+        host.set_initial_addresses(&[address]);
+        host
+    }
+
+    pub fn name(&self) -> &str {
+        &self.0.name
+    }
+
+    /// Connects to the first address that accepts. The caller sets the timeout, after which the lookup continues.
+    ///
+    /// # Errors
+    /// If the lookup of a host without an address fails, or no address accepts. The second case does not wait for a pending
+    /// lookup, because a failover depends on a quick refusal.
+    pub async fn connect(&self, port: u16) -> io::Result<TcpStream> {
+        let lookup = self.begin_lookup();
+        if let Some(began) = lookup {
+            self.wait_for_lookup(began, LOOKUP_HEAD_START.saturating_sub(began.elapsed())).await;
+        }
+        let mut changes = self.0.state.subscribe();
+        let (mut dialed, mut attempts, mut last_error) = (Vec::new(), FuturesUnordered::new(), None);
+        loop {
+            let (next, lookup_error) = {
+                let state = changes.borrow_and_update();
+                let next = state.addresses.iter().find(|address| !dialed.contains(*address)).copied();
+                (next, state.error.clone().filter(|_| state.pending_since != lookup))
+            };
+            if let Some(mut address) = next {
+                dialed.push(address);
+                address.set_port(port);
+                attempts.push(TcpStream::connect(address));
+            } else if attempts.is_empty() {
+                let unresolved = |why| io::Error::other(format!("name resolution of {} fails ({why})", self.name()));
+                if let Some(error) = last_error.take().or_else(|| lookup_error.map(unresolved)) {
+                    return Err(error);
+                }
+            }
+            tokio::select! {
+                Some(attempt) = attempts.next() => match attempt {
+                    Ok(stream) => return Ok(stream),
+                    Err(error) => last_error = Some(error),
+                },
+                _ = changes.changed() => {}
+                () = sleep(CONNECTION_ATTEMPT_DELAY), if next.is_some() => {}
+            }
+        }
+    }
+
+    /// Waits until a host without an address has been looked up. A caller that connects only once does this before its timeout
+    /// begins, so that it does not take a slow name server for a dead host. The timeout is shared by all calls.
+    pub async fn wait_for_first_lookup(&self) {
+        if self.has_address() {
+            return;
+        }
+        let Some(began) = self.begin_lookup() else { return };
+        let waited = self.0.state.borrow().unconfirmed_since.unwrap_or(began).elapsed();
+        self.wait_for_lookup(began, FIRST_LOOKUP_TIMEOUT.saturating_sub(waited)).await;
+    }
+
+    pub fn has_address(&self) -> bool {
+        !self.0.state.borrow().addresses.is_empty()
+    }
+
+    pub(super) fn sorted_addresses(&self) -> Vec<IpAddr> {
+        let mut addresses: Vec<_> = self.0.state.borrow().addresses.iter().map(SocketAddr::ip).collect();
+        addresses.sort_unstable();
+        addresses
+    }
+
+    pub(super) fn set_initial_addresses(&self, addresses: &[IpAddr]) {
+        self.0.state.send_if_modified(|state| {
+            let is_first = state.addresses.is_empty();
+            if is_first {
+                state.addresses = addresses.iter().map(|address| SocketAddr::new(*address, 0)).collect();
+            }
+            is_first
+        });
+    }
+
+    pub(super) fn record_use(&self) {
+        self.0.state.send_if_modified(|state| {
+            state.last_use = Some(Instant::now());
+            false
+        });
+    }
+
+    /// True if the host was used recently, or something besides the resolver holds it.
+    pub(super) fn is_in_use(&self) -> bool {
+        Arc::strong_count(&self.0) > 1 || self.0.state.borrow().was_used_recently(Instant::now())
+    }
+
+    pub(super) fn refresh(&self) {
+        if self.0.state.borrow().is_due_for_refresh(Instant::now()) {
+            self.begin_lookup();
+        }
+    }
+
+    pub(super) fn problem(&self) -> Option<LookupProblem> {
+        self.0.state.borrow().problem(self.name(), Instant::now())
+    }
+
+    /// Begins a lookup unless one is pending. Returns the beginning of the pending one; `None` for an IP address.
+    ///
+    /// The lookup has its own thread, which nobody joins: it reports through the state. A runtime would wait at its shutdown
+    /// for a blocking task, and so a dead name server would delay the end of the process.
+    fn begin_lookup(&self) -> Option<Instant> {
+        let lookup = self.0.lookup.clone()?;
+        let (now, mut pending) = (Instant::now(), None);
+        self.0.state.send_if_modified(|state| {
+            pending = state.pending_since;
+            if pending.is_none() {
+                state.begin_lookup(now);
+            }
+            false
+        });
+        if pending.is_some() {
+            return pending;
+        }
+        let (name, state) = (self.name().to_owned(), self.0.state.clone());
+        let look_up = move || end_lookup(&state, lookup(&name));
+        if let Err(error) = thread::Builder::new().name("resolver".to_owned()).spawn(look_up) {
+            end_lookup(&self.0.state, Err(error));
+        }
+        Some(now)
+    }
+
+    async fn wait_for_lookup(&self, began: Instant, within: Duration) {
+        if !within.is_zero() {
+            _ = timeout(within, self.0.state.subscribe().wait_for(|state| state.pending_since != Some(began))).await;
+        }
+    }
+}
+
+fn end_lookup(state: &watch::Sender<LookupState>, result: io::Result<Vec<SocketAddr>>) {
+    state.send_modify(|state| state.end_lookup(result.map_err(|error| error.to_string()), Instant::now()));
+}

@@ -1,0 +1,83 @@
+//! Tests of one host, whose name server responds only when the test says so.
+
+use std::{
+    io::{self, ErrorKind},
+    net::{IpAddr, SocketAddr},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+        mpsc,
+    },
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+use tokio::net::TcpListener;
+
+use super::{Host, lookup_state::LookupState};
+
+const LOOPBACK: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+
+struct NameServer {
+    responses: mpsc::Sender<io::Result<Vec<SocketAddr>>>,
+    lookups: Arc<AtomicUsize>,
+}
+
+fn host_and_name_server() -> (Host, NameServer) {
+    let ((responses, pending), lookups) = (mpsc::channel(), Arc::new(AtomicUsize::new(0)));
+    let (pending, count) = (Mutex::new(pending), lookups.clone());
+    let lookup = move |_: &str| {
+        count.fetch_add(1, Relaxed);
+        pending.lock().recv().map_err(io::Error::other)?
+    };
+    (Host::named("chat.test", Arc::new(lookup)), NameServer { responses, lookups })
+}
+
+async fn listen() -> (TcpListener, u16) {
+    let listener = TcpListener::bind((LOOPBACK, 0)).await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    (listener, port)
+}
+
+#[tokio::test]
+async fn connections_use_the_last_address_and_share_one_pending_lookup() {
+    let ((host, server), (listener, port)) = (host_and_name_server(), listen().await);
+    host.set_initial_addresses(&[LOOPBACK]);
+    for _ in 0..5 {
+        host.connect(port).await.unwrap();
+    }
+    assert!(server.lookups.load(Relaxed) <= 1);
+    drop(listener);
+    assert_eq!(host.connect(port).await.unwrap_err().kind(), ErrorKind::ConnectionRefused);
+}
+
+#[tokio::test]
+async fn a_first_connection_waits_for_the_lookup_and_a_failure_keeps_the_address() {
+    let ((host, server), (_listener, port)) = (host_and_name_server(), listen().await);
+    server.responses.send(Err(io::Error::other("no server"))).unwrap();
+    assert_eq!(host.connect(port).await.unwrap_err().to_string(), "name resolution of chat.test fails (no server)");
+    server.responses.send(Ok(vec![(LOOPBACK, 0).into()])).unwrap();
+    host.connect(port).await.unwrap();
+    drop(server);
+    host.connect(port).await.unwrap();
+}
+
+#[test]
+fn lookups_are_a_problem_from_two_seconds_until_one_is_quick() {
+    let (began, mut state) = (Instant::now(), LookupState::default());
+    let at = |seconds| began + Duration::from_secs(seconds);
+    let found = |last: u8| Ok(vec![([10, 0, 0, last], 0).into()]);
+    let warning = |state: &LookupState, seconds| state.problem("b", at(seconds)).map(|it| it.to_string());
+
+    state.begin_lookup(at(0));
+    assert_eq!(warning(&state, 1), None);
+    assert!(warning(&state, 2).unwrap().contains("takes more than 2 s, so this node cannot connect to it"));
+    state.end_lookup(found(1), at(5));
+    assert_eq!([9, 10].map(|seconds| state.is_due_for_refresh(at(seconds))), [false, true]);
+    state.begin_lookup(at(10));
+    state.end_lookup(Err("no server".to_owned()), at(10));
+    assert!(warning(&state, 10).unwrap().contains("fails (no server), so this node uses its last address, 10.0.0.1"));
+    state.begin_lookup(at(15));
+    state.end_lookup(found(2), at(15));
+    assert_eq!((warning(&state, 60), Ok(state.addresses)), (None, found(2)));
+}

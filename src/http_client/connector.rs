@@ -1,0 +1,48 @@
+//! Opens the TCP connections of the HTTP client through the process's [resolver], in place of hyper's own connector.
+
+use std::{
+    error::Error,
+    fmt, io,
+    task::{Context, Poll},
+};
+
+use futures_util::{FutureExt, future::BoxFuture};
+use http::{Uri, uri::Scheme};
+use hyper_util::rt::TokioIo;
+use moim_raft::resolver;
+use tokio::net::TcpStream;
+
+#[derive(Clone, Copy)]
+pub(super) struct TcpConnector;
+
+/// Failure of a lookup or of TCP. Its type tells it from the failure of a TLS handshake, which is a bare `io::Error`.
+#[derive(Debug)]
+pub(super) struct ConnectError(io::Error);
+
+impl tower::Service<Uri> for TcpConnector {
+    type Response = TokioIo<TcpStream>;
+    type Error = ConnectError;
+    type Future = BoxFuture<'static, Result<Self::Response, ConnectError>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), ConnectError>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        async move { connect(&uri).await.map(TokioIo::new).map_err(ConnectError) }.boxed()
+    }
+}
+
+async fn connect(uri: &Uri) -> io::Result<TcpStream> {
+    let host = uri.host().ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the URL has no host"))?;
+    let default_port = if uri.scheme() == Some(&Scheme::HTTPS) { 443 } else { 80 };
+    resolver::host(host).connect(uri.port_u16().unwrap_or(default_port)).await
+}
+
+impl fmt::Display for ConnectError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl Error for ConnectError {}

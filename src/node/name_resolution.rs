@@ -1,0 +1,71 @@
+//! Keeps the addresses of the names that a node uses current, saves them, and reports lookups that are slow or fail.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use moim_raft::{
+    cluster::progress::{Stall, StallCause},
+    disk::address_file,
+    raft::Peer,
+    resolver::{self, Host, KnownAddresses},
+    tick::Ticker,
+};
+
+use super::Node;
+use crate::limits::log_throttle::LogThrottle;
+
+const NAME_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+impl Node {
+    /// Looks up the names of the other nodes and of the node's URLs before a connection needs them. `saved` is the content of
+    /// the node's address file. Never returns.
+    pub(crate) async fn maintain_name_resolution(&self, mut saved: KnownAddresses) {
+        let (mut ticker, mut failing) = (Ticker::new(NAME_CHECK_INTERVAL), BTreeSet::new());
+        loop {
+            let _in_use = self.peer_hosts();
+            resolver::refresh();
+            failing = self.report_lookup_problems(&failing);
+            let known = resolver::known_addresses();
+            if known.iter().any(|(name, addresses)| saved.get(name) != Some(addresses)) {
+                self.save_addresses(known.clone()).await;
+                saved = known;
+            }
+            ticker.tick().await;
+        }
+    }
+
+    /// True if this is the stall of links to nodes whose names cannot be resolved. Its usual advice would mislead then.
+    pub(crate) fn is_caused_by_name_resolution(&self, stall: &Stall) -> bool {
+        let problems = resolver::problems();
+        let mut failing = self.peer_hosts();
+        failing.retain(|(_, host)| problems.iter().any(|problem| problem.name == host.name()));
+        let is_failing = |name: &String| failing.iter().any(|(peer, _)| peer.name == *name);
+        stall.cause == StallCause::Link && !failing.is_empty() && stall.peers.iter().all(is_failing)
+    }
+
+    fn peer_hosts(&self) -> Vec<(Peer, Host)> {
+        let others = self.store.status().peers.into_iter().filter(|(id, _)| *id != self.store.node());
+        let with_host = |(_, peer): (_, Peer)| resolver::host_and_port(&peer.addr).ok().map(|(host, _)| (peer, host));
+        others.filter_map(with_host).collect()
+    }
+
+    /// Updates the metric, and logs the changes since the names `before` were failing. Returns those that fail now.
+    fn report_lookup_problems(&self, before: &BTreeSet<String>) -> BTreeSet<String> {
+        static LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
+        let problems = resolver::problems();
+        self.chat.metrics.failing_names.set(problems.len() as i64);
+        for problem in problems.iter().filter(|it| !before.contains(&it.name) && LOG_THROTTLE.is_due(&it.name)) {
+            tracing::warn!("{problem}");
+        }
+        if problems.is_empty() && !before.is_empty() && LOG_THROTTLE.is_due("") {
+            tracing::info!("name resolution works again");
+        }
+        problems.into_iter().map(|problem| problem.name).collect()
+    }
+
+    async fn save_addresses(&self, known: KnownAddresses) {
+        let data = self.config.data.clone();
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || address_file::write(&data, &known)).await {
+            tracing::warn!("the next start of this node needs its name server: {}", error.why());
+        }
+    }
+}
