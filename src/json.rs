@@ -15,6 +15,8 @@ use serde_json::value::RawValue;
 pub const JSON_DEPTH_MAX: usize = 50;
 pub const JSON_TOO_DEEP_MESSAGE: &str =
     "it has more than 50 arrays and objects inside each other, which some clients cannot read";
+/// Longest number that a backend gets unchanged. Jackson rejects more than 1,000 characters.
+const NUMBER_CHARS_MAX: usize = 500;
 /// The largest integer that every JSON library reads exactly.
 pub(crate) const SAFE_INTEGER_MAX: f64 = 9_007_199_254_740_991.0;
 
@@ -132,36 +134,79 @@ pub fn is_nested_too_deep(json: &str) -> bool {
 
 /// Minifies JSON and replaces each lone surrogate with U+FFFD, as browsers show it, for parsers that reject them.
 pub fn replace_lone_surrogates(json: &str) -> String {
-    let short = minify_json(json);
-    let (mut readable, mut rest) = (String::with_capacity(short.len()), short.as_str());
+    replace_code_units(&minify_json(json), |unit| (0xd800..=0xdfff).contains(&unit))
+}
+
+/// Replaces the escapes of these UTF-16 code units with U+FFFD, in JSON that is minified.
+fn replace_code_units(short: &str, is_replaced: impl Fn(u16) -> bool) -> String {
+    let (mut readable, mut rest) = (String::with_capacity(short.len()), short);
     while let Some(at) = rest.find('\\') {
         readable.push_str(&rest[..at]);
-        let is_half = parse_unicode_escape(&rest[at..]).is_some_and(|unit| (0xd800..=0xdfff).contains(&unit));
-        let (escape, after) = rest[at..].split_at(if is_half { 6 } else { 2 });
-        readable.push_str(if is_half { "\u{fffd}" } else { escape });
+        let is_match = parse_unicode_escape(&rest[at..]).is_some_and(&is_replaced);
+        let (escape, after) = rest[at..].split_at(if is_match { 6 } else { 2 });
+        readable.push_str(if is_match { "\u{fffd}" } else { escape });
         rest = after;
     }
     readable + rest
 }
 
 /// Converts JSON into a form that every parser reads, so that one member's message cannot make a backend refuse a whole
-/// request. PHP rejects a lone surrogate. Go and Python reject numbers beyond a double, which become `null` as in
-/// `JSON.stringify`.
+/// request.
+///
+/// | rejected | by | becomes |
+/// | --- | --- | --- |
+/// | a lone surrogate; a name that begins with U+0000 | PHP | U+FFFD |
+/// | a number beyond a double | Go, Python | `null`, as in `JSON.stringify` |
+/// | a number of very many digits | Jackson | the nearest double |
+/// | the name `__proto__`, and `prototype` in a `constructor` | Fastify, hapi | the same with a `_` at its end |
 pub fn portable_json(json: &str) -> String {
     let readable = replace_lone_surrogates(json);
     let (mut portable, mut rest) = (String::with_capacity(readable.len()), readable.as_str());
-    while let Some(at) = rest.find(|c: char| c == '"' || c == '-' || c.is_ascii_digit()) {
+    // For each object that is open, true if it is the value of a member `constructor`.
+    let mut in_constructor = Vec::new();
+    while let Some(at) = rest.find(|c: char| matches!(c, '"' | '{' | '}' | '-' | '0'..='9')) {
         portable.push_str(&rest[..at]);
         rest = &rest[at..];
         if let Some(string) = rest.strip_prefix('"') {
+            let start = portable.len();
             rest = push_minified_string(string, &mut portable);
+            if rest.starts_with(':') {
+                rename_rejected_member(&mut portable, start, in_constructor.last() == Some(&true));
+            }
+        } else if let Some(after) = rest.strip_prefix(['{', '}']) {
+            match rest.starts_with('{') {
+                true => in_constructor.push(portable.ends_with(r#""constructor":"#)),
+                false => _ = in_constructor.pop(),
+            }
+            portable.push_str(&rest[..1]);
+            rest = after;
         } else {
             let (number, after) = rest.split_at(rest.find([',', ']', '}']).unwrap_or(rest.len()));
-            portable.push_str(if number.parse().is_ok_and(f64::is_finite) { number } else { "null" });
+            match number.parse::<f64>() {
+                Ok(value) if value.is_finite() && number.len() <= NUMBER_CHARS_MAX => portable.push_str(number),
+                value => portable.push_str(&serde_json::json!(value.ok()).to_string()),
+            }
             rest = after;
         }
     }
     portable + rest
+}
+
+/// The same as [`portable_json`], for JSON that a backend has to store before it gets more. Each U+0000 becomes U+FFFD, because
+/// PostgreSQL rejects it.
+pub fn storable_json(json: &str) -> String {
+    replace_code_units(&portable_json(json), |unit| unit == 0)
+}
+
+/// Changes the name of a member, which is the string at the end of `json` from `start` on, if some parser rejects it.
+fn rename_rejected_member(json: &mut String, start: usize, is_in_constructor: bool) {
+    const NUL_ESCAPE: &str = r"\u0000";
+    let name = strip_quotes(&json[start..]);
+    if name == "__proto__" || name == "prototype" && is_in_constructor {
+        json.insert(json.len() - 1, '_');
+    } else if name.starts_with(NUL_ESCAPE) {
+        json.replace_range(start + 1..=start + NUL_ESCAPE.len(), "\u{fffd}");
+    }
 }
 
 /// Appends a string whose opening quote has just been read. Returns the text after its closing quote.
@@ -216,6 +261,25 @@ mod tests {
         let kept = r#"{"1e999":["\"-1e999\\",12345678901234567890123,-1.5E+3,true,"\u0000"]}"#;
         assert_eq!(portable_json(kept), kept);
         assert_eq!(portable_json(&format!(r#"[-1e999, "\ud83d", {}]"#, "9".repeat(5000))), "[null,\"\u{fffd}\",null]");
+    }
+
+    #[test]
+    fn portable_json_renames_members_that_some_parser_rejects() {
+        let kept = r#"{"prototype":"__proto__","constructor":{"a":{"prototype":1}},"b":{"prototype":"\u0000"}}"#;
+        assert_eq!(portable_json(kept), kept);
+        for (json, portable) in [
+            (r#"[{"__pr\u006fto__" : {}}]"#, r#"[{"__proto___":{}}]"#),
+            (r#"{"constructor": {"a": {}, "prototype": 1}}"#, r#"{"constructor":{"a":{},"prototype_":1}}"#),
+            (r#"{"\u0000a\u0000":1}"#, "{\"\u{fffd}a\\u0000\":1}"),
+            (&format!("[0.5{}]", "0".repeat(1000)), "[0.5]"),
+        ] {
+            assert_eq!(portable_json(json), portable);
+        }
+    }
+
+    #[test]
+    fn storable_json_has_no_nul() {
+        assert_eq!(storable_json(r#"["a\u0000","\\u0000"]"#), "[\"a\u{fffd}\",\"\\\\u0000\"]");
     }
 
     #[test]

@@ -102,12 +102,26 @@ groups:
         annotations:
           summary: The webhook of moim fails or is too slow
           description: Its events are kept until webhook.backlog is full. "moim status" names the cause.
+      - alert: MoimWebhookEventFails
+        expr: moim_webhook_event_failures > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: One event holds up moim's webhook, and has failed {{ $value }} times
+          description: '"moim status" names the event and the cause. Mend the backend, or drop the event with "moim webhook skip".'
       - alert: MoimWebhookDropsEvents
         expr: max by (job) (increase(moim_webhook_dropped_total[10m])) > 0
         labels: { severity: critical }
         annotations:
           summary: The backlog of moim's webhook is full
           description: The oldest events are dropped, and the backend gets a gap in their place.
+      - alert: MoimNameResolutionFails
+        expr: moim_name_lookups_failing > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Name resolution is slow or fails on the moim node {{ $labels.instance }}
+          description: It uses the last good addresses, and cannot follow a host to a new one. "moim status" has the names.
       - alert: MoimHasNoWorker
         expr: max_over_time(moim_worker_waiting_clients[1m]) > 0 and on (job, instance) moim_workers{phase="ready"} == 0
         for: 30s

@@ -49,6 +49,7 @@ pub mod status_types;
 mod streaming_body;
 mod user_actions;
 mod user_queries;
+mod webhook;
 mod worker_link;
 mod worker_metrics;
 mod worker_warnings;

@@ -18,7 +18,7 @@ use super::{
     request_response::AdminFailure,
     requirement::{Requirement, enforce_requirement},
     room_and_user_deletion, room_data, room_queries, session_queries, snapshot, state_dump, status, user_actions,
-    user_queries, worker_link,
+    user_queries, webhook, worker_link,
 };
 use crate::{auth::operators::Role, node::Node};
 
@@ -175,6 +175,10 @@ pub static ROUTES: &[Route] = &[
     mutating_route(POST, "/v1/compact", &[], "Removes deleted data from the files of all nodes.", || post_route_with_schemas(compaction::compact)),
     read_only_route("/v1/compact", &["consistency"], "Progress of the last compaction on each node.",
         || get_route_with_schemas(compaction::get_compaction)).needs(Requirement::Membership),
+    read_only_route("/v1/webhook", &["consistency"], "The backlog of the webhook, with its oldest event.",
+        || get_route_with_schemas(webhook::get_webhook_backlog)),
+    mutating_route(POST, "/v1/webhook/skip", &[], "Drops the oldest event of the webhook's backlog; the backend gets a gap.",
+        || post_route_with_schemas(webhook::skip_webhook_event)),
     mutating_route(POST, "/v1/deploy/end", &[], "Makes the next restart begin another deploy record.", || post_route_with_schemas(deploy_summary::end_deploy)),
     mutating_route(POST, "/v1/drain", &["force"], "Takes this node out of service.", || post_route_with_schemas(node_actions::drain_this_node)),
     mutating_route(POST, "/v1/undrain", &[], "Takes this node back into service.", || post_route_with_schemas(node_actions::undrain_this_node)),

@@ -4,6 +4,7 @@
 //! order, even if two nodes both take themselves for the sender. That causes only duplicates.
 
 mod batch;
+mod retry;
 mod sender;
 
 use std::{sync::Arc, time::Duration};
@@ -13,7 +14,8 @@ use moim_raft::{NodeId, Ticket, command::Command, level, state::State};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
-use self::sender::WebhookSender;
+pub(crate) use self::batch::WebhookEvent;
+use self::sender::{WebhookFailure, WebhookSender};
 use super::Node;
 use crate::{
     backend::signature::RequestSigner,
@@ -64,7 +66,11 @@ impl Webhook {
 
     /// The warning, if the last request of this node has failed.
     pub fn failure_warning(&self) -> Option<String> {
-        self.warning().filter(|_| self.sender.as_ref().is_some_and(|sender| sender.failure.lock().is_some()))
+        self.warning().filter(|_| self.failure().is_some())
+    }
+
+    fn failure(&self) -> Option<WebhookFailure> {
+        self.sender.as_ref()?.failure.lock().clone()
     }
 }
 
@@ -100,7 +106,9 @@ impl Node {
             .lock()
             .replace(outbox.dropped)
             .map_or(0, |before| outbox.dropped.saturating_sub(before));
+        let failure = self.webhook.failure();
         self.chat.metrics.backend.record_backlog(&outbox, age, dropped);
+        self.chat.metrics.backend.set_event_failures(failure.as_ref().map_or(0, |it| it.event_failures));
         if dropped > 0 && outbox.bytes_max() > 0 && DROP_LOG_THROTTLE.is_due("") {
             tracing::error!("webhook.backlog is full, so its oldest events are dropped. The webhook gets a gap");
         }
@@ -109,14 +117,18 @@ impl Node {
             Some(_) if !self.store.cluster_supports(level::WEBHOOKS) => {
                 Some("it gets no events until all nodes run a version that has webhooks".to_owned())
             }
-            Some(sender) => {
+            Some(_) => {
                 let is_slow = is_late && self.is_webhook_sender();
-                sender.failure.lock().clone().or_else(|| is_slow.then(|| "it is too slow".to_owned()))
+                failure.map(|it| it.why).or_else(|| is_slow.then(|| "it is too slow".to_owned()))
             }
             None => is_late.then(|| "it is not set here, and the nodes that have it do not keep up".to_owned()),
         };
         let (events, seconds) = (outbox.events, age.as_secs());
-        let loss = if outbox.gap().is_some() { "; older ones were dropped (webhook.backlog)" } else { "" };
+        let loss = if outbox.gap().is_some() {
+            "; older ones were dropped (webhook.backlog), skipped or not restored"
+        } else {
+            ""
+        };
         *self.webhook.warning.lock() = problem
             .map(|why| format!("webhook.url: {why}. Events in the backlog: {events}, for up to {seconds} s{loss}"));
     }

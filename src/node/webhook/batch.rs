@@ -1,37 +1,38 @@
 //! One request of the webhook: the oldest events of the outbox, as JSON.
 
-use moim_raft::{Store, command::EventId};
+use moim_raft::{Store, command::EventId, state::Outbox};
 
 use crate::{
     chat::wire::cluster_events::{ClusterEventEncoder, GAP_JSON},
-    json,
+    json::{self, RawJsonObject},
 };
 
-const BATCH_EVENTS_MAX: usize = 500;
 /// Largest size of a batch with several events. Express refuses more than 100 kB by default.
 const BATCH_BYTES_MAX: usize = 99_000;
+/// Type of the event that stands for those that the backend never gets.
+pub(super) const GAP_EVENT_TYPE: &str = "gap";
 
-/// Largest number of events in the next batch. It adapts, so that a backend which cannot take a whole batch makes progress.
-#[derive(Clone, Copy)]
-pub(super) struct BatchLimit(usize);
-
-impl Default for BatchLimit {
-    fn default() -> Self {
-        Self(BATCH_EVENTS_MAX)
-    }
+/// An event as the backend gets it.
+pub struct WebhookEvent {
+    pub id: EventId,
+    pub kind: &'static str,
+    pub data: String,
 }
 
-impl BatchLimit {
-    pub fn grow(&mut self) {
-        self.0 = (self.0 + self.0 / 16 + 1).min(BATCH_EVENTS_MAX);
+impl WebhookEvent {
+    /// The event that the backend gets next. `None` if there is nothing to send.
+    pub fn oldest(store: &Store) -> Option<Self> {
+        WebhookBatch::read(store, 1)?.events.pop()
     }
 
-    /// Allows half of this batch. Returns false if it cannot be split.
-    pub fn shrink_below(&mut self, batch: &WebhookBatch) -> bool {
-        if batch.events > 1 {
-            self.0 = batch.events / 2;
-        }
-        batch.events > 1
+    /// Names the event for an operator, without its text.
+    pub(super) fn describe(&self) -> String {
+        let room = RawJsonObject::read(&self.data).and_then(|data| data.get_non_null("room"));
+        format!("{} ({}{})", self.id, self.kind, room.map(|room| format!(" in the room {room}")).unwrap_or_default())
+    }
+
+    fn to_json(&self) -> String {
+        format!(r#"{{"id":"{}","type":"{}","data":{}}}"#, self.id, self.kind, self.data)
     }
 }
 
@@ -39,43 +40,62 @@ pub(super) struct WebhookBatch {
     /// The header `webhook-id`. Two batches with the same id have the same events.
     pub id: String,
     pub body: String,
+    pub events: Vec<WebhookEvent>,
     pub last: EventId,
-    events: usize,
     /// True if further events did not fit.
     pub is_full: bool,
+    /// The outbox when the batch was read.
+    outbox: Outbox,
 }
 
 impl WebhookBatch {
-    /// `None` if there is nothing to send.
-    pub fn read(store: &Store, BatchLimit(limit): BatchLimit) -> Option<Self> {
-        let (gap, events, backlog) = store.read(|state| {
-            let (outbox, mut bytes) = (state.outbox(), 0);
-            let events = state.outbox_events().take(limit).take_while(|(_, event)| {
+    /// Reads up to `events_max` events. `None` if there is nothing to send.
+    pub fn read(store: &Store, events_max: usize) -> Option<Self> {
+        let (outbox, stored) = store.read(|state| {
+            let mut bytes = 0;
+            let events = state.outbox_events().take(events_max).take_while(|(_, event)| {
                 let fits = bytes < BATCH_BYTES_MAX;
                 bytes += event.kind.text_bytes();
                 fits
             });
-            (outbox.gap(), events.collect::<Vec<_>>(), outbox.events)
+            (state.outbox().clone(), events.collect::<Vec<_>>())
         });
-        let first = gap.or(events.first().map(|(id, _)| *id))?;
+        let first = outbox.gap().or(stored.first().map(|(id, _)| *id))?;
+        let gap = outbox.gap().map(|id| WebhookEvent { id, kind: GAP_EVENT_TYPE, data: GAP_JSON.to_owned() });
         let encoder = ClusterEventEncoder::new(store);
-        let encoded = events.iter().map(|(id, event)| (*id, event.kind.name(), encoder.json(event)));
-        let (mut items, mut bytes, mut last) = (Vec::new(), 0, first);
-        for (id, name, data) in gap.map(|id| (id, "gap", GAP_JSON.to_owned())).into_iter().chain(encoded).take(limit) {
-            let item = format!(r#"{{"id":"{id}","type":"{name}","data":{}}}"#, json::portable_json(&data));
+        let encoded = stored.iter().map(|(id, event)| WebhookEvent {
+            id: *id,
+            kind: event.kind.name(),
+            data: json::storable_json(&encoder.json(event)),
+        });
+        let (mut events, mut items, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for event in gap.into_iter().chain(encoded).take(events_max) {
+            let item = event.to_json();
             bytes += item.len() + 1;
             if bytes > BATCH_BYTES_MAX && !items.is_empty() {
                 break;
             }
             items.push(item);
-            last = id;
+            events.push(event);
         }
+        let last = events.last()?.id;
         Some(Self {
             id: format!("{}_{first}_{last}", store.cluster()?),
             body: format!(r#"{{"type":"events","events":[{}]}}"#, items.join(",")),
+            is_full: (events.len() as u64) < outbox.events,
+            events,
             last,
-            events: items.len(),
-            is_full: (items.len() as u64) < backlog,
+            outbox,
         })
+    }
+
+    /// True if an event was acknowledged, dropped or skipped since the batch was read.
+    pub fn is_outdated(&self, store: &Store) -> bool {
+        store.read(|state| (state.outbox().acked, state.outbox().deleted)) != (self.outbox.acked, self.outbox.deleted)
+    }
+
+    /// True if the batch is outdated for another cause than a full outbox, which drops events all the time.
+    pub fn has_skipped_event(&self, store: &Store) -> bool {
+        self.is_outdated(store) && store.read(|state| state.outbox().dropped) == self.outbox.dropped
     }
 }

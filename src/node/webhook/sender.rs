@@ -2,12 +2,16 @@
 
 use std::{sync::Arc, time::Duration};
 
-use http::StatusCode;
+use bytes::Bytes;
+use http::{Response, header};
 use moim_raft::command::{CHAT_EVENT_TYPES, Command, WebhookSubscription};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::batch::{BatchLimit, WebhookBatch};
+use super::{
+    batch::{GAP_EVENT_TYPE, WebhookBatch},
+    retry::{FailureKind, RetryPolicy, parse_retry_after},
+};
 use crate::{
     backend::{
         endpoint::{Endpoint, JsonRequest, RequestFailure},
@@ -27,9 +31,6 @@ const WEBHOOK_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const BATCH_INTERVAL: Duration = Duration::from_millis(50);
 /// Timeout for the ack of a batch. A planned stop waits for it.
 const ACK_COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Bounds of the exponential backoff.
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(250);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 /// Largest size of a response. It is read only so that the connection can be used again.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// Shortest interval between two log lines about one failure.
@@ -40,9 +41,33 @@ pub(super) struct WebhookSender {
     endpoint: Endpoint,
     signer: Arc<RequestSigner>,
     pub subscription: WebhookSubscription,
-    /// Reason why the last request failed, while this node retries it.
-    pub failure: Mutex<Option<String>>,
+    /// The last request, if it has failed and this node retries it.
+    pub failure: Mutex<Option<WebhookFailure>>,
     log_throttle: LogThrottle,
+}
+
+#[derive(Clone)]
+pub(super) struct WebhookFailure {
+    /// The cause, with the event that keeps failing if there is one.
+    pub why: String,
+    /// Number of failures of that event; otherwise 0.
+    pub event_failures: u32,
+}
+
+impl WebhookFailure {
+    fn new(why: &str, batch: &WebhookBatch, retry: &RetryPolicy) -> Self {
+        let (Some(event_failures), [event]) = (retry.repeated_failures_of(batch.last), &batch.events[..]) else {
+            return Self { why: why.to_owned(), event_failures: 0 };
+        };
+        let why = format!(
+            "{why}. The event {} has failed {event_failures} times, and holds up all later ones. Mend the backend; if only this \
+             event fails, \"moim webhook skip {}{}\" drops it",
+            event.describe(),
+            event.id,
+            if event.kind == GAP_EVENT_TYPE { " --gap" } else { "" },
+        );
+        Self { why, event_failures }
+    }
 }
 
 impl WebhookSender {
@@ -77,15 +102,16 @@ impl WebhookSender {
 
     /// Returns when this node is no longer the sender, or an ack is not committed. That batch is sent again.
     async fn send_batches(&self, node: &Node) {
-        let (mut new_events, mut limit) = (node.store.events().subscribe(), BatchLimit::default());
+        let (mut new_events, mut retry) = (node.store.events().subscribe(), RetryPolicy::default());
         while node.is_webhook_sender() {
             new_events.mark_unchanged();
             let next = Instant::now() + BATCH_INTERVAL;
-            let Some(batch) = WebhookBatch::read(&node.store, limit) else {
+            let Some(batch) = WebhookBatch::read(&node.store, retry.events_max()) else {
+                *self.failure.lock() = None;
                 _ = timeout(WEBHOOK_POLL_INTERVAL, new_events.changed()).await;
                 continue;
             };
-            let Some(in_flight) = self.deliver(node, &batch, &mut limit).await else { continue };
+            let Some(in_flight) = self.deliver(node, &batch, &mut retry).await else { continue };
             if !matches!(
                 timeout(ACK_COMMIT_TIMEOUT, node.store.propose_and_wait(Command::AckWebhook(batch.last))).await,
                 Ok(Ok(_))
@@ -100,40 +126,52 @@ impl WebhookSender {
     }
 
     /// Retries a batch until the backend accepts it. It counts as in flight until the guard is dropped. Returns `None` if it
-    /// has to be split, or another node has taken it over.
-    async fn deliver(&self, node: &Node, batch: &WebhookBatch, limit: &mut BatchLimit) -> Option<JobGuard> {
-        let mut delay = RETRY_DELAY_MIN;
+    /// has to be split or read again, or another node has taken it over.
+    async fn deliver(&self, node: &Node, batch: &WebhookBatch, retry: &mut RetryPolicy) -> Option<JobGuard> {
         loop {
             // The job begins before the check, so that a pause or a new sender cannot miss it.
             let in_flight = node.webhook.in_flight.begin();
-            if !node.is_webhook_sender() || node.store.read(|state| state.outbox().acked) >= batch.last {
+            if !node.is_webhook_sender() {
                 return None;
             }
-            let (why, may_be_too_large) = match self.post(node, batch).await {
-                Ok(status) if status.is_success() => {
+            let response = self.post(node, batch).await;
+            let retry_after = response.iter().find_map(|it| it.headers().get(header::RETRY_AFTER)?.to_str().ok());
+            let (why, kind) = match &response {
+                Ok(response) if response.status().is_success() => {
                     if self.failure.lock().take().is_some() && self.log_throttle.is_due("recovered") {
                         tracing::info!("webhook.url receives events again");
                     }
-                    limit.grow();
+                    retry.record_delivery();
                     return Some(in_flight);
                 }
-                Ok(status) => (describe_status(status), matches!(status.as_u16(), 408 | 413 | 504)),
-                Err(why) => (why.to_string(), matches!(why, RequestFailure::Timeout(_))),
+                Ok(response) => match response.status().as_u16() {
+                    408 | 413 | 504 => (describe_status(response.status()), FailureKind::TooLarge),
+                    429 | 503 if retry_after.is_some() => (describe_status(response.status()), FailureKind::Deferred),
+                    _ => (describe_status(response.status()), FailureKind::Other),
+                },
+                Err(why @ RequestFailure::Timeout(_)) => (why.to_string(), FailureKind::TooLarge),
+                Err(why @ RequestFailure::Connect(_)) => (why.to_string(), FailureKind::NotSent),
+                Err(why) => (why.to_string(), FailureKind::Other),
             };
-            if self.log_throttle.is_due(&why) {
-                tracing::error!(batch = batch.id, "webhook.url: {why}. The events are kept, and sent again");
-            }
-            *self.failure.lock() = Some(why);
+            let backoff = retry.record_failure(kind, batch.events.len(), batch.last);
+            self.report_failure(&why, WebhookFailure::new(&why, batch, retry), batch);
             drop(in_flight);
-            sleep(delay).await;
-            if may_be_too_large && limit.shrink_below(batch) {
+            let requested = retry_after.map(|value| parse_retry_after(value, node.store.time()));
+            wait_for_retry(node, batch, backoff.max(requested.unwrap_or_default())).await;
+            if batch.events.len() > retry.events_max() || batch.is_outdated(&node.store) {
                 return None;
             }
-            delay = (delay * 2).min(RETRY_DELAY_MAX);
         }
     }
 
-    async fn post(&self, node: &Node, batch: &WebhookBatch) -> Result<StatusCode, RequestFailure> {
+    fn report_failure(&self, cause: &str, failure: WebhookFailure, batch: &WebhookBatch) {
+        if self.log_throttle.is_due(if failure.event_failures > 0 { "one event" } else { cause }) {
+            tracing::error!(batch = batch.id, "webhook.url: {}. The events are kept, and sent again", failure.why);
+        }
+        *self.failure.lock() = Some(failure);
+    }
+
+    async fn post(&self, node: &Node, batch: &WebhookBatch) -> Result<Response<Bytes>, RequestFailure> {
         let (began, headers) = (Instant::now(), self.signer.headers(&batch.id, node.chat.cluster_time(), &batch.body));
         let request = JsonRequest {
             headers,
@@ -141,10 +179,18 @@ impl WebhookSender {
             response_bytes_max: RESPONSE_BYTES_MAX,
             is_idempotent: false,
         };
-        let status = self.endpoint.post(request).await.map(|(status, _)| status);
-        let outcome =
-            if status.as_ref().is_ok_and(StatusCode::is_success) { BackendOutcome::Ok } else { BackendOutcome::Failed };
+        let response = self.endpoint.post(request).await;
+        let is_success = response.as_ref().is_ok_and(|response| response.status().is_success());
+        let outcome = if is_success { BackendOutcome::Ok } else { BackendOutcome::Failed };
         node.chat.metrics.backend.record_request(BackendRequestKind::Webhook, outcome, began.elapsed());
-        status
+        response
+    }
+}
+
+/// Waits for the backoff of a batch. It ends early if an operator skips an event, or another node sends.
+async fn wait_for_retry(node: &Node, batch: &WebhookBatch, backoff: Duration) {
+    let deadline = Instant::now() + backoff;
+    while Instant::now() < deadline && node.is_webhook_sender() && !batch.has_skipped_event(&node.store) {
+        sleep_until(deadline.min(Instant::now() + WEBHOOK_POLL_INTERVAL)).await;
     }
 }

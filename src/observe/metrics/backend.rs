@@ -32,6 +32,7 @@ pub struct BackendMetrics {
     backlog_limit: IntGauge,
     backlog_age: IntGauge,
     dropped: IntCounter,
+    event_failures: IntGauge,
 }
 
 impl BackendMetrics {
@@ -55,11 +56,19 @@ impl BackendMetrics {
                 "moim_webhook_dropped_total",
                 "Events that the webhook never gets, because its backlog was full.",
             ),
+            event_failures: factory.gauge(
+                "moim_webhook_event_failures",
+                "Failed attempts of the single event that holds up the webhook; otherwise 0.",
+            ),
         }
     }
 
     pub fn record_request(&self, kind: BackendRequestKind, outcome: BackendOutcome, took: Duration) {
         self.durations[kind as usize][outcome as usize].observe(took.as_secs_f64());
+    }
+
+    pub fn set_event_failures(&self, failures: u32) {
+        self.event_failures.set(failures.into());
     }
 
     /// Records the backlog, and the number of events that were dropped since the last call.

@@ -31,6 +31,7 @@ mod token;
 mod upgrade;
 mod usage_tips;
 mod user;
+mod webhook;
 mod worker;
 
 pub use admin_client::{AdminClient, AdminConnectionArgs};
@@ -88,6 +89,8 @@ enum MoimCommand {
     Restore(restore::RestoreCommand),
     /// Import the messages of another chat from JSON Lines
     Import(import::ImportCommand),
+    /// Show the backlog of the webhook, or skip an event
+    Webhook(webhook::WebhookCommand),
     /// Make and check the tokens of clients
     Token(token::TokenCommand),
     /// Write the npm package for your own Socket.IO program
@@ -199,6 +202,7 @@ async fn run_cli_subcommand(command: MoimCommand) -> Result<(), CliError> {
         MoimCommand::Backup(backup) => backup.run().await,
         MoimCommand::Restore(restore) => restore.run().await,
         MoimCommand::Import(import) => import.run().await,
+        MoimCommand::Webhook(webhook) => webhook.run().await,
         MoimCommand::Bench(bench) => bench.run().await,
         MoimCommand::Token(token) => token.run(),
         MoimCommand::Worker(worker) => worker.run(),

@@ -1,0 +1,156 @@
+//! Decides what follows a failed request of the webhook: the backoff, the size of the next batch, and the event to blame.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use moim_raft::command::{EventId, Stamp};
+
+const BATCH_EVENTS_MAX: usize = 500;
+/// Bounds of the exponential backoff.
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(250);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
+/// Longest delay that a backend can request with `Retry-After`.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
+/// Number of failures of one event from which it is reported. Fewer may be chance.
+const EVENT_FAILURES_MIN: u32 = 3;
+
+/// The part of a failure that may be due to the batch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum FailureKind {
+    /// No connection could be made, so the backend has not seen the batch.
+    NotSent,
+    /// A timeout, or a status that says that the batch is too large.
+    TooLarge,
+    /// The backend has said when to retry, so no single event is to blame.
+    Deferred,
+    Other,
+}
+
+/// The failures since the last delivery, and the size of batches. The size adapts, so that a backend which cannot take a whole
+/// batch makes progress, and an event that it refuses is left alone in its batch.
+pub(super) struct RetryPolicy {
+    events_max: usize,
+    delay: Duration,
+    /// True if the backend has seen a batch since the last delivery.
+    has_failed: bool,
+    /// True if one of these batches had a single event.
+    has_failed_alone: bool,
+    /// The event that is sent alone, and the number of its failures.
+    single_event: Option<(EventId, u32)>,
+}
+
+impl Default for RetryPolicy {
+    fn default() -> Self {
+        Self {
+            events_max: BATCH_EVENTS_MAX,
+            delay: RETRY_DELAY_MIN,
+            has_failed: false,
+            has_failed_alone: false,
+            single_event: None,
+        }
+    }
+}
+
+impl RetryPolicy {
+    /// Largest number of events in the next batch.
+    pub fn events_max(&self) -> usize {
+        self.events_max
+    }
+
+    pub fn record_delivery(&mut self) {
+        let events_max = match self.has_failed_alone {
+            // The size was not the cause, if even a single event has failed.
+            true => BATCH_EVENTS_MAX,
+            false => (self.events_max + self.events_max / 16 + 1).min(BATCH_EVENTS_MAX),
+        };
+        *self = Self { events_max, ..Self::default() };
+    }
+
+    /// Records the failure of a batch with this number of events, of which `last` is the last. Returns the backoff.
+    pub fn record_failure(&mut self, kind: FailureKind, events: usize, last: EventId) -> Duration {
+        if kind != FailureKind::NotSent {
+            let is_repeated = std::mem::replace(&mut self.has_failed, true);
+            let earlier = self.failures_of(last);
+            self.has_failed_alone |= events == 1;
+            self.single_event =
+                (events == 1 && kind != FailureKind::Deferred).then_some((last, earlier.saturating_add(1)));
+            if events > 1 && (is_repeated || kind == FailureKind::TooLarge) {
+                // A smaller batch is another request, so its backoff begins anew.
+                (self.events_max, self.delay) = (events / 2, RETRY_DELAY_MIN);
+                return self.delay;
+            }
+        }
+        let delay = self.delay;
+        self.delay = (delay * 2).min(RETRY_DELAY_MAX);
+        delay
+    }
+
+    /// Number of times that this event has failed alone, if it keeps failing.
+    pub fn repeated_failures_of(&self, event: EventId) -> Option<u32> {
+        Some(self.failures_of(event)).filter(|failures| *failures >= EVENT_FAILURES_MIN)
+    }
+
+    fn failures_of(&self, event: EventId) -> u32 {
+        self.single_event.filter(|(id, _)| *id == event).map_or(0, |(_, failures)| failures)
+    }
+}
+
+/// The delay that a value of `Retry-After` requests: seconds, or a date. It is zero if the value is neither.
+pub(super) fn parse_retry_after(value: &str, now: Stamp) -> Duration {
+    let until_date = || {
+        let now = UNIX_EPOCH + Duration::from_millis(now);
+        httpdate::parse_http_date(value).ok()?.duration_since(now).ok()
+    };
+    // Some frameworks write a fraction of seconds.
+    let seconds = value.trim().parse::<f64>().ok().filter(|seconds| *seconds >= 0.0);
+    let delay = seconds.map(|seconds| Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX));
+    delay.or_else(until_date).unwrap_or_default().min(RETRY_AFTER_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use moim_raft::command::Position;
+
+    use super::{FailureKind::*, *};
+
+    const EVENT: EventId = EventId { position: Position(7), index: 0 };
+
+    /// Fails a full batch in each of these ways. Returns the size of the next batch and the backoff in ms after each.
+    fn fail(policy: &mut RetryPolicy, kinds: &[FailureKind]) -> Vec<(usize, u128)> {
+        let mut fail = |kind| {
+            let delay = policy.record_failure(kind, policy.events_max(), EVENT);
+            (policy.events_max(), delay.as_millis())
+        };
+        kinds.iter().copied().map(&mut fail).collect()
+    }
+
+    #[test]
+    fn any_repeated_failure_halves_a_batch_that_the_backend_has_seen() {
+        let mut policy = RetryPolicy::default();
+        let steps = fail(&mut policy, &[NotSent, NotSent, Other, Other, Other]);
+        assert_eq!(steps, [(500, 250), (500, 500), (500, 1000), (250, 250), (125, 250)]);
+        policy.record_delivery();
+        assert_eq!(fail(&mut policy, &[TooLarge]), [(66, 250)]);
+    }
+
+    #[test]
+    fn an_event_is_reported_after_three_failures_alone() {
+        let mut policy = RetryPolicy::default();
+        assert_eq!(fail(&mut policy, &[Other; 11]).last(), Some(&(1, 500)));
+        assert_eq!(policy.repeated_failures_of(EVENT), None);
+        // An event may crash the backend, which then refuses connections for a while.
+        assert_eq!(fail(&mut policy, &[NotSent, Other, Other, Other, Other]).last(), Some(&(1, 10_000)));
+        assert_eq!([EVENT, EventId::default()].map(|id| policy.repeated_failures_of(id)), [Some(6), None]);
+        policy.record_delivery();
+        assert_eq!((policy.repeated_failures_of(EVENT), policy.events_max()), (None, 500));
+        assert_eq!(fail(&mut policy, &[Deferred; 20]).last(), Some(&(1, 10_000)));
+        assert_eq!(policy.repeated_failures_of(EVENT), None);
+    }
+
+    #[test]
+    fn retry_after_is_seconds_or_a_date_up_to_a_minute() {
+        let delay = |value| parse_retry_after(value, 1_767_225_600_000).as_millis();
+        assert_eq!(["3", "1.5", "3600", "1e400"].map(delay), [3000, 1500, 60_000, 60_000]);
+        assert_eq!(["Thu, 01 Jan 2026 00:00:20 GMT", "Wed, 31 Dec 2025 00:00:00 GMT"].map(delay), [20_000, 0]);
+        assert_eq!(["", "-1", "NaN", "soon"].map(delay), [0; 4]);
+    }
+}
