@@ -75,6 +75,7 @@ test("file arguments", withCluster({ nodes: 1 }, async ({ cluster, step, cleanup
       shell("moim backup - | head -c 1", 1, /cannot write standard output: Broken pipe/),
       shell("moim backup - > /dev/full", 1, /No space left/),
       shell("moim backup - >> whole", 2, /is not empty/),
+      shell("TMPDIR=nowhere moim backup -", 2, /name .* folder in TMPDIR/),
       shell("moim backup /dev/ptmx", 2, /is a terminal/),
       shell("moim restore /dev/ptmx --data never", 3, /is a terminal/),
     ]);

@@ -68,7 +68,9 @@ pub fn refuse_compressed(input: &mut impl BufRead) -> io::Result<()> {
 
 /// Creates a file without a name, which disappears with the process.
 pub fn temporary_file() -> io::Result<File> {
-    tempfile::tempfile().map_err(|error| io::Error::other(format!("{error}; name another folder in TMPDIR")))
+    tempfile::tempfile().map_err(|error| {
+        io::Error::other(format!("a stream needs a temporary file: {error}; name a writable folder in TMPDIR"))
+    })
 }
 
 /// A file or a stream that a command writes.
