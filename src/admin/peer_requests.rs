@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use moim_raft::{NodeId, StoreStatus, command::Incarnation};
+use moim_raft::{NodeId, StoreStatus, command::Incarnation, resolver};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -162,7 +162,7 @@ fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
     let of_store = [&status.disk_low, &status.clock_leap, &status.newcomer].into_iter().flatten().cloned();
     let limits = limits_warning(node).filter(|_| status.started);
     of_store
-        .chain(moim_raft::resolver::problems().iter().map(ToString::to_string))
+        .chain(resolver::problems().iter().map(ToString::to_string))
         .chain(node.capacity.full_reason())
         .chain(certificates)
         .chain(compaction)

@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 
 use super::{
     mutation_helpers::{BodyWithExample, JsonBody, MutationResponse, change_refused_error},
-    request_response::{AdminFailure, AdminReadRequest, AdminReadResponse},
+    request_response::{AdminFailure, AdminReadRequest, AdminReadResponse, await_fresh_state},
 };
 use crate::{
     chat::external::commit_change::ExternalChangeError,
@@ -72,7 +72,7 @@ pub async fn skip_webhook_event(
     let id: EventId = request.id.trim().parse().map_err(|()| {
         AdminFailure::bad_request(format!("{:?} is no id of an event, such as 000000000mp-000000", request.id))
     })?;
-    node.store.linearizable().await.map_err(|_| AdminFailure::no_leader())?;
+    await_fresh_state(&node).await?;
     let (outbox, oldest) = node.store.read(|state| (state.outbox().clone(), state.outbox_events().next()));
     let (oldest, is_gap) = (oldest.map(|(id, _)| id), request.gap.unwrap_or_default());
     let respond =

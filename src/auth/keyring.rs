@@ -33,7 +33,7 @@ use super::{
 };
 use crate::{
     config::{backend_urls, comparison::url_origin},
-    http_client::HttpClient,
+    http_client::{HttpClient, status_and_body},
 };
 
 /// Interval at which the files are polled.
@@ -414,7 +414,7 @@ impl JwksEndpoint {
         let response = timeout(KEY_FETCH_TIMEOUT, self.client.fetch(request, KEY_RESPONSE_BYTES_MAX)).await;
         match response
             .map_err(|_| format!("no response within {} s", KEY_FETCH_TIMEOUT.as_secs()))?
-            .map(crate::http_client::status_and_body)
+            .map(status_and_body)
             .map_err(|error| error.why)?
         {
             // Everybody can read the page at this URL. If it were used as a secret, anybody could sign tokens with it.

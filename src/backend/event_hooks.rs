@@ -18,6 +18,7 @@ use super::{
 use crate::{
     client::pending_work_tracker::JobTracker,
     config::{Backend, FullConfig},
+    http_client::status_and_body,
     json,
     limits::log_throttle::LogThrottle,
 };
@@ -103,7 +104,7 @@ impl EventHooks {
         }
         request.body = json::portable_json(&request.body);
         request.headers = self.signer.headers(id, now(), &request.body);
-        self.endpoint.post(request).await.map(crate::http_client::status_and_body)
+        self.endpoint.post(request).await.map(status_and_body)
     }
 
     /// Records the outcome of a request, for the log and for the node's status.

@@ -149,8 +149,7 @@ impl ChatSettings {
     /// Names of the abilities that clients can use, for `ready`. An event is not usable if it is relayed, or unless its
     /// level `is_supported`.
     pub(crate) fn usable_abilities(&self, is_supported: impl Fn(Level) -> bool) -> Vec<&'static str> {
-        let is_usable = |it: &Ability| self.can.contains(it) && it.has_usable_event(&self.relay, &is_supported);
-        Ability::ALL.into_iter().filter(is_usable).map(Ability::as_str).collect()
+        Ability::usable_names(&self.can, &self.relay, is_supported)
     }
 }
 

@@ -16,7 +16,7 @@ use std::sync::{Arc, Weak};
 
 use axum::Router;
 use futures_util::{FutureExt, future::BoxFuture};
-use moim_raft::{Error, Feeds, Result};
+use moim_raft::{Error, Feeds, Result, disk::address_file, resolver};
 use sd_notify::NotifyState;
 use tokio::{
     net::TcpListener,
@@ -188,8 +188,8 @@ impl NodeLauncher {
         let admin_port = ports::into_tokio_listener(ports.admin)?;
         let certificates = peer_tls.as_ref().map(PeerTls::certificates).unwrap_or_default();
         let config_of_store = store_config(&config, &defaults, secret, certificates);
-        let known_addresses = moim_raft::disk::address_file::read(&config.data);
-        moim_raft::resolver::add_known_addresses(&known_addresses);
+        let known_addresses = address_file::read(&config.data);
+        resolver::add_known_addresses(&known_addresses);
         let (store_runtime, store, Feeds { plays, bus, tunnels }) = systemd::extend_systemd_timeout_while(
             StoreRuntime::open_store(config_of_store, config.explicit_limits(&defaults), ports.peer),
         )

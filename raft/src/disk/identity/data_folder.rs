@@ -31,7 +31,7 @@ pub(super) const LOST_AND_FOUND: &str = "lost+found";
 /// Names that may exist in a folder without an identity file: those that a node creates, and that of a file system.
 const DATA_FOLDER_ALLOWED_NAMES: [&str; 11] = [
     DATA_FOLDER_LOCK_FILE,
-    crate::disk::address_file::ADDRESS_FILE,
+    disk::address_file::ADDRESS_FILE,
     "reserve",
     "compacted",
     "events",
