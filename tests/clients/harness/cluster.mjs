@@ -68,6 +68,8 @@ export class Node {
     const own = { name: this.name, data: this.data, auth, client: at(this.client), admin: at(this.admin), peer: at(this.peer) };
     if (this.advertised !== this.peer) own["advertise-peer"] = at(this.advertised);
     if (peers.length > 1) Object.assign(own, { join: peers.join(","), expect: peers.length });
+    // A test may give one node other addresses.
+    Object.assign(own, this.addresses);
     // A team's program has no command line of moim's, and reads the environment.
     const args = program ? [] : ["serve", ...Object.entries(own).flatMap(([key, value]) => [`--${key}`, String(value)])];
     const env = environment(program ? { ...settings, ...own } : settings, this.env);
