@@ -20,7 +20,7 @@ export class SignedBackend {
   requests = [];
   /// The events of the accepted batches, deduplicated as the manual says.
   delivered = [];
-  /// One function for each type of request. It returns the status and the body, or nothing to reset the connection.
+  /// One function for each type of request. It returns the status, the body and headers, or nothing to reset the connection.
   check = () => ALLOW;
   forward = () => ALLOW;
   events = () => ALLOW;
@@ -39,10 +39,10 @@ export class SignedBackend {
     const body = await text(request).then((raw) => new Webhook(this.secret).verify(raw, request.headers)).catch(() => null);
     if (!body) return response.writeHead(401).end();
     this.requests.push(body);
-    const [status, result] = (await this[body.type](body, request.headers)) ?? [];
+    const [status, result, headers] = (await this[body.type](body, request.headers)) ?? [];
     if (!status) return response.destroy();
     if (status === 200) this.delivered.push(...(body.events ?? []).filter(({ id }) => id > (this.delivered.at(-1)?.id ?? "")));
-    response.writeHead(status).end(typeof result === "string" ? result : JSON.stringify(result));
+    response.writeHead(status, headers).end(typeof result === "string" ? result : JSON.stringify(result));
   }
 
   dataOf = (wanted) => this.delivered.filter(({ type }) => type === wanted).map(({ data }) => data);
