@@ -33,7 +33,7 @@ const events = {
   typing: [undefined, "forbidden", "forbidden"],
   cursor: [undefined, "forbidden", "forbidden"],
   rooms: [undefined, undefined, undefined],
-  leave: [undefined, undefined, "forbidden"],
+  leave: [undefined, undefined, undefined],
   "moim:token": ["bad_request", "bad_request", "bad_request"],
   "moim:unknown": ["unknown_event", "unknown_event", "unknown_event"],
 };

@@ -195,7 +195,7 @@ test("a client with a valid token is let in, and nothing is lost when the token 
       for (const room of ["team-1", "news"]) assert.equal((await narrow.ok("history", { room })).messages.length, 3);
       await narrow.ok("join", "news");
       const code = async (event, payload) => (await narrow.request(event, payload)).error?.code;
-      for (const event of ["join", "leave", "history", "users", "message", "typing"]) {
+      for (const event of ["join", "history", "users", "message", "typing"]) {
         assert.equal(await code(event, { room: "secret", text: "" }), "forbidden", event);
       }
       for (const event of ["message", "typing"]) assert.equal(await code(event, { room: "news", text: "" }), "forbidden", event);

@@ -2,6 +2,7 @@
 //! (`golden_scripts.rs`).
 
 mod access;
+mod access_ends;
 mod app_sockets;
 mod backend;
 mod batch_fencing;

@@ -1,0 +1,133 @@
+//! The end of a session's access to a room: what a replay still has, and that no late join undoes it.
+
+use moim_raft::{level, state::replay::ReplayNotices};
+
+use super::*;
+
+/// Eve's two sessions, and the author of all messages.
+struct Sessions {
+    away: SessionEpoch,
+    other: SessionEpoch,
+    ann: SessionEpoch,
+}
+
+/// A way into the room `r` for Eve, and a way out.
+type Stay = [fn(&Sessions) -> Command; 2];
+
+const STAYS: [Stay; 4] = [
+    [join, revoke],
+    [join, |by| Command::Leave { by: by.other.clone(), room: test_room("r") }],
+    [enter, revoke],
+    [enter, |by| Command::Exit { by: by.away.clone(), room: test_room("r") }],
+];
+
+fn join(by: &Sessions) -> Command {
+    Command::Join { by: by.away.clone(), room: test_room("r") }
+}
+
+fn enter(by: &Sessions) -> Command {
+    Command::Enter { by: by.away.clone(), room: test_room("r") }
+}
+
+fn revoke(_: &Sessions) -> Command {
+    Command::Revoke { ns: test_ns(), user: test_user("eve"), room: test_room("r") }
+}
+
+impl StateTestDriver {
+    fn open_sessions(&mut self) -> Sessions {
+        let (away, other) = (self.open_session("away", "eve"), self.open_session("other", "eve"));
+        Sessions { away, other, ann: self.open_session_and_join("ann", "ann") }
+    }
+
+    /// The texts in Eve's replay, and the number of its edits and reactions.
+    fn replayed_texts(&self, by: &Sessions, range: (Position, Position)) -> (Vec<String>, usize, ReplayNotices) {
+        let session = self.state.session(&by.away.sid).unwrap();
+        let (replay, notices) = self.state.replay_with_notices(&session, range, LARGE_REPLAY_LIMIT, true).unwrap();
+        let messages = replay.entries.iter().filter(|(_, entry)| entry.what.message().is_some());
+        (messages.map(|(_, entry)| summarize_entry(entry)).collect(), replay.changes.len(), notices)
+    }
+}
+
+#[test]
+fn replay_has_nothing_from_after_the_end_of_access() {
+    // A room above `presence_limit` keeps no spans.
+    for (presence_limit, is_end_above_seam) in [(1, false), (1, true), (1000, false), (1000, true)] {
+        for (nth, [begin, end]) in STAYS.into_iter().enumerate() {
+            let mut s = StateTestDriver::at_newest_level(|limits| limits.presence_limit = presence_limit);
+            let by = s.open_sessions();
+            s.join(&by.ann, "kept");
+            s.join(&by.away, "kept");
+            let offset = s.apply(begin(&by)).position;
+            let [early, late] = ["1", "2"].map(|text| s.publish(&by.ann, "r", text).position);
+            let elsewhere = s.publish(&by.ann, "kept", "3").position;
+            s.edit_message(&by.ann, "r", early, "before the end");
+            let before_end = s.state.position();
+            s.apply(end(&by));
+            s.edit_message(&by.ann, "r", late, "after the end");
+            s.react(&by.ann, "r", early, "+1");
+            s.edit_message(&by.ann, "kept", elsewhere, "elsewhere");
+            let seam = if is_end_above_seam { before_end } else { s.state.position() };
+            let (texts, changes, _) = s.replayed_texts(&by, (offset, seam));
+            let case = format!("stay {nth}, limit {presence_limit}, end above the seam: {is_end_above_seam}");
+            assert_eq!(texts, ["before the end", "elsewhere"], "{case}");
+            assert_eq!(changes, usize::from(!is_end_above_seam), "{case}");
+        }
+    }
+}
+
+#[test]
+fn replay_has_the_later_edit_for_a_session_that_is_back_or_has_only_silenced_the_room() {
+    for [begin, end] in STAYS {
+        let mut s = StateTestDriver::at_newest_level(|_| {});
+        let by = s.open_sessions();
+        let offset = s.apply(begin(&by)).position;
+        let message = s.publish(&by.ann, "r", "1").position;
+        s.apply(end(&by));
+        s.edit_message(&by.ann, "r", message, "edited");
+        s.apply(begin(&by));
+        assert_eq!(s.replayed_texts(&by, (offset, s.state.position())).0, ["edited"]);
+        s.exit(&by.away, "r");
+        assert_eq!(s.replayed_texts(&by, (offset, s.state.position())).0, ["edited"]);
+    }
+}
+
+#[test]
+fn replay_has_no_edit_from_after_a_conversation_was_left() {
+    let mut s = StateTestDriver::at_newest_level(|_| {});
+    let (by, offset) = (s.open_sessions(), s.state.position());
+    s.send_direct(&by.ann, "eve", "1").unwrap();
+    let (room, message) = (s.send_direct(&by.ann, "eve", "2").unwrap(), s.state.position());
+    s.leave(&by.other, room.as_str());
+    s.edit_message(&by.ann, room.as_str(), message, "after the end");
+    assert_eq!(s.replayed_texts(&by, (offset, s.state.position())).0, ["1"]);
+}
+
+#[test]
+fn replay_has_nothing_of_a_new_room_with_the_name_of_a_deleted_one() {
+    let mut s = StateTestDriver::at_newest_level(|_| {});
+    let by = s.open_sessions();
+    let offset = s.apply(join(&by)).position;
+    let seam = s.publish(&by.ann, "r", "old").position;
+    s.apply(Command::DeleteRoom { ns: test_ns(), room: test_room("r") });
+    s.join(&by.ann, "r");
+    let message = s.publish(&by.ann, "r", "new").position;
+    s.react(&by.ann, "r", message, "+1");
+    for seam in [seam, s.state.position()] {
+        let (texts, changes, notices) = s.replayed_texts(&by, (offset, seam));
+        assert_eq!((texts.len(), changes, notices.members.len()), (0, 0, 0));
+    }
+}
+
+#[test]
+fn rejoin_repeats_a_membership_but_does_not_undo_a_removal() {
+    let mut s = StateTestDriver::new();
+    s.apply(Command::SetLevel(level::MEMBER_REJOIN - 1));
+    let by = s.open_sessions();
+    let rejoin = || Command::Rejoin { by: by.away.clone(), room: test_room("r") };
+    s.apply(join(&by));
+    assert_eq!(s.apply_for_reply(rejoin()), Reply::Refused(Refusal::Forbidden));
+    s.apply(Command::SetLevel(level::MEMBER_REJOIN));
+    assert_eq!(s.apply_for_reply(rejoin()), Reply::Joined { count: 2 });
+    s.apply(revoke(&by));
+    assert_eq!(s.apply_for_reply(rejoin()), Reply::Refused(Refusal::Forbidden));
+}
