@@ -6,12 +6,20 @@ import * as views from "./views.mjs";
 
 const RELAYED = ["typing", "cursor"];
 
+/// Leaves out the user's own `joined` and `left` that were withheld. They would otherwise be paired with later ones that are due,
+/// because the oracle does not know their ids.
+function withoutWithheldMoves({ session, position }, events) {
+  const count = (list, { event, data }) => list.filter((each) => each.event === event && each.data.room === data.room && each.data.user === session.user).length;
+  const isOwnMove = ({ event, data }) => ["joined", "left"].includes(event) && data.user === session.user;
+  return events.filter((got, i) => !(isOwnMove(got) && wasWithheld(session, got, position) && count(events.slice(i), got) > count(session.due, got)));
+}
+
 export function checkEvents(device, verdict) {
   const { session, tenant, recovered } = device;
   const received = device.inbox.splice(0);
   const stored = received.filter(({ event }) => !RELAYED.includes(event));
   const source = recovered ? "replay" : "live";
-  const result = pairUp(stored, recovered ? replayOf(session, stored) : session.due);
+  const result = recovered ? pairUp(withoutWithheldMoves(device, stored), replayOf(session, stored)) : pairUp(stored, session.due);
   if (recovered) result.unexpected = result.unexpected.filter((got) => !wasWithheld(session, got, device.position));
   verdict.events(source, device.name, result);
 
