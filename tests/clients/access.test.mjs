@@ -279,6 +279,15 @@ test("access", withCluster({ nodes: 1, auth: "jwt", settings }, async ({ cluster
     await node.logged(new RegExp(`refused an ordinary room.*${room}`));
   });
 
+  await step("a pattern with `@` does not let a reader of that room write", async () => {
+    const room = `@${unique("support")}`;
+    const customer = await connect({ rooms: [room], read: ["*"] });
+    await customer.ok("join", room);
+    assert.equal(await refusalOf(customer, "message", { room, text: "hello" }), "forbidden");
+    await admin("POST", `/v1/users/${customer.user}/join`, { room });
+    await customer.ok("message", { room, text: "added" });
+  });
+
   await step("members of a room with `@` stay until they leave, and the status names the room", async () => {
     const [room, staff] = [`@${unique("support")}`, await connect()];
     const warnings = async () => (await cluster.admin(node, "/v1/cluster")).nodes[0].warnings?.join() ?? "";

@@ -28,8 +28,10 @@ impl Chat {
         rights: &Rights,
         room: &Room,
     ) -> Option<AccessFacts> {
-        let token = self.seats.user_patterns.token_rights(rights, room, || state.is_member(&seat.ns, &seat.user, room));
-        Some(state.access_facts(&state.session(&seat.holder.sid)?, room, token))
+        let session = state.session(&seat.holder.sid)?;
+        // The state looks for a grant only if the token does not list the room.
+        let membership = || state.access_facts(&session, room, Rights::default().in_room(room.as_str())).membership;
+        Some(state.access_facts(&session, room, self.seats.user_patterns.token_rights(rights, room, membership)))
     }
 }
 

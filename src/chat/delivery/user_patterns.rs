@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use moim_raft::{
-    access::TokenRights,
+    access::{Membership, Right, TokenRights},
     command::{Namespace, Room},
 };
 use parking_lot::Mutex;
@@ -32,15 +32,18 @@ pub(crate) enum UserPatternScope {
 }
 
 impl UserPatternScope {
-    /// The rights of a token in a room. `is_member` is called only if they depend on it.
-    pub fn token_rights(self, rights: &Rights, room: &Room, is_member: impl FnOnce() -> bool) -> TokenRights {
-        match self.needs_membership(rights, room) && !is_member() {
-            true => rights.without_user_patterns(room.as_str()),
-            false => rights.in_room(room.as_str()),
+    /// The rights of a token in a room. `membership` is called only if they depend on it.
+    pub fn token_rights(self, rights: &Rights, room: &Room, membership: impl FnOnce() -> Membership) -> TokenRights {
+        if !self.needs_membership(rights, room) {
+            return rights.in_room(room.as_str());
         }
+        let (of_others, membership) = (rights.without_user_patterns(room.as_str()), membership());
+        // A token that may join by a pattern for reading must not get the right to write with that join.
+        let may_have_joined = of_others.listed != Right::None && !membership.is_granted;
+        if membership.is_member && !may_have_joined { rights.in_room(room.as_str()) } else { of_others }
     }
 
-    /// True if the token gives a member of the room more rights than anybody else.
+    /// True if the token may give a member of the room more rights than anybody else.
     pub fn needs_membership(self, rights: &Rights, room: &Room) -> bool {
         let name = room.as_str();
         // Rooms of earlier versions may have whitespace in front, which patterns ignore.
@@ -70,7 +73,8 @@ impl Chat {
     pub(crate) fn warn_of_user_pattern_member(&self, seat: &Seat, rights: &Rights, room: &Room) {
         let has_joined = || {
             let facts = self.seats.access_facts(&seat.holder, room);
-            facts.is_some_and(|facts| facts.membership.is_member && !facts.membership.is_granted)
+            let has_user_pattern = |token| token != rights.without_user_patterns(room.as_str());
+            facts.is_some_and(|facts| has_user_pattern(facts.token) && !facts.membership.is_granted)
         };
         if !self.seats.user_patterns.needs_membership(rights, room) || !has_joined() {
             return;

@@ -56,7 +56,7 @@ impl EventWorker {
 
     /// True if the token gives the right to this action in an ordinary room, even if its user is no member.
     pub(super) fn token_allows(&self, action: Action, room: &Room) -> bool {
-        let token = self.chat.seats.user_patterns.token_rights(&self.rights, room, || false);
+        let token = self.chat.seats.user_patterns.token_rights(&self.rights, room, Default::default);
         AccessFacts::of_token(token).has_right(action)
     }
 

@@ -20,8 +20,15 @@ export const ROWS = [
 /// The test's patterns have `*` only at their end.
 export const covers = (patterns, name) => patterns.some((each) => (each.endsWith("*") ? name.startsWith(each.slice(0, -1)) : each === name));
 
-/// Whether the right `rooms` or `read` covers a room. A pattern that begins with `@` does so only for a member.
-const under = ({ rights, user }, right, room) => covers(rights[right].filter((each) => !each.startsWith("@") || room.members.has(user)), room.name);
+const forRooms = (patterns) => patterns.filter((each) => !each.startsWith("@"));
+
+/// Whether the right `rooms` or `read` covers a room. A pattern that begins with `@` does so only for a member whom the backend has added, or
+/// whose other patterns do not cover the room.
+function under({ rights, user }, right, room) {
+  const member = room.members.get(user);
+  const keepsAll = member && (member.added || !covers(forRooms([...rights.rooms, ...rights.read]), room.name));
+  return covers(keepsAll ? rights[right] : forRooms(rights[right]), room.name);
+}
 
 const covered = (session, room) => under(session, "rooms", room) || under(session, "read", room);
 

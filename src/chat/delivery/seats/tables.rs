@@ -63,7 +63,7 @@ impl SeatRooms {
             has_entered: self.entered.contains(room),
             is_silenced: self.silenced.contains(room),
         };
-        let token = self.user_patterns.token_rights(&self.rights, room, || membership.is_member);
+        let token = self.user_patterns.token_rights(&self.rights, room, || membership);
         AccessFacts { membership, ..AccessFacts::of_token(token) }
     }
 
