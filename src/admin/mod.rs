@@ -34,6 +34,7 @@ mod openapi_parameters;
 mod peer_requests;
 mod push_queries;
 mod query_key_check;
+mod removal_barrier;
 mod request_response;
 mod requirement;
 mod room_and_user_deletion;

@@ -10,7 +10,7 @@ use moim_raft::{NodeId, StoreStatus, command::Incarnation, resolver};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::node_actions;
+use super::{node_actions, removal_barrier};
 use crate::{
     chat::external::emit::EmitRequest,
     node::{
@@ -220,6 +220,7 @@ async fn handle_peer_request(node: &Arc<Node>, request: PeerRequest) -> PeerResp
         PeerRequest::Plan { in_place } => node_actions::plan_own_deploy(node, in_place).await,
         PeerRequest::Events { scope, upto } => PeerResponse::Events(node.store.events().backfill_page(scope, upto)),
         PeerRequest::WebhookInFlight => PeerResponse::WebhookInFlight(!node.webhook.in_flight.is_idle()),
+        PeerRequest::AwaitPlay(position) => removal_barrier::await_play(node, position).await,
         of_adapter => node.chat.hub.handle_adapter_request(of_adapter).await,
     }
 }

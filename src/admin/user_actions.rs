@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     mutation_helpers::{BodyWithExample, EmptyResponseData, JsonBody, MutationResponse, propose_and_await_play},
+    removal_barrier::propose_removal,
     request_response::{AdminFailure, AdminReadRequest, PathNameExtractor, QueryParams, await_fresh_state, scan_page},
     room_queries::AdminReadResult,
 };
@@ -55,8 +56,8 @@ pub async fn disconnect_user(
     let sessions = epochs.len();
     match body.reconnect {
         // The clients reconnect by themselves and resume their sessions.
-        true => propose_and_await_play(&node, Command::Lost(epochs)).await?,
-        false => propose_and_await_play(&node, Command::Disconnect { user }).await?,
+        true => propose_removal(&node, Command::Lost(epochs)).await?,
+        false => propose_removal(&node, Command::Disconnect { user }).await?,
     };
     Ok(MutationResponse::new(DisconnectUserResponse { sessions })
         .with_audit_detail(format!("reconnect: {}", body.reconnect)))
@@ -110,7 +111,7 @@ pub async fn ban_user(
     let sessions = sessions_of_user(&node, &user).await?.len();
     let is_known = node.store.read(|state| state.is_known_user(&user));
     let for_ms = time.map(|time| time.as_millis().try_into().unwrap_or(u64::MAX));
-    propose_and_await_play(&node, Command::Ban { user: user.clone(), for_ms, reason: body.reason }).await?;
+    propose_removal(&node, Command::Ban { user: user.clone(), for_ms, reason: body.reason }).await?;
     let until = node.store.read(|state| state.active_ban(&user)?.until);
     let warning = match node.config.auth {
         _ if !is_known => Some("nobody with this name is here: see that it is written as in the list of users"),
@@ -178,7 +179,7 @@ pub async fn remove_user_from_room(
     JsonBody(body): JsonBody<RoomMembershipRequest>,
 ) -> Result<MutationResponse<RemoveUserFromRoomResponse>, AdminFailure> {
     let (ns, user, room) = parse_membership_request(&node, &name, &params, &body)?;
-    propose_and_await_play(&node, Command::Revoke { ns, user, room: room.clone() }).await?;
+    propose_removal(&node, Command::Revoke { ns, user, room: room.clone() }).await?;
     let detail = format!("room: {room:?}");
     Ok(MutationResponse::new(RemoveUserFromRoomResponse { room }).with_audit_detail(detail))
 }

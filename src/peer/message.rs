@@ -113,6 +113,8 @@ pub enum PeerRequest {
     Plan {
         in_place: bool,
     },
+    /// Respond when this node has played this position.
+    AwaitPlay(Position),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -293,6 +295,7 @@ mod tests {
         assert_eq!(encode_as_hex(&PeerRequest::Emit(JsonText::of(&[1]))), "0110035b315d");
         assert_eq!(encode_as_hex(&PeerRequest::Check), "0112");
         assert_eq!(encode_as_hex(&PeerRequest::Plan { in_place: true }), "011501");
+        assert_eq!(encode_as_hex(&PeerRequest::AwaitPlay(Position(7))), "011607");
         assert_eq!(encode_as_hex(&PeerResponse::Plan(JsonText::of(&1))), "01110131");
         assert_eq!(encode_as_hex(&PeerResponse::About(JsonText::of(&1))), "01090131");
         assert_eq!(encode_as_hex(&PeerResponse::NeedsRestart("x".into())), "010e0178");

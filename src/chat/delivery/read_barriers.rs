@@ -47,6 +47,11 @@ impl ReadBarriers {
         queue.pause_reached_seats();
     }
 
+    /// The position up to which the player has written everything.
+    pub fn played(&self) -> Position {
+        self.0.lock().played
+    }
+
     /// Lets all reads pass from now on, because the player has stopped.
     pub fn close(&self) {
         self.advance(Position(u64::MAX));

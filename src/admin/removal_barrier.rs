@@ -1,0 +1,41 @@
+//! Makes the end of a user's access take effect on all nodes before the request returns.
+//!
+//! Emits and relayed events bypass the log. So a node that lags would deliver those that follow a removal to the removed user.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use moim_raft::{
+    command::{Command, Position},
+    state::State,
+};
+use tokio::time::{sleep, timeout};
+
+use super::{mutation_helpers::propose_and_await_play, request_response::AdminFailure};
+use crate::{
+    node::Node,
+    peer::{self, PeerRequest, PeerResponse},
+};
+
+/// Timeout of the wait for another node. The removal is committed by then, so the request succeeds without that node.
+const PLAY_TIMEOUT: Duration = Duration::from_secs(1);
+const PLAY_POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Writes a command to the log, and waits until each live node has played it or the timeout has passed.
+pub(super) async fn propose_removal(node: &Node, command: Command) -> Result<(), AdminFailure> {
+    let request = PeerRequest::AwaitPlay(propose_and_await_play(node, command).await?.position);
+    let others = node.store.read(State::nodes).into_iter().filter(|it| it.live && it.id != node.store.node());
+    join_all(others.map(|other| peer::send_peer_request(&node.store, other.id, &request, PLAY_TIMEOUT))).await;
+    Ok(())
+}
+
+/// Responds when this node has played the position, or the sender has stopped waiting.
+pub(super) async fn await_play(node: &Node, position: Position) -> PeerResponse {
+    let played = async {
+        while node.chat.seats.read_barriers.played() < position {
+            sleep(PLAY_POLL_INTERVAL).await;
+        }
+    };
+    _ = timeout(PLAY_TIMEOUT, played).await;
+    PeerResponse::Done
+}
