@@ -16,7 +16,9 @@ pub const JSON_DEPTH_MAX: usize = 50;
 pub const JSON_TOO_DEEP_MESSAGE: &str =
     "it has more than 50 arrays and objects inside each other, which some clients cannot read";
 /// Longest number that a backend gets unchanged. Jackson rejects more than 1,000 characters.
-const NUMBER_CHARS_MAX: usize = 500;
+const NUMBER_DIGITS_MAX: usize = 500;
+/// Longest name of a member that a backend gets unchanged. Jackson rejects more than 50,000 characters.
+const MEMBER_NAME_BYTES_MAX: usize = 10_000;
 /// The largest integer that every JSON library reads exactly.
 pub(crate) const SAFE_INTEGER_MAX: f64 = 9_007_199_254_740_991.0;
 
@@ -157,7 +159,8 @@ fn replace_code_units(short: &str, is_replaced: impl Fn(u16) -> bool) -> String 
 /// | --- | --- | --- |
 /// | a lone surrogate; a name that begins with U+0000 | PHP | U+FFFD |
 /// | a number beyond a double | Go, Python | `null`, as in `JSON.stringify` |
-/// | a number of very many digits | Jackson | the nearest double |
+/// | a number of very many digits, or with a huge exponent | Jackson, PostgreSQL | the nearest double |
+/// | a very long name | Jackson | its beginning, and `…` |
 /// | the name `__proto__`, and `prototype` in a `constructor` | Fastify, hapi | the same with a `_` at its end |
 pub fn portable_json(json: &str) -> String {
     let readable = replace_lone_surrogates(json);
@@ -183,7 +186,7 @@ pub fn portable_json(json: &str) -> String {
         } else {
             let (number, after) = rest.split_at(rest.find([',', ']', '}']).unwrap_or(rest.len()));
             match number.parse::<f64>() {
-                Ok(value) if value.is_finite() && number.len() <= NUMBER_CHARS_MAX => portable.push_str(number),
+                Ok(value) if value.is_finite() && is_short_number(number) => portable.push_str(number),
                 value => portable.push_str(&serde_json::json!(value.ok()).to_string()),
             }
             rest = after;
@@ -198,12 +201,23 @@ pub fn storable_json(json: &str) -> String {
     replace_code_units(&portable_json(json), |unit| unit == 0)
 }
 
+/// True if a number has few digits, also when it is written without its exponent.
+fn is_short_number(number: &str) -> bool {
+    let (digits, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
+    let exponent = exponent.trim_start_matches(['+', '-']).parse::<usize>();
+    number.len() <= NUMBER_DIGITS_MAX && exponent.is_ok_and(|it| digits.len().saturating_add(it) <= NUMBER_DIGITS_MAX)
+}
+
 /// Changes the name of a member, which is the string at the end of `json` from `start` on, if some parser rejects it.
 fn rename_rejected_member(json: &mut String, start: usize, is_in_constructor: bool) {
     const NUL_ESCAPE: &str = r"\u0000";
     let name = strip_quotes(&json[start..]);
     if name == "__proto__" || name == "prototype" && is_in_constructor {
         json.insert(json.len() - 1, '_');
+    } else if name.len() > MEMBER_NAME_BYTES_MAX {
+        // The cut is before the first escape, so that it cannot split one.
+        let kept = &name[..name.floor_char_boundary(MEMBER_NAME_BYTES_MAX)];
+        json.replace_range(start + 1 + kept.find('\\').unwrap_or(kept.len())..json.len() - 1, "…");
     } else if name.starts_with(NUL_ESCAPE) {
         json.replace_range(start + 1..=start + NUL_ESCAPE.len(), "\u{fffd}");
     }
@@ -272,6 +286,8 @@ mod tests {
             (r#"{"constructor": {"a": {}, "prototype": 1}}"#, r#"{"constructor":{"a":{},"prototype_":1}}"#),
             (r#"{"\u0000a\u0000":1}"#, "{\"\u{fffd}a\\u0000\":1}"),
             (&format!("[0.5{}]", "0".repeat(1000)), "[0.5]"),
+            ("[1e-20000,0e99999999999999999999,1e-300]", "[0.0,0.0,1e-300]"),
+            (&format!(r#"{{"é\n{}":1}}"#, "k".repeat(60_000)), r#"{"é…":1}"#),
         ] {
             assert_eq!(portable_json(json), portable);
         }

@@ -107,8 +107,8 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: One event holds up moim's webhook, and has failed {{ $value }} times
-          description: '"moim status" names the event and the cause. Mend the backend, or drop the event with "moim webhook skip".'
+          summary: The oldest event of moim's webhook has failed {{ $value }} times
+          description: '"moim status" names the event and the cause. Mend the backend. Only if it would take other events, run "moim webhook skip".'
       - alert: MoimWebhookDropsEvents
         expr: max by (job) (increase(moim_webhook_dropped_total[10m])) > 0
         labels: { severity: critical }

@@ -73,14 +73,15 @@ pub async fn skip_webhook_event(
         AdminFailure::bad_request(format!("{:?} is no id of an event, such as 000000000mp-000000", request.id))
     })?;
     await_fresh_state(&node).await?;
-    let (outbox, oldest) = node.store.read(|state| (state.outbox().clone(), state.outbox_events().next()));
+    let (deleted, gap, oldest) =
+        node.store.read(|state| (state.outbox().deleted, state.outbox_gap(), state.outbox_events().next()));
     let (oldest, is_gap) = (oldest.map(|(id, _)| id), request.gap.unwrap_or_default());
     let respond =
         |skipped| MutationResponse::new(SkipOutcome { skipped }).with_audit_detail(format!("id={id} gap={is_gap}"));
     let command = match is_gap {
-        true if outbox.gap() == Some(id) => Some(Command::AckWebhook(id)),
+        true if gap == Some(id) => Some(Command::AckWebhook(id)),
         false if oldest == Some(id) => Some(Command::SkipWebhookEvent(id)),
-        _ if id <= outbox.deleted => None,
+        _ if id <= gap.unwrap_or(deleted) => None,
         _ => return oldest.map_or(Ok(respond(false)), |oldest| Err(not_oldest_error(id, oldest))),
     };
     let skipped = match command {

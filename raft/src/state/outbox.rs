@@ -64,6 +64,15 @@ impl State {
         &self.outbox
     }
 
+    /// The id with which the webhook gets the outbox's [gap](Outbox::gap). That of a restore is the position of the cluster's first
+    /// start, because the predecessor may have given ids until then.
+    pub fn outbox_gap(&self) -> Option<EventId> {
+        let gap = self.outbox.gap()?;
+        let is_restore = self.predecessors.last().is_some_and(|before| before.skipped == gap.position);
+        let first_start = self.skipped.iter().find(|range| is_restore && range.start.0 == gap.position.0 + 1);
+        Some(first_start.map_or(gap, |range| EventId { position: range.end, index: 0 }))
+    }
+
     /// The events of the outbox, oldest first.
     pub fn outbox_events(&self) -> impl Iterator<Item = (EventId, ClusterEvent)> {
         self.outbox_rows().map(|(id, event, _)| (id, event))

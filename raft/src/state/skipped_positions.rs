@@ -121,8 +121,10 @@ mod tests {
 
         let (mut restored, next_day) = (found(newest(), NOW), NOW + 86_400_000);
         let before = super::super::Predecessor::new("abc".to_owned(), restored.position(), NOW, next_day, false);
+        restored.outbox = super::super::Outbox::with_gap_at(before.skipped);
         (restored.position, restored.predecessors) = (before.skipped, vec![before]);
-        cold_start(&mut restored, next_day + 1);
+        let [first, ..] = cold_start(&mut restored, next_day + 1);
+        assert_eq!(restored.outbox_gap().map(|gap| gap.position), Some(first));
         let [.., last] = cold_start(&mut restored, next_day + 2);
         let new = found(newest(), next_day + 3);
         assert!(new.position() > last && new.is_skipped_position(last));

@@ -51,17 +51,17 @@ pub(super) struct WebhookBatch {
 impl WebhookBatch {
     /// Reads up to `events_max` events. `None` if there is nothing to send.
     pub fn read(store: &Store, events_max: usize) -> Option<Self> {
-        let (outbox, stored) = store.read(|state| {
+        let (outbox, gap, stored) = store.read(|state| {
             let mut bytes = 0;
             let events = state.outbox_events().take(events_max).take_while(|(_, event)| {
                 let fits = bytes < BATCH_BYTES_MAX;
                 bytes += event.kind.text_bytes();
                 fits
             });
-            (state.outbox().clone(), events.collect::<Vec<_>>())
+            (state.outbox().clone(), state.outbox_gap(), events.collect::<Vec<_>>())
         });
-        let first = outbox.gap().or(stored.first().map(|(id, _)| *id))?;
-        let gap = outbox.gap().map(|id| WebhookEvent { id, kind: GAP_EVENT_TYPE, data: GAP_JSON.to_owned() });
+        let first = gap.or(stored.first().map(|(id, _)| *id))?;
+        let gap = gap.map(|id| WebhookEvent { id, kind: GAP_EVENT_TYPE, data: GAP_JSON.to_owned() });
         let encoder = ClusterEventEncoder::new(store);
         let encoded = stored.iter().map(|(id, event)| WebhookEvent {
             id: *id,

@@ -20,8 +20,8 @@ pub(super) enum FailureKind {
     NotSent,
     /// A timeout, or a status that says that the batch is too large.
     TooLarge,
-    /// The backend has said when to retry, so no single event is to blame.
-    Deferred,
+    /// A status about the signature, the rate or a downtime, for which no single event is to blame.
+    Unrelated,
     Other,
 }
 
@@ -36,6 +36,8 @@ pub(super) struct RetryPolicy {
     has_failed_alone: bool,
     /// The event that is sent alone, and the number of its failures.
     single_event: Option<(EventId, u32)>,
+    /// True if the last attempt could not connect.
+    is_backend_down: bool,
 }
 
 impl Default for RetryPolicy {
@@ -46,6 +48,7 @@ impl Default for RetryPolicy {
             has_failed: false,
             has_failed_alone: false,
             single_event: None,
+            is_backend_down: false,
         }
     }
 }
@@ -67,12 +70,13 @@ impl RetryPolicy {
 
     /// Records the failure of a batch with this number of events, of which `last` is the last. Returns the backoff.
     pub fn record_failure(&mut self, kind: FailureKind, events: usize, last: EventId) -> Duration {
-        if kind != FailureKind::NotSent {
+        self.is_backend_down = kind == FailureKind::NotSent;
+        if !self.is_backend_down {
             let is_repeated = std::mem::replace(&mut self.has_failed, true);
             let earlier = self.failures_of(last);
             self.has_failed_alone |= events == 1;
             self.single_event =
-                (events == 1 && kind != FailureKind::Deferred).then_some((last, earlier.saturating_add(1)));
+                (events == 1 && kind != FailureKind::Unrelated).then_some((last, earlier.saturating_add(1)));
             if events > 1 && (is_repeated || kind == FailureKind::TooLarge) {
                 // A smaller batch is another request, so its backoff begins anew.
                 (self.events_max, self.delay) = (events / 2, RETRY_DELAY_MIN);
@@ -84,9 +88,9 @@ impl RetryPolicy {
         delay
     }
 
-    /// Number of times that this event has failed alone, if it keeps failing.
+    /// Number of times that this event has failed alone, if it keeps failing although the backend is up.
     pub fn repeated_failures_of(&self, event: EventId) -> Option<u32> {
-        Some(self.failures_of(event)).filter(|failures| *failures >= EVENT_FAILURES_MIN)
+        Some(self.failures_of(event)).filter(|failures| *failures >= EVENT_FAILURES_MIN && !self.is_backend_down)
     }
 
     fn failures_of(&self, event: EventId) -> u32 {
@@ -140,9 +144,11 @@ mod tests {
         // An event may crash the backend, which then refuses connections for a while.
         assert_eq!(fail(&mut policy, &[NotSent, Other, Other, Other, Other]).last(), Some(&(1, 10_000)));
         assert_eq!([EVENT, EventId::default()].map(|id| policy.repeated_failures_of(id)), [Some(6), None]);
+        fail(&mut policy, &[NotSent]);
+        assert_eq!(policy.repeated_failures_of(EVENT), None);
         policy.record_delivery();
         assert_eq!((policy.repeated_failures_of(EVENT), policy.events_max()), (None, 500));
-        assert_eq!(fail(&mut policy, &[Deferred; 20]).last(), Some(&(1, 10_000)));
+        assert_eq!(fail(&mut policy, &[Unrelated; 20]).last(), Some(&(1, 10_000)));
         assert_eq!(policy.repeated_failures_of(EVENT), None);
     }
 

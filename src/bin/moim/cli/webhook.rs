@@ -61,7 +61,9 @@ impl WebhookCommand {
                 print_wrapped(match (outcome.skipped, gap) {
                     (true, false) => "The event was skipped. The backend gets a gap in its place.\n",
                     (true, true) => "The gap was skipped. The backend does not learn that it lacks events.\n",
-                    (false, _) => "Nothing was skipped: the event is not in the backlog any more.\n",
+                    (false, _) => {
+                        "Nothing was skipped: the event is not in the backlog any more. \"moim webhook show\" has the oldest one.\n"
+                    }
                 });
             }
         }
