@@ -39,7 +39,7 @@ pub struct HttpClient {
     /// Connections through the proxy that the variable `HTTPS_PROXY` names for this address.
     proxied: Option<PooledHttpsClient<Tunnel<TcpConnector>>>,
     /// The host that is dialed. While it is held, a node refreshes its address.
-    _host_in_use: Option<Host>,
+    host: Option<Host>,
 }
 
 type PooledHttpsClient<C> = Client<HttpsConnector<C>, Full<Bytes>>;
@@ -68,7 +68,7 @@ impl HttpClient {
                 None => tunnel,
             }
         });
-        Ok(Self { _host_in_use: dialed, ..Self::with_proxy(system_tls_config(uri)?, tunnel) })
+        Ok(Self { host: dialed, ..Self::with_proxy(system_tls_config(uri)?, tunnel) })
     }
 
     fn with_proxy(tls: ClientConfig, tunnel: Option<Tunnel<TcpConnector>>) -> Self {
@@ -78,7 +78,14 @@ impl HttpClient {
         Self {
             direct: builder.build(connector().wrap_connector(TcpConnector)),
             proxied: tunnel.map(|tunnel| builder.build(connector().wrap_connector(tunnel))),
-            _host_in_use: None,
+            host: None,
+        }
+    }
+
+    /// Waits for the first lookup of the host, for a caller that would rather be late than use a saved address.
+    pub(crate) async fn wait_for_first_lookup(&self) {
+        if let Some(host) = &self.host {
+            host.wait_for_first_lookup().await;
         }
     }
 

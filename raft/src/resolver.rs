@@ -3,7 +3,7 @@
 //! A name server may be slow or dead, often together with a node. So a connection does not depend on a lookup once its host
 //! has had an address. Invariants:
 //!
-//! - A host keeps its last good addresses until a lookup returns others. A failed lookup changes nothing.
+//! - A host keeps its last good addresses until a lookup returns others. A name server that fails changes nothing.
 //! - A host has at most one pending lookup, because the C library cannot cancel one.
 //! - Each connection begins a lookup, and also dials what that one finds. So it follows a host to a new address.
 
@@ -22,7 +22,10 @@ use std::{
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
 
-pub use self::{host::Host, lookup_state::LookupProblem};
+pub use self::{
+    host::{Host, Remote},
+    lookup_state::LookupProblem,
+};
 
 /// Addresses by the name of their host.
 pub type KnownAddresses = BTreeMap<String, Vec<IpAddr>>;
@@ -50,7 +53,7 @@ pub fn host_and_port(address: &str) -> io::Result<(Host, u16)> {
     Ok((host(name), port))
 }
 
-/// Connects to `HOST:PORT`. The caller sets the timeout.
+/// Connects to the node at `HOST:PORT`. The caller sets the timeout.
 ///
 /// # Errors
 /// If the name has no address, or no address accepts the connection.
@@ -60,7 +63,7 @@ pub async fn connect(address: &str) -> io::Result<TcpStream> {
         return TcpStream::connect(address).await;
     }
     let (host, port) = host_and_port(address)?;
-    host.connect(port).await
+    host.connect(port, Remote::Verified).await
 }
 
 /// Waits for the first lookup of `HOST:PORT`, see [`Host::wait_for_first_lookup`].
@@ -68,6 +71,11 @@ pub async fn wait_for_first_lookup(address: &str) {
     if let Ok((host, _)) = host_and_port(address) {
         host.wait_for_first_lookup().await;
     }
+}
+
+/// True if the name of `HOST:PORT` [is unresolved](Host::is_unresolved), so that a failed connection says nothing of its host.
+pub fn is_unresolved(address: &str) -> bool {
+    host_and_port(address).is_ok_and(|(host, _)| host.is_unresolved())
 }
 
 /// Looks up each name in use whose addresses are due for a refresh. Call it periodically.

@@ -16,7 +16,7 @@ use crate::{
 
 pub struct Endpoint {
     url: Uri,
-    client: HttpClient,
+    pub client: HttpClient,
     quota: AddressQuota,
     pub timeout: Duration,
 }

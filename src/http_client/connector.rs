@@ -1,4 +1,4 @@
-//! Opens the TCP connections of the HTTP client through the process's [resolver], in place of hyper's own connector.
+//! Opens the TCP connections of the HTTP client through the process's resolver, in place of hyper's own connector.
 
 use std::{
     error::Error,
@@ -9,7 +9,7 @@ use std::{
 use futures_util::{FutureExt, future::BoxFuture};
 use http::{Uri, uri::Scheme};
 use hyper_util::rt::TokioIo;
-use moim_raft::resolver;
+use moim_raft::resolver::{self, Remote};
 use tokio::net::TcpStream;
 
 #[derive(Clone, Copy)]
@@ -36,7 +36,7 @@ impl tower::Service<Uri> for TcpConnector {
 async fn connect(uri: &Uri) -> io::Result<TcpStream> {
     let host = uri.host().ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the URL has no host"))?;
     let default_port = if uri.scheme() == Some(&Scheme::HTTPS) { 443 } else { 80 };
-    resolver::host(host).connect(uri.port_u16().unwrap_or(default_port)).await
+    resolver::host(host).connect(uri.port_u16().unwrap_or(default_port), Remote::Unverified).await
 }
 
 impl fmt::Display for ConnectError {

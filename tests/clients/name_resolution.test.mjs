@@ -2,6 +2,9 @@
 import test from "node:test";
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { existsSync, readFileSync, rmSync } from "node:fs";
+import { createServer } from "node:http";
+import { join } from "node:path";
 import { SigningKey } from "./deploys/services.mjs";
 import { Backend } from "./harness/backend.mjs";
 import { adminOf, moim } from "./harness/cli.mjs";
@@ -116,6 +119,13 @@ async function allNamesAreResolved({ cluster, names, services }) {
   }
 }
 
+const addressFile = (node) => join(node.data, "addresses");
+
+function addressesAreSaved(node, hosts) {
+  const isSaved = (host) => existsSync(addressFile(node)) && readFileSync(addressFile(node), "utf8").includes(host);
+  return eventually(`${node.name} has saved the addresses`, () => hosts.every(isSaved));
+}
+
 for (const fault of ["hang", "fail"]) {
   test(`the chat survives its leader while look-ups ${fault}`, withNames({}, async (given) => {
     const { cluster, names, services, step } = given;
@@ -159,6 +169,7 @@ test("a node keeps its addresses while look-ups hang", withNames({}, async (give
   const { cluster, names, services, step } = given;
   await allNamesAreResolved(given);
   const [upgraded, restarted] = cluster.others(await cluster.leader());
+  for (const node of [upgraded, restarted]) await addressesAreSaved(node, [...services.hosts, ...cluster.others(node).map(({ host }) => host)]);
   const client = await services.member(upgraded);
   names.hang();
 
@@ -216,5 +227,46 @@ test("the hook and the backend", withNames({ nodes: 1, auth: "hook" }, async (gi
     await services.moveTo("127.0.0.2");
     names.heal();
     await services.expectMessageFrom(await services.member(node));
+  });
+}));
+
+test("the backlog does not go to a saved address while look-ups are slow", withNames({ nodes: 1 }, async (given) => {
+  const { cluster, names, services, cleanup } = given;
+  const [node] = cluster.nodes;
+  await addressesAreSaved(node, services.hosts);
+  // The node does not learn of the move, so the message stays in the backlog.
+  names.fail();
+  await services.moveTo("127.0.0.2");
+  await http(node.admin, `/v1/rooms/${room}/messages`, { method: "POST", body: { text: "backlog" } });
+  await node.kill9();
+
+  const stranger = createServer((_, response) => response.end());
+  cleanup(() => stranger.close().closeAllConnections());
+  await once(stranger.listen(services.backend.server.address().port, "127.0.0.1"), "listening");
+  names.heal();
+  names.delay(SLOW_LOOKUP_MS * 2);
+  node.start();
+  await eventually("the backend has the backlog", () => services.backend.dataOf("message").some(({ text }) => text === "backlog"));
+}));
+
+test("no second cluster begins while look-ups fail", withNames({}, async (given) => {
+  const { cluster, names, step } = given;
+  const [node, backup] = [await cluster.follower(), join(cluster.folder, "backup")];
+  await moim(["backup", backup, ...adminOf(node)]);
+  await addressesAreSaved(node, cluster.others(node).map(({ host }) => host));
+  await node.kill9();
+  names.fail();
+  const refusal = (...args) => moim(args, { code: 3, env: names.env });
+
+  await step("by a restore", async () => {
+    const old = cluster.join.join();
+    assert.match(await refusal("restore", backup, "--data", join(cluster.folder, "restored"), "--join", old), /name resolution of .* fails/);
+  });
+
+  await step("by a recovery", async () => {
+    const recover = () => refusal("node", "recover", "--data", node.data, "--force");
+    assert.match(await recover(), /is up, and votes/);
+    rmSync(addressFile(node));
+    assert.match(await recover(), /name resolution of .* fails/);
   });
 }));

@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    new_cluster::{check_space_for_node, create_cluster_from_rows},
+    new_cluster::{check_space_for_node, create_cluster_from_rows, refuse_unresolved},
     rows_to_back_up::{BackupCounts, DurableRows},
 };
 use crate::{
@@ -32,6 +32,7 @@ use crate::{
     codec::{self, EnvelopeKind},
     command::{Batch, Command, Stamp},
     disk::{
+        address_file,
         checkpoint::Checkpoints,
         data_folder_replacement::SuccessorNode,
         identity::{self, ClusterBinding, ClusterId},
@@ -48,6 +49,7 @@ use crate::{
     observe::MetricsObserverHandle,
     propose::Proposals,
     raft::{EncodedBatch, LogId, NodeId, Peer, StoredMembership},
+    resolver,
     state::{Predecessor, Shifts, decode_state_value},
     store::node_files::NodeFiles,
 };
@@ -90,6 +92,7 @@ impl SurvivingNode {
                 return Err(Error::refused(format!("there is no node in {}. Name its data folder", data.display())));
             }
             let files = NodeFiles::open(data, DiskThresholds::default(), &MetricsObserverHandle::default()).await?;
+            resolver::add_known_addresses(&address_file::read(data));
             let ClusterBinding::Settled { cluster, .. } = files.identity.cluster_binding().clone() else {
                 return Err(Error::refused(format!(
                     "the node in {} was in no cluster yet, and holds nothing",
@@ -164,12 +167,14 @@ impl SurvivingNode {
     /// Makes the folder that of the first node of a new cluster. Call it only if no other voter can ever come back.
     ///
     /// # Errors
-    /// `Refused` while another voter responds. The folder is unchanged after any error.
+    /// `Refused` while another voter responds, or its name cannot be resolved. The folder is unchanged after any error.
     pub fn recover(self) -> LocalBoxFuture<'static, Result<RecoveredCluster>> {
         async move {
             if let Some(up) = self.reachable_nodes().await.into_iter().find(|other| other.voter) {
                 return Err(Error::refused(format!("{} is up, and votes", up.peer)));
             }
+            let mut voters = self.others.iter().filter(|other| other.voter);
+            voters.try_for_each(|other| refuse_unresolved(&other.peer.addr))?;
             let NodeFiles { identity, space: _, log, snapshots, mut checkpoints, initial_state: before } = self.files;
             let folder = identity.folder();
             let size =

@@ -20,10 +20,22 @@ use super::lookup_state::{LookupProblem, LookupState};
 /// Time from the beginning of a lookup for which a connection waits for it, although the host has an address. A healthy name
 /// server responds within it, so an address that now belongs to another machine is not dialed.
 const LOOKUP_HEAD_START: Duration = Duration::from_millis(20);
+/// The same for [`Remote::Unverified`], in the first lookup of the process. A saved address may be of any age.
+const SAVED_ADDRESS_HEAD_START: Duration = Duration::from_secs(2);
 /// Delay after which the next address is dialed beside one that does not respond, as in RFC 8305.
 const CONNECTION_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// Timeout of the wait for a first lookup. The C library waits 5 s for each name server that is dead.
 const FIRST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// Whether the other side of a connection proves who it is. That decides what an outdated address can cost.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Remote {
+    /// A node. Another machine at its address fails the handshake, so any known address is dialed at once.
+    Verified,
+    /// An HTTP server. Another one at its address would get the request, and may respond with success. So the addresses of a name
+    /// that no longer exists are not dialed, and saved ones only after a wait.
+    Unverified,
+}
 
 /// A blocking lookup of a name.
 pub(super) type LookupFunction = Arc<dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync>;
@@ -59,17 +71,20 @@ impl Host {
     /// # Errors
     /// If the lookup of a host without an address fails, or no address accepts. The second case does not wait for a pending
     /// lookup, because a failover depends on a quick refusal.
-    pub async fn connect(&self, port: u16) -> io::Result<TcpStream> {
-        let lookup = self.begin_lookup();
+    pub async fn connect(&self, port: u16, remote: Remote) -> io::Result<TcpStream> {
+        let (lookup, is_unverified) = (self.begin_lookup(), remote == Remote::Unverified);
         if let Some(began) = lookup {
-            self.wait_for_lookup(began, LOOKUP_HEAD_START.saturating_sub(began.elapsed())).await;
+            let is_first = is_unverified && !self.0.state.borrow().was_looked_up();
+            let head_start = if is_first { SAVED_ADDRESS_HEAD_START } else { LOOKUP_HEAD_START };
+            self.wait_for_lookup(began, head_start.saturating_sub(began.elapsed())).await;
         }
         let mut changes = self.0.state.subscribe();
         let (mut dialed, mut attempts, mut last_error) = (Vec::new(), FuturesUnordered::new(), None);
         loop {
             let (next, lookup_error) = {
                 let state = changes.borrow_and_update();
-                let next = state.addresses.iter().find(|address| !dialed.contains(*address)).copied();
+                let usable = if is_unverified && state.is_unknown_name() { &[][..] } else { &state.addresses };
+                let next = usable.iter().find(|address| !dialed.contains(*address)).copied();
                 (next, state.error.clone().filter(|_| state.pending_since != lookup))
             };
             if let Some(mut address) = next {
@@ -93,18 +108,23 @@ impl Host {
         }
     }
 
-    /// Waits until a host without an address has been looked up. A caller that connects only once does this before its timeout
-    /// begins, so that it does not take a slow name server for a dead host. The timeout is shared by all calls.
+    /// Waits for the first lookup of this process. A caller that connects only once does this before its timeout begins, so that
+    /// it does not take a slow name server for a dead host. The timeout is shared by all calls.
     pub async fn wait_for_first_lookup(&self) {
-        if self.has_address() {
+        if self.0.state.borrow().was_looked_up() {
             return;
         }
-        let Some(began) = self.begin_lookup() else { return };
-        let waited = self.0.state.borrow().unconfirmed_since.unwrap_or(began).elapsed();
-        self.wait_for_lookup(began, FIRST_LOOKUP_TIMEOUT.saturating_sub(waited)).await;
+        if let Some(began) = self.begin_lookup() {
+            self.wait_for_lookup(began, FIRST_LOOKUP_TIMEOUT.saturating_sub(began.elapsed())).await;
+        }
     }
 
-    pub fn has_address(&self) -> bool {
+    /// True if nothing is known of the host: it has no address, and no name server has said that there is none.
+    pub fn is_unresolved(&self) -> bool {
+        !self.has_address() && !self.0.state.borrow().is_unknown_name()
+    }
+
+    fn has_address(&self) -> bool {
         !self.0.state.borrow().addresses.is_empty()
     }
 

@@ -1,6 +1,7 @@
 //! The results of the lookups of one name, and the decisions that follow from them.
 
 use std::{
+    ffi::CStr,
     fmt,
     net::SocketAddr,
     time::{Duration, Instant},
@@ -49,6 +50,21 @@ impl LookupState {
         }
     }
 
+    /// True if a lookup of this process has ended. Before that, the addresses are those of an earlier process.
+    pub fn was_looked_up(&self) -> bool {
+        self.last_end.is_some()
+    }
+
+    /// True if a name server has responded to the last lookup that the name has no address.
+    pub fn is_unknown_name(&self) -> bool {
+        // The standard library reports only the text of an error of `getaddrinfo`.
+        // SAFETY: For a valid code, `gai_strerror` returns a string that lives as long as the program.
+        let text = |code| unsafe { CStr::from_ptr(libc::gai_strerror(code)) }.to_string_lossy();
+        let is_unknown =
+            |why: &String| [libc::EAI_NONAME, libc::EAI_NODATA].iter().any(|it| why.ends_with(&*text(*it)));
+        self.error.as_ref().is_some_and(is_unknown)
+    }
+
     pub fn is_due_for_refresh(&self, now: Instant) -> bool {
         self.last_end.is_none_or(|end| now - end >= REFRESH_INTERVAL)
     }
@@ -62,6 +78,7 @@ impl LookupState {
             name: name.to_owned(),
             error: self.error.clone(),
             address: self.addresses.first().copied(),
+            is_unknown_name: self.is_unknown_name(),
         })
     }
 }
@@ -73,6 +90,7 @@ pub struct LookupProblem {
     /// `None` if the lookups are only slow.
     error: Option<String>,
     address: Option<SocketAddr>,
+    is_unknown_name: bool,
 }
 
 impl fmt::Display for LookupProblem {
@@ -82,13 +100,13 @@ impl fmt::Display for LookupProblem {
             Some(why) => write!(f, "fails ({why})")?,
             None => write!(f, "takes more than {} s", PROBLEM_THRESHOLD.as_secs())?,
         }
+        if self.is_unknown_name {
+            return f.write_str(". Check that the host is up, and its entry in DNS");
+        }
         match self.address {
             Some(address) => write!(f, ", so this node uses its last address, {}", address.ip())?,
             None => f.write_str(", so this node cannot connect to it")?,
         }
-        f.write_str(match self.error {
-            Some(_) => ". Check that the name exists, and the DNS servers of the resolver (/etc/resolv.conf)",
-            None => ". Check the DNS servers of the resolver (/etc/resolv.conf)",
-        })
+        f.write_str(". Check the DNS servers of the resolver (/etc/resolv.conf)")
     }
 }

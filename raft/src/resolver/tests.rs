@@ -2,7 +2,7 @@
 
 use std::{
     io::{self, ErrorKind},
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, SocketAddr, ToSocketAddrs},
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -14,7 +14,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 
-use super::{Host, lookup_state::LookupState};
+use super::{Host, Remote, lookup_state::LookupState};
 
 const LOOPBACK: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
@@ -44,22 +44,39 @@ async fn connections_use_the_last_address_and_share_one_pending_lookup() {
     let ((host, server), (listener, port)) = (host_and_name_server(), listen().await);
     host.set_initial_addresses(&[LOOPBACK]);
     for _ in 0..5 {
-        host.connect(port).await.unwrap();
+        host.connect(port, Remote::Verified).await.unwrap();
     }
     assert!(server.lookups.load(Relaxed) <= 1);
     drop(listener);
-    assert_eq!(host.connect(port).await.unwrap_err().kind(), ErrorKind::ConnectionRefused);
+    assert_eq!(host.connect(port, Remote::Verified).await.unwrap_err().kind(), ErrorKind::ConnectionRefused);
 }
 
 #[tokio::test]
 async fn a_first_connection_waits_for_the_lookup_and_a_failure_keeps_the_address() {
     let ((host, server), (_listener, port)) = (host_and_name_server(), listen().await);
     server.responses.send(Err(io::Error::other("no server"))).unwrap();
-    assert_eq!(host.connect(port).await.unwrap_err().to_string(), "name resolution of chat.test fails (no server)");
+    assert_eq!(
+        host.connect(port, Remote::Verified).await.unwrap_err().to_string(),
+        "name resolution of chat.test fails (no server)"
+    );
     server.responses.send(Ok(vec![(LOOPBACK, 0).into()])).unwrap();
-    host.connect(port).await.unwrap();
+    host.connect(port, Remote::Verified).await.unwrap();
     drop(server);
-    host.connect(port).await.unwrap();
+    host.connect(port, Remote::Verified).await.unwrap();
+}
+
+#[tokio::test]
+async fn only_a_node_is_dialed_at_the_address_of_a_name_that_no_longer_exists() {
+    let (_listener, port) = listen().await;
+    // An empty name fails without a request to a name server.
+    let host = Host::named("chat.test", Arc::new(|_: &str| Ok(("", 0).to_socket_addrs()?.collect())));
+    assert!(host.is_unresolved());
+    host.wait_for_first_lookup().await;
+    assert!(!host.is_unresolved());
+    host.set_initial_addresses(&[LOOPBACK]);
+    host.connect(port, Remote::Verified).await.unwrap();
+    let refused = host.connect(port, Remote::Unverified).await.unwrap_err();
+    assert!(refused.to_string().starts_with("name resolution of chat.test fails"), "{refused}");
 }
 
 #[test]

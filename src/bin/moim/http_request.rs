@@ -46,9 +46,9 @@ pub async fn fetch_http_with_options(
 ) -> Result<(StatusCode, Bytes), String> {
     wait_for_first_lookup(address).await;
     let exchange = async { read_status_and_body(start_http_request(method, address, path, options).await?).await };
-    let late = |_| match resolver::host_and_port(without_scheme(address)) {
-        Ok((host, _)) if !host.has_address() => Err("its name resolution has timed out; check DNS".to_owned()),
-        _ => Err(format!("no response within {} ms", duration.as_millis())),
+    let late = |_| match resolver::is_unresolved(without_scheme(address)) {
+        true => Err("its name resolution has timed out; check DNS".to_owned()),
+        false => Err(format!("no response within {} ms", duration.as_millis())),
     };
     timeout(duration, exchange).await.unwrap_or_else(late).map_err(|why| format!("{address}: {why}"))
 }

@@ -60,8 +60,8 @@ impl WebhookFailure {
             return Self { why: why.to_owned(), event_failures: 0 };
         };
         let why = format!(
-            "{why}. The event {} has failed {event_failures} times, and holds up all later ones. Mend the backend; if only this \
-             event fails, \"moim webhook skip {}{}\" drops it",
+            "{why}. The oldest event, {}, has failed {event_failures} times alone. Mend the backend. Only if it would take \
+             other events, drop this one with \"moim webhook skip {}{}\"",
             event.describe(),
             event.id,
             if event.kind == GAP_EVENT_TYPE { " --gap" } else { "" },
@@ -91,6 +91,8 @@ impl WebhookSender {
 
     /// Sends batches whenever this node is the sender. Never returns.
     pub async fn run(&self, node: &Node) {
+        // Another server at an outdated address might acknowledge the backlog.
+        self.endpoint.client.wait_for_first_lookup().await;
         loop {
             if node.is_webhook_sender() && node.has_previous_sender_finished().await {
                 self.send_batches(node).await;
@@ -146,7 +148,8 @@ impl WebhookSender {
                 }
                 Ok(response) => match response.status().as_u16() {
                     408 | 413 | 504 => (describe_status(response.status()), FailureKind::TooLarge),
-                    429 | 503 if retry_after.is_some() => (describe_status(response.status()), FailureKind::Deferred),
+                    401 | 429 => (describe_status(response.status()), FailureKind::Unrelated),
+                    503 if retry_after.is_some() => (describe_status(response.status()), FailureKind::Unrelated),
                     _ => (describe_status(response.status()), FailureKind::Other),
                 },
                 Err(why @ RequestFailure::Timeout(_)) => (why.to_string(), FailureKind::TooLarge),

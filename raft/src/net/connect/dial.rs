@@ -77,11 +77,9 @@ pub(super) async fn dial_exact_address(
     lane: Lane,
     wanted: Option<NodeId>,
 ) -> Result<(PeerStream, RemoteNode)> {
-    let timed_out = |_| match resolver::host_and_port(addr) {
-        Ok((host, _)) if !host.has_address() => {
-            Error::unavailable(format!("name resolution of {} takes more than {HANDSHAKE_TIMEOUT:?}", host.name()))
-        }
-        _ => Error::unavailable(format!("{addr} does not answer within {HANDSHAKE_TIMEOUT:?}")),
+    let timed_out = |_| match resolver::is_unresolved(addr) {
+        true => Error::unavailable(format!("name resolution of {addr} takes more than {HANDSHAKE_TIMEOUT:?}")),
+        false => Error::unavailable(format!("{addr} does not answer within {HANDSHAKE_TIMEOUT:?}")),
     };
     let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
     let connected = timeout_at(deadline, connect_tcp(addr)).await.map_err(timed_out)??;
