@@ -240,7 +240,6 @@ fn each_key_type_verifies_its_own_signatures() {
 /// Java's jjwt chooses an algorithm by the length of the secret or key.
 #[test]
 fn key_accepts_each_algorithm_of_its_type() {
-    use moim_raft::user_file::FileWatcher;
     use ring::hmac::{HMAC_SHA256, HMAC_SHA384, HMAC_SHA512, Key, sign};
     let claims = json!({ "sub": "ada" });
     let signed = |name: &str, algorithm| {

@@ -110,3 +110,21 @@ test("requirements of routes", withCluster({ nodes: 2, start: false }, async ({ 
     assertNotExecuted(await post(member, "/v1/emit", { users: ["ada"], event: "notice" }), /is starting/, "emit");
   });
 }));
+
+test("a frozen node", withCluster({ nodes: 3, settings: { "node.timeout": "60s", "node.isolation": "90s" } }, async ({ cluster, step, cleanup }) => {
+  const [leader, frozen] = [await cluster.leader(), await cluster.follower()];
+  await post(leader, "/v1/users/eve/join", { room: "staff" });
+  frozen.stop();
+  cleanup(() => frozen.cont());
+
+  await step("delays a removal, because it could still deliver an emit to that user", async () => {
+    const began = performance.now();
+    assert.equal((await post(leader, "/v1/users/eve/leave", { room: "staff" })).status, 200);
+    assert.ok(performance.now() - began > 900);
+  });
+
+  await step("does not hold up a backup", async () => {
+    const output = await moim(["backup", join(cluster.folder, "backup"), ...adminOfAll(frozen.admin, leader.admin)]);
+    assert.match(output, new RegExp(`from 127.0.0.1:${leader.admin}`));
+  });
+}));

@@ -24,7 +24,7 @@ pub use self::{
 };
 use super::CliError;
 use crate::http_request::{
-    DownloadTimeouts, HttpRequestOptions, download_body, fetch_http_with_options,
+    DownloadTimeouts, HttpRequestOptions, download_body, fetch_http_response, fetch_http_with_options,
     server_sent_events::{self, ServerSentEvent},
     start_download,
 };
@@ -33,6 +33,8 @@ use crate::http_request::{
 const ADMIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of a change of the cluster's nodes, which may need a leadership transfer first.
 const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout of the probe before a download. It is generous, because a busy node may be the only one.
+const LIVENESS_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of a request for an upgrade in place. It outlasts that of a node which proxies the request.
 const UPGRADE_REQUEST_TIMEOUT: Duration = UPGRADE_START_TIMEOUT.saturating_add(Duration::from_secs(1));
 /// Time for which an idempotent request is retried, and the delay between two attempts.
@@ -297,6 +299,11 @@ impl AdminClient {
     ) -> Result<&str, CliError> {
         let (mut begun, mut tried) = (false, Vec::new());
         for address in &self.addresses {
+            // A frozen node would otherwise cost the long timeout of the download's head.
+            if let Err(why) = fetch_http_response(Method::GET, address, "/livez", LIVENESS_PROBE_TIMEOUT).await {
+                tried.push(why);
+                continue;
+            }
             let write_chunk = |bytes: &[u8]| {
                 begun = true;
                 on_chunk(bytes)
