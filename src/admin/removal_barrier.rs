@@ -21,12 +21,17 @@ use crate::{
 const PLAY_TIMEOUT: Duration = Duration::from_secs(1);
 const PLAY_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Writes a command to the log, and waits until each live node has played it or the timeout has passed.
+/// Writes a command to the log, and then does [`wait_for_other_nodes`].
 pub(super) async fn propose_removal(node: &Node, command: Command) -> Result<(), AdminFailure> {
-    let request = PeerRequest::AwaitPlay(propose_and_await_play(node, command).await?.position);
+    wait_for_other_nodes(node, propose_and_await_play(node, command).await?.position).await;
+    Ok(())
+}
+
+/// Waits until each live node has played this position, or the timeout has passed.
+pub(super) async fn wait_for_other_nodes(node: &Node, position: Position) {
+    let request = PeerRequest::AwaitPlay(position);
     let others = node.store.read(State::nodes).into_iter().filter(|it| it.live && it.id != node.store.node());
     join_all(others.map(|other| peer::send_peer_request(&node.store, other.id, &request, PLAY_TIMEOUT))).await;
-    Ok(())
 }
 
 /// Responds when this node has played the position, or the sender has stopped waiting.

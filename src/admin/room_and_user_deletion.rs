@@ -17,6 +17,7 @@ use tokio::task::yield_now;
 
 use super::{
     mutation_helpers::{MutationResponse, propose_and_await_play},
+    removal_barrier::wait_for_other_nodes,
     request_response::{AdminFailure, PathNameExtractor, QueryParams, await_fresh_state},
     user_actions,
 };
@@ -98,10 +99,14 @@ pub async fn delete_user(
 
 /// Repeats a command until nothing is left for it to do.
 async fn repeat_command_until_done(node: &Node, command: Command) -> Result<(), AdminFailure> {
-    while let Reply::Unfinished = propose_and_await_play(node, command.clone()).await?.reply {
+    loop {
+        let applied = propose_and_await_play(node, command.clone()).await?;
+        if applied.reply != Reply::Unfinished {
+            wait_for_other_nodes(node, applied.position).await;
+            return Ok(());
+        }
         yield_now().await;
     }
-    Ok(())
 }
 
 /// Scans all rooms in batches, and executes one command per batch and room for the positions found. Returns their

@@ -302,6 +302,9 @@ test("access", withCluster({ nodes: 1, auth: "jwt", settings }, async ({ cluster
     await node.logged(new RegExp(`ordinary room ${room}`));
     for (const request of [["join", room], ["join", { room, only: "session" }], ["message", { room, text: "hello" }]]) await member.ok(...request);
     await staff.ok("leave", room);
+    await member.ok("message", { room, text: "this session has joined alone" });
+    assert.equal(await refusalOf(member, "join", room), "forbidden");
+    await member.ok("leave", { room, only: "session" });
     assert.deepEqual(await during(member, () => added.ok("message", { room, text: "later" })), []);
 
     await staff.ok("join", room);

@@ -111,7 +111,7 @@ test("requirements of routes", withCluster({ nodes: 2, start: false }, async ({ 
   });
 }));
 
-test("a frozen node", withCluster({ nodes: 3, settings: { "node.timeout": "60s", "node.isolation": "90s" } }, async ({ cluster, step, cleanup }) => {
+test("a frozen node", withCluster({ nodes: 3, settings: { "node.timeout": "30s", "node.isolation": "40s" } }, async ({ cluster, step, cleanup }) => {
   const [leader, frozen] = [await cluster.leader(), await cluster.follower()];
   await post(leader, "/v1/users/eve/join", { room: "staff" });
   frozen.stop();

@@ -269,4 +269,10 @@ test("no second cluster begins while look-ups fail", withNames({}, async (given)
     rmSync(addressFile(node));
     assert.match(await recover(), /name resolution of .* fails/);
   });
+
+  await step("and a name that does not exist gets a warning", async () => {
+    names.heal();
+    const args = ["restore", backup, "--data", join(cluster.folder, "restored"), "--join", "mistyped.moim.test:3200"];
+    assert.match(await moim(args, { env: names.env }), /the name of mistyped.moim.test:3200 does not exist/);
+  });
 }));

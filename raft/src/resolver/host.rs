@@ -119,9 +119,14 @@ impl Host {
         }
     }
 
+    /// True if a name server has responded that the name has no address.
+    pub fn is_unknown_name(&self) -> bool {
+        self.0.state.borrow().is_unknown_name()
+    }
+
     /// True if nothing is known of the host: it has no address, and no name server has said that there is none.
     pub fn is_unresolved(&self) -> bool {
-        !self.has_address() && !self.0.state.borrow().is_unknown_name()
+        !self.has_address() && !self.is_unknown_name()
     }
 
     fn has_address(&self) -> bool {

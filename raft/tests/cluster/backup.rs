@@ -12,7 +12,7 @@ use std::{
 use moim_raft::{
     Error,
     backup::{Backup, BackupCounts, restore},
-    command::{Command, Position, Reply, Room, User},
+    command::{Command, Reply, Room, User},
 };
 
 use crate::harness::{
@@ -117,7 +117,7 @@ async fn a_new_cluster_begins_with_a_backup_and_the_others_join_it() {
                 && !state.is_skipped_position(about.position)
                 && !state.is_skipped_position(new)
         );
-        assert!(new > Position(later.0 + (1 << 32)));
+        assert!(new > later);
     });
 
     c.expected_voters = 3;

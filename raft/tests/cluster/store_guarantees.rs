@@ -134,6 +134,8 @@ async fn a_full_feed_puts_backpressure_on_apply_and_loses_nothing() {
     let c = InProcessCluster::new(3).await;
     let leader = c.leader_index().await;
     let slow = (leader + 1) % 3;
+    // A new cluster skips positions when it sets its level.
+    wait_until(|| c.store(leader).status().level.is_some()).await;
     let by = c.node(leader).open_lobby_session("client").await;
     let start = c.node(slow).execute_with_retry(Command::EndDrain { node: 0 }).await.position;
     c.node(slow).playing.send_replace(false);

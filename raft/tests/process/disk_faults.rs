@@ -191,7 +191,9 @@ async fn a_node_with_a_full_disk_exits_and_catches_up_once_there_is_space() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Mount::tmpfs(dir.path().join("full"), "64m").unwrap();
     let data = vec![disk.path.join("data"), dir.path().join("n1"), dir.path().join("n2")];
-    let mut fleet = ProcessFleet::new(FleetOptions { data_dirs: Some(data), ..disk_fault_fleet_options() }).await;
+    // The log fails only when it has used up half of its preallocated bytes, which takes over a minute at the usual load.
+    let load = WriteLoadOptions { proposers: 8, pause_ms: 5, ..WriteLoadOptions::default() };
+    let mut fleet = ProcessFleet::new(FleetOptions { data_dirs: Some(data), load, ..disk_fault_fleet_options() }).await;
     for leads in [true, false] {
         disk.resize("64m");
         fleet.start_all_loads().await;

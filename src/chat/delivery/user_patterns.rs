@@ -1,7 +1,7 @@
 //! The rule for an ordinary room whose name a token's user pattern covers, such as `@support`, and the warning about it.
 //!
-//! Where direct messages are on, such a pattern is meant for conversations. So it applies to an ordinary room only for the
-//! room's members. Otherwise all users who may write to one user could meet in a room of that name.
+//! Where direct messages are on, such a pattern is meant for conversations. So it applies to an ordinary room only for those
+//! who are in the room already. Otherwise all users who may write to one user could meet in a room of that name.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -40,7 +40,8 @@ impl UserPatternScope {
         let (of_others, membership) = (rights.without_user_patterns(room.as_str()), membership());
         // A token that may join by a pattern for reading must not get the right to write with that join.
         let may_have_joined = of_others.listed != Right::None && !membership.is_granted;
-        if membership.is_member && !may_have_joined { rights.in_room(room.as_str()) } else { of_others }
+        let is_in_room = membership.is_member || membership.has_entered;
+        if is_in_room && !may_have_joined { rights.in_room(room.as_str()) } else { of_others }
     }
 
     /// True if the token may give a member of the room more rights than anybody else.

@@ -36,8 +36,6 @@ pub(super) struct RetryPolicy {
     has_failed_alone: bool,
     /// The event that is sent alone, and the number of its failures.
     single_event: Option<(EventId, u32)>,
-    /// True if the last attempt could not connect.
-    is_backend_down: bool,
 }
 
 impl Default for RetryPolicy {
@@ -48,7 +46,6 @@ impl Default for RetryPolicy {
             has_failed: false,
             has_failed_alone: false,
             single_event: None,
-            is_backend_down: false,
         }
     }
 }
@@ -70,8 +67,7 @@ impl RetryPolicy {
 
     /// Records the failure of a batch with this number of events, of which `last` is the last. Returns the backoff.
     pub fn record_failure(&mut self, kind: FailureKind, events: usize, last: EventId) -> Duration {
-        self.is_backend_down = kind == FailureKind::NotSent;
-        if !self.is_backend_down {
+        if kind != FailureKind::NotSent {
             let is_repeated = std::mem::replace(&mut self.has_failed, true);
             let earlier = self.failures_of(last);
             self.has_failed_alone |= events == 1;
@@ -88,9 +84,9 @@ impl RetryPolicy {
         delay
     }
 
-    /// Number of times that this event has failed alone, if it keeps failing although the backend is up.
+    /// Number of times that this event has failed alone, if it keeps failing.
     pub fn repeated_failures_of(&self, event: EventId) -> Option<u32> {
-        Some(self.failures_of(event)).filter(|failures| *failures >= EVENT_FAILURES_MIN && !self.is_backend_down)
+        Some(self.failures_of(event)).filter(|failures| *failures >= EVENT_FAILURES_MIN)
     }
 
     fn failures_of(&self, event: EventId) -> u32 {
@@ -145,7 +141,7 @@ mod tests {
         assert_eq!(fail(&mut policy, &[NotSent, Other, Other, Other, Other]).last(), Some(&(1, 10_000)));
         assert_eq!([EVENT, EventId::default()].map(|id| policy.repeated_failures_of(id)), [Some(6), None]);
         fail(&mut policy, &[NotSent]);
-        assert_eq!(policy.repeated_failures_of(EVENT), None);
+        assert_eq!(policy.repeated_failures_of(EVENT), Some(6));
         policy.record_delivery();
         assert_eq!((policy.repeated_failures_of(EVENT), policy.events_max()), (None, 500));
         assert_eq!(fail(&mut policy, &[Unrelated; 20]).last(), Some(&(1, 10_000)));

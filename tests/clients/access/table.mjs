@@ -22,12 +22,13 @@ export const covers = (patterns, name) => patterns.some((each) => (each.endsWith
 
 const forRooms = (patterns) => patterns.filter((each) => !each.startsWith("@"));
 
-/// Whether the right `rooms` or `read` covers a room. A pattern that begins with `@` does so only for a member whom the backend has added, or
-/// whose other patterns do not cover the room.
-function under({ rights, user }, right, room) {
-  const member = room.members.get(user);
-  const keepsAll = member && (member.added || !covers(forRooms([...rights.rooms, ...rights.read]), room.name));
-  return covers(keepsAll ? rights[right] : forRooms(rights[right]), room.name);
+const hasRoomPattern = ({ rights }, room) => covers(forRooms([...rights.rooms, ...rights.read]), room.name);
+
+/// Whether the right `rooms` or `read` covers a room. A pattern that begins with `@` does so only for a session that has the room already: if
+/// the backend has added its user, or its other patterns do not cover the room.
+function under(session, right, room) {
+  const keepsAll = hasRoom(session, room) && (room.members.get(session.user)?.added || !hasRoomPattern(session, room));
+  return covers(keepsAll ? session.rights[right] : forRooms(session.rights[right]), room.name);
 }
 
 const covered = (session, room) => under(session, "rooms", room) || under(session, "read", room);
@@ -78,5 +79,7 @@ export function refusals(session, room, action, { inRoom = receives(session, roo
 export function mayJoin(session, room, only) {
   const beginsMembership = !only && !room.members.has(session.user);
   if (beginsMembership && session.rights.readonly && (room.pair?.includes(session.user) || !covered(session, room))) return false;
+  const isUnderUserPatternOnly = covered(session, room) && !hasRoomPattern(session, room);
+  if (beginsMembership && isUnderUserPatternOnly) return session.mayRejoin.has(room);
   return mayRead(session, room) || (session.mayRejoin.has(room) && !only);
 }

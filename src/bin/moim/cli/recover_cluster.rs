@@ -9,7 +9,8 @@ use moim_raft::{
 };
 
 use super::{
-    CliError, backup::describe_backup_contents, folder_owner, format_table, print_stdout, status::format_duration,
+    CliError, backup::describe_backup_contents, folder_owner, format_table, print_stdout,
+    restore::warn_of_unknown_name, status::format_duration,
 };
 
 #[derive(Args)]
@@ -48,6 +49,7 @@ impl RecoverClusterCommand {
         }
         let up = node.reachable_nodes().await;
         print_stdout(&describe_surviving_node(&node, &up));
+        node.others.iter().for_each(|other| warn_of_unknown_name(&other.peer.addr));
         let voters: Vec<&OldClusterPeer> = up.iter().filter(|other| other.voter).collect();
         if !voters.is_empty() {
             return Err(CliError::Unsafe(format!(

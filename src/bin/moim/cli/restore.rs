@@ -6,13 +6,14 @@ use clap::Args;
 use moim_raft::{
     backup::{Backup, RestoredBackup},
     cluster::clock::wall_clock,
+    resolver,
 };
 
 use super::{
     CliError,
     backup::{describe_backup_contents, stale_backup_warning},
     file_argument::{input_name, open_input, refuse_compressed, temporary_file},
-    folder_owner, output, print_stdout,
+    folder_owner, output, print_error, print_stdout,
     status::format_duration,
 };
 
@@ -40,6 +41,7 @@ impl RestoreCommand {
             CliError::Unsafe(why) => CliError::Unsafe(format!("{why}. Nothing was written")),
             failure => failure,
         })?;
+        self.join.iter().for_each(|address| warn_of_unknown_name(address));
         folder_owner::chown_data_folder(&self.data)?;
         let (about, data) = (&restored.about, self.data.display());
         let argument = output::shell_quote(&data.to_string());
@@ -68,5 +70,14 @@ impl RestoreCommand {
             false => Backup::from_stream(input, name, temporary_file().map_err(CliError::failed)?)?,
         };
         Ok(backup.restore(&self.data, &self.join).await?)
+    }
+}
+
+/// Warns if the name of an old node does not exist. The node counts as down then, but the name may be mistyped.
+pub fn warn_of_unknown_name(address: &str) {
+    if resolver::host_and_port(address).is_ok_and(|(host, _)| host.is_unknown_name()) {
+        print_error(&format!(
+            "warning: the name of {address} does not exist. Make sure that no node runs under another one"
+        ));
     }
 }
