@@ -102,7 +102,7 @@
 //! | A session ends | nobody came back for `session.ttl`, on the leader's monotonic clock | it waits |
 //! | Old messages are deleted, and `mid`s forgotten | the cluster has run for that long since (`moim_raft::state::clock_shifts`) | they stay |
 //! | A limit of the state falls, such as `history.size` | every voter was given a lower value | the cluster keeps its value, and the nodes warn |
-//! | An event leaves the webhook's outbox | status 2xx; or the outbox is full, or no node has a webhook any more | it is sent again |
+//! | An event leaves the webhook's outbox | status 2xx; or an operator skips it, the outbox is full, or no node has a webhook any more | it is sent again |
 //! | A voter is replaced | it was silent for `node.replace-after`, and a new node has its name; or an operator says so | the new node is a learner, and not ready while the cluster cannot spare another voter |
 //! | An upgrade in place replaces the process | the preflight has passed; the successor can roll back until it serves | it is refused, and nothing changes |
 //! | A node stops permanently | it was removed, or its log holds what it does not know | it is started again |

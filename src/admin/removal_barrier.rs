@@ -21,7 +21,7 @@ use crate::{
 const PLAY_TIMEOUT: Duration = Duration::from_secs(1);
 const PLAY_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Writes a command to the log, and then does [`wait_for_other_nodes`].
+/// Writes a command to the log, and [waits for the other nodes](wait_for_other_nodes).
 pub(super) async fn propose_removal(node: &Node, command: Command) -> Result<(), AdminFailure> {
     wait_for_other_nodes(node, propose_and_await_play(node, command).await?.position).await;
     Ok(())

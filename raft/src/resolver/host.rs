@@ -20,7 +20,8 @@ use super::lookup_state::{LookupProblem, LookupState};
 /// Time from the beginning of a lookup for which a connection waits for it, although the host has an address. A healthy name
 /// server responds within it, so an address that now belongs to another machine is not dialed.
 const LOOKUP_HEAD_START: Duration = Duration::from_millis(20);
-/// The same for [`Remote::Unverified`], in the first lookup of the process. A saved address may be of any age.
+/// Head start of the process's first lookup, for a [`Remote::Unverified`]. It is long, because a saved
+/// address may be of any age.
 const SAVED_ADDRESS_HEAD_START: Duration = Duration::from_secs(2);
 /// Delay after which the next address is dialed beside one that does not respond, as in RFC 8305.
 const CONNECTION_ATTEMPT_DELAY: Duration = Duration::from_millis(250);

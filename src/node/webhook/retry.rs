@@ -20,7 +20,7 @@ pub(super) enum FailureKind {
     NotSent,
     /// A timeout, or a status that says that the batch is too large.
     TooLarge,
-    /// A status about the signature, the rate or a downtime, for which no single event is to blame.
+    /// A status about the rate or a downtime, for which no single event is to blame.
     Unrelated,
     Other,
 }

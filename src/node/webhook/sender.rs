@@ -148,7 +148,7 @@ impl WebhookSender {
                 }
                 Ok(response) => match response.status().as_u16() {
                     408 | 413 | 504 => (describe_status(response.status()), FailureKind::TooLarge),
-                    401 | 429 => (describe_status(response.status()), FailureKind::Unrelated),
+                    429 => (describe_status(response.status()), FailureKind::Unrelated),
                     503 if retry_after.is_some() => (describe_status(response.status()), FailureKind::Unrelated),
                     _ => (describe_status(response.status()), FailureKind::Other),
                 },
