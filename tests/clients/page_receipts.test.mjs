@@ -198,7 +198,7 @@ const [secret, file] = [newSecret(), join(folder, "secret")];
 writeFileSync(file, secret);
 const restricted = { nodes: 1, auth: "jwt", settings: { "jwt.keys": file, can: "react,read,direct" } };
 
-test("the page with a read-only token and without receipts", { skip }, withCluster(restricted, async ({ cluster: { nodes: [node] }, cleanup }) => {
+test("the page with a read-only token and without receipts", { skip }, withCluster(restricted, async ({ cluster, cluster: { nodes: [node] }, cleanup }) => {
   const browser = await startBrowser();
   cleanup(() => browser.close());
   const bob = await Client.ready(node.url, { auth: { token: token(secret, { sub: "bob", rooms: ["*"] }) } });
@@ -222,6 +222,7 @@ test("the page with a read-only token and without receipts", { skip }, withClust
   await page.click(".reactions button");
   await has({ page }, "#notice", ["Cannot react: you have no right to do this"]);
   await page.click("#leave");
-  await has({ page }, "#rooms bdi, #notice", ["@bob", "Cannot leave this conversation: you have no right to do this"]);
+  await eventually("ada has left", async () => (await cluster.admin(node, "/v1/users/ada/rooms")).rooms.length === 0);
+  await has({ page }, "#rooms bdi", []);
   assert.deepEqual(sent.filter((frame) => /"(receipts|reactions)"/.test(frame)), []);
 }));
