@@ -165,7 +165,7 @@ fn replace_code_units(short: &str, is_replaced: impl Fn(u16) -> bool) -> String 
 pub fn portable_json(json: &str) -> String {
     let readable = replace_lone_surrogates(json);
     let (mut portable, mut rest) = (String::with_capacity(readable.len()), readable.as_str());
-    // For each object that is open, true if it is the value of a member `constructor`.
+    // This stack has an entry for each open object: true if the object is the value of a member `constructor`.
     let mut in_constructor = Vec::new();
     while let Some(at) = rest.find(|c: char| matches!(c, '"' | '{' | '}' | '-' | '0'..='9')) {
         portable.push_str(&rest[..at]);

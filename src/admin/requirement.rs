@@ -1,4 +1,4 @@
-//! What a route needs of its node, and the middleware that enforces it. A node that has not joined its cluster has an
+//! The requirements of routes, and the middleware that enforces them. A node that has not joined its cluster has an
 //! empty state and knows no other node, so its handlers would report an empty chat, or an event that has reached everybody.
 
 use std::{sync::Arc, time::Duration};
@@ -19,7 +19,7 @@ use crate::node::Node;
 const STARTUP_GRACE: Duration = Duration::from_secs(2);
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What a route needs of the node that receives the request. Each requirement includes those before it.
+/// A condition that the node must meet to serve a route. Each requirement includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Requirement {

@@ -31,7 +31,7 @@ pub struct Route {
     pub role: Option<Role>,
     /// Keys that the query may have. `None` allows any key, because balancers and scrapers add their own.
     pub(super) query: Option<&'static [&'static str]>,
-    /// What the route needs of the node. Each kind of route has its default, which [`Route::needs`] replaces.
+    /// Condition that the node must meet. Each kind of route has its default, which [`Route::needs`] replaces.
     pub(super) requirement: Requirement,
     /// One sentence on the route's purpose, for the OpenAPI document.
     pub(super) summary: &'static str,
