@@ -132,6 +132,7 @@ export class Tenant {
     this.sessions.delete(session);
     if (!this.user(session.user).guest) return;
     this.user(session.user).ended = true;
+    this.user(session.user).blocks.clear();
     this.setOnline(session.user, false, { optional: true });
     for (const room of this.roomsOf(session.user)) this.removeMember(room, session.user);
   }

@@ -33,6 +33,8 @@ function evict(tenant, room, user, { deleted = false } = {}) {
     const joined = session.joined.delete(room);
     const told = room.pair ? joined || (deleted && member) : joined && !member;
     if (told && mayRead(session, room)) session.expect("left", { room: room.name, user, id: aString });
+    // A session may hear of the end of its own join, although its token has lost the room since.
+    if (joined && !mayRead(session, room)) session.expect("left", { room: room.name, user, id: aString }, { optional: true });
     if (joined && !member) tenant.report("left", { room: room.name, user, id: aString }, { optional: true });
     if (deleted) session.muted.delete(room);
     session.mayRejoin.delete(room);
