@@ -5,10 +5,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use moim_raft::{
-    command::{Command, Position},
-    state::State,
-};
+use moim_raft::command::{Command, Position};
 use tokio::time::{sleep, timeout};
 
 use super::{mutation_helpers::propose_and_await_play, request_response::AdminFailure};
@@ -30,8 +27,8 @@ pub(super) async fn propose_removal(node: &Node, command: Command) -> Result<(),
 /// Waits until each live node has played this position, or the timeout has passed.
 pub(super) async fn wait_for_other_nodes(node: &Node, position: Position) {
     let request = PeerRequest::AwaitPlay(position);
-    let others = node.store.read(State::nodes).into_iter().filter(|it| it.live && it.id != node.store.node());
-    join_all(others.map(|other| peer::send_peer_request(&node.store, other.id, &request, PLAY_TIMEOUT))).await;
+    let others = node.chat.hub.others().into_iter();
+    join_all(others.map(|id| peer::send_peer_request(&node.store, id, &request, PLAY_TIMEOUT))).await;
 }
 
 /// Responds when this node has played the position, or the sender has stopped waiting.

@@ -8,6 +8,7 @@ use axum::{
     middleware::Next,
     response::Response,
 };
+use moim_raft::net::yielded_refusal;
 use serde::Serialize;
 use tokio::time::sleep;
 
@@ -47,7 +48,7 @@ impl Requirement {
         let why = if self >= Self::State && node.store.is_removed() {
             "this node was removed from its cluster".to_owned()
         } else if self >= Self::Membership && node.store.has_yielded_address() {
-            "this node serves nobody, because another cluster has a member at its address".to_owned()
+            yielded_refusal("this node")
         } else if self >= Self::State && !has_cluster_state(node) {
             with_startup_progress("this node does not have the state of a cluster yet", node)
         } else if self >= Self::Service && (!node.health.was_ever_ready() || node.upgrade.is_resuming_clients()) {

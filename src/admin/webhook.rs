@@ -78,22 +78,18 @@ pub async fn skip_webhook_event(
     let (oldest, is_gap) = (oldest.map(|(id, _)| id), request.gap.unwrap_or_default());
     let respond =
         |skipped| MutationResponse::new(SkipOutcome { skipped }).with_audit_detail(format!("id={id} gap={is_gap}"));
-    let command = match is_gap {
-        true if gap == Some(id) => Some(Command::AckWebhook(id)),
-        false if oldest == Some(id) => Some(Command::SkipWebhookEvent(id)),
-        _ if id <= gap.unwrap_or(deleted) => None,
-        _ => return oldest.map_or(Ok(respond(false)), |oldest| Err(not_oldest_error(id, oldest))),
+    let command = match (is_gap, oldest) {
+        (true, _) if gap == Some(id) => Command::AckWebhook(id),
+        (false, Some(oldest)) if oldest == id => Command::SkipWebhookEvent(id),
+        (_, Some(oldest)) if id > gap.unwrap_or(deleted) => return Err(not_oldest_error(id, oldest)),
+        _ => return Ok(respond(false)),
     };
-    let skipped = match command {
-        Some(command) => match node.chat.commit_external_change(command).await {
-            Ok(applied) => applied.reply == Reply::Done,
-            // The backend has received the event meanwhile.
-            Err(ExternalChangeError::Refused(_)) => false,
-            Err(error) => return Err(error.into()),
-        },
-        None => false,
-    };
-    Ok(respond(skipped))
+    match node.chat.commit_external_change(command).await {
+        Ok(applied) => Ok(respond(applied.reply == Reply::Done)),
+        // The backend has received the event meanwhile.
+        Err(ExternalChangeError::Refused(_)) => Ok(respond(false)),
+        Err(error) => Err(error.into()),
+    }
 }
 
 fn not_oldest_error(id: EventId, oldest: EventId) -> AdminFailure {

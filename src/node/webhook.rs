@@ -143,10 +143,10 @@ impl Node {
 
     /// True if no node that responds has a batch in flight, and this node has applied their acks.
     async fn has_previous_sender_finished(&self) -> bool {
-        let others = self.store.read(State::nodes).into_iter().filter(|it| it.live && it.id != self.store.node());
+        let others = self.chat.hub.others().into_iter();
         let request = PeerRequest::WebhookInFlight;
         let responses =
-            join_all(others.map(|it| peer::send_peer_request(&self.store, it.id, &request, PEER_QUERY_TIMEOUT)));
+            join_all(others.map(|id| peer::send_peer_request(&self.store, id, &request, PEER_QUERY_TIMEOUT)));
         !responses.await.contains(&Some(PeerResponse::WebhookInFlight(true))) && self.store.linearizable().await.is_ok()
     }
 }

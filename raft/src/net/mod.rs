@@ -48,11 +48,10 @@ pub mod transport;
 pub use connect::{dial::dial, handshake::RemoteNode};
 pub(crate) use connect::{duplicate_id::clone_refusal, recovered_cluster_notice::REFUSAL_HAS_MAJORITY_SUFFIX};
 pub use listener::{PeerApp, serve};
+#[doc(hidden)]
+pub use local::address_claims::yielded_refusal;
 pub use local::{ClusterView, LocalNode, liveness::Liveness};
-pub(crate) use local::{
-    address_claims::{AddressClaim, yielded_refusal},
-    runtimes::StoreAndAppRuntimes,
-};
+pub(crate) use local::{address_claims::AddressClaim, runtimes::StoreAndAppRuntimes};
 pub use protocol::{
     call::{BatchForwardResult, CallHandler, CallRequest, CallResponse, FromLeader, ProbeResponse},
     hello::Lane,

@@ -26,6 +26,6 @@ impl AddressClaims {
 }
 
 /// The refusal of a `node` that has yielded. Peers, clients and backends get it, so it has no paths.
-pub(crate) fn yielded_refusal(node: &str) -> String {
+pub fn yielded_refusal(node: &str) -> String {
     format!("{node} serves nobody, because another cluster has a member at its address")
 }
