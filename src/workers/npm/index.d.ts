@@ -39,6 +39,12 @@ export interface Options {
  */
 export function moim(io: Server<any, any, any, any>, options?: Options): Promise<void>;
 
+/**
+ * Gives up the clients of a worker, and resolves when its handlers have finished. The HTTP server stays open, and the program
+ * can still emit.
+ */
+export function stop(io: Server<any, any, any, any>): Promise<void>;
+
 declare module "socket.io" {
   interface Socket {
     /** True if the socket came from another worker, so that its middleware and `connection` handler have run before. */

@@ -1,6 +1,8 @@
 // The entry point. The other files, from the top:
 //
-//   worker, handover, signals   start and stop
+//   worker                      its parts, and the messages of the nodes
+//   startup                     the start
+//   shutdown, handover, signals the stop
 //   client, binding, dispatch   one connection, one of its sockets, and one of its events
 //   restore, batch, rerun       a move on the new worker: one client, a batch, and muted execution
 //   guard, recording            a move on the old worker: its checks, and the events to replay
@@ -14,12 +16,25 @@
 const { readOptions } = require("./options");
 const { Worker } = require("./worker");
 
+/** @type {WeakMap<object, Worker>} */
+const workers = new WeakMap();
+
 /**
  * @param {import("socket.io").Server} io
  * @param {import("./index").Options} [options]
  */
 async function moim(io, options = {}) {
-  await new Worker(io, readOptions(options, process.env)).start();
+  if (workers.has(io)) throw new Error("moim: this server is a worker already");
+  const worker = new Worker(io, readOptions(options, process.env));
+  workers.set(io, worker);
+  await worker.startup.start();
+}
+
+/** @param {import("socket.io").Server} io */
+async function stop(io) {
+  if (!workers.has(io)) throw new TypeError("moim: stop() needs a server that was given to moim()");
+  await workers.get(io).shutdown.stop();
 }
 
 exports.moim = moim;
+exports.stop = stop;

@@ -174,20 +174,25 @@ class Internals {
     return [...this.#io._nsps.values(), ...this.#io.parentNsps.values()].some((nsp) => nsp.listenerCount("connection") + nsp.listenerCount("connect") > 0);
   }
 
-  /** Makes the program's own port refuse Socket.IO clients, which would get no broadcasts. @param {() => string} explain */
-  closeOwnPort(explain) {
+  /** The Engine.IO server. It is missing until the program attaches an HTTP server. @returns {import("engine.io").Server | undefined} */
+  get engine() {
+    return this.#io.engine;
+  }
+
+  /** Calls a function for the Engine.IO server: now if it exists, and whenever the program attaches another. @param {(engine: any) => void} callback */
+  onEngine(callback) {
     const io = this.#io;
-    const close = (/** @type {any} */ engine) => {
-      checkMembers("engine", engine);
-      engine.handleRequest = (/** @type {unknown} */ _, /** @type {any} */ response) => response.writeHead(421).end(explain());
-      engine.handleUpgrade = (/** @type {unknown} */ _, /** @type {any} */ socket) => {
-        socket.on("error", () => {}).end(`HTTP/1.1 421 Misdirected Request\r\nConnection: close\r\n\r\n${explain()}`, () => socket.destroy());
-      };
-      return engine;
-    };
-    if (io.engine) close(io.engine);
     const { bind } = io;
-    io.bind = (/** @type {any} */ engine) => bind.call(io, close(engine));
+    const report = (/** @type {object} */ engine) => {
+      checkMembers("engine", engine);
+      callback(engine);
+    };
+    if (io.engine) report(io.engine);
+    io.bind = (/** @type {object} */ engine) => {
+      const result = bind.call(io, engine);
+      report(engine);
+      return result;
+    };
   }
 
   /**
