@@ -5,12 +5,14 @@
 //! | `listener` | accepts, limits and tracks connections |
 //! | `connection_setup` | the start of a connection: PROXY header and TLS |
 //! | `http_connection` | serves the requests of one connection, and checks each before its response |
+//! | `client_path` | maps the path at which clients connect to the internal one |
 //! | `origins` | the origin check (CORS) of web pages that want to connect |
 //! | `idle_connections` | connections that wait for a request; some are evicted when a node fills up |
 //! | `health_and_admission` | responses to health probes, and to clients that cannot be admitted now |
 //! | `balancer_probes` | the interval at which balancers probe |
 
 pub mod balancer_probes;
+pub mod client_path;
 mod connection_setup;
 pub mod health_and_admission;
 mod http_connection;

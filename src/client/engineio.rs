@@ -48,8 +48,8 @@ use super::{
     polling_id, protocol_mismatch_warnings,
     proxy::{NODE_UPGRADING_HTTP_STATUS, Proxy},
     request::{
-        BAD_PROTOCOL_VERSION_ERROR, ENGINEIO_BAD_REQUEST_ERROR, EngineIoOperation, EngineIoRequest, ProxiedMarker,
-        RejectedHandshakeMarker, UNKNOWN_SID_ERROR, is_engineio_path, parse_engineio_request,
+        BAD_PROTOCOL_VERSION_ERROR, ENGINEIO_BAD_REQUEST_ERROR, EngineIoOperation, EngineIoRequest, OriginalUri,
+        ProxiedMarker, RejectedHandshakeMarker, UNKNOWN_SID_ERROR, is_engineio_path, parse_engineio_request,
     },
     transport,
     transport::{
@@ -120,6 +120,10 @@ where
                 return self.reject_websocket(parts, &connection);
             }
             Ok(EngineIoRequest::Open { websocket }) => {
+                // The session keeps this request. Handlers, workers and a successor see it as the client has sent it.
+                if let Some(OriginalUri(uri)) = parts.extensions.remove() {
+                    parts.uri = uri;
+                }
                 deep_copy_request_head(&mut parts);
                 return match websocket {
                     true => self.open_websocket(parts, &connection, client),

@@ -35,6 +35,7 @@ pub mod transport;
 pub use self::{
     accept::{
         balancer_probes::BalancerProbes,
+        client_path::ClientPath,
         health_and_admission::AdmissionGate,
         listener::{ClientPortLimits, ConnectionSources, serve_client_port},
         origins::AllowedOrigins,

@@ -20,6 +20,10 @@ use crate::packet::SOCKET_IO_PATH;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ProxiedMarker;
 
+/// The URI that the client has sent, if [`ClientPath`](super::ClientPath) has replaced it.
+#[derive(Clone)]
+pub(super) struct OriginalUri(pub Uri);
+
 /// Marks a WebSocket handshake that is not admitted. `client/engineio/websocket_handshake.rs` responds to it.
 #[derive(Clone, Copy)]
 pub(super) struct RejectedHandshakeMarker;
@@ -79,7 +83,7 @@ pub(super) fn is_engineio_path(uri: &Uri) -> bool {
     uri.path().strip_prefix(SOCKET_IO_PATH).is_some_and(|rest| rest.is_empty() || rest == "/")
 }
 
-fn query_param<'a>(uri: &'a Uri, key: &str) -> Option<&'a str> {
+pub(super) fn query_param<'a>(uri: &'a Uri, key: &str) -> Option<&'a str> {
     let pairs = uri.query()?.split('&').filter_map(|pair| pair.split_once('='));
     pairs.filter(|(k, _)| *k == key).map(|(_, value)| value).next()
 }

@@ -23,6 +23,8 @@ use super::{
 #[non_exhaustive]
 pub struct FullConfig {
     pub base: Config,
+    /// Path at which clients connect, without a trailing slash. So it is empty for `/`, like `io.path()` of Socket.IO.
+    pub path: String,
     pub backend: Backend,
     pub webhook: Webhook,
     pub workers: Workers,

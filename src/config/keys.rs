@@ -231,6 +231,7 @@ keys! { in_config {
     "log.filter" = "info", log.filter as log_filter "FILTER", Stay: "Filter for log lines, such as info or moim=debug";
     "log.format" = "text", log.format as log_format "text|json", Stay: "Format of log lines";
 } only_in_full_config {
+    "path" = "/socket.io", path as url_path "PATH", Recheck: "Path at which clients connect, like Socket.IO's option path; /socket.io is always served too";
     "backend.url" = "", backend.url as text "URL", Stay: "Address of your backend for the events in backend.check and backend.forward";
     "backend.check" = "", backend.check as list "EVENT,…", Stay: "Events that your backend allows, refuses or changes first: some of message, edit, react and join";
     "backend.forward" = "", backend.forward as list "EVENT,…", Stay: "Events that your backend handles; its response is the client's ack";
@@ -312,8 +313,13 @@ pub(super) fn default_config() -> FullConfig {
         disk: Disk { warn: 0, stop: 0 },
         log: Log { filter: String::new(), format: LogFormat::Text },
     };
-    let mut config =
-        FullConfig { base, backend: Default::default(), webhook: Default::default(), workers: Default::default() };
+    let mut config = FullConfig {
+        base,
+        path: String::new(),
+        backend: Default::default(),
+        webhook: Default::default(),
+        workers: Default::default(),
+    };
     for key in FULL_KEYS {
         (key.set)(&mut config, key.default).expect("a test parses every default");
     }

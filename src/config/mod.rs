@@ -39,7 +39,7 @@ pub use workers::Workers;
 
 /// Settings of one node. The defaults are in [`keys::KEYS`]; [`Config::default`] is made from them.
 ///
-/// [`FullConfig`] has the settings `backend`, `webhook` and `workers` too.
+/// [`FullConfig`] has the settings `path`, `backend`, `webhook` and `workers` too.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
     /// The node's name, unique in its cluster. The default is the host name, followed by the client port if that is

@@ -12,6 +12,7 @@ use super::{
     Ability, FullConfig,
     keys::{FULL_KEYS, FullKey},
 };
+use crate::packet::SOCKET_IO_PATH;
 
 /// Effect of a changed setting on open connections. The table of settings declares it for each setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -44,6 +45,8 @@ pub(crate) fn effects_of_changes(
         // A client learns the size of a packet and its abilities only when it connects. Other settings may change them too.
         ("limits.text", before.limits.packet_bytes() != now.limits.packet_bytes()),
         ("relay", abilities(before) != abilities(now)),
+        // Only the default path is still served after a change.
+        ("path", before.path != SOCKET_IO_PATH),
         // A polling client has no connection yet, so nobody can tell which clients a lower limit will leave out.
         ("limits.connections", now.limits.connections < before.limits.connections.min(connections)),
     ];
@@ -92,6 +95,13 @@ mod tests {
     fn relayed_event_makes_all_reconnect_only_if_it_replaces_an_ability() {
         assert_eq!(effects(&[("relay", "cursor")]), [("relay", Recheck)]);
         assert_eq!(effects(&[("relay", "react")]), [("relay", Reconnect)]);
+    }
+
+    #[test]
+    fn other_path_makes_all_reconnect_only_if_the_former_one_is_no_longer_served() {
+        assert_eq!(effects(&[("path", "/ws")]), [("path", Recheck)]);
+        let before = FullConfig { path: "/ws".to_owned(), ..FullConfig::default() };
+        assert_eq!(effects_of_changes(&before, &FullConfig::default(), 0)["path"], Reconnect);
     }
 
     #[test]

@@ -134,6 +134,28 @@ fn unknown_key_error_has_its_location_and_a_suggestion() {
 }
 
 #[test]
+fn path_is_normalized_or_refused_with_the_cause() {
+    for (text, path) in [("/ws", "/ws"), ("/ws/", "/ws"), ("ws", "/ws"), ("/v1/socket.io/", "/v1/socket.io"), ("/", "")]
+    {
+        assert_eq!(value::url_path::parse(text).as_deref(), Ok(path));
+        assert_eq!(value::url_path::parse(&value::url_path::show(path)).as_deref(), Ok(path));
+    }
+    for (text, cause) in [
+        ("", "is empty"),
+        ("https://app.example/ws", "is a whole URL"),
+        ("/ws?a=1", "has a query"),
+        ("/ws#a", "has a fragment"),
+        ("/my ws", "has the character ' '"),
+        ("//ws", "has an empty segment"),
+        ("/a/../ws", "has an empty segment"),
+        ("/readyz/", "is the path of a health probe"),
+    ] {
+        let error = value::url_path::parse(text).expect_err(text);
+        assert!(error.contains(cause), "{error}");
+    }
+}
+
+#[test]
 fn unknown_variable_gets_a_suggestion_and_unrelated_ones_are_ignored() {
     let environment = |name: &str| Settings::default().environment([(name.to_string(), "1".to_string())]);
     let error = environment("MOIM_SESION_TTL").err().expect("must be refused").to_string();

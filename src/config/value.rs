@@ -114,6 +114,36 @@ pub mod percent {
     }
 }
 
+/// The path of a URL: `/ws`, `/ws/` or `ws`. The value has no trailing slash, so that of `/` is empty.
+pub mod url_path {
+    use crate::client::accept::health_and_admission::HEALTH_PROBE_PATHS;
+
+    pub fn parse(text: &str) -> Result<String, String> {
+        let text = text.trim();
+        let path = format!("/{}", text.strip_prefix('/').unwrap_or(text));
+        let path = path.strip_suffix('/').unwrap_or(&path);
+        // These are the characters that RFC 3986 allows in a path. Clients do not agree on how to send others.
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "/-._~!$&'()*+,;=:@%".contains(c);
+        let why = match path.chars().find(|c| !is_allowed(*c)) {
+            _ if text.is_empty() => "is empty",
+            _ if text.contains("://") => "is a whole URL",
+            Some('?') => "has a query",
+            Some('#') => "has a fragment",
+            Some(other) => &format!("has the character {other:?}, which a URL cannot hold"),
+            None if path.split('/').skip(1).any(|segment| ["", ".", ".."].contains(&segment)) => {
+                "has an empty segment, . or .., which browsers and balancers may remove"
+            }
+            None if HEALTH_PROBE_PATHS.contains(&path) => "is the path of a health probe",
+            None => return Ok(path.to_owned()),
+        };
+        Err(format!("\"{text}\" {why}; write the option path of your clients, such as /ws"))
+    }
+
+    pub fn show(value: &str) -> String {
+        if value.is_empty() { "/" } else { value }.to_owned()
+    }
+}
+
 /// A number, or nothing when left out.
 pub mod count_or_none {
     pub fn parse(text: &str) -> Result<Option<usize>, String> {

@@ -247,12 +247,15 @@ impl NodeLauncher {
         let routes = if app.is_some() { node.drain.routes.clone() } else { Default::default() };
         let pages = match app {
             Some(app) => web::client_port_routes_with_app(app),
-            None if !node.config.has_chat() || node.workers.serves("/") => web::client_port_routes_for_workers(),
+            None if !node.config.has_chat() || node.workers.serves("/") => {
+                web::client_port_routes_for_workers(&node.config.path)
+            }
             None => web::client_port_routes(),
         };
         let (service, io) = service::build_client_port_service(&socketio, transports, node.proxy.clone(), pages, hub);
         let gate = node.admission_gate();
         let limits = client::ClientPortLimits {
+            path: client::ClientPath::new(&node.config.path),
             origins,
             proxies,
             capacity: node.capacity.clone(),

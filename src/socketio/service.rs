@@ -8,7 +8,6 @@ use socketioxide::{ParserConfig, TransportType, service::SocketIoService};
 use super::{Hub, PeerAdapter, SocketIo, SocketRef};
 use crate::{
     client::{Proxy, Transport, Transports, engineio::EngineIoRouter, transport::TransportGuard},
-    packet::SOCKET_IO_PATH,
     workarounds::{event_name_escapes, inbound_websocket_filter::FORWARDED_FRAME_BYTES_MAX},
 };
 
@@ -74,7 +73,8 @@ pub fn build_client_port_service(
         .max_incoming_binaries(ATTACHMENTS_MAX)
         .packet_completion_timeout(ATTACHMENTS_TIMEOUT);
     let (service, io) = socketioxide::SocketIo::builder()
-        .req_path(SOCKET_IO_PATH)
+        // `EngineIoRouter` selects the requests for socketioxide. One that opens a session has the path of its client.
+        .req_path("/")
         .transports([TransportType::Polling, TransportType::Websocket])
         .max_buffer_size(SEND_QUEUE_PACKETS_MAX)
         .max_payload(POLL_RESPONSE_BYTES_MAX)

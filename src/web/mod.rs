@@ -11,12 +11,14 @@ use axum::{Router, routing::get};
 
 pub use blocked_ports::is_browser_blocked_port;
 
-const WORKERS_ONLY_PAGE: &str = "This is a moim node that holds the Socket.IO connections of workers. It has no pages.\n\
-    Let your balancer send /socket.io/ here, and all other paths to your program.\n";
-
 /// Routes of the client port if `/` is no namespace of the chat because of workers. The chat page could not work there.
-pub(crate) fn client_port_routes_for_workers() -> Router {
-    socketio_client_bundle::client_library_routes().route("/", get(WORKERS_ONLY_PAGE))
+/// `path` is the setting of that name.
+pub(crate) fn client_port_routes_for_workers(path: &str) -> Router {
+    let page = format!(
+        "This is a moim node that holds the Socket.IO connections of workers. It has no pages.\n\
+         Let your balancer send the Socket.IO requests at {path}/ here, and all other paths to your program.\n"
+    );
+    socketio_client_bundle::client_library_routes().route("/", get(page))
 }
 
 /// Routes of the client port if the application has its own routes: the Socket.IO client, then `app`.

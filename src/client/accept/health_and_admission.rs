@@ -33,9 +33,12 @@ pub struct AdmissionGate {
     pub balancers: BalancerProbes,
 }
 
+/// Paths of the liveness probe and of the readiness probe.
+pub(crate) const HEALTH_PROBE_PATHS: [&str; 2] = ["/livez", "/readyz"];
+
 /// True if a request is a liveness or readiness probe.
 pub(super) fn is_health_probe(uri: &Uri) -> bool {
-    ["/livez", "/readyz"].contains(&uri.path())
+    HEALTH_PROBE_PATHS.contains(&uri.path())
 }
 
 impl AdmissionGate {

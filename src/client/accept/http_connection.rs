@@ -89,13 +89,14 @@ where
     // Empty once the client has sent its first request. A poll drops the token at once: it may wait for long, and its
     // client is not new.
     let setup_token = Arc::new(Mutex::new(Some(setup_token)));
-    let ClientPortLimits { origins, proxies, address_limit, tls, outcomes, .. } = limits.clone();
+    let ClientPortLimits { path, origins, proxies, address_limit, tls, outcomes, .. } = limits.clone();
     let (is_tls, is_full) = (tls.is_some(), gate.is_full);
     let (shared_token, idle_state) = (setup_token.clone(), Arc::new(idle_state));
     let idle = idle_state.clone();
     // The service below owns this job, so it ends with the last request of the connection at the latest.
     let app_request = Mutex::new(None);
     let handler = hyper::service::service_fn(move |mut request: Request<Incoming>| {
+        path.map_request(&mut request);
         let setup_token = shared_token.lock().take().filter(|_| !is_poll(request.method(), request.uri()));
         idle.mark_busy();
         request.extensions_mut().insert(conn.clone());

@@ -26,6 +26,7 @@ use tokio_util::{future::FutureExt as _, sync::CancellationToken, task::TaskTrac
 use tower::Service;
 
 use super::{
+    client_path::ClientPath,
     connection_setup::accept_proxy_header_and_tls,
     health_and_admission::AdmissionGate,
     http_connection,
@@ -62,6 +63,8 @@ pub struct ClientPortLimits {
     /// that is closed here already and still has bytes to send, so a client that does not read holds nothing for
     /// longer. (Linux.)
     pub stall_timeout: Duration,
+    /// Path at which clients connect.
+    pub path: ClientPath,
     /// Origins whose pages may connect.
     pub origins: AllowedOrigins,
     /// Balancers that are trusted to report a client's address.
@@ -83,6 +86,7 @@ impl Default for ClientPortLimits {
             headers: 64,
             header_bytes: 16 * 1024,
             stall_timeout: Duration::from_secs(60),
+            path: ClientPath::default(),
             origins: AllowedOrigins::Any,
             proxies: TrustedProxies::default(),
             address_limit: AddressConnectionLimit::default(),

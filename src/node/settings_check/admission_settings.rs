@@ -15,7 +15,7 @@ use crate::{
 use parking_lot::Mutex;
 
 /// Settings that are compared by their text. Addresses are not among them, because they may hold a secret.
-const COMPARED_ACCESS_SETTINGS: [&str; 16] = [
+const COMPARED_ACCESS_SETTINGS: [&str; 17] = [
     "auth",
     "can",
     "user-info",
@@ -31,6 +31,7 @@ const COMPARED_ACCESS_SETTINGS: [&str; 16] = [
     "rights.rooms",
     "rights.read",
     "origins",
+    "path",
     "workers.namespaces",
 ];
 /// Setting whose keys are compared by a fingerprint: the files may have different names.

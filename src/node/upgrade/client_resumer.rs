@@ -107,9 +107,7 @@ impl<'a> InheritedClientResumer<'a> {
         ) in clients
         {
             let Some(on_resumed) = self.recheck(&seats, &worker_sockets) else { continue };
-            // A session that began with long-polling is a WebSocket from its beginning now. The order of the keys stays,
-            // because it tells clients apart.
-            let uri = uri.replace("transport=polling", "transport=websocket");
+            // The URI stays as the client has sent it. socketioxide takes a WebSocket even if its URI names long-polling.
             let opened = build_resume_handshake(&uri, &headers, seats, worker_sockets, self.played, &self.barrier);
             let service = self.service.clone();
             let serve = move |slot, permit| async move {

@@ -52,6 +52,8 @@ pub fn parse_url(text: &str) -> Result<ServerUrl, String> {
 #[derive(Clone)]
 pub struct BenchConnectTarget {
     pub url: ServerUrl,
+    /// Path of the Socket.IO requests, without a trailing slash.
+    pub path: String,
     pub ns: String,
     pub user: String,
     /// Token, for a server that requires one.
@@ -142,7 +144,7 @@ impl BenchClient {
         let stream = stream?.map_err(|e| wrong("cannot connect", &e))?;
         stream.set_nodelay(true).map_err(|e| wrong("cannot connect", &e))?;
         let connected = Instant::now();
-        let address = format!("ws://{}:{}/socket.io/?EIO=4&transport=websocket", target.url.host, target.url.port);
+        let address = format!("ws://{}:{}{}/?EIO=4&transport=websocket", target.url.host, target.url.port, target.path);
         let config = WebSocketConfig::default().read_buffer_size(WEBSOCKET_READ_BYTES);
         let upgraded =
             with_packet_timeout(tokio_tungstenite::client_async_with_config(address, stream, Some(config))).await?;

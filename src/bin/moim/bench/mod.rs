@@ -21,6 +21,7 @@ use std::{num::ParseIntError, str::FromStr, time::Duration};
 
 use clap::{Args, Subcommand, builder::RangedU64ValueParser};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use moim::{config::value::url_path, packet::SOCKET_IO_PATH};
 
 use crate::cli::{CliError, print_progress, print_stdout};
 use client::{BenchClient, BenchConnectTarget};
@@ -76,6 +77,9 @@ struct CommonBenchArgs {
     /// Servers to connect to; sockets are assigned to them round-robin
     #[arg(long, value_name = "URL,…", value_delimiter = ',', default_value = "http://127.0.0.1:3000", value_parser = client::parse_url)]
     url: Vec<client::ServerUrl>,
+    /// Path at which the sockets connect, if a balancer sends only the nodes' setting path to them
+    #[arg(long, default_value = SOCKET_IO_PATH, value_parser = url_path::parse)]
+    path: String,
     /// The namespace
     #[arg(long, default_value = "/")]
     ns: String,
@@ -134,7 +138,8 @@ impl CommonBenchArgs {
         let token = self.token_key.as_ref();
         let token =
             token.map(|key| key.sign_token(&user, self.token_audience.as_deref(), self.token_issuer.as_deref()));
-        BenchConnectTarget { url: self.url[number % self.url.len()].clone(), ns: self.ns.clone(), user, token }
+        let url = self.url[number % self.url.len()].clone();
+        BenchConnectTarget { url, path: self.path.clone(), ns: self.ns.clone(), user, token }
     }
 
     /// Opens `count` sockets and waits until each is `ready`.

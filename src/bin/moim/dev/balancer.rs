@@ -3,7 +3,7 @@
 //! A request goes to the ready node with the fewest WebSockets; ties are broken round-robin. A node is ready if the
 //! last `GET /readyz` returned 200. A WebSocket stays on its node until one end closes it, as drains expect.
 //!
-//! The program of `--worker` gets every path except `/socket.io/`, which goes to the nodes.
+//! The program of `--worker` gets every request except those of Socket.IO, which go to the nodes.
 
 use std::{
     net::SocketAddr,
@@ -27,7 +27,7 @@ use axum::{
 };
 use hyper::{client::conn::http1::handshake, upgrade};
 use hyper_util::rt::TokioIo;
-use moim::node::upgrade::successor_record::check_system_support;
+use moim::{client::ClientPath, node::upgrade::successor_record::check_system_support};
 use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpStream},
@@ -48,8 +48,14 @@ static VIA_HEADER_VALUE: LazyLock<HeaderValue> = LazyLock::new(|| {
     HeaderValue::from_static(if check_system_support().is_ok() { "1.1 moim-dev" } else { "1.1 moim-dev (no upgrade)" })
 });
 
-/// Address of the program of `--worker`, while it runs.
-type ProgramAddress = watch::Receiver<Option<SocketAddr>>;
+/// The route to the program of `--worker`.
+#[derive(Clone)]
+pub struct ProgramRoute {
+    /// Address of the program, while it runs.
+    pub address: watch::Receiver<Option<SocketAddr>>,
+    /// The requests that go to the nodes instead.
+    pub except: ClientPath,
+}
 
 struct BalancerBackend {
     address: SocketAddr,
@@ -60,7 +66,7 @@ struct BalancerBackend {
 #[derive(Clone)]
 struct DevLoadBalancer {
     backends: Arc<[BalancerBackend]>,
-    program: Option<ProgramAddress>,
+    program: Option<ProgramRoute>,
     round_robin: Arc<AtomicUsize>,
     /// Connections to the nodes, and WebSockets.
     tasks: TaskTracker,
@@ -71,7 +77,7 @@ struct DevLoadBalancer {
 pub async fn run_balancer(
     listener: TcpListener,
     backends: Vec<SocketAddr>,
-    program: Option<ProgramAddress>,
+    program: Option<ProgramRoute>,
     local_routes: Router,
     shutdown: CancellationToken,
 ) {
@@ -102,8 +108,8 @@ async fn poll_backend_readiness(backend: &BalancerBackend) {
 }
 
 async fn forward_to_backend(State(balancer): State<DevLoadBalancer>, request: Request) -> Response {
-    if let Some(program) = balancer.program.as_ref().filter(|_| !request.uri().path().starts_with("/socket.io/")) {
-        let address = *program.borrow();
+    if let Some(program) = balancer.program.as_ref().filter(|program| !program.except.matches(request.uri())) {
+        let address = *program.address.borrow();
         return balancer.forward_to_program(address, request).await.unwrap_or_else(|| {
             let why = "The program does not respond. The terminal of \"moim dev\" says why.";
             (StatusCode::SERVICE_UNAVAILABLE, [(REFRESH, "1")], why).into_response()
@@ -120,7 +126,7 @@ async fn forward_to_backend(State(balancer): State<DevLoadBalancer>, request: Re
 }
 
 impl DevLoadBalancer {
-    fn new(backends: Vec<SocketAddr>, program: Option<ProgramAddress>, shutdown: CancellationToken) -> Self {
+    fn new(backends: Vec<SocketAddr>, program: Option<ProgramRoute>, shutdown: CancellationToken) -> Self {
         let backend =
             |address| BalancerBackend { address, is_ready: AtomicBool::new(false), websockets: AtomicUsize::new(0) };
         let backends = backends.into_iter().map(backend).collect();

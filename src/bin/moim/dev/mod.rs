@@ -17,8 +17,10 @@ use std::{
 
 use clap::Args;
 use http::{Method, StatusCode};
-use moim::node::upgrade::successor_record::check_system_support;
-use moim::web::is_browser_blocked_port;
+use moim::{
+    client::ClientPath, config::value::url_path, node::upgrade::successor_record::check_system_support,
+    packet::SOCKET_IO_PATH, web::is_browser_blocked_port,
+};
 use tempfile::TempDir;
 use tokio::{
     net::TcpListener,
@@ -28,6 +30,7 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::{
+    balancer::ProgramRoute,
     node::{DevNode, DevNodeStopTriggers},
     worker::DevWorker,
 };
@@ -57,6 +60,9 @@ pub struct DevClusterCommand {
     /// package.json. It must listen on $PORT. Missing packages are installed
     #[arg(long, value_name = "PATH")]
     worker: Option<PathBuf>,
+    /// Path at which clients connect, if your program gives Socket.IO the option path
+    #[arg(long, value_name = "URL_PATH", env = "MOIM_PATH", default_value = SOCKET_IO_PATH, value_parser = url_path::parse)]
+    path: String,
 }
 
 impl DevClusterCommand {
@@ -93,7 +99,9 @@ impl DevClusterCommand {
         let backends = nodes.iter().map(|node| ([127, 0, 0, 1], node.client_port).into()).collect();
         let balancer = CancellationToken::new();
         let buttons = page_buttons::dev_node_control_routes(nodes.clone(), self.port);
-        let pages = worker.as_ref().map(DevWorker::address);
+        let pages = worker
+            .as_ref()
+            .map(|worker| ProgramRoute { address: worker.address(), except: ClientPath::new(&self.path) });
         let balancer_task = tokio::spawn(balancer::run_balancer(listener, backends, pages, buttons, balancer.clone()));
 
         let outcome = tokio::select! {
@@ -126,6 +134,7 @@ impl DevClusterCommand {
             folder: folder.to_path_buf(),
             peer_ports: (1..=self.nodes).map(|n| self.port + 200 + n).collect(),
             has_workers: self.worker.is_some(),
+            path: self.path.clone(),
             stop: DevNodeStopTriggers::default(),
         };
         (1..=self.nodes).map(node).collect()

@@ -13,7 +13,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use moim::{Ability, config::value::abilities};
+use moim::{
+    Ability,
+    config::value::{abilities, url_path},
+};
 use tokio::{
     process::{Child, Command},
     sync::Notify,
@@ -48,6 +51,8 @@ pub struct DevNode {
     pub peer_ports: Vec<u16>,
     /// True if workers serve all namespaces, instead of the chat.
     pub has_workers: bool,
+    /// The setting `path`.
+    pub path: String,
     pub stop: DevNodeStopTriggers,
 }
 
@@ -126,6 +131,7 @@ impl DevNode {
             ])
             .args(["--join", &join.join(","), "--expect", &self.peer_ports.len().to_string()])
             .arg(if self.has_workers { "--workers-namespaces=*" } else { "--auth=open" })
+            .args(["--path", &url_path::show(&self.path)])
             .args(QUICK_DRAIN_FLAGS)
             .env_remove("MOIM_CONFIG")
             .env("MOIM_CAN", env::var_os("MOIM_CAN").unwrap_or_else(|| abilities::show(&Ability::ALL).into()))
