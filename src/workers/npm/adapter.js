@@ -3,7 +3,8 @@
 
 const { REQUEST_TIMEOUT_MS } = require("./outbox");
 const { currentRerun } = require("./rerun");
-const { decodeRoom, deserialize, encodeRoom } = require("./values");
+const { canonicalName, decodeRoom, encodeRoom, encodeRooms } = require("./rooms");
+const { deserialize } = require("./values");
 const { within } = require("./wait");
 
 /** @import { BroadcastOptions } from "socket.io-adapter" */
@@ -46,7 +47,11 @@ function createAdapter(worker) {
 
     /** @param {string} sid @param {string} room */
     del(sid, room) {
-      if (changeRooms(sid, [room], false)) super.del(sid, room);
+      if (!changeRooms(sid, [room], false)) return;
+      // The socket may have joined the room as another object with the same JSON, or as its text.
+      const [own, name] = [this.sids.get(sid), canonicalName(encodeRoom(room))];
+      const same = own && !own.has(room) ? [...own].filter((other) => canonicalName(encodeRoom(other)) === name) : [];
+      for (const each of same.length > 0 ? same : [room]) super.del(sid, each);
     }
 
     /** @param {string} sid */
@@ -106,12 +111,12 @@ function createAdapter(worker) {
 
     /** @param {BroadcastOptions} options @param {string[]} rooms */
     addSockets(options, rooms) {
-      for (const socket of this.#forOthers(options, (to) => outbox.changeRooms(to, rooms.map(encodeRoom), true))) socket.join(rooms);
+      for (const socket of this.#forOthers(options, (to) => outbox.changeRooms(to, encodeRooms(rooms), true))) socket.join(rooms);
     }
 
     /** @param {BroadcastOptions} options @param {string[]} rooms */
     delSockets(options, rooms) {
-      for (const socket of this.#forOthers(options, (to) => outbox.changeRooms(to, rooms.map(encodeRoom), false))) {
+      for (const socket of this.#forOthers(options, (to) => outbox.changeRooms(to, encodeRooms(rooms), false))) {
         for (const room of rooms) socket.leave(room);
       }
     }
@@ -132,7 +137,8 @@ function createAdapter(worker) {
       if (!callback) return outbox.send("any", message, internals.encode(args));
       /** @type {unknown[]} */
       const responses = [];
-      void worker.collectAcks("any", message, args, REQUEST_TIMEOUT_MS, (response) => responses.push(response)).then((missing) => {
+      // An ack without a value comes from a worker that does not count: see `server_events.js`.
+      void worker.collectAcks("any", message, args, REQUEST_TIMEOUT_MS, (...values) => responses.push(...values)).then((missing) => {
         callback(missing === 0 ? null : new Error(`timeout reached: missing ${missing} responses`), responses);
       });
     }
@@ -146,12 +152,13 @@ function createAdapter(worker) {
 
     /** @param {BroadcastOptions} options @param {{ id: string }[]} own */
     #selectOthers({ rooms, except = new Set() }, own) {
-      return { ns: this.#ns, rooms: [...rooms].map(encodeRoom), except: [...except].map(encodeRoom).concat(own.map(({ id }) => id)) };
+      return { ns: this.#ns, rooms: encodeRooms(rooms), except: encodeRooms(except).concat(own.map(({ id }) => id)) };
     }
 
     /** @param {BroadcastOptions} options */
-    #ownSockets(options) {
-      return internals.selectLocal(this, options).filter(({ id }) => bindings.get(id)?.phase !== "released");
+    #ownSockets({ rooms, except = new Set() }) {
+      const withTexts = (/** @type {Set<string>} */ rooms) => new Set([...rooms, ...encodeRooms(rooms).map(decodeRoom)]);
+      return internals.selectLocal(this, { rooms: withTexts(rooms), except: withTexts(except) }).filter(({ id }) => bindings.get(id)?.phase !== "released");
     }
 
     /** Runs an action for the sockets of other workers, and returns the own ones. @param {BroadcastOptions} options @param {(to: import("./outbox").Selection) => void} action */

@@ -4,16 +4,19 @@
 const { Dispatch } = require("./dispatch");
 const { Guard } = require("./guard");
 const { after, quote } = require("./jobs");
-const { callListeners } = require("./listeners");
+const { emitEvent } = require("./listeners");
 const { currentRerun } = require("./rerun");
-const { decodeRoom, deserialize, encodeData, encodeRoom, tryJson } = require("./values");
+const { canonicalName, decodeRoom, encodeRooms, objectName } = require("./rooms");
+const { deserialize, encodeData, tryJson } = require("./values");
 
 /** @import { Message, Payload } from "./frame" */
+/** @import { PromiseWatch } from "./promise_watch" */
 /**
  * @typedef {object} SocketOrigin
  * @property {number} id
  * @property {string} ns
  * @property {string} sid
+ * @property {number} [generation] The generation with which this connection got the session.
  * @property {string} auth
  * @property {string} [session] Opens the session of a new socket.
  * @property {{ rooms: string[], data: string }} [recovered]
@@ -40,6 +43,8 @@ class Binding {
   #outcome;
   #isApplyingRemote = false;
   #connectJob;
+  /** @type {PromiseWatch | undefined} */
+  #lastPromise;
 
   /** @param {import("./client").Client} client @param {SocketOrigin} origin */
   constructor(client, origin) {
@@ -111,9 +116,9 @@ class Binding {
     origin.session = origin.recovered = undefined;
     this.phase = "connected";
     this.saveData();
-    const rooms = new Set([origin.sid, ...Array.from(socket.rooms, encodeRoom)]);
+    const rooms = new Set([origin.sid, ...encodeRooms(socket.rooms)]);
     this.#sendRooms([...rooms].filter((room) => !this.rooms.has(room)), true);
-    this.#sendRooms([...this.rooms].filter((room) => !rooms.has(room)), false);
+    this.#sendRooms([...this.rooms].filter((room) => !rooms.has(canonicalName(room))), false);
     this.#send({ type: "describe", handshake: tryJson(socket.handshake) ?? "{}" });
     if (worker.hasRecovery) accept();
   }
@@ -136,7 +141,7 @@ class Binding {
       return false;
     }
     // The socket's node ends the session too, unless it dies first.
-    this.client.forbidRecovery([this.origin.sid]);
+    this.client.forbidRecovery([this.origin]);
     if (!this.client.isInRestartedTimeout) this.#send({ type: "disconnect", close });
     else this.client.close("forced close", "a timeout that began again in the move disconnected it. Add the event that clears it to move.replay");
     return this.phase !== "released";
@@ -172,6 +177,10 @@ class Binding {
 
   /** @param {Payload} payload @param {number | undefined} id */
   receiveEvent(payload, id) {
+    // The client's next connection may have sent newer events already.
+    if (this.worker.generations.isReplaced(this.origin)) return;
+    // The guard must know that the last handler has finished, or it would blame that one for this event's changes.
+    if (this.guard) this.#lastPromise?.check();
     const data = this.worker.internals.decode(payload, "EVENT");
     if (!data) return void this.client.connection.emit("error", new Error("invalid payload"));
     this.deliverEvent(data, id, this.guard?.record(this.guard.nameOf(data), payload, id !== undefined));
@@ -195,31 +204,23 @@ class Binding {
     return new Dispatch(this, this.guard?.nameOf(data) ?? String(data[0]), this.#outcome ?? {});
   }
 
-  /** @param {Function[]} listeners */
-  callConnectionListeners(listeners) {
-    if (this.phase !== "ended" && listeners.length > 0) this.call("connection", listeners, this.socket.nsp, [this.socket], true);
+  /** Emits `connect` or `connection` on the socket's namespace. @param {string} name */
+  emitConnection(name) {
+    const { socket } = this;
+    if (this.phase !== "ended" && socket.nsp.listenerCount(name) > 0) this.call("connection", () => emitEvent(socket.nsp, name, [socket]), true);
   }
 
-  /** Makes a stop wait for promises. A rejection stays unhandled. @param {string} name @param {Promise<unknown>[]} promises */
-  track(name, promises, isConnection = false) {
-    for (const promise of promises) {
-      const job = this.client.jobs.begin(name, "was still being handled");
-      const endWatch = this.guard?.watch(isConnection ? undefined : name);
-      this.worker.unfinished++;
-      void promise.finally(() => {
-        this.worker.unfinished--;
-        this.client.jobs.delete(job);
-        this.#checkData();
-        endWatch?.();
-      });
-    }
+  /** Emits an event of socket.io itself on the socket, such as `disconnect`. @param {string} name @param {unknown[]} args */
+  emitReserved(name, args) {
+    this.#track(name, emitEvent(this.socket, name, args));
   }
 
   /** Tells the node of the program's joins and leaves. @param {Iterable<string>} names @param {boolean} join */
   changeRooms(names, join) {
     if (this.phase === "connecting" || this.#isApplyingRemote) return;
     const { ns, sid } = this.origin;
-    const rooms = Array.from(names, encodeRoom).filter((room) => !(join && room === sid && this.rooms.has(sid)));
+    const rooms = encodeRooms(names).filter((room) => !(join && room === sid && this.rooms.has(sid)));
+    if (!join) rooms.push(...rooms.map(objectName).filter((room) => this.rooms.has(room) && !rooms.includes(room)));
     if (this.phase === "released") return this.worker.outbox.changeRooms({ ns, rooms: [sid], except: [] }, rooms, join);
     if (join && this.guard) this.guard.joins += rooms.length;
     this.#sendRooms(rooms, join);
@@ -238,6 +239,13 @@ class Binding {
     }
   }
 
+  /** Applies such a change if the node could not, because this worker's own changes were still on their way. @param {string[]} rooms @param {boolean} join */
+  applyMissedRooms(rooms, join) {
+    const missed = rooms.filter((room) => this.rooms.has(room) !== join);
+    this.applyRemoteRooms(missed, join);
+    this.#sendRooms(missed, join);
+  }
+
   /** Sends `socket.data` to the cluster if it has changed. */
   saveData() {
     if (this.phase !== "connected") return;
@@ -247,19 +255,35 @@ class Binding {
     this.savedData = data;
     if (!data) this.worker.settings.warn("a socket.data is circular or larger than 256 KiB. Other workers see it empty, and its client cannot recover");
     this.#send({ type: "describe", data });
-    if (this.worker.hasRecovery) this.worker.outbox.propose({ type: "data", sid: this.origin.sid }, { json: data });
+    if (this.worker.hasRecovery) this.worker.outbox.changeSessionData(this.origin, data);
   }
 
-  /** Returns true if a listener has returned a promise. @param {string} name @param {Function[]} listeners @param {object} target @param {unknown[]} args */
-  call(name, listeners, target, args, isConnection = false) {
+  /** Returns true if a listener has returned a promise. @param {string} name @param {() => PromiseWatch[]} action Calls the listeners. */
+  call(name, action, isConnection = false) {
     const endWatch = this.guard?.watch(isConnection ? undefined : name, true);
     try {
-      const promises = callListeners(listeners, target, args);
-      this.track(name, promises, isConnection);
+      const promises = action();
+      this.#track(name, promises, isConnection);
       return promises.length > 0;
     } finally {
       endWatch?.();
       this.#checkData();
+    }
+  }
+
+  /** Makes a stop wait for promises. @param {string} name @param {PromiseWatch[]} promises */
+  #track(name, promises, isConnection = false) {
+    for (const promise of promises) {
+      const job = this.client.jobs.begin(name, "was still being handled", () => promise.check());
+      const endWatch = this.guard?.watch(isConnection ? undefined : name);
+      this.worker.unfinished++;
+      this.#lastPromise = promise;
+      promise.onSettled = () => {
+        this.worker.unfinished--;
+        this.client.jobs.delete(job);
+        this.#checkData();
+        endWatch?.();
+      };
     }
   }
 
@@ -272,7 +296,7 @@ class Binding {
   #sendRooms(rooms, join) {
     if (rooms.length === 0) return;
     for (const room of rooms) this.rooms[join ? "add" : "delete"](room);
-    if (this.worker.hasRecovery) this.worker.outbox.changeSessionRooms(this.client.link, this.origin.sid, rooms, join);
+    if (this.worker.hasRecovery) this.worker.outbox.changeSessionRooms(this.client.link, this.origin, rooms, join);
     else this.#send({ type: "rooms", rooms, join });
   }
 

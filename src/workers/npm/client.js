@@ -1,6 +1,7 @@
 // One client of this worker. It handles the node's messages about that client in their order.
 "use strict";
 
+const { admit } = require("./admission");
 const { Binding } = require("./binding");
 const { Connection } = require("./connection");
 const { Jobs } = require("./jobs");
@@ -9,14 +10,15 @@ const { currentRerun } = require("./rerun");
 const { nextTurn, until } = require("./wait");
 
 /** @import { Message, Payload } from "./frame" */
+/** @import { Epoch } from "./generations" */
 
 class Client {
   /** Sockets by the node's number. @type {Map<number, Binding>} */
   bindings = new Map();
   /** The last socket that began to connect to each namespace. @type {Map<string, Binding>} */
   connecting = new Map();
-  /** The sids with which the client came from another worker. @type {string[]} */
-  movedSids = [];
+  /** The sessions with which the client came from another worker. @type {Epoch[]} */
+  movedEpochs = [];
   jobs = new Jobs();
   /** @type {Connection | undefined} */
   connection;
@@ -42,7 +44,7 @@ class Client {
     link.clients.set(id, this);
   }
 
-  /** Runs the engine's middleware, and opens the connection. @param {import("./connection").ClientRequest} request @param {(isAllowed: boolean) => void} done */
+  /** Opens the connection if the program admits it. @param {import("./connection").ClientRequest} request @param {(isAllowed: boolean) => void} done */
   open(request, done) {
     const { internals } = this.worker;
     const connection = (this.connection = new Connection(this, request));
@@ -55,7 +57,7 @@ class Client {
       if (this.#isAllowed) internals.openConnection(connection);
       done(this.#isAllowed);
     };
-    internals.checkRequest(connection.request, connection.buildResponse(() => decide(false)), decide);
+    admit(this.worker, request, connection.request, decide);
   }
 
   /** Makes later messages wait for a step. @param {Promise<unknown> | void} step */
@@ -93,11 +95,11 @@ class Client {
     this.end(reason);
   }
 
-  /** Makes the client's next connection a new one, because a recovery would skip the middleware and restore the old state. */
-  forbidRecovery(sids = [...this.movedSids, ...Array.from(this.bindings.values(), ({ origin }) => origin.sid)]) {
+  /** Makes the client's next connection a new one, because a recovery would skip the middleware and restore the old state. @param {Epoch[]} epochs */
+  forbidRecovery(epochs = [...this.movedEpochs, ...Array.from(this.bindings.values(), ({ origin }) => origin)]) {
     if (!this.worker.hasRecovery) return;
     for (const binding of this.bindings.values()) binding.saveData();
-    for (const sid of new Set(sids)) this.worker.outbox.propose({ type: "data", sid }, { json: "" });
+    for (const epoch of epochs) this.worker.outbox.changeSessionData(epoch, "");
   }
 
   closeForProgram() {
@@ -149,15 +151,18 @@ class Client {
   }
 
   /** @param {Message} message @param {string} auth */
-  async #connect({ socket, ns, sid, session, recovered }, auth) {
+  async #connect({ socket, ns, sid, generation, session, recovered }, auth) {
     if (!this.#isAllowed) return this.send({ type: "refuse", socket, retry: true });
-    // A client may recover before its old connection is known to be lost. That one ends first, after its last events.
-    const previous = this.worker.bindings.get(sid)?.client;
-    if (previous && previous !== this) {
-      await until(() => !previous.isBlocked || previous.isClosed, this.worker.settings.stopTimeout);
+    const { bindings, generations, settings } = this.worker;
+    const isReplaced = () => generations.isReplaced({ sid, generation });
+    // A client may recover before its old connection is known to be lost. That one ends first.
+    const previous = bindings.get(sid)?.client;
+    if (previous && previous !== this && !isReplaced()) {
+      await until(() => !previous.isBlocked || previous.isClosed, settings.stopTimeout);
       previous.close("transport close");
     }
-    if (!this.isClosed) new Binding(this, { id: socket, ns, sid, auth, session, recovered }).connect();
+    if (isReplaced()) this.close("transport close");
+    if (!this.isClosed) new Binding(this, { id: socket, ns, sid, generation, auth, session, recovered }).connect();
   }
 
   async #drain() {

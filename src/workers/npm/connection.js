@@ -5,7 +5,20 @@ const { randomBytes } = require("node:crypto");
 const { EventEmitter } = require("node:events");
 const { IncomingMessage, ServerResponse } = require("node:http");
 
-/** @typedef {{ url: string, headers: [string, string][], address: string, port: number, secure: boolean, transport: string, id?: string }} ClientRequest */
+/**
+ * @typedef {object} ClientRequest
+ * @property {string} url
+ * @property {[string, string][]} headers
+ * @property {string} address
+ * @property {number} port
+ * @property {boolean} secure
+ * @property {string} transport
+ * @property {boolean} [cross_origin] True if a page of another origin has made the request, and the program's `cors` decides.
+ * @property {string} [id] The id of the connection, if the client comes from another worker.
+ */
+
+/** Events of a connection that only the node could emit. */
+const MISSING_EVENTS = new Set(["packet", "packetCreate", "heartbeat", "flush", "drain", "message", "upgrading"]);
 
 class Connection extends EventEmitter {
   protocol = 4;
@@ -21,14 +34,13 @@ class Connection extends EventEmitter {
     this.remoteAddress = request.address;
     this.transport = { name: request.transport, writable: true };
     this.request = buildRequest(request);
+    this.server = client.worker.internals.effectiveEngine;
   }
 
-  /** A response for middleware. Nothing of it reaches the client. @param {() => void} onEnd */
-  buildResponse(onEnd) {
-    const response = new ServerResponse(this.request);
-    response.end = () => (onEnd(), response);
-    Object.assign(this.request, { res: response });
-    return response;
+  /** @param {string} event @param {(...args: any[]) => void} listener */
+  on(event, listener) {
+    if (MISSING_EVENTS.has(event)) this.#client.worker.settings.warn(`socket.conn does not emit "${event}" in a worker. Use socket.onAny and socket.onAnyOutgoing`);
+    return super.on(event, listener);
   }
 
   /** @param {string} ns */
@@ -61,7 +73,18 @@ function buildRequest({ url, headers, address, port, secure }) {
   for (const [name, value] of headers) joined.set(name, joined.has(name) ? `${joined.get(name)}${name === "cookie" ? ";" : ","} ${value}` : value);
   request.push(null);
   const version = { httpVersion: "1.1", httpVersionMajor: 1, httpVersionMinor: 1 };
-  return Object.assign(request, version, { method: "GET", url, complete: true, headers: Object.fromEntries(joined), rawHeaders: headers.flat() });
+  const _query = Object.fromEntries(new URLSearchParams(url.replace(/^[^?]*/, "")));
+  return Object.assign(request, version, { method: "GET", url, _query, complete: true, headers: Object.fromEntries(joined), rawHeaders: headers.flat() });
+}
+
+/** A response for middleware. Nothing of it reaches the client. @param {IncomingMessage} request @param {() => void} onEnd */
+function buildResponse(request, onEnd) {
+  const response = new ServerResponse(request);
+  response.end = () => (onEnd(), response);
+  Object.assign(request, { res: response });
+  return response;
 }
 
 exports.Connection = Connection;
+exports.buildRequest = buildRequest;
+exports.buildResponse = buildResponse;

@@ -2,6 +2,7 @@
 "use strict";
 
 const { after } = require("./jobs");
+const { callListeners, emitEvent } = require("./listeners");
 const { classifyAck } = require("./recording");
 
 class Dispatch {
@@ -35,14 +36,18 @@ class Dispatch {
     };
   }
 
-  /** @param {Function[]} listeners @param {unknown[]} args */
-  call(listeners, args) {
-    if (listeners.length === 0) return;
-    const { guard, socket } = this.#binding;
-    const joins = guard?.joins;
-    this.#seesAck ||= typeof args.at(-1) === "function" && listeners.some(({ length }) => length === 0 || length >= args.length);
-    this.#outcome.isAsync = this.#binding.call(this.#name, listeners, socket, args) || this.#outcome.isAsync;
-    this.#outcome.hasJoined ||= guard?.joins !== joins;
+  /** @param {unknown[]} event */
+  callAnyListeners(event) {
+    const { socket } = this.#binding;
+    const listeners = socket.listenersAny().slice();
+    if (listeners.length > 0) this.#call(listeners, event, () => callListeners(listeners, socket, event));
+  }
+
+  /** @param {string} name @param {unknown[]} args */
+  emit(name, args) {
+    const { socket } = this.#binding;
+    const listeners = socket.rawListeners(name);
+    if (listeners.length > 0) this.#call(listeners, args, () => emitEvent(socket, name, args));
   }
 
   /** Called when the listeners have returned. */
@@ -59,6 +64,15 @@ class Dispatch {
       return isOver;
     });
     this.#onAck = () => client.jobs.delete(job) && endWatch?.();
+  }
+
+  /** @param {Function[]} listeners @param {unknown[]} args @param {() => import("./promise_watch").PromiseWatch[]} action Calls the listeners. */
+  #call(listeners, args, action) {
+    const { guard } = this.#binding;
+    const joins = guard?.joins;
+    this.#seesAck ||= typeof args.at(-1) === "function" && listeners.some(({ length }) => length === 0 || length >= args.length);
+    this.#outcome.isAsync = this.#binding.call(this.#name, action) || this.#outcome.isAsync;
+    this.#outcome.hasJoined ||= guard?.joins !== joins;
   }
 }
 

@@ -6,8 +6,9 @@
 
 const { quote } = require("./jobs");
 const { encodePayload, exceedsLimits, withoutRefused } = require("./recording");
+const { encodeRoom } = require("./rooms");
 const { SetUp, valuesByPath } = require("./state");
-const { encodeRoom, findInstances, serialize, sizeOf } = require("./values");
+const { findInstances, serialize, sizeOf } = require("./values");
 
 /** @import { RecordedEvent } from "./recording" */
 /** @typedef {ReturnType<Guard["snapshot"]>} SocketSnapshot */
@@ -97,7 +98,7 @@ class Guard {
     const { socket, origin } = this.#binding;
     const listeners = this.#listeners();
     return {
-      origin: { id: origin.id, ns: origin.ns, sid: origin.sid, auth: origin.auth },
+      origin: { id: origin.id, ns: origin.ns, sid: origin.sid, generation: origin.generation, auth: origin.auth },
       handshake: { time: socket.handshake.time, issued: socket.handshake.issued },
       recovered: socket.recovered,
       state: this.#captureState(),

@@ -2,8 +2,8 @@
 "use strict";
 
 const { readFileSync } = require("node:fs");
+const { createServer } = require("node:http");
 const { join } = require("node:path");
-const { callListeners } = require("./listeners");
 
 /** @import { Binding } from "./binding" */
 /** @import { Payload } from "./frame" */
@@ -12,8 +12,8 @@ const SUPPORTED_VERSIONS = /^4\.[678]\./;
 const PRIVATE_MEMBERS = {
   server: ["_nsps", "_opts", "_parser", "encoder", "onconnection", "parentNsps"],
   namespace: ["_createSocket", "_onServerSideEmit", "emitReserved"],
-  socket: ["_onclose", "_onconnect", "_onerror", "ack", "acks", "emitReserved", "fns", "notifyOutgoingListeners", "onack", "onevent", "packet", "run"],
-  engine: ["_applyMiddlewares", "handleRequest", "handleUpgrade", "opts"],
+  socket: ["_events", "_onclose", "_onconnect", "_onerror", "ack", "acks", "emitReserved", "fns", "notifyOutgoingListeners", "onack", "onevent", "packet", "run"],
+  engine: ["_applyMiddlewares", "clients", "handleRequest", "handleUpgrade", "opts"],
 };
 /** Properties that a socket gets after its construction, and not from the program. */
 const LATE_PROPERTIES = ["_anyListeners", "_anyOutgoingListeners", "pid"];
@@ -102,13 +102,13 @@ function extendSocket(Socket) {
     onevent({ id, data }) {
       const dispatch = this.#binding.beginEvent(data);
       const event = id === undefined ? data : [...data, dispatch.wrapAck(this.ack(id))];
-      dispatch.call(this.listenersAny().slice(), event);
+      dispatch.callAnyListeners(event);
       // The listeners run in the next tick, as they do in socket.io, so that a middleware cannot catch their exceptions.
       this.run(event, (/** @type {unknown} */ error) => {
         process.nextTick(() => {
           try {
             if (error) this._onerror(error);
-            else if (this.connected) dispatch.call(this.rawListeners(event[0]), event.slice(1));
+            else if (this.connected) dispatch.emit(event[0], event.slice(1));
           } finally {
             dispatch.finish();
           }
@@ -118,7 +118,7 @@ function extendSocket(Socket) {
 
     /** @param {string} name @param {unknown[]} args */
     emitReserved(name, ...args) {
-      this.#binding.track(name, callListeners(this.rawListeners(name), this, args));
+      this.#binding.emitReserved(name, args);
     }
 
     /** @param {Function} listener */
@@ -137,11 +137,14 @@ function extendSocket(Socket) {
 
 class Internals {
   #io;
+  #Server;
   #Socket;
   #decoder;
   #builtIn;
   /** @type {any[] | undefined} */
   #decoded;
+  /** @type {import("socket.io").Server["engine"] | undefined} */
+  #detachedEngine;
 
   /** @param {any} io */
   constructor(io) {
@@ -155,6 +158,7 @@ class Internals {
       throw new Error("moim: the nodes speak only Socket.IO's default format. Remove the option parser here and in the clients");
     }
     this.#io = io;
+    this.#Server = Server;
     this.#Socket = extendSocket(Socket);
     this.#builtIn = new Set([...Object.keys(sample), ...LATE_PROPERTIES]);
     this.#decoder = new io._parser.Decoder();
@@ -174,7 +178,7 @@ class Internals {
     return [...this.#io._nsps.values(), ...this.#io.parentNsps.values()].some((nsp) => nsp.listenerCount("connection") + nsp.listenerCount("connect") > 0);
   }
 
-  /** The Engine.IO server. It is missing until the program attaches an HTTP server. @returns {import("engine.io").Server | undefined} */
+  /** The Engine.IO server. It is missing until the program attaches an HTTP server. @returns {import("socket.io").Server["engine"] | undefined} */
   get engine() {
     return this.#io.engine;
   }
@@ -195,29 +199,27 @@ class Internals {
     };
   }
 
-  /**
-   * Runs `io.engine.use` and `allowRequest`.
-   * @param {any} request @param {import("node:http").ServerResponse} response @param {(isAllowed: boolean) => void} done
-   */
-  checkRequest(request, response, done) {
-    const { engine } = this.#io;
-    const { allowRequest } = engine?.opts ?? this.options;
-    request._query = Object.fromEntries(new URLSearchParams(request.url.replace(/^[^?]*/, "")));
-    const next = (/** @type {unknown} */ error) => {
-      if (error || !allowRequest) done(!error);
-      else allowRequest(request, (/** @type {unknown} */ _, /** @type {boolean} */ isAllowed) => done(isAllowed));
-    };
-    if (engine) engine._applyMiddlewares(request, response, next);
-    else next(undefined);
+  /** The program's engine, or one with its options if it has attached no HTTP server. @returns {any} */
+  get effectiveEngine() {
+    return this.engine ?? (this.#detachedEngine ??= new this.#Server(createServer(), { ...this.options, adapter: undefined }).engine);
+  }
+
+  /** Runs `cors` and the functions of `io.engine.use`. @param {object} request @param {object} response @param {(error?: unknown) => void} done */
+  applyMiddleware(request, response, done) {
+    this.effectiveEngine._applyMiddlewares(request, response, done);
   }
 
   /** @param {import("./connection").Connection} connection */
   openConnection(connection) {
-    const { engine } = this.#io;
-    if (!engine) return void this.#io.onconnection(connection);
+    const { server: engine, id } = connection;
+    engine.clients[id] = connection;
     engine.clientsCount++;
-    connection.once("close", () => engine.clientsCount--);
-    engine.emit("connection", connection);
+    connection.once("close", () => {
+      delete engine.clients[id];
+      engine.clientsCount--;
+    });
+    if (this.engine) engine.emit("connection", connection);
+    else this.#io.onconnection(connection);
   }
 
   /** Makes a namespace create sockets with bindings. @param {any} nsp */
@@ -234,7 +236,7 @@ class Internals {
     const { emitReserved } = nsp;
     nsp.emitReserved = (/** @type {string} */ name, /** @type {object} */ value) => {
       if (!bindings.has(value)) return emitReserved.call(nsp, name, value);
-      return bindings.get(value).callConnectionListeners(nsp.rawListeners(name));
+      return bindings.get(value).emitConnection(name);
     };
   }
 
@@ -292,9 +294,14 @@ class Internals {
     socket.notifyOutgoingListeners(packet);
   }
 
-  /** @param {string} ns @param {unknown[]} args */
-  deliverServerEvent(ns, args) {
-    this.#io._nsps.get(ns)?._onServerSideEmit(args);
+  /** Undefined if the program has not made this namespace. @param {string} name @returns {import("socket.io").Namespace | undefined} */
+  namespace(name) {
+    return this.#io._nsps.get(name);
+  }
+
+  /** @param {any} nsp @param {unknown[]} args */
+  deliverServerEvent(nsp, args) {
+    nsp._onServerSideEmit(args);
   }
 
   /** The sockets of this process that a broadcast selects. @param {any} adapter @param {object} options */

@@ -2,13 +2,16 @@
 "use strict";
 
 const { FrameReader, encodeFrame } = require("./frame");
+const { inbox } = require("./inbox");
 const { isolate } = require("./listeners");
 
 /** @import { Message, Payload } from "./frame" */
-/** @typedef {{ nodes: { id: string, address: string, live: boolean }[], leader: boolean, workers: { id: number, emit_only: boolean, recovery: boolean, move_version: string | null }[] }} NodeStatus */
+/** @typedef {{ nodes: { id: string, address: string, live: boolean }[], leader: boolean, stopping?: boolean, workers: { id: number, emit_only: boolean, recovery: boolean, move_version: string | null }[] }} NodeStatus */
 /** @typedef {{ onMessage(link: Link, message: Message, payload: Payload): void, onClose(link: Link, why: string): void }} LinkListener */
 
 const UNSENT_BYTES_MAX = 256 << 20;
+/** Bytes in the inbox at which a link is no longer read. Further events wait on the node, within its limits (backpressure). */
+const UNHANDLED_BYTES_MAX = 1 << 20;
 /** Heartbeats without a message after which a node counts as dead. They are counted, because a blocked event loop hears nothing. */
 const SILENT_HEARTBEATS_MAX = 10;
 const PAUSED_HEARTBEATS_MAX = 30;
@@ -27,6 +30,7 @@ class Link {
   /** @type {Buffer[]} */
   #frames = [];
   #bytes = 0;
+  #unhandledBytes = 0;
   #barrier = 0;
   #silence = 0;
   #heartbeatAt = performance.now();
@@ -49,13 +53,12 @@ class Link {
     socket.on("end", () => socket.destroy());
     socket.on("close", () => {
       this.socket = undefined;
-      if (!this.isPaused) this.close(why);
+      inbox.push(() => this.isPaused || this.close(why));
     });
     socket.on("data", (/** @type {Buffer} */ chunk) => {
       this.#silence = 0;
-      this.#closeIfStalled();
       try {
-        for (const [message, payload] of reader.read(chunk)) isolate(() => this.#receive(message, payload));
+        this.#enqueue(reader.read(chunk), chunk.length);
       } catch {
         this.close("the node has sent a malformed frame");
       }
@@ -79,8 +82,13 @@ class Link {
     return new Promise((resolve) => (this.isClosed ? resolve(undefined) : this.#requests.set(id, resolve)));
   }
 
+  /** True if the operating system has all frames. */
+  get isFlushed() {
+    return this.#frames.length === 0 && !this.socket?.writableLength;
+  }
+
   flush() {
-    if (this.isPaused || this.isClosed || this.#frames.length === 0) return;
+    if (this.isPaused || this.isClosed || !this.socket || this.#frames.length === 0) return;
     this.socket.write(this.#frames.length === 1 ? this.#frames[0] : Buffer.concat(this.#frames, this.#bytes));
     this.#frames = [];
     this.#bytes = 0;
@@ -112,6 +120,17 @@ class Link {
     this.#listener.onClose(this, why);
   }
 
+  /** @param {[Message, Payload][]} frames @param {number} bytes */
+  #enqueue(frames, bytes) {
+    for (const [message, payload] of frames) {
+      const receive = () => this.#receive(message, payload);
+      if (message.type === "replaced") isolate(receive);
+      else inbox.push(receive);
+    }
+    if ((this.#unhandledBytes += bytes) > UNHANDLED_BYTES_MAX) this.socket?.pause();
+    inbox.push(() => (this.#unhandledBytes -= bytes) <= UNHANDLED_BYTES_MAX && this.socket?.resume());
+  }
+
   /** Drops the events that have waited in the connection, because their clients have another worker by now. */
   #closeIfStalled() {
     if (performance.now() - this.#heartbeatAt > WORKER_SILENCE_MS) this.close("this process was blocked for more than 20 s");
@@ -119,6 +138,8 @@ class Link {
 
   /** @param {Message} message @param {Payload} payload */
   #receive(message, payload) {
+    this.#silence = 0;
+    this.#closeIfStalled();
     if (this.isClosed) return;
     if (message.type === "response") {
       this.#requests.get(message.id)?.(JSON.parse(payload.json));

@@ -11,6 +11,7 @@ const { Producer } = require("./producer");
 const { until, within } = require("./wait");
 
 /** @import { Message, Payload } from "./frame" */
+/** @import { Epoch } from "./generations" */
 /** @import { Link } from "./link" */
 /** @typedef {Link | "all" | "any"} Target */
 /** @typedef {{ ns: string, rooms: string[], except: string[] }} Selection */
@@ -79,6 +80,14 @@ class Outbox {
     return within(this.request("all", { type: "sync" }), timeoutMs);
   }
 
+  /** Writes all output at once, because the process is about to exit. Returns false if some of it has to wait. */
+  flushNow() {
+    const { links } = this.#cluster;
+    this.#saveData();
+    for (const link of links) link.flush();
+    return this.#steps.length === 0 && this.producer.hasSentAll && links.every((link) => link.isFlushed);
+  }
+
   /** @param {Message} operation @param {Payload} [payload] */
   propose(operation, payload) {
     this.enqueue(() => this.producer.propose(operation, payload));
@@ -101,33 +110,46 @@ class Outbox {
     });
   }
 
-  /** Changes the rooms of a socket that has a session. @param {Link} link @param {string} sid @param {string[]} rooms @param {boolean} join */
-  changeSessionRooms(link, sid, rooms, join) {
+  /** An empty text makes the next recovery fail. @param {Epoch} epoch @param {string} data */
+  changeSessionData({ sid, generation }, data) {
+    this.propose({ type: "data", sid, generation }, { json: data });
+  }
+
+  /** Changes the rooms of a socket that has a session. @param {Link} link @param {Epoch} epoch @param {string[]} rooms @param {boolean} join */
+  changeSessionRooms(link, epoch, rooms, join) {
     // A node that is being upgraded could not replay the events of a room that was left meanwhile.
     if (!join) this.enqueue(() => (link.isPaused ? until(() => !link.isPaused, REQUEST_TIMEOUT_MS) : undefined));
-    this.enqueue(() => this.#proposeRooms(sid, rooms, join));
+    this.enqueue(() => this.#proposeRooms(epoch, rooms, join));
   }
 
   /** Changes the rooms of other workers' sockets. @param {Selection} to @param {string[]} rooms @param {boolean} join */
   changeRooms(to, rooms, join) {
     this.enqueue(() => {
-      const changes = this.#request("all", { type: "change_rooms", to, rooms, join }).map(async (response) => {
-        for (const sid of (await response) ?? []) this.#proposeRooms(sid, rooms, join);
+      const changes = this.#request("all", { type: "change_rooms", to, rooms, join, epochs: true }).map(async (response) => {
+        // A node of a released version lists only sids.
+        for (const session of (await response) ?? []) this.#proposeRooms(typeof session === "string" ? { sid: session } : session, rooms, join);
       });
       return this.usesLog ? within(Promise.all(changes), REQUEST_TIMEOUT_MS) : undefined;
     });
   }
 
-  /** @param {string} sid @param {string[]} rooms @param {boolean} join */
-  #proposeRooms(sid, rooms, join) {
+  /** @param {Epoch} epoch @param {string[]} rooms @param {boolean} join */
+  #proposeRooms({ sid, generation }, rooms, join) {
     const batches = roomBytes(rooms) <= OPERATION_BYTES_MAX ? [rooms] : rooms.map((room) => [room]);
-    for (const rooms of batches) this.producer.propose({ type: "rooms", sid, rooms, join });
+    for (const rooms of batches) this.producer.propose({ type: "rooms", sid, generation, rooms, join });
+  }
+
+  /** The link that carries events to the other workers. A node that is about to stop would not return their acks. */
+  get #relay() {
+    const best = this.#cluster.bestConnected;
+    if (!best?.status.stopping) return best;
+    return this.#cluster.links.find(({ status }) => status && !status.stopping && status.workers.length >= best.status.workers.length) ?? best;
   }
 
   /** @param {Target} target */
   #linksOf(target) {
     if (target === "all") return this.#cluster.links;
-    return [target === "any" ? this.#cluster.bestConnected : target].filter(Boolean);
+    return [target === "any" ? this.#relay : target].filter(Boolean);
   }
 
   /** @param {Target} link @param {Buffer} frame */

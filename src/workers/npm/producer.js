@@ -32,6 +32,11 @@ class Producer {
     this.#cluster = cluster;
   }
 
+  /** True if a link has every unconfirmed operation. */
+  get hasSentAll() {
+    return this.#sent === this.sequence;
+  }
+
   /** @param {import("./frame").Message} operation @param {import("./frame").Payload} [payload] */
   propose(operation, payload) {
     const frame = encodeFrame({ type: "propose", sequence: this.sequence + 1, confirmed: this.confirmed, operation }, payload);

@@ -7,7 +7,8 @@ const { Binding } = require("./binding");
 const { quote } = require("./jobs");
 const { checkOutcome, decodePayload } = require("./recording");
 const { HIDDEN_WORK_TIMEOUT_MS, Rerun } = require("./rerun");
-const { decodeRoom, deserialize, encodeRoom, isPlain } = require("./values");
+const { decodeRoom, encodeRoom } = require("./rooms");
+const { deserialize, isPlain } = require("./values");
 const { until } = require("./wait");
 
 /** @import { Client } from "./client" */
@@ -59,7 +60,7 @@ async function restoreClient(client, batch, text, rooms) {
   try {
     const { format, version, hasRecovery, request, sockets } = JSON.parse(text);
     if (format !== SNAPSHOT_FORMAT) throw new Error("its last worker has another version of this package");
-    client.movedSids = sockets.map((/** @type {SocketSnapshot} */ { origin }) => origin.sid);
+    client.movedEpochs = sockets.map((/** @type {SocketSnapshot} */ { origin }) => origin);
     checkCompatible(client, { move_version: version, recovery: hasRecovery }, { move_version: worker.settings.move?.version ?? null, recovery: worker.hasRecovery });
     let isOpen = false;
     const onResult = (/** @type {boolean} */ isAllowed) => (isAllowed ? (isOpen = true) : rerun.refuse(client, "refused it"));

@@ -1,25 +1,10 @@
-// Encodes the program's values for other workers: names of rooms, `socket.data`, and the properties of a socket.
+// Encodes the program's values for other workers: `socket.data`, and the properties of a socket.
 "use strict";
 
-const { createHash } = require("node:crypto");
 const v8 = require("node:v8");
 
-/** Longest name of a room that a node gets. A longer one is replaced by its hash. */
-const ROOM_CHARS_MAX = 16_384;
 const DEPTH_MAX = 100;
 const CLONE_PREFIX = "v8:";
-
-/** Socket.IO tells the room 7 from "7", so a name that is no valid text becomes JSON behind a NUL. @param {unknown} room */
-function encodeRoom(room) {
-  const name = typeof room === "string" && !/^\0|\p{Surrogate}/u.test(room) ? room : `\0${tryJson(room) ?? (typeof room === "bigint" ? room : "")}`;
-  return name.length > ROOM_CHARS_MAX ? createHash("sha256").update(name).digest("hex") : name;
-}
-
-/** @param {string} name @returns {string} */
-function decodeRoom(name) {
-  if (name === "\0") return undefined;
-  return name.startsWith("\0") ? JSON.parse(name.slice(1)) : name;
-}
 
 /** @param {unknown} value */
 function tryJson(value) {
@@ -54,23 +39,36 @@ function findInstances(entries, prefix = "") {
   });
 }
 
+/** True for an object without parts that V8 copies exactly. @param {object} value */
+function isBuiltInValue(value) {
+  return value instanceof Date || value instanceof RegExp || value instanceof ArrayBuffer || ArrayBuffer.isView(value);
+}
+
 /** True if a copy of the value is as good as the value: it holds no function and no instance of the program's classes. @param {any} value @returns {boolean} */
 function isPlain(value, depth = 0, seen = new Set()) {
   if (typeof value !== "object") return typeof value !== "function" && typeof value !== "symbol";
-  if (value === null || seen.has(value) || value instanceof Date || value instanceof ArrayBuffer || ArrayBuffer.isView(value)) return true;
+  if (value === null || seen.has(value) || isBuiltInValue(value)) return true;
   seen.add(value);
   const items = isRecord(value) ? Object.values(value) : [Array, Map, Set].includes(value.constructor) && [...value];
   return Boolean(items) && depth < DEPTH_MAX && items.every((item) => isPlain(item, depth + 1, seen));
 }
 
-/** A copy without proxies, which V8 cannot serialize. Socket.IO's Admin UI wraps `socket.data` in them. @param {any} value @returns {unknown} */
-function unwrap(value, copies = new Map()) {
+/**
+ * A copy in which each instance of a class is its JSON, and each function is left out as in JSON. It has no proxies either,
+ * which V8 cannot serialize: Socket.IO's Admin UI wraps `socket.data` in them.
+ * @param {any} value @returns {unknown}
+ */
+function toPlain(value, copies = new Map()) {
+  if (typeof value === "function" || typeof value === "symbol") return undefined;
+  if (typeof value !== "object" || value === null || isBuiltInValue(value)) return value;
   if (copies.has(value)) return copies.get(value);
-  const copy = value instanceof Map ? new Map() : Array.isArray(value) ? [] : isRecord(value) && {};
-  if (!copy) return value;
+  const copy = value.toJSON ? undefined : value instanceof Map ? new Map() : value instanceof Set ? new Set() : Array.isArray(value) ? [] : isRecord(value) && {};
+  if (!copy) return JSON.parse(JSON.stringify(value) ?? "null");
   copies.set(value, copy);
-  if (copy instanceof Map) for (const [key, item] of value) copy.set(key, unwrap(item, copies));
-  else for (const [key, item] of Object.entries(value)) define(copy, key, unwrap(item, copies));
+  if (copy instanceof Map) for (const [key, item] of value) copy.set(toPlain(key, copies), toPlain(item, copies));
+  else if (copy instanceof Set) for (const item of value) copy.add(toPlain(item, copies));
+  else if (Array.isArray(copy)) for (const item of value) copy.push(toPlain(item, copies));
+  else for (const [key, item] of Object.entries(value)) if (typeof item !== "function") define(copy, key, toPlain(item, copies));
   return copy;
 }
 
@@ -89,16 +87,16 @@ function serialize(value) {
   try {
     return CLONE_PREFIX + v8.serialize(value).toString("base64");
   } catch {
-    return CLONE_PREFIX + v8.serialize(unwrap(value)).toString("base64");
+    return CLONE_PREFIX + v8.serialize(toPlain(value)).toString("base64");
   }
 }
 
-/** Encodes `socket.data`. Instances of classes become JSON, as with the Redis adapter. Empty if that fails. @param {unknown} data */
+/** Encodes `socket.data`. Instances of classes become JSON, as with the Redis adapter, and the values beside them keep their types. Empty if that fails. @param {unknown} data */
 function encodeData(data) {
   try {
-    return isJson(data) || !isPlain(data) ? (JSON.stringify(data) ?? "") : serialize(data);
+    return isJson(data) ? JSON.stringify(data) : serialize(isPlain(data) ? data : toPlain(data));
   } catch {
-    return tryJson(data) ?? "";
+    return "";
   }
 }
 
@@ -113,11 +111,9 @@ function define(target, key, value) {
   else Reflect.defineProperty(target, key, { value, writable: true, enumerable: true, configurable: true });
 }
 
-exports.decodeRoom = decodeRoom;
 exports.define = define;
 exports.deserialize = deserialize;
 exports.encodeData = encodeData;
-exports.encodeRoom = encodeRoom;
 exports.findInstances = findInstances;
 exports.isPlain = isPlain;
 exports.isRecord = isRecord;

@@ -3,12 +3,18 @@
 
 const { randomInt } = require("node:crypto");
 const { createAdapter } = require("./adapter");
+const { checkCors } = require("./admission");
 const { Batch } = require("./batch");
 const { Client } = require("./client");
 const { Cluster } = require("./cluster");
+const { encodeFrame } = require("./frame");
+const { Generations } = require("./generations");
 const { Internals } = require("./internals");
+const { isolate } = require("./listeners");
 const { Outbox } = require("./outbox");
 const { restoreClient } = require("./restore");
+const { decodeRoom } = require("./rooms");
+const { receiveServerEvent } = require("./server_events");
 const { Shutdown } = require("./shutdown");
 const { Startup } = require("./startup");
 const { within } = require("./wait");
@@ -24,6 +30,7 @@ class Worker {
   id = randomInt(1, 2 ** 48);
   /** Sockets by their sid. @type {Map<string, import("./binding").Binding>} */
   bindings = new Map();
+  generations = new Generations();
   /** Number of handlers that run and of broadcasts that wait for acks. */
   unfinished = 0;
   hasOutgoingListeners = false;
@@ -71,7 +78,7 @@ class Worker {
     const peers = this.cluster.workers.map(({ id }) => id);
     const { confirmed } = this.outbox.producer;
     const switches = { emit_only: emitOnly, move_version: move?.version, recovery_ms: this.#recoveryMs };
-    return { type: "hello", worker: this.id, name, ...this.startup.identity(), ...switches, confirmed, peers };
+    return { type: "hello", worker: this.id, name, ...this.startup.identity(), ...switches, cors: true, confirmed, peers };
   }
 
   /** @param {Link} link @param {Message} message @param {Payload} payload */
@@ -99,7 +106,15 @@ class Worker {
       case "ack":
         return this.#ackListeners.get(message.id)?.(internals.decode(payload, "ACK") ?? []);
       case "server_event":
-        return this.#receiveServerEvent(link, message, internals.decode(payload, "ACK"));
+        return receiveServerEvent(this, link, message, payload);
+      case "replaced":
+        return this.#endReplacedConnection(message.sid, message.generation);
+      case "check_cors":
+        return checkCors(this, JSON.parse(payload.json), (cors) => link.send(encodeFrame({ type: "cors", id: message.id, ...cors })));
+      case "change_rooms":
+        return this.#missedBindings(link, message).forEach((binding) => binding.applyMissedRooms(message.rooms, message.join));
+      case "disconnect_sockets":
+        return this.#missedBindings(link, message).forEach(({ socket }) => isolate(() => socket.disconnect(message.close)));
       default:
         return link.clients.get(message.client)?.receive(message, payload);
     }
@@ -170,20 +185,25 @@ class Worker {
     void client.blockOn(moved ? this.#batch.add(restoreClient(client, this.#batch, state, rooms)) : open());
   }
 
-  /** @param {Link} link @param {Message} message @param {unknown[] | undefined} args */
-  #receiveServerEvent(link, { ns, worker, id }, args) {
-    if (!args) return this.settings.warn("an event of serverSideEmit was dropped, because socket.io's parser refuses it");
-    let isAcked = false;
-    const ack = (/** @type {unknown} */ response) => {
-      if (!isAcked) this.outbox.send(link, { type: "server_ack", worker, id }, this.internals.encode([response]));
-      isAcked = true;
-    };
-    this.internals.deliverServerEvent(ns, id === null ? args : [...args, ack]);
+  /** Ends a connection whose session has recovered elsewhere, because its node may hang. @param {string} sid @param {number} generation */
+  #endReplacedConnection(sid, generation) {
+    this.generations.record({ sid, generation });
+    const binding = this.bindings.get(sid);
+    if (binding && !binding.client.isBlocked && this.generations.isReplaced(binding.origin)) binding.client.close("transport close");
+  }
+
+  /** The sockets that another worker's call selects here, but that their node has not handled. @param {Link} link @param {Message} message */
+  #missedBindings(link, { to, handled }) {
+    const [nsp, ids] = [this.internals.namespace(to.ns), new Set(handled)];
+    const options = { rooms: new Set(to.rooms.map(decodeRoom)), except: new Set(to.except.map(decodeRoom)) };
+    const bindings = nsp ? this.internals.selectLocal(nsp.adapter, options).map(({ id }) => this.bindings.get(id)) : [];
+    return bindings.filter((it) => it?.phase === "connected" && it.client.link === link && !it.client.isBlocked && !ids.has(it.origin.id));
   }
 
   #heartbeat() {
     for (const link of this.cluster.links) link.heartbeat();
     this.outbox.producer.heartbeat();
+    this.generations.heartbeat();
     // The sweep drops expired jobs, and finds data that a timer has changed through a reference of its own.
     const turn = this.#heartbeats++ % DATA_SWEEP_HEARTBEATS;
     for (const client of this.clients.filter(({ id }) => id % DATA_SWEEP_HEARTBEATS === turn)) {
