@@ -137,6 +137,14 @@ export class Tenant {
     for (const room of this.roomsOf(session.user)) this.removeMember(room, session.user);
   }
 
+  /// "Both are deleted when the user has neither a session nor a room."
+  deleteUnusedProfiles() {
+    for (const [name, user] of this.users) {
+      const hasSession = [...this.sessions, ...this.abandoned].some((session) => session.user === name);
+      if (!hasSession && this.roomsOf(name).length === 0) Object.assign(user, { info: undefined, seen: undefined });
+    }
+  }
+
   noteAccess(position) {
     for (const session of this.sessions) {
       for (const room of this.allRooms()) {

@@ -88,6 +88,7 @@ export class World {
     for (const tenant of tenants) tenant.step = verdict.step;
     const before = tenants.flatMap((tenant) => tenant.visibility());
     await action();
+    for (const tenant of tenants) tenant.deleteUnusedProfiles();
     for (const { session, room } of tenants.flatMap((tenant) => tenant.announceVisibility(before))) {
       devices.find((device) => device.session === session).cache.invalidate(room.name, { messages: false });
     }
