@@ -1,0 +1,12 @@
+// The long run of `../overlapping_faults.test.mjs`: three seeds from `MOIM_TEST_SEED` on, in each of which every fault occurs four times.
+import test from "node:test";
+import { trial } from "../overlapping_faults/trial.mjs";
+
+const SEED = Number(process.env.MOIM_TEST_SEED ?? 100);
+const SEEDS = 3;
+const PASSES = 4;
+
+// The trials are parts of one test, because `--test-force-exit` ends the process when no test is left that it knows.
+test("all features under overlapping faults", async (t) => {
+  for (let seed = SEED; seed < SEED + SEEDS; seed++) await t.test(`seed ${seed}`, trial({ seed, passes: PASSES }));
+});
