@@ -10,6 +10,7 @@
 //! A [`FileWatcher`] reloads the files that may change while a node runs.
 
 mod deletion;
+mod links;
 mod pem;
 mod secret_extraction;
 mod watcher;
@@ -17,6 +18,7 @@ mod watcher;
 use std::{fs::File, io::Read, path::Path};
 
 pub use self::{
+    links::link_chain,
     pem::pem,
     secret_extraction::{extract_bare_secret, unquoted},
     watcher::{FileReadResult, FileWatcher},

@@ -4,13 +4,12 @@
 //! leaves its mount point behind, so an empty folder counts as missing if it is another one than the file was in.
 
 use std::{
-    fs, iter,
+    fs,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
-/// Largest number of symbolic links that are followed. Links may form a cycle.
-const LINKS_MAX: usize = 8;
+use super::link_chain;
 
 /// Finds out whether one file was deleted.
 #[derive(Clone, Default)]
@@ -30,7 +29,7 @@ struct FolderId {
 impl DeletionDetector {
     /// Takes note of an attempt to read `file`.
     pub fn observe(&mut self, file: &Path, was_read: bool) {
-        let folders = folders_along_links(file);
+        let folders = Vec::from_iter(link_chain(file).map(|file| folder_of(&file)));
         self.is_deleted = !was_read
             && matches!(file.try_exists(), Ok(false))
             && folders.last().is_some_and(|folder| is_folder_present(folder, &self.folders));
@@ -46,12 +45,9 @@ impl FolderId {
     }
 }
 
-/// Returns the folder of `file`, and then that of each link's target.
-fn folders_along_links(file: &Path) -> Vec<PathBuf> {
+fn folder_of(file: &Path) -> PathBuf {
     // A bare file name has an empty parent, which names no folder.
-    let folder_of = |file: &Path| Path::new(".").join(file.parent().unwrap_or(file));
-    let files = iter::successors(Some(file.to_owned()), |file| Some(folder_of(file).join(fs::read_link(file).ok()?)));
-    files.take(LINKS_MAX).map(|file| folder_of(&file)).collect()
+    Path::new(".").join(file.parent().unwrap_or(file))
 }
 
 fn is_folder_present(folder: &Path, known: &[FolderId]) -> bool {

@@ -17,6 +17,8 @@ use std::{
     time::Duration,
 };
 
+use moim_raft::user_file::link_chain;
+
 use super::{print_error, print_progress, print_stdout};
 
 const STANDARD_STREAM_ARGUMENT: &str = "-";
@@ -24,8 +26,6 @@ const STANDARD_STREAM_ARGUMENT: &str = "-";
 const PIPE_NOTICE_DELAY: Duration = Duration::from_secs(1);
 /// Timeout for a named pipe to get a reader, so that a nightly job fails instead of hanging.
 const PIPE_READER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Largest number of symbolic links that lead to one file, as in Linux.
-const LINKS_MAX: usize = 40;
 /// First bytes of compressed files, and the commands that unpack them to standard output.
 const COMPRESSION_FORMATS: [(&[u8], &str); 5] = [
     (b"\x1f\x8b", "gzip -dc"),
@@ -93,7 +93,7 @@ impl Output {
         if let Some(stream) = standard_stream(argument, stdout())? {
             return Self::for_stream(stream);
         }
-        let path = follow_links(argument);
+        let path = link_chain(argument).last().unwrap_or_else(|| argument.to_owned());
         match fs::metadata(argument) {
             Ok(found) if is_stream(&found, &path) => {
                 return Self::for_stream(open_stream(argument, File::options().write(true), PIPE_READER_TIMEOUT)?);
@@ -198,17 +198,6 @@ fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
 fn is_stream(file: &Metadata, path: &Path) -> bool {
     let kind = file.file_type();
     kind.is_fifo() || kind.is_char_device() || !fs::metadata(path).is_ok_and(|named| is_same_file(file, &named))
-}
-
-/// Returns the path at the end of a chain of symbolic links. There need not be a file.
-fn follow_links(path: &Path) -> PathBuf {
-    let mut path = path.to_owned();
-    for _ in 0..LINKS_MAX {
-        let Ok(target) = fs::read_link(&path) else { break };
-        path.pop();
-        path.push(target);
-    }
-    path
 }
 
 /// Opens a path that may be a named pipe. That blocks until the pipe's other end is open, so a thread does it.
