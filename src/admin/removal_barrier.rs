@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use moim_raft::command::{Command, Position};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::{mutation_helpers::propose_and_await_play, request_response::AdminFailure};
 use crate::{
@@ -16,7 +16,6 @@ use crate::{
 
 /// Timeout of the wait for another node. The removal is committed by then, so the request succeeds without that node.
 const PLAY_TIMEOUT: Duration = Duration::from_secs(1);
-const PLAY_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Writes a command to the log, and [waits for the other nodes](wait_for_other_nodes).
 pub(super) async fn propose_removal(node: &Node, command: Command) -> Result<(), AdminFailure> {
@@ -33,11 +32,6 @@ pub(super) async fn wait_for_other_nodes(node: &Node, position: Position) {
 
 /// Responds when this node has played the position, or the sender has stopped waiting.
 pub(super) async fn await_play(node: &Node, position: Position) -> PeerResponse {
-    let played = async {
-        while node.chat.seats.read_barriers.played() < position {
-            sleep(PLAY_POLL_INTERVAL).await;
-        }
-    };
-    _ = timeout(PLAY_TIMEOUT, played).await;
+    _ = timeout(PLAY_TIMEOUT, node.chat.seats.read_barriers.wait_until_played(position)).await;
     PeerResponse::Done
 }

@@ -25,6 +25,8 @@ struct BarrierQueue {
     played: Position,
     /// Barriers above `played`, in order of position.
     waiting: VecDeque<(Position, Arc<Seat>, oneshot::Sender<PausedSeat>)>,
+    /// Tasks that wait for a position above `played`. Dropping a sender wakes its task.
+    position_waiters: Vec<(Position, oneshot::Sender<()>)>,
 }
 
 /// Resolves when the player has reached the barrier. The seat resumes when this or its value is dropped.
@@ -45,11 +47,18 @@ impl ReadBarriers {
         let mut queue = self.0.lock();
         queue.played = played;
         queue.pause_reached_seats();
+        queue.wake_position_waiters();
     }
 
-    /// The position up to which the player has written everything.
-    pub fn played(&self) -> Position {
-        self.0.lock().played
+    /// Waits until the player has written everything up to this position, or has stopped.
+    pub async fn wait_until_played(&self, position: Position) {
+        let (waiter, woken) = oneshot::channel();
+        {
+            let mut queue = self.0.lock();
+            queue.position_waiters.push((position, waiter));
+            queue.wake_position_waiters();
+        }
+        _ = woken.await;
     }
 
     /// Lets all reads pass from now on, because the player has stopped.
@@ -64,5 +73,31 @@ impl BarrierQueue {
             // An error means that the reader is gone. The seat then resumes at once.
             _ = reached.send(seat.pause());
         }
+    }
+
+    /// Wakes the tasks whose position is played, and removes those that have stopped waiting.
+    fn wake_position_waiters(&mut self) {
+        self.position_waiters.retain(|(position, waiter)| *position > self.played && !waiter.is_closed());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn wait_ends_when_its_position_is_played() {
+        let barriers = ReadBarriers::default();
+        let mut wait = pin!(barriers.wait_until_played(Position(2)));
+        assert!(wait.as_mut().now_or_never().is_none());
+        barriers.advance(Position(1));
+        assert!(wait.as_mut().now_or_never().is_none());
+        barriers.advance(Position(2));
+        assert!(wait.now_or_never().is_some());
+        assert!(barriers.wait_until_played(Position(2)).now_or_never().is_some());
     }
 }
