@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    new_cluster::{check_space_for_node, create_cluster_from_rows, refuse_unresolved},
+    new_cluster::{check_space_for_node, create_cluster_from_rows, unresolved_node_refusal},
     rows_to_back_up::{BackupCounts, DurableRows},
 };
 use crate::{
@@ -72,6 +72,18 @@ pub struct OldClusterPeer {
     pub id: NodeId,
     pub peer: Peer,
     pub voter: bool,
+}
+
+impl OldClusterPeer {
+    /// True if the listener at this node's last known address is this node, or may be it.
+    fn is_up(&self, listener: &ListenerAtAddress) -> bool {
+        match listener {
+            // Another node may run at that address by now.
+            ListenerAtAddress::Node(there) => there.node == self.id,
+            ListenerAtAddress::Silent => true,
+            ListenerAtAddress::Nobody | ListenerAtAddress::Unreachable | ListenerAtAddress::Unresolved => false,
+        }
+    }
 }
 
 /// A new cluster, begun with everything that its first node held.
@@ -150,18 +162,16 @@ impl SurvivingNode {
     /// responding.
     pub fn reachable_nodes(&self) -> LocalBoxFuture<'_, Vec<OldClusterPeer>> {
         async move {
-            let probes = join_all(self.others.iter().map(|other| async move {
-                // Another node may run at that address by now.
-                let is_up = match identify_listener_at_address(&other.peer.addr).await {
-                    ListenerAtAddress::Node(there) => there.node == other.id,
-                    ListenerAtAddress::Silent => true,
-                    ListenerAtAddress::Nobody | ListenerAtAddress::Unreachable => false,
-                };
-                is_up.then(|| other.clone())
-            }));
-            probes.await.into_iter().flatten().collect()
+            let probed = self.probe_others().await.into_iter();
+            probed.filter(|(other, listener)| other.is_up(listener)).map(|(other, _)| other.clone()).collect()
         }
         .boxed_local()
+    }
+
+    /// Returns each other node with the listener at its last known address.
+    async fn probe_others(&self) -> Vec<(&OldClusterPeer, ListenerAtAddress)> {
+        join_all(self.others.iter().map(async |other| (other, identify_listener_at_address(&other.peer.addr).await)))
+            .await
     }
 
     /// Makes the folder that of the first node of a new cluster. Call it only if no other voter can ever come back.
@@ -170,11 +180,14 @@ impl SurvivingNode {
     /// `Refused` while another voter responds, or its name cannot be resolved. The folder is unchanged after any error.
     pub fn recover(self) -> LocalBoxFuture<'static, Result<RecoveredCluster>> {
         async move {
-            if let Some(up) = self.reachable_nodes().await.into_iter().find(|other| other.voter) {
-                return Err(Error::refused(format!("{} is up, and votes", up.peer)));
+            for (voter, listener) in self.probe_others().await.into_iter().filter(|(other, _)| other.voter) {
+                if voter.is_up(&listener) {
+                    return Err(Error::refused(format!("{} is up, and votes", voter.peer)));
+                }
+                if matches!(listener, ListenerAtAddress::Unresolved) {
+                    return Err(unresolved_node_refusal(&voter.peer.addr));
+                }
             }
-            let mut voters = self.others.iter().filter(|other| other.voter);
-            voters.try_for_each(|other| refuse_unresolved(&other.peer.addr))?;
             let NodeFiles { identity, space: _, log, snapshots, mut checkpoints, initial_state: before } = self.files;
             let folder = identity.folder();
             let size =

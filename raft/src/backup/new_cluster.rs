@@ -18,7 +18,6 @@ use crate::{
     },
     error::{Error, Result},
     raft::{NodeId, Peer, Vote},
-    resolver,
     wire::{WireLogId, WireMembership, WireStoredMembership, WireVote},
 };
 
@@ -66,15 +65,12 @@ pub(super) fn check_space_for_node(dir: &Path, bytes: u64) -> Result<()> {
     disk::check_free_space(nearest, bytes.saturating_mul(NODE_TO_SNAPSHOT_SIZE_RATIO))
 }
 
-/// Refuses while the name of an old node cannot be resolved, because that node may be up.
-pub(super) fn refuse_unresolved(addr: &str) -> Result<()> {
-    match resolver::is_unresolved(addr) {
-        true => Err(Error::refused(format!(
-            "name resolution of {addr} fails, so a node may be up there, and there would be two chats. Repair DNS, or put the \
-             node's last address into /etc/hosts"
-        ))),
-        false => Ok(()),
-    }
+/// Refusal while the name of an old node cannot be resolved, because that node may be up.
+pub(super) fn unresolved_node_refusal(addr: &str) -> Error {
+    Error::refused(format!(
+        "name resolution of {addr} fails, so a node may be up there, and there would be two chats. Repair DNS, or put the \
+         node's last address into /etc/hosts"
+    ))
 }
 
 fn initial_applied_point(node: NodeId, peer: Peer, durable: &DurableRows) -> AppliedPoint {

@@ -9,7 +9,7 @@ use futures_util::{
 
 use super::{
     Backup, BackupHeader,
-    new_cluster::{check_space_for_node, create_cluster_from_rows, refuse_unresolved},
+    new_cluster::{check_space_for_node, create_cluster_from_rows, unresolved_node_refusal},
 };
 use crate::{
     cluster::clock::wall_clock,
@@ -95,8 +95,8 @@ async fn check_old_nodes_down(addrs: &[String]) -> Result<()> {
                      two chats: stop it first"
                 )));
             }
-            ListenerAtAddress::Unreachable => refuse_unresolved(addr)?,
-            ListenerAtAddress::Node(_) | ListenerAtAddress::Nobody => {}
+            ListenerAtAddress::Unresolved => return Err(unresolved_node_refusal(addr)),
+            ListenerAtAddress::Node(_) | ListenerAtAddress::Nobody | ListenerAtAddress::Unreachable => {}
         }
     }
     Ok(())

@@ -123,9 +123,11 @@ fn decide_served_or_newcomer(
     let is_other = |listener: &ListenerAtAddress| match listener {
         ListenerAtAddress::Node(there) => there.node != me,
         ListenerAtAddress::Silent => true,
-        ListenerAtAddress::Nobody | ListenerAtAddress::Unreachable => false,
+        ListenerAtAddress::Nobody | ListenerAtAddress::Unreachable | ListenerAtAddress::Unresolved => false,
     };
-    let is_unreachable = |listener: &ListenerAtAddress| matches!(listener, ListenerAtAddress::Unreachable);
+    let is_unreachable = |listener: &ListenerAtAddress| {
+        matches!(listener, ListenerAtAddress::Unreachable | ListenerAtAddress::Unresolved)
+    };
     if was_refused || listeners.iter().any(is_other) {
         ServedOrNewcomer::Newcomer
     } else if polls < JOIN_UNREACHABLE_POLLS_MIN && listeners.iter().any(is_unreachable) {

@@ -131,6 +131,8 @@ pub(crate) enum ListenerAtAddress {
     Nobody,
     /// No response at all: the machine is off or cut off, or the network is slow.
     Unreachable,
+    /// The name cannot be resolved, so nothing is known of its machine.
+    Unresolved,
 }
 
 /// Exchanges hellos to find out who listens at an address, and disconnects. Nothing is proved, and the cluster's secret
@@ -140,6 +142,7 @@ pub(crate) async fn identify_listener_at_address(addr: &str) -> ListenerAtAddres
     let stream = match timeout(HANDSHAKE_TIMEOUT, resolver::connect(addr)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return ListenerAtAddress::Nobody,
+        Ok(Err(_)) | Err(_) if resolver::is_unresolved(addr) => return ListenerAtAddress::Unresolved,
         Ok(Err(_)) | Err(_) => return ListenerAtAddress::Unreachable,
     };
     let exchange = timeout(HANDSHAKE_TIMEOUT, async {
