@@ -136,7 +136,11 @@ pub fn is_nested_too_deep(json: &str) -> bool {
 
 /// Minifies JSON and replaces each lone surrogate with U+FFFD, as browsers show it, for parsers that reject them.
 pub fn replace_lone_surrogates(json: &str) -> String {
-    replace_code_units(&minify_json(json), |unit| (0xd800..=0xdfff).contains(&unit))
+    replace_code_units(&minify_json(json), is_surrogate)
+}
+
+fn is_surrogate(unit: u16) -> bool {
+    (0xd800..=0xdfff).contains(&unit)
 }
 
 /// Replaces the escapes of these UTF-16 code units with U+FFFD, in JSON that is minified.
@@ -163,8 +167,18 @@ fn replace_code_units(short: &str, is_replaced: impl Fn(u16) -> bool) -> String 
 /// | a very long name | Jackson | its beginning, and `…` |
 /// | the name `__proto__`, and `prototype` in a `constructor` | Fastify, hapi | the same with a `_` at its end |
 pub fn portable_json(json: &str) -> String {
-    let readable = replace_lone_surrogates(json);
-    let (mut portable, mut rest) = (String::with_capacity(readable.len()), readable.as_str());
+    replace_rejected_names_and_numbers(&replace_lone_surrogates(json))
+}
+
+/// The same as [`portable_json`], for JSON that a backend has to store before it gets more. Each U+0000 becomes U+FFFD, because
+/// PostgreSQL rejects it.
+pub fn storable_json(json: &str) -> String {
+    replace_rejected_names_and_numbers(&replace_code_units(&minify_json(json), |unit| unit == 0 || is_surrogate(unit)))
+}
+
+/// Changes the names and the numbers that [`portable_json`] lists, in JSON that is minified.
+fn replace_rejected_names_and_numbers(short: &str) -> String {
+    let (mut portable, mut rest) = (String::with_capacity(short.len()), short);
     // This stack has an entry for each open object: true if the object is the value of a member `constructor`.
     let mut in_constructor = Vec::new();
     while let Some(at) = rest.find(|c: char| matches!(c, '"' | '{' | '}' | '-' | '0'..='9')) {
@@ -193,12 +207,6 @@ pub fn portable_json(json: &str) -> String {
         }
     }
     portable + rest
-}
-
-/// The same as [`portable_json`], for JSON that a backend has to store before it gets more. Each U+0000 becomes U+FFFD, because
-/// PostgreSQL rejects it.
-pub fn storable_json(json: &str) -> String {
-    replace_code_units(&portable_json(json), |unit| unit == 0)
 }
 
 /// True if a number has few digits, also when it is written without its exponent.

@@ -22,7 +22,7 @@ pub struct WebhookEvent {
 impl WebhookEvent {
     /// The event that the backend gets next. `None` if there is nothing to send.
     pub fn oldest(store: &Store) -> Option<Self> {
-        WebhookBatch::read(store, 1)?.events.pop()
+        WebhookBatch::read(store, 1).map(|batch| batch.oldest)
     }
 
     /// Names the event for an operator, without its text.
@@ -40,7 +40,9 @@ pub(super) struct WebhookBatch {
     /// The header `webhook-id`. Two batches with the same id have the same events.
     pub id: String,
     pub body: String,
-    pub events: Vec<WebhookEvent>,
+    /// Number of events.
+    pub len: usize,
+    pub oldest: WebhookEvent,
     pub last: EventId,
     /// True if further events did not fit.
     pub is_full: bool,
@@ -60,7 +62,6 @@ impl WebhookBatch {
             });
             (state.outbox().clone(), state.outbox_gap(), events.collect::<Vec<_>>())
         });
-        let first = gap.or(stored.first().map(|(id, _)| *id))?;
         let gap = gap.map(|id| WebhookEvent { id, kind: GAP_EVENT_TYPE, data: GAP_JSON.to_owned() });
         let encoder = ClusterEventEncoder::new(store);
         let encoded = stored.iter().map(|(id, event)| WebhookEvent {
@@ -68,22 +69,23 @@ impl WebhookBatch {
             kind: event.kind.name(),
             data: json::storable_json(&encoder.json(event)),
         });
-        let (mut events, mut items, mut bytes) = (Vec::new(), Vec::new(), 0);
-        for event in gap.into_iter().chain(encoded).take(events_max) {
+        let mut events = gap.into_iter().chain(encoded).take(events_max);
+        let oldest = events.next()?;
+        let (mut items, mut len, mut last) = (oldest.to_json(), 1, oldest.id);
+        for event in events {
             let item = event.to_json();
-            bytes += item.len() + 1;
-            if bytes > BATCH_BYTES_MAX && !items.is_empty() {
+            if items.len() + 1 + item.len() >= BATCH_BYTES_MAX {
                 break;
             }
-            items.push(item);
-            events.push(event);
+            items.extend([",", &item]);
+            (len, last) = (len + 1, event.id);
         }
-        let last = events.last()?.id;
         Some(Self {
-            id: format!("{}_{first}_{last}", store.cluster()?),
-            body: format!(r#"{{"type":"events","events":[{}]}}"#, items.join(",")),
-            is_full: (events.len() as u64) < outbox.events,
-            events,
+            id: format!("{}_{}_{last}", store.cluster()?, oldest.id),
+            body: format!(r#"{{"type":"events","events":[{items}]}}"#),
+            is_full: (len as u64) < outbox.events,
+            len,
+            oldest,
             last,
             outbox,
         })

@@ -56,9 +56,10 @@ pub(super) struct WebhookFailure {
 
 impl WebhookFailure {
     fn new(why: &str, batch: &WebhookBatch, retry: &RetryPolicy) -> Self {
-        let (Some(event_failures), [event]) = (retry.repeated_failures_of(batch.last), &batch.events[..]) else {
+        let Some(event_failures) = retry.repeated_failures_of(batch.last).filter(|_| batch.len == 1) else {
             return Self { why: why.to_owned(), event_failures: 0 };
         };
+        let event = &batch.oldest;
         let why = format!(
             "{why}. The oldest event, {}, has failed {event_failures} times alone. Mend the backend. Only if it would take \
              other events, drop this one with \"moim webhook skip {}{}\"",
@@ -156,12 +157,12 @@ impl WebhookSender {
                 Err(why @ RequestFailure::Connect(_)) => (why.to_string(), FailureKind::NotSent),
                 Err(why) => (why.to_string(), FailureKind::Other),
             };
-            let backoff = retry.record_failure(kind, batch.events.len(), batch.last);
+            let backoff = retry.record_failure(kind, batch.len, batch.last);
             self.report_failure(&why, WebhookFailure::new(&why, batch, retry), batch);
             drop(in_flight);
             let requested = retry_after.map(|value| parse_retry_after(value, node.store.time()));
             wait_for_retry(node, batch, backoff.max(requested.unwrap_or_default())).await;
-            if batch.events.len() > retry.events_max() || batch.is_outdated(&node.store) {
+            if batch.len > retry.events_max() || batch.is_outdated(&node.store) {
                 return None;
             }
         }
