@@ -65,7 +65,8 @@ impl State {
     }
 
     /// The id with which the webhook gets the outbox's [gap](Outbox::gap). That of a restore is the position of the cluster's first
-    /// start, because the predecessor may have given ids until then.
+    /// start, because the predecessor may have given ids until then. The stored gap keeps the position of the restore: if the
+    /// first start moved it, nodes of level 14 would apply that command differently.
     pub fn outbox_gap(&self) -> Option<EventId> {
         let gap = self.outbox.gap()?;
         let is_restore = self.predecessors.last().is_some_and(|before| before.skipped == gap.position);
