@@ -10,6 +10,8 @@ const { sleep, until, within } = require("./wait");
 
 /** Time for which the clients of other nodes wait for a node that does not respond. */
 const SLOW_NODE_MS = 1000;
+/** Time for which idle clients wait for long handlers while another worker runs. A process manager may not allow much more. */
+const LONG_HANDLER_MS = 300;
 /** Time for which the idle clients of a batch wait for the busy ones. */
 const BATCH_TIMEOUT_MS = 250;
 /** Time after its last event for which a client counts as busy. A listener may have begun work without returning a promise. */
@@ -25,15 +27,17 @@ function isIdle(client) {
   return client.isClosed || (!client.isBlocked && client.jobs.pending().length === 0 && performance.now() - client.lastEventAt >= QUIET_MS);
 }
 
-/** @param {Worker} worker */
-async function handOver(worker) {
+/** @param {Worker} worker @param {number} timeoutMs */
+async function handOver(worker, timeoutMs) {
   const { cluster, outbox, settings } = worker;
-  const [isHalfOver, isOver] = [after(settings.stopTimeout / 2), after(settings.stopTimeout)];
+  const [isHalfOver, isOver] = [after(timeoutMs / 2), after(timeoutMs)];
   await within(outbox.request("all", { type: "stopping" }), SLOW_NODE_MS);
-  // Clients are served as usual until their long handlers have finished, so that all can move together.
+  // Clients are served as usual until their long handlers have finished, so that all can move together. That matters less
+  // while another worker runs, because the program's clients are in two processes already.
+  const isLong = after(LONG_HANDLER_MS);
   const earlierWork = new Map(worker.clients.map((client) => [client, client.jobs.watchCurrent()]));
   const canBeHeld = (/** @type {Client} */ client) => earlierWork.get(client)?.() ?? true;
-  await until(() => isHalfOver() || worker.clients.every(canBeHeld));
+  await until(() => isHalfOver() || (isLong() && worker.serverCount > 1) || worker.clients.every(canBeHeld));
 
   const isScaledOut = worker.serverCount > 2;
   const smallest = isScaledOut ? SCALED_OUT_BATCH_CLIENTS_MIN : BATCH_CLIENTS_MIN;
@@ -55,7 +59,7 @@ async function handOver(worker) {
     releaseIdle();
     if (isScaledOut) removeReleasedSockets(worker);
     if (batch.length > 0) outbox.send("all", { type: "batch_end" });
-    if (worker.clients.length > 0) await sleep(batch.length === size ? settings.stopTimeout / BATCHES_MAX / 4 : 5);
+    if (worker.clients.length > 0) await sleep(batch.length === size ? timeoutMs / BATCHES_MAX / 4 : 5);
   }
   for (const client of worker.clients) {
     const [job] = client.jobs.pending();
@@ -67,6 +71,9 @@ async function handOver(worker) {
   outbox.send("all", { type: "stopped" });
   if (cluster.links.length > 0) await outbox.sync(SLOW_NODE_MS);
   await until(() => worker.unfinished === 0 || isOver());
+  if (worker.unfinished > 0) {
+    settings.warn(`handlers or acks are unfinished after ${timeoutMs} ms, and the stop no longer waits for them. Raise stopTimeout. A handler must not await stop(io) or io.close(), which wait for it`);
+  }
 }
 
 /** @param {Client} client */

@@ -1,22 +1,34 @@
 // The stop of a worker: what begins it, and what follows the handover of its clients.
+//
+// A signal, `stop(io)` and `io.close()` stop a worker permanently. The close of its HTTP server stops it until that listens again.
 "use strict";
 
 const { handOver } = require("./handover");
-const { stopAtSignal } = require("./signals");
+const { HttpServers } = require("./http_servers");
+const { limitStopTimeout } = require("./pm2");
+const { stopAtSignals } = require("./signals");
 
 const FINAL_SYNC_TIMEOUT_MS = 1500;
 
 class Shutdown {
   #deadline = 0;
+  #isPermanent = false;
   /** @type {Promise<void> | undefined} */
   #stopped;
-  #signalRemovers;
+  #removeSignals;
+  #servers;
+  #timeoutMs;
   #worker;
 
   /** @param {import("./worker").Worker} worker @param {any} io */
   constructor(worker, io) {
+    const { internals, settings } = worker;
     this.#worker = worker;
-    this.#signalRemovers = worker.settings.signals.map((signal) => stopAtSignal(signal, () => this.stop()));
+    this.#timeoutMs = limitStopTimeout(settings, process.env);
+    this.#removeSignals = stopAtSignals(settings.signals, () => this.stop());
+    this.#servers = new HttpServers({ onClosed: () => this.#giveUpClients(), onListening: () => void this.#resume() });
+    internals.onEngine(() => internals.httpServer && this.#servers.add(internals.httpServer));
+    process.on("exit", this.#flushAtExit);
     const { close } = io;
     io.close = async (/** @type {() => void} */ callback) => {
       await this.stop();
@@ -31,20 +43,42 @@ class Shutdown {
 
   /** Gives up all clients. The links stay open for emits, but no longer keep the process alive. */
   stop() {
+    this.#isPermanent = true;
+    return this.#giveUpClients();
+  }
+
+  disconnect() {
+    this.#isPermanent = true;
+    clearInterval(this.#worker.heartbeatTimer);
+    this.#removeSignals();
+    process.off("exit", this.#flushAtExit);
+    this.#worker.cluster.close();
+  }
+
+  #giveUpClients() {
     const worker = this.#worker;
     if (this.#stopped) return this.#stopped;
     for (const client of worker.clients) client.jobs.pending();
-    this.#deadline = performance.now() + worker.settings.stopTimeout;
+    this.#deadline = performance.now() + this.#timeoutMs;
     worker.isStopping = true;
-    return (this.#stopped = handOver(worker)
+    return (this.#stopped = handOver(worker, this.#timeoutMs)
       .then(() => this.#flush())
       .finally(() => worker.heartbeatTimer.unref()));
   }
 
-  disconnect() {
-    clearInterval(this.#worker.heartbeatTimer);
-    for (const remove of this.#signalRemovers) remove();
-    this.#worker.cluster.close();
+  /** Takes clients again. That needs new links, because a node sends no events of `serverSideEmit` on one that has stopped. */
+  async #resume() {
+    const worker = this.#worker;
+    const { cluster, outbox, settings } = worker;
+    await this.#stopped;
+    if (!this.#stopped || this.#isPermanent || !this.#servers.isListening) return;
+    this.#stopped = undefined;
+    worker.isStopping = worker.isReady = false;
+    worker.heartbeatTimer.ref();
+    const synced = outbox.sync(FINAL_SYNC_TIMEOUT_MS);
+    // Later output waits for the new links, so that none is lost between the two.
+    outbox.enqueue(() => synced.then(() => cluster.reconnect()).catch((error) => settings.warn(error.message)));
+    if (!settings.emitOnly) await worker.startup.becomeReady();
   }
 
   async #flush() {
@@ -57,6 +91,11 @@ class Shutdown {
       settings.warn("a node has not confirmed the last events of this worker, so they may be lost");
     }
   }
+
+  #flushAtExit = () => {
+    const { outbox, settings } = this.#worker;
+    if (!outbox.flushNow()) settings.warn("the process exits before the nodes have all of its output, so its last events may be lost. Call await io.close() first");
+  };
 }
 
 exports.Shutdown = Shutdown;

@@ -24,7 +24,7 @@ class Program {
     Object.assign(this, { program, config, name: config.name, url: `http://127.0.0.1:${config.port}` });
     this.logFile = join(config.folder, `${config.name}.log`);
     const file = fileURLToPath(new URL(`programs/${program}.mjs`, import.meta.url));
-    this.child = spawnGuarded(process.execPath, [file, JSON.stringify(config)], { env, logFile: this.logFile });
+    this.child = spawnGuarded(process.execPath, [...(config.launcher ?? []), file, JSON.stringify(config)], { env: { ...env, ...config.env }, logFile: this.logFile });
   }
 
   log() {

@@ -1,6 +1,7 @@
 // What the programs share. Their one argument is a JSON object:
 //
 //   name, port, folder   set by the harness
+//   launcher, env        arguments of `node` before the program, and further environment variables
 //   plain                true to run without moim
 //   library              the package of socket.io
 //   recovery             the option `connectionStateRecovery`
