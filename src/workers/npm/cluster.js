@@ -5,9 +5,11 @@ const http = require("node:http");
 const https = require("node:https");
 const { text } = require("node:stream/consumers");
 const { Link } = require("./link");
+const { Resolver } = require("./resolver");
 const { sleep, until } = require("./wait");
 
 /** @import { LinkListener, NodeStatus } from "./link" */
+/** @typedef {{ claim(node: string): boolean, onStatus(): void, onClose(): void }} ClusterObserver */
 
 const PROTOCOL = "moim-worker/1";
 const DIAL_TIMEOUT_MS = 3000;
@@ -23,11 +25,16 @@ class Refusal extends Error {}
 class Cluster {
   /** Links by the id of their node. @type {Map<string, Link>} */
   #links = new Map();
-  /** The nodes of the last status, by origin. @type {Map<string, NodeStatus["nodes"][0]>} */
+  /** The nodes of the last status. @type {NodeStatus["nodes"]} */
+  #nodes = [];
+  /** These nodes by origin. Nodes that advertise the same address have one entry. @type {Map<string, NodeStatus["nodes"][0]>} */
   #listed = new Map();
   /** Origins that are dialled, each with its last error. @type {Map<string, Error | undefined>} */
   #dialled = new Map();
   #isClosed = false;
+  /** @type {ClusterObserver} */
+  #observer;
+  #resolver;
   #settings;
   #listener;
 
@@ -35,6 +42,7 @@ class Cluster {
   constructor(settings, listener) {
     this.#settings = settings;
     this.#listener = listener;
+    this.#resolver = new Resolver(settings.warn);
   }
 
   get links() {
@@ -50,26 +58,53 @@ class Cluster {
     return this.bestConnected?.status.workers ?? [];
   }
 
-  /** Resolves when all live nodes are linked, or when one is and the others had their time. */
-  async connect() {
+  /** The reasons for which addresses cannot be dialled. */
+  get errors() {
+    return [...this.#dialled.values()].filter(Boolean).map(({ message }) => message);
+  }
+
+  /** The live nodes that have no open link which passes a test. @param {(link: Link) => unknown} test */
+  liveNodesWithout(test) {
+    const passes = (/** @type {Link | undefined} */ link) => link && !link.isClosed && test(link);
+    return this.#nodes.filter(({ id, live }) => live && !passes(this.#links.get(id)));
+  }
+
+  /** @param {ClusterObserver} observer */
+  connect(observer) {
+    this.#observer = observer;
     for (const origin of this.#settings.nodes) void this.#maintain(origin);
-    const errors = () => [...this.#dialled.values()];
-    const refusal = () => errors().every(Boolean) && errors().find((error) => error instanceof Refusal);
-    await until(() => this.#isClosed || this.bestConnected || refusal());
-    if (!this.bestConnected && refusal()) throw new Error(`moim: ${refusal().message}`);
-    await until(() => [...this.#listed.values()].every(({ id, live }) => !live || this.#links.get(id)?.status), MISSING_NODE_MS);
+    return this.#untilLinked();
+  }
+
+  /** Replaces all links, so that the nodes get a new `hello`. */
+  reconnect() {
+    for (const link of this.links) link.close("the worker connects again");
+    return this.#untilLinked();
   }
 
   /** @param {Link} link @param {NodeStatus} status */
   update(link, status) {
     link.status = status;
+    this.#nodes = status.nodes;
     this.#listed = new Map(status.nodes.map((node) => [`${new URL(link.origin).protocol}//${node.address}`, node]));
     for (const origin of this.#listed.keys()) void this.#maintain(origin);
+    this.#observer.onStatus();
   }
 
   close() {
     this.#isClosed = true;
+    this.#resolver.close();
+    this.#observer?.onClose();
     for (const link of this.links) link.close("the worker stops");
+  }
+
+  /** Resolves when all live nodes are linked, or when one is and the others had their time. */
+  async #untilLinked() {
+    const errors = () => [...this.#dialled.values()];
+    const refusal = () => errors().every(Boolean) && errors().find((error) => error instanceof Refusal);
+    await until(() => this.#isClosed || this.bestConnected || refusal());
+    if (!this.bestConnected && refusal()) throw new Error(`moim: ${refusal().message}`);
+    await until(() => this.#isClosed || this.liveNodesWithout((link) => link.status).length === 0, MISSING_NODE_MS);
   }
 
   /** Dials an address whenever its node has no connection. Several addresses may lead to one node. @param {string} origin */
@@ -81,14 +116,19 @@ class Cluster {
     while (!this.#isClosed && (this.#settings.nodes.includes(origin) || this.#listed.has(origin))) {
       node = this.#listed.get(origin)?.id ?? node;
       try {
-        if (!this.#links.get(node)?.socket) node = this.#adopt(origin, await dial(origin, this.#settings));
+        if (!this.#links.get(node)?.socket) {
+          const lookup = await this.#resolver.resolve(origin, Boolean(this.#links.get(node)?.isPaused));
+          if (this.#isClosed) break;
+          node = this.#adopt(origin, await dial(origin, lookup, this.#settings));
+        }
         this.#dialled.set(origin, (failingSince = undefined));
         const { socket } = this.#links.get(node) ?? {};
         if (socket) await new Promise((resolve) => socket.once("close", resolve));
       } catch (error) {
         this.#dialled.set(origin, error);
         failingSince ??= performance.now();
-        if (performance.now() - failingSince > MISSING_NODE_MS) this.#settings.warn(`${error.message}. The worker keeps trying`);
+        const advice = this.#links.size === 0 ? ". To run the program without a node, as in a unit test, set MOIM_ENABLED=false" : "";
+        if (!this.#isClosed && performance.now() - failingSince > MISSING_NODE_MS) this.#settings.warn(`${error.message}. The worker keeps trying${advice}`);
       }
       await sleep(this.#links.get(node)?.isPaused ? RESUME_DELAY_MS : REDIAL_DELAY_MS, undefined, { ref: false });
     }
@@ -98,8 +138,10 @@ class Cluster {
   /** @param {string} origin @param {Awaited<ReturnType<typeof dial>>} connection */
   #adopt(origin, { node, socket }) {
     const known = this.#links.get(node);
-    if (this.#isClosed || known?.socket) {
+    if (this.#isClosed || known?.socket || !this.#observer.claim(node)) {
       socket.destroy();
+      // The address is dialled again, because a name may still resolve to an address that another node has taken over.
+      if ((this.#listed.get(origin)?.id ?? node) !== node) throw new Error(`${origin} leads to another node than the one that advertises it. Check advertise-admin`);
       return node;
     }
     if (!known?.isPaused) {
@@ -114,13 +156,14 @@ class Cluster {
 }
 
 /**
- * @param {string} origin @param {import("./options").Settings} settings
+ * @param {string} origin @param {import("node:net").LookupFunction | undefined} lookup @param {import("./options").Settings} settings
  * @returns {Promise<{ node: string, socket: import("node:net").Socket }>}
  */
-function dial(origin, { token, ca }) {
+function dial(origin, lookup, { token, ca }) {
   return new Promise((resolve, reject) => {
     const headers = { connection: "upgrade", upgrade: PROTOCOL, ...(token && { authorization: `Bearer ${token}` }) };
-    const request = (origin.startsWith("https") ? https : http).get(`${origin}/v1/workers/link`, { headers, ca, agent: false, timeout: DIAL_TIMEOUT_MS });
+    const options = { headers, ca, lookup, autoSelectFamily: true, agent: false, timeout: DIAL_TIMEOUT_MS };
+    const request = (origin.startsWith("https") ? https : http).get(`${origin}/v1/workers/link`, options);
     request.on("upgrade", (response, socket) => resolve({ node: String(response.headers["moim-node"]), socket }));
     request.on("timeout", () => request.destroy(new Error("timeout")));
     request.on("error", (/** @type {NodeJS.ErrnoException} */ error) => {

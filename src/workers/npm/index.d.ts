@@ -23,6 +23,10 @@ export interface Options {
   ca?: string | Buffer;
   /** Name in `moim status`. Default: `MOIM_WORKER_NAME`, or the host name and the process id. */
   name?: string;
+  /** Name of the program. A cluster refuses a worker that states another name than its other workers. Default: `MOIM_PROGRAM`. */
+  program?: string;
+  /** False leaves the server a plain Socket.IO server that needs no node, as for unit tests. Default: `MOIM_ENABLED`, or true. */
+  enabled?: boolean;
   /** True for a process that emits, but takes no clients. */
   emitOnly?: boolean;
   /** Milliseconds for which a stop waits for handlers and acks. Default: 8000. */
@@ -35,9 +39,16 @@ export interface Options {
 
 /**
  * Makes a Socket.IO server a worker of a moim cluster. Resolves when it is connected to the nodes. It gets clients once its
- * HTTP server listens. Rejects if a node refuses it, and keeps trying while none can be reached.
+ * HTTP server listens. Rejects if a node refuses it, or if the cluster serves another program. Keeps trying while no node can
+ * be reached.
  */
 export function moim(io: Server<any, any, any, any>, options?: Options): Promise<void>;
+
+/**
+ * True from the time when all live nodes have admitted the worker until it stops. The program's own port reports the same at
+ * `GET /socket.io/readyz`.
+ */
+export function isReady(io: Server<any, any, any, any>): boolean;
 
 /**
  * Gives up the clients of a worker, and resolves when its handlers have finished. The HTTP server stays open, and the program

@@ -1,40 +1,80 @@
 // The entry point. The other files, from the top:
 //
 //   worker                      its parts, and the messages of the nodes
-//   startup                     the start
-//   shutdown, handover, signals the stop
+//   startup, readiness          the start, and the nodes' admission
+//   registry, engine_options    its checks: the other workers of the process, and the program's options
+//   own_port                    the program's port: the readiness probe, and the refusal of clients
+//   runtime                     the check of the JavaScript runtime
+//   shutdown, handover          the stop
+//   signals, http_servers, pm2  what begins a stop, and what limits its time
 //   client, binding, dispatch   one connection, one of its sockets, and one of its events
+//   admission, generations      whether the program lets a client in; whether a connection has been replaced
+//   listeners, promise_watch    the calls of the program's listeners, and the end of their promises
 //   restore, batch, rerun       a move on the new worker: one client, a batch, and muted execution
 //   guard, recording            a move on the old worker: its checks, and the events to replay
 //   state, values               the data and the properties of a socket, and their encoding
 //   adapter                     broadcasts and the other calls that reach the whole cluster
+//   rooms, server_events        the names of rooms on the nodes; the events of serverSideEmit
 //   outbox, producer            the order of all output; the operations for the log
 //   cluster, link, frame        the connections to the nodes
+//   inbox, resolver             the order of their messages; the look-ups of their names
 //   internals                   every private member of socket.io that the package uses
 "use strict";
 
+const { inRootContext } = require("./listeners");
 const { readOptions } = require("./options");
+const { checkRuntime } = require("./runtime");
+const { checkProcess } = require("./startup");
 const { Worker } = require("./worker");
 
-/** @type {WeakMap<object, Worker>} */
-const workers = new WeakMap();
+/** @import { Server } from "socket.io" */
+/** @typedef {{ isReady(): boolean, stop(): Promise<void> }} Handle */
 
-/**
- * @param {import("socket.io").Server} io
- * @param {import("./index").Options} [options]
- */
+/** The servers that `moim()` has got. @type {WeakMap<Server, Handle>} */
+const handles = new WeakMap();
+
+/** @param {Server} io @param {import("./index").Options} [options] */
 async function moim(io, options = {}) {
-  if (workers.has(io)) throw new Error("moim: this server is a worker already");
-  const worker = new Worker(io, readOptions(options, process.env));
-  workers.set(io, worker);
-  await worker.startup.start();
+  checkServer(io);
+  if (handles.has(io)) throw new Error("moim: this server is a worker already");
+  const settings = readOptions(options, process.env);
+  if (!settings.enabled) return void handles.set(io, leavePlain(io));
+  checkRuntime(settings);
+  checkProcess(io, settings);
+  // A worker that is made during a request must not inherit that request's asynchronous context.
+  await inRootContext(() => {
+    const { startup, shutdown } = new Worker(io, settings);
+    handles.set(io, { isReady: () => !startup.whyNotReady(), stop: () => shutdown.stop() });
+    return startup.start();
+  });
 }
 
-/** @param {import("socket.io").Server} io */
+/** @param {Server} io */
+function isReady(io) {
+  checkServer(io);
+  return handles.get(io)?.isReady() ?? false;
+}
+
+/** @param {Server} io */
 async function stop(io) {
-  if (!workers.has(io)) throw new TypeError("moim: stop() needs a server that was given to moim()");
-  await workers.get(io).shutdown.stop();
+  if (!handles.has(io)) throw new TypeError("moim: stop() needs a server that was given to moim()");
+  await handles.get(io).stop();
 }
 
+/** @param {Server} io */
+function checkServer(io) {
+  if (typeof io?.of !== "function" || typeof io.attach !== "function") throw new TypeError("moim: the first argument must be the Server of socket.io");
+}
+
+/** The handle of a server for which moim is switched off. @param {Server} io @returns {Handle} */
+function leavePlain(io) {
+  const { close } = io;
+  // An emitter ends with `io.close()`, which socket.io supports only with an engine.
+  if (!io.engine) io.close = async (callback) => (io.engine ? close.call(io, callback) : callback?.());
+  let isStopped = false;
+  return { isReady: () => !isStopped, stop: async () => void (isStopped = true) };
+}
+
+exports.isReady = isReady;
 exports.moim = moim;
 exports.stop = stop;

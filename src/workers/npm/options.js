@@ -5,6 +5,8 @@ const { readFileSync } = require("node:fs");
 const { constants, hostname } = require("node:os");
 
 const DEFAULT_ADMIN_PORT = "3100";
+/** The values of `MOIM_ENABLED`. An empty variable counts as not set. */
+const SWITCH_VALUES = { on: ["", "true", "1", "yes", "on"], off: ["false", "0", "no", "off"] };
 
 /** @typedef {Record<string, [string, (value: any) => boolean]>} Schema Each option's description and check. */
 /** @typedef {ReturnType<typeof readOptions>} Settings */
@@ -25,6 +27,8 @@ const OPTIONS = {
   token: ["a string", isText],
   ca: ["a string or a Buffer", (value) => isText(value) || Buffer.isBuffer(value)],
   name: ["a string", isText],
+  program: ["a string", isText],
+  enabled: ["true or false", (value) => typeof value === "boolean"],
   emitOnly: ["true or false", (value) => typeof value === "boolean"],
   stopTimeout: ["at least 1000 (milliseconds)", (value) => Number.isFinite(value) && value >= 1000],
   signals: ['an array such as ["SIGTERM"]', (value) => isTexts(value) && value.every((name) => name in constants.signals)],
@@ -60,6 +64,14 @@ function parseAddress(address) {
   throw new TypeError("moim: MOIM_NODES must list admin addresses such as 10.0.0.1:3100,https://moim-2:3100, without a path or a password");
 }
 
+/** @param {string} [text] */
+function parseEnabled(text = "") {
+  const value = text.trim().toLowerCase();
+  if (SWITCH_VALUES.on.includes(value)) return true;
+  if (SWITCH_VALUES.off.includes(value)) return false;
+  throw new TypeError(`moim: MOIM_ENABLED must be true or false, not "${text}"`);
+}
+
 /** @param {import("./index").MoveOptions} move */
 function readMoveOptions(move) {
   validate(move, MOVE_OPTIONS, "move.");
@@ -79,6 +91,8 @@ function readOptions(options, env) {
     token,
     ca: options.ca ?? (env.MOIM_ADMIN_CA ? readFileSync(env.MOIM_ADMIN_CA) : undefined),
     name: options.name || env.MOIM_WORKER_NAME || `${hostname()}:${process.pid}`,
+    program: options.program || env.MOIM_PROGRAM?.trim() || undefined,
+    enabled: options.enabled ?? parseEnabled(env.MOIM_ENABLED),
     move: options.move ? readMoveOptions(options.move === true ? {} : options.move) : undefined,
     emitOnly: options.emitOnly ?? false,
     stopTimeout: options.stopTimeout ?? 8000,

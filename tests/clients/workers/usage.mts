@@ -1,6 +1,6 @@
 // Uses the package's types as a strict project does. It is compiled, and never run.
 import type { INestApplication } from "@nestjs/common";
-import { moim, type MoveOptions, type Options } from "moim";
+import { isReady, moim, stop, type MoveOptions, type Options } from "moim";
 import { MoimIoAdapter } from "moim/nest";
 import { Server } from "socket.io";
 
@@ -11,6 +11,8 @@ const options: Options = { move, nodes: ["moim-1:3100"], token: "", ca: Buffer.a
 export async function start(app: INestApplication): Promise<void> {
   await moim(io);
   await moim(io, { ...options, signals: ["SIGTERM"], warn: (message) => console.warn(message.trim()) });
+  await moim(io, { program: "chat", enabled: process.env.NODE_ENV !== "test" });
+  if (isReady(io) satisfies boolean) await stop(io);
   app.useWebSocketAdapter(new MoimIoAdapter(app, { move: true }));
   // @ts-expect-error `replay` is a list
   await moim(io, { move: { replay: "login" } });
