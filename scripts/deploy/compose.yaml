@@ -14,6 +14,9 @@
 # Clients connect to port 3000, with tokens that are signed with jwt.secret. The dashboard is at http://127.0.0.1:3101, and asks for
 # the first line of operator.token.
 #
+# The nodes advertise admin addresses that only this machine's own processes reach. So a worker in a container of this file must list
+# all three: MOIM_NODES=node1:3100,node2:3100,node3:3100. With one address, the clients of the other two nodes get no worker.
+#
 # "docker compose up" and "docker compose restart" stop all nodes at once. Deploy a new image or setting one node at a time:
 #
 #   for node in node1 node2 node3; do docker compose up --wait --force-recreate $node || break; done

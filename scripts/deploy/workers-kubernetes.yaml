@@ -52,9 +52,10 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
           ports:
             - { name: http, containerPort: 8080 }
-          # Listen after "await moim(io)", so that an open port means a connected worker.
+          # The package responds here, below the program's Socket.IO path. A pod is ready once all live nodes have admitted it, so a
+          # rollout with a wrong MOIM_NODES or token keeps the old pods. It stays ready while nodes restart, because it also serves pages.
           readinessProbe:
-            tcpSocket: { port: http }
+            httpGet: { path: /socket.io/readyz, port: http }
             periodSeconds: 2
           lifecycle:
             # Requests for pages still come here until the Ingress knows that this pod ends.
