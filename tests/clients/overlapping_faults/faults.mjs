@@ -8,12 +8,15 @@ import { http } from "../harness/http.mjs";
 import { AT_REST, logOf, upgrade } from "../harness/in_place.mjs";
 import { eventually } from "../harness/wait.mjs";
 
+/// Messages for which a process stays silent. The larger number takes longer than `node.timeout`.
+const SILENCE_MESSAGES = [24, 24, 72];
+
 /// Lets the clients' events wait at a process that does not run, and then replaces their connections. The process gets these events
 /// after newer ones have run elsewhere.
-async function replaceConnections(system) {
-  await system.progress();
+async function replaceConnections(system, random) {
+  await system.workers.sent();
   system.balancer.dropClients();
-  await system.progress();
+  await system.progress(random.pick(SILENCE_MESSAGES));
 }
 
 /// Keeps new connections away from a node during `fault`.
@@ -37,9 +40,9 @@ const restart = impairing(async (system, { node }) => {
   node.start();
 });
 
-const freeze = impairing(async (system, { node }) => {
+const freeze = impairing(async (system, { node, random }) => {
   node.stop();
-  await replaceConnections(system);
+  await replaceConnections(system, random);
   node.cont();
 });
 
@@ -47,7 +50,7 @@ const cutLinks = impairing(async (system, { node, random }) => {
   const links = system.cluster.linksOf(node);
   const how = random.pick(["cut", "hold", "drop"]);
   for (const link of links) link[how]();
-  await replaceConnections(system);
+  await replaceConnections(system, random);
   for (const link of links) link.heal();
 });
 
@@ -70,16 +73,16 @@ async function killWorker(system, { worker }) {
   await system.workers.add();
 }
 
-async function freezeWorker(system, { worker }) {
+async function freezeWorker(system, { worker, random }) {
   worker.child.kill("SIGSTOP");
-  await replaceConnections(system);
+  await replaceConnections(system, random);
   worker.child.kill("SIGCONT");
 }
 
-async function blockWorker(system, { worker }) {
+async function blockWorker(system, { worker, random }) {
   const file = join(system.cluster.folder, `${worker.name}.blocked`);
   writeFileSync(file, "");
-  await replaceConnections(system);
+  await replaceConnections(system, random);
   rmSync(file);
 }
 

@@ -18,6 +18,7 @@ export class Workers {
   serving = new Set();
   clients = [];
   #timer;
+  #intervals = 0;
 
   constructor(cluster) {
     this.app = new Application(cluster);
@@ -58,7 +59,16 @@ export class Workers {
   }
 
   resume() {
-    this.#timer = setInterval(() => this.clients.forEach((client) => client.step()), STEP_INTERVAL_MS);
+    this.#timer = setInterval(() => {
+      for (const client of this.clients) client.step();
+      this.#intervals++;
+    }, STEP_INTERVAL_MS);
+  }
+
+  /// Waits until each connected client has sent a further step, unless it waits for acks.
+  sent() {
+    const goal = this.#intervals + 2;
+    return eventually("the workers' clients send", () => this.#intervals >= goal);
   }
 
   /// Pauses the traffic, and compares each session with its last step, before and after one more recovery. The worker knows only
