@@ -121,13 +121,13 @@ fn most_similar_name<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) 
 }
 
 macro_rules! keys {
-    (in_config { $($base:tt)* } only_in_full_config { $($further:tt)* }) => {
+    ($(in_config { $($base:tt)* } only_in_full_config { $($further:tt)* })+) => {
         /// The settings of a [`Config`].
-        pub static KEYS: &[Key] = keys!($($base)*);
-        /// Every setting there is.
-        pub static FULL_KEYS: &[FullKey] = keys!($($base)* $($further)*);
+        pub static KEYS: &[Key] = keys!($($($base)*)+);
+        /// Every setting there is. Those of one section are adjacent, and the main settings come first, as in a TOML file.
+        pub static FULL_KEYS: &[FullKey] = keys!($($($base)* $($further)*)+);
         /// This column is no field of [`Key`], because a new field would break the programs that name all of its fields.
-        static OPEN_CONNECTIONS: &[(&str, OpenConnections)] = keys!(open_connections $($base)* $($further)*);
+        static OPEN_CONNECTIONS: &[(&str, OpenConnections)] = keys!(open_connections $($($base)* $($further)*)+);
     };
     (open_connections $($name:literal = $default:literal, $($field:ident).+ as $kind:ident $shown:literal, $effect:ident: $help:literal;)*) => {
         &[$(($name, OpenConnections::$effect)),*]
@@ -161,8 +161,11 @@ keys! { in_config {
     "expect" = "", expect as count_or_none "N", Stay: "Form a new cluster when N empty nodes have found each other [default: 1 without --join; with it, only join]";
     "cluster-secret-file" = "", cluster_secret_file as paths_or_none "FILE,…", Stay: "Secret that all nodes share; needed when --peer is not loopback. If there are several, the node proves the first and accepts all";
     "auth" = "", auth as auth "open|jwt|hook", Reconnect: "Way to identify users: by the client's own claim (open), by a signed token (jwt), or by your backend (hook)";
+} only_in_full_config {
+    "path" = "/socket.io", path as url_path "PATH", Recheck: "Path at which clients connect, like Socket.IO's option path; /socket.io is always served too";
+} in_config {
     "namespaces" = "/,/normal-chat,/group-chat", namespaces as list "NS,…", Recheck: "Namespaces that clients may connect to; a pattern such as /t/{tenant}/chat stands for up to 1000";
-    "origins" = "*", origins as list "ORIGIN,…", Reconnect: "Origins whose pages may connect, such as https://chat.example; * allows all [default with --auth hook: the server's own]";
+    "origins" = "*", origins as list "ORIGIN,…", Reconnect: "Origins whose pages may connect, such as https://chat.example; * allows all [default with --auth hook: the server's own; for workers: their option cors]";
     "trusted-proxies" = "", trusted_proxies as networks "NETWORK,…", Reconnect: "Balancers in front, such as 10.0.0.0/8, whose reports of a client's address are trusted";
     "forwarded-header" = "x-forwarded-for", forwarded_header as text "NAME", Reconnect: "Header to which these balancers add a client's address";
     "proxy-protocol" = "false", proxy_protocol as switch "true|false", Reconnect: "True if connections from trusted proxies begin with a PROXY header (version 1 or 2)";
@@ -231,7 +234,6 @@ keys! { in_config {
     "log.filter" = "info", log.filter as log_filter "FILTER", Stay: "Filter for log lines, such as info or moim=debug";
     "log.format" = "text", log.format as log_format "text|json", Stay: "Format of log lines";
 } only_in_full_config {
-    "path" = "/socket.io", path as url_path "PATH", Recheck: "Path at which clients connect, like Socket.IO's option path; /socket.io is always served too";
     "backend.url" = "", backend.url as text "URL", Stay: "Address of your backend for the events in backend.check and backend.forward";
     "backend.check" = "", backend.check as list "EVENT,…", Stay: "Events that your backend allows, refuses or changes first: some of message, edit, react and join";
     "backend.forward" = "", backend.forward as list "EVENT,…", Stay: "Events that your backend handles; its response is the client's ack";

@@ -10,7 +10,7 @@ use toml::{
 
 use super::{
     Auth, Config, ExplicitDefaults, FullConfig,
-    keys::{self, FULL_KEYS, FullKey, KEYS, Key},
+    keys::{self, FULL_KEYS, FullKey, Key},
     value,
 };
 
@@ -161,7 +161,8 @@ impl Settings {
     /// Like [`Settings::finish`], but also returns the origin of each value.
     pub fn explain(self) -> Result<(Config, Origins), Problem> {
         let (config, origins) = self.explain_full()?;
-        Ok((config.into_base()?, KEYS.iter().zip(origins).map(|(key, (_, origin))| (key, origin)).collect()))
+        let origins = origins.into_iter().filter_map(|(key, origin)| Some((keys::find(key.name).ok()?, origin)));
+        Ok((config.into_base()?, origins.collect()))
     }
 
     /// The same as [`Settings::explain`], which refuses settings that a [`Config`] cannot hold, with all settings.
