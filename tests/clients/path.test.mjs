@@ -35,8 +35,8 @@ async function chat(clients, room) {
 async function connectThrough([owner, ownerPath], [proxy, proxyPath]) {
   const { sid } = JSON.parse((await http(owner.client, `${ownerPath}/${HANDSHAKE}`)).text.slice(1));
   const url = `${proxy.url}${proxyPath}/${HANDSHAKE}&sid=${sid}`;
-  assert.equal(await (await globalThis.fetch(url, { method: "POST", body: '40{"user":"ada"}' })).text(), "ok");
-  await eventually("the reply to CONNECT", async () => (await (await globalThis.fetch(url)).text()).includes('40{"sid"'));
+  assert.equal(await (await fetch(url, { method: "POST", body: '40{"user":"ada"}' })).text(), "ok");
+  await eventually("the reply to CONNECT", async () => (await (await fetch(url)).text()).includes('40{"sid"'));
 }
 
 test("the chat is served at the path", withCluster({ settings: { path: `${PATH}/`, origins: ORIGIN } }, async ({ cluster, step, cleanup }) => {
