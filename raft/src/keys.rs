@@ -69,6 +69,7 @@
 //! | broadcasts | position | [`crate::state::StoredBroadcast`] |
 //! | audience index | ns, digest of the audience, position | position of a broadcast to this audience |
 //! | workers | worker | sequence number and time of its last operation |
+//! | worker resumes | sid | generation with which the client last resumed this session of a worker |
 //! | outbox | position, index | the index, and a [`crate::command::ClusterEvent`] that the webhook has not received |
 
 mod parsing;
@@ -150,6 +151,7 @@ pub enum Table {
     Broadcasts = 0x73,
     AudienceIndex = 0x74,
     Workers = 0x75,
+    WorkerResumes = 0x76,
     Outbox = 0x80,
 }
 
@@ -230,6 +232,10 @@ pub fn lost_session_key(sid: &Sid) -> KeyBytes {
 
 pub fn session_takeovers_key(sid: &Sid) -> KeyBytes {
     TableKeyBuilder::new(Table::Takeovers).push_text(sid.as_str()).finish()
+}
+
+pub(crate) fn worker_resume_key(sid: &Sid) -> KeyBytes {
+    TableKeyBuilder::new(Table::WorkerResumes).push_text(sid.as_str()).finish()
 }
 
 pub fn deploy_mark_key(sid: &Sid) -> KeyBytes {

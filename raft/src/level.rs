@@ -187,6 +187,11 @@ features! {
 
     /// [`Command::Rejoin`](crate::command::Command::Rejoin) accepts any member, so a join can depend on a membership.
     MEMBER_REJOIN = 15;
+
+    /// A worker's change of a session names the connection that has caused it, and is refused after a recovery.
+    WORKER_FENCING = 16;
+    /// The sessions of workers cause no events for the backend.
+    NO_WORKER_EVENTS = 16;
 }
 
 /// A range of levels, both ends included.

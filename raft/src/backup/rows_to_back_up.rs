@@ -28,7 +28,7 @@ use crate::{
 
 /// Tables of nodes and sessions, an index that depends on them, and the outbox. A new table that is not named here is part of
 /// each backup.
-const BACKUP_EXCLUDED_TABLES: [Table; 33] = [
+const BACKUP_EXCLUDED_TABLES: [Table; 34] = [
     Table::Nodes,
     Table::DeclaredLimits,
     Table::Sessions,
@@ -61,6 +61,7 @@ const BACKUP_EXCLUDED_TABLES: [Table; 33] = [
     Table::Broadcasts,
     Table::AudienceIndex,
     Table::Workers,
+    Table::WorkerResumes,
     Table::Outbox,
 ];
 /// Tables whose keys begin with a user, and whose rows end with the session of a guest.

@@ -364,7 +364,7 @@ impl Command {
             // Application handlers.
             Self::ChangeSocket { change, .. } => normal(SOCKET_STATE, change.bytes()),
             Self::Broadcast { broadcast, .. } => normal(STORED_BROADCASTS, broadcast.bytes()),
-            Self::Worker(command) => normal(WORKERS, command.operation.bytes()),
+            Self::Worker(command) => normal(command.operation.level(), command.operation.bytes()),
 
             // The application's backend.
             Self::DeclareWebhook(_) | Self::AckWebhook(_) => priority(WEBHOOKS, 0),

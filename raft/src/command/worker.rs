@@ -3,7 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Broadcast, Incarnation, Namespace, NodeId, PidHash, Sid, SocketChange};
+use super::{Broadcast, Incarnation, Namespace, NodeId, PidHash, SessionEpoch, Sid, SocketChange};
+use crate::level::{self, Level};
 
 /// Random number that identifies one worker process.
 pub type WorkerId = u64;
@@ -22,7 +23,7 @@ pub struct WorkerCommand {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WorkerOperation {
     Open(WorkerSession),
-    /// Names no generation, because a change that is in flight must survive an upgrade in place.
+    /// Changes a session whatever its generation is, for a worker or a cluster without [`Self::FencedChange`].
     ChangeSocket {
         sid: Sid,
         change: SocketChange,
@@ -34,6 +35,12 @@ pub enum WorkerOperation {
     },
     /// Takes the sequence number of an operation that can have no effect.
     Noop,
+    /// Changes a session, unless its client has resumed it since this epoch. An upgrade in place begins a generation too, but
+    /// keeps the connection, so a change that is in flight survives it.
+    FencedChange {
+        epoch: SessionEpoch,
+        change: SocketChange,
+    },
 }
 
 /// A session to open, and the node that holds its connection.
@@ -47,11 +54,15 @@ pub struct WorkerSession {
 }
 
 impl WorkerOperation {
+    pub(super) fn level(&self) -> Level {
+        if matches!(self, Self::FencedChange { .. }) { level::WORKER_FENCING } else { level::WORKERS }
+    }
+
     /// Rough size in bytes.
     pub fn bytes(&self) -> usize {
         match self {
             Self::Open(_) | Self::Noop => 0,
-            Self::ChangeSocket { change, .. } => change.bytes(),
+            Self::ChangeSocket { change, .. } | Self::FencedChange { change, .. } => change.bytes(),
             Self::Broadcast { broadcast, .. } => broadcast.bytes(),
         }
     }

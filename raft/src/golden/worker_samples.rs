@@ -1,4 +1,4 @@
-//! Samples of the commands and values of level 13, which serve workers.
+//! Samples of the commands and values that serve workers.
 
 use super::{
     check_golden_body, check_golden_variants,
@@ -18,6 +18,7 @@ fn sample_operations() -> Vec<WorkerOperation> {
         WorkerOperation::ChangeSocket { sid, change: SocketChange::Overflow },
         WorkerOperation::Broadcast { ns: ns(), broadcast, keep_ms: 1000 },
         WorkerOperation::Noop,
+        WorkerOperation::FencedChange { epoch: sample_session_epoch(), change: SocketChange::Overflow },
     ]
 }
 

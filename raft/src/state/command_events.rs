@@ -2,8 +2,11 @@
 //!
 //! The outbox makes events part of the state. So other events for an existing command need a new level.
 
-use super::{AppliedCommand, State};
-use crate::command::{ClusterEvent, ClusterEventKind, Command, Reply, Room, User};
+use super::{AppliedCommand, State, worker_commands::is_worker_session};
+use crate::{
+    command::{ClusterEvent, ClusterEventKind, Command, Reply, Room, Sid, User},
+    level,
+};
 
 /// Facts of the current command that neither its effects nor the state show afterwards. Empty between commands.
 #[derive(Debug, Default)]
@@ -15,6 +18,11 @@ pub(super) struct EventFacts {
 }
 
 impl State {
+    /// False for the session of a worker's socket, because only the worker knows who its client is.
+    pub(super) fn has_events(&self, sid: &Sid, user: &User) -> bool {
+        !(is_worker_session(sid, user) && self.cluster_supports(level::NO_WORKER_EVENTS))
+    }
+
     pub(super) fn derive_events(
         &mut self,
         command: &Command,
@@ -31,6 +39,11 @@ impl State {
             _ => None,
         };
         for kind in applied.effects.iter().filter_map(ClusterEventKind::from_effect).chain(presence).chain(deletion) {
+            if let ClusterEventKind::Attached { sid, user, .. } | ClusterEventKind::Detached { sid, user, .. } = &kind
+                && !self.has_events(sid, user)
+            {
+                continue;
+            }
             let direct = kind.room().and_then(|(ns, room)| match conversations.iter().find(|(name, _)| name == room) {
                 Some((_, users)) => Some(users.clone()),
                 None => Some(self.conversation(ns, room)?.users),

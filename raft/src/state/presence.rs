@@ -16,7 +16,7 @@
 
 use std::collections::BTreeSet;
 
-use super::State;
+use super::{Session, State};
 use crate::{
     command::{
         AwayUser, ClusterEventKind, Effect, Namespace, Position, Refusal, Reply, Room, SessionEpoch, Stamp, User,
@@ -70,33 +70,44 @@ impl State {
 
     /// Records that a session of the user is being attached. It must run before the seat is made, so that the session
     /// is not notified of its own arrival.
-    pub(super) fn set_online(&mut self, ns: &Namespace, user: &User, effects: &mut Vec<Effect>) {
+    pub(super) fn set_online(&mut self, session: &Session, effects: &mut Vec<Effect>) {
+        let Session { ns, user, .. } = session;
         if !self.is_online(ns, user) {
             self.notify_presence(ns, user, true, None, effects);
-            self.event_facts.presence.push(ClusterEventKind::Online { ns: ns.clone(), user: user.clone() });
+            self.report_presence(session, ClusterEventKind::Online { ns: ns.clone(), user: user.clone() });
         }
         self.put_row(keys::presence_row_key(ns, user), &self.position.clone());
     }
 
-    /// Ends the user's presence, if it has not ended before. Its last connection was lost at `lost`, or just now.
-    pub(super) fn set_offline(&mut self, ns: &Namespace, user: &User, lost: Option<Stamp>, effects: &mut Vec<Effect>) {
+    /// Ends the presence of the user whose last connection this session had, if it has not ended before.
+    pub(super) fn set_offline(&mut self, session: &Session, effects: &mut Vec<Effect>) {
+        let Session { ns, user, .. } = session;
         if let Some(attached) = self.last_attach_position(ns, user) {
             self.kv.delete(&keys::presence_row_key(ns, user));
             let since = self.presence_since(ns, user).unwrap_or(attached);
-            self.event_facts.presence.push(ClusterEventKind::Offline { ns: ns.clone(), user: user.clone(), since });
-            let seen = self.record_last_seen(ns, user, lost.unwrap_or(self.clock));
+            self.report_presence(session, ClusterEventKind::Offline { ns: ns.clone(), user: user.clone(), since });
+            let seen = self.record_last_seen(ns, user, self.lost_since(session).unwrap_or(self.clock));
             self.notify_presence(ns, user, false, seen, effects);
         }
     }
 
     pub(super) fn expire_presence(&mut self, users: &[AwayUser], effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
         for AwayUser { ns, user, attached } in users {
-            if self.last_attach_position(ns, user) == Some(*attached) && !self.has_attached_session(ns, user) {
-                let lost = self.sessions_of(ns, user).iter().filter_map(|session| self.lost_since(session)).max();
-                self.set_offline(ns, user, lost, effects);
+            if self.last_attach_position(ns, user) == Some(*attached)
+                && !self.has_attached_session(ns, user)
+                && let Some(last) = self.sessions_of(ns, user).into_iter().max_by_key(|it| self.lost_since(it))
+            {
+                self.set_offline(&last, effects);
             }
         }
         Ok(Reply::Done)
+    }
+
+    /// Adds an event for the backend.
+    fn report_presence(&mut self, session: &Session, event: ClusterEventKind) {
+        if self.has_events(&session.sid, &session.user) {
+            self.event_facts.presence.push(event);
+        }
     }
 
     fn notify_presence(

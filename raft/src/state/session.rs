@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Proposer, State};
+use super::{Proposer, State, worker_commands::is_worker_session};
 use crate::{
     command::{
         AttachedSession, Effect, Generation, Incarnation, Namespace, NodeId, PidHash, Position, Refusal, Reply, Room,
@@ -106,7 +106,7 @@ impl State {
         self.put_row(keys::user_sessions_key(ns, user), &sids);
         self.put_row(keys::node_session_key(by.node, by.incarnation, sid), &session.generation);
         self.put_session(&session);
-        self.set_online(ns, user, effects);
+        self.set_online(&session, effects);
         Ok(self.push_seated_effect(&session, None, false, effects))
     }
 
@@ -189,9 +189,12 @@ impl State {
         session.incarnation = by.incarnation;
         session.generation += 1;
         session.lost_at = None;
+        if !is_kept {
+            self.record_worker_resume(&session);
+        }
         self.put_row(keys::node_session_key(by.node, by.incarnation, &session.sid), &session.generation);
         self.put_session(&session);
-        self.set_online(&session.ns, &session.user, effects);
+        self.set_online(&session, effects);
         let seated = self.push_seated_effect(&session, gap_ms, is_kept, effects);
         let rooms: Vec<String> = self.socket_rooms(&session.sid).into_keys().collect();
         if !rooms.is_empty() {
@@ -291,7 +294,7 @@ impl State {
         }
         self.kv.delete(&keys::dropped_spans_key(&session.ns, &session.user));
         self.delete_user_events(&session.ns, &session.user);
-        self.set_offline(&session.ns, &session.user, self.lost_since(session), effects);
+        self.set_offline(session, effects);
         self.delete_unused_user_rows(&session.ns, &session.user);
         if session.guest {
             self.kv.delete(&keys::per_user_key(Table::Blocks, &session.ns, &session.user));
@@ -322,6 +325,9 @@ impl State {
         self.kv.delete(&keys::lost_session_key(&session.sid));
         self.kv.delete(&keys::deploy_mark_key(&session.sid));
         self.kv.delete(&keys::session_takeovers_key(&session.sid));
+        if is_worker_session(&session.sid, &session.user) {
+            self.kv.delete(&keys::worker_resume_key(&session.sid));
+        }
         self.kv.delete(&keys::pid_row_key(&session.pid));
         self.session_cache.invalidate(&session.sid);
         self.kv.delete(&keys::session_row_key(&session.sid));

@@ -4,10 +4,13 @@ use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Proposer, State, decode_state_value_or_panic};
+use super::{Proposer, Session, State, decode_state_value_or_panic};
 use crate::{
-    command::{Effect, Refusal, Reply, Stamp, User, WorkerCommand, WorkerId, WorkerOperation, WorkerSession},
+    command::{
+        Effect, Refusal, Reply, SessionEpoch, Sid, Stamp, User, WorkerCommand, WorkerId, WorkerOperation, WorkerSession,
+    },
     keys::{self, Table},
+    level,
 };
 
 /// Time for which the record of a silent worker is kept. No retry is in flight for that long.
@@ -23,10 +26,26 @@ pub(crate) struct WorkerRecord {
     pub at: Stamp,
 }
 
+/// True for the session of a worker's socket. Its user is named after its sid, which no client can choose.
+pub(super) fn is_worker_session(sid: &Sid, user: &User) -> bool {
+    user.as_str() == sid.as_str()
+}
+
 impl State {
     /// Sequence number of the last operation of a worker that was applied.
     pub fn worker_sequence(&self, worker: WorkerId) -> Option<u64> {
         self.get_row(&keys::worker_row_key(worker)).map(|record: WorkerRecord| record.sequence)
+    }
+
+    /// The epoch with which the client last resumed a session of a worker. Lower generations belong to replaced connections.
+    pub fn last_worker_resume(&self, sid: &Sid) -> Option<SessionEpoch> {
+        Some(SessionEpoch { sid: sid.clone(), generation: self.get_row(&keys::worker_resume_key(sid))? })
+    }
+
+    pub(super) fn record_worker_resume(&mut self, session: &Session) {
+        if is_worker_session(&session.sid, &session.user) && self.cluster_supports(level::WORKER_FENCING) {
+            self.put_row(keys::worker_resume_key(&session.sid), &session.generation);
+        }
     }
 
     /// Ignores a duplicate, and an operation after a gap. A refused operation counts as applied.
@@ -59,7 +78,13 @@ impl State {
                 let user = User::new(sid.as_str()).filter(|_| self.is_live(node, incarnation)).ok_or(Refusal::Moved)?;
                 self.open_session(Proposer { node, incarnation }, sid, ns, &user, true, pid, effects)
             }
-            WorkerOperation::ChangeSocket { sid, change } => {
+            WorkerOperation::FencedChange { epoch, .. }
+                if self.last_worker_resume(&epoch.sid).is_some_and(|last| last.generation > epoch.generation) =>
+            {
+                Err(Refusal::Moved)
+            }
+            WorkerOperation::ChangeSocket { sid, change }
+            | WorkerOperation::FencedChange { epoch: SessionEpoch { sid, .. }, change } => {
                 let session = self.session(sid).ok_or(Refusal::UnknownSession)?;
                 self.apply_socket_change(&session.epoch(), change, effects)
             }

@@ -103,3 +103,27 @@ fn session_belongs_to_the_node_of_its_client_and_not_to_the_proposer() {
     s.start_node(2);
     assert_eq!(s.is_session_attached("ada"), Some(false));
 }
+
+#[test]
+fn change_of_a_replaced_connection_is_refused_but_one_from_before_an_upgrade_is_not() {
+    let mut s = StateTestDriver::at_newest_level(|_| {});
+    let (sid, mut sequence) = (test_sid("ada"), 1);
+    let epoch = |generation| SessionEpoch { sid: sid.clone(), generation };
+    let mut join = |s: &mut StateTestDriver, generation| {
+        sequence += 1;
+        let change = SocketChange::Join(vec![sequence.to_string()]);
+        s.apply_operation(sequence, WorkerOperation::FencedChange { epoch: epoch(generation), change }).reply
+    };
+    s.apply_operation(1, open_on(1, 1));
+    s.apply(Command::Keep(epoch(1)));
+    assert_eq!(join(&mut s, 1), Reply::Done);
+
+    assert!(matches!(s.resume_session(&epoch(2), "ada", sid.as_str()), Reply::Seated { generation: 3, .. }));
+    s.apply(Command::Keep(epoch(3)));
+    let replies = [1, 2, 3, 4].map(|generation| join(&mut s, generation));
+    assert_eq!(replies, [Reply::Refused(Refusal::Moved), Reply::Refused(Refusal::Moved), Reply::Done, Reply::Done]);
+    assert_eq!(Vec::from_iter(s.state.socket_rooms(&sid).into_keys()), ["2", "5", "6"]);
+
+    s.apply(Command::Close(epoch(4)));
+    assert_eq!(s.state.last_worker_resume(&sid), None);
+}
