@@ -15,8 +15,10 @@
 //! - No request can name a session by socketioxide's internal id, which handlers see and may send to others.
 //! - Refusals have the messages of Socket.IO's own server (engine.io, `Server.errorMessages`).
 //!
-//! CORS headers are not added here: `http_connection` adds them to the responses, according to the setting `origins`.
+//! CORS headers are not added here: `http_connection` adds them to the responses, according to the setting `origins`,
+//! and to the application's decision on a handshake (`cross_origin`).
 
+pub(crate) mod cross_origin;
 pub(crate) mod inherited_sessions;
 mod long_poll;
 mod polling_requests;
@@ -41,7 +43,10 @@ use hyper_util::rt::TokioIo;
 use socketioxide::socket::Sid;
 use tower::Service;
 
-use self::post_body::{POST_TIMEOUTS, PostError};
+use self::{
+    cross_origin::{CorsCheck, is_cross_origin_handshake},
+    post_body::{POST_TIMEOUTS, PostError},
+};
 use super::{
     address::ClientAddress,
     library_quirks::needs_close_frame,
@@ -79,6 +84,7 @@ pub struct EngineIoRouter<S> {
     proxy: Proxy,
     pub(super) max_payload: usize,
     pub(super) close_session: CloseSessionFn,
+    cors_check: Option<CorsCheck>,
 }
 
 impl<S, B> EngineIoRouter<S>
@@ -94,7 +100,11 @@ where
     pub fn new(inner: S, pages: Router, transports: Transports, proxy: Proxy, max_payload: usize) -> Self {
         let closing = inner.clone();
         let hangup = Arc::new(move |sid| post_close_packet(closing.clone(), sid));
-        Self { inner, pages, transports, proxy, max_payload, close_session: hangup }
+        Self { inner, pages, transports, proxy, max_payload, close_session: hangup, cors_check: None }
+    }
+
+    pub(crate) fn with_cors_check(self, cors_check: Option<CorsCheck>) -> Self {
+        Self { cors_check, ..self }
     }
 
     async fn respond<R>(mut self, request: Request<R>) -> Response<Body>
@@ -238,6 +248,10 @@ where
         let Some(permit) = self.transports.try_admit_polling(client.ip()) else {
             return empty_response(StatusCode::SERVICE_UNAVAILABLE);
         };
+        let cors = match self.cors_check.as_ref().filter(|_| is_cross_origin_handshake(&parts)) {
+            Some(check) => check(&parts, client).await,
+            None => None,
+        };
         let transport =
             self.transports.open(InitialTransport::Polling, client, self.max_payload, self.close_session.clone());
         transport.set_pending_session_permit(permit);
@@ -254,7 +268,9 @@ where
         };
         transport.register_polling_ids(PollingIds { secret, internal });
         let length = open.len();
-        long_poll::uncached_text_response(Body::from(open), length)
+        let mut response = long_poll::uncached_text_response(Body::from(open), length);
+        cors.map(|decision| response.extensions_mut().insert(decision));
+        response
     }
 
     /// Rejects a WebSocket for a transient reason, in a way that makes the client retry.

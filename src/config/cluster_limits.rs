@@ -18,16 +18,19 @@ const CLUSTER_LIMITS: [(&str, Limit); 8] = [
     ("presence.limit", Limit::PresenceLimit),
 ];
 
-/// The cluster's limits that a node was given with their default value. A [`Config`] cannot tell them from those that are
-/// not set.
+/// The cluster's limits and the `origins` that a node was given with their default value. A [`Config`] cannot tell them from
+/// those that are not set.
 #[derive(Clone, Debug, Default)]
-pub struct ExplicitDefaults(Vec<Limit>);
+pub struct ExplicitDefaults {
+    limits: Vec<Limit>,
+    pub(crate) has_origins: bool,
+}
 
 impl ExplicitDefaults {
-    /// The limits that have their default value in `config`, and whose name `is_given` accepts.
+    /// The settings that have their default value in `config`, and whose name `is_given` accepts.
     pub(crate) fn of(config: &Config, is_given: impl Fn(&str) -> bool) -> Self {
         let given = CLUSTER_LIMITS.into_iter().filter(|(name, limit)| is_given(name) && config.has_default(*limit));
-        Self(given.map(|(_, limit)| limit).collect())
+        Self { limits: given.map(|(_, limit)| limit).collect(), has_origins: is_given("origins") }
     }
 }
 
@@ -48,7 +51,7 @@ impl Config {
 
     /// Limits that this node was given.
     pub(crate) fn explicit_limits(&self, defaults: &ExplicitDefaults) -> ExplicitLimits {
-        let is_given = |(_, limit): &(&str, Limit)| !self.has_default(*limit) || defaults.0.contains(limit);
+        let is_given = |(_, limit): &(&str, Limit)| !self.has_default(*limit) || defaults.limits.contains(limit);
         CLUSTER_LIMITS.into_iter().filter(is_given).map(|(_, limit)| (limit, self.limit(limit))).collect()
     }
 

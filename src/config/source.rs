@@ -293,12 +293,14 @@ const ACCESS_CONTROL_SETTINGS: [&str; 8] = [
 
 /// Variables that are not settings. The first names the configuration file, scripts and container files use the next
 /// three, and CLI commands and workers read the others.
-const NON_SETTING_ENV_VARS: [&str; 9] = [
+const NON_SETTING_ENV_VARS: [&str; 11] = [
     "MOIM_CONFIG",
     "MOIM_BIN",
     "MOIM_VERSION",
     "MOIM_COMMIT",
     "MOIM_NODES",
+    "MOIM_PROGRAM",
+    "MOIM_ENABLED",
     "MOIM_TOKEN",
     "MOIM_ADMIN_TOKEN_FILE",
     "MOIM_ADMIN_CA",

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::FullConfig;
+use super::{ExplicitDefaults, FullConfig};
 
 /// The names and the pattern that `*` stands for.
 const ALL_NAMESPACES: [&str; 2] = ["/", "/{*name}"];
@@ -41,6 +41,11 @@ impl FullConfig {
     /// False for a node that only serves workers. It needs no `auth`, because they authenticate their own clients.
     pub fn has_chat(&self) -> bool {
         self.auth.is_some() || self.workers.namespaces.is_empty()
+    }
+
+    /// True if the operator has not set `origins`, so that the option `cors` of the workers' program decides.
+    pub(crate) fn program_decides_origins(&self, defaults: &ExplicitDefaults) -> bool {
+        !defaults.has_origins && self.origins == Self::default().origins
     }
 
     pub(super) fn check_worker_settings(&self) -> Result<(), String> {

@@ -47,7 +47,7 @@ const EVENT_READERS_MAX: usize = 64;
 
 impl Node {
     pub(crate) fn new(
-        config: FullConfig,
+        (config, explicit_defaults): (FullConfig, ExplicitDefaults),
         (auth, hooks): (Authenticator, Option<EventHooks>),
         operators: Operators,
         handlers: Handlers,
@@ -103,7 +103,7 @@ impl Node {
             told_to_stop: CancellationToken::new(),
             stopping: CancellationToken::new(),
         }));
-        let workers = Workers::new(chat.clone(), &config);
+        let workers = Workers::new(chat.clone(), &config, config.program_decides_origins(&explicit_defaults));
         let capacity = ConnectionCapacity::new(config.limits.connections, chat.metrics.limit_hits.clone());
         let health = NodeHealth::new(store.clone(), capacity.clone(), config.node.isolation);
         let (reading, probing) = (store.clone(), store.clone());
@@ -140,7 +140,7 @@ impl Node {
             webhook: Default::default(),
             timeline: ClusterTimeline::default(),
             upgrade,
-            explicit_defaults: Default::default(),
+            explicit_defaults,
             disk_usage: Default::default(),
             certificates: Vec::new(),
             started_at,

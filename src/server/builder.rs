@@ -117,7 +117,8 @@ impl Builder {
     /// `history.ttl` can fall back to it. Otherwise such a field keeps the cluster's value, unless the environment sets it too.
     pub fn explicit_defaults(self) -> Self {
         // `history.bytes` still follows `history.size`.
-        Self { defaults: ExplicitDefaults::of(&self.config, |name| name != "history.bytes"), ..self }
+        let is_given = |name: &str| name != "history.bytes" && (name != "origins" || self.defaults.has_origins);
+        Self { defaults: ExplicitDefaults::of(&self.config, is_given), ..self }
     }
 
     fn map_handlers(self, add: impl FnOnce(Handlers) -> Handlers) -> Self {

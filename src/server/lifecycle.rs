@@ -213,9 +213,8 @@ impl NodeLauncher {
             expiry.into_iter().filter_map(|(port, expiry)| Some(PortCertificateExpiry { port, expiry: expiry? }));
         let node = Node {
             certificates: certificates.collect(),
-            explicit_defaults: defaults,
             webhook,
-            ..Node::new(config, (auth, hooks), operators, handlers, namespaces, store, upgrade)
+            ..Node::new((config, defaults), (auth, hooks), operators, handlers, namespaces, store, upgrade)
         };
         let node = Arc::new(node);
         let stop = CancellationToken::new();
@@ -253,6 +252,8 @@ impl NodeLauncher {
             None => web::client_port_routes(),
         };
         let (service, io) = service::build_client_port_service(&socketio, transports, node.proxy.clone(), pages, hub);
+        let has_other_namespaces = node.config.has_chat() || !node.chat.team.is_empty();
+        let service = service.with_cors_check(node.workers.cors_check(has_other_namespaces));
         let gate = node.admission_gate();
         let limits = client::ClientPortLimits {
             path: client::ClientPath::new(&node.config.path),

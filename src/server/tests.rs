@@ -29,7 +29,7 @@ async fn client_that_never_takes_its_seat_is_cut() {
     let auth = Authenticator::open(&config).expect("it needs no file");
     let upgrade = InPlaceUpgradeState::new(true, None).0;
     let node = Node::new(
-        config.into(),
+        (config.into(), Default::default()),
         (auth, None),
         Default::default(),
         Handlers::default(),

@@ -8,7 +8,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use moim_raft::command::{Namespace, Position, Sid};
-use serde_json::{json, value::RawValue};
+use serde_json::value::RawValue;
 use socketioxide::{extract::TryData, handler::ConnectHandler};
 use tokio::time::timeout;
 
@@ -131,9 +131,9 @@ impl Workers {
         }
         let request = serde_json::from_str::<RecoveryRequest>(&auth).ok();
         self.chat.throttle_connect(&self.chat.turns, request.as_ref().map(|it| pid_hash(&it.pid))).await?;
-        let id = self
-            .router()
-            .add_socket(ns.as_str(), output.clone(), |is_polling| self.encode_request(socket, output, is_polling));
+        let encode =
+            |is_polling| self.encode_request(socket.req_parts(), output.transport.client_address(), is_polling);
+        let id = self.router().add_socket(ns.as_str(), output.clone(), encode);
         let recovery_ms = self.wait_for(|router| router.worker_of(id).map(|worker| worker.recovery_ms)).await;
         let recovered = match request.zip(recovery_ms) {
             Some((request, gap_ms_max)) => {
@@ -165,23 +165,5 @@ impl Workers {
         self.chat.metrics.count_refused_connection("not_admitted");
         self.chat.metrics.outcomes.count_refused_client(ClientCause::Application);
         Err(ConnectRefusal::NotAdmitted(word.to_owned(), None))
-    }
-
-    /// Encodes a client's first request. The bytes of headers are read as Latin-1, as Node.js does.
-    fn encode_request(&self, socket: &SocketRef, output: &SocketOutput, is_polling: bool) -> String {
-        let (request, address) = (socket.req_parts(), output.transport.client_address());
-        let headers = request
-            .headers
-            .iter()
-            .map(|(name, value)| (name.as_str(), String::from_iter(value.as_bytes().iter().copied().map(char::from))));
-        let request = json!({
-            "url": request.uri.to_string(),
-            "headers": Vec::from_iter(headers),
-            "address": address.ip(),
-            "port": address.port(),
-            "secure": self.is_client_port_encrypted,
-            "transport": if is_polling { "polling" } else { "websocket" },
-        });
-        request.to_string()
     }
 }

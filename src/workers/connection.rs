@@ -9,18 +9,26 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{Workers, frame::read_frame, link::LinkSignals, message::Hello};
-use crate::chat::delivery::player::BackpressureBudget;
+use super::{
+    Workers,
+    frame::{Payload, encode_frame, read_frame},
+    link::LinkSignals,
+    message::{Feature, Hello, NodeMessage},
+    router::LinkRefusal,
+};
+use crate::{chat::delivery::player::BackpressureBudget, limits::log_throttle::LogThrottle};
 
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_BUFFER_BYTES: usize = 64 << 10;
 /// Longest name or version of a worker, in characters.
 const LABEL_CHARS_MAX: usize = 128;
 
+static CORS_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
+
 impl Workers {
     /// Serves a worker until its connection ends, or its token is `revoked`.
     pub async fn serve(&self, stream: impl AsyncRead + AsyncWrite, revoked: impl Future<Output = ()>) {
-        let (reader, writer) = tokio::io::split(stream);
+        let (reader, mut writer) = tokio::io::split(stream);
         let mut reader = BufReader::with_capacity(READ_BUFFER_BYTES, reader);
         let Ok(Ok((mut hello, _))) = timeout(HELLO_TIMEOUT, read_frame::<Hello>(&mut reader)).await else {
             return tracing::debug!("a worker's connection ended without a hello");
@@ -28,9 +36,31 @@ impl Workers {
         for label in hello.move_version.iter_mut().chain([&mut hello.name]) {
             *label = label.chars().filter(|c| !c.is_control()).take(LABEL_CHARS_MAX).collect();
         }
+        let ignores_cors = !hello.emit_only && !hello.has(Feature::Cors);
+        if self.program_decides_origins && ignores_cors && CORS_LOG_THROTTLE.is_due("package") {
+            tracing::warn!(
+                worker = hello.name,
+                "pages of every origin can reach this worker's program, because its package is too old to apply the option cors. Set origins on the nodes, or install the package of \"moim worker package\""
+            );
+        }
         let worker = hello.worker;
         let applied = self.chat.store.read(|state| state.worker_sequence(worker)).unwrap_or(0);
-        let signals = self.router().open_link(hello, applied);
+        let opened = self.router().open_link(hello, applied);
+        let signals = match opened {
+            Ok(signals) => signals,
+            Err(LinkRefusal::Pausing) => return,
+            Err(LinkRefusal::OtherProgram(message)) => {
+                let frame = encode_frame(&NodeMessage::Refused { message: &message }, &Payload::default());
+                // The worker closes the connection. If this side did, unread frames would reset it before the refusal is read.
+                let refuse = async {
+                    writer.write_all(&frame).await?;
+                    writer.shutdown().await?;
+                    tokio::io::copy(&mut reader, &mut tokio::io::sink()).await
+                };
+                _ = timeout(HELLO_TIMEOUT, refuse).await;
+                return;
+            }
+        };
         let error = tokio::select! {
             biased;
             Err(error) = self.write_frames(worker, &signals, writer) => error,

@@ -1,7 +1,13 @@
 //! The state of this node's link to one worker. It outlives the connection in an upgrade in place.
 
-use std::{collections::VecDeque, mem, sync::Arc, time::Instant};
+use std::{
+    collections::VecDeque,
+    mem,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
+use moim_raft::command::WorkerId;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -12,6 +18,8 @@ use super::{
     status::WorkerPhase,
 };
 
+/// Timeout for a worker to confirm a pause, and to resume its link afterwards. Its clients reconnect otherwise.
+pub const LINK_PAUSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Unsent bytes at which the events of clients stay in their inboxes (backpressure).
 const CONGESTED_BYTES: usize = 1 << 20;
 /// Bytes that may wait in each direction. The link is closed above that.
@@ -35,6 +43,9 @@ pub struct Link {
     pub is_releasing: bool,
     /// `sync` requests that wait for the batches of other workers.
     pub syncs: Vec<RequestId>,
+    /// Events of other workers that this one has not acked, oldest first.
+    #[serde(default)]
+    pub owed_acks: VecDeque<(WorkerId, RequestId)>,
     /// Last sequence number of the worker that this node has played, and the last one that it has confirmed.
     pub played: u64,
     confirmed: u64,
@@ -42,6 +53,9 @@ pub struct Link {
     held: Option<Vec<u8>>,
     /// True once the worker has confirmed a pause.
     pub is_paused: bool,
+    /// Time since which the worker could have resumed this paused link.
+    #[serde(skip)]
+    pub awaited_since: Option<Instant>,
     #[serde(skip, default = "Instant::now")]
     pub opened_at: Instant,
     #[serde(skip, default = "Instant::now")]
@@ -65,10 +79,12 @@ impl Link {
             clients: 0,
             is_releasing: false,
             syncs: Vec::new(),
+            owed_acks: VecDeque::new(),
             played: 0,
             confirmed: 0,
             held: None,
             is_paused: false,
+            awaited_since: None,
             opened_at: Instant::now(),
             heard_at: Instant::now(),
             signals: Arc::default(),
@@ -76,6 +92,12 @@ impl Link {
             input: VecDeque::new(),
             input_bytes: 0,
         }
+    }
+
+    /// The phase for this node. A worker takes no clients until it has resumed its link after an upgrade in place, because it
+    /// may have ended meanwhile.
+    pub fn current_phase(&self) -> WorkerPhase {
+        if self.is_paused && self.phase == WorkerPhase::Ready { WorkerPhase::Starting } else { self.phase }
     }
 
     pub fn send(&mut self, message: &NodeMessage) {
@@ -136,7 +158,7 @@ impl Link {
     /// Begins a connection with `welcome`, followed by the frames that were held for it.
     pub fn begin_connection(&mut self, welcome: &NodeMessage) {
         let held = self.held.take().unwrap_or_default();
-        (self.is_paused, self.heard_at) = (false, Instant::now());
+        (self.is_paused, self.awaited_since, self.heard_at) = (false, None, Instant::now());
         self.send(welcome);
         self.send_frame(&held);
     }

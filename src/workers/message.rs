@@ -2,8 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use moim_raft::command::{Sid, WorkerId};
+use moim_raft::command::{Generation, Sid, WorkerId};
 use serde::{Deserialize, Serialize};
+
+use super::program::Program;
+use crate::client::engineio::cross_origin::CorsDecision;
 
 /// Value of the header `Upgrade`. A change that an earlier peer cannot ignore needs a new number.
 pub const WORKER_PROTOCOL: &str = "moim-worker/1";
@@ -21,6 +24,10 @@ pub type RequestId = u64;
 pub struct Hello {
     pub worker: WorkerId,
     pub name: String,
+    #[serde(flatten)]
+    pub program: Program,
+    /// Names of the [`Feature`]s that the worker's package has. Unknown ones are ignored.
+    pub features: Vec<String>,
     pub emit_only: bool,
     /// The `move.version`. `None` if the worker does not move its sockets.
     pub move_version: Option<String>,
@@ -33,8 +40,27 @@ pub struct Hello {
     pub resume: bool,
 }
 
+/// A part of the protocol that the packages of released versions lack.
+#[derive(Clone, Copy)]
+pub enum Feature {
+    /// The worker applies the option `cors` of its program.
+    Cors,
+    /// The worker takes an ack without a value for a receiver of its `server_event` that does not count.
+    EmptyAcks,
+}
+
+impl Hello {
+    pub fn has(&self, feature: Feature) -> bool {
+        let name = match feature {
+            Feature::Cors => "cors",
+            Feature::EmptyAcks => "empty_acks",
+        };
+        self.features.iter().any(|own| own == name)
+    }
+}
+
 /// The sockets of a namespace that are in one of `rooms` and in none of `except`. No rooms stand for all sockets.
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 pub struct Selection {
     pub ns: String,
     pub rooms: Vec<String>,
@@ -53,7 +79,12 @@ pub enum WorkerMessage {
     Barrier {
         sequence: u64,
     },
-    Ready,
+    Ready(Program),
+    Cors {
+        id: RequestId,
+        #[serde(flatten)]
+        decision: CorsDecision,
+    },
     Sync {
         id: RequestId,
     },
@@ -110,6 +141,9 @@ pub enum WorkerMessage {
         to: Selection,
         rooms: Vec<String>,
         join: bool,
+        /// True if the response lists epochs instead of sids.
+        #[serde(default)]
+        epochs: bool,
     },
     DisconnectSockets {
         to: Selection,
@@ -146,8 +180,8 @@ pub enum WorkerMessage {
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum Operation {
     Open,
-    Rooms { sid: String, rooms: Vec<String>, join: bool },
-    Data { sid: String },
+    Rooms { sid: String, generation: Option<Generation>, rooms: Vec<String>, join: bool },
+    Data { sid: String, generation: Option<Generation> },
     Broadcast { to: Selection },
 }
 
@@ -157,10 +191,15 @@ pub enum NodeMessage<'a> {
     Welcome {
         resumed: bool,
         session_ttl_ms: u64,
+        settings: &'a EngineSettings,
+    },
+    Refused {
+        message: &'a str,
     },
     Status {
         nodes: &'a [NodeAddress],
         leader: bool,
+        stopping: bool,
         workers: &'a [ListedWorker],
     },
     Confirm {
@@ -176,6 +215,7 @@ pub enum NodeMessage<'a> {
         socket: SocketId,
         ns: &'a str,
         sid: &'a Sid,
+        generation: Generation,
         session: Option<String>,
         recovered: Option<Recovered<'a>>,
     },
@@ -220,7 +260,34 @@ pub enum NodeMessage<'a> {
         worker: WorkerId,
         id: Option<RequestId>,
     },
+    Replaced {
+        sid: &'a Sid,
+        generation: Generation,
+    },
+    CheckCors {
+        id: RequestId,
+    },
+    ChangeRooms {
+        to: &'a Selection,
+        rooms: &'a [String],
+        join: bool,
+        handled: &'a [SocketId],
+    },
+    DisconnectSockets {
+        to: &'a Selection,
+        close: bool,
+        handled: &'a [SocketId],
+    },
     Pause,
+}
+
+/// The settings of a node that apply instead of the program's options for Engine.IO.
+#[derive(Serialize)]
+pub struct EngineSettings {
+    pub path: String,
+    pub packet_bytes: usize,
+    pub ping_interval_ms: u64,
+    pub ping_timeout_ms: u64,
 }
 
 #[derive(Serialize)]

@@ -1,5 +1,9 @@
 #![doc = include_str!("README.md")]
 //!
+#![doc = include_str!("start.md")]
+//!
+#![doc = include_str!("stop.md")]
+//!
 #![doc = include_str!("protocol.md")]
 //!
 //! # Implementation
@@ -14,20 +18,22 @@
 //! | module | purpose |
 //! | --- | --- |
 //! | `upgrade`, `drain` | an upgrade in place and a planned stop of the node |
-//! | `connect`, `recovery` | a CONNECT; the session of a returning client |
+//! | `connect`, `recovery`, `first_request` | a CONNECT; the session of a returning client; its request and its origin |
 //! | `connection`, `socket_handlers` | I/O of workers and of clients |
 //! | `router` | all decisions, behind one lock |
 //! | `link`, `socket_table`, `output` | the state of a worker's link; sockets and their rooms; the packets for one socket |
-//! | `frame`, `message`, `status`, `namespaces` | the protocol; what operators see; which namespaces belong to workers |
+//! | `frame`, `message`, `status`, `namespaces`, `program` | the protocol; what operators see; which namespaces belong to workers; which program they run |
 
 mod connect;
 mod connection;
 mod drain;
+mod first_request;
 mod frame;
 mod link;
 mod message;
 mod namespaces;
 mod output;
+mod program;
 mod recovery;
 mod router;
 mod socket_handlers;
@@ -69,6 +75,8 @@ pub(crate) struct Workers {
     /// The setting `workers.timeout`.
     timeout: Duration,
     is_client_port_encrypted: bool,
+    /// True if the setting `origins` is not given.
+    program_decides_origins: bool,
     router: Mutex<Router>,
     changed: Arc<Notify>,
     /// Sockets that socketioxide has ended. They are queued, because the router itself may have caused that under its lock.
@@ -77,7 +85,7 @@ pub(crate) struct Workers {
 }
 
 impl Workers {
-    pub fn new(chat: Chat, config: &FullConfig) -> Arc<Self> {
+    pub fn new(chat: Chat, config: &FullConfig, program_decides_origins: bool) -> Arc<Self> {
         let namespaces = WorkerNamespaces { entries: config.worker_namespaces(), hub: chat.hub.clone() };
         let changed = Arc::new(Notify::new());
         Arc::new(Self {
@@ -86,6 +94,7 @@ impl Workers {
             namespaces,
             timeout: config.workers.timeout,
             is_client_port_encrypted: config.tls.cert.is_some(),
+            program_decides_origins,
             changed,
             ended: Mutex::default(),
             has_ended: Notify::new(),

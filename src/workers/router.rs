@@ -6,6 +6,7 @@
 //! | `clients` | assigns clients to workers, and queues their events |
 //! | `sockets` | the life of a socket, from its CONNECT to its end |
 //! | `dispatch` | the action for each message of a worker |
+//! | `selections`, `server_events` | the calls that change the sockets of other workers; the events between workers |
 //! | `proposals`, `play` | a worker's operations on their way into the log, and from it to the sockets |
 
 mod clients;
@@ -13,6 +14,8 @@ mod dispatch;
 mod links;
 mod play;
 mod proposals;
+mod selections;
+mod server_events;
 mod sockets;
 
 use std::{
@@ -23,19 +26,20 @@ use std::{
 
 use moim_raft::command::{Position, Sid, WorkerId};
 use serde::{Deserialize, Serialize};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
 use self::clients::Client;
+pub use self::links::LinkRefusal;
 use super::{
     link::Link,
-    message::{ClientId, SocketId},
+    message::{ClientId, EngineSettings, RequestId, SocketId},
     namespaces::WorkerNamespaces,
     socket_table::SocketTable,
     status::{WorkerStatus, WorkerTotals, WorkersStatus},
 };
 use crate::{
     chat::{Chat, wire::random_ids::random_bytes},
-    client::Transport,
+    client::{Transport, engineio::cross_origin::CorsDecision},
     config::{self, FullConfig},
 };
 
@@ -43,6 +47,7 @@ pub struct Router {
     chat: Chat,
     namespaces: WorkerNamespaces,
     settings: config::Workers,
+    engine_settings: EngineSettings,
     session_ttl: Duration,
     /// Time for which the log keeps a broadcast.
     retention: Duration,
@@ -57,6 +62,12 @@ pub struct Router {
     /// Last played sequence numbers of workers without a link.
     unlinked_sequences: HashMap<WorkerId, u64>,
     played: Position,
+    /// Handshakes that wait for a worker's decision.
+    cors_checks: HashMap<RequestId, oneshot::Sender<CorsDecision>>,
+    /// True once an upgrade in place has begun to pause the links.
+    is_pausing: bool,
+    /// True once the workers were told that this node stops.
+    has_announced_stop: bool,
     /// Transports whose queue has become half full. The writer waits for them.
     pub half_full: Vec<Transport>,
     totals: WorkerTotals,
@@ -92,6 +103,12 @@ impl Router {
             chat,
             namespaces,
             settings: config.workers.clone(),
+            engine_settings: EngineSettings {
+                path: config.path.clone(),
+                packet_bytes: config.limits.packet_bytes(),
+                ping_interval_ms: config.ping.interval.as_millis() as u64,
+                ping_timeout_ms: config.ping.timeout.as_millis() as u64,
+            },
             session_ttl: config.session.ttl,
             retention: config.broadcast_retention(),
             changed,
@@ -101,6 +118,9 @@ impl Router {
             awaited_sessions: HashMap::new(),
             unlinked_sequences: HashMap::new(),
             played: Position(0),
+            cors_checks: HashMap::new(),
+            is_pausing: false,
+            has_announced_stop: false,
             half_full: Vec::new(),
             totals: WorkerTotals::default(),
         }
@@ -110,7 +130,7 @@ impl Router {
         let connected = self.tables.links.values().map(|link| WorkerStatus {
             id: link.hello.worker,
             name: link.hello.name.clone(),
-            phase: link.phase,
+            phase: link.current_phase(),
             clients: link.clients,
             move_version: link.hello.move_version.clone(),
             recovery: link.hello.recovery_ms.is_some(),

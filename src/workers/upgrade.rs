@@ -5,7 +5,7 @@
 //! successor     restores the tables ─▶ binds each connection to its sockets ─▶ admits workers, which resume their links
 //! ```
 
-use std::{mem, sync::Arc, time::Duration};
+use std::{mem, sync::Arc, time::Instant};
 
 use moim_raft::command::{Command, Position};
 use parking_lot::Mutex;
@@ -13,11 +13,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::time::timeout;
 
-use super::{Workers, connect::Admission, link::Link, message::SocketId, output::SocketOutput};
+use super::{Workers, connect::Admission, link::LINK_PAUSE_TIMEOUT, message::SocketId, output::SocketOutput};
 use crate::{chat::wire::connect_error::ConnectRefusal, client::Transport, socketio::SocketRef};
-
-/// Timeout for a worker to confirm the pause. Its clients reconnect otherwise.
-const LINK_PAUSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A client's socket in one namespace, as stored in the upgrade record.
 #[derive(Serialize, Deserialize)]
@@ -40,7 +37,7 @@ impl InheritedSockets {
 impl Workers {
     /// Waits until no worker sends anything more to this process.
     pub async fn pause_links(&self) {
-        self.router().tables.links.values_mut().for_each(Link::pause);
+        self.router().pause_links();
         let paused = self.wait_for(|router| router.tables.links.values().all(|link| link.is_paused).then_some(()));
         _ = timeout(LINK_PAUSE_TIMEOUT, paused).await;
         self.router().close_links_where("it did not respond in an upgrade in place", |link| !link.is_paused);
@@ -71,6 +68,13 @@ impl Workers {
         // A socket with a session gets the events of the upgrade in its replay, and its rooms from the log.
         for id in router.tables.sockets.ids_where(|socket| socket.generation.is_some()) {
             router.tables.sockets.unsubscribe(id);
+        }
+    }
+
+    /// Begins the timeout for the workers to resume their links. The admin port must serve requests by now.
+    pub fn await_paused_links(&self) {
+        for link in self.router().tables.links.values_mut().filter(|link| link.is_paused) {
+            link.awaited_since = Some(Instant::now());
         }
     }
 

@@ -146,6 +146,7 @@ where
             };
             drop(setup_token);
             if let OriginVerdict::Allowed(mut headers) = verdict {
+                origins::apply_program_decision(&response, &mut headers);
                 // `Vary` is a list, and the response may have one already.
                 headers.remove(VARY).into_iter().for_each(|vary| _ = response.headers_mut().append(VARY, vary));
                 response.headers_mut().extend(headers);

@@ -5,14 +5,15 @@
 //! Clients that are not browsers send no `Origin`, or one of the server itself, and are allowed.
 //!
 //! The setting `*` allows every page, and a list allows its origins and the server's own. An allowed page may
-//! send credentials (`withCredentials`). That gives a foreign page nothing: its WebSocket carries cookies in any case, and
-//! the settings refuse `*` where cookies decide who a client is.
+//! send credentials (`withCredentials`). That gives a foreign page nothing in the chat: its WebSocket carries cookies in any
+//! case, and the settings refuse `*` where cookies decide who a client is. A program behind moim may rely on CORS, so its
+//! option `cors` decides unless the setting is given.
 
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 
-use crate::limits::log_throttle::LogThrottle;
+use crate::{client::engineio::cross_origin::CorsDecision, limits::log_throttle::LogThrottle};
 
 /// URL schemes of pages: on the web, in the web view of an app, and in a browser extension.
 const ORIGIN_URL_SCHEMES: [&str; 10] = [
@@ -157,13 +158,27 @@ fn is_same_origin(origin: &str, headers: &HeaderMap, context: SameOriginCheckCon
         && hosts.into_iter().any(|host| authority.eq_ignore_ascii_case(strip_default_port(scheme, host)))
 }
 
-/// Logs the origin of a refused page, because browsers do not show the page's developer the reason.
+/// Restricts the CORS headers for a response on which the workers' program has decided.
+pub(super) fn apply_program_decision<B>(response: &Response<B>, headers: &mut HeaderMap) {
+    let Some(decision) = response.extensions().get::<CorsDecision>() else { return };
+    if !decision.origin {
+        let advice = "allow it in the option cors of your program, or in the setting origins";
+        log_refusal(headers.get(header::ACCESS_CONTROL_ALLOW_ORIGIN), advice);
+    }
+    decision.restrict(headers);
+}
+
 pub(super) fn log_refused_origin(headers: &HeaderMap) {
+    log_refusal(headers.get(header::ORIGIN), "add that to the setting origins");
+}
+
+/// Logs the origin of a refused page, because browsers do not show the page's developer the reason.
+fn log_refusal(origin: Option<&HeaderValue>, advice: &str) {
     static ORIGIN_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(3600));
-    let origin = headers.get(header::ORIGIN).and_then(|origin| origin.to_str().ok()).unwrap_or_default();
+    let origin = origin.and_then(|origin| origin.to_str().ok()).unwrap_or_default();
     let origin: String = origin.chars().take(LOGGED_ORIGIN_CHARS_MAX).collect();
     if ORIGIN_LOG_THROTTLE.is_due(&origin) {
-        tracing::warn!("a page of {origin:?} may not connect: if it is yours, add that to the setting origins");
+        tracing::warn!("a page of {origin:?} may not connect: if it is yours, {advice}");
     }
 }
 

@@ -205,6 +205,7 @@ pub(crate) async fn resume_inherited_clients(
     };
     log_outcome(&outcome);
     node.upgrade.outcome.send_replace(Some(outcome));
+    node.workers.await_paused_links();
     close_leaving_clients(node, leaving, changes.window, || node.upgrade.count_client_as_left()).await;
 }
 

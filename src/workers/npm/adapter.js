@@ -62,6 +62,9 @@ function createAdapter(worker) {
     /** @param {{ id?: number, data: unknown[] }} packet @param {BroadcastOptions} options */
     broadcast(packet, options) {
       if (currentRerun()?.mute(packet.data[0], packet.id !== undefined)) return;
+      if (worker.shutdown?.missesClients) {
+        worker.settings.warn("a listener for a signal emits after this worker's clients were disconnected. To reach them, set signals to [], emit, and then await stop(io)");
+      }
       this.#notifyOutgoing(packet, options);
       // With recovery, `socket.emit` comes here too. The log takes no event with an ack, and none before the session is open.
       const [room] = options.rooms;

@@ -143,7 +143,7 @@ class Binding {
     // The socket's node ends the session too, unless it dies first.
     this.client.forbidRecovery([this.origin]);
     if (!this.client.isInRestartedTimeout) this.#send({ type: "disconnect", close });
-    else this.client.close("forced close", "a timeout that began again in the move disconnected it. Add the event that clears it to move.replay");
+    else this.client.close("forced close", "a timeout that began again in the move disconnected it. Add the event that clears it to move.replay, which repeats its writes");
     return this.phase !== "released";
   }
 
@@ -212,7 +212,8 @@ class Binding {
 
   /** Emits an event of socket.io itself on the socket, such as `disconnect`. @param {string} name @param {unknown[]} args */
   emitReserved(name, args) {
-    this.#track(name, emitEvent(this.socket, name, args));
+    // An `error` without a listener would end the process in socket.io 4.6.0, and a client can cause one.
+    if (this.socket.listenerCount(name) > 0) this.#track(name, emitEvent(this.socket, name, args));
   }
 
   /** Tells the node of the program's joins and leaves. @param {Iterable<string>} names @param {boolean} join */

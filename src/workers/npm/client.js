@@ -141,6 +141,7 @@ class Client {
         return this.connection.markUpgraded();
       case "end":
         if (!message.reason.includes("namespace")) this.#closeReason = message.reason;
+        if (message.reason === "parse error") isolate(() => binding?.socket && binding.emitReserved("error", [new Error("invalid packet")]));
         // socket.io drops an event if its socket ends in the same tick.
         return nextTurn().then(() => isolate(() => binding?.close(message.reason)));
       case "detach":

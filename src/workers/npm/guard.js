@@ -14,6 +14,8 @@ const { findInstances, serialize, sizeOf } = require("./values");
 /** @typedef {ReturnType<Guard["snapshot"]>} SocketSnapshot */
 /** @typedef {ReturnType<SetUp["capture"]> & { rooms: string[] }} SocketState */
 
+const REPLAY_ADVICE = "Add it to move.replay, which repeats all of its writes at each deploy";
+
 /** The fields of an object, and their sizes. @param {object} object */
 function observe(object) {
   const values = Object.values(object);
@@ -83,10 +85,10 @@ class Guard {
       if (this.#binding.phase !== "connected" || (!isSynchronous && this.#begun !== ended)) return;
       const [key] = worker.internals.propertiesOf(socket).find(isChanged) ?? [];
       const change = (this.joins > joins && "joined a room") || (key && `set the socket's property ${quote(key)}`) || (this.#countListeners() > listeners && "added a listener");
-      if (change) this.#fail(`the event ${quote(name)} ${change}. Add it to move.replay, or to move.skip if it keeps nothing else in memory`);
+      if (change) this.#fail(`the event ${quote(name)} ${change}. ${REPLAY_ADVICE}, or to move.skip if it keeps nothing else in memory`);
       const differs = (/** @type {object} */ object) => observe(object).some((value, index) => !Object.is(value, immovable.get(object)?.[index]));
       const [changed] = (!change && this.#immovableObjects().find(([, object]) => differs(object))) || [];
-      if (changed) this.#fail(`the event ${quote(name)} changed ${quote(changed)}, which does not move. Add it to move.replay, or to move.skip if a database has the change`);
+      if (changed) this.#fail(`the event ${quote(name)} changed ${quote(changed)}, which does not move. ${REPLAY_ADVICE}, or to move.skip if a database has the change`);
     };
   }
 

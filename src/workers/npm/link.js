@@ -10,6 +10,7 @@ const { isolate } = require("./listeners");
 /** @typedef {{ onMessage(link: Link, message: Message, payload: Payload): void, onClose(link: Link, why: string): void }} LinkListener */
 
 const UNSENT_BYTES_MAX = 256 << 20;
+const TLS_RECORD_BYTES = 16 << 10;
 /** Bytes in the inbox at which a link is no longer read. Further events wait on the node, within its limits (backpressure). */
 const UNHANDLED_BYTES_MAX = 1 << 20;
 /** Heartbeats without a message after which a node counts as dead. They are counted, because a blocked event loop hears nothing. */
@@ -30,6 +31,7 @@ class Link {
   /** @type {Buffer[]} */
   #frames = [];
   #bytes = 0;
+  #lastWriteBytes = 0;
   #unhandledBytes = 0;
   #barrier = 0;
   #silence = 0;
@@ -84,12 +86,16 @@ class Link {
 
   /** True if the operating system has all frames. */
   get isFlushed() {
-    return this.#frames.length === 0 && !this.socket?.writableLength;
+    const pending = this.socket?.writableLength ?? 0;
+    // TLS writes one record at once unless an earlier write is pending, but reports that only in a later turn.
+    const isOneRecord = pending === this.#lastWriteBytes && pending <= TLS_RECORD_BYTES && "encrypted" in Object(this.socket);
+    return this.#frames.length === 0 && (pending === 0 || isOneRecord);
   }
 
   flush() {
     if (this.isPaused || this.isClosed || !this.socket || this.#frames.length === 0) return;
     this.socket.write(this.#frames.length === 1 ? this.#frames[0] : Buffer.concat(this.#frames, this.#bytes));
+    this.#lastWriteBytes = this.#bytes;
     this.#frames = [];
     this.#bytes = 0;
   }

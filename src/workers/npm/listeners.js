@@ -6,8 +6,8 @@ const { EventEmitter } = require("node:events");
 const { isAsyncFunction, isPromise } = require("node:util").types;
 const { PromiseWatch } = require("./promise_watch");
 
-/** The async context in which the package was loaded. It has no store of any request. */
-const root = new AsyncResource("moim");
+/** The async context in which the package was loaded. It has no store of any request. `emitDestroy` keeps jest from reporting an open handle. */
+const root = new AsyncResource("moim").emitDestroy();
 /** @type {PromiseWatch[] | undefined} */
 let results;
 
@@ -36,7 +36,7 @@ function callListeners(listeners, target, args) {
 }
 
 /**
- * Emits an event with Node.js's own `emit`, which implements `captureRejections` and the event `error`. That `emit` returns no
+ * Emits an event with Node.js's own `emit`, which implements `captureRejections`. That `emit` returns no
  * results, so it finds wrappers in the place of the listeners. The listeners are back before the first one runs.
  * @param {any} emitter @param {string} name @param {unknown[]} args
  */

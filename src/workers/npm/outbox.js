@@ -33,6 +33,7 @@ class Outbox {
   /** @type {(() => Promise<unknown> | void)[]} */
   #steps = [];
   #isBlocked = false;
+  #isExiting = false;
   #lastId = 0;
   #cluster;
 
@@ -58,6 +59,7 @@ class Outbox {
     if (this.#isBlocked) return void this.#steps.push(step);
     const blocker = step();
     if (blocker) void this.#block(blocker);
+    if (this.#isExiting) for (const link of this.#cluster.links) link.flush();
   }
 
   /** @param {Target} link @param {Message} message @param {Payload} [payload] */
@@ -80,9 +82,10 @@ class Outbox {
     return within(this.request("all", { type: "sync" }), timeoutMs);
   }
 
-  /** Writes all output at once, because the process is about to exit. Returns false if some of it has to wait. */
+  /** Writes this and all later output at once, because the process is about to exit. Returns false if some of it has to wait. */
   flushNow() {
     const { links } = this.#cluster;
+    this.#isExiting = true;
     this.#saveData();
     for (const link of links) link.flush();
     return this.#steps.length === 0 && this.producer.hasSentAll && links.every((link) => link.isFlushed);

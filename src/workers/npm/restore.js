@@ -56,12 +56,15 @@ function takeSnapshot(client) {
 /** Restores a client, or makes it reconnect. @param {Client} client @param {import("./batch").Batch} batch @param {string} text @param {Record<number, string[]>} rooms The node's, by socket. */
 async function restoreClient(client, batch, text, rooms) {
   const { worker } = client;
-  const rerun = new Rerun(client, batch);
+  /** @type {Rerun | undefined} */
+  let rerun;
   try {
     const { format, version, hasRecovery, request, sockets } = JSON.parse(text);
     if (format !== SNAPSHOT_FORMAT) throw new Error("its last worker has another version of this package");
     client.movedEpochs = sockets.map((/** @type {SocketSnapshot} */ { origin }) => origin);
     checkCompatible(client, { move_version: version, recovery: hasRecovery }, { move_version: worker.settings.move?.version ?? null, recovery: worker.hasRecovery });
+    // The rerun begins after the check, because a worker without `move` may run where its hooks are missing.
+    rerun = new Rerun(client, batch);
     let isOpen = false;
     const onResult = (/** @type {boolean} */ isAllowed) => (isAllowed ? (isOpen = true) : rerun.refuse(client, "refused it"));
     await rerun.step("io.engine.use or allowRequest", () => client.open(request, onResult), () => isOpen);
@@ -70,7 +73,7 @@ async function restoreClient(client, batch, text, rooms) {
   } catch (error) {
     client.close("transport close", error.message);
   } finally {
-    rerun.end();
+    rerun?.end();
   }
 }
 
@@ -118,7 +121,7 @@ async function restoreSocket(rerun, snapshot, rooms) {
   for (const name of snapshot.removedListeners) socket.removeAllListeners(name);
   const [missing] = applyState(rerun, binding, last, binding.rooms);
   guard.setUp.retain(last.ownership);
-  if (missing) throw new Error(`its property ${quote(missing)} is not plain data, and the new worker did not set it. Add the event that sets it to move.replay`);
+  if (missing) throw new Error(`its property ${quote(missing)} is not plain data, and the new worker did not set it. Add the event that sets it to move.replay, which repeats its writes`);
   Object.assign(socket, { recovered: snapshot.recovered });
   Object.assign(guard, { events: snapshot.events, beforeReplay: snapshot.beforeReplay });
   binding.origin.restore = undefined;

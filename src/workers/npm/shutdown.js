@@ -11,6 +11,8 @@ const { stopAtSignals } = require("./signals");
 const FINAL_SYNC_TIMEOUT_MS = 1500;
 
 class Shutdown {
+  /** True while the program's listeners for a signal run, if the stop has disconnected clients that they may want to notify. */
+  missesClients = false;
   #deadline = 0;
   #isPermanent = false;
   /** @type {Promise<void> | undefined} */
@@ -25,7 +27,7 @@ class Shutdown {
     const { internals, settings } = worker;
     this.#worker = worker;
     this.#timeoutMs = limitStopTimeout(settings, process.env);
-    this.#removeSignals = stopAtSignals(settings.signals, () => this.stop());
+    this.#removeSignals = stopAtSignals(settings.signals, () => this.#stopAtSignal());
     this.#servers = new HttpServers({ onClosed: () => this.#giveUpClients(), onListening: () => void this.#resume() });
     internals.onEngine(() => internals.httpServer && this.#servers.add(internals.httpServer));
     process.on("exit", this.#flushAtExit);
@@ -53,6 +55,13 @@ class Shutdown {
     this.#removeSignals();
     process.off("exit", this.#flushAtExit);
     this.#worker.cluster.close();
+  }
+
+  async #stopAtSignal() {
+    const { clients, settings } = this.#worker;
+    await this.stop();
+    this.missesClients = clients.length > 0 && !settings.move;
+    setImmediate(() => (this.missesClients = false));
   }
 
   #giveUpClients() {

@@ -78,7 +78,7 @@ class Worker {
     const peers = this.cluster.workers.map(({ id }) => id);
     const { confirmed } = this.outbox.producer;
     const switches = { emit_only: emitOnly, move_version: move?.version, recovery_ms: this.#recoveryMs };
-    return { type: "hello", worker: this.id, name, ...this.startup.identity(), ...switches, cors: true, confirmed, peers };
+    return { type: "hello", worker: this.id, name, ...this.startup.identity(), ...switches, features: ["cors", "empty_acks"], confirmed, peers };
   }
 
   /** @param {Link} link @param {Message} message @param {Payload} payload */

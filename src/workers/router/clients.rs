@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use moim_raft::command::WorkerId;
+use moim_raft::command::{SessionEpoch, Sid, WorkerId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
@@ -43,6 +43,9 @@ pub struct Client {
     inbox_bytes: usize,
     /// True while the worker believes that the client polls.
     is_polling: bool,
+    /// Sessions that the client lost during a move. They may be resumed before the next worker gets the inbox.
+    #[serde(default)]
+    lost_sessions: Vec<Sid>,
     #[serde(skip)]
     transport: Option<Transport>,
     /// One sender for each `drain` that has no response yet.
@@ -101,6 +104,7 @@ impl Router {
             inbox: VecDeque::new(),
             inbox_bytes: 0,
             is_polling,
+            lost_sessions: Vec::new(),
             transport: None,
             drains: VecDeque::new(),
         };
@@ -125,12 +129,25 @@ impl Router {
             let Assignment::Waiting { state, moved, .. } = before else { continue };
             let rooms = client.sockets.iter().filter_map(|id| Some((*id, self.tables.sockets.get(*id)?.rooms())));
             let frame = encode_frame(&NodeMessage::Attach { client: id, moved, rooms: rooms.collect() }, &state.into());
+            let resume_of = |sid| self.chat.store.read(|state| state.last_worker_resume(sid));
+            let resumes: Vec<_> = client.lost_sessions.iter().filter_map(resume_of).collect();
             self.with_link(worker, |link| {
                 link.clients += 1;
+                for SessionEpoch { sid, generation } in &resumes {
+                    link.send(&NodeMessage::Replaced { sid, generation: *generation });
+                }
                 link.send_frame(&frame);
             });
             self.flush_inbox(id);
             self.changed.notify_waiters();
+        }
+    }
+
+    pub(super) fn record_lost_session(&mut self, id: ClientId, sid: Sid) {
+        if let Some(client) = self.tables.clients.get_mut(&id)
+            && !matches!(client.assignment, Assignment::Active(_))
+        {
+            client.lost_sessions.push(sid);
         }
     }
 

@@ -1,11 +1,8 @@
 //! The action for each message of a worker.
 
-use std::{
-    collections::BTreeSet,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
-use moim_raft::command::{Sid, WorkerId};
+use moim_raft::command::WorkerId;
 use serde_json::json;
 
 use super::Router;
@@ -13,8 +10,8 @@ use crate::{
     limits::log_throttle::LogThrottle,
     socketio::{EncodedEvent, adapter::PacketType},
     workers::{
-        frame::{Payload, encode_frame},
-        message::{ClientId, EndReason, NodeMessage, RequestId, Selection, SocketId, WorkerMessage},
+        frame::Payload,
+        message::{ClientId, WorkerMessage},
         socket_table::{AckRoute, Socket, Verdict},
         status::WorkerPhase,
     },
@@ -23,9 +20,9 @@ use crate::{
 static UNMOVABLE_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
 
 impl Router {
-    /// Handles a message. Proposals pass a barrier, because it may be waiting for them.
+    /// Handles a message. Proposals pass a barrier, because it may be waiting for them. So do those that have no order.
     pub fn receive(&mut self, worker: WorkerId, message: WorkerMessage, payload: Payload) {
-        if let WorkerMessage::Heartbeat | WorkerMessage::Propose { .. } = message {
+        if let WorkerMessage::Heartbeat | WorkerMessage::Cors { .. } | WorkerMessage::Propose { .. } = message {
             return self.dispatch(worker, message, payload);
         }
         self.with_link(worker, |link| link.push_input(message, payload));
@@ -49,10 +46,8 @@ impl Router {
                 self.propose(worker, (sequence, confirmed), operation, payload)
             }
             Barrier { .. } => {}
-            Ready => {
-                self.with_link(worker, |link| link.phase = WorkerPhase::Ready);
-                self.assign_waiting_clients();
-            }
+            Ready(program) => self.mark_ready(worker, program),
+            Cors { id, decision } => _ = self.cors_checks.remove(&id).map(|waiting| waiting.send(decision)),
             Sync { id } => {
                 self.with_link(worker, |link| link.syncs.push(id));
                 self.respond_to_syncs();
@@ -75,30 +70,28 @@ impl Router {
             Close { client, unmovable } => self.close_for_worker(worker, client, unmovable),
 
             Broadcast { to, id, volatile, offset } => {
-                let (sockets, event) = (self.select(to), encode(offset.then(|| self.chat.encoder.offset(self.played))));
+                let (sockets, event) =
+                    (self.select(&to), encode(offset.then(|| self.chat.encoder.offset(self.played))));
                 id.inspect(|id| self.with_link(worker, |link| link.respond(*id, &sockets.len())));
                 let ack = id.map(|id| AckRoute { worker, id, is_broadcast: true });
                 sockets.into_iter().for_each(|socket| self.emit(socket, &event, ack, volatile));
             }
             FetchSockets { id, to } => {
                 let describe = |it: &Socket| json!({ "sid": it.sid, "rooms": it.rooms(), "handshake": it.handshake, "data": it.data });
-                let sockets = self.select(to).into_iter().filter_map(|id| self.tables.sockets.get(id));
+                let sockets = self.select(&to).into_iter().filter_map(|id| self.tables.sockets.get(id));
                 let sockets: Vec<_> = sockets.filter(|socket| socket.is_accepted).map(describe).collect();
                 self.with_link(worker, |link| link.respond(id, &sockets));
             }
-            ChangeRooms { id, to, rooms, join } => {
-                let sockets = self.select(to).into_iter();
-                let sids: Vec<_> =
-                    sockets.filter_map(|socket| self.change_rooms_remotely(socket, &rooms, join)).collect();
-                self.with_link(worker, |link| link.respond(id, &sids));
+            ChangeRooms { id, to, rooms, join, epochs } => {
+                let sessions = self.change_selected_rooms(worker, &to, &rooms, join);
+                self.with_link(worker, |link| match epochs {
+                    true => link.respond(id, &sessions),
+                    false => link.respond(id, &Vec::from_iter(sessions.iter().map(|epoch| &epoch.sid))),
+                });
             }
-            DisconnectSockets { to, close } => {
-                self.select(to).into_iter().for_each(|socket| self.disconnect(socket, close))
-            }
-            ServerEvent { ns, id } => self.send_to_other_workers(worker, &ns, id, &payload),
-            ServerAck { worker, id } => {
-                self.with_link(worker, |link| link.send_frame(&encode_frame(&NodeMessage::Ack { id }, &payload)))
-            }
+            DisconnectSockets { to, close } => self.disconnect_selected(worker, &to, close),
+            ServerEvent { ns, id } => self.relay_server_event(worker, &ns, id, &payload),
+            ServerAck { worker: sender, id } => self.relay_server_ack(worker, (sender, id), &payload),
 
             Stopping { id } => {
                 self.with_link(worker, |link| {
@@ -128,32 +121,6 @@ impl Router {
         }
     }
 
-    fn select(&self, Selection { ns, rooms, except }: Selection) -> Vec<SocketId> {
-        let (mut ids, except) = (self.tables.sockets.in_rooms(&ns, &rooms), BTreeSet::from_iter(except));
-        ids.retain(|id| {
-            except.is_empty() || self.tables.sockets.get(*id).is_some_and(|socket| !socket.is_in_any(&except))
-        });
-        ids
-    }
-
-    /// Changes the rooms of another worker's socket. Returns its sid if the change has to go through the log instead.
-    fn change_rooms_remotely(&mut self, id: SocketId, rooms: &[String], join: bool) -> Option<Sid> {
-        let socket = self.tables.sockets.get(id)?;
-        let (client, epoch) = (socket.client, socket.epoch());
-        self.enqueue(client, &NodeMessage::Rooms { client, socket: id, rooms, join });
-        if epoch.is_none() {
-            self.tables.sockets.change_rooms(id, rooms, join);
-        }
-        epoch.map(|epoch| epoch.sid)
-    }
-
-    fn disconnect(&mut self, id: SocketId, closes_transport: bool) {
-        match self.tables.sockets.get(id).filter(|_| closes_transport) {
-            Some(socket) => self.close_transport(socket.client, EndReason::ServerDisconnect),
-            None => self.end_socket(id, EndReason::ServerDisconnect),
-        }
-    }
-
     fn close_for_worker(&mut self, worker: WorkerId, id: ClientId, unmovable: Option<String>) {
         if self.tables.clients.get(&id).is_none_or(|client| client.worker() != Some(worker)) {
             return;
@@ -165,15 +132,5 @@ impl Router {
             }
         }
         self.close_client(id);
-    }
-
-    fn send_to_other_workers(&mut self, worker: WorkerId, ns: &str, id: Option<RequestId>, payload: &Payload) {
-        let frame = encode_frame(&NodeMessage::ServerEvent { ns, worker, id }, payload);
-        let mut count = 0;
-        for link in self.tables.links.values_mut().filter(|link| link.hello.worker != worker && !link.hello.emit_only) {
-            link.send_frame(&frame);
-            count += 1;
-        }
-        id.inspect(|id| self.with_link(worker, |link| link.respond(*id, &count)));
     }
 }

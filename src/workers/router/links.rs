@@ -3,12 +3,19 @@
 use std::{mem, net::SocketAddr, sync::Arc, time::Duration};
 
 use moim_raft::command::{NodeInfo, WorkerId};
+use tokio::sync::oneshot;
 
 use super::Router;
-use crate::workers::{
-    link::{Link, LinkSignals},
-    message::{Hello, ListedWorker, NodeAddress, NodeMessage},
-    status::WorkerPhase,
+use crate::{
+    client::engineio::cross_origin::CorsDecision,
+    limits::log_throttle::LogThrottle,
+    workers::{
+        frame::encode_frame,
+        link::{LINK_PAUSE_TIMEOUT, Link, LinkSignals},
+        message::{Feature, Hello, ListedWorker, NodeAddress, NodeMessage},
+        program::Program,
+        status::WorkerPhase,
+    },
 };
 
 /// Silence after which a worker counts as dead. It is long, because a handler can block the worker's event loop.
@@ -16,13 +23,28 @@ const WORKER_SILENCE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time for which a new link gets no clients while a worker of other nodes is missing here. They would miss its broadcasts.
 const MISSING_WORKERS_TIMEOUT: Duration = Duration::from_secs(2);
 
+static REFUSAL_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
+
+/// The reason why a worker gets no link.
+pub enum LinkRefusal {
+    /// An upgrade in place would have to wait for this worker too. The worker dials the successor.
+    Pausing,
+    /// Holds the message for the worker.
+    OtherProgram(String),
+}
+
 impl Router {
     /// Opens a link, or resumes a paused one. `applied` is the worker's sequence number in the state.
-    pub fn open_link(&mut self, hello: Hello, applied: u64) -> Arc<LinkSignals> {
-        let (worker, confirmed) = (hello.worker, hello.confirmed);
+    pub fn open_link(&mut self, hello: Hello, applied: u64) -> Result<Arc<LinkSignals>, LinkRefusal> {
+        if self.is_pausing {
+            tracing::info!(worker = hello.name, "a worker connects during the pause of an upgrade, and has to retry");
+            return Err(LinkRefusal::Pausing);
+        }
+        let (worker, confirmed, features) = (hello.worker, hello.confirmed, hello.features.clone());
         let known = self.tables.links.get(&worker);
         let resumed = hello.resume && known.is_some_and(|link| link.is_paused);
         if !resumed {
+            self.check_program(&hello, &hello.program).map_err(LinkRefusal::OtherProgram)?;
             self.close_link(worker, "the worker has connected again");
             tracing::info!(worker = hello.name, "a worker has connected");
         }
@@ -30,11 +52,59 @@ impl Router {
         let played = self.unlinked_sequences.remove(&worker).unwrap_or(if applied > 0 { applied } else { confirmed });
         let link = self.tables.links.entry(worker).or_insert_with(|| Link::new(hello));
         link.played = link.played.max(played);
-        link.begin_connection(&NodeMessage::Welcome { resumed, session_ttl_ms: self.session_ttl.as_millis() as u64 });
+        // A predecessor of a released version has not kept this field.
+        link.hello.features = features;
+        let session_ttl_ms = self.session_ttl.as_millis() as u64;
+        link.begin_connection(&NodeMessage::Welcome { resumed, session_ttl_ms, settings: &self.engine_settings });
         let signals = link.signals.clone();
         self.send_status();
         self.assign_waiting_clients();
-        signals
+        Ok(signals)
+    }
+
+    /// Sends `pause` on all links, and opens no further one.
+    pub fn pause_links(&mut self) {
+        self.is_pausing = true;
+        self.tables.links.values_mut().for_each(Link::pause);
+        if !self.tables.links.is_empty() {
+            tracing::info!("upgrading in place: waiting for the workers to pause");
+        }
+    }
+
+    /// Gives a worker clients, unless the program that it states now is another one.
+    pub(super) fn mark_ready(&mut self, worker: WorkerId, program: Program) {
+        let Some(link) = self.tables.links.get(&worker) else { return };
+        let verdict = self.check_program(&link.hello, &program);
+        self.with_link(worker, |link| match verdict {
+            Ok(()) => (link.phase, link.hello.program) = (WorkerPhase::Ready, program),
+            Err(message) => link.send(&NodeMessage::Refused { message: &message }),
+        });
+        self.assign_waiting_clients();
+    }
+
+    /// Fails with the message for the worker if another worker runs another program.
+    fn check_program(&self, hello: &Hello, program: &Program) -> Result<(), String> {
+        let mut others = self.tables.links.values().map(|link| &link.hello).filter(|it| it.worker != hello.worker);
+        let Some(why) = others.find_map(|other| program.conflict_with(&other.program, &other.name)) else {
+            return Ok(());
+        };
+        if REFUSAL_LOG_THROTTLE.is_due(&why) {
+            tracing::warn!(worker = hello.name, "a worker is refused, because {why}");
+        }
+        Err(why)
+    }
+
+    /// Asks a worker whether the page that made this request may read its handshake. `None` if no worker can decide that.
+    pub fn request_cors_decision(&mut self, request: String) -> Option<oneshot::Receiver<CorsDecision>> {
+        let id = self.tables.next_id();
+        let deciders =
+            self.tables.links.values_mut().filter(|link| link.hello.has(Feature::Cors) && !link.is_congested());
+        let link =
+            deciders.filter(|link| link.current_phase() == WorkerPhase::Ready).max_by_key(|link| link.heard_at)?;
+        link.send_frame(&encode_frame(&NodeMessage::CheckCors { id }, &request.into()));
+        let (sender, decision) = oneshot::channel();
+        self.cors_checks.insert(id, sender);
+        Some(decision)
     }
 
     /// Closes a link, and reconnects its clients. The worker ends their sockets too, so both sides agree.
@@ -51,6 +121,7 @@ impl Router {
             self.totals.worker_lost += 1;
             self.close_client(client);
         }
+        self.cancel_server_acks(&link);
         self.respond_to_syncs();
         self.send_status();
         self.changed.notify_waiters();
@@ -80,7 +151,7 @@ impl Router {
             link.opened_at.elapsed() >= MISSING_WORKERS_TIMEOUT
                 || link.hello.peers.iter().all(|peer| links.contains_key(peer))
         };
-        let ready = links.values().filter(|link| link.phase == WorkerPhase::Ready && has_peers(link));
+        let ready = links.values().filter(|link| link.current_phase() == WorkerPhase::Ready && has_peers(link));
         ready.min_by_key(|link| link.clients).map(|link| link.hello.worker)
     }
 
@@ -98,12 +169,20 @@ impl Router {
         self.tables.links.values_mut().for_each(|link| link.confirm(1));
         self.close_links_where("too many messages wait on its link", Link::is_overloaded);
         self.assign_waiting_clients();
+        if !self.has_announced_stop && self.chat.told_to_stop.is_cancelled() {
+            self.has_announced_stop = true;
+            self.send_status();
+        }
     }
 
     /// Sends the heartbeat, and runs the checks that visit every client.
     pub fn heartbeat(&mut self) {
         self.close_links_where("it sends no heartbeat", |link| link.heard_at.elapsed() > WORKER_SILENCE_TIMEOUT);
+        self.close_links_where("it has not returned after an upgrade in place", |link| {
+            link.awaited_since.is_some_and(|since| since.elapsed() > LINK_PAUSE_TIMEOUT)
+        });
         self.send_status();
+        self.cors_checks.retain(|_, waiting| !waiting.is_closed());
         self.expire_waiting_clients();
         self.report_transport_upgrades();
         self.end_orphaned_sockets();
@@ -128,8 +207,8 @@ impl Router {
                 move_version: hello.move_version.clone(),
             })
             .collect();
-        let message =
-            NodeMessage::Status { nodes: &nodes, leader: status.leader == Some(status.node), workers: &workers };
+        let (leader, stopping) = (status.leader == Some(status.node), self.has_announced_stop);
+        let message = NodeMessage::Status { nodes: &nodes, leader, stopping, workers: &workers };
         links.values_mut().for_each(|link| link.send(&message));
     }
 }

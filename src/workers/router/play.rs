@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use moim_raft::command::{AttachedSession, Broadcast, Effect, Position, SessionEpoch, Sid, UnseatReason, WorkerId};
 
-use super::Router;
+use super::{Router, sockets::FIRST_GENERATION};
 use crate::{
     socketio::adapter::PacketType,
-    workers::message::{EndReason, SocketId},
+    workers::message::{EndReason, NodeMessage, SocketId},
 };
 
 /// Number of operations after which they are confirmed before the next tick.
@@ -21,7 +21,10 @@ impl Router {
     pub fn play(&mut self, position: Position, effect: &Effect) -> bool {
         self.played = position;
         match effect {
-            Effect::Seated(session) if self.namespaces.contains(session.ns.as_str()) => self.bind_session(session),
+            Effect::Seated(session) if self.namespaces.contains(session.ns.as_str()) => {
+                self.announce_resume(session);
+                self.bind_session(session);
+            }
             Effect::Broadcast { ns, broadcast } if self.namespaces.contains(ns.as_str()) => {
                 self.play_broadcast(ns.as_str(), broadcast)
             }
@@ -85,6 +88,15 @@ impl Router {
     pub fn cut_socket(&mut self, id: SocketId) {
         if let Some(socket) = self.tables.sockets.get(id) {
             self.cut_client(socket.client);
+        }
+    }
+
+    /// Tells the workers that a session has a new connection. Every node does so, because the one with the old connection may hang.
+    fn announce_resume(&mut self, AttachedSession { holder, is_kept, .. }: &AttachedSession) {
+        if holder.generation > FIRST_GENERATION && !is_kept {
+            let message = NodeMessage::Replaced { sid: &holder.sid, generation: holder.generation };
+            let links = self.tables.links.values_mut().filter(|link| link.hello.recovery_ms.is_some());
+            links.for_each(|link| link.send(&message));
         }
     }
 

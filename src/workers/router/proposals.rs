@@ -3,8 +3,10 @@
 use moim_raft::{
     Ticket,
     command::{
-        Broadcast, Command, Namespace, Sid, SocketChange, WorkerCommand, WorkerId, WorkerOperation, WorkerSession,
+        Broadcast, Command, Namespace, SessionEpoch, Sid, SocketChange, WorkerCommand, WorkerId, WorkerOperation,
+        WorkerSession,
     },
+    level,
     propose::TEXT_BYTES_MAX,
 };
 
@@ -30,16 +32,23 @@ impl Router {
     }
 
     fn parse_operation(&self, operation: Operation, Payload { json, attachments }: Payload) -> Option<WorkerOperation> {
-        let change = |sid: String, change| Some(WorkerOperation::ChangeSocket { sid: Sid::parse(&sid)?, change });
+        let change = |sid: String, generation: Option<_>, change| {
+            let sid = Sid::parse(&sid)?;
+            Some(match generation.filter(|_| self.chat.store.cluster_supports(level::WORKER_FENCING)) {
+                Some(generation) => WorkerOperation::FencedChange { epoch: SessionEpoch { sid, generation }, change },
+                None => WorkerOperation::ChangeSocket { sid, change },
+            })
+        };
         match operation {
             Operation::Open => {
                 let session: WorkerSession = serde_json::from_str(&json).ok()?;
                 let (sid, ns) = (Sid::parse(session.sid.as_str())?, Namespace::new(session.ns.as_str())?);
                 Some(WorkerOperation::Open(WorkerSession { sid, ns, ..session }))
             }
-            Operation::Rooms { sid, rooms, join: true } => change(sid, SocketChange::Join(rooms)),
-            Operation::Rooms { sid, rooms, join: false } => change(sid, SocketChange::Leave(rooms)),
-            Operation::Data { sid } => change(sid, SocketChange::Data(json)),
+            Operation::Rooms { sid, generation, rooms, join } => {
+                change(sid, generation, if join { SocketChange::Join(rooms) } else { SocketChange::Leave(rooms) })
+            }
+            Operation::Data { sid, generation } => change(sid, generation, SocketChange::Data(json)),
             Operation::Broadcast { to: Selection { ns, rooms, except } } => {
                 // No client is in a namespace of another owner or with an invalid name, but the sequence must have no gap.
                 let Some(ns) = Namespace::new(&ns).filter(|ns| self.namespaces.contains(ns.as_str())) else {

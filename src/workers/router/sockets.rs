@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use moim_raft::command::{Namespace, PidHash, Sid, WorkerSession};
+use moim_raft::command::{Generation, Namespace, PidHash, Sid, WorkerSession};
 use tokio::sync::oneshot;
 
 use super::Router;
@@ -18,6 +18,8 @@ use crate::{
     },
 };
 
+/// Generation of a session that a worker opens.
+pub(super) const FIRST_GENERATION: Generation = 1;
 /// Largest number of acks that a client may owe. The oldest ones are ignored above that.
 const OWED_ACKS_MAX: usize = 16_384;
 /// Queued bytes at which a client gets no volatile events.
@@ -64,8 +66,9 @@ impl Router {
         if session.is_some() {
             self.awaited_sessions.insert(sid.clone(), id);
         }
-        let frame =
-            encode_frame(&NodeMessage::Connect { client, socket: id, ns, sid, session, recovered }, &auth.into());
+        let generation = socket.generation.unwrap_or(FIRST_GENERATION);
+        let message = NodeMessage::Connect { client, socket: id, ns, sid, generation, session, recovered };
+        let frame = encode_frame(&message, &auth.into());
         self.enqueue_frame(client, frame);
         Some(verdict)
     }
@@ -95,8 +98,12 @@ impl Router {
 
     /// Ends a socket, and notifies its worker. Idempotent.
     pub fn end_socket(&mut self, id: SocketId, reason: EndReason) {
+        let has_session = self.tables.sockets.get(id).is_some_and(|socket| socket.generation.is_some());
         self.release_session(id, reason.is_recoverable());
-        let Some(Socket { client, output, .. }) = self.tables.sockets.remove(id) else { return };
+        let Some(Socket { client, sid, output, .. }) = self.tables.sockets.remove(id) else { return };
+        if has_session && reason.is_recoverable() {
+            self.record_lost_session(client, sid);
+        }
         output.filter(|_| reason == EndReason::ServerDisconnect).inspect(|output| output.disconnect());
         self.enqueue(client, &NodeMessage::End { client, socket: id, reason });
         self.remove_from_client(client, id);

@@ -128,8 +128,8 @@ impl DevWorker {
         let address = address.ok_or("found no free port")?;
         let mut command = self.program.command();
         command.env("MOIM_NODES", self.admin.to_string()).env("MOIM_WORKER_NAME", name);
-        // A token in this environment belongs to another cluster.
-        command.env("PORT", address.port().to_string()).env_remove("MOIM_TOKEN");
+        // A token in this environment belongs to another cluster, and the switch to the program's unit tests.
+        command.env("PORT", address.port().to_string()).env_remove("MOIM_TOKEN").env_remove("MOIM_ENABLED");
         let mut group = ProcessGroup::spawn(command).map_err(|error| describe_exit_status(&Err(error)))?;
         tokio::select! {
             ended = group.wait() => Err(describe_exit_status(&ended)),

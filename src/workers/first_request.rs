@@ -1,0 +1,46 @@
+//! A client's first request, as its worker gets it, and the worker's decision on the origin of that request.
+
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use futures_util::FutureExt;
+use http::request::Parts;
+use serde_json::json;
+use tokio::time::timeout;
+
+use super::Workers;
+use crate::client::engineio::cross_origin::{CorsCheck, is_cross_origin_handshake};
+
+/// Timeout for a worker's decision. The page may then read the handshake, and the worker decides at its CONNECT.
+const CORS_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Workers {
+    /// The check of handshakes, if the program's `cors` decides for the whole port. Beside the chat, which allows every origin,
+    /// the worker can only refuse the CONNECT.
+    pub fn cors_check(self: &Arc<Self>, has_other_namespaces: bool) -> Option<CorsCheck> {
+        let workers = self.clone();
+        let check = move |request: &Parts, address| {
+            let request = workers.encode_request(request, address, true);
+            let decision = workers.router().request_cors_decision(request);
+            async move { timeout(CORS_CHECK_TIMEOUT, decision?).await.ok()?.ok() }.boxed()
+        };
+        (self.is_enabled() && self.program_decides_origins && !has_other_namespaces).then(|| Arc::new(check) as _)
+    }
+
+    /// The bytes of headers are read as Latin-1, as Node.js does.
+    pub(super) fn encode_request(&self, request: &Parts, address: SocketAddr, is_polling: bool) -> String {
+        let headers = request
+            .headers
+            .iter()
+            .map(|(name, value)| (name.as_str(), String::from_iter(value.as_bytes().iter().copied().map(char::from))));
+        let request = json!({
+            "url": request.uri.to_string(),
+            "headers": Vec::from_iter(headers),
+            "address": address.ip(),
+            "port": address.port(),
+            "secure": self.is_client_port_encrypted,
+            "transport": if is_polling { "polling" } else { "websocket" },
+            "cross_origin": self.program_decides_origins && is_cross_origin_handshake(request),
+        });
+        request.to_string()
+    }
+}

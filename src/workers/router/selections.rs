@@ -1,0 +1,86 @@
+//! The calls of a worker that select sockets of other workers: `socketsJoin`, `socketsLeave` and `disconnectSockets`.
+//!
+//! This node applies a call at once, so that it stays in order with the caller's emits. But a socket may have joined a room
+//! on its own worker, with that change still on its way here. So the other workers get the call too, for the sockets that
+//! this node has not handled.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use moim_raft::command::{SessionEpoch, WorkerId};
+
+use super::Router;
+use crate::workers::message::{EndReason, NodeMessage, Selection, SocketId};
+
+impl Router {
+    pub(super) fn select(&self, Selection { ns, rooms, except }: &Selection) -> Vec<SocketId> {
+        let (mut ids, except) = (self.tables.sockets.in_rooms(ns, rooms), BTreeSet::from_iter(except.iter().cloned()));
+        ids.retain(|id| {
+            except.is_empty() || self.tables.sockets.get(*id).is_some_and(|socket| !socket.is_in_any(&except))
+        });
+        ids
+    }
+
+    /// Returns the sessions whose change has to go through the log.
+    pub(super) fn change_selected_rooms(
+        &mut self,
+        caller: WorkerId,
+        to: &Selection,
+        rooms: &[String],
+        join: bool,
+    ) -> Vec<SessionEpoch> {
+        // A socket that needs no change is left to its worker, which may have made the opposite change just now. That worker
+        // cannot tell if earlier changes still wait in the inbox.
+        let mut ids = self.select(to);
+        ids.retain(|id| {
+            self.tables.sockets.get(*id).is_some_and(|socket| {
+                rooms.iter().any(|room| socket.rooms().contains(room) != join)
+                    || self.tables.backlogged.contains(&socket.client)
+            })
+        });
+        let handled = self.sockets_by_worker(caller, &ids);
+        let epochs = ids.into_iter().filter_map(|id| self.change_rooms_remotely(id, rooms, join)).collect();
+        for (worker, handled) in &handled {
+            self.with_link(*worker, |link| link.send(&NodeMessage::ChangeRooms { to, rooms, join, handled }));
+        }
+        epochs
+    }
+
+    pub(super) fn disconnect_selected(&mut self, caller: WorkerId, to: &Selection, close: bool) {
+        let ids = self.select(to);
+        let handled = self.sockets_by_worker(caller, &ids);
+        ids.into_iter().for_each(|id| self.disconnect(id, close));
+        for (worker, handled) in &handled {
+            self.with_link(*worker, |link| link.send(&NodeMessage::DisconnectSockets { to, close, handled }));
+        }
+    }
+
+    pub(super) fn disconnect(&mut self, id: SocketId, closes_transport: bool) {
+        match self.tables.sockets.get(id).filter(|_| closes_transport) {
+            Some(socket) => self.close_transport(socket.client, EndReason::ServerDisconnect),
+            None => self.end_socket(id, EndReason::ServerDisconnect),
+        }
+    }
+
+    /// Each worker with clients here, except the caller, and which of these sockets it serves.
+    fn sockets_by_worker(&self, caller: WorkerId, ids: &[SocketId]) -> BTreeMap<WorkerId, Vec<SocketId>> {
+        let others = self.tables.links.iter().filter(|(worker, link)| **worker != caller && link.clients > 0);
+        let mut sockets: BTreeMap<_, _> = others.map(|(worker, _)| (*worker, Vec::new())).collect();
+        for id in ids {
+            if let Some(own) = self.worker_of(*id).and_then(|hello| sockets.get_mut(&hello.worker)) {
+                own.push(*id);
+            }
+        }
+        sockets
+    }
+
+    /// Changes the rooms of another worker's socket. Returns its session if the change has to go through the log instead.
+    fn change_rooms_remotely(&mut self, id: SocketId, rooms: &[String], join: bool) -> Option<SessionEpoch> {
+        let socket = self.tables.sockets.get(id)?;
+        let (client, epoch) = (socket.client, socket.epoch());
+        self.enqueue(client, &NodeMessage::Rooms { client, socket: id, rooms, join });
+        if epoch.is_none() {
+            self.tables.sockets.change_rooms(id, rooms, join);
+        }
+        epoch
+    }
+}

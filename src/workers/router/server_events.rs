@@ -1,0 +1,52 @@
+//! Relays the events of `serverSideEmit` between workers, and their acks.
+
+use moim_raft::command::WorkerId;
+
+use super::Router;
+use crate::workers::{
+    frame::{Payload, encode_frame},
+    link::Link,
+    message::{Feature, NodeMessage, RequestId},
+};
+
+/// Largest number of owed acks that are remembered for one worker. A listener need not ack.
+const OWED_SERVER_ACKS_MAX: usize = 4096;
+/// Payload of the ack of a receiver that does not count.
+const EMPTY_ACK: &str = "[]";
+
+impl Router {
+    pub(super) fn relay_server_event(&mut self, sender: WorkerId, ns: &str, id: Option<RequestId>, payload: &Payload) {
+        let frame = encode_frame(&NodeMessage::ServerEvent { ns, worker: sender, id }, payload);
+        let mut count = 0;
+        for link in self.tables.links.values_mut().filter(|link| link.hello.worker != sender && !link.hello.emit_only) {
+            link.send_frame(&frame);
+            link.owed_acks.extend(id.map(|id| (sender, id)));
+            if link.owed_acks.len() > OWED_SERVER_ACKS_MAX {
+                link.owed_acks.pop_front();
+            }
+            count += 1;
+        }
+        id.inspect(|id| self.with_link(sender, |link| link.respond(*id, &count)));
+    }
+
+    pub(super) fn relay_server_ack(&mut self, receiver: WorkerId, event: (WorkerId, RequestId), payload: &Payload) {
+        self.with_link(receiver, |link| {
+            link.owed_acks.iter().position(|owed| *owed == event).map(|index| link.owed_acks.remove(index));
+        });
+        self.send_server_ack(event, payload);
+    }
+
+    /// Tells the senders that a worker which has left does not count, as Socket.IO's cluster adapter does.
+    pub(super) fn cancel_server_acks(&mut self, closed: &Link) {
+        closed.owed_acks.iter().for_each(|event| self.send_server_ack(*event, &EMPTY_ACK.to_owned().into()));
+    }
+
+    fn send_server_ack(&mut self, (sender, id): (WorkerId, RequestId), payload: &Payload) {
+        self.with_link(sender, |link| {
+            // The package of a released version would pass an empty ack to its program as a response.
+            if payload.json != EMPTY_ACK || link.hello.has(Feature::EmptyAcks) {
+                link.send_frame(&encode_frame(&NodeMessage::Ack { id }, payload));
+            }
+        });
+    }
+}
