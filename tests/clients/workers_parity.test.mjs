@@ -7,6 +7,7 @@ import assert from "node:assert/strict";
 import { upgrade } from "./harness/in_place.mjs";
 import { withWorkers } from "./workers/harness.mjs";
 import { Comparison } from "./workers/parity.mjs";
+import * as semantics from "./workers/semantics.mjs";
 import * as states from "./workers/states/index.mjs";
 
 const SCRIPTS = {
@@ -63,4 +64,17 @@ test("a program behind moim behaves as it does on plain socket.io", withWorkers(
     assert.deepEqual(await add("tea"), [["milk", "tea"], ["tea"]]);
     await clients[1].hasHistory("new");
   });
+}));
+
+test("listeners, values and connections mean the same as on plain socket.io", withWorkers({ nodes: 1 }, async ({ app, cluster, step }) => {
+  const config = { recovery: { skipMiddlewares: false } };
+  const [plain] = await Promise.all([app.start("semantics", { ...config, plain: true }), app.start("semantics", config)]);
+  for (const [name, { observe, expected }] of Object.entries(semantics)) {
+    await step(name, async () => {
+      for (const server of [plain, cluster.nodes[0]]) {
+        const create = (options) => app.client(`/${name}`, { server, ...options });
+        assert.deepEqual(await observe((options) => create(options).connected(), create), expected, `on ${server.name}`);
+      }
+    });
+  }
 }));

@@ -203,6 +203,21 @@ test("an emit just before process.exit() reaches the clients", withWorkers({ nod
     assert.doesNotMatch(old.log(), /moim: /);
   });
 
+  await scenario("from a listener for the exit", async () => {
+    const old = await app.start("stopping");
+    const client = await app.connect();
+    client.socket.emit("do", "exit and emit");
+    assert.deepEqual(await client.received("goodbye"), [old.name]);
+  });
+
+  await scenario("or the log says that a listener for a signal comes too late for clients that do not move", async () => {
+    const old = await app.start("stopping", { ends: "SIGTERM", options: { move: false } });
+    await app.connect();
+    old.child.kill("SIGTERM");
+    await old.exited(7);
+    assert.match(old.log(), /a listener for a signal emits after this worker's clients were disconnected/);
+  });
+
   await scenario("those that recover", async () => {
     const old = await app.start("stopping", { recovery: {} });
     const client = await app.connect();

@@ -16,9 +16,15 @@ const { findInstances, serialize, sizeOf } = require("./values");
 
 const REPLAY_ADVICE = "Add it to move.replay, which repeats all of its writes at each deploy";
 
-/** The fields of an object, and their sizes. @param {object} object */
-function observe(object) {
-  const values = Object.values(object);
+/** Fields of `socket.client` and `socket.conn` that change without the program. */
+const VOLATILE_FIELDS = new Map([
+  ["client", ["sockets", "nsps", "connectTimeout"]],
+  ["conn", ["readyState", "upgraded", "transport", "_events", "_eventsCount"]],
+]);
+
+/** The fields of an object, and their sizes. @param {[string, object]} entry The object with its name. */
+function observe([name, object]) {
+  const values = Object.entries(object).filter(([key]) => !VOLATILE_FIELDS.get(name)?.includes(key)).map(([, value]) => value);
   return [values.length, ...values, ...values.map(sizeOf)];
 }
 
@@ -79,15 +85,15 @@ class Guard {
     const { socket, worker } = this.#binding;
     const [joins, listeners, ended] = [this.joins, this.#countListeners(), this.#ended];
     const properties = new Map(worker.internals.propertiesOf(socket).map(([key, value]) => [key, { value, size: sizeOf(value) }]));
-    const immovable = new Map(this.#immovableObjects().map(([, object]) => [object, observe(object)]));
+    const immovable = new Map(this.#immovableObjects().map((entry) => [entry[1], observe(entry)]));
     const isChanged = (/** @type {[string, unknown]} */ [key, value]) => !Object.is(properties.get(key)?.value, value) || sizeOf(value) > properties.get(key)?.size;
     return () => {
       if (this.#binding.phase !== "connected" || (!isSynchronous && this.#begun !== ended)) return;
       const [key] = worker.internals.propertiesOf(socket).find(isChanged) ?? [];
       const change = (this.joins > joins && "joined a room") || (key && `set the socket's property ${quote(key)}`) || (this.#countListeners() > listeners && "added a listener");
       if (change) this.#fail(`the event ${quote(name)} ${change}. ${REPLAY_ADVICE}, or to move.skip if it keeps nothing else in memory`);
-      const differs = (/** @type {object} */ object) => observe(object).some((value, index) => !Object.is(value, immovable.get(object)?.[index]));
-      const [changed] = (!change && this.#immovableObjects().find(([, object]) => differs(object))) || [];
+      const differs = (/** @type {[string, object]} */ entry) => observe(entry).some((value, index) => !Object.is(value, immovable.get(entry[1])?.[index]));
+      const [changed] = (!change && this.#immovableObjects().find(differs)) || [];
       if (changed) this.#fail(`the event ${quote(name)} changed ${quote(changed)}, which does not move. ${REPLAY_ADVICE}, or to move.skip if a database has the change`);
     };
   }
@@ -134,8 +140,8 @@ class Guard {
 
   /** The objects of a socket that the next worker makes again, instead of getting a copy. @returns {[string, object][]} */
   #immovableObjects() {
-    const { request, handshake } = this.#binding.socket;
-    return [...Object.entries({ request, "handshake.auth": handshake.auth, handshake }).filter(([, object]) => object), ...findInstances(this.#entries())];
+    const { client, conn, request, handshake } = this.#binding.socket;
+    return [...Object.entries({ client, conn, request, "handshake.auth": handshake.auth, handshake }).filter(([, object]) => object), ...findInstances(this.#entries())];
   }
 
   #captureState() {

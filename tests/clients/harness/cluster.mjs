@@ -66,6 +66,7 @@ export class Node {
     const peers = this.join ?? this.cluster.join;
     const at = (port) => `127.0.0.1:${port}`;
     const own = { name: this.name, data: this.data, auth, client: at(this.client), admin: at(this.admin), peer: at(this.peer) };
+    if (auth === null) delete own.auth;
     if (this.advertised !== this.peer) own["advertise-peer"] = at(this.advertised);
     if (peers.length > 1) Object.assign(own, { join: peers.join(","), expect: peers.length });
     // A test may give one node other addresses.

@@ -3,17 +3,17 @@
 //   name, port, folder   set by the harness
 //   launcher, env        arguments of `node` before the program, and further environment variables
 //   plain                true to run without moim
-//   library              the package of socket.io
+//   library, package     the packages of socket.io and of moim
 //   recovery             the option `connectionStateRecovery`
 //   options              replace the program's own options for moim
 import { existsSync } from "node:fs";
 import { createServer } from "node:http";
 import { createRequire } from "node:module";
 import { join } from "node:path";
-import { moim } from "../../../src/workers/npm/index.js";
 import { PATIENCE, eventually } from "../harness/wait.mjs";
 
 export const config = JSON.parse(process.argv[2]);
+const { moim } = createRequire(import.meta.url)(config.package ?? "../../../src/workers/npm/index.js");
 
 /// The long timeout keeps a busy machine from deciding whether a client moves.
 export const moimOptions = (options) => ({ stopTimeout: PATIENCE, ...options, ...config.options });

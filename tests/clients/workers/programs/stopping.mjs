@@ -51,6 +51,7 @@ const ACTIONS = {
     end();
   },
   exit: end,
+  "exit and emit": () => process.on("exit", () => io.emit("goodbye", config.name)).exit(7),
   flood: () => {
     for (let nth = 0; nth < 64; nth++) io.to("nobody").emit("large", "x".repeat(1 << 20));
     end();

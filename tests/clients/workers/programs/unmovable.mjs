@@ -23,6 +23,7 @@ io.on("connection", (socket) => {
   const handlers = {
     "mute": () => (socket.data.user.isMuted = true),
     "renew": () => (socket.handshake.auth.token = "new"),
+    "sign in": () => (socket.client.user = "ada"),
     "filter": () => socket.use((_event, next) => next()),
     "create": () => (socket.channels.news = true),
     "worker": () => {},

@@ -1,0 +1,15 @@
+// Tells every client a secret. `config.cors` names the way in which the program allows `config.allowed`.
+import { createServer } from "node:http";
+import { Server } from "socket.io";
+import { config, serve } from "../runtime.mjs";
+
+const { allowed, transports } = config;
+const OPTIONS = {
+  list: { origin: [allowed], credentials: true },
+  star: { origin: "*" },
+  function: { origin: (origin, done) => setImmediate(() => done(null, origin === allowed)) },
+};
+const io = new Server(createServer(), { cors: OPTIONS[config.cors], ...(transports && { transports }) });
+if (config.cors === "headers") io.engine.on("headers", (headers) => (headers["Access-Control-Allow-Origin"] = allowed));
+io.of("/app").on("connection", (socket) => socket.emit("secret"));
+await serve(io);

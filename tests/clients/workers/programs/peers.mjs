@@ -1,0 +1,51 @@
+// Lets a test decide what each of several workers does, and when.
+import { existsSync } from "node:fs";
+import { join } from "node:path";
+import { config, createIo, flag, serve } from "../runtime.mjs";
+
+const io = createIo();
+
+/// Blocks the event loop until the test has set this flag.
+function block(name) {
+  console.log(`blocked ${name}`);
+  while (!existsSync(join(config.folder, `${name}.flag`))) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 5);
+}
+
+if (config.tenant) io.of("/tenant").on("census", (ack) => ack(config.name));
+io.on("slow census", async (name, ack) => {
+  console.log(`asked ${name}`);
+  await flag(name);
+  ack(config.name);
+});
+
+io.on("connection", (socket) => {
+  const enter = () => {
+    socket.join("staff");
+    socket.data.state = "in";
+  };
+  socket.emit("welcome", config.name);
+  socket.onAny((event) => console.log(`ran ${event}`));
+  socket.on("block", block);
+  socket.on("enter", enter);
+  socket.on("enter late", (name) => enter(block(name)));
+  socket.on("join and block", (room, name) => block(name, socket.join(room)));
+  socket.on("exit", (ack) => {
+    socket.leave("staff");
+    socket.data.state = "out";
+    ack();
+  });
+  socket.on("look", (ack) => {
+    for (const room of ["staff", "guests"]) io.to(room).emit("heard", room);
+    ack([socket.data.state ?? null, ...[...socket.rooms].slice(1)]);
+  });
+  socket.on("select", async (room, method, argument, ack) => {
+    io.in(room)[method](argument);
+    await io.fetchSockets();
+    ack();
+  });
+  socket.on("ask", (ns, args, ack) => io.of(ns).serverSideEmitWithAck(...args).then(ack, ({ message }) => ack(message)));
+  socket.on("disconnect", () => console.log(`left ${socket.id}`));
+});
+console.log("loaded");
+if (config.startsAt) await flag(config.startsAt);
+await serve(io);

@@ -1,0 +1,173 @@
+// Several workers, of which one is late: it is blocked, its node hangs, it leaves, or it comes during an upgrade in place.
+import test from "node:test";
+import assert from "node:assert/strict";
+import { http } from "./harness/http.mjs";
+import { LEFT, ask, logOf } from "./harness/in_place.mjs";
+import { eventually } from "./harness/wait.mjs";
+import { range, withWorkers } from "./workers/harness.mjs";
+
+/// Two workers. Each of the two clients is the only one of its worker.
+async function startPair(app, config) {
+  const started = [];
+  for (let count = 0; count < 2; count++) {
+    const worker = await app.start("peers", config);
+    const client = await app.connect();
+    assert.deepEqual(await client.received("welcome"), [worker.name]);
+    started.push({ worker, client });
+  }
+  return started;
+}
+
+/// The socket's data and rooms on its worker, and the rooms whose events the node sends to it.
+async function look(client) {
+  client.events.length = 0;
+  return [await client.request("look"), client.values("heard")];
+}
+
+test("a replaced connection does not change its session", withWorkers({}, async ({ app, cluster, scenario }) => {
+  /// Runs `delay` for the first connection, recovers on another node and worker, leaves the room, and then runs `resume`.
+  async function replace(delay, resume) {
+    const first = await cluster.follower();
+    const [second] = cluster.others(first);
+    const worker = await app.start("peers", { recovery: {} });
+    const [client, helper] = [await app.connect("/", { server: first }), await app.connect("/", { server: second })];
+    await app.start("peers", { recovery: {} });
+    await delay({ client, helper, worker, node: first });
+    client.socket.io.uri = second.url;
+    await client.drop();
+    await client.reconnect();
+    await client.request("exit");
+    resume({ node: first });
+    await worker.logged(`left ${client.id}`);
+    // This ack follows all that the first worker has proposed so far, and the first node has forwarded.
+    await (await app.connect("/", { server: first })).request("look");
+    await helper.request("look");
+    assert.deepEqual(await look(client), [["out"], []]);
+    await client.drop();
+    await client.reconnect();
+    assert.deepEqual([await look(client), client.history.at(-1)], [[["out"], []], "recovered"]);
+    return worker.lines("ran");
+  }
+
+  await scenario("an event that a hanging node forwards late is dropped", async () => {
+    const delay = ({ client, node }) => {
+      node.stop();
+      client.socket.emit("enter");
+    };
+    assert.ok(!(await replace(delay, ({ node }) => node.cont())).includes("enter"));
+  });
+
+  await scenario("an event that waits for a blocked worker is dropped", async () => {
+    const delay = async ({ client, helper, worker, node }) => {
+      helper.socket.emit("block", "waiting");
+      await worker.logged("blocked waiting");
+      const before = (await app.status(node)).totals.events;
+      client.socket.emit("enter");
+      await eventually("the node has the event", async () => (await app.status(node)).totals.events > before);
+    };
+    assert.ok(!(await replace(delay, () => app.setFlag("waiting"))).includes("enter"));
+  });
+
+  await scenario("the changes of a handler that has begun already are refused", async () => {
+    const delay = ({ client, worker }) => {
+      client.socket.emit("enter late", "begun");
+      return worker.logged("blocked begun");
+    };
+    await replace(delay, () => app.setFlag("begun"));
+  });
+}));
+
+test("workers call each other", withWorkers({ nodes: 1 }, async ({ app, cluster, scenario }) => {
+  const [node] = cluster.nodes;
+
+  for (const [title, config] of [["", {}], [" with recovery", { recovery: {} }]]) {
+    await scenario(`a selection finds a socket whose join has not reached its node${title}`, async () => {
+      const [{ worker, client }, { client: caller }] = await startPair(app, config);
+      const selectDuringJoin = async (room, method, argument) => {
+        const name = `${method}${title}`;
+        client.socket.emit("join and block", room, name);
+        await worker.logged(`blocked ${name}`);
+        await caller.request("select", room, method, argument);
+        app.setFlag(name);
+      };
+      await selectDuringJoin("staff", "socketsJoin", "guests");
+      assert.deepEqual(await look(client), [[null, "staff", "guests"], ["staff", "guests"]]);
+      await client.request("exit");
+      await selectDuringJoin("staff", "socketsLeave", "staff");
+      assert.deepEqual(await look(client), [["out", "guests"], ["guests"]]);
+      await selectDuringJoin("banned", "disconnectSockets", false);
+      await client.hasHistory("new", "io server disconnect");
+    });
+  }
+
+  await scenario("serverSideEmitWithAck does not count a worker without the namespace", async () => {
+    const [{ client }] = await startPair(app);
+    assert.deepEqual(await client.request("ask", "/tenant", ["census"]), []);
+    const { name } = await app.start("peers", { tenant: true });
+    assert.deepEqual(await client.request("ask", "/tenant", ["census"]), [name]);
+  });
+
+  await scenario("a stopping worker sends the acks that it owes, and a killed one does not count", async () => {
+    const [{ client }, { worker }] = await startPair(app);
+    const killed = await app.start("peers");
+    const responses = client.request("ask", "/", ["slow census", "owed"]);
+    for (const each of [worker, killed]) await each.logged("asked owed");
+    const stopped = worker.term();
+    await killed.kill9();
+    await app.reports("the stopping worker has no clients", ({ connected }) => connected.some((it) => it.phase === "stopping" && it.clients === 0));
+    app.setFlag("owed");
+    assert.deepEqual(await responses, [worker.name]);
+    await stopped;
+  });
+
+  await scenario("the sockets of workers are no users in the event feed", async () => {
+    await app.start("peers", { recovery: {} });
+    const client = await app.connect();
+    client.socket.close();
+    await eventually("the session has ended", async () => (await cluster.list(node, "/v1/sids", "sids")).every(({ sid }) => sid !== client.id));
+    const { text } = await http(node.admin, "/v1/events?follow=false");
+    assert.deepEqual([/^event: up$/m.test(text), text.includes(client.id)], [true, false], text);
+  });
+}));
+
+test("workers come and go during an upgrade in place", withWorkers({ nodes: 1 }, async ({ app, cluster, scenario }) => {
+  const [node] = cluster.nodes;
+  const upgraded = (logged) => logged("upgraded in place").then(() => cluster.ready(node));
+
+  await scenario("a worker that starts during the pause does not delay it", async () => {
+    const [{ worker, client }] = await startPair(app);
+    const late = await app.spawn("peers", { startsAt: "paused" });
+    await late.logged("loaded");
+    client.socket.emit("block", "pause");
+    await worker.logged("blocked pause");
+    const logged = logOf(node);
+    await ask(node);
+    await logged("waiting for the workers to pause");
+    app.setFlag("paused");
+    await logged("a worker connects during the pause");
+    app.setFlag("pause");
+    await upgraded(logged);
+    await app.inPhase(late, "ready");
+    await look(client);
+    assert.deepEqual([client.history, /did not respond/.test(node.log())], [["new"], false]);
+  });
+
+  await scenario("a worker that has not returned gets no new clients, and its own reconnect", async () => {
+    const [{ worker: gone, client }, { worker, client: blocker }] = await startPair(app);
+    blocker.socket.emit("block", "second pause");
+    await worker.logged("blocked second pause");
+    const logged = logOf(node);
+    await ask(node);
+    await app.inPhase(gone, "starting");
+    gone.child.kill("SIGSTOP");
+    app.setFlag("second pause");
+    await logged(LEFT);
+    await upgraded(logged);
+    await app.inPhase(worker, "ready");
+    const clients = await Promise.all(range(4).map(() => app.connect()));
+    for (const each of clients) assert.deepEqual([await each.received("welcome"), each.errors], [[worker.name], []]);
+    await client.hasHistory("new", "lost", "new");
+    await logged("it has not returned after an upgrade in place");
+    assert.equal((await app.status()).totals.worker_lost, 1);
+  });
+}));
