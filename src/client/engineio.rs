@@ -252,6 +252,7 @@ where
             Some(check) => check(&parts, client).await,
             None => None,
         };
+        cors.map(|decision| parts.extensions.insert(decision));
         let transport =
             self.transports.open(InitialTransport::Polling, client, self.max_payload, self.close_session.clone());
         transport.set_pending_session_permit(permit);

@@ -14,11 +14,14 @@ use super::{
     frame::{Payload, encode_frame, read_frame},
     link::LinkSignals,
     message::{Feature, Hello, NodeMessage},
-    router::LinkRefusal,
+    router::{LinkRefusal, Router},
+    status::WorkerPhase,
 };
 use crate::{chat::delivery::player::BackpressureBudget, limits::log_throttle::LogThrottle};
 
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for the barriers of an ended connection. The operations that they wait for may have been lost with the worker.
+const LAST_INPUT_TIMEOUT: Duration = Duration::from_secs(1);
 const READ_BUFFER_BYTES: usize = 64 << 10;
 /// Longest name or version of a worker, in characters.
 const LABEL_CHARS_MAX: usize = 128;
@@ -73,10 +76,23 @@ impl Workers {
         } else {
             error.to_string()
         };
+        self.finish_input(worker, &signals).await;
         let mut router = self.router();
         if !signals.closed.is_cancelled() {
             router.close_link(worker, &why);
         }
+    }
+
+    /// Waits until the last messages of an ended connection have passed their barrier. A worker may exit right after them.
+    async fn finish_input(&self, worker: WorkerId, signals: &LinkSignals) {
+        {
+            let mut router = self.router();
+            let link = router.tables.links.get_mut(&worker).filter(|_| !signals.closed.is_cancelled());
+            let Some(link) = link.filter(|link| link.has_input()) else { return };
+            link.phase = WorkerPhase::Stopping;
+        }
+        let is_done = |router: &Router| router.tables.links.get(&worker).is_none_or(|link| !link.has_input());
+        _ = timeout(LAST_INPUT_TIMEOUT, self.wait_for(|router| is_done(router).then_some(()))).await;
     }
 
     async fn read_frames(

@@ -8,7 +8,7 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::Workers;
-use crate::client::engineio::cross_origin::{CorsCheck, is_cross_origin_handshake};
+use crate::client::engineio::cross_origin::{CorsCheck, CorsDecision, is_cross_origin_handshake};
 
 /// Timeout for a worker's decision. The page may then read the handshake, and the worker decides at its CONNECT.
 const CORS_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -21,7 +21,7 @@ impl Workers {
         let check = move |request: &Parts, address| {
             let request = workers.encode_request(request, address, true);
             let decision = workers.router().request_cors_decision(request);
-            async move { timeout(CORS_CHECK_TIMEOUT, decision?).await.ok()?.ok() }.boxed()
+            async move { timeout(CORS_CHECK_TIMEOUT, decision?).await.ok()?.ok()? }.boxed()
         };
         (self.is_enabled() && self.program_decides_origins && !has_other_namespaces).then(|| Arc::new(check) as _)
     }
@@ -32,6 +32,8 @@ impl Workers {
             .headers
             .iter()
             .map(|(name, value)| (name.as_str(), String::from_iter(value.as_bytes().iter().copied().map(char::from))));
+        // The browser itself enforces a decision on the handshake, and only it knows whether it has sent credentials.
+        let is_allowed = request.extensions.get::<CorsDecision>().is_some_and(|decision| decision.origin);
         let request = json!({
             "url": request.uri.to_string(),
             "headers": Vec::from_iter(headers),
@@ -39,7 +41,7 @@ impl Workers {
             "port": address.port(),
             "secure": self.is_client_port_encrypted,
             "transport": if is_polling { "polling" } else { "websocket" },
-            "cross_origin": self.program_decides_origins && is_cross_origin_handshake(request),
+            "cross_origin": self.program_decides_origins && !is_allowed && is_cross_origin_handshake(request),
         });
         request.to_string()
     }

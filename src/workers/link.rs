@@ -138,6 +138,10 @@ impl Link {
         self.input.push_back((message, payload));
     }
 
+    pub fn has_input(&self) -> bool {
+        !self.input.is_empty()
+    }
+
     /// The worker's next message, unless it waits for an operation that this node has not played.
     pub fn pop_input(&mut self) -> Option<(WorkerMessage, Payload)> {
         let is_blocked =

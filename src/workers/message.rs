@@ -17,6 +17,16 @@ pub type ClientId = u64;
 pub type SocketId = u64;
 /// Number that a worker has chosen for a request, or for an event that wants acks.
 pub type RequestId = u64;
+/// Counts the calls of a worker that select the sockets of others, from 1. It is 0 if the worker does not count them.
+pub type CallNumber = u64;
+
+/// One such call.
+#[derive(Clone, Copy, Serialize)]
+pub struct Call {
+    pub worker: WorkerId,
+    #[serde(rename = "call")]
+    pub number: CallNumber,
+}
 
 /// The first message of a worker.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -83,7 +93,7 @@ pub enum WorkerMessage {
     Cors {
         id: RequestId,
         #[serde(flatten)]
-        decision: CorsDecision,
+        decision: Option<CorsDecision>,
     },
     Sync {
         id: RequestId,
@@ -141,6 +151,8 @@ pub enum WorkerMessage {
         to: Selection,
         rooms: Vec<String>,
         join: bool,
+        #[serde(default)]
+        call: CallNumber,
         /// True if the response lists epochs instead of sids.
         #[serde(default)]
         epochs: bool,
@@ -148,10 +160,14 @@ pub enum WorkerMessage {
     DisconnectSockets {
         to: Selection,
         close: bool,
+        #[serde(default)]
+        call: CallNumber,
     },
     ServerEvent {
         ns: String,
         id: Option<RequestId>,
+        #[serde(default)]
+        calls: CallNumber,
     },
     ServerAck {
         worker: WorkerId,
@@ -259,6 +275,7 @@ pub enum NodeMessage<'a> {
         ns: &'a str,
         worker: WorkerId,
         id: Option<RequestId>,
+        calls: CallNumber,
     },
     Replaced {
         sid: &'a Sid,
@@ -271,11 +288,15 @@ pub enum NodeMessage<'a> {
         to: &'a Selection,
         rooms: &'a [String],
         join: bool,
+        #[serde(flatten)]
+        call: Call,
         handled: &'a [SocketId],
     },
     DisconnectSockets {
         to: &'a Selection,
         close: bool,
+        #[serde(flatten)]
+        call: Call,
         handled: &'a [SocketId],
     },
     Pause,

@@ -51,7 +51,7 @@ pub struct Router {
     session_ttl: Duration,
     /// Time for which the log keeps a broadcast.
     retention: Duration,
-    /// Notified when a client gets a worker, and when a link is paused or closed.
+    /// Notified when a client gets a worker, when a link is paused or closed, and when a stopping one passes a barrier.
     changed: Arc<Notify>,
     pub tables: Tables,
     /// Clients by the id of their transport.
@@ -63,7 +63,7 @@ pub struct Router {
     unlinked_sequences: HashMap<WorkerId, u64>,
     played: Position,
     /// Handshakes that wait for a worker's decision.
-    cors_checks: HashMap<RequestId, oneshot::Sender<CorsDecision>>,
+    cors_checks: HashMap<RequestId, oneshot::Sender<Option<CorsDecision>>>,
     /// True once an upgrade in place has begun to pause the links.
     is_pausing: bool,
     /// True once the workers were told that this node stops.

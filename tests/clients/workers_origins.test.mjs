@@ -69,6 +69,19 @@ test("what decides besides the program's cors", withWorkers({ nodes: 1, auth: nu
     await (await app.connect("/app", fromPage(node.url))).received("secret");
   });
 
+  await scenario("a browser's login counts as credentials there", async () => {
+    const client = app.client("/app", fromPage(FOREIGN, { extraHeaders: { origin: FOREIGN, authorization: "Basic YWRh" } }));
+    await app.reports("the client waits", (status) => status.waiting_clients === 1);
+    const worker = await app.start("origins", { cors: "star" });
+    await client.refused();
+    await worker.logged("with credentials: true");
+  });
+
+  await scenario("other middleware sees a handshake once, and listeners for headers follow allowRequest", async () => {
+    await app.start("origins", { cors: "star", tickets: true });
+    await (await app.connect("/app", fromPage(FOREIGN, { query: { ticket: 1 } }))).received("secret");
+  });
+
   await scenario("the option transports keeps out other clients", async () => {
     const worker = await app.start("origins", { transports: ["websocket"] });
     await app.client("/app", { transports: ["polling"] }).refused();

@@ -24,7 +24,7 @@ async function look(client) {
   return [await client.request("look"), client.values("heard")];
 }
 
-test("a replaced connection does not change its session", withWorkers({}, async ({ app, cluster, scenario }) => {
+test("late events and calls keep a session right", withWorkers({}, async ({ app, cluster, scenario }) => {
   /// Runs `delay` for the first connection, recovers on another node and worker, leaves the room, and then runs `resume`.
   async function replace(delay, resume) {
     const first = await cluster.follower();
@@ -75,6 +75,33 @@ test("a replaced connection does not change its session", withWorkers({}, async 
     };
     await replace(delay, () => app.setFlag("begun"));
   });
+
+  for (const method of ["socketsLeave", "disconnectSockets"]) {
+    await scenario(`another client's ${method} holds for the new connection`, async () => {
+      const worker = await app.start("peers", { recovery: {} });
+      const [client, admin] = [await app.connect(), await app.connect()];
+      client.socket.emit("enter");
+      await look(client);
+      await app.start("peers", { recovery: {} });
+      const kicked = admin.request("kick late", method, method);
+      await worker.logged(`blocked ${method}`);
+      await client.drop();
+      await client.reconnect();
+      app.setFlag(method);
+      await kicked;
+      if (method === "socketsLeave") assert.deepEqual((await look(client))[1], []);
+      else await client.hasHistory("new", "lost", "recovered", "io server disconnect");
+    });
+  }
+
+  await scenario("a selection comes before the caller's next event, on every node", async () => {
+    await app.start("peers");
+    const clients = await app.connectToAllNodes();
+    await app.start("peers");
+    const caller = await app.connect();
+    for (const room of range(20).map(String)) await caller.request("clear and fill", room);
+    for (const client of clients) assert.deepEqual(await client.request("look"), [null, ...range(20).map(String)]);
+  });
 }));
 
 test("workers call each other", withWorkers({ nodes: 1 }, async ({ app, cluster, scenario }) => {
@@ -99,6 +126,25 @@ test("workers call each other", withWorkers({ nodes: 1 }, async ({ app, cluster,
       await client.hasHistory("new", "io server disconnect");
     });
   }
+
+  await scenario("a selection changes a room that was joined as an object, and the rooms that listeners add", async () => {
+    const [{ client }, { client: caller }] = await startPair(app);
+    await client.request("join object");
+    await caller.request("select", client.id, "socketsLeave", "staff");
+    await caller.request("select", client.id, "socketsJoin", "team");
+    await client.request("ring object");
+    assert.deepEqual([client.values("heard"), await look(client)], [[], [[null, "team", "guests"], ["guests"]]]);
+    await caller.request("select", client.id, "socketsLeave", "team");
+    assert.deepEqual(await look(client), [[null], []]);
+  });
+
+  await scenario("the last calls of a worker that exits wait for its events in the log", async () => {
+    await app.start("peers", { recovery: {} });
+    const client = await app.connect();
+    client.socket.emit("leave and exit");
+    await client.hasHistory("new", "io server disconnect");
+    await client.received("goodbye");
+  });
 
   await scenario("serverSideEmitWithAck does not count a worker without the namespace", async () => {
     const [{ client }] = await startPair(app);

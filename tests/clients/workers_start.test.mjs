@@ -243,18 +243,21 @@ const NODE_SETTINGS = { path: "/live", "limits.packet": "2MB", "ping.interval": 
 
 test("a worker warns of the options that really differ", withWorkers({ nodes: 1, settings: NODE_SETTINGS }, async ({ app, cluster, scenario, step }) => {
   const [node] = cluster.nodes;
-  const server = (options) => new Server(createServer(), { path: "/live/", ...options });
+  const AS_THE_NODE = { maxHttpBufferSize: 2e6, pingInterval: 5000 };
+  const server = (options) => new Server(createServer(), { path: "/live/", ...AS_THE_NODE, ...options });
 
-  await scenario("equal values and defaults get no warning", async () => {
-    assertWarnings(await warningsOf(node, server({ maxHttpBufferSize: 2e6, pingTimeout: 20_000, connectTimeout: 45_000, addTrailingSlash: false, cookie: false, httpCompression: false })));
-    assertWarnings(await warningsOf(node, new Server(), (io) => io.attach(createServer(), { path: "/live", pingInterval: 5000 })));
+  await scenario("equal values get no warning", async () => {
+    assertWarnings(await warningsOf(node, server({ pingTimeout: 20_000, connectTimeout: 45_000, addTrailingSlash: false, cookie: false, httpCompression: false })));
+    assertWarnings(await warningsOf(node, new Server(), (io) => io.attach(createServer(), { path: "/live", ...AS_THE_NODE })));
   });
 
   await scenario("a difference is named with both values, however it is given", async () => {
-    assertWarnings(await warningsOf(node, new Server(createServer())), /path \/socket\.io\/, but the nodes serve only the path \/live\/\. Set path = "\/socket\.io"/);
+    assertWarnings(await warningsOf(node, new Server(createServer(), AS_THE_NODE)), /path \/socket\.io\/, but the nodes serve only the path \/live\/\. Set path = "\/socket\.io"/);
     await app.reset();
     assertWarnings(await warningsOf(node, server({ pingInterval: 25_000 })), /pingInterval .* 25000, but the nodes have 5000.* ping\.interval/);
-    const attach = (io) => io.attach(createServer(), { maxHttpBufferSize: 1e7 });
+    assertWarnings(await warningsOf(node, new Server(createServer(), { path: "/live", pingInterval: 5000 })), /maxHttpBufferSize .* 1000000, but the nodes have 2000000/);
+    assertWarnings(await warningsOf(node, server({ cors: { allowedHeaders: ["a"] } })), /cors\.allowedHeaders has no effect/);
+    const attach = (io) => io.attach(createServer(), { ...AS_THE_NODE, maxHttpBufferSize: 1e7 });
     assertWarnings(await warningsOf(node, new Server().path("/live"), attach), /maxHttpBufferSize .* 10000000, but the nodes have 2000000.* limits\.packet/);
     assertWarnings(await warningsOf(node, server(), (io) => (io.engine.opts.pingTimeout = 7)), /pingTimeout .* 7, but the nodes have 20000.* ping\.timeout/);
   });
@@ -278,7 +281,7 @@ test("a worker warns of the options that really differ", withWorkers({ nodes: 1,
     cluster.settings = { "workers.namespaces": "*" };
     Object.assign(node, { bin: unpack(FIRST_RELEASE, cluster.folder), data: join(cluster.folder, "released") }).start();
     await cluster.ready(node);
-    assertWarnings(await warningsOf(node, server({ pingTimeout: 20_000 })), /only the path \/socket\.io\/\. Make the balancer rewrite \/live\//, /pingTimeout has no effect/);
+    assertWarnings(await warningsOf(node, new Server(createServer(), { path: "/live", pingTimeout: 7 })), /only the path \/socket\.io\/\. Make the balancer rewrite \/live\//, /pingTimeout has no effect/);
   });
 }));
 

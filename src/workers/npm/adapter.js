@@ -3,7 +3,7 @@
 
 const { REQUEST_TIMEOUT_MS } = require("./outbox");
 const { currentRerun } = require("./rerun");
-const { canonicalName, decodeRoom, encodeRoom, encodeRooms } = require("./rooms");
+const { canonicalName, decodeRoom, encodeRoom, encodeRooms, objectNames } = require("./rooms");
 const { deserialize } = require("./values");
 const { within } = require("./wait");
 
@@ -119,7 +119,8 @@ function createAdapter(worker) {
 
     /** @param {BroadcastOptions} options @param {string[]} rooms */
     delSockets(options, rooms) {
-      for (const socket of this.#forOthers(options, (to) => outbox.changeRooms(to, encodeRooms(rooms), false))) {
+      const names = encodeRooms(rooms);
+      for (const socket of this.#forOthers(options, (to) => outbox.changeRooms(to, [...names, ...objectNames(names)], false))) {
         for (const room of rooms) socket.leave(room);
       }
     }
@@ -128,15 +129,14 @@ function createAdapter(worker) {
     disconnectSockets(options, close) {
       // A handler that ends a user's other sockets would find the moved one in its restored rooms.
       if (currentRerun()) return;
-      const disconnect = (/** @type {object} */ to) => outbox.send("all", { type: "disconnect_sockets", to, close: Boolean(close) });
-      for (const socket of this.#forOthers(options, disconnect)) socket.disconnect(close);
+      for (const socket of this.#forOthers(options, (to) => outbox.disconnectSockets(to, Boolean(close)))) socket.disconnect(close);
     }
 
     /** @param {any[]} args */
     serverSideEmit(args) {
       const callback = typeof args.at(-1) === "function" ? args.pop() : undefined;
       if (currentRerun()?.mute(args[0], Boolean(callback))) return void callback?.(null, []);
-      const message = { type: "server_event", ns: this.#ns };
+      const message = { type: "server_event", ns: this.#ns, calls: outbox.awaitCalls() };
       if (!callback) return outbox.send("any", message, internals.encode(args));
       /** @type {unknown[]} */
       const responses = [];

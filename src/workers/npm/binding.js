@@ -6,7 +6,7 @@ const { Guard } = require("./guard");
 const { after, quote } = require("./jobs");
 const { emitEvent } = require("./listeners");
 const { currentRerun } = require("./rerun");
-const { canonicalName, decodeRoom, encodeRooms, objectName } = require("./rooms");
+const { canonicalName, decodeRoom, encodeRooms, objectNames } = require("./rooms");
 const { deserialize, encodeData, tryJson } = require("./values");
 
 /** @import { Message, Payload } from "./frame" */
@@ -141,9 +141,13 @@ class Binding {
       return false;
     }
     // The socket's node ends the session too, unless it dies first.
-    this.client.forbidRecovery([this.origin]);
+    const { ns, sid } = this.origin;
+    const isKick = this.worker.hasRecovery && !this.client.isHandlingEvent;
+    this.client.forbidRecovery([isKick ? { sid } : this.origin]);
     if (!this.client.isInRestartedTimeout) this.#send({ type: "disconnect", close });
     else this.client.close("forced close", "a timeout that began again in the move disconnected it. Add the event that clears it to move.replay, which repeats its writes");
+    // The client may have recovered on another connection, which this worker has not heard of yet.
+    if (isKick && !this.client.isClosed) this.worker.outbox.send("all", { type: "disconnect_sockets", to: { ns, rooms: [sid], except: [] }, close });
     return this.phase !== "released";
   }
 
@@ -218,10 +222,12 @@ class Binding {
 
   /** Tells the node of the program's joins and leaves. @param {Iterable<string>} names @param {boolean} join */
   changeRooms(names, join) {
-    if (this.phase === "connecting" || this.#isApplyingRemote) return;
+    // Only the first call is the remote change. Further ones come from the program's listeners for it.
+    if (this.#isApplyingRemote) return void (this.#isApplyingRemote = false);
+    if (this.phase === "connecting") return;
     const { ns, sid } = this.origin;
     const rooms = encodeRooms(names).filter((room) => !(join && room === sid && this.rooms.has(sid)));
-    if (!join) rooms.push(...rooms.map(objectName).filter((room) => this.rooms.has(room) && !rooms.includes(room)));
+    if (!join) rooms.push(...objectNames(rooms).filter((room) => this.rooms.has(room)));
     if (this.phase === "released") return this.worker.outbox.changeRooms({ ns, rooms: [sid], except: [] }, rooms, join);
     if (join && this.guard) this.guard.joins += rooms.length;
     this.#sendRooms(rooms, join);
@@ -262,11 +268,15 @@ class Binding {
   /** Returns true if a listener has returned a promise. @param {string} name @param {() => PromiseWatch[]} action Calls the listeners. */
   call(name, action, isConnection = false) {
     const endWatch = this.guard?.watch(isConnection ? undefined : name, true);
+    const { worker } = this;
+    const outer = worker.currentClient;
+    worker.currentClient = this.client;
     try {
       const promises = action();
       this.#track(name, promises, isConnection);
       return promises.length > 0;
     } finally {
+      worker.currentClient = outer;
       endWatch?.();
       this.#checkData();
     }
@@ -278,9 +288,11 @@ class Binding {
       const job = this.client.jobs.begin(name, "was still being handled", () => promise.check());
       const endWatch = this.guard?.watch(isConnection ? undefined : name);
       this.worker.unfinished++;
+      if (!isConnection) this.client.pendingHandlers++;
       this.#lastPromise = promise;
       promise.onSettled = () => {
         this.worker.unfinished--;
+        if (!isConnection) this.client.pendingHandlers--;
         this.client.jobs.delete(job);
         this.#checkData();
         endWatch?.();
@@ -297,8 +309,10 @@ class Binding {
   #sendRooms(rooms, join) {
     if (rooms.length === 0) return;
     for (const room of rooms) this.rooms[join ? "add" : "delete"](room);
-    if (this.worker.hasRecovery) this.worker.outbox.changeSessionRooms(this.client.link, this.origin, rooms, join);
-    else this.#send({ type: "rooms", rooms, join });
+    if (!this.worker.hasRecovery) return this.#send({ type: "rooms", rooms, join });
+    // The fence is for what this connection has caused. A kick must hold although the client has just recovered elsewhere.
+    const isKick = !join && !this.client.isHandlingEvent;
+    this.worker.outbox.changeSessionRooms(this.client.link, isKick ? { sid: this.origin.sid } : this.origin, rooms, join);
   }
 
   /** @param {Message} message @param {Payload} [payload] */

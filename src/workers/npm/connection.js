@@ -24,6 +24,8 @@ class Connection extends EventEmitter {
   protocol = 4;
   readyState = "open";
   upgraded = false;
+  /** Always empty, because packets wait on the node. @type {never[]} */
+  writeBuffer = [];
   #client;
 
   /** @param {import("./client").Client} client @param {ClientRequest} request */
@@ -32,7 +34,7 @@ class Connection extends EventEmitter {
     this.#client = client;
     this.id = request.id ?? randomBytes(15).toString("base64url");
     this.remoteAddress = request.address;
-    this.transport = { name: request.transport, writable: true };
+    this.transport = this.#buildTransport(request.transport);
     this.request = buildRequest(request);
     this.server = client.worker.internals.effectiveEngine;
   }
@@ -60,8 +62,13 @@ class Connection extends EventEmitter {
 
   markUpgraded() {
     this.upgraded = true;
-    this.transport = { name: "websocket", writable: true };
+    this.transport = this.#buildTransport("websocket");
     this.emit("upgrade", this.transport);
+  }
+
+  /** @param {string} name */
+  #buildTransport(name) {
+    return { name, writable: true, close: () => this.close() };
   }
 }
 

@@ -57,12 +57,15 @@ function* compareOptions(io, given, path, nodes) {
   }
   for (const { option, byDefault, setting, field, unit } of REPLACED_OPTIONS) {
     const value = Number(options[option] ?? byDefault);
-    if ((value === byDefault && given[option] === undefined) || value === nodes[field]) continue;
+    if (value === (nodes[field] ?? byDefault)) continue;
     const difference = nodes[field] === undefined ? "" : `it is ${value}, but the nodes have ${nodes[field]}, so `;
-    yield `the option ${option} has no effect in a worker: ${difference}set ${setting} on the nodes to ${value}${unit}`;
+    yield `the option ${option} has no effect in a worker: ${difference}set ${setting} on the nodes to ${value}${unit}${difference && ", or give the option their value"}`;
   }
   for (const [option, [matters, advice]] of Object.entries(IGNORED_OPTIONS)) {
     if ((options[option] ?? null) !== null && matters(options[option])) yield `the option ${option} has no effect in a worker: ${advice}`;
+  }
+  if (options.cors?.allowedHeaders) {
+    yield "the option cors.allowedHeaders has no effect in a worker: a page that cors allows may send any header. Remove it, and refuse a header in allowRequest";
   }
   if (engine?.constructor.name === "uServer") {
     yield "attachApp does not work in a worker: uWebSockets.js replaces the adapter's methods, and keeps serving clients on this port. Remove that call, because the nodes hold the connections";

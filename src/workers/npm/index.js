@@ -14,7 +14,8 @@
 //   guard, recording            a move on the old worker: its checks, and the events to replay
 //   state, values               the data and the properties of a socket, and their encoding
 //   adapter                     broadcasts and the other calls that reach the whole cluster
-//   rooms, server_events        the names of rooms on the nodes; the events of serverSideEmit
+//   selections, server_events   what other workers send: their socketsJoin and its siblings; their serverSideEmit
+//   rooms                       the names of rooms on the nodes
 //   outbox, producer            the order of all output; the operations for the log
 //   cluster, link, frame        the connections to the nodes
 //   inbox, resolver             the order of their messages; the look-ups of their names

@@ -13,7 +13,7 @@ const PRIVATE_MEMBERS = {
   server: ["_nsps", "_opts", "_parser", "encoder", "onconnection", "parentNsps"],
   namespace: ["_createSocket", "_onServerSideEmit", "emitReserved"],
   socket: ["_events", "_onclose", "_onconnect", "_onerror", "ack", "acks", "emitReserved", "fns", "notifyOutgoingListeners", "onack", "onevent", "packet", "run"],
-  engine: ["_applyMiddlewares", "clients", "handleRequest", "handleUpgrade", "opts"],
+  engine: ["_applyMiddlewares", "clients", "handleRequest", "handleUpgrade", "middlewares", "opts"],
 };
 /** Properties that a socket gets after its construction, and not from the program. */
 const LATE_PROPERTIES = ["_anyListeners", "_anyOutgoingListeners", "pid"];
@@ -207,6 +207,19 @@ class Internals {
   /** Runs `cors` and the functions of `io.engine.use`. @param {object} request @param {object} response @param {(error?: unknown) => void} done */
   applyMiddleware(request, response, done) {
     this.effectiveEngine._applyMiddlewares(request, response, done);
+  }
+
+  /** Runs only `cors`, which is the first middleware. @param {object} request @param {object} response @param {() => void} done */
+  applyCorsOption(request, response, done) {
+    const { middlewares, opts } = this.effectiveEngine;
+    if (opts.cors) middlewares[0](request, response, done);
+    else done();
+  }
+
+  /** True if the program has called `io.engine.use`. */
+  hasEngineMiddleware() {
+    const { middlewares, opts } = this.effectiveEngine;
+    return middlewares.length > (opts.cors ? 1 : 0);
   }
 
   /** @param {import("./connection").Connection} connection */

@@ -20,6 +20,8 @@ const REQUEST_TIMEOUT_MS = 5000;
 /** Largest operation that the log takes, and the size that it adds to each name of a room. */
 const OPERATION_BYTES_MAX = 1_040_000;
 const ROOM_OVERHEAD_BYTES = 32;
+/** Time for which an event for the other workers waits for a node that hangs. */
+const CALL_TIMEOUT_MS = 1000;
 const UNCONFIRMED_BYTES_MAX = 256 << 20;
 
 /** @param {string[]} rooms */
@@ -35,6 +37,9 @@ class Outbox {
   #isBlocked = false;
   #isExiting = false;
   #lastId = 0;
+  /** Number of calls that have selected sockets of other workers, and how many of them were awaited. */
+  #calls = 0;
+  #awaitedCalls = 0;
   #cluster;
 
   /** @param {import("./cluster").Cluster} cluster */
@@ -88,7 +93,7 @@ class Outbox {
     this.#isExiting = true;
     this.#saveData();
     for (const link of links) link.flush();
-    return this.#steps.length === 0 && this.producer.hasSentAll && links.every((link) => link.isFlushed);
+    return !this.#isBlocked && this.producer.hasSentAll && links.every((link) => link.isFlushed);
   }
 
   /** @param {Message} operation @param {Payload} [payload] */
@@ -127,13 +132,28 @@ class Outbox {
 
   /** Changes the rooms of other workers' sockets. @param {Selection} to @param {string[]} rooms @param {boolean} join */
   changeRooms(to, rooms, join) {
+    const call = ++this.#calls;
     this.enqueue(() => {
-      const changes = this.#request("all", { type: "change_rooms", to, rooms, join, epochs: true }).map(async (response) => {
+      const changes = this.#request("all", { type: "change_rooms", to, rooms, join, call, epochs: true }).map(async (response) => {
         // A node of a released version lists only sids.
         for (const session of (await response) ?? []) this.#proposeRooms(typeof session === "string" ? { sid: session } : session, rooms, join);
       });
       return this.usesLog ? within(Promise.all(changes), REQUEST_TIMEOUT_MS) : undefined;
     });
+  }
+
+  /** @param {Selection} to @param {boolean} close */
+  disconnectSockets(to, close) {
+    this.send("all", { type: "disconnect_sockets", to, close, call: ++this.#calls });
+  }
+
+  /**
+   * Makes later output wait until every node has applied the calls so far, and returns their number. An event for the other
+   * workers needs that: it takes only one link, and a call must not select a socket that has joined a room at this event.
+   */
+  awaitCalls() {
+    if (this.#awaitedCalls < this.#calls) this.enqueue(() => within(Promise.all(this.#request("all", { type: "sync" })), CALL_TIMEOUT_MS));
+    return (this.#awaitedCalls = this.#calls);
   }
 
   /** @param {Epoch} epoch @param {string[]} rooms @param {boolean} join */

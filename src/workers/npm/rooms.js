@@ -50,13 +50,13 @@ function encodeRooms(rooms) {
   return [...names];
 }
 
-/** The name that a room has if it was joined as an object whose JSON is this text. @param {string} name */
-function objectName(name) {
-  return `\0${JSON.stringify(name)}`;
+/** The further names that these rooms have for a socket which has joined them as objects. A leave needs them too. @param {string[]} names */
+function objectNames(names) {
+  return names.filter((name) => !name.startsWith("\0")).map((name) => `\0${JSON.stringify(name)}`).filter((name) => !names.includes(name));
 }
 
 exports.canonicalName = canonicalName;
 exports.decodeRoom = decodeRoom;
 exports.encodeRoom = encodeRoom;
 exports.encodeRooms = encodeRooms;
-exports.objectName = objectName;
+exports.objectNames = objectNames;

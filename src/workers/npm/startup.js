@@ -175,7 +175,8 @@ class Startup {
 
   #checkOptions() {
     const { internals, settings } = this.#worker;
-    if (settings.emitOnly || !this.#nodeSettings) return;
+    // Until the worker asks for clients, `attach` may still give it options.
+    if (settings.emitOnly || !this.#nodeSettings || !(internals.engine || this.#statedPath !== undefined)) return;
     for (const warning of compareOptions(this.#io, internals.options, this.identity().path, this.#nodeSettings)) {
       if (!this.#optionWarnings.has(warning)) settings.warn(warning);
       this.#optionWarnings.add(warning);

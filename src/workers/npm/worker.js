@@ -10,10 +10,9 @@ const { Cluster } = require("./cluster");
 const { encodeFrame } = require("./frame");
 const { Generations } = require("./generations");
 const { Internals } = require("./internals");
-const { isolate } = require("./listeners");
 const { Outbox } = require("./outbox");
 const { restoreClient } = require("./restore");
-const { decodeRoom } = require("./rooms");
+const { Selections } = require("./selections");
 const { receiveServerEvent } = require("./server_events");
 const { Shutdown } = require("./shutdown");
 const { Startup } = require("./startup");
@@ -33,11 +32,14 @@ class Worker {
   generations = new Generations();
   /** Number of handlers that run and of broadcasts that wait for acks. */
   unfinished = 0;
+  /** The client whose listener runs now. @type {Client | undefined} */
+  currentClient;
   hasOutgoingListeners = false;
   isStopping = false;
   /** True once the worker has asked for clients. */
   isReady = false;
   #heartbeats = 0;
+  #selections = new Selections(this);
   /** @type {Map<number, (args: unknown[]) => void>} */
   #ackListeners = new Map();
   /** The last batch of moved clients. New clients wait for it too. @type {Batch | undefined} */
@@ -106,15 +108,15 @@ class Worker {
       case "ack":
         return this.#ackListeners.get(message.id)?.(internals.decode(payload, "ACK") ?? []);
       case "server_event":
+        this.#selections.skipUpTo(message.worker, message.calls ?? 0);
         return receiveServerEvent(this, link, message, payload);
       case "replaced":
         return this.#endReplacedConnection(message.sid, message.generation);
       case "check_cors":
         return checkCors(this, JSON.parse(payload.json), (cors) => link.send(encodeFrame({ type: "cors", id: message.id, ...cors })));
       case "change_rooms":
-        return this.#missedBindings(link, message).forEach((binding) => binding.applyMissedRooms(message.rooms, message.join));
       case "disconnect_sockets":
-        return this.#missedBindings(link, message).forEach(({ socket }) => isolate(() => socket.disconnect(message.close)));
+        return this.#selections.apply(link, message);
       default:
         return link.clients.get(message.client)?.receive(message, payload);
     }
@@ -192,18 +194,11 @@ class Worker {
     if (binding && !binding.client.isBlocked && this.generations.isReplaced(binding.origin)) binding.client.close("transport close");
   }
 
-  /** The sockets that another worker's call selects here, but that their node has not handled. @param {Link} link @param {Message} message */
-  #missedBindings(link, { to, handled }) {
-    const [nsp, ids] = [this.internals.namespace(to.ns), new Set(handled)];
-    const options = { rooms: new Set(to.rooms.map(decodeRoom)), except: new Set(to.except.map(decodeRoom)) };
-    const bindings = nsp ? this.internals.selectLocal(nsp.adapter, options).map(({ id }) => this.bindings.get(id)) : [];
-    return bindings.filter((it) => it?.phase === "connected" && it.client.link === link && !it.client.isBlocked && !ids.has(it.origin.id));
-  }
-
   #heartbeat() {
     for (const link of this.cluster.links) link.heartbeat();
     this.outbox.producer.heartbeat();
     this.generations.heartbeat();
+    this.#selections.forgetEndedWorkers();
     // The sweep drops expired jobs, and finds data that a timer has changed through a reference of its own.
     const turn = this.#heartbeats++ % DATA_SWEEP_HEARTBEATS;
     for (const client of this.clients.filter(({ id }) => id % DATA_SWEEP_HEARTBEATS === turn)) {

@@ -11,7 +11,7 @@ use crate::{
     socketio::{EncodedEvent, adapter::PacketType},
     workers::{
         frame::Payload,
-        message::{ClientId, WorkerMessage},
+        message::{Call, ClientId, WorkerMessage},
         socket_table::{AckRoute, Socket, Verdict},
         status::WorkerPhase,
     },
@@ -82,15 +82,17 @@ impl Router {
                 let sockets: Vec<_> = sockets.filter(|socket| socket.is_accepted).map(describe).collect();
                 self.with_link(worker, |link| link.respond(id, &sockets));
             }
-            ChangeRooms { id, to, rooms, join, epochs } => {
-                let sessions = self.change_selected_rooms(worker, &to, &rooms, join);
+            ChangeRooms { id, to, rooms, join, call, epochs } => {
+                let sessions = self.change_selected_rooms(Call { worker, number: call }, &to, &rooms, join);
                 self.with_link(worker, |link| match epochs {
                     true => link.respond(id, &sessions),
                     false => link.respond(id, &Vec::from_iter(sessions.iter().map(|epoch| &epoch.sid))),
                 });
             }
-            DisconnectSockets { to, close } => self.disconnect_selected(worker, &to, close),
-            ServerEvent { ns, id } => self.relay_server_event(worker, &ns, id, &payload),
+            DisconnectSockets { to, close, call } => {
+                self.disconnect_selected(Call { worker, number: call }, &to, close)
+            }
+            ServerEvent { ns, id, calls } => self.relay_server_event(worker, &ns, id, calls, &payload),
             ServerAck { worker: sender, id } => self.relay_server_ack(worker, (sender, id), &payload),
 
             Stopping { id } => {

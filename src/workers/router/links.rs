@@ -95,7 +95,7 @@ impl Router {
     }
 
     /// Asks a worker whether the page that made this request may read its handshake. `None` if no worker can decide that.
-    pub fn request_cors_decision(&mut self, request: String) -> Option<oneshot::Receiver<CorsDecision>> {
+    pub fn request_cors_decision(&mut self, request: String) -> Option<oneshot::Receiver<Option<CorsDecision>>> {
         let id = self.tables.next_id();
         let deciders =
             self.tables.links.values_mut().filter(|link| link.hello.has(Feature::Cors) && !link.is_congested());

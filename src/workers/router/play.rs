@@ -7,7 +7,10 @@ use moim_raft::command::{AttachedSession, Broadcast, Effect, Position, SessionEp
 use super::{Router, sockets::FIRST_GENERATION};
 use crate::{
     socketio::adapter::PacketType,
-    workers::message::{EndReason, NodeMessage, SocketId},
+    workers::{
+        message::{EndReason, NodeMessage, SocketId},
+        status::WorkerPhase,
+    },
 };
 
 /// Number of operations after which they are confirmed before the next tick.
@@ -159,6 +162,10 @@ impl Router {
         };
         link.played = link.played.max(sequence);
         link.confirm(CONFIRM_BATCH);
+        let is_stopping = link.phase == WorkerPhase::Stopping;
         self.dispatch_input(worker);
+        if is_stopping {
+            self.changed.notify_waiters();
+        }
     }
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use moim_raft::command::{SessionEpoch, WorkerId};
 
 use super::Router;
-use crate::workers::message::{EndReason, NodeMessage, Selection, SocketId};
+use crate::workers::message::{Call, EndReason, NodeMessage, Selection, SocketId};
 
 impl Router {
     pub(super) fn select(&self, Selection { ns, rooms, except }: &Selection) -> Vec<SocketId> {
@@ -23,7 +23,7 @@ impl Router {
     /// Returns the sessions whose change has to go through the log.
     pub(super) fn change_selected_rooms(
         &mut self,
-        caller: WorkerId,
+        call: Call,
         to: &Selection,
         rooms: &[String],
         join: bool,
@@ -37,20 +37,20 @@ impl Router {
                     || self.tables.backlogged.contains(&socket.client)
             })
         });
-        let handled = self.sockets_by_worker(caller, &ids);
+        let handled = self.sockets_by_worker(call, &ids);
         let epochs = ids.into_iter().filter_map(|id| self.change_rooms_remotely(id, rooms, join)).collect();
         for (worker, handled) in &handled {
-            self.with_link(*worker, |link| link.send(&NodeMessage::ChangeRooms { to, rooms, join, handled }));
+            self.with_link(*worker, |link| link.send(&NodeMessage::ChangeRooms { to, rooms, join, call, handled }));
         }
         epochs
     }
 
-    pub(super) fn disconnect_selected(&mut self, caller: WorkerId, to: &Selection, close: bool) {
+    pub(super) fn disconnect_selected(&mut self, call: Call, to: &Selection, close: bool) {
         let ids = self.select(to);
-        let handled = self.sockets_by_worker(caller, &ids);
+        let handled = self.sockets_by_worker(call, &ids);
         ids.into_iter().for_each(|id| self.disconnect(id, close));
         for (worker, handled) in &handled {
-            self.with_link(*worker, |link| link.send(&NodeMessage::DisconnectSockets { to, close, handled }));
+            self.with_link(*worker, |link| link.send(&NodeMessage::DisconnectSockets { to, close, call, handled }));
         }
     }
 
@@ -61,9 +61,11 @@ impl Router {
         }
     }
 
-    /// Each worker with clients here, except the caller, and which of these sockets it serves.
-    fn sockets_by_worker(&self, caller: WorkerId, ids: &[SocketId]) -> BTreeMap<WorkerId, Vec<SocketId>> {
-        let others = self.tables.links.iter().filter(|(worker, link)| **worker != caller && link.clients > 0);
+    /// Each worker with clients here, except the caller, and which of these sockets it serves. No worker gets a call without
+    /// a number, because it could not order that.
+    fn sockets_by_worker(&self, call: Call, ids: &[SocketId]) -> BTreeMap<WorkerId, Vec<SocketId>> {
+        let others = self.tables.links.iter().filter(|(worker, link)| **worker != call.worker && link.clients > 0);
+        let others = others.filter(|_| call.number > 0);
         let mut sockets: BTreeMap<_, _> = others.map(|(worker, _)| (*worker, Vec::new())).collect();
         for id in ids {
             if let Some(own) = self.worker_of(*id).and_then(|hello| sockets.get_mut(&hello.worker)) {

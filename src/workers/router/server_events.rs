@@ -6,7 +6,7 @@ use super::Router;
 use crate::workers::{
     frame::{Payload, encode_frame},
     link::Link,
-    message::{Feature, NodeMessage, RequestId},
+    message::{CallNumber, Feature, NodeMessage, RequestId},
 };
 
 /// Largest number of owed acks that are remembered for one worker. A listener need not ack.
@@ -15,8 +15,15 @@ const OWED_SERVER_ACKS_MAX: usize = 4096;
 const EMPTY_ACK: &str = "[]";
 
 impl Router {
-    pub(super) fn relay_server_event(&mut self, sender: WorkerId, ns: &str, id: Option<RequestId>, payload: &Payload) {
-        let frame = encode_frame(&NodeMessage::ServerEvent { ns, worker: sender, id }, payload);
+    pub(super) fn relay_server_event(
+        &mut self,
+        sender: WorkerId,
+        ns: &str,
+        id: Option<RequestId>,
+        calls: CallNumber,
+        payload: &Payload,
+    ) {
+        let frame = encode_frame(&NodeMessage::ServerEvent { ns, worker: sender, id, calls }, payload);
         let mut count = 0;
         for link in self.tables.links.values_mut().filter(|link| link.hello.worker != sender && !link.hello.emit_only) {
             link.send_frame(&frame);

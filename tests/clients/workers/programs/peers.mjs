@@ -18,6 +18,8 @@ io.on("slow census", async (name, ack) => {
   ack(config.name);
 });
 
+io.on("fill", (room, ack) => ack(io.local.socketsJoin(room)));
+
 io.on("connection", (socket) => {
   const enter = () => {
     socket.join("staff");
@@ -29,6 +31,22 @@ io.on("connection", (socket) => {
   socket.on("enter", enter);
   socket.on("enter late", (name) => enter(block(name)));
   socket.on("join and block", (room, name) => block(name, socket.join(room)));
+  socket.on("join object", (ack) => ack(socket.join({ toJSON: () => "staff" })));
+  socket.on("ring object", (ack) => ack(void io.to({ toJSON: () => "staff" }).emit("heard", "object")));
+  socket.on("kick late", (name, method, ack) => {
+    block(name);
+    io.in("staff")[method](method === "socketsLeave" && "staff");
+    ack();
+  });
+  socket.on("clear and fill", async (room, ack) => {
+    io.in(room).socketsLeave(room);
+    ack(await io.serverSideEmitWithAck("fill", room));
+  });
+  socket.on("leave and exit", () => {
+    io.emit("goodbye");
+    socket.disconnect();
+    process.exit();
+  });
   socket.on("exit", (ack) => {
     socket.leave("staff");
     socket.data.state = "out";
@@ -49,3 +67,7 @@ io.on("connection", (socket) => {
 console.log("loaded");
 if (config.startsAt) await flag(config.startsAt);
 await serve(io);
+// A member of the team is in the room of its files too.
+for (const [event, method] of [["join-room", "join"], ["leave-room", "leave"]]) {
+  io.of("/").adapter.on(event, (room, id) => room === "team" && io.sockets.sockets.get(id)?.[method]("guests"));
+}
