@@ -32,8 +32,6 @@ impl Workers {
             .headers
             .iter()
             .map(|(name, value)| (name.as_str(), String::from_iter(value.as_bytes().iter().copied().map(char::from))));
-        // The browser itself enforces a decision on the handshake, and only it knows whether it has sent credentials.
-        let is_allowed = request.extensions.get::<CorsDecision>().is_some_and(|decision| decision.origin);
         let request = json!({
             "url": request.uri.to_string(),
             "headers": Vec::from_iter(headers),
@@ -41,7 +39,8 @@ impl Workers {
             "port": address.port(),
             "secure": self.is_client_port_encrypted,
             "transport": if is_polling { "polling" } else { "websocket" },
-            "cross_origin": self.program_decides_origins && !is_allowed && is_cross_origin_handshake(request),
+            "cross_origin": self.program_decides_origins && is_cross_origin_handshake(request),
+            "cors_checked": request.extensions.get::<CorsDecision>().is_some(),
         });
         request.to_string()
     }

@@ -75,6 +75,16 @@ pub struct Selection {
     pub ns: String,
     pub rooms: Vec<String>,
     pub except: Vec<String>,
+    /// The sockets that the caller has handled itself. Their sids in `except` exclude only them, and no other member of those rooms.
+    #[serde(default, skip_serializing)]
+    pub own: Vec<OwnSocket>,
+}
+
+#[derive(Deserialize)]
+pub struct OwnSocket {
+    pub sid: Sid,
+    /// If this is given, a connection that has replaced this generation is selected in its place.
+    pub generation: Option<Generation>,
 }
 
 #[derive(Deserialize)]

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What a worker states about its program. Its version and its namespaces are left out, because they change in a deploy.
+/// The identity that a worker states for its program. Its version and its namespaces are left out, because they change in a deploy.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Program {

@@ -2,7 +2,6 @@
 import test from "node:test";
 import assert from "node:assert/strict";
 import { EventEmitter } from "node:events";
-import { readFileSync, readdirSync } from "node:fs";
 import { Agent } from "node:http";
 import { Client, unique } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
@@ -31,10 +30,6 @@ async function settled(client, user, other) {
   await other.ok("rooms");
   assert.deepEqual(other.finals, []);
 }
-
-/// States of a process's threads, as in proc(5). A signal that stops a process takes effect a moment later.
-const threads = (pid) =>
-  readdirSync(`/proc/${pid}/task`).map((id) => readFileSync(`/proc/${pid}/task/${id}/stat`, "utf8").split(") ").at(-1)[0]);
 
 const TRANSPORTS = { websocket: ["websocket"], polling: ["polling"], upgraded: ["polling", "websocket"] };
 
@@ -106,8 +101,7 @@ test("CONNECTs that share a connection", { timeout: 300_000 }, withCluster({ nod
     if (name !== "polling") await step(`${name}: sent twice in one step, it is answered once, and nobody else notices`, async () => {
       const a = await start();
       // The node is paused until both CONNECTs were sent.
-      one.stop();
-      await eventually("every thread of it stands still", () => threads(one.child.pid).every((state) => state === "T"), { every: 1 });
+      await one.freeze();
       const b = beside(a, unique("user"));
       b.socket.disconnect();
       ask(b, b.user);

@@ -82,6 +82,11 @@ test("what decides besides the program's cors", withWorkers({ nodes: 1, auth: nu
     await (await app.connect("/app", fromPage(FOREIGN, { query: { ticket: 1 } }))).received("secret");
   });
 
+  await scenario("other middleware can refuse a page that cors allows", async () => {
+    await app.start("origins", { cors: "star", narrows: true });
+    await app.client("/app", fromPage(FOREIGN)).refused();
+  });
+
   await scenario("the option transports keeps out other clients", async () => {
     const worker = await app.start("origins", { transports: ["websocket"] });
     await app.client("/app", { transports: ["polling"] }).refused();

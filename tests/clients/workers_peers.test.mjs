@@ -50,8 +50,8 @@ test("late events and calls keep a session right", withWorkers({}, async ({ app,
   }
 
   await scenario("an event that a hanging node forwards late is dropped", async () => {
-    const delay = ({ client, node }) => {
-      node.stop();
+    const delay = async ({ client, node }) => {
+      await node.freeze();
       client.socket.emit("enter");
     };
     assert.ok(!(await replace(delay, ({ node }) => node.cont())).includes("enter"));
@@ -76,6 +76,20 @@ test("late events and calls keep a session right", withWorkers({}, async ({ app,
     await replace(delay, () => app.setFlag("begun"));
   });
 
+  await scenario("so are those on the same worker, with a warning", async () => {
+    const worker = await app.start("peers", { recovery: {} });
+    const client = await app.connect();
+    client.socket.emit("leave late", "same worker");
+    await worker.logged("waiting same worker");
+    await client.drop();
+    await client.reconnect();
+    client.socket.emit("enter");
+    await look(client);
+    app.setFlag("same worker");
+    await worker.logged("socket.leave or socket.disconnect may have had no effect");
+    assert.deepEqual(await look(client), [["in", "staff"], ["staff"]]);
+  });
+
   for (const method of ["socketsLeave", "disconnectSockets"]) {
     await scenario(`another client's ${method} holds for the new connection`, async () => {
       const worker = await app.start("peers", { recovery: {} });
@@ -89,8 +103,9 @@ test("late events and calls keep a session right", withWorkers({}, async ({ app,
       await client.reconnect();
       app.setFlag(method);
       await kicked;
-      if (method === "socketsLeave") assert.deepEqual((await look(client))[1], []);
+      if (method === "socketsLeave") assert.deepEqual(await look(client), [["in"], []]);
       else await client.hasHistory("new", "lost", "recovered", "io server disconnect");
+      await worker.logged("socket.leave or socket.disconnect may have had no effect");
     });
   }
 
@@ -136,6 +151,13 @@ test("workers call each other", withWorkers({ nodes: 1 }, async ({ app, cluster,
     assert.deepEqual([client.values("heard"), await look(client)], [[], [[null, "team", "guests"], ["guests"]]]);
     await caller.request("select", client.id, "socketsLeave", "team");
     assert.deepEqual(await look(client), [[null], []]);
+  });
+
+  await scenario("a selection finds a socket that is in the room of the id of one of the caller's own", async () => {
+    const [{ client: guest }, { client: host }] = await startPair(app);
+    await host.request("select", guest.id, "socketsJoin", host.id);
+    await host.request("select", host.id, "socketsJoin", "guests");
+    assert.deepEqual(await look(guest), [[null, host.id, "guests"], ["guests"]]);
   });
 
   await scenario("the last calls of a worker that exits wait for its events in the log", async () => {

@@ -42,6 +42,10 @@ impl State {
         Some(SessionEpoch { sid: sid.clone(), generation: self.get_row(&keys::worker_resume_key(sid))? })
     }
 
+    pub fn is_worker_epoch_replaced(&self, epoch: &SessionEpoch) -> bool {
+        self.last_worker_resume(&epoch.sid).is_some_and(|last| last.generation > epoch.generation)
+    }
+
     pub(super) fn record_worker_resume(&mut self, session: &Session) {
         if is_worker_session(&session.sid, &session.user) && self.cluster_supports(level::WORKER_FENCING) {
             self.put_row(keys::worker_resume_key(&session.sid), &session.generation);
@@ -78,11 +82,7 @@ impl State {
                 let user = User::new(sid.as_str()).filter(|_| self.is_live(node, incarnation)).ok_or(Refusal::Moved)?;
                 self.open_session(Proposer { node, incarnation }, sid, ns, &user, true, pid, effects)
             }
-            WorkerOperation::FencedChange { epoch, .. }
-                if self.last_worker_resume(&epoch.sid).is_some_and(|last| last.generation > epoch.generation) =>
-            {
-                Err(Refusal::Moved)
-            }
+            WorkerOperation::FencedChange { epoch, .. } if self.is_worker_epoch_replaced(epoch) => Err(Refusal::Moved),
             WorkerOperation::ChangeSocket { sid, change }
             | WorkerOperation::FencedChange { epoch: SessionEpoch { sid, .. }, change } => {
                 let session = self.session(sid).ok_or(Refusal::UnknownSession)?;

@@ -13,7 +13,7 @@ use crate::client::request::query_param;
 /// Asks for the decision on a handshake from this address. It is `None` if the application gives none.
 pub type CorsCheck = Arc<dyn Fn(&Parts, SocketAddr) -> BoxFuture<'static, Option<CorsDecision>> + Send + Sync>;
 
-/// What a page may do. The handshake and its response have this as an extension.
+/// An application's decision on a page of another origin. The handshake and its response have this as an extension.
 #[derive(Clone, Copy, Debug, Deserialize)]
 pub struct CorsDecision {
     /// True if the page may read the response.

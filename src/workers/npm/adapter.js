@@ -8,6 +8,7 @@ const { deserialize } = require("./values");
 const { within } = require("./wait");
 
 /** @import { BroadcastOptions } from "socket.io-adapter" */
+/** @import { Epoch } from "./generations" */
 
 /** @param {import("./worker").Worker} worker @returns {typeof import("socket.io-adapter").Adapter} */
 function createAdapter(worker) {
@@ -91,7 +92,8 @@ function createAdapter(worker) {
     async fetchSockets(options) {
       const own = this.#ownSockets(options);
       if (options.flags?.local) return own;
-      const responses = await within(outbox.request("all", { type: "fetch_sockets", to: this.#selectOthers(options, own) }), REQUEST_TIMEOUT_MS);
+      const to = this.#selectOthers(options, own.map(({ id }) => ({ sid: id })));
+      const responses = await within(outbox.request("all", { type: "fetch_sockets", to }), REQUEST_TIMEOUT_MS);
       if (!responses?.length) throw new Error("timeout reached while waiting for fetchSockets response: a moim node does not respond");
       const others = responses.flat().map(({ sid, rooms, handshake, data }) => {
         const ordered = rooms.includes(sid) ? new Set([sid, ...rooms]) : rooms;
@@ -114,22 +116,20 @@ function createAdapter(worker) {
 
     /** @param {BroadcastOptions} options @param {string[]} rooms */
     addSockets(options, rooms) {
-      for (const socket of this.#forOthers(options, (to) => outbox.changeRooms(to, encodeRooms(rooms), true))) socket.join(rooms);
+      this.#forAll(options, (socket) => socket.join(rooms), (to) => outbox.changeRooms(to, encodeRooms(rooms), true));
     }
 
     /** @param {BroadcastOptions} options @param {string[]} rooms */
     delSockets(options, rooms) {
       const names = encodeRooms(rooms);
-      for (const socket of this.#forOthers(options, (to) => outbox.changeRooms(to, [...names, ...objectNames(names)], false))) {
-        for (const room of rooms) socket.leave(room);
-      }
+      this.#forAll(options, (socket) => rooms.forEach((room) => socket.leave(room)), (to) => outbox.changeRooms(to, [...names, ...objectNames(names)], false));
     }
 
     /** @param {BroadcastOptions} options @param {boolean} close */
     disconnectSockets(options, close) {
       // A handler that ends a user's other sockets would find the moved one in its restored rooms.
       if (currentRerun()) return;
-      for (const socket of this.#forOthers(options, (to) => outbox.disconnectSockets(to, Boolean(close)))) socket.disconnect(close);
+      this.#forAll(options, (socket) => socket.disconnect(close), (to) => outbox.disconnectSockets(to, Boolean(close)));
     }
 
     /** @param {any[]} args */
@@ -153,9 +153,9 @@ function createAdapter(worker) {
       return rooms.length > 0 ? { ns: this.#ns, rooms, except: /** @type {string[]} */ ([]) } : undefined;
     }
 
-    /** @param {BroadcastOptions} options @param {{ id: string }[]} own */
+    /** Nodes of a released version ignore `own`, so `except` has those sids too. @param {BroadcastOptions} options @param {Epoch[]} own */
     #selectOthers({ rooms, except = new Set() }, own) {
-      return { ns: this.#ns, rooms: encodeRooms(rooms), except: encodeRooms(except).concat(own.map(({ id }) => id)) };
+      return { ns: this.#ns, rooms: encodeRooms(rooms), except: encodeRooms(except).concat(own.map(({ sid }) => sid)), own };
     }
 
     /** @param {BroadcastOptions} options */
@@ -164,11 +164,17 @@ function createAdapter(worker) {
       return internals.selectLocal(this, { rooms: withTexts(rooms), except: withTexts(except) }).filter(({ id }) => bindings.get(id)?.phase !== "released");
     }
 
-    /** Runs an action for the sockets of other workers, and returns the own ones. @param {BroadcastOptions} options @param {(to: import("./outbox").Selection) => void} action */
-    #forOthers(options, action) {
-      const own = this.#ownSockets(options);
-      if (!options.flags?.local && !currentRerun()) action(this.#selectOthers(options, own));
-      return own;
+    /**
+     * Changes the own sockets, and then those of other workers. The client of an own socket may just have recovered elsewhere.
+     * The log then refuses the first change, and a node knows of that recovery when it gets the second one.
+     * @param {BroadcastOptions} options @param {(socket: import("socket.io").Socket) => void} changeOwn
+     * @param {(to: import("./outbox").Selection) => void} changeOthers
+     */
+    #forAll(options, changeOwn, changeOthers) {
+      const sockets = this.#ownSockets(options);
+      const own = sockets.map(({ id }) => ({ sid: id, generation: worker.hasRecovery ? bindings.get(id)?.origin.generation : undefined }));
+      sockets.forEach(changeOwn);
+      if (!options.flags?.local && !currentRerun()) changeOthers(this.#selectOthers(options, own));
     }
 
     /** @param {object} packet @param {BroadcastOptions} options */

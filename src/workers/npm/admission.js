@@ -57,7 +57,7 @@ function hasCredentials({ headers }) {
 
 /** @param {Worker} worker @param {IncomingMessage} request */
 function warnOfRefusedOrigin({ settings }, request) {
-  const option = hasCredentials(request) ? "cors, with credentials: true" : "cors";
+  const option = hasCredentials(request) ? "cors, by its name and with credentials: true" : "cors";
   settings.warn(`a page of the origin ${quote(request.headers.origin)} is refused. If it is yours, allow it in the option ${option}, or in the nodes' setting origins`);
 }
 
@@ -80,9 +80,9 @@ function checkCors(worker, first, done) {
 }
 
 /** @param {Worker} worker @param {ClientRequest} first @param {any} request @param {Headers} headers */
-function passesCors(worker, { cross_origin }, request, headers) {
-  const { origin, host } = request.headers;
-  if (cross_origin === false || !origin || readCors(request, headers, hasCredentials(request)).origin) return true;
+function passesCors(worker, { cross_origin, cors_checked }, request, headers) {
+  const { origin, host, cookie } = request.headers;
+  if (cross_origin === false || !origin || readCors(request, headers, cors_checked ? cookie : hasCredentials(request)).origin) return true;
   if (cross_origin) {
     warnOfRefusedOrigin(worker, request);
   } else if (request._query.transport === "polling" && origin.split("://")[1] !== host) {

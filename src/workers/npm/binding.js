@@ -65,6 +65,11 @@ class Binding {
     return this.phase === "released" && !this.socket.connected;
   }
 
+  /** True if the socket's client has recovered on this worker. The adapter would take the two sockets for one. */
+  get hasSuccessor() {
+    return (this.worker.bindings.get(this.origin.sid) ?? this) !== this;
+  }
+
   connect() {
     const { ns, auth } = this.origin;
     this.client.connecting.set(ns, this);
@@ -141,13 +146,9 @@ class Binding {
       return false;
     }
     // The socket's node ends the session too, unless it dies first.
-    const { ns, sid } = this.origin;
-    const isKick = this.worker.hasRecovery && !this.client.isHandlingEvent;
-    this.client.forbidRecovery([isKick ? { sid } : this.origin]);
+    this.client.forbidRecovery([this.origin]);
     if (!this.client.isInRestartedTimeout) this.#send({ type: "disconnect", close });
     else this.client.close("forced close", "a timeout that began again in the move disconnected it. Add the event that clears it to move.replay, which repeats its writes");
-    // The client may have recovered on another connection, which this worker has not heard of yet.
-    if (isKick && !this.client.isClosed) this.worker.outbox.send("all", { type: "disconnect_sockets", to: { ns, rooms: [sid], except: [] }, close });
     return this.phase !== "released";
   }
 
@@ -235,8 +236,8 @@ class Binding {
 
   /** Applies another worker's `socketsJoin` or `socketsLeave`. @param {string[]} rooms @param {boolean} join */
   applyRemoteRooms(rooms, join) {
-    for (const room of rooms) {
-      this.rooms[join ? "add" : "delete"](room);
+    for (const room of rooms) this.rooms[join ? "add" : "delete"](room);
+    for (const room of new Set(rooms.map(canonicalName))) {
       this.#isApplyingRemote = true;
       try {
         this.socket?.[join ? "join" : "leave"](decodeRoom(room));
@@ -268,15 +269,11 @@ class Binding {
   /** Returns true if a listener has returned a promise. @param {string} name @param {() => PromiseWatch[]} action Calls the listeners. */
   call(name, action, isConnection = false) {
     const endWatch = this.guard?.watch(isConnection ? undefined : name, true);
-    const { worker } = this;
-    const outer = worker.currentClient;
-    worker.currentClient = this.client;
     try {
       const promises = action();
       this.#track(name, promises, isConnection);
       return promises.length > 0;
     } finally {
-      worker.currentClient = outer;
       endWatch?.();
       this.#checkData();
     }
@@ -288,11 +285,9 @@ class Binding {
       const job = this.client.jobs.begin(name, "was still being handled", () => promise.check());
       const endWatch = this.guard?.watch(isConnection ? undefined : name);
       this.worker.unfinished++;
-      if (!isConnection) this.client.pendingHandlers++;
       this.#lastPromise = promise;
       promise.onSettled = () => {
         this.worker.unfinished--;
-        if (!isConnection) this.client.pendingHandlers--;
         this.client.jobs.delete(job);
         this.#checkData();
         endWatch?.();
@@ -309,10 +304,8 @@ class Binding {
   #sendRooms(rooms, join) {
     if (rooms.length === 0) return;
     for (const room of rooms) this.rooms[join ? "add" : "delete"](room);
-    if (!this.worker.hasRecovery) return this.#send({ type: "rooms", rooms, join });
-    // The fence is for what this connection has caused. A kick must hold although the client has just recovered elsewhere.
-    const isKick = !join && !this.client.isHandlingEvent;
-    this.worker.outbox.changeSessionRooms(this.client.link, isKick ? { sid: this.origin.sid } : this.origin, rooms, join);
+    if (this.worker.hasRecovery) this.worker.outbox.changeSessionRooms(this.client.link, this.origin, rooms, join);
+    else this.#send({ type: "rooms", rooms, join });
   }
 
   /** @param {Message} message @param {Payload} [payload] */

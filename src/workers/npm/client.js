@@ -25,8 +25,6 @@ class Client {
   /** @type {import("./connection").ClientRequest} */
   request;
   lastEventAt = -Infinity;
-  /** Number of promises of its event handlers that have not settled. */
-  pendingHandlers = 0;
   /** True while messages wait for an earlier step. */
   isBlocked = false;
   /** True once the client has left this worker. */
@@ -44,12 +42,6 @@ class Client {
     this.link = link;
     this.id = id;
     link.clients.set(id, this);
-  }
-
-  /** True if the code that runs now is a handler of this client, or may be the continuation of one. */
-  get isHandlingEvent() {
-    const { currentClient } = this.worker;
-    return currentClient ? currentClient === this : this.pendingHandlers > 0;
   }
 
   /** Opens the connection if the program admits it. @param {import("./connection").ClientRequest} request @param {(isAllowed: boolean) => void} done */

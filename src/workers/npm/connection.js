@@ -14,6 +14,7 @@ const { IncomingMessage, ServerResponse } = require("node:http");
  * @property {boolean} secure
  * @property {string} transport
  * @property {boolean} [cross_origin] True if a page of another origin has made the request, and the program's `cors` decides.
+ * @property {boolean} [cors_checked] True if the response to the handshake has allowed credentials only if `cors` does.
  * @property {string} [id] The id of the connection, if the client comes from another worker.
  */
 

@@ -94,6 +94,11 @@ function extendSocket(Socket) {
       return this.#binding.isStale || super.emit(...args);
     }
 
+    /** @param {string} room */
+    leave(room) {
+      return this.#binding.hasSuccessor ? this.#binding.worker.warnOfLateRemoval() : super.leave(room);
+    }
+
     disconnect(close = false) {
       return this.connected && this.#binding.disconnect(Boolean(close)) ? super.disconnect(close) : this;
     }

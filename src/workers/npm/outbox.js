@@ -14,7 +14,7 @@ const { until, within } = require("./wait");
 /** @import { Epoch } from "./generations" */
 /** @import { Link } from "./link" */
 /** @typedef {Link | "all" | "any"} Target */
-/** @typedef {{ ns: string, rooms: string[], except: string[] }} Selection */
+/** @typedef {{ ns: string, rooms: string[], except: string[], own?: Epoch[] }} Selection `own` has the sockets that the caller has handled itself. */
 
 const REQUEST_TIMEOUT_MS = 5000;
 /** Largest operation that the log takes, and the size that it adds to each name of a room. */

@@ -2,7 +2,7 @@
 // same path and no name, and released nodes compare nothing.
 "use strict";
 
-/** @typedef {{ path?: string, program?: string }} Identity What a worker states about its program. */
+/** @typedef {{ path?: string, program?: string }} Identity The identity that a worker states for its program. */
 /**
  * Other versions of the package read an entry too, so its fields must keep their meaning.
  * @typedef {object} Entry

@@ -15,7 +15,7 @@ const BACKOFF_MAX_MS = 30_000;
 const QUICK_FAILURE_BACKOFF_MAX_MS = 1000;
 const ADVICE = "Check the name and the name servers in /etc/resolv.conf, or use IP addresses in MOIM_NODES and advertise-admin";
 
-/** The end of the queue of look-ups, which all copies of the package share. @type {{ last: Promise<void> }} */
+/** The end of the queue of look-ups, and the name of the current one. All copies of the package share it. @type {{ last: Promise<void>, host?: string }} */
 const queue = (globalThis[Symbol.for("moim.lookups")] ??= { last: Promise.resolve() });
 
 /** @typedef {{ addresses?: dns.LookupAddress[], pending?: Promise<void>, error?: string, failures: number, dueAt: number }} Name */
@@ -43,7 +43,7 @@ class Resolver {
     const name = this.#names.get(host);
     if (!name.pending && performance.now() >= name.dueAt) name.pending = queue.last = queue.last.then(() => this.#lookUp(host, name));
     if (name.pending && !(isUrgent && name.addresses)) await within(name.pending, name.addresses ? REFRESH_TIMEOUT_MS : SLOW_LOOKUP_MS);
-    const { addresses, error = "no response yet" } = name;
+    const { addresses, error = `no response for ${queue.host} yet` } = name;
     if (!addresses) throw new Error(`cannot reach ${origin}, because the DNS resolver has no address for it (${error}). ${ADVICE}`);
     if (name.failures > 0) this.#warn(`the DNS resolver has no address for ${host} (${error}), so the worker dials the last one`);
     return (_, { all }, callback) => setImmediate(() => (all ? callback(null, addresses) : callback(null, addresses[0].address, addresses[0].family)));
@@ -58,6 +58,7 @@ class Resolver {
   async #lookUp(host, name) {
     if (this.#isClosed) return;
     const startedAt = performance.now();
+    queue.host = host;
     const timer = setTimeout(() => this.#warn(`the DNS resolver takes more than 2 s for ${host}, which delays the link to that node. ${ADVICE}`), SLOW_LOOKUP_MS);
     try {
       name.addresses = await lookUpAll(host);

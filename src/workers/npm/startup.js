@@ -19,7 +19,7 @@ const NOT_READY_WARNING_MS = 5000;
 /** Time for which the output of a server waits for its path. It has a limit, because the program may await a response first. */
 const PATH_TIMEOUT_MS = 3000;
 
-/** What a server states before it asks for clients. The default path counts only once `attach` has kept it. @param {Server} io @param {Settings} settings @returns {Identity} */
+/** The identity that a server states before it asks for clients. The default path counts only once `attach` has kept it. @param {Server} io @param {Settings} settings @returns {Identity} */
 function identityOf(io, { emitOnly, program }) {
   const path = pathOf(io);
   return { path: path !== DEFAULT_PATH || (io.engine && !emitOnly) ? path : undefined, program };

@@ -32,8 +32,6 @@ class Worker {
   generations = new Generations();
   /** Number of handlers that run and of broadcasts that wait for acks. */
   unfinished = 0;
-  /** The client whose listener runs now. @type {Client | undefined} */
-  currentClient;
   hasOutgoingListeners = false;
   isStopping = false;
   /** True once the worker has asked for clients. */
@@ -129,6 +127,11 @@ class Worker {
     for (const client of link.clients.values()) client.end("transport close");
   }
 
+  warnOfLateRemoval() {
+    const advice = "To remove a user for certain, call socketsLeave or disconnectSockets";
+    this.settings.warn(`socket.leave or socket.disconnect may have had no effect, because the client had just recovered on another connection. ${advice}`);
+  }
+
   /**
    * Sends an event that wants acks. Resolves to the number of those that are missing after the timeout.
    * @param {import("./outbox").Target} target @param {Message} message @param {unknown[]} data @param {number} timeoutMs
@@ -190,6 +193,7 @@ class Worker {
   /** Ends a connection whose session has recovered elsewhere, because its node may hang. @param {string} sid @param {number} generation */
   #endReplacedConnection(sid, generation) {
     this.generations.record({ sid, generation });
+    if (this.outbox.producer.isRemoving(sid, generation)) this.warnOfLateRemoval();
     const binding = this.bindings.get(sid);
     if (binding && !binding.client.isBlocked && this.generations.isReplaced(binding.origin)) binding.client.close("transport close");
   }

@@ -49,7 +49,7 @@ impl Router {
                 change(sid, generation, if join { SocketChange::Join(rooms) } else { SocketChange::Leave(rooms) })
             }
             Operation::Data { sid, generation } => change(sid, generation, SocketChange::Data(json)),
-            Operation::Broadcast { to: Selection { ns, rooms, except } } => {
+            Operation::Broadcast { to: Selection { ns, rooms, except, .. } } => {
                 // No client is in a namespace of another owner or with an invalid name, but the sequence must have no gap.
                 let Some(ns) = Namespace::new(&ns).filter(|ns| self.namespaces.contains(ns.as_str())) else {
                     return Some(WorkerOperation::Noop);

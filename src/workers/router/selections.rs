@@ -9,15 +9,28 @@ use std::collections::{BTreeMap, BTreeSet};
 use moim_raft::command::{SessionEpoch, WorkerId};
 
 use super::Router;
-use crate::workers::message::{Call, EndReason, NodeMessage, Selection, SocketId};
+use crate::workers::{
+    message::{Call, EndReason, NodeMessage, OwnSocket, Selection, SocketId},
+    socket_table::Socket,
+};
 
 impl Router {
-    pub(super) fn select(&self, Selection { ns, rooms, except }: &Selection) -> Vec<SocketId> {
-        let (mut ids, except) = (self.tables.sockets.in_rooms(ns, rooms), BTreeSet::from_iter(except.iter().cloned()));
-        ids.retain(|id| {
-            except.is_empty() || self.tables.sockets.get(*id).is_some_and(|socket| !socket.is_in_any(&except))
-        });
+    pub(super) fn select(&self, Selection { ns, rooms, except, own }: &Selection) -> Vec<SocketId> {
+        let own_sids = BTreeSet::from_iter(own.iter().map(|socket| socket.sid.as_str()));
+        let except = BTreeSet::from_iter(except.iter().filter(|room| !own_sids.contains(room.as_str())).cloned());
+        let is_selected = |socket: &Socket| !socket.is_in_any(&except) && !own_sids.contains(socket.sid.as_str());
+        let mut ids = self.tables.sockets.in_rooms(ns, rooms);
+        if !(except.is_empty() && own.is_empty()) {
+            ids.retain(|id| self.tables.sockets.get(*id).is_some_and(is_selected));
+        }
+        ids.extend(own.iter().filter_map(|socket| self.successor_of(socket)));
         ids
+    }
+
+    /// The socket on this node that has replaced one of a worker's own.
+    fn successor_of(&self, OwnSocket { sid, generation }: &OwnSocket) -> Option<SocketId> {
+        let (id, epoch) = (*self.sessions.get(sid)?, SessionEpoch { sid: sid.clone(), generation: (*generation)? });
+        self.chat.store.read(|state| state.is_worker_epoch_replaced(&epoch)).then_some(id)
     }
 
     /// Returns the sessions whose change has to go through the log.

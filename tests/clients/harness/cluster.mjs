@@ -3,7 +3,7 @@
 // Tests use `withCluster`. When the test ends, the cluster and all clients are gone. The logs are kept after a failure,
 // and their folder is printed.
 import assert from "node:assert/strict";
-import { appendFileSync, existsSync, mkdtempSync, rmSync, readFileSync, writeFileSync } from "node:fs";
+import { appendFileSync, existsSync, mkdtempSync, rmSync, readFileSync, readdirSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join, dirname } from "node:path";
 import { fileURLToPath } from "node:url";
@@ -89,6 +89,14 @@ export class Node {
 
   stop() {
     this.child.kill("SIGSTOP");
+  }
+
+  /// As `stop`, and waits until every thread has stopped. The signal takes effect a moment later.
+  freeze() {
+    const tasks = `/proc/${this.pid}/task`;
+    const isStopped = (id) => readFileSync(`${tasks}/${id}/stat`, "utf8").split(") ").at(-1)[0] === "T";
+    this.stop();
+    return eventually(`${this.name} is frozen`, () => readdirSync(tasks).every(isStopped), { every: 1 });
   }
 
   cont() {

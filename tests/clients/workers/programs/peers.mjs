@@ -30,6 +30,11 @@ io.on("connection", (socket) => {
   socket.on("block", block);
   socket.on("enter", enter);
   socket.on("enter late", (name) => enter(block(name)));
+  socket.on("leave late", async (name) => {
+    console.log(`waiting ${name}`);
+    await flag(name);
+    socket.leave("staff");
+  });
   socket.on("join and block", (room, name) => block(name, socket.join(room)));
   socket.on("join object", (ack) => ack(socket.join({ toJSON: () => "staff" })));
   socket.on("ring object", (ack) => ack(void io.to({ toJSON: () => "staff" }).emit("heard", "object")));
