@@ -6,6 +6,8 @@ import { LEFT, ask, logOf } from "./harness/in_place.mjs";
 import { eventually } from "./harness/wait.mjs";
 import { range, withWorkers } from "./workers/harness.mjs";
 
+const TOO_LATE = "socket.leave or socket.disconnect may have had no effect";
+
 /// Two workers. Each of the two clients is the only one of its worker.
 async function startPair(app, config) {
   const started = [];
@@ -86,12 +88,16 @@ test("late events and calls keep a session right", withWorkers({}, async ({ app,
     client.socket.emit("enter");
     await look(client);
     app.setFlag("same worker");
-    await worker.logged("socket.leave or socket.disconnect may have had no effect");
+    await worker.logged(TOO_LATE);
     assert.deepEqual(await look(client), [["in", "staff"], ["staff"]]);
   });
 
-  for (const method of ["socketsLeave", "disconnectSockets"]) {
-    await scenario(`another client's ${method} holds for the new connection`, async () => {
+  for (const [method, outcome, check] of [
+    ["socketsLeave", "holds for the new connection", async (client) => assert.deepEqual(await look(client), [["in"], []])],
+    ["disconnectSockets", "holds for the new connection", (client) => client.hasHistory("new", "lost", "recovered", "io server disconnect")],
+    ["leave", "comes too late, with a warning", (_, worker) => worker.logged(TOO_LATE)],
+  ]) {
+    await scenario(`another client's ${method} ${outcome}`, async () => {
       const worker = await app.start("peers", { recovery: {} });
       const [client, admin] = [await app.connect(), await app.connect()];
       client.socket.emit("enter");
@@ -103,9 +109,8 @@ test("late events and calls keep a session right", withWorkers({}, async ({ app,
       await client.reconnect();
       app.setFlag(method);
       await kicked;
-      if (method === "socketsLeave") assert.deepEqual(await look(client), [["in"], []]);
-      else await client.hasHistory("new", "lost", "recovered", "io server disconnect");
-      await worker.logged("socket.leave or socket.disconnect may have had no effect");
+      await check(client, worker);
+      assert.equal(worker.log().includes(TOO_LATE), method === "leave");
     });
   }
 

@@ -174,7 +174,9 @@ function createAdapter(worker) {
       const sockets = this.#ownSockets(options);
       const own = sockets.map(({ id }) => ({ sid: id, generation: worker.hasRecovery ? bindings.get(id)?.origin.generation : undefined }));
       sockets.forEach(changeOwn);
-      if (!options.flags?.local && !currentRerun()) changeOthers(this.#selectOthers(options, own));
+      if (options.flags?.local || currentRerun()) return;
+      outbox.enqueue(() => outbox.producer.forgetRemovals(own));
+      changeOthers(this.#selectOthers(options, own));
     }
 
     /** @param {object} packet @param {BroadcastOptions} options */

@@ -40,7 +40,8 @@ io.on("connection", (socket) => {
   socket.on("ring object", (ack) => ack(void io.to({ toJSON: () => "staff" }).emit("heard", "object")));
   socket.on("kick late", (name, method, ack) => {
     block(name);
-    io.in("staff")[method](method === "socketsLeave" && "staff");
+    if (method === "leave") for (const each of io.sockets.sockets.values()) each.leave("staff");
+    else io.in("staff")[method](method === "socketsLeave" && "staff");
     ack();
   });
   socket.on("clear and fill", async (room, ack) => {
