@@ -92,8 +92,10 @@ test("late events and calls keep a session right", withWorkers({}, async ({ app,
     assert.deepEqual(await look(client), [["in", "staff"], ["staff"]]);
   });
 
+  const hasLeft = async (client) => assert.deepEqual(await look(client), [["in"], []]);
   for (const [method, outcome, check] of [
-    ["socketsLeave", "holds for the new connection", async (client) => assert.deepEqual(await look(client), [["in"], []])],
+    ["socketsLeave", "holds for the new connection", hasLeft],
+    ["local socketsLeave", "holds for the new connection", hasLeft],
     ["disconnectSockets", "holds for the new connection", (client) => client.hasHistory("new", "lost", "recovered", "io server disconnect")],
     ["leave", "comes too late, with a warning", (_, worker) => worker.logged(TOO_LATE)],
   ]) {
@@ -163,6 +165,12 @@ test("workers call each other", withWorkers({ nodes: 1 }, async ({ app, cluster,
     await host.request("select", guest.id, "socketsJoin", host.id);
     await host.request("select", host.id, "socketsJoin", "guests");
     assert.deepEqual(await look(guest), [[null, host.id, "guests"], ["guests"]]);
+  });
+
+  await scenario("with recovery, a listener that undoes a selection gets a warning", async () => {
+    const [{ worker, client }, { client: caller }] = await startPair(app, { recovery: {} });
+    await caller.request("select", client.id, "socketsJoin", "forbidden");
+    await worker.logged("a listener has undone another worker's socketsJoin");
   });
 
   await scenario("the last calls of a worker that exits wait for its events in the log", async () => {

@@ -10,6 +10,9 @@ const { within } = require("./wait");
 /** @import { BroadcastOptions } from "socket.io-adapter" */
 /** @import { Epoch } from "./generations" */
 
+/** Selects no socket. Without any room, it would select all. */
+const NO_SOCKETS = { rooms: new Set([""]), except: new Set([""]) };
+
 /** @param {import("./worker").Worker} worker @returns {typeof import("socket.io-adapter").Adapter} */
 function createAdapter(worker) {
   const { bindings, internals, outbox } = worker;
@@ -155,7 +158,7 @@ function createAdapter(worker) {
 
     /** Nodes of a released version ignore `own`, so `except` has those sids too. @param {BroadcastOptions} options @param {Epoch[]} own */
     #selectOthers({ rooms, except = new Set() }, own) {
-      return { ns: this.#ns, rooms: encodeRooms(rooms), except: encodeRooms(except).concat(own.map(({ sid }) => sid)), own };
+      return { ns: this.#ns, rooms: encodeRooms(rooms), except: encodeRooms(except).concat(own.map(({ sid }) => sid)), own: own.filter(({ sid }) => !except.has(sid)) };
     }
 
     /** @param {BroadcastOptions} options */
@@ -173,10 +176,13 @@ function createAdapter(worker) {
     #forAll(options, changeOwn, changeOthers) {
       const sockets = this.#ownSockets(options);
       const own = sockets.map(({ id }) => ({ sid: id, generation: worker.hasRecovery ? bindings.get(id)?.origin.generation : undefined }));
+      let before = 0;
+      outbox.enqueue(() => void (before = outbox.producer.sequence));
       sockets.forEach(changeOwn);
-      if (options.flags?.local || currentRerun()) return;
-      outbox.enqueue(() => outbox.producer.forgetRemovals(own));
-      changeOthers(this.#selectOthers(options, own));
+      const isLocal = options.flags?.local;
+      if (currentRerun() || (isLocal && !own.some(({ generation }) => generation))) return;
+      outbox.enqueue(() => outbox.producer.forgetRemovals(before));
+      changeOthers(this.#selectOthers(isLocal ? NO_SOCKETS : options, own));
     }
 
     /** @param {object} packet @param {BroadcastOptions} options */

@@ -236,22 +236,17 @@ class Binding {
 
   /** Applies another worker's `socketsJoin` or `socketsLeave`. @param {string[]} rooms @param {boolean} join */
   applyRemoteRooms(rooms, join) {
-    for (const room of rooms) this.rooms[join ? "add" : "delete"](room);
-    for (const room of new Set(rooms.map(canonicalName))) {
-      this.#isApplyingRemote = true;
-      try {
-        this.socket?.[join ? "join" : "leave"](decodeRoom(room));
-      } finally {
-        this.#isApplyingRemote = false;
-      }
+    this.#applyRooms(rooms, join);
+    if (this.worker.hasRecovery && rooms.some((room) => this.rooms.has(room) !== join)) {
+      this.worker.settings.warn("a listener has undone another worker's socketsJoin or socketsLeave. With recovery, the nodes may apply the two in the other order. Check before that call instead");
     }
   }
 
   /** Applies such a change if the node could not, because this worker's own changes were still on their way. @param {string[]} rooms @param {boolean} join */
   applyMissedRooms(rooms, join) {
     const missed = rooms.filter((room) => this.rooms.has(room) !== join);
-    this.applyRemoteRooms(missed, join);
     this.#sendRooms(missed, join);
+    this.#applyRooms(missed, join);
   }
 
   /** Sends `socket.data` to the cluster if it has changed. */
@@ -276,6 +271,19 @@ class Binding {
     } finally {
       endWatch?.();
       this.#checkData();
+    }
+  }
+
+  /** Joins or leaves rooms without telling the node. @param {string[]} rooms @param {boolean} join */
+  #applyRooms(rooms, join) {
+    for (const room of rooms) this.rooms[join ? "add" : "delete"](room);
+    for (const room of new Set(rooms.map(canonicalName))) {
+      this.#isApplyingRemote = true;
+      try {
+        this.socket?.[join ? "join" : "leave"](decodeRoom(room));
+      } finally {
+        this.#isApplyingRemote = false;
+      }
     }
   }
 

@@ -53,10 +53,9 @@ class Producer {
     return [...this.#removals.values()].some((operation) => operation.sid === sid && operation.generation < generation);
   }
 
-  /** Forgets these operations for some sessions, because a call to the nodes repeats them. @param {{ sid: string }[]} sessions */
-  forgetRemovals(sessions) {
-    const sids = new Set(sessions.map(({ sid }) => sid));
-    for (const [sequence, { sid }] of this.#removals) if (sids.has(sid)) this.#removals.delete(sequence);
+  /** Forgets such operations after this sequence number, because a call to the nodes repeats them. @param {number} after */
+  forgetRemovals(after) {
+    for (let sequence = after + 1; sequence <= this.sequence; sequence++) this.#removals.delete(sequence);
   }
 
   /** @param {number} sequence */

@@ -11,6 +11,16 @@ function block(name) {
   while (!existsSync(join(config.folder, `${name}.flag`))) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 5);
 }
 
+const KICKS = {
+  "socketsLeave": () => io.in("staff").socketsLeave("staff"),
+  "local socketsLeave": () => io.local.in("staff").socketsLeave("staff"),
+  "disconnectSockets": () => io.in("staff").disconnectSockets(),
+  "leave": () => {
+    for (const socket of io.sockets.sockets.values()) socket.leave("staff");
+    io.socketsJoin("guests");
+  },
+};
+
 if (config.tenant) io.of("/tenant").on("census", (ack) => ack(config.name));
 io.on("slow census", async (name, ack) => {
   console.log(`asked ${name}`);
@@ -40,8 +50,7 @@ io.on("connection", (socket) => {
   socket.on("ring object", (ack) => ack(void io.to({ toJSON: () => "staff" }).emit("heard", "object")));
   socket.on("kick late", (name, method, ack) => {
     block(name);
-    if (method === "leave") for (const each of io.sockets.sockets.values()) each.leave("staff");
-    else io.in("staff")[method](method === "socketsLeave" && "staff");
+    KICKS[method]();
     ack();
   });
   socket.on("clear and fill", async (room, ack) => {
@@ -77,3 +86,4 @@ await serve(io);
 for (const [event, method] of [["join-room", "join"], ["leave-room", "leave"]]) {
   io.of("/").adapter.on(event, (room, id) => room === "team" && io.sockets.sockets.get(id)?.[method]("guests"));
 }
+io.of("/").adapter.on("join-room", (room, id) => room === "forbidden" && io.sockets.sockets.get(id).leave(room));
