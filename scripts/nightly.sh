@@ -7,8 +7,8 @@
 # Minutes on a machine with two cores:
 #
 #   store     22   random faults for 10 minutes, each failpoint in both roles, 100 power cuts (as root), long random histories
-#   clients   85   stock clients during random faults for 10 minutes; all features together under overlapping faults for
-#                  15 minutes; every bad deploy, and a hundred healthy ones; a client in Rust
+#   clients   76   stock clients during random faults for 10 minutes; all features together under overlapping faults for
+#                  6 minutes; every bad deploy, and a hundred healthy ones; a client in Rust
 #                  (which needs libssl-dev and pkg-config), a project outside the checkout, the Debian package, also in a real systemd
 #                  (as root, with Debian's packages systemd-container and debootstrap); kubernetes.yaml in a real API server
 #                  (fetched with micromamba, if there is one)
