@@ -31,7 +31,7 @@ async function readsOf(page, server) {
 }
 
 for (const [title, options] of Object.entries(NODES)) {
-  test(`the program's cors decides ${title}`, { skip: !CHROMIUM && "there is no Chromium" }, withWorkers({ nodes: 1, ...options }, async ({ app, cluster, cleanup, scenario }) => {
+  test(`the program's cors decides ${title}`, { skip: !CHROMIUM && "needs chromium" }, withWorkers({ nodes: 1, ...options }, async ({ app, cluster, cleanup, scenario }) => {
     const [node] = cluster.nodes;
     const browser = await startBrowser();
     cleanup(() => browser.close());

@@ -43,11 +43,11 @@ function collectHeaders({ internals }, request) {
   return Object.fromEntries(Object.entries(headers).map(([name, value]) => [name.toLowerCase(), value]));
 }
 
-/** Decides as a browser does. @param {IncomingMessage} request @param {Headers} headers @param {unknown} hasCredentials @returns {Cors} */
-function readCors({ headers: { origin } }, headers, hasCredentials) {
+/** Decides as a browser does. @param {IncomingMessage} request @param {Headers} headers @param {unknown} withCredentials @returns {Cors} */
+function readCors({ headers: { origin } }, headers, withCredentials) {
   const [allowed, allowsCredentials] = ["origin", "credentials"].map((name) => String(headers[`access-control-allow-${name}`]));
   const credentials = allowed === origin && allowsCredentials === "true";
-  return { origin: credentials || (!hasCredentials && (allowed === origin || allowed === "*")), credentials };
+  return { origin: credentials || (!withCredentials && (allowed === origin || allowed === "*")), credentials };
 }
 
 /** True if a browser seems to have made the request with credentials. @param {IncomingMessage} request */

@@ -32,7 +32,6 @@ function checkMembers(kind, object) {
 
 /** The copy of socket.io that made this server; a framework may bring its own. A bundled one has no version. @param {any} io */
 function findLibrary(io) {
-  if (typeof io?.of !== "function" || typeof io.attach !== "function") throw new TypeError("moim: the first argument must be the Server of socket.io");
   const madeServer = (/** @type {any} */ library) => typeof library === "function" && io instanceof (library.Server ?? library);
   const modules = Object.values(require.cache ?? {}).filter((module) => /socket\.io[^\\/]*[\\/](dist|lib)[\\/]index\.js$/.test(module.filename));
   const found = modules.find((module) => madeServer(module.exports));

@@ -84,7 +84,7 @@ class Startup {
     const canServe = () => this.#isOver || (internals.httpServer ? internals.httpServer.listening : internals.hasConnectionListener());
     while (!(await until(canServe, NOT_READY_WARNING_MS))) settings.warn(`${this.#whyNoClients}. Set emitOnly if it needs none`);
     await until(() => this.#isOver || internals.hasConnectionListener(), HANDLER_GRACE_MS);
-    if (!this.#isOver) this.#sendReady(() => worker.askForClients());
+    if (!this.#isOver) this.#requestAdmission(() => worker.askForClients());
   }
 
   /** The fields of `hello` and `ready` that name the program. @returns {Identity} */
@@ -156,7 +156,7 @@ class Startup {
   }
 
   /** Checks the program, sends `ready`, and waits for the nodes' admission. @param {() => void} send */
-  #sendReady(send) {
+  #requestAdmission(send) {
     this.#statedPath = this.#io.engine ? pathOf(this.#io) : (this.identity().path ?? this.#nodeSettings.path);
     this.#checkOptions();
     const conflict = findConflict(this.#entry);
@@ -170,7 +170,7 @@ class Startup {
     if (this.#isOver) return;
     if (pathOf(this.#io) === this.#statedPath) return this.#checkOptions();
     this.#readiness = new Readiness(this.#worker);
-    this.#sendReady(() => this.#worker.outbox.send("all", { type: "ready", ...this.identity() }));
+    this.#requestAdmission(() => this.#worker.sendReady("all"));
   }
 
   #checkOptions() {

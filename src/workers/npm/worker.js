@@ -68,8 +68,13 @@ class Worker {
 
   askForClients() {
     this.isReady = true;
-    this.outbox.send("all", { type: "ready", ...this.startup.identity() });
+    this.sendReady("all");
     this.#batch = new Batch(this);
+  }
+
+  /** @param {import("./outbox").Target} target */
+  sendReady(target) {
+    this.outbox.send(target, { type: "ready", ...this.startup.identity() });
   }
 
   /** @returns {Message} */
@@ -87,7 +92,7 @@ class Worker {
     switch (message.type) {
       case "welcome":
         if (this.#recoveryMs > message.session_ttl_ms) this.settings.warn("maxDisconnectionDuration is longer than session.ttl of the nodes, which limits it");
-        if (this.isReady && !this.isStopping) outbox.send(link, { type: "ready", ...this.startup.identity() });
+        if (this.isReady && !this.isStopping) this.sendReady(link);
         return this.startup.onWelcome(link, message);
       case "refused":
         return this.startup.onRefused(link, message.message);
