@@ -176,12 +176,9 @@ function createAdapter(worker) {
     #forAll(options, changeOwn, changeOthers) {
       const sockets = this.#ownSockets(options);
       const own = sockets.map(({ id }) => ({ sid: id, generation: worker.hasRecovery ? bindings.get(id)?.origin.generation : undefined }));
-      let before = 0;
-      outbox.enqueue(() => void (before = outbox.producer.sequence));
-      sockets.forEach(changeOwn);
       const isLocal = options.flags?.local;
-      if (currentRerun() || (isLocal && !own.some(({ generation }) => generation))) return;
-      outbox.enqueue(() => outbox.producer.forgetRemovals(before));
+      if (currentRerun() || (isLocal && !own.some(({ generation }) => generation))) return sockets.forEach(changeOwn);
+      outbox.beforeRepeating(() => sockets.forEach(changeOwn));
       changeOthers(this.#selectOthers(isLocal ? NO_SOCKETS : options, own));
     }
 

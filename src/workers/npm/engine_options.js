@@ -30,6 +30,7 @@ const IGNORED_OPTIONS = {
   initialPacket: [Boolean, "the nodes do not send it. Emit an event in the connection handler instead"],
   maxBufferedChunks: [isNot(10_000), "set limits.packet on the nodes, and remove the option"],
   perMessageDeflate: [Boolean, "the nodes do not compress WebSocket messages. Remove the option, and compress large payloads in the program"],
+  serveClient: [(value) => !value, "the nodes always serve the client library. Remove the option, and block that file at the balancer if you must"],
   upgradeTimeout: [isNot(10_000), "the nodes have their own timeout. Remove the option"],
 };
 
@@ -50,7 +51,7 @@ function pathOf(io) {
 function* compareOptions(io, given, path, nodes) {
   const { engine } = io;
   const generateId = engine && Object.hasOwn(engine, "generateId");
-  const options = { ...given, ...engine?.opts, connectTimeout: io.connectTimeout(), generateId };
+  const options = { ...given, ...engine?.opts, connectTimeout: io.connectTimeout(), serveClient: io.serveClient(), generateId };
   if (path !== undefined && path !== nodes.path) {
     const advice = nodes === RELEASED_NODE_SETTINGS ? `Make the balancer rewrite ${path}/, or upgrade the nodes and set their path` : `Set path = "${path || "/"}" on the nodes`;
     yield `the program has the path ${path}/, but the nodes serve only the path ${nodes.path}/. ${advice}`;

@@ -8,6 +8,7 @@
 const { encodeFrame } = require("./frame");
 const { isolate } = require("./listeners");
 const { Producer } = require("./producer");
+const { Removals } = require("./removals");
 const { until, within } = require("./wait");
 
 /** @import { Message, Payload } from "./frame" */
@@ -36,6 +37,7 @@ class Outbox {
   #steps = [];
   #isBlocked = false;
   #isExiting = false;
+  #isRepeated = false;
   #lastId = 0;
   /** Number of calls that have selected sockets of other workers, and how many of them were awaited. */
   #calls = 0;
@@ -46,6 +48,7 @@ class Outbox {
   constructor(cluster) {
     this.#cluster = cluster;
     this.producer = new Producer(cluster);
+    this.removals = new Removals(this.producer);
   }
 
   nextId() {
@@ -121,6 +124,7 @@ class Outbox {
   /** An empty text makes the next recovery fail. @param {Epoch} epoch @param {string} data */
   changeSessionData({ sid, generation }, data) {
     this.propose({ type: "data", sid, generation }, { json: data });
+    if (!data) this.#recordRemoval({ sid, generation });
   }
 
   /** Changes the rooms of a socket that has a session. @param {Link} link @param {Epoch} epoch @param {string[]} rooms @param {boolean} join */
@@ -128,6 +132,18 @@ class Outbox {
     // A node that is being upgraded could not replay the events of a room that was left meanwhile.
     if (!join) this.enqueue(() => (link.isPaused ? until(() => !link.isPaused, REQUEST_TIMEOUT_MS) : undefined));
     this.enqueue(() => this.#proposeRooms(epoch, rooms, join));
+    if (!join) this.#recordRemoval(epoch);
+  }
+
+  /** Changes own sockets in a way that a call to the nodes will repeat. Its removals cannot be late. @param {() => void} change */
+  beforeRepeating(change) {
+    const wasRepeated = this.#isRepeated;
+    this.#isRepeated = true;
+    try {
+      change();
+    } finally {
+      this.#isRepeated = wasRepeated;
+    }
   }
 
   /** Changes the rooms of other workers' sockets. @param {Selection} to @param {string[]} rooms @param {boolean} join */
@@ -154,6 +170,11 @@ class Outbox {
   awaitCalls() {
     if (this.#awaitedCalls < this.#calls) this.enqueue(() => within(Promise.all(this.#request("all", { type: "sync" })), CALL_TIMEOUT_MS));
     return (this.#awaitedCalls = this.#calls);
+  }
+
+  /** @param {Epoch} epoch */
+  #recordRemoval(epoch) {
+    if (!this.#isRepeated) this.enqueue(() => this.removals.record(epoch));
   }
 
   /** @param {Epoch} epoch @param {string[]} rooms @param {boolean} join */

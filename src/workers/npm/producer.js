@@ -17,8 +17,6 @@ class Producer {
   unconfirmedBytes = 0;
   /** @type {Map<number, Buffer>} */
   #frames = new Map();
-  /** The unconfirmed operations that leave a room or forbid a recovery. @type {Map<number, import("./frame").Message>} */
-  #removals = new Map();
   #sent = 0;
   #bytesInFlight = 0;
   /** The first unconfirmed number at the last heartbeat, or 0. */
@@ -43,19 +41,8 @@ class Producer {
   propose(operation, payload) {
     const frame = encodeFrame({ type: "propose", sequence: this.sequence + 1, confirmed: this.confirmed, operation }, payload);
     this.#frames.set(++this.sequence, frame);
-    if (operation.join === false || (operation.type === "data" && !payload.json)) this.#removals.set(this.sequence, operation);
     this.unconfirmedBytes += frame.length;
     this.#fillWindow();
-  }
-
-  /** True if such an operation for an earlier generation of this session is unconfirmed. @param {string} sid @param {number} generation */
-  isRemoving(sid, generation) {
-    return [...this.#removals.values()].some((operation) => operation.sid === sid && operation.generation < generation);
-  }
-
-  /** Forgets such operations after this sequence number, because a call to the nodes repeats them. @param {number} after */
-  forgetRemovals(after) {
-    for (let sequence = after + 1; sequence <= this.sequence; sequence++) this.#removals.delete(sequence);
   }
 
   /** @param {number} sequence */
@@ -63,7 +50,6 @@ class Producer {
     while (this.confirmed < Math.min(sequence, this.sequence)) {
       const { length } = this.#frames.get(++this.confirmed);
       this.#frames.delete(this.confirmed);
-      this.#removals.delete(this.confirmed);
       this.unconfirmedBytes -= length;
       if (this.confirmed <= this.#sent) this.#bytesInFlight -= length;
     }

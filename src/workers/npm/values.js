@@ -83,7 +83,11 @@ function isJson(value, depth = 0, seen = new Set()) {
 
 /** @param {unknown} value */
 function serialize(value) {
-  if (isJson(value)) return JSON.stringify(value);
+  return isJson(value) ? JSON.stringify(value) : serializeClone(value);
+}
+
+/** Writes V8's format. @param {unknown} value */
+function serializeClone(value) {
   try {
     return CLONE_PREFIX + v8.serialize(value).toString("base64");
   } catch {
@@ -94,7 +98,8 @@ function serialize(value) {
 /** Encodes `socket.data`. Instances of classes become JSON, as with the Redis adapter, and the values beside them keep their types. Empty if that fails. @param {unknown} data */
 function encodeData(data) {
   try {
-    return isJson(data) ? JSON.stringify(data) : serialize(isPlain(data) ? data : toPlain(data));
+    if (isJson(data)) return JSON.stringify(data);
+    return isPlain(data) ? serializeClone(data) : serialize(toPlain(data));
   } catch {
     return "";
   }

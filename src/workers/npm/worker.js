@@ -198,7 +198,7 @@ class Worker {
   /** Ends a connection whose session has recovered elsewhere, because its node may hang. @param {string} sid @param {number} generation */
   #endReplacedConnection(sid, generation) {
     this.generations.record({ sid, generation });
-    if (this.outbox.producer.isRemoving(sid, generation)) this.warnOfLateRemoval();
+    if (this.outbox.removals.isLate({ sid, generation })) this.warnOfLateRemoval();
     const binding = this.bindings.get(sid);
     if (binding && !binding.client.isBlocked && this.generations.isReplaced(binding.origin)) binding.client.close("transport close");
   }
@@ -206,6 +206,7 @@ class Worker {
   #heartbeat() {
     for (const link of this.cluster.links) link.heartbeat();
     this.outbox.producer.heartbeat();
+    this.outbox.removals.forgetConfirmed();
     this.generations.heartbeat();
     this.#selections.forgetEndedWorkers();
     // The sweep drops expired jobs, and finds data that a timer has changed through a reference of its own.
