@@ -167,6 +167,7 @@ fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
         .chain(certificates)
         .chain(compaction)
         .chain(limits)
+        .chain(node.access_check.warnings())
         .chain(node.webhook.warning())
         .chain(node.chat.hooks.iter().filter_map(|hooks| Some(hooks.failures.last_failure()?.why)))
         .chain(node.authentication_problem().map(|problem| problem.why))

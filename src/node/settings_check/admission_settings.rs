@@ -1,8 +1,8 @@
 //! Compares the settings that decide which clients are admitted. Each node has its own, so the nodes broadcast theirs,
-//! and each node logs where another one differs.
+//! and each node warns where another one differs.
 
 use std::{
-    collections::HashMap,
+    collections::BTreeMap,
     time::{Duration, Instant},
 };
 
@@ -39,12 +39,33 @@ const JWT_KEYS_SETTING: &str = "jwt.keys";
 /// Minimum interval between two broadcasts of the settings.
 const SETTINGS_BROADCAST_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Time without a broadcast after which a node's differences get no warning any more. That node is down, or was removed.
+const DIFFERENCES_TTL: Duration = SETTINGS_BROADCAST_INTERVAL.saturating_mul(3);
+
+/// Result of the comparison with the last broadcast of another node.
+struct PeerDifferences {
+    found: Vec<String>,
+    /// True if the broadcast before had the same differences. Keys are rotated on one node after the other, so a difference
+    /// that is seen once gets no warning.
+    is_repeated: bool,
+    received_at: Instant,
+}
+
+impl PeerDifferences {
+    fn warning(&self, node: &str) -> Option<String> {
+        let is_current = self.is_repeated && !self.found.is_empty() && self.received_at.elapsed() < DIFFERENCES_TTL;
+        let found = self.found.join(", ");
+        is_current
+            .then(|| format!("{node} does not admit the same clients as this node: {found}. Give all nodes the same"))
+    }
+}
+
 /// Compares the access settings of this node with those of the others.
 #[derive(Default)]
 pub struct AccessSettingsChecker {
     sent_at: Mutex<Option<Instant>>,
-    /// Differences of each other node, by its name, and whether they were received more than once.
-    differences: Mutex<HashMap<String, (Vec<String>, bool)>>,
+    /// Differences of each other node, by its name.
+    differences: Mutex<BTreeMap<String, PeerDifferences>>,
 }
 
 impl AccessSettingsChecker {
@@ -62,11 +83,15 @@ impl AccessSettingsChecker {
 
     /// True if the last settings of any other node differ from this one's. `None` if none has broadcast its settings yet.
     pub fn has_differences(&self) -> Option<bool> {
-        self.differences.lock().values().map(|(found, _)| !found.is_empty()).max()
+        self.differences.lock().values().map(|peer| !peer.found.is_empty()).max()
     }
 
-    /// Compares the settings of another node with this one's. Logs a difference once, when it is received for the
-    /// second time, because keys are rotated on one node after the other.
+    /// A warning for each node whose settings differ from this one's.
+    pub fn warnings(&self) -> Vec<String> {
+        self.differences.lock().iter().filter_map(|(node, peer)| peer.warning(node)).collect()
+    }
+
+    /// Compares the settings of another node with this one's. Logs each warning once.
     pub fn compare_with_peer(
         &self,
         config: &FullConfig,
@@ -83,15 +108,13 @@ impl AccessSettingsChecker {
         };
         let found: Vec<String> = comparable_access_settings(config, auth).into_iter().filter_map(differs).collect();
         let mut differences = self.differences.lock();
-        let before = differences.get(&node).filter(|(before, _)| *before == found);
-        if !found.is_empty() && before.is_some_and(|(_, again)| !again) {
-            tracing::warn!(
-                "{node} does not admit the same clients as this node: {}. Give all nodes the same",
-                found.join(", ")
-            );
+        let before = differences.get(&node).filter(|before| before.found == found);
+        let was_logged = before.is_some_and(|before| before.is_repeated);
+        let peer = PeerDifferences { found, is_repeated: before.is_some(), received_at: Instant::now() };
+        if !was_logged && let Some(warning) = peer.warning(&node) {
+            tracing::warn!("{warning}");
         }
-        let again = before.is_some();
-        differences.insert(node, (found, again));
+        differences.insert(node, peer);
     }
 }
 
@@ -119,12 +142,13 @@ mod tests {
                 "b".to_owned(),
                 &comparable_access_settings(&Config { rights, ..own.base.clone() }.into(), &auth),
             );
-            access.differences.lock()["b"].clone()
+            (access.has_differences(), access.warnings().concat())
         };
-        let difference = vec!["rights.rooms is \"*\" here and \"lobby\" there".to_owned()];
-        assert_eq!(compare("lobby"), (difference.clone(), false));
-        assert_eq!(compare("lobby"), (difference, true));
-        assert_eq!(compare("*"), (Vec::new(), false));
+        let warning = "b does not admit the same clients as this node: rights.rooms is \"*\" here and \"lobby\" there. \
+                       Give all nodes the same";
+        assert_eq!(compare("lobby"), (Some(true), String::new()));
+        assert_eq!(compare("lobby"), (Some(true), warning.to_owned()));
+        assert_eq!(compare("*"), (Some(false), String::new()));
     }
 
     #[test]
@@ -133,7 +157,7 @@ mod tests {
         let auth = Authenticator::open(&own).unwrap();
         other.workers.namespaces = vec!["/app".to_owned()];
         access.compare_with_peer(&own, &auth, "b".to_owned(), &comparable_access_settings(&other, &auth));
-        assert_eq!(access.differences.lock()["b"].0, [r#"workers.namespaces is "" here and "/app" there"#]);
+        assert_eq!(access.differences.lock()["b"].found, [r#"workers.namespaces is "" here and "/app" there"#]);
     }
 
     #[test]
@@ -152,7 +176,7 @@ mod tests {
         let differences = |there: &[(&str, &str)]| {
             let (there, of_it) = open(there);
             access.compare_with_peer(&config, &here, "b".to_owned(), &comparable_access_settings(&of_it, &there));
-            access.differences.lock()["b"].0.clone()
+            access.differences.lock()["b"].found.clone()
         };
         assert_eq!(differences(&[("c", "y"), ("d", "x")]), [""; 0]);
         assert_eq!(differences(&[("c", "y")]), ["jwt.keys holds other keys there"]);
