@@ -4,8 +4,7 @@
 //! request ─▶ access (token and role) ─▶ routes ─▶ requirement ─▶ handler (state, other nodes) ─▶ JSON
 //! ```
 //!
-//! Requests and their responses:
-#![doc = include_str!("README.md")]
+//! `src/docs/reference/admin.md` has the requests and their responses.
 
 mod access_control;
 mod backup;

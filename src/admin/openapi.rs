@@ -3,7 +3,7 @@
 //! ```text
 //! routes (table) ─▶ paths, roles, requirements ┐
 //! handlers' types ─▶ JSON schemas ─────────────┼─▶ document
-//! manual (README.md) ─▶ example responses ─────┘
+//! manual (admin.md) ──▶ example responses ─────┘
 //! ```
 
 use std::sync::LazyLock;
@@ -25,7 +25,7 @@ use super::{
 use crate::{auth::operators::Role, workers::WORKER_PROTOCOL};
 
 /// The manual, whose examples are tested against a node.
-const ADMIN_MANUAL: &str = include_str!("README.md");
+const ADMIN_MANUAL: &str = include_str!("../docs/reference/admin.md");
 
 /// An error response that several routes have in common.
 struct OpenApiCommonError {
@@ -284,7 +284,7 @@ mod tests {
             let has_example = parse_manual_examples().any(|example| example.matches_route(route));
             // Changes of nodes are shown as commands, because they cannot be tried on a single node.
             let is_shown = has_example || route.role == Some(Role::Operate);
-            assert!(!is_json || is_shown, "{} {} is not in src/admin/README.md", route.method, route.path);
+            assert!(!is_json || is_shown, "{} {} is not in src/docs/reference/admin.md", route.method, route.path);
         }
     }
 

@@ -101,7 +101,7 @@ const POST: Method = Method::POST;
 const DELETE: Method = Method::DELETE;
 
 /// Every route of the admin port. The OpenAPI document takes the types from the handler and an example response from
-/// `README.md`, so a new route needs an example there.
+/// `src/docs/reference/admin.md`, so a new route needs an example there.
 #[rustfmt::skip]
 pub static ROUTES: &[Route] = &[
     monitoring_route("/", None, "The dashboard, a page for browsers.", || get_route_with_schemas(dashboard_page_and_cors::serve_dashboard)),

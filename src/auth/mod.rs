@@ -1,6 +1,4 @@
-#![doc = include_str!("README.md")]
-//!
-//! # Implementation
+//! Authentication and rights: who a client is, and what it may do. `src/docs/chat/authentication.md` is the guide.
 //!
 //! ```text
 //! jwt.keys ─▶ key_file, jwk, secret ─▶ key ─▶ keyring ┐

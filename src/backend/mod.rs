@@ -1,6 +1,4 @@
-#![doc = include_str!("README.md")]
-//!
-//! # Implementation
+//! Signed requests to the application's backend, and its verdicts. `src/docs/extend/backend.md` is the guide.
 //!
 //! | file | purpose |
 //! | --- | --- |

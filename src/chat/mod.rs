@@ -1,10 +1,4 @@
-#![doc = include_str!("README.md")]
-//!
-#![doc = include_str!("recipes.md")]
-//!
-//! # Implementation
-//!
-//! The chat translates between Socket.IO events and replicated commands.
+//! The chat translates between Socket.IO events and replicated commands. `src/docs/reference/events.md` has its events.
 //!
 //! Its folders are layers (`tests/program/layers.rs`). From the top:
 //!
@@ -48,7 +42,7 @@
 //! | 7 | `src/chat/delivery/seats/play.rs` | the arm that writes the effect to the seats. `wire/server_events.rs` has the encoders |
 //! | 8 | `raft/src/command/cluster_event.rs` | the arm that decides whether `/v1/events` and webhooks have the effect |
 //! | 9 | `raft/src/golden/chat_samples.rs` | a sample of the command. `MOIM_GOLDEN=write cargo test --lib golden` then writes its bytes |
-//! | 10 | `README.md` and `moim.d.ts` in this folder | the event. A new ability also goes into the help of `can` in `src/config/keys.rs` |
+//! | 10 | `src/docs/reference/events.md` and `src/chat/moim.d.ts` | the event. A new ability also goes into the help of `can` in `src/config/keys.rs` |
 //!
 //! No check asks for the following, because they depend on the feature:
 //!

@@ -1,5 +1,9 @@
 //! Application handlers, on the same connections, sessions and nodes as the chat.
 //!
+//! [`Handlers`] collects an application's handlers, and [`Builder`](crate::Builder) has the same methods for a server. Handlers take
+//! arguments such as [`SocketRef`], [`Data`], [`State`] and [`Namespace`]. All other code, such as a game loop or an HTTP route, reaches
+//! the clients through the [`Cluster`].
+//!
 //! ```no_run
 //! use std::sync::{Arc, atomic::{AtomicU32, Ordering::Relaxed}};
 //!
@@ -17,35 +21,11 @@
 //!     });
 //! ```
 //!
-//! Invariants:
-//! - A socket of a namespace with a handler has a session like any other: the same `id`, rooms and data after a
-//!   reconnect, on any node.
-//! - Several handlers of the same event are all called, in the order of their registration.
-//! - The connect handler runs for each connection, recovered or not. The client gets `ready` when it has returned, however
-//!   long that takes. If it panics, the client is cut off, and connects again.
-//! - Events that have a handler go there, also those that the client sent before it was registered. All others go to the
-//!   chat, unless it is [switched off](Handlers::without_chat).
-//! - A client gets exactly the arguments that a handler emits, and can recover afterwards. If the last one is a string, an
-//!   event `moim:offset` follows, for which clients need no handler. A client that was away gets the messages of the chat's
-//!   rooms afterwards, and broadcasts if they are [kept](Handlers::keep_events).
-//! - The handlers of one client's events begin in the order in which the client sent them. A handler that has to wait
-//!   does not delay the next one.
-//! - A disconnect handler is called after the handlers of everything that the client sent before, and before the connect
-//!   handlers of the next socket with the same `id`.
+//! Two pages of the manual follow. Their links to other pages work only in the repository, in `src/docs/extend/`.
 //!
-//! A [`Namespace`] has the rooms and users of the chat, the same on every node. Handlers take it as an argument. All other
-//! code, such as a game loop or an HTTP route, gets it from the [`Cluster`]:
+#![doc = include_str!("../docs/extend/rust-handlers.md")]
 //!
-//! ```no_run
-//! # async fn f(handlers: moim::handlers::Handlers) -> Result<(), moim::handlers::CallError> {
-//! let game = handlers.cluster().namespace("/game");
-//! game.publish("lobby", "The round begins.").await?;
-//! # Ok(()) }
-//! ```
-//!
-#![doc = include_str!("README.md")]
-//!
-#![doc = include_str!("from-node.md")]
+#![doc = include_str!("../docs/extend/from-node.md")]
 
 mod broadcast_operators;
 mod cluster_handle;

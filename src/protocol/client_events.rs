@@ -240,9 +240,9 @@ mod tests {
 
     #[test]
     fn each_event_is_in_the_manual_and_in_the_types() {
-        let (manual, types) = (include_str!("../chat/README.md"), include_str!("../chat/moim.d.ts"));
+        let (manual, types) = (include_str!("../docs/reference/events.md"), include_str!("../chat/moim.d.ts"));
         for name in EventKind::ALL.iter().map(|kind| kind.spec().name).filter(|name| !name.is_empty()) {
-            assert!(manual.contains(&format!("`{name}`")), "{name} is not in src/chat/README.md");
+            assert!(manual.contains(&format!("`{name}`")), "{name} is not in src/docs/reference/events.md");
             let forms = [format!("\n  {name}:"), format!("\n  {name}("), format!("\n  \"{name}\"")];
             assert!(forms.iter().any(|form| types.contains(form)), "{name} is not in src/chat/moim.d.ts");
         }

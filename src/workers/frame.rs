@@ -1,4 +1,4 @@
-//! Frames on the link between a node and a worker: see `protocol.md`.
+//! Frames on the link between a node and a worker: see `src/docs/reference/worker-protocol.md`.
 
 use std::io;
 

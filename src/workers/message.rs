@@ -1,4 +1,4 @@
-//! Messages between a node and a worker. `protocol.md` describes each of them.
+//! Messages between a node and a worker. `src/docs/reference/worker-protocol.md` describes each of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,12 +1,5 @@
-#![doc = include_str!("README.md")]
-//!
-#![doc = include_str!("start.md")]
-//!
-#![doc = include_str!("stop.md")]
-//!
-#![doc = include_str!("protocol.md")]
-//!
-//! # Implementation
+//! Workers: the application's own Socket.IO processes, behind the nodes. `src/docs/extend/workers.md` is the guide, and
+//! `src/docs/reference/worker-protocol.md` has the messages.
 //!
 //! ```text
 //! client ─▶ socketioxide ─▶ socket_handlers ─▶ router ─▶ link ─▶ connection ─▶ worker (`npm/`)

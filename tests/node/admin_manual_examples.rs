@@ -1,5 +1,7 @@
 //! Test of the admin port's manual: each example is sent to a node, and the response must have the shape that the
-//! manual shows.
+//! manual shows. The manual also lists each route and each metric.
+
+use std::collections::BTreeSet;
 
 use futures_util::SinkExt;
 use serde_json::{Value, json};
@@ -10,7 +12,8 @@ use crate::{
     single_node_fixture::{SingleNodeFixture, wait_for_packet},
 };
 
-const ADMIN_MANUAL: &str = include_str!("../../src/admin/README.md");
+const ADMIN_MANUAL: &str = include_str!("../../src/docs/reference/admin.md");
+const METRICS_PAGE: &str = include_str!("../../src/docs/reference/metrics.md");
 
 /// An example of the manual: a request with its body, and the response to it.
 struct AdminManualExample<'a> {
@@ -74,5 +77,41 @@ async fn each_manual_example_gets_the_documented_response() {
         count += 1;
     }
     assert!(count > 10, "{count} examples");
+    node.stop().await;
+}
+
+/// The first cells of a page's tables that are written as code.
+fn code_in_first_column(page: &str) -> impl Iterator<Item = &str> {
+    page.lines().filter_map(|line| Some(line.strip_prefix("| `")?.split_once('`')?.0))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn table_of_routes_has_each_route_and_no_success_is_shown_as_an_error() {
+    let node = SingleNodeFixture::start().await;
+    let document = node.admin_get_json("/openapi.json").await;
+    let mut routes = BTreeSet::new();
+    for (path, operations) in document["paths"].as_object().expect("paths") {
+        for (method, operation) in operations.as_object().expect("methods") {
+            routes.insert(format!("{} {path}", method.to_uppercase()));
+            // The document takes a route's first example from the manual, so the example of an error must come later.
+            let example = &operation["responses"]["200"]["content"]["application/json"]["example"];
+            assert!(example.get("error").is_none(), "{method} {path}: {example}");
+        }
+    }
+    let table = ADMIN_MANUAL.split("\n## ").find(|section| section.starts_with("All routes")).expect("the table");
+    assert_eq!(code_in_first_column(table).map(str::to_owned).collect::<BTreeSet<_>>(), routes);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn page_of_metrics_has_each_metric() {
+    let node = SingleNodeFixture::start().await;
+    let (_, scraped) = node.try_admin_get("/metrics").await.expect("a response");
+    let of_node = scraped.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
+    // Only a node with workers reports these.
+    let of_workers = include_str!("../../src/admin/worker_metrics.rs").split('"');
+    let is_metric = |name: &&str| name.starts_with("moim_");
+    let metrics: BTreeSet<_> = of_node.chain(of_workers.filter(is_metric)).collect();
+    assert_eq!(code_in_first_column(METRICS_PAGE).filter(is_metric).collect::<BTreeSet<_>>(), metrics);
     node.stop().await;
 }

@@ -1,4 +1,4 @@
-// Frames on the link to a node: see protocol.md.
+// Frames on the link to a node: see src/docs/reference/worker-protocol.md in moim's repository.
 "use strict";
 
 const LENGTH_BYTES = 4;
