@@ -1,5 +1,5 @@
-// The start of a worker, as src/workers/start.md describes it: one program for each cluster, readiness, look-ups, warnings about
-// options, and the page's own examples.
+// The start of a worker, as src/docs/extend/worker-start.md describes it: one program for each cluster, readiness, look-ups, warnings about
+// options, and the examples of the guides to workers.
 import test from "node:test";
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -263,7 +263,7 @@ test("a worker warns of the options that really differ", withWorkers({ nodes: 1,
   });
 
   await scenario("each option without a setting is named", async () => {
-    const ignored = { allowEIO3: true, allowUpgrades: false, connectTimeout: 1, cookie: true, httpCompression: { threshold: 1 }, initialPacket: "a", perMessageDeflate: true, upgradeTimeout: 1 };
+    const ignored = { allowEIO3: true, allowUpgrades: false, connectTimeout: 1, cookie: true, httpCompression: { threshold: 1 }, initialPacket: "a", perMessageDeflate: true, serveClient: false, upgradeTimeout: 1 };
     const warnings = await warningsOf(node, server(ignored), (io) => (io.engine.generateId = () => "id"));
     assertWarnings(warnings, ...[...Object.keys(ignored), "generateId"].map((name) => new RegExp(`the option ${name} has no effect`)));
   });
@@ -285,10 +285,40 @@ test("a worker warns of the options that really differ", withWorkers({ nodes: 1,
   });
 }));
 
-test("the examples of start.md work as printed", withWorkers({ nodes: 1, start: false }, async ({ app, cluster, step, cleanup }) => {
-  const page = readFileSync(path("../../src/workers/start.md"), "utf8");
-  /// The block whose first line is this comment.
-  const block = (title) => [...page.matchAll(/```\w+\n(?:#|\/\/) (.*)\n([^]*?)```/g)].find((found) => found[1] === title)[2];
+/// The code block of the guides whose first line is this comment.
+function block(title) {
+  const pages = ["workers", "worker-start", "worker-production"].map((name) => readFileSync(path(`../../src/docs/extend/${name}.md`), "utf8"));
+  return [...pages.join("").matchAll(/```\w+\n(?:#|\/\/) (.*)\n([^]*?)```/g)].find((found) => found[1] === title)[2];
+}
+
+test("the examples of workers.md work as printed", withWorkers({ nodes: 1 }, async ({ app, cluster, cleanup }) => {
+  const [node] = cluster.nodes;
+  const project = installPackage(cluster.folder);
+  async function start(name, code) {
+    const [file, logFile] = [join(project, `${name}.mjs`), join(cluster.folder, `${name}.log`)];
+    writeFileSync(file, code);
+    const env = { MOIM_NODES: addressOf(node), MOIM_WORKER_NAME: name, PORT: String(await freePort()) };
+    const child = spawnGuarded(process.execPath, [file], { env, logFile });
+    cleanup(() => child.kill("SIGKILL") && child.exit);
+    return { name, child, prints: (pattern) => eventually(`${name} prints ${pattern}`, () => pattern.test(readFileSync(logFile, "utf8"))) };
+  }
+
+  const old = await start("old", block("server.mjs"));
+  await app.inPhase(old, "ready");
+  const client = await start("client", block("client.mjs").replace("http://127.0.0.1:3000", node.url));
+  await client.prints(/^version 1: \d/m);
+
+  await app.inPhase(await start("new", block("server.mjs").replace("version 1", "version 2")), "ready");
+  old.child.kill("SIGTERM");
+  await client.prints(/connected as (\S+), recovered: false[^]*disconnected: transport close[^]*connected as \1, recovered: true[^]*version 2: \d/);
+
+  const emitter = await start("emitter", block("emit.mjs"));
+  await client.prints(/^a job has finished$/m);
+  await eventually("the emitter ends", () => !emitter.child.running);
+  assert.deepEqual(await emitter.child.exit, { code: 0, signal: null });
+}));
+
+test("the examples of worker-start.md and worker-production.md work as printed", withWorkers({ nodes: 1, start: false }, async ({ app, cluster, step, cleanup }) => {
   const project = installPackage(cluster.folder);
   for (const name of ["server.js", "server.test.js"]) writeFileSync(join(project, name), block(name));
   const shell = (commands, env) => run("bash", ["-ec", commands], { cwd: project, env: { PATH: process.env.PATH, ...env } });
@@ -312,7 +342,7 @@ test("the examples of start.md work as printed", withWorkers({ nodes: 1, start: 
     await app.close();
   });
 
-  await step("one host serves pages and clients on one port, and a deploy disconnects nobody", async () => {
+  await step("one host serves pages and clients on one port, and a deploy with move disconnects nobody", async () => {
     const caddy = requireProgram("caddy");
     requireProgram("curl");
     const [node] = cluster.nodes;
@@ -356,10 +386,12 @@ test("the examples of start.md work as printed", withWorkers({ nodes: 1, start: 
     cleanup(() => systemd.close());
     const systemctl = `systemctl() { curl --fail --silent "http://127.0.0.1:${systemd.address().port}/$1/\${*: -1}"; }\n`;
 
+    const program = block("server.js").replace("moim(io)", "moim(io, { move: true })");
+    writeFileSync(join(project, "server.js"), program);
     await shell(systemctl + local(block("start")));
     await eventually("the page", async () => (await http(site.port, "/")).text === "a page");
     const clients = await Promise.all(["websocket", "polling"].map((name) => app.connect("/", { server: site, transports: [name] })));
-    writeFileSync(join(project, "server.js"), block("server.js").replace("Hello", "Welcome"));
+    writeFileSync(join(project, "server.js"), program.replace("Hello", "Welcome"));
     await shell(systemctl + local(block("deploy")));
     assert.equal((await http(site.port, "/")).text, "a page");
     for (const client of clients) {
