@@ -18,6 +18,6 @@ if [ "${1-}" != javascript ]; then
 fi
 if [ "${1-}" != shell ]; then
   eslint --config tests/clients/eslint.config.mjs tests src/web src/workers src/examples || failed=1
-  for project in src/web src/web/dashboard src/workers/npm; do tsc --project "$project/jsconfig.json" || failed=1; done
+  for project in src/web src/web/dashboard src/workers/npm src/examples; do tsc --project "$project/jsconfig.json" || failed=1; done
 fi
 exit "$failed"
