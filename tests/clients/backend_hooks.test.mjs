@@ -1,13 +1,13 @@
 // `backend.url`: the backend checks events of the chat, and handles its own.
 import test from "node:test";
 import assert from "node:assert/strict";
-import { symlinkSync, writeFileSync } from "node:fs";
+import { writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { fileURLToPath } from "node:url";
 import { codeOf, refusalOf } from "./harness/chat.mjs";
 import { moim } from "./harness/cli.mjs";
 import { Client, unique } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
+import { commandOf, copyExamples } from "./harness/examples.mjs";
 import { spawnGuarded } from "./harness/guard.mjs";
 import { http } from "./harness/http.mjs";
 import { AT_REST, logOf, stayed, upgrade } from "./harness/in_place.mjs";
@@ -206,15 +206,15 @@ test("settings that would check nothing are refused", async () => {
   ]) assert.match(await moim(`config check --auth open ${flags}`.split(" "), { code: 2 }), why);
 });
 
-for (const [language, name, program, skip] of [["js", "backend.mjs", () => process.execPath], ["python", "backend.py", interpreter, missing()]]) {
+for (const [name, skip] of [["backend.mjs"], ["backend.py", missing()]]) {
   test(`the manual's ${name} works with the manual's commands`, { skip }, withCluster({ nodes: 1, start: false }, async ({ cluster, cleanup }) => {
     const [file, port, [node]] = [(name) => join(cluster.folder, name), await freePort(), cluster.nodes];
-    symlinkSync(fileURLToPath(new URL("node_modules", import.meta.url)), file("node_modules"));
-    writeFileSync(file(name), codeOf("../backend/README.md", language)[0]);
+    copyExamples(cluster.folder, name);
     for (const name of ["old.secret", "backend.secret"]) writeFileSync(file(name), await moim(["token", "secret"]));
-    const flags = codeOf("../backend/README.md", "sh")[0].replaceAll("4000", port).matchAll(/--(\S+) (\S+)/g);
+    const flags = codeOf("extend/backend.md", "sh")[0].replaceAll("4000", port).matchAll(/--(\S+) (\S+)/g);
     cluster.settings = { ...Object.fromEntries([...flags].map((flag) => flag.slice(1))), "backend-secret-file": [file("old.secret"), file("backend.secret")] };
-    const backend = spawnGuarded(program(), [name], { cwd: cluster.folder, env: { PORT: port }, logFile: file("backend.log") });
+    const { program, args } = commandOf("extend/backend.md", name);
+    const backend = spawnGuarded({ node: () => process.execPath, python3: interpreter }[program](), args, { cwd: cluster.folder, env: { PORT: port }, logFile: file("backend.log") });
     cleanup(() => (backend.kill("SIGKILL"), backend.exit));
     node.start();
     await cluster.allReady();

@@ -1,16 +1,16 @@
-// The programs of src/chat/recipes.md, and the component of src/chat/README.md, run as they are printed.
+// The programs of src/examples with the commands of their guides, and the component of src/docs/chat/rooms.md, run as they are printed.
 import test, { after } from "node:test";
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
-import { existsSync, mkdtempSync, readFileSync, readdirSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
+import { existsSync, mkdtempSync, readFileSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { fileURLToPath } from "node:url";
 import { isDeepStrictEqual } from "node:util";
 import { Backend } from "./harness/backend.mjs";
 import { CAN_ALL, codeOf } from "./harness/chat.mjs";
 import { Client, unique } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
+import { commandOf, copyExamples } from "./harness/examples.mjs";
 import { spawnGuarded } from "./harness/guard.mjs";
 import { Haproxy } from "./harness/haproxy.mjs";
 import { http } from "./harness/http.mjs";
@@ -23,9 +23,8 @@ import { eventually, sleep } from "./harness/wait.mjs";
 const project = mkdtempSync(join(tmpdir(), "moim-recipes-"));
 after(() => rmSync(project, { recursive: true }));
 const file = (name) => join(project, name);
-symlinkSync(fileURLToPath(new URL("node_modules", import.meta.url)), file("node_modules"));
+copyExamples(project, "events.mjs", "push.mjs", "archive.mjs", "emitter.mjs", "pictures.mjs");
 writeFileSync(file("package.json"), '{ "type": "module" }');
-for (const code of codeOf("recipes.md", "js")) writeFileSync(file(code.match(/^\/\/ (\S+)/)[1]), code);
 writeFileSync(file("notify.mjs"), "export const notify = (user, { id }) => console.log(user, id);");
 
 const skip = POSTGRES || process.env.MOIM_TEST_DEV === "1" ? false : "needs PostgreSQL (Debian: apt install postgresql)";
@@ -33,14 +32,16 @@ const skip = POSTGRES || process.env.MOIM_TEST_DEV === "1" ? false : "needs Post
 test("push and archive miss nothing while nodes are restarted and killed", { skip }, withCluster({ settings: CAN_ALL }, async ({ cluster, cleanup }) => {
   const [balancer, db] = [await Haproxy.start(cluster), await startPostgres()];
   cleanup(() => Promise.all([balancer.close(), db.close()]));
-  const env = { ...db.env, MOIM_NODES: cluster.nodes.map(({ admin }) => `http://127.0.0.1:${admin}`).join() };
   function run(name) {
-    const program = spawnGuarded(process.execPath, [file(`${name}.mjs`)], { env, logFile: file(`${name}.log`) });
+    const { env, args } = commandOf(`extend/${name}.md`, `${name}.mjs`, cluster.nodes);
+    const program = spawnGuarded(process.execPath, args, { cwd: project, env: { ...db.env, ...env }, logFile: file(`${name}.log`) });
     const stop = () => (program.kill("SIGKILL"), program.exit);
     cleanup(stop);
     return stop;
   }
-  const printed = (name) => (existsSync(file(`${name}.log`)) ? readFileSync(file(`${name}.log`), "utf8") : "");
+  const logOf = (name) => (existsSync(file(`${name}.log`)) ? readFileSync(file(`${name}.log`), "utf8") : "");
+  /// All that a program has printed, except its reports about the nodes that this test stops.
+  const printed = (name) => logOf(name).replace(/^moim: http:\S+ (failed: .*|responds again)\n/gm, "");
   const archived = async () => (await db.query("select id, message->>'text' as text from messages order by id")).rows.map(({ id, text }) => [id, text]);
   const room = "a room/with?signs";
   const [ada, bob] = await Promise.all(["ada", "bob"].map((user) => Client.ready(balancer.url, { user })));
@@ -75,6 +76,7 @@ test("push and archive miss nothing while nodes are restarted and killed", { ski
   const pushed = printed("push").trim().split("\n");
   assert.deepEqual(pushed.slice(pushed.indexOf(sent[0])), [...sent, `bob ${direct.id}`]);
   assert.equal(printed("archive"), "");
+  for (const name of ["push", "archive"]) assert.match(logOf(name), /^moim: http:\S+ failed: /m);
 
   await db.restart(() => write(1).then(() => eventually("the archive waits", () => printed("archive").includes("Retrying"))));
   await eventually("the archive continues", archiveIsRight);
@@ -173,7 +175,7 @@ test("a picture by its link, and a component in a private room", withCluster({ n
 
   await step("the served types check the component and the README's client, and find a wrong event", async () => {
     writeFileSync(file("moim.d.ts"), (await http(node.client, "/socket.io/moim.d.ts")).text);
-    writeFileSync(file("room.tsx"), codeOf("README.md", "tsx")[0]);
+    writeFileSync(file("room.tsx"), codeOf("chat/rooms.md", "tsx")[0]);
     writeFileSync(file("readme.ts"), `
       import { io } from "socket.io-client";
       import type { ChatSocket } from "./moim";

@@ -1,14 +1,14 @@
 // A webhook that fails: no member can stop it, an operator can skip an event, and the backend hears of every loss.
 import test from "node:test";
 import assert from "node:assert/strict";
-import { symlinkSync, writeFileSync } from "node:fs";
+import { writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { fileURLToPath } from "node:url";
 import Fastify from "fastify";
-import { CAN_ALL, codeOf } from "./harness/chat.mjs";
+import { CAN_ALL } from "./harness/chat.mjs";
 import { adminOf, moim } from "./harness/cli.mjs";
 import { Client } from "./harness/client.mjs";
 import { BIN, withCluster } from "./harness/cluster.mjs";
+import { copyExamples } from "./harness/examples.mjs";
 import { spawnGuarded } from "./harness/guard.mjs";
 import { http } from "./harness/http.mjs";
 import { freePort } from "./harness/ports.mjs";
@@ -319,8 +319,7 @@ test("a recovered cluster sends a gap first", withBackend({ settings: MESSAGES_O
 
 test("the manual's backend handles the events of a new cluster", withCluster({ nodes: 1, start: false }, async ({ cluster, step, cleanup }) => {
   const [file, port, [node]] = [(name) => join(cluster.folder, name), await freePort(), cluster.nodes];
-  symlinkSync(fileURLToPath(new URL("node_modules", import.meta.url)), file("node_modules"));
-  writeFileSync(file("backend.mjs"), codeOf("../backend/README.md", "js")[0]);
+  copyExamples(cluster.folder, "backend.mjs");
   writeFileSync(file("backend.secret"), newWebhookSecret());
   const backend = spawnGuarded(process.execPath, ["backend.mjs"], { cwd: cluster.folder, env: { PORT: port }, logFile: file("backend.log") });
   cleanup(() => (backend.kill("SIGKILL"), backend.exit));
