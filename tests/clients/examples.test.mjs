@@ -1,141 +1,167 @@
-// The manual's excerpts of src/examples, the short programs of its guides, and how the examples report a node that fails.
+// The examples of the library (src/examples): each does what its text says, while three nodes are restarted one after
+// another and one is killed.
 import test from "node:test";
 import assert from "node:assert/strict";
-import { execFile } from "node:child_process";
-import { mkdirSync, readFileSync, readdirSync, writeFileSync } from "node:fs";
-import { join } from "node:path";
-import { promisify } from "node:util";
-import { codeOf } from "./harness/chat.mjs";
-import { moim } from "./harness/cli.mjs";
+import { randomUUID } from "node:crypto";
 import { Client } from "./harness/client.mjs";
-import { withCluster } from "./harness/cluster.mjs";
-import { commandOf, commandsOf, copyExamples, exampleText, withAdminPorts } from "./harness/examples.mjs";
-import { spawnGuarded } from "./harness/guard.mjs";
-import { http } from "./harness/http.mjs";
-import { freePort } from "./harness/ports.mjs";
-import { PATIENCE, eventually } from "./harness/wait.mjs";
+import { Ledger } from "./harness/ledger.mjs";
+import { Load, publish } from "./harness/load.mjs";
+import { during, restartEach, withProgram } from "./harness/program.mjs";
+import { eventually, sleep } from "./harness/wait.mjs";
 
-const FEED = "extend/event-feed.md";
-const unindented = (code) => code.replace(/^ +/gm, "");
+const ENOUGH = 50;
 
-test("each excerpt on a page stands in its file", () => {
-  const pages = readdirSync(new URL("../../src/docs", import.meta.url), { recursive: true }).filter((path) => path.endsWith(".md"));
-  const blocks = pages.flatMap((page) => ["js", "python"].flatMap((language) => codeOf(page, language)));
-  const excerpts = blocks.map((code) => code.match(/^(?:\/\/|#) excerpt of (\S+)\n([^]+)/)).filter(Boolean);
-  assert.ok(excerpts.length >= 8, `only ${excerpts.length} excerpts were found`);
-  for (const [, name, code] of excerpts) assert.ok(unindented(exampleText(name)).includes(unindented(code)), `${name} lacks:\n${code}`);
+/// A test with three nodes of an example, behind a balancer. `user(name)` connects a client there.
+function example(name, body) {
+  test(`the example ${name}`, withProgram(name, {}, async (given) => {
+    const user = (name, options) => Client.ready(given.balancer.url, { user: name, ...options });
+    await body({ ...given, user });
+  }));
+}
+
+/// Restarts each node, then kills one.
+async function troubles(given) {
+  await restartEach(given);
+  await (await given.cluster.follower()).kill9();
+}
+
+/// Asks until the answer is ok. The payload has a `mid`, so asking again makes no second message.
+async function insist(client, event, payload) {
+  return eventually(`${event} ${JSON.stringify(payload)}`, () => client.ok(event, payload, { timeout: 1000 }));
+}
+
+/// Clients in `rooms`, in a ledger.
+function ledgerOf(clients, rooms) {
+  const ledger = new Ledger();
+  for (const client of clients) {
+    ledger.add(client.user, client);
+    for (const room of rooms(client)) ledger.joined(client.user, room);
+  }
+  return ledger;
+}
+
+/// Waits until everybody is back and has everything, and checks that it came once, in order, in recovered sessions.
+async function whole(ledger, demand) {
+  const away = () => [...ledger.receivers.values()].some(({ client }) => client.outages.at(-1)?.gap === undefined);
+  await eventually("everybody is back", () => ledger.outages().length >= demand.reconnects && !away() && ledger.settled());
+  assert.deepEqual(ledger.check({ demand }), []);
+}
+
+example("rules", async ({ user, balancer, cleanup, ...given }) => {
+  const [ada, bob] = [await user("ada"), await user("bob")];
+  for (const each of [ada, bob]) for (const room of ["news", "lobby"]) await each.ok("join", room);
+  const refused = [
+    [bob, { room: "news", text: "hello" }, "only editors write here"],
+    [ada, { room: "news", text: "Oh HECK, it works." }, "say it in a friendly way"],
+    [ada, { room: "lobby", text: { body: ["darn"] } }, "say it in a friendly way"],
+    [bob, { room: "news ", text: "hello" }, "only editors write here"],
+    [bob, { to: "ada", text: "heck" }, "say it in a friendly way"],
+    [bob, { room: ["news"], text: "hello" }, "a message has a room and a text"],
+  ];
+  for (const [client, message, why] of refused) {
+    const { ok, error } = await client.request("message", message);
+    assert.deepEqual([ok, error.message, error.retry], [false, why, false]);
+  }
+  await ada.ok("message", { room: "news", text: "Hello." });
+  const { id } = await bob.ok("message", { room: "lobby", text: "A heckler!" });
+  for (const event of ["edit", "react"]) {
+    assert.equal((await bob.request(event, { room: "lobby", id, text: "heck", emoji: ":heck:" })).error.message, "say it in a friendly way");
+    await bob.ok(event, { room: "lobby", id, text: "Hello.", emoji: "👍" });
+  }
+  await eventually("both have both", () => [ada, bob].every((each) => each.messagesAll().length === 2));
+  assert.deepEqual(bob.messagesAll().map(({ text }) => text), ["Hello.", "A heckler!"], "and nothing that was refused");
+
+  const load = await Load.start({ urls: [balancer.url], clients: 12, rooms: 3 });
+  cleanup(() => load.close());
+  await troubles({ balancer, ...given });
+  assert.deepEqual(await load.finish({ demand: { acked: 50, reconnects: 12 } }), []);
 });
 
-/// Makes a user's project with the examples and the guides' own programs. Returns a function that starts a script in it, with the
-/// command of a page. `output` is all that the script has printed.
-function projectIn(cluster, cleanup) {
-  const folder = join(cluster.folder, "project");
-  mkdirSync(folder);
-  copyExamples(folder, "events.mjs", "push.mjs", "notify.mjs", "emitter.mjs");
-  for (const code of [FEED, "extend/emitter.md"].flatMap((page) => codeOf(page, "js"))) {
-    const name = code.match(/^\/\/ (\S+\.mjs)\n/)?.[1];
-    if (name) writeFileSync(join(folder, name), code);
+example("game", async ({ user, ...given }) => {
+  // An answer that a dying node has lost is sent again, or the round would never end.
+  const again = { retries: 20, ackTimeout: 1000 };
+  const play = (name) => user(name, { ns: "/quiz", ...again });
+  // The first round begins when somebody is there. Eve does not end it, because her answers are wrong.
+  const eve = await play("eve");
+  await eve.next("message");
+  const players = [eve, ...(await Promise.all([play("ada"), play("bob")]))];
+  const ledger = ledgerOf(players, () => ["quiz"]);
+  const won = new Map(); // round -> who was told to have won it
+  for (const { socket, user } of players) {
+    const answer = ({ text: { round, sum, winner } }) => {
+      if (winner) return;
+      socket.emit("answer", { round, answer: user === "eve" ? 99 : sum[0] + sum[1] }, (_, yes) => yes && won.set(round, user));
+    };
+    socket.on("message", answer);
+    socket.emit("history", { room: "quiz" }, (_, { messages }) => messages.slice(-1).forEach(answer));
   }
-  let runs = 0;
-  function run(page, script, variables = {}) {
-    const { env, args } = commandOf(page, script, cluster.nodes);
-    const logFile = join(folder, `${++runs}.log`);
-    const program = spawnGuarded(process.execPath, args, { cwd: folder, env: { ...env, ...variables }, logFile });
-    cleanup(() => (program.kill("SIGKILL"), program.exit));
-    const output = () => readFileSync(logFile, "utf8");
-    async function exitCode() {
-      await eventually(`${script} ends`, () => !program.running);
-      return (await program.exit).code;
-    }
-    return { output, exitCode, prints: (text) => eventually(`${script} prints ${text}`, () => output().includes(text)) };
+  const rounds = () => players[0].messages("quiz").filter(({ text }) => text.winner);
+  await troubles(given);
+  const before = rounds().length;
+  await eventually("the game goes on", () => rounds().length > before + 3);
+  // The round that nobody answers does not end, so there is a last message.
+  for (const { socket } of players) socket.off("message");
+  await whole(ledger, { acked: 0, reconnects: 3 });
+
+  const points = {};
+  for (const [i, { text }] of players[0].messages("quiz").entries()) {
+    const round = players[0].messages("quiz")[0].text.round + Math.floor(i / 2);
+    assert.equal(text.round, round, "each round begins once and ends once");
+    assert.equal(text.winner !== null, i % 2 === 1);
+    if (text.winner) points[text.winner] = (points[text.winner] ?? 0) + 1;
+    assert.deepEqual(text.points, points);
   }
-  return { folder, run };
-}
+  assert.equal(points.eve, undefined, "wrong answers win nothing");
+  for (const { text } of rounds()) assert.equal(won.get(text.round) ?? text.winner, text.winner, "one winner a round");
+});
 
-/// Posts the guides' message until `program` prints `line`. A reader without a cursor gets only what comes after its start.
-function postUntil(node, program, line) {
-  return eventually(line, async () => {
-    await http(node.admin, "/v1/rooms/lobby/messages", { method: "POST", body: { user: "ada", text: "hello" } });
-    return program.output().includes(line);
-  });
-}
+example("bot", async ({ user, ...given }) => {
+  const ada = await user("ada");
+  await ada.ok("join", "help");
+  const ledger = ledgerOf([ada], () => ["help"]);
+  await publish(ledger, "ada", ada, "help", "!who");
+  await ada.next("message", ({ user, text }) => user === null && text === "Here are: ada");
+  const asked = await during(troubles(given), async (n) => {
+    await publish(ledger, "ada", ada, "help", `!add ${n} 1`);
+    await sleep(20);
+  }, ENOUGH);
+  const answers = () => ada.events("message", ({ text }) => /^That is/.test(text)).map(([{ text }]) => text);
+  await eventually("every question is answered", () => answers().length >= asked);
+  assert.deepEqual(answers(), Array.from({ length: asked }, (_, n) => `That is ${n + 1}.`), "each once, in order");
+  await whole(ledger, { acked: ENOUGH, reconnects: 1 });
+});
 
-test("the guides' commands print what the guides show", withCluster({ nodes: 1 }, async ({ cluster, step, cleanup }) => {
-  const [{ folder, run }, [node]] = [projectIn(cluster, cleanup), cluster.nodes];
-  const shown = (page) => codeOf(page, "text")[0];
+example("private_messages", async ({ user, ...given }) => {
+  const room = (...users) => JSON.stringify(users.sort());
+  const carol = await user("carol");
+  const ada = await user("ada");
+  await carol.next("joined", ({ user }) => user === "ada");
+  carol.close();
+  const bob = await user("bob");
+  const [users] = await bob.next("users");
+  assert.deepEqual(users.map(({ user }) => user), ["ada", "carol"]);
+  const write = async (to, text) => {
+    const mid = randomUUID();
+    return { mid, ack: await insist(ada, "private message", { to, text, mid }) };
+  };
+  const { mid, ack } = await write("bob", "hi");
+  assert.deepEqual(Object.keys(ack).sort(), ["at", "id", "ok"]);
+  const refused = await ada.request("private message", { to: "bob", text: "other", mid });
+  assert.deepEqual([refused.ok, refused.error.code, refused.error.retry], [false, "mid_reused", false]);
+  await write("carol", "are you there?");
+  await bob.next("message", ({ user, text }) => user === "ada" && text === "hi");
 
-  await step("push", async () => {
-    const push = run("extend/push.md", "push.mjs");
-    await eventually("it follows the events", () => readFileSync(join(folder, "push-state/cursor")));
-    for (const command of commandsOf("extend/push.md").filter((line) => line.startsWith("curl"))) {
-      await promisify(execFile)("sh", ["-c", withAdminPorts(command, cluster.nodes)], { env: { PATH: process.env.PATH }, timeout: PATIENCE });
-    }
-    await push.prints(shown("extend/push.md"));
-  });
+  const ledger = ledgerOf([ada, bob], ({ user }) => ["everybody", room("ada", "bob"), ...(user === "ada" ? [room("ada", "carol")] : [])]);
+  await during(troubles(given), async (n) => {
+    const { mid, ack } = await write("bob", { n });
+    ledger.acknowledge("ada", mid, room("ada", "bob"), { n }, ack);
+    await sleep(20);
+  }, ENOUGH);
+  await whole(ledger, { acked: ENOUGH, reconnects: 2 });
 
-  await step("the feed", () => postUntil(node, run(FEED, "follow.mjs"), shown(FEED)));
-
-  await step("the emitter", async () => {
-    const bob = await Client.ready(node.url, { user: "bob" });
-    await bob.ok("join", "lobby");
-    const notice = run("extend/emitter.md", "notice.mjs");
-    assert.deepEqual([await notice.exitCode(), notice.output()], [0, shown("extend/emitter.md")]);
-    assert.deepEqual((await bob.next("notice"))[0], { in: 60 });
-  });
-}));
-
-test("the examples report a node that fails, and use the next node", withCluster({ nodes: 1 }, async ({ cluster, step, cleanup }) => {
-  const [{ folder, run }, [node], down] = [projectIn(cluster, cleanup), cluster.nodes, await freePort()];
-  const refused = (port) => `moim: http://127.0.0.1:${port} failed: connect ECONNREFUSED 127.0.0.1:${port}\n`;
-
-  await step("MOIM_NODES has URLs, HOST:PORT or ports", async () => {
-    for (const address of [`http://127.0.0.1:${node.admin}/`, ` 127.0.0.1:${node.admin},`, node.admin]) {
-      const notice = run("extend/emitter.md", "notice.mjs", { MOIM_NODES: `127.0.0.1:${down},${address}` });
-      assert.deepEqual([await notice.exitCode(), notice.output()], [0, `${refused(down)}{ ok: true, sockets: 0, unreachable: [] }\n`]);
-    }
-  });
-
-  await step("a missing or wrong MOIM_NODES ends the program", async () => {
-    for (const [MOIM_NODES, error] of [["", /Error: Set MOIM_NODES/], ["127.0.0.1", /Error: MOIM_NODES: "127.0.0.1" is not/]]) {
-      const follow = run(FEED, "follow.mjs", { MOIM_NODES });
-      assert.equal(await follow.exitCode(), 1);
-      assert.match(follow.output(), error);
-    }
-  });
-
-  await step("get reports the node too", async () => {
-    writeFileSync(join(folder, "get.mjs"), 'import { get } from "./events.mjs"; console.log((await get("/v1/rooms")).status);');
-    const env = { MOIM_NODES: `${down},${node.admin}` };
-    const { stdout, stderr } = await promisify(execFile)(process.execPath, ["get.mjs"], { cwd: folder, env, timeout: PATIENCE });
-    assert.deepEqual([stdout, stderr], ["200\n", refused(down)]);
-  });
-
-  await step("an outage is reported once, and so is its end", async () => {
-    await node.kill9();
-    const follow = run(FEED, "follow.mjs", { MOIM_NODES: `127.0.0.1:${down},127.0.0.1:${node.admin}` });
-    await follow.prints(refused(down) + refused(node.admin));
-    node.start();
-    // The reader is back at the second node only after it has tried the first node again.
-    await follow.prints(`moim: http://127.0.0.1:${node.admin} responds again\n`);
-    await postUntil(node, follow, "ada in lobby: hello\n");
-    assert.equal(follow.output().split(refused(down)).length - 1, 1);
-  });
-}));
-
-test("a refused token ends the examples with the node's reason", withCluster({ nodes: 1, start: false }, async ({ cluster, cleanup }) => {
-  const [{ run }, [node], tokens] = [projectIn(cluster, cleanup), cluster.nodes, join(cluster.folder, "operators")];
-  const [reader, line] = (await moim(["token", "admin", "--role", "read"])).split("\n");
-  writeFileSync(tokens, line);
-  cluster.settings = { "admin-tokens-file": tokens };
-  node.start();
-  await eventually("the node is ready", async () => (await http(node.admin, "/readyz")).status === 200);
-  for (const [page, script, variables, error] of [
-    [FEED, "follow.mjs", {}, /Error: http:\S+ refuses the request: status 401 .*unauthorized/],
-    ["extend/push.md", "push.mjs", { MOIM_TOKEN: "wrong" }, /Error: http:\S+ refuses the request: status 401 .*unauthorized/],
-    ["extend/emitter.md", "notice.mjs", { MOIM_TOKEN: reader }, /Error: .*operate/],
-  ]) {
-    const program = run(page, script, variables);
-    assert.equal(await program.exitCode(), 1);
-    assert.match(program.output(), error);
-  }
-}));
+  const back = await user("carol");
+  const [kept] = await back.next("users");
+  const { messages, online } = kept.find(({ user }) => user === "ada");
+  assert.deepEqual([online, messages.map(({ text }) => text)], [true, ["are you there?"]]);
+  assert.deepEqual(kept.find(({ user }) => user === "bob").messages, [], "messages of others stay theirs");
+});
