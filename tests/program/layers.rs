@@ -29,7 +29,7 @@ const MODULE_LAYER_ORDER: [(&str, &str); 6] = [
     ("raft/src/net", "transport protocol local connect rpc replication listener"),
 ];
 /// Modules that stand above all layers of their folder.
-const MODULES_ABOVE_ALL_LAYERS: [&str; 5] = ["lib", "mod", "bin", "examples", "build"];
+const MODULES_ABOVE_ALL_LAYERS: [&str; 6] = ["lib", "mod", "bin", "examples", "docs", "build"];
 
 /// A path from the root of its crate, such as `["chat", "wire", "payload"]`.
 type ModulePath = Vec<String>;
