@@ -1,4 +1,4 @@
-// The examples of src/chat/README.md, carried out as conversations with a running node.
+// The examples of src/docs/reference/events.md, carried out as conversations with a running node.
 import test from "node:test";
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
@@ -7,7 +7,7 @@ import { Client } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
 import { eventually } from "./harness/wait.mjs";
 
-const PAGE = new URL("../../src/chat/README.md", import.meta.url);
+const PAGE = new URL("../../src/docs/reference/events.md", import.meta.url);
 /// Text that differs from run to run: a message's id, an offset, a session's id, the room of a conversation.
 const VARIES = /^([0-9a-z]{11}|m1\.[0-9a-z]{4}\.[0-9a-z]{11}|(moim:)?[\w-]{16,20})$/;
 
@@ -70,7 +70,7 @@ test("every example of the chat's page is what happens", withCluster({ nodes: 1,
       case "sends":
         answer = await client.request(...names.inRun(value));
         break;
-      case "sends without asking":
+      case "sends without ack":
         client.socket.emit(...names.inRun(value));
         break;
       case "gets": {
@@ -82,7 +82,7 @@ test("every example of the chat's page is what happens", withCluster({ nodes: 1,
         break;
       }
       case "":
-        if (what === "answer") names.check(value, answer, where);
+        if (what === "ack") names.check(value, answer, where);
         else {
           const last = [...clients.values()].at(-1);
           const packet = await eventually(`${where}: a refusal`, () => last.finals[0]);

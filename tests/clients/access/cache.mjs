@@ -1,7 +1,7 @@
 // What an app keeps if it follows the manual. It requests something again only where the manual says so.
 import { codeOf } from "../harness/chat.mjs";
 
-const code = codeOf("README.md", "js").filter((block) => /function (update|follow)\(/.test(block)).join("\n");
+const code = codeOf("chat/cache.md", "js").filter((block) => /function (update|follow)\(/.test(block)).join("\n");
 const { update, follow } = await import(`data:text/javascript,${encodeURIComponent(code)}`);
 
 export class Cache {

@@ -1,4 +1,4 @@
-// "Recovery" of the manual: turns the events that a session missed into those that its replay must or may have.
+// src/docs/reference/events.md#replay: turns the events that a session missed into those that its replay must or may have.
 import { aNumber, inAnyOrder, maybe, oneOf } from "./match.mjs";
 import { countsOf, emojisOf, shown } from "./messages.mjs";
 import { hasRoom, mayRead, receives, sees } from "./table.mjs";

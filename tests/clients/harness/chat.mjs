@@ -12,13 +12,13 @@ export async function refusalOf(client, event, payload) {
   return answer.error.code;
 }
 
-/// The blocks of code in a language on a page of `src/chat/`.
+/// The blocks of code in a language on a page of the manual. `page` is a path from `src/docs/`.
 export function codeOf(page, language) {
-  const text = readFileSync(new URL(`../../../src/chat/${page}`, import.meta.url), "utf8");
+  const text = readFileSync(new URL(`../../../src/docs/${page}`, import.meta.url), "utf8");
   return [...text.matchAll(new RegExp(`^\`\`\`${language}\\n([^]*?)^\`\`\`$`, "gm"))].map(([, code]) => code);
 }
 
-const loop = codeOf("README.md", "js").find((code) => code.includes("function update"));
+const loop = codeOf("chat/cache.md", "js").find((code) => code.includes("function update"));
 const { update } = await import(`data:text/javascript,${encodeURIComponent(loop)}`);
 
 /// Runs the manual's loop that makes a cache right, with pages of `limit` messages. Returns the cache's messages in order.
