@@ -1,4 +1,4 @@
-# Image of one node, for Docker and Podman. From the project's root:
+# Image of one node, for Docker and Podman. Guide: src/docs/operate/containers.md. From the project's root:
 #
 #   docker build --file scripts/deploy/Dockerfile --build-arg MOIM_COMMIT="$(git rev-parse --short HEAD)" --tag moim .
 #   docker run --stop-timeout 45 --publish 3000:3000 --volume moim:/var/lib/moim moim serve --auth open

@@ -3,8 +3,8 @@
 #   mkdir -m 700 secrets
 #   docker run --rm moim token secret > secrets/cluster.secret
 #   docker run --rm moim token secret > secrets/jwt.secret
-#   docker run --rm moim token admin --role operate --name operator > secrets/operator.token
-#   tail -1 secrets/operator.token > secrets/operators
+#   docker run --rm moim token admin --role operate --name admin > secrets/admin.token
+#   tail -1 secrets/admin.token > secrets/operators
 #   chmod 644 secrets/*.secret secrets/operators
 #   docker compose up --wait
 #
@@ -12,7 +12,10 @@
 # their folder protects them.
 #
 # Clients connect to port 3000, with tokens that are signed with jwt.secret. The dashboard is at http://127.0.0.1:3101, and asks for
-# the first line of operator.token.
+# the first line of admin.token.
+#
+# A token without the claim "rooms" can read every room, and old messages are deleted, unless you add settings for that:
+# see src/docs/operate/containers.md.
 #
 # The nodes advertise admin addresses that only this machine's own processes reach. So a worker in a container of this file must list
 # all three: MOIM_NODES=node1:3100,node2:3100,node3:3100. With one address, the clients of the other two nodes get no worker.

@@ -2,13 +2,18 @@
 #
 #   moim token secret > cluster.secret
 #   moim token secret > jwt.secret
+#   moim token admin --role operate --name admin > admin.token
 #   moim token admin --role metrics --name prometheus > prometheus.token
-#   tail -1 prometheus.token > operators
+#   tail -q -n 1 admin.token prometheus.token > operators
 #   kubectl create secret generic moim --from-file=cluster.secret --from-file=jwt.secret --from-file=operators
 #   kubectl apply -f kubernetes.yaml
 #
+# A token without the claim "rooms" can read every room, and old messages are deleted, unless you add settings for that:
+# see src/docs/operate/containers.md.
+#
 # A rollout replaces moim-2, moim-1 and moim-0 in turn, and waits only for the pods that it has already replaced. If moim-0 is not
-# ready, it still deletes moim-2, which ends the quorum. So ask "moim status --check-all" between the pods: upgrades.md has the commands.
+# ready, it still deletes moim-2, which ends the quorum. So ask "moim status --check-all" between the pods:
+# src/docs/operate/restart.md has the commands.
 
 apiVersion: v1
 kind: Service
@@ -80,7 +85,7 @@ spec:
             matchLabels: { app.kubernetes.io/name: moim }
       containers:
         - name: moim
-          image: registry.example/moim:0.2.0
+          image: registry.example/moim:0.3.0
           args:
             - serve
             - --name=$(POD_NAME)

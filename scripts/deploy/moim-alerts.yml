@@ -1,4 +1,5 @@
 # Alert rules of Prometheus for the job "moim" of prometheus.yml. Put this file beside that one.
+# src/docs/operate/troubleshooting.md says what to do about each alert.
 groups:
   - name: moim
     rules:

@@ -1,4 +1,5 @@
 # Your own Socket.IO program as workers of the nodes of kubernetes.yaml, in the same namespace.
+# Guide: src/docs/extend/worker-production.md.
 #
 # In kubernetes.yaml, replace the arguments --auth and --jwt-keys with --workers-namespaces=*. Then make the workers' token in the
 # folder with the other secrets, and name your image and host below:

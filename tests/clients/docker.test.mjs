@@ -145,7 +145,7 @@ test("the services of compose.yaml work together", { skip: missing() }, withClus
   });
 
   await step("the operator's token opens the admin port", async () => {
-    const { json } = await http(first.admin, "/v1/cluster", { headers: { authorization: `Bearer ${secret("operator.token")}` } });
+    const { json } = await http(first.admin, "/v1/cluster", { headers: { authorization: `Bearer ${secret("admin.token")}` } });
     assert.deepEqual(json.nodes.map(({ name }) => name).sort(), ["node1", "node2", "node3"]);
   });
 

@@ -24,7 +24,7 @@ export async function createRouter() {
 
 export async function attach(host) {
   const link = `to-${host.hostname}`;
-  const own = [host.address, host.adminAddress];
+  const own = [host.address, host.adminAddress].filter(Boolean);
   await ip([
     `netns add ${host.hostname}`,
     `link add ${link} up type veth peer name eth0 netns ${host.hostname}`,

@@ -17,16 +17,23 @@ const env = {
   PATH: `${process.env.PATH}:/usr/sbin:/sbin`,
 };
 
+/// Runs shell commands in namespaces like those of a trial. Returns the first line of their error, or undefined if they succeed.
+export function tryInSandbox(commands) {
+  const script = `mount -t tmpfs tmpfs /run || exit; ${commands}`;
+  const { status, stderr } = spawnSync("unshare", [...UNSHARE, "sh", "-c", script], { env, encoding: "utf8" });
+  return status === 0 ? undefined : stderr.split("\n")[0];
+}
+
 /// Reason why no trial can run on this machine, or false.
 export function skipWithoutHosts(balancer = "haproxy") {
   const missing = skipWithout("unshare", "nsenter", "ip", "nft", "cc", balancer);
   if (missing) return missing;
-  const probe = "mount -t tmpfs tmpfs /run && ip netns add probe && ip link add type veth && nft add table ip probe";
-  const { status, stderr } = spawnSync("unshare", [...UNSHARE, "sh", "-c", probe], { env, encoding: "utf8" });
-  return status !== 0 && `needs network namespaces with veth and nftables (${stderr.split("\n")[0]})`;
+  const error = tryInSandbox("ip netns add probe && ip link add type veth && nft add table ip probe");
+  return error !== undefined && `needs network namespaces with veth and nftables (${error})`;
 }
 
-/// Runs `trial.mjs` with these options, and returns its report. The logs are kept after a failure, or with `keepLogs`.
+/// Runs `trial.mjs`, or the module that the option `trial` names, with these options. Returns its report.
+/// The logs are kept after a failure, or with `keepLogs`.
 export async function runInSandbox({ keepLogs = false, ...options }) {
   const folder = mkdtempSync(join(tmpdir(), "moim-test-hosts-"));
   const [logFile, reportFile] = ["trial.log", "report.json"].map((name) => join(folder, name));
@@ -37,7 +44,7 @@ export async function runInSandbox({ keepLogs = false, ...options }) {
   const report = existsSync(reportFile)
     ? JSON.parse(readFileSync(reportFile, "utf8"))
     : { failures: [`the trial ended with ${code ?? signal}: ${readFileSync(logFile, "utf8").slice(-2000)}`], waits: {}, signals: [] };
-  if (keepLogs || report.failures.length > 0) console.error(`${options.faults.join(" + ")}: logs kept in ${folder}`);
+  if (keepLogs || report.failures.length > 0) console.error(`${options.page ?? options.faults.join(" + ")}: logs kept in ${folder}`);
   else rmSync(folder, { recursive: true });
   return report;
 }

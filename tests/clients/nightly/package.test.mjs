@@ -9,6 +9,7 @@ import { fileURLToPath } from "node:url";
 import { BIN } from "../harness/cluster.mjs";
 import { spawnGuarded } from "../harness/guard.mjs";
 import { http } from "../harness/http.mjs";
+import { readPage } from "../harness/manual.mjs";
 import { freePort } from "../harness/ports.mjs";
 import { eventually } from "../harness/wait.mjs";
 
@@ -63,34 +64,32 @@ async function stop({ path }, node) {
   assert.deepEqual(await node.exit, { code: 0, signal: null }, readFileSync(path("log"), "utf8"));
 }
 
-/// Three nodes with the secrets and the settings of scripts/deploy/README.md, on loopback.
-async function followReadme(system) {
-  const readme = readFileSync(join(ROOT, "scripts/deploy/README.md"), "utf8");
-  const block = (language, word) => [...readme.matchAll(/^```(\w+)\n(.*?)^```/gms)].find(([, name, text]) => name === language && text.includes(word))[2];
-  const run = (commands) => {
-    const env = { PATH: `${system.path("/usr/bin")}:${process.env.PATH}` };
+/// Three nodes with the secrets and the settings of the install guide, on loopback. `bad_nights.test.mjs` follows the guide as printed.
+async function followGuide(system) {
+  const step = (word) => readPage("install.md").steps.find(({ code }) => code.includes(word)).code;
+  const run = (commands, variables) => {
+    const env = { PATH: `${system.path("/usr/bin")}:${process.env.PATH}`, ...variables };
     return execFileSync("sh", ["-ec", commands.replaceAll("/etc/moim", system.path("/etc/moim"))], { env, encoding: "utf8", timeout: 300_000 });
   };
-  run(block("sh", "moim token secret").replace(/^chown .*$/m, "")); // this machine has no user "moim"
+  run(step("moim token secret").replace(/^chgrp .*$/m, "")); // this machine has no group "moim"
 
   const nodes = [];
   for (const name of "abc") nodes.push({ name, client: await freePort(), admin: await freePort(), peer: await freePort() });
-  const running = nodes.map(({ name, client, admin, peer }) => {
-    let text = block("toml", "join").replace('"a"', `"${name}"`).replaceAll("/etc/moim", system.path("/etc/moim"));
-    text = text.replace(/^client = .*$/m, `client = "127.0.0.1:${client}"`).replace(/^peer = .*$/m, `peer = "127.0.0.1:${peer}"`);
+  const running = nodes.map((node) => {
+    let text = step("expect =").replace('"a"', `"${node.name}"`).replaceAll("/etc/moim", system.path("/etc/moim"));
+    text = text.replace(/^(client|admin|peer) = .*$/gm, (_, port) => `${port} = "127.0.0.1:${node[port]}"`);
     text = nodes.reduce((text, { peer }, nth) => text.replace(`10.0.0.${nth + 1}:3200`, `127.0.0.1:${peer}`), text);
-    assert.doesNotMatch(text, /10\.0\.0/);
-    writeFileSync(system.path(`/etc/moim/${name}.toml`), text);
-    return start(system, client, { config: `${name}.toml`, data: name, flags: [`--admin=127.0.0.1:${admin}`] });
+    assert.doesNotMatch(text, /10\.0\.0\.\d:/);
+    writeFileSync(system.path(`/etc/moim/${node.name}.toml`), text);
+    return start(system, node.client, { config: `${node.name}.toml`, data: node.name });
   });
   const children = await Promise.all(running);
-  const [check, , status] = block("sh", "config check").trim().split("\n"); // between them systemctl starts the node
-  assert.match(run(check.replace("moim.toml", "a.toml")), /valid/);
-  assert.equal(run(`${status} --admin 127.0.0.1:${nodes[0].admin}`).match(/voter/g).length, 3);
+  assert.match(run(step("config check").replace("moim.toml", "a.toml")), /valid/);
+  assert.equal(run(step("moim status"), { MOIM_CONFIG: system.path("/etc/moim/a.toml") }).match(/voter/g).length, 3);
   await Promise.all(children.map((node) => stop(system, node)));
 }
 
-test("the Debian package installs a node that starts, three by the README, and removes all but their data", { skip }, async (t) => {
+test("the Debian package installs a node that starts, three by the install guide, and removes all but their data", { skip }, async (t) => {
   // A good compression takes long, and is only worth it for a release.
   execFileSync(join(ROOT, "scripts/package.sh"), [BIN], { env: { ...process.env, DPKG_DEB_COMPRESSOR_TYPE: "none" }, stdio: "ignore", timeout: 300_000 });
   const out = join(ROOT, "target/package");
@@ -111,7 +110,7 @@ test("the Debian package installs a node that starts, three by the README, and r
   assert.match(readFileSync(path("etc/moim/moim.toml"), "utf8"), /# mine\n$/, "an upgrade keeps the settings");
   assert.match(reload(system, admin), /runs .*: 0 connections kept, 0 closed/);
   await stop(system, node);
-  await followReadme(system);
+  await followGuide(system);
 
   dpkg("--remove", "moim");
   assert.ok(!existsSync(path("usr/bin/moim")) && existsSync(path("etc/moim/moim.toml")));

@@ -7,6 +7,7 @@ import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { BIN } from "../harness/cluster.mjs";
 import { spawnGuarded } from "../harness/guard.mjs";
+import { readPage } from "../harness/manual.mjs";
 import { eventually } from "../harness/wait.mjs";
 
 const ROOT = fileURLToPath(new URL("../../../", import.meta.url));
@@ -108,15 +109,13 @@ test("the package's unit in a real systemd", { skip }, async (t) => {
   });
 
   await t.test("the reload finds an admin port with TLS as the unit says", async () => {
-    const drop = "/etc/systemd/system/moim.service.d";
-    ok(`mkdir -p ${drop} && cp /package/*.pem /etc/moim/ && chgrp moim /etc/moim/*.pem && chmod 640 /etc/moim/*.pem`);
-    ok(`printf '[Service]\\nEnvironment=MOIM_NODES=https://127.0.0.1:3100\\nEnvironment=MOIM_ADMIN_CA=/etc/moim/cert.pem\\n' > ${drop}/admin.conf`);
+    ok("cp /package/*.pem /etc/moim/ && cp /package/cert.pem /etc/moim/admin-ca.pem && chgrp moim /etc/moim/*.pem && chmod 640 /etc/moim/*.pem");
     settings('admin-tls.cert = "/etc/moim/cert.pem"\\nadmin-tls.key = "/etc/moim/key.pem"\\n');
-    ok("systemctl daemon-reload && systemctl restart moim");
+    ok("systemctl restart moim");
     await ready();
     ok("systemctl reload moim");
     await ready();
-    ok(`rm ${drop}/admin.conf && systemctl daemon-reload`);
+    ok("rm /etc/moim/*.pem");
   });
 
   await t.test("a port below 1024 needs no other right", async () => {
@@ -133,5 +132,26 @@ test("the package's unit in a real systemd", { skip }, async (t) => {
     await eventually("many starts", () => Number(ok("systemctl show moim --property NRestarts --value")) > 5);
     ok("ip address add 10.9.9.9/32 dev lo");
     await ready("10.9.9.9:3000");
+  });
+
+  // The container is the guide's machine a. The other two nodes are plain processes beside it.
+  await t.test("the install guide leaves a node that is reloaded, backed up and restored", async () => {
+    const step = (page, word) => `set -e; cd /root\n${readPage(page).steps.find(({ code }) => code.includes(word)).code}`;
+    ok("systemctl stop moim && rm -r /var/lib/moim && for nth in 1 2 3; do ip address add 10.0.0.$nth/32 dev lo; done");
+    ok(step("install.md", "moim token secret"));
+    ok(`cat > /etc/moim/moim.toml <<'END'\n${readPage("install.md").steps.find(({ file }) => file?.endsWith("moim.toml")).code}END`);
+    for (const [name, address] of [["b", "10.0.0.2"], ["c", "10.0.0.3"]]) {
+      const own = `--name ${name} --data /root/${name} --client ${address}:3000 --admin ${address}:3100 --peer ${address}:3200`;
+      ok(`systemd-run --unit moim-${name} moim serve --config /etc/moim/moim.toml ${own}`);
+    }
+    ok(step("install.md", "systemctl enable"));
+    await eventually("all three are well", () => ok("moim status --check-all && moim status").match(/voter/g).length === 3);
+    ok(step("install.md", "systemctl reload"));
+    await ready("10.0.0.1:3000");
+    ok(step("backup.md", "moim backup"));
+    ok("systemctl stop moim-b moim-c");
+    ok(step("backup.md", "systemctl stop"));
+    ok(step("backup.md", "moim restore"));
+    await ready("10.0.0.1:3000");
   });
 });
