@@ -62,3 +62,8 @@ test("with a token", withCluster({ nodes: 1, auth: "jwt", settings }, async ({ c
     await shows("#state", /^connected$/);
   });
 }));
+
+test("moim bench works where rooms are private", withCluster({ nodes: 1, auth: "jwt", settings: { "jwt.keys": file, "rights.rooms": "lobby" } }, async ({ cluster: { nodes: [node] } }) => {
+  const args = ["bench", "fanout", "--sockets", "2", "--seconds", "1", "--rate", "5", "--url", node.url, "--token-key", file];
+  await assert.doesNotReject(promisify(execFile)(BIN, args, { timeout: 300_000 }));
+}));

@@ -8,6 +8,8 @@ use serde_json::json;
 
 /// Validity of a token. Longer than any run.
 const BENCH_TOKEN_TTL: Duration = Duration::from_secs(24 * 3600);
+/// The rooms of all benches. The tokens name them, so that a bench also works where rooms are private.
+const BENCH_ROOMS: &str = "bench-*";
 
 /// A signing key. It has already signed a first token, so it is known to work.
 #[derive(Clone)]
@@ -25,7 +27,8 @@ impl TokenSigner {
 
     pub fn sign_token(&self, user: &str, audience: Option<&str>, issuer: Option<&str>) -> String {
         let now = auth::now().as_secs();
-        let mut claims = json!({ "sub": user, "iat": now, "exp": now + BENCH_TOKEN_TTL.as_secs() });
+        let mut claims =
+            json!({ "sub": user, "rooms": [BENCH_ROOMS], "iat": now, "exp": now + BENCH_TOKEN_TTL.as_secs() });
         for (name, value) in [("aud", audience), ("iss", issuer)] {
             if let Some(value) = value {
                 claims[name] = value.into();
