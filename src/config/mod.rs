@@ -16,6 +16,7 @@ pub mod keys;
 #[doc(hidden)]
 pub mod open_connections;
 mod source;
+mod summary;
 mod validation;
 pub mod value;
 mod workers;

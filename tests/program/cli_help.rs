@@ -53,10 +53,8 @@ fn configuration_file_that_was_not_read_is_named() {
     assert_eq!(commands.map(is_named), [false; 4]);
     std::fs::write(folder.path().join("moim.toml"), "auth = \"open\"").expect("written");
     assert_eq!(commands.map(is_named), [true; 4]);
-    assert_eq!(
-        printed(moim_command(&["config", "check", "-c", "moim.toml"]).current_dir(&folder)),
-        "The configuration is valid."
-    );
+    let checked = printed(moim_command(&["config", "check", "-c", "moim.toml"]).current_dir(&folder));
+    assert!(checked.starts_with("The configuration is valid. Users: anybody can connect"), "{checked}");
 }
 
 #[test]

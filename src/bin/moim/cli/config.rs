@@ -22,7 +22,7 @@ pub struct ConfigCommand {
 
 #[derive(Subcommand)]
 enum ConfigSubcommand {
-    /// Read everything as "moim serve" would, and report what is wrong
+    /// Read everything as "moim serve" would, report what is wrong, and say who can read what
     Check(SettingsArgs),
     /// Show every setting in force and the source of its value
     Show(SettingsArgs),
@@ -39,14 +39,17 @@ impl ConfigCommand {
                 let (config, defaults) = settings.node_config()?;
                 let mut warnings = config.warnings_with(&defaults);
                 warnings.extend(Authenticator::open(&config).iter().flat_map(Authenticator::key_file_warnings));
-                warnings.iter().map(String::as_str).chain(unread).for_each(warn);
+                warnings.iter().map(String::as_str).chain(unread.as_deref()).for_each(warn);
                 print_wrapped(match unread {
                     Some(_) => "The configuration is valid without that file.\n",
                     None => "The configuration is valid.\n",
                 });
+                for line in config.summary(&defaults) {
+                    print_wrapped(&format!("{line}\n"));
+                }
             }
             ConfigSubcommand::Show(settings) => {
-                settings.unread_file_warning().into_iter().for_each(print_error);
+                settings.unread_file_warning().as_deref().into_iter().for_each(print_error);
                 let sources = settings.merge_sources()?;
                 let defaults = sources.explicit_defaults();
                 let (mut config, origins) = sources.explain_full()?;

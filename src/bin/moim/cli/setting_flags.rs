@@ -11,6 +11,8 @@ use moim::config::{
 
 use super::CliError;
 
+/// The settings file of the Debian package and of the systemd unit.
+pub const INSTALLED_SETTINGS_FILE: &str = "/etc/moim/moim.toml";
 /// Settings that `-h` shows: those of a first cluster. `--help` shows all.
 const SHORT_HELP_SETTINGS: [&str; 11] =
     ["name", "data", "client", "admin", "peer", "join", "expect", "cluster-secret-file", "auth", "can", "jwt.keys"];
@@ -34,10 +36,11 @@ impl SettingsArgs {
         settings.environment_of(std::env::vars_os())?.full_flags(self.flags)
     }
 
-    /// Warning about a `moim.toml` in the working directory, if no file is named. Its user probably expects it to be read.
-    pub fn unread_file_warning(&self) -> Option<&'static str> {
-        (self.file.is_none() && Path::new("moim.toml").is_file())
-            .then_some("no file was read, but there is a moim.toml here: add --config moim.toml")
+    /// Warning about a settings file in the working directory or of the package, if no file is named. Its user probably expects
+    /// it to be read.
+    pub fn unread_file_warning(&self) -> Option<String> {
+        let unread = ["moim.toml", INSTALLED_SETTINGS_FILE].into_iter().find(|file| Path::new(file).is_file())?;
+        self.file.is_none().then(|| format!("no file was read, but there is a {unread} here: add --config {unread}"))
     }
 
     /// Returns settings with which a node can start. `moim serve` and `moim config check` both use this.
