@@ -177,7 +177,7 @@ impl Operators {
         let read = parse_operators(text)?;
         let mut known = self.known.write();
         if *known != read {
-            tracing::info!("admin-tokens-file has changed: {} tokens are valid from now on", read.len());
+            tracing::info!("admin-tokens-file has changed; valid tokens from now on: {}", read.len());
             *known = read;
             self.changed.notify_waiters();
         }

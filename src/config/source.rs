@@ -73,14 +73,24 @@ impl Settings {
     /// # Errors
     /// If it cannot be read, or has something in it that cannot be used.
     pub fn open(self, path: &Path) -> Result<Self, Problem> {
-        let shown = path.display().to_string();
-        let text = user_file::read(path).and_then(|content| user_file::text(&content));
-        let text = text.map_err(|why| Problem::new(format!("cannot read the configuration {shown}: {why}")))?;
-        self.file(&shown, &text)
+        self.file(&path.display().to_string(), &read_settings_file(path)?)
+    }
+
+    /// Reads only the settings with these names from a TOML file. All others keep their defaults, and are not checked.
+    #[doc(hidden)]
+    pub fn read_some(path: &Path, names: &[&str]) -> Result<Config, Problem> {
+        let is_wanted = |name: &str| keys::find_full(name).is_ok_and(|key| names.contains(&key.name));
+        let settings =
+            Self::default().apply_toml(&path.display().to_string(), &read_settings_file(path)?, is_wanted)?;
+        Ok(settings.config.base)
     }
 
     /// Reads the text of a TOML file. `path` is used in messages only.
-    pub fn file(mut self, path: &str, text: &str) -> Result<Self, Problem> {
+    pub fn file(self, path: &str, text: &str) -> Result<Self, Problem> {
+        self.apply_toml(path, text, |_| true)
+    }
+
+    fn apply_toml(mut self, path: &str, text: &str, is_wanted: impl Fn(&str) -> bool) -> Result<Self, Problem> {
         let at = |offset: usize| format!("{path}:{}", line_column(text, offset));
         let table = DeTable::parse(text).map_err(|error| {
             let offset = error.span().map_or(0, |span| span.start);
@@ -88,7 +98,7 @@ impl Settings {
         })?;
         let mut found = Vec::new();
         collect_toml_values("", table.get_ref(), &mut found);
-        for (name, value, offset) in found {
+        for (name, value, offset) in found.into_iter().filter(|(name, ..)| is_wanted(name)) {
             let key = keys::find_full(&name).map_err(|near| {
                 Problem::new(format!("{}: unknown setting \"{name}\"; did you mean \"{near}\"?", at(offset)))
             })?;
@@ -199,6 +209,11 @@ impl Settings {
             _ => Ok(()),
         }
     }
+}
+
+fn read_settings_file(path: &Path) -> Result<String, Problem> {
+    let text = user_file::read(path).and_then(|content| user_file::text(&content));
+    text.map_err(|why| Problem::new(format!("cannot read the configuration {}: {why}", path.display())))
 }
 
 /// Sets the values of flags, and returns their origins.

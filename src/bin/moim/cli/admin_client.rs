@@ -1,9 +1,11 @@
 //! Client of the admin port for all commands. Any member can respond for the cluster, so a request goes to one address
 //! after the other until a node serves it.
 
+mod address;
 mod args;
 mod cluster_poller;
 mod cluster_status;
+mod local_node;
 
 use std::{fmt, time::Duration};
 
@@ -86,6 +88,11 @@ impl AdminClient {
     /// True if the client has only one address, so a response can only come from there.
     pub fn has_one_address(&self) -> bool {
         self.addresses.len() == 1
+    }
+
+    /// True if each address of the client is among these.
+    pub fn has_only_addresses_of(&self, cluster: &[String]) -> bool {
+        self.addresses.iter().all(|address| cluster.contains(address))
     }
 
     pub async fn cluster_status(&self) -> Result<ClusterStatus, CliError> {
@@ -330,7 +337,7 @@ fn may_fail_over(method: &Method, status: StatusCode, body: &[u8]) -> bool {
 
 fn no_node_responded_error(tried: &[String]) -> CliError {
     CliError::failed(format!(
-        "no node responds ({}). Give a node's address with --admin HOST:PORT; a cluster of \"moim dev\" has 127.0.0.1:3101",
+        "no node responds ({}). Start the node or \"moim dev\", or give a node's address with --admin HOST:PORT",
         tried.join("; ")
     ))
 }

@@ -43,7 +43,7 @@ pub struct BackupCommand {
 
 impl BackupCommand {
     pub async fn run(self) -> Result<(), CliError> {
-        let (admin, name) = (self.admin.open_client()?, output_name(&self.file).display());
+        let (admin, name) = (self.admin.open_client().await?, output_name(&self.file).display());
         let output = Output::open(&self.file, refuse_non_backup);
         let output = output.map_err(|error| CliError::Usage(format!("cannot write {name}: {error}")))?;
         let from = download_backup(&admin, self.stale, &output).await?;

@@ -55,7 +55,7 @@ impl CompactionReport {
 
 impl CompactCommand {
     pub async fn run(self) -> Result<(), CliError> {
-        let mut admin = self.admin.open_client_for_change()?;
+        let mut admin = self.admin.open_client_for_change().await?;
         let mut report = match self.status {
             true => CompactionReport::fetch(&mut admin).await?,
             false => admin.send_change_request(Method::POST, "/v1/compact", None).await?,

@@ -31,7 +31,7 @@ pub struct UndrainCommand {
 
 impl DrainCommand {
     pub async fn run(self) -> Result<(), CliError> {
-        let admin = self.admin.open_client_for_change()?;
+        let admin = self.admin.open_client_for_change().await?;
         check_node_exists(&admin.cluster_status().await?, &self.node)?;
         request_drain(&admin, &self.node).await?;
         print_wrapped(&format!(
@@ -44,7 +44,7 @@ impl DrainCommand {
 
 impl UndrainCommand {
     pub async fn run(self) -> Result<(), CliError> {
-        let admin = self.admin.open_client_for_change()?;
+        let admin = self.admin.open_client_for_change().await?;
         check_node_exists(&admin.cluster_status().await?, &self.node)?;
         // Only the node itself can accept clients again. Any other node forwards the request to it.
         admin.post(&format!("/v1/nodes/{}/undrain", self.node)).await?;

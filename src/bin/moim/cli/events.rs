@@ -40,7 +40,7 @@ pub struct EventsCommand {
 
 impl EventsCommand {
     pub async fn run(self) -> Result<(), CliError> {
-        let admin = self.admin.open_client()?;
+        let admin = self.admin.open_client().await?;
         let show = match self.json {
             true => format_event_json as fn(&ServerSentEvent) -> String,
             false => format_event_line,

@@ -54,7 +54,7 @@ nodes must be large enough for the messages.
 
 Examples:
   moim import history.jsonl
-  jq -c '.[]' general/*.json | moim import --room general -"#)]
+  jq -c '.[] | .user //= .bot_id' general/*.json | moim import --room general -"#)]
 pub struct ImportCommand {
     #[command(flatten)]
     source: ImportSource,
@@ -78,7 +78,7 @@ struct ImportSource {
 impl ImportCommand {
     pub async fn run(self) -> Result<(), CliError> {
         let input = open_input(&self.source.file).map_err(|error| self.source.read_error(error))?;
-        let mut admin = self.admin.open_client_for_change()?;
+        let mut admin = self.admin.open_client_for_change().await?;
         // A wrong address or token is reported before a large file is read.
         admin.cluster_status().await?;
         let (records, totals) = self.source.read(input)?;

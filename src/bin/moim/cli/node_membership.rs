@@ -110,15 +110,17 @@ struct NodeChangeResponse {
 impl NodeMembershipCommand {
     pub async fn run(self) -> Result<(), CliError> {
         match self.what {
-            NodeSubcommand::List { admin, json } => print_node_list(&admin.open_client()?, json).await,
+            NodeSubcommand::List { admin, json } => print_node_list(&admin.open_client().await?, json).await,
             NodeSubcommand::Add { name, admin, voter, wait } => {
-                add_node(&admin.open_client_for_change()?, &name, voter, Duration::from_secs(wait)).await
+                add_node(&admin.open_client_for_change().await?, &name, voter, Duration::from_secs(wait)).await
             }
-            NodeSubcommand::Promote { name, admin } => promote_node(&admin.open_client_for_change()?, &name).await,
+            NodeSubcommand::Promote { name, admin } => {
+                promote_node(&admin.open_client_for_change().await?, &name).await
+            }
             NodeSubcommand::Replace { old, by, admin } => {
-                replace_node(&admin.open_client_for_change()?, &old, by.as_deref().unwrap_or(&old)).await
+                replace_node(&admin.open_client_for_change().await?, &old, by.as_deref().unwrap_or(&old)).await
             }
-            NodeSubcommand::Remove { name, admin } => remove_node(&admin.open_client_for_change()?, &name).await,
+            NodeSubcommand::Remove { name, admin } => remove_node(&admin.open_client_for_change().await?, &name).await,
             NodeSubcommand::Recover(recover) => recover.run().await,
         }
     }

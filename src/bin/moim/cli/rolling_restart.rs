@@ -31,12 +31,13 @@ use self::{
 };
 use super::{
     CliError,
-    admin_client::{AdminConnectionArgs, ClusterPoller, ClusterStatus, NodeStatus},
+    admin_client::{AdminClient, AdminConnectionArgs, ClusterPoller, ClusterStatus, NodeStatus},
     deploy_check::wait_for_gate,
     gate::{Gate, Phase, Step},
     print_error, print_progress, print_stdout,
     stop_signal::catch_stop_signal,
 };
+use crate::dev::running_dev_clusters;
 
 /// Default timeout for a node to drain, again for its restart command, and again for its return.
 const DEFAULT_TIMEOUT_SECONDS: u64 = 90;
@@ -49,14 +50,13 @@ const SAFE_RESTART_VOTERS_MIN: usize = 3;
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
-  moim rolling-restart --admin a:3100,b:3100 --restart 'ssh {name} systemctl restart moim'
-  moim rolling-restart --in-place --dry-run
-  scripts/cluster.sh rolling-restart
-  (\"moim dev\" prints the line for its own cluster)")]
+  moim rolling-restart                  the nodes of a running \"moim dev\"
+  moim rolling-restart --restart 'ssh {name} systemctl restart moim'
+  moim rolling-restart --admin a:3100,b:3100 --in-place --dry-run")]
 pub struct RollingRestartCommand {
     #[command(flatten)]
     admin: AdminConnectionArgs,
-    /// Shell command that restarts one node; {name} stands for its name
+    /// Shell command that restarts one node; {name} stands for its name. Only a cluster of "moim dev" needs none
     #[arg(long, value_name = "CMD")]
     restart: Option<String>,
     /// Upgrade the nodes in place, so that their clients stay connected; a node that cannot do that is restarted by CMD
@@ -140,23 +140,41 @@ const RESTART_USAGE: &str = "\
 give the command that restarts a node; {name} stands for its name
   --restart 'ssh {name} systemctl restart moim'    (machines with systemd)
   --restart 'scripts/cluster.sh restart {name}'    (scripts/cluster.sh)
-  --restart 'kill -TERM $(cat DIR/{name}.pid)'     (\"moim dev\" prints its DIR)
-or --in-place, where the new program has replaced the old one on disk already";
+or --in-place, where the new program has replaced the old one on disk already.
+A running \"moim dev\" needs neither";
 
-/// Runs a deploy, and fills `report` as far as it gets.
-async fn run_deploy(
-    admin: AdminConnectionArgs,
-    options: DeployOptions,
-    report: &mut DeployReport,
-) -> Result<(), CliError> {
-    match &options.methods.command {
-        None if options.methods.in_place || options.is_dry_run => {}
+/// Checks that the deploy has a way to restart a node. Only the nodes of `moim dev` are restarted without a command from the
+/// operator.
+fn complete_methods(admin: &AdminClient, options: &mut DeployOptions) -> Result<(), CliError> {
+    let RestartMethods { command, in_place } = &mut options.methods;
+    let dev_clusters = if command.is_none() && !*in_place { running_dev_clusters() } else { Vec::new() };
+    if let Some(dev) = dev_clusters.iter().find(|dev| admin.has_only_addresses_of(&dev.admin_addresses)) {
+        *command = Some(dev.restart_command());
+    }
+    match command {
+        None if *in_place || options.is_dry_run => {}
         Some(command) if command.contains("{name}") => {}
         Some(command) if !command.trim().is_empty() => print_error(
             "--restart has no {name}, so the same command runs for each node: it has to find out itself which node is drained",
         ),
-        _ => return Err(CliError::Usage(RESTART_USAGE.into())),
+        _ => {
+            let hints = dev_clusters
+                .iter()
+                .map(|dev| format!("\n  to restart its nodes instead, add --admin {}", dev.admin_addresses.join(",")));
+            return Err(CliError::Usage(RESTART_USAGE.to_owned() + &hints.collect::<String>()));
+        }
     }
+    Ok(())
+}
+
+/// Runs a deploy, and fills `report` as far as it gets.
+async fn run_deploy(
+    admin: AdminConnectionArgs,
+    mut options: DeployOptions,
+    report: &mut DeployReport,
+) -> Result<(), CliError> {
+    let admin = admin.open_client_for_display().await?;
+    complete_methods(&admin, &mut options)?;
     let mut interrupt = pin!(catch_stop_signal()?);
     let (mut deploy, plan) = tokio::select! {
         prepared = Deploy::prepare(admin, options) => prepared?,
@@ -193,8 +211,8 @@ struct Deploy {
 
 impl Deploy {
     /// Checks that a deploy may begin, and makes its plan.
-    async fn prepare(admin: AdminConnectionArgs, options: DeployOptions) -> Result<(Self, DeployPlan), CliError> {
-        let (mut poller, began) = (ClusterPoller::open(admin.open_client()?).await?, Instant::now());
+    async fn prepare(admin: AdminClient, options: DeployOptions) -> Result<(Self, DeployPlan), CliError> {
+        let (mut poller, began) = (ClusterPoller::open(admin).await?, Instant::now());
         poller.prefer_newer_version().await;
         wait_until_deploy_may_begin(&mut poller).await?;
         let plan = DeployPlan::request(&poller, &options.methods).await?;

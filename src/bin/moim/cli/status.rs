@@ -32,7 +32,7 @@ const STATUS_WATCH_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
-  moim status --admin 127.0.0.1:3101 --watch
+  moim status --watch                 the node of this machine, or \"moim dev\"
   moim status --admin a:3100,b:3100 --json | jq '.nodes[].lag'
   moim status --check && deploy       exit code 1 without a quorum
   moim status --check-all && restart  exit code 1 unless all nodes are well
@@ -63,7 +63,10 @@ pub struct StatusCommand {
 
 impl StatusCommand {
     pub async fn run(self) -> Result<(), CliError> {
-        let admin = self.admin.open_client()?;
+        let admin = match self.json || self.check || self.check_all {
+            true => self.admin.open_client().await?,
+            false => self.admin.open_client_for_display().await?,
+        };
         if self.watch {
             return watch_cluster_status(admin).await;
         }

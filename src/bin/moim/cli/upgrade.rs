@@ -43,7 +43,7 @@ pub struct UpgradeCommand {
 
 impl UpgradeCommand {
     pub async fn run(self) -> Result<(), CliError> {
-        let admin = self.admin.open_client_for_change()?;
+        let admin = self.admin.open_client_for_change().await?;
         let has_one_address = admin.has_one_address();
         let mut poller = ClusterPoller::open(admin).await?;
         let node = choose_node_to_upgrade(poller.latest(), self.node.as_deref(), has_one_address)?.clone();

@@ -94,18 +94,19 @@ impl UserAdminCommand {
                     body["for"] = json!(time);
                 }
                 let UserActionResponse { sessions, warning, .. } =
-                    post_user_action(&admin.open_client_for_change()?, &name, "ban", &body).await?;
+                    post_user_action(&admin.open_client_for_change().await?, &name, "ban", &body).await?;
                 let time = time.map_or_else(|| "until \"moim user unban\"".to_owned(), |time| format!("for {time}"));
                 let warning = warning.map(|warning| format!("\nNote: {warning}.")).unwrap_or_default();
                 format!("{name} is banned {time}; {} ended.{warning}", pluralize(sessions, "session"))
             }
             UserSubcommand::Unban { name, admin } => {
-                post_user_action(&admin.open_client_for_change()?, &name, "unban", &json!({})).await?;
+                post_user_action(&admin.open_client_for_change().await?, &name, "unban", &json!({})).await?;
                 format!("{name} is not banned.")
             }
             UserSubcommand::Disconnect { name, reconnect, admin } => {
                 let body = json!({ "reconnect": reconnect });
-                let changed = post_user_action(&admin.open_client_for_change()?, &name, "disconnect", &body).await?;
+                let changed =
+                    post_user_action(&admin.open_client_for_change().await?, &name, "disconnect", &body).await?;
                 let sessions = pluralize(changed.sessions, "session");
                 match reconnect {
                     true => format!("{name}: {sessions} cut off. The clients come back by themselves."),
@@ -115,12 +116,13 @@ impl UserAdminCommand {
                 }
             }
             UserSubcommand::Join(RoomMembershipArgs { name, room, ns, admin }) => {
-                let members =
-                    change_room_membership(&admin.open_client_for_change()?, &name, "join", &room, &ns).await?.count;
+                let members = change_room_membership(&admin.open_client_for_change().await?, &name, "join", &room, &ns)
+                    .await?
+                    .count;
                 format!("{name} is a member of {room}, which has {}.", pluralize(members, "member"))
             }
             UserSubcommand::Leave(RoomMembershipArgs { name, room, ns, admin }) => {
-                change_room_membership(&admin.open_client_for_change()?, &name, "leave", &room, &ns).await?;
+                change_room_membership(&admin.open_client_for_change().await?, &name, "leave", &room, &ns).await?;
                 format!("{name} is not in {room} any more.")
             }
         };

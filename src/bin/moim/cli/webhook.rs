@@ -50,12 +50,12 @@ impl WebhookCommand {
     pub async fn run(self) -> Result<(), CliError> {
         match self.action {
             WebhookAction::Show(admin) => {
-                let WebhookBacklog { events, oldest } = admin.open_client()?.get_json("/v1/webhook").await?;
+                let WebhookBacklog { events, oldest } = admin.open_client().await?.get_json("/v1/webhook").await?;
                 let next = oldest.map(|event| format!(" The next is\n{}", sanitize_for_terminal(event.get())));
                 print_stdout(&format!("The backlog has {}.{}\n", pluralize(events, "event"), next.unwrap_or_default()));
             }
             WebhookAction::Skip { id, gap, admin } => {
-                let (admin, body) = (admin.open_client_for_change()?, json!({ "id": id, "gap": gap }));
+                let (admin, body) = (admin.open_client_for_change().await?, json!({ "id": id, "gap": gap }));
                 let outcome: SkipOutcome =
                     admin.send_change_request(Method::POST, "/v1/webhook/skip", Some(&body)).await?;
                 print_wrapped(match (outcome.skipped, gap) {

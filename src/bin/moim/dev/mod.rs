@@ -7,6 +7,7 @@ mod balancer;
 mod keyboard;
 mod node;
 mod page_buttons;
+mod registry;
 mod worker;
 
 use std::{
@@ -29,13 +30,14 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+pub use self::registry::running_dev_clusters;
 use self::{
     balancer::ProgramRoute,
     node::{DevNode, DevNodeStopTriggers},
     worker::DevWorker,
 };
 use crate::{
-    cli::{AdminClient, CliError, print_stdout, upgrade_at_address},
+    cli::{AdminClient, CliError, print_stdout, shell_quote, upgrade_at_address},
     http_request::fetch_http_response,
 };
 
@@ -78,14 +80,16 @@ impl DevClusterCommand {
         for port in (1..=self.nodes).flat_map(|n| [n, 100 + n, 200 + n]).map(|offset| self.port + offset) {
             bind_loopback_port(port).await?;
         }
-        let folder = tempfile::Builder::new().prefix("moim-dev-").tempdir();
+        let folder = tempfile::Builder::new().prefix(registry::DEV_FOLDER_PREFIX).tempdir();
         let folder = folder.map_err(|error| CliError::failed(format!("no temporary folder: {error}; see TMPDIR")))?;
         let program =
             std::env::current_exe().map_err(|error| CliError::failed(format!("this program is gone: {error}")))?;
         let nodes = self.plan_nodes(folder.path(), &program);
+        let _registration = registry::register(folder.path(), &admin_addresses(&nodes))
+            .map_err(|error| CliError::failed(format!("cannot write to {}: {error}", folder.path().display())))?;
         let mut worker = match &self.worker {
             Some(path) => tokio::select! {
-                worker = DevWorker::prepare(path, dev_admin_client(&nodes)) => Some(worker?),
+                worker = DevWorker::prepare(path, AdminClient::for_addresses(admin_addresses(&nodes))) => Some(worker?),
                 () = stop.recv() => return Ok(()),
             },
             None => None,
@@ -232,8 +236,15 @@ async fn is_node_ready(port: u16) -> bool {
     matches!(response, Ok((StatusCode::OK, _)))
 }
 
-fn dev_admin_client(nodes: &[DevNode]) -> AdminClient {
-    AdminClient::for_addresses(nodes.iter().map(|node| format!("127.0.0.1:{}", node.admin_port)).collect())
+fn admin_addresses(nodes: &[DevNode]) -> Vec<String> {
+    nodes.iter().map(|node| format!("127.0.0.1:{}", node.admin_port)).collect()
+}
+
+/// The name by which another terminal runs this program: the word that the user typed, if the shell found it in `PATH`.
+fn program_name() -> String {
+    let typed = std::env::args().next().filter(|name| !name.contains('/'));
+    let path = || Some(shell_quote(&std::env::current_exe().ok()?.to_string_lossy()));
+    typed.or_else(path).unwrap_or_else(|| "moim".to_owned())
 }
 
 fn dev_worker_instructions(nodes: &[DevNode], worker: &DevWorker, port: u16, folder: &Path, has_enter: bool) -> String {
@@ -255,15 +266,10 @@ Logs of the nodes: {folder}/*.log. Ctrl-C stops everything.
 }
 
 fn dev_cluster_instructions(nodes: &[DevNode], took: Duration, port: u16, folder: &Path, has_enter: bool) -> String {
-    let admin = dev_admin_client(nodes);
-    let binary = std::env::current_exe().map_or("moim".into(), |path| path.display().to_string());
-    let folder = folder.display();
+    let (program, folder) = (program_name(), folder.display());
+    let dashboard = nodes.first().map_or(0, |node| node.admin_port);
     // A cluster of fewer than three nodes cannot spare one for a restart.
-    let rolling = if nodes.len() < 3 {
-        String::new()
-    } else {
-        format!("  {binary} rolling-restart --admin {admin} --restart 'kill -TERM $(cat {folder}/{{name}}.pid)'\n")
-    };
+    let rolling = if nodes.len() < 3 { String::new() } else { format!("  {program} rolling-restart\n") };
     let enter = if has_enter {
         "Enter upgrades all nodes in place: after a build they run the new program, and no tab reconnects.\n"
     } else {
@@ -278,9 +284,10 @@ fn dev_cluster_instructions(nodes: &[DevNode], took: Duration, port: u16, folder
 
 Each tab has buttons that restart its node{other_buttons}.
 {enter}Or use another terminal, and watch the page:
-  {binary} status --admin {admin}
+  {program} status
 {rolling}  kill -9 $(cat {folder}/{last}.pid)
 
+Dashboard and admin HTTP: http://127.0.0.1:{dashboard}
 Logs: {folder}/*.log (removed with all data at the end). Ctrl-C stops everything.
 ",
         nodes.len(),

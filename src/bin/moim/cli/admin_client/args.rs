@@ -1,7 +1,7 @@
-//! Options of all commands that send requests to nodes: addresses, token and trusted certificates.
+//! Options of all commands that send requests to nodes, and the choice of the cluster where the options name none.
 
 use std::{
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -11,81 +11,177 @@ use http::HeaderValue;
 use moim_raft::user_file;
 use rustls::ClientConfig;
 
-use super::AdminClient;
+use super::{AdminClient, address::parse_admin_addresses, local_node::LocalNode};
 use crate::{
     cli::{CliError, print_error},
+    dev::running_dev_clusters,
     http_request::trusted_certs,
 };
 
-/// Admin address that is used if none is given.
-const DEFAULT_ADMIN_ADDRESS: &str = "127.0.0.1:3100";
+/// Files beside a node's settings file: the token for commands on that machine, and the certificates that they trust.
+const LOCAL_TOKEN_FILE: &str = "admin.token";
+const LOCAL_CA_FILE: &str = "admin-ca.pem";
 
-/// Options to reach the admin port: addresses, token and trusted certificates. Environment variables can replace the
-/// first two.
+/// Options to reach the admin port: addresses, token and trusted certificates.
 #[derive(Args, Clone)]
 pub struct AdminConnectionArgs {
-    /// Admin addresses of nodes; the first that responds is used [env: MOIM_NODES, MOIM_ADMIN] [default:
-    /// 127.0.0.1:3100]
+    /// Admin addresses of nodes; the first that responds is used [env: MOIM_NODES, MOIM_ADMIN] [default: the node of this
+    /// machine, or else a running "moim dev"]
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     admin: Vec<String>,
+    /// Settings of the node of this machine, which have its admin address [env: MOIM_CONFIG] [default: /etc/moim/moim.toml]
+    #[arg(long, value_name = "FILE", conflicts_with = "admin")]
+    config: Option<PathBuf>,
     /// File with your token, where nodes have admin-tokens-file [env: MOIM_ADMIN_TOKEN_FILE, or the token in MOIM_TOKEN]
+    /// [default for the node of this machine: admin.token beside its settings]
     #[arg(long, value_name = "FILE", visible_alias = "token-file")]
     admin_token_file: Option<PathBuf>,
-    /// Certificates in PEM to trust for https://HOST:PORT, and no others [env: MOIM_ADMIN_CA] [default: this machine's]
+    /// Certificates in PEM to trust for https://HOST:PORT, and no others [env: MOIM_ADMIN_CA] [default: the system's, or
+    /// admin-ca.pem beside the settings]
     #[arg(long, value_name = "FILE", visible_alias = "ca-file", value_parser = trusted_certs::read_tls_config)]
     admin_ca: Option<Arc<ClientConfig>>,
 }
 
+/// The cluster that a command uses, and how it was chosen.
+enum Target {
+    Flag(Vec<String>),
+    Variable(Vec<String>),
+    Dev(Vec<String>),
+    LocalNode(Box<LocalNode>, SocketAddr),
+}
+
+/// The choices of a cluster that a command reports on standard error. Each level includes those before it.
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+enum Report {
+    Dev,
+    LocalNode,
+    Variable,
+}
+
 impl AdminConnectionArgs {
+    /// Opens a client for a command whose output a script may read. Only the choice of `moim dev` is reported.
+    ///
     /// # Errors
-    /// `Usage` if the file with the token cannot be read, or is empty.
-    pub fn open_client(self) -> Result<AdminClient, CliError> {
-        let variable = |name: &str| std::env::var(name).ok().filter(|text| !text.is_empty());
-        let named = || variable("MOIM_ADMIN_CA").map(|file| trusted_certs::read_tls_config(&file)).transpose();
-        let trusted = self.admin_ca.map_or_else(named, |given| Ok(Some(given)));
-        let trusted = trusted.map_err(|why| CliError::Usage(format!("MOIM_ADMIN_CA: {why}")))?;
-        trusted.into_iter().for_each(trusted_certs::set_cli_tls_config);
-        let from_environment = || variable("MOIM_NODES").or_else(|| variable("MOIM_ADMIN"));
-        let named = match self.admin.is_empty() {
-            true => from_environment()
-                .unwrap_or_else(|| DEFAULT_ADMIN_ADDRESS.to_owned())
-                .split(',')
-                .map(str::to_owned)
-                .collect(),
-            false => self.admin,
-        };
-        let file = self.admin_token_file.or_else(|| variable("MOIM_ADMIN_TOKEN_FILE").map(PathBuf::from));
-        let token = match file {
-            Some(file) => Some(read_admin_token_file(&file)?),
-            None => variable("MOIM_TOKEN"),
-        };
-        let authorization = token.map(|token| bearer_header(&token)).transpose()?;
-        // A comma at the end names no further node.
-        let named = named.iter().map(|address| address.trim()).filter(|address| !address.is_empty());
-        let addresses = named.map(normalize_admin_address).collect::<Result<Vec<_>, _>>()?;
-        if addresses.is_empty() { Err(invalid_address_error("")) } else { Ok(AdminClient { addresses, authorization }) }
+    /// `Usage` if an address is wrong, or a file cannot be read.
+    pub async fn open_client(self) -> Result<AdminClient, CliError> {
+        self.open(Report::Dev).await
     }
 
-    /// Like [`AdminConnectionArgs::open_client`], for a command that changes the cluster. If the command line names no address,
-    /// the addresses are printed first: they come from the environment, and another cluster may be meant.
-    pub fn open_client_for_change(self) -> Result<AdminClient, CliError> {
-        let is_named = !self.admin.is_empty();
-        let admin = self.open_client()?;
-        if !is_named {
-            print_error(&format!("asking {admin}"));
-        }
-        Ok(admin)
+    /// Like [`AdminConnectionArgs::open_client`], for output that a person reads. Each cluster that was found is reported.
+    pub async fn open_client_for_display(self) -> Result<AdminClient, CliError> {
+        self.open(Report::LocalNode).await
     }
+
+    /// Like [`AdminConnectionArgs::open_client`], for a command that changes the cluster. Addresses from the environment are
+    /// reported too, because another cluster may be meant.
+    pub async fn open_client_for_change(self) -> Result<AdminClient, CliError> {
+        self.open(Report::Variable).await
+    }
+
+    async fn open(self, report: Report) -> Result<AdminClient, CliError> {
+        let target = self.choose_target().await?;
+        let local_file = |name| match &target {
+            Target::LocalNode(node, _) => node.file_beside_settings(name),
+            _ => None,
+        };
+        self.trust_certificates(local_file(LOCAL_CA_FILE))?;
+        let authorization = self.read_token(local_file(LOCAL_TOKEN_FILE))?.as_deref().map(bearer_header).transpose()?;
+        let addresses = match target {
+            Target::Flag(addresses) => addresses,
+            Target::Variable(addresses) => {
+                if report >= Report::Variable {
+                    print_error(&format!("asking {}", addresses.join(",")));
+                }
+                addresses
+            }
+            Target::LocalNode(node, address) => {
+                let url = node.responding_url(address).await;
+                if report >= Report::LocalNode {
+                    print_error(&format!("using the node of this machine at {url}"));
+                }
+                vec![url]
+            }
+            Target::Dev(addresses) => {
+                print_error(&format!(
+                    "using the cluster of \"moim dev\" at {}",
+                    addresses.first().map_or("", String::as_str)
+                ));
+                addresses
+            }
+        };
+        Ok(AdminClient { addresses, authorization })
+    }
+
+    /// Takes the first of these: a flag, a variable, a node that runs on this machine, and a running `moim dev`.
+    async fn choose_target(&self) -> Result<Target, CliError> {
+        if !self.admin.is_empty() {
+            return Ok(Target::Flag(parse_admin_addresses(&self.admin.join(","))?));
+        }
+        let configured = |node: LocalNode| {
+            let address = node.configured_address();
+            Target::LocalNode(node.into(), address)
+        };
+        if let Some(file) = &self.config {
+            return Ok(configured(LocalNode::read(file.clone())?));
+        }
+        if let Some(list) = variable("MOIM_NODES").or_else(|| variable("MOIM_ADMIN")) {
+            return Ok(Target::Variable(parse_admin_addresses(&list)?));
+        }
+        let node = LocalNode::of_this_machine(variable("MOIM_CONFIG"));
+        if let Some(address) = node.listening_address().await {
+            return Ok(Target::LocalNode(node.into(), address));
+        }
+        match &running_dev_clusters()[..] {
+            [] => Ok(configured(node)),
+            [dev] => Ok(Target::Dev(dev.admin_addresses.clone())),
+            several => {
+                let flags: Vec<_> =
+                    several.iter().map(|dev| format!("--admin {}", dev.admin_addresses.join(","))).collect();
+                Err(CliError::Usage(format!("\"moim dev\" runs more than once; choose {}", flags.join(" or "))))
+            }
+        }
+    }
+
+    fn trust_certificates(&self, local_file: Option<PathBuf>) -> Result<(), CliError> {
+        let read = |source: &str, file: &str| {
+            trusted_certs::read_tls_config(file).map_err(|why| CliError::Usage(format!("{source}: {why}")))
+        };
+        let trusted = match (&self.admin_ca, variable("MOIM_ADMIN_CA"), local_file) {
+            (Some(given), ..) => given.clone(),
+            (None, Some(file), _) => read("MOIM_ADMIN_CA", &file)?,
+            (None, None, Some(file)) => read(&file.to_string_lossy(), &file.to_string_lossy())?,
+            (None, None, None) => return Ok(()),
+        };
+        trusted_certs::set_cli_tls_config(trusted);
+        Ok(())
+    }
+
+    fn read_token(&self, local_file: Option<PathBuf>) -> Result<Option<String>, CliError> {
+        let named_file = self.admin_token_file.clone().or_else(|| variable("MOIM_ADMIN_TOKEN_FILE").map(PathBuf::from));
+        let token = match (named_file, variable("MOIM_TOKEN"), local_file) {
+            (Some(file), ..) => read_admin_token_file(&file)
+                .map_err(|why| format!("--admin-token-file {}: {why}", user_file::redacted_path(&file))),
+            (None, Some(token), _) => Ok(token),
+            (None, None, Some(file)) => read_admin_token_file(&file).map_err(|why| {
+                format!("{}: {why}. Use sudo, or name your own token with --admin-token-file", file.display())
+            }),
+            (None, None, None) => return Ok(None),
+        };
+        token.map(Some).map_err(CliError::Usage)
+    }
+}
+
+/// The value of an environment variable. An empty one counts as not set.
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|text| !text.is_empty())
 }
 
 /// Reads the token from the first line of a file. The second line may be the one for `admin-tokens-file`, as
 /// `moim token admin` writes them.
-fn read_admin_token_file(file: &Path) -> Result<String, CliError> {
-    let problem =
-        |why: String| CliError::Usage(format!("--admin-token-file {}: {why}", user_file::redacted_path(file)));
-    let text = user_file::read(file).and_then(|content| user_file::text(&content)).map_err(problem)?;
+fn read_admin_token_file(file: &Path) -> Result<String, String> {
+    let text = user_file::read(file).and_then(|content| user_file::text(&content))?;
     let token = text.lines().map(user_file::extract_bare_secret).find(|line| !line.is_empty());
-    token.map(str::to_owned).ok_or_else(|| problem("it is empty; \"moim token admin\" writes a token".to_owned()))
+    token.map(str::to_owned).ok_or_else(|| "it is empty; \"moim token admin\" writes a token".to_owned())
 }
 
 fn bearer_header(token: &str) -> Result<HeaderValue, CliError> {
@@ -93,34 +189,4 @@ fn bearer_header(token: &str) -> Result<HeaderValue, CliError> {
     let mut value = value.map_err(|_| CliError::Usage("a token has no spaces and no control characters".to_owned()))?;
     value.set_sensitive(true);
     Ok(value)
-}
-
-/// Returns an address to connect to, without the trailing slash that a browser adds. A node that listens on every
-/// address is reached through loopback, and so is a port alone.
-///
-/// # Errors
-/// `Usage` if the address has no port, or an empty host.
-fn normalize_admin_address(address: &str) -> Result<String, CliError> {
-    let address = address.trim_end_matches('/');
-    if let Ok(port) = address.parse() {
-        return Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port)).to_string());
-    }
-    let host_port = address.split_once("://").map_or(address, |(_, host_port)| host_port).rsplit_once(':');
-    if host_port.is_none_or(|(host, port)| host.is_empty() || port.parse::<u16>().is_err()) {
-        return Err(invalid_address_error(address));
-    }
-    Ok(match address.parse::<SocketAddr>() {
-        Ok(listening) if listening.ip().is_unspecified() => {
-            let host: IpAddr =
-                if listening.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() };
-            SocketAddr::new(host, listening.port()).to_string()
-        }
-        _ => address.to_owned(),
-    })
-}
-
-fn invalid_address_error(text: &str) -> CliError {
-    CliError::Usage(format!(
-        "the admin address \"{text}\" is no HOST:PORT, such as {DEFAULT_ADMIN_ADDRESS}; see --admin"
-    ))
 }

@@ -1,0 +1,61 @@
+//! Lets other commands find the clusters of `moim dev` that run on this machine.
+//!
+//! `moim dev` writes its admin addresses into its temporary folder, and holds a lock on that file. The system releases the lock
+//! however the process ends, so a folder that was left behind is never taken for a cluster.
+
+use std::{
+    env,
+    fs::{self, DirEntry, File, TryLockError},
+    io::{self, Write},
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
+
+use crate::cli::shell_quote;
+
+pub const DEV_FOLDER_PREFIX: &str = "moim-dev-";
+const ADDRESSES_FILE: &str = "admin-addresses";
+
+/// A cluster of `moim dev` that runs now.
+pub struct RunningDevCluster {
+    pub admin_addresses: Vec<String>,
+    folder: PathBuf,
+}
+
+impl RunningDevCluster {
+    /// The shell command that restarts the node `{name}`. `moim dev` starts each node again that has ended.
+    pub fn restart_command(&self) -> String {
+        format!("kill -TERM $(cat {}/{{name}}.pid)", shell_quote(&self.folder.to_string_lossy()))
+    }
+}
+
+/// Registers the cluster in `folder` for as long as the returned file is open.
+pub fn register(folder: &Path, admin_addresses: &[String]) -> io::Result<File> {
+    let mut file = File::create(folder.join(ADDRESSES_FILE))?;
+    file.write_all(admin_addresses.join("\n").as_bytes())?;
+    file.lock()?;
+    Ok(file)
+}
+
+/// The clusters of this user, in the order of their ports.
+pub fn running_dev_clusters() -> Vec<RunningDevCluster> {
+    let entries = fs::read_dir(env::temp_dir()).into_iter().flatten().flatten();
+    let mut clusters: Vec<_> = entries.filter(is_own_dev_folder).filter_map(|entry| read(entry.path())).collect();
+    clusters.sort_by(|a, b| a.admin_addresses.cmp(&b.admin_addresses));
+    clusters
+}
+
+/// Checks the name and the owner. Every user can make a folder here, and its files name the processes that get a signal.
+fn is_own_dev_folder(entry: &DirEntry) -> bool {
+    let is_own = |metadata: fs::Metadata| metadata.is_dir() && metadata.uid() == rustix::process::geteuid().as_raw();
+    entry.file_name().to_string_lossy().starts_with(DEV_FOLDER_PREFIX) && entry.metadata().is_ok_and(is_own)
+}
+
+fn read(folder: PathBuf) -> Option<RunningDevCluster> {
+    let file = File::open(folder.join(ADDRESSES_FILE)).ok()?;
+    if !matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
+        return None;
+    }
+    let admin_addresses = io::read_to_string(file).ok()?.lines().map(str::to_owned).collect();
+    Some(RunningDevCluster { admin_addresses, folder })
+}
