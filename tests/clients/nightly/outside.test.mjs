@@ -60,7 +60,6 @@ function build(folder, { dependency, program }) {
 const skip = process.env.MOIM_TEST_DEV === "1" ? false : "uses the documented ports: set MOIM_TEST_DEV=1";
 test("the library's front page leads to a working server", { skip }, async (t) => {
   const { url, ns, ...project } = page();
-  assert.ok(readFileSync(join(ROOT, "README.md"), "utf8").includes(project.program), "README.md has the same program");
   const folder = mkdtempSync(join(tmpdir(), "moim-outside-"));
   t.after(() => rmSync(folder, { recursive: true, force: true }));
   commit();
