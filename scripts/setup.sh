@@ -36,7 +36,7 @@ TOOLS=$PWD/target/tools
 # Debian leaves the folders of servers out of an ordinary user's PATH.
 export PATH="$TOOLS/node_modules/.bin:$PATH:/usr/sbin:/sbin:$TOOLS/venv/bin"
 
-# Succeeds if the tests can use a program. The variables are those of tests/clients/README.md.
+# Succeeds if the tests can use a program. The variables are those of src/docs/develop/client-tests.md.
 has() {
   case $1 in
     node) node -e 'process.exit(process.versions.node.localeCompare("20.19", "en", { numeric: true }) < 0 ? 1 : 0)' ;;

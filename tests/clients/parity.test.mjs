@@ -1,5 +1,5 @@
 // The same clients run against an app for Socket.IO on Node.js and against its port to moim, and have to see the same.
-// `src/handlers/from-node.md` has the code of both, and each difference that stays.
+// `src/docs/extend/from-node.md` has the code of both, and each difference that stays.
 import test from "node:test";
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
@@ -36,7 +36,7 @@ test("the clients see something on Node.js", () => {
 test("both columns of the manual's table are code of the two programs", () => {
   const bare = (code) => code.replaceAll("\\|", "|").replace(/\s/g, "");
   const programs = ["parity/app.mjs", "../library/port.rs"].map((path) => bare(read(path)));
-  const rows = read("../../src/handlers/from-node.md").split("## Differences")[0].match(/^\| `.*/gm);
+  const rows = read("../../src/docs/extend/from-node.md").split("## Differences")[0].match(/^\| `.*/gm);
   assert.ok(rows.length > 30);
   for (const row of rows) {
     for (const [column, cell] of row.slice(2, -2).split(" | ").entries()) {

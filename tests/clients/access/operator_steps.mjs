@@ -1,4 +1,4 @@
-// Steps of an operator, each with its effect on the model as src/admin/README.md describes it.
+// Steps of an operator, each with its effect on the model as src/docs/reference/admin.md describes it.
 import { http } from "../harness/http.mjs";
 import { connect, disconnected } from "./connection_steps.mjs";
 import * as draw from "./draws.mjs";

@@ -6,7 +6,7 @@ export const STAY = "stay";
 export const RECHECK = "recheck";
 export const RECONNECT = "reconnect";
 
-const PAGE = new URL("../../../scripts/deploy/settings.md", import.meta.url);
+const PAGE = new URL("../../../src/docs/reference/settings.md", import.meta.url);
 const HEADER = "| setting | value | default | open connections | meaning |";
 
 /// The cells of a row, without backticks and escapes.

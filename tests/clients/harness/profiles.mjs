@@ -1,7 +1,7 @@
 // Profiles of Socket.IO client libraries: the requests that each one sends, and the endings that it notices.
 //
 // `ProfileClient` acts as a profile says, so the tests need no toolchain of another language. `source` is "run" if the profile was
-// taken from the running library, and "read" if only from its source code. `src/chat/clients.md` is the manual of these libraries.
+// taken from the running library, and "read" if only from its source code. `src/docs/chat/clients.md` is the manual of these libraries.
 
 /// Behaviour that most libraries share. Each profile lists its differences.
 const COMMON = {
