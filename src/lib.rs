@@ -48,8 +48,8 @@
 //! [`design`] (`src/docs/develop/design.md`) explains how the server works, and where to begin reading.
 //! `src/docs/develop/tests.md` shows how to run and add a test.
 
-// Applications rely on `config`, `handlers` and `server`, and on the manuals of `admin`, `auth`, `backend` and `chat`. Hidden items are
-// public for the program and the tests of this package.
+// Applications rely on `config`, `handlers` and `server`, and on the manual. Hidden items are public for the program and the tests of
+// this package.
 pub mod admin;
 mod aliases;
 pub mod auth;

@@ -1,5 +1,5 @@
 // The cluster that a command uses without --admin: the node of its machine, or else a running "moim dev".
-// `install.test.mjs` has the node that is installed in /etc/moim.
+// `bad_nights.test.mjs` has the node that is installed in /etc/moim.
 import assert from "node:assert/strict";
 import { copyFileSync } from "node:fs";
 import { join } from "node:path";
@@ -38,18 +38,18 @@ test("only a cluster of moim dev is restarted without a command, and only if no 
   const dev = await startDev();
   assert.match(await run("moim status"), /^moim: using the cluster of "moim dev" at 127\.0\.0\.1:3101\nNAME[^]*node3[^]*exit 0/);
   assert.match(await run("moim status --check"), /^moim: using the cluster of "moim dev" .*\nexit 0/);
-  assert.match(await run("MOIM_NODES=127.0.0.1:9 moim rolling-restart"), /give the command[^]*add --admin 127\.0\.0\.1:3101,[^]*exit 2/);
+  assert.match(await run("MOIM_NODES=127.0.0.1:9 moim rolling-restart"), /give the command[^]*add --admin 127\.0\.0\.1:3101\nexit 2/);
 
   const node = await start("moim serve --auth open --name real --client 127.0.0.1:5000 2> log");
   await until("moim status --check --admin 3100", /^exit 0/);
   assert.match(await run("moim status"), /^moim: using the node of this machine at 127\.0\.0\.1:3100\nNAME.*\nreal /);
   assert.equal(await run("moim status --check"), "exit 0\n");
-  assert.match(await run("moim rolling-restart"), /node of this machine[^]*give the command[^]*add --admin 127\.0\.0\.1:3101,[^]*exit 2/);
+  assert.match(await run("moim rolling-restart"), /node of this machine[^]*give the command[^]*add --admin 127\.0\.0\.1:3101\nexit 2/);
   await node.interrupt();
   assert.doesNotMatch(dev.text, /starting it again/);
 
   await startDev("--nodes 1 --port 4000");
-  assert.match(await run("moim status"), /runs more than once; choose --admin 127\.0\.0\.1:3101,\S+ or --admin 127\.0\.0\.1:4101\nexit 2/);
+  assert.match(await run("moim status"), /runs more than once; choose --admin 127\.0\.0\.1:3101 or --admin 127\.0\.0\.1:4101\nexit 2/);
   await run("kill -9 $(cat dev.pid)");
   await until("moim status", /using the cluster of "moim dev" at 127\.0\.0\.1:3101\n/);
   assert.match(await run("ls $TMPDIR | grep -c moim-dev"), /^2\n/, "the killed one has left its folder");

@@ -284,20 +284,18 @@ async fn drain_and_undrain_name_the_target_node_in_the_path() {
 
 #[test]
 fn rolling_restart_requires_a_method_and_shows_examples() {
-    let (code, error) = run_for_exit_code_and_stderr(moim_command(&["rolling-restart"]));
-    assert_eq!(code, Some(2));
-    assert!(error.contains("--restart 'kill -TERM $(cat DIR/{name}.pid)'"), "{error}");
-    assert!(error.lines().all(|line| line.len() <= 80), "wider than a terminal: {error}");
-    let (code, error) = run_for_exit_code_and_stderr(moim_command(&["rolling-restart", "--restart", " "]));
-    assert!(code == Some(2) && error.contains("--restart 'ssh {name}"), "{error}");
+    // Without an address, the command would restart the "moim dev" of another test.
     let nobody = ports::reserve_address().to_string();
-    let (code, error) = run_for_exit_code_and_stderr(moim_command(&[
-        "rolling-restart",
-        "--admin",
-        &nobody,
-        "--restart",
-        "systemctl restart moim",
-    ]));
+    let run = |flags: &[&str]| {
+        run_for_exit_code_and_stderr(moim_command(&[&["rolling-restart", "--admin", &nobody], flags].concat()))
+    };
+    let (code, error) = run(&[]);
+    assert_eq!(code, Some(2));
+    assert!(error.contains("\"moim dev\" needs neither"), "{error}");
+    assert!(error.lines().all(|line| line.len() <= 80), "wider than a terminal: {error}");
+    let (code, error) = run(&["--restart", " "]);
+    assert!(code == Some(2) && error.contains("--restart 'ssh {name}"), "{error}");
+    let (code, error) = run(&["--restart", "systemctl restart moim"]);
     assert!(code == Some(1) && error.contains("--restart has no {name}"), "{error}");
 }
 

@@ -160,7 +160,7 @@ fn complete_methods(admin: &AdminClient, options: &mut DeployOptions) -> Result<
         _ => {
             let hints = dev_clusters
                 .iter()
-                .map(|dev| format!("\n  to restart its nodes instead, add --admin {}", dev.admin_addresses.join(",")));
+                .map(|dev| format!("\n  to restart its nodes instead, add --admin {}", dev.first_address()));
             return Err(CliError::Usage(RESTART_USAGE.to_owned() + &hints.collect::<String>()));
         }
     }

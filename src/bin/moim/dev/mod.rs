@@ -30,7 +30,7 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-pub use self::registry::running_dev_clusters;
+pub use self::registry::{RunningDevCluster, running_dev_clusters};
 use self::{
     balancer::ProgramRoute,
     node::{DevNode, DevNodeStopTriggers},

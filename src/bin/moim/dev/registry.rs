@@ -23,6 +23,11 @@ pub struct RunningDevCluster {
 }
 
 impl RunningDevCluster {
+    /// The address by which a message names the cluster. It is enough for `--admin`.
+    pub fn first_address(&self) -> &str {
+        self.admin_addresses.first().map_or("", String::as_str)
+    }
+
     /// The shell command that restarts the node `{name}`. `moim dev` starts each node again that has ended.
     pub fn restart_command(&self) -> String {
         format!("kill -TERM $(cat {}/{{name}}.pid)", shell_quote(&self.folder.to_string_lossy()))

@@ -14,7 +14,7 @@ use rustls::ClientConfig;
 use super::{AdminClient, address::parse_admin_addresses, local_node::LocalNode};
 use crate::{
     cli::{CliError, print_error},
-    dev::running_dev_clusters,
+    dev::{RunningDevCluster, running_dev_clusters},
     http_request::trusted_certs,
 };
 
@@ -46,7 +46,7 @@ pub struct AdminConnectionArgs {
 enum Target {
     Flag(Vec<String>),
     Variable(Vec<String>),
-    Dev(Vec<String>),
+    Dev(RunningDevCluster),
     LocalNode(Box<LocalNode>, SocketAddr),
 }
 
@@ -101,12 +101,9 @@ impl AdminConnectionArgs {
                 }
                 vec![url]
             }
-            Target::Dev(addresses) => {
-                print_error(&format!(
-                    "using the cluster of \"moim dev\" at {}",
-                    addresses.first().map_or("", String::as_str)
-                ));
-                addresses
+            Target::Dev(dev) => {
+                print_error(&format!("using the cluster of \"moim dev\" at {}", dev.first_address()));
+                dev.admin_addresses
             }
         };
         Ok(AdminClient { addresses, authorization })
@@ -131,15 +128,12 @@ impl AdminConnectionArgs {
         if let Some(address) = node.listening_address().await {
             return Ok(Target::LocalNode(node.into(), address));
         }
-        match &running_dev_clusters()[..] {
-            [] => Ok(configured(node)),
-            [dev] => Ok(Target::Dev(dev.admin_addresses.clone())),
-            several => {
-                let flags: Vec<_> =
-                    several.iter().map(|dev| format!("--admin {}", dev.admin_addresses.join(","))).collect();
-                Err(CliError::Usage(format!("\"moim dev\" runs more than once; choose {}", flags.join(" or "))))
-            }
+        let mut dev_clusters = running_dev_clusters();
+        if dev_clusters.len() > 1 {
+            let flags: Vec<_> = dev_clusters.iter().map(|dev| format!("--admin {}", dev.first_address())).collect();
+            return Err(CliError::Usage(format!("\"moim dev\" runs more than once; choose {}", flags.join(" or "))));
         }
+        Ok(dev_clusters.pop().map_or_else(|| configured(node), Target::Dev))
     }
 
     fn trust_certificates(&self, local_file: Option<PathBuf>) -> Result<(), CliError> {

@@ -33,12 +33,16 @@ impl LocalNode {
 
     /// Reads the file of `MOIM_CONFIG`, or that of the package. Without a usable file, the node has the default address.
     pub fn of_this_machine(variable: Option<String>) -> Self {
-        let installed =
-            || Some(PathBuf::from(INSTALLED_SETTINGS_FILE)).filter(|file| !matches!(file.try_exists(), Ok(false)));
-        let read = variable.map(PathBuf::from).or_else(installed).map(Self::read).transpose();
-        let read =
-            read.inspect_err(|why| print_error(&format!("warning: the node's admin address is not known: {why}")));
-        read.ok().flatten().unwrap_or(Self { config: Config::default(), settings_file: None })
+        let unconfigured = Self { config: Config::default(), settings_file: None };
+        let file = match variable {
+            Some(file) => PathBuf::from(file),
+            None if matches!(Path::new(INSTALLED_SETTINGS_FILE).try_exists(), Ok(false)) => return unconfigured,
+            None => PathBuf::from(INSTALLED_SETTINGS_FILE),
+        };
+        Self::read(file).unwrap_or_else(|why| {
+            print_error(&format!("warning: the node's admin address is not known: {why}"));
+            unconfigured
+        })
     }
 
     /// A file of this name beside the settings file, if there is one.
