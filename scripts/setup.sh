@@ -31,6 +31,7 @@ mount           |                                             | power cuts, full
 ip              | iproute2                                    | faults of hosts
 nft             | nftables                                    | faults of hosts
 unshare         | util-linux                                  | faults of hosts
+curl            | curl                                        | commands of the manual
 '
 TOOLS=$PWD/target/tools
 # Debian leaves the folders of servers out of an ordinary user's PATH.
