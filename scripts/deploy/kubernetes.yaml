@@ -1,10 +1,13 @@
 # Three nodes in Kubernetes. Make their secrets once, and name the image below:
 #
-#   moim token secret > cluster.secret
-#   moim token secret > jwt.secret
-#   moim token admin --role operate --name admin > admin.token
-#   moim token admin --role metrics --name prometheus > prometheus.token
-#   tail -q -n 1 admin.token prometheus.token > operators
+#   (
+#     umask 077
+#     moim token secret > cluster.secret
+#     moim token secret > jwt.secret
+#     moim token admin --role operate --name admin > admin.token
+#     moim token admin --role metrics --name prometheus > prometheus.token
+#     tail -q -n 1 admin.token prometheus.token > operators
+#   )
 #   kubectl create secret generic moim --from-file=cluster.secret --from-file=jwt.secret --from-file=operators
 #   kubectl apply -f kubernetes.yaml
 #

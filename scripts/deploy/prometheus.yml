@@ -1,9 +1,11 @@
 # Prometheus for three moim nodes: put these parts into /etc/prometheus/prometheus.yml and change the addresses.
 # Guide: src/docs/operate/monitoring.md.
 #
-# The nodes listen with --admin 10.0.0.1:3100 and --admin-tokens-file /etc/moim/operators. The token for Prometheus:
-#   moim token admin --role metrics --name prometheus > prometheus.token     the token, and beneath it the line for "operators"
-#   head -1 prometheus.token > /etc/prometheus/moim.token
+# The nodes listen with --admin 10.0.0.1:3100 and --admin-tokens-file /etc/moim/operators. The first command writes the token for
+# Prometheus, and beneath it the line for "operators":
+#   (umask 077; moim token admin --role metrics --name prometheus > prometheus.token)
+#   (umask 027; head -1 prometheus.token > /etc/prometheus/moim.token)
+#   chgrp prometheus /etc/prometheus/moim.token
 #   tail -1 prometheus.token >> /etc/moim/operators        on each node
 
 rule_files:

@@ -4,9 +4,12 @@
 # In kubernetes.yaml, replace the arguments --auth and --jwt-keys with --workers-namespaces=*. Then make the workers' token in the
 # folder with the other secrets, and name your image and host below:
 #
-#   moim token admin --role worker --name app > app.token
-#   tail -1 app.token >> operators
-#   head -1 app.token | tr -d '\n' > token
+#   (
+#     umask 077
+#     moim token admin --role worker --name app > app.token
+#     tail -1 app.token >> operators
+#     head -1 app.token | tr -d '\n' > token
+#   )
 #   kubectl create secret generic app-moim --from-file=token
 #   kubectl create secret generic moim --from-file=cluster.secret --from-file=jwt.secret --from-file=operators \
 #     --dry-run=client -o yaml | kubectl apply -f -

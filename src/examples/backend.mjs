@@ -2,8 +2,8 @@
 // messages. backend.py is the same program in Python. The guide is src/docs/extend/backend.md in moim's repository.
 //
 //   npm install standardwebhooks
-//   moim token secret > backend.secret
-//   node backend.mjs                      # listens on 127.0.0.1, at the port in PORT or 4000
+//   (umask 077; moim token secret > backend.secret)
+//   node backend.mjs                      # listens on HOST and PORT, or else on 127.0.0.1:4000
 import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { buffer } from "node:stream/consumers";
@@ -105,4 +105,4 @@ const server = createServer(async (request, response) => {
   const result = handlers[body.type](body);
   response.end(JSON.stringify(result));
 });
-server.listen(Number(process.env.PORT ?? 4000), "127.0.0.1");
+server.listen(Number(process.env.PORT ?? 4000), process.env.HOST ?? "127.0.0.1");

@@ -4,8 +4,8 @@ It masks a word, keeps everybody but ada out of the room "staff", and lets users
 backend.mjs is the same program in JavaScript. The guide is src/docs/extend/backend.md in moim's repository.
 
     pip install standardwebhooks
-    moim token secret > backend.secret
-    python3 backend.py                    # listens on 127.0.0.1, at the port in PORT or 4000
+    (umask 077; moim token secret > backend.secret)
+    python3 backend.py                    # listens on HOST and PORT, or else on 127.0.0.1:4000
 """
 
 import json
@@ -104,4 +104,4 @@ class Server(ThreadingHTTPServer):
     request_queue_size = 1024
 
 
-Server(("127.0.0.1", int(os.environ.get("PORT", 4000))), Handler).serve_forever()
+Server((os.environ.get("HOST", "127.0.0.1"), int(os.environ.get("PORT", 4000))), Handler).serve_forever()

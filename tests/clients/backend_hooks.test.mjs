@@ -1,8 +1,10 @@
 // `backend.url`: the backend checks events of the chat, and handles its own.
 import test from "node:test";
 import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { promisify } from "node:util";
 import { codeOf, refusalOf } from "./harness/chat.mjs";
 import { moim } from "./harness/cli.mjs";
 import { Client, unique } from "./harness/client.mjs";
@@ -15,7 +17,7 @@ import { freePort } from "./harness/ports.mjs";
 import { BUILT } from "./harness/program.mjs";
 import { interpreter, missing } from "./harness/python.mjs";
 import { ALLOW, gate, never, newWebhookSecret, refusal, withBackend } from "./harness/signed_backend.mjs";
-import { eventually, sleep } from "./harness/wait.mjs";
+import { PATIENCE, eventually, sleep } from "./harness/wait.mjs";
 
 const room = "lobby";
 const range = (length) => [...Array(length).keys()];
@@ -227,5 +229,10 @@ for (const [name, skip] of [["backend.mjs"], ["backend.py", missing()]]) {
     assert.deepEqual([await refusalOf(bob, "react", { room, id, emoji: "darn" }), await refusalOf(bob, "message", { room, text: "", caption: "darn" })], ["rude", "rude"]);
     assert.equal(await eventually("the webhook has the message", async () => (await bob.ok("search", "점심")).found[0]), "**** 점심");
     assert.equal((await stored(bob)).length, 2);
+
+    const client = codeOf("extend/backend.md", "js").find((code) => code.startsWith("// bob.mjs"));
+    writeFileSync(file("bob.mjs"), client.replace("http://127.0.0.1:3000", node.url));
+    const { stdout } = await promisify(execFile)(process.execPath, [file("bob.mjs")], { env: {}, timeout: PATIENCE });
+    assert.equal(stdout, codeOf("extend/backend.md", "text")[0]);
   }));
 }

@@ -130,7 +130,9 @@ export class Reader {
     writeFileSync(join(bin, "npm"), NPM, { mode: 0o755 });
     reader.env = { PATH: `${bin}:${PATH}`, HOME: home, TMPDIR: tmp, SHELL: "/bin/sh", TERM: "dumb" };
     // The data of "moim dev" is in memory, so that a disk which other tests keep busy stalls no node.
-    const init = ["sh", "-c", 'ip link set lo up && mount -t tmpfs tmpfs "$TMPDIR" && touch "$0" && exec tail -f /dev/null', up];
+    // A node that is installed on the real machine is hidden.
+    const hide = "{ [ ! -e /etc/moim ] || mount -t tmpfs tmpfs /etc/moim; }";
+    const init = ["sh", "-c", hide + ' && ip link set lo up && mount -t tmpfs tmpfs "$TMPDIR" && touch "$0" && exec tail -f /dev/null', up];
     reader.first = spawnGuarded("unshare", [...UNSHARE, ...init], { env: reader.env, logFile: join(reader.folder, "log") });
     t.after(() => reader.#close());
     await eventually("the reader's machine is up", () => existsSync(up));
@@ -148,7 +150,7 @@ export class Reader {
     return terminal;
   }
 
-  /// Saves a program under the name in its first line, such as `// chat.mjs`. `folder` begins at the home folder.
+  /// Saves a program under the name in its first line, such as `// count.mjs`. `folder` begins at the home folder.
   save(program, folder = ".") {
     writeFileSync(join(this.env.HOME, folder, program.match(/^\/\/ (\S+)\n/)[1]), program);
   }
