@@ -195,9 +195,9 @@ keys! { in_config {
     "hook.headers" = "cookie,authorization", hook.headers as list "NAME,…", Reconnect: "Headers of a client that your backend gets";
     "hook.timeout" = "3s", hook.timeout as duration "TIME", Stay: "Timeout of a request to your backend, at hook.url or backend.url";
     "hook.keep" = "5m", hook.keep as duration "TIME", Reconnect: "Time in which a client reconnects without another request to your backend";
-    "rights.namespaces" = "", rights.namespaces as list "PATTERN,…", Reconnect: "Namespaces for clients whose token names none [default: all]";
-    "rights.rooms" = "*", rights.rooms as list "PATTERN,…", Reconnect: "Rooms to read and write for clients whose token names none";
-    "rights.read" = "", rights.read as list "PATTERN,…", Reconnect: "Further rooms that they may read only";
+    "rights.namespaces" = "", rights.namespaces as list "PATTERN,…", Reconnect: "Namespaces for clients whose token has no claim namespaces; an empty list means all [default: all]";
+    "rights.rooms" = "*", rights.rooms as list "PATTERN,…", Reconnect: "Rooms to read and write for clients whose token has no claim rooms; an empty list means none";
+    "rights.read" = "", rights.read as list "PATTERN,…", Reconnect: "Further rooms to read for clients whose token has no claim read";
     "session.ttl" = "120s", session.ttl as duration "TIME", Stay: "Time for which a session is kept without a connection";
     "node.timeout" = "5s", node.timeout as duration "TIME", Stay: "Time after which a silent node is declared down; a third of it for one that was killed";
     "node.isolation" = "10s", node.isolation as duration "TIME", Stay: "Time after which a node without a leader disconnects its clients";

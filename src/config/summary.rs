@@ -1,8 +1,9 @@
 //! Describes the effect of the settings on privacy, for `moim config check`: who can read what, and how long messages stay.
 
-use moim_raft::command::Limit;
+use super::{Ability, Auth, ExplicitDefaults, FullConfig, value};
+use crate::auth::rights::USER_PATTERN_PREFIX;
 
-use super::{Auth, ExplicitDefaults, FullConfig, value};
+const EVERY_ROOM: &str = "EVERY room";
 
 impl FullConfig {
     /// Sentences about who can read what, and how long messages stay. Each begins with its subject and names its settings.
@@ -10,7 +11,9 @@ impl FullConfig {
     pub fn summary(&self, defaults: &ExplicitDefaults) -> Vec<String> {
         let mut lines = Vec::new();
         if let Some(auth) = self.auth {
-            lines.extend([self.describe_users(auth), self.describe_rooms(auth), self.describe_abilities()]);
+            lines.extend([self.describe_users(auth), self.describe_namespaces(auth), self.describe_rooms(auth)]);
+            lines.extend(self.describe_read_only_rooms(auth));
+            lines.push(self.describe_abilities(auth));
             lines.push(self.describe_history(defaults));
         }
         if !self.workers.namespaces.is_empty() {
@@ -33,41 +36,73 @@ impl FullConfig {
         format!("Users: {who}.")
     }
 
-    fn describe_rooms(&self, auth: Auth) -> String {
-        let (write, read) = (describe_patterns(&self.rights.rooms), describe_patterns(&self.rights.read));
-        let rights = match (self.rights.rooms.is_empty(), self.rights.read.is_empty()) {
-            (true, true) => "can open no room (rights.rooms)".to_owned(),
-            (true, false) => format!("can read {read} (rights.read)"),
-            (false, true) => format!("can read and write {write} (rights.rooms)"),
-            (false, false) => format!("can read and write {write} (rights.rooms), and read {read} (rights.read)"),
-        };
-        let clients = match auth {
-            Auth::Open => "every client",
-            Auth::Jwt => "a client whose token names no rooms",
-            Auth::Hook => "a client for which your backend names no rooms",
-        };
-        let check = match self.backend.check.iter().any(|event| event == "join") {
-            true => " Your backend checks each join (backend.check).",
-            false => "",
-        };
-        format!("Rooms: {clients} {rights}.{check}")
+    /// The clients to which a setting of `[rights]` applies. `field` is its name in a response of the hook.
+    fn clients_without(&self, auth: Auth, claim: &str, field: &str) -> String {
+        match auth {
+            Auth::Open => "every client".to_owned(),
+            Auth::Jwt if self.jwt.guests => format!("a guest, or a token without the claim \"{claim}\","),
+            Auth::Jwt => format!("a token without the claim \"{claim}\""),
+            Auth::Hook => format!("a client for which your backend returns no \"{field}\""),
+        }
     }
 
-    fn describe_abilities(&self) -> String {
-        format!("Abilities: {} (can).", value::abilities::show(&self.can).replace(',', ", "))
+    fn describe_namespaces(&self, auth: Auth) -> String {
+        let clients = self.clients_without(auth, &self.jwt.namespaces_claim, "namespaces");
+        let namespaces = match &self.rights.namespaces[..] {
+            [] => "every namespace".to_owned(),
+            some => some.join(", "),
+        };
+        format!("Namespaces: {clients} can connect to {namespaces} (rights.namespaces).")
+    }
+
+    fn describe_rooms(&self, auth: Auth) -> String {
+        let clients = self.clients_without(auth, &self.jwt.rooms_claim, "rooms");
+        let rooms = self.describe_room_patterns(&self.rights.rooms);
+        let added = if rooms == EVERY_ROOM { "" } else { ", plus the rooms to which your backend adds its user" };
+        let is_checked = self.backend.check.iter().any(|event| event == "join");
+        let check = if is_checked { " Your backend checks each join (backend.check)." } else { "" };
+        format!("Rooms: {clients} can read and write {rooms} (rights.rooms){added}.{check}")
+    }
+
+    fn describe_read_only_rooms(&self, auth: Auth) -> Option<String> {
+        let clients = self.clients_without(auth, &self.jwt.read_claim, "read");
+        let rooms = self.describe_room_patterns(&self.rights.read);
+        (!self.rights.read.is_empty())
+            .then(|| format!("Read-only rooms: {clients} can also read {rooms} (rights.read)."))
+    }
+
+    /// True for a pattern that names users for direct conversations, and opens no room.
+    fn is_user_pattern(&self, pattern: &str) -> bool {
+        self.can.contains(&Ability::Direct) && pattern.starts_with(USER_PATTERN_PREFIX)
+    }
+
+    fn describe_room_patterns(&self, patterns: &[String]) -> String {
+        let rooms: Vec<_> =
+            patterns.iter().map(String::as_str).filter(|pattern| !self.is_user_pattern(pattern)).collect();
+        match &rooms[..] {
+            [] => "no room".to_owned(),
+            some if some.iter().any(|pattern| pattern.chars().all(|c| c == '*')) => EVERY_ROOM.to_owned(),
+            some => format!("the rooms {}", some.join(", ")),
+        }
+    }
+
+    fn describe_abilities(&self, auth: Auth) -> String {
+        let abilities = value::abilities::show(&self.can).replace(',', ", ");
+        let users: Vec<_> =
+            self.rights.rooms.iter().map(String::as_str).filter(|it| self.is_user_pattern(it)).collect();
+        if users.is_empty() {
+            return format!("Abilities: {abilities} (can).");
+        }
+        let clients = self.clients_without(auth, &self.jwt.rooms_claim, "rooms");
+        format!("Abilities: {abilities} (can); {clients} can send direct messages to {}.", users.join(", "))
     }
 
     fn describe_history(&self, defaults: &ExplicitDefaults) -> String {
-        let (ttl, bytes) =
-            (value::duration::show(&self.history.ttl), value::bytes::show(&self.history_bytes(defaults)));
-        let explicit = self.explicit_limits(defaults);
-        let unset = match [Limit::HistorySize, Limit::HistoryTtl].iter().all(|limit| explicit.contains_key(limit)) {
-            true => "",
-            false => " For a limit that is not set, an existing cluster keeps its own value.",
-        };
+        let (size, ttl) = (self.history.size, value::duration::show(&self.history.ttl));
+        let bytes = value::bytes::show(&self.history_bytes(defaults));
         format!(
-            "Messages: deleted after {ttl}, or sooner when their room has more than {} messages or {bytes} (history).{unset}",
-            self.history.size
+            "Messages: deleted after {ttl}, or sooner if their room has more than {size} messages or {bytes} (history). A room \
+             with members keeps its newest message. \"moim status\" warns if a running cluster has other limits."
         )
     }
 
@@ -76,14 +111,8 @@ impl FullConfig {
             Some(_) => "a token with the role read or operate can read every message",
             None => "every user of this machine can read and change everything",
         };
-        format!("Admin port {}: {who} (admin-tokens-file).", self.admin)
-    }
-}
-
-fn describe_patterns(patterns: &[String]) -> String {
-    match patterns.iter().any(|pattern| pattern.chars().all(|c| c == '*')) {
-        true => "EVERY room".to_owned(),
-        false => format!("the rooms {}", patterns.join(", ")),
+        let protocol = if self.admin_tls.cert.is_some() { "TLS" } else { "plain HTTP" };
+        format!("Admin port {}, {protocol}: {who} (admin-tokens-file).", self.admin)
     }
 }
 
@@ -103,11 +132,13 @@ mod tests {
             summary_of("auth = 'jwt'"),
             [
                 "Users: a client needs a signed token (jwt.keys).",
-                "Rooms: a client whose token names no rooms can read and write EVERY room (rights.rooms).",
+                "Namespaces: a token without the claim \"namespaces\" can connect to every namespace (rights.namespaces).",
+                "Rooms: a token without the claim \"rooms\" can read and write EVERY room (rights.rooms).",
                 "Abilities: react, read (can).",
-                "Messages: deleted after 7d, or sooner when their room has more than 1000 messages or 4MiB (history). For a \
-                 limit that is not set, an existing cluster keeps its own value.",
-                "Admin port 127.0.0.1:3100: every user of this machine can read and change everything (admin-tokens-file).",
+                "Messages: deleted after 7d, or sooner if their room has more than 1000 messages or 4MiB (history). A room with \
+                 members keeps its newest message. \"moim status\" warns if a running cluster has other limits.",
+                "Admin port 127.0.0.1:3100, plain HTTP: every user of this machine can read and change everything \
+                 (admin-tokens-file).",
             ]
         );
     }
@@ -115,16 +146,16 @@ mod tests {
     #[test]
     fn each_setting_that_opens_a_room_is_named() {
         for (file, expected) in [
-            ("auth = 'jwt'\nrights.rooms = []", "names no rooms can open no room (rights.rooms)."),
-            ("auth = 'hook'\nrights = { rooms = [], read = ['news', '*'] }", "can read EVERY room (rights.read)."),
-            (
-                "auth = 'open'\nrights = { rooms = ['a-*'], read = ['b'] }",
-                "rooms a-* (rights.rooms), and read the rooms b",
-            ),
-            ("auth = 'jwt'\njwt.guests = true", "anybody can connect as a guest"),
+            ("auth = 'jwt'\nrights.rooms = []", "no room (rights.rooms), plus the rooms to which your backend adds"),
+            ("auth = 'jwt'\nrights.read = ['a', '*']", "without the claim \"read\" can also read EVERY room"),
+            ("auth = 'hook'\nrights.rooms = ['a-*']", "returns no \"rooms\" can read and write the rooms a-*"),
+            ("auth = 'open'\nrights.rooms = ['@*']\ncan = ['direct']", "every client can read and write no room"),
+            ("auth = 'open'\nrights.rooms = ['@*']\ncan = ['direct']", "every client can send direct messages to @*"),
+            ("auth = 'open'\nrights.namespaces = ['/a']", "every client can connect to /a"),
+            ("auth = 'jwt'\njwt.guests = true", "Rooms: a guest, or a token"),
             ("auth = 'open'\nbackend.check = ['join']", "Your backend checks each join"),
-            ("auth = 'open'\nhistory = { size = 2000, ttl = '7d' }", "2000 messages or 8MiB (history).Admin"),
-            ("admin-tokens-file = 'operators'", "a token with the role read or operate"),
+            ("auth = 'open'\nhistory.size = 2000", "2000 messages or 8MiB"),
+            ("admin-tokens-file = 'a'\nadmin-tls.cert = 'b'", "TLS: a token with the role read or operate"),
         ] {
             let summary = summary_of(file).concat();
             assert!(summary.contains(expected), "{file}: {summary}");
