@@ -96,7 +96,7 @@ struct LeaderCatchUpTracker {
 
 impl MembershipManager {
     pub async fn run(self: Arc<Self>) {
-        let (mut polled, mut failed) = (None::<Instant>, None::<(Instant, String)>);
+        let (mut polled, mut failed_at, mut logged) = (None::<Instant>, None::<Instant>, String::new());
         loop {
             next_tick(MEMBERSHIP_CHECK_INTERVAL).await;
             let now = Instant::now();
@@ -113,17 +113,19 @@ impl MembershipManager {
                 continue;
             }
             self.set_no_vote_reason("");
-            if failed.as_ref().is_some_and(|(at, _)| now.duration_since(*at) < MEMBERSHIP_STEP_RETRY_DELAY) {
+            if failed_at.is_some_and(|at| now.duration_since(at) < MEMBERSHIP_STEP_RETRY_DELAY) {
                 continue;
             }
             if let Err(e) = self.run_next_step().await {
                 let text = e.to_string();
-                if failed.as_ref().is_none_or(|(_, before)| *before != text) {
+                // The first attempt may come before the node has started, so only a repeated failure is logged.
+                if failed_at.is_some() && text != logged {
                     tracing::warn!("a change of the cluster's nodes is retried: {text}");
+                    logged = text;
                 }
-                failed = Some((Instant::now(), text));
+                failed_at = Some(Instant::now());
             } else {
-                failed = None;
+                (failed_at, logged) = (None, String::new());
             }
         }
     }
