@@ -312,7 +312,7 @@ test("what an operator does to a user holds on all nodes", { timeout: 300_000 },
     assert.deepEqual([made.sessions, made.warning], [1, undefined]);
     await disconnected([here]);
     const nobody = unique("nobody");
-    assert.match((await act(nobody, "ban")).warning, /nobody with this name/);
+    assert.match((await act(nobody, "ban")).warning, /this name has no session and no room/);
     for (const name of [encodeURIComponent(user), nobody]) await act(name, "unban");
     assert.deepEqual((await ask("/v1/bans")).json.bans.map((ban) => ban.user), [banned]);
   });

@@ -16,7 +16,8 @@ pub const NO_LEADER_TABLE_NOTE: &str = "there is no leader with a quorum now: no
      their disks are lost for ever: \"moim node recover --help\"\n";
 /// Text below a table of nodes if the responding node has no contact with any other.
 pub const ISOLATED_NODE_TABLE_NOTE: &str = "this node hears none of the others: they are down, or it is cut off and they continue \
-                                without it. Try another one (--admin HOST:PORT)\n";
+                                without it. Try another one (--admin HOST:PORT). If their disks are lost for ever: \
+                                \"moim node recover --help\"\n";
 
 /// Reason why nothing can be written, as far as the responding node knows; `None` if there is a leader with a quorum.
 pub fn no_quorum_reason(cluster: &ClusterStatus) -> Option<&'static str> {

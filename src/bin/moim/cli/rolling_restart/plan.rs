@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt};
 
 use moim::{
-    config::{FullConfig, comparison::SettingChange, open_connections::OpenConnections},
+    config::{FullConfig, comparison::SettingChange, keys, open_connections::OpenConnections},
     node::upgrade::NodePlan,
 };
 use moim_raft::level::{KNOWN, Level};
@@ -124,8 +124,12 @@ fn retention_warning(nodes: &[PlannedNode]) -> Option<String> {
         change.setting.starts_with("history.") && limits(change, &change.to) < limits(change, &change.from)
     };
     let lowered: Option<Vec<_>> = nodes.iter().map(|node| node.next.changes.iter().find(is_lower)).collect();
-    let setting = &lowered?.first()?.setting;
-    Some(format!("a lower {setting} cannot be undone: the cluster deletes the messages beyond it"))
+    let SettingChange { setting, to, .. } = *lowered?.first()?;
+    // A plan has the default both for a line that says so and for a line that was removed.
+    let is_default = keys::find_full(setting).is_ok_and(|key| to.as_deref() == Some(key.default));
+    let removed =
+        if is_default { ". If the setting was only removed, the cluster keeps its present value" } else { "" };
+    Some(format!("a lower {setting} cannot be undone: the cluster deletes the messages beyond it{removed}"))
 }
 
 fn mixed_versions_warning(nodes: &[PlannedNode]) -> Option<String> {
@@ -249,5 +253,8 @@ mod tests {
             plan_text(3, json!([{ "max_level": 3, "changes": [{ "setting": "history.ttl", "from": "7d", "to": to }] }]))
         };
         assert!(ttl("36h").contains("a lower history.ttl cannot be undone") && !ttl("30d").contains("warning"));
+        let size =
+            json!([{ "max_level": 3, "changes": [{ "setting": "history.size", "from": "5000", "to": "1000" }] }]);
+        assert!(plan_text(3, size).contains("only removed") && !ttl("36h").contains("only removed"));
     }
 }
