@@ -82,7 +82,9 @@ impl Settings {
         let is_wanted = |name: &str| keys::find_full(name).is_ok_and(|key| names.contains(&key.name));
         let settings =
             Self::default().apply_toml(&path.display().to_string(), &read_settings_file(path)?, is_wanted)?;
-        Ok(settings.config.base)
+        let mut config = settings.config.base;
+        config.fill_derived_defaults()?;
+        Ok(config)
     }
 
     /// Reads the text of a TOML file. `path` is used in messages only.

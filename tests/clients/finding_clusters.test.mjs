@@ -1,5 +1,4 @@
 // The cluster that a command uses without --admin: the node of its machine, or else a running "moim dev".
-// `bad_nights.test.mjs` has the node that is installed in /etc/moim.
 import assert from "node:assert/strict";
 import { copyFileSync } from "node:fs";
 import { join } from "node:path";
@@ -38,13 +37,15 @@ test("only a cluster of moim dev is restarted without a command, and only if no 
   const dev = await startDev();
   assert.match(await run("moim status"), /^moim: using the cluster of "moim dev" at 127\.0\.0\.1:3101\nNAME[^]*node3[^]*exit 0/);
   assert.match(await run("moim status --check"), /^moim: using the cluster of "moim dev" .*\nexit 0/);
-  assert.match(await run("MOIM_NODES=127.0.0.1:9 moim rolling-restart"), /give the command[^]*add --admin 127\.0\.0\.1:3101\nexit 2/);
+  assert.match(await run("MOIM_NODES=127.0.0.1:9 moim rolling-restart"), /give the command[^]*exit 2/);
+  assert.match(await run("MOIM_TOKEN=secret moim status"), /no node responds[^]*exit 1/, "moim dev has no tokens");
 
   const node = await start("moim serve --auth open --name real --client 127.0.0.1:5000 2> log");
   await until("moim status --check --admin 3100", /^exit 0/);
-  assert.match(await run("moim status"), /^moim: using the node of this machine at 127\.0\.0\.1:3100\nNAME.*\nreal /);
+  assert.match(await run("moim status"), /^moim: using the node of this machine at 127\.0\.0\.1:3100\n.*add --admin 127\.0\.0\.1:3101\nNAME.*\nreal /);
   assert.equal(await run("moim status --check"), "exit 0\n");
-  assert.match(await run("moim rolling-restart"), /node of this machine[^]*give the command[^]*add --admin 127\.0\.0\.1:3101\nexit 2/);
+  assert.match(await run("moim rolling-restart"), /node of this machine[^]*give the command[^]*exit 2/);
+  assert.match(await run("moim bench rolling-restart --in-place --sockets 2 --rate 1"), /does not have the bench's clients[^]*exit 3/);
   await node.interrupt();
   assert.doesNotMatch(dev.text, /starting it again/);
 
@@ -70,7 +71,6 @@ test("commands follow the settings of their node through changes of its address,
   await run("moim token admin --role operate --name ada > etc/admin.token; tail -1 etc/admin.token > etc/operators");
   await addSetting('admin = "127.0.0.2:4100"');
   await addSetting('admin-tokens-file = "etc/operators"');
-  assert.match(await run("moim status --config etc/moim.toml"), /no node responds \(127\.0\.0\.2:4100[^]*exit 1/, "the flag tries no other address");
   assert.match(await moim("upgrade"), /^moim: using the node of this machine at 127\.0\.0\.1:3100\n[^]*exit 0/);
   assert.match(await moim("status"), /^moim: using the node of this machine at 127\.0\.0\.2:4100\n[^]*exit 0/);
   assert.match(await moim("status --admin 127.0.0.2:4100"), /401[^]*exit 1/, "the node's token goes to no address that is named");
@@ -86,5 +86,36 @@ test("commands follow the settings of their node through changes of its address,
   await addSetting("histroy.size = 5");
   assert.match(await moim("status"), /^moim: using the node of this machine at https:\/\/127\.0\.0\.1:4100\n[^]*exit 0/);
   await addSetting("no TOML");
-  assert.match(await moim("status"), /warning: the node's admin address is not known: etc\/moim\.toml:7/);
+  assert.match(await moim("status"), /etc\/moim\.toml:7.*name a node with --admin[^]*exit 2/);
+});
+
+test("a node that is down, or whose settings are wrong, leads a command to no other cluster", { skip }, async (t) => {
+  const { run, until, start, startDev } = await machine(t);
+  const install = (settings) => run(`echo '${settings}' > /etc/moim/moim.toml`);
+  assert.equal(await run("mount -t tmpfs tmpfs /etc && mount -t tmpfs tmpfs /var/lib && mkdir /etc/moim"), "exit 0\n");
+  await install('admin = "127.0.0.1:3110"');
+  const dev = await startDev("--nodes 1");
+  await dev.until("the instructions name the address", (text) => text.includes("moim status --admin 127.0.0.1:3101"));
+  assert.match(await run("moim user ban eve"), /no node responds \(127\.0\.0\.1:3110[^]*exit 1/);
+  await install("no TOML");
+  assert.match(await run("moim user ban eve"), /moim\.toml:1[^]*exit 2/);
+  await install('admin = "192.0.2.1:3100"');
+  assert.match(await run("moim user ban eve"), /this machine is not 192\.0\.2\.1[^]*exit 2/);
+
+  await install('auth = "open"');
+  assert.match(await run("moim status"), /using the cluster of "moim dev"[^]*exit 0/, "the package's node has never run");
+  assert.match(await run("MOIM_CONFIG=/etc/moim/moim.toml moim user ban eve"), /no node responds[^]*exit 1/);
+  await run("mkdir /var/lib/moim");
+  assert.match(await run("moim user ban eve"), /no node responds[^]*exit 1/);
+
+  await start("moim serve --auth open --name other --client 127.0.0.1:5000 2> log");
+  await until("moim status --check --admin 3100", /^exit 0/);
+  await install('admin = "127.0.0.1:3110"');
+  for (const command of ["moim user ban eve", "MOIM_CONFIG=/etc/moim/moim.toml moim user ban eve"]) {
+    assert.match(await run(command), /no node responds \(127\.0\.0\.1:3110[^]*exit 1/);
+  }
+  await start("moim serve --config /etc/moim/moim.toml --auth open --data second --client 127.0.0.1:5010 --peer 3210 2> second.log");
+  await until("moim status --check --admin 3110", /^exit 0/);
+  assert.match(await run("moim user ban eve"), /two nodes run on this machine[^]*exit 2/);
+  for (const port of [3100, 3101, 3110]) assert.match(await run(`curl -s 127.0.0.1:${port}/v1/bans`), /"bans":\[\]/);
 });

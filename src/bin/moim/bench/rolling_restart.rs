@@ -17,6 +17,8 @@ use std::{
 
 use clap::Args;
 use futures_util::FutureExt;
+use http::Method;
+use serde::de::IgnoredAny;
 use tokio::{sync::Mutex, task::JoinSet, time::sleep};
 
 use self::reconnecting_client::{ReconnectingClient, RestartBenchState};
@@ -24,7 +26,7 @@ use super::{
     BenchConnectTarget, CommonBenchArgs, parse_positive, parse_run_seconds, print_progress,
     result_figures::{BenchFigures, LatencyHistogram},
 };
-use crate::cli::{AdminConnectionArgs, CliError, RestartMethods, catch_stop_signal, restart_all_nodes};
+use crate::cli::{AdminClient, AdminConnectionArgs, CliError, RestartMethods, catch_stop_signal, restart_all_nodes};
 
 /// Time with traffic before the restart and after it. The last messages then get the same time to arrive.
 const TRAFFIC_TIME_AROUND_RESTART: Duration = Duration::from_secs(2);
@@ -73,6 +75,19 @@ impl RollingRestartBench {
         Ok(report)
     }
 
+    /// Opens the admin client. `--url` and `--admin` have separate defaults, so they may lead to different clusters.
+    async fn open_cluster_of_clients(&self) -> Result<AdminClient, CliError> {
+        let admin = self.admin.clone().open_client_for_display().await?;
+        let path = format!("/v1/users/{}", self.common.connect_target(0).user);
+        match admin.send_change_request::<IgnoredAny>(Method::GET, &path, None).await {
+            Ok(_) => Ok(admin),
+            Err(CliError::Usage(_)) => Err(CliError::Unsafe(format!(
+                "the cluster at {admin} does not have the bench's clients; let --url and --admin name the same cluster"
+            ))),
+            Err(failure) => Err(failure),
+        }
+    }
+
     /// Runs new clients while every node is restarted with one of these methods, or by somebody else.
     async fn measure_restart_round(
         &self,
@@ -95,7 +110,7 @@ impl RollingRestartBench {
         match methods {
             Some(methods) => {
                 let _deploying = deploying.lock().await;
-                restart_all_nodes(self.admin.clone(), methods, print_progress).await?;
+                restart_all_nodes(self.open_cluster_of_clients().await?, methods, print_progress).await?;
             }
             None => self.wait_for_manual_restart(&gaps).await?,
         }

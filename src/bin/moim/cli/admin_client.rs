@@ -6,6 +6,7 @@ mod args;
 mod cluster_poller;
 mod cluster_status;
 mod local_node;
+mod target;
 
 use std::{fmt, time::Duration};
 
@@ -246,7 +247,7 @@ impl AdminClient {
                 Err(why) => tried.push(why),
             }
         }
-        Err(if has_response { CliError::Failed(tried.join("; ")) } else { no_node_responded_error(&tried) })
+        Err(all_nodes_failed_error(&tried, has_response))
     }
 
     /// Passes the events of one node to `on_event` until its response ends, and returns the index of that node. The
@@ -259,7 +260,7 @@ impl AdminClient {
         last_id: &mut String,
         mut on_event: impl FnMut(&ServerSentEvent),
     ) -> Result<usize, CliError> {
-        let mut tried = Vec::new();
+        let (mut tried, mut has_response) = (Vec::new(), false);
         for number in (first..).take(self.addresses.len()) {
             let (address, path) = (&self.addresses[number % self.addresses.len()], format!("{path}&after={last_id}"));
             let on_event = |event: &ServerSentEvent| {
@@ -276,12 +277,15 @@ impl AdminClient {
             };
             match read.await {
                 Ok(None) => return Ok(number),
-                Ok(Some((StatusCode::SERVICE_UNAVAILABLE, why))) => tried.push(format!("{address}: {why}")),
+                Ok(Some((StatusCode::SERVICE_UNAVAILABLE, why))) => {
+                    has_response = true;
+                    tried.push(format!("{address} responds with {why}"));
+                }
                 Ok(Some((_, refused))) => return Err(CliError::Usage(format!("{address} responds with {refused}"))),
                 Err(why) => tried.push(format!("{address}: {why}")),
             }
         }
-        Err(no_node_responded_error(&tried))
+        Err(all_nodes_failed_error(&tried, has_response))
     }
 
     /// Returns a client that tries the given addresses first, and then those that the cluster's nodes report.
@@ -335,9 +339,13 @@ fn may_fail_over(method: &Method, status: StatusCode, body: &[u8]) -> bool {
     status == StatusCode::SERVICE_UNAVAILABLE && (method.is_safe() || is_unexecuted())
 }
 
-fn no_node_responded_error(tried: &[String]) -> CliError {
+/// The error after each address was tried. `has_response` is true if a node runs, but could not serve the request.
+fn all_nodes_failed_error(tried: &[String], has_response: bool) -> CliError {
+    if has_response {
+        return CliError::Failed(tried.join("; "));
+    }
     CliError::failed(format!(
-        "no node responds ({}). Start the node or \"moim dev\", or give a node's address with --admin HOST:PORT",
+        "no node responds ({}). Start the node, or give a node's address with --admin HOST:PORT",
         tried.join("; ")
     ))
 }

@@ -91,7 +91,8 @@ impl RollingRestartCommand {
             progress: if self.json { print_progress } else { |text| print_stdout(&format!("{text}\n")) },
         };
         let mut report = DeployReport::default();
-        let result = run_deploy(self.admin, options, &mut report).await;
+        let result =
+            async { run_deploy(self.admin.open_client_for_display().await?, options, &mut report).await }.await;
         print_stdout(&if self.json { report.to_json(&result) } else { report.to_text(result.is_ok()) });
         result
     }
@@ -120,7 +121,7 @@ struct DeployOptions {
 /// # Errors
 /// `Unsafe` if the deploy is refused, and no node has changed. `Failed` if it has stopped later.
 pub async fn restart_all_nodes(
-    admin: AdminConnectionArgs,
+    admin: AdminClient,
     methods: RestartMethods,
     progress: fn(&str),
 ) -> Result<(), CliError> {
@@ -147,9 +148,9 @@ A running \"moim dev\" needs neither";
 /// operator.
 fn complete_methods(admin: &AdminClient, options: &mut DeployOptions) -> Result<(), CliError> {
     let RestartMethods { command, in_place } = &mut options.methods;
-    let dev_clusters = if command.is_none() && !*in_place { running_dev_clusters() } else { Vec::new() };
-    if let Some(dev) = dev_clusters.iter().find(|dev| admin.has_only_addresses_of(&dev.admin_addresses)) {
-        *command = Some(dev.restart_command());
+    if command.is_none() && !*in_place {
+        let dev = running_dev_clusters().into_iter().find(|dev| admin.has_only_addresses_of(&dev.admin_addresses));
+        *command = dev.map(|dev| dev.restart_command());
     }
     match command {
         None if *in_place || options.is_dry_run => {}
@@ -157,23 +158,13 @@ fn complete_methods(admin: &AdminClient, options: &mut DeployOptions) -> Result<
         Some(command) if !command.trim().is_empty() => print_error(
             "--restart has no {name}, so the same command runs for each node: it has to find out itself which node is drained",
         ),
-        _ => {
-            let hints = dev_clusters
-                .iter()
-                .map(|dev| format!("\n  to restart its nodes instead, add --admin {}", dev.first_address()));
-            return Err(CliError::Usage(RESTART_USAGE.to_owned() + &hints.collect::<String>()));
-        }
+        _ => return Err(CliError::Usage(RESTART_USAGE.into())),
     }
     Ok(())
 }
 
 /// Runs a deploy, and fills `report` as far as it gets.
-async fn run_deploy(
-    admin: AdminConnectionArgs,
-    mut options: DeployOptions,
-    report: &mut DeployReport,
-) -> Result<(), CliError> {
-    let admin = admin.open_client_for_display().await?;
+async fn run_deploy(admin: AdminClient, mut options: DeployOptions, report: &mut DeployReport) -> Result<(), CliError> {
     complete_methods(&admin, &mut options)?;
     let mut interrupt = pin!(catch_stop_signal()?);
     let (mut deploy, plan) = tokio::select! {

@@ -37,7 +37,7 @@ use self::{
     worker::DevWorker,
 };
 use crate::{
-    cli::{AdminClient, CliError, print_stdout, shell_quote, upgrade_at_address},
+    cli::{AdminClient, AdminConnectionArgs, CliError, print_stdout, shell_quote, upgrade_at_address},
     http_request::fetch_http_response,
 };
 
@@ -211,7 +211,7 @@ async fn run_dev_until_stopped(
         worker.supervise(enter).await;
         return Ok(());
     }
-    print_stdout(&dev_cluster_instructions(nodes, started.elapsed(), port, folder, enter.is_some()));
+    print_stdout(&dev_cluster_instructions(nodes, started.elapsed(), port, folder, enter.is_some()).await);
     if let Some(mut enter) = enter {
         while enter.recv().await.is_some() {
             upgrade_all_dev_nodes(nodes).await;
@@ -265,11 +265,21 @@ Logs of the nodes: {folder}/*.log. Ctrl-C stops everything.
     )
 }
 
-fn dev_cluster_instructions(nodes: &[DevNode], took: Duration, port: u16, folder: &Path, has_enter: bool) -> String {
+async fn dev_cluster_instructions(
+    nodes: &[DevNode],
+    took: Duration,
+    port: u16,
+    folder: &Path,
+    has_enter: bool,
+) -> String {
     let (program, folder) = (program_name(), folder.display());
     let dashboard = nodes.first().map_or(0, |node| node.admin_port);
+    let admin = match AdminConnectionArgs::default().finds_dev_cluster().await {
+        true => String::new(),
+        false => format!(" --admin 127.0.0.1:{dashboard}"),
+    };
     // A cluster of fewer than three nodes cannot spare one for a restart.
-    let rolling = if nodes.len() < 3 { String::new() } else { format!("  {program} rolling-restart\n") };
+    let rolling = if nodes.len() < 3 { String::new() } else { format!("  {program} rolling-restart{admin}\n") };
     let enter = if has_enter {
         "Enter upgrades all nodes in place: after a build they run the new program, and no tab reconnects.\n"
     } else {
@@ -284,7 +294,7 @@ fn dev_cluster_instructions(nodes: &[DevNode], took: Duration, port: u16, folder
 
 Each tab has buttons that restart its node{other_buttons}.
 {enter}Or use another terminal, and watch the page:
-  {program} status
+  {program} status{admin}
 {rolling}  kill -9 $(cat {folder}/{last}.pid)
 
 Dashboard and admin HTTP: http://127.0.0.1:{dashboard}

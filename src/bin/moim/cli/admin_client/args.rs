@@ -1,7 +1,6 @@
-//! Options of all commands that send requests to nodes, and the choice of the cluster where the options name none.
+//! Options of all commands that send requests to nodes: addresses, token and trusted certificates.
 
 use std::{
-    net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -11,10 +10,15 @@ use http::HeaderValue;
 use moim_raft::user_file;
 use rustls::ClientConfig;
 
-use super::{AdminClient, address::parse_admin_addresses, local_node::LocalNode};
+use super::{
+    AdminClient,
+    address::{DEFAULT_ADMIN_ADDRESS, parse_admin_addresses},
+    local_node::LocalNode,
+    target::{Target, find_target},
+};
 use crate::{
     cli::{CliError, print_error},
-    dev::{RunningDevCluster, running_dev_clusters},
+    dev::running_dev_clusters,
     http_request::trusted_certs,
 };
 
@@ -23,7 +27,7 @@ const LOCAL_TOKEN_FILE: &str = "admin.token";
 const LOCAL_CA_FILE: &str = "admin-ca.pem";
 
 /// Options to reach the admin port: addresses, token and trusted certificates.
-#[derive(Args, Clone)]
+#[derive(Args, Clone, Default)]
 pub struct AdminConnectionArgs {
     /// Admin addresses of nodes; the first that responds is used [env: MOIM_NODES, MOIM_ADMIN] [default: the node of this
     /// machine, or else a running "moim dev"]
@@ -40,14 +44,6 @@ pub struct AdminConnectionArgs {
     /// admin-ca.pem beside the settings]
     #[arg(long, value_name = "FILE", visible_alias = "ca-file", value_parser = trusted_certs::read_tls_config)]
     admin_ca: Option<Arc<ClientConfig>>,
-}
-
-/// The cluster that a command uses, and how it was chosen.
-enum Target {
-    Flag(Vec<String>),
-    Variable(Vec<String>),
-    Dev(RunningDevCluster),
-    LocalNode(Box<LocalNode>, SocketAddr),
 }
 
 /// The choices of a cluster that a command reports on standard error. Each level includes those before it.
@@ -78,62 +74,66 @@ impl AdminConnectionArgs {
         self.open(Report::Variable).await
     }
 
+    /// True if a command with these options uses a cluster of `moim dev`.
+    pub async fn finds_dev_cluster(&self) -> bool {
+        let has_token = !matches!(self.named_token(), Ok(None));
+        matches!(self.choose_target(has_token).await, Ok(Target::Dev(_)))
+    }
+
     async fn open(self, report: Report) -> Result<AdminClient, CliError> {
-        let target = self.choose_target().await?;
+        let say = |level: Report, text: String| {
+            if report >= level {
+                print_error(&text);
+            }
+        };
+        let mut authorization = self.named_token()?.as_deref().map(bearer_header).transpose()?;
+        let target = self.choose_target(authorization.is_some()).await?;
         let local_file = |name| match &target {
-            Target::LocalNode(node, _) => node.file_beside_settings(name),
+            Target::LocalNode(node) => node.file_beside_settings(name),
             _ => None,
         };
         self.trust_certificates(local_file(LOCAL_CA_FILE))?;
-        let authorization = self.read_token(local_file(LOCAL_TOKEN_FILE))?.as_deref().map(bearer_header).transpose()?;
+        let token_file = local_file(LOCAL_TOKEN_FILE);
+        let local_node = |url: String| {
+            say(Report::LocalNode, format!("using the node of this machine at {url}"));
+            for dev in running_dev_clusters() {
+                say(Report::LocalNode, format!("to use \"moim dev\" instead, add --admin {}", dev.first_address()));
+            }
+            vec![url]
+        };
         let addresses = match target {
             Target::Flag(addresses) => addresses,
             Target::Variable(addresses) => {
-                if report >= Report::Variable {
-                    print_error(&format!("asking {}", addresses.join(",")));
-                }
+                say(Report::Variable, format!("asking {}", addresses.join(",")));
                 addresses
             }
-            Target::LocalNode(node, address) => {
-                let url = node.responding_url(address).await;
-                if report >= Report::LocalNode {
-                    print_error(&format!("using the node of this machine at {url}"));
-                }
-                vec![url]
-            }
+            Target::LocalNode(node) => local_node(node.responding_url(authorization.clone()).await),
+            Target::DefaultAddress => local_node(DEFAULT_ADMIN_ADDRESS.to_string()),
             Target::Dev(dev) => {
-                print_error(&format!("using the cluster of \"moim dev\" at {}", dev.first_address()));
+                say(Report::Dev, format!("using the cluster of \"moim dev\" at {}", dev.first_address()));
                 dev.admin_addresses
             }
         };
+        if let (None, Some(file)) = (&authorization, token_file) {
+            authorization = Some(bearer_header(&read_local_token(&file)?)?);
+        }
         Ok(AdminClient { addresses, authorization })
     }
 
-    /// Takes the first of these: a flag, a variable, a node that runs on this machine, and a running `moim dev`.
-    async fn choose_target(&self) -> Result<Target, CliError> {
+    /// A flag wins over a variable, and addresses win over a settings file.
+    async fn choose_target(&self, has_token: bool) -> Result<Target, CliError> {
+        let local_node = |file: &Path| Ok(Target::LocalNode(LocalNode::read(file)?.into()));
         if !self.admin.is_empty() {
-            return Ok(Target::Flag(parse_admin_addresses(&self.admin.join(","))?));
+            Ok(Target::Flag(parse_admin_addresses(&self.admin.join(","))?))
+        } else if let Some(file) = &self.config {
+            local_node(file)
+        } else if let Some(list) = variable("MOIM_NODES").or_else(|| variable("MOIM_ADMIN")) {
+            Ok(Target::Variable(parse_admin_addresses(&list)?))
+        } else if let Some(file) = variable("MOIM_CONFIG") {
+            local_node(Path::new(&file))
+        } else {
+            find_target(has_token).await
         }
-        let configured = |node: LocalNode| {
-            let address = node.configured_address();
-            Target::LocalNode(node.into(), address)
-        };
-        if let Some(file) = &self.config {
-            return Ok(configured(LocalNode::read(file.clone())?));
-        }
-        if let Some(list) = variable("MOIM_NODES").or_else(|| variable("MOIM_ADMIN")) {
-            return Ok(Target::Variable(parse_admin_addresses(&list)?));
-        }
-        let node = LocalNode::of_this_machine(variable("MOIM_CONFIG"));
-        if let Some(address) = node.listening_address().await {
-            return Ok(Target::LocalNode(node.into(), address));
-        }
-        let mut dev_clusters = running_dev_clusters();
-        if dev_clusters.len() > 1 {
-            let flags: Vec<_> = dev_clusters.iter().map(|dev| format!("--admin {}", dev.first_address())).collect();
-            return Err(CliError::Usage(format!("\"moim dev\" runs more than once; choose {}", flags.join(" or "))));
-        }
-        Ok(dev_clusters.pop().map_or_else(|| configured(node), Target::Dev))
     }
 
     fn trust_certificates(&self, local_file: Option<PathBuf>) -> Result<(), CliError> {
@@ -150,19 +150,22 @@ impl AdminConnectionArgs {
         Ok(())
     }
 
-    fn read_token(&self, local_file: Option<PathBuf>) -> Result<Option<String>, CliError> {
-        let named_file = self.admin_token_file.clone().or_else(|| variable("MOIM_ADMIN_TOKEN_FILE").map(PathBuf::from));
-        let token = match (named_file, variable("MOIM_TOKEN"), local_file) {
-            (Some(file), ..) => read_admin_token_file(&file)
-                .map_err(|why| format!("--admin-token-file {}: {why}", user_file::redacted_path(&file))),
-            (None, Some(token), _) => Ok(token),
-            (None, None, Some(file)) => read_admin_token_file(&file).map_err(|why| {
-                format!("{}: {why}. Use sudo, or name your own token with --admin-token-file", file.display())
-            }),
-            (None, None, None) => return Ok(None),
-        };
-        token.map(Some).map_err(CliError::Usage)
+    /// The token that a flag or a variable names.
+    fn named_token(&self) -> Result<Option<String>, CliError> {
+        let file = self.admin_token_file.clone().or_else(|| variable("MOIM_ADMIN_TOKEN_FILE").map(PathBuf::from));
+        let Some(file) = file else { return Ok(variable("MOIM_TOKEN")) };
+        let problem = |why| CliError::Usage(format!("--admin-token-file {}: {why}", user_file::redacted_path(&file)));
+        read_admin_token_file(&file).map(Some).map_err(problem)
     }
+}
+
+fn read_local_token(file: &Path) -> Result<String, CliError> {
+    read_admin_token_file(file).map_err(|why| {
+        CliError::Usage(format!(
+            "{}: {why}. For this node, use sudo, or name a token with --admin-token-file",
+            file.display()
+        ))
+    })
 }
 
 /// The value of an environment variable. An empty one counts as not set.

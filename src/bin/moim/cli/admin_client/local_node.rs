@@ -1,87 +1,75 @@
 //! The node of this machine: its admin address according to its settings file, and the credentials beside that file.
 
 use std::{
-    net::SocketAddr,
+    io,
+    net::{SocketAddr, UdpSocket},
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use http::{Method, StatusCode};
+use http::{HeaderValue, Method, StatusCode};
 use moim::config::{Config, Settings};
 use tokio::{net::TcpStream, time::timeout};
 
-use super::address::{DEFAULT_ADMIN_ADDRESS, reachable_address};
-use crate::{
-    cli::{CliError, print_error, setting_flags::INSTALLED_SETTINGS_FILE},
-    http_request::fetch_http_response,
+use super::{
+    AdminClient,
+    address::{DEFAULT_ADMIN_ADDRESS, reachable_address},
 };
+use crate::{cli::CliError, http_request::fetch_http_response};
 
-/// Settings that say how the admin port is reached. No others are read, so that a mistake in them does not lock the operator out.
-const ADMIN_PORT_SETTINGS: [&str; 3] = ["admin", "advertise-admin", "admin-tls.cert"];
+/// Settings that say which node it is, and how its admin port is reached. No others are read, so that a mistake in them does not
+/// lock the operator out.
+const READ_SETTINGS: [&str; 5] = ["name", "client", "admin", "advertise-admin", "admin-tls.cert"];
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub struct LocalNode {
     config: Config,
-    settings_file: Option<PathBuf>,
+    settings_file: PathBuf,
 }
 
 impl LocalNode {
-    /// Reads the node's settings from this file.
-    pub fn read(file: PathBuf) -> Result<Self, CliError> {
-        Ok(Self { config: Settings::read_some(&file, &ADMIN_PORT_SETTINGS)?, settings_file: Some(file) })
-    }
-
-    /// Reads the file of `MOIM_CONFIG`, or that of the package. Without a usable file, the node has the default address.
-    pub fn of_this_machine(variable: Option<String>) -> Self {
-        let unconfigured = Self { config: Config::default(), settings_file: None };
-        let file = match variable {
-            Some(file) => PathBuf::from(file),
-            None if matches!(Path::new(INSTALLED_SETTINGS_FILE).try_exists(), Ok(false)) => return unconfigured,
-            None => PathBuf::from(INSTALLED_SETTINGS_FILE),
+    /// # Errors
+    /// `Usage` if the file cannot be read, or describes a node of another machine.
+    pub fn read(settings_file: &Path) -> Result<Self, CliError> {
+        let unusable = |why: String| {
+            CliError::Usage(format!("{why}. To do without that file, name a node with --admin HOST:PORT"))
         };
-        Self::read(file).unwrap_or_else(|why| {
-            print_error(&format!("warning: the node's admin address is not known: {why}"));
-            unconfigured
-        })
+        let config =
+            Settings::read_some(settings_file, &READ_SETTINGS).map_err(|problem| unusable(problem.to_string()))?;
+        let ip = config.admin.ip();
+        if UdpSocket::bind((ip, 0)).is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable) {
+            let (file, admin) = (settings_file.display(), config.admin);
+            return Err(unusable(format!("{file} has the admin address {admin}, but this machine is not {ip}")));
+        }
+        Ok(Self { config, settings_file: settings_file.to_owned() })
     }
 
     /// A file of this name beside the settings file, if there is one.
     pub fn file_beside_settings(&self, name: &str) -> Option<PathBuf> {
-        self.settings_file
-            .as_deref()
-            .and_then(Path::parent)
-            .map(|folder| folder.join(name))
-            .filter(|file| file.exists())
+        Some(self.settings_file.with_file_name(name)).filter(|file| file.exists())
     }
 
     /// The address that the settings give the admin port.
-    pub fn configured_address(&self) -> SocketAddr {
+    pub fn address(&self) -> SocketAddr {
         reachable_address(self.config.admin)
     }
 
-    /// The address at which the node listens now, if it runs. A node keeps the default address until it has read a file that
-    /// was edited since its start.
-    pub async fn listening_address(&self) -> Option<SocketAddr> {
-        for address in [self.configured_address(), DEFAULT_ADMIN_ADDRESS] {
-            if matches!(timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_))) {
-                return Some(address);
-            }
-        }
-        None
-    }
-
-    /// The URL at which the admin port at `address` responds, or else the URL that the settings describe. They differ while
-    /// a change of `admin-tls` waits for a reload.
-    pub async fn responding_url(&self, address: SocketAddr) -> String {
-        let mut urls = self.urls(address);
-        if self.settings_file.is_some() {
+    /// The URL at which the node responds, or else the URL that its settings describe. They differ while a change of `admin` or
+    /// `admin-tls` waits for a reload. `own_token` is a token that the operator has named.
+    pub async fn responding_url(&self, own_token: Option<HeaderValue>) -> String {
+        let mut urls = self.urls();
+        if is_listening(self.address()).await {
             for url in &urls {
-                if matches!(
-                    fetch_http_response(Method::GET, url, "/livez", PROBE_TIMEOUT).await,
-                    Ok((StatusCode::OK, _))
-                ) {
+                let response = fetch_http_response(Method::GET, url, "/livez", PROBE_TIMEOUT).await;
+                if matches!(response, Ok((StatusCode::OK, _))) {
                     return url.clone();
                 }
+            }
+        } else {
+            // Another node may have the default address, so the name decides.
+            let default = AdminClient { addresses: vec![DEFAULT_ADMIN_ADDRESS.to_string()], authorization: own_token };
+            if default.cluster_status().await.is_ok_and(|status| status.node == self.config.name) {
+                return default.to_string();
             }
         }
         urls.swap_remove(0)
@@ -89,12 +77,17 @@ impl LocalNode {
 
     /// The possible URLs, the most likely first. A certificate usually has the advertised name. Plain HTTP goes only to the
     /// node's own address, so that a token does not leave the machine in the clear.
-    fn urls(&self, address: SocketAddr) -> Vec<String> {
-        let (plain, secure) = (address.to_string(), format!("https://{address}"));
+    fn urls(&self) -> Vec<String> {
+        let (plain, secure) = (self.address().to_string(), format!("https://{}", self.address()));
         let advertised = self.config.advertise_admin.iter().map(|name| format!("https://{name}"));
         match self.config.admin_tls.cert {
             Some(_) => advertised.chain([secure, plain]).collect(),
             None => [plain].into_iter().chain(advertised).chain([secure]).collect(),
         }
     }
+}
+
+/// True if a process accepts connections at this address.
+pub async fn is_listening(address: SocketAddr) -> bool {
+    matches!(timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)))
 }
