@@ -4,6 +4,7 @@ use super::{Ability, Auth, ExplicitDefaults, FullConfig, value};
 use crate::auth::rights::USER_PATTERN_PREFIX;
 
 const EVERY_ROOM: &str = "EVERY room";
+const ADDED_ROOMS: &str = "the rooms to which your backend adds its user";
 
 impl FullConfig {
     /// Sentences about who can read what, and how long messages stay. Each begins with its subject and names its settings.
@@ -57,18 +58,20 @@ impl FullConfig {
 
     fn describe_rooms(&self, auth: Auth) -> String {
         let clients = self.clients_without(auth, &self.jwt.rooms_claim, "rooms");
-        let rooms = self.describe_room_patterns(&self.rights.rooms);
-        let added = if rooms == EVERY_ROOM { "" } else { ", plus the rooms to which your backend adds its user" };
+        let rooms = match self.describe_room_patterns(&self.rights.rooms).as_deref() {
+            None => format!("only {ADDED_ROOMS}"),
+            Some(EVERY_ROOM) => EVERY_ROOM.to_owned(),
+            Some(some) => format!("{some}, and {ADDED_ROOMS}"),
+        };
         let is_checked = self.backend.check.iter().any(|event| event == "join");
         let check = if is_checked { " Your backend checks each join (backend.check)." } else { "" };
-        format!("Rooms: {clients} can read and write {rooms} (rights.rooms){added}.{check}")
+        format!("Rooms: {clients} can read and write {rooms} (rights.rooms).{check}")
     }
 
     fn describe_read_only_rooms(&self, auth: Auth) -> Option<String> {
         let clients = self.clients_without(auth, &self.jwt.read_claim, "read");
-        let rooms = self.describe_room_patterns(&self.rights.read);
-        (!self.rights.read.is_empty())
-            .then(|| format!("Read-only rooms: {clients} can also read {rooms} (rights.read)."))
+        let rooms = self.describe_room_patterns(&self.rights.read)?;
+        Some(format!("Read-only rooms: {clients} can also read {rooms} (rights.read)."))
     }
 
     /// True for a pattern that names users for direct conversations, and opens no room.
@@ -76,13 +79,14 @@ impl FullConfig {
         self.can.contains(&Ability::Direct) && pattern.starts_with(USER_PATTERN_PREFIX)
     }
 
-    fn describe_room_patterns(&self, patterns: &[String]) -> String {
+    /// The rooms that these patterns open. `None` if they open none.
+    fn describe_room_patterns(&self, patterns: &[String]) -> Option<String> {
         let rooms: Vec<_> =
             patterns.iter().map(String::as_str).filter(|pattern| !self.is_user_pattern(pattern)).collect();
         match &rooms[..] {
-            [] => "no room".to_owned(),
-            some if some.iter().any(|pattern| pattern.chars().all(|c| c == '*')) => EVERY_ROOM.to_owned(),
-            some => format!("the rooms {}", some.join(", ")),
+            [] => None,
+            some if some.iter().any(|pattern| pattern.chars().all(|c| c == '*')) => Some(EVERY_ROOM.to_owned()),
+            some => Some(format!("the rooms {}", some.join(", "))),
         }
     }
 
@@ -146,10 +150,10 @@ mod tests {
     #[test]
     fn each_setting_that_opens_a_room_is_named() {
         for (file, expected) in [
-            ("auth = 'jwt'\nrights.rooms = []", "no room (rights.rooms), plus the rooms to which your backend adds"),
+            ("auth = 'jwt'\nrights.rooms = []", "can read and write only the rooms to which your backend adds"),
             ("auth = 'jwt'\nrights.read = ['a', '*']", "without the claim \"read\" can also read EVERY room"),
             ("auth = 'hook'\nrights.rooms = ['a-*']", "returns no \"rooms\" can read and write the rooms a-*"),
-            ("auth = 'open'\nrights.rooms = ['@*']\ncan = ['direct']", "every client can read and write no room"),
+            ("auth = 'open'\nrights.rooms = ['@*']\ncan = ['direct']", "every client can read and write only the"),
             ("auth = 'open'\nrights.rooms = ['@*']\ncan = ['direct']", "every client can send direct messages to @*"),
             ("auth = 'open'\nrights.namespaces = ['/a']", "every client can connect to /a"),
             ("auth = 'jwt'\njwt.guests = true", "Rooms: a guest, or a token"),
