@@ -110,12 +110,26 @@ test("a node that is down, or whose settings are wrong, leads a command to no ot
 
   await start("moim serve --auth open --name other --client 127.0.0.1:5000 2> log");
   await until("moim status --check --admin 3100", /^exit 0/);
+  await run("touch /etc/moim/admin.token");
+  assert.equal(await run("moim status --check"), "exit 0\n", "a node without tokens needs no file with a token");
+  await install("no TOML");
+  assert.match(await run("moim status --check"), /^moim: warning: .*moim\.toml:1.*\nexit 0/);
+  assert.match(await run("moim user ban eve"), /moim\.toml:1[^]*exit 2/);
   await install('admin = "127.0.0.1:3110"');
   for (const command of ["moim user ban eve", "MOIM_CONFIG=/etc/moim/moim.toml moim user ban eve"]) {
-    assert.match(await run(command), /no node responds \(127\.0\.0\.1:3110[^]*exit 1/);
+    assert.match(await run(command), /add --admin 127\.0\.0\.1:3100[^]*no node responds \(127\.0\.0\.1:3110[^]*exit 1/);
   }
   await start("moim serve --config /etc/moim/moim.toml --auth open --data second --client 127.0.0.1:5010 --peer 3210 2> second.log");
   await until("moim status --check --admin 3110", /^exit 0/);
   assert.match(await run("moim user ban eve"), /two nodes run on this machine[^]*exit 2/);
   for (const port of [3100, 3101, 3110]) assert.match(await run(`curl -s 127.0.0.1:${port}/v1/bans`), /"bans":\[\]/);
+});
+
+test("a node that listens on every address is one node", { skip }, async (t) => {
+  const { run, until, start } = await machine(t);
+  await run("mount -t tmpfs tmpfs /etc && mkdir /etc/moim");
+  await run("moim token admin --role read --name ada | tee /etc/moim/admin.token | tail -1 > operators");
+  await run(`printf 'admin = "127.0.0.2:3100"\\nadmin-tokens-file = "operators"' > /etc/moim/moim.toml`);
+  await start("moim serve --config /etc/moim/moim.toml --auth open --admin 0.0.0.0:3100 2> log");
+  await until("moim status --check", /^exit 0/);
 });

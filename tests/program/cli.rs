@@ -284,7 +284,7 @@ async fn drain_and_undrain_name_the_target_node_in_the_path() {
 
 #[test]
 fn rolling_restart_requires_a_method_and_shows_examples() {
-    // Without an address, the command would restart the "moim dev" of another test.
+    // The command gets an address, because it would otherwise restart the "moim dev" of another test.
     let nobody = ports::reserve_address().to_string();
     let run = |flags: &[&str]| {
         run_for_exit_code_and_stderr(moim_command(&[&["rolling-restart", "--admin", &nobody], flags].concat()))

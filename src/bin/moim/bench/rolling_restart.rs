@@ -77,7 +77,7 @@ impl RollingRestartBench {
 
     /// Opens the admin client. `--url` and `--admin` have separate defaults, so they may lead to different clusters.
     async fn open_cluster_of_clients(&self) -> Result<AdminClient, CliError> {
-        let admin = self.admin.clone().open_client_for_display().await?;
+        let admin = self.admin.clone().open_client_for_change().await?;
         let path = format!("/v1/users/{}", self.common.connect_target(0).user);
         match admin.send_change_request::<IgnoredAny>(Method::GET, &path, None).await {
             Ok(_) => Ok(admin),

@@ -30,7 +30,7 @@ It holds rooms, members, messages, reactions, read marks, blocks and bans as of 
 Examples:
   moim backup chat.backup --admin 127.0.0.1:3101
   moim backup - | gzip > chat.backup.gz
-  moim restore chat.backup --data /var/lib/moim/a     a new cluster begins with it")]
+  moim restore chat.backup --data /var/lib/moim/node  a new cluster begins with it")]
 pub struct BackupCommand {
     /// File to write, or - for standard output; an earlier backup of that name is replaced once the new one is complete
     file: PathBuf,

@@ -15,11 +15,15 @@ use super::{
 
 #[derive(Args)]
 #[command(after_help = "\
-For a cluster that has lost its majority permanently: most of its disks are gone. Stop this node first. Without --force
-the command only shows what it would do.
+For a cluster that has lost its majority permanently: most of its disks are gone.
+The manual's page is \"Recover from a lost majority\".
 
-Example:
-  moim node recover --data /var/lib/moim/a --force")]
+Steps, on the machine that is left:
+  moim backup last.backup --stale
+  systemctl stop moim
+  moim node recover --data /var/lib/moim/node          shows what it would do
+  moim node recover --data /var/lib/moim/node --force  cannot be undone
+  systemctl start moim")]
 pub struct RecoverClusterCommand {
     /// Data folder of the node, which must be stopped
     #[arg(long, value_name = "DIR")]

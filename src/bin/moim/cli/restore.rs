@@ -22,8 +22,8 @@ use super::{
 The other nodes are started with empty folders, and join this one.
 
 Examples:
-  gzip -dc chat.backup.gz | moim restore - --data /var/lib/moim/a
-  moim restore chat.backup --data /var/lib/moim/a --join 10.0.0.1:3200,10.0.0.2:3200")]
+  gzip -dc chat.backup.gz | moim restore - --data /var/lib/moim/node
+  moim restore chat.backup --data /var/lib/moim/node --join a:3200,b:3200")]
 pub struct RestoreCommand {
     /// File that "moim backup" has written, or - for standard input
     file: PathBuf,

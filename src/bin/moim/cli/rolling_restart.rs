@@ -91,8 +91,7 @@ impl RollingRestartCommand {
             progress: if self.json { print_progress } else { |text| print_stdout(&format!("{text}\n")) },
         };
         let mut report = DeployReport::default();
-        let result =
-            async { run_deploy(self.admin.open_client_for_display().await?, options, &mut report).await }.await;
+        let result = async { run_deploy(self.admin.open_client_for_change().await?, options, &mut report).await }.await;
         print_stdout(&if self.json { report.to_json(&result) } else { report.to_text(result.is_ok()) });
         result
     }

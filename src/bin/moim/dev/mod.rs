@@ -50,7 +50,8 @@ const DEV_CLUSTER_READY_TIMEOUT: Duration = Duration::from_secs(30);
 Examples:
   moim dev                          three nodes; open http://127.0.0.1:3000
   moim dev --worker server.js       your Socket.IO program, deployed as you save
-  moim dev --nodes 5 --port 4000    clients at 4001…, admin at 4101…, peers at 4201…")]
+  moim dev --nodes 5 --port 4000    clients at 4001…, admin at 4101…, peers at 4201…
+  MOIM_HISTORY_TTL=30d moim dev     the nodes take settings from MOIM_ variables")]
 pub struct DevClusterCommand {
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=NODES_MAX as i64))]

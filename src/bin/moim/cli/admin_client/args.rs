@@ -14,17 +14,13 @@ use super::{
     AdminClient,
     address::{DEFAULT_ADMIN_ADDRESS, parse_admin_addresses},
     local_node::LocalNode,
-    target::{Target, find_target},
+    target::{Caller, Target, find_target},
 };
 use crate::{
     cli::{CliError, print_error},
     dev::running_dev_clusters,
     http_request::trusted_certs,
 };
-
-/// Files beside a node's settings file: the token for commands on that machine, and the certificates that they trust.
-const LOCAL_TOKEN_FILE: &str = "admin.token";
-const LOCAL_CA_FILE: &str = "admin-ca.pem";
 
 /// Options to reach the admin port: addresses, token and trusted certificates.
 #[derive(Args, Clone, Default)]
@@ -46,12 +42,12 @@ pub struct AdminConnectionArgs {
     admin_ca: Option<Arc<ClientConfig>>,
 }
 
-/// The choices of a cluster that a command reports on standard error. Each level includes those before it.
+/// What a command does with the cluster. The later kinds say more on standard error about the cluster that they use.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
-enum Report {
-    Dev,
-    LocalNode,
-    Variable,
+enum Purpose {
+    Read,
+    Display,
+    Change,
 }
 
 impl AdminConnectionArgs {
@@ -60,57 +56,57 @@ impl AdminConnectionArgs {
     /// # Errors
     /// `Usage` if an address is wrong, or a file cannot be read.
     pub async fn open_client(self) -> Result<AdminClient, CliError> {
-        self.open(Report::Dev).await
+        self.open(Purpose::Read).await
     }
 
     /// Like [`AdminConnectionArgs::open_client`], for output that a person reads. Each cluster that was found is reported.
     pub async fn open_client_for_display(self) -> Result<AdminClient, CliError> {
-        self.open(Report::LocalNode).await
+        self.open(Purpose::Display).await
     }
 
     /// Like [`AdminConnectionArgs::open_client`], for a command that changes the cluster. Addresses from the environment are
     /// reported too, because another cluster may be meant.
     pub async fn open_client_for_change(self) -> Result<AdminClient, CliError> {
-        self.open(Report::Variable).await
+        self.open(Purpose::Change).await
     }
 
     /// True if a command with these options uses a cluster of `moim dev`.
     pub async fn finds_dev_cluster(&self) -> bool {
-        let has_token = !matches!(self.named_token(), Ok(None));
-        matches!(self.choose_target(has_token).await, Ok(Target::Dev(_)))
+        let caller = Caller { has_token: !matches!(self.named_token(), Ok(None)), changes_cluster: true };
+        matches!(self.choose_target(caller).await, Ok(Target::Dev(_)))
     }
 
-    async fn open(self, report: Report) -> Result<AdminClient, CliError> {
-        let say = |level: Report, text: String| {
-            if report >= level {
+    async fn open(self, purpose: Purpose) -> Result<AdminClient, CliError> {
+        let say = |level: Purpose, text: String| {
+            if purpose >= level {
                 print_error(&text);
             }
         };
         let mut authorization = self.named_token()?.as_deref().map(bearer_header).transpose()?;
-        let target = self.choose_target(authorization.is_some()).await?;
-        let local_file = |name| match &target {
-            Target::LocalNode(node) => node.file_beside_settings(name),
-            _ => None,
+        let caller = Caller { has_token: authorization.is_some(), changes_cluster: purpose == Purpose::Change };
+        let target = self.choose_target(caller).await?;
+        let (token_file, certificates_file) = match &target {
+            Target::LocalNode(node) => (node.token_file(), node.certificates_file()),
+            _ => (None, None),
         };
-        self.trust_certificates(local_file(LOCAL_CA_FILE))?;
-        let token_file = local_file(LOCAL_TOKEN_FILE);
+        self.trust_certificates(certificates_file)?;
         let local_node = |url: String| {
-            say(Report::LocalNode, format!("using the node of this machine at {url}"));
+            say(Purpose::Display, format!("using the node of this machine at {url}"));
             for dev in running_dev_clusters() {
-                say(Report::LocalNode, format!("to use \"moim dev\" instead, add --admin {}", dev.first_address()));
+                say(Purpose::Display, format!("to use \"moim dev\" instead, add --admin {}", dev.first_address()));
             }
             vec![url]
         };
         let addresses = match target {
             Target::Flag(addresses) => addresses,
             Target::Variable(addresses) => {
-                say(Report::Variable, format!("asking {}", addresses.join(",")));
+                say(Purpose::Change, format!("asking {}", addresses.join(",")));
                 addresses
             }
             Target::LocalNode(node) => local_node(node.responding_url(authorization.clone()).await),
             Target::DefaultAddress => local_node(DEFAULT_ADMIN_ADDRESS.to_string()),
             Target::Dev(dev) => {
-                say(Report::Dev, format!("using the cluster of \"moim dev\" at {}", dev.first_address()));
+                say(Purpose::Read, format!("using the cluster of \"moim dev\" at {}", dev.first_address()));
                 dev.admin_addresses
             }
         };
@@ -121,7 +117,7 @@ impl AdminConnectionArgs {
     }
 
     /// A flag wins over a variable, and addresses win over a settings file.
-    async fn choose_target(&self, has_token: bool) -> Result<Target, CliError> {
+    async fn choose_target(&self, caller: Caller) -> Result<Target, CliError> {
         let local_node = |file: &Path| Ok(Target::LocalNode(LocalNode::read(file)?.into()));
         if !self.admin.is_empty() {
             Ok(Target::Flag(parse_admin_addresses(&self.admin.join(","))?))
@@ -132,7 +128,7 @@ impl AdminConnectionArgs {
         } else if let Some(file) = variable("MOIM_CONFIG") {
             local_node(Path::new(&file))
         } else {
-            find_target(has_token).await
+            find_target(caller).await
         }
     }
 

@@ -15,11 +15,14 @@ use super::{
     AdminClient,
     address::{DEFAULT_ADMIN_ADDRESS, reachable_address},
 };
-use crate::{cli::CliError, http_request::fetch_http_response};
+use crate::{
+    cli::{CliError, print_error},
+    http_request::fetch_http_response,
+};
 
 /// Settings that say which node it is, and how its admin port is reached. No others are read, so that a mistake in them does not
 /// lock the operator out.
-const READ_SETTINGS: [&str; 5] = ["name", "client", "admin", "advertise-admin", "admin-tls.cert"];
+const READ_SETTINGS: [&str; 6] = ["name", "client", "admin", "advertise-admin", "admin-tokens-file", "admin-tls.cert"];
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub struct LocalNode {
@@ -44,8 +47,17 @@ impl LocalNode {
         Ok(Self { config, settings_file: settings_file.to_owned() })
     }
 
-    /// A file of this name beside the settings file, if there is one.
-    pub fn file_beside_settings(&self, name: &str) -> Option<PathBuf> {
+    /// The file with the token for commands on this machine, if the node needs a token.
+    pub fn token_file(&self) -> Option<PathBuf> {
+        self.file_beside_settings("admin.token").filter(|_| self.config.admin_tokens_file.is_some())
+    }
+
+    /// The file with the certificates that commands on this machine trust, if there is one.
+    pub fn certificates_file(&self) -> Option<PathBuf> {
+        self.file_beside_settings("admin-ca.pem")
+    }
+
+    fn file_beside_settings(&self, name: &str) -> Option<PathBuf> {
         Some(self.settings_file.with_file_name(name)).filter(|file| file.exists())
     }
 
@@ -65,12 +77,16 @@ impl LocalNode {
                     return url.clone();
                 }
             }
-        } else {
+        } else if is_listening(DEFAULT_ADMIN_ADDRESS).await {
             // Another node may have the default address, so the name decides.
             let default = AdminClient { addresses: vec![DEFAULT_ADMIN_ADDRESS.to_string()], authorization: own_token };
             if default.cluster_status().await.is_ok_and(|status| status.node == self.config.name) {
                 return default.to_string();
             }
+            print_error(&format!(
+                "a node listens at {default}, not at {}. To use it, add --admin {default}, and --admin-token-file if it has tokens",
+                self.address()
+            ));
         }
         urls.swap_remove(0)
     }

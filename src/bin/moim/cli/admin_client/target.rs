@@ -30,11 +30,19 @@ pub enum Target {
     Dev(RunningDevCluster),
 }
 
-/// Finds the node of this machine, or else a running `moim dev`. `moim dev` has no tokens, so a command with a token is not for it.
+/// Facts about a command that bear on the choice of its cluster.
+#[derive(Clone, Copy)]
+pub struct Caller {
+    /// True if the operator has named a token. `moim dev` has no tokens, so such a command is not for it.
+    pub has_token: bool,
+    pub changes_cluster: bool,
+}
+
+/// Finds the node of this machine, or else a running `moim dev`.
 ///
 /// # Errors
 /// `Usage` if several clusters may be meant, or if the installed settings cannot be used.
-pub async fn find_target(has_token: bool) -> Result<Target, CliError> {
+pub async fn find_target(caller: Caller) -> Result<Target, CliError> {
     let file = Path::new(INSTALLED_SETTINGS_FILE);
     let is_default_in_use = is_listening(DEFAULT_ADMIN_ADDRESS).await;
     let installed = match file.try_exists() {
@@ -43,16 +51,19 @@ pub async fn find_target(has_token: bool) -> Result<Target, CliError> {
             Ok(node) => Some(node),
             Err(unusable) if !is_default_in_use => return Err(unusable),
             // A node at the default address needs no file, and not every user may read the file.
+            Err(_) if access(file, Access::READ_OK).is_err() => return Ok(Target::DefaultAddress),
+            Err(unusable) if caller.changes_cluster => return Err(unusable),
+            // A health check must not fail because somebody is editing the file.
             Err(unusable) => {
-                if access(file, Access::READ_OK).is_ok() {
-                    print_error(&format!("warning: {unusable}"));
-                }
+                print_error(&format!("warning: {unusable}"));
                 return Ok(Target::DefaultAddress);
             }
         },
     };
     let moved = installed.as_ref().map(LocalNode::address).filter(|address| *address != DEFAULT_ADMIN_ADDRESS);
+    // A node that listens on every address responds at both, so only another port proves that there are two nodes.
     if let Some(address) = moved
+        && address.port() != DEFAULT_ADMIN_ADDRESS.port()
         && is_default_in_use
         && is_listening(address).await
     {
@@ -61,7 +72,7 @@ pub async fn find_target(has_token: bool) -> Result<Target, CliError> {
         )));
     }
     let has_run = installed.is_some() && Path::new(INSTALLED_STATE_FOLDER).exists();
-    let may_mean_node = is_default_in_use || has_token || has_run || moved.is_some();
+    let may_mean_node = is_default_in_use || caller.has_token || has_run || moved.is_some();
     if !may_mean_node && let Some(dev) = only_dev_cluster()? {
         return Ok(Target::Dev(dev));
     }
