@@ -95,6 +95,25 @@ const socket = io("http://127.0.0.1:3000", { reconnectionDelay: 50, reconnection
 console.log(await socket.emitWithAck("shout", "hello"));
 process.exit();`;
 
+test("the webhook's receiver gets each message once across a kill -9", { skip }, async (t) => {
+  const [reader, page] = [await Reader.open(t), new Page("src/docs/extend/webhook.md")];
+  const [node, terminal] = [reader.terminal(), reader.terminal()];
+  const send = (text) => untilSuccess(terminal, `curl -sf 127.0.0.1:3100/v1/rooms/lobby/messages -d '{"text":"${text}","mid":"${text}"}'`);
+  const receive = async (text) => {
+    await terminal.run("node receiver.mjs & true");
+    await untilSuccess(terminal, `grep -q '"text":"${text}"' events.jsonl`);
+    await terminal.run("kill -9 $! && { wait $! || true; }");
+  };
+  reader.save(page.blocks.find(({ text }) => text.startsWith("// receiver.mjs")).text);
+  await terminal.run("npm install standardwebhooks");
+  await node.start(page.next("sh"));
+  for (const text of ["first", "second"]) {
+    await send(text);
+    await receive(text);
+  }
+  assert.equal(await terminal.run(`grep -o '"text":"[a-z]*"' events.jsonl`), '"text":"first"\n"text":"second"\n');
+});
+
 test("the examples of the ways to extend work as printed", { skip }, async (t) => {
   const [reader, page] = [await Reader.open(t), new Page(EXTENDING)];
   const [server, client] = [reader.terminal(), reader.terminal()];

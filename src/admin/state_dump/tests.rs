@@ -70,7 +70,8 @@ fn batched_reads_are_bounded_and_equal_a_single_read() {
     }
 }
 
-/// Measures memory and latency while the state of very many sessions is read. It runs for minutes; see `README.md`.
+/// Measures memory and latency while the state of very many sessions is read. It runs for minutes; see
+/// `src/docs/reference/benchmarks.md#admin-http`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement"]
 async fn measure_large_state_dump() {
