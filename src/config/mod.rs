@@ -16,7 +16,6 @@ pub mod keys;
 #[doc(hidden)]
 pub mod open_connections;
 mod source;
-mod summary;
 mod validation;
 pub mod value;
 mod workers;

@@ -5,6 +5,7 @@
 //! | `loaded_settings`, `ports` | opened first: the files that the settings name, and the ports |
 //! | `wiring` | creates the parts of a node from its settings |
 //! | `settings_check` | checks that this node has the same settings as the cluster |
+//! | `config_summary` | says who can read what with these settings, for `moim config check` |
 //! | `service_monitor` | collects the node's problems and refusals, and withdraws a node that admits nobody |
 //! | `compaction` | requests a compaction after a deletion |
 //! | `event_maintenance` | backfills the recent events from other nodes, and erases deleted texts from them |
@@ -16,6 +17,7 @@
 //! [`server`](crate::server) starts a node and runs it.
 
 mod compaction;
+mod config_summary;
 pub mod drain;
 mod event_maintenance;
 pub(crate) mod loaded_settings;
@@ -32,7 +34,7 @@ use std::{sync::Arc, time::Instant};
 use moim_raft::Store;
 use tokio::sync::Semaphore;
 
-pub use self::loaded_settings::check_config_and_files;
+pub use self::{config_summary::config_summary, loaded_settings::check_config_and_files};
 use self::{
     drain::Drainer, service_monitor::ServiceMonitor, settings_check::AccessSettingsChecker,
     upgrade::InPlaceUpgradeState, webhook::Webhook,

@@ -44,7 +44,7 @@ impl ConfigCommand {
                     Some(_) => "The configuration is valid without that file.\n",
                     None => "The configuration is valid.\n",
                 });
-                for line in config.summary(&defaults) {
+                for line in moim::node::config_summary(&config, &defaults) {
                     print_wrapped(&format!("{line}\n"));
                 }
             }
