@@ -5,6 +5,8 @@ import assert from "node:assert/strict";
 /// What may differ between two runs, and the text that stands for it.
 const VARIABLE = [
   [/\S*\/moim-dev-\w{6}/g, "FOLDER"],
+  // The version of an optimised build names its commit.
+  [/(\d+\.\d+\.\d+)\+\w+/g, "$1"],
   [/\bnode[1-3]\b/g, "NODE"],
   [/\bid: '\w{11}'/g, "id: ID"],
   [/\b(at:|term|applied|sent) \d+/g, "$1 N"],
