@@ -48,9 +48,11 @@ test("clients of one node", { timeout: 300_000 }, withCluster({ nodes: 1 }, asyn
 }));
 
 test("clients that come while a node stops are on a WebSocket", { timeout: 60_000 }, withCluster({}, async ({ cluster, cleanup }) => {
-  const haproxy = await Haproxy.start(cluster, { check: "inter 400ms fall 3 rise 1" });
+  const haproxy = await Haproxy.start(cluster, { check: "inter 400ms fall 3 rise 2" });
   cleanup(() => haproxy.close());
   const [node] = cluster.nodes;
+  // The node learns from two checks how long its balancer needs. Otherwise it may exit while HAProxy still sends it clients.
+  await haproxy.checksAgain(node);
   const stopped = node.term();
   const clients = [];
   // The loop ends long after HAProxy has noticed the stop. HAProxy takes the nodes in turn, so one client of each round comes to

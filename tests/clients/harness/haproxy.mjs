@@ -14,7 +14,7 @@ const BELOW = "  http-request replace-path ^/chat(/.*) \\1\n";
 const config = ({ mode, check, send, alive: { path = "/readyz", status = 200 } }, port, nodes, control) => `
 global
   maxconn 8000
-  stats socket ${control} mode 600
+  stats socket ${control} mode 600 level admin
 defaults
   mode ${mode}
   balance roundrobin
@@ -71,6 +71,13 @@ export class Haproxy {
 
   async sees(node) {
     await eventually(`HAProxy sees ${node.name}`, async () => (await this.up()).includes(node.name));
+  }
+
+  /// Waits until the node has had as many further health checks as `rise` says, and has passed them.
+  async checksAgain(node) {
+    const refusal = (await this.ask(`set server nodes/${node.name} health down`)).trim();
+    if (refusal) throw new Error(refusal);
+    await this.sees(node);
   }
 
   ask(command) {
