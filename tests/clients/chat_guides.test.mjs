@@ -6,8 +6,9 @@ import { spawn } from "node:child_process";
 import { appendFileSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { CAN_ALL, codeOf } from "./harness/chat.mjs";
+import { CAN_ALL } from "./harness/chat.mjs";
 import { withCluster } from "./harness/cluster.mjs";
+import { codeOf } from "./harness/manual.mjs";
 import { eventually } from "./harness/wait.mjs";
 
 const PAGES = ["connect", "rooms", "messages", "edits", "cache", "unread", "direct-messages", "presence", "recovery"];

@@ -5,13 +5,13 @@ import { execFile } from "node:child_process";
 import { mkdirSync, readFileSync, readdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { promisify } from "node:util";
-import { codeOf } from "./harness/chat.mjs";
 import { moim } from "./harness/cli.mjs";
 import { Client } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
 import { commandOf, commandsOf, copyExamples, exampleText, withAdminPorts } from "./harness/examples.mjs";
 import { spawnGuarded } from "./harness/guard.mjs";
 import { http } from "./harness/http.mjs";
+import { codeOf } from "./harness/manual.mjs";
 import { freePort } from "./harness/ports.mjs";
 import { PATIENCE, eventually } from "./harness/wait.mjs";
 

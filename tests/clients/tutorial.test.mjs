@@ -1,8 +1,9 @@
 // The pages that a user reads first, followed as they are printed: the tutorial, the README's commands, and the ways to extend.
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { Page } from "./harness/manual.mjs";
 import { PrintedOutput } from "./harness/printed_output.mjs";
-import { Page, Reader, skipWithoutReader } from "./harness/reader.mjs";
+import { Reader, skipWithoutReader } from "./harness/reader.mjs";
 import { eventually } from "./harness/wait.mjs";
 
 const skip = skipWithoutReader();

@@ -17,6 +17,7 @@ import { BIN, Cluster } from "./harness/cluster.mjs";
 import { spawnGuarded } from "./harness/guard.mjs";
 import { http } from "./harness/http.mjs";
 import { requireProgram } from "./harness/installed.mjs";
+import { codeTitled } from "./harness/manual.mjs";
 import { NameServer } from "./harness/name_server.mjs";
 import { freePort } from "./harness/ports.mjs";
 import { missing, releases, unpack } from "./harness/releases.mjs";
@@ -286,10 +287,7 @@ test("a worker warns of the options that really differ", withWorkers({ nodes: 1,
 }));
 
 /// The code block of the guides whose first line is this comment.
-function block(title) {
-  const pages = ["workers", "worker-start", "worker-production"].map((name) => readFileSync(path(`../../src/docs/extend/${name}.md`), "utf8"));
-  return [...pages.join("").matchAll(/```\w+\n(?:#|\/\/) (.*)\n([^]*?)```/g)].find((found) => found[1] === title)[2];
-}
+const block = (title) => codeTitled(["extend/workers.md", "extend/worker-start.md", "extend/worker-production.md"], title);
 
 test("the examples of workers.md work as printed", withWorkers({ nodes: 1 }, async ({ app, cluster, cleanup }) => {
   const [node] = cluster.nodes;

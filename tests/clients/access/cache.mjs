@@ -1,5 +1,5 @@
 // What an app keeps if it follows the manual. It requests something again only where the manual says so.
-import { codeOf } from "../harness/chat.mjs";
+import { codeOf } from "../harness/manual.mjs";
 
 const code = codeOf("chat/cache.md", "js").filter((block) => /function (update|follow)\(/.test(block)).join("\n");
 const { update, follow } = await import(`data:text/javascript,${encodeURIComponent(code)}`);

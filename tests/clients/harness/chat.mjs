@@ -1,6 +1,6 @@
 // Help for tests of edits, reactions, read marks and direct messages.
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
+import { codeOf } from "./manual.mjs";
 
 /// Settings that switch every ability on.
 export const CAN_ALL = { can: "edit,delete,react,read,direct,receipts" };
@@ -10,12 +10,6 @@ export async function refusalOf(client, event, payload) {
   const answer = await client.request(event, payload);
   assert.equal(answer.ok, false, `${event} ${JSON.stringify(payload)}: ${JSON.stringify(answer)}`);
   return answer.error.code;
-}
-
-/// The blocks of code in a language on a page of the manual. `page` is a path from `src/docs/`.
-export function codeOf(page, language) {
-  const text = readFileSync(new URL(`../../../src/docs/${page}`, import.meta.url), "utf8");
-  return [...text.matchAll(new RegExp(`^\`\`\`${language}\\n([^]*?)^\`\`\`$`, "gm"))].map(([, code]) => code);
 }
 
 const loop = codeOf("chat/cache.md", "js").find((code) => code.includes("function update"));

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { copyFileSync, readFileSync, symlinkSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { codeOf } from "./chat.mjs";
+import { codeOf } from "./manual.mjs";
 
 export const EXAMPLES = fileURLToPath(new URL("../../../src/examples", import.meta.url));
 

@@ -4,12 +4,11 @@
 // "moim dev" but the reader's. The kernel ends all its processes with the first one.
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
-import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
+import { existsSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 import { stripVTControlCharacters } from "node:util";
-import { marked } from "marked";
 import { tryInSandbox } from "../hosts/sandbox.mjs";
 import { BIN } from "./cluster.mjs";
 import { spawnGuarded } from "./guard.mjs";
@@ -39,27 +38,6 @@ export function skipWithoutReader() {
   if (missing) return missing;
   const error = tryInSandbox("ip link set lo up");
   return error !== undefined && `needs network namespaces (${error})`;
-}
-
-/// The code blocks of a page, in their order. `path` begins at the repository's root.
-export class Page {
-  constructor(path) {
-    const tokens = marked.lexer(readFileSync(new URL(`../../../${path}`, import.meta.url), "utf8"));
-    this.blocks = tokens.filter(({ type }) => type === "code");
-  }
-
-  /// Takes the next block, which must be in this language.
-  next(language) {
-    const block = this.blocks.shift();
-    assert.equal(block?.lang, language, `the next block of the page: ${block?.text}`);
-    return block.text;
-  }
-
-  /// The lines of all `console` blocks that begin with `$ `, each with the output below it.
-  consoleCommands() {
-    const steps = this.blocks.filter(({ lang }) => lang === "console").flatMap(({ text }) => text.split(/^\$ /m).slice(1));
-    return steps.map((step) => step.split("\n")).map(([command, ...output]) => ({ command, output: output.join("\n") }));
-  }
 }
 
 /// A shell in a pseudo-terminal, so that programs print what a person sees.
