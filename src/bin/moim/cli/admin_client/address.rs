@@ -2,9 +2,14 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use moim::config::Config;
+
 use crate::cli::CliError;
 
-pub const DEFAULT_ADMIN_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 3100);
+/// The default of the setting `admin`.
+pub fn default_admin_address() -> SocketAddr {
+    Config::default().admin
+}
 
 /// Reads a list of addresses. A comma at its end names no further node.
 ///
@@ -40,6 +45,7 @@ fn normalize_admin_address(address: &str) -> Result<String, CliError> {
 
 fn invalid_address_error(text: &str) -> CliError {
     CliError::Usage(format!(
-        "the admin address \"{text}\" is no HOST:PORT, such as {DEFAULT_ADMIN_ADDRESS}; see --admin"
+        "the admin address \"{text}\" is no HOST:PORT, such as {}; see --admin",
+        default_admin_address()
     ))
 }

@@ -12,7 +12,7 @@ use rustls::ClientConfig;
 
 use super::{
     AdminClient,
-    address::{DEFAULT_ADMIN_ADDRESS, parse_admin_addresses},
+    address::{default_admin_address, parse_admin_addresses},
     local_node::LocalNode,
     target::{Caller, Target, find_target},
 };
@@ -42,7 +42,8 @@ pub struct AdminConnectionArgs {
     admin_ca: Option<Arc<ClientConfig>>,
 }
 
-/// What a command does with the cluster. The later kinds say more on standard error about the cluster that they use.
+/// The purpose for which a command opens a client. It decides how much the command says on standard error about the cluster that
+/// it uses: each variant says more than the one before it.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
 enum Purpose {
     Read,
@@ -104,7 +105,7 @@ impl AdminConnectionArgs {
                 addresses
             }
             Target::LocalNode(node) => local_node(node.responding_url(authorization.clone()).await),
-            Target::DefaultAddress => local_node(DEFAULT_ADMIN_ADDRESS.to_string()),
+            Target::DefaultAddress => local_node(default_admin_address().to_string()),
             Target::Dev(dev) => {
                 say(Purpose::Read, format!("using the cluster of \"moim dev\" at {}", dev.first_address()));
                 dev.admin_addresses

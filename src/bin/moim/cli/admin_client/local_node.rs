@@ -13,7 +13,7 @@ use tokio::{net::TcpStream, time::timeout};
 
 use super::{
     AdminClient,
-    address::{DEFAULT_ADMIN_ADDRESS, reachable_address},
+    address::{default_admin_address, reachable_address},
 };
 use crate::{
     cli::{CliError, print_error},
@@ -77,9 +77,10 @@ impl LocalNode {
                     return url.clone();
                 }
             }
-        } else if is_listening(DEFAULT_ADMIN_ADDRESS).await {
+        } else if is_listening(default_admin_address()).await {
             // Another node may have the default address, so the name decides.
-            let default = AdminClient { addresses: vec![DEFAULT_ADMIN_ADDRESS.to_string()], authorization: own_token };
+            let default =
+                AdminClient { addresses: vec![default_admin_address().to_string()], authorization: own_token };
             if default.cluster_status().await.is_ok_and(|status| status.node == self.config.name) {
                 return default.to_string();
             }

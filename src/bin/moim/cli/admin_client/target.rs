@@ -8,7 +8,7 @@ use std::path::Path;
 use rustix::fs::{Access, access};
 
 use super::{
-    address::DEFAULT_ADMIN_ADDRESS,
+    address::default_admin_address,
     local_node::{LocalNode, is_listening},
 };
 use crate::{
@@ -44,7 +44,8 @@ pub struct Caller {
 /// `Usage` if several clusters may be meant, or if the installed settings cannot be used.
 pub async fn find_target(caller: Caller) -> Result<Target, CliError> {
     let file = Path::new(INSTALLED_SETTINGS_FILE);
-    let is_default_in_use = is_listening(DEFAULT_ADMIN_ADDRESS).await;
+    let default_address = default_admin_address();
+    let is_default_in_use = is_listening(default_address).await;
     let installed = match file.try_exists() {
         Ok(false) => None,
         _ => match LocalNode::read(file) {
@@ -60,15 +61,15 @@ pub async fn find_target(caller: Caller) -> Result<Target, CliError> {
             }
         },
     };
-    let moved = installed.as_ref().map(LocalNode::address).filter(|address| *address != DEFAULT_ADMIN_ADDRESS);
+    let moved = installed.as_ref().map(LocalNode::address).filter(|address| *address != default_address);
     // A node that listens on every address responds at both, so only another port proves that there are two nodes.
     if let Some(address) = moved
-        && address.port() != DEFAULT_ADMIN_ADDRESS.port()
+        && address.port() != default_address.port()
         && is_default_in_use
         && is_listening(address).await
     {
         return Err(CliError::Usage(format!(
-            "two nodes run on this machine; choose --config {INSTALLED_SETTINGS_FILE} or --admin {DEFAULT_ADMIN_ADDRESS}"
+            "two nodes run on this machine; choose --config {INSTALLED_SETTINGS_FILE} or --admin {default_address}"
         )));
     }
     let has_run = installed.is_some() && Path::new(INSTALLED_STATE_FOLDER).exists();
