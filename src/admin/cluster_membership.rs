@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    mutation_helpers::{BodyWithExample, JsonBody, MutationResponse, change_refused_error},
+    mutation_helpers::{BodyWithExample, JsonBody, MutationResponse, change_refused_error, quote_name},
     request_response::{AdminFailure, AdminReadRequest, AdminReadResponse, PathNameExtractor},
     status_types::{ListedNode, NodeList},
 };
@@ -113,7 +113,7 @@ async fn fetch_members_from_leader(node: &Node) -> Result<Vec<Member>, AdminFail
 }
 
 /// Request to promote a node to voter. The node replaces the voter `replace`, if that is given.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Wanted", extend("oneOf" = [{ "required": ["name"] }, { "required": ["id"] }]))]
 pub struct PromoteRequest {
@@ -182,7 +182,11 @@ pub async fn promote_node(
         None => MembershipChange::Promote { node: learner.node },
     };
     change_cluster_membership(&node, &change).await?;
-    Ok(MutationResponse::new(NodeChangeResponse::of(learner, Some("voter"))).with_audit_detail(format!("{wanted:?}")))
+    let detail = match &wanted.replace {
+        Some(old) => format!("new voter: {}; replaces: {}", quote_name(new), quote_name(old)),
+        None => format!("new voter: {}", quote_name(new)),
+    };
+    Ok(MutationResponse::new(NodeChangeResponse::of(learner, Some("voter"))).with_audit_detail(detail))
 }
 
 /// `DELETE /v1/nodes/{name}`: removes a node permanently. Its id is never used again.

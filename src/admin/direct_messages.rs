@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::{
-    mutation_helpers::{BodyWithExample, JsonBody, MutationResponse},
+    mutation_helpers::{BodyWithExample, JsonBody, MutationResponse, quote_name, sender_detail},
     request_response::{AdminFailure, QueryParams},
     user_actions::parse_canonical_user_in,
 };
@@ -85,6 +85,7 @@ pub async fn post_direct_message(
     let command = Command::PostDirect { ns: ns.clone(), user: user.clone(), as_server: sender.is_none(), message };
     let (position, at) = node.chat.post_message(command, "(admin port)").await?;
     let room = node.store.read(|state| state.conversation_of(&ns, user, to));
-    let detail = format!("between: {user}, {to}; user: {}", sender.as_ref().map_or("(server)", |it| it.as_str()));
+    let sender = sender_detail(sender.as_ref().map(|sender| sender.as_str()));
+    let detail = format!("between: {}, {}; {sender}", quote_name(user.as_str()), quote_name(to.as_str()));
     Ok(MutationResponse::new(PostDirectResponse { id: position.to_string(), at, room }).with_audit_detail(detail))
 }

@@ -58,7 +58,7 @@ pub async fn import_messages(
         return Err(with_location(change_refused_error(why), room, index));
     }
     let counts = ImportCounts { imported, skipped, out_of_order };
-    Ok(MutationResponse::new(counts).with_audit_detail(format!("{imported} messages")))
+    Ok(MutationResponse::new(counts).with_audit_detail(format!("messages: {imported}")))
 }
 
 /// Waits until the cluster's limits are at least this voter's, because operators raise them just before an import.

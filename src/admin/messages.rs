@@ -14,7 +14,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::{
-    mutation_helpers::{BodyWithExample, EmptyResponseData, JsonBody, MutationResponse, propose_and_await_play},
+    mutation_helpers::{
+        BodyWithExample, EmptyResponseData, JsonBody, MutationResponse, propose_and_await_play, sender_detail,
+    },
     request_response::{AdminFailure, AdminReadRequest, PathNameExtractor, QueryParams, await_fresh_state},
     room_queries::AdminReadResult,
     user_actions::{parse_canonical_room, parse_canonical_user_in},
@@ -179,7 +181,7 @@ pub async fn post_message(
     let ns = params.chat_namespace(&node)?;
     let room = parse_canonical_room(&node, &ns, &name)?;
     let user = body.user.map_or(Ok(User::SERVER), |UncheckedName(name)| parse_canonical_user_in(&node, &ns, &name))?;
-    let detail = format!("user: {}", user.name().unwrap_or("(server)"));
+    let detail = sender_detail(user.name());
     let fields = body.fields.as_deref().map(RawValue::get);
     let posted = ExternalMessage { ns, room, user, text: body.text.get(), fields, mid: body.mid };
     let command = posted.into_command(node.chat.settings.text_bytes_max)?;

@@ -50,6 +50,16 @@ impl<T: BodyWithExample> FromRequest<Arc<Node>> for JsonBody<T> {
 #[derive(Clone)]
 pub struct AuditDetail(pub String);
 
+/// Quotes and escapes a name for an audit detail, so that the name cannot pass for a further detail or for `(server)`.
+pub fn quote_name(name: &str) -> String {
+    format!("{name:?}")
+}
+
+/// The audit detail for the sender of a message. `None` is the server.
+pub fn sender_detail(user: Option<&str>) -> String {
+    format!("user: {}", user.map_or_else(|| "(server)".to_owned(), quote_name))
+}
+
 /// Response to a successful change: `{ ok: true, … }`.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Done")]
@@ -72,7 +82,7 @@ impl<T> MutationResponse<T> {
         Self { ok: true, data, detail: String::new() }
     }
 
-    /// Adds details for the audit log.
+    /// Adds details for the audit log, as `label: value; label: value`. Names go through [`quote_name`].
     pub fn with_audit_detail(self, detail: impl Into<String>) -> Self {
         Self { detail: detail.into(), ..self }
     }

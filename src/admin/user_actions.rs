@@ -9,7 +9,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    mutation_helpers::{BodyWithExample, EmptyResponseData, JsonBody, MutationResponse, propose_and_await_play},
+    mutation_helpers::{
+        BodyWithExample, EmptyResponseData, JsonBody, MutationResponse, propose_and_await_play, quote_name,
+    },
     removal_barrier::propose_removal,
     request_response::{AdminFailure, AdminReadRequest, PathNameExtractor, QueryParams, await_fresh_state, scan_page},
     room_queries::AdminReadResult,
@@ -161,7 +163,7 @@ pub async fn add_user_to_room(
     let (ns, user, room) = parse_membership_request(&node, &name, &params, &body)?;
     let reply = propose_and_await_play(&node, Command::Grant { ns, user, room: room.clone() }).await?.reply;
     let count = if let Reply::Joined { count } = reply { count } else { 0 };
-    let detail = format!("room: {room:?}");
+    let detail = format!("room: {}", quote_name(room.as_str()));
     Ok(MutationResponse::new(AddUserToRoomResponse { room, count }).with_audit_detail(detail))
 }
 
@@ -180,7 +182,7 @@ pub async fn remove_user_from_room(
 ) -> Result<MutationResponse<RemoveUserFromRoomResponse>, AdminFailure> {
     let (ns, user, room) = parse_membership_request(&node, &name, &params, &body)?;
     propose_removal(&node, Command::Revoke { ns, user, room: room.clone() }).await?;
-    let detail = format!("room: {room:?}");
+    let detail = format!("room: {}", quote_name(room.as_str()));
     Ok(MutationResponse::new(RemoveUserFromRoomResponse { room }).with_audit_detail(detail))
 }
 

@@ -76,8 +76,8 @@ pub async fn skip_webhook_event(
     let (deleted, gap, oldest) =
         node.store.read(|state| (state.outbox().deleted, state.outbox_gap(), state.outbox_events().next()));
     let (oldest, is_gap) = (oldest.map(|(id, _)| id), request.gap.unwrap_or_default());
-    let respond =
-        |skipped| MutationResponse::new(SkipOutcome { skipped }).with_audit_detail(format!("id={id} gap={is_gap}"));
+    let detail = format!("{}: {id}", if is_gap { "gap" } else { "event" });
+    let respond = |skipped| MutationResponse::new(SkipOutcome { skipped }).with_audit_detail(&detail);
     let command = match (is_gap, oldest) {
         (true, _) if gap == Some(id) => Command::AckWebhook(id),
         (false, Some(oldest)) if oldest == id => Command::SkipWebhookEvent(id),
