@@ -13,8 +13,7 @@ use rustls::ClientConfig;
 use super::{
     AdminClient,
     address::{default_admin_address, parse_admin_addresses},
-    local_node::LocalNode,
-    target::{Caller, Target, find_target},
+    target::{Caller, Target, find_target, read_target},
 };
 use crate::{
     cli::{CliError, print_error},
@@ -87,7 +86,7 @@ impl AdminConnectionArgs {
         let caller = Caller { has_token: authorization.is_some(), changes_cluster: purpose == Purpose::Change };
         let target = self.choose_target(caller).await?;
         let (token_file, certificates_file) = match &target {
-            Target::LocalNode(node) => (node.token_file(), node.certificates_file()),
+            Target::LocalNode(node, _) => (node.token_file(), node.certificates_file()),
             _ => (None, None),
         };
         self.trust_certificates(certificates_file)?;
@@ -104,7 +103,7 @@ impl AdminConnectionArgs {
                 say(Purpose::Change, format!("asking {}", addresses.join(",")));
                 addresses
             }
-            Target::LocalNode(node) => local_node(node.responding_url(authorization.clone()).await),
+            Target::LocalNode(node, listener) => local_node(node.responding_url(listener, authorization.clone()).await),
             Target::DefaultAddress => local_node(default_admin_address().to_string()),
             Target::Dev(dev) => {
                 say(Purpose::Read, format!("using the cluster of \"moim dev\" at {}", dev.first_address()));
@@ -119,15 +118,14 @@ impl AdminConnectionArgs {
 
     /// A flag wins over a variable, and addresses win over a settings file.
     async fn choose_target(&self, caller: Caller) -> Result<Target, CliError> {
-        let local_node = |file: &Path| Ok(Target::LocalNode(LocalNode::read(file)?.into()));
         if !self.admin.is_empty() {
             Ok(Target::Flag(parse_admin_addresses(&self.admin.join(","))?))
         } else if let Some(file) = &self.config {
-            local_node(file)
+            read_target(file).await
         } else if let Some(list) = variable("MOIM_NODES").or_else(|| variable("MOIM_ADMIN")) {
             Ok(Target::Variable(parse_admin_addresses(&list)?))
         } else if let Some(file) = variable("MOIM_CONFIG") {
-            local_node(Path::new(&file))
+            read_target(Path::new(&file)).await
         } else {
             find_target(caller).await
         }

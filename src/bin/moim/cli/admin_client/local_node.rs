@@ -25,6 +25,16 @@ use crate::{
 const READ_SETTINGS: [&str; 6] = ["name", "client", "admin", "advertise-admin", "admin-tokens-file", "admin-tls.cert"];
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The address at which a process listens that may be the node.
+#[derive(Clone, Copy)]
+pub enum Listener {
+    /// The address in the node's settings.
+    Configured,
+    /// The default address, while nothing listens at the configured one.
+    Default,
+    Absent,
+}
+
 pub struct LocalNode {
     config: Config,
     settings_file: PathBuf,
@@ -66,28 +76,43 @@ impl LocalNode {
         reachable_address(self.config.admin)
     }
 
+    /// Probes the configured address, and the default address only if nothing listens there.
+    pub async fn find_listener(&self) -> Listener {
+        if is_listening(self.address()).await {
+            Listener::Configured
+        } else if is_listening(default_admin_address()).await {
+            Listener::Default
+        } else {
+            Listener::Absent
+        }
+    }
+
     /// The URL at which the node responds, or else the URL that its settings describe. They differ while a change of `admin` or
     /// `admin-tls` waits for a reload. `own_token` is a token that the operator has named.
-    pub async fn responding_url(&self, own_token: Option<HeaderValue>) -> String {
+    pub async fn responding_url(&self, listener: Listener, own_token: Option<HeaderValue>) -> String {
         let mut urls = self.urls();
-        if is_listening(self.address()).await {
-            for url in &urls {
-                let response = fetch_http_response(Method::GET, url, "/livez", PROBE_TIMEOUT).await;
-                if matches!(response, Ok((StatusCode::OK, _))) {
-                    return url.clone();
+        match listener {
+            Listener::Configured => {
+                for url in &urls {
+                    let response = fetch_http_response(Method::GET, url, "/livez", PROBE_TIMEOUT).await;
+                    if matches!(response, Ok((StatusCode::OK, _))) {
+                        return url.clone();
+                    }
                 }
             }
-        } else if is_listening(default_admin_address()).await {
-            // Another node may have the default address, so the name decides.
-            let default =
-                AdminClient { addresses: vec![default_admin_address().to_string()], authorization: own_token };
-            if default.cluster_status().await.is_ok_and(|status| status.node == self.config.name) {
-                return default.to_string();
+            Listener::Default => {
+                // Another node may have the default address, so the name decides.
+                let default =
+                    AdminClient { addresses: vec![default_admin_address().to_string()], authorization: own_token };
+                if default.cluster_status().await.is_ok_and(|status| status.node == self.config.name) {
+                    return default.to_string();
+                }
+                print_error(&format!(
+                    "a node listens at {default}, not at {}. To use it, add --admin {default}, and --admin-token-file if it has tokens",
+                    self.address()
+                ));
             }
-            print_error(&format!(
-                "a node listens at {default}, not at {}. To use it, add --admin {default}, and --admin-token-file if it has tokens",
-                self.address()
-            ));
+            Listener::Absent => {}
         }
         urls.swap_remove(0)
     }
