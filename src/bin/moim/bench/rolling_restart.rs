@@ -17,7 +17,6 @@ use std::{
 
 use clap::Args;
 use futures_util::FutureExt;
-use http::Method;
 use serde::de::IgnoredAny;
 use tokio::{sync::Mutex, task::JoinSet, time::sleep};
 
@@ -79,12 +78,11 @@ impl RollingRestartBench {
     async fn open_cluster_of_clients(&self) -> Result<AdminClient, CliError> {
         let admin = self.admin.clone().open_client_for_change().await?;
         let path = format!("/v1/users/{}", self.common.connect_target(0).user);
-        match admin.send_change_request::<IgnoredAny>(Method::GET, &path, None).await {
-            Ok(_) => Ok(admin),
-            Err(CliError::Usage(_)) => Err(CliError::Unsafe(format!(
+        match admin.get_json_if_found::<IgnoredAny>(&path).await? {
+            Some(_) => Ok(admin),
+            None => Err(CliError::Unsafe(format!(
                 "the cluster at {admin} does not have the bench's clients; let --url and --admin name the same cluster"
             ))),
-            Err(failure) => Err(failure),
         }
     }
 

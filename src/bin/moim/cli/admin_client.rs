@@ -122,6 +122,14 @@ impl AdminClient {
         Self::read_json_response(path, self.request(Method::GET, path).await?)
     }
 
+    /// Like [`AdminClient::get_json`], but returns `None` for status 404.
+    pub async fn get_json_if_found<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, CliError> {
+        match self.request(Method::GET, path).await? {
+            (StatusCode::NOT_FOUND, ..) => Ok(None),
+            response => Self::read_json_response(path, response).map(Some),
+        }
+    }
+
     fn read_json_response<T: DeserializeOwned>(
         path: &str,
         (status, body, address): (StatusCode, Bytes, &str),
