@@ -23,10 +23,11 @@ const TOKEN_TTL_SECONDS_MAX: u64 = 36_500 * 24 * 60 * 60;
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
-  moim token secret > jwt.secret
+  (umask 077; moim token secret > jwt.secret)
   moim serve --auth jwt --jwt-keys jwt.secret
   moim token create --key jwt.secret --user ada --ttl 8h
-  moim token admin --role operate --name ada > ada.token    then: tail -1 ada.token >> admin-tokens")]
+  (umask 077; moim token admin --role operate --name ada > ada.token)
+  tail -1 ada.token >> admin-tokens")]
 pub struct TokenCommand {
     #[command(subcommand)]
     what: TokenSubcommand,
