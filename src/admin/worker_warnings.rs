@@ -60,6 +60,7 @@ mod tests {
             phase,
             clients: 0,
             move_version: None,
+            handover_version: None,
             recovery: false,
         };
         let connected = phases.iter().zip(1..).map(worker).collect();

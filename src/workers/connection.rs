@@ -15,7 +15,6 @@ use super::{
     link::LinkSignals,
     message::{Feature, Hello, NodeMessage},
     router::{LinkRefusal, Router},
-    status::WorkerPhase,
 };
 use crate::{chat::delivery::player::BackpressureBudget, limits::log_throttle::LogThrottle};
 
@@ -36,7 +35,7 @@ impl Workers {
         let Ok(Ok((mut hello, _))) = timeout(HELLO_TIMEOUT, read_frame::<Hello>(&mut reader)).await else {
             return tracing::debug!("a worker's connection ended without a hello");
         };
-        for label in hello.move_version.iter_mut().chain([&mut hello.name]) {
+        for label in hello.move_version.iter_mut().chain(&mut hello.handover_version).chain([&mut hello.name]) {
             *label = label.chars().filter(|c| !c.is_control()).take(LABEL_CHARS_MAX).collect();
         }
         let ignores_cors = !hello.emit_only && !hello.has(Feature::Cors);
@@ -87,9 +86,11 @@ impl Workers {
     async fn finish_input(&self, worker: WorkerId, signals: &LinkSignals) {
         {
             let mut router = self.router();
-            let link = router.tables.links.get_mut(&worker).filter(|_| !signals.closed.is_cancelled());
-            let Some(link) = link.filter(|link| link.has_input()) else { return };
-            link.phase = WorkerPhase::Stopping;
+            let link = router.tables.links.get(&worker).filter(|_| !signals.closed.is_cancelled());
+            if !link.is_some_and(|link| link.has_input()) {
+                return;
+            }
+            router.begin_stop(worker);
         }
         let is_done = |router: &Router| router.tables.links.get(&worker).is_none_or(|link| !link.has_input());
         _ = timeout(LAST_INPUT_TIMEOUT, self.wait_for(|router| is_done(router).then_some(()))).await;

@@ -39,8 +39,9 @@ pub struct Hello {
     /// Names of the [`Feature`]s that the worker's package has. Unknown ones are ignored.
     pub features: Vec<String>,
     pub emit_only: bool,
-    /// The `move.version`. `None` if the worker does not move its sockets.
+    /// The `move.version` and the `handover.version`. `None` if the worker lacks that option.
     pub move_version: Option<String>,
+    pub handover_version: Option<String>,
     /// Longest absence after which a client recovers. `None` without recovery.
     pub recovery_ms: Option<u64>,
     pub confirmed: u64,
@@ -50,22 +51,34 @@ pub struct Hello {
     pub resume: bool,
 }
 
-/// A part of the protocol that the packages of released versions lack.
+/// A part of the protocol that released versions lack.
 #[derive(Clone, Copy)]
 pub enum Feature {
     /// The worker applies the option `cors` of its program.
     Cors,
     /// The worker takes an ack without a value for a receiver of its `server_event` that does not count.
     EmptyAcks,
+    /// The worker, or the node, knows the messages of a move in two phases.
+    Commit,
+}
+
+impl Feature {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Cors => "cors",
+            Self::EmptyAcks => "empty_acks",
+            Self::Commit => "commit",
+        }
+    }
 }
 
 impl Hello {
     pub fn has(&self, feature: Feature) -> bool {
-        let name = match feature {
-            Feature::Cors => "cors",
-            Feature::EmptyAcks => "empty_acks",
-        };
-        self.features.iter().any(|own| own == name)
+        self.features.iter().any(|own| own == feature.name())
+    }
+
+    pub fn moves_sockets(&self) -> bool {
+        self.move_version.is_some() || self.handover_version.is_some()
     }
 }
 
@@ -192,6 +205,15 @@ pub enum WorkerMessage {
     },
     Release {
         client: ClientId,
+        /// True if the worker keeps the client's sockets until its `commit`.
+        #[serde(default)]
+        overlap: bool,
+    },
+    Restored {
+        client: ClientId,
+    },
+    Commit {
+        client: ClientId,
     },
     BatchEnd,
     Stopped,
@@ -218,6 +240,7 @@ pub enum NodeMessage<'a> {
         resumed: bool,
         session_ttl_ms: u64,
         settings: &'a EngineSettings,
+        features: &'a [&'a str],
     },
     Refused {
         message: &'a str,
@@ -234,7 +257,22 @@ pub enum NodeMessage<'a> {
     Attach {
         client: ClientId,
         moved: bool,
+        overlap: bool,
         rooms: BTreeMap<SocketId, &'a BTreeSet<String>>,
+    },
+    NoSuccessor {
+        client: ClientId,
+    },
+    Restored {
+        client: ClientId,
+    },
+    Committed {
+        client: ClientId,
+    },
+    Aborted {
+        client: ClientId,
+        /// True if the link to the other worker of the move has ended.
+        lost: bool,
     },
     Connect {
         client: ClientId,
@@ -335,6 +373,9 @@ pub struct ListedWorker {
     pub emit_only: bool,
     pub recovery: bool,
     pub move_version: Option<String>,
+    pub handover_version: Option<String>,
+    /// True if the worker can take a client in two phases now.
+    pub successor: bool,
 }
 
 #[derive(Serialize)]

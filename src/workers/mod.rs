@@ -14,7 +14,7 @@
 //! | `connect`, `recovery`, `first_request` | a CONNECT; the session of a returning client; its request and its origin |
 //! | `connection`, `socket_handlers` | I/O of workers and of clients |
 //! | `router` | all decisions, behind one lock |
-//! | `link`, `socket_table`, `output` | the state of a worker's link; sockets and their rooms; the packets for one socket |
+//! | `link`, `socket_table`, `output`, `stop_log` | the state of a worker's link; sockets and their rooms; the packets for one socket; the outcome of the last stops |
 //! | `frame`, `message`, `status`, `namespaces`, `program` | the protocol; what operators see; which namespaces belong to workers; which program they run |
 
 mod connect;
@@ -33,6 +33,7 @@ mod socket_handlers;
 mod socket_table;
 #[doc(hidden)]
 pub mod status;
+mod stop_log;
 pub(crate) mod upgrade;
 
 use std::{mem, sync::Arc, time::Duration};

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `links` | opens and closes links, and runs the periodic checks |
 //! | `clients` | assigns clients to workers, and queues their events |
+//! | `moves` | the stop of a worker, and the moves of its clients |
 //! | `sockets` | the life of a socket, from its CONNECT to its end |
 //! | `dispatch` | the action for each message of a worker |
 //! | `selections`, `server_events` | the calls that change the sockets of other workers; the events between workers |
@@ -12,6 +13,7 @@
 mod clients;
 mod dispatch;
 mod links;
+mod moves;
 mod play;
 mod proposals;
 mod selections;
@@ -21,7 +23,7 @@ mod sockets;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use moim_raft::command::{Position, Sid, WorkerId};
@@ -36,6 +38,7 @@ use super::{
     namespaces::WorkerNamespaces,
     socket_table::SocketTable,
     status::{WorkerStatus, WorkerTotals, WorkersStatus},
+    stop_log::StopLog,
 };
 use crate::{
     chat::{Chat, wire::random_ids::random_bytes},
@@ -86,6 +89,8 @@ pub struct Tables {
     backlog_bytes: usize,
     last_id: u64,
     last_ack: i64,
+    #[serde(default)]
+    stops: StopLog,
 }
 
 impl Tables {
@@ -133,6 +138,7 @@ impl Router {
             phase: link.current_phase(),
             clients: link.clients,
             move_version: link.hello.move_version.clone(),
+            handover_version: link.hello.handover_version.clone(),
             recovery: link.hello.recovery_ms.is_some(),
         });
         WorkersStatus {
@@ -140,6 +146,7 @@ impl Router {
             waiting_clients: self.tables.waiting.len(),
             backlog_bytes: self.tables.backlog_bytes,
             totals: self.totals.clone(),
+            stops: self.tables.stops.report(SystemTime::now()),
         }
     }
 

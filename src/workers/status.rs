@@ -1,5 +1,7 @@
 //! The status of one node's workers, for operators.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +14,9 @@ pub struct WorkersStatus {
     /// Size of the events that wait for a worker.
     pub backlog_bytes: usize,
     pub totals: WorkerTotals,
+    /// The last stops of workers, oldest first. A worker that was lost while it had clients is listed too.
+    #[serde(default)]
+    pub stops: Vec<WorkerStop>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -21,9 +26,30 @@ pub struct WorkerStatus {
     pub phase: WorkerPhase,
     /// Number of this node's clients that the worker serves.
     pub clients: usize,
-    /// The worker's `move.version`, which may be empty. Null if it does not move its sockets.
+    /// The worker's `move.version`, which may be empty. Null without the option `move`.
     pub move_version: Option<String>,
+    /// The worker's `handover.version`, which may be empty. Null without the option `handover`.
+    #[serde(default)]
+    pub handover_version: Option<String>,
     pub recovery: bool,
+}
+
+/// What has happened to one node's clients in the stop of a worker.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct WorkerStop {
+    pub id: u64,
+    pub name: String,
+    /// Time since the stop began, in milliseconds.
+    pub age_ms: u64,
+    /// Clients that the worker has released, and that no other worker has taken yet.
+    pub moving: u64,
+    /// Clients that another worker has taken.
+    pub moved: u64,
+    /// The part of `moved` that had no worker for a while.
+    pub moved_with_gap: u64,
+    /// Clients that had to reconnect, by reason. A reason continues a sentence after "because".
+    pub reconnected: BTreeMap<String, u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

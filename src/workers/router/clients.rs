@@ -2,6 +2,8 @@
 //!
 //! ```text
 //! Waiting ── attach ──▶ Active ── hold ──▶ Held ── release ──▶ Waiting
+//!                         ▲                  └── release to a successor ──▶ Moving
+//!                         └──────────────────── commit ───────────────────────┘
 //! ```
 //!
 //! Invariant: a message leaves the inbox once and in order. So no event reaches two workers.
@@ -24,8 +26,9 @@ use crate::{
     limits::log_throttle::LogThrottle,
     workers::{
         frame::{Payload, encode_frame},
-        message::{ClientId, EndReason, NodeMessage, SocketId},
+        message::{ClientId, EndReason, Feature, NodeMessage, SocketId},
         output::{SocketOutput, flush_and_close},
+        stop_log::MoveOutcome,
     },
 };
 
@@ -36,7 +39,10 @@ static CLIENT_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(6
 
 #[derive(Serialize, Deserialize)]
 pub struct Client {
-    assignment: Assignment,
+    pub(super) assignment: Assignment,
+    /// The worker that has released the client, until the outcome of that move is known.
+    #[serde(default)]
+    pub(super) moves_from: Option<WorkerId>,
     /// Empty once the client has left. The record then stays until a worker has its last messages.
     pub sockets: Vec<SocketId>,
     inbox: VecDeque<Vec<u8>>,
@@ -54,7 +60,7 @@ pub struct Client {
 }
 
 #[derive(Serialize, Deserialize)]
-enum Assignment {
+pub(super) enum Assignment {
     Waiting {
         /// The client's first request, or the snapshot of its last worker if it has `moved`.
         state: String,
@@ -64,14 +70,27 @@ enum Assignment {
     },
     Active(WorkerId),
     Held(WorkerId),
+    /// Both workers have the client's sockets. `is_held` if `to` has begun to stop too.
+    Moving {
+        from: WorkerId,
+        to: WorkerId,
+        is_held: bool,
+    },
 }
 
 impl Client {
+    /// The worker that gets the inbox.
     pub fn worker(&self) -> Option<WorkerId> {
         match self.assignment {
-            Assignment::Active(worker) | Assignment::Held(worker) => Some(worker),
+            Assignment::Active(worker) | Assignment::Held(worker) | Assignment::Moving { to: worker, .. } => {
+                Some(worker)
+            }
             Assignment::Waiting { .. } => None,
         }
+    }
+
+    pub(super) fn has_worker(&self, worker: WorkerId) -> bool {
+        self.worker() == Some(worker) || matches!(self.assignment, Assignment::Moving { from, .. } if from == worker)
     }
 }
 
@@ -93,13 +112,14 @@ impl Router {
     }
 
     pub(super) fn clients_of(&self, worker: WorkerId) -> Vec<ClientId> {
-        self.tables.clients.iter().filter(|(_, client)| client.worker() == Some(worker)).map(|(id, _)| *id).collect()
+        self.tables.clients.iter().filter(|(_, client)| client.has_worker(worker)).map(|(id, _)| *id).collect()
     }
 
     pub(super) fn add_client(&mut self, transport: &Transport, request: String, is_polling: bool) -> ClientId {
         let id = self.tables.next_id();
         let client = Client {
             assignment: Assignment::Waiting { state: request, moved: false, since: Instant::now() },
+            moves_from: None,
             sockets: Vec::new(),
             inbox: VecDeque::new(),
             inbox_bytes: 0,
@@ -127,20 +147,31 @@ impl Router {
             let Some(client) = self.tables.clients.get_mut(&id) else { continue };
             let before = mem::replace(&mut client.assignment, Assignment::Active(worker));
             let Assignment::Waiting { state, moved, .. } = before else { continue };
-            let rooms = client.sockets.iter().filter_map(|id| Some((*id, self.tables.sockets.get(*id)?.rooms())));
-            let frame = encode_frame(&NodeMessage::Attach { client: id, moved, rooms: rooms.collect() }, &state.into());
-            let resume_of = |sid| self.chat.store.read(|state| state.last_worker_resume(sid));
-            let resumes: Vec<_> = client.lost_sessions.iter().filter_map(resume_of).collect();
-            self.with_link(worker, |link| {
-                link.clients += 1;
-                for SessionEpoch { sid, generation } in &resumes {
-                    link.send(&NodeMessage::Replaced { sid, generation: *generation });
-                }
-                link.send_frame(&frame);
-            });
+            self.attach_client(id, worker, state, moved);
+            // The package of a released version does not report that it has restored a client.
+            if self.tables.links.get(&worker).is_some_and(|link| !link.hello.has(Feature::Commit)) {
+                self.end_move(id, MoveOutcome::Moved { gap: true });
+            }
             self.flush_inbox(id);
             self.changed.notify_waiters();
         }
+    }
+
+    /// Sends `attach` to the worker that the client is assigned to. `state` is its first request, or a snapshot if it has `moved`.
+    pub(super) fn attach_client(&mut self, id: ClientId, worker: WorkerId, state: String, moved: bool) {
+        let Some(client) = self.tables.clients.get(&id) else { return };
+        let rooms = client.sockets.iter().filter_map(|id| Some((*id, self.tables.sockets.get(*id)?.rooms()))).collect();
+        let overlap = matches!(client.assignment, Assignment::Moving { .. });
+        let frame = encode_frame(&NodeMessage::Attach { client: id, moved, overlap, rooms }, &state.into());
+        let resume_of = |sid| self.chat.store.read(|state| state.last_worker_resume(sid));
+        let resumes: Vec<_> = client.lost_sessions.iter().filter_map(resume_of).collect();
+        self.with_link(worker, |link| {
+            link.clients += 1;
+            for SessionEpoch { sid, generation } in &resumes {
+                link.send(&NodeMessage::Replaced { sid, generation: *generation });
+            }
+            link.send_frame(&frame);
+        });
     }
 
     pub(super) fn record_lost_session(&mut self, id: ClientId, sid: Sid) {
@@ -149,23 +180,6 @@ impl Router {
         {
             client.lost_sessions.push(sid);
         }
-    }
-
-    pub(super) fn hold_client(&mut self, worker: WorkerId, id: ClientId) {
-        if let Some(client) = self.tables.clients.get_mut(&id).filter(|client| client.worker() == Some(worker)) {
-            client.assignment = Assignment::Held(worker);
-        }
-    }
-
-    pub(super) fn release_client(&mut self, worker: WorkerId, id: ClientId, snapshot: String) {
-        let Some(client) = self.tables.clients.get_mut(&id).filter(|client| client.worker() == Some(worker)) else {
-            return;
-        };
-        client.assignment = Assignment::Waiting { state: snapshot, moved: true, since: Instant::now() };
-        self.with_link(worker, |link| link.clients -= 1);
-        self.totals.moved += 1;
-        self.tables.waiting.insert(id);
-        self.assign_waiting_clients();
     }
 
     /// Sends a message to the client's worker, or to its next one.
@@ -202,7 +216,7 @@ impl Router {
         ids.into_iter().for_each(|id| self.flush_inbox(id));
     }
 
-    fn flush_inbox(&mut self, id: ClientId) {
+    pub(super) fn flush_inbox(&mut self, id: ClientId) {
         let tables = &mut self.tables;
         let Some(client) = tables.clients.get_mut(&id) else { return };
         if let Assignment::Active(worker) = client.assignment
@@ -237,6 +251,7 @@ impl Router {
     }
 
     fn remove_client(&mut self, id: ClientId) {
+        self.end_move(id, MoveOutcome::Left);
         let Some(client) = self.tables.clients.remove(&id) else { return };
         self.tables.waiting.remove(&id);
         self.tables.backlogged.remove(&id);
@@ -301,6 +316,7 @@ impl Router {
             }
             if waited >= self.settings.timeout {
                 self.totals.timed_out += 1;
+                self.end_move(id, MoveOutcome::Reconnected("no worker was ready within workers.timeout"));
                 self.close_client(id);
             }
         }

@@ -1,23 +1,19 @@
 //! The action for each message of a worker.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use moim_raft::command::WorkerId;
 use serde_json::json;
 
 use super::Router;
 use crate::{
-    limits::log_throttle::LogThrottle,
     socketio::{EncodedEvent, adapter::PacketType},
     workers::{
         frame::Payload,
-        message::{Call, ClientId, WorkerMessage},
+        message::{Call, WorkerMessage},
         socket_table::{AckRoute, Socket, Verdict},
-        status::WorkerPhase,
     },
 };
-
-static UNMOVABLE_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
 
 impl Router {
     /// Handles a message. Proposals pass a barrier, because it may be waiting for them. So do those that have no order.
@@ -96,10 +92,8 @@ impl Router {
             ServerAck { worker: sender, id } => self.relay_server_ack(worker, (sender, id), &payload),
 
             Stopping { id } => {
-                self.with_link(worker, |link| {
-                    link.phase = WorkerPhase::Stopping;
-                    link.respond(id, &());
-                });
+                self.begin_stop(worker);
+                self.with_link(worker, |link| link.respond(id, &()));
                 self.respond_to_syncs();
             }
             Hold { id, clients } => {
@@ -109,7 +103,10 @@ impl Router {
                     link.respond(id, &());
                 });
             }
-            Release { client } => self.release_client(worker, client, payload.json),
+            Release { client, overlap: false } => self.release_client(worker, client, payload.json),
+            Release { client, overlap: true } => self.release_to_successor(worker, client, payload.json),
+            Restored { client } => self.mark_restored(worker, client),
+            Commit { client } => self.commit_move(worker, client),
             BatchEnd => {
                 self.with_link(worker, |link| link.is_releasing = false);
                 self.respond_to_syncs();
@@ -121,18 +118,5 @@ impl Router {
                 self.changed.notify_waiters();
             }
         }
-    }
-
-    fn close_for_worker(&mut self, worker: WorkerId, id: ClientId, unmovable: Option<String>) {
-        if self.tables.clients.get(&id).is_none_or(|client| client.worker() != Some(worker)) {
-            return;
-        }
-        if let Some(why) = unmovable {
-            self.totals.unmovable += 1;
-            if UNMOVABLE_LOG_THROTTLE.is_due(&why) {
-                tracing::warn!(why, "a client cannot be moved to another worker, and reconnects");
-            }
-        }
-        self.close_client(id);
     }
 }

@@ -40,7 +40,8 @@ impl Router {
             tracing::info!(worker = hello.name, "a worker connects during the pause of an upgrade, and has to retry");
             return Err(LinkRefusal::Pausing);
         }
-        let (worker, confirmed, features) = (hello.worker, hello.confirmed, hello.features.clone());
+        let (worker, confirmed) = (hello.worker, hello.confirmed);
+        let later_fields = (hello.features.clone(), hello.handover_version.clone());
         let known = self.tables.links.get(&worker);
         let resumed = hello.resume && known.is_some_and(|link| link.is_paused);
         if !resumed {
@@ -52,10 +53,11 @@ impl Router {
         let played = self.unlinked_sequences.remove(&worker).unwrap_or(if applied > 0 { applied } else { confirmed });
         let link = self.tables.links.entry(worker).or_insert_with(|| Link::new(hello));
         link.played = link.played.max(played);
-        // A predecessor of a released version has not kept this field.
-        link.hello.features = features;
+        // A predecessor of a released version has not kept these fields.
+        (link.hello.features, link.hello.handover_version) = later_fields;
         let session_ttl_ms = self.session_ttl.as_millis() as u64;
-        link.begin_connection(&NodeMessage::Welcome { resumed, session_ttl_ms, settings: &self.engine_settings });
+        let (settings, features) = (&self.engine_settings, &[Feature::Commit.name()]);
+        link.begin_connection(&NodeMessage::Welcome { resumed, session_ttl_ms, settings, features });
         let signals = link.signals.clone();
         self.send_status();
         self.assign_waiting_clients();
@@ -79,6 +81,7 @@ impl Router {
             Ok(()) => (link.phase, link.hello.program) = (WorkerPhase::Ready, program),
             Err(message) => link.send(&NodeMessage::Refused { message: &message }),
         });
+        self.send_status();
         self.assign_waiting_clients();
     }
 
@@ -111,16 +114,14 @@ impl Router {
     pub fn close_link(&mut self, worker: WorkerId, why: &str) {
         let Some(link) = self.tables.links.remove(&worker) else { return };
         link.signals.closed.cancel();
-        match link.clients {
+        let clients = self.clients_of(worker);
+        match clients.len() {
             0 => tracing::info!(worker = link.hello.name, "a worker has disconnected: {why}"),
             clients => {
                 tracing::warn!(worker = link.hello.name, clients, "a worker is lost, and its clients reconnect: {why}")
             }
         }
-        for client in self.clients_of(worker) {
-            self.totals.worker_lost += 1;
-            self.close_client(client);
-        }
+        self.close_clients_of_lost_worker(&link, clients, why);
         self.cancel_server_acks(&link);
         self.respond_to_syncs();
         self.send_status();
@@ -146,13 +147,14 @@ impl Router {
 
     /// The ready worker with the fewest clients.
     pub(super) fn least_loaded_worker(&self) -> Option<WorkerId> {
-        let links = &self.tables.links;
-        let has_peers = |link: &Link| {
-            link.opened_at.elapsed() >= MISSING_WORKERS_TIMEOUT
-                || link.hello.peers.iter().all(|peer| links.contains_key(peer))
-        };
-        let ready = links.values().filter(|link| link.current_phase() == WorkerPhase::Ready && has_peers(link));
-        ready.min_by_key(|link| link.clients).map(|link| link.hello.worker)
+        let ready = self.tables.links.values().filter(|link| link.current_phase() == WorkerPhase::Ready);
+        ready.filter(|link| self.has_linked_peers(link)).min_by_key(|link| link.clients).map(|link| link.hello.worker)
+    }
+
+    /// True if the workers that other nodes have listed to this worker have a link here too, or had their time.
+    pub(super) fn has_linked_peers(&self, link: &Link) -> bool {
+        link.opened_at.elapsed() >= MISSING_WORKERS_TIMEOUT
+            || link.hello.peers.iter().all(|peer| self.tables.links.contains_key(peer))
     }
 
     /// Responds to `sync` requests, unless another worker is about to release a batch of clients.
@@ -188,8 +190,8 @@ impl Router {
         self.end_orphaned_sockets();
     }
 
-    fn send_status(&mut self) {
-        let (store, links) = (&self.chat.store, &mut self.tables.links);
+    pub(super) fn send_status(&mut self) {
+        let (store, links) = (&self.chat.store, &self.tables.links);
         let status = store.status();
         let members = store
             .read(|state| state.nodes())
@@ -200,16 +202,18 @@ impl Router {
             .collect();
         let workers: Vec<_> = links
             .values()
-            .map(|Link { hello, .. }| ListedWorker {
+            .map(|link @ Link { hello, .. }| ListedWorker {
                 id: hello.worker,
                 emit_only: hello.emit_only,
                 recovery: hello.recovery_ms.is_some(),
                 move_version: hello.move_version.clone(),
+                handover_version: hello.handover_version.clone(),
+                successor: self.is_successor(link),
             })
             .collect();
         let (leader, stopping) = (status.leader == Some(status.node), self.has_announced_stop);
         let message = NodeMessage::Status { nodes: &nodes, leader, stopping, workers: &workers };
-        links.values_mut().for_each(|link| link.send(&message));
+        self.tables.links.values_mut().for_each(|link| link.send(&message));
     }
 }
 

@@ -1,0 +1,188 @@
+//! The stop of a worker, and the moves of its clients to other workers.
+//!
+//! A move to a *successor* has two phases. The old worker owns the client until it commits, and the inbox stays on this node.
+//!
+//! ```text
+//! old worker   release ─┐                ┌─▶ restored ─▶ commit ─┬─▶ committed
+//! new worker            └─▶ attach ─▶ restored                   └─▶ committed, and then the inbox
+//! ```
+//!
+//! Invariant: each such move ends with `committed` for both workers, or with `aborted` for the worker that has not ended it.
+//! Without a successor, a released client waits for the next worker, and has no owner meanwhile.
+
+use std::time::{Duration, Instant, SystemTime};
+
+use moim_raft::command::WorkerId;
+
+use super::{Router, clients::Assignment};
+use crate::{
+    limits::log_throttle::LogThrottle,
+    workers::{
+        link::Link,
+        message::{ClientId, Feature, NodeMessage},
+        status::WorkerPhase,
+        stop_log::MoveOutcome,
+    },
+};
+
+static UNMOVABLE_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
+
+impl Router {
+    /// Gives a worker no further clients. The status tells all workers that it is no successor any more.
+    pub fn begin_stop(&mut self, worker: WorkerId) {
+        let Some(link) = self.tables.links.get_mut(&worker) else { return };
+        if link.phase == WorkerPhase::Ready {
+            self.tables.stops.begin_stop(&link.hello, SystemTime::now());
+        }
+        link.phase = WorkerPhase::Stopping;
+        self.send_status();
+    }
+
+    /// True if a worker can take a client in two phases. A paused link counts, so that an upgrade in place causes no gap.
+    pub(super) fn is_successor(&self, link: &Link) -> bool {
+        link.phase == WorkerPhase::Ready && link.hello.has(Feature::Commit) && self.has_linked_peers(link)
+    }
+
+    pub(super) fn hold_client(&mut self, worker: WorkerId, id: ClientId) {
+        let Some(client) = self.tables.clients.get_mut(&id) else { return };
+        match &mut client.assignment {
+            Assignment::Active(own) if *own == worker => client.assignment = Assignment::Held(worker),
+            Assignment::Moving { to, is_held, .. } if *to == worker => *is_held = true,
+            _ => {}
+        }
+    }
+
+    /// Lets a client wait for the next worker.
+    pub(super) fn release_client(&mut self, worker: WorkerId, id: ClientId, snapshot: String) {
+        if self.begin_move(worker, id, Assignment::Waiting { state: snapshot, moved: true, since: Instant::now() }) {
+            self.totals.moved += 1;
+            self.tables.waiting.insert(id);
+            self.assign_waiting_clients();
+        }
+    }
+
+    /// Begins a move in two phases. If the last successor has just ended, the client stays with its worker.
+    pub(super) fn release_to_successor(&mut self, from: WorkerId, id: ClientId, snapshot: String) {
+        let successors = self.tables.links.values().filter(|link| link.hello.worker != from && self.is_successor(link));
+        let Some(to) = successors.min_by_key(|link| (link.is_paused, link.clients)).map(|link| link.hello.worker)
+        else {
+            return self.with_link(from, |link| link.send(&NodeMessage::NoSuccessor { client: id }));
+        };
+        if self.begin_move(from, id, Assignment::Moving { from, to, is_held: false }) {
+            self.attach_client(id, to, snapshot, true);
+        }
+    }
+
+    pub(super) fn mark_restored(&mut self, worker: WorkerId, id: ClientId) {
+        match self.tables.clients.get(&id).map(|client| &client.assignment) {
+            Some(&Assignment::Moving { from, to, .. }) if to == worker => {
+                self.with_link(from, |link| link.send(&NodeMessage::Restored { client: id }))
+            }
+            Some(&(Assignment::Active(own) | Assignment::Held(own))) if own == worker => {
+                self.end_move(id, MoveOutcome::Moved { gap: true })
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn commit_move(&mut self, worker: WorkerId, id: ClientId) {
+        let Some(client) = self.tables.clients.get_mut(&id) else { return };
+        let Assignment::Moving { from, to, is_held } = client.assignment else { return };
+        if from != worker {
+            return;
+        }
+        client.assignment = if is_held { Assignment::Held(to) } else { Assignment::Active(to) };
+        for side in [from, to] {
+            self.with_link(side, |link| link.send(&NodeMessage::Committed { client: id }));
+        }
+        self.totals.moved += 1;
+        self.end_move(id, MoveOutcome::Moved { gap: false });
+        self.flush_inbox(id);
+    }
+
+    /// Makes a client reconnect, because one of its workers has asked for that.
+    pub(super) fn close_for_worker(&mut self, worker: WorkerId, id: ClientId, unmovable: Option<String>) {
+        if !self.tables.clients.get(&id).is_some_and(|client| client.has_worker(worker)) {
+            return;
+        }
+        if let Some(why) = &unmovable {
+            self.totals.unmovable += 1;
+            if UNMOVABLE_LOG_THROTTLE.is_due(why) {
+                tracing::warn!(why, "a client cannot be moved to another worker, and reconnects");
+            }
+        }
+        let moves_sockets = self.tables.links.get(&worker).is_some_and(|link| link.hello.moves_sockets());
+        let why = unmovable.as_deref().unwrap_or(match moves_sockets {
+            true => "the program closed its connection",
+            false => "its worker does not have the option handover",
+        });
+        self.abort_move(id, worker, false);
+        if !self.end_move_with_reconnect(id, why) && self.is_stopping(worker) {
+            self.tables.stops.count_reconnect(worker, why);
+        }
+        self.close_client(id);
+    }
+
+    /// Makes the clients of a closed link reconnect, also those that were moving from it or to it.
+    pub(super) fn close_clients_of_lost_worker(&mut self, link: &Link, clients: Vec<ClientId>, cause: &str) {
+        let worker = link.hello.worker;
+        let was_stopping = link.phase == WorkerPhase::Stopping;
+        let why = match was_stopping {
+            true => format!("its worker was lost before the end of its stop: {cause}"),
+            false => format!("its worker was lost without a stop: {cause}"),
+        };
+        let mut is_recorded = was_stopping;
+        for id in clients {
+            self.totals.worker_lost += 1;
+            self.abort_move(id, worker, true);
+            let comes_from_other = self.tables.clients.get(&id).is_some_and(|it| it.moves_from != Some(worker));
+            let why_in_move = if comes_from_other { "the new worker was lost during the move" } else { &why };
+            if !self.end_move_with_reconnect(id, why_in_move) {
+                if !is_recorded {
+                    self.tables.stops.begin_stop(&link.hello, SystemTime::now());
+                    is_recorded = true;
+                }
+                self.tables.stops.count_reconnect(worker, &why);
+            }
+            self.close_client(id);
+        }
+    }
+
+    /// Records the outcome for the worker that has released the client. Does nothing if the client does not move.
+    pub(super) fn end_move(&mut self, id: ClientId, outcome: MoveOutcome) {
+        if let Some(from) = self.tables.clients.get_mut(&id).and_then(|client| client.moves_from.take()) {
+            self.tables.stops.end_move(from, outcome);
+        }
+    }
+
+    /// Returns false if the client does not move.
+    fn end_move_with_reconnect(&mut self, id: ClientId, why: &str) -> bool {
+        let moves = self.tables.clients.get(&id).is_some_and(|client| client.moves_from.is_some());
+        self.end_move(id, MoveOutcome::Reconnected(why));
+        moves
+    }
+
+    /// Takes a client from its worker. Returns false if that worker does not own it.
+    fn begin_move(&mut self, worker: WorkerId, id: ClientId, next: Assignment) -> bool {
+        let Some(client) = self.tables.clients.get_mut(&id) else { return false };
+        if !matches!(client.assignment, Assignment::Active(own) | Assignment::Held(own) if own == worker) {
+            return false;
+        }
+        (client.assignment, client.moves_from) = (next, Some(worker));
+        self.with_link(worker, |link| link.clients -= 1);
+        self.tables.stops.begin_move(worker);
+        true
+    }
+
+    /// Tells the other side of a move in two phases that `worker` has ended it, or is `lost`.
+    fn abort_move(&mut self, id: ClientId, worker: WorkerId, lost: bool) {
+        if let Some(&Assignment::Moving { from, to, .. }) = self.tables.clients.get(&id).map(|it| &it.assignment) {
+            let other = if worker == from { to } else { from };
+            self.with_link(other, |link| link.send(&NodeMessage::Aborted { client: id, lost }));
+        }
+    }
+
+    fn is_stopping(&self, worker: WorkerId) -> bool {
+        self.tables.links.get(&worker).is_some_and(|link| link.phase == WorkerPhase::Stopping)
+    }
+}

@@ -1,0 +1,132 @@
+//! What has happened to this node's clients in the last stops of workers.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::SystemTime,
+};
+
+use moim_raft::command::WorkerId;
+use serde::{Deserialize, Serialize};
+
+use super::{message::Hello, status::WorkerStop};
+
+const STOPS_MAX: usize = 32;
+/// Largest number of reasons for one stop. Further ones are counted as [`OTHER_REASONS`].
+const REASONS_MAX: usize = 8;
+const REASON_CHARS_MAX: usize = 400;
+const OTHER_REASONS: &str = "of other reasons, which the logs of the workers have";
+
+/// The end of one client's move.
+#[derive(Clone, Copy)]
+pub enum MoveOutcome<'a> {
+    /// The next worker has the client. With `gap`, no worker had it for a while.
+    Moved { gap: bool },
+    /// Holds the reason, which continues a sentence after "because".
+    Reconnected(&'a str),
+    /// The client has left by itself.
+    Left,
+}
+
+/// The last stops, oldest first.
+#[derive(Default, Serialize, Deserialize)]
+pub struct StopLog(VecDeque<Entry>);
+
+#[derive(Serialize, Deserialize)]
+struct Entry {
+    began_at: SystemTime,
+    stop: WorkerStop,
+}
+
+impl StopLog {
+    /// Adds a stop. It replaces an earlier one of the same worker, which has taken clients again since.
+    pub fn begin_stop(&mut self, worker: &Hello, now: SystemTime) {
+        self.0.retain(|entry| entry.stop.id != worker.worker);
+        if self.0.len() >= STOPS_MAX {
+            self.0.pop_front();
+        }
+        let stop = WorkerStop { id: worker.worker, name: worker.name.clone(), ..WorkerStop::default() };
+        self.0.push_back(Entry { began_at: now, stop });
+    }
+
+    pub fn begin_move(&mut self, worker: WorkerId) {
+        if let Some(stop) = self.stop_of(worker) {
+            stop.moving += 1;
+        }
+    }
+
+    pub fn end_move(&mut self, worker: WorkerId, outcome: MoveOutcome) {
+        let Some(stop) = self.stop_of(worker) else { return };
+        stop.moving = stop.moving.saturating_sub(1);
+        match outcome {
+            MoveOutcome::Moved { gap } => {
+                stop.moved += 1;
+                stop.moved_with_gap += u64::from(gap);
+            }
+            MoveOutcome::Reconnected(why) => count_reason(&mut stop.reconnected, why),
+            MoveOutcome::Left => {}
+        }
+    }
+
+    /// Counts a client that reconnects without having begun a move.
+    pub fn count_reconnect(&mut self, worker: WorkerId, why: &str) {
+        if let Some(stop) = self.stop_of(worker) {
+            count_reason(&mut stop.reconnected, why);
+        }
+    }
+
+    pub fn report(&self, now: SystemTime) -> Vec<WorkerStop> {
+        let age_ms = |entry: &Entry| now.duration_since(entry.began_at).unwrap_or_default().as_millis() as u64;
+        self.0.iter().map(|entry| WorkerStop { age_ms: age_ms(entry), ..entry.stop.clone() }).collect()
+    }
+
+    fn stop_of(&mut self, worker: WorkerId) -> Option<&mut WorkerStop> {
+        self.0.iter_mut().map(|entry| &mut entry.stop).find(|stop| stop.id == worker)
+    }
+}
+
+/// Counts a reason. A worker has written it, so its control characters are removed and its length is limited.
+fn count_reason(counts: &mut BTreeMap<String, u64>, why: &str) {
+    let why: String = why.chars().filter(|c| !c.is_control()).take(REASON_CHARS_MAX).collect();
+    let has_capacity = counts.len() < REASONS_MAX || counts.contains_key(&why);
+    *counts.entry(if has_capacity { why } else { OTHER_REASONS.to_owned() }).or_default() += 1;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    const START: SystemTime = SystemTime::UNIX_EPOCH;
+
+    fn log_with_stops(workers: impl IntoIterator<Item = WorkerId>) -> StopLog {
+        let mut log = StopLog::default();
+        workers.into_iter().for_each(|worker| log.begin_stop(&Hello { worker, ..Hello::default() }, START));
+        log
+    }
+
+    #[test]
+    fn client_counts_as_moving_until_its_outcome_is_known() {
+        let mut log = log_with_stops([1]);
+        (0..5).for_each(|_| log.begin_move(1));
+        log.end_move(1, MoveOutcome::Moved { gap: false });
+        log.end_move(1, MoveOutcome::Moved { gap: true });
+        log.end_move(1, MoveOutcome::Reconnected("it\x1b was refused"));
+        log.end_move(1, MoveOutcome::Left);
+        log.count_reconnect(1, "it was refused");
+        let reconnected = BTreeMap::from([("it was refused".to_owned(), 2)]);
+        let counts = WorkerStop { moving: 1, moved: 2, moved_with_gap: 1, reconnected, ..WorkerStop::default() };
+        assert_eq!(log.report(START + Duration::from_secs(3)), [WorkerStop { id: 1, age_ms: 3000, ..counts }]);
+    }
+
+    #[test]
+    fn stops_and_reasons_are_bounded_and_no_client_is_left_out() {
+        let mut log = log_with_stops((0..40).chain([20]));
+        (0..100).for_each(|nth| log.count_reconnect(20, &format!("{nth}{}", "é".repeat(1000))));
+        let stops = log.report(START);
+        assert_eq!(Vec::from_iter(stops.iter().map(|stop| stop.id)), Vec::from_iter((8..20).chain(21..40).chain([20])));
+        let reasons = &stops[STOPS_MAX - 1].reconnected;
+        assert_eq!((reasons.len(), reasons.values().sum::<u64>()), (REASONS_MAX + 1, 100));
+        assert!(reasons.keys().all(|why| why.chars().count() <= REASON_CHARS_MAX));
+    }
+}
