@@ -13,24 +13,22 @@ const page = readFileSync(new URL("index.html", import.meta.url));
 const server = createServer((_request, response) => response.setHeader("content-type", "text/html").end(page));
 const io = new Server(server);
 
-// After a deploy, the new process runs each socket's "add user" again, which restores `name`.
-await moim(io, { move: { replay: ["add user"] } });
+// In a deploy, each socket's id, rooms and `socket.data` move to the new process. A variable would not, so the name is in `data`.
+await moim(io, { handover: true });
 
 io.on("connection", (socket) => {
-  let name;
-
-  socket.on("add user", (wanted) => {
-    if (name || typeof wanted !== "string") return;
-    name = wanted;
+  socket.on("add user", (name) => {
+    if (socket.data.name || typeof name !== "string") return;
+    socket.data.name = name;
     io.emit("line", `${name} has joined`);
   });
 
   socket.on("new message", (text) => {
-    if (name && typeof text === "string") io.emit("line", format(name, text));
+    if (socket.data.name && typeof text === "string") io.emit("line", format(socket.data.name, text));
   });
 
   socket.on("disconnect", () => {
-    if (name) io.emit("line", `${name} has left`);
+    if (socket.data.name) io.emit("line", `${socket.data.name} has left`);
   });
 });
 

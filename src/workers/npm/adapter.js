@@ -2,7 +2,6 @@
 "use strict";
 
 const { REQUEST_TIMEOUT_MS } = require("./outbox");
-const { currentRerun } = require("./rerun");
 const { canonicalName, decodeRoom, encodeRoom, encodeRooms, objectNames } = require("./rooms");
 const { deserialize } = require("./values");
 const { within } = require("./wait");
@@ -15,13 +14,14 @@ const NO_SOCKETS = { rooms: new Set([""]), except: new Set([""]) };
 
 /** @param {import("./worker").Worker} worker @returns {typeof import("socket.io-adapter").Adapter} */
 function createAdapter(worker) {
-  const { bindings, internals, outbox } = worker;
+  const { bindings, internals, outbox, currentRerun } = worker;
 
   /** Returns false if a rerun changes the rooms of another client. @param {string} sid @param {Iterable<string>} rooms @param {boolean} join */
   function changeRooms(sid, rooms, join) {
     const [binding, rerun] = [bindings.get(sid), currentRerun()];
+    if (rerun && binding && binding.client !== rerun.client) return false;
+    if (join) binding?.guard?.recordJoin(rooms);
     if (rerun) {
-      if (binding && binding.client !== rerun.client) return false;
       if (binding && join) binding.guard.joins += [...rooms].filter((room) => room !== sid).length;
       return true;
     }
@@ -29,8 +29,14 @@ function createAdapter(worker) {
     return true;
   }
 
+  /** True if a rerun changes the rooms of a socket that ends in the rooms which it has entered already. @param {string} sid */
+  function isReplayed(sid) {
+    return Boolean(currentRerun() && bindings.get(sid)?.guard.hasEnteredRooms);
+  }
+
   return class MoimAdapter extends internals.Adapter {
     #ns;
+    #isSilent = false;
 
     /** @param {import("socket.io").Namespace} nsp */
     constructor(nsp) {
@@ -40,13 +46,23 @@ function createAdapter(worker) {
       internals.adoptNamespace(nsp);
     }
 
+    /** @param {string} name @param {unknown[]} args */
+    emit(name, ...args) {
+      return !this.#isSilent && super.emit(name, ...args);
+    }
+
+    /** Takes a socket out of its rooms without room events, because it is still in them on another worker. @param {string} sid */
+    forget(sid) {
+      this.#silently(true, () => super.delAll(sid));
+    }
+
     async serverCount() {
       return worker.serverCount;
     }
 
     /** @param {string} sid @param {Set<string>} rooms */
     addAll(sid, rooms) {
-      if (changeRooms(sid, rooms, true)) super.addAll(sid, rooms);
+      if (changeRooms(sid, rooms, true)) this.#silently(isReplayed(sid), () => super.addAll(sid, rooms));
     }
 
     /** @param {string} sid @param {string} room */
@@ -55,7 +71,7 @@ function createAdapter(worker) {
       // The socket may have joined the room as another object with the same JSON, or as its text.
       const [own, name] = [this.sids.get(sid), canonicalName(encodeRoom(room))];
       const same = own && !own.has(room) ? [...own].filter((other) => canonicalName(encodeRoom(other)) === name) : [];
-      for (const each of same.length > 0 ? same : [room]) super.del(sid, each);
+      for (const each of same.length > 0 ? same : [room]) this.#silently(isReplayed(sid), () => super.del(sid, each));
     }
 
     /** @param {string} sid */
@@ -65,14 +81,17 @@ function createAdapter(worker) {
 
     /** @param {{ id?: number, data: unknown[] }} packet @param {BroadcastOptions} options */
     broadcast(packet, options) {
-      if (currentRerun()?.mute(packet.data[0], packet.id !== undefined)) return;
+      // With recovery, `socket.emit` comes here too.
+      const [room] = options.rooms;
+      const receiver = options.rooms.size === 1 ? bindings.get(room) : undefined;
+      const rerun = currentRerun();
+      if (rerun) return void rerun[receiver?.client === rerun.client ? "mute" : "muteBroadcast"](packet.data[0], packet.id !== undefined);
       if (worker.shutdown?.missesClients) {
         worker.settings.warn("a listener for a signal emits after this worker's clients were disconnected. To reach them, set signals to [], emit, and then await stop(io)");
       }
       this.#notifyOutgoing(packet, options);
-      // With recovery, `socket.emit` comes here too. The log takes no event with an ack, and none before the session is open.
-      const [room] = options.rooms;
-      if (packet.id !== undefined || (options.rooms.size === 1 && bindings.get(room)?.phase === "connecting")) {
+      // The log takes no event with an ack, and none before the session is open.
+      if (packet.id !== undefined || receiver?.phase === "connecting") {
         return bindings.get(room)?.emit(packet.data, packet.id, options.flags?.volatile);
       }
       const to = this.#select(options);
@@ -161,10 +180,21 @@ function createAdapter(worker) {
       return { ns: this.#ns, rooms: encodeRooms(rooms), except: encodeRooms(except).concat(own.map(({ sid }) => sid)), own: own.filter(({ sid }) => !except.has(sid)) };
     }
 
-    /** @param {BroadcastOptions} options */
-    #ownSockets({ rooms, except = new Set() }) {
+    /** @param {boolean} isSilent True to raise no room events. @param {() => void} change */
+    #silently(isSilent, change) {
+      this.#isSilent = isSilent;
+      try {
+        change();
+      } finally {
+        this.#isSilent = false;
+      }
+    }
+
+    /** A socket that is leaving counts only for `io.local`. Its node orders the other calls with the move. @param {BroadcastOptions} options */
+    #ownSockets({ rooms, except = new Set(), flags }) {
+      const isOwn = (/** @type {string | undefined} */ phase) => phase !== "released" && (phase !== "leaving" || flags?.local);
       const withTexts = (/** @type {Set<string>} */ rooms) => new Set([...rooms, ...encodeRooms(rooms).map(decodeRoom)]);
-      return internals.selectLocal(this, { rooms: withTexts(rooms), except: withTexts(except) }).filter(({ id }) => bindings.get(id)?.phase !== "released");
+      return internals.selectLocal(this, { rooms: withTexts(rooms), except: withTexts(except) }).filter(({ id }) => isOwn(bindings.get(id)?.phase));
     }
 
     /**

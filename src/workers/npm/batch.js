@@ -23,7 +23,7 @@ class Batch {
     this.restored = this.#waitForClients(worker);
   }
 
-  /** Resolves when this client and the others are restored. @param {Promise<void>} restored */
+  /** Resolves when this client and the others are restored. @param {Promise<unknown>} restored */
   async add(restored) {
     this.#size++;
     await restored;

@@ -2,10 +2,8 @@
 "use strict";
 
 const { Dispatch } = require("./dispatch");
-const { Guard } = require("./guard");
 const { after, quote } = require("./jobs");
-const { emitEvent } = require("./listeners");
-const { currentRerun } = require("./rerun");
+const { callListeners, emitEvent, isolate } = require("./listeners");
 const { canonicalName, decodeRoom, encodeRooms, objectNames } = require("./rooms");
 const { deserialize, encodeData, tryJson } = require("./values");
 
@@ -29,7 +27,10 @@ const SMALL_DATA_CHARS = 4096;
 const NEW_SOCKET_BUSY_MS = 1000;
 
 class Binding {
-  /** @type {"connecting" | "restoring" | "connected" | "released" | "ended"} */
+  /**
+   * A socket is *leaving* from its snapshot until the commit of its move, and *released* after that.
+   * @type {"connecting" | "restoring" | "connected" | "leaving" | "released" | "ended"}
+   */
   phase;
   /** @type {import("socket.io").Socket} */
   socket;
@@ -39,7 +40,15 @@ class Binding {
   data = {};
   /** The encoding of `socket.data` that the cluster has. */
   savedData = "{}";
-  /** The outcome of the event that is being delivered. @type {import("./recording").Outcome | undefined} */
+  /** True while the node is not told of joins and leaves, because the set-up may still be refused. */
+  defersRooms;
+  /** True if the socket has another worker, whose timers have replaced those that still run here. */
+  isStale = false;
+  /** @type {Function[]} */
+  #releaseListeners = [];
+  /** @type {"no" | "calling listeners" | "yes"} */
+  #removal = "no";
+  /** The outcome of the event that is being delivered. @type {import("./move/recording").Outcome | undefined} */
   #outcome;
   #isApplyingRemote = false;
   #connectJob;
@@ -53,16 +62,21 @@ class Binding {
     this.origin = origin;
     this.hasMoved = Boolean(origin.restore);
     this.phase = this.hasMoved ? "restoring" : "connecting";
+    this.defersRooms = !this.hasMoved;
     this.rooms = new Set(origin.recovered?.rooms ?? [origin.sid]);
-    this.guard = this.worker.settings.move && new Guard(this);
+    this.guard = this.worker.method?.guard?.(this);
     this.#connectJob = client.jobs.begin("connection", "was still in its middleware", () => this.phase === "ended");
     client.bindings.set(origin.id, this);
     this.worker.bindings.set(origin.sid, this);
   }
 
-  /** True if the socket has another worker, whose timers have replaced those that still run here. */
-  get isStale() {
-    return this.phase === "released" && !this.socket.connected;
+  get hasReleaseListener() {
+    return this.#releaseListeners.length > 0;
+  }
+
+  /** True while the socket repeats what the old worker has done, or still does. */
+  get isReplaying() {
+    return this.phase === "restoring" || Boolean(this.client.move?.isTentative);
   }
 
   /** True if the socket's client has recovered on this worker. The adapter would take the two sockets for one. */
@@ -121,35 +135,86 @@ class Binding {
     origin.session = origin.recovered = undefined;
     this.phase = "connected";
     this.saveData();
-    const rooms = new Set([origin.sid, ...encodeRooms(socket.rooms)]);
-    this.#sendRooms([...rooms].filter((room) => !this.rooms.has(room)), true);
-    this.#sendRooms([...this.rooms].filter((room) => !rooms.has(canonicalName(room))), false);
+    this.sendDeferredRooms([origin.sid]);
     this.#send({ type: "describe", handshake: tryJson(socket.handshake) ?? "{}" });
     if (worker.hasRecovery) accept();
   }
 
+  /** Tells the node of the joins and leaves so far, and of all later ones. @param {string[]} further Rooms that the socket is about to join. */
+  sendDeferredRooms(further = []) {
+    const rooms = new Set([...further, ...encodeRooms(this.socket.rooms)]);
+    this.defersRooms = false;
+    this.#sendRooms([...rooms].filter((room) => !this.rooms.has(room)), true);
+    this.#sendRooms([...this.rooms].filter((room) => !rooms.has(canonicalName(room))), false);
+  }
+
   /** @param {{ message: string, data?: unknown }} error */
   refuse(error) {
-    if (this.phase === "restoring") {
-      this.client.forbidRecovery();
-      return this.client.close("transport close", `a middleware refused it on the new worker: ${quote(error.message)}`);
-    }
+    if (this.phase === "restoring") return this.client.reject("transport close", `a middleware refused it on the new worker: ${quote(error.message)}`);
     this.#send({ type: "refuse", retry: false }, { json: JSON.stringify(error) });
     this.end();
   }
 
   /** Returns true if the socket has to end here too. @param {boolean} close */
   disconnect(close) {
-    const rerun = currentRerun();
+    const rerun = this.worker.currentRerun();
     if (rerun) {
       rerun.refuse(this.client, "disconnected it");
+      return false;
+    }
+    // A stock client would never return, although only the token of its handshake may have expired.
+    if (this.phase === "restoring" && this.worker.settings.handover) {
+      this.client.reject("transport close", "the program disconnected it on the new worker");
       return false;
     }
     // The socket's node ends the session too, unless it dies first.
     this.client.forbidRecovery([this.origin]);
     if (!this.client.isInRestartedTimeout) this.#send({ type: "disconnect", close });
-    else this.client.close("forced close", "a timeout that began again in the move disconnected it. Add the event that clears it to move.replay, which repeats its writes");
-    return this.phase !== "released";
+    else this.client.close("forced close", "a timeout that began again in the move disconnected it. Replace move with the option handover, or add the event that clears it to move.replay, which repeats its writes");
+    return !this.#isGivenAway;
+  }
+
+  /** @param {Function} listener */
+  addReleaseListener(listener) {
+    if (typeof listener !== "function") throw new TypeError("moim: the argument of socket.onRelease must be a function");
+    // A `connection` handler may get here after an `await`, when its move has failed already.
+    if (this.#removal === "no") this.#releaseListeners.push(listener);
+    else process.nextTick(() => listener.call(this.socket));
+  }
+
+  /** Removes the socket from the program without `disconnect`, and calls its `onRelease` listeners. */
+  release() {
+    const { socket } = this;
+    if (!socket?.connected) return;
+    this.worker.internals.removeSocket(socket);
+    this.#removal = "calling listeners";
+    isolate(() => this.#track("onRelease", callListeners(this.#releaseListeners, socket, [])));
+    this.#removal = "yes";
+  }
+
+  /** Releases the socket after a move that has failed. The other worker runs the `disconnect` handlers. */
+  discard() {
+    if (!this.socket?.connected) return;
+    const hasLeftHere = this.phase === "leaving";
+    this.end();
+    this.release();
+    if (hasLeftHere) this.forget();
+    else isolate(() => this.worker.internals.leaveAllRooms(this.socket));
+  }
+
+  /** Drops the last traces of a released socket. */
+  forget() {
+    const { sid } = this.origin;
+    this.isStale = true;
+    if (this.hasSuccessor) return;
+    this.worker.bindings.delete(sid);
+    /** @type {any} */ (this.socket.nsp.adapter).forget(sid);
+  }
+
+  /** Warns if the program changes a socket that it no longer has. Its own clean-up may do that. */
+  warnIfRemoved() {
+    if (this.#removal !== "yes" || this.phase !== "released") return;
+    this.worker.settings.warn("socket.join, socket.leave or socket.disconnect had no effect, because the socket had moved to another worker. Call socketsJoin, socketsLeave or disconnectSockets instead");
   }
 
   /** @param {string} reason */
@@ -169,8 +234,11 @@ class Binding {
   /** @param {unknown[]} data @param {number | undefined} id @param {boolean | undefined} volatile */
   emit(data, id, volatile) {
     const { internals } = this.worker;
-    if (currentRerun()?.mute(data[0], id !== undefined)) return;
-    if (id !== undefined) this.client.jobs.begin(String(data[0]), "had no ack from the client", () => !this.socket.connected || !internals.awaitsAck(this.socket, id));
+    if (this.worker.currentRerun()?.mute(data[0], id !== undefined)) return;
+    if (id !== undefined) {
+      const job = this.client.jobs.begin(String(data[0]), "had no ack from the client", () => !this.socket.connected || !internals.awaitsAck(this.socket, id));
+      job.isAck = true;
+    }
     this.#send({ type: "emit", id, volatile }, internals.encode(data));
   }
 
@@ -198,7 +266,7 @@ class Binding {
     else this.client.connection.emit("error", new Error("invalid payload"));
   }
 
-  /** @param {unknown[]} data @param {number | undefined} id @param {import("./recording").Outcome} [outcome] Is filled in. */
+  /** @param {unknown[]} data @param {number | undefined} id @param {import("./move/recording").Outcome} [outcome] Is filled in. */
   deliverEvent(data, id, outcome) {
     this.#outcome = outcome;
     this.worker.internals.deliverEvent(this.socket, data, id);
@@ -225,11 +293,12 @@ class Binding {
   changeRooms(names, join) {
     // Only the first call is the remote change. Further ones come from the program's listeners for it.
     if (this.#isApplyingRemote) return void (this.#isApplyingRemote = false);
-    if (this.phase === "connecting") return;
+    if (this.defersRooms) return;
+    if (this.#removal !== "no") return this.warnIfRemoved();
     const { ns, sid } = this.origin;
     const rooms = encodeRooms(names).filter((room) => !(join && room === sid && this.rooms.has(sid)));
     if (!join) rooms.push(...objectNames(rooms).filter((room) => this.rooms.has(room)));
-    if (this.phase === "released") return this.worker.outbox.changeRooms({ ns, rooms: [sid], except: [] }, rooms, join);
+    if (this.#isGivenAway) return this.worker.outbox.changeRooms({ ns, rooms: [sid], except: [] }, rooms, join);
     if (join && this.guard) this.guard.joins += rooms.length;
     this.#sendRooms(rooms, join);
   }
@@ -249,9 +318,9 @@ class Binding {
     this.#applyRooms(missed, join);
   }
 
-  /** Sends `socket.data` to the cluster if it has changed. */
+  /** Sends `socket.data` to the cluster if it has changed. In a move that waits, so that it cannot undo a `forbidRecovery`. */
   saveData() {
-    if (this.phase !== "connected") return;
+    if (this.phase !== "connected" || this.client.move) return;
     let data = encodeData(this.data);
     if (Buffer.byteLength(data) > DATA_BYTES_MAX) data = "";
     if (data === this.savedData) return;
@@ -271,7 +340,13 @@ class Binding {
     } finally {
       endWatch?.();
       this.#checkData();
+      if (isConnection) this.worker.method?.onSetUp?.(this);
     }
+  }
+
+  /** True if the next worker has the socket's snapshot, so that changes must reach it through the node. */
+  get #isGivenAway() {
+    return this.phase === "leaving" || this.phase === "released";
   }
 
   /** Joins or leaves rooms without telling the node. @param {string[]} rooms @param {boolean} join */
@@ -299,6 +374,7 @@ class Binding {
         this.client.jobs.delete(job);
         this.#checkData();
         endWatch?.();
+        if (isConnection) this.worker.method?.onSetUp?.(this);
       };
     }
   }

@@ -6,11 +6,12 @@ const { Binding } = require("./binding");
 const { Connection } = require("./connection");
 const { Jobs } = require("./jobs");
 const { isolate } = require("./listeners");
-const { currentRerun } = require("./rerun");
 const { nextTurn, until } = require("./wait");
 
 /** @import { Message, Payload } from "./frame" */
 /** @import { Epoch } from "./generations" */
+
+const MOVE_MESSAGES = new Set(["no_successor", "restored", "committed", "aborted"]);
 
 class Client {
   /** Sockets by the node's number. @type {Map<number, Binding>} */
@@ -19,6 +20,8 @@ class Client {
   connecting = new Map();
   /** The sessions with which the client came from another worker. @type {Epoch[]} */
   movedEpochs = [];
+  /** This worker's side of a move that is in progress. @type {import("./arrival").Arrival | import("./departure").Departure | undefined} */
+  move;
   jobs = new Jobs();
   /** @type {Connection | undefined} */
   connection;
@@ -77,6 +80,9 @@ class Client {
   receive(message, payload) {
     // A middleware that never finishes must not keep a client that has left.
     if (message.type === "detach" && this.connection && !this.#isAllowed && !this.request.id) return this.end("transport close");
+    if (MOVE_MESSAGES.has(message.type)) return this.move?.receive(message);
+    // A handler may wait for this ack while the client arrives, or after it has left.
+    if (message.type === "socket_ack" && (this.move || this.isClosed)) return this.bindings.get(message.socket)?.receiveAck(payload, message.id);
     if (this.isBlocked) return void this.#queue.push([message, payload]);
     const step = this.#handle(message, payload);
     if (step) void this.blockOn(step);
@@ -89,10 +95,16 @@ class Client {
 
   /** Makes the client reconnect. @param {string} reason @param {string} [unmovable] Why it could not be moved. */
   close(reason, unmovable) {
-    if (this.isClosed) return;
-    if (unmovable) this.worker.settings.warn(`a client reconnects instead of moving, because ${unmovable}`);
+    if (this.isClosed || this.move?.isCommitting) return;
     this.send({ type: "close", client: this.id, unmovable: unmovable && Buffer.from(unmovable).toString() });
-    this.end(reason);
+    this.end(reason, unmovable);
+  }
+
+  /** Makes a client that cannot be moved reconnect as a new one. @param {string} reason @param {string} unmovable */
+  reject(reason, unmovable) {
+    if (this.isClosed) return;
+    this.forbidRecovery();
+    this.close(reason, unmovable);
   }
 
   /** Makes the client's next connection a new one, because a recovery would skip the middleware and restore the old state. @param {Epoch[]} epochs */
@@ -103,15 +115,18 @@ class Client {
   }
 
   closeForProgram() {
-    const rerun = currentRerun();
+    const rerun = this.worker.currentRerun();
     if (rerun) rerun.refuse(this, "closed the connection");
+    else if (this.isBlocked && this.move) this.reject("forced close", "the program closed its connection on the new worker");
     else this.close("forced close");
   }
 
-  /** Ends the client's sockets, which runs their `disconnect` handlers. @param {string} reason */
-  end(reason) {
+  /** Ends the client's sockets, which runs their `disconnect` handlers. @param {string} reason @param {string} [unmovable] Why it could not be moved. */
+  end(reason, unmovable) {
     if (this.isClosed) return;
+    if (unmovable) this.worker.settings.warn(`a client reconnects instead of moving, because ${unmovable}`);
     this.forget();
+    this.move?.beforeEnd();
     for (const binding of this.bindings.values()) binding.end();
     if (!this.connection) return;
     this.connection.readyState = "closed";

@@ -3,7 +3,6 @@
 
 const { after } = require("./jobs");
 const { callListeners, emitEvent } = require("./listeners");
-const { classifyAck } = require("./recording");
 
 class Dispatch {
   #isAcked = false;
@@ -16,7 +15,7 @@ class Dispatch {
   #isProbablyOver;
   #inMiddleware;
 
-  /** @param {import("./binding").Binding} binding @param {string} name @param {import("./recording").Outcome} outcome */
+  /** @param {import("./binding").Binding} binding @param {string} name @param {import("./move/recording").Outcome} outcome */
   constructor(binding, name, outcome) {
     this.#binding = binding;
     this.#name = name;
@@ -31,7 +30,7 @@ class Dispatch {
     return (/** @type {unknown[]} */ ...args) => {
       ack(...args);
       this.#isAcked = true;
-      this.#outcome.ack ??= classifyAck(args);
+      this.#binding.guard?.recordAck(this.#outcome, args);
       this.#onAck?.();
     };
   }
@@ -57,8 +56,9 @@ class Dispatch {
     if (this.#isAcked || !this.#seesAck || phase === "restoring") return;
     const endWatch = guard?.watch(this.#name);
     const isOld = after(worker.settings.stopTimeout);
-    const mayStayUnacked = this.#outcome.isAsync || !guard || guard.isDeclared(this.#name);
-    const job = client.jobs.begin(this.#name, "was not acked. If it never is, add it to move.skip", () => {
+    const mayStayUnacked = this.#outcome.isAsync || !worker.method || guard?.isDeclared(this.#name);
+    const advice = guard ? "If it never is, add it to move.skip" : "Call its ack on every path";
+    const job = client.jobs.begin(this.#name, `was not acked. ${advice}`, () => {
       const isOver = mayStayUnacked ? this.#isProbablyOver() : isOld() && !worker.isStopping;
       if (isOver) this.#onAck();
       return isOver;

@@ -1,4 +1,20 @@
-import type { Server } from "socket.io";
+import type { Server, Socket } from "socket.io";
+
+/** `Saved` is the value of `save`, and `S` the type of the program's sockets. */
+export interface HandoverOptions<Saved = any, S = Socket<any, any, any, any>> {
+  /**
+   * Returns what moves besides the id, the rooms and `socket.data`: values of JSON, dates, maps, sets and buffers. `false` makes
+   * the client reconnect. It is synchronous, and may be called several times for one socket.
+   */
+  save?(socket: S): Saved | false;
+  /**
+   * Gets that value on the new worker, after the middleware and the `connection` handlers. `gap` is true if no worker had the
+   * socket for a while. `false` or an exception makes the client reconnect.
+   */
+  restore?(socket: S, saved: Saved, facts: { gap: boolean }): unknown;
+  /** Version of the sockets' state. A client reconnects if its next worker has another one. */
+  version?: string | number;
+}
 
 export interface MoveOptions {
   /**
@@ -12,8 +28,10 @@ export interface MoveOptions {
   version?: string | number;
 }
 
-export interface Options {
-  /** Passes the sockets to other workers when this one stops. Without it, their clients reconnect. */
+export interface Options<Saved = any, S = Socket<any, any, any, any>> {
+  /** Moves the sockets to other workers when this one stops, with their ids, rooms and `data`. Without it, their clients reconnect. */
+  handover?: boolean | HandoverOptions<Saved, S>;
+  /** The older way to move sockets, which runs handlers again with their output muted. New programs use `handover`. */
   move?: boolean | MoveOptions;
   /** Admin addresses of the nodes; one is enough. Default: `MOIM_NODES`, or `127.0.0.1:3100`. */
   nodes?: string | string[];
@@ -42,7 +60,10 @@ export interface Options {
  * HTTP server listens. Rejects if a node refuses it, or if the cluster serves another program. Keeps trying while no node can
  * be reached.
  */
-export function moim(io: Server<any, any, any, any>, options?: Options): Promise<void>;
+export function moim<Saved = any, IO extends Server<any, any, any, any> = Server<any, any, any, any>>(io: IO, options?: Options<Saved, SocketOf<IO>>): Promise<void>;
+
+/** The type of a server's sockets. */
+type SocketOf<IO> = IO extends Server<infer Listen, infer Emit, infer ServerSide, infer Data> ? Socket<Listen, Emit, ServerSide, Data> : never;
 
 /**
  * True from the time when all live nodes have admitted the worker until it stops. The program's own port reports the same at
@@ -60,7 +81,9 @@ declare module "socket.io" {
   interface Socket {
     /** True if the socket came from another worker, so that its middleware and `connection` handler have run before. */
     readonly moved: boolean;
-    /** True while the middleware, the `connection` handler and the events of `move.replay` run again. */
+    /** True while a moved socket is being set up again. The adapter's room events of that time are no joins or leaves of its client. */
     readonly replaying: boolean;
+    /** Adds a listener that runs in place of the `disconnect` handlers if another worker has the socket. Free its memory and stop its timers there. */
+    onRelease(listener: () => unknown): this;
   }
 }

@@ -4,15 +4,15 @@
 //   startup, readiness          the start, and the nodes' admission
 //   registry, engine_options    its checks: the other workers of the process, and the program's options
 //   own_port                    the program's port: the readiness probe, and the refusal of clients
-//   runtime                     the check of the JavaScript runtime
-//   shutdown, handover          the stop
+//   shutdown, release           the stop, and the release of its clients
 //   signals, http_servers, pm2  what begins a stop, and what limits its time
 //   client, binding, dispatch   one connection, one of its sockets, and one of its events
 //   admission, generations      whether the program lets a client in; whether a connection has been replaced
 //   listeners, promise_watch    the calls of the program's listeners, and the end of their promises
-//   restore, batch, rerun       a move on the new worker: one client, a batch, and muted execution
-//   guard, recording            a move on the old worker: its checks, and the events to replay
-//   state, values               the data and the properties of a socket, and their encoding
+//   departures, departure       a move on the old worker: all clients, and one
+//   arrival, batch              a move on the new worker: one client, and those that arrive together
+//   snapshot, method            what passes between the two; the interface of the folders `handover` and `move`
+//   values                      the encoding of the program's values
 //   adapter                     broadcasts and the other calls that reach the whole cluster
 //   selections, server_events   what other workers send: their socketsJoin and its siblings; their serverSideEmit
 //   rooms                       the names of rooms on the nodes
@@ -22,9 +22,10 @@
 //   internals                   every private member of socket.io that the package uses
 "use strict";
 
+const { findLibrary } = require("./internals");
 const { inRootContext } = require("./listeners");
+const { loadMoveMethod } = require("./method");
 const { readOptions } = require("./options");
-const { checkRuntime } = require("./runtime");
 const { checkProcess } = require("./startup");
 const { Worker } = require("./worker");
 
@@ -40,11 +41,11 @@ async function moim(io, options = {}) {
   if (handles.has(io)) throw new Error("moim: this server is a worker already");
   const settings = readOptions(options, process.env);
   if (!settings.enabled) return void handles.set(io, leavePlain(io));
-  checkRuntime(settings);
+  const method = loadMoveMethod(settings);
   checkProcess(io, settings);
   // A worker that is made during a request must not inherit that request's asynchronous context.
   await inRootContext(() => {
-    const { startup, shutdown } = new Worker(io, settings);
+    const { startup, shutdown } = new Worker(io, settings, method);
     handles.set(io, { isReady: () => !startup.whyNotReady(), stop: () => shutdown.stop() });
     return startup.start();
   });
@@ -72,6 +73,11 @@ function leavePlain(io) {
   const { close } = io;
   // An emitter ends with `io.close()`, which socket.io supports only with an engine.
   if (!io.engine) io.close = async (callback) => (io.engine ? close.call(io, callback) : callback?.());
+  // The program still calls `socket.onRelease`, although no socket is ever released.
+  const { prototype } = findLibrary(io)?.library.Socket ?? class {};
+  prototype.onRelease ??= function () {
+    return this;
+  };
   let isStopped = false;
   return { isReady: () => !isStopped, stop: async () => void (isStopped = true) };
 }

@@ -4,6 +4,7 @@
 const { readFileSync } = require("node:fs");
 const { createServer } = require("node:http");
 const { join } = require("node:path");
+const { buildRequest } = require("./connection");
 
 /** @import { Binding } from "./binding" */
 /** @import { Payload } from "./frame" */
@@ -12,11 +13,18 @@ const SUPPORTED_VERSIONS = /^4\.[678]\./;
 const PRIVATE_MEMBERS = {
   server: ["_nsps", "_opts", "_parser", "encoder", "onconnection", "parentNsps"],
   namespace: ["_createSocket", "_onServerSideEmit", "emitReserved"],
-  socket: ["_events", "_onclose", "_onconnect", "_onerror", "ack", "acks", "emitReserved", "fns", "notifyOutgoingListeners", "onack", "onevent", "packet", "run"],
+  socket: ["_events", "_onclose", "_onconnect", "_onerror", "ack", "acks", "emitReserved", "fns", "leaveAll", "notifyOutgoingListeners", "onack", "onevent", "packet", "run"],
   engine: ["_applyMiddlewares", "clients", "handleRequest", "handleUpgrade", "middlewares", "opts"],
 };
 /** Properties that a socket gets after its construction, and not from the program. */
 const LATE_PROPERTIES = ["_anyListeners", "_anyOutgoingListeners", "pid"];
+/** The properties of the objects behind a socket that are not from the program. */
+const INNER_PROPERTIES = {
+  client: new Set(["sockets", "nsps", "server", "conn", "encoder", "decoder", "id", "connectTimeout", "onclose", "ondata", "ondecoded", "onerror"]),
+  conn: new Set(["_events", "_eventsCount", "_maxListeners", "protocol", "readyState", "upgraded", "writeBuffer", "id", "remoteAddress", "transport", "request", "server"]),
+  request: new Set([...Object.keys(buildRequest({ url: "", headers: [], address: "", port: 0, secure: false, transport: "" })), "res"]),
+  handshake: new Set(["headers", "time", "address", "xdomain", "secure", "issued", "url", "query", "auth"]),
+};
 const PacketType = { DISCONNECT: 1, EVENT: 2, ACK: 3, CONNECT_ERROR: 4, BINARY_EVENT: 5, BINARY_ACK: 6 };
 
 /** @param {string} found */
@@ -36,10 +44,25 @@ function findLibrary(io) {
   const modules = Object.values(require.cache ?? {}).filter((module) => /socket\.io[^\\/]*[\\/](dist|lib)[\\/]index\.js$/.test(module.filename));
   const found = modules.find((module) => madeServer(module.exports));
   const version = found && JSON.parse(readFileSync(join(found.filename, "../../package.json"), "utf8")).version;
-  if (version && !SUPPORTED_VERSIONS.test(version)) throw unsupported(`the program has ${version}`);
   const library = found?.exports ?? require("socket.io");
-  if (!madeServer(library)) throw unsupported("the program's copy of it cannot be found");
-  return library;
+  return madeServer(library) ? { library, version } : undefined;
+}
+
+/** Lets the listeners of an adapter find a socket in its namespace, although it is not connected. @param {any} socket @param {() => void} action */
+function whileListed(socket, action) {
+  const { id, nsp } = socket;
+  if (nsp.sockets.has(id)) return action();
+  nsp.sockets.set(id, socket);
+  try {
+    action();
+  } finally {
+    nsp.sockets.delete(id);
+  }
+}
+
+/** @param {object} object @param {Set<string>} builtIn @returns {[string, unknown][]} */
+function addedProperties(object, builtIn) {
+  return Object.keys(object).filter((key) => !builtIn.has(key)).map((key) => [key, object[key]]);
 }
 
 /** A socket whose packets and listeners go through its binding. @param {any} Socket @returns {any} */
@@ -63,11 +86,17 @@ function extendSocket(Socket) {
     }
 
     get replaying() {
-      return this.#binding.phase === "restoring";
+      return this.#binding.isReplaying;
     }
 
     set replaying(value) {
       Object.defineProperty(this, "replaying", { value, writable: true, enumerable: true, configurable: true });
+    }
+
+    /** This is no event, because a client can send an event of any name. @param {Function} listener */
+    onRelease(listener) {
+      this.#binding.addReleaseListener(listener);
+      return this;
     }
 
     _onconnect() {
@@ -98,7 +127,13 @@ function extendSocket(Socket) {
       return this.#binding.hasSuccessor ? this.#binding.worker.warnOfLateRemoval() : super.leave(room);
     }
 
+    leaveAll() {
+      if (this.#binding.hasMoved) whileListed(this, () => super.leaveAll());
+      else super.leaveAll();
+    }
+
     disconnect(close = false) {
+      this.#binding.warnIfRemoved();
       return this.connected && this.#binding.disconnect(Boolean(close)) ? super.disconnect(close) : this;
     }
 
@@ -152,7 +187,10 @@ class Internals {
 
   /** @param {any} io */
   constructor(io) {
-    const { Server, Socket } = findLibrary(io);
+    const { library, version } = findLibrary(io) ?? {};
+    if (version && !SUPPORTED_VERSIONS.test(version)) throw unsupported(`the program has ${version}`);
+    if (!library) throw unsupported("the program's copy of it cannot be found");
+    const { Server, Socket } = library;
     checkMembers("server", io);
     checkMembers("namespace", io.sockets);
     const stock = new Server();
@@ -231,13 +269,30 @@ class Internals {
     const { server: engine, id } = connection;
     engine.clients[id] = connection;
     engine.clientsCount++;
-    connection.once("close", () => {
-      delete engine.clients[id];
-      engine.clientsCount--;
-    });
+    connection.once("close", () => this.removeConnection(connection));
     if (this.engine) engine.emit("connection", connection);
     else this.#io.onconnection(connection);
   }
+
+  /** @param {import("./connection").Connection} connection */
+  removeConnection(connection) {
+    const { server: engine, id } = connection;
+    if (engine.clients[id] === connection) delete engine.clients[id];
+    engine.clientsCount--;
+  }
+
+  /** Takes a socket out of its namespace without any event. It stays in its rooms. @param {any} socket */
+  removeSocket(socket) {
+    socket.connected = false;
+    socket.nsp.sockets.delete(socket.id);
+  }
+
+  /** @param {any} socket */
+  leaveAllRooms(socket) {
+    socket.leaveAll();
+  }
+
+  whileListed = whileListed;
 
   /** Makes a namespace create sockets with bindings. @param {any} nsp */
   adoptNamespace(nsp) {
@@ -259,7 +314,18 @@ class Internals {
 
   /** The properties that the program has given a socket. @param {any} socket @returns {[string, unknown][]} */
   propertiesOf(socket) {
-    return Object.keys(socket).filter((key) => !this.#builtIn.has(key)).map((key) => [key, socket[key]]);
+    return addedProperties(socket, this.#builtIn);
+  }
+
+  /** The properties that the program has given `socket.client`. @param {any} socket */
+  clientPropertiesOf(socket) {
+    return addedProperties(socket.client, INNER_PROPERTIES.client);
+  }
+
+  /** The properties that the program has given each object behind a socket, by the path of that object. @param {any} socket @returns {[string, [string, unknown][]][]} */
+  innerPropertiesOf(socket) {
+    const inner = Object.entries(INNER_PROPERTIES).map(([name, builtIn]) => /** @type {[string, [string, unknown][]]} */ ([`socket.${name}`, addedProperties(socket[name], builtIn)]));
+    return [...inner, ["socket.handshake.auth", Object.entries(socket.handshake.auth ?? {})]];
   }
 
   /** The number of functions that `socket.use` has added. @param {any} socket @returns {number} */
@@ -331,3 +397,4 @@ class Internals {
 }
 
 exports.Internals = Internals;
+exports.findLibrary = findLibrary;

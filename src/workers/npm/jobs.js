@@ -6,6 +6,7 @@
  * @property {string} event
  * @property {string} problem Completes "the event …" in the log, if the job is unfinished at the deadline.
  * @property {() => boolean} [isOver] For a job that nobody may ever finish.
+ * @property {boolean} [isAck] True if the job waits for an ack of the client.
  */
 
 /** @extends {Set<Job>} */

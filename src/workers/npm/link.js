@@ -6,7 +6,7 @@ const { inbox } = require("./inbox");
 const { isolate } = require("./listeners");
 
 /** @import { Message, Payload } from "./frame" */
-/** @typedef {{ nodes: { id: string, address: string, live: boolean }[], leader: boolean, stopping?: boolean, workers: { id: number, emit_only: boolean, recovery: boolean, move_version: string | null }[] }} NodeStatus */
+/** @typedef {{ nodes: { id: string, address: string, live: boolean }[], leader: boolean, stopping?: boolean, workers: { id: number, emit_only: boolean, recovery: boolean, move_version: string | null, handover_version?: string | null, successor?: boolean }[] }} NodeStatus */
 /** @typedef {{ onMessage(link: Link, message: Message, payload: Payload): void, onClose(link: Link, why: string): void }} LinkListener */
 
 const UNSENT_BYTES_MAX = 256 << 20;
@@ -26,6 +26,12 @@ class Link {
   status;
   /** @type {Map<number, import("./client").Client>} */
   clients = new Map();
+  /** The clients that a stop in progress has released. They can still ack. @type {Map<number, import("./client").Client>} */
+  releasedClients = new Map();
+  /** True if the node knows the messages of a move in two phases. */
+  knowsCommit = false;
+  /** True if another worker can take this node's clients in two phases. */
+  hasSuccessor = false;
   isPaused = false;
   isClosed = false;
   /** @type {Buffer[]} */

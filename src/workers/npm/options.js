@@ -3,6 +3,7 @@
 
 const { readFileSync } = require("node:fs");
 const { constants, hostname } = require("node:os");
+const { isAsyncFunction } = require("node:util").types;
 
 const DEFAULT_ADMIN_PORT = "3100";
 /** The values of `MOIM_ENABLED`. An empty variable counts as not set. */
@@ -22,6 +23,7 @@ const isReplayEntry = (value) => isText(value) || (isTexts(value) && value.lengt
 
 /** @type {Schema} */
 const OPTIONS = {
+  handover: ["true, false or an object such as { save, restore }", (value) => typeof value === "boolean" || isObject(value)],
   move: ['true, false or an object such as { replay: ["join"] }', (value) => typeof value === "boolean" || isObject(value)],
   nodes: ["a string or an array of strings", (value) => isText(value) || isTexts(value)],
   token: ["a string", isText],
@@ -35,10 +37,16 @@ const OPTIONS = {
   warn: ["a function", (value) => typeof value === "function"],
 };
 /** @type {Schema} */
+const HANDOVER_OPTIONS = {
+  save: ["a function that is not async", (value) => typeof value === "function" && !isAsyncFunction(value)],
+  restore: OPTIONS.warn,
+  version: ["a string or a number", (value) => isText(value) || Number.isFinite(value)],
+};
+/** @type {Schema} */
 const MOVE_OPTIONS = {
   replay: ["an array of event names, or of pairs of a name and a first argument", (value) => Array.isArray(value) && value.every(isReplayEntry)],
   skip: ["an array of event names", isTexts],
-  version: ["a string or a number", (value) => isText(value) || Number.isFinite(value)],
+  version: HANDOVER_OPTIONS.version,
 };
 
 /** @param {object} options @param {Schema} schema @param {string} prefix */
@@ -72,6 +80,12 @@ function parseEnabled(text = "") {
   throw new TypeError(`moim: MOIM_ENABLED must be true or false, not "${text}"`);
 }
 
+/** @param {import("./index").HandoverOptions} handover */
+function readHandoverOptions(handover) {
+  validate(handover, HANDOVER_OPTIONS, "handover.");
+  return { save: handover.save?.bind(handover), restore: handover.restore?.bind(handover), version: String(handover.version ?? "") };
+}
+
 /** @param {import("./index").MoveOptions} move */
 function readMoveOptions(move) {
   validate(move, MOVE_OPTIONS, "move.");
@@ -84,6 +98,7 @@ function readMoveOptions(move) {
 /** @param {import("./index").Options} options @param {NodeJS.ProcessEnv} env */
 function readOptions(options, env) {
   validate(options, OPTIONS, "");
+  if (options.handover && options.move) throw new TypeError("moim: the option handover replaces the option move. Remove move");
   const token = (options.token ?? env.MOIM_TOKEN ?? "").trim();
   if (/[^!-~]/.test(token)) throw new TypeError('moim: MOIM_TOKEN must be only the token that "moim token admin --role worker" prints');
   return {
@@ -93,6 +108,7 @@ function readOptions(options, env) {
     name: options.name || env.MOIM_WORKER_NAME || `${hostname()}:${process.pid}`,
     program: options.program || env.MOIM_PROGRAM?.trim() || undefined,
     enabled: options.enabled ?? parseEnabled(env.MOIM_ENABLED),
+    handover: options.handover ? readHandoverOptions(options.handover === true ? {} : options.handover) : undefined,
     move: options.move ? readMoveOptions(options.move === true ? {} : options.move) : undefined,
     emitOnly: options.emitOnly ?? false,
     stopTimeout: options.stopTimeout ?? 8000,

@@ -1,11 +1,11 @@
-// The stop of a worker: what begins it, and what follows the handover of its clients.
+// The stop of a worker: what begins it, and what follows the release of its clients.
 //
 // A signal, `stop(io)` and `io.close()` stop a worker permanently. The close of its HTTP server stops it until that listens again.
 "use strict";
 
-const { handOver } = require("./handover");
 const { HttpServers } = require("./http_servers");
 const { limitStopTimeout } = require("./pm2");
+const { releaseClients } = require("./release");
 const { stopAtSignals } = require("./signals");
 
 const FINAL_SYNC_TIMEOUT_MS = 1500;
@@ -58,9 +58,9 @@ class Shutdown {
   }
 
   async #stopAtSignal() {
-    const { clients, settings } = this.#worker;
+    const { clients, method } = this.#worker;
     await this.stop();
-    this.missesClients = clients.length > 0 && !settings.move;
+    this.missesClients = clients.length > 0 && !method;
     setImmediate(() => (this.missesClients = false));
   }
 
@@ -70,7 +70,7 @@ class Shutdown {
     for (const client of worker.clients) client.jobs.pending();
     this.#deadline = performance.now() + this.#timeoutMs;
     worker.isStopping = true;
-    return (this.#stopped = handOver(worker, this.#timeoutMs)
+    return (this.#stopped = releaseClients(worker, this.#timeoutMs)
       .then(() => this.#flush())
       .finally(() => worker.heartbeatTimer.unref()));
   }

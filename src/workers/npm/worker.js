@@ -4,6 +4,7 @@
 const { randomInt } = require("node:crypto");
 const { createAdapter } = require("./adapter");
 const { checkCors } = require("./admission");
+const { Arrival } = require("./arrival");
 const { Batch } = require("./batch");
 const { Client } = require("./client");
 const { Cluster } = require("./cluster");
@@ -11,7 +12,6 @@ const { encodeFrame } = require("./frame");
 const { Generations } = require("./generations");
 const { Internals } = require("./internals");
 const { Outbox } = require("./outbox");
-const { restoreClient } = require("./restore");
 const { Selections } = require("./selections");
 const { receiveServerEvent } = require("./server_events");
 const { Shutdown } = require("./shutdown");
@@ -32,6 +32,8 @@ class Worker {
   generations = new Generations();
   /** Number of handlers that run and of broadcasts that wait for acks. */
   unfinished = 0;
+  /** Number of events of `serverSideEmit` that have arrived. */
+  serverEventCount = 0;
   hasOutgoingListeners = false;
   isStopping = false;
   /** True once the worker has asked for clients. */
@@ -43,9 +45,12 @@ class Worker {
   /** The last batch of moved clients. New clients wait for it too. @type {Batch | undefined} */
   #batch;
 
-  /** @param {import("socket.io").Server} io @param {import("./options").Settings} settings */
-  constructor(io, settings) {
+  /** @param {import("socket.io").Server} io @param {import("./options").Settings} settings @param {import("./method").MoveMethod | undefined} method */
+  constructor(io, settings, method) {
     this.settings = settings;
+    this.method = method;
+    /** The muted run of `move` that has started the code which runs now. */
+    this.currentRerun = method?.currentRerun ?? (() => undefined);
     this.internals = new Internals(io);
     this.hasRecovery = Boolean(this.internals.options.connectionStateRecovery);
     /** @type {Cluster} */
@@ -79,11 +84,11 @@ class Worker {
 
   /** @returns {Message} */
   hello() {
-    const { name, emitOnly, move } = this.settings;
+    const { name, emitOnly, handover, move } = this.settings;
     const peers = this.cluster.workers.map(({ id }) => id);
     const { confirmed } = this.outbox.producer;
-    const switches = { emit_only: emitOnly, move_version: move?.version, recovery_ms: this.#recoveryMs };
-    return { type: "hello", worker: this.id, name, ...this.startup.identity(), ...switches, features: ["cors", "empty_acks"], confirmed, peers };
+    const switches = { emit_only: emitOnly, handover_version: handover?.version, move_version: move?.version, recovery_ms: this.#recoveryMs };
+    return { type: "hello", worker: this.id, name, ...this.startup.identity(), ...switches, features: ["cors", "empty_acks", "commit"], confirmed, peers };
   }
 
   /** @param {Link} link @param {Message} message @param {Payload} payload */
@@ -91,6 +96,7 @@ class Worker {
     const { outbox, internals } = this;
     switch (message.type) {
       case "welcome":
+        link.knowsCommit = Boolean(message.features?.includes("commit"));
         if (this.#recoveryMs > message.session_ttl_ms) this.settings.warn("maxDisconnectionDuration is longer than session.ttl of the nodes, which limits it");
         if (this.isReady && !this.isStopping) this.sendReady(link);
         return this.startup.onWelcome(link, message);
@@ -98,6 +104,7 @@ class Worker {
         return this.startup.onRefused(link, message.message);
       case "status":
         this.cluster.update(link, /** @type {any} */ (message));
+        link.hasSuccessor = link.status.workers.some(({ id, successor }) => successor && id !== this.id);
         // While no worker runs, an emitter cannot know whether clients are going to recover.
         outbox.usesLog = this.hasRecovery || this.cluster.workers.some((it) => it.recovery) || this.cluster.workers.every((it) => it.emit_only);
         return outbox.producer.chooseLink();
@@ -111,6 +118,7 @@ class Worker {
       case "ack":
         return this.#ackListeners.get(message.id)?.(internals.decode(payload, "ACK") ?? []);
       case "server_event":
+        this.serverEventCount++;
         this.#selections.skipUpTo(message.worker, message.calls ?? 0);
         return receiveServerEvent(this, link, message, payload);
       case "replaced":
@@ -121,7 +129,7 @@ class Worker {
       case "disconnect_sockets":
         return this.#selections.apply(link, message);
       default:
-        return link.clients.get(message.client)?.receive(message, payload);
+        return (link.clients.get(message.client) ?? link.releasedClients.get(message.client))?.receive(message, payload);
     }
   }
 
@@ -186,13 +194,14 @@ class Worker {
   }
 
   /** @param {Client} client @param {Message} message @param {string} state */
-  #attach(client, { moved, rooms }, state) {
+  #attach(client, message, state) {
+    const { moved } = message;
     const open = async () => {
       await this.#batch?.restored;
       await new Promise((resolve) => client.open(JSON.parse(state), resolve));
     };
     if (moved && this.#batch.isComplete) this.#batch = new Batch(this);
-    void client.blockOn(moved ? this.#batch.add(restoreClient(client, this.#batch, state, rooms)) : open());
+    void client.blockOn(moved ? new Arrival(client, message).run(this.#batch, state) : open());
   }
 
   /** Ends a connection whose session has recovered elsewhere, because its node may hang. @param {string} sid @param {number} generation */

@@ -5,9 +5,9 @@
 
 const { AsyncLocalStorage, createHook } = require("node:async_hooks");
 const { promiseHooks } = require("node:v8");
-const { quote } = require("./jobs");
-const { isolate } = require("./listeners");
-const { until } = require("./wait");
+const { quote } = require("../jobs");
+const { isolate } = require("../listeners");
+const { until } = require("../wait");
 
 /** Timeout for middleware and for the promises that listeners return. */
 const STEP_TIMEOUT_MS = 10_000;
@@ -53,7 +53,7 @@ class Rerun {
   /** @type {string | undefined} */
   #failure;
 
-  /** @param {import("./client").Client} client @param {import("./batch").Batch} batch */
+  /** @param {import("../client").Client} client @param {import("../batch").Batch} batch */
   constructor(client, batch) {
     this.batch = batch;
     this.client = client;
@@ -122,6 +122,14 @@ class Rerun {
       this.#failure ??= `${this.#step} wants an ack for ${quote(event)}. If the program does not need that ack, add the event to move.skip`;
     }
     return true;
+  }
+
+  /** Drops a broadcast. A timer may send those of other clients too. @param {unknown} event @param {boolean} wantsAck */
+  muteBroadcast(event, wantsAck) {
+    if (this.client.isInRestartedTimeout) {
+      this.client.worker.settings.warn(`a move has dropped the broadcast ${quote(event)} of a timer. If clients share that timer, their events are lost: replace move with the option handover`);
+    }
+    return this.mute(event, wantsAck);
   }
 
   /** Turns the refusal of the moved client into a reconnect, so that it can renew its token. @param {object} client @param {string} action */

@@ -1,4 +1,4 @@
-// Refuses options that need a feature which this JavaScript runtime lacks.
+// Refuses the option `move` on a JavaScript runtime that lacks its hooks.
 "use strict";
 
 const { createHook } = require("node:async_hooks");
@@ -20,10 +20,9 @@ function hasAsyncHooks() {
   return seen.has("promise hook") && seen.has("Timeout");
 }
 
-/** @param {import("./options").Settings} settings */
-function checkRuntime({ move }) {
-  if (move && !hasAsyncHooks()) {
-    throw new Error("moim: the option move needs v8.promiseHooks and async_hooks, which this runtime lacks. Run the program with Node.js, or remove move and use connectionStateRecovery");
+function checkRuntime() {
+  if (!hasAsyncHooks()) {
+    throw new Error("moim: the option move needs v8.promiseHooks and async_hooks, which this runtime lacks. Run the program with Node.js, or replace move with handover");
   }
 }
 

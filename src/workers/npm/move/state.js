@@ -9,7 +9,7 @@
 "use strict";
 
 const { isDeepStrictEqual } = require("node:util");
-const { define, isPlain, isRecord, tryJson } = require("./values");
+const { define, isPlain, isRecord, tryJson } = require("../values");
 
 /** @typedef {[string, any][]} Entries */
 /** @typedef {Record<string, "own" | "shared">} Ownership By path, which is a list of keys as JSON. */
@@ -100,6 +100,11 @@ class SetUp {
     }
     const missing = opaque.filter((key) => isPlain(target[key]));
     for (const [key, fields] of nested.filter(([key]) => !isShared(key))) {
+      // A partly plain record is filled only after the program has made it. The program could take half of it for the whole.
+      if (!valueOf(key)) {
+        missing.push([key, ...fields.opaque.slice(0, 1)].join("."));
+        continue;
+      }
       if (!isOwn(key)) define(target, key, { ...valueOf(key) });
       missing.push(...descend(key, fields).map((name) => `${key}.${name}`));
     }

@@ -4,17 +4,20 @@
 // Only a replay rebuilds those, so the program has to declare such an event.
 "use strict";
 
-const { quote } = require("./jobs");
-const { encodePayload, exceedsLimits, withoutRefused } = require("./recording");
-const { encodeRoom } = require("./rooms");
+const { quote } = require("../jobs");
+const { classifyAck, encodePayload, exceedsLimits, withoutRefused } = require("./recording");
+const { encodeRoom } = require("../rooms");
 const { SetUp, valuesByPath } = require("./state");
-const { findInstances, serialize, sizeOf } = require("./values");
+const { findInstances, serialize, sizeOf } = require("../values");
 
 /** @import { RecordedEvent } from "./recording" */
 /** @typedef {ReturnType<Guard["snapshot"]>} SocketSnapshot */
 /** @typedef {ReturnType<SetUp["capture"]> & { rooms: string[] }} SocketState */
 
-const REPLAY_ADVICE = "Add it to move.replay, which repeats all of its writes at each deploy";
+const REPLAY_ADVICE = "Replace move with the option handover, which runs no event again. Or add the event to move.replay, which repeats all of its writes at each deploy";
+const ADVICE_FOR_PROPERTY = "Replace move with the option handover, or add the event that sets it to move.replay, which repeats all of its writes";
+/** Largest number of rooms that are remembered for a socket. Above that, the rooms of its replay are not compared. */
+const KNOWN_ROOMS_MAX = 1000;
 
 /** Fields of `socket.client` and `socket.conn` that change without the program. */
 const VOLATILE_FIELDS = new Map([
@@ -37,6 +40,10 @@ class Guard {
   beforeReplay;
   joins = 0;
   setUp = new SetUp();
+  /** True once a moved socket is in its rooms. The replay then leaves and joins them again without room events. */
+  hasEnteredRooms = false;
+  /** Every room that the socket has been in. @type {Set<string> | undefined} */
+  #knownRooms = new Set();
   /** Numbers of listeners that the next version of the program may lack, and all names that had one. @type {Map<string, number>} */
   #optionalListeners = new Map();
   /** Declared work that has begun and ended. Changes during such work are not blamed on other events. */
@@ -45,7 +52,7 @@ class Guard {
   #binding;
   #move;
 
-  /** @param {import("./binding").Binding} binding */
+  /** @param {import("../binding").Binding} binding */
   constructor(binding) {
     this.#binding = binding;
     this.#move = binding.worker.settings.move;
@@ -61,18 +68,38 @@ class Guard {
     return this.#move.replay.has(name) || this.#move.skip.has(name);
   }
 
-  /** Returns the outcome to fill in, if the event is recorded. @param {string} name @param {import("./frame").Payload} payload @param {boolean} hasAck */
+  /** Returns the outcome to fill in, if the event is recorded. @param {string} name @param {import("../frame").Payload} payload @param {boolean} hasAck */
   record(name, payload, hasAck) {
     if (this.finding || !this.#move.replay.has(name)) return undefined;
     const outcome = {};
     this.events.push({ name, payload: encodePayload(payload), hasAck, at: performance.timeOrigin + performance.now(), outcome });
     if (exceedsLimits(this.events)) this.#fail(`the event ${quote(name)} exceeded the 64 events or 1 MiB that move.replay keeps for a socket`);
     try {
-      this.beforeReplay ??= this.#captureState();
+      this.beforeReplay ??= this.captureState();
     } catch {
       this.#fail(`the state of its socket could not be copied before the event ${quote(name)}`);
     }
     return outcome;
+  }
+
+  /** @param {import("./recording").Outcome} outcome @param {unknown[]} args */
+  recordAck(outcome, args) {
+    outcome.ack ??= classifyAck(args);
+  }
+
+  /** @param {Iterable<unknown>} rooms */
+  recordJoin(rooms) {
+    for (const room of rooms) if (this.#knownRooms?.add(encodeRoom(room)).size > KNOWN_ROOMS_MAX) this.#knownRooms = undefined;
+  }
+
+  /** Says how the replay has differed from the first run, if it has. A released version sends neither of the fields. @param {SocketSnapshot} snapshot */
+  findDifference({ knownRooms, clientKeys = [] }) {
+    const { socket, rooms } = this.#binding;
+    const known = new Set([...(knownRooms ?? []), ...rooms]);
+    if (knownRooms && [...socket.rooms].some((room) => !known.has(encodeRoom(room)))) return "the new worker put it into a room that it was never in";
+    for (const room of known) this.#knownRooms?.add(room);
+    const lost = clientKeys.find((key) => !(key in socket.client));
+    return lost && `the new worker did not set ${quote(`socket.client.${lost}`)}. ${ADVICE_FOR_PROPERTY}`;
   }
 
   /**
@@ -102,14 +129,20 @@ class Guard {
     return valuesByPath(this.#entries());
   }
 
+  captureState() {
+    return serialize({ ...this.setUp.capture(this.#entries()), rooms: Array.from(this.#binding.socket.rooms, encodeRoom) });
+  }
+
   snapshot() {
-    const { socket, origin } = this.#binding;
+    const { socket, origin, worker } = this.#binding;
     const listeners = this.#listeners();
     return {
       origin: { id: origin.id, ns: origin.ns, sid: origin.sid, generation: origin.generation, auth: origin.auth },
       handshake: { time: socket.handshake.time, issued: socket.handshake.issued },
       recovered: socket.recovered,
-      state: this.#captureState(),
+      knownRooms: this.#knownRooms && [...this.#knownRooms],
+      clientKeys: worker.internals.clientPropertiesOf(socket).filter(([, value]) => value).map(([key]) => key),
+      state: this.captureState(),
       savedData: this.#binding.savedData,
       beforeReplay: this.beforeReplay,
       events: withoutRefused(this.events),
@@ -144,10 +177,6 @@ class Guard {
     return [...Object.entries({ client, conn, request, "handshake.auth": handshake.auth, handshake }).filter(([, object]) => object), ...findInstances(this.#entries())];
   }
 
-  #captureState() {
-    return serialize({ ...this.setUp.capture(this.#entries()), rooms: Array.from(this.#binding.socket.rooms, encodeRoom) });
-  }
-
   #listeners() {
     const { socket } = this.#binding;
     return new Map(socket.eventNames().filter((name) => typeof name === "string").map((name) => [name, socket.listenerCount(name)]));
@@ -166,4 +195,5 @@ class Guard {
   }
 }
 
+exports.ADVICE_FOR_PROPERTY = ADVICE_FOR_PROPERTY;
 exports.Guard = Guard;

@@ -1,0 +1,81 @@
+// The new worker's side of one client's move.
+//
+//   `attach` ─▶ rebuild ─▶ verify ─▶ restored ─▶ `committed` ─▶ the client's events
+//
+// After a gap there is no old worker, and so no `committed`.
+"use strict";
+
+const { decodeSnapshot } = require("./snapshot");
+
+/** @import { Client } from "./client" */
+/** @import { Message } from "./frame" */
+
+class Arrival {
+  isCommitting = false;
+  /** True while the old worker is the one that runs the `disconnect` handlers if the move fails. */
+  isTentative;
+  problem = "it was still being restored";
+  #onCommitted = () => {};
+  #client;
+  #attach;
+
+  /** @param {Client} client @param {Message} attach */
+  constructor(client, attach) {
+    this.#client = client;
+    this.#attach = attach;
+    this.isTentative = Boolean(attach.overlap && client.worker.settings.handover);
+    client.move = this;
+  }
+
+  /** Restores the client, or makes it reconnect. Resolves when its events may be handled. @param {import("./batch").Batch} batch @param {string} text */
+  async run(batch, text) {
+    const rebuilt = this.#attempt(async () => {
+      const snapshot = decodeSnapshot(this.#client, text);
+      await this.#client.worker.method.rebuild(this.#client, batch, snapshot, { rooms: this.#attach.rooms, gap: !this.#attach.overlap });
+      return snapshot;
+    });
+    await Promise.all([batch.add(rebuilt), rebuilt.then((snapshot) => this.#finish(snapshot))]);
+  }
+
+  /** @param {Message} message */
+  receive({ type, lost }) {
+    if (type === "committed") return this.#takeOwnership();
+    if (lost) this.isTentative = false;
+    this.#client.end("transport close", lost && "the old worker was lost during the move");
+  }
+
+  /** A socket without an `onRelease` listener gets `disconnect` even so, because this process would keep its state for ever. */
+  beforeEnd() {
+    this.#onCommitted();
+    if (!this.isTentative) return;
+    for (const binding of [...this.#client.bindings.values()]) if (binding.hasReleaseListener) binding.discard();
+  }
+
+  /** @param {import("./snapshot").Snapshot | undefined} snapshot */
+  async #finish(snapshot) {
+    const client = this.#client;
+    if (!client.isClosed) await this.#attempt(() => client.worker.method.verify?.(client, snapshot));
+    if (client.isClosed) return;
+    for (const binding of client.bindings.values()) binding.phase = "connected";
+    if (client.link.knowsCommit) client.send({ type: "restored", client: client.id });
+    if (this.#attach.overlap) await new Promise((resolve) => (this.#onCommitted = () => resolve(undefined)));
+    else this.#takeOwnership();
+  }
+
+  #takeOwnership() {
+    this.#client.move = undefined;
+    for (const binding of this.#client.bindings.values()) binding.saveData();
+    this.#onCommitted();
+  }
+
+  /** Makes the client reconnect if a step fails. @template T @param {() => Promise<T> | undefined} step @returns {Promise<T | undefined>} */
+  async #attempt(step) {
+    try {
+      return await step();
+    } catch (error) {
+      return void this.#client.close("transport close", error.message);
+    }
+  }
+}
+
+exports.Arrival = Arrival;

@@ -1,0 +1,79 @@
+// The old worker's side of one client's move to a successor. This worker owns the client until the node confirms the commit.
+//
+//   release ─▶ `restored` ─▶ sync with all nodes ─▶ compare the state ─▶ commit ─▶ `committed`
+"use strict";
+
+const { until } = require("./wait");
+
+/** @import { Client } from "./client" */
+/** @typedef {{ sync(): Promise<unknown>, onCommitted(client: Client): void }} DepartureListener */
+
+class Departure {
+  /** True once `commit` is sent. This worker can then no longer close the client. */
+  isCommitting = false;
+  isTentative = false;
+  #isRestored = false;
+  #client;
+  #captured;
+  #listener;
+  #serverEvents;
+
+  /** @param {Client} client @param {Map<import("./binding").Binding, unknown>} captured @param {DepartureListener} listener */
+  constructor(client, captured, listener) {
+    this.#client = client;
+    this.#captured = captured;
+    this.#listener = listener;
+    this.#serverEvents = client.worker.serverEventCount;
+    client.move = this;
+    for (const binding of captured.keys()) binding.phase = "leaving";
+  }
+
+  /** Why the client reconnects if the stop ends now. */
+  get problem() {
+    return this.#isRestored ? "it was still busy on the old worker" : "the new worker had not restored it";
+  }
+
+  /** @param {import("./frame").Message} message */
+  receive({ type, lost }) {
+    const client = this.#client;
+    if (client.isClosed) return;
+    if (type === "restored") return void this.#commit();
+    if (type === "committed") return this.#listener.onCommitted(client);
+    if (type === "no_successor") {
+      client.link.hasSuccessor = false;
+      return this.#takeBack();
+    }
+    if (lost) this.#takeBack();
+    client.end("server shutting down", lost && "the new worker was lost during the move");
+  }
+
+  /** With `move`, the new worker runs the `disconnect` handlers of a failed move, so this one must not repeat their writes. */
+  beforeEnd() {
+    if (!this.#client.worker.settings.move) return;
+    for (const binding of this.#captured.keys()) binding.discard();
+  }
+
+  #takeBack() {
+    this.#client.move = undefined;
+    for (const binding of this.#client.bindings.values()) binding.phase = "connected";
+  }
+
+  async #commit() {
+    const client = this.#client;
+    const { worker } = client;
+    this.#isRestored = true;
+    // After the sync, this worker has each event of `serverSideEmit` that the new one got before it had the socket.
+    await this.#listener.sync();
+    await until(() => client.isClosed || client.jobs.pending().length === 0);
+    if (client.isClosed) return;
+    try {
+      for (const [binding, captured] of this.#captured) worker.method.compare(binding, captured, worker.serverEventCount > this.#serverEvents);
+    } catch (error) {
+      return client.reject("server shutting down", error.message);
+    }
+    client.send({ type: "commit", client: client.id });
+    this.isCommitting = true;
+  }
+}
+
+exports.Departure = Departure;

@@ -1,0 +1,39 @@
+// The option `move`. The new worker runs the program's handlers again with their output muted, and copies the socket's plain
+// properties. It gets no new features: `handover` replaces it.
+//
+//   guard, recording   the old worker: its checks, and the events to replay
+//   restore, rerun     the new worker: the steps for one client, and muted execution
+//   state              the data and the properties of a socket
+//   runtime            the check of the JavaScript runtime
+"use strict";
+
+const { isDeepStrictEqual } = require("node:util");
+const { deserialize } = require("../values");
+const { checkRuntime } = require("./runtime");
+
+/** @import { Binding } from "../binding" */
+
+/** @param {Binding} binding */
+function capture({ guard }) {
+  if (guard.finding) throw new Error(guard.finding);
+  return guard.snapshot();
+}
+
+/** A change by a timer only gives a warning, because programs with such timers have always moved. @type {import("../method").MoveMethod["compare"]} */
+function compare({ guard, worker }, captured, hasHeardWorkers) {
+  const [before, now] = [captured.state, guard.captureState()];
+  if (before === now || isDeepStrictEqual(deserialize(before).fields, deserialize(now).fields)) return;
+  if (hasHeardWorkers) throw new Error("its state changed on the old worker during the move");
+  worker.settings.warn("the state of a socket changed on this worker during its move, and that change is lost. With the option handover, the client would reconnect");
+}
+
+/** Throws if the runtime lacks the hooks of Node.js. The files that use them are loaded only after that check. @returns {import("../method").MoveMethod} */
+function loadMethod() {
+  checkRuntime();
+  const { Guard } = require("./guard");
+  const { currentRerun } = require("./rerun");
+  const { rebuild } = require("./restore");
+  return { format: 1, capture, compare, rebuild, guard: (binding) => new Guard(binding), currentRerun };
+}
+
+exports.loadMethod = loadMethod;

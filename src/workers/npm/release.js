@@ -1,0 +1,110 @@
+// A planned stop: waits for the work in progress, and then moves each client to another worker or makes it reconnect.
+"use strict";
+
+const { Departures, SLOW_NODE_MS } = require("./departures");
+const { after, quote } = require("./jobs");
+const { sleep, until, within } = require("./wait");
+
+/** @import { Client } from "./client" */
+/** @import { Worker } from "./worker" */
+
+/** Time for which idle clients wait for long handlers while another worker runs. A process manager may not allow much more. */
+const LONG_HANDLER_MS = 300;
+/** Time for which the idle clients of a batch wait for the busy ones. */
+const BATCH_TIMEOUT_MS = 250;
+/** Time after its last event for which a client counts as busy. A listener may have begun work without returning a promise. */
+const QUIET_MS = 50;
+/** While other workers run, clients move in batches with a delay, so that each pause stays short. */
+const BATCH_CLIENTS_MIN = 1000;
+/** Smaller batches suit a program that runs as several processes, because it cannot rely on maps of all users. */
+const SCALED_OUT_BATCH_CLIENTS_MIN = 100;
+const BATCHES_MAX = 8;
+
+/** @param {Client} client */
+function isIdle(client) {
+  return !client.isBlocked && !client.move && client.jobs.pending().length === 0 && performance.now() - client.lastEventAt >= QUIET_MS;
+}
+
+/** True if clients can leave while others stay. `handover` needs a successor for that, because only a commit notices later changes. @param {Worker} worker */
+function canLeaveOneByOne({ cluster, serverCount, settings }) {
+  return settings.handover ? cluster.links.some((link) => link.hasSuccessor) : serverCount > 1;
+}
+
+/** @param {Worker} worker @param {number} timeoutMs */
+async function releaseClients(worker, timeoutMs) {
+  const { cluster, outbox, settings } = worker;
+  const [isHalfOver, isOver] = [after(timeoutMs / 2), after(timeoutMs)];
+  const departures = new Departures(worker);
+  await within(outbox.request("all", { type: "stopping" }), SLOW_NODE_MS);
+  if (settings.handover && worker.serverCount > 1 && worker.clients.some(({ link }) => !link.knowsCommit)) {
+    settings.warn("a node is too old to pass clients directly to the next worker, so they move with a gap. Upgrade the nodes");
+  }
+  // Clients are served as usual until their long handlers have finished, so that all can move together. That matters less
+  // while another worker runs, because the program's clients are in two processes already.
+  const isLong = after(LONG_HANDLER_MS);
+  const earlierWork = new Map(worker.clients.map((client) => [client, client.jobs.watchCurrent()]));
+  const canBeHeld = (/** @type {Client} */ client) => earlierWork.get(client)?.() ?? true;
+  await until(() => isHalfOver() || (isLong() && canLeaveOneByOne(worker)) || worker.clients.every(canBeHeld));
+
+  const isScaledOut = worker.serverCount > 2;
+  const smallest = isScaledOut ? SCALED_OUT_BATCH_CLIENTS_MIN : BATCH_CLIENTS_MIN;
+  const size = canLeaveOneByOne(worker) ? Math.max(smallest, Math.ceil(worker.clients.length / BATCHES_MAX)) : Infinity;
+  const [requested, held] = [new Set(), new Set()];
+  const canLeave = (/** @type {Client} */ client) => held.has(client) && isIdle(client);
+  while (worker.clients.length > 0 && !isOver()) {
+    const batch = worker.clients.filter((client) => !requested.has(client) && canBeHeld(client)).slice(0, size);
+    if (batch.length > 0) {
+      for (const client of batch) requested.add(client);
+      await hold(worker, batch, held);
+      await until(() => batch.every((client) => client.isClosed || isIdle(client)), BATCH_TIMEOUT_MS);
+    }
+    release(worker, departures, worker.clients.filter(canLeave));
+    if (isScaledOut) departures.removeSockets();
+    if (batch.length > 0) outbox.send("all", { type: "batch_end" });
+    if (worker.clients.length > 0) await sleep(batch.length === size ? timeoutMs / BATCHES_MAX / 4 : 5);
+  }
+  for (const client of worker.clients) if (!settings.handover || !canLeave(client)) endAtTimeout(departures, client);
+  while (!departures.releaseTogether(worker.clients));
+  departures.removeSockets();
+  // The sync lets this worker ack the last events of `serverSideEmit`.
+  outbox.send("all", { type: "stopped" });
+  if (cluster.links.length > 0) await outbox.sync(SLOW_NODE_MS);
+  await until(() => worker.unfinished === 0 || isOver());
+  departures.finish();
+  if (worker.unfinished > 0) {
+    settings.warn(`handlers or acks are unfinished after ${timeoutMs} ms, and the stop no longer waits for them. Raise stopTimeout. A handler must not await stop(io) or io.close(), which wait for it`);
+  }
+}
+
+/** Makes the nodes hold back the events of these clients, and adds those of each node that confirms it to `held`. @param {Worker} worker @param {Client[]} batch @param {Set<Client>} held */
+function hold({ cluster, outbox }, batch, held) {
+  const holds = cluster.links.map(async (link) => {
+    const clients = batch.filter((client) => client.link === link);
+    await outbox.request(link, { type: "hold", clients: clients.map(({ id }) => id) });
+    for (const client of clients) held.add(client);
+  });
+  return within(Promise.all(holds), SLOW_NODE_MS);
+}
+
+/** @param {Worker} worker @param {Departures} departures @param {Client[]} idle Clients that are held, and have no work in progress. */
+function release(worker, departures, idle) {
+  for (const client of idle) {
+    if (!worker.method) client.close("server shutting down");
+    else if (client.link.hasSuccessor) departures.releaseToSuccessor(client);
+    else if (worker.settings.move) departures.releaseTogether([client]);
+  }
+  // Without a successor nothing compares the state later, so `handover` saves all clients at one instant, when no handler runs.
+  const waiting = idle.filter((client) => !client.isClosed && !client.move);
+  if (waiting.length === worker.clients.length && worker.unfinished === 0) departures.releaseTogether(waiting);
+}
+
+/** @param {Departures} departures @param {Client} client */
+function endAtTimeout(departures, client) {
+  if (client.move?.isCommitting) return departures.onCommitted(client);
+  const [job] = client.jobs.pending();
+  const why = job ? `the event ${quote(job.event)} ${job.problem}` : (client.move?.problem ?? "it was still busy, or its node did not respond");
+  if (client.move) client.reject("server shutting down", `after stopTimeout ${why}`);
+  else client.close("server shutting down", client.worker.method && `after stopTimeout ${why}`);
+}
+
+exports.releaseClients = releaseClients;
