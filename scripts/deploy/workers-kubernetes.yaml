@@ -25,7 +25,7 @@ metadata:
   labels: { app.kubernetes.io/name: app }
 spec:
   replicas: 2
-  # An old pod stops only after a new one is ready to take its clients.
+  # An old pod stops only after a new one is ready to take its clients. With the option handover, they then move without a gap.
   strategy:
     rollingUpdate: { maxUnavailable: 0, maxSurge: 1 }
   selector:
@@ -34,7 +34,7 @@ spec:
     metadata:
       labels: { app.kubernetes.io/name: app }
     spec:
-      # This is longer than preStop and the move of the clients (at most 8 s) together.
+      # This is longer than preStop and the worker's stop (stopTimeout, 8 s by default) together.
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
@@ -43,7 +43,7 @@ spec:
       containers:
         - name: app
           image: registry.example/app:1.0.0
-          # node must get SIGTERM itself. A shell or "npm start" may not pass it on, and the clients would then reconnect.
+          # node must get SIGTERM itself. A shell or "npm start" may not pass it on, and running handlers would then be cut off.
           command: [node, server.js]
           env:
             - { name: PORT, value: "8080" }
