@@ -6,8 +6,10 @@ const { EventEmitter } = require("node:events");
 const { isAsyncFunction, isPromise } = require("node:util").types;
 const { PromiseWatch } = require("./promise_watch");
 
-/** The async context in which the package was loaded. It has no store of any request. `emitDestroy` keeps jest from reporting an open handle. */
-const root = new AsyncResource("moim").emitDestroy();
+/** The async context in which the package was loaded. It has no store of any request. */
+const root = new AsyncResource("moim");
+// This keeps jest from reporting an open handle. On Bun, the call does not return the resource.
+root.emitDestroy();
 /** @type {PromiseWatch[] | undefined} */
 let results;
 
