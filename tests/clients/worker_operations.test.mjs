@@ -2,7 +2,7 @@
 import test from "node:test";
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { readdirSync, readFileSync, writeFileSync } from "node:fs";
+import { mkdirSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { io } from "socket.io-client";
 import { CHROMIUM, startBrowser } from "./harness/browser.mjs";
@@ -132,6 +132,91 @@ test("an operator installs, watches and deploys workers", withCluster({ start: f
     await page.getByText("connected only to other nodes").waitFor();
     const row = ["<b>new</b>[2J", "ready", "2 of 3", "0", "yes", "no"].join();
     await eventually("the worker's row", async () => (await page.locator("#worker-table td").allTextContents()).join() === row);
+  });
+}));
+
+test("the status and the dashboard show the last deploy of workers", withCluster({ settings: { "workers.namespaces": "*" } }, async ({ cluster, step, cleanup }) => {
+  const [one] = cluster.nodes;
+  const app = copyWorkerExample(cluster.folder);
+  const installed = join(app, "node_modules", "moim");
+  mkdirSync(installed, { recursive: true });
+  execFileSync("tar", ["-xzf", await writeTarball(cluster.folder), "-C", installed, "--strip-components=1"]);
+  const handover = '{ handover: { version: "2", save: (socket) => !socket.handshake.auth.declines, restore() {} } }';
+  writeFileSync(join(app, "server.js"), readFileSync(join(app, "server.js"), "utf8").replace("{ handover: true }", handover));
+
+  const status = (...args) => moim(["status", ...adminOf(one), ...args]);
+  const statusShows = (pattern) => eventually(`the status shows ${pattern}`, async () => {
+    const text = await status();
+    return pattern.test(text) ? text : assert.fail(text);
+  });
+  /// The lines of the last deploy, without their times.
+  const withoutTimes = (lines) => lines.map((line) => line.trim().replace(/ stopped .* ago:/, ":"));
+  const lastDeploy = (text) => withoutTimes(text.split("\nlast deploy of workers:\n")[1].trim().split("\n"));
+  async function startWorker(name) {
+    const env = { MOIM_NODES: `127.0.0.1:${one.admin}`, MOIM_WORKER_NAME: name, PORT: await freePort() };
+    const child = spawnGuarded(process.execPath, ["server.js"], { cwd: app, env, logFile: join(cluster.folder, "workers.log") });
+    cleanup(() => child.kill("SIGKILL") && child.exit);
+    await eventually(`${name} is ready on all nodes`, async () => {
+      const { nodes } = JSON.parse(await status("--json"));
+      return nodes.every(({ workers }) => workers.connected.some((link) => link.name === name && link.phase === "ready"));
+    });
+    return child;
+  }
+  async function connect(node, auth) {
+    const socket = io(`http://127.0.0.1:${node.client}`, { forceNew: true, reconnection: false, auth });
+    cleanup(() => socket.close());
+    await eventually("a client is connected", () => socket.connected);
+  }
+
+  const oldA = await startWorker("old-a");
+  for (const node of cluster.nodes) await connect(node, { declines: true });
+  const oldB = await startWorker("old-b");
+  await step("nothing is shown before the first stop", async () => {
+    // Each node gives its next client to the worker that has none.
+    for (const node of cluster.nodes) await connect(node, {});
+    assert.doesNotMatch(await statusShows(/^old-a +ready +3\/3 +3 +version 2 +no\nold-b +ready +3\/3 +3 /m), /last deploy/);
+  });
+
+  const rolling = ["old-a: 0 clients moved, 3 reconnected", "3 reconnected because handover.save declined it", "old-b: 3 clients moved, 0 reconnected"];
+  const newA = await startWorker("<b>new</b>");
+  let newB;
+  await step("a rolling deploy is summed over the nodes, and its reconnects are no warning", async () => {
+    oldA.kill("SIGTERM");
+    await oldA.exit;
+    newB = await startWorker("new-b");
+    oldB.kill("SIGTERM");
+    await oldB.exit;
+    assert.deepEqual(lastDeploy(await statusShows(/^old-b stopped \d.* ago: 3 clients moved/m)), rolling);
+    const { nodes } = JSON.parse(await status("--json"));
+    for (const { workers, warnings } of nodes) {
+      assert.deepEqual(workers.stops.map(({ name, moved, reconnected }) => [name, moved, reconnected]), [["old-a", 0, { "handover.save declined it": 1 }], ["old-b", 1, {}]]);
+      assert.deepEqual([workers.connected.map((link) => link.handover_version), warnings ?? []], [["2", "2"], []]);
+    }
+    assert.deepEqual([await status("--check"), await status("--check-all")], ["", ""]);
+  });
+
+  const browser = CHROMIUM && (await startBrowser());
+  if (browser) cleanup(() => browser.close());
+  const page = browser && (await browser.newPage());
+  const dashboardShows = (lines) => eventually("the dashboard shows the last deploy", async () => {
+    assert.deepEqual(withoutTimes(await page.locator("#worker-stops li:visible").allTextContents()), lines);
+    return true;
+  });
+  await step("the dashboard shows the same", async (t) => {
+    if (!page) return t.skip("needs chromium");
+    await page.goto(`http://127.0.0.1:${one.admin}/`);
+    await dashboardShows(rolling);
+    assert.deepEqual(await page.locator("#worker-table td:nth-child(5)").allTextContents(), ["version 2", "version 2"]);
+  });
+
+  await step("a killed worker is the last stop, and its name stays text", async () => {
+    newB.kill("SIGTERM");
+    await newB.exit;
+    await statusShows(/^<b>new<\/b> +ready +3\/3 +3 [^]*^new-b stopped (?!.*still)/m);
+    newA.kill("SIGKILL");
+    const lines = lastDeploy(await statusShows(/ago: 0 clients moved, 3 reconnected\n {2}\d reconnected because its worker was lost without a stop/));
+    assert.equal(lines[0], "<b>new</b>: 0 clients moved, 3 reconnected");
+    if (page) await dashboardShows(lines);
   });
 }));
 

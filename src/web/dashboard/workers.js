@@ -1,6 +1,6 @@
 "use strict";
 
-// The table of workers. It is hidden unless a node has `workers.namespaces`.
+// The table of workers, and their last deploy. Both are hidden unless a node has `workers.namespaces`.
 
 /// One entry for each worker, from its link to each node.
 function workersOf(reports) {
@@ -12,16 +12,58 @@ function workersOf(reports) {
   return [...workers.values()].sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
 }
 
-function workerRow({ name, phase, nodes, clients, move_version: version, recovery }, nodeCount) {
+/// A node of an older version reports no `handover_version`.
+function handoverOf({ handover_version: handover = null, move_version: move }) {
+  if (handover !== null) return handover ? `version ${handover}` : "yes";
+  if (move !== null) return move ? `move, version ${move}` : "move";
+  return "no";
+}
+
+function workerRow(worker, nodeCount) {
+  const { name, phase, nodes, clients, recovery } = worker;
   const cells = [
     element("bdi", "", name),
     element("span", `state ${["ready", "emit_only"].includes(phase) ? "good" : "wait"}`, phase.replace("_", " ")),
     element("span", nodes < nodeCount ? "wait" : "", `${nodes} of ${nodeCount}`),
     String(clients),
-    element("bdi", "", version === null ? "no" : version ? `version ${version}` : "yes"),
+    element("bdi", "", handoverOf(worker)),
     recovery ? "yes" : "no",
   ];
   return element("tr", "", ...cells.map((cell) => element("td", "", cell)));
+}
+
+/// The stops of the last deploy, oldest first, by the rules of `moim status`: the newest ones, as many as there are ready workers.
+function lastStopsOf(reports) {
+  const stops = new Map();
+  for (const stop of reports.flatMap((report) => report.stops ?? [])) {
+    const sum = stops.get(stop.id) ?? { name: stop.name, age_ms: Infinity, moving: 0, moved: 0, moved_with_gap: 0, reasons: new Map() };
+    sum.age_ms = Math.min(sum.age_ms, stop.age_ms);
+    for (const field of ["moving", "moved", "moved_with_gap"]) sum[field] += stop[field];
+    for (const [why, clients] of Object.entries(stop.reconnected)) sum.reasons.set(why, (sum.reasons.get(why) ?? 0) + clients);
+    stops.set(stop.id, sum);
+  }
+  const ready = new Set(reports.flatMap(({ connected }) => connected).filter(({ phase }) => phase === "ready").map(({ id }) => id));
+  return [...stops.values()].sort((a, b) => b.age_ms - a.age_ms).slice(-Math.max(ready.size, 1));
+}
+
+/// One item for a stop, and one for each reason of a reconnect, most frequent first.
+function stopItems({ name, age_ms: age, moving, moved, moved_with_gap: withGap, reasons }) {
+  const when = age < 60_000 ? `${Math.floor(age / 1000)} s` : duration(age);
+  const counts = [
+    `${count(moved, "client")} moved${withGap ? ` (${withGap} with a gap)` : ""}`,
+    ...(moving ? [`${moving} still ${moving === 1 ? "waits" : "wait"}`] : []),
+    `${[...reasons.values()].reduce((sum, clients) => sum + clients, 0)} reconnected`,
+  ];
+  const reasonItem = ([why, clients]) => element("li", "reason wait", `${clients} reconnected because `, element("bdi", "", why));
+  return [
+    element("li", "", element("bdi", "", name), ` stopped ${when} ago: ${counts.join(", ")}`),
+    ...[...reasons].sort(([whyA, a], [whyB, b]) => b - a || whyA.localeCompare(whyB, "en")).map(reasonItem),
+  ];
+}
+
+/// Makes `items` the children of `list`. A child that has not changed stays, so that its text can be selected.
+function syncChanged(list, items) {
+  sync(list, items.map((item, nth) => (item.isEqualNode(list.children[nth]) ? list.children[nth] : item)));
 }
 
 function drawWorkers(nodes) {
@@ -36,8 +78,8 @@ function drawWorkers(nodes) {
     `${count(sum((report) => report.waiting_clients), "client")} waiting`,
     `${sum(({ totals }) => totals.moved)} moved and ${reconnected} reconnected since the nodes started`,
   ].join(" · "));
-  // A row that has not changed stays, so that its text can be selected.
-  const body = $("worker-table").tBodies[0];
-  const rows = workers.map((worker) => workerRow(worker, nodes.length));
-  sync(body, rows.map((row, nth) => (row.isEqualNode(body.rows[nth]) ? body.rows[nth] : row)));
+  syncChanged($("worker-table").tBodies[0], workers.map((worker) => workerRow(worker, nodes.length)));
+  const stops = lastStopsOf(reports);
+  $("worker-deploy").hidden = stops.length === 0;
+  syncChanged($("worker-stops"), stops.flatMap(stopItems));
 }

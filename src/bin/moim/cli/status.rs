@@ -1,5 +1,6 @@
 //! `moim status`: shows the nodes of a cluster, as one of them sees them.
 
+pub mod worker_stops;
 mod worker_table;
 
 use std::{
