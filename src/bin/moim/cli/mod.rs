@@ -37,6 +37,7 @@ mod worker;
 pub use admin_client::{AdminClient, AdminConnectionArgs};
 pub use output::{pad_right, print_progress, print_stdout, shell_quote};
 pub use rolling_restart::{RestartMethods, restart_all_nodes};
+pub use status::worker_stops::ClientCounts;
 pub use stop_signal::catch_stop_signal;
 pub use upgrade::upgrade_at_address;
 

@@ -51,10 +51,29 @@ static VIA_HEADER_VALUE: LazyLock<HeaderValue> = LazyLock::new(|| {
 /// The route to the program of `--worker`.
 #[derive(Clone)]
 pub struct ProgramRoute {
-    /// Address of the program, while it runs.
-    pub address: watch::Receiver<Option<SocketAddr>>,
+    pub state: watch::Receiver<ProgramState>,
     /// The requests that go to the nodes instead.
     pub except: ClientPath,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum ProgramState {
+    /// No process serves, but a deploy is about to start one. Requests wait for its outcome.
+    Starting,
+    Running(SocketAddr),
+    /// No process serves until the next deploy. Requests fail.
+    Down,
+}
+
+impl ProgramRoute {
+    /// The program's address, once a start is over.
+    async fn address(&self) -> Option<SocketAddr> {
+        let mut state = self.state.clone();
+        match *state.wait_for(|state| *state != ProgramState::Starting).await.ok()? {
+            ProgramState::Running(address) => Some(address),
+            ProgramState::Starting | ProgramState::Down => None,
+        }
+    }
 }
 
 struct BalancerBackend {
@@ -109,7 +128,7 @@ async fn poll_backend_readiness(backend: &BalancerBackend) {
 
 async fn forward_to_backend(State(balancer): State<DevLoadBalancer>, request: Request) -> Response {
     if let Some(program) = balancer.program.as_ref().filter(|program| !program.except.matches(request.uri())) {
-        let address = *program.address.borrow();
+        let address = program.address().await;
         return balancer.forward_to_program(address, request).await.unwrap_or_else(|| {
             let why = "The program does not respond. The terminal of \"moim dev\" says why.";
             (StatusCode::SERVICE_UNAVAILABLE, [(REFRESH, "1")], why).into_response()

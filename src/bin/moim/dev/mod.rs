@@ -19,8 +19,11 @@ use std::{
 use clap::Args;
 use http::{Method, StatusCode};
 use moim::{
-    client::ClientPath, config::value::url_path, node::upgrade::successor_record::check_system_support,
-    packet::SOCKET_IO_PATH, web::is_browser_blocked_port,
+    client::ClientPath,
+    config::value::{duration, url_path},
+    node::upgrade::successor_record::check_system_support,
+    packet::SOCKET_IO_PATH,
+    web::is_browser_blocked_port,
 };
 use tempfile::TempDir;
 use tokio::{
@@ -34,7 +37,7 @@ pub use self::registry::{RunningDevCluster, running_dev_clusters};
 use self::{
     balancer::ProgramRoute,
     node::{DevNode, DevNodeStopTriggers},
-    worker::DevWorker,
+    worker::{DeployOptions, DevWorker},
 };
 use crate::{
     cli::{AdminClient, AdminConnectionArgs, CliError, print_stdout, shell_quote, upgrade_at_address},
@@ -50,6 +53,8 @@ const DEV_CLUSTER_READY_TIMEOUT: Duration = Duration::from_secs(30);
 Examples:
   moim dev                          three nodes; open http://127.0.0.1:3000
   moim dev --worker server.js       your Socket.IO program, deployed as you save
+  moim dev --worker . --deploy-every 5s
+                                    see what deploys do to its clients
   moim dev --nodes 5 --port 4000    clients at 4001…, admin at 4101…, peers at 4201…
   MOIM_HISTORY_TTL=30d moim dev     the nodes take settings from MOIM_ variables")]
 pub struct DevClusterCommand {
@@ -63,6 +68,8 @@ pub struct DevClusterCommand {
     /// package.json. It must listen on $PORT. Missing packages are installed
     #[arg(long, value_name = "PATH")]
     worker: Option<PathBuf>,
+    #[command(flatten)]
+    deploy: DeployOptions,
     /// Path at which clients connect, if your program gives Socket.IO the option path
     #[arg(long, value_name = "URL_PATH", env = "MOIM_PATH", default_value = SOCKET_IO_PATH, value_parser = url_path::parse)]
     path: String,
@@ -90,7 +97,7 @@ impl DevClusterCommand {
             .map_err(|error| CliError::failed(format!("cannot write to {}: {error}", folder.path().display())))?;
         let mut worker = match &self.worker {
             Some(path) => tokio::select! {
-                worker = DevWorker::prepare(path, AdminClient::for_addresses(admin_addresses(&nodes))) => Some(worker?),
+                worker = DevWorker::prepare(path, self.deploy, AdminClient::for_addresses(admin_addresses(&nodes))) => Some(worker?),
                 () = stop.recv() => return Ok(()),
             },
             None => None,
@@ -104,15 +111,17 @@ impl DevClusterCommand {
         let backends = nodes.iter().map(|node| ([127, 0, 0, 1], node.client_port).into()).collect();
         let balancer = CancellationToken::new();
         let buttons = page_buttons::dev_node_control_routes(nodes.clone(), self.port);
-        let pages = worker
-            .as_ref()
-            .map(|worker| ProgramRoute { address: worker.address(), except: ClientPath::new(&self.path) });
+        let pages =
+            worker.as_ref().map(|worker| ProgramRoute { state: worker.state(), except: ClientPath::new(&self.path) });
         let balancer_task = tokio::spawn(balancer::run_balancer(listener, backends, pages, buttons, balancer.clone()));
 
         let outcome = tokio::select! {
             outcome = run_dev_until_stopped(&nodes, worker.as_mut(), started, self.port, folder.path()) => outcome,
             () = stop.recv() => Ok(()),
         };
+        if let Some(worker) = &worker {
+            worker.print_totals();
+        }
         print_stdout(&format!("Stopping {} nodes; once more Ctrl-C kills them.\n", nodes.len()));
         shutdown.cancel();
         if let Some(worker) = worker {
@@ -250,14 +259,19 @@ fn program_name() -> String {
 
 fn dev_worker_instructions(nodes: &[DevNode], worker: &DevWorker, port: u16, folder: &Path, has_enter: bool) -> String {
     let (sources, folder) = (worker.folder().display(), folder.display());
-    let enter = if has_enter { " Enter does that too." } else { "" };
+    let deploys = match worker.deploy_interval().as_ref().map(duration::show) {
+        Some(interval) => format!(
+            "The program is deployed every {interval}. Use it meanwhile, or run its end-to-end tests.\nEach deploy starts it anew from {sources}."
+        ),
+        None => format!("Then change a source file in {sources}.\nSaving it deploys the program."),
+    };
+    let enter = if has_enter { " Enter deploys it too." } else { "" };
     let dashboard = nodes.first().map_or(0, |node| node.admin_port);
     format!(
         "\
 The nodes are ready. Open http://127.0.0.1:{port} in two tabs.
 
-Then change a source file in {sources}.
-Saving it deploys the program.{enter}
+{deploys}{enter}
 
 Dashboard: http://127.0.0.1:{dashboard}
 Logs of the nodes: {folder}/*.log. Ctrl-C stops everything.

@@ -1,10 +1,14 @@
-//! `moim dev --worker`: runs the user's Socket.IO program, and deploys it whenever a source file changes.
+//! `moim dev --worker`: runs the user's Socket.IO program, deploys it again and again, and reports what each deploy has
+//! done to its clients.
 //!
 //! ```text
 //! start a new process ─▶ all nodes list it as ready ─▶ the balancer sends it the pages ─▶ SIGTERM to the old one
 //! ```
+//!
+//! With `--stop-first`, the last step comes first.
 
 mod dependencies;
+mod deploy_trigger;
 mod process_group;
 mod program;
 mod source_watcher;
@@ -16,31 +20,68 @@ use std::{
     time::{Duration, Instant},
 };
 
-use moim::workers::status::WorkerPhase;
+use clap::Args;
+use moim::{
+    config::value::duration,
+    workers::status::{WorkerPhase, WorkerStop},
+};
 use tokio::{
     net::TcpStream,
     sync::{mpsc, watch},
     time::{sleep, timeout},
 };
 
-use self::{process_group::ProcessGroup, program::WorkerProgram, source_watcher::SourceWatcher};
-use super::{bind_loopback_port, node::describe_exit_status};
-use crate::cli::{AdminClient, CliError, print_stdout};
+use self::{deploy_trigger::DeployTrigger, process_group::ProcessGroup, program::WorkerProgram};
+use super::{balancer::ProgramState, bind_loopback_port, node::describe_exit_status};
+use crate::cli::{AdminClient, CliError, ClientCounts, print_stdout};
 
 const WORKER_READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for a replaced process to exit. It has 8 s to move its clients.
 const WORKER_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for the last process to exit. No other one could take its clients.
 const LAST_WORKER_STOP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for the new process to take the clients that the old one has released.
+const MOVES_TIMEOUT: Duration = Duration::from_secs(10);
 const WORKER_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+#[derive(Args, Clone, Copy)]
+pub struct DeployOptions {
+    /// With --worker: deploy the program this long after the end of each deploy, such as 5s, and not when a file changes
+    #[arg(long, value_name = "DURATION", requires = "worker", value_parser = parse_deploy_interval)]
+    deploy_every: Option<Duration>,
+    /// With --worker: stop the old process before the new one starts, if only one instance of the program may run
+    #[arg(long, requires = "worker")]
+    stop_first: bool,
+}
+
+fn parse_deploy_interval(text: &str) -> Result<Duration, String> {
+    match duration::parse(text)? {
+        Duration::ZERO => Err("the interval must be longer than 0; write for example 5s".to_owned()),
+        interval => Ok(interval),
+    }
+}
 
 pub struct DevWorker {
     program: WorkerProgram,
+    options: DeployOptions,
     admin: AdminClient,
     current: Option<WorkerProcess>,
-    /// Address of the current process, for the balancer.
-    address: watch::Sender<Option<SocketAddr>>,
+    /// The process that has had its SIGTERM. It is kept here, so that Ctrl-C in a deploy does not kill it at once.
+    stopping: Option<WorkerProcess>,
+    /// Name of the process that has ended, until a deploy has reported what has happened to its clients.
+    predecessor: Option<String>,
+    /// State of the program, for the balancer.
+    state: watch::Sender<ProgramState>,
     start_count: u64,
+    totals: DeployTotals,
+}
+
+#[derive(Default)]
+struct DeployTotals {
+    /// Deploys that had a predecessor, which the first start has not.
+    done: u64,
+    failed: u64,
+    clients: ClientCounts,
 }
 
 struct WorkerProcess {
@@ -51,75 +92,161 @@ struct WorkerProcess {
 
 impl DevWorker {
     /// Finds the program at `path`, and installs the packages that it lacks.
-    pub async fn prepare(path: &Path, admin: AdminClient) -> Result<Self, CliError> {
+    pub async fn prepare(path: &Path, options: DeployOptions, admin: AdminClient) -> Result<Self, CliError> {
         let program = WorkerProgram::find(path).map_err(|why| CliError::Usage(format!("--worker: {why}")))?;
         dependencies::install_missing_packages(&program).await?;
-        Ok(Self { program, admin, current: None, address: watch::Sender::default(), start_count: 0 })
+        Ok(Self {
+            program,
+            options,
+            admin,
+            current: None,
+            stopping: None,
+            predecessor: None,
+            state: watch::Sender::new(ProgramState::Starting),
+            start_count: 0,
+            totals: DeployTotals::default(),
+        })
     }
 
-    pub fn address(&self) -> watch::Receiver<Option<SocketAddr>> {
-        self.address.subscribe()
+    pub fn state(&self) -> watch::Receiver<ProgramState> {
+        self.state.subscribe()
+    }
+
+    pub fn deploy_interval(&self) -> Option<Duration> {
+        self.options.deploy_every
     }
 
     pub fn folder(&self) -> &Path {
         &self.program.folder
     }
 
-    /// Deploys the program now, and again at each change or Enter. Never returns.
+    /// Deploys the program now, and again at each [`DeployTrigger`] or Enter. Never returns.
     pub async fn supervise(&mut self, mut enter: Option<mpsc::Receiver<()>>) {
-        let mut sources = SourceWatcher::new(self.folder());
-        self.deploy().await;
+        let mut trigger = DeployTrigger::new(self.deploy_interval(), self.folder());
         loop {
-            tokio::select! {
-                () = sources.changed() => self.deploy().await,
-                Some(()) = async { enter.as_mut()?.recv().await } => self.deploy().await,
-                () = self.report_exit() => {}
+            self.deploy().await;
+            let deploy_end = Instant::now();
+            loop {
+                tokio::select! {
+                    () = trigger.due(deploy_end) => break,
+                    Some(()) = async { enter.as_mut()?.recv().await } => break,
+                    () = self.report_exit() => {}
+                }
             }
         }
     }
 
-    pub async fn stop(self) {
-        if let Some(mut process) = self.current {
-            _ = timeout(LAST_WORKER_STOP_TIMEOUT, process.group.terminate()).await;
+    /// Prints one line about all deploys of `--deploy-every`.
+    pub fn print_totals(&self) {
+        if self.deploy_interval().is_some() {
+            let DeployTotals { done, failed, clients } = &self.totals;
+            print_stdout(&format!("Deploys in total: {done} done, {failed} failed. {}.\n", clients.summary()));
         }
+    }
+
+    pub async fn stop(self) {
+        let exits = async {
+            if let Some(mut process) = self.current {
+                process.group.terminate().await;
+            }
+            if let Some(mut process) = self.stopping {
+                _ = process.group.wait().await;
+            }
+        };
+        _ = timeout(LAST_WORKER_STOP_TIMEOUT, exits).await;
     }
 
     /// Waits until the current process ends by itself.
     async fn report_exit(&mut self) {
         let Some(process) = &mut self.current else { return pending().await };
         let ended = describe_exit_status(&process.group.wait().await);
-        print_stdout(&format!("{} {ended}. Clients wait until you change a file, or press Enter.\n", process.name));
-        self.current = None;
-        self.address.send_replace(None);
+        let until = match self.options.deploy_every {
+            Some(_) => "the next deploy",
+            None => "you change a file, or press Enter",
+        };
+        self.state.send_replace(ProgramState::Down);
+        print_stdout(&format!("{} {ended}. Clients wait until {until}.\n", process.name));
+        self.predecessor = self.current.take().map(|process| process.name);
     }
 
     async fn deploy(&mut self) {
         self.start_count += 1;
         let (name, started) = (format!("worker{}", self.start_count), Instant::now());
+        if self.options.stop_first || self.current.is_none() {
+            self.state.send_replace(ProgramState::Starting);
+            self.stopping = self.current.take();
+            self.stop_old_process().await;
+        }
         let new = match self.start_process(&name).await {
             Ok(new) => new,
-            Err(why) => {
-                let old = self.current.as_ref().map(|old| format!("{} keeps running. ", old.name)).unwrap_or_default();
-                return print_stdout(&format!(
-                    "The deploy has failed: {name} {why}.\n{old}The next change deploys again.\n"
-                ));
-            }
+            Err(why) => return self.report_failure(&name, &why),
         };
         if TcpStream::connect(new.address).await.is_err() {
             print_stdout(&format!(
                 "{name} does not listen on process.env.PORT at 127.0.0.1, so its pages are not served.\n"
             ));
         }
-        self.address.send_replace(Some(new.address));
-        let Some(mut old) = self.current.replace(new) else { return print_stdout(&format!("{name} is ready.\n")) };
-        if timeout(WORKER_STOP_TIMEOUT, self.stop_process(&mut old)).await.is_err() {
-            print_stdout(&format!("{} has not exited after SIGTERM, and is killed.\n", old.name));
+        self.state.send_replace(ProgramState::Running(new.address));
+        self.stopping = self.current.replace(new);
+        self.stop_old_process().await;
+        let Some(old) = self.predecessor.take() else { return print_stdout(&format!("{name} is ready.\n")) };
+        let outcome = self.count_clients_of(&old).await;
+        self.totals.done += 1;
+        let seconds = started.elapsed().as_secs_f64();
+        print_stdout(&format!("Deployed in {seconds:.1} s: {name} has replaced {old}. {outcome}"));
+    }
+
+    fn report_failure(&mut self, name: &str, why: &str) {
+        self.totals.failed += 1;
+        let meanwhile = match &self.current {
+            Some(old) => format!("{} keeps running.", old.name),
+            None => {
+                self.state.send_replace(ProgramState::Down);
+                "No process runs, so clients wait.".to_owned()
+            }
+        };
+        let next = match &self.options.deploy_every {
+            Some(interval) => format!("The next deploy begins in {}.", duration::show(interval)),
+            None => "The next change deploys again.".to_owned(),
+        };
+        print_stdout(&format!("The deploy has failed: {name} {why}.\n{meanwhile} {next}\n"));
+    }
+
+    /// Adds the clients of a process that has ended to the totals, and describes them in whole lines.
+    async fn count_clients_of(&mut self, name: &str) -> String {
+        let Some(stops) = self.wait_for_moves(name).await else {
+            return "The nodes do not report what has happened to its clients.\n".to_owned();
+        };
+        let mut clients = ClientCounts::default();
+        for stop in stops {
+            clients.add(&stop);
+            // The totals leave out clients whose outcome is never read.
+            self.totals.clients.add(&WorkerStop { moving: 0, ..stop });
         }
-        print_stdout(&format!(
-            "Deployed in {:.1} s: {name} has replaced {}.\n",
-            started.elapsed().as_secs_f64(),
-            old.name
-        ));
+        format!("{}.\n{}", clients.summary(), clients.reason_lines())
+    }
+
+    /// Waits until all nodes know the outcome for each client of a process, and returns their reports. After
+    /// [`MOVES_TIMEOUT`], returns the last ones that it has read.
+    async fn wait_for_moves(&self, name: &str) -> Option<Vec<WorkerStop>> {
+        let mut last = None;
+        let polling = async {
+            loop {
+                if let Ok(cluster) = self.admin.cluster_status().await {
+                    let reports: Vec<_> = cluster.nodes.iter().flat_map(|node| &node.workers).collect();
+                    let is_linked = reports.iter().flat_map(|report| &report.connected).any(|link| link.name == name);
+                    // The name selects all workers of a program that forks.
+                    let stops = reports.iter().flat_map(|report| &report.stops).filter(|stop| stop.name == name);
+                    let stops: &Vec<_> = last.insert(stops.cloned().collect());
+                    if reports.len() == cluster.nodes.len() && !is_linked && stops.iter().all(|stop| stop.moving == 0) {
+                        return;
+                    }
+                }
+                sleep(WORKER_POLL_INTERVAL).await;
+            }
+        };
+        _ = timeout(MOVES_TIMEOUT, polling).await;
+        last
     }
 
     /// Starts a process, and waits until it is ready. An error continues a sentence that begins with `name`.
@@ -133,7 +260,7 @@ impl DevWorker {
         let mut group = ProcessGroup::spawn(command).map_err(|error| describe_exit_status(&Err(error)))?;
         tokio::select! {
             ended = group.wait() => Err(describe_exit_status(&ended)),
-            () = self.wait_for_phase(name, Some(WorkerPhase::Ready)) => Ok(WorkerProcess { name: name.to_owned(), address, group }),
+            () = wait_for_phase(&self.admin, name, Some(WorkerPhase::Ready)) => Ok(WorkerProcess { name: name.to_owned(), address, group }),
             () = sleep(WORKER_READY_TIMEOUT) => Err(format!(
                 "is not ready after {} s. It must call \"await moim(io)\", and listen on process.env.PORT",
                 WORKER_READY_TIMEOUT.as_secs()
@@ -141,22 +268,30 @@ impl DevWorker {
         }
     }
 
-    async fn stop_process(&self, process: &mut WorkerProcess) {
-        process.group.terminate().await;
-        // A wrapper such as npx may exit while the program still moves its clients.
-        self.wait_for_phase(&process.name, None).await;
-    }
-
-    /// Waits until the worker has this phase on every ready node. `None` stands for no link.
-    async fn wait_for_phase(&self, name: &str, phase: Option<WorkerPhase>) {
-        loop {
-            let nodes = self.admin.cluster_status().await.unwrap_or_default().nodes;
-            let reports = nodes.iter().filter(|node| node.ready == Some(true)).flat_map(|node| &node.workers);
-            let mut links = reports.map(|report| report.connected.iter().find(|link| link.name == name)).peekable();
-            if links.peek().is_some() && links.all(|link| link.map(|link| link.phase) == phase) {
-                return;
-            }
-            sleep(WORKER_POLL_INTERVAL).await;
+    /// Stops the process in `stopping`, if there is one.
+    async fn stop_old_process(&mut self) {
+        let Some(old) = &mut self.stopping else { return };
+        let exit = async {
+            old.group.terminate().await;
+            // A wrapper such as npx may exit while the program still moves its clients.
+            wait_for_phase(&self.admin, &old.name, None).await;
+        };
+        if timeout(WORKER_STOP_TIMEOUT, exit).await.is_err() {
+            print_stdout(&format!("{} has not exited after SIGTERM, and is killed.\n", old.name));
         }
+        self.predecessor = self.stopping.take().map(|process| process.name);
+    }
+}
+
+/// Waits until the worker has this phase on every ready node. `None` stands for no link.
+async fn wait_for_phase(admin: &AdminClient, name: &str, phase: Option<WorkerPhase>) {
+    loop {
+        let nodes = admin.cluster_status().await.unwrap_or_default().nodes;
+        let reports = nodes.iter().filter(|node| node.ready == Some(true)).flat_map(|node| &node.workers);
+        let mut links = reports.map(|report| report.connected.iter().find(|link| link.name == name)).peekable();
+        if links.peek().is_some() && links.all(|link| link.map(|link| link.phase) == phase) {
+            return;
+        }
+        sleep(WORKER_POLL_INTERVAL).await;
     }
 }

@@ -1,0 +1,30 @@
+//! What begins the next deploy: a changed source file, or the end of an interval.
+
+use std::{
+    path::Path,
+    time::{Duration, Instant},
+};
+
+use tokio::time::sleep;
+
+use super::source_watcher::SourceWatcher;
+
+pub enum DeployTrigger {
+    SourceChange(SourceWatcher),
+    /// No file is watched, so a program that writes into its own folder cannot shorten the interval.
+    Interval(Duration),
+}
+
+impl DeployTrigger {
+    pub fn new(interval: Option<Duration>, folder: &Path) -> Self {
+        interval.map_or_else(|| Self::SourceChange(SourceWatcher::new(folder)), Self::Interval)
+    }
+
+    /// Waits until a deploy is due. Cancel safe.
+    pub async fn due(&mut self, last_deploy_end: Instant) {
+        match self {
+            Self::SourceChange(sources) => sources.changed().await,
+            Self::Interval(interval) => sleep(interval.saturating_sub(last_deploy_end.elapsed())).await,
+        }
+    }
+}
