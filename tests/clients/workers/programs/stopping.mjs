@@ -19,6 +19,7 @@ if (lacks === "emit") {
   const { emit } = process;
   Object.defineProperty(process, "emit", { get: () => emit, set() {} });
   Object.defineProperty(process.versions, "bun", { value: "1.5.0" });
+  asyncHooks.AsyncResource.prototype.emitDestroy = () => {};
 }
 const { moim, stop } = await import("../../../../src/workers/npm/index.js");
 const { config, flag, moimOptions } = await import("../runtime.mjs");
