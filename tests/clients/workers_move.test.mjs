@@ -1,10 +1,10 @@
 // A deploy with `move` is never silently wrong: a client moves with all of its state, or it reconnects and the logs say why.
 import test from "node:test";
 import assert from "node:assert/strict";
+import { http } from "./harness/http.mjs";
 import { PATIENCE, eventually } from "./harness/wait.mjs";
 import { range, withWorkers } from "./workers/harness.mjs";
-
-const RECONNECTED = ["new", "lost", "new"];
+import { RECONNECTED, assertEndings, checkFeedThroughStop } from "./workers/moves.mjs";
 
 test("a client moves with all of its state", withWorkers({ nodes: 1 }, async ({ app, step, scenario }) => {
   const old = await app.start("traps");
@@ -130,6 +130,73 @@ test("a client moves with all of its state", withWorkers({ nodes: 1 }, async ({ 
     assert.deepEqual([ada.values("welcome"), ada.history], [[ada.id], ["new"]]);
     await bob.hasHistory(...RECONNECTED);
     await next.logged("disconnected it on the new worker");
+  });
+}));
+
+test("what a replay alone would get wrong is right, or is reported", withWorkers({ nodes: 1 }, async ({ app, step, scenario }) => {
+  const old = await app.start("mends");
+  const [drafts, sessions, random, signedIn, news] = await Promise.all(["/drafts", "/sessions", "/random", "/client", "/news"].map((ns) => app.connect(ns)));
+  await Promise.all([drafts.request("open", "plan"), sessions.request("visit"), random.request("login"), signedIn.request("sign in"), news.received("came")]);
+  const ids = new Map([random, signedIn].map((client) => [client, client.id]));
+  const next = await app.deploy(old);
+
+  await step("a moved socket runs onRelease, and no disconnect handler", async () => {
+    assert.deepEqual([await drafts.request("worker"), drafts.history], [next.name, ["new"]]);
+    await assertEndings(old, drafts.id, ["onRelease"]);
+    await assertEndings(next, drafts.id, []);
+  });
+
+  await step("neither worker reports a leave, or an empty room", () => {
+    assert.deepEqual([old.lines("room plan"), next.lines("room plan")], [["create-room", "join-room false"], ["create-room", "join-room true"]]);
+  });
+
+  await step("the set-up does not find the plain half of an object", async () => {
+    assert.deepEqual([await sessions.request("visit"), sessions.history], [[2, next.name], ["new"]]);
+  });
+
+  await step("the new worker warns if it drops the broadcast of a timer", () => next.logged('a move has dropped the broadcast "came" of a timer'));
+
+  for (const [name, client, reason] of [
+    ["its room belongs to the old process", random, "the new worker put it into a room that it was never in"],
+    ["a skipped event has logged it in on socket.client", signedIn, 'the new worker did not set "socket.client.user"'],
+  ]) {
+    await step(`a client reconnects with one disconnect if ${name}`, async () => {
+      await Promise.all([client.hasHistory(...RECONNECTED), next.logged(reason)]);
+      await assertEndings(old, ids.get(client), ["onRelease"]);
+      await assertEndings(next, ids.get(client), ["disconnect"]);
+    });
+  }
+
+  await scenario("io.local and a subscription lose nothing with a successor", async () => {
+    const old = await app.start("mends");
+    const client = await app.connect("/feed");
+    await checkFeedThroughStop(app, client, old, await app.start("mends"));
+  });
+
+  async function pauseMove() {
+    const old = await app.start("mends");
+    const client = await app.connect("/roles");
+    const next = await app.start("mends");
+    old.child.kill("SIGTERM");
+    await next.logged("paused");
+    return { old, next, client, id: client.id };
+  }
+
+  await scenario("a client reconnects with one disconnect if the new worker has missed a serverSideEmit", async () => {
+    const { old, next, client, id } = await pauseMove();
+    assert.equal((await http(next.config.port, "/demote")).text, "1");
+    app.setFlag(next.name);
+    await Promise.all([client.hasHistory(...RECONNECTED), old.exited()]);
+    assert.deepEqual((await app.stopOf(old)).reconnected, { "its state changed on the old worker during the move": 1 });
+    await assertEndings(old, id, ["onRelease"]);
+    await assertEndings(next, id, ["disconnect"]);
+  });
+
+  await scenario("the old worker runs the disconnect handlers if the new worker dies", async () => {
+    const { old, next, id } = await pauseMove();
+    await next.kill9();
+    await old.exited();
+    await assertEndings(old, id, ["disconnect"]);
   });
 }));
 

@@ -14,7 +14,16 @@ import { withWorkers } from "./workers/harness.mjs";
 const path = (relative) => fileURLToPath(new URL(relative, import.meta.url));
 
 const BAD_OPTIONS = [
-  [{ replay: ["login"] }, /there is no option replay\. The options are move, /],
+  [{ replay: ["login"] }, /there is no option replay\. The options are handover, move, /],
+  [{ handover: "true" }, /handover must be true, false or an object/],
+  [{ handover: () => {} }, /handover must be true, false or an object/],
+  [{ handover: { replay: ["login"] } }, /there is no option handover\.replay\. The options are handover\.save, handover\.restore, handover\.version/],
+  [{ handover: { save: true } }, /handover\.save must be a function/],
+  [{ handover: { save: async () => {} } }, /handover\.save must be a function that is not async/],
+  [{ handover: { restore: {} } }, /handover\.restore must be a function/],
+  [{ handover: { version: NaN } }, /handover\.version must be a string or a number/],
+  [{ handover: true, move: true }, /handover replaces the option move/],
+  [{ handover: { save: 1 }, enabled: false }, /handover\.save must be/],
   [{ move: ["login"] }, /move must be true, false or an object/],
   [{ move: { replays: [] } }, /there is no option move\.replays/],
   [{ move: { replay: "login" } }, /move\.replay must be an array/],

@@ -8,6 +8,7 @@ import { BIN } from "./harness/cluster.mjs";
 import { upgrade } from "./harness/in_place.mjs";
 import { missing, releases, unpack } from "./harness/releases.mjs";
 import { withWorkers } from "./workers/harness.mjs";
+import { assertEndings } from "./workers/moves.mjs";
 
 /// The first release with workers.
 const RELEASE = "a7cd9a8";
@@ -20,15 +21,28 @@ function unpackPackage(program, folder) {
   return join(vendor, "package");
 }
 
+/// Starts the cluster's one node as the release. Returns the release's program.
+async function startRelease(cluster) {
+  const [node] = cluster.nodes;
+  const released = unpack(RELEASE, cluster.folder);
+  node.bin = join(cluster.folder, "moim");
+  symlinkSync(released, node.bin);
+  node.start();
+  await cluster.ready(node);
+  return released;
+}
+
+function upgradeToThisVersion(node) {
+  symlinkSync(BIN, `${node.bin}.new`);
+  renameSync(`${node.bin}.new`, node.bin);
+  return upgrade(node);
+}
+
 for (const first of ["nodes", "package"]) {
   test(`workers keep their clients if the ${first} of a release are replaced first`, { skip }, withWorkers({ nodes: 1, start: false }, async ({ app, cluster }) => {
     const [node] = cluster.nodes;
-    const released = unpack(RELEASE, cluster.folder);
-    node.bin = join(cluster.folder, "moim");
-    symlinkSync(released, node.bin);
-    node.start();
-    await cluster.ready(node);
-    let worker = await app.start("chat", { recovery: {}, package: unpackPackage(released, cluster.folder) });
+    const releasedPackage = unpackPackage(await startRelease(cluster), cluster.folder);
+    let worker = await app.start("chat", { recovery: {}, package: releasedPackage });
     const client = await app.connect();
     await client.request("login", { user: "ada" });
 
@@ -43,9 +57,7 @@ for (const first of ["nodes", "package"]) {
     }
     const replace = {
       async nodes() {
-        symlinkSync(BIN, `${node.bin}.new`);
-        renameSync(`${node.bin}.new`, node.bin);
-        await upgrade(node);
+        await upgradeToThisVersion(node);
         await app.inPhase(worker, "ready");
         if (first === "nodes") await node.logged(/its package is too old to apply the option cors\. Set origins/);
       },
@@ -63,5 +75,36 @@ for (const first of ["nodes", "package"]) {
     }
     worker = await app.deploy(worker);
     await chatAndRecover();
+    // A rollback of the package keeps the clients too.
+    worker = await app.deploy(worker, { package: releasedPackage });
+    await client.request("count");
+    await chatAndRecover();
   }));
 }
+
+test("handover has a gap on the nodes of a release, and none after their upgrade in place", { skip }, withWorkers({ nodes: 1, start: false }, async ({ app, cluster }) => {
+  await startRelease(cluster);
+  let worker = await app.start("handover", { recovery: {} });
+  const clients = await app.connectToAllNodes();
+  await Promise.all(clients.map((client) => client.request("fill")));
+  const describe = () => Promise.all(clients.map(async (client) => (await client.request("describe")).state));
+  const states = await describe();
+
+  async function deploy({ gap }) {
+    const old = worker;
+    worker = await app.deploy(old);
+    assert.deepEqual(await describe(), states);
+    assert.equal(old.log().includes("a node is too old to pass clients directly to the next worker"), gap);
+    for (const { id, history } of clients) {
+      assert.deepEqual([history, worker.lines(`restore ${id}`).map((line) => JSON.parse(line).gap)], [["new"], [gap]]);
+      await assertEndings(old, id, ["onRelease"]);
+    }
+    return old;
+  }
+
+  await deploy({ gap: true });
+  await upgradeToThisVersion(cluster.nodes[0]);
+  await app.inPhase(worker, "ready");
+  const old = await deploy({ gap: false });
+  assert.deepEqual(await app.stopOf(old), { moved: 2, moved_with_gap: 0, reconnected: {} });
+}));

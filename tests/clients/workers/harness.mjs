@@ -63,8 +63,8 @@ class Client {
   history = [];
   errors = [];
 
-  constructor(url, options) {
-    this.socket = io(url, { forceNew: true, transports: ["websocket"], reconnectionDelay: 50, reconnectionDelayMax: 200, ...options });
+  constructor(socket) {
+    this.socket = socket;
     this.socket.onAny((...event) => event[0] !== "moim:offset" && this.events.push(event));
     this.socket.on("connect_error", (error) => this.errors.push(error));
     this.socket.on("connect", () => {
@@ -156,6 +156,12 @@ export class Application {
     return next;
   }
 
+  /// As `deploy`, but stops `old` first.
+  async deployWithGap(old, changes = {}) {
+    await old.term();
+    return this.start(old.program, { ...old.config, ...changes });
+  }
+
   /// What a node reports about its workers.
   async status(node = this.cluster.nodes[0]) {
     const headers = this.readToken && { authorization: `Bearer ${this.readToken}` };
@@ -173,6 +179,19 @@ export class Application {
     return this.reports(`${name} is ${phase}`, ({ connected }) => connected.some((it) => it.name === name && it.phase === phase));
   }
 
+  /// Sends SIGTERM, and waits until the stop has begun. Something must keep the stop from ending.
+  beginStop(worker) {
+    worker.child.kill("SIGTERM");
+    return this.inPhase(worker, "stopping");
+  }
+
+  /// What a node reports about the stop of a worker, when none of its clients is moving any more.
+  async stopOf({ name }, node) {
+    const find = async () => (await this.status(node)).stops.find((stop) => stop.name === name && stop.moving === 0);
+    const { moved, moved_with_gap, reconnected } = await eventually(`the outcome of the stop of ${name}`, find);
+    return { moved, moved_with_gap, reconnected };
+  }
+
   /// Lets the programs continue that wait for this flag.
   setFlag(name) {
     writeFileSync(join(this.cluster.folder, `${name}.flag`), "");
@@ -180,13 +199,22 @@ export class Application {
 
   /// A client that begins to connect to `server`, which is a node or a program.
   client(ns = "/", { server = this.cluster.nodes[0], ...options } = {}) {
-    const client = new Client(server.url + ns, options);
+    return this.#add(io(server.url + ns, { forceNew: true, transports: ["websocket"], reconnectionDelay: 50, reconnectionDelayMax: 200, ...options }));
+  }
+
+  #add(socket) {
+    const client = new Client(socket);
     this.#clients.push(client);
     return client;
   }
 
   connect(ns, options) {
     return this.client(ns, options).connected();
+  }
+
+  /// Connects to another namespace over the connection of `client`.
+  connectBeside(client, ns, options) {
+    return this.#add(client.socket.io.socket(ns, options)).connected();
   }
 
   /// Two clients on each node, one for each transport. With two workers, each worker gets one of them.
