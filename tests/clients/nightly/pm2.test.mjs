@@ -1,4 +1,4 @@
-// Workers under the real PM2, which the test installs into its own folder. PM2's licence is the AGPL, so it is no dependency.
+// Workers with `handover` under the real PM2. The test installs PM2 into its own folder, because its licence is the AGPL.
 import test from "node:test";
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -12,6 +12,9 @@ import { PATIENCE, eventually } from "../harness/wait.mjs";
 import { withWorkers } from "../workers/harness.mjs";
 
 const PM2 = "pm2@7.0.4";
+/// The package's default, which the test programs would replace with a longer timeout.
+const DEFAULT_STOP_TIMEOUT_MS = 8000;
+const HANDOVER = { handover: true, move: false };
 const path = (relative) => fileURLToPath(new URL(relative, import.meta.url));
 const run = (command, args, options) => promisify(execFile)(command, args, { timeout: 5 * PATIENCE, ...options });
 
@@ -33,13 +36,14 @@ test("PM2 deploys a worker", withWorkers({ nodes: 1 }, async ({ app, cluster, st
 
   const scenario = (name, body) => step(name, () => app.reset().then(body).finally(() => pm2("delete", "all")));
 
-  /// Starts `stopping.mjs` with an idle client and one whose handler waits for the flag of that name.
-  async function start(name, settings, ends = "SIGINT") {
+  /// Starts `stopping.mjs` with an idle client for each transport, and a client whose handler waits for the flag of that name.
+  async function start(name, settings, { ends = "SIGINT", options = HANDOVER } = {}) {
     const [file, log] = [join(folder, `${name}.json`), join(folder, `${name}.log`)];
-    const args = [JSON.stringify({ name, folder, port: await freePort(), ends })];
+    const args = [JSON.stringify({ name, folder, port: await freePort(), ends, options })];
     writeFileSync(file, JSON.stringify({ apps: [{ name, script: path("../workers/programs/stopping.mjs"), args, log_file: log, merge_logs: true, ...settings }] }));
     await pm2("start", file);
-    const [idle, busy] = [await app.connect(), await app.connect()];
+    await app.reports("all processes are ready", ({ connected }) => connected.filter(({ phase }) => phase === "ready").length === (settings.instances ?? 1));
+    const [idle, busy] = [await app.connectToAllNodes(), await app.connect()];
     busy.socket.emit("save");
     await busy.received("saving");
     return { idle, busy, log: () => readFileSync(log, "utf8") };
@@ -49,23 +53,33 @@ test("PM2 deploys a worker", withWorkers({ nodes: 1 }, async ({ app, cluster, st
     await scenario(`${command} in ${mode} mode${message ? ", with shutdown_with_message" : ""}`, async () => {
       const name = `${mode}-${command}-${message ? "message" : "signal"}`;
       const settings = { exec_mode: mode, kill_timeout: 2 * PATIENCE, shutdown_with_message: message };
-      const { idle, busy } = await start(name, settings, message ? "message" : "SIGINT");
+      const { idle, busy } = await start(name, settings, { ends: message ? "message" : "SIGINT" });
       const deployed = pm2(command, name);
       await app.reports("the worker stops", ({ connected }) => connected.some(({ phase }) => phase === "stopping"));
       app.setFlag(name);
       await deployed;
       if (command === "stop") await pm2("start", name);
-      for (const client of [idle, busy]) assert.deepEqual([await client.request("worker"), client.history], [name, ["new"]]);
+      for (const client of [...idle, busy]) assert.deepEqual([await client.request("worker"), client.history], [name, ["new"]]);
       assert.deepEqual(busy.events.map(([event]) => event), ["saving", "saved", "goodbye"]);
     });
   }
 
-  for (const [mode, command] of [["fork", "restart"], ["cluster", "reload"]]) {
-    await scenario(`with the default kill_timeout, only the busy client reconnects at a ${command} in ${mode} mode`, async () => {
-      const { idle, busy, log } = await start(mode, { exec_mode: mode });
-      await pm2(command, mode);
+  // In fork mode, a reload stops the old process first.
+  for (const [mode, instances] of [["fork", 1], ["cluster", 1], ["cluster", 2]]) {
+    await scenario(`with the defaults, only the busy client reconnects at a reload in ${mode} mode with instances: ${instances}`, async () => {
+      const name = `${mode}-${instances}`;
+      const { idle, busy, log } = await start(name, { exec_mode: mode, instances }, { options: { ...HANDOVER, stopTimeout: DEFAULT_STOP_TIMEOUT_MS } });
+      const old = (await app.status()).connected.map((worker) => worker.name);
+      await pm2("reload", name);
       await busy.hasHistory("new", "lost", "new");
-      assert.deepEqual([await idle.request("worker"), idle.history], [mode, ["new"]]);
+      for (const client of idle) assert.deepEqual([await client.request("worker"), client.history], [name, ["new"]]);
+      await app.reports("the old processes have ended", ({ connected }) => connected.every((worker) => !old.includes(worker.name)));
+
+      const stops = (await app.status()).stops.filter((stop) => old.includes(stop.name));
+      const total = (field) => stops.reduce((sum, stop) => sum + stop[field], 0);
+      assert.ok(total("moved") >= idle.length, JSON.stringify(stops));
+      assert.equal(total("moved_with_gap"), mode === "fork" ? idle.length : 0, JSON.stringify(stops));
+      assert.match(log(), /because after stopTimeout the event "save" was still being handled/);
       assert.match(log(), /Set kill_timeout/);
     });
   }
