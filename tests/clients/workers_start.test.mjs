@@ -4,7 +4,7 @@ import test from "node:test";
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { once } from "node:events";
-import { cpSync, mkdirSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
+import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { createRequire } from "node:module";
 import { join } from "node:path";
@@ -23,6 +23,7 @@ import { freePort } from "./harness/ports.mjs";
 import { missing, releases, unpack } from "./harness/releases.mjs";
 import { PATIENCE, eventually } from "./harness/wait.mjs";
 import { withWorkers } from "./workers/harness.mjs";
+import { installPackage, openProject } from "./workers/project.mjs";
 
 const path = (relative) => fileURLToPath(new URL(relative, import.meta.url));
 const run = (program, args, options) => promisify(execFile)(program, args, { timeout: PATIENCE, ...options });
@@ -37,15 +38,6 @@ function probeShows(worker, status, text, path) {
   });
 }
 const becomesReady = (worker, path) => probeShows(worker, 200, /^ready/, path);
-
-/// Installs a copy of the package beside the tests' libraries, and returns the project's folder.
-function installPackage(parent) {
-  const project = join(parent, "project");
-  cpSync(path("../../src/workers/npm"), join(project, "node_modules", "moim"), { recursive: true });
-  symlinkSync(path("node_modules"), join(parent, "node_modules"));
-  writeFileSync(join(project, "package.json"), '{ "type": "module" }');
-  return project;
-}
 
 /// The warnings of a worker in this process until it is ready. `prepare` runs after `moim()`.
 async function warningsOf(node, io, prepare = () => {}) {
@@ -291,15 +283,7 @@ const block = (title) => codeTitled(["extend/workers.md", "extend/worker-start.m
 
 test("the examples of workers.md work as printed", withWorkers({ nodes: 1 }, async ({ app, cluster, cleanup }) => {
   const [node] = cluster.nodes;
-  const project = installPackage(cluster.folder);
-  async function start(name, code) {
-    const [file, logFile] = [join(project, `${name}.mjs`), join(cluster.folder, `${name}.log`)];
-    writeFileSync(file, code);
-    const env = { MOIM_NODES: addressOf(node), MOIM_WORKER_NAME: name, PORT: String(await freePort()) };
-    const child = spawnGuarded(process.execPath, [file], { env, logFile });
-    cleanup(() => child.kill("SIGKILL") && child.exit);
-    return { name, child, prints: (pattern) => eventually(`${name} prints ${pattern}`, () => pattern.test(readFileSync(logFile, "utf8"))) };
-  }
+  const start = openProject({ cluster, cleanup });
 
   const old = await start("old", block("server.mjs"));
   await app.inPhase(old, "ready");
@@ -340,7 +324,7 @@ test("the examples of worker-start.md and worker-production.md work as printed",
     await app.close();
   });
 
-  await step("one host serves pages and clients on one port, and a deploy with move disconnects nobody", async () => {
+  await step("one host serves pages and clients on one port, and a deploy with handover disconnects nobody", async () => {
     const caddy = requireProgram("caddy");
     requireProgram("curl");
     const [node] = cluster.nodes;
@@ -384,7 +368,7 @@ test("the examples of worker-start.md and worker-production.md work as printed",
     cleanup(() => systemd.close());
     const systemctl = `systemctl() { curl --fail --silent "http://127.0.0.1:${systemd.address().port}/$1/\${*: -1}"; }\n`;
 
-    const program = block("server.js").replace("moim(io)", "moim(io, { move: true })");
+    const program = block("server.js").replace("moim(io)", "moim(io, { handover: true })");
     writeFileSync(join(project, "server.js"), program);
     await shell(systemctl + local(block("start")));
     await eventually("the page", async () => (await http(site.port, "/")).text === "a page");
