@@ -156,6 +156,8 @@ test("--deploy-every says what moved, what reconnected and why, and continues af
     process.on("exit", () => console.log("exits %d", Date.now()));
   `);
   await dev.start(dev.app, "--deploy-every", "1s");
+  await dev.says(/worker1 is ready/);
+  await dev.says(/worker2 has replaced/);
   await dev.says(/worker2 has replaced worker1\. 0 clients moved, 0 reconnected\.\npid .*worker3 has replaced/s);
   const times = (word) => [...dev.log().matchAll(new RegExp(`^${word} (.+)`, "gm"))].map(([, time]) => Number(time));
   assert.ok(times("began")[2] - times("exits")[0] >= 1000, "the program's own file does not shorten the interval");
