@@ -293,6 +293,10 @@ pub enum NodeMessage<'a> {
         socket: SocketId,
         id: RequestId,
     },
+    NoAcks {
+        client: ClientId,
+        socket: SocketId,
+    },
     Rooms {
         client: ClientId,
         socket: SocketId,

@@ -23,8 +23,6 @@ pub enum MoveOutcome<'a> {
     Moved { gap: bool },
     /// Holds the reason, which continues a sentence after "because".
     Reconnected(&'a str),
-    /// The client has left by itself.
-    Left,
 }
 
 /// The last stops, oldest first.
@@ -63,7 +61,6 @@ impl StopLog {
                 stop.moved_with_gap += u64::from(gap);
             }
             MoveOutcome::Reconnected(why) => count_reason(&mut stop.reconnected, why),
-            MoveOutcome::Left => {}
         }
     }
 
@@ -108,11 +105,10 @@ mod tests {
     #[test]
     fn client_counts_as_moving_until_its_outcome_is_known() {
         let mut log = log_with_stops([1]);
-        (0..5).for_each(|_| log.begin_move(1));
+        (0..4).for_each(|_| log.begin_move(1));
         log.end_move(1, MoveOutcome::Moved { gap: false });
         log.end_move(1, MoveOutcome::Moved { gap: true });
         log.end_move(1, MoveOutcome::Reconnected("it\x1b was refused"));
-        log.end_move(1, MoveOutcome::Left);
         log.count_reconnect(1, "it was refused");
         let reconnected = BTreeMap::from([("it was refused".to_owned(), 2)]);
         let counts = WorkerStop { moving: 1, moved: 2, moved_with_gap: 1, reconnected, ..WorkerStop::default() };

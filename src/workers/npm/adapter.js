@@ -44,6 +44,9 @@ function createAdapter(worker) {
       // A name with half a surrogate pair would make a frame invalid.
       this.#ns = Buffer.from(nsp.name).toString();
       internals.adoptNamespace(nsp);
+      if (nsp.adapter?.eventNames().some((name) => String(name).endsWith("-room"))) {
+        worker.settings.warn("a listener for the room events of an adapter is lost, because moim() replaces the adapter. Add it after that call");
+      }
     }
 
     /** @param {string} name @param {unknown[]} args */
@@ -190,11 +193,14 @@ function createAdapter(worker) {
       }
     }
 
-    /** A socket that is leaving counts only for `io.local`. Its node orders the other calls with the move. @param {BroadcastOptions} options */
-    #ownSockets({ rooms, except = new Set(), flags }) {
+    /**
+     * A socket that is leaving counts only for `io.local`. Its node orders the other calls with the move.
+     * @param {BroadcastOptions} options @param {(sid: string) => unknown} [findUnlisted]
+     */
+    #ownSockets({ rooms, except = new Set(), flags }, findUnlisted) {
       const isOwn = (/** @type {string | undefined} */ phase) => phase !== "released" && (phase !== "leaving" || flags?.local);
       const withTexts = (/** @type {Set<string>} */ rooms) => new Set([...rooms, ...encodeRooms(rooms).map(decodeRoom)]);
-      return internals.selectLocal(this, { rooms: withTexts(rooms), except: withTexts(except) }).filter(({ id }) => isOwn(bindings.get(id)?.phase));
+      return internals.selectLocal(this, { rooms: withTexts(rooms), except: withTexts(except) }, findUnlisted).filter(({ id }) => isOwn(bindings.get(id)?.phase));
     }
 
     /**
@@ -204,7 +210,8 @@ function createAdapter(worker) {
      * @param {(to: import("./outbox").Selection) => void} changeOthers
      */
     #forAll(options, changeOwn, changeOthers) {
-      const sockets = this.#ownSockets(options);
+      // A moved socket is in its rooms already during its middleware. Its node would apply a call of that middleware to it.
+      const sockets = this.#ownSockets(options, (sid) => (bindings.get(sid)?.isInHandoverSetUp ? bindings.get(sid).socket : undefined));
       const own = sockets.map(({ id }) => ({ sid: id, generation: worker.hasRecovery ? bindings.get(id)?.origin.generation : undefined }));
       const isLocal = options.flags?.local;
       if (currentRerun() || (isLocal && !own.some(({ generation }) => generation))) return sockets.forEach(changeOwn);

@@ -7,7 +7,7 @@ const { until } = require("./wait");
 const SYNC_TIMEOUT_MS = 1000;
 /** Time for which a step waits until the other clients have reached theirs. */
 const STEP_TIMEOUT_MS = 50;
-/** Time without progress after which the restored clients no longer wait for the others. */
+/** Time after which the restored clients no longer wait for the others. With `move`, it begins again with each restored client. */
 const STRAGGLER_TIMEOUT_MS = 2500;
 
 class Batch {
@@ -53,7 +53,8 @@ class Batch {
     this.isComplete = true;
     while (this.#finished < this.#size) {
       const finished = this.#finished;
-      if (!(await until(() => this.#finished > finished, finished > 0 ? STRAGGLER_TIMEOUT_MS : Infinity))) {
+      const hasProgress = () => this.#finished > (finished > 0 && settings.handover ? this.#size - 1 : finished);
+      if (!(await until(hasProgress, finished > 0 ? STRAGGLER_TIMEOUT_MS : Infinity))) {
         return settings.warn("some moved clients are slow to restore. The others continue, and their events may not find those yet");
       }
     }

@@ -25,6 +25,8 @@ const DATA_BYTES_MAX = 256 << 10;
 const SMALL_DATA_CHARS = 4096;
 /** Time for which a new socket counts as busy. Its `connection` handler may have begun work without returning a promise. */
 const NEW_SOCKET_BUSY_MS = 1000;
+/** For each method of a socket, the call that reaches the socket on any worker. */
+const CLUSTER_CALLS = { emit: "emit", join: "socketsJoin", leave: "socketsLeave", disconnect: "disconnectSockets" };
 
 class Binding {
   /**
@@ -51,6 +53,7 @@ class Binding {
   /** The outcome of the event that is being delivered. @type {import("./move/recording").Outcome | undefined} */
   #outcome;
   #isApplyingRemote = false;
+  #canAck = true;
   #connectJob;
   /** @type {PromiseWatch | undefined} */
   #lastPromise;
@@ -72,6 +75,10 @@ class Binding {
 
   get hasReleaseListener() {
     return this.#releaseListeners.length > 0;
+  }
+
+  get isInHandoverSetUp() {
+    return this.phase === "restoring" && Boolean(this.worker.settings.handover);
   }
 
   /** True while the socket repeats what the old worker has done, or still does. */
@@ -162,11 +169,6 @@ class Binding {
       rerun.refuse(this.client, "disconnected it");
       return false;
     }
-    // A stock client would never return, although only the token of its handshake may have expired.
-    if (this.phase === "restoring" && this.worker.settings.handover) {
-      this.client.reject("transport close", "the program disconnected it on the new worker");
-      return false;
-    }
     // The socket's node ends the session too, unless it dies first.
     this.client.forbidRecovery([this.origin]);
     if (!this.client.isInRestartedTimeout) this.#send({ type: "disconnect", close });
@@ -211,10 +213,11 @@ class Binding {
     /** @type {any} */ (this.socket.nsp.adapter).forget(sid);
   }
 
-  /** Warns if the program changes a socket that it no longer has. Its own clean-up may do that. */
-  warnIfRemoved() {
+  /** Warns if the program uses a socket that it no longer has. Its own clean-up may do that. @param {keyof typeof CLUSTER_CALLS} method */
+  warnIfRemoved(method) {
     if (this.#removal !== "yes" || this.phase !== "released") return;
-    this.worker.settings.warn("socket.join, socket.leave or socket.disconnect had no effect, because the socket had moved to another worker. Call socketsJoin, socketsLeave or disconnectSockets instead");
+    const advice = `Stop timers in socket.onRelease, return a promise from a handler that is not finished, or call io.in(socket.id).${CLUSTER_CALLS[method]}`;
+    this.worker.settings.warn(`socket.${method} had no effect, because the socket had moved to another worker. ${advice}`);
   }
 
   /** @param {string} reason */
@@ -236,7 +239,7 @@ class Binding {
     const { internals } = this.worker;
     if (this.worker.currentRerun()?.mute(data[0], id !== undefined)) return;
     if (id !== undefined) {
-      const job = this.client.jobs.begin(String(data[0]), "had no ack from the client", () => !this.socket.connected || !internals.awaitsAck(this.socket, id));
+      const job = this.client.jobs.begin(String(data[0]), "had no ack from the client", () => !this.#canAck || !this.socket.connected || !internals.awaitsAck(this.socket, id));
       job.isAck = true;
     }
     this.#send({ type: "emit", id, volatile }, internals.encode(data));
@@ -266,6 +269,11 @@ class Binding {
     else this.client.connection.emit("error", new Error("invalid payload"));
   }
 
+  /** The socket has ended on its node. The message `end` comes after the client's waiting events, perhaps to the next worker. */
+  stopAwaitingAcks() {
+    this.#canAck = false;
+  }
+
   /** @param {unknown[]} data @param {number | undefined} id @param {import("./move/recording").Outcome} [outcome] Is filled in. */
   deliverEvent(data, id, outcome) {
     this.#outcome = outcome;
@@ -293,8 +301,7 @@ class Binding {
   changeRooms(names, join) {
     // Only the first call is the remote change. Further ones come from the program's listeners for it.
     if (this.#isApplyingRemote) return void (this.#isApplyingRemote = false);
-    if (this.defersRooms) return;
-    if (this.#removal !== "no") return this.warnIfRemoved();
+    if (this.defersRooms || this.#removal !== "no") return;
     const { ns, sid } = this.origin;
     const rooms = encodeRooms(names).filter((room) => !(join && room === sid && this.rooms.has(sid)));
     if (!join) rooms.push(...objectNames(rooms).filter((room) => this.rooms.has(room)));

@@ -81,8 +81,10 @@ class Client {
     // A middleware that never finishes must not keep a client that has left.
     if (message.type === "detach" && this.connection && !this.#isAllowed && !this.request.id) return this.end("transport close");
     if (MOVE_MESSAGES.has(message.type)) return this.move?.receive(message);
-    // A handler may wait for this ack while the client arrives, or after it has left.
-    if (message.type === "socket_ack" && (this.move || this.isClosed)) return this.bindings.get(message.socket)?.receiveAck(payload, message.id);
+    if (message.type === "no_acks") return this.bindings.get(message.socket)?.stopAwaitingAcks();
+    // A handler may wait for an ack while the client arrives and its events wait, or after it has left.
+    const acking = message.type === "socket_ack" ? this.bindings.get(message.socket) : undefined;
+    if (acking && (acking.hasMoved || this.isClosed)) return acking.receiveAck(payload, message.id);
     if (this.isBlocked) return void this.#queue.push([message, payload]);
     const step = this.#handle(message, payload);
     if (step) void this.blockOn(step);

@@ -119,11 +119,20 @@ function extendSocket(Socket) {
 
     /** @param {unknown[]} args */
     emit(...args) {
-      return this.#binding.isStale || super.emit(...args);
+      if (!this.#binding.isStale) return super.emit(...args);
+      if (this.#binding.worker.settings.handover) this.#binding.warnIfRemoved("emit");
+      return true;
+    }
+
+    /** @param {string | string[]} rooms */
+    join(rooms) {
+      this.#binding.warnIfRemoved("join");
+      return super.join(rooms);
     }
 
     /** @param {string} room */
     leave(room) {
+      this.#binding.warnIfRemoved("leave");
       return this.#binding.hasSuccessor ? this.#binding.worker.warnOfLateRemoval() : super.leave(room);
     }
 
@@ -133,7 +142,12 @@ function extendSocket(Socket) {
     }
 
     disconnect(close = false) {
-      this.#binding.warnIfRemoved();
+      this.#binding.warnIfRemoved("disconnect");
+      if (this.#binding.isInHandoverSetUp) {
+        // A stock client would never return, although only the token of its handshake may have expired.
+        this.#binding.client.reject("transport close", "the program disconnected it on the new worker");
+        return this;
+      }
       return this.connected && this.#binding.disconnect(Boolean(close)) ? super.disconnect(close) : this;
     }
 
@@ -387,11 +401,16 @@ class Internals {
     nsp._onServerSideEmit(args);
   }
 
-  /** The sockets of this process that a broadcast selects. @param {any} adapter @param {object} options */
-  selectLocal(adapter, options) {
+  /**
+   * The sockets of this process that a broadcast selects.
+   * @param {any} adapter @param {object} options @param {(sid: string) => unknown} [findUnlisted] Adds sockets that are not connected yet.
+   */
+  selectLocal(adapter, options, findUnlisted) {
     /** @type {import("socket.io").Socket[]} */
     const sockets = [];
-    adapter.apply(options, (/** @type {any} */ socket) => sockets.push(socket));
+    const get = (/** @type {string} */ sid) => adapter.nsp.sockets.get(sid) ?? findUnlisted(sid);
+    const source = findUnlisted ? Object.create(adapter, { nsp: { value: { sockets: { get } } } }) : adapter;
+    source.apply(options, (/** @type {any} */ socket) => sockets.push(socket));
     return sockets;
   }
 }

@@ -12,6 +12,8 @@ const { sleep, until, within } = require("./wait");
 const LONG_HANDLER_MS = 300;
 /** Time for which the idle clients of a batch wait for the busy ones. */
 const BATCH_TIMEOUT_MS = 250;
+/** Largest share of a stop's time that each of those two waits may take. The rest is needed for the new worker's set-up. */
+const WAIT_SHARE_MAX = 1 / 12;
 /** Time after its last event for which a client counts as busy. A listener may have begun work without returning a promise. */
 const QUIET_MS = 50;
 /** While other workers run, clients move in batches with a delay, so that each pause stays short. */
@@ -41,10 +43,12 @@ async function releaseClients(worker, timeoutMs) {
   }
   // Clients are served as usual until their long handlers have finished, so that all can move together. That matters less
   // while another worker runs, because the program's clients are in two processes already.
-  const isLong = after(LONG_HANDLER_MS);
+  const isLong = after(Math.min(LONG_HANDLER_MS, timeoutMs * WAIT_SHARE_MAX));
   const earlierWork = new Map(worker.clients.map((client) => [client, client.jobs.watchCurrent()]));
   const canBeHeld = (/** @type {Client} */ client) => earlierWork.get(client)?.() ?? true;
-  await until(() => isHalfOver() || (isLong() && canLeaveOneByOne(worker)) || worker.clients.every(canBeHeld));
+  // A process manager may stop this worker as soon as the next one listens, which is a moment before that one is ready.
+  const awaitsSuccessor = () => !isLong() && worker.serverCount > 1 && !canLeaveOneByOne(worker);
+  await until(() => isHalfOver() || (isLong() && canLeaveOneByOne(worker)) || (!awaitsSuccessor() && worker.clients.every(canBeHeld)));
 
   const isScaledOut = worker.serverCount > 2;
   const smallest = isScaledOut ? SCALED_OUT_BATCH_CLIENTS_MIN : BATCH_CLIENTS_MIN;
@@ -56,7 +60,7 @@ async function releaseClients(worker, timeoutMs) {
     if (batch.length > 0) {
       for (const client of batch) requested.add(client);
       await hold(worker, batch, held);
-      await until(() => batch.every((client) => client.isClosed || isIdle(client)), BATCH_TIMEOUT_MS);
+      await until(() => batch.every((client) => client.isClosed || isIdle(client)), Math.min(BATCH_TIMEOUT_MS, timeoutMs * WAIT_SHARE_MAX));
     }
     release(worker, departures, worker.clients.filter(canLeave));
     if (isScaledOut) departures.removeSockets();

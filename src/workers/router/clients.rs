@@ -251,7 +251,7 @@ impl Router {
     }
 
     fn remove_client(&mut self, id: ClientId) {
-        self.end_move(id, MoveOutcome::Left);
+        self.end_move(id, MoveOutcome::Reconnected("its connection ended during the move"));
         let Some(client) = self.tables.clients.remove(&id) else { return };
         self.tables.waiting.remove(&id);
         self.tables.backlogged.remove(&id);

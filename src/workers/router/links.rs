@@ -114,6 +114,10 @@ impl Router {
     pub fn close_link(&mut self, worker: WorkerId, why: &str) {
         let Some(link) = self.tables.links.remove(&worker) else { return };
         link.signals.closed.cancel();
+        // No new worker has to wait for one that has stopped.
+        if link.phase == WorkerPhase::Stopping {
+            self.tables.links.values_mut().for_each(|other| other.hello.peers.retain(|peer| *peer != worker));
+        }
         let clients = self.clients_of(worker);
         match clients.len() {
             0 => tracing::info!(worker = link.hello.name, "a worker has disconnected: {why}"),

@@ -1,6 +1,6 @@
 //! The life of a socket: its CONNECT, its packets in both directions, and its end.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use moim_raft::command::{Generation, Namespace, PidHash, Sid, WorkerSession};
 use tokio::sync::oneshot;
@@ -100,7 +100,11 @@ impl Router {
     pub fn end_socket(&mut self, id: SocketId, reason: EndReason) {
         let has_session = self.tables.sockets.get(id).is_some_and(|socket| socket.generation.is_some());
         self.release_session(id, reason.is_recoverable());
-        let Some(Socket { client, sid, output, .. }) = self.tables.sockets.remove(id) else { return };
+        let Some(Socket { client, sid, output, acks, .. }) = self.tables.sockets.remove(id) else { return };
+        // `end` may wait in the inbox for the next worker, and a stopping one must not wait for these acks meanwhile.
+        for worker in BTreeSet::from_iter(acks.values().filter(|ack| !ack.is_broadcast).map(|ack| ack.worker)) {
+            self.with_link(worker, |link| link.send(&NodeMessage::NoAcks { client, socket: id }));
+        }
         if has_session && reason.is_recoverable() {
             self.record_lost_session(client, sid);
         }

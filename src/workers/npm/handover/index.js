@@ -3,6 +3,7 @@
 //
 //   state       what is carried
 //   inventory   what is not carried, and only compared
+//   properties  the part of that which can change
 //   rebuild     the steps on the new worker
 "use strict";
 
@@ -40,7 +41,8 @@ async function verify(client, { sockets }) {
   if (missing().length === 0 || (await until(() => missing().length === 0, LATE_SET_UP_MS))) return;
   const items = missing();
   const more = items.length > LISTED_ITEMS_MAX ? `, and ${items.length - LISTED_ITEMS_MAX} more` : "";
-  client.reject("transport close", `its new socket lacks ${items.slice(0, LISTED_ITEMS_MAX).join(", ")}${more}. Set that up again in handover.restore`);
+  const skipped = client.worker.internals.options.connectionStateRecovery?.skipMiddlewares ? ". If a middleware does that, set skipMiddlewares to false" : "";
+  client.reject("transport close", `its new socket lacks ${items.slice(0, LISTED_ITEMS_MAX).join(", ")}${more}. Set that up again in handover.restore${skipped}`);
 }
 
 /** @type {import("../method").MoveMethod} */

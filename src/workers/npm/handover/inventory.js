@@ -3,26 +3,19 @@
 "use strict";
 
 const { quote } = require("../jobs");
-const { isPlain, isRecord, sizeOf } = require("../values");
+const { Baseline, hasChange, isSet, propertiesOf } = require("./properties");
 
 /** @import { Binding } from "../binding" */
 /**
  * @typedef {object} Inventory
  * @property {[string, number][]} counts The numbers of listeners, by their description.
- * @property {string[]} set The paths of the properties that are truthy and not empty.
- * @property {[string, string][]} changed The primitive properties that have changed since the set-up, with their values.
+ * @property {string[]} set The properties that have a value.
+ * @property {import("./properties").Change[]} changed The values that have changed since the set-up.
  * @property {string[]} deletedData The keys that `socket.data` had after the set-up, and has no longer.
  */
 
-/** The properties of each socket at the end of its set-up. The next set-up makes these again, but no later change. @type {WeakMap<Binding, { properties: Map<string, unknown>, dataKeys: string[] }>} */
+/** @type {WeakMap<Binding, Baseline>} */
 const baselines = new WeakMap();
-
-/** @param {Binding} binding @returns {Map<string, unknown>} */
-function propertiesOf({ socket, data, worker: { internals } }) {
-  const instances = Object.entries(data ?? {}).filter(([, value]) => !isPlain(value));
-  const holders = [["socket", internals.propertiesOf(socket)], ...internals.innerPropertiesOf(socket), ["socket.data", instances]];
-  return new Map(/** @type {[string, [string, unknown][]][]} */ (holders).flatMap(([holder, entries]) => entries.map(([key, value]) => [`${holder}.${key}`, value])));
-}
 
 /** @param {Binding} binding @returns {Map<string, number>} */
 function countListeners({ socket, worker }) {
@@ -35,48 +28,31 @@ function countListeners({ socket, worker }) {
   ]);
 }
 
-/** @param {unknown} value */
-function isSet(value) {
-  const isCollection = value instanceof Map || value instanceof Set || Array.isArray(value) || isRecord(value);
-  return isCollection ? sizeOf(value) > 0 : Boolean(value);
-}
-
-/** A text that is equal for equal primitives. All falsy ones count as equal. @param {unknown} value */
-function describeValue(value) {
-  return !isSet(value) ? "" : Object(value) === value ? "object" : `${typeof value} ${String(value)}`;
-}
-
 /** @param {Binding} binding */
 function recordBaseline(binding) {
-  baselines.set(binding, { properties: propertiesOf(binding), dataKeys: Object.keys(binding.data ?? {}) });
+  baselines.set(binding, new Baseline(binding));
 }
 
 /** @param {Binding} binding @returns {Inventory} */
 function takeInventory(binding) {
-  const properties = propertiesOf(binding);
-  const baseline = baselines.get(binding) ?? { properties, dataKeys: [] };
-  const paths = [...new Set([...properties.keys(), ...baseline.properties.keys()])];
-  const isChanged = (/** @type {string} */ path) => {
-    const value = properties.get(path);
-    return Object(value) !== value && describeValue(value) !== describeValue(baseline.properties.get(path));
-  };
+  const [properties, baseline] = [propertiesOf(binding), baselines.get(binding)];
   return {
     counts: [...countListeners(binding)].filter(([, count]) => count > 0),
-    set: paths.filter((path) => isSet(properties.get(path))),
-    changed: paths.filter(isChanged).map((path) => [path, describeValue(properties.get(path))]),
-    deletedData: baseline.dataKeys.filter((key) => !Object.hasOwn(/** @type {object} */ (binding.data), key)),
+    set: [...properties.keys()].filter((name) => isSet(properties.get(name))),
+    changed: baseline?.findChanges(properties) ?? [],
+    deletedData: baseline?.dataKeys.filter((key) => !Object.hasOwn(/** @type {object} */ (binding.data), key)) ?? [],
   };
 }
 
 /** Describes each item of the old socket's inventory that this socket lacks. @param {Binding} binding @param {Inventory} inventory */
 function findMissing(binding, { counts, set, changed }) {
   const [listeners, properties] = [countListeners(binding), propertiesOf(binding)];
-  const unset = set.filter((path) => !isSet(properties.get(path)));
-  const outdated = changed.filter(([path, value]) => !unset.includes(path) && describeValue(properties.get(path)) !== value);
+  const unset = set.filter((name) => !isSet(properties.get(name)));
+  const outdated = changed.filter((change) => !unset.includes(change[0][0]) && !hasChange(properties, change));
   return [
     ...counts.filter(([listener, count]) => (listeners.get(listener) ?? 0) < count).map(([listener]) => listener),
     ...unset.map(quote),
-    ...outdated.map(([path]) => `the last value of ${quote(path)}`),
+    ...outdated.map(([path]) => `the last value of ${quote(path.join("."))}`),
   ];
 }
 
