@@ -108,7 +108,7 @@ test("a client moves with its declared state", withWorkers({ nodes: 1 }, async (
       app.setFlag(old.name);
       await old.exited();
       assert.deepEqual(await idle.received("invited"), [{ connected: false, isListed: false }]);
-      assert.match(old.log(), /socket\.join, socket\.leave or socket\.disconnect had no effect, because the socket had moved/);
+      for (const method of ["join", "disconnect"]) await old.logged(`socket.${method} had no effect, because the socket had moved`);
       await eventually("socketsJoin reaches the socket", async () => (await idle.request("describe")).state.rooms.includes("party"));
       assert.deepEqual((await idle.request("describe")).state.rooms, [idle.id, "party"]);
       assert.deepEqual([await busy.request("worker"), idle.history, busy.history], [next.name, ["new"], ["new"]]);
@@ -253,6 +253,7 @@ const CASES = {
     ["handshake is lost", 'lacks "socket.handshake.user"', RELEASED],
     ["instance is lost", 'lacks "socket.data.user"', RELEASED],
     ["value is outdated", 'lacks the last value of "socket.role"', RELEASED],
+    ["field is outdated", 'lacks the last value of "socket.user.role"', RELEASED],
     ["empty properties are lost"],
   ],
   "if the set-up takes more than 10 s": [

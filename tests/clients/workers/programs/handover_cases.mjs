@@ -51,6 +51,7 @@ const KINDS = {
   "handshake is lost": { login: (socket) => (socket.handshake.user = "ada") },
   "instance is lost": { login: (socket) => (socket.data.user = new User()) },
   "value is outdated": { first: (socket) => (socket.role = "admin"), login: (socket) => (socket.role = "guest"), connection: (socket) => (socket.role = "admin") },
+  "field is outdated": { first: (socket) => (socket.user = { role: "admin" }), login: (socket) => (socket.user.role = "guest"), connection: (socket) => (socket.user = { role: "admin" }) },
   "empty properties are lost": { login: (socket) => Object.assign(socket, { isMuted: false, tabs: [], seen: new Set() }) },
 };
 
