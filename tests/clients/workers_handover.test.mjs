@@ -134,6 +134,8 @@ test("a client moves with its declared state", withWorkers({ nodes: 1 }, async (
     await app.start("handover");
     old.child.kill("SIGTERM");
     await old.logged("this process still runs after its sockets have moved");
+    await old.logged("socket.emit had no effect, because the socket had moved");
+    await old.logged("a listener for the room events of an adapter is lost");
     await assertEndings(old, client.id, []);
   });
 }));
@@ -222,6 +224,7 @@ const CASES = {
     ["engine refuses", REFUSED, NEITHER],
     ["allowRequest refuses", REFUSED, NEITHER],
     ["middleware refuses", 'a middleware refused it on the new worker: "token expired"', NEITHER],
+    ["middleware ends other sessions", "the program disconnected it on the new worker", NEITHER],
     ["handler disconnects", "the program disconnected it on the new worker", RELEASED],
     ["restore disconnects", "the program disconnected it on the new worker", RELEASED],
     ["restore declines", "handover.restore declined it", RELEASED],
@@ -252,8 +255,14 @@ const CASES = {
     ["request is lost", 'lacks "socket.request.user"', RELEASED],
     ["handshake is lost", 'lacks "socket.handshake.user"', RELEASED],
     ["instance is lost", 'lacks "socket.data.user"', RELEASED],
+  ],
+  "if a property has changed": [
     ["value is outdated", 'lacks the last value of "socket.role"', RELEASED],
     ["field is outdated", 'lacks the last value of "socket.user.role"', RELEASED],
+    ["field of an instance is outdated", 'lacks the last value of "socket.data.user.rights"', RELEASED],
+    ["index 0 is lost", 'lacks "socket.player"', RELEASED],
+    ["shared object has changed"],
+    ["shared object has changed too"],
     ["empty properties are lost"],
   ],
   "if the set-up takes more than 10 s": [

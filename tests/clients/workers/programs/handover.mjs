@@ -1,7 +1,7 @@
 // A program with the option `handover`, whose sockets can move. A client chooses special behaviour with `kind` in its handshake.
 //
 //   hasFeed   true to pass an outside feed to the sockets
-//   lingers   true to keep running after the stop
+//   lingers   true to keep running after the stop, with a timer for each socket. It also listens to the adapter too early
 import { createRequire } from "node:module";
 import { setTimeout as sleep } from "node:timers/promises";
 import { inspect } from "node:util";
@@ -47,6 +47,8 @@ async function onConnection(socket) {
     socket.emit("welcome");
   }
 
+  if (config.lingers) setInterval(() => socket.emit("tick"), 50);
+
   socket.on("fill", (ack) => {
     Object.assign(socket.data, everyType());
     carts.set(id, { ns: socket.nsp.name, ...everyType() });
@@ -87,7 +89,10 @@ async function onConnection(socket) {
 
 for (const name of ["/", "/second", /^\/team-\d+$/]) io.of(name).use(middleware).on("connection", onConnection);
 if (config.hasFeed) addFeed(io.sockets);
-if (config.lingers) process.on("SIGTERM", () => {});
+if (config.lingers) {
+  process.on("SIGTERM", () => {});
+  io.sockets.adapter.on("join-room", () => {});
+}
 
 await serve(io, {
   handover: {

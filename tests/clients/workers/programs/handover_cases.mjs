@@ -11,6 +11,10 @@ const fail = () => {
   throw new Error("no database");
 };
 let saves = 0;
+const table = { round: 1 };
+const share = (socket) => (socket.table = table);
+const addUser = (socket) => (socket.data.user = Object.assign(new User(), { rights: ["read", "write"] }));
+const enterOwnRoom = (socket) => socket.join("one session");
 
 /// `first` runs for a new socket, and `login` at that event. `middleware` and `connection` run only for a moved socket.
 const KINDS = {
@@ -23,6 +27,7 @@ const KINDS = {
   "state of 3 MiB": { save: () => "x".repeat(3 << 20), restore: (_socket, saved) => saved.length === 3 << 20 },
   "state changes": { save: () => ++saves },
   "middleware refuses": { middleware: () => new Error("token expired") },
+  "middleware ends other sessions": { first: enterOwnRoom, middleware: () => void io.in("one session").disconnectSockets(true) },
   "middleware hangs": { middleware: never },
   "middleware changes data": { login: (socket) => (socket.data.role = "guest"), middleware: (socket) => void (socket.data.role = "admin") },
   "middleware joins": { middleware: (socket) => void socket.join("lobby") },
@@ -52,6 +57,10 @@ const KINDS = {
   "instance is lost": { login: (socket) => (socket.data.user = new User()) },
   "value is outdated": { first: (socket) => (socket.role = "admin"), login: (socket) => (socket.role = "guest"), connection: (socket) => (socket.role = "admin") },
   "field is outdated": { first: (socket) => (socket.user = { role: "admin" }), login: (socket) => (socket.user.role = "guest"), connection: (socket) => (socket.user = { role: "admin" }) },
+  "field of an instance is outdated": { first: addUser, login: (socket) => socket.data.user.rights.pop(), connection: addUser },
+  "index 0 is lost": { login: (socket) => (socket.player = 0) },
+  "shared object has changed": { first: share, login: () => table.round++, connection: share },
+  "shared object has changed too": { first: share, connection: share },
   "empty properties are lost": { login: (socket) => Object.assign(socket, { isMuted: false, tabs: [], seen: new Set() }) },
 };
 
