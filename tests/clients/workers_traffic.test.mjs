@@ -5,16 +5,25 @@ import { upgrade } from "./harness/in_place.mjs";
 import { withWorkers } from "./workers/harness.mjs";
 import { Traffic, duplicates } from "./workers/traffic.mjs";
 
+const HANDOVER = { handover: true, move: false };
+/// The two options differ only in a deploy, so the workers with `move` get no other fault.
+const WORKERS = [
+  { title: "with handover", options: HANDOVER },
+  { title: "with handover and recovery", options: HANDOVER, recovery: {} },
+  { title: "with move", onlyDeploys: true },
+  { title: "with move and recovery", recovery: {}, onlyDeploys: true },
+];
+
 test("traffic through faults of workers and nodes", withWorkers({}, async ({ app, cluster, step }) => {
-  for (const recovery of [undefined, {}]) {
+  for (const { title, options, recovery, onlyDeploys } of WORKERS) {
     await app.reset();
     const workers = [];
     const running = () => workers.filter(({ child }) => child.running);
-    const start = async () => workers.push(await app.start("chat", { recovery }));
+    const start = async () => workers.push(await app.start("chat", { options, recovery }));
     await Promise.all([start(), start()]);
     const traffic = await Traffic.start(app);
 
-    const survives = (name, fault, check) => step(`${recovery ? "with" : "without"} recovery, ${name}`, async () => {
+    const survives = (name, fault, check) => step(`${title}, ${name}`, async () => {
       check((await traffic.during(fault)).flat());
       assert.deepEqual(duplicates(workers.flatMap((worker) => worker.lines("said"))), [], "no event reaches a handler twice");
     });
@@ -30,13 +39,15 @@ test("traffic through faults of workers and nodes", withWorkers({}, async ({ app
     await unnoticed("a rolling deploy", async () => {
       for (const old of running()) workers.push(await app.deploy(old));
     });
-    await unnoticed("an upgrade in place of every node", async () => {
-      for (const node of cluster.nodes) assert.deepEqual(await upgrade(node), [2, 0]);
-    });
     await unnoticed("a stop and a start of all workers", async () => {
       await Promise.all(running().map((worker) => worker.term()));
       await start();
       await start();
+    });
+    if (onlyDeploys) continue;
+
+    await unnoticed("an upgrade in place of every node", async () => {
+      for (const node of cluster.nodes) assert.deepEqual(await upgrade(node), [2, 0]);
     });
     if (!recovery) continue;
 

@@ -1,4 +1,5 @@
 // The clients' way to the nodes: one proxy for each client, so that its connections can be reset as a network does.
+import { freePort } from "../harness/ports.mjs";
 import { Proxy } from "../harness/proxy.mjs";
 
 const TRANSPORTS = [["websocket"], ["polling", "websocket"], ["websocket"], ["polling"]];
@@ -30,9 +31,10 @@ export class Balancer {
     return this.random.pick(this.cluster.others(...this.impaired));
   }
 
-  /// The URLs for this many further clients.
+  /// The URLs for this many further clients. No URL occurs twice in a process, because the stock client caches its managers by URL.
   async urls(count) {
-    const started = await Promise.all(Array.from({ length: count }, () => Proxy.start({ target: () => this.pickNode().client })));
+    const start = async () => Proxy.start({ port: await freePort(), target: () => this.pickNode().client });
+    const started = await Promise.all(Array.from({ length: count }, start));
     this.#proxies.push(...started);
     return started.map(({ url }) => url);
   }

@@ -15,15 +15,15 @@ const STAGE_MESSAGES = 12;
 const ATTEMPTS_PER_MESSAGE = 4;
 
 export class System {
-  /// The first argument is that of a body of `withBackend`.
-  static async start({ cluster, backend: server, cleanup }, seed) {
+  /// The first argument is that of a body of `withBackend`. `workerConfig` goes to each process of the workers.
+  static async start({ cluster, backend: server, cleanup }, seed, workerConfig) {
     const backend = new Backend(server, rng(seed, "backend"));
     const balancer = new Balancer(cluster, rng(seed, "balancer"));
     cleanup(() => balancer.close());
     const feed = new EventFeed(balancer);
     cleanup(() => feed.close());
     await eventually("the event feed has a cursor", () => feed.hasCursor);
-    const workers = new Workers(cluster);
+    const workers = new Workers(cluster, workerConfig);
     cleanup(() => workers.close());
     await workers.start(balancer);
     const chat = await Chat.start(balancer, seed);

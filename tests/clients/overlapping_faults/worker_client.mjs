@@ -1,4 +1,4 @@
-// A client of `workers/programs/steps.mjs`. It keeps sending steps, and compares its session with the acks.
+// A client of one namespace of `workers/programs/steps.mjs`. It keeps sending steps, and compares its session with the acks.
 import assert from "node:assert/strict";
 import { isDeepStrictEqual } from "node:util";
 import { http } from "../harness/http.mjs";
@@ -53,7 +53,7 @@ export class WorkerClient {
     assert.ok(this.#isSettled, `step ${this.#sent} has no ack, and the client is ${this.socket.connected ? "" : "not "}connected`);
     const { acked } = this.session;
     for (const { name, config } of workers) {
-      const { json, text } = await http(config.port, `/${this.socket.id}`);
+      const { json, text } = await http(config.port, `${this.socket.nsp}/${this.socket.id}`);
       assert.deepEqual(json, [this.#stateAfter(acked)], `${name} has ${text} after step ${acked}`);
     }
     return true;

@@ -1,4 +1,4 @@
-// Two workers with `move` and recovery, the traffic of their clients, and the checks that concern all of them.
+// Two workers with recovery and `handover` or `move`, the traffic of their clients, and the checks that concern all of them.
 import assert from "node:assert/strict";
 import { eventually } from "../harness/wait.mjs";
 import { Application } from "../workers/harness.mjs";
@@ -7,35 +7,57 @@ import { transportsOf } from "./balancer.mjs";
 import { difference } from "./difference.mjs";
 import { WorkerClient } from "./worker_client.mjs";
 
+export const NAMESPACES = ["/steps", "/more-steps"];
 const WORKERS = 2;
-const CLIENTS = 8;
+const CONNECTIONS = 8;
+/// The first connections, one for each choice of transports, have all namespaces. The others have only the first namespace.
+const MULTIPLEXED_CONNECTIONS = 4;
 const STEP_INTERVAL_MS = 150;
+
+/// The broadcasts that any of these clients has received, in the order of the log.
+function broadcastsOf(clients) {
+  const all = clients.flatMap(({ sessions }) => sessions.flatMap(({ broadcasts }) => broadcasts));
+  return [...new Map(all.map((broadcast) => [broadcast.position, broadcast])).values()].sort((a, b) => (a.position < b.position ? -1 : 1));
+}
 
 export class Workers {
   /// Every process so far.
   started = [];
   /// The processes that no fault has ended.
   serving = new Set();
-  clients = [];
+  /// The clients of each connection.
+  #connections = [];
+  /// The processes that have got SIGTERM.
+  #stopped = new Set();
+  #config;
   #timer;
   #intervals = 0;
 
-  constructor(cluster) {
+  constructor(cluster, config) {
     this.app = new Application(cluster);
+    this.#config = { ...config, namespaces: NAMESPACES };
+  }
+
+  get clients() {
+    return this.#connections.flat();
   }
 
   async start(balancer) {
     await Promise.all(Array.from({ length: WORKERS }, () => this.add()));
     await this.ready();
-    for (const [index, url] of (await balancer.urls(CLIENTS)).entries()) {
-      this.clients.push(new WorkerClient(`client${index}`, this.app.client("/steps", { server: { url }, transports: transportsOf(index) })));
+    for (const [index, url] of (await balancer.urls(CONNECTIONS)).entries()) {
+      const options = { server: { url }, transports: transportsOf(index), forceNew: false };
+      const namespaces = index < MULTIPLEXED_CONNECTIONS ? NAMESPACES : NAMESPACES.slice(0, 1);
+      const clients = namespaces.map((namespace) => new WorkerClient(`client${index}${namespace}`, this.app.client(namespace, options)));
+      assert.equal(new Set(clients.map(({ socket }) => socket.io)).size, 1, "the namespaces share a connection");
+      this.#connections.push(clients);
     }
     await Promise.all(this.clients.map(({ client }) => client.connected()));
   }
 
   /// Starts a further worker. It does not wait for the nodes, because some may have a fault.
   async add(config) {
-    const worker = await this.app.spawn("steps", config);
+    const worker = await this.app.spawn("steps", { ...this.#config, ...config });
     this.started.push(worker);
     this.serving.add(worker);
     return worker;
@@ -45,6 +67,7 @@ export class Workers {
   end(worker, method) {
     assert.ok(worker.child.running, `${worker.name} has ended by itself:\n${worker.log()}`);
     this.serving.delete(worker);
+    if (method === "term") this.#stopped.add(worker);
     return worker[method]();
   }
 
@@ -75,17 +98,32 @@ export class Workers {
   /// what it has changed itself, and the recovery shows what the log has.
   async compareSessions() {
     clearInterval(this.#timer);
-    await Promise.all(this.clients.map(async (each) => {
-      const isDecided = () => each.problems.length > 0 || each.compareState(this.serving);
-      const compare = () => eventually(`the state of ${each.user}`, isDecided, { every: 100 });
+    await Promise.all(this.#connections.map(async (clients) => {
+      const isDecided = (each) => each.problems.length > 0 || each.compareState(this.serving);
+      const compare = () => Promise.all(clients.map((each) => eventually(`the state of ${each.user}`, () => isDecided(each), { every: 100 })));
       await compare();
-      const { session } = each;
-      await each.client.drop();
-      await each.client.reconnect();
-      assert.ok(each.session === session, `${each.user} cannot recover although there is no fault`);
+      const sessions = clients.map(({ session }) => session);
+      await clients[0].client.drop();
+      await Promise.all(clients.map(({ client }) => client.reconnect()));
+      clients.forEach(({ user, session }, index) => assert.ok(session === sessions[index], `${user} cannot recover although there is no fault`));
       await compare();
     }));
     assert.deepEqual(this.clients.flatMap(({ problems }) => problems), []);
+  }
+
+  /// Replaces all workers while there is no fault, and checks that all sockets move. Beside a fault, each of them may reconnect.
+  async deployUnnoticed() {
+    const histories = () => this.clients.map(({ user, client }) => `${user}: ${client.history}`);
+    const before = histories();
+    this.resume();
+    for (const old of [...this.serving]) {
+      await this.add();
+      await this.ready();
+      await this.end(old, "term");
+    }
+    await this.sent();
+    assert.deepEqual(histories(), before);
+    await this.compareSessions();
   }
 
   get counts() {
@@ -96,12 +134,15 @@ export class Workers {
 
   /// Returns the problems of the whole run. The traffic is paused.
   async finish() {
-    const newest = () => this.#broadcasts().at(-1).position;
-    const hasAll = ({ session }) => session.broadcasts.at(-1)?.position === newest();
-    // A timeout is no error here, because the check says what is missing.
-    await eventually("every client has the last broadcast", () => this.clients.every(hasAll)).catch(() => {});
+    const ofNamespace = (namespace) => this.clients.filter(({ socket }) => socket.nsp === namespace);
+    const ofBroadcasts = await Promise.all(NAMESPACES.map((namespace) => this.#checkBroadcasts(ofNamespace(namespace))));
     const twice = duplicates(this.started.flatMap((worker) => worker.lines("step")));
-    return [...twice.map((step) => `the step ${step} ran twice`), ...this.#checkBroadcasts(), ...this.clients.flatMap(({ problems }) => problems)];
+    return [
+      ...twice.map((step) => `the step ${step} ran twice`),
+      ...ofBroadcasts.flat(),
+      ...this.started.flatMap((worker) => this.#checkSockets(worker)),
+      ...this.clients.flatMap(({ problems }) => problems),
+    ];
   }
 
   close() {
@@ -109,23 +150,31 @@ export class Workers {
     return this.app.close();
   }
 
-  /// The broadcasts that any client has received, in the order of the log.
-  #broadcasts() {
-    const all = this.clients.flatMap(({ sessions }) => sessions.flatMap(({ broadcasts }) => broadcasts));
-    return [...new Map(all.map((broadcast) => [broadcast.position, broadcast])).values()].sort((a, b) => (a.position < b.position ? -1 : 1));
+  /// Each socket gets its own saved value, and `onRelease` or `disconnect` at most once. After a stop, each has got one of the two.
+  #checkSockets(worker) {
+    const ended = worker.lines("ended");
+    const left = this.#stopped.has(worker) ? worker.lines("began").filter((number) => !ended.includes(number)) : [];
+    return [
+      ...worker.lines("mismatch"),
+      ...duplicates(ended).map((number) => `socket ${number} ended twice`),
+      ...left.map((number) => `socket ${number} got neither onRelease nor disconnect`),
+    ].map((problem) => `on ${worker.name}, ${problem}`);
   }
 
   /// The log has each worker's broadcasts in their order, except the last ones of a killed worker. A session gets a part of the log
-  /// without a gap, and a present session gets the end too.
-  #checkBroadcasts() {
+  /// without a gap, and a present session gets the end too. `clients` are those of one namespace.
+  async #checkBroadcasts(clients) {
+    const hasAll = ({ session }) => session.broadcasts.at(-1)?.position === broadcastsOf(clients).at(-1).position;
+    // A timeout is no error here, because the check says what is missing.
+    await eventually("every client has the last broadcast", () => clients.every(hasAll)).catch(() => {});
     const nameOf = ({ worker, number }) => `${worker}#${number}`;
-    const all = this.#broadcasts();
+    const all = broadcastsOf(clients);
     const problems = this.started.flatMap(({ name }) => {
       const own = all.filter(({ worker }) => worker === name);
       return difference("the log", own.map(nameOf), own.map((_, index) => `${name}#${index + 1}`));
     });
     const names = all.map(nameOf);
-    for (const { user, sessions, session: present } of this.clients) {
+    for (const { user, sessions, session: present } of clients) {
       for (const session of sessions.filter(({ broadcasts }) => broadcasts.length > 0)) {
         const received = session.broadcasts.map(nameOf);
         const first = names.indexOf(received[0]);

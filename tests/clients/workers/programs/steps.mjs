@@ -1,13 +1,15 @@
-// Each numbered step of a client replaces its room and its `socket.data`, and causes a broadcast. The log has a line for each step.
-// A step blocks the event loop while the file `NAME.blocked` exists. With `startFlag`, the program waits for that flag before it
-// dials the nodes.
+// Each numbered step of a client replaces its room and its `socket.data`, and causes a broadcast. The log has a line for each step,
+// and for the beginning and the end of each socket. A step blocks the event loop while the file `NAME.blocked` exists.
+//
+//   namespaces   the namespaces, which all work alike
+//   option       "handover" or "move"
+//   startFlag    a flag for which the program waits before it dials the nodes
 import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { config, createIo, flag, serve } from "../runtime.mjs";
 
 const io = createIo({ connectionStateRecovery: {} });
-const steps = io.of("/steps");
-let broadcasts = 0;
+let sockets = 0;
 
 function blockWhileAsked() {
   while (existsSync(join(config.folder, `${config.name}.blocked`))) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 10);
@@ -15,22 +17,31 @@ function blockWhileAsked() {
 
 const stateOf = ({ id, data, rooms }) => ({ data: data.step, rooms: [...rooms].filter((room) => room !== id) });
 
-steps.on("connection", (socket) => {
-  socket.on("step", (user, step, ack) => {
-    console.log("step", `${user}:${step}`);
-    blockWhileAsked();
-    const found = stateOf(socket);
-    for (const room of found.rooms) socket.leave(room);
-    socket.join(`${user}:${step}`);
-    socket.data.step = step;
-    const broadcast = { worker: config.name, number: ++broadcasts };
-    steps.emit("stepped", broadcast);
-    ack({ found, broadcast });
+for (const namespace of config.namespaces.map((name) => io.of(name))) {
+  let broadcasts = 0;
+  namespace.on("connection", (socket) => {
+    const number = String(++sockets);
+    const logEnd = () => console.log("ended", number);
+    console.log("began", number);
+    socket.on("disconnect", logEnd).onRelease(logEnd);
+
+    socket.on("step", (user, step, ack) => {
+      console.log("step", `${user}:${step}`);
+      blockWhileAsked();
+      const found = stateOf(socket);
+      for (const room of found.rooms) socket.leave(room);
+      socket.join(`${user}:${step}`);
+      socket.data.step = step;
+      const broadcast = { worker: config.name, number: ++broadcasts };
+      namespace.emit("stepped", broadcast);
+      ack({ found, broadcast });
+    });
   });
-});
-// `GET /SID` has the result of `fetchSockets`. For a socket of another worker, that is what its node knows.
+}
+// `GET /NAMESPACE/SID` has the result of `fetchSockets`. For a socket of another worker, that is what its node knows.
 io.httpServer.on("request", (request, response) => {
-  steps.in(request.url.slice(1)).fetchSockets().then(
+  const [, namespace, sid] = request.url.split("/");
+  io.of(namespace).in(sid).fetchSockets().then(
     (sockets) => response.end(JSON.stringify(sockets.map(stateOf))),
     (error) => response.writeHead(503).end(error.message),
   );
@@ -39,4 +50,15 @@ if (config.startFlag) {
   console.log("waiting");
   await flag(config.startFlag);
 }
-await serve(io, { move: { skip: ["step"] } });
+
+const identify = ({ nsp, id, data }) => `${nsp.name}/${id} at step ${data.step}`;
+const OPTIONS = {
+  handover: {
+    save: identify,
+    restore(socket, saved) {
+      if (saved !== identify(socket)) console.log("mismatch", `${identify(socket)} got the value of ${saved}`);
+    },
+  },
+  move: { skip: ["step"] },
+};
+await serve(io, { [config.option]: OPTIONS[config.option] });
