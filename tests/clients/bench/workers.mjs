@@ -1,7 +1,8 @@
 // Three workers behind three nodes, beside the same program on three servers with Redis, under 1,000 stock clients each.
 // Needs redis-server. With recovery, the peer has the redis-streams adapter, and Redis syncs every write as moim does.
+// `deploys` measures only moim: the deploy of one worker and of three, under 1,000 and 10,000 clients.
 //
-//     MOIM_BIN=target/release/moim node tests/clients/bench/workers.mjs [plain|recovery]
+//     MOIM_BIN=target/release/moim node tests/clients/bench/workers.mjs [plain|recovery|deploys]
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
@@ -14,7 +15,9 @@ import { eventually, sleep } from "../harness/wait.mjs";
 import { median, processorTime, sum } from "./common.mjs";
 
 const PROGRAM = fileURLToPath(new URL("workers_program.mjs", import.meta.url));
-const [CLIENTS, SENDERS, ROUNDS, ROUND_MS] = [1000, 900, 5, 3000];
+const [ROUNDS, ROUND_MS] = [5, 3000];
+/// Clients that connect at once.
+const CONNECT_BATCH = 50;
 /// Events a second, by the size of their room.
 const RATES = { 6: 300, 300: 30 };
 const roomOf = (client, size) => `${size}:${Math.floor(client / size)}`;
@@ -26,8 +29,8 @@ class Stack {
   sent = 0;
 
   /// `nodes` is undefined for the peer, whose clients connect to the programs.
-  constructor(folder, env, services, nodes) {
-    Object.assign(this, { folder, env, services, nodes });
+  constructor(folder, env, services, nodes, { clientCount = 1000, programCount = 3 } = {}) {
+    Object.assign(this, { folder, env, services, nodes, clientCount, programCount });
   }
 
   async startProgram() {
@@ -38,31 +41,36 @@ class Stack {
   }
 
   async start() {
-    for (let n = 0; n < 3; n++) this.programs.push(await this.startProgram());
-    for (let n = 0; n < CLIENTS; n++) {
-      const url = () => (this.nodes ?? this.programs)[n % 3].url;
-      const client = io(url(), { forceNew: true, transports: ["websocket"] });
-      this.clients.push(client);
-      client.on("connect", () => client.recovered || client.emit("join", `user${n}`, Object.keys(RATES).map((size) => roomOf(n, size))));
-      client.on("said", ({ id, at }) => this.received.push({ key: id * CLIENTS + n, ms: performance.now() - at }));
-      client.on("disconnect", () => {
-        this.disconnects++;
-        // A balancer would send the client to the new process.
-        client.io.uri = url();
-        client.io.opts.port = new URL(url()).port;
-      });
-      await new Promise((resolve) => client.once("joined", resolve));
-    }
+    for (let n = 0; n < this.programCount; n++) this.programs.push(await this.startProgram());
+    while (this.clients.length < this.clientCount) await Promise.all(Array.from({ length: CONNECT_BATCH }, () => this.addClient()));
+  }
+
+  addClient() {
+    const n = this.clients.length;
+    const url = () => (this.nodes ?? this.programs)[n % 3].url;
+    const client = io(url(), { forceNew: true, transports: ["websocket"] });
+    this.clients.push(client);
+    client.on("connect", () => client.recovered || client.emit("join", `user${n}`, Object.keys(RATES).map((size) => roomOf(n, size))));
+    client.on("said", ({ id, at }) => this.received.push({ key: id * this.clientCount + n, ms: performance.now() - at }));
+    client.on("disconnect", () => {
+      this.disconnects++;
+      // A balancer would send the client to the new process.
+      client.io.uri = url();
+      client.io.opts.port = new URL(url()).port;
+    });
+    return new Promise((resolve) => client.once("joined", resolve));
   }
 
   /// Sends at a fixed rate during an action.
   async measure(size, action) {
     const cpu = () => sum([...this.services, ...this.programs].map(processorTime));
     const [began, first, cpuBefore] = [performance.now(), this.sent, cpu()];
+    // Only the members of full rooms send.
+    const senders = this.clientCount - (this.clientCount % 300);
     this.received = [];
     const timer = setInterval(() => {
       while (this.sent - first < ((performance.now() - began) * RATES[size]) / 1000) {
-        const n = (++this.sent * 7) % SENDERS;
+        const n = (++this.sent * 7) % senders;
         this.clients[n].emit("say", roomOf(n, size), { id: this.sent, at: performance.now(), text: "x".repeat(100) });
       }
     }, 1);
@@ -131,4 +139,29 @@ async function compare(mode) {
   }
 }
 
-for (const mode of process.argv[2] ? [process.argv[2]] : ["plain", "recovery"]) await compare(mode);
+async function measureDeploy(recovery, size) {
+  const cluster = await Cluster.start({ settings: { "workers.namespaces": "/" } });
+  const { folder, nodes } = cluster;
+  const stack = new Stack(folder, { RECOVERY: recovery ? "1" : "", MOIM_NODES: `127.0.0.1:${nodes[0].admin}` }, nodes, nodes, size);
+  try {
+    await stack.start();
+    await stack.measure(6, () => sleep(ROUND_MS));
+    const { lost, doubled, longest } = await stack.measure(6, () => stack.deploy());
+    return [stack.disconnects, lost, doubled, Math.round(longest)];
+  } finally {
+    stack.stop();
+    await cluster.destroy();
+  }
+}
+
+async function measureDeploys() {
+  const print = (cells) => console.log(cells.map((cell) => String(cell).padStart(12)).join(""));
+  print(["clients", "workers", "recovery", "disconnects", "lost", "doubled", "pause ms"]);
+  for (const clientCount of [1000, 10_000]) {
+    for (const programCount of [1, 3]) {
+      for (const recovery of [false, true]) print([clientCount, programCount, recovery ? "yes" : "no", ...(await measureDeploy(recovery, { clientCount, programCount }))]);
+    }
+  }
+}
+
+for (const mode of process.argv[2] ? [process.argv[2]] : ["plain", "recovery", "deploys"]) await (mode === "deploys" ? measureDeploys() : compare(mode));

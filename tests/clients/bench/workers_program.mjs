@@ -17,7 +17,7 @@ if (REDIS_URL) {
   once(process, "SIGTERM").then(() => io.close()).then(() => redis.ping()).then(() => process.exit());
 } else {
   const { moim } = await import("../../../src/workers/npm/index.js");
-  await moim(io, { move: { replay: ["join"] } });
+  await moim(io, { handover: true });
 }
 
 io.on("connection", (socket) => {
