@@ -173,8 +173,8 @@ test("what a replay alone would get wrong is right, or is reported", withWorkers
     await checkFeedThroughStop(app, client, old, await app.start("mends"));
   });
 
-  async function pauseMove() {
-    const old = await app.start("mends");
+  async function pauseMove(config) {
+    const old = await app.start("mends", config);
     const client = await app.connect("/roles");
     const next = await app.start("mends");
     old.child.kill("SIGTERM");
@@ -190,6 +190,14 @@ test("what a replay alone would get wrong is right, or is reported", withWorkers
     assert.deepEqual((await app.stopOf(old)).reconnected, { "its state changed on the old worker during the move": 1 });
     await assertEndings(old, id, ["onRelease"]);
     await assertEndings(next, id, ["disconnect"]);
+  });
+
+  await scenario("a client moves although its replay outlasts the stop of the old worker", async () => {
+    const { old, next, client, id } = await pauseMove({ options: { stopTimeout: 3000 } });
+    await old.exited();
+    app.setFlag(next.name);
+    assert.deepEqual([await client.request("worker"), client.history], [next.name, ["new"]]);
+    await assertEndings(old, id, ["onRelease"]);
   });
 
   await scenario("the old worker runs the disconnect handlers if the new worker dies", async () => {

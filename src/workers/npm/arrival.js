@@ -15,7 +15,10 @@ class Arrival {
   /** True while the old worker is the one that runs the `disconnect` handlers if the move fails. */
   isTentative;
   problem = "it was still being restored";
-  #onCommitted = () => {};
+  /** @type {(value?: unknown) => void} */
+  #settle;
+  /** Resolves at the commit, or when the client ends. */
+  #outcome = new Promise((resolve) => (this.#settle = resolve));
   #client;
   #attach;
 
@@ -39,14 +42,14 @@ class Arrival {
 
   /** @param {Message} message */
   receive({ type, lost }) {
-    if (type === "committed") return this.#takeOwnership();
-    if (lost) this.isTentative = false;
+    if (type === "committed" || lost) this.isTentative = false;
+    if (type === "committed") return this.#settle();
     this.#client.end("transport close", lost && "the old worker was lost during the move");
   }
 
   /** A socket without an `onRelease` listener gets `disconnect` even so, because this process would keep its state for ever. */
   beforeEnd() {
-    this.#onCommitted();
+    this.#settle();
     if (!this.isTentative) return;
     for (const binding of [...this.#client.bindings.values()]) if (binding.hasReleaseListener) binding.discard();
   }
@@ -58,14 +61,10 @@ class Arrival {
     if (client.isClosed) return;
     for (const binding of client.bindings.values()) binding.phase = "connected";
     if (client.link.knowsCommit) client.send({ type: "restored", client: client.id });
-    if (this.#attach.overlap) await new Promise((resolve) => (this.#onCommitted = () => resolve(undefined)));
-    else this.#takeOwnership();
-  }
-
-  #takeOwnership() {
-    this.#client.move = undefined;
-    for (const binding of this.#client.bindings.values()) binding.saveData();
-    this.#onCommitted();
+    if (this.#attach.overlap) await this.#outcome;
+    if (client.isClosed) return;
+    client.move = undefined;
+    for (const binding of client.bindings.values()) binding.saveData();
   }
 
   /** Makes the client reconnect if a step fails. @template T @param {() => Promise<T> | undefined} step @returns {Promise<T | undefined>} */

@@ -37,7 +37,7 @@ class Departure {
   receive({ type, lost }) {
     const client = this.#client;
     if (client.isClosed) return;
-    if (type === "restored") return void this.#commit();
+    if (type === "restored") return void this.#commitWhenIdle();
     if (type === "committed") return this.#listener.onCommitted(client);
     if (type === "no_successor") {
       client.link.hasSuccessor = false;
@@ -45,6 +45,20 @@ class Departure {
     }
     if (lost) this.#takeBack();
     client.end("server shutting down", lost && "the new worker was lost during the move");
+  }
+
+  /** Gives the client up, or makes it reconnect if its state has changed. */
+  commit() {
+    const client = this.#client;
+    const { worker } = client;
+    if (client.isClosed) return;
+    try {
+      for (const [binding, captured] of this.#captured) worker.method.compare(binding, captured, worker.serverEventCount > this.#serverEvents);
+    } catch (error) {
+      return client.reject("server shutting down", error.message);
+    }
+    client.send({ type: "commit", client: client.id });
+    this.isCommitting = true;
   }
 
   /** With `move`, the new worker runs the `disconnect` handlers of a failed move, so this one must not repeat their writes. */
@@ -58,21 +72,13 @@ class Departure {
     for (const binding of this.#client.bindings.values()) binding.phase = "connected";
   }
 
-  async #commit() {
+  async #commitWhenIdle() {
     const client = this.#client;
-    const { worker } = client;
     this.#isRestored = true;
     // After the sync, this worker has each event of `serverSideEmit` that the new one got before it had the socket.
     await this.#listener.sync();
     await until(() => client.isClosed || client.jobs.pending().length === 0);
-    if (client.isClosed) return;
-    try {
-      for (const [binding, captured] of this.#captured) worker.method.compare(binding, captured, worker.serverEventCount > this.#serverEvents);
-    } catch (error) {
-      return client.reject("server shutting down", error.message);
-    }
-    client.send({ type: "commit", client: client.id });
-    this.isCommitting = true;
+    this.commit();
   }
 }
 

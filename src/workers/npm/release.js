@@ -1,6 +1,7 @@
 // A planned stop: waits for the work in progress, and then moves each client to another worker or makes it reconnect.
 "use strict";
 
+const { Departure } = require("./departure");
 const { Departures, SLOW_NODE_MS } = require("./departures");
 const { after, quote } = require("./jobs");
 const { sleep, until, within } = require("./wait");
@@ -104,10 +105,13 @@ function release(worker, departures, idle) {
 
 /** @param {Departures} departures @param {Client} client */
 function endAtTimeout(departures, client) {
-  if (client.move?.isCommitting) return departures.onCommitted(client);
-  const [job] = client.jobs.pending();
-  const why = job ? `the event ${quote(job.event)} ${job.problem}` : (client.move?.problem ?? "it was still busy, or its node did not respond");
-  if (client.move) client.reject("server shutting down", `after stopTimeout ${why}`);
+  const [{ move }, [job]] = [client, client.jobs.pending()];
+  // A slow replay has never disconnected a client of `move`, so it continues without this worker, as after a gap.
+  if (move instanceof Departure && client.worker.settings.move && !move.isCommitting && !job) move.commit();
+  if (client.isClosed) return;
+  if (move?.isCommitting) return departures.onCommitted(client);
+  const why = job ? `the event ${quote(job.event)} ${job.problem}` : (move?.problem ?? "it was still busy, or its node did not respond");
+  if (move) client.reject("server shutting down", `after stopTimeout ${why}`);
   else client.close("server shutting down", client.worker.method && `after stopTimeout ${why}`);
 }
 
