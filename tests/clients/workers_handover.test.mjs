@@ -2,7 +2,7 @@
 import test from "node:test";
 import assert from "node:assert/strict";
 import { eventually } from "./harness/wait.mjs";
-import { withWorkers } from "./workers/harness.mjs";
+import { range, withWorkers } from "./workers/harness.mjs";
 import { RECONNECTED, RECOVERED, assertEndings, checkFeedThroughStop } from "./workers/moves.mjs";
 import { Traffic } from "./workers/traffic.mjs";
 
@@ -126,6 +126,19 @@ test("a client moves with its declared state", withWorkers({ nodes: 1 }, async (
     assert.deepEqual(old.log().match(/given|save|onRelease/g), ["given", "save", "save", "onRelease", "onRelease"]);
     await app.start("handover");
     assert.deepEqual([(await idle.request("describe")).count, idle.history, busy.history], [10, ["new"], ["new"]]);
+  });
+
+  await scenario("a client that is slow to restore does not keep later batches from moving", async () => {
+    const old = await app.start("handover");
+    const slow = await Promise.all(range(150).map(() => app.connect("/", ofKind("paused"))));
+    const quick = await Promise.all(range(150).map(() => app.connect()));
+    const next = await app.start("handover");
+    await app.beginStop(old);
+    await eventually("the quick clients have moved", () => old.log().match(/onRelease/g)?.length === quick.length);
+    app.setFlag(next.name);
+    await old.exited();
+    assert.deepEqual(await app.stopOf(old), { moved: 300, moved_with_gap: 0, reconnected: {} });
+    for (const client of [...slow, ...quick]) assert.deepEqual([await client.request("worker"), client.history], [next.name, ["new"]]);
   });
 
   await scenario("a process that still runs is told of onRelease", async () => {

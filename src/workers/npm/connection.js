@@ -77,12 +77,22 @@ class Connection extends EventEmitter {
 function buildRequest({ url, headers, address, port, secure }) {
   const socket = Object.assign(new EventEmitter(), { remoteAddress: address, remotePort: port, encrypted: secure || undefined, destroy() {} });
   const request = new IncomingMessage(/** @type {any} */ (socket));
-  const joined = new Map();
-  for (const [name, value] of headers) joined.set(name, joined.has(name) ? `${joined.get(name)}${name === "cookie" ? ";" : ","} ${value}` : value);
+  request.httpVersion = "1.1";
+  request.httpVersionMajor = request.httpVersionMinor = 1;
+  request.method = "GET";
+  request.url = url;
+  request.complete = true;
+  // These loops are several times faster than `flat` and `Object.fromEntries`, which counts when thousands of clients move.
+  /** @type {Record<string, string>[]} */
+  const [joined, query] = [{}, {}];
+  for (const [name, value] of headers) {
+    request.rawHeaders.push(name, value);
+    joined[name] = Object.hasOwn(joined, name) ? `${joined[name]}${name === "cookie" ? ";" : ","} ${value}` : value;
+  }
+  new URLSearchParams(url.replace(/^[^?]*/, "")).forEach((value, name) => (query[name] = value));
+  request.headers = joined;
   request.push(null);
-  const version = { httpVersion: "1.1", httpVersionMajor: 1, httpVersionMinor: 1 };
-  const _query = Object.fromEntries(new URLSearchParams(url.replace(/^[^?]*/, "")));
-  return Object.assign(request, version, { method: "GET", url, _query, complete: true, headers: Object.fromEntries(joined), rawHeaders: headers.flat() });
+  return Object.assign(request, { _query: query });
 }
 
 /** A response for middleware. Nothing of it reaches the client. @param {IncomingMessage} request @param {() => void} onEnd */

@@ -62,7 +62,10 @@ function whileListed(socket, action) {
 
 /** @param {object} object @param {Set<string>} builtIn @returns {[string, unknown][]} */
 function addedProperties(object, builtIn) {
-  return Object.keys(object).filter((key) => !builtIn.has(key)).map((key) => [key, object[key]]);
+  /** @type {[string, unknown][]} */
+  const added = [];
+  for (const key of Object.keys(object)) if (!builtIn.has(key)) added.push([key, object[key]]);
+  return added;
 }
 
 /** A socket whose packets and listeners go through its binding. @param {any} Socket @returns {any} */
@@ -338,8 +341,14 @@ class Internals {
 
   /** The properties that the program has given each object behind a socket, by the path of that object. @param {any} socket @returns {[string, [string, unknown][]][]} */
   innerPropertiesOf(socket) {
-    const inner = Object.entries(INNER_PROPERTIES).map(([name, builtIn]) => /** @type {[string, [string, unknown][]]} */ ([`socket.${name}`, addedProperties(socket[name], builtIn)]));
-    return [...inner, ["socket.handshake.auth", Object.entries(socket.handshake.auth ?? {})]];
+    const { client, conn, request, handshake } = socket;
+    return [
+      ["socket.client", addedProperties(client, INNER_PROPERTIES.client)],
+      ["socket.conn", addedProperties(conn, INNER_PROPERTIES.conn)],
+      ["socket.request", addedProperties(request, INNER_PROPERTIES.request)],
+      ["socket.handshake", addedProperties(handshake, INNER_PROPERTIES.handshake)],
+      ["socket.handshake.auth", Object.entries(handshake.auth ?? {})],
+    ];
   }
 
   /** The number of functions that `socket.use` has added. @param {any} socket @returns {number} */

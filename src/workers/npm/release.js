@@ -1,6 +1,7 @@
 // A planned stop: waits for the work in progress, and then moves each client to another worker or makes it reconnect.
 "use strict";
 
+const { planBatches } = require("./batch_plan");
 const { Departure } = require("./departure");
 const { Departures, SLOW_NODE_MS } = require("./departures");
 const { after, quote } = require("./jobs");
@@ -17,11 +18,7 @@ const BATCH_TIMEOUT_MS = 250;
 const WAIT_SHARE_MAX = 1 / 12;
 /** Time after its last event for which a client counts as busy. A listener may have begun work without returning a promise. */
 const QUIET_MS = 50;
-/** While other workers run, clients move in batches with a delay, so that each pause stays short. */
-const BATCH_CLIENTS_MIN = 1000;
-/** Smaller batches suit a program that runs as several processes, because it cannot rely on maps of all users. */
-const SCALED_OUT_BATCH_CLIENTS_MIN = 100;
-const BATCHES_MAX = 8;
+const POLL_INTERVAL_MS = 5;
 
 /** @param {Client} client */
 function isIdle(client) {
@@ -37,6 +34,7 @@ function canLeaveOneByOne({ cluster, serverCount, settings }) {
 async function releaseClients(worker, timeoutMs) {
   const { cluster, outbox, settings } = worker;
   const [isHalfOver, isOver] = [after(timeoutMs / 2), after(timeoutMs)];
+  const deadline = performance.now() + timeoutMs;
   const departures = new Departures(worker);
   await within(outbox.request("all", { type: "stopping" }), SLOW_NODE_MS);
   if (settings.handover && worker.serverCount > 1 && worker.clients.some(({ link }) => !link.knowsCommit)) {
@@ -52,21 +50,26 @@ async function releaseClients(worker, timeoutMs) {
   await until(() => isHalfOver() || (isLong() && canLeaveOneByOne(worker)) || (!awaitsSuccessor() && worker.clients.every(canBeHeld)));
 
   const isScaledOut = worker.serverCount > 2;
-  const smallest = isScaledOut ? SCALED_OUT_BATCH_CLIENTS_MIN : BATCH_CLIENTS_MIN;
-  const size = canLeaveOneByOne(worker) ? Math.max(smallest, Math.ceil(worker.clients.length / BATCHES_MAX)) : Infinity;
+  const plan = planBatches({ clients: worker.clientCount, timeoutMs, isOneByOne: canLeaveOneByOne(worker), isScaledOut, isHandover: Boolean(settings.handover) });
+  /** Clients whose `hold` is sent, and those for which the node has confirmed it. @type {Set<Client>[]} */
   const [requested, held] = [new Set(), new Set()];
   const canLeave = (/** @type {Client} */ client) => held.has(client) && isIdle(client);
-  while (worker.clients.length > 0 && !isOver()) {
-    const batch = worker.clients.filter((client) => !requested.has(client) && canBeHeld(client)).slice(0, size);
+  let nextBatchAt = 0;
+  while (worker.clientCount > 0 && !isOver()) {
+    for (const client of held) if (client.isClosed) held.delete(client);
+    const isDue = performance.now() >= nextBatchAt || held.size <= plan.window;
+    const batch = isDue ? take(worker.clients, plan.size, (client) => !requested.has(client) && canBeHeld(client)) : [];
     if (batch.length > 0) {
+      const [now, clientsLeft] = [performance.now(), Math.max(worker.clientCount - held.size, 1)];
+      nextBatchAt = batch.length === plan.size ? now + plan.intervalMs(clientsLeft, deadline - now) : 0;
       for (const client of batch) requested.add(client);
       await hold(worker, batch, held);
       await until(() => batch.every((client) => client.isClosed || isIdle(client)), Math.min(BATCH_TIMEOUT_MS, timeoutMs * WAIT_SHARE_MAX));
     }
-    release(worker, departures, worker.clients.filter(canLeave));
+    release(worker, departures, [...held].filter((client) => !client.isClosed && isIdle(client)));
     if (isScaledOut) departures.removeSockets();
     if (batch.length > 0) outbox.send("all", { type: "batch_end" });
-    if (worker.clients.length > 0) await sleep(batch.length === size ? timeoutMs / BATCHES_MAX / 4 : 5);
+    if (worker.clientCount > 0) await sleep(POLL_INTERVAL_MS);
   }
   for (const client of worker.clients) if (!settings.handover || !canLeave(client)) endAtTimeout(departures, client);
   while (!departures.releaseTogether(worker.clients));
@@ -79,6 +82,13 @@ async function releaseClients(worker, timeoutMs) {
   if (worker.unfinished > 0) {
     settings.warn(`handlers or acks are unfinished after ${timeoutMs} ms, and the stop no longer waits for them. Raise stopTimeout. A handler must not await stop(io) or io.close(), which wait for it`);
   }
+}
+
+/** The first clients that pass a test. @param {Client[]} clients @param {number} count @param {(client: Client) => boolean} test */
+function take(clients, count, test) {
+  const taken = [];
+  for (const client of clients) if (test(client) && taken.push(client) >= count) break;
+  return taken;
 }
 
 /** Makes the nodes hold back the events of these clients, and adds those of each node that confirms it to `held`. @param {Worker} worker @param {Client[]} batch @param {Set<Client>} held */
@@ -100,7 +110,7 @@ function release(worker, departures, idle) {
   }
   // Without a successor nothing compares the state later, so `handover` saves all clients at one instant, when no handler runs.
   const waiting = idle.filter((client) => !client.isClosed && !client.move);
-  if (waiting.length === worker.clients.length && worker.unfinished === 0) departures.releaseTogether(waiting);
+  if (waiting.length === worker.clientCount && worker.unfinished === 0) departures.releaseTogether(waiting);
 }
 
 /** @param {Departures} departures @param {Client} client */

@@ -52,8 +52,9 @@ function checkOtherWorkers(client) {
 
 /** Throws the reason if the client cannot be moved. @param {Client} client @param {unknown[]} sockets */
 function encodeSnapshot({ worker, request, connection }, sockets) {
-  const current = { ...request, id: connection.id, transport: connection.transport.name };
-  const text = JSON.stringify({ format: worker.method.format, ...ownSwitches(worker), request: current, sockets });
+  const { option, version, hasRecovery } = ownSwitches(worker);
+  const current = Object.assign({}, request, { id: connection.id, transport: connection.transport.name });
+  const text = JSON.stringify({ format: worker.method.format, option, version, hasRecovery, request: current, sockets });
   if (text.length > SNAPSHOT_BYTES_MAX) throw new Error("the state of its sockets exceeds 4 MiB");
   return text;
 }
@@ -62,7 +63,8 @@ function encodeSnapshot({ worker, request, connection }, sockets) {
 function decodeSnapshot(client, text) {
   const { worker } = client;
   /** @type {Snapshot} */
-  const snapshot = { option: "move", ...JSON.parse(text) };
+  const snapshot = JSON.parse(text);
+  snapshot.option ??= "move";
   const own = ownSwitches(worker);
   if (snapshot.option === own.option && snapshot.format !== worker.method.format) throw new Error("its last worker has another version of this package");
   client.movedEpochs = snapshot.sockets.map(({ origin }) => origin);

@@ -64,7 +64,14 @@ class Worker {
   }
 
   get clients() {
-    return this.cluster.links.flatMap((link) => [...link.clients.values()]);
+    /** @type {Client[]} */
+    const clients = [];
+    for (const link of this.cluster.links) for (const client of link.clients.values()) clients.push(client);
+    return clients;
+  }
+
+  get clientCount() {
+    return this.cluster.links.reduce((sum, link) => sum + link.clients.size, 0);
   }
 
   get serverCount() {

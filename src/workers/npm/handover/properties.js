@@ -17,10 +17,11 @@ const holders = new WeakMap();
 
 /** The properties of a socket and of the objects behind it, and the keys of its `data` that are not carried. @param {Binding} binding @returns {Map<string, any>} */
 function propertiesOf({ socket, data, worker: { internals } }) {
-  const instances = Object.entries(data ?? {}).filter(([, value]) => !isPlain(value));
-  /** @type {[string, [string, unknown][]][]} */
-  const objects = [["socket", internals.propertiesOf(socket)], ...internals.innerPropertiesOf(socket), ["socket.data", instances]];
-  return new Map(objects.flatMap(([object, entries]) => entries.map(([key, value]) => [`${object}.${key}`, value])));
+  const properties = new Map();
+  for (const [key, value] of internals.propertiesOf(socket)) properties.set(`socket.${key}`, value);
+  for (const [object, entries] of internals.innerPropertiesOf(socket)) for (const [key, value] of entries) properties.set(`${object}.${key}`, value);
+  for (const key of Object.keys(data ?? {})) if (!isPlain(data[key])) properties.set(`socket.data.${key}`, data[key]);
+  return properties;
 }
 
 /** False for a value that a program reads as missing. The number 0 may be an index. @param {unknown} value */
