@@ -130,14 +130,14 @@ test("a client moves with its declared state", withWorkers({ nodes: 1 }, async (
 
   await scenario("a client that is slow to restore does not keep later batches from moving", async () => {
     const old = await app.start("handover");
-    const slow = await Promise.all(range(150).map(() => app.connect("/", ofKind("paused"))));
-    const quick = await Promise.all(range(150).map(() => app.connect()));
+    const slow = await Promise.all(range(101).map(() => app.connect("/", ofKind("paused"))));
+    const quick = await Promise.all(range(49).map(() => app.connect()));
     const next = await app.start("handover");
     await app.beginStop(old);
-    await eventually("the quick clients have moved", () => old.log().match(/onRelease/g)?.length === quick.length);
+    await eventually("the last batch has begun", () => next.log().includes(`connection ${quick.at(-1).id}`));
     app.setFlag(next.name);
     await old.exited();
-    assert.deepEqual(await app.stopOf(old), { moved: 300, moved_with_gap: 0, reconnected: {} });
+    assert.deepEqual(await app.stopOf(old), { moved: 150, moved_with_gap: 0, reconnected: {} });
     for (const client of [...slow, ...quick]) assert.deepEqual([await client.request("worker"), client.history], [next.name, ["new"]]);
   });
 

@@ -4,39 +4,56 @@
 /**
  * @typedef {object} BatchPlan
  * @property {number} size
+ * @property {number} busyTimeoutMs Time for which the idle clients of a batch wait for its busy ones.
  * @property {(clientsLeft: number, msLeft: number) => number} intervalMs The next batch begins this long after a full one at the latest.
  * @property {number} window It begins earlier if at most this many clients are still on their way.
  */
 
-const HANDOVER_BATCH_CLIENTS_MIN = 50;
-const HANDOVER_BATCHES_MAX = 32;
-/** Time that each batch needs at least, because it waits until its clients are idle. A short stop has fewer batches. */
-const HANDOVER_BATCH_MS = 250;
-/** Time at the end of a stop that is left for the last batch to be restored. */
-const LAST_BATCH_MS = 1500;
+const BUSY_TIMEOUT_MS = 250;
+/** Largest share of a stop's time for one wait for busy clients, and for those of all batches. The rest is for the new worker's set-up. */
+const WAIT_SHARE_MAX = 1 / 12;
+const ALL_WAITS_SHARE_MAX = 1 / 4;
 
-/** A program that runs as one process may rely on maps of all users, so its batches are large. */
+/** With `move`, a program that runs as one process may rely on maps of all users, so its batches are large. */
 const BATCH_CLIENTS_MIN = 1000;
 const SCALED_OUT_BATCH_CLIENTS_MIN = 100;
 const BATCHES_MAX = 8;
+
+const HANDOVER_BATCH_CLIENTS_MIN = 50;
+const HANDOVER_BATCHES_MAX = 32;
+/** Time that a batch needs, besides the time for each of its clients. A short stop has fewer batches. */
+const BATCH_MS = 250;
+const CLIENT_MS = 1;
+/** Time at the end of a stop that is left for the last batch to be restored. */
+const LAST_BATCH_MS = 1500;
 
 /**
  * @param {{ clients: number, timeoutMs: number, isOneByOne: boolean, isScaledOut: boolean, isHandover: boolean }} stop
  * @returns {BatchPlan}
  */
 function planBatches({ clients, timeoutMs, isOneByOne, isScaledOut, isHandover }) {
-  if (!isOneByOne) return { size: Infinity, intervalMs: () => 0, window: Infinity };
-  if (!isHandover) {
-    const size = Math.max(isScaledOut ? SCALED_OUT_BATCH_CLIENTS_MIN : BATCH_CLIENTS_MIN, Math.ceil(clients / BATCHES_MAX));
-    return { size, intervalMs: () => timeoutMs / BATCHES_MAX / 4, window: -1 };
-  }
-  // The old worker saves one batch while the successor restores the last one. More would only wait there (backpressure).
-  const batches = Math.min(HANDOVER_BATCHES_MAX, timeoutMs / HANDOVER_BATCH_MS);
-  const size = Math.max(HANDOVER_BATCH_CLIENTS_MIN, Math.ceil(clients / batches));
-  // A successor that waits for a database has capacity left, so the batches keep to a schedule too. An early batch gets twice its
-  // share of the time, because the successor's code is not optimised yet.
-  const intervalMs = (/** @type {number} */ clientsLeft, /** @type {number} */ msLeft) => Math.max(msLeft - LAST_BATCH_MS, 0) * Math.min((2 * size) / clientsLeft, 1);
-  return { size, intervalMs, window: size };
+  const busyTimeoutMs = Math.min(BUSY_TIMEOUT_MS, timeoutMs * WAIT_SHARE_MAX);
+  if (!isOneByOne) return { size: Infinity, busyTimeoutMs, intervalMs: () => 0, window: Infinity };
+  if (isHandover) return planHandover(clients, timeoutMs, busyTimeoutMs);
+  const size = Math.max(isScaledOut ? SCALED_OUT_BATCH_CLIENTS_MIN : BATCH_CLIENTS_MIN, Math.ceil(clients / BATCHES_MAX));
+  return { size, busyTimeoutMs, intervalMs: () => timeoutMs / BATCHES_MAX / 4, window: -1 };
 }
 
+/**
+ * The old worker saves one batch while the successor restores the one before. Further batches would only wait there (backpressure).
+ * But a successor that waits for a database has capacity left, so the batches keep to a schedule too.
+ * @param {number} clients @param {number} timeoutMs @param {number} busyTimeoutMs @returns {BatchPlan}
+ */
+function planHandover(clients, timeoutMs, busyTimeoutMs) {
+  const size = Math.max(HANDOVER_BATCH_CLIENTS_MIN, Math.ceil(clients / Math.min(HANDOVER_BATCHES_MAX, timeoutMs / BATCH_MS)));
+  const batches = Math.max(Math.ceil(clients / size), 1);
+  const intervalMs = (/** @type {number} */ clientsLeft, /** @type {number} */ msLeft) => {
+    // An early batch gets twice its share of the time, because the successor's code is not optimised yet.
+    const share = Math.min((2 * size) / clientsLeft, 1);
+    return Math.min(Math.max(msLeft - LAST_BATCH_MS, 0) * share, BATCH_MS + size * CLIENT_MS);
+  };
+  return { size, busyTimeoutMs: Math.min(busyTimeoutMs, (timeoutMs * ALL_WAITS_SHARE_MAX) / batches), intervalMs, window: size };
+}
+
+exports.WAIT_SHARE_MAX = WAIT_SHARE_MAX;
 exports.planBatches = planBatches;

@@ -1,7 +1,7 @@
 // A planned stop: waits for the work in progress, and then moves each client to another worker or makes it reconnect.
 "use strict";
 
-const { planBatches } = require("./batch_plan");
+const { WAIT_SHARE_MAX, planBatches } = require("./batch_plan");
 const { Departure } = require("./departure");
 const { Departures, SLOW_NODE_MS } = require("./departures");
 const { after, quote } = require("./jobs");
@@ -12,10 +12,6 @@ const { sleep, until, within } = require("./wait");
 
 /** Time for which idle clients wait for long handlers while another worker runs. A process manager may not allow much more. */
 const LONG_HANDLER_MS = 300;
-/** Time for which the idle clients of a batch wait for the busy ones. */
-const BATCH_TIMEOUT_MS = 250;
-/** Largest share of a stop's time that each of those two waits may take. The rest is needed for the new worker's set-up. */
-const WAIT_SHARE_MAX = 1 / 12;
 /** Time after its last event for which a client counts as busy. A listener may have begun work without returning a promise. */
 const QUIET_MS = 50;
 const POLL_INTERVAL_MS = 5;
@@ -64,7 +60,7 @@ async function releaseClients(worker, timeoutMs) {
       nextBatchAt = batch.length === plan.size ? now + plan.intervalMs(clientsLeft, deadline - now) : 0;
       for (const client of batch) requested.add(client);
       await hold(worker, batch, held);
-      await until(() => batch.every((client) => client.isClosed || isIdle(client)), Math.min(BATCH_TIMEOUT_MS, timeoutMs * WAIT_SHARE_MAX));
+      await until(() => batch.every((client) => client.isClosed || isIdle(client)), plan.busyTimeoutMs);
     }
     release(worker, departures, [...held].filter((client) => !client.isClosed && isIdle(client)));
     if (isScaledOut) departures.removeSockets();
