@@ -154,7 +154,10 @@ function createAdapter(worker) {
     disconnectSockets(options, close) {
       // A handler that ends a user's other sockets would find the moved one in its restored rooms.
       if (currentRerun()) return;
-      this.#forAll(options, (socket) => socket.disconnect(close), (to) => outbox.disconnectSockets(to, Boolean(close)));
+      this.#forAll(options, (socket) => socket.disconnect(close), (to) => {
+        worker.method?.beforeDisconnect?.(worker, to);
+        outbox.disconnectSockets(to, Boolean(close));
+      });
     }
 
     /** @param {any[]} args */

@@ -14,7 +14,6 @@ class Arrival {
   isCommitting = false;
   /** True while the old worker is the one that runs the `disconnect` handlers if the move fails. */
   isTentative;
-  problem = "it was still being restored";
   /** @type {(value?: unknown) => void} */
   #settle;
   /** Resolves at the commit, or when the client ends. */

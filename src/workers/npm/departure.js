@@ -12,7 +12,7 @@ class Departure {
   /** True once `commit` is sent. This worker can then no longer close the client. */
   isCommitting = false;
   isTentative = false;
-  #isRestored = false;
+  isRestored = false;
   #client;
   #captured;
   #listener;
@@ -26,11 +26,6 @@ class Departure {
     this.#serverEvents = client.worker.serverEventCount;
     client.move = this;
     for (const binding of captured.keys()) binding.phase = "leaving";
-  }
-
-  /** Why the client reconnects if the stop ends now. */
-  get problem() {
-    return this.#isRestored ? "it was still busy on the old worker" : "the new worker had not restored it";
   }
 
   /** @param {import("./frame").Message} message */
@@ -74,7 +69,7 @@ class Departure {
 
   async #commitWhenIdle() {
     const client = this.#client;
-    this.#isRestored = true;
+    this.isRestored = true;
     // After the sync, this worker has each event of `serverSideEmit` that the new one got before it had the socket.
     await this.#listener.sync();
     await until(() => client.isClosed || client.jobs.pending().length === 0);

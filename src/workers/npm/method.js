@@ -16,6 +16,8 @@
  * @property {(client: Client, batch: Batch, snapshot: Snapshot, arrival: ArrivalFacts) => Promise<void>} rebuild Makes the sockets
  *   on the new worker. The other clients of the batch wait for this.
  * @property {(client: Client, snapshot: Snapshot) => Promise<void>} [verify] Throws if the new sockets lack something.
+ * @property {(worker: import("./worker").Worker, to: import("./outbox").Selection) => void} [beforeDisconnect] Is called before
+ *   `disconnectSockets` reaches the nodes.
  * @property {(binding: Binding) => void} [onSetUp] Is called when a `connection` handler has returned, and when its promise has settled.
  * @property {(binding: Binding) => import("./move/guard").Guard} [guard]
  * @property {() => import("./move/rerun").Rerun | undefined} [currentRerun]

@@ -46,13 +46,15 @@ async function releaseClients(worker, timeoutMs) {
   await until(() => isHalfOver() || (isLong() && canLeaveOneByOne(worker)) || (!awaitsSuccessor() && worker.clients.every(canBeHeld)));
 
   const isScaledOut = worker.serverCount > 2;
-  const plan = planBatches({ clients: worker.clientCount, timeoutMs, isOneByOne: canLeaveOneByOne(worker), isScaledOut, isHandover: Boolean(settings.handover) });
+  const facts = { clients: worker.clientCount, timeoutMs, isScaledOut, isHandover: Boolean(settings.handover) };
   /** Clients whose `hold` is sent, and those for which the node has confirmed it. @type {Set<Client>[]} */
   const [requested, held] = [new Set(), new Set()];
   const canLeave = (/** @type {Client} */ client) => held.has(client) && isIdle(client);
   let nextBatchAt = 0;
   while (worker.clientCount > 0 && !isOver()) {
     for (const client of held) if (client.isClosed) held.delete(client);
+    // The plan changes if the successor stops too, or if one becomes ready.
+    const plan = planBatches({ ...facts, isOneByOne: canLeaveOneByOne(worker) });
     const isDue = performance.now() >= nextBatchAt || held.size <= plan.window;
     const batch = isDue ? take(worker.clients, plan.size, (client) => !requested.has(client) && canBeHeld(client)) : [];
     if (batch.length > 0) {
@@ -113,10 +115,11 @@ function release(worker, departures, idle) {
 function endAtTimeout(departures, client) {
   const [{ move }, [job]] = [client, client.jobs.pending()];
   // A slow replay has never disconnected a client of `move`, so it continues without this worker, as after a gap.
-  if (move instanceof Departure && client.worker.settings.move && !move.isCommitting && !job) move.commit();
+  if (move instanceof Departure && (move.isRestored || client.worker.settings.move) && !move.isCommitting && !job) move.commit();
   if (client.isClosed) return;
   if (move?.isCommitting) return departures.onCommitted(client);
-  const why = job ? `the event ${quote(job.event)} ${job.problem}` : (move?.problem ?? "it was still busy, or its node did not respond");
+  const delay = move ? "the new worker had not restored it" : "it was still busy, its batch had not begun, or its node did not respond";
+  const why = job ? `the event ${quote(job.event)} ${job.problem}` : `${delay}. Raise stopTimeout, and the timeout of your process manager`;
   if (move) client.reject("server shutting down", `after stopTimeout ${why}`);
   else client.close("server shutting down", client.worker.method && `after stopTimeout ${why}`);
 }

@@ -8,7 +8,7 @@
 "use strict";
 
 const { findMissing, recordBaseline, takeInventory } = require("./inventory");
-const { rebuild } = require("./rebuild");
+const { beforeDisconnect, rebuild } = require("./rebuild");
 const { captureState, isSameState } = require("./state");
 const { until } = require("../wait");
 
@@ -46,4 +46,4 @@ async function verify(client, { sockets }) {
 }
 
 /** @type {import("../method").MoveMethod} */
-exports.method = { format: "handover/1", capture, compare, rebuild, verify, onSetUp: recordBaseline };
+exports.method = { format: "handover/1", capture, compare, rebuild, verify, beforeDisconnect, onSetUp: recordBaseline };

@@ -30,10 +30,11 @@ function isSet(value) {
   return isCollection ? sizeOf(value) > 0 : Boolean(value) || value === 0;
 }
 
-/** A text that is equal for equal primitives, and for collections with equal primitive items. Other objects all count as equal. @param {any} value @returns {string} */
+/** A text that is equal for equal primitives and dates, and for collections with equal primitive items. Other objects all count as equal. @param {any} value @returns {string} */
 function describeValue(value, isItem = false) {
   if (!isSet(value)) return "";
   if (Object(value) !== value) return `${typeof value} ${String(value)}`;
+  if (value instanceof Date) return `date ${value.getTime()}`;
   if (isItem || !(value instanceof Map || value instanceof Set || Array.isArray(value))) return "object";
   if (sizeOf(value) > FIELDS_MAX) return `${sizeOf(value)} items`;
   const items = value instanceof Map ? Array.from(value, (pair) => pair.map((item) => describeValue(item, true)).join()) : Array.from(value, (item) => describeValue(item, true));

@@ -17,8 +17,12 @@ const { decodeState, describeException, findChangedKey } = require("./state");
 const STEP_TIMEOUT_MS = 10_000;
 const SET_UP = "its middleware or connection handler";
 
+/** The clients that are being rebuilt, each with the snapshots of its sockets. @type {Map<Client, SocketSnapshot[]>} */
+const arriving = new Map();
+
 /** @type {import("../method").MoveMethod["rebuild"]} */
 async function rebuild(client, batch, { request, sockets }, { rooms, gap }) {
+  arriving.set(client, sockets);
   try {
     let isDecided = false;
     let isAllowed = false;
@@ -33,6 +37,21 @@ async function rebuild(client, batch, { request, sockets }, { rooms, gap }) {
     }
   } catch (error) {
     client.reject("transport close", error.message);
+  } finally {
+    arriving.delete(client);
+  }
+}
+
+/**
+ * The set-up of a client may end its user's other sessions, and so select a socket of its own that does not exist here yet. Its
+ * node would disconnect that one permanently.
+ * @type {import("../method").MoveMethod["beforeDisconnect"]}
+ */
+function beforeDisconnect(worker, { ns, rooms, except }) {
+  const isIn = (/** @type {SocketSnapshot} */ saved, /** @type {string[]} */ names) => names.some((name) => saved.rooms.includes(name));
+  const isSelected = (/** @type {SocketSnapshot} */ saved) => saved.origin.ns === ns && (rooms.length === 0 || isIn(saved, rooms)) && !isIn(saved, except);
+  for (const [client, sockets] of arriving) {
+    if (client.worker === worker && sockets.some(isSelected)) client.reject("transport close", "the program disconnected it on the new worker");
   }
 }
 
@@ -100,4 +119,5 @@ async function callRestore(binding, value, gap) {
   recordBaseline(binding);
 }
 
+exports.beforeDisconnect = beforeDisconnect;
 exports.rebuild = rebuild;

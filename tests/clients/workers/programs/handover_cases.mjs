@@ -14,6 +14,7 @@ let saves = 0;
 const table = { round: 1 };
 const share = (socket) => (socket.table = table);
 const addUser = (socket) => (socket.data.user = Object.assign(new User(), { rights: ["read", "write"] }));
+const addDate = (socket) => (socket.user = { until: new Date(0) });
 const enterOwnRoom = (socket) => socket.join("one session");
 
 /// `first` runs for a new socket, and `login` at that event. `middleware` and `connection` run only for a moved socket.
@@ -28,6 +29,7 @@ const KINDS = {
   "state changes": { save: () => ++saves },
   "middleware refuses": { middleware: () => new Error("token expired") },
   "middleware ends other sessions": { first: enterOwnRoom, middleware: () => void io.in("one session").disconnectSockets(true) },
+  "engine ends other sessions": { first: (socket) => socket.join("one connection") },
   "middleware hangs": { middleware: never },
   "middleware changes data": { login: (socket) => (socket.data.role = "guest"), middleware: (socket) => void (socket.data.role = "admin") },
   "middleware joins": { middleware: (socket) => void socket.join("lobby") },
@@ -58,6 +60,7 @@ const KINDS = {
   "value is outdated": { first: (socket) => (socket.role = "admin"), login: (socket) => (socket.role = "guest"), connection: (socket) => (socket.role = "admin") },
   "field is outdated": { first: (socket) => (socket.user = { role: "admin" }), login: (socket) => (socket.user.role = "guest"), connection: (socket) => (socket.user = { role: "admin" }) },
   "field of an instance is outdated": { first: addUser, login: (socket) => socket.data.user.rights.pop(), connection: addUser },
+  "date is outdated": { first: addDate, login: (socket) => socket.user.until.setTime(1), connection: addDate },
   "index 0 is lost": { login: (socket) => (socket.player = 0) },
   "shared object has changed": { first: share, login: () => table.round++, connection: share },
   "shared object has changed too": { first: share, connection: share },
@@ -85,6 +88,7 @@ const isMoved = ({ headers }, kind) => config.isNext && headers.kind === kind &&
 const kindOf = (socket) => KINDS[socket.handshake.auth.kind] ?? {};
 
 const io = createIo({ allowRequest: (request, done) => done(null, !isMoved(request, "allowRequest refuses")) });
+io.engine.use((request, _response, next) => next(void (isMoved(request, "engine ends other sessions") && io.in("one connection").disconnectSockets(true))));
 io.engine.use((request, _response, next) => isMoved(request, "engine hangs") || next(isMoved(request, "engine refuses") ? new Error("session expired") : undefined));
 
 for (const name of config.isNext ? ["/", "/second"] : ["/", "/second", "/removed"]) {
