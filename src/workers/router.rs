@@ -23,7 +23,7 @@ mod sockets;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
 use moim_raft::command::{Position, Sid, WorkerId};
@@ -146,7 +146,7 @@ impl Router {
             waiting_clients: self.tables.waiting.len(),
             backlog_bytes: self.tables.backlog_bytes,
             totals: self.totals.clone(),
-            stops: self.tables.stops.report(SystemTime::now()),
+            stops: self.tables.stops.report(self.chat.store.time()),
         }
     }
 

@@ -34,7 +34,7 @@ pub struct WorkerStatus {
     pub recovery: bool,
 }
 
-/// What has happened to one node's clients in the stop of a worker.
+/// The stop of a worker, with the outcome for one node's clients.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct WorkerStop {

@@ -1,11 +1,8 @@
-//! What has happened to this node's clients in the last stops of workers.
+//! The last stops of workers, with the outcome for this node's clients.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    time::SystemTime,
-};
+use std::collections::{BTreeMap, VecDeque};
 
-use moim_raft::command::WorkerId;
+use moim_raft::command::{Stamp, WorkerId};
 use serde::{Deserialize, Serialize};
 
 use super::{message::Hello, status::WorkerStop};
@@ -31,13 +28,13 @@ pub struct StopLog(VecDeque<Entry>);
 
 #[derive(Serialize, Deserialize)]
 struct Entry {
-    began_at: SystemTime,
+    began_at: Stamp,
     stop: WorkerStop,
 }
 
 impl StopLog {
     /// Adds a stop. It replaces an earlier one of the same worker, which has taken clients again since.
-    pub fn begin_stop(&mut self, worker: &Hello, now: SystemTime) {
+    pub fn begin_stop(&mut self, worker: &Hello, now: Stamp) {
         self.0.retain(|entry| entry.stop.id != worker.worker);
         if self.0.len() >= STOPS_MAX {
             self.0.pop_front();
@@ -71,9 +68,8 @@ impl StopLog {
         }
     }
 
-    pub fn report(&self, now: SystemTime) -> Vec<WorkerStop> {
-        let age_ms = |entry: &Entry| now.duration_since(entry.began_at).unwrap_or_default().as_millis() as u64;
-        self.0.iter().map(|entry| WorkerStop { age_ms: age_ms(entry), ..entry.stop.clone() }).collect()
+    pub fn report(&self, now: Stamp) -> Vec<WorkerStop> {
+        self.0.iter().map(|it| WorkerStop { age_ms: now.saturating_sub(it.began_at), ..it.stop.clone() }).collect()
     }
 
     fn stop_of(&mut self, worker: WorkerId) -> Option<&mut WorkerStop> {
@@ -90,11 +86,9 @@ fn count_reason(counts: &mut BTreeMap<String, u64>, why: &str) {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
-    const START: SystemTime = SystemTime::UNIX_EPOCH;
+    const START: Stamp = 1000;
 
     fn log_with_stops(workers: impl IntoIterator<Item = WorkerId>) -> StopLog {
         let mut log = StopLog::default();
@@ -112,7 +106,7 @@ mod tests {
         log.count_reconnect(1, "it was refused");
         let reconnected = BTreeMap::from([("it was refused".to_owned(), 2)]);
         let counts = WorkerStop { moving: 1, moved: 2, moved_with_gap: 1, reconnected, ..WorkerStop::default() };
-        assert_eq!(log.report(START + Duration::from_secs(3)), [WorkerStop { id: 1, age_ms: 3000, ..counts }]);
+        assert_eq!(log.report(START + 3000), [WorkerStop { id: 1, age_ms: 3000, ..counts }]);
     }
 
     #[test]

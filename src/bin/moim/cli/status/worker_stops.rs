@@ -11,7 +11,7 @@ use moim::workers::status::{WorkerPhase, WorkerStop, WorkersStatus};
 
 use crate::cli::{output::sanitize_for_terminal, pluralize};
 
-/// What has happened to the clients in one or more stops.
+/// The numbers of clients, by their outcome in one or more stops.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ClientCounts {
     moving: u64,

@@ -1,4 +1,4 @@
-//! What begins the next deploy: a changed source file, or the end of an interval.
+//! The cause of the next deploy: a changed source file, or the end of an interval.
 
 use std::{
     path::Path,
