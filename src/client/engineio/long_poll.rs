@@ -67,7 +67,9 @@ where
                 }
             }
             // socketioxide ends a session with a close packet, or with an empty body for the poll.
-            match strip_close_packet(body).filter(|body| !body.is_empty()) {
+            // It responds to a cut with a noop, which gets here if another thread has cut the transport after the check above.
+            let is_end = |body: &Bytes| body.is_empty() || body == polling_body::NOOP_PACKET && transport.is_closed();
+            match strip_close_packet(body).filter(|body| !is_end(body)) {
                 Some(body) => poll_response_with_packets(guard, body, accepts_gzip),
                 None => cut_transport_and_respond(guard),
             }
