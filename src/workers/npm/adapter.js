@@ -44,7 +44,7 @@ function createAdapter(worker) {
       // A name with half a surrogate pair would make a frame invalid.
       this.#ns = Buffer.from(nsp.name).toString();
       internals.adoptNamespace(nsp);
-      if (nsp.adapter?.eventNames().some((name) => String(name).endsWith("-room"))) {
+      if (nsp.adapter?.eventNames?.().some((name) => String(name).endsWith("-room"))) {
         worker.settings.warn("a listener for the room events of an adapter is lost, because moim() replaces the adapter. Add it after that call");
       }
     }
