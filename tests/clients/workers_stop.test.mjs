@@ -86,7 +86,7 @@ test("a launcher or a process manager stops a worker", withWorkers({ nodes: 1 },
     for (const lacks of ["promiseHooks", "asyncHooks"]) {
       const refused = await app.spawn("stopping", { lacks });
       await refused.exited(1);
-      assert.match(refused.log(), /the option move needs .* Run the program with Node\.js, or remove move/);
+      assert.match(refused.log(), /the option move needs .* Run the program with Node\.js, or replace move with handover/);
     }
   });
 
