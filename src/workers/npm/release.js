@@ -12,6 +12,8 @@ const { sleep, until, within } = require("./wait");
 
 /** Time for which idle clients wait for long handlers while another worker runs. A process manager may not allow much more. */
 const LONG_HANDLER_MS = 300;
+/** Time for which clients are served as usual while another worker runs, but is not ready. Without it, all would pause at once. */
+const SUCCESSOR_TIMEOUT_MS = 1500;
 /** Time after its last event for which a client counts as busy. A listener may have begun work without returning a promise. */
 const QUIET_MS = 50;
 const POLL_INTERVAL_MS = 5;
@@ -42,7 +44,8 @@ async function releaseClients(worker, timeoutMs) {
   const earlierWork = new Map(worker.clients.map((client) => [client, client.jobs.watchCurrent()]));
   const canBeHeld = (/** @type {Client} */ client) => earlierWork.get(client)?.() ?? true;
   // A process manager may stop this worker as soon as the next one listens, which is a moment before that one is ready.
-  const awaitsSuccessor = () => !isLong() && worker.serverCount > 1 && !canLeaveOneByOne(worker);
+  const isSuccessorLate = after(Math.min(SUCCESSOR_TIMEOUT_MS, timeoutMs / 4));
+  const awaitsSuccessor = () => !isSuccessorLate() && worker.serverCount > 1 && !canLeaveOneByOne(worker);
   await until(() => isHalfOver() || (isLong() && canLeaveOneByOne(worker)) || (!awaitsSuccessor() && worker.clients.every(canBeHeld)));
 
   const isScaledOut = worker.serverCount > 2;
