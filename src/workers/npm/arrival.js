@@ -50,7 +50,7 @@ class Arrival {
   beforeEnd() {
     this.#settle();
     if (!this.isTentative) return;
-    for (const binding of [...this.#client.bindings.values()]) if (binding.hasReleaseListener) binding.discard();
+    for (const { release } of [...this.#client.bindings.values()]) if (release.hasListener) release.runAfterFailedMove();
   }
 
   /** @param {import("./snapshot").Snapshot | undefined} snapshot */

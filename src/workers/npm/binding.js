@@ -3,8 +3,9 @@
 
 const { Dispatch } = require("./dispatch");
 const { after, quote } = require("./jobs");
-const { callListeners, emitEvent, isolate } = require("./listeners");
+const { emitEvent } = require("./listeners");
 const { canonicalName, decodeRoom, encodeRooms, objectNames } = require("./rooms");
+const { SocketRelease } = require("./socket_release");
 const { deserialize, encodeData, tryJson } = require("./values");
 
 /** @import { Message, Payload } from "./frame" */
@@ -25,8 +26,6 @@ const DATA_BYTES_MAX = 256 << 10;
 const SMALL_DATA_CHARS = 4096;
 /** Time for which a new socket counts as busy. Its `connection` handler may have begun work without returning a promise. */
 const NEW_SOCKET_BUSY_MS = 1000;
-/** For each method of a socket, the call that reaches the socket on any worker. */
-const CLUSTER_CALLS = { emit: "emit", join: "socketsJoin", leave: "socketsLeave", disconnect: "disconnectSockets" };
 
 class Binding {
   /**
@@ -44,12 +43,7 @@ class Binding {
   savedData = "{}";
   /** True while the node is not told of joins and leaves, because the set-up may still be refused. */
   defersRooms;
-  /** True if the socket has another worker, whose timers have replaced those that still run here. */
-  isStale = false;
-  /** @type {Function[]} */
-  #releaseListeners = [];
-  /** @type {"no" | "calling listeners" | "yes"} */
-  #removal = "no";
+  release = new SocketRelease(this);
   /** The outcome of the event that is being delivered. @type {import("./move/recording").Outcome | undefined} */
   #outcome;
   #isApplyingRemote = false;
@@ -71,10 +65,6 @@ class Binding {
     this.#connectJob = client.jobs.begin("connection", "was still in its middleware", () => this.phase === "ended");
     client.bindings.set(origin.id, this);
     this.worker.bindings.set(origin.sid, this);
-  }
-
-  get hasReleaseListener() {
-    return this.#releaseListeners.length > 0;
   }
 
   get isInHandoverSetUp() {
@@ -176,50 +166,6 @@ class Binding {
     return !this.#isGivenAway;
   }
 
-  /** @param {Function} listener */
-  addReleaseListener(listener) {
-    if (typeof listener !== "function") throw new TypeError("moim: the argument of socket.onRelease must be a function");
-    // A `connection` handler may get here after an `await`, when its move has failed already.
-    if (this.#removal === "no") this.#releaseListeners.push(listener);
-    else process.nextTick(() => listener.call(this.socket));
-  }
-
-  /** Removes the socket from the program without `disconnect`, and calls its `onRelease` listeners. */
-  release() {
-    const { socket } = this;
-    if (!socket?.connected) return;
-    this.worker.internals.removeSocket(socket);
-    this.#removal = "calling listeners";
-    isolate(() => this.#track("onRelease", callListeners(this.#releaseListeners, socket, [])));
-    this.#removal = "yes";
-  }
-
-  /** Releases the socket after a move that has failed. The other worker runs the `disconnect` handlers. */
-  discard() {
-    if (!this.socket?.connected) return;
-    const hasLeftHere = this.phase === "leaving";
-    this.end();
-    this.release();
-    if (hasLeftHere) this.forget();
-    else isolate(() => this.worker.internals.leaveAllRooms(this.socket));
-  }
-
-  /** Drops the last traces of a released socket. */
-  forget() {
-    const { sid } = this.origin;
-    this.isStale = true;
-    if (this.hasSuccessor) return;
-    this.worker.bindings.delete(sid);
-    /** @type {any} */ (this.socket.nsp.adapter).forget(sid);
-  }
-
-  /** Warns if the program uses a socket that it no longer has. Its own clean-up may do that. @param {keyof typeof CLUSTER_CALLS} method */
-  warnIfRemoved(method) {
-    if (this.#removal !== "yes" || this.phase !== "released") return;
-    const advice = `Stop timers in socket.onRelease, return a promise from a handler that is not finished, or call io.in(socket.id).${CLUSTER_CALLS[method]}`;
-    this.worker.settings.warn(`socket.${method} had no effect, because the socket had moved to another worker. ${advice}`);
-  }
-
   /** @param {string} reason */
   close(reason) {
     this.end();
@@ -294,14 +240,14 @@ class Binding {
   /** Emits an event of socket.io itself on the socket, such as `disconnect`. @param {string} name @param {unknown[]} args */
   emitReserved(name, args) {
     // An `error` without a listener would end the process in socket.io 4.6.0, and a client can cause one.
-    if (this.socket.listenerCount(name) > 0) this.#track(name, emitEvent(this.socket, name, args));
+    if (this.socket.listenerCount(name) > 0) this.track(name, emitEvent(this.socket, name, args));
   }
 
   /** Tells the node of the program's joins and leaves. @param {Iterable<string>} names @param {boolean} join */
   changeRooms(names, join) {
     // Only the first call is the remote change. Further ones come from the program's listeners for it.
     if (this.#isApplyingRemote) return void (this.#isApplyingRemote = false);
-    if (this.defersRooms || this.#removal !== "no") return;
+    if (this.defersRooms || this.release.hasBegun) return;
     const { ns, sid } = this.origin;
     const rooms = encodeRooms(names).filter((room) => !(join && room === sid && this.rooms.has(sid)));
     if (!join) rooms.push(...objectNames(rooms).filter((room) => this.rooms.has(room)));
@@ -342,12 +288,29 @@ class Binding {
     const endWatch = this.guard?.watch(isConnection ? undefined : name, true);
     try {
       const promises = action();
-      this.#track(name, promises, isConnection);
+      this.track(name, promises, isConnection);
       return promises.length > 0;
     } finally {
       endWatch?.();
       this.#checkData();
       if (isConnection) this.worker.method?.onSetUp?.(this);
+    }
+  }
+
+  /** Makes a stop wait for promises. @param {string} name @param {PromiseWatch[]} promises */
+  track(name, promises, isConnection = false) {
+    for (const promise of promises) {
+      const job = this.client.jobs.begin(name, "was still being handled", () => promise.check());
+      const endWatch = this.guard?.watch(isConnection ? undefined : name);
+      this.worker.unfinished++;
+      this.#lastPromise = promise;
+      promise.onSettled = () => {
+        this.worker.unfinished--;
+        this.client.jobs.delete(job);
+        this.#checkData();
+        endWatch?.();
+        if (isConnection) this.worker.method?.onSetUp?.(this);
+      };
     }
   }
 
@@ -366,23 +329,6 @@ class Binding {
       } finally {
         this.#isApplyingRemote = false;
       }
-    }
-  }
-
-  /** Makes a stop wait for promises. @param {string} name @param {PromiseWatch[]} promises */
-  #track(name, promises, isConnection = false) {
-    for (const promise of promises) {
-      const job = this.client.jobs.begin(name, "was still being handled", () => promise.check());
-      const endWatch = this.guard?.watch(isConnection ? undefined : name);
-      this.worker.unfinished++;
-      this.#lastPromise = promise;
-      promise.onSettled = () => {
-        this.worker.unfinished--;
-        this.client.jobs.delete(job);
-        this.#checkData();
-        endWatch?.();
-        if (isConnection) this.worker.method?.onSetUp?.(this);
-      };
     }
   }
 

@@ -59,7 +59,7 @@ class Departure {
   /** With `move`, the new worker runs the `disconnect` handlers of a failed move, so this one must not repeat their writes. */
   beforeEnd() {
     if (!this.#client.worker.settings.move) return;
-    for (const binding of this.#captured.keys()) binding.discard();
+    for (const binding of this.#captured.keys()) binding.release.runAfterFailedMove();
   }
 
   #takeBack() {

@@ -71,8 +71,8 @@ class Departures {
     while (this.#removedCount < this.#released.length) {
       const { bindings, connection } = this.#released[this.#removedCount++];
       for (const binding of bindings.values()) {
-        binding.release();
-        binding.isStale = Boolean(settings.move);
+        binding.release.run();
+        binding.release.dropsEmits = Boolean(settings.move);
       }
       internals.removeConnection(connection);
     }
@@ -84,9 +84,9 @@ class Departures {
    */
   finish() {
     const bindings = this.#released.flatMap((client) => [...client.bindings.values()]);
-    for (const binding of bindings) binding.forget();
+    for (const binding of bindings) binding.release.finish();
     for (const { link, id } of this.#released) link.releasedClients.delete(id);
-    if (!bindings.some(({ socket, hasReleaseListener }) => !hasReleaseListener && socket.listenerCount("disconnect") > 0)) return;
+    if (!bindings.some(({ socket, release }) => !release.hasListener && socket.listenerCount("disconnect") > 0)) return;
     const warning = "this process still runs after its sockets have moved. They get no disconnect event, so stop their timers and forget them in socket.onRelease";
     setTimeout(this.#worker.settings.warn, EXIT_WARNING_MS, warning).unref();
   }

@@ -11,6 +11,7 @@
 //   admission, generations      whether the program lets a client in; whether a connection has been replaced
 //   listeners, promise_watch    the calls of the program's listeners, and the end of their promises
 //   departures, departure       a move on the old worker: all clients, and one
+//   socket_release              the end of a socket that another worker has
 //   arrival, batch              a move on the new worker: one client, and those that arrive together
 //   snapshot, method            what passes between the two; the interface of the folders `handover` and `move`
 //   values                      the encoding of the program's values

@@ -98,7 +98,7 @@ function extendSocket(Socket) {
 
     /** This is no event, because a client can send an event of any name. @param {Function} listener */
     onRelease(listener) {
-      this.#binding.addReleaseListener(listener);
+      this.#binding.release.addListener(listener);
       return this;
     }
 
@@ -122,20 +122,20 @@ function extendSocket(Socket) {
 
     /** @param {unknown[]} args */
     emit(...args) {
-      if (!this.#binding.isStale) return super.emit(...args);
-      if (this.#binding.worker.settings.handover) this.#binding.warnIfRemoved("emit");
+      if (!this.#binding.release.dropsEmits) return super.emit(...args);
+      if (this.#binding.worker.settings.handover) this.#binding.release.warnIfDone("emit");
       return true;
     }
 
     /** @param {string | string[]} rooms */
     join(rooms) {
-      this.#binding.warnIfRemoved("join");
+      this.#binding.release.warnIfDone("join");
       return super.join(rooms);
     }
 
     /** @param {string} room */
     leave(room) {
-      this.#binding.warnIfRemoved("leave");
+      this.#binding.release.warnIfDone("leave");
       return this.#binding.hasSuccessor ? this.#binding.worker.warnOfLateRemoval() : super.leave(room);
     }
 
@@ -145,7 +145,7 @@ function extendSocket(Socket) {
     }
 
     disconnect(close = false) {
-      this.#binding.warnIfRemoved("disconnect");
+      this.#binding.release.warnIfDone("disconnect");
       if (this.#binding.isInHandoverSetUp) {
         // A stock client would never return, although only the token of its handshake may have expired.
         this.#binding.client.reject("transport close", "the program disconnected it on the new worker");
