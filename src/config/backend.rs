@@ -47,7 +47,7 @@ impl FullConfig {
             if self.backend.secret_file.is_empty() {
                 return Err(format!(
                     "requests to {name} are signed: give all nodes the same --backend-secret-file, and your backend its \
-                     content. \"moim token secret > backend.secret\" makes one"
+                     content. \"(umask 077; moim token secret > backend.secret)\" makes one"
                 ));
             }
         }

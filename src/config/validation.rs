@@ -123,8 +123,8 @@ impl Config {
         }
         rule(
             self.auth != Some(Auth::Jwt) || !self.jwt.keys.is_empty(),
-            "--auth jwt needs the keys that tokens are signed with: give their files with --jwt-keys. \"moim token secret > \
-             jwt.secret\" makes a first one"
+            "--auth jwt needs the keys that tokens are signed with: give their files with --jwt-keys. \
+             \"(umask 077; moim token secret > jwt.secret)\" makes a first one"
                 .into(),
         )?;
         if self.auth == Some(Auth::Hook) {

@@ -72,8 +72,8 @@ impl Secret {
     pub fn check_strength(&self) -> Result<()> {
         if self.accepted_values().iter().any(|secret| is_certificate_or_public_key(secret)) {
             return Err(Error::refused(
-                "the cluster's secret is a certificate or a public key, which everybody may know. \"moim token secret > FILE\" \
-                 makes a secret, for --cluster-secret-file of every node",
+                "the cluster's secret is a certificate or a public key, which everybody may know. \
+                 \"(umask 077; moim token secret > FILE)\" makes a secret, for --cluster-secret-file of every node",
             ));
         }
         let shortest = self.accepted_values().iter().map(Vec::len).min().unwrap_or_default();
@@ -82,7 +82,7 @@ impl Secret {
         }
         Err(Error::refused(format!(
             "the cluster's secret has {shortest} characters, which can be guessed; {SECRET_LENGTH_MIN} are the least for a new \
-             cluster. \"moim token secret > FILE\" makes one, for --cluster-secret-file of every node"
+             cluster. \"(umask 077; moim token secret > FILE)\" makes one, for --cluster-secret-file of every node"
         )))
     }
 
