@@ -67,7 +67,7 @@ where
                 }
             }
             // socketioxide ends a session with a close packet, or with an empty body for the poll.
-            // It responds to a cut with a noop, which gets here if another thread has cut the transport after the check above.
+            // A noop is its response to a cut, and gets here if another thread has cut the transport after the check above.
             let is_end = |body: &Bytes| body.is_empty() || body == polling_body::NOOP_PACKET && transport.is_closed();
             match strip_close_packet(body).filter(|body| !is_end(body)) {
                 Some(body) => poll_response_with_packets(guard, body, accepts_gzip),

@@ -5,7 +5,7 @@
 //! start a new process ─▶ all nodes list it as ready ─▶ the balancer sends it the pages ─▶ SIGTERM to the old one
 //! ```
 //!
-//! With `--stop-first`, the last step comes first.
+//! The flag `--stop-first` moves the last step to the start.
 
 mod dependencies;
 mod deploy_trigger;
