@@ -250,6 +250,7 @@ const CASES = {
     ["handler changes data", `${SET_UP} changed "socket.data.score"`, RELEASED],
     ["handler sets a deleted key", `${SET_UP} changed "socket.data.trial"`, RELEASED],
     ["middleware joins", `${SET_UP} joined a room that it was not in`, RELEASED],
+    ["middleware joins with socketsJoin", `${SET_UP} joined a room that it was not in`, RELEASED],
     ["handler joins", `${SET_UP} joined a room that it was not in`, RELEASED],
     ["handler repeats itself"],
     ["restore changes the state"],

@@ -34,6 +34,16 @@ function createAdapter(worker) {
     return Boolean(currentRerun() && bindings.get(sid)?.guard.hasEnteredRooms);
   }
 
+  /**
+   * Finds a moved socket that is still in its middleware. It is in its rooms already, so its node would apply a `socketsJoin` of that
+   * middleware to it, unseen by the checks of the set-up.
+   * @param {string} sid
+   */
+  function findSocketInSetUp(sid) {
+    const binding = bindings.get(sid);
+    return binding?.isInLiveSetUp ? binding.socket : undefined;
+  }
+
   return class MoimAdapter extends internals.Adapter {
     #ns;
     #isSilent = false;
@@ -213,8 +223,7 @@ function createAdapter(worker) {
      * @param {(to: import("./outbox").Selection) => void} changeOthers
      */
     #forAll(options, changeOwn, changeOthers) {
-      // A moved socket is in its rooms already during its middleware. Its node would apply a call of that middleware to it.
-      const sockets = this.#ownSockets(options, (sid) => (bindings.get(sid)?.isInHandoverSetUp ? bindings.get(sid).socket : undefined));
+      const sockets = this.#ownSockets(options, worker.rules.hasLiveSetUp ? findSocketInSetUp : undefined);
       const own = sockets.map(({ id }) => ({ sid: id, generation: worker.hasRecovery ? bindings.get(id)?.origin.generation : undefined }));
       const isLocal = options.flags?.local;
       if (currentRerun() || (isLocal && !own.some(({ generation }) => generation))) return sockets.forEach(changeOwn);

@@ -25,7 +25,7 @@ class Arrival {
   constructor(client, attach) {
     this.#client = client;
     this.#attach = attach;
-    this.isTentative = Boolean(attach.overlap && client.worker.settings.handover);
+    this.isTentative = Boolean(attach.overlap && client.worker.rules.ownsUntilCommit);
     client.move = this;
   }
 

@@ -7,7 +7,7 @@ const { until } = require("./wait");
 const SYNC_TIMEOUT_MS = 1000;
 /** Time for which a step waits until the other clients have reached theirs. */
 const STEP_TIMEOUT_MS = 50;
-/** Time after which the restored clients no longer wait for the others. With `move`, it begins again with each restored client. */
+/** Time after which the restored clients no longer wait for the others. */
 const STRAGGLER_TIMEOUT_MS = 2500;
 
 class Batch {
@@ -47,14 +47,14 @@ class Batch {
   }
 
   /** @param {import("./worker").Worker} worker */
-  async #waitForClients({ outbox, settings }) {
+  async #waitForClients({ outbox, rules, settings }) {
     void outbox.request("all", { type: "sync" }).then(() => (this.isComplete = true));
     await until(() => this.isComplete, SYNC_TIMEOUT_MS);
     this.isComplete = true;
     while (this.#finished < this.#size) {
-      const finished = this.#finished;
-      const hasProgress = () => this.#finished > (finished > 0 && settings.handover ? this.#size - 1 : finished);
-      if (!(await until(hasProgress, finished > 0 ? STRAGGLER_TIMEOUT_MS : Infinity))) {
+      const isFirst = this.#finished === 0;
+      const awaited = isFirst || rules.waitsWhileBatchProgresses ? this.#finished + 1 : this.#size;
+      if (!(await until(() => this.#finished >= awaited, isFirst ? Infinity : STRAGGLER_TIMEOUT_MS))) {
         return settings.warn("some moved clients are slow to restore. The others continue, and their events may not find those yet");
       }
     }

@@ -67,8 +67,8 @@ class Binding {
     this.worker.bindings.set(origin.sid, this);
   }
 
-  get isInHandoverSetUp() {
-    return this.phase === "restoring" && Boolean(this.worker.settings.handover);
+  get isInLiveSetUp() {
+    return this.phase === "restoring" && Boolean(this.worker.rules.hasLiveSetUp);
   }
 
   /** True while the socket repeats what the old worker has done, or still does. */

@@ -56,9 +56,9 @@ class Departure {
     this.isCommitting = true;
   }
 
-  /** With `move`, the new worker runs the `disconnect` handlers of a failed move, so this one must not repeat their writes. */
+  /** Skips the `disconnect` handlers of a failed move if the new worker runs them, so that their writes are not repeated. */
   beforeEnd() {
-    if (!this.#client.worker.settings.move) return;
+    if (this.#client.worker.rules.ownsUntilCommit) return;
     for (const binding of this.#captured.keys()) binding.release.runAfterFailedMove();
   }
 

@@ -44,7 +44,7 @@ class Departures {
     if (!saved.every(Boolean)) return false;
     clients.forEach((client, index) => client.send({ type: "release", client: client.id }, { json: saved[index].json }));
     for (const client of clients) this.#giveUp(client);
-    if (this.#worker.settings.handover) this.removeSockets();
+    if (!this.#worker.rules.removesSocketsLate) this.removeSockets();
     return true;
   }
 
@@ -59,20 +59,17 @@ class Departures {
   /** @param {Client} client */
   onCommitted(client) {
     this.#giveUp(client);
-    if (this.#worker.settings.handover) this.removeSockets();
+    if (!this.#worker.rules.removesSocketsLate) this.removeSockets();
   }
 
-  /**
-   * Removes the released sockets from the program, and calls their `onRelease` listeners. With `move`, that happens as late as
-   * possible, so that the handlers of other clients still find them.
-   */
+  /** Removes the released sockets from the program, and calls their `onRelease` listeners. */
   removeSockets() {
-    const { internals, settings } = this.#worker;
+    const { internals, rules } = this.#worker;
     while (this.#removedCount < this.#released.length) {
       const { bindings, connection } = this.#released[this.#removedCount++];
       for (const binding of bindings.values()) {
         binding.release.run();
-        binding.release.dropsEmits = Boolean(settings.move);
+        binding.release.dropsEmits = Boolean(rules.removesSocketsLate);
       }
       internals.removeConnection(connection);
     }
@@ -93,18 +90,25 @@ class Departures {
 
   /** Undefined if the client cannot move, and reconnects. @param {Client} client */
   #save(client) {
-    const { method, settings } = this.#worker;
     if (client.isClosed) return undefined;
-    let isCompatible = false;
     try {
       checkOtherWorkers(client);
-      isCompatible = true;
+      return this.#takeSnapshot(client);
+    } catch (error) {
+      return void client.close("server shutting down", error.message);
+    }
+  }
+
+  /** Undefined if the program closes the client meanwhile. Throws the reason if its state cannot be saved. @param {Client} client */
+  #takeSnapshot(client) {
+    const { method, rules } = this.#worker;
+    try {
       for (const binding of client.bindings.values()) binding.saveData();
       const captured = new Map(Array.from(client.bindings.values(), (binding) => [binding, method.capture(binding)]));
       return client.isClosed ? undefined : { captured, json: encodeSnapshot(client, [...captured.values()]) };
     } catch (error) {
-      if (isCompatible && settings.handover) client.forbidRecovery();
-      return void client.close("server shutting down", error.message);
+      if (rules.forbidsRecoveryIfUnsaved) client.forbidRecovery();
+      throw error;
     }
   }
 

@@ -4,7 +4,7 @@
 //   startup, readiness          the start, and the nodes' admission
 //   registry, engine_options    its checks: the other workers of the process, and the program's options
 //   own_port                    the program's port: the readiness probe, and the refusal of clients
-//   shutdown, release           the stop, and the release of its clients
+//   shutdown, planned_stop      the stop, and the release of its clients
 //   batch_plan                  how many of them leave at once
 //   signals, http_servers, pm2  what begins a stop, and what limits its time
 //   client, binding, dispatch   one connection, one of its sockets, and one of its events

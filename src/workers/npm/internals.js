@@ -18,10 +18,15 @@ const PRIVATE_MEMBERS = {
 };
 /** Properties that a socket gets after its construction, and not from the program. */
 const LATE_PROPERTIES = ["_anyListeners", "_anyOutgoingListeners", "pid"];
+/** The properties of the objects behind a socket that change without the program. */
+const VOLATILE_PROPERTIES = new Map([
+  ["client", ["sockets", "nsps", "connectTimeout"]],
+  ["conn", ["readyState", "upgraded", "transport", "_events", "_eventsCount"]],
+]);
 /** The properties of the objects behind a socket that are not from the program. */
 const INNER_PROPERTIES = {
-  client: new Set(["sockets", "nsps", "server", "conn", "encoder", "decoder", "id", "connectTimeout", "onclose", "ondata", "ondecoded", "onerror"]),
-  conn: new Set(["_events", "_eventsCount", "_maxListeners", "protocol", "readyState", "upgraded", "writeBuffer", "id", "remoteAddress", "transport", "request", "server"]),
+  client: new Set([...VOLATILE_PROPERTIES.get("client"), "server", "conn", "encoder", "decoder", "id", "onclose", "ondata", "ondecoded", "onerror"]),
+  conn: new Set([...VOLATILE_PROPERTIES.get("conn"), "_maxListeners", "protocol", "writeBuffer", "id", "remoteAddress", "request", "server"]),
   request: new Set([...Object.keys(buildRequest({ url: "", headers: [], address: "", port: 0, secure: false, transport: "" })), "res"]),
   handshake: new Set(["headers", "time", "address", "xdomain", "secure", "issued", "url", "query", "auth"]),
 };
@@ -123,7 +128,7 @@ function extendSocket(Socket) {
     /** @param {unknown[]} args */
     emit(...args) {
       if (!this.#binding.release.dropsEmits) return super.emit(...args);
-      if (this.#binding.worker.settings.handover) this.#binding.release.warnIfDone("emit");
+      if (!this.#binding.worker.rules.removesSocketsLate) this.#binding.release.warnIfDone("emit");
       return true;
     }
 
@@ -146,7 +151,7 @@ function extendSocket(Socket) {
 
     disconnect(close = false) {
       this.#binding.release.warnIfDone("disconnect");
-      if (this.#binding.isInHandoverSetUp) {
+      if (this.#binding.isInLiveSetUp) {
         // A stock client would never return, although only the token of its handshake may have expired.
         this.#binding.client.reject("transport close", "the program disconnected it on the new worker");
         return this;
@@ -425,4 +430,5 @@ class Internals {
 }
 
 exports.Internals = Internals;
+exports.VOLATILE_PROPERTIES = VOLATILE_PROPERTIES;
 exports.findLibrary = findLibrary;

@@ -4,8 +4,8 @@
 "use strict";
 
 const { HttpServers } = require("./http_servers");
+const { PlannedStop } = require("./planned_stop");
 const { limitStopTimeout } = require("./pm2");
-const { releaseClients } = require("./release");
 const { stopAtSignals } = require("./signals");
 
 const FINAL_SYNC_TIMEOUT_MS = 1500;
@@ -70,7 +70,8 @@ class Shutdown {
     for (const client of worker.clients) client.jobs.pending();
     this.#deadline = performance.now() + this.#timeoutMs;
     worker.isStopping = true;
-    return (this.#stopped = releaseClients(worker, this.#timeoutMs)
+    return (this.#stopped = new PlannedStop(worker, this.#timeoutMs)
+      .run()
       .then(() => this.#flush())
       .finally(() => worker.heartbeatTimer.unref()));
   }

@@ -11,6 +11,7 @@ const { Cluster } = require("./cluster");
 const { encodeFrame } = require("./frame");
 const { Generations } = require("./generations");
 const { Internals } = require("./internals");
+const { RECONNECT_RULES } = require("./method");
 const { Outbox } = require("./outbox");
 const { Selections } = require("./selections");
 const { receiveServerEvent } = require("./server_events");
@@ -49,6 +50,7 @@ class Worker {
   constructor(io, settings, method) {
     this.settings = settings;
     this.method = method;
+    this.rules = method?.rules ?? RECONNECT_RULES;
     /** The muted run of `move` that has started the code which runs now. */
     this.currentRerun = method?.currentRerun ?? (() => undefined);
     this.internals = new Internals(io);

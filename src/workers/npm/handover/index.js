@@ -7,6 +7,7 @@
 //   rebuild     the steps on the new worker
 "use strict";
 
+const { planPacedBatches } = require("../batch_plan");
 const { findMissing, recordBaseline, takeInventory } = require("./inventory");
 const { beforeDisconnect, rebuild } = require("./rebuild");
 const { captureState, isSameState } = require("./state");
@@ -18,6 +19,8 @@ const { until } = require("../wait");
 /** Time in which a callback of the set-up may still add a missing listener or property. */
 const LATE_SET_UP_MS = 1000;
 const LISTED_ITEMS_MAX = 4;
+/** @type {import("../method").MoveRules} */
+const RULES = { planBatches: planPacedBatches, needsFinalState: true, forbidsRecoveryIfUnsaved: true, hasLiveSetUp: true, ownsUntilCommit: true };
 
 /** @param {Binding} binding */
 function capture(binding) {
@@ -46,4 +49,4 @@ async function verify(client, { sockets }) {
 }
 
 /** @type {import("../method").MoveMethod} */
-exports.method = { format: "handover/1", capture, compare, rebuild, verify, beforeDisconnect, onSetUp: recordBaseline };
+exports.method = { format: "handover/1", rules: RULES, capture, compare, rebuild, verify, beforeDisconnect, onSetUp: recordBaseline };

@@ -4,6 +4,7 @@
 // Only a replay rebuilds those, so the program has to declare such an event.
 "use strict";
 
+const { VOLATILE_PROPERTIES } = require("../internals");
 const { quote } = require("../jobs");
 const { classifyAck, encodePayload, exceedsLimits, withoutRefused } = require("./recording");
 const { encodeRoom } = require("../rooms");
@@ -19,15 +20,9 @@ const ADVICE_FOR_PROPERTY = "Replace move with the option handover, or add the e
 /** Largest number of rooms that are remembered for a socket. Above that, the rooms of its replay are not compared. */
 const KNOWN_ROOMS_MAX = 1000;
 
-/** Fields of `socket.client` and `socket.conn` that change without the program. */
-const VOLATILE_FIELDS = new Map([
-  ["client", ["sockets", "nsps", "connectTimeout"]],
-  ["conn", ["readyState", "upgraded", "transport", "_events", "_eventsCount"]],
-]);
-
 /** The fields of an object, and their sizes. @param {[string, object]} entry The object with its name. */
 function observe([name, object]) {
-  const values = Object.entries(object).filter(([key]) => !VOLATILE_FIELDS.get(name)?.includes(key)).map(([, value]) => value);
+  const values = Object.entries(object).filter(([key]) => !VOLATILE_PROPERTIES.get(name)?.includes(key)).map(([, value]) => value);
   return [values.length, ...values, ...values.map(sizeOf)];
 }
 

@@ -8,10 +8,14 @@
 "use strict";
 
 const { isDeepStrictEqual } = require("node:util");
+const { planLargeBatches } = require("../batch_plan");
 const { deserialize } = require("../values");
 const { checkRuntime } = require("./runtime");
 
 /** @import { Binding } from "../binding" */
+
+/** @type {import("../method").MoveRules} */
+const RULES = { planBatches: planLargeBatches, removesSocketsLate: true, waitsWhileBatchProgresses: true };
 
 /** @param {Binding} binding */
 function capture({ guard }) {
@@ -33,7 +37,7 @@ function loadMethod() {
   const { Guard } = require("./guard");
   const { currentRerun } = require("./rerun");
   const { rebuild } = require("./restore");
-  return { format: 1, capture, compare, rebuild, guard: (binding) => new Guard(binding), currentRerun };
+  return { format: 1, rules: RULES, capture, compare, rebuild, guard: (binding) => new Guard(binding), currentRerun };
 }
 
 exports.loadMethod = loadMethod;

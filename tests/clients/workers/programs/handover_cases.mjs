@@ -33,6 +33,7 @@ const KINDS = {
   "middleware hangs": { middleware: never },
   "middleware changes data": { login: (socket) => (socket.data.role = "guest"), middleware: (socket) => void (socket.data.role = "admin") },
   "middleware joins": { middleware: (socket) => void socket.join("lobby") },
+  "middleware joins with socketsJoin": { middleware: (socket) => void io.in(socket.id).socketsJoin("lobby") },
   "handler disconnects": { connection: (socket) => socket.disconnect() },
   "handler hangs": { connection: never },
   "handler changes data": { login: (socket) => (socket.data.score = 7), connection: (socket) => (socket.data.score = 0) },
