@@ -54,6 +54,10 @@ pub mod store;
 #[cfg(test)]
 #[path = "../tests/cluster/harness.rs"]
 mod test_cluster;
+#[cfg(test)]
+#[allow(dead_code, reason = "the unit tests need only a file system that can fill up")]
+#[path = "../tests/process/test_file_systems.rs"]
+mod test_file_systems;
 pub mod tick;
 pub mod user_file;
 pub mod wire;

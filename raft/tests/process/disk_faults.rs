@@ -20,7 +20,7 @@ fn disk_fault_fleet_options() -> FleetOptions {
 async fn assert_exited_with_reason(fleet: &mut ProcessFleet, victim: usize, why: &str) {
     let status = fleet.wait_for_exit(victim).await;
     let reported = std::mem::take(&mut fleet.ledger.lock().unwrap().fatal);
-    assert_eq!(status.code(), Some(1), "{reported:?}");
+    assert_eq!(status.code(), Some(1), "{status}: {reported:?}");
     let [(who, line)] = &reported[..] else { panic!("one line, not {reported:?}") };
     assert!(*who == victim && line.contains(why), "{reported:?}, not {why}");
     let completed = std::mem::take(&mut fleet.ledger.lock().unwrap().completed);

@@ -5,6 +5,8 @@
 
 use std::{
     cell::Cell,
+    fs, io,
+    mem::ManuallyDrop,
     path::{Path, PathBuf},
 };
 
@@ -22,6 +24,8 @@ use crate::{
 const BULK_LOAD_FLUSH_BYTES: usize = 4 << 20;
 /// Bytes of pairs after which sled is closed and opened again, because it never frees a leaf that it has written.
 const REOPEN_SLED_AFTER_BYTES: usize = 64 << 20;
+/// Folder in which sled keeps the files with its leaves.
+const SLED_LEAF_FOLDER: &str = "slabs";
 
 /// Loads a snapshot into the directory. The pairs are verified and on disk when this returns; after an error, some of
 /// them may be there. Progress is reported to `heartbeat`.
@@ -136,20 +140,28 @@ impl SledBulkLoader {
         Ok(())
     }
 
-    fn record_failure(&self, error: &std::io::Error) -> Error {
+    fn record_failure(&self, error: &io::Error) -> Error {
         self.has_failed.set(true);
         sled_directory::sled_error("write", &self.path, error)
     }
 }
 
 impl Drop for SledBulkLoader {
-    /// Leaks the handle after a failure. The last handle to be dropped flushes: after a failed flush it would wait
-    /// forever, and if it fails itself, sled aborts the process.
+    /// Closes an unfinished directory only if its pairs could be flushed, and leaks the handle otherwise. Closing flushes
+    /// too: after a failed flush it would wait forever, and if it fails itself, sled aborts the process.
     fn drop(&mut self) {
-        if self.has_failed.get() || std::thread::panicking() {
-            std::mem::forget(self.db.take());
+        let Some(db) = self.db.take().map(ManuallyDrop::new) else { return };
+        if !self.has_failed.get() && !std::thread::panicking() && db.flush().is_ok() {
+            drop(ManuallyDrop::into_inner(db));
+        } else if let Err(e) = truncate_leaf_files(&self.path) {
+            tracing::warn!("the disk space of {} is not freed until this node restarts: {e}", self.path.display());
         }
     }
+}
+
+/// Frees the space of a directory whose handle is leaked. Deleting its files frees nothing, because they stay open.
+fn truncate_leaf_files(path: &Path) -> io::Result<()> {
+    fs::read_dir(path.join(SLED_LEAF_FOLDER))?.try_for_each(|file| fs::write(file?.path(), []))
 }
 
 /// Opens sled's files without a timeout, because [`open_sled_db`] may wait for every disk of the machine.

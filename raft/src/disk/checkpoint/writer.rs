@@ -356,3 +356,6 @@ fn send_checkpoint_job_result<T>(
     _ = respond.send(done);
     fatal.map_or(Ok(()), Err)
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,87 @@
+//! A disk that fills up in the middle of a rewrite. sled aborts the process if it cannot flush the copy as it closes.
+
+use std::{fs::File, io, sync::mpsc::channel};
+
+use super::*;
+use crate::{
+    test_file_systems::{self, Mount},
+    wire::{WireMembership, WireStoredMembership},
+};
+
+fn checkpoint_of_new_pairs(kv: &mut Kv) -> CheckpointJob {
+    let first = kv.sum().pairs;
+    for n in first..first + 2 * SLED_BATCH_PAIRS as u64 {
+        kv.put(format!("key {n}").into_bytes().into(), n.to_be_bytes().to_vec().into());
+    }
+    let membership = WireStoredMembership { id: None, membership: WireMembership { voters: vec![], nodes: vec![] } };
+    let point = AppliedPoint { applied: None, membership, hash: kv.sum().hash, pairs: kv.sum().pairs };
+    CheckpointJob::Checkpoint(kv.freeze(), point)
+}
+
+/// Runs `test` with a writer whose rewrite has unflushed pairs, on a full disk. The test must end that rewrite.
+fn with_rewrite_on_full_disk(test: impl FnOnce(CheckpointWriter, &mut Kv)) {
+    if let Some(why) = test_file_systems::skip_reason() {
+        return eprintln!("{why}");
+    }
+    let temp = tempfile::tempdir().unwrap();
+    let disk = Mount::tmpfs(temp.path().join("disk"), "16m").unwrap();
+    let (dir, snapshots) = (disk.path.join("state"), Snapshots::open(&disk.path.join("snapshots")).unwrap());
+    let (current, health) = (sled_directory::open_or_rebuild_sled(&dir, &snapshots).unwrap(), SledHealth::new());
+    let reader = current.reader(&health);
+    let mut writer = CheckpointWriter::new(current, reader, snapshots, health, Arc::default());
+    let (mut kv, (respond, mut response)) = (Kv::default(), oneshot::channel());
+    writer.run_job(checkpoint_of_new_pairs(&mut kv)).unwrap();
+    writer.run_job(CheckpointJob::Rewrite(respond)).unwrap();
+    writer.rewrite_next_batch().unwrap();
+    assert!(dir.join("2").exists() && writer.rewrite.is_some());
+
+    let filled = io::copy(&mut io::repeat(1), &mut File::create(disk.path.join("ballast")).unwrap());
+    assert_eq!(filled.unwrap_err().kind(), io::ErrorKind::StorageFull);
+    test(writer, &mut kv);
+    assert!(!matches!(response.try_recv(), Ok(Ok(()))));
+    assert!(dir.join("1").exists() && !dir.join("2").exists());
+}
+
+#[test]
+fn checkpoint_that_fails_during_a_rewrite_is_reported() {
+    with_rewrite_on_full_disk(|writer, kv| {
+        let (health, (sender, jobs)) = (writer.health.clone(), channel());
+        sender.send(checkpoint_of_new_pairs(kv)).unwrap();
+        drop(sender);
+        writer.run(&jobs);
+        let why = health.failed().unwrap();
+        assert!(why.contains("os error 28") && why.ends_with(DISK_FAILURE_ADVICE), "{why}");
+    });
+}
+
+#[test]
+fn rewrite_without_space_ends_and_the_writer_continues() {
+    with_rewrite_on_full_disk(|mut writer, kv| {
+        writer.rewrite_next_batch().unwrap();
+        assert_eq!(writer.all_rows().map(Result::unwrap).count() as u64, kv.sum().pairs);
+        assert!(writer.rewrite.is_none());
+    });
+}
+
+#[test]
+fn copy_that_cannot_be_closed_frees_its_space() {
+    with_rewrite_on_full_disk(|mut writer, _| {
+        let dir = writer.current.parent().to_path_buf();
+        let leaf_files = dir.join("2/slabs").read_dir().unwrap().map(|file| File::open(file.unwrap().path()).unwrap());
+        let leaf_files = Vec::from_iter(leaf_files);
+        // One free page lets the flush write some of the leaves.
+        let ballast = File::options().write(true).open(dir.with_file_name("ballast")).unwrap();
+        ballast.set_len(ballast.metadata().unwrap().len() - 4096).unwrap();
+        writer.rewrite_next_batch().unwrap();
+        assert_eq!(leaf_files.iter().map(|file| file.metadata().unwrap().len()).max(), Some(0));
+    });
+}
+
+#[test]
+fn writer_stops_during_a_rewrite_on_a_full_disk() {
+    with_rewrite_on_full_disk(|writer, _| {
+        let (health, (_, jobs)) = (writer.health.clone(), channel());
+        writer.run(&jobs);
+        assert_eq!(health.failed(), None);
+    });
+}
