@@ -121,6 +121,8 @@ for (const [victim, outcomes] of Object.entries(KILLS)) {
         if (killed === node) node.start();
         else await isGone(app, killed);
         if (expected.history !== MOVED) await client.until("the client is disconnected", () => client.history.length > 1);
+        // The new worker may learn of the fault later than the client does, and would take its next step meanwhile.
+        if (killed !== next && STEPS_OF_NEW_WORKER.includes(step)) await next.logged(killed === node ? "is lost, and its clients reconnect" : "the old worker was lost");
         move.resume();
         if (killed === node) await cluster.ready(node);
         if (killed !== old) await old.exited();
