@@ -95,7 +95,7 @@ function checkSetUp(binding, { origin: { sid }, state, inventory }) {
   const room = encodeRooms(socket.rooms).find((room) => !rooms.has(room));
   if (room !== undefined) {
     // The reason leaves the room out, so that the nodes count all such clients together.
-    binding.worker.settings.warn(`the set-up of a moved socket has joined the room ${quote(room)}`);
+    binding.worker.settings.warn(`a moved socket has joined the room ${quote(room)} during its set-up: in its own handlers, or through any socketsJoin of this worker`);
     throw new Error(`${SET_UP} joined a room that it was not in. Skip that if socket.moved, or do it in handover.restore`);
   }
   binding.sendDeferredRooms();
