@@ -128,6 +128,19 @@ test("a client moves with its declared state", withWorkers({ nodes: 1 }, async (
     assert.deepEqual([(await idle.request("describe")).count, idle.history, busy.history], [10, ["new"], ["new"]]);
   });
 
+  for (const [option, options] of [["handover", {}], ["move", { handover: false, move: true }]]) {
+    await scenario(`with ${option}, listeners that begin only at stopTimeout finish, or the worker warns`, async () => {
+      const old = await app.start("handover", { options: { ...options, stopTimeout: 1000 } });
+      const [idle, busy] = await Promise.all(["cleans up", "cleans up", "clean-up hangs"].map((kind) => app.connect("/", ofKind(kind))));
+      const ids = [idle.id, busy.id].sort();
+      busy.socket.emit("give", idle.id);
+      await busy.received("begun");
+      await old.term();
+      assert.deepEqual(old.lines("cleaned").sort(), ids);
+      assert.match(old.log(), /disconnect or onRelease listeners are unfinished/);
+    });
+  }
+
   await scenario("a client that is slow to restore does not keep later batches from moving", async () => {
     const old = await app.start("handover");
     const slow = await Promise.all(range(101).map(() => app.connect("/", ofKind("paused"))));

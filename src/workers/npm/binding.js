@@ -26,6 +26,7 @@ const DATA_BYTES_MAX = 256 << 10;
 const SMALL_DATA_CHARS = 4096;
 /** Time for which a new socket counts as busy. Its `connection` handler may have begun work without returning a promise. */
 const NEW_SOCKET_BUSY_MS = 1000;
+const CLEAN_UP_EVENTS = new Set(["disconnecting", "disconnect", "onRelease"]);
 
 class Binding {
   /**
@@ -303,9 +304,11 @@ class Binding {
       const job = this.client.jobs.begin(name, "was still being handled", () => promise.check());
       const endWatch = this.guard?.watch(isConnection ? undefined : name);
       this.worker.unfinished++;
+      if (CLEAN_UP_EVENTS.has(name)) this.worker.unfinishedCleanUps++;
       this.#lastPromise = promise;
       promise.onSettled = () => {
         this.worker.unfinished--;
+        if (CLEAN_UP_EVENTS.has(name)) this.worker.unfinishedCleanUps--;
         this.client.jobs.delete(job);
         this.#checkData();
         endWatch?.();

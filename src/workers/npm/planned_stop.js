@@ -16,6 +16,8 @@ const LONG_HANDLER_MS = 300;
 const SUCCESSOR_TIMEOUT_MS = 1500;
 /** Time after its last event for which a client counts as busy. A listener may have begun work without returning a promise. */
 const QUIET_MS = 50;
+/** Time after the deadline for `disconnect` and `onRelease` listeners, which may begin only then. It fits into `EXIT_MS` of `pm2.js`. */
+const CLEAN_UP_GRACE_MS = 300;
 const POLL_INTERVAL_MS = 5;
 
 /** @param {Client} client */
@@ -174,6 +176,9 @@ class PlannedStop {
     outbox.send("all", { type: "stopped" });
     if (cluster.links.length > 0) await outbox.sync(SLOW_NODE_MS);
     await until(() => worker.unfinished === 0 || this.#msLeft <= 0);
+    if (!(await until(() => worker.unfinishedCleanUps === 0, CLEAN_UP_GRACE_MS))) {
+      settings.warn(`disconnect or onRelease listeners are unfinished ${CLEAN_UP_GRACE_MS} ms after stopTimeout, so their work may be lost`);
+    }
     this.#departures.finish();
     if (worker.unfinished > 0) {
       settings.warn(`handlers or acks are unfinished after ${this.#timeoutMs} ms, and the stop no longer waits for them. Raise stopTimeout. A handler must not await stop(io) or io.close(), which wait for it`);

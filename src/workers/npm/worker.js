@@ -33,6 +33,8 @@ class Worker {
   generations = new Generations();
   /** Number of handlers that run and of broadcasts that wait for acks. */
   unfinished = 0;
+  /** Number of those handlers that clean up after a socket. */
+  unfinishedCleanUps = 0;
   /** Number of events of `serverSideEmit` that have arrived. */
   serverEventCount = 0;
   hasOutgoingListeners = false;

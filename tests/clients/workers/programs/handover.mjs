@@ -10,10 +10,12 @@ import { config, createIo, flag, serve } from "../runtime.mjs";
 
 /// Longer than the time for which idle clients wait for a busy one if there is a successor.
 const SLOW_HANDLER_MS = 700;
+const CLEAN_UP_MS = 100;
 
 const io = createIo();
 const carts = new Map();
 const responses = [];
+const never = () => new Promise(() => {});
 const kindOf = (socket) => socket.handshake.auth.kind;
 const show = (value) => inspect(value, { depth: null, sorted: true });
 
@@ -47,6 +49,11 @@ async function onConnection(socket) {
     socket.emit("welcome");
   }
 
+  if (kindOf(socket) === "cleans up") {
+    const cleanUp = () => sleep(CLEAN_UP_MS).then(() => console.log("cleaned", id));
+    socket.on("disconnect", cleanUp).onRelease(cleanUp);
+  }
+  if (kindOf(socket) === "clean-up hangs") socket.on("disconnect", never).onRelease(never);
   if (config.lingers) setInterval(() => socket.emit("tick"), 50);
 
   socket.on("fill", (ack) => {
