@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::join_all;
 use tokio::{
     sync::OwnedSemaphorePermit,
     time::{Instant, sleep, timeout, timeout_at},
@@ -52,6 +53,9 @@ pub async fn finish_app_work(transport: &Transport) {
 /// Closes one transport after its application handlers have returned, or at the deadline. Handlers that still run then
 /// continue without their client.
 pub async fn close_after_handlers(transport: Transport, seats: Vec<Arc<Seat>>, deadline: Instant) {
+    // Only a live seat gets the drain notice, and a seat becomes live a moment after its CONNECT reply.
+    let live = join_all(seats.iter().map(|seat| seat.wait_for_replay_end()));
+    _ = timeout_at(deadline.min(Instant::now() + SOCKET_FLUSH_TIMEOUT), live).await;
     _ = timeout_at(deadline, finish_app_work(&transport)).await;
     flush_and_close_transport(transport, seats).await;
 }
