@@ -396,8 +396,8 @@ impl Config {
 }
 
 fn host_name() -> Option<String> {
-    let read = std::fs::read_to_string("/proc/sys/kernel/hostname").ok().or_else(|| std::env::var("HOSTNAME").ok())?;
-    Some(read.trim().to_string()).filter(|name| !name.is_empty())
+    let system = rustix::system::uname();
+    Some(system.nodename().to_str().ok()?.trim().to_owned()).filter(|name| !name.is_empty())
 }
 
 impl Default for Config {

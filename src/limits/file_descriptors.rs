@@ -13,11 +13,16 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// Number of descriptors that are reserved for the store, the other nodes and operators. It is more than they need, but at
 /// most half of the limit.
 const RESERVED_FD_COUNT: u64 = 512;
+/// The limit that macOS always accepts. Its hard limit is "unlimited", which it may refuse as the soft limit.
+const MACOS_OPEN_MAX: u64 = 10_240;
 
 /// Raises the limit as far as the system allows. [`open_file_limit`] returns the result.
-pub(crate) fn raise_file_limit_quietly() {
+pub fn raise_file_limit_quietly() {
     let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).ok();
+    let set = |current| setrlimit(Resource::Nofile, Rlimit { current, maximum });
+    if set(maximum).is_err() && open_file_limit() < MACOS_OPEN_MAX {
+        set(Some(MACOS_OPEN_MAX)).ok();
+    }
 }
 
 /// Raises the limit as far as the system allows, and warns if it is still too low for `clients`.

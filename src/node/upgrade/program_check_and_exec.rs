@@ -115,6 +115,11 @@ impl UpgradableProgram {
         Ok(Self { path, arguments: all.filter(|argument| !is_ours(argument)).collect(), is_app: false })
     }
 
+    /// The path of the program's file.
+    pub fn into_path(self) -> PathBuf {
+        self.path
+    }
+
     /// Checks that the program on disk starts with the current settings, and understands the data of the cluster's `level`.
     ///
     /// # Errors

@@ -84,6 +84,10 @@ class Terminal {
     return this.text.replace(PROMPT, "");
   }
 
+  pressEnter() {
+    this.#process.stdin.write("\n");
+  }
+
   /// Presses Ctrl-C, and waits until the command has ended.
   async interrupt() {
     this.#process.stdin.write("\x03");

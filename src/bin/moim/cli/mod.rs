@@ -174,6 +174,8 @@ impl From<Problem> for CliError {
 pub fn main() -> ExitCode {
     let command = std::env::args_os().nth(1).unwrap_or_default();
     let cli = Cli::try_parse().unwrap_or_else(|error| usage_tips::with_tip(error, &command.to_string_lossy()).exit());
+    // A node, `moim bench` and the balancer of `moim dev` need a file for each connection, and a store has hundreds open.
+    moim::limits::file_descriptors::raise_file_limit_quietly();
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {

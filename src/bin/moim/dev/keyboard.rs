@@ -1,11 +1,8 @@
 //! Keyboard input of `moim dev`: the Enter key in its terminal.
 
-use std::{
-    fs,
-    io::{IsTerminal, stdin},
-    thread,
-};
+use std::{io::stdin, thread};
 
+use rustix::{process::getpgrp, termios::tcgetpgrp};
 use tokio::sync::mpsc;
 
 /// Returns a receiver of each Enter. `None` if nobody can press it: standard input is no terminal, or this is a job in the
@@ -14,7 +11,7 @@ use tokio::sync::mpsc;
 /// The thread that reads ends with the process: the runtime would wait for its own read to return before the process could
 /// end.
 pub fn watch_enter_key() -> Option<mpsc::Receiver<()>> {
-    if !stdin().is_terminal() || !is_foreground_process() {
+    if !is_foreground_process() {
         return None;
     }
     let (pressed, enter) = mpsc::channel(1);
@@ -27,10 +24,7 @@ pub fn watch_enter_key() -> Option<mpsc::Receiver<()>> {
     Some(enter)
 }
 
-/// True if this process belongs to the group that may read from the terminal.
+/// True if standard input is a terminal, and this process belongs to the group that may read from it.
 fn is_foreground_process() -> bool {
-    let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // The command's name stands in parentheses and may contain anything, so fields are counted from its end.
-    let fields: Vec<&str> = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().collect();
-    matches!(fields[..], [_state, _parent, group, _session, _terminal, terminals_group, ..] if group == terminals_group)
+    tcgetpgrp(stdin()) == Ok(getpgrp())
 }

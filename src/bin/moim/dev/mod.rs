@@ -21,7 +21,7 @@ use http::{Method, StatusCode};
 use moim::{
     client::ClientPath,
     config::value::{duration, url_path},
-    node::upgrade::successor_record::check_system_support,
+    node::upgrade::{program_check_and_exec::UpgradableProgram, successor_record::check_system_support},
     packet::SOCKET_IO_PATH,
     web::is_browser_blocked_port,
 };
@@ -40,7 +40,10 @@ use self::{
     worker::{DeployOptions, DevWorker},
 };
 use crate::{
-    cli::{AdminClient, AdminConnectionArgs, CliError, print_stdout, shell_quote, upgrade_at_address},
+    cli::{
+        AdminClient, AdminConnectionArgs, CliError, RestartMethods, print_stdout, restart_all_nodes, shell_quote,
+        upgrade_at_address,
+    },
     http_request::fetch_http_response,
 };
 
@@ -90,8 +93,7 @@ impl DevClusterCommand {
         }
         let folder = tempfile::Builder::new().prefix(registry::DEV_FOLDER_PREFIX).tempdir();
         let folder = folder.map_err(|error| CliError::failed(format!("no temporary folder: {error}; see TMPDIR")))?;
-        let program =
-            std::env::current_exe().map_err(|error| CliError::failed(format!("this program is gone: {error}")))?;
+        let program = program_path().map_err(|error| CliError::failed(format!("this program is gone: {error}")))?;
         let nodes = self.plan_nodes(folder.path(), &program);
         let _registration = registry::register(folder.path(), &admin_addresses(&nodes))
             .map_err(|error| CliError::failed(format!("cannot write to {}: {error}", folder.path().display())))?;
@@ -200,9 +202,11 @@ async fn run_dev_until_stopped(
     port: u16,
     folder: &Path,
 ) -> Result<(), CliError> {
+    // The balancer refuses clients until its own check has found a ready node. With a worker, it sends `/readyz` to the program.
+    let balancer_port = worker.is_none().then_some(port);
     let ready = async {
-        for node in nodes {
-            while !is_node_ready(node.client_port).await {
+        for port in nodes.iter().map(|node| node.client_port).chain(balancer_port) {
+            while !is_node_ready(port).await {
                 sleep(Duration::from_millis(20)).await;
             }
         }
@@ -224,7 +228,10 @@ async fn run_dev_until_stopped(
     print_stdout(&dev_cluster_instructions(nodes, started.elapsed(), port, folder, enter.is_some()).await);
     if let Some(mut enter) = enter {
         while enter.recv().await.is_some() {
-            upgrade_all_dev_nodes(nodes).await;
+            match check_system_support() {
+                Ok(()) => upgrade_all_dev_nodes(nodes).await,
+                Err(_) => restart_all_dev_nodes(nodes).await,
+            }
         }
     }
     std::future::pending().await
@@ -240,6 +247,16 @@ async fn upgrade_all_dev_nodes(nodes: &[DevNode]) {
     }
 }
 
+/// Restarts node after node, on a system that has no upgrade in place.
+async fn restart_all_dev_nodes(nodes: &[DevNode]) {
+    let print_line = |text: &str| print_stdout(&format!("{text}\n"));
+    let admin = AdminClient::for_addresses(admin_addresses(nodes));
+    match restart_all_nodes(admin, RestartMethods { in_place: false, command: None }, print_line).await {
+        Ok(()) => print_line("All nodes were restarted."),
+        Err(failure) => print_line(&failure.to_string()),
+    }
+}
+
 async fn is_node_ready(port: u16) -> bool {
     let response =
         fetch_http_response(Method::GET, &format!("127.0.0.1:{port}"), "/readyz", Duration::from_secs(1)).await;
@@ -250,10 +267,15 @@ fn admin_addresses(nodes: &[DevNode]) -> Vec<String> {
     nodes.iter().map(|node| format!("127.0.0.1:{}", node.admin_port)).collect()
 }
 
+/// The path of this program. A Linux system without `/proc` does not know it, so the command line is the fallback.
+fn program_path() -> io::Result<PathBuf> {
+    std::env::current_exe().or_else(|_| UpgradableProgram::of_this_process().map(UpgradableProgram::into_path))
+}
+
 /// The name by which another terminal runs this program: the word that the user typed, if the shell found it in `PATH`.
 fn program_name() -> String {
     let typed = std::env::args().next().filter(|name| !name.contains('/'));
-    let path = || Some(shell_quote(&std::env::current_exe().ok()?.to_string_lossy()));
+    let path = || Some(shell_quote(&program_path().ok()?.to_string_lossy()));
     typed.or_else(path).unwrap_or_else(|| "moim".to_owned())
 }
 
@@ -294,15 +316,18 @@ async fn dev_cluster_instructions(
         false => format!(" --admin 127.0.0.1:{dashboard}"),
     };
     // A cluster of fewer than three nodes cannot spare one for a restart.
-    let rolling = if nodes.len() < 3 { String::new() } else { format!("  {program} rolling-restart{admin}\n") };
-    let enter = if has_enter {
+    let can_restart = nodes.len() >= 3;
+    let can_upgrade = check_system_support().is_ok();
+    let rolling = if can_restart { format!("  {program} rolling-restart{admin}\n") } else { String::new() };
+    let enter = if has_enter && can_upgrade {
         "Enter upgrades all nodes in place: after a build they run the new program, and no tab reconnects.\n"
+    } else if has_enter && can_restart {
+        "Enter restarts the nodes one by one: after a build they run the new program, and each tab recovers.\n"
     } else {
         ""
     };
     let last = nodes.last().map_or("node1", |node| &node.name);
-    let other_buttons =
-        if check_system_support().is_ok() { ", kill it, or upgrade it in place" } else { " or kill it" };
+    let other_buttons = if can_upgrade { ", kill it, or upgrade it in place" } else { " or kill it" };
     format!(
         "\
 {} nodes are ready after {:.1} s. Open http://127.0.0.1:{port} in two tabs and chat.

@@ -1,0 +1,12 @@
+//! Build script: ends a build for an unsupported system with one message, instead of an error for each Unix call.
+//!
+//! The check is in this crate, because cargo compiles none of moim's code before this script has succeeded.
+
+fn main() {
+    println!("cargo::rerun-if-changed=build.rs");
+    if std::env::var_os("CARGO_CFG_UNIX").is_none() {
+        println!(
+            "cargo::error=moim needs Linux or macOS. On Windows, install WSL with `wsl --install`, and build moim there"
+        );
+    }
+}

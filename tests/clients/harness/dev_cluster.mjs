@@ -1,0 +1,30 @@
+// `moim dev` on free ports: three nodes behind its own balancer, so a test needs no other program.
+import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { closeAll } from "./client.mjs";
+import { BIN } from "./cluster.mjs";
+import { spawnGuarded } from "./guard.mjs";
+import { freePort } from "./ports.mjs";
+import { eventually } from "./wait.mjs";
+
+/// A value for `--port` with which all ports of the three nodes are free.
+export const freeDevPort = () => freePort([0, 1, 2, 3, 101, 102, 103, 201, 202, 203]);
+
+/// Starts a cluster that ends with the test `t`. `command` is the program, after any program that wraps it.
+/// Commands that get the returned `env` find this cluster.
+export async function startDevCluster(t, [program, ...args] = [BIN]) {
+  const [folder, port] = [mkdtempSync(join(tmpdir(), "moim-test-dev-")), await freeDevPort()];
+  const [env, logFile] = [{ PATH: process.env.PATH, TMPDIR: folder }, join(folder, "log")];
+  const dev = spawnGuarded(program, [...args, "dev", `--port=${port}`], { env, logFile });
+  t.after(async () => {
+    closeAll();
+    dev.kill("SIGTERM");
+    await dev.exit;
+    rmSync(folder, { recursive: true });
+  });
+  const output = () => readFileSync(logFile, "utf8");
+  await eventually("moim dev is ready", () => !dev.running || output().includes("are ready"));
+  if (!dev.running) throw new Error(`moim dev has ended: ${output()}`);
+  return { url: `http://127.0.0.1:${port}`, adminPorts: [101, 102, 103].map((offset) => port + offset), env };
+}
