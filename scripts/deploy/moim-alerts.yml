@@ -89,7 +89,8 @@ groups:
         expr: >-
           sum by (job, kind) (rate(moim_backend_seconds_count{outcome="failed", kind=~"check|forward"}[5m]))
           > sum by (job, kind) (rate(moim_backend_seconds_count[5m])) / 100
-        for: 3m
+        # A failure stays in the rate for the whole window, so a shorter time would fire after a single failure.
+        for: 5m
         labels: { severity: critical }
         annotations:
           summary: The backend that checks or handles events (backend.url) fails

@@ -1,0 +1,92 @@
+// The rules of scripts/deploy/moim-alerts.yml in `promtool test rules`: each alert fires for its fault, and not for a harmless case.
+import test from "node:test";
+import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { fileURLToPath } from "node:url";
+import { findProgram, skipWithout } from "./harness/installed.mjs";
+
+const RULES = fileURLToPath(new URL("../../scripts/deploy/moim-alerts.yml", import.meta.url));
+
+// Values of a series in promtool's notation, for 30 minutes of scrapes every 15 s.
+const always = (value) => `${value}+0x120`;
+const rising = (step) => `0+${step}x120`;
+const risesOnce = (step) => `0+0x40 ${step}+0x80`;
+const briefly = (value, usual) => `${usual}+0x40 ${value} ${usual}+0x80`;
+/// A histogram with 100 observations a scrape, of which `fast` take less than 10 ms, and the others up to 5 s.
+const latencies = (name, fast) => ({ [`${name} le=0.01`]: rising(fast), [`${name} le=5`]: rising(100), [`${name} le=+Inf`]: rising(100) });
+const checks = (ok, failed) => ({ "moim_backend_seconds_count kind=check outcome=ok": ok, "moim_backend_seconds_count kind=check outcome=failed": failed });
+const disk = (bytes, files) => ({ moim_disk_size_bytes: always(100), moim_disk_free_bytes: always(bytes), moim_disk_files: always(100), moim_disk_free_files: always(files) });
+const backlog = (age, bytes) => ({ moim_webhook_backlog_age_seconds: always(age), moim_webhook_backlog_bytes: always(bytes), moim_webhook_backlog_limit_bytes: always(100) });
+const workers = (ready, others) => ({ "moim_workers phase=ready": ready, ...others });
+const BESIDE_TWO_WORKERS = { moim_ready: always(1), "moim_workers phase=ready instance=b": always(2) };
+/// The cases of an alert that depends on one series.
+const onSeries = (series, fires, quiet) => ({ fires: [{ [series]: fires }], quiet: [{ [series]: quiet }] });
+
+/// The cases of each alert. A case maps series, written as "NAME LABEL=VALUE…", to their values.
+const CASES = {
+  MoimHasNoLeader: { fires: [{ moim_raft_leader: always(0) }, { up: always(0) }], quiet: [{ moim_raft_leader: briefly(0, 1) }] },
+  MoimNodeDown: onSeries("up", always(0), briefly(0, 1)),
+  MoimNodeNotReady: onSeries("moim_ready", always(0), briefly(0, 1)),
+  MoimNodeHasProblem: onSeries("moim_problem kind=keys", always(1), briefly(1, 0)),
+  MoimNodeStalled: onSeries("moim_stall_seconds cause=disk", always(3), briefly(3, 0)),
+  MoimDiverged: onSeries("moim_diverged", briefly(1, 0), always(0)),
+  MoimNodeBehind: onSeries("moim_raft_lag_entries", always(5000), briefly(5000, 0)),
+  MoimDiskFillsUp: { fires: [disk(10, 50), disk(50, 10)], quiet: [disk(30, 30), { ...disk(50, 0), moim_disk_files: always(0) }] },
+  MoimDiskSlow: { fires: [latencies("moim_sync_seconds_bucket", 90)], quiet: [latencies("moim_sync_seconds_bucket", 99.5)] },
+  MoimMessagesSlow: { fires: [latencies("moim_commit_seconds_bucket", 90)], quiet: [latencies("moim_commit_seconds_bucket", 99.5)] },
+  MoimSessionsLost: onSeries("moim_replays_refused_total cause=trimmed", rising(10), risesOnce(1000)),
+  MoimBackendFails: onSeries("moim_hook_seconds_count outcome=failed", rising(1), risesOnce(1)),
+  MoimChecksFail: {
+    fires: [checks(always(0), rising(4)), checks(rising(20), rising(1))],
+    quiet: [checks(rising(4), risesOnce(1)), checks(rising(4), risesOnce(50)), checks(rising(1000), rising(1))],
+  },
+  MoimWebhookBehind: { fires: [backlog(400, 1), backlog(1, 60)], quiet: [backlog(200, 40)] },
+  MoimWebhookEventFails: onSeries("moim_webhook_event_failures", rising(1), briefly(1, 0)),
+  MoimWebhookDropsEvents: onSeries("moim_webhook_dropped_total", risesOnce(1), always(7)),
+  MoimNameResolutionFails: onSeries("moim_name_lookups_failing", always(1), briefly(1, 0)),
+  MoimHasNoWorker: {
+    fires: [workers(always(0), { moim_worker_waiting_clients: always(1) })],
+    quiet: [workers(briefly(0, 1), { moim_worker_waiting_clients: briefly(9, 0) }), workers(always(0), { moim_worker_waiting_clients: always(0) })],
+  },
+  MoimWorkerMissing: { fires: [workers(always(1), BESIDE_TWO_WORKERS)], quiet: [workers(briefly(1, 2), BESIDE_TWO_WORKERS)] },
+  MoimWorkerClientsReconnect: onSeries("moim_worker_reconnects_total cause=worker_lost", risesOnce(1), always(7)),
+  MoimFull: onSeries("moim_limits_reached_total limit=files", risesOnce(1), always(7)),
+  MoimNodeRestarts: onSeries("moim_starts_total", rising(1), risesOnce(1)),
+  MoimCertificateExpires: onSeries("moim_certificate_expiry_timestamp_seconds port=client", always(6 * 86400), always(8 * 86400)),
+};
+
+function inputSeries([series, values]) {
+  const [name, ...pairs] = series.split(" ");
+  const labels = { job: "moim", instance: "a", ...Object.fromEntries(pairs.map((pair) => pair.split("="))) };
+  return { series: `${name}{${Object.entries(labels).map(([label, value]) => `${label}="${value}"`)}}`, values };
+}
+
+/// A test for promtool, which asks whether the alert has fired at any time.
+function ruleTest(alert, input, fires) {
+  const expr = `max(max_over_time(ALERTS{alertname="${alert}", alertstate="firing"}[30m]))`;
+  return {
+    interval: "15s",
+    input_series: Object.entries(input).map(inputSeries),
+    promql_expr_test: [{ expr, eval_time: "30m", exp_samples: fires ? [{ labels: "{}", value: 1 }] : [] }],
+  };
+}
+
+test("each alert has its cases", () => {
+  assert.deepEqual(Object.keys(CASES), readFileSync(RULES, "utf8").match(/(?<=- alert: )\w+/g));
+});
+
+test("each alert fires for its fault, and not for a harmless case", { skip: skipWithout("promtool") }, (t) => {
+  const folder = mkdtempSync(join(tmpdir(), "moim-test-alerts-"));
+  t.after(() => rmSync(folder, { recursive: true }));
+  const tests = Object.entries(CASES).flatMap(([alert, { fires, quiet }]) => [
+    ...fires.map((input) => ruleTest(alert, input, true)),
+    ...quiet.map((input) => ruleTest(alert, input, false)),
+  ]);
+  const file = join(folder, "tests.yml");
+  writeFileSync(file, JSON.stringify({ rule_files: [RULES], evaluation_interval: "15s", tests }));
+  const { status, stdout, stderr } = spawnSync(findProgram("promtool"), ["test", "rules", file], { encoding: "utf8", timeout: 300_000 });
+  assert.equal(status, 0, stdout + stderr);
+});
