@@ -21,6 +21,7 @@ postgres        | postgresql                                  | recipes for push
 promtool        | promtool prometheus                         | alert rules
 docker-compose  | docker-compose                              | validation of compose.yaml
 systemd-analyze | systemd                                     | validation of moim.service
+dpkg-shlibdeps  | dpkg-dev                                    | release script, Debian package
 openssl         | openssl                                     | certificates
 faketime        | faketime                                    | wrong clocks
 xz              | xz-utils                                    | upgrades from released versions
@@ -34,8 +35,11 @@ unshare         | util-linux                                  | faults of hosts
 curl            | curl                                        | commands of the manual
 '
 TOOLS=$PWD/target/tools
+MAY_USE_SUDO=1
 # Debian leaves the folders of servers out of an ordinary user's PATH.
 export PATH="$TOOLS/node_modules/.bin:$PATH:/usr/sbin:/sbin:$TOOLS/venv/bin"
+# The stores of parallel Rust tests have more files open than the usual soft limit of 1,024.
+ulimit -Sn hard 2>/dev/null
 
 # Succeeds if the tests can use a program. The variables are those of src/docs/develop/client-tests.md.
 has() {
@@ -63,11 +67,11 @@ can_mount() (
 
 is_debian_like() { grep -qsE '^ID(_LIKE)?=.*(debian|ubuntu)' /etc/os-release; }
 
-# Prints the rows of the missing programs, without padding. An argument selects the rows that have it as their last column.
+# Prints the rows of the missing programs, without padding. An argument selects the rows whose last column begins with it.
 missing_rows() {
   local program packages tests
   while IFS='|' read -r program packages tests; do
-    [ "$tests" != "${1:-$tests}" ] || has "$program" || echo "$program|$packages|$tests"
+    [[ $tests != "${1-}"* ]] || has "$program" || echo "$program|$packages|$tests"
   done < <(sed -n 's/ *| */|/gp' <<<"$PROGRAMS")
 }
 
@@ -97,6 +101,7 @@ install_missing() {
 install_with_apt() {
   local choices package packages=() as_root=env
   [ "$(id -u)" = 0 ] || as_root=sudo
+  [ "$as_root" != sudo ] || [ "$MAY_USE_SUDO" = 1 ] || return 0
   echo "== missing packages: ${*%% *} (MOIM_TEST_INSTALL=0 runs the tests without them)"
   { has "$as_root" && "$as_root" true; } || { echo "== not installing them: that needs root or sudo"; return; }
   # The result is ignored, because one unreachable source fails the update although the others are usable.
@@ -112,4 +117,10 @@ install_with_apt() {
   [ ${#packages[@]} != 0 ] || return 0
   echo "== installing with apt, without starting services: ${packages[*]}"
   "$as_root" scripts/apt-install.sh "${packages[@]}" || echo "== could not install all of them"
+}
+
+# Installs the packages of the client tests, unless they are newer than their lock file. npm writes its own copy of that file last.
+install_npm_packages() {
+  [ tests/clients/node_modules/.package-lock.json -nt tests/clients/package-lock.json ] ||
+    npm ci --prefix tests/clients --no-audit --no-fund
 }

@@ -1,84 +1,150 @@
 #!/usr/bin/env bash
-# Runs all tests: style, Rust, then stock Socket.IO clients against the built binary. A step that fails does not keep the others
-# from running. What takes hours, or is left to chance, is in scripts/nightly.sh.
+# Runs the tests. A step that fails does not keep the others from running. What takes hours, or is left to chance, is in
+# scripts/nightly.sh.
+#
+#   scripts/test.sh         style, the Rust tests, then stock Socket.IO clients against a release build
+#   scripts/test.sh quick   three nodes, a rolling restart under stock clients and admin HTTP, with a debug build and without root
+#   scripts/test.sh AREA    the Rust and client tests of one area
 #
 # On Debian and Ubuntu it first installs the programs that the tests need (scripts/setup.sh). Tests whose program is still missing
 # are skipped, and listed at the end.
 #
 #   MOIM_TEST_INSTALL=0     installs no program
 #   MOIM_TEST_NO_SKIPS=1    makes a missing program or a skipped test a failure
+#   MOIM_BIN=FILE           gives the client tests of an area this program, instead of a release build
 set -uo pipefail
-if [ $# != 0 ]; then
-  sed -n '/^set /q; 2,$s/^# \{0,1\}//p' "$0"
-  case $1 in -h | --help) exit 0 ;; *) echo "test.sh takes no arguments" >&2; exit 2 ;; esac
-fi
+[[ ${MOIM_BIN:-/} = /* ]] || MOIM_BIN=$PWD/$MOIM_BIN
 cd "$(dirname "$0")/.." || exit 1
 source scripts/setup.sh
+source scripts/areas.sh
 
-has cargo || { echo "test.sh: missing: cargo, which comes from https://rustup.rs" >&2; exit 2; }
-install_missing all
-missing=$(missing_rows all | cut -d'|' -f1 | xargs)
-[ -z "$missing" ] || { echo "test.sh: missing: $missing" >&2; exit 2; }
+refuse() { echo "test.sh: $*" >&2; exit 2; }
 
 failed=()
 # Runs a command, prints how long it took, and remembers it if it fails.
 step() {
-  local begun=$SECONDS
+  local begun=$SECONDS status=0
   echo "== $*"
-  "$@" || { failed+=("$*"); echo "== FAILED: $*"; }
+  "$@" || { status=1; failed+=("$*"); echo "== FAILED: $*"; }
   echo "== $((SECONDS - begun)) s"
+  return "$status"
+}
+
+# Installs the programs that missing_rows selects with this argument, and ends the run if one of them is still missing.
+require_programs() {
+  local missing
+  install_missing "$1"
+  missing=$(missing_rows "$1" | cut -d'|' -f1 | xargs)
+  [ -z "$missing" ] || refuse "missing: $missing${2-}"
 }
 
 # Hundreds of stock clients need the optimised program, which is also the one that is deployed. It is built with the time that the
 # next steps leave: compilers often use one core, and most tests wait.
-log=$(mktemp)
-nice -n 19 cargo build --release --locked >"$log" 2>&1 &
-build=$!
-trap 'kill "$build" 2>/dev/null; rm -f "$log"' EXIT
-install_missing
+start_release_build() {
+  MOIM_BIN=$target/release/moim
+  nice -n 19 cargo build --release --locked >"$work/build" 2>&1 &
+  build=$!
+}
 
-step cargo fmt --all --check
-if has git && has shellcheck; then step scripts/lint.sh shell; fi
-if has node && has npm; then
-  step npm ci --prefix tests/clients --no-audit --no-fund
-  step scripts/lint.sh javascript
-fi
-step cargo clippy --all-targets --locked -- -D warnings
-if has cargo-deny; then
-  deny=(cargo deny --locked --config .ci/deny.toml)
-  step "${deny[@]}" check licenses bans sources
-  # The database of advisories is on another server than the crates, which not every machine can reach.
-  if timeout 60 "${deny[@]}" fetch db >/dev/null 2>&1; then
-    step "${deny[@]}" --offline check advisories
-  else
-    echo "== advisories are not checked: their database cannot be reached"
+release_build() {
+  local status=0
+  wait "$build" || { status=1; cat "$work/build"; }
+  # The build has ended, so its process id may soon belong to another process.
+  build=
+  return "$status"
+}
+
+check_style() {
+  step cargo fmt --all --check
+  if has git && has shellcheck; then step scripts/lint.sh shell; fi
+  if has node && has npm; then step scripts/lint.sh javascript; fi
+  step cargo clippy --all-targets --locked -- -D warnings
+  if has cargo-deny; then
+    local deny=(cargo deny --locked --config .ci/deny.toml)
+    step "${deny[@]}" check licenses bans sources
+    # The database of advisories is on another server than the crates, which not every machine can reach.
+    if timeout 60 "${deny[@]}" fetch db >/dev/null 2>&1; then
+      step "${deny[@]}" --offline check advisories
+    else
+      echo "== advisories are not checked: their database cannot be reached"
+    fi
   fi
-fi
-RUSTDOCFLAGS="-D warnings" step cargo doc --no-deps --document-private-items --locked
-# This builds the examples too, which some of the stock clients use.
-step cargo test --no-run --locked
-rust_tests=(cargo test --no-fail-fast --locked)
-has openssl || rust_tests+=(-- --skip common_key_and_certificate_formats_are_read)
-step "${rust_tests[@]}"
-optimised_build() { wait "$build" || { cat "$log"; return 1; }; }
-step optimised_build
-# The build has ended, so its process id may belong to another process by now.
-trap 'rm -f "$log"' EXIT
-stock_clients() { MOIM_BIN="$PWD/target/release/moim" npm test --prefix tests/clients | tee "$log"; }
-if has node && has npm; then step stock_clients; fi
+  RUSTDOCFLAGS="-D warnings" step cargo doc --no-deps --document-private-items --locked
+}
+
+find_tests() { list_tests | select_tests "$area" >"$work/tests"; }
+# Prints the selected tests of a program.
+tests_of() { sed -n "s|^$1/||p" "$work/tests"; }
+
+# Runs the selected tests of one Rust test program.
+rust_tests() {
+  local name names=() program=(--test "$1")
+  case $1 in
+    doc) cargo test --locked --doc; return ;;
+    lib | raft) program=(--lib) ;;
+    bin) program=(--bins) ;;
+  esac
+  while read -r name; do
+    [[ $name = *::common_key_and_certificate_formats_are_read ]] && ! has openssl || names+=("$name")
+  done < <(tests_of "$1")
+  cargo test --no-fail-fast --locked "${program[@]}" -- --exact "${names[@]}"
+}
+
+client_tests() {
+  echo "== with $MOIM_BIN"
+  MOIM_BIN=$MOIM_BIN MOIM_TEST_EXAMPLES=$target/debug/examples MOIM_TEST_FILES=$(tests_of clients | sed 's/$/.test.mjs/') \
+    npm test --prefix tests/clients | tee "$work/clients"
+}
 
 # Node.js reports a skipped test as "﹣ name (time) # reason". Tests with the same reason are counted together.
-skipped_tests() { sed -n 's/.*﹣ .* # //p' "$log" | sort | uniq -c | sed -E 's/^ *([0-9]+) /\1 in tests\/clients: /'; }
-skipped=$(skipped_groups; skipped_tests)
-if [ -n "$skipped" ]; then
-  echo "== skipped:"
-  echo "   ${skipped//$'\n'/$'\n'   }"
-  # Released binaries may always be missing, because no package has them.
-  if [ "${MOIM_TEST_NO_SKIPS-}" = 1 ] && grep -qv MOIM_TEST_RELEASES <<<"$skipped"; then failed+=("MOIM_TEST_NO_SKIPS allows no skips"); fi
+skipped_tests() { sed -n 's/.*﹣ .* # //p' "$work/clients" | sort | uniq -c | sed -E 's/^ *([0-9]+) /\1 in tests\/clients: /'; }
+
+# Prints the result, and ends the run if a step has failed.
+report() {
+  local skipped
+  skipped=$([ "$area" = quick ] || skipped_groups; skipped_tests)
+  if [ -n "$skipped" ]; then
+    echo "== skipped:"
+    echo "   ${skipped//$'\n'/$'\n'   }"
+    # Released binaries may always be missing, because no package has them.
+    if [ "${MOIM_TEST_NO_SKIPS-}" = 1 ] && grep -qv MOIM_TEST_RELEASES <<<"$skipped"; then failed+=("MOIM_TEST_NO_SKIPS allows no skips"); fi
+  fi
+  if [ ${#failed[@]} -gt 0 ]; then
+    echo "== ${#failed[@]} steps failed:"
+    printf '   %s\n' "${failed[@]}"
+    exit 1
+  fi
+  echo "== all passed${skipped:+, except for what was skipped}"
+}
+
+area=$*
+case $area in -h | --help) sed -n '/^set /q; 2,$s/^# \{0,1\}//p' scripts/test.sh; echo $'\nAreas:'; describe_areas; exit 0 ;; esac
+[ $# = 0 ] || is_area "$area" || refuse "there is no area \"$area\". Name one of these:"$'\n'"$(describe_areas)"
+has cargo || refuse "missing: cargo, which comes from https://rustup.rs"
+target=${CARGO_TARGET_DIR:-target}
+[[ $target = /* ]] || target=$PWD/$target
+work=$(mktemp -d) || exit 1
+: >"$work/clients"
+build=
+trap '[ -z "$build" ] || kill "$build" 2>/dev/null; rm -rf "$work"' EXIT
+
+if [ "$area" = quick ]; then
+  MAY_USE_SUDO=0
+  require_programs all
+  require_programs "stock clients" ". The client tests need Node.js 20.19 or later, with npm"
+  MOIM_BIN=$target/debug/moim
+else
+  require_programs all
+  if [ -z "$area" ] || [ -z "${MOIM_BIN-}" ]; then start_release_build; fi
+  install_missing
 fi
-if [ ${#failed[@]} -gt 0 ]; then
-  echo "== ${#failed[@]} steps failed:"
-  printf '   %s\n' "${failed[@]}"
-  exit 1
-fi
-echo "== all passed${skipped:+, except for what was skipped}"
+if has node && has npm; then step install_npm_packages; fi
+[ -n "$area" ] || check_style
+
+# This also builds the debug program and the examples, which client tests use.
+step cargo test --no-run --locked || report
+step find_tests
+for program in $(cut -d/ -f1 "$work/tests" | uniq | grep -vx clients); do step rust_tests "$program"; done
+[ -z "$build" ] || step release_build || report
+if has node && has npm && [ -n "$(tests_of clients)" ]; then step client_tests; fi
+report

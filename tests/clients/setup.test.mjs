@@ -1,5 +1,5 @@
-// The decisions of scripts/test.sh: what it installs, what it skips, and when a skip fails it. It runs in a temporary folder with
-// stubs in place of the programs, so nothing is installed or compiled.
+// The decisions of scripts/test.sh: what it runs, what it installs, what it skips, and when a skip fails it. It runs in a temporary
+// folder with stubs in place of the programs, so nothing is installed or compiled.
 import test from "node:test";
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
@@ -10,35 +10,50 @@ import { findProgram } from "./harness/installed.mjs";
 
 const script = (name) => readFileSync(new URL(`../../scripts/${name}`, import.meta.url), "utf8");
 const PROGRAMS = script("setup.sh").match(/^\S+(?= +\| )/gm);
-const UTILITIES = "awk bash cp cut dirname echo env grep mktemp nice rm rmdir sed sort tee true uniq xargs".split(" ");
+const UTILITIES = "awk bash cat cp cut dirname echo env find grep mktemp nice rm rmdir sed sort tee true uniq xargs".split(" ");
 const STUBS = {
   ...Object.fromEntries([...PROGRAMS, "cargo", "apt-get", "initdb", "umount"].map((name) => [name, ""])),
+  cargo: 'case "$*" in *--list) cat rust-tests ;; esac',
+  npm: `[ "$1" != test ] || echo clients $MOIM_TEST_FILES with "\${MOIM_BIN#$PWD/}" >>calls`,
   id: "echo 0",
   sudo: '"$@"',
   timeout: 'shift; "$@"',
   "apt-cache": 'echo "  Candidate: 1.0"',
 };
+const FILES = {
+  "tests/areas.txt": "quick: few\n  clients/a node/*\nchat: talk\n  lib/chat clients/a doc/all\nstore: data\n  node/disk clients/b*\n",
+  "tests/clients/a.test.mjs": "",
+  "tests/clients/b.test.mjs": "",
+  "rust-tests": `
+     Running unittests src/lib.rs (target/debug/deps/moim-0a1b)
+chat::tests::talks: test
+     Running tests/node/main.rs (target/debug/deps/node-2c3d)
+disk::fills: test
+`,
+};
 const NO_SKIPS = { MOIM_TEST_NO_SKIPS: "1" };
 
 /// Runs test.sh on a machine that has every program but those in `without`. `stubs` replaces the shell code of programs. Returns
 /// the exit status, the output, and a line for each call of a stub.
-function run({ system = "ID=debian", without = [], stubs = {}, env = {} }) {
+function run({ system = "ID=debian", without = [], stubs = {}, env = {}, args = [], files = {} }) {
   const root = mkdtempSync(join(tmpdir(), "moim-setup-"));
   const write = (path, text) => writeFileSync(join(root, path), text, { mode: 0o755 });
   const stub = (path, code) => write(path, `#!/bin/sh\necho "\${0##*/} $*" >>calls\n${code}\n`);
   try {
-    for (const folder of ["bin", "sbin", "scripts"]) mkdirSync(join(root, folder));
+    for (const folder of ["bin", "sbin", "scripts", "tests/clients/folder"]) mkdirSync(join(root, folder), { recursive: true });
+    for (const [path, text] of Object.entries({ ...FILES, ...files })) write(path, text);
     for (const name of UTILITIES) symlinkSync(findProgram(name), join(root, "bin", name));
     for (const [name, code] of Object.entries({ ...STUBS, ...stubs })) if (!without.includes(name)) stub(`bin/${name}`, code);
     write("calls", "");
     write("os-release", system);
     write("scripts/test.sh", script("test.sh"));
+    write("scripts/areas.sh", script("areas.sh"));
     write("scripts/setup.sh", script("setup.sh").replace("/etc/os-release", "os-release").replace("/usr/sbin:/sbin", "$PWD/sbin"));
     stub("scripts/lint.sh", "");
     // A package brings the program of its own name, into a folder that is not in PATH.
     stub("scripts/apt-install.sh", 'for package; do cp scripts/lint.sh "sbin/$package"; done');
     const options = { env: { PATH: join(root, "bin"), POSTGRES_BIN: "bin", ...env }, stdio: ["ignore", "pipe", "pipe"], encoding: "utf8" };
-    const { status, stdout, stderr } = spawnSync(join(root, "scripts/test.sh"), options);
+    const { status, stdout, stderr } = spawnSync(join(root, "scripts/test.sh"), args, options);
     return { status, output: stdout + stderr, calls: readFileSync(join(root, "calls"), "utf8") };
   } finally {
     rmSync(root, { recursive: true });
@@ -110,4 +125,54 @@ test("MOIM_TEST_NO_SKIPS fails on a skipped test, unless it needs released binar
 
 test("a failed client test fails the run", () => {
   assert.equal(run({ stubs: { npm: '[ "$1" != test ]' } }).status, 1);
+});
+
+const testsIn = (calls) => calls.match(/(?<=--exact ).*|--doc$|^clients .*/gm);
+
+test("an area runs its own Rust and client tests, and no argument runs all", () => {
+  assert.deepEqual(testsIn(run({ args: ["store"] }).calls), ["disk::fills", "clients b.test.mjs with target/release/moim"]);
+  assert.deepEqual(testsIn(run({}).calls), ["chat::tests::talks", "disk::fills", "--doc", "clients a.test.mjs b.test.mjs with target/release/moim"]);
+});
+
+test("quick uses neither sudo nor a release build, and misses no third-party program", () => {
+  const { status, output, calls } = run({ args: ["quick"], without: ["haproxy"], stubs: { id: "echo 1000" }, env: NO_SKIPS });
+  assert.equal(status, 0, output);
+  assert.doesNotMatch(calls, /sudo|apt-|--release/);
+  assert.deepEqual(testsIn(calls), ["disk::fills", "clients a.test.mjs with target/debug/moim"]);
+});
+
+test("quick does not pass without Node.js", () => {
+  const { status, output, calls } = run({ args: ["quick"], without: ["node", "npm"], stubs: { id: "echo 1000" } });
+  assert.equal(status, 2);
+  assert.match(output, /missing: node npm/);
+  assert.doesNotMatch(calls, /sudo/);
+});
+
+test("a test without an area and a pattern without a test fail each kind of run", () => {
+  for (const [files, error] of [
+    [{ "tests/clients/ab.test.mjs": "" }, /clients\/ab belongs to no area/],
+    [{ "tests/clients/folder/a.test.mjs": "" }, /clients\/folder\/a belongs to no area/],
+    [{ "rust-tests": `${FILES["rust-tests"]}disks::only_in_quick: test\n` }, /node\/disks::only_in_quick belongs to no area/],
+    [{ "tests/areas.txt": `${FILES["tests/areas.txt"]}  lib/gone\n` }, /lib\/gone matches no test/],
+  ]) {
+    for (const args of [[], ["quick"], ["chat"]]) {
+      const { status, output } = run({ files, args });
+      assert.equal(status, 1, output);
+      assert.match(output, error);
+    }
+  }
+});
+
+test("a failed Rust test fails the run, and the client tests still run", () => {
+  const { status, calls } = run({ stubs: { cargo: `${STUBS.cargo}; case "$*" in *disk::fills) exit 1 ;; esac` } });
+  assert.equal(status, 1);
+  assert.match(calls, /^npm test/m);
+});
+
+test("an unknown area is refused with the list of areas", () => {
+  for (const args of [["chats"], ["c.*"], [""], ["chat", "store"]]) {
+    const { status, output, calls } = run({ args });
+    assert.deepEqual([status, calls], [2, ""]);
+    assert.match(output, /there is no area.*store +data/s);
+  }
 });
