@@ -1,65 +1,59 @@
 #!/usr/bin/env bash
-# Builds target/dist/moim, the program of the package and the image, with link-time and profile-guided optimisation.
-# The profile comes from an instrumented build that serves `moim bench` on loopback. So the program is compiled twice.
+# Builds target/dist/moim, the program of a release and of the image. No path of this machine is in it.
+#
+#   scripts/build-dist.sh            with link-time and profile-guided optimisation. An instrumented build serves the load of
+#                                    scripts/train.sh first, so the program is compiled twice
+#   scripts/build-dist.sh PROFILE    compiled once, with cargo's profile release or dev
 #
 #   LLVM_PROFDATA=FILE       llvm-profdata of rustc's LLVM version, if not that of `rustup component add llvm-tools`.
-#                            Without the tool, the program is built once, without a profile
-#   MOIM_TRAINING_PORT=7500  the --port of the `moim dev` that is profiled
+#                            Without the tool, the program is built once, without training
+#   MOIM_TRAINING_PORT=7500  the --port of the `moim dev` that is trained
 set -euo pipefail
-if [ $# != 0 ]; then
-  sed -n '/^set /q; 2,$s/^# \{0,1\}//p' "$0"
-  case $1 in -h | --help) exit 0 ;; *) echo "build-dist.sh takes no arguments" >&2; exit 2 ;; esac
-fi
-cd "$(dirname "$0")/.."
+profile=${*:-dist}
+case $profile in
+  dist | release | dev) ;;
+  -h | --help) exec sed -n '/^set /q; 2,$s/^# \{0,1\}//p' "$0" ;;
+  *) echo "build-dist.sh: there is no profile $profile: use dist, release or dev" >&2; exit 2 ;;
+esac
+cd -P "$(dirname "$0")/.."
 
 host=$(rustc --print host-tuple)
-target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
-moim=$target/$host/dist/moim
-profiles=$target/dist/profiles
-profdata=${LLVM_PROFDATA:-$(rustc --print sysroot)/lib/rustlib/$host/bin/llvm-profdata}
-port=${MOIM_TRAINING_PORT:-7500}
+sysroot=$(rustc --print sysroot)
+target=${CARGO_TARGET_DIR:-target}
+[[ $target = /* ]] || target=$PWD/$target
+moim=$target/$host/${profile/dev/debug}/moim
+training=$target/dist/profiles
+profdata=${LLVM_PROFDATA:-$sysroot/lib/rustlib/$host/bin/llvm-profdata}
+
+# Panic messages and log events name their source file, so both compilers get a replacement for each folder. The last match wins.
+cargo fetch --locked --target "$host"
+replacements=("$PWD=." "$target=target" "$sysroot/lib/rustlib/src/rust=rust")
+for registry in "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*; do replacements+=("$registry=crates"); done
+CFLAGS="${CFLAGS-}$(printf ' "-ffile-prefix-map=%s"' "${replacements[@]}")"
+export CFLAGS CC_SHELL_ESCAPED_FLAGS=1
 
 # Builds with these flags for rustc. --target keeps them from build scripts. The encoded form allows spaces in a path.
 build() {
   local flags
   read -ra flags <<<"${RUSTFLAGS-}"
-  flags+=("$@")
-  CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f'; echo "${flags[*]}") cargo build --profile dist --target "$host" --locked --bin moim
+  flags+=("${replacements[@]/#/--remap-path-prefix=}" "$@")
+  CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f'; echo "${flags[*]}") cargo build --profile "$profile" --target "$host" --locked --bin moim
 }
 
-# Runs each kind of load on three nodes, which write their profiles when they stop. The secret makes them use TLS.
-train() (
-  head --bytes 32 /dev/urandom | base64 >"$profiles/secret"
-  : >"$profiles/dev.log"
-  LLVM_PROFILE_FILE=$profiles/%p.profraw MOIM_CLUSTER_SECRET_FILE=$profiles/secret "$moim" dev --port "$port" </dev/null >>"$profiles/dev.log" &
-  cluster=$!
-  trap 'kill "$cluster" 2>/dev/null; wait "$cluster"' EXIT
-  until grep --quiet "are ready" "$profiles/dev.log"; do
-    kill -0 "$cluster" 2>/dev/null || { echo "build-dist.sh: moim dev did not start. MOIM_TRAINING_PORT sets its port" >&2; exit 1; }
-    sleep 0.1
-  done
-  urls=http://127.0.0.1:$((port + 1)),http://127.0.0.1:$((port + 2)),http://127.0.0.1:$((port + 3))
-  bench() { LLVM_PROFILE_FILE=/dev/null "$moim" bench "$@" --url "$urls" >/dev/null; }
-  bench connect --sockets 2000 --rate 200
-  bench storm --sockets 500 --rounds 4 --message
-  bench rooms --seconds 15
-  bench fanout --sockets 30 --rate 100 --seconds 20
-  bench fanout --sockets 10 --rate 1000 --seconds 10
-  bench fanout --sockets 300 --rate 100 --seconds 5
-)
-
-if command -v "$profdata" >/dev/null; then
+if [ "$profile" != dist ]; then
+  build
+elif command -v "$profdata" >/dev/null; then
   build -Cprofile-generate
-  rm -rf "$profiles"
-  mkdir -p "$profiles"
-  train
-  "$profdata" merge --output "$profiles/moim.profdata" "$profiles"/*.profraw
-  build -Cprofile-use="$profiles/moim.profdata"
+  rm -rf "$training"
+  scripts/train.sh "$moim" "$training"
+  "$profdata" merge --output "$training/moim.profdata" "$training"/*.profraw
+  build -Cprofile-use="$training/moim.profdata"
 elif [ -n "${LLVM_PROFDATA-}" ]; then
   echo "build-dist.sh: LLVM_PROFDATA: there is no program $profdata" >&2
   exit 2
 else
-  echo "build-dist.sh: building without a profile. For a faster program: rustup component add llvm-tools" >&2
+  echo "build-dist.sh: building without training. For a faster program: rustup component add llvm-tools" >&2
   build
 fi
-install -D "$moim" "$target/dist/moim"
+mkdir -p "$target/dist"
+install "$moim" "$target/dist/moim"

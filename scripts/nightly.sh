@@ -10,17 +10,26 @@
 #   clients   76   stock clients during random faults for 10 minutes; all features together under overlapping faults for
 #                  6 minutes; every bad deploy, and a hundred healthy ones; a client in Rust
 #                  (which needs libssl-dev and pkg-config), a project outside the checkout, the Debian package, also in a real systemd
-#                  (as root, with Debian's packages systemd-container and debootstrap); kubernetes.yaml in a real API server
-#                  (fetched with micromamba, if there is one)
+#                  (as root); kubernetes.yaml in a real API server (fetched with micromamba, if there is one)
 #   hosts     25   each fault of a disk, link or machine on hosts in network namespaces, and random pairs of them (as root)
 #   peer      13   our log beside an independent one, on the same random operations
 #   fuzz       9   damaged input for our parsers, 20 seconds for each kind
 #   api       25   the API of both crates beside that of the last release; most of it builds cargo-semver-checks, once
 #   release   20   all stock clients against the optimised program, and its speed beside that of the last release
+#   packaging 10   the Dockerfile and compose.yaml with buildah, the files of a release on a bare Debian (both as root), and the
+#                  training of the optimised build
+#   systems    5   cargo check for macOS, the message for Windows, and the workflows in actionlint (all fetched with micromamba)
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
 source scripts/setup.sh
 export MOIM_TEST_NIGHTLY=1 MOIM_TEST_DEV=1 MOIM_TEST_SEED="${MOIM_TEST_SEED:-$RANDOM}" MOIM_TEST_CHAOS_SEED="${MOIM_TEST_CHAOS_SEED:-$RANDOM}" MOIM_TEST_POWER_SEED="${MOIM_TEST_POWER_SEED:-$RANDOM}"
+
+# Installs packages of conda-forge into target/tools/$1, unless the program $2 is there. Further arguments go to micromamba.
+install_from_conda() {
+  [ ! -x "$TOOLS/$1/bin/$2" ] || return 0
+  has micromamba || { echo "nightly.sh: missing: micromamba, which fetches $2" >&2; return 1; }
+  micromamba create --quiet --yes --prefix "$TOOLS/$1" --channel conda-forge "${@:3}"
+}
 
 store() {
   # Only root may mount the file systems whose power is cut.
@@ -32,16 +41,14 @@ store() {
 
 clients() {
   # Debian has no package of Kubernetes' API server.
-  if has micromamba && [ ! -x "$TOOLS/kubernetes/bin/kube-apiserver" ]; then
-    micromamba create --quiet --yes --prefix "$TOOLS/kubernetes" --channel conda-forge kubernetes-server=1.34 kubernetes-client=1.34 etcd
-  fi
+  install_from_conda kubernetes kube-apiserver kubernetes-server=1.34 kubernetes-client=1.34 etcd
   export PATH="$TOOLS/kubernetes/bin:$PATH"
-  cargo build --locked --bins --examples && npm ci --prefix tests/clients --no-audit --no-fund &&
+  cargo build --locked --bins --examples && install_npm_packages &&
     MOIM_TEST_SECONDS=${MOIM_TEST_SECONDS:-600} npm run nightly --prefix tests/clients
 }
 
 hosts() {
-  cargo build --release --locked && npm ci --prefix tests/clients --no-audit --no-fund &&
+  cargo build --release --locked && install_npm_packages &&
     MOIM_BIN=$PWD/target/release/moim npm run nightly:hosts --prefix tests/clients
 }
 
@@ -60,18 +67,34 @@ api() (
 )
 
 release() {
-  cargo build --release --locked && npm ci --prefix tests/clients --no-audit --no-fund &&
+  cargo build --release --locked && install_npm_packages &&
     MOIM_BIN=$PWD/target/release/moim npm test --prefix tests/clients && scripts/bench-release.sh
 }
 
+packaging() {
+  cargo build --release --locked && install_npm_packages &&
+    MOIM_BIN=$PWD/target/release/moim npm run nightly:packaging --prefix tests/clients
+}
+
+# The compiler comes from conda-forge, so that the machine's rustup gets no further targets.
+systems() {
+  install_from_conda actionlint actionlint actionlint=1.7 && "$TOOLS/actionlint/bin/actionlint" &&
+    install_from_conda rust rustc --no-deps \
+      rust{,-std-aarch64-apple-darwin,-std-x86_64-pc-windows-msvc,-std-"$(rustc --print host-tuple)"}=1.96.0 &&
+    RUSTC=$TOOLS/rust/bin/rustc scripts/check-systems.sh
+}
+
+ALL_PARTS=(store clients hosts peer fuzz api release packaging systems)
 parts=("$@")
-[ $# -gt 0 ] || parts=(store clients hosts peer fuzz api release)
+[ $# -gt 0 ] || parts=("${ALL_PARTS[@]}")
 for part in "${parts[@]}"; do
-  case $part in
-    store | clients | hosts | peer | fuzz | api | release) ;;
-    *) echo "nightly.sh: there is no part $part: store, clients, hosts, peer, fuzz, api or release" >&2; exit 2 ;;
-  esac
+  [[ " ${ALL_PARTS[*]} " = *" $part "* ]] || { echo "nightly.sh: there is no part $part: ${ALL_PARTS[*]}" >&2; exit 2; }
 done
+PROGRAMS+='
+buildah        | buildah           | image
+debootstrap    | debootstrap       | image, archive, systemd
+systemd-nspawn | systemd-container | systemd
+'
 # shellcheck disable=SC2119 # The argument is optional.
 install_missing
 failed=()

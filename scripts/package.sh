@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# Makes the files of a release in target/package/: the program without debug symbols, a Debian package with it, and checksums.
-# Its version is that of Cargo.toml. Raise it for each release, so that machines see the new package.
+# Makes the Debian package in target/package/, beside the program without debug symbols and their checksums. Its version is that of
+# Cargo.toml. Raise it for each release, so that machines see the new package. scripts/release.sh makes all files of a release.
 #
-#   scripts/package.sh               builds the program first (scripts/build-dist.sh)
-#   scripts/package.sh PROGRAM       packages one that is built already
+#   scripts/package.sh                   builds the program first (scripts/build-dist.sh)
+#   scripts/package.sh PROGRAM           packages one that is built already
+#   scripts/package.sh PROGRAM FOLDER    also puts the files of FOLDER into /usr/share/doc/moim
 set -euo pipefail
 cd "$(dirname "$0")/.."
 umask 022
@@ -36,6 +37,7 @@ install -D -m 644 "$files/debian/sysusers.conf" "$tree/usr/lib/sysusers.d/moim.c
 "$moim" completions zsh >"$tree/usr/share/zsh/vendor-completions/_moim"
 "$moim" completions fish >"$tree/usr/share/fish/vendor_completions.d/moim.fish"
 install -D -m 644 LICENSE-MIT "$tree/usr/share/doc/moim/copyright"
+[ $# -lt 2 ] || install -m 644 "$2"/* "$tree/usr/share/doc/moim/"
 # A node that was only installed and started serves its own machine alone. The file is the same in each version, because dpkg asks
 # about each change of a file that its owner has edited.
 cat >"$tree/etc/moim/moim.toml" <<'SETTINGS'

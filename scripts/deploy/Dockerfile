@@ -8,21 +8,28 @@
 # A stop moves the clients to the other nodes, which may take 30 s (drain.deadline). Docker kills a container after 10 s, unless
 # --stop-timeout (in a Compose file: stop_grace_period) says otherwise.
 
-FROM rust:1.95-slim-bookworm AS build
-RUN rustup component add llvm-tools
+# The base images. The glibc of RUNTIME_IMAGE must not be older than that of BUILD_IMAGE.
+ARG BUILD_IMAGE=rust:1.95-slim-bookworm
+ARG RUNTIME_IMAGE=debian:bookworm-slim
+
+FROM ${BUILD_IMAGE} AS build
+# The argument of scripts/build-dist.sh: dist makes the fastest program, while release and dev compile sooner.
+ARG PROFILE=dist
+RUN if [ "$PROFILE" = dist ]; then rustup component add llvm-tools; fi
 WORKDIR /moim
 COPY Cargo.toml Cargo.lock LICENSE-APACHE LICENSE-MIT ./
 COPY raft raft
 COPY src src
 COPY scripts/build-dist.sh scripts/build-dist.sh
+COPY scripts/train.sh scripts/train.sh
 # Cargo.toml names a workspace member and two examples in these folders. They are not compiled.
 COPY tests/peer tests/peer
 COPY tests/library tests/library
 # Appended to the version, so that operators see which build each node runs.
 ARG MOIM_COMMIT=
-RUN scripts/build-dist.sh && strip target/dist/moim
+RUN scripts/build-dist.sh "$PROFILE" && strip target/dist/moim
 
-FROM debian:bookworm-slim
+FROM ${RUNTIME_IMAGE}
 # Certificates that are trusted when moim calls your backend or fetches keys.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build /moim/target/dist/moim /usr/bin/moim

@@ -9,12 +9,13 @@ import { dirname, join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { Client, unique } from "./harness/client.mjs";
 import { BIN, withCluster } from "./harness/cluster.mjs";
+import { makeComposeSecrets, readComposeFile } from "./harness/compose_file.mjs";
 import { startDns } from "./harness/dns.mjs";
 import { spawnGuarded } from "./harness/guard.mjs";
 import { http } from "./harness/http.mjs";
 import { requireProgram, skipWithout } from "./harness/installed.mjs";
 import { freePort } from "./harness/ports.mjs";
-import { interpreter, missing } from "./harness/python.mjs";
+import { missing } from "./harness/python.mjs";
 import { token } from "./harness/tokens.mjs";
 import { eventually } from "./harness/wait.mjs";
 
@@ -45,7 +46,7 @@ test("the Dockerfile's first stage has every file that cargo needs", { skip: ski
   });
   assert.ok(included.length > 0);
   assert.deepEqual([...targets, ...included].filter((file) => !existsSync(file)), []);
-  assert.ok(read(FOLDER, "Dockerfile").includes(`FROM rust:${packages[0].rust_version}-`), "the image has the project's version of Rust");
+  assert.ok(read(FOLDER, "Dockerfile").includes(`BUILD_IMAGE=rust:${packages[0].rust_version}-`), "the image has the project's version of Rust");
 });
 
 test("Compose accepts compose.yaml", (t) => {
@@ -63,15 +64,8 @@ class Project {
   starts = 0;
 
   constructor(cluster) {
-    const toJson = "import json, sys, yaml; json.dump(yaml.safe_load(sys.stdin), sys.stdout)";
-    this.file = JSON.parse(execFileSync(interpreter(), ["-c", toJson], { input: read(FOLDER, "compose.yaml") }));
+    this.file = readComposeFile();
     this.cluster = cluster;
-  }
-
-  /// Runs the commands at the top of the file, under a strict umask.
-  makeSecrets() {
-    const commands = read(FOLDER, "compose.yaml").match(/(?<=^# {3}).*secrets.*/gm).join("\n").replaceAll("docker run --rm moim", '"$0"');
-    execFileSync("sh", ["-ec", `umask 077\n${commands}`, BIN], { cwd: this.cluster.folder, stdio: "pipe" });
   }
 
   /// Path of the file that a service sees as /run/secrets/`name`.
@@ -129,7 +123,7 @@ test("the services of compose.yaml work together", { skip: missing() }, withClus
   const secret = (name) => read(cluster.folder, "secrets", name).split("\n")[0];
   const healthy = (node) => eventually(`${node.name} is healthy`, () => project.isHealthy(node), { every: 100 });
   const [first, ...others] = cluster.nodes;
-  project.makeSecrets();
+  makeComposeSecrets(cluster.folder, [BIN]);
   const port = await project.startBalancer(cleanup);
 
   await step("the balancer starts before any name resolves", async () => {

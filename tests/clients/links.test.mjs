@@ -18,7 +18,7 @@ function filesIn(folder) {
   return written.flatMap((entry) => (entry.isDirectory() ? filesIn(join(folder, entry.name)) : [join(folder, entry.name)]));
 }
 
-const FILES = ["README.md", "Cargo.toml", ...[".ci", "raft", "scripts", "src", "tests"].flatMap(filesIn)];
+const FILES = ["README.md", "Cargo.toml", ...[".ci", ".github", "raft", "scripts", "src", "tests"].flatMap(filesIn)];
 const PAGES = FILES.filter((path) => path.endsWith(".md"));
 
 function tokensOf(markdown, ...types) {

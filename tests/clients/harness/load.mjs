@@ -42,8 +42,8 @@ export async function overEachTransport(url, clients) {
 }
 
 export class Load {
-  /// Connects all clients, each in two of the rooms, and starts the traffic. `auth` is what they say beside their names.
-  /// `body` gives the text of a client's nth message.
+  /// Connects all clients, each in two of the rooms, and starts the traffic. `auth` is what they say beside their names,
+  /// or a function that returns that for a name. `body` gives the text of a client's nth message.
   static async start({ urls, clients = 100, rooms = 20, rate = 50, helper = false, ns = "/", auth = {}, options = {}, body = () => "a line of chat" }) {
     const load = new Load();
     load.ledger = new Ledger();
@@ -54,7 +54,7 @@ export class Load {
     load.members = await Promise.all(
       Array.from({ length: clients }, async (_, i) => {
         const name = `${load.prefix}-u${i}`;
-        const client = new Client(urls[i % urls.length], { user: name, ns, auth: { user: name, ...auth }, ...options });
+        const client = new Client(urls[i % urls.length], { user: name, ns, auth: { user: name, ...(typeof auth === "function" ? auth(name) : auth) }, ...options });
         if (helper) drainHelper(client.socket);
         await client.waitReady(1, { every: 20 });
         load.ledger.add(name, client);

@@ -2,40 +2,26 @@
 import test from "node:test";
 import assert from "node:assert/strict";
 import { execFileSync, spawnSync } from "node:child_process";
-import { copyFileSync, existsSync, mkdirSync, readFileSync, readdirSync, renameSync, rmSync } from "node:fs";
+import { copyFileSync, mkdirSync, readdirSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { BIN } from "../harness/cluster.mjs";
+import { debianSystem } from "../harness/debian.mjs";
 import { spawnGuarded } from "../harness/guard.mjs";
 import { readPage } from "../harness/manual.mjs";
 import { eventually } from "../harness/wait.mjs";
 
 const ROOT = fileURLToPath(new URL("../../../", import.meta.url));
-/// The container's file system. It is made once; a test changes only a layer above it, in memory.
-const SYSTEM = join(ROOT, "target/systemd");
 const lacking = ["systemd-nspawn", "debootstrap", "nsenter", "unshare", "dpkg-deb", "openssl"].filter((tool) => spawnSync("which", [tool]).status !== 0);
 const skip = process.getuid?.() !== 0 ? "a container needs root" : lacking.length > 0 && `missing: ${lacking.join(", ")}`;
 
-/// The server from which this machine gets its own packages.
-function mirror() {
-  const folder = "/etc/apt/sources.list.d";
-  const sources = [...readdirSync(folder).map((name) => join(folder, name)), "/etc/apt/sources.list"].filter((file) => existsSync(file));
-  return sources.map((file) => readFileSync(file, "utf8").match(/^[^#\n]*?(https?:\S+\/debian\/?)\s*/m)?.[1]).find(Boolean) ?? "";
-}
-
-function makeSystem() {
-  if (existsSync(SYSTEM)) return;
-  rmSync(`${SYSTEM}.part`, { recursive: true, force: true });
-  const packages = "--include=systemd,systemd-sysv,dbus,iproute2,curl";
-  execFileSync("debootstrap", ["--variant=minbase", packages, "bookworm", `${SYSTEM}.part`, mirror()], { stdio: "ignore", timeout: 600_000 });
-  renameSync(`${SYSTEM}.part`, SYSTEM);
-}
-
 /// Boots the container. Returns a function that runs a command in it.
 async function boot(t, folder) {
+  // The test changes only a layer above this file system, in memory.
+  const system = debianSystem("systemd", "systemd-sysv", "dbus", "iproute2", "curl");
   // The container is in a process namespace that ends with `unshare`, so a killed test leaves nothing behind.
   const namespace = ["--pid", "--mount-proc", "--kill-child", "systemd-nspawn"];
-  const args = ["--quiet", `--directory=${SYSTEM}`, "--volatile=overlay", "--boot", "--register=no", "--keep-unit", "--private-network"];
+  const args = ["--quiet", `--directory=${system}`, "--volatile=overlay", "--boot", "--register=no", "--keep-unit", "--private-network"];
   const container = spawnGuarded("unshare", [...namespace, ...args, "--machine=moim-test", `--bind-ro=${folder}:/package`], { logFile: join(folder, "boot.log") });
   const child = (pid) => spawnSync("pgrep", ["--parent", `${pid}`], { encoding: "utf8" }).stdout.trim().split("\n")[0];
   // The first process of the container. systemd-nspawn has another child for a moment before it.
@@ -53,7 +39,6 @@ async function boot(t, folder) {
 }
 
 test("the package's unit in a real systemd", { skip }, async (t) => {
-  makeSystem();
   execFileSync(join(ROOT, "scripts/package.sh"), [BIN], { env: { ...process.env, DPKG_DEB_COMPRESSOR_TYPE: "none" }, stdio: "ignore", timeout: 300_000 });
   const [out, folder] = [join(ROOT, "target/package"), join(ROOT, "target/systemd-package")];
   mkdirSync(folder, { recursive: true });

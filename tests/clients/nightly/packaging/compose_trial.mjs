@@ -1,0 +1,54 @@
+// A trial for `runInSandbox`: the services of compose.yaml run from the built image, with unchanged names, ports and settings. Each
+// node is recreated while stock clients chat through HAProxy.
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { join } from "node:path";
+import { makeComposeSecrets } from "../../harness/compose_file.mjs";
+import { startDns } from "../../harness/dns.mjs";
+import { spawnGuarded } from "../../harness/guard.mjs";
+import { http } from "../../harness/http.mjs";
+import { requireProgram } from "../../harness/installed.mjs";
+import { Load } from "../../harness/load.mjs";
+import { token } from "../../harness/tokens.mjs";
+import { eventually } from "../../harness/wait.mjs";
+import { ROOT } from "./build_image.mjs";
+import { Container, GATEWAY, makeBridge } from "./container.mjs";
+
+const DOCKER_DNS = "127.0.0.11";
+
+export async function runTrial({ folder, image, compose }) {
+  makeBridge();
+  const addresses = new Map();
+  for (const host of [GATEWAY, DOCKER_DNS]) await startDns(addresses, { host, port: 53 });
+  makeComposeSecrets(folder, ["chroot", `--userspec=${image.config.User}`, image.root, ...image.config.Entrypoint]);
+  const secret = (name) => readFileSync(join(folder, "secrets", name), "utf8").split("\n")[0];
+
+  const { balancer, ...services } = compose.services;
+  const nodes = Object.keys(services).map((name) => new Container(name, { image, compose, folder }));
+  const up = async (node) => {
+    node.start();
+    addresses.set(node.name, node.address);
+    await eventually(`${node.name} is healthy`, () => node.isHealthy(), { every: 500 });
+  };
+  const balancerConfig = join(ROOT, "scripts/deploy", balancer.volumes[0].split(":")[0]);
+  spawnGuarded(requireProgram("haproxy"), ["-db", "-f", balancerConfig], { logFile: join(folder, "haproxy.log") });
+  await Promise.all(nodes.map(up));
+  await eventually("HAProxy has found a node", async () => (await http(3000, "/readyz")).status === 200);
+
+  const auth = (user) => ({ token: token(secret("jwt.secret"), { sub: user, exp: Math.floor(Date.now() / 1000) + 3600 }) });
+  const load = await Load.start({ urls: ["http://127.0.0.1:3000"], clients: 12, rooms: 4, rate: 10, auth });
+  const ids = load.members.map(({ client }) => client.socket.id).sort();
+  for (const node of nodes) {
+    await load.goesOn(10);
+    assert.equal(await node.stop(), 0);
+    addresses.delete(node.name);
+    await up(node);
+  }
+  const failures = await load.finish({ demand: { reconnects: ids.length } });
+
+  for (const { address } of nodes) {
+    const { json } = await http(3100, "/v1/state", { host: address, headers: { authorization: `Bearer ${secret("admin.token")}` } });
+    assert.deepEqual(Object.keys(json.sids).sort(), ids);
+  }
+  return { failures, summary: load.ledger.report() };
+}
