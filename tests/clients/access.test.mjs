@@ -133,6 +133,21 @@ test("access", withCluster({ nodes: 1, auth: "jwt", settings }, async ({ cluster
     assert.deepEqual(names(got), ["moim:conversation", "message", "moim:conversation"]);
   });
 
+  await step("a replay has the deletions from before the end of a membership, also in a room without member events", async () => {
+    const [{ ada, bob, room: large }, eve] = [await pair(), await connect()];
+    await eve.ok("join", large);
+    const { room: conversation } = await ada.ok("message", { to: bob.user, text: "hello" });
+    for (const room of [conversation, large]) {
+      const [early, late] = [await ada.ok("message", { room, text: "early" }), await ada.ok("message", { room, text: "late" })];
+      const replay = await replayOf(bob, async () => {
+        await ada.ok("delete", { room, id: early.id });
+        await admin("POST", `/v1/users/${bob.user}/leave`, { room });
+        await ada.ok("delete", { room, id: late.id });
+      });
+      assert.deepEqual(replay.filter(([name]) => name === "moim:deleted"), [["moim:deleted", { room, id: early.id }]]);
+    }
+  });
+
   await step("a replay has the presence and the receipts of its gap, and no others", async () => {
     const { ada, bob, room } = await pair();
     const [{ id }, witness] = [await ada.ok("message", { room, text: "hello" }), await connect({ user: ada.user })];

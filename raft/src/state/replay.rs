@@ -210,10 +210,11 @@ impl State {
             received.entry(room).or_default().extend(spans.spans.iter().map(range));
         }
         for UserEvent { position: left, change } in user_events {
-            if let UserChange::Left { room, joined, last_message, .. } = change
-                && *last_message > offset
-            {
-                received.entry(room.name().clone()).or_default().push((Position(joined.0 - 1), *left));
+            let UserChange::Left { room, joined, last_message, is_room_deleted: false } = change else { continue };
+            let (room, from) = (room.name(), Position(joined.0.saturating_sub(1)).max(offset));
+            let deletions = || self.room_entries_in_range(Table::Deletions, &session.ns, room, from, *left);
+            if *last_message > offset || deletions().next().is_some() {
+                received.entry(room.clone()).or_default().push((from, *left));
             }
         }
         for silence in self.silenced_ranges(&session.sid) {
