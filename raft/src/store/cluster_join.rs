@@ -160,7 +160,8 @@ impl Store {
             }
         }
         let refusals: String = refusals.into_iter().collect();
-        Err(Error::unavailable(format!("no leader could be notified that it is {peer} now{refusals}")))
+        let advice = "If the other nodes run, check that they reach this address: --advertise-peer, --peer, firewalls";
+        Err(Error::unavailable(format!("no leader could be notified that it is {peer} now{refusals}. {advice}")))
     }
 
     /// Progress of the snapshot with which a new node begins.

@@ -56,8 +56,10 @@ export async function moveAndBack({ cluster, leader, follower, others }) {
   const [original, unreachable] = [follower.address, "10.0.0.11"];
   await filter(oneWay(others, [{ address: unreachable }], `tcp dport ${follower.peer} drop`));
   await restartAt(cluster, [follower], [unreachable]);
-  const isAnnounced = async () => (await cluster.admin(leader, "/v1/cluster")).nodes.some(({ peer }) => peer?.startsWith(unreachable));
-  await eventually("the leader has the unreachable address", isAnnounced, { every: 200 });
+  await leader.logged(new RegExp(`has the new address ${unreachable}`));
+  await follower.logged(/--advertise-peer/);
+  const { nodes } = await cluster.admin(leader, "/v1/cluster");
+  assert.ok(nodes.some(({ peer }) => peer === `${original}:${follower.peer}`), "the cluster keeps the address that works");
   await restartAt(cluster, [follower], [original]);
   await cluster.ready(follower);
 }
