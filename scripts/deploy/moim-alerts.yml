@@ -79,7 +79,7 @@ groups:
           summary: Clients of moim come back too late to get everything that they missed
           description: They begin a new session and read the history. Higher history.size and replay.limit avoid that.
       - alert: MoimBackendFails
-        expr: sum by (job) (rate(moim_hook_seconds_count{outcome="failed"}[5m])) > 0
+        expr: sum by (job) (rate(moim_hook_seconds_count{outcome="failed"}[3m])) > 0
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -87,9 +87,9 @@ groups:
           description: New clients wait until it responds. Those that it has admitted before stay.
       - alert: MoimChecksFail
         expr: >-
-          sum by (job, kind) (rate(moim_backend_seconds_count{outcome="failed", kind=~"check|forward"}[5m]))
-          > sum by (job, kind) (rate(moim_backend_seconds_count[5m])) / 100
-        # A failure stays in the rate for the whole window, so a shorter time would fire after a single failure.
+          sum by (job, kind) (rate(moim_backend_seconds_count{outcome="failed", kind=~"check|forward"}[3m]))
+          > sum by (job, kind) (rate(moim_backend_seconds_count[3m])) / 100
+        # A failure stays in the rate for the whole window, so this time is longer. Only failures over two minutes fire the alert.
         for: 5m
         labels: { severity: critical }
         annotations:

@@ -14,6 +14,7 @@ const RULES = fileURLToPath(new URL("../../scripts/deploy/moim-alerts.yml", impo
 const always = (value) => `${value}+0x120`;
 const rising = (step) => `0+${step}x120`;
 const risesOnce = (step) => `0+0x40 ${step}+0x80`;
+const risesForAMinute = (step) => `0+0x40 0+${step}x4 ${4 * step}+0x80`;
 const briefly = (value, usual) => `${usual}+0x40 ${value} ${usual}+0x80`;
 /// A histogram with 100 observations a scrape, of which `fast` take less than 10 ms, and the others up to 5 s.
 const latencies = (name, fast) => ({ [`${name} le=0.01`]: rising(fast), [`${name} le=5`]: rising(100), [`${name} le=+Inf`]: rising(100) });
@@ -38,10 +39,10 @@ const CASES = {
   MoimDiskSlow: { fires: [latencies("moim_sync_seconds_bucket", 90)], quiet: [latencies("moim_sync_seconds_bucket", 99.5)] },
   MoimMessagesSlow: { fires: [latencies("moim_commit_seconds_bucket", 90)], quiet: [latencies("moim_commit_seconds_bucket", 99.5)] },
   MoimSessionsLost: onSeries("moim_replays_refused_total cause=trimmed", rising(10), risesOnce(1000)),
-  MoimBackendFails: onSeries("moim_hook_seconds_count outcome=failed", rising(1), risesOnce(1)),
+  MoimBackendFails: onSeries("moim_hook_seconds_count outcome=failed", rising(1), risesForAMinute(1)),
   MoimChecksFail: {
     fires: [checks(always(0), rising(4)), checks(rising(20), rising(1))],
-    quiet: [checks(rising(4), risesOnce(1)), checks(rising(4), risesOnce(50)), checks(rising(1000), rising(1))],
+    quiet: [checks(rising(4), risesOnce(1)), checks(rising(4), risesForAMinute(50)), checks(rising(1000), rising(1))],
   },
   MoimWebhookBehind: { fires: [backlog(400, 1), backlog(1, 60)], quiet: [backlog(200, 40)] },
   MoimWebhookEventFails: onSeries("moim_webhook_event_failures", rising(1), briefly(1, 0)),
