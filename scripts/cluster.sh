@@ -17,6 +17,7 @@ stop_within=40 # seconds; a node's own drain deadline is 30
 ready_within=30
 
 fail() { echo "cluster.sh: $1" >&2; exit "${2:-1}"; }
+[ -e /proc/self ] || fail 'this script needs Linux with /proc; use "moim dev" instead' 2
 pid_of() { cat "$dir/node$1.pid" 2>/dev/null || true; }
 
 # True if the process of node $1 runs and is moim. Its old pid could belong to another program by now.

@@ -20,6 +20,7 @@
 #                  training of the optimised build
 #   systems    5   cargo check for macOS, the message for Windows, and the workflows in actionlint (all fetched with micromamba)
 set -uo pipefail
+case ${1-} in -h | --help) exec sed -n '/^set /q; 2,$s/^# \{0,1\}//p' "$0" ;; esac
 cd "$(dirname "$0")/.." || exit 1
 source scripts/setup.sh
 export MOIM_TEST_NIGHTLY=1 MOIM_TEST_DEV=1 MOIM_TEST_SEED="${MOIM_TEST_SEED:-$RANDOM}" MOIM_TEST_CHAOS_SEED="${MOIM_TEST_CHAOS_SEED:-$RANDOM}" MOIM_TEST_POWER_SEED="${MOIM_TEST_POWER_SEED:-$RANDOM}"
@@ -67,7 +68,7 @@ api() (
 )
 
 release() {
-  cargo build --release --locked && install_npm_packages &&
+  cargo build --release --locked && cargo build --locked --examples && install_npm_packages &&
     MOIM_BIN=$PWD/target/release/moim npm test --prefix tests/clients && scripts/bench-release.sh
 }
 
@@ -93,6 +94,7 @@ done
 PROGRAMS+='
 buildah        | buildah           | image
 debootstrap    | debootstrap       | image, archive, systemd
+redis-server   | redis-server      | comparison with Redis
 systemd-nspawn | systemd-container | systemd
 '
 # shellcheck disable=SC2119 # The argument is optional.

@@ -6,6 +6,7 @@
 #   scripts/package.sh PROGRAM           packages one that is built already
 #   scripts/package.sh PROGRAM FOLDER    also puts the files of FOLDER into /usr/share/doc/moim
 set -euo pipefail
+case ${1-} in -h | --help) exec sed -n '/^set /q; 2,$s/^# \{0,1\}//p' "$0" ;; esac
 cd "$(dirname "$0")/.."
 umask 022
 
@@ -54,7 +55,8 @@ touch "$out/debian/control"
 depends=$(cd "$out" && dpkg-shlibdeps -O tree/usr/bin/moim 2>/dev/null | sed "s/^shlibs:Depends=//")
 rm -r "$out/debian"
 size=$(du --summarize --apparent-size --block-size=1K "$tree" | cut -f 1)
-sed -e "s/@VERSION@/$version/; s/@ARCHITECTURE@/$architecture/; s/@SIZE@/$size/; s/@DEPENDS@/$depends/" \
+# dpkg orders 1.0~rc.1 before 1.0, but 1.0-rc.1 after it.
+sed -e "s/@VERSION@/${version/-/\~}/; s/@ARCHITECTURE@/$architecture/; s/@SIZE@/$size/; s/@DEPENDS@/$depends/" \
   "$files/debian/control" >"$tree/DEBIAN/control"
 install "$files"/debian/{postinst,prerm,postrm} "$tree/DEBIAN/"
 dpkg-deb --root-owner-group --build "$tree" "$out/moim_${version}_$architecture.deb" >/dev/null

@@ -3,7 +3,7 @@
 # tarball and their checksums. It publishes nothing. Guide: src/docs/develop/release.md.
 #
 #   scripts/release.sh TAG            builds the program first. TAG is "v" and the version of Cargo.toml
-#   scripts/release.sh TAG PROGRAM    takes a program that scripts/build-dist.sh has built already
+#   scripts/release.sh TAG PROGRAM    makes a trial of a program that scripts/build-dist.sh has built already
 set -euo pipefail
 
 # The oldest glibc on which a release runs. src/docs/operate/systems.md promises it.
@@ -11,6 +11,7 @@ OLDEST_GLIBC=2.34
 
 usage() { sed -n '/^set /q; 2,$s/^# \{0,1\}//p' "$0"; }
 refuse() { echo "release.sh: $*" >&2; exit 2; }
+warn_of_trial() { echo "release.sh: $1, so these files are a trial. Do not publish them" >&2; }
 
 check_tools() {
   local tool missing='' tools=(cargo git strip tar gzip shasum)
@@ -22,8 +23,11 @@ check_tools() {
 check_source() {
   [ "$tag" = "v$version" ] || refuse "the tag is $tag, but Cargo.toml has the version $version. Use the tag v$version, or change the version"
   grep -qF "\"version\": \"$version\"" src/workers/npm/package.json || refuse "set the version of src/workers/npm/package.json to $version"
+  # git exits with 1 if the tag is missing, and with another code if it cannot read the repository.
+  [ ! -e .git ] || tagged_commit=$(git rev-parse --quiet --verify "refs/tags/$tag^{commit}") || [ $? = 1 ] ||
+    refuse "git cannot read this checkout, so the tag cannot be checked"
   if [ -z "$tagged_commit" ]; then
-    echo "release.sh: git has no tag $tag, so these files are a trial. Do not publish them" >&2
+    warn_of_trial "git has no tag $tag"
     return
   fi
   [ "$tagged_commit" = "$(git rev-parse HEAD)" ] || refuse "the tag $tag names another commit. Run: git checkout $tag"
@@ -36,26 +40,26 @@ check_program_version() {
   reported=$("$1" --version </dev/null) || refuse "$1 does not run on this machine"
   [ "${reported%+*}" = "moim $version" ] || refuse "the program reports \"$reported\", but the tag is $tag. Build it again"
   [[ -z $tagged_commit || $tagged_commit = "${reported#*+}"* ]] ||
-    refuse "the program reports \"$reported\", so it is no optimised build of the tag's commit. Build it again"
+    refuse "the program reports \"$reported\", which lacks the tag's commit. Build it again"
 }
 
 check_program_is_portable() {
-  local glibc
-  if LC_ALL=C grep -qF -e /registry/src/ -e /rustlib/src/ -e "$PWD/src/" -e "$PWD/raft/" -e "$PWD/target/" "$1"; then
-    refuse "the program contains paths of the machine that built it. Build it with scripts/build-dist.sh"
-  fi
+  local glibc path
+  for path in /registry/src/ /rustlib/src/ "$PWD"/{src,raft/src,target}/; do
+    ! LC_ALL=C grep -qF "$path" "$1" ||
+      refuse "the program contains paths of the machine that built it ($path). Build it with scripts/build-dist.sh"
+  done
   [ "$system" = linux ] || return 0
   glibc=$({ echo "$OLDEST_GLIBC"; objdump -p "$1" | sed -n 's/.* GLIBC_\([0-9.]*\)$/\1/p'; } | sort -V | tail -1)
   [ "$glibc" = "$OLDEST_GLIBC" ] || refuse "the program needs glibc $glibc, but a release runs on $OLDEST_GLIBC. Build it on Debian 12"
 }
 
 make_archive() {
-  mkdir "$tree/completions" "$tree/licenses"
+  mkdir "$tree/completions"
   "$tree/moim" completions bash >"$tree/completions/moim.bash"
   "$tree/moim" completions zsh >"$tree/completions/_moim"
   "$tree/moim" completions fish >"$tree/completions/moim.fish"
-  install -m 644 LICENSE-APACHE LICENSE-MIT "$tree/licenses/"
-  scripts/licenses.sh >"$tree/licenses/THIRD-PARTY"
+  scripts/licenses.sh "$tree/licenses"
   [ "$system" != linux ] || install -m 644 scripts/deploy/moim.service "$tree/"
   # The archive names no user of this machine. GNU tar and the tar of macOS have different flags for that.
   local owner=(--owner=0 --group=0)
@@ -74,7 +78,7 @@ cd -P "$(dirname "$0")/.."
 umask 022
 
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
-tagged_commit=$(git rev-parse --quiet --verify "refs/tags/$tag^{commit}" || true)
+tagged_commit=
 system=$(uname -s | sed 's/Linux/linux/; s/Darwin/macos/')
 platform=$system-$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')
 name=moim-$version-$platform
@@ -83,6 +87,8 @@ check_source
 if [ -z "$program" ]; then
   scripts/build-dist.sh
   program=${CARGO_TARGET_DIR:-target}/dist/moim
+elif [ -n "$tagged_commit" ]; then
+  warn_of_trial "the given program may be no optimised build"
 fi
 check_program_version "$program"
 

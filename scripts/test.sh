@@ -99,10 +99,17 @@ client_tests() {
 # Node.js reports a skipped test as "﹣ name (time) # reason". Tests with the same reason are counted together.
 skipped_tests() { sed -n 's/.*﹣ .* # //p' "$work/clients" | sort | uniq -c | sed -E 's/^ *([0-9]+) /\1 in tests\/clients: /'; }
 
+# Prints the missing programs that concern this run. Of an area's tests, only the client tests report their skips themselves.
+missing_programs() {
+  [ -n "$area" ] || { skipped_groups; return; }
+  skipped_groups "stock clients"
+  [ "$area" != store ] || skipped_groups "power cuts"
+}
+
 # Prints the result, and ends the run if a step has failed.
 report() {
   local skipped
-  skipped=$([ "$area" = quick ] || skipped_groups; skipped_tests)
+  skipped=$(missing_programs; skipped_tests)
   if [ -n "$skipped" ]; then
     echo "== skipped:"
     echo "   ${skipped//$'\n'/$'\n'   }"

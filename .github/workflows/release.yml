@@ -11,6 +11,7 @@ permissions:
 jobs:
   build:
     strategy:
+      fail-fast: false
       matrix:
         # Linux builds in Debian 12, because a program that is built on a newer system needs a newer glibc.
         include:

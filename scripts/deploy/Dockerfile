@@ -21,18 +21,20 @@ COPY Cargo.toml Cargo.lock LICENSE-APACHE LICENSE-MIT ./
 COPY raft raft
 COPY src src
 COPY scripts/build-dist.sh scripts/build-dist.sh
+COPY scripts/licenses.sh scripts/licenses.sh
 COPY scripts/train.sh scripts/train.sh
 # Cargo.toml names a workspace member and two examples in these folders. They are not compiled.
 COPY tests/peer tests/peer
 COPY tests/library tests/library
 # Appended to the version, so that operators see which build each node runs.
 ARG MOIM_COMMIT=
-RUN scripts/build-dist.sh "$PROFILE" && strip target/dist/moim
+RUN scripts/build-dist.sh "$PROFILE" && strip target/dist/moim && scripts/licenses.sh licenses
 
 FROM ${RUNTIME_IMAGE}
 # Certificates that are trusted when moim calls your backend or fetches keys.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build /moim/target/dist/moim /usr/bin/moim
+COPY --from=build /moim/licenses /usr/share/doc/moim
 RUN install --directory --owner=10001 --group=10001 --mode=0700 /var/lib/moim
 USER 10001:10001
 VOLUME /var/lib/moim

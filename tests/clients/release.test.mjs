@@ -56,6 +56,8 @@ test("files that are not those of the tag are refused", { skip }, (t) => {
   git("add", ".");
   git("commit", "-m", "second");
   assertRefused(["v1.2.3"], /names another commit/);
+  write(".git/config", "[damaged");
+  assertRefused(["v1.2.3"], /git cannot read this checkout/);
 });
 
 test("a program of another version or commit, or with a path of its build, is refused", { skip }, (t) => {

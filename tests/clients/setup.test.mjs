@@ -141,6 +141,12 @@ test("quick uses neither sudo nor a release build, and misses no third-party pro
   assert.deepEqual(testsIn(calls), ["disk::fills", "clients a.test.mjs with target/debug/moim"]);
 });
 
+test("an area lists only the missing programs that concern it", () => {
+  const machine = { system: "ID=fedora", without: ["cargo-deny", "mkfs.xfs"] };
+  assert.match(run({ ...machine, args: ["chat"] }).output, /== all passed\n$/);
+  assert.match(run({ ...machine, args: ["store"] }).output, /== skipped:\n +needs mkfs.xfs: .*\n== all passed, except/);
+});
+
 test("quick does not pass without Node.js", () => {
   const { status, output, calls } = run({ args: ["quick"], without: ["node", "npm"], stubs: { id: "echo 1000" } });
   assert.equal(status, 2);

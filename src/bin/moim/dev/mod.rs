@@ -230,7 +230,8 @@ async fn run_dev_until_stopped(
         while enter.recv().await.is_some() {
             match check_system_support() {
                 Ok(()) => upgrade_all_dev_nodes(nodes).await,
-                Err(_) => restart_all_dev_nodes(nodes).await,
+                Err(_) if can_spare_node(nodes) => restart_all_dev_nodes(nodes).await,
+                Err(_) => print_stdout("A restart without downtime needs three nodes.\n"),
             }
         }
     }
@@ -245,6 +246,11 @@ async fn upgrade_all_dev_nodes(nodes: &[DevNode]) {
             Err(failure) => return print_stdout(&format!("{failure}\n")),
         }
     }
+}
+
+/// True if the other nodes are still a majority while one node restarts.
+fn can_spare_node(nodes: &[DevNode]) -> bool {
+    nodes.len() >= 3
 }
 
 /// Restarts node after node, on a system that has no upgrade in place.
@@ -315,8 +321,7 @@ async fn dev_cluster_instructions(
         true => String::new(),
         false => format!(" --admin 127.0.0.1:{dashboard}"),
     };
-    // A cluster of fewer than three nodes cannot spare one for a restart.
-    let can_restart = nodes.len() >= 3;
+    let can_restart = can_spare_node(nodes);
     let can_upgrade = check_system_support().is_ok();
     let rolling = if can_restart { format!("  {program} rolling-restart{admin}\n") } else { String::new() };
     let enter = if has_enter && can_upgrade {

@@ -23,6 +23,7 @@ test("the Dockerfile builds an image", { skip }, async (t) => {
   t.after(() => rmSync(folder, { recursive: true }));
   const image = buildImage(folder, { PROFILE: "dev", MOIM_COMMIT: "0123abc" });
   assert.equal(run("chroot", [image.root, "moim", "--version"]), `moim ${VERSION}+0123abc`);
+  assert.match(readFileSync(join(image.root, "usr/share/doc/moim/THIRD-PARTY"), "utf8"), /^=+ socketioxide v.*\s+Copyright/m);
   const architecture = run("dpkg", ["--print-architecture"]);
   const name = `moim-${VERSION}-linux-${architecture}`;
   const [archive, tarball, deb] = [`${name}.tar.gz`, `moim-${VERSION}.tgz`, `moim_${VERSION}_${architecture}.deb`];
