@@ -31,7 +31,9 @@ check_source() {
     return
   fi
   [ "$tagged_commit" = "$(git rev-parse HEAD)" ] || refuse "the tag $tag names another commit. Run: git checkout $tag"
-  [ -z "$(git status --porcelain)" ] || refuse "the files differ from the tag $tag. See: git status"
+  local changes
+  changes=$(git status --porcelain) || refuse "git cannot read this checkout, so its files cannot be checked"
+  [ -z "$changes" ] || refuse "the files differ from the tag $tag. See: git status"
 }
 
 # Checks the version that a program reports, such as "moim 0.3.0+a7cd9a81".

@@ -56,6 +56,9 @@ test("files that are not those of the tag are refused", { skip }, (t) => {
   git("add", ".");
   git("commit", "-m", "second");
   assertRefused(["v1.2.3"], /names another commit/);
+  git("tag", "--force", "v1.2.3");
+  write(".git/index", "damaged");
+  assertRefused(["v1.2.3"], /its files cannot be checked/);
   write(".git/config", "[damaged");
   assertRefused(["v1.2.3"], /git cannot read this checkout/);
 });
