@@ -78,8 +78,13 @@ groups:
         annotations:
           summary: Clients of moim come back too late to get everything that they missed
           description: They begin a new session and read the history. Higher history.size and replay.limit avoid that.
+      # The next two alerts ignore an outage of up to two minutes, because "for" is that much longer than the window of their rate.
+      # Their part after "or" is for a chat with so few requests that this window is often empty.
       - alert: MoimBackendFails
-        expr: sum by (job) (rate(moim_hook_seconds_count{outcome="failed"}[3m])) > 0
+        expr: >-
+          sum by (job) (rate(moim_hook_seconds_count{outcome="failed"}[3m])) > 0
+          or sum by (job) (increase(moim_hook_seconds_count{outcome="failed"}[15m])) > 2.5
+          unless sum by (job) (increase(moim_hook_seconds_count{outcome!="failed"}[15m])) > 0
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -89,7 +94,8 @@ groups:
         expr: >-
           sum by (job, kind) (rate(moim_backend_seconds_count{outcome="failed", kind=~"check|forward"}[3m]))
           > sum by (job, kind) (rate(moim_backend_seconds_count[3m])) / 100
-        # A failure stays in the rate for the whole window, so this time is longer. Only failures over two minutes fire the alert.
+          or sum by (job, kind) (increase(moim_backend_seconds_count{outcome="failed", kind=~"check|forward"}[15m])) > 2.5
+          unless sum by (job, kind) (increase(moim_backend_seconds_count{outcome!="failed"}[15m])) > 0
         for: 5m
         labels: { severity: critical }
         annotations:

@@ -15,16 +15,25 @@ const always = (value) => `${value}+0x120`;
 const rising = (step) => `0+${step}x120`;
 const risesOnce = (step) => `0+0x40 ${step}+0x80`;
 const risesForAMinute = (step) => `0+0x40 0+${step}x4 ${4 * step}+0x80`;
+const EVERY_FOUR_MINUTES = Array.from({ length: 8 }, (_, count) => `${count}+0x15`).join(" ");
 const briefly = (value, usual) => `${usual}+0x40 ${value} ${usual}+0x80`;
 /// A histogram with 100 observations a scrape, of which `fast` take less than 10 ms, and the others up to 5 s.
 const latencies = (name, fast) => ({ [`${name} le=0.01`]: rising(fast), [`${name} le=5`]: rising(100), [`${name} le=+Inf`]: rising(100) });
-const checks = (ok, failed) => ({ "moim_backend_seconds_count kind=check outcome=ok": ok, "moim_backend_seconds_count kind=check outcome=failed": failed });
 const disk = (bytes, files) => ({ moim_disk_size_bytes: always(100), moim_disk_free_bytes: always(bytes), moim_disk_files: always(100), moim_disk_free_files: always(files) });
 const backlog = (age, bytes) => ({ moim_webhook_backlog_age_seconds: always(age), moim_webhook_backlog_bytes: always(bytes), moim_webhook_backlog_limit_bytes: always(100) });
 const workers = (ready, others) => ({ "moim_workers phase=ready": ready, ...others });
 const BESIDE_TWO_WORKERS = { moim_ready: always(1), "moim_workers phase=ready instance=b": always(2) };
 /// The cases of an alert that depends on one series.
 const onSeries = (series, fires, quiet) => ({ fires: [{ [series]: fires }], quiet: [{ [series]: quiet }] });
+
+/// The cases of an alert on failed requests. Each pair has the counts of successes and of failures.
+function onRequests(series, ...alsoQuiet) {
+  const input = ([ok, failed]) => ({ [`${series} outcome=ok`]: ok, [`${series} outcome=failed`]: failed });
+  return {
+    fires: [[always(0), rising(4)], [rising(20), rising(1)], [always(0), EVERY_FOUR_MINUTES]].map(input),
+    quiet: [[rising(4), risesOnce(1)], [always(0), risesOnce(1)], [rising(4), risesForAMinute(50)], ...alsoQuiet].map(input),
+  };
+}
 
 /// The cases of each alert. A case maps series, written as "NAME LABEL=VALUE…", to their values.
 const CASES = {
@@ -39,11 +48,8 @@ const CASES = {
   MoimDiskSlow: { fires: [latencies("moim_sync_seconds_bucket", 90)], quiet: [latencies("moim_sync_seconds_bucket", 99.5)] },
   MoimMessagesSlow: { fires: [latencies("moim_commit_seconds_bucket", 90)], quiet: [latencies("moim_commit_seconds_bucket", 99.5)] },
   MoimSessionsLost: onSeries("moim_replays_refused_total cause=trimmed", rising(10), risesOnce(1000)),
-  MoimBackendFails: onSeries("moim_hook_seconds_count outcome=failed", rising(1), risesForAMinute(1)),
-  MoimChecksFail: {
-    fires: [checks(always(0), rising(4)), checks(rising(20), rising(1))],
-    quiet: [checks(rising(4), risesOnce(1)), checks(rising(4), risesForAMinute(50)), checks(rising(1000), rising(1))],
-  },
+  MoimBackendFails: onRequests("moim_hook_seconds_count"),
+  MoimChecksFail: onRequests("moim_backend_seconds_count kind=check", [rising(1000), rising(1)]),
   MoimWebhookBehind: { fires: [backlog(400, 1), backlog(1, 60)], quiet: [backlog(200, 40)] },
   MoimWebhookEventFails: onSeries("moim_webhook_event_failures", rising(1), briefly(1, 0)),
   MoimWebhookDropsEvents: onSeries("moim_webhook_dropped_total", risesOnce(1), always(7)),
