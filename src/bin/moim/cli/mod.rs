@@ -35,8 +35,8 @@ mod webhook;
 mod worker;
 
 pub use admin_client::{AdminClient, AdminConnectionArgs};
-pub use output::{pad_right, print_progress, print_stdout, shell_quote};
-pub use rolling_restart::{RestartMethods, restart_all_nodes};
+pub use output::{pad_right, pluralize, print_progress, print_stdout, shell_quote};
+pub use rolling_restart::{RestartMethods, can_spare_voter, restart_all_nodes};
 pub use status::worker_stops::ClientCounts;
 pub use stop_signal::catch_stop_signal;
 pub use upgrade::upgrade_at_address;
@@ -46,7 +46,7 @@ use std::{fmt, process::ExitCode};
 use clap::{CommandFactory, Parser, Subcommand};
 use moim::config::Problem;
 
-use output::{fail_on_stdout_error, format_table, pluralize, print_error, print_wrapped, try_write_stdout};
+use output::{fail_on_stdout_error, format_table, print_error, print_wrapped, try_write_stdout};
 
 #[derive(Parser)]
 #[command(name = "moim", version = moim::VERSION, about = "A Socket.IO chat server that is deployed without downtime", after_help = HELP_EXAMPLES, max_term_width = 100)]

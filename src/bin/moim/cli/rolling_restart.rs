@@ -44,8 +44,6 @@ const DEFAULT_TIMEOUT_SECONDS: u64 = 90;
 const DEFAULT_WATCH_SECONDS: u64 = 1;
 /// Timeout for the nodes to be ready at the beginning. Nothing is lost if the deploy is refused.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// Fewest voters with which the others still have a majority while one restarts.
-const SAFE_RESTART_VOTERS_MIN: usize = 3;
 
 #[derive(Args)]
 #[command(after_help = "\
@@ -273,11 +271,16 @@ fn next_node_to_restart<'a>(before: &'a ClusterStatus, now: &ClusterStatus, done
     before.nodes.iter().filter(|node| !done.contains(&node.id)).min_by_key(order)
 }
 
+/// True if the other voters are still a majority while one voter restarts.
+pub fn can_spare_voter(voters: usize) -> bool {
+    voters >= 3
+}
+
 /// Refuses if the others have no majority while one node restarts. An upgrade in place takes only a moment, in which they
 /// can wait.
 fn check_spare_voter(cluster: &ClusterStatus) -> Result<(), CliError> {
     let voters = cluster.nodes.iter().filter(|node| node.is_voter()).count();
-    if voters >= SAFE_RESTART_VOTERS_MIN {
+    if can_spare_voter(voters) {
         return Ok(());
     }
     Err(CliError::Unsafe(format!(

@@ -41,8 +41,8 @@ use self::{
 };
 use crate::{
     cli::{
-        AdminClient, AdminConnectionArgs, CliError, RestartMethods, print_stdout, restart_all_nodes, shell_quote,
-        upgrade_at_address,
+        AdminClient, AdminConnectionArgs, CliError, RestartMethods, can_spare_voter, pluralize, print_stdout,
+        restart_all_nodes, shell_quote, upgrade_at_address,
     },
     http_request::fetch_http_response,
 };
@@ -124,7 +124,10 @@ impl DevClusterCommand {
         if let Some(worker) = &worker {
             worker.print_totals();
         }
-        print_stdout(&format!("Stopping {} nodes; once more Ctrl-C kills them.\n", nodes.len()));
+        print_stdout(&format!(
+            "Stopping {}. Press Ctrl-C again to stop at once.\n",
+            pluralize(self.nodes.into(), "node")
+        ));
         shutdown.cancel();
         if let Some(worker) = worker {
             tasks.spawn(worker.stop());
@@ -230,7 +233,7 @@ async fn run_dev_until_stopped(
         while enter.recv().await.is_some() {
             match check_system_support() {
                 Ok(()) => upgrade_all_dev_nodes(nodes).await,
-                Err(_) if can_spare_node(nodes) => restart_all_dev_nodes(nodes).await,
+                Err(_) if can_spare_voter(nodes.len()) => restart_all_dev_nodes(nodes).await,
                 Err(_) => print_stdout("A restart without downtime needs three nodes.\n"),
             }
         }
@@ -246,11 +249,6 @@ async fn upgrade_all_dev_nodes(nodes: &[DevNode]) {
             Err(failure) => return print_stdout(&format!("{failure}\n")),
         }
     }
-}
-
-/// True if the other nodes are still a majority while one node restarts.
-fn can_spare_node(nodes: &[DevNode]) -> bool {
-    nodes.len() >= 3
 }
 
 /// Restarts node after node, on a system that has no upgrade in place.
@@ -321,7 +319,7 @@ async fn dev_cluster_instructions(
         true => String::new(),
         false => format!(" --admin 127.0.0.1:{dashboard}"),
     };
-    let can_restart = can_spare_node(nodes);
+    let can_restart = can_spare_voter(nodes.len());
     let can_upgrade = check_system_support().is_ok();
     let rolling = if can_restart { format!("  {program} rolling-restart{admin}\n") } else { String::new() };
     let enter = if has_enter && can_upgrade {
@@ -332,10 +330,11 @@ async fn dev_cluster_instructions(
         ""
     };
     let last = nodes.last().map_or("node1", |node| &node.name);
+    let verb = if nodes.len() == 1 { "is" } else { "are" };
     let other_buttons = if can_upgrade { ", kill it, or upgrade it in place" } else { " or kill it" };
     format!(
         "\
-{} nodes are ready after {:.1} s. Open http://127.0.0.1:{port} in two tabs and chat.
+{} {verb} ready after {:.1} s. Open http://127.0.0.1:{port} in two tabs and chat.
 
 Each tab has buttons that restart its node{other_buttons}.
 {enter}Or use another terminal, and watch the page:
@@ -345,7 +344,7 @@ Each tab has buttons that restart its node{other_buttons}.
 Dashboard and admin HTTP: http://127.0.0.1:{dashboard}
 Logs: {folder}/*.log (removed with all data at the end). Ctrl-C stops everything.
 ",
-        nodes.len(),
+        pluralize(nodes.len() as u64, "node"),
         took.as_secs_f64()
     )
 }
