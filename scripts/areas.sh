@@ -8,6 +8,9 @@ describe_areas() { awk -F': ' '/^[a-z]/ { printf "  %-13s %s\n", $1, $2 }' "$ARE
 
 is_area() { [[ $1 =~ ^[a-z]+$ ]] && grep -q "^$1:" "$AREAS"; }
 
+# Prints the programs that the Rust tests of the area $1 need.
+programs_of_area() { sed -n "/^$1:/,/^[a-z]/s/^ *needs: //p" "$AREAS"; }
+
 # Prints the name of each test, in the form of the patterns. The Rust tests must be built.
 list_tests() {
   CARGO_TERM_QUIET=false CARGO_TERM_VERBOSE=false cargo test --tests --locked --color never -- --list 2>&1 | awk '
@@ -31,7 +34,7 @@ select_tests() {
     function fail(why) { print why | "cat >&2"; failed = 1 }
     FILENAME == table {
       if (/^[a-z]/) heading = substr($1, 1, length($1) - 1)
-      if (/^[ \t]/) for (i = 1; i <= NF; i++) {
+      if (/^[ \t]/ && $1 != "needs:") for (i = 1; i <= NF; i++) {
         area[++count] = heading
         pattern[count] = $i
         regex[count] = "^" $i "(::|$)"

@@ -75,8 +75,8 @@ missing_rows() {
   done < <(sed -n 's/ *| */|/gp' <<<"$PROGRAMS")
 }
 
-# Prints one line for each missing program, with the tests that need it. Takes the argument of missing_rows.
-skipped_groups() { missing_rows "${1-}" | awk -F'|' '{ printf "needs %-16s %s\n", $1 ":", $3 }'; }
+# Prints one line for each missing program, with the tests that need it.
+skipped_groups() { missing_rows "" | awk -F'|' '{ printf "needs %-16s %s\n", $1 ":", $3 }'; }
 
 # Installs as many of the missing programs as it can. Takes the argument of missing_rows.
 install_missing() {

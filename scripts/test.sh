@@ -99,11 +99,13 @@ client_tests() {
 # Node.js reports a skipped test as "﹣ name (time) # reason". Tests with the same reason are counted together.
 skipped_tests() { sed -n 's/.*﹣ .* # //p' "$work/clients" | sort | uniq -c | sed -E 's/^ *([0-9]+) /\1 in tests\/clients: /'; }
 
-# Prints the missing programs that concern this run. Of an area's tests, only the client tests report their skips themselves.
+# Prints the missing programs that concern this run.
 missing_programs() {
   [ -n "$area" ] || { skipped_groups; return; }
-  skipped_groups "stock clients"
-  [ "$area" != store ] || skipped_groups "power cuts"
+  local program
+  for program in node npm $(programs_of_area "$area"); do
+    has "$program" || skipped_groups | grep -F "needs $program:"
+  done
 }
 
 # Prints the result, and ends the run if a step has failed.

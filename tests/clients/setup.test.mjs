@@ -21,7 +21,7 @@ const STUBS = {
   "apt-cache": 'echo "  Candidate: 1.0"',
 };
 const FILES = {
-  "tests/areas.txt": "quick: few\n  clients/a node/*\nchat: talk\n  lib/chat clients/a doc/all\nstore: data\n  node/disk clients/b*\n",
+  "tests/areas.txt": "quick: few\n  clients/a node/*\nchat: talk\n  lib/chat clients/a doc/all\nstore: data\n  node/disk clients/b*\n  needs: mount mkfs.xfs\n",
   "tests/clients/a.test.mjs": "",
   "tests/clients/b.test.mjs": "",
   "rust-tests": `
