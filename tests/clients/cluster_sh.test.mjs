@@ -2,52 +2,35 @@
 // ports, which may be taken on a shared machine. So it runs only with MOIM_TEST_DEV=1.
 import test from "node:test";
 import assert from "node:assert/strict";
-import { existsSync, mkdtempSync, rmSync } from "node:fs";
+import { existsSync, rmSync } from "node:fs";
 import { execFile } from "node:child_process";
 import { once } from "node:events";
 import { createServer } from "node:net";
-import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import { Client, closeAll, unique } from "./harness/client.mjs";
 import { BIN } from "./harness/cluster.mjs";
-import { spawnGuarded } from "./harness/guard.mjs";
+import { startDevCluster } from "./harness/dev_cluster.mjs";
 import { http } from "./harness/http.mjs";
-import { freePort } from "./harness/ports.mjs";
 import { PATIENCE, eventually, within } from "./harness/wait.mjs";
 
 const ROOT = join(dirname(fileURLToPath(import.meta.url)), "..", "..");
 test.after(closeAll);
 
-test("moim dev: a cluster behind one address; Ctrl-C ends it", async () => {
-  const folder = mkdtempSync(join(tmpdir(), "moim-dev-"));
-  const port = await freePort([0, 1, 2, 3, 101, 102, 103, 201, 202, 203]);
-  const dev = spawnGuarded(BIN, ["dev", "--port", String(port)], { logFile: join(folder, "log"), env: { ...process.env, TMPDIR: folder } });
-  let passed = false;
-  try {
-    const url = `http://127.0.0.1:${port}`;
-    // The balancer answers as soon as one node is ready. The message promises that all of them are.
-    for (let i = 0; i <= 3; i++) {
-      await eventually(i ? `node ${i} ready` : "ready", async () => (await http(port + i, "/readyz")).status === 200);
-    }
-    const page = await http(port, "/");
-    assert.equal(page.status, 200);
-    const [a, b] = await Promise.all([Client.ready(url, { user: unique("a") }), Client.ready(url, { user: unique("b") })]);
-    const room = unique("room");
-    for (const client of [a, b]) await client.ok("join", room);
-    const { id } = await a.ok("message", { room, text: "hello" });
-    await b.next("message", (message) => message.id === id);
-    dev.kill("SIGINT");
-    const { code } = await within(PATIENCE, "dev has ended", dev.exit);
-    assert.equal(code, 0);
-    for (let i = 0; i <= 3; i++) await assert.rejects(http(port + i, "/livez"), `port ${port + i} is free again`);
-    passed = true;
-  } finally {
-    dev.kill("SIGKILL");
-    if (passed) rmSync(folder, { recursive: true, force: true });
-    else console.error(`log kept in ${folder}`);
-  }
+test("moim dev: a cluster behind one address; Ctrl-C ends it", async (t) => {
+  const { url, port, dev } = await startDevCluster(t);
+  const page = await http(port, "/");
+  assert.equal(page.status, 200);
+  const [a, b] = await Promise.all([Client.ready(url, { user: unique("a") }), Client.ready(url, { user: unique("b") })]);
+  const room = unique("room");
+  for (const client of [a, b]) await client.ok("join", room);
+  const { id } = await a.ok("message", { room, text: "hello" });
+  await b.next("message", (message) => message.id === id);
+  dev.kill("SIGINT");
+  const { code } = await within(PATIENCE, "dev has ended", dev.exit);
+  assert.equal(code, 0);
+  for (let i = 0; i <= 3; i++) await assert.rejects(http(port + i, "/livez"), `port ${port + i} is free again`);
 });
 
 const skip = process.env.MOIM_TEST_DEV === "1" ? false : "uses the documented ports: set MOIM_TEST_DEV=1";

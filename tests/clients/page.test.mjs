@@ -9,10 +9,10 @@ import { isDeepStrictEqual } from "node:util";
 import { CHROMIUM, Tab, startBrowser } from "./harness/browser.mjs";
 import { Client, unique } from "./harness/client.mjs";
 import { BIN, withCluster } from "./harness/cluster.mjs";
+import { freeDevPort } from "./harness/dev_cluster.mjs";
 import { spawnGuarded } from "./harness/guard.mjs";
 import { Haproxy } from "./harness/haproxy.mjs";
 import { http } from "./harness/http.mjs";
-import { freePort } from "./harness/ports.mjs";
 import { eventually } from "./harness/wait.mjs";
 
 const skip = CHROMIUM ? false : "needs chromium";
@@ -368,7 +368,7 @@ test("the chat page", { skip }, withCluster({ settings }, async ({ cluster, step
 
 test("moim dev: the page has a node upgraded, restarted and killed, and nobody else does", { skip }, async () => {
   const folder = mkdtempSync(join(tmpdir(), "moim-dev-"));
-  const port = await freePort([0, 1, 2, 3, 101, 102, 103, 201, 202, 203]);
+  const port = await freeDevPort();
   const dev = spawnGuarded(BIN, ["dev", "--port", String(port)], { logFile: join(folder, "log"), env: { ...process.env, TMPDIR: folder } });
   const browser = await startBrowser();
   try {

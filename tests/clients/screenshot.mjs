@@ -8,9 +8,9 @@ import { fileURLToPath } from "node:url";
 import { Tab, startBrowser } from "./harness/browser.mjs";
 import { Client } from "./harness/client.mjs";
 import { BIN } from "./harness/cluster.mjs";
+import { freeDevPort } from "./harness/dev_cluster.mjs";
 import { spawnGuarded } from "./harness/guard.mjs";
 import { http } from "./harness/http.mjs";
-import { freePort } from "./harness/ports.mjs";
 import { eventually, sleep } from "./harness/wait.mjs";
 
 const PICTURE = fileURLToPath(new URL("../../src/web/screenshot.png", import.meta.url));
@@ -50,7 +50,7 @@ async function saveSideBySide(browser, pictures) {
 }
 
 const folder = mkdtempSync(join(tmpdir(), "moim-screenshot-"));
-const port = await freePort([0, 1, 2, 3, 101, 102, 103, 201, 202, 203]);
+const port = await freeDevPort();
 const dev = spawnGuarded(BIN, ["dev", "--port", String(port)], { logFile: join(folder, "log") });
 const browser = await startBrowser();
 try {

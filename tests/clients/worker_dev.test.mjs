@@ -8,13 +8,11 @@ import { io } from "socket.io-client";
 import { CHROMIUM, startBrowser } from "./harness/browser.mjs";
 import { adminOf, moim } from "./harness/cli.mjs";
 import { BIN } from "./harness/cluster.mjs";
+import { freeDevPort } from "./harness/dev_cluster.mjs";
 import { spawnGuarded } from "./harness/guard.mjs";
 import { http } from "./harness/http.mjs";
-import { freePort } from "./harness/ports.mjs";
 import { eventually } from "./harness/wait.mjs";
 import { OFFLINE_ENV, copyWorkerExample } from "./harness/worker_example.mjs";
-
-const freeDevPort = () => freePort([0, 1, 2, 3, 101, 102, 103, 201, 202, 203]);
 
 /// A zombie counts as ended, because a container may have no process that reaps it.
 function hasEnded(pid) {

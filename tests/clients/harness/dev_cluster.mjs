@@ -26,5 +26,5 @@ export async function startDevCluster(t, [program, ...args] = [BIN]) {
   const output = () => readFileSync(logFile, "utf8");
   await eventually("moim dev is ready", () => !dev.running || output().includes("are ready"));
   if (!dev.running) throw new Error(`moim dev has ended: ${output()}`);
-  return { url: `http://127.0.0.1:${port}`, adminPorts: [101, 102, 103].map((offset) => port + offset), env };
+  return { dev, port, url: `http://127.0.0.1:${port}`, adminPorts: [101, 102, 103].map((offset) => port + offset), env };
 }

@@ -10,7 +10,7 @@ import { compile, run } from "./command.mjs";
 
 export const ROUTER = "10.0.0.9";
 
-const ip = (commands, host) => run("ip", [...(host ? ["-netns", host.hostname] : []), "-batch", "-"], `${commands.join("\n")}\n`);
+const ip = (commands, host) => run("ip", [...(host ? ["-netns", host.hostname] : []), "-batch", "-"], { input: `${commands.join("\n")}\n` });
 const nft = (script) => run("nft", [script]);
 const addresses = (hosts) => `{ ${hosts.map(({ address }) => address).join(", ")} }`;
 let filters = 0;

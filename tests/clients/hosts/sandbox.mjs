@@ -44,7 +44,7 @@ export async function runInSandbox({ keepLogs = false, ...options }) {
   const report = existsSync(reportFile)
     ? JSON.parse(readFileSync(reportFile, "utf8"))
     : { failures: [`the trial ended with ${code ?? signal}: ${readFileSync(logFile, "utf8").slice(-2000)}`], waits: {}, signals: [] };
-  if (keepLogs || report.failures.length > 0) console.error(`${options.page ?? options.faults.join(" + ")}: logs kept in ${folder}`);
+  if (keepLogs || report.failures.length > 0) console.error(`${options.page ?? options.faults?.join(" + ") ?? options.trial}: logs kept in ${folder}`);
   else rmSync(folder, { recursive: true });
   return report;
 }

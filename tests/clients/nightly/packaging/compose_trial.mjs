@@ -17,7 +17,7 @@ import { Container, GATEWAY, makeBridge } from "./container.mjs";
 const DOCKER_DNS = "127.0.0.11";
 
 export async function runTrial({ folder, image, compose }) {
-  makeBridge();
+  await makeBridge();
   const addresses = new Map();
   for (const host of [GATEWAY, DOCKER_DNS]) await startDns(addresses, { host, port: 53 });
   makeComposeSecrets(folder, ["chroot", `--userspec=${image.config.User}`, image.root, ...image.config.Entrypoint]);
@@ -25,8 +25,9 @@ export async function runTrial({ folder, image, compose }) {
 
   const { balancer, ...services } = compose.services;
   const nodes = Object.keys(services).map((name) => new Container(name, { image, compose, folder }));
+  for (const node of nodes) await node.mount();
   const up = async (node) => {
-    node.start();
+    await node.start();
     addresses.set(node.name, node.address);
     await eventually(`${node.name} is healthy`, () => node.isHealthy(), { every: 500 });
   };
