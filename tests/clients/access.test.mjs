@@ -27,14 +27,17 @@ async function during(client, act) {
   return client.log.slice(start).filter(({ event }) => !["ack", "ready", "moim:offset"].includes(event)).map(({ event, args }) => [event, args[0]]);
 }
 
-/// The replay of a client that is away while `act` runs.
-const replayOf = (client, act) => during(client, async () => {
+/// True if a client that is away while `act` runs recovers afterwards.
+async function recoversAfter(client, act) {
   client.manager.reconnection(false);
   await new Promise((resolve) => client.socket.once("disconnect", resolve).io.engine.close());
   await act();
   client.socket.connect();
-  assert.equal((await client.waitReady(client.readies.length + 1)).recovered, true);
-});
+  return (await client.waitReady(client.readies.length + 1)).recovered;
+}
+
+/// The replay of a client that is away while `act` runs.
+const replayOf = (client, act) => during(client, async () => assert.equal(await recoversAfter(client, act), true));
 
 const names = (events) => events.map(([name]) => name);
 
@@ -145,6 +148,20 @@ test("access", withCluster({ nodes: 1, auth: "jwt", settings }, async ({ cluster
         await ada.ok("delete", { room, id: late.id });
       });
       assert.deepEqual(replay.filter(([name]) => name === "moim:deleted"), [["moim:deleted", { room, id: early.id }]]);
+    }
+  });
+
+  await step("a recovery is refused only once the room has dropped the membership in which a message was missed", async () => {
+    const kept = settings["history.size"];
+    for (const [who, joinsAndLeaves, expected] of [["bob", 2, true], ["bob", 3, false], ["eve", kept - 1, true], ["eve", kept, false]]) {
+      const { ada, bob, room } = await pair();
+      const user = who === "bob" ? bob.user : unique(who);
+      const recovered = await recoversAfter(bob, async () => {
+        await ada.ok("message", { room, text: "missed" });
+        await admin("POST", `/v1/users/${bob.user}/leave`, { room });
+        for (let n = 0; n < joinsAndLeaves; n++) await admin("POST", `/v1/users/${user}/${n % 2 ? "leave" : "join"}`, { room });
+      });
+      assert.equal(recovered, expected, `after ${joinsAndLeaves} joins and leaves of ${who}`);
     }
   });
 

@@ -80,7 +80,7 @@ export class Device {
       tenant.endSession(former);
     }
     if (!recovered) this.session = new Session(tenant, user, this.rights);
-    Object.assign(this.session, { connected: true, node: node.name });
+    Object.assign(this.session, { connected: true, node: node.name, leftWhileAway: [] });
     this.recovered = recovered;
     tenant.user(user).guest = !this.account;
     tenant.setOnline(user, true);

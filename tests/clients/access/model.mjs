@@ -6,6 +6,7 @@ class Room {
   members = new Map(); // user → { added, mark, earlier: the number of messages before the join }
   messages = []; // also the deleted and the trimmed ones
   writers = new Set();
+  memberEvents = 0; // the number of joins and leaves so far
   pair = null; // the users of a conversation; `null` in place of a deleted one
 
   constructor(name) {
@@ -32,6 +33,7 @@ export class Session {
   mayRejoin = new Set();
   deniedUntil = new Map(); // room → the last position at which the session had no right to read it
   hadUntil = new Map(); // room → the last step after which the user was a member, or the session had joined
+  leftWhileAway = []; // { room, memberEvents: the room's count then } for each leave in the current gap
   connected = false;
   due = []; // { event, data, optional, step }: of this step, or of the whole gap while its client is away
   relayed = []; // events that are not stored, and so may come late or never
@@ -102,11 +104,13 @@ export class Tenant {
     if (!room.members.has(user)) return;
     this.announce("left", room, user, options);
     room.members.delete(user);
+    for (const session of this.sessionsOf(user)) if (!session.connected) session.leftWhileAway.push({ room, memberEvents: room.memberEvents });
   }
 
   /// Called while `user` is a member.
   announce(event, room, user, { deleted = false } = {}) {
     const data = { room: room.name, user, id: aString };
+    room.memberEvents += 1;
     this.report(event, { ...data, with: room.pair && !deleted ? room.other(user) : undefined });
     for (const session of this.sessionsOf(user)) {
       if (room.pair) session.expect("moim:conversation", { room: room.name, with: room.other(user), listed: event === "joined" });

@@ -5,6 +5,8 @@ import { hasRoom, mayRead, receives, sees } from "./table.mjs";
 
 /// Events of which a replay has only the last one, and the field that says of what.
 const LAST_ONLY = { "moim:edited": "id", "moim:reacted": "id", "moim:read": "room" };
+/// src/docs/reference/limits.md#fixed-limits: the memberships of one user that a room remembers.
+const MEMBERSHIPS_KEPT = 2;
 
 const subject = ({ event, data }) => `${event} ${data.room} ${data[LAST_ONLY[event]]}`;
 
@@ -90,10 +92,20 @@ export function replayOf(session, received) {
   ];
 }
 
+/// True if the room may have dropped a membership of the user that ended in the session's gap.
+function mayHaveDroppedMembership({ tenant, user, leftWhileAway }, room) {
+  const leaves = leftWhileAway.filter((leave) => leave.room === room);
+  if (room.pair || leaves.length === 0) return false;
+  const memberships = leaves.length + Number(room.members.has(user));
+  return memberships > MEMBERSHIPS_KEPT || room.memberEvents - leaves[0].memberEvents >= tenant.historySize;
+}
+
 /// Whether the session has "missed too much", so that `recovered: false` is right.
-export function mayBeLost({ due: missed, tenant, user, joined }, offset) {
+export function mayBeLost(session, offset) {
+  const { due: missed, tenant, user, joined } = session;
   const concerned = (room) => room.members.has(user) || joined.has(room) || missed.some(({ data }) => data.room === room.name);
-  return tenant.allRooms().some((room) => concerned(room) && room.messages.some(({ trimmed, id }) => trimmed && id > offset));
+  const isLost = (room, { trimmed }) => (trimmed && concerned(room)) || mayHaveDroppedMembership(session, room);
+  return tenant.allRooms().some((room) => room.messages.some((message) => message.id > offset && isLost(room, message)));
 }
 
 /// A replay begins at the client's offset, so it may have events for which the session has got the right only since.
