@@ -2,6 +2,9 @@
 //!
 //! An operator deletes a file to end its key. A folder that is missing is a fault, and must end none. An unmounted volume
 //! leaves its mount point behind, so an empty folder counts as missing if it is another one than the file was in.
+//!
+//! A file that is mounted alone, as containers often do, stays readable after the host has deleted or replaced it. Only its
+//! link count shows that.
 
 use std::{
     fs,
@@ -18,6 +21,8 @@ pub(super) struct DeletionDetector {
     folders: Vec<FolderId>,
     /// True if the file does not exist, while its folder does.
     pub is_deleted: bool,
+    /// Number of consecutive polls at which the file had a link count of 0.
+    unlinked_polls: u8,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -36,6 +41,13 @@ impl DeletionDetector {
         if was_read {
             self.folders = folders.iter().filter_map(|folder| FolderId::of(folder)).collect();
         }
+        let is_unlinked = was_read && fs::metadata(file).is_ok_and(|found| found.nlink() == 0);
+        self.unlinked_polls = if is_unlinked { self.unlinked_polls.saturating_add(1) } else { 0 };
+    }
+
+    /// True once when a mount still shows a deleted file. That takes two polls, because one poll can race with a rename.
+    pub fn has_found_stale_mount(&self) -> bool {
+        self.unlinked_polls == 2
     }
 }
 
@@ -113,6 +125,19 @@ mod tests {
         assert!(is_deleted());
         fs::remove_file(path("old")).unwrap();
         assert!(is_deleted());
+    }
+
+    /// The path of an open file behaves like a mount of that file, and needs no root.
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_deleted_file_that_stays_readable_is_reported_once() {
+        let (file, name) = tempfile::NamedTempFile::new().unwrap().into_parts();
+        let mount = PathBuf::from(format!("/dev/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&file)));
+        let mut detector = DeletionDetector::default();
+        let mut is_reported = |()| !poll(&mut detector, &mount) && detector.has_found_stale_mount();
+        assert_eq!([(); 3].map(&mut is_reported), [false; 3]);
+        name.close().unwrap();
+        assert_eq!([(); 3].map(is_reported), [false, true, false]);
     }
 
     #[test]
