@@ -79,12 +79,15 @@ groups:
           summary: Clients of moim come back too late to get everything that they missed
           description: They begin a new session and read the history. Higher history.size and replay.limit avoid that.
       # The next two alerts ignore an outage of up to two minutes, because "for" is that much longer than the window of their rate.
-      # Their part after "or" is for a chat with so few requests that this window is often empty.
+      # Their part after "or" is for a chat with so few requests that this window is often empty. It needs failures in both
+      # halves of 30 minutes, and no success. A short outage is in both halves only for as long as it lasted.
       - alert: MoimBackendFails
         expr: >-
-          sum by (job) (rate(moim_hook_seconds_count{outcome="failed"}[3m])) > 0
-          or sum by (job) (increase(moim_hook_seconds_count{outcome="failed"}[15m])) > 2.5
-          unless sum by (job) (increase(moim_hook_seconds_count{outcome!="failed"}[15m])) > 0
+          sum by (job) (rate(moim_hook_seconds_count{outcome="failed"}[3m]))
+          > sum by (job) (rate(moim_hook_seconds_count[3m])) / 100
+          or sum by (job) (increase(moim_hook_seconds_count{outcome="failed"}[15m])) > 0
+          and sum by (job) (increase(moim_hook_seconds_count{outcome="failed"}[15m] offset 15m)) > 0
+          unless sum by (job) (increase(moim_hook_seconds_count{outcome!="failed"}[30m])) > 0
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -94,8 +97,9 @@ groups:
         expr: >-
           sum by (job, kind) (rate(moim_backend_seconds_count{outcome="failed", kind=~"check|forward"}[3m]))
           > sum by (job, kind) (rate(moim_backend_seconds_count[3m])) / 100
-          or sum by (job, kind) (increase(moim_backend_seconds_count{outcome="failed", kind=~"check|forward"}[15m])) > 2.5
-          unless sum by (job, kind) (increase(moim_backend_seconds_count{outcome!="failed"}[15m])) > 0
+          or sum by (job, kind) (increase(moim_backend_seconds_count{outcome="failed", kind=~"check|forward"}[15m])) > 0
+          and sum by (job, kind) (increase(moim_backend_seconds_count{outcome="failed", kind=~"check|forward"}[15m] offset 15m)) > 0
+          unless sum by (job, kind) (increase(moim_backend_seconds_count{outcome!="failed"}[30m])) > 0
         for: 5m
         labels: { severity: critical }
         annotations:

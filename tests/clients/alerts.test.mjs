@@ -14,8 +14,8 @@ const RULES = fileURLToPath(new URL("../../scripts/deploy/moim-alerts.yml", impo
 const always = (value) => `${value}+0x120`;
 const rising = (step) => `0+${step}x120`;
 const risesOnce = (step) => `0+0x40 ${step}+0x80`;
-const risesForAMinute = (step) => `0+0x40 0+${step}x4 ${4 * step}+0x80`;
-const EVERY_FOUR_MINUTES = Array.from({ length: 8 }, (_, count) => `${count}+0x15`).join(" ");
+const risesForAMinute = (step) => `0+0x20 0+${step}x4 ${4 * step}+0x100`;
+const risesEvery = (minutes) => Array.from({ length: 121 }, (_, scrape) => Math.floor(scrape / 4 / minutes)).join(" ");
 const briefly = (value, usual) => `${usual}+0x40 ${value} ${usual}+0x80`;
 /// A histogram with 100 observations a scrape, of which `fast` take less than 10 ms, and the others up to 5 s.
 const latencies = (name, fast) => ({ [`${name} le=0.01`]: rising(fast), [`${name} le=5`]: rising(100), [`${name} le=+Inf`]: rising(100) });
@@ -27,11 +27,14 @@ const BESIDE_TWO_WORKERS = { moim_ready: always(1), "moim_workers phase=ready in
 const onSeries = (series, fires, quiet) => ({ fires: [{ [series]: fires }], quiet: [{ [series]: quiet }] });
 
 /// The cases of an alert on failed requests. Each pair has the counts of successes and of failures.
-function onRequests(series, ...alsoQuiet) {
+function onRequests(series) {
   const input = ([ok, failed]) => ({ [`${series} outcome=ok`]: ok, [`${series} outcome=failed`]: failed });
   return {
-    fires: [[always(0), rising(4)], [rising(20), rising(1)], [always(0), EVERY_FOUR_MINUTES]].map(input),
-    quiet: [[rising(4), risesOnce(1)], [always(0), risesOnce(1)], [rising(4), risesForAMinute(50)], ...alsoQuiet].map(input),
+    fires: [[always(0), rising(4)], [rising(20), rising(1)], [always(0), risesEvery(4)], [always(0), risesEvery(7)]].map(input),
+    quiet: [
+      [rising(4), risesOnce(1)], [always(0), risesOnce(1)], [rising(1000), rising(1)],
+      [rising(4), risesForAMinute(50)], [always(0), risesForAMinute(13)],
+    ].map(input),
   };
 }
 
@@ -49,7 +52,7 @@ const CASES = {
   MoimMessagesSlow: { fires: [latencies("moim_commit_seconds_bucket", 90)], quiet: [latencies("moim_commit_seconds_bucket", 99.5)] },
   MoimSessionsLost: onSeries("moim_replays_refused_total cause=trimmed", rising(10), risesOnce(1000)),
   MoimBackendFails: onRequests("moim_hook_seconds_count"),
-  MoimChecksFail: onRequests("moim_backend_seconds_count kind=check", [rising(1000), rising(1)]),
+  MoimChecksFail: onRequests("moim_backend_seconds_count kind=check"),
   MoimWebhookBehind: { fires: [backlog(400, 1), backlog(1, 60)], quiet: [backlog(200, 40)] },
   MoimWebhookEventFails: onSeries("moim_webhook_event_failures", rising(1), briefly(1, 0)),
   MoimWebhookDropsEvents: onSeries("moim_webhook_dropped_total", risesOnce(1), always(7)),
