@@ -32,7 +32,8 @@ check_source() {
   fi
   [ "$tagged_commit" = "$(git rev-parse HEAD)" ] || refuse "the tag $tag names another commit. Run: git checkout $tag"
   local changes
-  changes=$(git status --porcelain) || refuse "git cannot read this checkout, so its files cannot be checked"
+  changes=$(git status --porcelain --untracked-files=normal) ||
+    refuse "git cannot read this checkout, so its files cannot be checked"
   [ -z "$changes" ] || refuse "the files differ from the tag $tag. See: git status"
 }
 

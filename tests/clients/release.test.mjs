@@ -51,6 +51,7 @@ test("a tag that differs from a version is refused before the build", { skip }, 
 
 test("files that are not those of the tag are refused", { skip }, (t) => {
   const { git, write, assertRefused } = taggedRepository(t);
+  git("config", "status.showUntrackedFiles", "no");
   write("src/workers/npm/new.js", "");
   assertRefused(["v1.2.3"], /the files differ from the tag/);
   git("add", ".");
