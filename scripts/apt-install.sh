@@ -6,7 +6,12 @@
 set -uo pipefail
 export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
 
-enabled_services() { compgen -G '/etc/systemd/system/multi-user.target.wants/*.service' | sed 's|.*/||'; }
+enabled_services() {
+  local units
+  for units in 'multi-user.target.wants/*.service' 'sockets.target.wants/*.socket'; do
+    compgen -G "/etc/systemd/system/$units" | sed 's|.*/||'
+  done
+}
 enabled_before=$(enabled_services)
 temporary_policy=
 
