@@ -1,15 +1,14 @@
 # Three nodes and HAProxy on one machine, for Docker Compose. Build the image "moim" as the Dockerfile says. Then, in this folder:
 #
-#   mkdir -m 700 secrets
-#   docker run --rm moim token secret > secrets/cluster.secret
-#   docker run --rm moim token secret > secrets/jwt.secret
+#   mkdir -m 700 secrets secrets/nodes
+#   docker run --rm moim token secret > secrets/nodes/cluster.secret
+#   docker run --rm moim token secret > secrets/nodes/jwt.secret
 #   docker run --rm moim token admin --role operate --name admin > secrets/admin.token
-#   tail -1 secrets/admin.token > secrets/operators
-#   chmod 644 secrets/*.secret secrets/operators
+#   tail -1 secrets/admin.token > secrets/nodes/operators
+#   chmod -R a+rX secrets/nodes
 #   docker compose up --wait
 #
-# Compose mounts a secret with the file's owner and mode, and the nodes run as user 10001. So the files are readable for all, and
-# their folder protects them.
+# The nodes run as user 10001, so secrets/nodes is readable for all, and its parent folder protects it.
 #
 # Clients connect to port 3000, with tokens that are signed with jwt.secret. The dashboard is at http://127.0.0.1:3101, and asks for
 # the first line of admin.token.
@@ -22,7 +21,8 @@
 #
 # "docker compose up" and "docker compose restart" stop all nodes at once. Deploy a new image or setting one node at a time:
 #
-#   for node in node1 node2 node3; do docker compose up --wait --force-recreate $node || break; done
+#   moim rolling-restart --admin 127.0.0.1:3101,127.0.0.1:3102,127.0.0.1:3103 --admin-token-file secrets/admin.token \
+#     --restart 'docker compose up --wait --force-recreate {name}'
 
 x-settings: &settings
   MOIM_AUTH: jwt
@@ -36,17 +36,24 @@ x-settings: &settings
   # The balancer gets its address from one of these networks. The nodes' client ports are not published.
   MOIM_TRUSTED_PROXIES: 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16
 
+# The nodes mount the whole folder. Compose's own "secrets" mount single files, which keep their old content when you replace or delete
+# them, so a revoked token would stay valid.
+x-secrets: &secrets
+  type: bind
+  source: ./secrets/nodes
+  target: /run/secrets
+  read_only: true
+
 x-node: &node
   image: moim
   pull_policy: never
   restart: unless-stopped
   # This is longer than drain.deadline (30 s).
   stop_grace_period: 45s
-  secrets: [cluster.secret, jwt.secret, operators]
   read_only: true
   cap_drop: [ALL]
   # The health check asks /readyz instead of the image's /livez, so that --wait returns when the node serves clients. Compose does
-  # not replace an unhealthy container.
+  # not replace an unhealthy container. If the client port has TLS or another number, ask port 3100 instead.
   healthcheck:
     test: [CMD, bash, -c, 'exec 3<>/dev/tcp/127.0.0.1/3000 && printf "GET /readyz HTTP/1.0\r\n\r\n" >&3 && grep --quiet ^ready <&3']
     interval: 5s
@@ -61,7 +68,7 @@ services:
       MOIM_ADVERTISE_PEER: node1:3200
       MOIM_ADVERTISE_ADMIN: 127.0.0.1:3101
     ports: ["127.0.0.1:3101:3100"]
-    volumes: ["node1:/var/lib/moim"]
+    volumes: ["node1:/var/lib/moim", *secrets]
   node2:
     <<: *node
     environment:
@@ -70,7 +77,7 @@ services:
       MOIM_ADVERTISE_PEER: node2:3200
       MOIM_ADVERTISE_ADMIN: 127.0.0.1:3102
     ports: ["127.0.0.1:3102:3100"]
-    volumes: ["node2:/var/lib/moim"]
+    volumes: ["node2:/var/lib/moim", *secrets]
   node3:
     <<: *node
     environment:
@@ -79,7 +86,7 @@ services:
       MOIM_ADVERTISE_PEER: node3:3200
       MOIM_ADVERTISE_ADMIN: 127.0.0.1:3103
     ports: ["127.0.0.1:3103:3100"]
-    volumes: ["node3:/var/lib/moim"]
+    volumes: ["node3:/var/lib/moim", *secrets]
   balancer:
     image: haproxy:3.0
     restart: unless-stopped
@@ -92,8 +99,3 @@ volumes:
   node1:
   node2:
   node3:
-
-secrets:
-  cluster.secret: { file: ./secrets/cluster.secret }
-  jwt.secret: { file: ./secrets/jwt.secret }
-  operators: { file: ./secrets/operators }

@@ -70,9 +70,9 @@ class Project {
 
   /// Path of the file that a service sees as /run/secrets/`name`.
   secretFile(service, name) {
-    assert.ok(service.secrets.includes(name), `${name} is mounted`);
-    const file = join(this.cluster.folder, this.file.secrets[name].file);
-    assert.ok(statSync(file).mode & 0o004, `the image's user can read ${name}`);
+    const { source } = service.volumes.find(({ target }) => target === "/run/secrets");
+    const file = join(this.cluster.folder, source, name);
+    assert.ok(statSync(file).mode & 0o004 && statSync(dirname(file)).mode & 0o001, `the image's user can read ${name}`);
     return file;
   }
 
@@ -145,7 +145,7 @@ test("the services of compose.yaml work together", { skip: missing() }, withClus
 
   await step("a client recovers its session while each node is recreated at a new address", async () => {
     await eventually("HAProxy has found a node", async () => (await http(port, "/readyz")).status === 200);
-    const jwt = token(secret("jwt.secret"), { sub: unique("ada"), exp: Math.floor(Date.now() / 1000) + 3600 });
+    const jwt = token(secret("nodes/jwt.secret"), { sub: unique("ada"), exp: Math.floor(Date.now() / 1000) + 3600 });
     const client = await Client.ready(`http://127.0.0.1:${port}`, { auth: { token: jwt } });
     await client.ok("join", "lobby");
     for (const node of cluster.nodes) {

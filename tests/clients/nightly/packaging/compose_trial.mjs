@@ -1,5 +1,5 @@
 // A trial for `runInSandbox`: the services of compose.yaml run from the built image, with unchanged names, ports and settings. Each
-// node is recreated while stock clients chat through HAProxy.
+// node is recreated while stock clients chat through HAProxy. Then an admin token is revoked.
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
@@ -11,6 +11,7 @@ import { requireProgram } from "../../harness/installed.mjs";
 import { Load } from "../../harness/load.mjs";
 import { token } from "../../harness/tokens.mjs";
 import { eventually } from "../../harness/wait.mjs";
+import { run } from "../../hosts/command.mjs";
 import { ROOT } from "./build_image.mjs";
 import { Container, GATEWAY, makeBridge } from "./container.mjs";
 
@@ -36,7 +37,7 @@ export async function runTrial({ folder, image, compose }) {
   await Promise.all(nodes.map(up));
   await eventually("HAProxy has found a node", async () => (await http(3000, "/readyz")).status === 200);
 
-  const auth = (user) => ({ token: token(secret("jwt.secret"), { sub: user, exp: Math.floor(Date.now() / 1000) + 3600 }) });
+  const auth = (user) => ({ token: token(secret("nodes/jwt.secret"), { sub: user, exp: Math.floor(Date.now() / 1000) + 3600 }) });
   const load = await Load.start({ urls: ["http://127.0.0.1:3000"], clients: 12, rooms: 4, rate: 10, auth });
   const ids = load.members.map(({ client }) => client.socket.id).sort();
   for (const node of nodes) {
@@ -47,9 +48,12 @@ export async function runTrial({ folder, image, compose }) {
   }
   const failures = await load.finish({ demand: { reconnects: ids.length } });
 
-  for (const { address } of nodes) {
-    const { json } = await http(3100, "/v1/state", { host: address, headers: { authorization: `Bearer ${secret("admin.token")}` } });
-    assert.deepEqual(Object.keys(json.sids).sort(), ids);
-  }
+  const stateOf = ({ address }) => http(3100, "/v1/state", { host: address, headers: { authorization: `Bearer ${secret("admin.token")}` } });
+  for (const node of nodes) assert.deepEqual(Object.keys((await stateOf(node)).json.sids).sort(), ids);
+
+  // sed replaces the file, which a mount of the single file would not show.
+  const [, nextOperator] = (await run("chroot", [image.root, "moim", "token", "admin", "--role=operate", "--name=next"])).split("\n");
+  await run("sed", ["-i", `1c ${nextOperator}`, join(folder, "secrets/nodes/operators")]);
+  for (const node of nodes) await eventually(`${node.name} refuses the old token`, async () => (await stateOf(node)).status === 401, { every: 500 });
   return { failures, summary: load.ledger.report() };
 }

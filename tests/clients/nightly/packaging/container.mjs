@@ -22,13 +22,13 @@ export async function makeBridge() {
 export class Container {
   /// `folder` has the secrets, and gets the log.
   constructor(name, { image, compose, folder }) {
-    Object.assign(this, { name, image, service: compose.services[name], root: `/run/${name}`, logFile: join(folder, `${name}.log`) });
-    this.secretFiles = this.service.secrets.map((secret) => [secret, join(folder, compose.secrets[secret].file)]);
+    Object.assign(this, { name, image, folder, service: compose.services[name], root: `/run/${name}`, logFile: join(folder, `${name}.log`) });
   }
 
   /// Mounts the container's file system, with its volume and its secrets.
   async mount() {
-    const [volume, mountPoint] = this.service.volumes[0].split(":");
+    const [data, secrets] = this.service.volumes;
+    const [volume, mountPoint] = data.split(":");
     // A new volume gets the owner and the mode of the image's folder.
     await shell(`
       mkdir ${this.root}
@@ -37,8 +37,7 @@ export class Container {
       mount --bind /run/volume-${volume} ${this.root}${mountPoint}
       mount --bind /run/resolv.conf ${this.root}/etc/resolv.conf
       mount -t tmpfs tmpfs ${this.root}/run
-      mkdir ${this.root}/run/secrets`, this.image.root);
-    for (const [secret, file] of this.secretFiles) await shell(`cp --archive "$1" ${this.root}/run/secrets/${secret}`, file);
+      mount --mkdir --bind -o ro "$2" ${this.root}${secrets.target}`, this.image.root, join(this.folder, secrets.source));
   }
 
   /// The arguments of `nsenter` that run a command in the container.
