@@ -58,10 +58,18 @@ export async function reportedDown({ cluster, hit: [{ name }], others }) {
   assert.equal(code, 1, `moim status --check-all: ${stdout}${stderr}`);
 }
 
-export async function rollingRestartRefuses({ cluster }) {
-  const { code, stdout, stderr } = await cluster.tryRollingRestart();
-  assert.equal(code, REFUSED, `rolling-restart: ${stdout}${stderr}`);
+/// Checks that a rolling restart fails and restarts no node. Returns its result.
+export async function rollingRestartStops({ cluster }) {
+  const result = await cluster.tryRollingRestart();
+  assert.match(result.stderr, /moim: (refused|stopped at)/, `rolling-restart: ${result.stdout}${result.stderr}`);
   assert.deepEqual(cluster.nodes.flatMap(({ exits }) => exits), [], "no node was restarted");
+  return result;
+}
+
+/// Checks that a rolling restart does not even begin. That is certain only once a node is not ready.
+export async function rollingRestartRefuses({ cluster }) {
+  const { code, stderr } = await rollingRestartStops({ cluster });
+  assert.equal(code, REFUSED, stderr);
 }
 
 /// Each message needs a slow sync, so five in a row outlast the time after which a node that stalls alone releases its clients.

@@ -108,7 +108,7 @@ for (const [role, hits] of Object.entries(ROLES)) {
     { hits, inject: slowSyncs(hits, HANGS), expect: inOrder(expect.stalled("disk"), expect.probesRespond, expect.rollingRestartRefuses) });
 }
 add("disk-leader-hang-roll", "the leader's disk hangs, and a rolling restart is tried at the first warning",
-  { hits: ROLES.leader, inject: inOrder(slowSyncs(ROLES.leader, HANGS), ({ leader }) => leader.logged(/is stalled/), expect.rollingRestartRefuses) });
+  { hits: ROLES.leader, inject: inOrder(slowSyncs(ROLES.leader, HANGS), ({ leader }) => leader.logged(/is stalled/), expect.rollingRestartStops) });
 for (const seconds of [0.1, 0.3, 1]) {
   addCombinable(`disk-all-${seconds}`, `syncs take ${seconds} s on all nodes`,
     { inject: slowSyncs(all, seconds), expect: seconds < 1 ? undefined : expect.allWarnAndStayReady, ...UNDISTURBED });
