@@ -103,17 +103,6 @@ test("the files for containers, Kubernetes, Prometheus and Grafana fit moim", { 
       }
     });
 
-    await step("the image's health check passes while the node lives, and only then", async () => {
-      const [, command] = read("Dockerfile").replaceAll("\\\n", "").match(/^HEALTHCHECK .*CMD (\[.*\])$/m);
-      const check = (client, admin) => {
-        const [program, ...args] = JSON.parse(command.replace(/\/3[01]00/g, (port) => `/${port === "/3000" ? client : admin}`));
-        return spawnSync(program, args, { timeout: 300_000 }).status;
-      };
-      assert.deepEqual([check(node.client, 0), check(0, node.admin)], [0, 0], "either port is enough");
-      await node.term();
-      assert.notEqual(check(node.client, node.admin), 0);
-    });
-
     await step("each stop is given more time than a drain may take", () => {
       const deadline = seconds(execFileSync(BIN, ["config", "init"], { encoding: "utf8" }).match(/^# deadline = "(.*)"$/m)[1]);
       const pod = set.spec.template.spec;

@@ -49,6 +49,18 @@ test("the Dockerfile's first stage has every file that cargo needs", { skip: ski
   assert.ok(read(FOLDER, "Dockerfile").includes(`BUILD_IMAGE=rust:${packages[0].rust_version}-`), "the image has the project's version of Rust");
 });
 
+test("the image's health check passes on either port while the node lives, and only then", withCluster({ nodes: 1 }, async ({ cluster }) => {
+  const [node] = cluster.nodes;
+  const [, command] = read(FOLDER, "Dockerfile").replaceAll("\\\n", "").match(/^HEALTHCHECK .*CMD (\[.*\])$/m);
+  const check = (client, admin) => {
+    const [program, ...args] = JSON.parse(command.replace(/3[01]00/g, (port) => (port === "3000" ? client : admin)));
+    return spawnSync(program, args, { timeout: 300_000 }).status;
+  };
+  assert.deepEqual([check(node.client, 0), check(0, node.admin)], [0, 0]);
+  await node.term();
+  assert.equal(check(node.client, node.admin), 1);
+}));
+
 test("Compose accepts compose.yaml", (t) => {
   const run = (command) => spawnSync(command, { shell: true, cwd: FOLDER, encoding: "utf8" });
   const compose = ["docker compose", "docker-compose"].find((command) => run(`${command} version`).status === 0);
