@@ -330,11 +330,11 @@ async fn dev_cluster_instructions(
         ""
     };
     let last = nodes.last().map_or("node1", |node| &node.name);
-    let verb = if nodes.len() == 1 { "is" } else { "are" };
     let other_buttons = if can_upgrade { ", kill it, or upgrade it in place" } else { " or kill it" };
+    // Scripts wait for "nodes are ready", so these words are the same for one node.
     format!(
         "\
-{} {verb} ready after {:.1} s. Open http://127.0.0.1:{port} in two tabs and chat.
+{} nodes are ready after {:.1} s. Open http://127.0.0.1:{port} in two tabs and chat.
 
 Each tab has buttons that restart its node{other_buttons}.
 {enter}Or use another terminal, and watch the page:
@@ -344,7 +344,7 @@ Each tab has buttons that restart its node{other_buttons}.
 Dashboard and admin HTTP: http://127.0.0.1:{dashboard}
 Logs: {folder}/*.log (removed with all data at the end). Ctrl-C stops everything.
 ",
-        pluralize(nodes.len() as u64, "node"),
+        nodes.len(),
         took.as_secs_f64()
     )
 }
