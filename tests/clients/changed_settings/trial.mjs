@@ -30,6 +30,9 @@ async function withClients(node, services, body) {
   const clients = createAudience(node.clientUrl, services, { hasWorker });
   const serves = async () => {
     await node.ready();
+    // The leader changes the cluster's limits shortly after it is ready.
+    const isAboutLimits = (warning) => warning.includes("settings differ from the cluster's");
+    await eventually("the cluster has the node's limits", async () => !(await node.row()).warnings.some(isAboutLimits));
     if (hasWorker) await eventually("the worker is ready", async () => (await node.row()).workers.connected.some(({ phase }) => phase === "ready"));
   };
   try {
