@@ -102,10 +102,9 @@ skipped_tests() { sed -n 's/.*﹣ .* # //p' "$work/clients" | sort | uniq -c | s
 # Prints the missing programs that concern this run.
 missing_programs() {
   [ -n "$area" ] || { skipped_groups; return; }
-  local program
-  for program in node npm $(programs_of_area "$area"); do
-    has "$program" || skipped_groups | grep -F "needs $program:"
-  done
+  local program missing
+  missing=$(skipped_groups)
+  for program in node npm $(programs_of_area "$area"); do grep -F "needs $program:" <<<"$missing"; done
 }
 
 # Prints the result, and ends the run if a step has failed.
