@@ -20,6 +20,9 @@ test.after(closeAll);
 
 test("moim dev: a cluster behind one address; Ctrl-C ends it", async (t) => {
   const { url, port, dev } = await startDevCluster(t);
+  for (let i = 0; i <= 3; i++) {
+    await eventually(i ? `node ${i} ready` : "ready", async () => (await http(port + i, "/readyz")).status === 200);
+  }
   const page = await http(port, "/");
   assert.equal(page.status, 200);
   const [a, b] = await Promise.all([Client.ready(url, { user: unique("a") }), Client.ready(url, { user: unique("b") })]);

@@ -2,10 +2,13 @@
 import { execFile } from "node:child_process";
 import { fileURLToPath } from "node:url";
 
+const DEFAULT_TIMEOUT_MS = 600_000;
+
 /// Runs a program to its end. Returns its exit code and output. `input` is its standard input; other options are those of `execFile`.
 export function attempt(program, args, { input, ...options } = {}) {
   return new Promise((resolve) => {
-    const child = execFile(program, args, options, (error, stdout, stderr) => resolve({ code: error ? (error.code ?? error.signal) : 0, stdout, stderr }));
+    const child = execFile(program, args, { timeout: DEFAULT_TIMEOUT_MS, ...options }, (error, stdout, stderr) =>
+      resolve({ code: error ? (error.code ?? error.signal) : 0, stdout, stderr }));
     child.stdin.on("error", () => {}); // The exit code says why it did not read its input.
     child.stdin.end(input);
   });

@@ -62,6 +62,7 @@ export async function reportedDown({ cluster, hit: [{ name }], others }) {
 export async function rollingRestartStops({ cluster }) {
   const result = await cluster.tryRollingRestart();
   assert.match(result.stderr, /moim: (refused|stopped at)/, `rolling-restart: ${result.stdout}${result.stderr}`);
+  assert.equal(result.code, result.stderr.includes("moim: refused") ? REFUSED : 1, result.stderr);
   assert.deepEqual(cluster.nodes.flatMap(({ exits }) => exits), [], "no node was restarted");
   return result;
 }

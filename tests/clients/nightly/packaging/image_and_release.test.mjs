@@ -38,7 +38,7 @@ test("the Dockerfile builds an image", { skip }, async (t) => {
     // git gets an empty repository, because the checkout may have this tag on an older commit.
     const env = { ...process.env, GIT_DIR: join(folder, "git"), DPKG_DEB_COMPRESSOR_TYPE: "none" };
     await run("git", ["init"], { env, cwd: folder });
-    await run(join(ROOT, "scripts/release.sh"), [`v${VERSION}`, join(image.root, "usr/bin/moim")], { env, timeout: 600_000 });
+    await run(join(ROOT, "scripts/release.sh"), [`v${VERSION}`, join(image.root, "usr/bin/moim")], { env });
     const checked = await run("sha256sum", ["--check", "--strict", `SHA256SUMS-linux-${architecture}`], { cwd: ARTIFACTS });
     assert.deepEqual(checked.split("\n").sort(), [archive, tarball, deb].map((file) => `${file}: OK`).sort());
     assert.match(await run("dpkg-deb", ["--contents", join(ARTIFACTS, deb)]), /usr\/share\/doc\/moim\/THIRD-PARTY/);
