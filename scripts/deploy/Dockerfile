@@ -42,9 +42,6 @@ VOLUME /var/lib/moim
 ENV MOIM_DATA=/var/lib/moim/node
 EXPOSE 3000 3200
 # This checks /livez, not /readyz: a node that waits for the others is healthy, and some orchestrators replace one that is not.
-# The admin port is asked if the client port has TLS or another number.
-HEALTHCHECK --start-period=5m CMD ["bash", "-c", \
-  "live() (exec 3<>/dev/tcp/$1 && printf 'GET /livez HTTP/1.0\\r\\nHost: localhost\\r\\n\\r\\n' >&3 && grep --quiet '^live' <&3); \
-   live 127.0.0.1/3000 || live 127.0.0.1/3100"]
+HEALTHCHECK --start-period=5m CMD ["moim", "probe"]
 ENTRYPOINT ["moim"]
 CMD ["serve"]

@@ -53,9 +53,9 @@ x-node: &node
   read_only: true
   cap_drop: [ALL]
   # The health check asks /readyz instead of the image's /livez, so that --wait returns when the node serves clients. Compose does
-  # not replace an unhealthy container. If the client port has TLS or another number, ask port 3100 instead.
+  # not replace an unhealthy container.
   healthcheck:
-    test: [CMD, bash, -c, 'exec 3<>/dev/tcp/127.0.0.1/3000 && printf "GET /readyz HTTP/1.0\r\n\r\n" >&3 && grep --quiet ^ready <&3']
+    test: [CMD, moim, probe, --ready]
     interval: 5s
     start_period: 5m
 

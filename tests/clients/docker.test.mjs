@@ -51,11 +51,9 @@ test("the Dockerfile's first stage has every file that cargo needs", { skip: ski
 
 test("the image's health check passes on either port while the node lives, and only then", withCluster({ nodes: 1 }, async ({ cluster }) => {
   const [node] = cluster.nodes;
-  const [, command] = read(FOLDER, "Dockerfile").replaceAll("\\\n", "").match(/^HEALTHCHECK .*CMD (\[.*\])$/m);
-  const check = (client, admin) => {
-    const [program, ...args] = JSON.parse(command.replace(/3[01]00/g, (port) => (port === "3000" ? client : admin)));
-    return spawnSync(program, args, { timeout: 300_000 }).status;
-  };
+  const [program, ...args] = JSON.parse(read(FOLDER, "Dockerfile").match(/^HEALTHCHECK .*CMD (\[.*\])$/m)[1]);
+  assert.equal(program, "moim");
+  const check = (client, admin) => spawnSync(BIN, args, { env: { MOIM_CLIENT: `0.0.0.0:${client}`, MOIM_ADMIN: `0.0.0.0:${admin}` }, timeout: 300_000 }).status;
   assert.deepEqual([check(node.client, 0), check(0, node.admin)], [0, 0]);
   await node.term();
   assert.equal(check(node.client, node.admin), 1);
@@ -73,6 +71,7 @@ test("Compose accepts compose.yaml", (t) => {
 /// container may. The nodes reach each other at fixed addresses, because they would ask the machine's own DNS server for a name.
 class Project {
   addresses = new Map();
+  environments = new Map();
   starts = 0;
 
   constructor(cluster) {
@@ -104,13 +103,13 @@ class Project {
         .replace("0.0.0.0:3200", `127.0.0.1:${node.peer}`)
         .replace(/(\w+):3200\b/g, (_, host) => `127.0.0.1:${this.node(host).peer}`);
     }
+    this.environments.set(node.name, env);
     node.child = spawnGuarded(BIN, ["serve"], { env, logFile: node.logFile });
   }
 
-  isHealthy({ name, client }) {
-    const onLoopback = (word) => word.replace("127.0.0.1/3000", `${this.addresses.get(name)}/${client}`);
-    const [, program, ...args] = this.file.services[name].healthcheck.test.map(onLoopback);
-    return spawnSync(program, args, { stdio: "ignore" }).status === 0;
+  isHealthy({ name }) {
+    const [, program, ...args] = this.file.services[name].healthcheck.test;
+    return program === "moim" && spawnSync(BIN, args, { env: this.environments.get(name), stdio: "ignore" }).status === 0;
   }
 
   /// Starts HAProxy and its DNS server, and returns HAProxy's port.

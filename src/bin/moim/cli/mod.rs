@@ -19,6 +19,7 @@ mod import;
 mod log_setup;
 mod node_membership;
 mod output;
+mod probe;
 mod recover_cluster;
 mod restore;
 mod rolling_restart;
@@ -100,6 +101,9 @@ enum MoimCommand {
     Bench(crate::bench::BenchCommand),
     /// Check, show or write a configuration
     Config(config::ConfigCommand),
+    /// Check that the node with these settings is live, or ready
+    #[command(hide = true)]
+    Probe(probe::ProbeCommand),
     /// Write shell completions to standard output
     Completions { shell: clap_complete::Shell },
 }
@@ -207,6 +211,7 @@ async fn run_cli_subcommand(command: MoimCommand) -> Result<(), CliError> {
         MoimCommand::Import(import) => import.run().await,
         MoimCommand::Webhook(webhook) => webhook.run().await,
         MoimCommand::Bench(bench) => bench.run().await,
+        MoimCommand::Probe(probe) => probe.run().await,
         MoimCommand::Token(token) => token.run(),
         MoimCommand::Worker(worker) => worker.run(),
         MoimCommand::Config(config) => config.run(),
