@@ -2,15 +2,13 @@
 // people write at once.
 import test from "node:test";
 import assert from "node:assert/strict";
-import { mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { mkdtempSync } from "node:fs";
 import { join } from "node:path";
 import { isDeepStrictEqual } from "node:util";
 import { CHROMIUM, Tab, startBrowser } from "./harness/browser.mjs";
 import { Client, unique } from "./harness/client.mjs";
-import { BIN, withCluster } from "./harness/cluster.mjs";
-import { freeDevPort } from "./harness/dev_cluster.mjs";
-import { spawnGuarded } from "./harness/guard.mjs";
+import { withCluster } from "./harness/cluster.mjs";
+import { startDevCluster } from "./harness/dev_cluster.mjs";
 import { Haproxy } from "./harness/haproxy.mjs";
 import { http } from "./harness/http.mjs";
 import { eventually } from "./harness/wait.mjs";
@@ -366,15 +364,10 @@ test("the chat page", { skip }, withCluster({ settings }, async ({ cluster, step
   });
 }));
 
-test("moim dev: the page has a node upgraded, restarted and killed, and nobody else does", { skip }, async () => {
-  const folder = mkdtempSync(join(tmpdir(), "moim-dev-"));
-  const port = await freeDevPort();
-  const dev = spawnGuarded(BIN, ["dev", "--port", String(port)], { logFile: join(folder, "log"), env: { ...process.env, TMPDIR: folder } });
+test("moim dev: the page has a node upgraded, restarted and killed, and nobody else does", { skip }, async (t) => {
+  const { port } = await startDevCluster(t);
   const browser = await startBrowser();
   try {
-    for (let i = 0; i <= 3; i++) {
-      await eventually("ready", async () => (await http(port + i, "/readyz")).status === 200);
-    }
     const open = (user) => Tab.open(browser, `http://127.0.0.1:${port}`, { user });
     const [tab, other] = [await open("Ada"), await open("Bora")];
     assert.notEqual(tab.node, other.node, "two tabs are on two nodes");
@@ -396,9 +389,6 @@ test("moim dev: the page has a node upgraded, restarted and killed, and nobody e
     }
   } finally {
     await browser.close();
-    dev.kill("SIGINT");
-    await dev.exit;
-    rmSync(folder, { recursive: true, force: true });
   }
 });
 

@@ -6,6 +6,7 @@ class Room {
   members = new Map(); // user → { added, mark, earlier: the number of messages before the join }
   messages = []; // also the deleted and the trimmed ones
   writers = new Set();
+  joins = []; // the user of each join so far
   memberEvents = 0; // the number of joins and leaves so far
   pair = null; // the users of a conversation; `null` in place of a deleted one
 
@@ -33,7 +34,7 @@ export class Session {
   mayRejoin = new Set();
   deniedUntil = new Map(); // room → the last position at which the session had no right to read it
   hadUntil = new Map(); // room → the last step after which the user was a member, or the session had joined
-  leftWhileAway = []; // { room, memberEvents: the room's count then } for each leave in the current gap
+  leftWhileAway = []; // { joins, memberEvents: the room's counts then, messages: those of the membership } for each announced leave in this gap
   connected = false;
   due = []; // { event, data, optional, step }: of this step, or of the whole gap while its client is away
   relayed = []; // events that are not stored, and so may come late or never
@@ -97,14 +98,17 @@ export class Tenant {
       return;
     }
     room.members.set(user, { added, mark: null, earlier: room.messages.length });
+    room.joins.push(user);
     this.announce("joined", room, user);
   }
 
   removeMember(room, user, options) {
     if (!room.members.has(user)) return;
     this.announce("left", room, user, options);
+    const leave = { joins: room.joins.length, memberEvents: room.memberEvents, messages: room.messages.slice(room.members.get(user).earlier) };
+    const isAnnounced = !room.pair && !this.isLarge(room);
     room.members.delete(user);
-    for (const session of this.sessionsOf(user)) if (!session.connected) session.leftWhileAway.push({ room, memberEvents: room.memberEvents });
+    for (const session of this.sessionsOf(user)) if (isAnnounced && !session.connected) session.leftWhileAway.push(leave);
   }
 
   /// Called while `user` is a member.

@@ -92,19 +92,19 @@ export function replayOf(session, received) {
   ];
 }
 
-/// True if the room may have dropped a membership of the user that ended in the session's gap.
-function mayHaveDroppedMembership({ tenant, user, leftWhileAway }, room) {
-  const leaves = leftWhileAway.filter((leave) => leave.room === room);
-  if (room.pair || leaves.length === 0) return false;
-  const memberships = leaves.length + Number(room.members.has(user));
-  return memberships > MEMBERSHIPS_KEPT || room.memberEvents - leaves[0].memberEvents >= tenant.historySize;
+/// True if the room may have dropped the membership in which the session has missed this message.
+function mayHaveDroppedMembership({ tenant, user, leftWhileAway }, room, message) {
+  const leave = leftWhileAway.find(({ messages }) => messages.includes(message));
+  if (!leave) return false;
+  const laterJoins = room.joins.slice(leave.joins).filter((each) => each === user);
+  return laterJoins.length >= MEMBERSHIPS_KEPT || room.memberEvents - leave.memberEvents >= tenant.historySize;
 }
 
 /// Whether the session has "missed too much", so that `recovered: false` is right.
 export function mayBeLost(session, offset) {
   const { due: missed, tenant, user, joined } = session;
   const concerned = (room) => room.members.has(user) || joined.has(room) || missed.some(({ data }) => data.room === room.name);
-  const isLost = (room, { trimmed }) => (trimmed && concerned(room)) || mayHaveDroppedMembership(session, room);
+  const isLost = (room, message) => (message.trimmed && concerned(room)) || mayHaveDroppedMembership(session, room, message);
   return tenant.allRooms().some((room) => room.messages.some((message) => message.id > offset && isLost(room, message)));
 }
 
