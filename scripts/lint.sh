@@ -17,7 +17,7 @@ if [ "${1-}" != javascript ]; then
   git grep -lzE --no-index --exclude-standard '^#!.*\b(ba)?sh\b' | xargs -0 shellcheck || failed=1
 fi
 if [ "${1-}" != shell ]; then
-  eslint --config tests/clients/eslint.config.mjs tests src/web src/workers src/examples || failed=1
-  for project in src/web src/web/dashboard src/workers/npm src/examples; do tsc --project "$project/jsconfig.json" || failed=1; done
+  eslint --config tests/clients/eslint.config.mjs tests src/chat src/web src/workers src/examples || failed=1
+  for project in src/chat src/web src/web/dashboard src/workers/npm src/examples; do tsc --project "$project/jsconfig.json" || failed=1; done
 fi
 exit "$failed"

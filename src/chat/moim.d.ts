@@ -52,6 +52,12 @@ export interface Deleted {
   id: Id;
 }
 
+/** An event with the room's new `unread` and `last`. If it lacks them, a later event has them, or else request `rooms` with `names`. */
+export interface Summarized<Text = string> extends Partial<Pick<RoomDetails<Text>, "unread" | "last">> {
+  room: string;
+  id: Id;
+}
+
 /** A member has read up to the message `id`. */
 export interface Receipt {
   user: string;
@@ -93,6 +99,10 @@ export interface RoomDetails<Text = string> extends Profile {
   unread: number;
   /** The value that your backend has stored with the room. */
   data?: unknown;
+  /** Only in the answer to `session: true`: the position of the join, by which a room without messages is sorted. */
+  joined?: Id;
+  /** Only in the answer to `session: true`, for a room of which the user is no member. */
+  only?: "session";
 }
 
 export interface HistoryPage<Text = string, Fields = unknown> {
@@ -107,6 +117,8 @@ export interface HistoryPage<Text = string, Fields = unknown> {
   deleted?: Id[];
   /** Only in the answer to `since`. */
   next?: Id;
+  /** Only in the answer to `since`: the room has dropped all messages up to this id. */
+  expired?: Id;
   /** Only in the answer to `to`; `null` before the first message. */
   room?: string | null;
 }
@@ -129,7 +141,10 @@ export interface Requests<Text = string, Fields = unknown> {
   /** `users` is empty for an old message that keeps only its counts. */
   reactions: [{ room: Name; id: Id }, { id: Id; reactions: { emoji: string; count: number; users: string[] }[] }];
   history: [Name | HistoryRequest, HistoryPage<Text, Fields>];
-  rooms: [{ details: true; limit?: number; before?: Id }, { rooms: RoomDetails<Text>[]; next?: Id }];
+  rooms: [
+    { details: true; limit?: number; before?: Id; names?: Name[]; session?: boolean },
+    { rooms: RoomDetails<Text>[]; next?: Id; user?: string; can?: Ability[] },
+  ];
   users: [Name | { room: Name; limit?: number; after?: Name; names?: Name[]; nodes?: boolean }, { users: Member[]; next?: string }];
   block: [{ user: Name; remove?: boolean }, { user: string }];
   blocks: [Record<string, never>, { users: string[] }];
@@ -153,10 +168,12 @@ export interface ServerEvents<Text = string, Fields = unknown> {
   offline: (event: { room: string; user: string; seen?: Time }) => void;
   typing: (event: { room: string; user: string }) => void;
   "moim:edited": (message: Message<Text, Fields>) => void;
-  "moim:deleted": (event: Deleted) => void;
+  "moim:deleted": (event: Summarized<Text>) => void;
+  /** The room has dropped all messages up to `id`. */
+  "moim:expired": (event: Summarized<Text>) => void;
   /** `user`, `emoji` and `removed` are missing if the event stands for several reactions: in a replay, or in a crowded room. */
   "moim:reacted": (event: { room: string; id: Id; reactions: Reactions; mine?: string[]; user?: string; emoji?: string; removed?: boolean }) => void;
-  "moim:read": (event: { room: string; id: Id }) => void;
+  "moim:read": (event: Summarized<Text>) => void;
   "moim:receipt": (event: Receipt & { room: string }) => void;
   /** A conversation has entered or left the user's list. `with` is `null` if the other user is deleted. */
   "moim:conversation": (event: { room: string; with: string | null; listed: boolean }) => void;

@@ -22,10 +22,11 @@ export default [
   },
   { files: ["tests/**", "src/examples/**"], languageOptions: { globals: globals.node } },
   { files: ["src/workers/npm/**"], languageOptions: { sourceType: "commonjs", globals: globals.node } },
+  { files: ["src/chat/**"], languageOptions: { globals: globals["shared-node-browser"] } },
   // These pass functions to the browser, which see the page's own names.
   {
     files: ["tests/clients/{page,dashboard}.test.mjs", "tests/clients/harness/browser.mjs"],
-    languageOptions: { globals: { ...globals.browser, Room: "readonly", band: "readonly", problemsOf: "readonly", socket: "readonly" } },
+    languageOptions: { globals: { ...globals.browser, band: "readonly", problemsOf: "readonly", socket: "readonly" } },
   },
   // The scripts of a page share their names. `tsc` knows all of them, and finds those that do not exist.
   {

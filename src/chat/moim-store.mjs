@@ -1,0 +1,716 @@
+// moim's client store: the rooms, unread counts and messages of a stock Socket.IO socket, kept right through reconnects.
+// Each node serves this file at `/socket.io/moim-store.mjs`, and `moim-store.d.mts` describes its functions.
+//
+// Events change the state at once. What an event cannot tell is marked as stale, and one loop requests whatever is stale.
+// A second loop sends the outbox. The state has only what the server has said: snapshots lay the user's queued changes over
+// it, so a refused change needs no undo.
+
+/** @import { Ability, Id, Message, Name, Receipt, Refusal, RoomDetails, ServerEvents, Summarized } from "./moim.js" */
+/** @import { Change, History, Snapshot, Store, Target } from "./moim-store.mjs" */
+/** @typedef {Refusal["error"]} Problem */
+/** @typedef {{ event: Change, payload: any }} Request */
+/** @typedef {ReturnType<typeof setTimeout>} Timer */
+/** @typedef {{ request: Request, resolve: (ack: any) => void, attempts: number, drops: number, isPreview?: boolean, error?: Problem, backoff?: Timer }} OutboxEntry */
+/** @typedef {{ event: string, payload: unknown, apply: (ack: any) => void, refuse: (error: Problem) => void }} Query */
+
+const ACK_TIMEOUT_MS = 30_000;
+const RETRY_DELAY_MS = 1000;
+const RETRY_DELAY_MAX_MS = 8000;
+/** Shortest time between two read marks of one room. */
+const MARK_INTERVAL_MS = 500;
+/** Time for which the store waits for the last event of a series, which has the unread count. */
+const SUMMARY_TIMEOUT_MS = 1000;
+/** Number of lost connections after which the request that was in flight each time counts as their cause. */
+const DROPS_MAX = 5;
+// Limits of the server.
+const REQUEST_BYTES_MAX = 999_000;
+const PREVIEW_BYTES_MAX = 1024;
+const CHANGES_PER_PAGE_MAX = 1000;
+const NAMES_PER_QUERY_MAX = 100;
+const UNREAD_MAX = 100;
+
+/** @type {Problem} */
+const NO_ACK = { code: "unavailable", message: "the server has not responded", retry: true };
+/** @type {Problem} */
+const NOT_MEMBER = { code: "not_member", message: "join the room first", retry: false };
+/** @type {Problem} */
+const LEFT_CONVERSATION = { ...NOT_MEMBER, message: "you have left this conversation; it returns with the next message" };
+/** @type {History} */
+const EMPTY_HISTORY = { loaded: false, messages: [], pending: [], hasOlder: false, receipts: [], error: null };
+
+/** @type {(code: Problem["code"], message: string) => Refusal} */
+const refusal = (code, message) => ({ ok: false, error: { code, message, retry: false } });
+/** @type {(value: unknown) => number} */
+const jsonBytes = (value) => new TextEncoder().encode(JSON.stringify(value)).length;
+/** @type {(a: Id, b: Id) => number} */
+const compareIds = (a, b) => Number(a > b) - Number(a < b);
+/** A `mid` is no secret. `crypto.randomUUID` is missing on plain HTTP pages. */
+const newMid = () => [Date.now(), Math.random(), Math.random()].map((part) => part.toString(36)).join("");
+
+/** The server trims a name and composes its letters. @type {(given: unknown, name: unknown) => boolean} */
+const isSameName = (given, name) => given != null && (given === name || String(given).normalize().trim() === name);
+/** The forms with and without the variation selector are one emoji. @type {(a: string, b: string) => boolean} */
+const isSameEmoji = (a, b) => a.replaceAll("\ufe0f", "") === b.replaceAll("\ufe0f", "");
+/** @type {(target: Target) => { room?: Name, to?: Name }} */
+const addressOf = (target) => (target && typeof target === "object" ? { to: target.to } : { room: target });
+/** @type {(target: Target) => string} */
+const keyOf = (target) => (target && typeof target === "object" ? `to ${target.to}` : `room ${target}`);
+/** @type {(address: { room?: Name, to?: Name }, entry?: Partial<RoomDetails>) => boolean} */
+const isAddressOf = ({ room, to }, entry) => (room == null ? isSameName(to, entry?.with) : isSameName(room, entry?.room));
+/** @type {(message: Message) => RoomDetails["last"]} */
+const previewOf = ({ id, user, at, text }) => (jsonBytes(text) > PREVIEW_BYTES_MAX ? { id, user, at } : { id, user, at, text });
+
+/** Returns `before` if `next` has the same members, so that React does not render again. @type {<T extends object>(before: T, next: T) => T} */
+function reuse(before, next) {
+  const [old, now] = [Object.values(before), Object.values(next)];
+  return old.length === now.length && now.every((value, nth) => value === old[nth]) ? before : next;
+}
+
+/** @type {(a: unknown, b: unknown) => boolean} */
+const isSameJson = (a, b) => JSON.stringify(a) === JSON.stringify(b);
+/** Like `reuse`, for JSON values that were built anew. @type {<T extends Record<string, any>>(before: T | undefined, next: T) => T} */
+const reuseEqual = (before, next) => (before && Object.keys({ ...before, ...next }).every((key) => isSameJson(before[key], next[key])) ? before : next);
+
+/** A message with these reactions, in the form that `history` has. @type {(message: Message, reactions?: Record<string, number>, mine?: string[]) => Message} */
+function withReactions({ moim, ...message }, reactions = {}, mine = []) {
+  const metadata = { ...(moim?.edited && { edited: moim.edited }), ...(Object.keys(reactions).length > 0 && { reactions, mine }) };
+  return Object.keys(metadata).length > 0 ? { ...message, moim: metadata } : message;
+}
+
+/** The message after a queued request. This is idempotent, because the event comes before the ack. @type {(message: Message, request: Request) => Message[]} */
+function predict(message, { event, payload }) {
+  if (event === "delete") return [];
+  const { room, user, id, at, mid, moim } = message;
+  if (event === "edit") return [{ ...payload, room, user, id, at, mid, moim }];
+  const [counts, mine] = [new Map(Object.entries(moim?.reactions ?? {})), moim?.mine ?? []];
+  const emoji = [...counts.keys()].find((each) => isSameEmoji(each, String(payload.emoji))) ?? payload.emoji;
+  if (event !== "react" || mine.includes(emoji) === !payload.remove) return [message];
+  counts.set(emoji, (counts.get(emoji) ?? 0) + (payload.remove ? -1 : 1));
+  const reactions = Object.fromEntries([...counts].filter(([, count]) => count > 0));
+  return [withReactions(message, reactions, payload.remove ? mine.filter((each) => each !== emoji) : [...mine, emoji])];
+}
+
+/** The messages of an open room: all from `oldest` on. */
+class OpenHistory {
+  /** @type {Message[]} */ messages = [];
+  /** @type {Receipt[]} */ receipts = [];
+  /** @type {Problem | null} */ error = null;
+  /** The request that makes `messages` complete. @type {"newest" | "changes" | null} */ needs = "newest";
+  needsReceipts = true;
+  needsOlder = false;
+  loaded = false;
+  /** Empty if the room has no older message. */
+  oldest = "";
+  /** Position up to which `messages` has all changes. */
+  since = "";
+  /** Position of the first page. */
+  loadedAt = "";
+  /** One entry for each call of `open`. @type {Set<{ preview: boolean }>} */ readers = new Set();
+  snapshot = EMPTY_HISTORY;
+
+  /** @param {Target} target */
+  constructor(target) {
+    this.address = addressOf(target);
+  }
+
+  get isPreview() {
+    return this.address.room != null && [...this.readers].some(({ preview }) => preview);
+  }
+
+  /** @param {Problem | null} error */
+  clear(error = null) {
+    Object.assign(this, { messages: [], receipts: [], oldest: "", loaded: false, needsOlder: false, error });
+    this.markStale();
+  }
+
+  /** Must be called before the first event after a gap, because that event would move `since` past the gap. */
+  markStale() {
+    const newest = this.messages.at(-1)?.id ?? "";
+    if (this.needs === null && newest > this.since) this.since = newest;
+    this.needs = this.loaded ? (this.needs ?? "changes") : "newest";
+    this.needsReceipts = true;
+  }
+
+  /** Adds or replaces messages. Those before `oldest` are left out, because a gap would follow them. @param {Message[]} messages */
+  merge(messages) {
+    const ids = new Set(messages.map(({ id }) => id));
+    const all = [...this.messages.filter(({ id }) => !ids.has(id)), ...messages.filter(({ id }) => id >= this.oldest)];
+    this.messages = all.sort((a, b) => compareIds(a.id, b.id));
+  }
+
+  /** @param {Id} id @param {(message: Message) => Message[]} replace */
+  replace(id, replace) {
+    this.messages = this.messages.flatMap((message) => (message.id === id ? replace(message) : message));
+  }
+
+  /** @param {Id} upto */
+  expire(upto) {
+    this.messages = this.messages.filter(({ id }) => id > upto);
+    if (upto >= this.oldest) this.oldest = "";
+  }
+
+  /** The next request for messages, if one is due. @param {number} limit @returns {Query | undefined} */
+  messageQuery(limit) {
+    /** @type {(range: object, apply: Query["apply"]) => Query} */
+    const query = (range, apply) => ({ event: "history", payload: { ...this.address, ...range }, apply, refuse: (error) => this.clear(error) });
+    if (this.needs === "newest") {
+      return query({ limit, position: true }, ({ messages, more, position = "" }) => {
+        Object.assign(this, { messages, oldest: more ? messages[0].id : "", since: position, loadedAt: position, needs: null, loaded: true });
+      });
+    }
+    if (this.needs === "changes") {
+      return query({ since: this.since || null, limit: CHANGES_PER_PAGE_MAX }, ({ messages, deleted, expired, next, more, trimmed }) => {
+        this.needs = trimmed || more || !next ? "newest" : null;
+        if (this.needs) return;
+        this.merge(messages);
+        this.messages = this.messages.filter(({ id }) => !deleted.includes(id));
+        if (expired) this.expire(expired);
+        this.since = next;
+      });
+    }
+    if (this.oldest && (this.needsOlder || this.messages.length === 0)) {
+      return query({ before: this.oldest, limit }, ({ messages, more }) => {
+        Object.assign(this, { oldest: more ? messages[0].id : "", needsOlder: false });
+        this.merge(messages);
+      });
+    }
+  }
+
+  /** A large room refuses this request, and has no receipts. @param {string} room @returns {Query} */
+  receiptQuery(room) {
+    /** @type {Query["apply"]} */
+    const apply = ({ receipts = [] }) => Object.assign(this, { receipts: reuseEqual(this.receipts, receipts), needsReceipts: false });
+    return { event: "receipts", payload: { room }, apply, refuse: () => apply({}) };
+  }
+}
+
+/**
+ * @param {any} socket
+ * @param {{ pageSize?: number }} options
+ * @returns {Store}
+ */
+export function createStore(socket, { pageSize = 50 } = {}) {
+  /** @type {Map<string, RoomDetails>} */ const rooms = new Map();
+  /** @type {Map<string, OpenHistory>} */ const histories = new Map();
+  /** Read marks that the cluster has not stored yet. @type {Map<string, { id: Id, unread: number, isSent: boolean }>} */ const marks = new Map();
+  /** Rooms whose next read mark has to wait. @type {Set<string>} */ const throttledMarks = new Set();
+  /** @type {OutboxEntry[]} */ const outbox = [];
+  /** Rooms for which the join of a preview was sent. @type {Set<unknown>} */ const previews = new Set();
+  /** Rooms whose entries have to be requested. @type {Set<string>} */ const staleRooms = new Set();
+  /** @type {Map<string, Timer>} */ const summaryTimers = new Map();
+  /** @type {Set<() => void>} */ const listeners = new Set();
+  /** @type {(() => void)[]} */ const settledWaiters = [];
+  /** Cursor of the whole list, while it is being requested. @type {{ before?: Id } | null} */ let listCursor = {};
+  /** @type {string | null} */ let user = null;
+  /** @type {Ability[]} */ let can = [];
+  /** @type {Snapshot} */ let snapshot = { user, can, connected: false, loaded: false, rooms: [], outbox: [], error: null };
+  /** @type {Record<"socket" | "list" | "query", Problem | null>} */ const errors = { socket: null, list: null, query: null };
+  const inFlight = { query: false, outbox: false };
+  /** True if the query in flight was made for a state that has changed since. Its ack is then ignored. */
+  let isQueryOutdated = false;
+  let [connected, loaded, isClosed, isFlushQueued, areSnapshotsStale] = [socket.connected, false, false, false, true];
+
+  /** @type {(address: { room?: Name, to?: Name }) => RoomDetails | undefined} */
+  const entryAt = (address) => rooms.get(/** @type {string} */ (address.room)) ?? [...rooms.values()].find((entry) => isAddressOf(address, entry));
+  /** @type {(room: string) => OpenHistory[]} */
+  const historiesOf = (room) => [...histories.values()].filter(({ address }) => isAddressOf(address, rooms.get(room) ?? { room }));
+  const unlistedHistories = () => [...histories.values()].filter(({ address }) => !entryAt(address));
+  /** @type {(history: OpenHistory, mid: string) => Message | undefined} */
+  const findOwnMessage = ({ messages }, mid) => messages.find((message) => message.mid === mid && message.user === user);
+
+  // ---- the list of rooms
+
+  /** Sets or removes an entry. A history starts anew if its room enters or leaves the list. @type {(room: string, entry?: RoomDetails) => void} */
+  function setRoom(room, entry) {
+    const [before, affected] = [rooms.get(room), historiesOf(room)];
+    if (entry) rooms.set(room, reuseEqual(before, entry));
+    else rooms.delete(room);
+    if (!before !== !entry || before?.with !== entry?.with) {
+      for (const history of [...affected, ...historiesOf(room)]) {
+        // A new conversation keeps its empty history, to which the first message is added.
+        if (before) history.clear();
+        else Object.assign(history, { needs: "newest", error: null }).markStale();
+      }
+      isQueryOutdated = true;
+    }
+    const read = entry?.read ?? "";
+    if (!entry?.last || entry.only || read >= entry.last.id || read >= (marks.get(room)?.id ?? "")) marks.delete(room);
+  }
+
+  /** @type {(room: string, change: (entry: RoomDetails) => Partial<RoomDetails> | false) => void} */
+  function updateRoom(room, change) {
+    const entry = rooms.get(room);
+    const changes = entry && change(entry);
+    if (changes) setRoom(room, { ...entry, ...changes });
+  }
+
+  /** @param {Summarized} event */
+  function applySummary({ room, unread, last }) {
+    clearTimeout(summaryTimers.get(room));
+    summaryTimers.delete(room);
+    if (unread !== undefined) return updateRoom(room, () => ({ unread, last }));
+    summaryTimers.set(room, setTimeout(changing(() => summaryTimers.delete(room) && staleRooms.add(room)), SUMMARY_TIMEOUT_MS));
+  }
+
+  /** @param {string} room */
+  function markMembersStale(room) {
+    if (rooms.get(room)?.with) staleRooms.add(room);
+    for (const history of historiesOf(room)) history.needsReceipts = true;
+  }
+
+  /** @param {Iterable<OpenHistory>} affected */
+  function markHistoriesStale(affected) {
+    for (const history of affected) Object.assign(history, { error: null }).markStale();
+    isQueryOutdated = true;
+    changed();
+  }
+
+  function refresh() {
+    listCursor = {};
+    for (const room of rooms.keys()) staleRooms.add(room);
+    markHistoriesStale(histories.values());
+  }
+
+  /** @param {{ room: string, user: string }} event */
+  function onMembership({ room, user: member }) {
+    if (member === user) staleRooms.add(room);
+    // The other user of a conversation is visible if it has written there, or else while the two share a room.
+    for (const entry of rooms.values()) {
+      if (entry.with && entry.last?.user !== entry.with && [user, entry.with].includes(member)) markMembersStale(entry.room);
+    }
+  }
+
+  // ---- events
+
+  /** @type {Partial<ServerEvents> & { disconnect: (reason: string) => void, connect_error: (error: Error) => void }} */
+  const handlers = {
+    ready(ready) {
+      if (user !== null && user !== ready.user) {
+        refuseOutbox("the socket has connected as another user");
+        for (const history of histories.values()) history.clear();
+        rooms.clear();
+        marks.clear();
+        loaded = false;
+      }
+      [user, can, connected, errors.socket] = [ready.user, ready.can ?? [], true, null];
+      outbox.forEach(endBackoff);
+      for (const mark of marks.values()) mark.isSent = false;
+      if (!ready.recovered) previews.clear();
+      joinPreviews(ready.recovered ? unlistedHistories() : histories.values());
+      if (!ready.recovered || errors.list) return refresh();
+      // A replay has no expiries, and does not say whether the new token has other rights.
+      const received = new Set(ready.rooms);
+      for (const room of received) if (!rooms.has(room)) staleRooms.add(room);
+      for (const entry of rooms.values()) {
+        if (entry.unread > 0 || entry.only || (entry.with === undefined && !received.has(entry.room))) staleRooms.add(entry.room);
+      }
+      markHistoriesStale(histories.values());
+    },
+    disconnect(reason) {
+      [connected, isQueryOutdated] = [false, true];
+      if (reason === "io server disconnect") errors.socket = refusal("unavailable", "the server has disconnected this client").error;
+    },
+    connect_error({ message }) {
+      errors.socket = socket.active ? null : refusal("unavailable", `the server has refused the connection: ${message}`).error;
+    },
+    message(message) {
+      const { room, id } = message;
+      const [entry, mark] = [rooms.get(room), marks.get(room)];
+      if (!entry) return void staleRooms.add(room);
+      for (const history of historiesOf(room)) {
+        if (!history.error && id > (history.messages.at(-1)?.id ?? "")) history.merge([message]);
+      }
+      // The ack of `rooms` may have counted this message already.
+      if (entry.last && id <= entry.last.id) return;
+      const added = Number(message.user !== user && !entry.only && id > (entry.read ?? ""));
+      if (mark && id > mark.id) mark.unread += added;
+      setRoom(room, { ...entry, last: previewOf(message), unread: Math.min(entry.unread + added, UNREAD_MAX) });
+    },
+    "moim:edited"(message) {
+      const { room, id, moim } = message;
+      for (const history of historiesOf(room)) history.replace(id, (old) => [withReactions(message, moim?.reactions, moim?.mine ?? old.moim?.mine)]);
+      updateRoom(room, ({ last }) => last?.id === id && { last: previewOf(message) });
+    },
+    "moim:reacted"({ room, id, reactions, mine }) {
+      for (const history of historiesOf(room)) history.replace(id, (old) => [withReactions(old, reactions, mine ?? old.moim?.mine)]);
+    },
+    "moim:deleted"(event) {
+      for (const history of historiesOf(event.room)) history.replace(event.id, () => []);
+      applySummary(event);
+    },
+    "moim:expired"(event) {
+      for (const history of historiesOf(event.room)) history.expire(event.id);
+      applySummary(event);
+    },
+    "moim:read"(event) {
+      updateRoom(event.room, () => ({ read: event.id }));
+      applySummary(event);
+    },
+    "moim:receipt"({ room, user: reader, id }) {
+      for (const history of historiesOf(room)) history.receipts = [...history.receipts.filter((each) => each.user !== reader), { user: reader, id }];
+    },
+    joined: onMembership,
+    left(event) {
+      if (event.user === user) setRoom(event.room, undefined);
+      for (const history of historiesOf(event.room)) history.receipts = history.receipts.filter((each) => each.user !== event.user);
+      onMembership(event);
+    },
+    "moim:conversation"({ room, with: partner, listed }) {
+      setRoom(room, listed ? (rooms.get(room) ?? { room, with: partner, last: null, read: null, unread: 0 }) : undefined);
+      if (listed) staleRooms.add(room);
+    },
+    "moim:members": ({ room }) => markMembersStale(room),
+    "moim:missed"({ room }) {
+      staleRooms.add(room);
+      // The event can follow replayed messages, so `since` must not move.
+      for (const history of historiesOf(room)) history.needs ??= "changes";
+    },
+    "moim:room": ({ room, data }) => updateRoom(room, () => ({ data: data ?? undefined })),
+    online: (event) => updateRoom(event.room, (entry) => entry.with === event.user && { online: true, seen: undefined }),
+    offline: (event) => updateRoom(event.room, (entry) => entry.with === event.user && { online: false, seen: event.seen }),
+  };
+
+  /** No event follows a new token, a session-only join or a mute. So the store watches what its socket sends. @type {(event: string, payload: any) => void} */
+  function onOutgoing(event, payload) {
+    if (event === "moim:token") {
+      joinPreviews(unlistedHistories());
+      refresh();
+    }
+    if (event !== "join" && event !== "leave") return;
+    const room = entryAt({ room: payload?.room ?? payload })?.room ?? (payload?.only && String(payload.room));
+    if (!room) return;
+    staleRooms.add(room);
+    markHistoriesStale(historiesOf(room));
+    // A plain `leave` also ends the session-only join.
+    if (event === "leave" && !payload.only) joinPreviews(historiesOf(room));
+  }
+
+  // ---- queries
+
+  /** @returns {Query} */
+  function roomQuery() {
+    const names = listCursor ? undefined : [...staleRooms].slice(0, NAMES_PER_QUERY_MAX);
+    return {
+      event: "rooms",
+      payload: { details: true, session: true, names, ...listCursor },
+      apply(ack) {
+        // A node of a version without abilities lists only names.
+        const entries = ack.rooms.map((/** @type {any} */ entry) => (entry.room ? entry : { room: entry, last: null, read: null, unread: 0 }));
+        const found = new Map(entries.map((/** @type {RoomDetails} */ entry) => [entry.room, entry]));
+        for (const room of [...found.keys(), ...(names ?? [])]) {
+          setRoom(room, found.get(room));
+          staleRooms.delete(room);
+        }
+        if (user === null) [user, can] = [ack.user ?? null, ack.can ?? []];
+        if (!names) listCursor = ack.next ? { before: ack.next } : null;
+        [loaded, errors.list] = [loaded || !listCursor, null];
+      },
+      refuse(error) {
+        // One invalid name spoils the request, so the whole list takes its place.
+        staleRooms.clear();
+        if (names) refresh();
+        else [listCursor, errors.list] = [null, error];
+      },
+    };
+  }
+
+  /** The next request for the list or for the messages of these histories. @type {(wanted: OpenHistory[]) => Query | undefined} */
+  function contentQuery(wanted) {
+    if (listCursor || staleRooms.size > 0) return roomQuery();
+    const readable = wanted.filter(({ error, address }) => !error && (address.to != null || entryAt(address)));
+    return readable.map((history) => history.messageQuery(pageSize)).find(Boolean);
+  }
+
+  /** The next request for receipts, or with a read mark. @returns {Query | undefined} */
+  function markQuery() {
+    for (const history of can.includes("receipts") ? histories.values() : []) {
+      const entry = history.loaded && history.needsReceipts && entryAt(history.address);
+      if (entry) return history.receiptQuery(entry.room);
+    }
+    const [room, mark] = unsentMarks().find(([each]) => !throttledMarks.has(each)) ?? [];
+    if (!room || !mark) return;
+    const finish = () => {
+      mark.isSent = true;
+      throttledMarks.add(room);
+      setTimeout(changing(() => throttledMarks.delete(room)), MARK_INTERVAL_MS);
+    };
+    return { event: "read", payload: { room, id: mark.id }, apply: finish, refuse: finish };
+  }
+
+  const unsentMarks = () => [...marks].filter(([, { isSent }]) => !isSent && can.includes("read"));
+
+  /**
+   * Sends a request of one of the two loops. `onAck` runs in the ack's callback: after an `await`, it would undo later events.
+   * @type {(loop: "query" | "outbox", request: { event: string, payload: unknown }, onAck: (ack: any) => void) => void}
+   */
+  function emit(loop, { event, payload }, onAck) {
+    inFlight[loop] = true;
+    socket.timeout(ACK_TIMEOUT_MS).emit(event, payload, changing((/** @type {unknown} */ failure, /** @type {any} */ ack) => {
+      inFlight[loop] = false;
+      if (!isClosed) onAck(failure ? { ok: false, error: NO_ACK } : ack);
+    }));
+  }
+
+  /** @param {Query} query */
+  function sendQuery(query) {
+    isQueryOutdated = false;
+    emit("query", query, (ack) => {
+      errors.query = ack.error?.retry && connected ? ack.error : null;
+      inFlight.query = errors.query !== null;
+      if (errors.query) setTimeout(changing(() => (inFlight.query = false)), RETRY_DELAY_MS);
+      if (isQueryOutdated || ack.error?.retry) return;
+      if (ack.ok) query.apply(ack);
+      else query.refuse(ack.error);
+      // A user can read a conversation that it has left, but gets no events of it.
+      for (const history of unlistedHistories()) if (history.messages.length > 0) history.clear(LEFT_CONVERSATION);
+    });
+  }
+
+  // ---- the outbox
+
+  /** @type {(event: Change, payload: any) => Promise<any>} */
+  async function request(event, payload) {
+    if (isClosed) return refusal("unavailable", "the store is closed");
+    if (event === "message") payload = { ...payload, mid: payload?.mid ?? newMid() };
+    try {
+      JSON.stringify(payload);
+    } catch (error) {
+      return refusal("bad_request", `it cannot be written as JSON: ${error}`);
+    }
+    return new Promise((resolve) => outbox.push({ request: { event, payload }, resolve, attempts: 0, drops: 0 }));
+  }
+
+  /** The room that a request is about. A conversation that is not listed gets a name that no room can have. @type {(request: Request) => string} */
+  function roomOf({ event, payload }) {
+    const to = event === "block" ? (payload?.user ?? payload) : payload?.to;
+    const address = to == null ? { room: payload?.room ?? payload } : { to };
+    return entryAt(address)?.room ?? (to == null ? String(address.room).normalize().trim() : `\t${to}`);
+  }
+
+  /** A request that backs off holds up only the later ones about the same room, or about the same message. */
+  function nextChange() {
+    const waiting = new Set();
+    return outbox.find(({ request: each, backoff }) => {
+      const subject = (each.event !== "message" && each.payload?.id) || roomOf(each);
+      if (backoff) waiting.add(subject);
+      return !waiting.has(subject);
+    });
+  }
+
+  /** The message that an earlier attempt has stored. The server forgets a `mid` after some time, and would store it again. @param {OutboxEntry} entry */
+  function findStored({ request: queued, attempts }) {
+    if (queued.event !== "message") return;
+    const { mid, text } = queued.payload;
+    const stored = historiesOf(roomOf(queued)).map((history) => findOwnMessage(history, mid)).find(Boolean);
+    return attempts > 0 || isSameJson(stored?.text, text) ? stored : undefined;
+  }
+
+  /** @param {OutboxEntry} entry */
+  function sendChange(entry) {
+    const stored = findStored(entry);
+    if (stored) return finishChange(entry, { ok: true, id: stored.id, at: stored.at, room: stored.room });
+    // The server would close the connection instead of refusing such a request.
+    if (jsonBytes(entry.request) > REQUEST_BYTES_MAX) return finishChange(entry, refusal("too_large", "it is larger than 1 MB"));
+    if (entry.isPreview) previews.add(entry.request.payload.room);
+    const delay = Math.min(RETRY_DELAY_MS * 2 ** entry.attempts++, RETRY_DELAY_MAX_MS);
+    emit("outbox", entry.request, (ack) => {
+      if (!ack.error?.retry) finishChange(entry, ack);
+      else if (connected) Object.assign(entry, { error: ack.error, backoff: setTimeout(endBackoff, delay, entry) });
+      else if (++entry.drops === DROPS_MAX) finishChange(entry, refusal("unavailable", "the connection ended each time it was sent; it may be too long"));
+    });
+  }
+
+  /** @param {OutboxEntry} entry */
+  function endBackoff(entry) {
+    clearTimeout(entry.backoff);
+    entry.backoff = undefined;
+    changed();
+  }
+
+  /** @type {(entry: OutboxEntry, ack: unknown) => void} */
+  function finishChange(entry, ack) {
+    endBackoff(entry);
+    if (outbox.includes(entry)) outbox.splice(outbox.indexOf(entry), 1)[0].resolve(ack);
+  }
+
+  /** @type {(why: string, entries?: OutboxEntry[]) => void} */
+  function refuseOutbox(why, entries = [...outbox]) {
+    for (const entry of entries) finishChange(entry, refusal("unavailable", why));
+  }
+
+  // ---- previews
+
+  /** @param {Iterable<OpenHistory>} candidates */
+  function joinPreviews(candidates) {
+    for (const history of [...candidates].filter(({ isPreview }) => isPreview)) {
+      const payload = { ...history.address, only: "session" };
+      const resolve = (/** @type {any} */ ack) => ack.ok || entryAt(history.address) || history.clear(ack.error);
+      dropPreviewRequests(payload.room);
+      outbox.unshift({ request: { event: "join", payload }, resolve, attempts: 0, drops: 0, isPreview: true });
+    }
+  }
+
+  /** A join that was not sent yet is dropped instead, unless a queued request needs it. @param {Name | undefined} room */
+  function leavePreview(room) {
+    if (!previews.has(room) && !outbox.some((each) => !each.isPreview && each.request.payload?.room === room)) return dropPreviewRequests(room);
+    const payload = { room, only: "session", mute: false };
+    outbox.push({ request: { event: "leave", payload }, resolve() {}, attempts: 0, drops: 0, isPreview: true });
+  }
+
+  /** @param {Name | undefined} room */
+  function dropPreviewRequests(room) {
+    for (const entry of outbox.filter((each) => each.isPreview && each.request.payload.room === room)) finishChange(entry, { ok: true });
+  }
+
+  // ---- snapshots
+
+  /** Records that the state has changed. All changes of one task share one flush. */
+  function changed() {
+    if (!isFlushQueued) queueMicrotask(flush);
+    isFlushQueued = areSnapshotsStale = true;
+  }
+
+  /** Wraps a function that changes the state. @type {<F extends (...args: any[]) => unknown>(change: F) => F} */
+  function changing(change) {
+    return /** @type {any} */ ((/** @type {unknown[]} */ ...args) => {
+      changed();
+      return change(...args);
+    });
+  }
+
+  /** Sends the requests that are due, and calls the listeners. */
+  function flush() {
+    isFlushQueued = false;
+    const change = nextChange();
+    // A change waits for the history of its room, which shows whether a message without an ack was stored.
+    const urgent = contentQuery(change ? historiesOf(roomOf(change.request)) : []);
+    const query = urgent ?? contentQuery([...histories.values()]) ?? markQuery();
+    const isIdle = !query && !inFlight.query && !inFlight.outbox && outbox.length + summaryTimers.size + unsentMarks().length === 0;
+    if (connected && change && !urgent && !inFlight.outbox) sendChange(change);
+    if (connected && query && !inFlight.query) sendQuery(query);
+    if (isClosed || (connected && isIdle)) for (const resolve of settledWaiters.splice(0)) resolve();
+    for (const listener of [...listeners]) listener();
+  }
+
+  function updateSnapshots() {
+    if (!areSnapshotsStale) return;
+    areSnapshotsStale = false;
+    const queued = outbox.filter(({ isPreview }) => !isPreview).map((entry) => entry.request);
+    for (const history of histories.values()) history.snapshot = historySnapshot(history, queued);
+    const list = [...rooms.values()].map(withQueuedMark);
+    list.sort((a, b) => compareIds(b.last?.id ?? b.joined ?? "", a.last?.id ?? a.joined ?? ""));
+    const error = errors.socket ?? errors.list ?? outbox.find((entry) => entry.error)?.error ?? errors.query;
+    snapshot = reuse(snapshot, { user, can, connected, loaded, rooms: reuse(snapshot.rooms, list), outbox: reuse(snapshot.outbox, queued), error });
+  }
+
+  /** @type {(entry: RoomDetails) => RoomDetails} */
+  function withQueuedMark(entry) {
+    const mark = marks.get(entry.room);
+    if (!mark) return entry;
+    const before = snapshot.rooms.find(({ room }) => room === entry.room) ?? entry;
+    return reuse(before, { ...entry, read: mark.id, unread: Math.min(mark.unread, entry.unread) });
+  }
+
+  /** @type {(history: OpenHistory, queued: Request[]) => History} */
+  function historySnapshot(history, queued) {
+    const { address, snapshot: before } = history;
+    const entry = entryAt(address);
+    const here = queued.filter(({ payload }) => isAddressOf({ ...payload }, entry ?? /** @type {RoomDetails} */ ({ room: address.room, with: address.to })));
+    let { messages } = history;
+    for (const change of here.filter(({ event }) => event !== "message")) {
+      messages = messages.flatMap((message) => (message.id === change.payload.id ? predict(message, change) : message));
+    }
+    const changedIds = new Set(here.map(({ payload }) => payload.id));
+    messages = messages.map((message) => (changedIds.has(message.id) ? reuseEqual(before.messages.find(({ id }) => id === message.id), message) : message));
+    const pending = here.filter(({ event, payload }) => event === "message" && !findOwnMessage(history, payload.mid)).map(({ payload }) => payload);
+    const mayEnterList = listCursor || staleRooms.size > 0 || outbox.some((each) => each.request.event === "join");
+    const isOutside = !entry && address.to == null && (!mayEnterList || before.error === NOT_MEMBER);
+    return reuse(before, {
+      loaded: history.loaded,
+      messages: reuse(before.messages, messages),
+      pending: reuse(before.pending, pending),
+      hasOlder: history.oldest !== "",
+      receipts: reuse(before.receipts, history.receipts),
+      error: history.error ?? (isOutside ? (errors.list ?? NOT_MEMBER) : null),
+    });
+  }
+
+  // ---- the interface
+
+  /** @type {Store["open"]} */
+  function open(target, { preview = false } = {}) {
+    const [key, reader] = [keyOf(target), { preview }];
+    const history = histories.get(key) ?? new OpenHistory(target);
+    const changeReaders = changing((/** @type {"add" | "delete"} */ change) => {
+      const wasPreview = history.isPreview;
+      if (!history.readers[change](reader)) return;
+      if (history.readers.size > 0) histories.set(key, history);
+      else histories.delete(key);
+      if (history.isPreview === wasPreview) return;
+      if (wasPreview) leavePreview(history.address.room);
+      else joinPreviews([history]);
+    });
+    changeReaders("add");
+    return () => changeReaders("delete");
+  }
+
+  const subscriptions = Object.entries(handlers).map(([event, handler]) => [event, changing(handler)]);
+  for (const [event, handler] of subscriptions) socket.on(event, handler);
+  socket.onAnyOutgoing(onOutgoing);
+  changed();
+
+  return {
+    subscribe(listener) {
+      listeners.add(listener);
+      return () => void listeners.delete(listener);
+    },
+    getSnapshot() {
+      updateSnapshots();
+      return snapshot;
+    },
+    getHistory(target) {
+      updateSnapshots();
+      return histories.get(keyOf(target))?.snapshot ?? EMPTY_HISTORY;
+    },
+    open,
+    loadOlder(target) {
+      const history = histories.get(keyOf(target));
+      if (!history?.oldest || history.needsOlder) return;
+      history.needsOlder = true;
+      changed();
+    },
+    trim(target, count) {
+      const history = histories.get(keyOf(target));
+      const messages = history?.messages.slice(-Math.max(count, 1)) ?? [];
+      if (!history || messages.length === history.messages.length) return;
+      Object.assign(history, { messages, oldest: messages[0].id });
+      isQueryOutdated ||= history.needsOlder;
+      changed();
+    },
+    // A call that moves no mark notifies nobody, so a listener may call it.
+    markRead(target, id) {
+      const entry = entryAt(addressOf(target));
+      if (!entry?.last || entry.only) return;
+      const mark = id && id < entry.last.id ? { id, unread: UNREAD_MAX } : { id: entry.last.id, unread: 0 };
+      if (mark.id <= (marks.get(entry.room)?.id ?? entry.read ?? "")) return;
+      marks.set(entry.room, { ...mark, isSent: false });
+      changed();
+    },
+    request: changing(request),
+    send: changing((message) => request("message", message)),
+    cancel: (queued) => refuseOutbox("it was cancelled", outbox.filter((entry) => entry.request === queued)),
+    refresh() {
+      refresh();
+      // `since` may have moved past a change without an event.
+      for (const history of histories.values()) history.since = history.loadedAt;
+    },
+    settled: changing(() => new Promise((resolve) => settledWaiters.push(resolve))),
+    close: changing(() => {
+      [isClosed, connected] = [true, false];
+      for (const [event, handler] of subscriptions) socket.off(event, handler);
+      socket.offAnyOutgoing(onOutgoing);
+      for (const timer of summaryTimers.values()) clearTimeout(timer);
+      refuseOutbox("the store is closed");
+    }),
+  };
+}
