@@ -32,7 +32,7 @@ use crate::{
         },
         wire::{
             refusal::ChatRefusal,
-            server_events::{EventEncoder, EventEncodings},
+            server_events::{EventEncoder, EventEncodings, room_summary::SummaryEvent},
         },
     },
     client::{Transport, TrustedProxies},
@@ -428,6 +428,7 @@ impl EventEncoder {
     #[doc(hidden)] pub fn broadcast(&self, position: Position, broadcast: &Broadcast) -> EventEncodings { self.encode_broadcast(position, broadcast) }
     #[doc(hidden)] pub fn changed(&self, room: &Room, position: Position, made: &MessageChange, with_mine: bool) -> EventEncodings { self.encode_message_change(room, position, made, with_mine) }
     #[doc(hidden)] pub fn marked(&self, room: &Room, position: Position, message: Position) -> EventEncodings { self.encode_read_mark(room, position, message) }
+    #[doc(hidden)] pub fn encode_read_mark(&self, room: &Room, position: Position, message: Position) -> EventEncodings { self.encode_summary_event(SummaryEvent::read(room, message, position), None) }
     #[doc(hidden)] pub fn name(&self, cluster: &str) { self.set_cluster_id(cluster) }
     #[doc(hidden)] pub fn played(&self, room: &Room, entry: &RoomEntry) -> EventEncodings { self.encode_room_entry(room, entry) }
     #[doc(hidden)] pub fn skipped(&self, position: Position) -> EventEncodings { self.encode_offset_only(position) }

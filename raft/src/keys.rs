@@ -7,7 +7,7 @@
 //!
 //! | table | key | value |
 //! | --- | --- | --- |
-//! | meta | name | position, clock, [`crate::state::Shifts`] of the time of day, limits, level, drain token, last deploy ([`crate::state::Deploy`]) and whether it was ended, last trimmed entry of all emptied rooms, last deletion of a room, end of the leaves that have no user event, size of all broadcasts, last request for a compaction and first deletion since, backfill of the user namespaces, [`crate::state::Outbox`] |
+//! | meta | name | position, clock, [`crate::state::Shifts`] of the time of day, limits, level, drain token, last deploy ([`crate::state::Deploy`]) and whether it was ended, last trimmed entry of all emptied rooms, last deletion of a room, end of the leaves that have no user event, size of all broadcasts, last request for a compaction and first deletion since, backfill of the user namespaces, totals of rooms and users, [`crate::state::Outbox`] |
 //! | nodes | node | [`crate::state::Node`] |
 //! | declared limits | node | an incarnation and its [`crate::command::ExplicitLimits`] |
 //! | sessions | sid | [`crate::state::Session`] |
@@ -36,6 +36,7 @@
 //! | member event counts | ns, room | [`crate::state::MemberEventCounts`] |
 //! | deleted member events | ns, room | position of the newest join or leave that an operator deleted |
 //! | message changes | ns, room, message | [`crate::state::MessageChanges`]: the last edit and the reactions |
+//! | edit revisions | ns, room, message | highest revision among the edits of operators |
 //! | change index | ns, room, position | the position, and the message that was edited or reacted to there |
 //! | deletions | ns, room, position | [`crate::command::RoomEntry`]: the tombstone of a deleted message |
 //! | room changes | ns, room | [`crate::state::RoomChanges`]: counts of deletions and reactions |
@@ -132,6 +133,7 @@ pub enum Table {
     TrimmedAuthors = 0x37,
     DeletedMemberEvents = 0x38,
     RoomData = 0x39,
+    EditRevisions = 0x3a,
     Imports = 0x3e,
     ImportKeys = 0x3f,
     Mids = 0x40,

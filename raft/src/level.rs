@@ -192,6 +192,13 @@ features! {
     WORKER_FENCING = 16;
     /// The sessions of workers cause no events for the backend.
     NO_WORKER_EVENTS = 16;
+
+    /// Operators edit messages.
+    POSTED_EDITS = 17;
+    /// The event of a message, an edit or a deletion says whether an operator has caused it.
+    OPERATOR_EVENTS = 17;
+    /// The state has the numbers of all rooms and users.
+    TOTALS = 17;
 }
 
 /// A range of levels, both ends included.

@@ -24,6 +24,7 @@ use super::{
     request_response::{AdminFailure, QueryParams},
 };
 use crate::{
+    auth::operators::Role,
     chat::wire::cluster_events::{ClusterEventEncoder, GAP_JSON},
     node::Node,
 };
@@ -37,6 +38,7 @@ const SKIPPED_EVENTS_MAX: usize = 100;
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const BACKFILL_TIMEOUT: Duration = Duration::from_secs(2);
 const LAST_EVENT_ID_HEADER: &str = "last-event-id";
+const ONLY_NODE_EVENTS: &str = "the role monitor gets only the events of nodes: name some of the types up,down,draining,undrained,leader, or use the role read";
 
 /// State of one event stream, with its cursor.
 struct ClusterEventStream {
@@ -63,6 +65,11 @@ pub async fn stream_cluster_events(
 ) -> Result<SseResponse, AdminFailure> {
     let types = parse_event_types(params.get("type"))?;
     let scope = EventScope::for_types(&types);
+    if matches!(scope, EventScope::All) {
+        caller
+            .require_role(Role::Read)
+            .map_err(|_| AdminFailure::new(StatusCode::FORBIDDEN, "forbidden", ONLY_NODE_EVENTS))?;
+    }
     let follow = params.get("follow").is_none() || params.is_flag_set("follow")?;
     let last_id = match headers.get(LAST_EVENT_ID_HEADER) {
         Some(id) => Some(id.to_str().unwrap_or_default()),

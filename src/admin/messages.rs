@@ -104,18 +104,21 @@ impl From<(RoomEntry, Reactions)> for HistoryEntry {
     }
 }
 
-/// `GET /v1/rooms/{room}/messages?ns=&before=&after=&limit=`: the room's history, oldest first, including joins and
-/// leaves.
+/// `GET /v1/rooms/{room}/messages?ns=&before=&after=&limit=&what=`: the room's history, oldest first. It includes joins
+/// and leaves, unless `what` is `message`.
 pub async fn list_messages(
     PathNameExtractor(name): PathNameExtractor,
     read: AdminReadRequest,
 ) -> AdminReadResult<HistoryResponse> {
     let (ns, limit) = (read.ns()?, read.params.page_limit()?);
     let (after, before) = (read.params.message_id("after")?, read.params.message_id("before")?);
+    let only_messages =
+        read.params.parse_value("what", "message", |text| (text == "message").then_some(EntryKind::Message))?;
+    let kind = only_messages.unwrap_or(EntryKind::Any);
     let entries = read.read_or_not_found("room", |state| {
         let room = state.canonical_room(&ns, Room::new(name)?);
         state.room(&ns, &room)?;
-        let (entries, more) = state.history(&ns, &room, after, before, limit, EntryKind::Any);
+        let (entries, more) = state.history(&ns, &room, after, before, limit, kind);
         Some((
             entries.into_iter().map(|entry| entry_with_reactions(state, &ns, &room, entry)).collect::<Vec<_>>(),
             more,

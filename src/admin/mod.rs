@@ -8,6 +8,7 @@
 
 mod access_control;
 mod backup;
+mod chat_summary;
 mod client_count_history;
 mod cluster_membership;
 mod compaction;
@@ -25,6 +26,7 @@ mod import;
 pub mod import_types;
 mod listener;
 mod loopback_guard;
+mod message_edit;
 mod messages;
 mod mutation_helpers;
 mod node_actions;

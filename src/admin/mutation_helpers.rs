@@ -112,6 +112,12 @@ impl From<ExternalChangeError> for AdminFailure {
         match why {
             ExternalChangeError::Refused(Refusal::NotFound) => Self::not_found(message),
             ExternalChangeError::Refused(Refusal::MidReused) => Self::new(StatusCode::CONFLICT, "mid_reused", message),
+            ExternalChangeError::Refused(Refusal::StaleRevision(_)) => {
+                Self::new(StatusCode::CONFLICT, "stale_revision", message)
+            }
+            ExternalChangeError::Refused(Refusal::TooLarge) => {
+                Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", message)
+            }
             ExternalChangeError::NotKnown(nodes) if nodes.is_empty() => Self::not_executed(message),
             ExternalChangeError::Refused(_) | ExternalChangeError::NotKnown(_) => change_refused_error(message),
             ExternalChangeError::Unavailable(_) => Self::service_unavailable(message),

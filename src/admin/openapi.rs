@@ -61,21 +61,21 @@ const OPENAPI_COMMON_ERRORS: [OpenApiCommonError; 7] = [
         applies: |route| {
             let names = route.path.contains('{') || route.query_keys().iter().any(|key| ["ns", "index"].contains(key));
             // A change may name a node or a namespace in its body.
-            names || route.role == Some(Role::Operate)
+            names || route.is_privileged()
         },
     },
     OpenApiCommonError {
         status: "409",
-        codes: &["refused", "needs_restart", "ambiguous", "mid_reused"],
+        codes: &["refused", "needs_restart", "ambiguous", "mid_reused", "stale_revision"],
         description: "It would not be safe or is not possible now, a node can be restarted but not upgraded in place, two nodes have \
-                the name, or the `mid` belongs to another message. The message says what to do.",
-        applies: |route| route.role == Some(Role::Operate) || route.path.contains("{name}"),
+                the name, the `mid` belongs to another message, or an edit is outdated. The message says what to do.",
+        applies: |route| route.is_privileged() || route.path.contains("{name}"),
     },
     OpenApiCommonError {
         status: "413",
         codes: &["too_large"],
         description: "The request's body is too large.",
-        applies: |route| route.role == Some(Role::Operate),
+        applies: |route| route.is_privileged(),
     },
     OpenApiCommonError {
         status: "503",
@@ -282,8 +282,8 @@ mod tests {
         for route in ROUTES.iter().filter(|route| route.path != "/openapi.json") {
             let is_json = (route.handler().response)(&mut response_schemas).schema.is_some();
             let has_example = parse_manual_examples().any(|example| example.matches_route(route));
-            // Changes of nodes are shown as commands, because they cannot be tried on a single node.
-            let is_shown = has_example || route.role == Some(Role::Operate);
+            // A change may be shown as a command instead.
+            let is_shown = has_example || matches!(route.role, Some(Role::Operate | Role::Backend));
             assert!(!is_json || is_shown, "{} {} is not in src/docs/reference/admin.md", route.method, route.path);
         }
     }

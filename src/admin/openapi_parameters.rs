@@ -66,6 +66,7 @@ fn query_parameter(route: &Route, key: &str) -> Option<Value> {
             (json!({ "type": "string", "pattern": pattern }), "Only events of these types, separated by commas.")
         }
         "user" => (name_schema(), "Only those of this user."),
+        "what" => (json!({ "type": "string", "enum": ["message"] }), "Only messages, without joins and leaves."),
         _ => return None,
     };
     Some(json!({ "name": key, "in": "query", "schema": schema, "description": about }))

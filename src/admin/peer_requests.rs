@@ -20,6 +20,8 @@ use crate::{
     },
     observe::{
         metrics::PortCertificateExpiry,
+        process_usage::process_usage,
+        recent_messages::MessageTraffic,
         service::{ServiceStatus, withdrawal::OtherNode},
     },
     peer,
@@ -97,6 +99,10 @@ pub struct NodeVitals {
     /// Sessions that could not be continued, and connections cut because their client was slow, since the node's start.
     replays_refused: u64,
     slow_clients: u64,
+    /// Resident memory in bytes. `null` if the system or the node's version does not report it.
+    memory: Option<u64>,
+    /// `null` if the node's version does not report them.
+    messages: Option<MessageTraffic>,
 }
 
 impl NodeVitals {
@@ -109,6 +115,8 @@ impl NodeVitals {
             sync_ms: sync.as_millis() as u64,
             replays_refused: metrics.refused_replay_count(),
             slow_clients: metrics.slow_consumers_counter().get(),
+            memory: process_usage().map(|usage| usage.resident_bytes),
+            messages: Some(metrics.message_traffic()),
         }
     }
 }
@@ -172,6 +180,7 @@ fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
         .chain(node.chat.hooks.iter().filter_map(|hooks| Some(hooks.failures.last_failure()?.why)))
         .chain(node.authentication_problem().map(|problem| problem.why))
         .chain(node.chat.auth.key_file_warnings())
+        .chain(node.credentials.warnings())
         .chain(node.chat.user_pattern_room_warnings())
         .chain(missing_join_warning(&node.config.join, status))
         .collect()

@@ -17,7 +17,7 @@ use super::{
     room_queries::AdminReadResult,
     user_actions::{parse_canonical_room, parse_canonical_user_in},
 };
-use crate::chat::wire::server_events::encode_message;
+use crate::chat::wire::server_events::{BackendMetadata, encode_message};
 
 /// Number of members that one page scans.
 const SCANNED_MEMBERS_MAX: usize = 50_000;
@@ -116,7 +116,8 @@ fn message_of_other_user(
 ) -> Option<Box<RawValue>> {
     let message = state.message(ns, room, id).filter(|message| message.user != *user)?;
     let direct = state.conversation(ns, room).map(|conversation| conversation.users);
-    Some(encode_message(Some(ns), direct.as_deref(), room, &message, &Reactions::default()))
+    let for_backend = BackendMetadata { direct: direct.as_deref(), by: None };
+    Some(encode_message(Some(ns), for_backend, room, &message, &Reactions::default()))
 }
 
 /// Waits until this node has the event at a position, which the caller may have got from a node that is ahead.

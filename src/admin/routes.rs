@@ -14,13 +14,16 @@ use super::{
     access_control, backup, client_count_history, cluster_membership, compaction, dashboard_page_and_cors,
     deploy_summary, direct_messages, dot_name_rewrite, emit, event_stream,
     handler_schemas::{HandlerWithSchemas, delete_route_with_schemas, get_route_with_schemas, post_route_with_schemas},
-    import, messages, node_actions, openapi, push_queries, query_key_check,
+    import, message_edit, messages, node_actions, openapi, push_queries, query_key_check,
     request_response::AdminFailure,
     requirement::{Requirement, enforce_requirement},
     room_and_user_deletion, room_data, room_queries, session_queries, snapshot, state_dump, status, user_actions,
     user_queries, webhook, worker_link,
 };
-use crate::{auth::operators::Role, node::Node};
+use crate::{
+    auth::operators::Role::{self, Backend, Metrics, Monitor, Operate, Read, Worker},
+    node::Node,
+};
 
 /// One method of one path.
 pub struct Route {
@@ -49,35 +52,26 @@ const fn monitoring_route(
     Route { method: Method::GET, path, role, query: None, requirement: Requirement::Process, summary, handler }
 }
 
-const fn read_only_route(
+const fn read_route(
+    role: Role,
     path: &'static str,
     query: AllowedQueryKeys,
     summary: &'static str,
     handler: fn() -> HandlerWithSchemas,
 ) -> Route {
-    let (role, requirement) = (Some(Role::Read), Requirement::State);
-    Route { method: Method::GET, path, role, query: Some(query), requirement, summary, handler }
-}
-
-/// A read route that needs the role `operate`.
-const fn privileged_read_route(
-    path: &'static str,
-    query: AllowedQueryKeys,
-    summary: &'static str,
-    handler: fn() -> HandlerWithSchemas,
-) -> Route {
-    let (role, requirement) = (Some(Role::Operate), Requirement::State);
+    let (role, requirement) = (Some(role), Requirement::State);
     Route { method: Method::GET, path, role, query: Some(query), requirement, summary, handler }
 }
 
 const fn mutating_route(
+    role: Role,
     method: Method,
     path: &'static str,
     query: AllowedQueryKeys,
     summary: &'static str,
     handler: fn() -> HandlerWithSchemas,
 ) -> Route {
-    let (role, requirement) = (Some(Role::Operate), Requirement::Membership);
+    let (role, requirement) = (Some(role), Requirement::Membership);
     Route { method, path, role, query: Some(query), requirement, summary, handler }
 }
 
@@ -85,6 +79,11 @@ impl Route {
     const fn needs(mut self, requirement: Requirement) -> Self {
         self.requirement = requirement;
         self
+    }
+
+    /// True if the role `read` is not enough, because the route changes something or makes a backup.
+    pub(super) fn is_privileged(&self) -> bool {
+        matches!(self.role, Some(Backend | Operate))
     }
 
     pub(super) fn handler(&self) -> HandlerWithSchemas {
@@ -108,94 +107,96 @@ pub static ROUTES: &[Route] = &[
     monitoring_route("/livez", None, "Liveness probe: succeeds while the process should keep running.", || get_route_with_schemas(status::livez)),
     monitoring_route("/readyz", None, "Readiness probe: whether the node may get clients, or in a word why not.",
         || get_route_with_schemas(status::readyz)),
-    monitoring_route("/metrics", Some(Role::Metrics), "Metrics for Prometheus.", || get_route_with_schemas(status::serve_metrics)),
-    read_only_route("/openapi.json", &[], "This description.",
+    monitoring_route("/metrics", Some(Metrics), "Metrics for Prometheus.", || get_route_with_schemas(status::serve_metrics)),
+    read_route(Monitor, "/openapi.json", &[], "This description.",
         || get_route_with_schemas(openapi::serve_openapi)).needs(Requirement::Process),
-    read_only_route("/v1/cluster", &["consistency"], "The cluster and each of its nodes.",
+    read_route(Monitor, "/v1/cluster", &["consistency"], "The cluster and each of its nodes.",
         || get_route_with_schemas(status::cluster_status)).needs(Requirement::Process),
-    read_only_route("/v1/cluster/history", &["consistency"], "Clients of each node in the last minutes.",
+    read_route(Monitor, "/v1/cluster/history", &["consistency"], "Clients of each node in the last minutes.",
         || get_route_with_schemas(client_count_history::get_client_count_history)).needs(Requirement::Process),
-    read_only_route("/v1/events", &["type", "after", "follow"], "What happens in the cluster, as server-sent events.",
+    read_route(Monitor, "/v1/events", &["type", "after", "follow"], "What happens in the cluster, as server-sent events. All types but those of nodes need the role `read`.",
         || get_route_with_schemas(event_stream::stream_cluster_events)).needs(Requirement::Readiness),
-    read_only_route("/v1/gaps", &["after", "consistency"], "Sessions that were opened or resumed since a position.",
+    read_route(Monitor, "/v1/gaps", &["after", "consistency"], "Sessions that were opened or resumed since a position.",
         || get_route_with_schemas(status::list_reconnect_gaps)),
-    read_only_route("/v1/namespaces", &["consistency"], "Namespaces with their counts.", || get_route_with_schemas(room_queries::list_namespaces)),
-    read_only_route("/v1/rooms", &["ns", "prefix", "limit", "after", "consistency"], "Rooms with their counts.",
+    read_route(Monitor, "/v1/namespaces", &["consistency"], "Namespaces with their counts.", || get_route_with_schemas(room_queries::list_namespaces)),
+    read_route(Read, "/v1/rooms", &["ns", "prefix", "limit", "after", "consistency"], "Rooms with their counts.",
         || get_route_with_schemas(room_queries::list_rooms)),
-    read_only_route("/v1/rooms/{room}", &["ns", "limit", "after", "consistency"], "A room with its users and sessions.",
+    read_route(Read, "/v1/rooms/{room}", &["ns", "limit", "after", "consistency"], "A room with its users and sessions.",
         || get_route_with_schemas(room_queries::get_room)),
-    mutating_route(DELETE, "/v1/rooms/{room}", &["ns"], "Deletes a room with its history and memberships.",
+    mutating_route(Backend, DELETE, "/v1/rooms/{room}", &["ns"], "Deletes a room with its history and memberships.",
         || delete_route_with_schemas(room_and_user_deletion::delete_room)),
-    read_only_route("/v1/rooms/{room}/messages", &["ns", "before", "after", "limit", "consistency"], "History of a room.",
+    read_route(Read, "/v1/rooms/{room}/messages", &["ns", "before", "after", "limit", "what", "consistency"], "History of a room.",
         || get_route_with_schemas(messages::list_messages)),
-    mutating_route(POST, "/v1/rooms/{room}/messages", &["ns"], "Posts a message, as the server or for a user.",
+    mutating_route(Backend, POST, "/v1/rooms/{room}/messages", &["ns"], "Posts a message, as the server or for a user.",
         || post_route_with_schemas(messages::post_message)),
-    read_only_route("/v1/rooms/{room}/messages/{id}", &["ns", "consistency"], "A message.", || get_route_with_schemas(messages::get_message)),
-    mutating_route(DELETE, "/v1/rooms/{room}/messages/{id}", &["ns"], "Deletes a message, and notifies clients that show it.",
+    read_route(Read, "/v1/rooms/{room}/messages/{id}", &["ns", "consistency"], "A message.", || get_route_with_schemas(messages::get_message)),
+    mutating_route(Backend, POST, "/v1/rooms/{room}/messages/{id}", &["ns"], "Replaces the text and the fields of a message.",
+        || post_route_with_schemas(message_edit::edit_message)),
+    mutating_route(Backend, DELETE, "/v1/rooms/{room}/messages/{id}", &["ns"], "Deletes a message, and notifies clients that show it.",
         || delete_route_with_schemas(messages::delete_message)),
-    mutating_route(DELETE, "/v1/rooms/{room}/messages/{id}/reactions", &["ns", "emoji", "user"], "Removes reactions to a message.",
+    mutating_route(Backend, DELETE, "/v1/rooms/{room}/messages/{id}/reactions", &["ns", "emoji", "user"], "Removes reactions to a message.",
         || delete_route_with_schemas(messages::remove_reactions)),
-    read_only_route("/v1/rooms/{room}/messages/{id}/offline", &["ns", "after", "consistency"], "Members who have been offline since before a message.",
+    read_route(Read, "/v1/rooms/{room}/messages/{id}/offline", &["ns", "after", "consistency"], "Members who have been offline since before a message.",
         || get_route_with_schemas(push_queries::list_offline_recipients)),
-    mutating_route(POST, "/v1/rooms/{room}/data", &["ns"], "Replaces the data that a room stores for its members.",
+    mutating_route(Backend, POST, "/v1/rooms/{room}/data", &["ns"], "Replaces the data that a room stores for its members.",
         || post_route_with_schemas(room_data::set_room_data)),
-    mutating_route(POST, "/v1/direct", &["ns"], "Posts a message to the conversation of two users.",
+    mutating_route(Backend, POST, "/v1/direct", &["ns"], "Posts a message to the conversation of two users.",
         || post_route_with_schemas(direct_messages::post_direct_message)),
-    mutating_route(POST, "/v1/import", &[], "Imports messages with their original times, and notifies nobody.",
+    mutating_route(Backend, POST, "/v1/import", &[], "Imports messages with their original times, and notifies nobody.",
         || post_route_with_schemas(import::import_messages)),
-    read_only_route("/v1/sids", &["ns", "node", "user", "limit", "after", "consistency"], "Sessions.", || get_route_with_schemas(session_queries::list_sessions)),
-    read_only_route("/v1/sids/{sid}", &["consistency"], "A session.", || get_route_with_schemas(session_queries::get_session)),
-    read_only_route("/v1/users", &["ns", "prefix", "limit", "after", "consistency"], "Users with their counts.",
+    read_route(Read, "/v1/sids", &["ns", "node", "user", "limit", "after", "consistency"], "Sessions.", || get_route_with_schemas(session_queries::list_sessions)),
+    read_route(Read, "/v1/sids/{sid}", &["consistency"], "A session.", || get_route_with_schemas(session_queries::get_session)),
+    read_route(Read, "/v1/users", &["ns", "prefix", "limit", "after", "consistency"], "Users with their counts.",
         || get_route_with_schemas(session_queries::list_users)),
-    read_only_route("/v1/users/{user}", &["consistency"], "A user in all namespaces.", || get_route_with_schemas(session_queries::get_user)),
-    read_only_route("/v1/users/{user}/rooms", &["ns", "limit", "after", "consistency"], "A user's rooms and conversations, with read marks and unread counts.",
+    read_route(Read, "/v1/users/{user}", &["consistency"], "A user in all namespaces.", || get_route_with_schemas(session_queries::get_user)),
+    read_route(Read, "/v1/users/{user}/rooms", &["ns", "limit", "after", "consistency"], "A user's rooms and conversations, with read marks and unread counts.",
         || get_route_with_schemas(user_queries::list_rooms_of_user)),
-    read_only_route("/v1/users/{user}/unread", &["ns", "before", "after", "limit", "consistency"], "A user's unread messages in all rooms.",
+    read_route(Read, "/v1/users/{user}/unread", &["ns", "before", "after", "limit", "consistency"], "A user's unread messages in all rooms.",
         || get_route_with_schemas(push_queries::list_unread_messages)),
-    read_only_route("/v1/users/{user}/blocks", &["ns", "consistency"], "The users that a user has blocked.",
+    read_route(Read, "/v1/users/{user}/blocks", &["ns", "consistency"], "The users that a user has blocked.",
         || get_route_with_schemas(user_queries::list_blocks)),
-    mutating_route(DELETE, "/v1/users/{user}", &[], "Deletes everything that is kept of a user, except a ban.",
+    mutating_route(Backend, DELETE, "/v1/users/{user}", &[], "Deletes everything that is kept of a user, except a ban.",
         || delete_route_with_schemas(room_and_user_deletion::delete_user)),
-    mutating_route(POST, "/v1/users/{user}/disconnect", &[], "Ends the user's sessions, or only cuts their connections.",
+    mutating_route(Backend, POST, "/v1/users/{user}/disconnect", &[], "Ends the user's sessions, or only cuts their connections.",
         || post_route_with_schemas(user_actions::disconnect_user)),
-    mutating_route(POST, "/v1/users/{user}/ban", &[], "Ends the user's sessions and refuses new ones.",
+    mutating_route(Backend, POST, "/v1/users/{user}/ban", &[], "Ends the user's sessions and refuses new ones.",
         || post_route_with_schemas(user_actions::ban_user)),
-    mutating_route(POST, "/v1/users/{user}/unban", &[], "Ends a ban.", || post_route_with_schemas(user_actions::unban_user)),
-    mutating_route(POST, "/v1/users/{user}/join", &["ns"], "Makes the user a member of a room.", || post_route_with_schemas(user_actions::add_user_to_room)),
-    mutating_route(POST, "/v1/users/{user}/leave", &["ns"], "Takes the user out of a room.", || post_route_with_schemas(user_actions::remove_user_from_room)),
-    read_only_route("/v1/bans", &["limit", "after", "consistency"], "Bans that are in force.", || get_route_with_schemas(user_actions::list_bans)),
-    read_only_route("/v1/state", &["ns", "consistency"], "The maps of a whole namespace.", || get_route_with_schemas(state_dump::dump_state)),
-    read_only_route("/v1/state/hash", &["index", "consistency"], "Hash of the state, which is equal on all nodes.",
+    mutating_route(Backend, POST, "/v1/users/{user}/unban", &[], "Ends a ban.", || post_route_with_schemas(user_actions::unban_user)),
+    mutating_route(Backend, POST, "/v1/users/{user}/join", &["ns"], "Makes the user a member of a room.", || post_route_with_schemas(user_actions::add_user_to_room)),
+    mutating_route(Backend, POST, "/v1/users/{user}/leave", &["ns"], "Takes the user out of a room.", || post_route_with_schemas(user_actions::remove_user_from_room)),
+    read_route(Read, "/v1/bans", &["limit", "after", "consistency"], "Bans that are in force.", || get_route_with_schemas(user_actions::list_bans)),
+    read_route(Read, "/v1/state", &["ns", "consistency"], "The maps of a whole namespace.", || get_route_with_schemas(state_dump::dump_state)),
+    read_route(Monitor, "/v1/state/hash", &["index", "consistency"], "Hash of the state, which is equal on all nodes.",
         || get_route_with_schemas(state_dump::get_state_hash)).needs(Requirement::Process),
-    privileged_read_route("/v1/backup", &["stale"], "A backup: rooms, members, messages, reactions, read marks, blocks and bans of the cluster, as a file.", || get_route_with_schemas(backup::download_backup)),
-    mutating_route(POST, "/v1/emit", &[], "Sends an event that is not kept.",
+    read_route(Operate, "/v1/backup", &["stale"], "A backup: rooms, members, messages, reactions, read marks, blocks and bans of the cluster, as a file.", || get_route_with_schemas(backup::download_backup)),
+    mutating_route(Backend, POST, "/v1/emit", &[], "Sends an event that is not kept.",
         || post_route_with_schemas(emit::emit_event).with_body_limit(emit::EMIT_BODY_BYTES_MAX)).needs(Requirement::Service),
-    mutating_route(POST, "/v1/snapshot", &[], "Writes a snapshot of the state on this node.",
+    mutating_route(Operate, POST, "/v1/snapshot", &[], "Writes a snapshot of the state on this node.",
         || post_route_with_schemas(snapshot::take_snapshot)).needs(Requirement::State),
-    mutating_route(POST, "/v1/compact", &[], "Removes deleted data from the files of all nodes.", || post_route_with_schemas(compaction::compact)),
-    read_only_route("/v1/compact", &["consistency"], "Progress of the last compaction on each node.",
+    mutating_route(Operate, POST, "/v1/compact", &[], "Removes deleted data from the files of all nodes.", || post_route_with_schemas(compaction::compact)),
+    read_route(Monitor, "/v1/compact", &["consistency"], "Progress of the last compaction on each node.",
         || get_route_with_schemas(compaction::get_compaction)).needs(Requirement::Membership),
-    read_only_route("/v1/webhook", &["consistency"], "The backlog of the webhook, with its oldest event.",
+    read_route(Read, "/v1/webhook", &["consistency"], "The backlog of the webhook, with its oldest event.",
         || get_route_with_schemas(webhook::get_webhook_backlog)),
-    mutating_route(POST, "/v1/webhook/skip", &[], "Drops the oldest event of the webhook's backlog; the backend gets a gap.",
+    mutating_route(Operate, POST, "/v1/webhook/skip", &[], "Drops the oldest event of the webhook's backlog; the backend gets a gap.",
         || post_route_with_schemas(webhook::skip_webhook_event)),
-    mutating_route(POST, "/v1/deploy/end", &[], "Makes the next restart begin another deploy record.", || post_route_with_schemas(deploy_summary::end_deploy)),
-    mutating_route(POST, "/v1/drain", &["force"], "Takes this node out of service.", || post_route_with_schemas(node_actions::drain_this_node)),
-    mutating_route(POST, "/v1/undrain", &[], "Takes this node back into service.", || post_route_with_schemas(node_actions::undrain_this_node)),
-    read_only_route("/v1/nodes", &["consistency"], "The cluster's members, as the leader sees them.",
+    mutating_route(Operate, POST, "/v1/deploy/end", &[], "Makes the next restart begin another deploy record.", || post_route_with_schemas(deploy_summary::end_deploy)),
+    mutating_route(Operate, POST, "/v1/drain", &["force"], "Takes this node out of service.", || post_route_with_schemas(node_actions::drain_this_node)),
+    mutating_route(Operate, POST, "/v1/undrain", &[], "Takes this node back into service.", || post_route_with_schemas(node_actions::undrain_this_node)),
+    read_route(Monitor, "/v1/nodes", &["consistency"], "The cluster's members, as the leader sees them.",
         || get_route_with_schemas(cluster_membership::list_nodes)).needs(Requirement::Membership),
-    mutating_route(POST, "/v1/nodes", &[], "Gives a node a vote.", || post_route_with_schemas(cluster_membership::promote_node)),
-    read_only_route("/v1/nodes/{name}", &["consistency"], "One of the cluster's members.",
+    mutating_route(Operate, POST, "/v1/nodes", &[], "Gives a node a vote.", || post_route_with_schemas(cluster_membership::promote_node)),
+    read_route(Monitor, "/v1/nodes/{name}", &["consistency"], "One of the cluster's members.",
         || get_route_with_schemas(cluster_membership::get_node)).needs(Requirement::Membership),
-    mutating_route(DELETE, "/v1/nodes/{name}", &[], "Removes a node permanently.", || delete_route_with_schemas(cluster_membership::remove_node)),
-    mutating_route(POST, "/v1/nodes/{name}/drain", &["force"], "Takes a node out of service.", || post_route_with_schemas(node_actions::drain_node)),
-    mutating_route(POST, "/v1/nodes/{name}/undrain", &[], "Takes a node back into service.", || post_route_with_schemas(node_actions::undrain_node)),
-    mutating_route(POST, "/v1/nodes/{name}/upgrade", &[], "Replaces a node's program; its clients stay connected.",
+    mutating_route(Operate, DELETE, "/v1/nodes/{name}", &[], "Removes a node permanently.", || delete_route_with_schemas(cluster_membership::remove_node)),
+    mutating_route(Operate, POST, "/v1/nodes/{name}/drain", &["force"], "Takes a node out of service.", || post_route_with_schemas(node_actions::drain_node)),
+    mutating_route(Operate, POST, "/v1/nodes/{name}/undrain", &[], "Takes a node back into service.", || post_route_with_schemas(node_actions::undrain_node)),
+    mutating_route(Operate, POST, "/v1/nodes/{name}/upgrade", &[], "Replaces a node's program; its clients stay connected.",
         || post_route_with_schemas(node_actions::upgrade_node)),
-    mutating_route(POST, "/v1/nodes/{name}/check", &[], "Checks the program and the settings with which a node would start, and reports what changes.",
+    mutating_route(Operate, POST, "/v1/nodes/{name}/check", &[], "Checks the program and the settings with which a node would start, and reports what changes.",
         || post_route_with_schemas(node_actions::check_node_settings)),
-    mutating_route(POST, "/v1/cluster/leader", &[], "Transfers leadership.", || post_route_with_schemas(node_actions::transfer_leadership)),
-    Route { method: Method::GET, path: "/v1/workers/link", role: Some(Role::Worker), query: Some(&[]), requirement: Requirement::Service,
+    mutating_route(Operate, POST, "/v1/cluster/leader", &[], "Transfers leadership.", || post_route_with_schemas(node_actions::transfer_leadership)),
+    Route { method: Method::GET, path: "/v1/workers/link", role: Some(Worker), query: Some(&[]), requirement: Requirement::Service,
         summary: "Upgrades the connection to the link of a worker.", handler: || get_route_with_schemas(worker_link::open_worker_link) },
 ];
 
@@ -205,12 +206,12 @@ pub(super) fn find_admin_route(method: &Method, path: &str) -> Option<&'static R
     ROUTES.iter().find(|route| route.method == *method && route.path == path)
 }
 
-/// Role that a request needs. An unknown path needs the role that most routes with that method need.
+/// Role that a request needs. An unknown path needs the lowest role that can use that method under `/v1`.
 pub(super) fn required_role(method: &Method, path: &str) -> Option<Role> {
     match find_admin_route(method, path) {
         Some(route) => route.role,
-        None if matches!(*method, Method::GET | Method::HEAD) => Some(Role::Read),
-        None => Some(Role::Operate),
+        None if matches!(*method, Method::GET | Method::HEAD) => Some(Monitor),
+        None => Some(Backend),
     }
 }
 

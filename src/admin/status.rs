@@ -14,11 +14,12 @@ use serde::Serialize;
 
 use super::{
     access_control::AdminCaller,
+    chat_summary::ChatSummary,
     deploy_summary::DeploySummary,
     peer_requests::{self, NodeStatusReport},
     request_response::{AdminFailure, AdminReadRequest, AdminReadResponse, QueryParams},
     requirement::Requirement,
-    status_types::{ClusterStatus, DivergedStatus, DrainHolder, NodeStatus, StallStatus},
+    status_types::{ClusterStatus, DivergedStatus, DrainHolder, NodeStart, NodeStatus, StallStatus},
     worker_metrics::encode_worker_metrics,
     worker_warnings::add_worker_warnings,
 };
@@ -31,6 +32,8 @@ use crate::{
 /// Number of starts within [`CRASH_LOOP_WINDOW_MS`] that causes a warning. Two upgrades have fewer.
 const CRASH_LOOP_STARTS_MIN: usize = 4;
 const CRASH_LOOP_WINDOW_MS: u64 = 10 * 60 * 1000;
+/// Number of starts that are listed for each node.
+const LISTED_STARTS_MAX: usize = 10;
 
 /// `GET /v1/cluster`
 pub async fn cluster_status(
@@ -47,15 +50,18 @@ pub async fn cluster_status(
         read.read_state(|state| (state.nodes(), state.drain_token(), state.position(), DeploySummary::of(state)));
     // Only starts that this process has outlived count, because repeated rolling restarts are no crash loop.
     let window = CRASH_LOOP_WINDOW_MS.min(read.node.started_at.elapsed().as_millis() as u64);
-    let starts = read.node.store.events().node_starts_since(read.node.store.time().saturating_sub(window));
+    let now = read.node.store.time();
+    let starts = read.node.store.events().node_starts_since(now.saturating_sub(window));
+    let chat = Some(read.node.store.read(|state| ChatSummary::of(state, now)));
     seen.map(|(nodes, drain, position, deploy)| {
         let mut cluster = build_cluster_status(&status, caller.role(), members, &reports, &nodes, drain, position.0);
         for node in &mut cluster.nodes {
             add_stall(node, &read.node.store);
+            add_starts(node, &read.node.store, now);
             warn_of_crash_loops(node, &starts);
         }
         add_worker_warnings(&mut cluster.nodes);
-        ClusterStatus { deploy, not_member, ..cluster }
+        ClusterStatus { deploy, chat, not_member, ..cluster }
     })
 }
 
@@ -65,6 +71,12 @@ fn add_stall(node: &mut NodeStatus, store: &Store) {
     node.warnings.get_or_insert_with(|| vec![stall.to_string()]);
     node.stall =
         Some(StallStatus { cause: stall.cause.as_str().into(), ms: stall.age.as_millis() as u64, peers: stall.peers });
+}
+
+fn add_starts(node: &mut NodeStatus, store: &Store, now: u64) {
+    let Ok(id) = node.id.parse() else { return };
+    let times = store.events().last_node_starts(id, LISTED_STARTS_MAX);
+    node.starts = times.into_iter().map(|at| NodeStart { at, ago: now.saturating_sub(at) }).collect();
 }
 
 /// Warns of a node in a crash loop. Each start may seem healthy by itself.
@@ -121,6 +133,7 @@ fn build_cluster_status(
             vitals: about.and_then(|about| about.vitals.clone()),
             warnings: about.map(|about| about.warnings.clone()),
             upgraded: about.and_then(|about| about.upgraded.clone()),
+            starts: Vec::new(),
             stall: None,
             service: about.and_then(|about| about.service.clone()),
             workers: about.and_then(|about| about.workers.clone()),
@@ -203,6 +216,7 @@ pub async fn list_reconnect_gaps(
 /// `GET /metrics`
 pub async fn serve_metrics(State(node): State<Arc<Node>>) -> Response {
     let measures = node.disk_usage.read(&node.store, &node.config.data).await.gauges;
+    node.store.read(|state| node.chat.metrics.record_totals(state));
     let mut text = node.chat.metrics.encode_text(&GaugeValues {
         status: node.store.status(),
         stall: node.store.progress().stall,
@@ -225,7 +239,7 @@ pub async fn livez() -> &'static str {
 }
 
 /// `GET /readyz`: responds with one word. `?verbose` lists every reason, one on each line, and says why a learner has
-/// no vote. Reasons contain paths and addresses, so `?verbose` needs the role `read`.
+/// no vote. Reasons contain paths and addresses, so `?verbose` needs the role `monitor`.
 pub async fn readyz(
     State(node): State<Arc<Node>>,
     Extension(caller): Extension<AdminCaller>,
@@ -234,7 +248,7 @@ pub async fn readyz(
     let reasons = node.health.balancer_unready_reasons();
     let verbose = params.is_flag_set("verbose")?;
     if verbose {
-        caller.require_role(Role::Read)?;
+        caller.require_role(Role::Monitor)?;
     }
     let learner = Some(node.store.status().learner).filter(|why| verbose && !why.is_empty());
     let learner = learner.map(|why| format!("learner: {why}\n")).unwrap_or_default();

@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use super::deploy_summary::DeploySummary;
-use super::peer_requests::NodeVitals;
+use super::{chat_summary::ChatSummary, peer_requests::NodeVitals};
 use crate::{
     node::upgrade::UpgradeClientImpact,
     observe::service::{ServiceStatus, WITHDRAWAL_TEXT},
@@ -40,6 +40,7 @@ pub struct ClusterStatus {
     pub diverged: Option<DivergedStatus>,
     /// The last planned restarts, as clients noticed them. `null` before the first one.
     pub deploy: Option<DeploySummary>,
+    pub chat: Option<ChatSummary>,
     /// Reason why the responding node is no member of a cluster, so that another node knows more. Left out for a member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub not_member: Option<String>,
@@ -103,6 +104,8 @@ pub struct NodeStatus {
     pub sockets: Option<usize>,
     pub relayed: Option<usize>,
     pub uptime: Option<u64>,
+    /// The last times at which the node has started, or has returned after it was declared down. The newest is first.
+    pub starts: Vec<NodeStart>,
     pub draining: Option<bool>,
     pub ready: Option<bool>,
     /// False if the cluster has declared the node down.
@@ -122,6 +125,15 @@ pub struct NodeStatus {
     /// Missing if the node has no `workers.namespaces`, or does not respond.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub workers: Option<WorkersStatus>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Start")]
+pub struct NodeStart {
+    /// Time in milliseconds since the Unix epoch.
+    pub at: u64,
+    /// Milliseconds before the response, for a reader whose clock differs.
+    pub ago: u64,
 }
 
 impl NodeStatus {

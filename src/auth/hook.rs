@@ -53,7 +53,7 @@ const HOOK_FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Client for the application's backend, configured by the settings `hook.…`.
 pub struct AuthHookClient {
-    endpoint: Endpoint,
+    pub(crate) endpoint: Endpoint,
     headers: Vec<HeaderName>,
     cache_ttl: Duration,
     rights: Arc<Rights>,

@@ -26,8 +26,12 @@ const TOKEN_HASH_PREFIX: &str = "sha256:";
 pub enum Role {
     /// Only `GET /metrics`.
     Metrics,
+    /// The status of the cluster and its nodes, without the chat's content.
+    Monitor,
     /// Every `GET` that shows state.
     Read,
+    /// Reads and changes of the chat, without changes of the cluster.
+    Backend,
     /// Everything.
     Operate,
     /// Only the link of a worker.
@@ -35,11 +39,18 @@ pub enum Role {
 }
 
 impl Role {
-    pub const ALL: [Self; 4] = [Self::Metrics, Self::Read, Self::Operate, Self::Worker];
+    pub const ALL: [Self; 6] = [Self::Metrics, Self::Monitor, Self::Read, Self::Backend, Self::Operate, Self::Worker];
 
     /// True if this role has the rights of `other`.
     pub fn includes(self, other: Self) -> bool {
-        self == other || matches!((self, other), (Self::Operate, _) | (Self::Read, Self::Metrics))
+        let is_below = match self {
+            Self::Operate => true,
+            Self::Backend => Self::Read.includes(other),
+            Self::Read => Self::Monitor.includes(other),
+            Self::Monitor => other == Self::Metrics,
+            Self::Metrics | Self::Worker => false,
+        };
+        self == other || is_below
     }
 
     pub fn as_str(self) -> &'static str {
@@ -48,6 +59,8 @@ impl Role {
             Self::Read => "read",
             Self::Operate => "operate",
             Self::Worker => "worker",
+            Self::Monitor => "monitor",
+            Self::Backend => "backend",
         }
     }
 }
@@ -63,7 +76,7 @@ impl FromStr for Role {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let role = Self::ALL.into_iter().find(|role| role.as_str() == text);
-        role.ok_or_else(|| "a role is metrics, read, operate or worker".to_owned())
+        role.ok_or_else(|| "a role is metrics, monitor, read, backend, operate or worker".to_owned())
     }
 }
 
@@ -238,7 +251,7 @@ mod tests {
             (format!("ada operate {secret}"), "sha256:"),
             (format!("ada operate sha256:{secret}0"), "64 hexadecimal digits"),
             (format!("ada operate sha256:{}", &secret[1..]), "64 hexadecimal digits"),
-            (format!("ada admin sha256:{secret}"), "metrics, read, operate or worker"),
+            (format!("ada admin sha256:{secret}"), "metrics, monitor, read, backend, operate or worker"),
             (format!("a/b read sha256:{secret}"), "a name has"),
             (secret.clone(), "three words"),
             (format!("ada read sha256:{secret} more"), "three words"),

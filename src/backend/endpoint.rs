@@ -1,13 +1,14 @@
 //! One address of the application's backend. Its requests have a timeout and a concurrency limit, of which no client
 //! address can take all.
 
-use std::{fmt, net::IpAddr, time::Duration};
+use std::{fmt, net::IpAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response, Uri, header};
 use http_body_util::Full;
 use tokio::time::timeout;
 
+use super::header_file::HeaderFile;
 use crate::{
     config::backend_urls::parse_url_setting,
     http_client::{HttpClient, Idempotent},
@@ -19,6 +20,7 @@ pub struct Endpoint {
     pub client: HttpClient,
     quota: AddressQuota,
     pub timeout: Duration,
+    header_file: Arc<HeaderFile>,
 }
 
 /// A request with a JSON body.
@@ -57,7 +59,12 @@ impl Endpoint {
     pub fn open(setting: &str, url: &str, timeout: Duration, concurrency_max: usize) -> Result<Self, String> {
         let url = parse_url_setting(url).map_err(|why| format!("{setting} {why}"))?;
         let client = HttpClient::from_env(&url).map_err(|why| format!("{setting}: {why}"))?;
-        Ok(Self { url, client, quota: AddressQuota::new(concurrency_max), timeout })
+        Ok(Self { url, client, quota: AddressQuota::new(concurrency_max), timeout, header_file: Arc::default() })
+    }
+
+    /// Adds the headers of this file to each request.
+    pub fn set_header_file(&mut self, file: &Arc<HeaderFile>) {
+        self.header_file = file.clone();
     }
 
     /// Waits for a slot of a client's address. The wait has its own timeout: under overload, each request would otherwise be
@@ -74,6 +81,7 @@ impl Endpoint {
             .body(Full::new(Bytes::from(body)))
             .map_err(|error| RequestFailure::Other(error.to_string()))?;
         request.headers_mut().extend(headers);
+        request.headers_mut().extend(self.header_file.headers());
         if is_idempotent {
             request.extensions_mut().insert(Idempotent);
         }

@@ -11,6 +11,7 @@ use tokio::{
 };
 
 use super::{
+    credentials::BackendCredentials,
     endpoint::{Endpoint, JsonRequest, RequestFailure},
     failure_streak::FailureStreak,
     signature::RequestSigner,
@@ -45,19 +46,17 @@ pub struct EventHooks {
 
 impl EventHooks {
     /// `None` if the settings name no backend.
-    pub fn open(config: &FullConfig, signer: &Arc<RequestSigner>) -> Result<Option<Self>, String> {
+    pub fn open(config: &FullConfig, credentials: &BackendCredentials) -> Result<Option<Self>, String> {
         if config.backend.check.is_empty() && config.backend.forward.is_empty() {
             return Ok(None);
         }
+        let mut endpoint =
+            Endpoint::open("backend.url", &config.backend.url, config.hook.timeout, EVENT_HOOK_CONCURRENCY_MAX)?;
+        endpoint.set_header_file(&credentials.headers);
         Ok(Some(Self {
             settings: config.backend.clone(),
-            endpoint: Endpoint::open(
-                "backend.url",
-                &config.backend.url,
-                config.hook.timeout,
-                EVENT_HOOK_CONCURRENCY_MAX,
-            )?,
-            signer: signer.clone(),
+            endpoint,
+            signer: credentials.signer.clone(),
             queued: JobTracker::default(),
             in_flight: JobTracker::default(),
             cutoff: Mutex::default(),

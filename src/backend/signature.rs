@@ -13,9 +13,10 @@ const SECRET_BYTES_MIN: usize = 24;
 const SECRET_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The secrets of `backend.secret-file`.
+#[derive(Default)]
 pub struct RequestSigner {
     keys: RwLock<Vec<hmac::Key>>,
-    watcher: FileWatcher,
+    pub(super) watcher: FileWatcher,
 }
 
 impl RequestSigner {

@@ -110,6 +110,12 @@ impl AdmissionOutcomeCell {
 }
 
 impl Chat {
+    /// The abilities that clients can use. `None` while the cluster has nodes without abilities.
+    pub(super) fn ability_names(&self) -> Option<Vec<&'static str>> {
+        let is_supported = |level| self.store.cluster_supports(level);
+        is_supported(level::ABILITIES).then(|| self.settings.usable_abilities(is_supported))
+    }
+
     /// The middleware: attaches the client to a seat and prepares its CONNECT reply. See the module.
     async fn run_connect_middleware(
         &self,
@@ -182,6 +188,7 @@ impl Chat {
         }
         transport.substitute_outbound_packet(connect_reply::connect_reply_substitution(socket.ns(), socket.id, reply));
         attachment.seat.set_token_expiry_and_key(client.expires, client.signing_key);
+        attachment.seat.set_user_info(client.info.as_deref());
         if client.guest {
             socket.extensions.insert(self.growth.bind_guest(&attachment.seat.user, transport.client_address().ip()));
         }
@@ -252,14 +259,13 @@ impl Chat {
         if let Some(rights) = self.seats.rights(&seat.holder) {
             seat.rooms.iter().for_each(|room| self.warn_of_user_pattern_member(&seat, &rights, room));
         }
-        let is_supported = |level| self.store.cluster_supports(level);
         let ready = server_events::ready(&server_events::ReadyPayload {
             user: seat.user.as_str(),
             sid: seat.holder.sid.as_str(),
             rooms: self.non_direct_room_names(&seat.ns, &seat.rooms),
             recovered: resumed.is_some(),
             node: &self.settings.node_name,
-            can: is_supported(level::ABILITIES).then(|| self.settings.usable_abilities(is_supported)),
+            can: self.ability_names(),
         });
         let has_chat = app.is_none_or(|app| !app.of.without_chat);
         let replayed = replay.len();

@@ -10,11 +10,13 @@
 //! | `read_barriers` | orders the results of reads with a seat's events |
 //! | `volatile_events` | events that bypass the log |
 //! | `typing_throttle` | the rates of `typing` in crowded rooms |
+//! | `expiry_queue` | the rooms that wait for `moim:expired`, and the rate of that event |
 //! | `graceful_close` | closes a transport gracefully, without losing an ack |
 //! | `seat_cleanup`, `lost_sessions` | ends seats without a socket, and reports their sessions to the log |
 //! | `message_trace` | log lines that trace one message |
 
 mod access_facts;
+mod expiry_queue;
 pub(crate) mod graceful_close;
 pub mod lost_sessions;
 pub mod message_trace;

@@ -60,6 +60,8 @@ pub(super) struct EventWorker {
     /// The application's handlers on this socket.
     pub app: Option<Arc<SocketHandlers>>,
     hook_state: HookState,
+    /// Time at which the processing of the current event began.
+    event_began: Instant,
 }
 
 impl EventWorker {
@@ -67,6 +69,7 @@ impl EventWorker {
     /// middleware has changed it.
     pub async fn process_event(&mut self, event: ClientEvent, original: Option<&str>) {
         self.budget.throttle().await;
+        self.event_began = Instant::now();
         let ClientEvent { json, is_binary, ack } = event;
         let (name, payload) = event_name_and_payload(&json);
         let (chat, ns) = (self.chat.clone(), self.seat.ns.clone());
@@ -127,12 +130,12 @@ impl EventWorker {
         };
         let (acks, ns, chat, budget) =
             (self.acks.clone(), self.seat.ns.clone(), self.chat.clone(), self.budget.clone());
-        let (sid, arrived_at) = (self.seat.holder.sid.clone(), Instant::now());
+        let (sid, arrived_at) = (self.seat.holder.sid.clone(), self.event_began);
         let ticket = Ticket::new(move |outcome| {
             drop(reservation);
             let result = match outcome {
                 Ok(applied) => {
-                    chat.metrics.count_if_new_message(applied);
+                    chat.metrics.record_if_new_message(applied, arrived_at);
                     message_trace::trace_message_acked(applied, sid.as_str(), arrived_at);
                     subject.ack_body(&chat.store, &budget, &ns, &applied.reply)
                 }

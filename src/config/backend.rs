@@ -1,6 +1,6 @@
 //! The settings `backend` and `webhook`, and their validation.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use moim_raft::command::cluster_event_types;
 
@@ -22,6 +22,8 @@ pub struct Backend {
     pub forward: Vec<String>,
     /// Files with the secrets that sign the requests to the backend and to the webhook.
     pub secret_file: Vec<String>,
+    /// File with further headers for the requests to the backend, to `hook.url` and to the webhook.
+    pub headers_file: Option<PathBuf>,
 }
 
 /// The address to which the cluster posts its events.
@@ -35,6 +37,8 @@ pub struct Webhook {
     pub timeout: Duration,
     /// Bytes of undelivered events above which the oldest are dropped.
     pub backlog: usize,
+    /// File with the headers that the webhook gets instead of those of the backend.
+    pub headers_file: Option<PathBuf>,
 }
 
 impl FullConfig {
@@ -86,7 +90,7 @@ impl FullConfig {
     }
 
     fn check_webhook(&self) -> Result<(), String> {
-        let Webhook { url, events, timeout, backlog } = &self.webhook;
+        let Webhook { url, events, timeout, backlog, .. } = &self.webhook;
         if url.is_empty() {
             return events.is_empty().then_some(()).ok_or_else(|| "--webhook-events needs --webhook-url".to_owned());
         }

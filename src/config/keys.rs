@@ -212,7 +212,7 @@ keys! { in_config {
     "replay.bytes" = "8MiB", replay.bytes as bytes "SIZE", Stay: "Bytes that a recovering client is sent at most";
     "mid.window" = "10m", mid.window as duration "TIME", Stay: "Time for which a retried message is recognised";
     "mid.per-user" = "1024", mid.per_user as count "N", Stay: "Messages of one user that a retry is compared with";
-    "presence.grace" = "20s", presence.grace as duration "TIME", Stay: "Time after which a user without a connection counts as offline";
+    "presence.grace" = "20s", presence.grace as duration "TIME", Stay: "Time after which a user without a connection counts as offline; a deliberate disconnect() skips it";
     "presence.limit" = "1000", presence.limit as count "N", Stay: "Rooms with more members are not notified of who comes, goes, joins and leaves";
     "ping.interval" = "25s", ping.interval as duration "TIME", Reconnect: "Interval between two pings to a client; must be below the balancer's idle timeout";
     "ping.timeout" = "20s", ping.timeout as duration "TIME", Reconnect: "Timeout for a client's response to a ping";
@@ -238,10 +238,12 @@ keys! { in_config {
     "backend.check" = "", backend.check as list "EVENT,…", Stay: "Events that your backend allows, refuses or changes first: some of message, edit, react and join";
     "backend.forward" = "", backend.forward as list "EVENT,…", Stay: "Events that your backend handles; its response is the client's ack";
     "backend.secret-file" = "", backend.secret_file as list "FILE,…", Stay: "Secret that signs the requests to backend.url and webhook.url, from \"moim token secret\"; reloaded when it changes. Several give several signatures";
+    "backend.headers-file" = "", backend.headers_file as path_or_none "FILE", Stay: "Headers for the requests to backend.url, hook.url and webhook.url, in lines such as \"Authorization: Bearer TOKEN\"; reloaded when it changes";
     "webhook.url" = "", webhook.url as text "URL", Stay: "Address to which the cluster posts its events, in order and at least once";
     "webhook.events" = "", webhook.events as list "TYPE,…", Stay: "Types of these events, such as message,edited,deleted [default: all but those of sessions and nodes]";
     "webhook.timeout" = "15s", webhook.timeout as duration "TIME", Stay: "Timeout of a request to webhook.url";
     "webhook.backlog" = "256MiB", webhook.backlog as bytes "SIZE", Stay: "Bytes of undelivered events above which the oldest are dropped";
+    "webhook.headers-file" = "", webhook.headers_file as path_or_none "FILE", Stay: "Headers that webhook.url gets instead of those of backend.headers-file";
     "workers.namespaces" = "", workers.namespaces as list "NS,…", Recheck: "Namespaces that your own Socket.IO program serves: names, patterns such as /t/{tenant}, or * for all. Without auth, the node then has no chat";
     "workers.timeout" = "1m", workers.timeout as duration "TIME", Stay: "Time for which a client waits for a worker before it has to reconnect";
     "workers.backlog" = "256MiB", workers.backlog as bytes "SIZE", Stay: "Bytes of events that may wait for workers on one node; clients that send more have to reconnect";

@@ -110,7 +110,7 @@ fn describe_history(config: &FullConfig, defaults: &ExplicitDefaults) -> String 
 
 fn describe_admin_port(config: &FullConfig) -> String {
     let who = match config.admin_tokens_file {
-        Some(_) => "a token with the role read or operate can read every message",
+        Some(_) => "a token with the role read, backend or operate can read every message",
         None => "every user of this machine can read and change everything",
     };
     let protocol = if config.admin_tls.cert.is_some() { "TLS" } else { "plain HTTP" };
@@ -156,7 +156,7 @@ mod tests {
             ("auth = 'jwt'\njwt.guests = true", "Rooms: a guest, or a token"),
             ("auth = 'open'\nbackend.check = ['join']", "Your backend checks each join"),
             ("auth = 'open'\nhistory.size = 2000", "2000 messages or 8MiB"),
-            ("admin-tokens-file = 'a'\nadmin-tls.cert = 'b'", "TLS: a token with the role read or operate"),
+            ("admin-tokens-file = 'a'\nadmin-tls.cert = 'b'", "TLS: a token with the role read, backend or operate"),
         ] {
             let summary = summary_of(file).concat();
             assert!(summary.contains(expected), "{file}: {summary}");

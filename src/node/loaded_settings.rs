@@ -1,16 +1,13 @@
 //! Loads what a node's settings name, before it opens a port: the files with keys, certificates, tokens and secrets.
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::path::{Path, PathBuf};
 
 use moim_raft::{Result, Secret};
 
 use super::webhook::Webhook;
 use crate::{
-    auth::{Authenticator, operators::Operators},
-    backend::{event_hooks::EventHooks, signature::RequestSigner},
+    auth::{AuthMode, Authenticator, operators::Operators},
+    backend::{credentials::BackendCredentials, event_hooks::EventHooks},
     client::{AllowedOrigins, TrustedProxies},
     config::{FullConfig, Problem, value},
     handlers::Handlers,
@@ -21,7 +18,7 @@ use crate::{
 /// Parts of a node that are made from its settings alone.
 pub(crate) struct LoadedSettings {
     pub auth: Authenticator,
-    pub signer: Arc<RequestSigner>,
+    pub credentials: BackendCredentials,
     pub hooks: Option<EventHooks>,
     pub webhook: Webhook,
     pub origins: AllowedOrigins,
@@ -39,12 +36,16 @@ impl LoadedSettings {
     /// If a file cannot be used, or a setting has a value that no node can work with.
     pub fn new(config: &FullConfig, handlers: &Handlers) -> Result<Self, Problem> {
         handlers.check_state_extractors().map_err(Problem::new)?;
-        let signer = Arc::new(RequestSigner::open(&config.backend.secret_file).map_err(Problem::new)?);
+        let credentials = BackendCredentials::open(config).map_err(Problem::new)?;
+        let mut auth = Authenticator::open(config).map_err(Problem::new)?;
+        if let AuthMode::Hook(hook) = &mut auth.mode {
+            hook.endpoint.set_header_file(&credentials.headers);
+        }
         Ok(Self {
-            hooks: EventHooks::open(config, &signer).map_err(Problem::new)?,
-            webhook: Webhook::open(config, &signer).map_err(Problem::new)?,
-            signer,
-            auth: Authenticator::open(config).map_err(Problem::new)?,
+            hooks: EventHooks::open(config, &credentials).map_err(Problem::new)?,
+            webhook: Webhook::open(config, &credentials).map_err(Problem::new)?,
+            credentials,
+            auth,
             origins: AllowedOrigins::new(&config.origins).map_err(Problem::new)?,
             proxies: config.proxies()?,
             operators: Operators::open(config.admin_tokens_file.as_deref()).map_err(Problem::new)?,

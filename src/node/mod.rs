@@ -41,6 +41,7 @@ use self::{
 };
 use crate::{
     auth::operators::Operators,
+    backend::credentials::BackendCredentials,
     chat::{Chat, delivery::player::PlayObservers},
     client::Proxy,
     config::{ExplicitDefaults, FullConfig},
@@ -74,6 +75,7 @@ pub struct Node {
     /// One permit for each reader of `/v1/events`.
     pub(crate) event_readers: Arc<Semaphore>,
     pub(crate) webhook: Webhook,
+    pub(crate) credentials: BackendCredentials,
     /// Number of clients of each node in the last minutes.
     pub timeline: ClusterTimeline,
     pub(crate) disk_usage: DiskUsageReader,

@@ -7,7 +7,7 @@ mod batch;
 mod retry;
 mod sender;
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use moim_raft::{NodeId, Ticket, command::Command, level, state::State};
@@ -18,7 +18,7 @@ pub(crate) use self::batch::WebhookEvent;
 use self::sender::{WebhookFailure, WebhookSender};
 use super::Node;
 use crate::{
-    backend::signature::RequestSigner,
+    backend::credentials::BackendCredentials,
     client::pending_work_tracker::{JobGuard, JobTracker},
     config::FullConfig,
     limits::log_throttle::LogThrottle,
@@ -42,8 +42,8 @@ pub(crate) struct Webhook {
 }
 
 impl Webhook {
-    pub fn open(config: &FullConfig, signer: &Arc<RequestSigner>) -> Result<Self, String> {
-        Ok(Self { sender: WebhookSender::open(config, signer)?, ..Self::default() })
+    pub fn open(config: &FullConfig, credentials: &BackendCredentials) -> Result<Self, String> {
+        Ok(Self { sender: WebhookSender::open(config, credentials)?, ..Self::default() })
     }
 
     /// Runs the sender, if this node has one.

@@ -58,7 +58,7 @@ impl Node {
         let encoder = EventEncoder::default();
         let metrics = Arc::new(Metrics::default());
         let (queue_bytes_max, slow) = (config.limits.queue_bytes, metrics.slow_consumers_counter());
-        let seats = Seats::new(store.node(), queue_bytes_max, encoder.clone(), &metrics);
+        let seats = Seats::new(store.node(), queue_bytes_max, encoder.clone(), &metrics).with_store(store.clone());
         let seats = seats.with_direct_messages(config.can.contains(&Ability::Direct));
         let seats = Arc::new(seats.with_receipts(config.can.contains(&Ability::Receipts)));
         let (app, keep) = (handlers.app_handlers().clone(), config.broadcast_retention());
@@ -138,6 +138,7 @@ impl Node {
             workers,
             event_readers: Arc::new(Semaphore::new(EVENT_READERS_MAX)),
             webhook: Default::default(),
+            credentials: Default::default(),
             timeline: ClusterTimeline::default(),
             upgrade,
             explicit_defaults,

@@ -1,20 +1,22 @@
 //! Metrics of this node, for Prometheus.
 //!
 //! Names of metrics never change, because operators build dashboards on them. Counters and histograms are updated when
-//! something happens. Gauges (sockets, Raft's indexes) are read at each scrape. All metrics exist from the start, with
-//! the value 0.
+//! something happens. Gauges (sockets, Raft's indexes) are read at each scrape. All metrics exist from the start.
 
 mod backend;
 mod gauges;
 
 use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
-use moim_raft::{Observation, StoreStatus, state::AppliedCommand};
+use moim_raft::{
+    Observation, StoreStatus,
+    state::{AppliedCommand, State},
+};
 use prometheus::{
-    Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, Opts, Registry, TextEncoder,
+    Gauge, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, Opts, Registry, TextEncoder,
     core::Collector,
 };
 
@@ -23,7 +25,11 @@ pub use self::{
     backend::{BackendMetrics, BackendOutcome, BackendRequestKind},
     gauges::{GaugeValues, PortCertificateExpiry},
 };
-use super::latency_and_disk::RecentMaxDuration;
+use super::{
+    latency_and_disk::RecentMaxDuration,
+    process_usage::process_metrics,
+    recent_messages::{MessageTraffic, RecentMessages},
+};
 use crate::{
     auth::hook::HookOutcome,
     limits::{limit_hits::LimitHits, outcomes::OutcomeCounters},
@@ -73,6 +79,10 @@ const ADMIN_REFUSAL_LABELS: [&str; 3] = ["no_token", "unknown_token", "role"];
 pub struct Metrics {
     registry: Registry,
     messages_accepted: IntCounter,
+    ack_duration: Histogram,
+    recent_messages: parking_lot::Mutex<RecentMessages>,
+    rooms: Gauge,
+    users: Gauge,
     delivered: IntCounter,
     elections: DeltaCounter,
     snapshots: DeltaCounter,
@@ -192,6 +202,20 @@ impl Default for Metrics {
                 "moim_messages_accepted_total",
                 "Messages that came to this node and were stored. A repeated one counts once.",
             ),
+            ack_duration: factory.histogram(
+                "moim_message_ack_seconds",
+                "From this node beginning to process a message to its ack, including a check by your backend.",
+                &DURATION_BUCKETS,
+            ),
+            recent_messages: Default::default(),
+            rooms: factory.register(Gauge::new(
+                "moim_rooms",
+                "Rooms and conversations of the whole cluster; NaN until they are counted.",
+            )),
+            users: factory.register(Gauge::new(
+                "moim_users",
+                "Users of the whole cluster that have a session or a room; NaN until they are counted.",
+            )),
             delivered: factory.counter(
                 "moim_messages_delivered_total",
                 "Messages that this node has delivered, once for each socket. Replayed ones are counted apart.",
@@ -263,10 +287,25 @@ impl Metrics {
         self.hook_duration.with_label_values(&[outcome.as_str()]).observe(took.as_secs_f64());
     }
 
-    /// Counts an applied command if it is a new message.
-    pub fn count_if_new_message(&self, applied: &AppliedCommand) {
+    /// Records the ack of an applied command if it is a new message.
+    pub fn record_if_new_message(&self, applied: &AppliedCommand, began: Instant) {
         if applied.is_new_message() {
+            let now = Instant::now();
             self.messages_accepted.inc();
+            self.ack_duration.observe((now - began).as_secs_f64());
+            self.recent_messages.lock().record(now, now - began);
+        }
+    }
+
+    pub(crate) fn message_traffic(&self) -> MessageTraffic {
+        // The copy is sorted without the lock, for which acks would wait.
+        let recent = self.recent_messages.lock().clone();
+        recent.traffic(Instant::now())
+    }
+
+    pub(crate) fn record_totals(&self, state: &State) {
+        for (gauge, total) in [(&self.rooms, state.room_total()), (&self.users, state.user_total())] {
+            gauge.set(total.map_or(f64::NAN, |total| total as f64));
         }
     }
 
@@ -317,6 +356,8 @@ impl Metrics {
         gauges.set(now);
         self.count_store_status_changes(&now.status);
         // Encoding fails only for a metric without a name, and there is none.
-        TextEncoder::new().encode_to_string(&self.registry.gather()).unwrap_or_default()
+        let mut metrics = self.registry.gather();
+        metrics.extend(process_metrics().unwrap_or_default());
+        TextEncoder::new().encode_to_string(&metrics).unwrap_or_default()
     }
 }

@@ -6,6 +6,8 @@
 //! | `service` | the node's problems and refusals, and their comparison with those of other nodes |
 //! | `metrics` | counters and times for Prometheus |
 //! | `latency_and_disk` | the numbers that matter first during an incident |
+//! | `process_usage` | CPU time, memory and files of this process |
+//! | `recent_messages` | rate and ack latency of the messages of the last seconds |
 //! | `disk_usage` | queries of the file system that survive its hang |
 //! | `session_attach_history` | sessions that were opened and resumed |
 //! | `client_count_timeline` | number of clients of each node in the last minutes |
@@ -18,6 +20,8 @@ pub mod health;
 pub mod latency_and_disk;
 pub mod log;
 pub mod metrics;
+pub(crate) mod process_usage;
+pub(crate) mod recent_messages;
 pub mod service;
 pub mod session_attach_history;
 pub mod status_log;

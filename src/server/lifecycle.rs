@@ -170,7 +170,7 @@ impl NodeLauncher {
         let Self { config, defaults, handlers, loaded, ports, app, program, from_predecessor } = self;
         let LoadedSettings {
             auth,
-            signer,
+            credentials,
             hooks,
             webhook,
             origins,
@@ -214,6 +214,7 @@ impl NodeLauncher {
         let node = Node {
             certificates: certificates.collect(),
             webhook,
+            credentials,
             ..Node::new((config, defaults), (auth, hooks), operators, handlers, namespaces, store, upgrade)
         };
         let node = Arc::new(node);
@@ -225,7 +226,7 @@ impl NodeLauncher {
         tasks.spawn(watch_stop.run_until_cancelled_owned(async move {
             tokio::join!(
                 watching.operators.watch(),
-                signer.watch(),
+                watching.credentials.watch(),
                 watching.maintain_events(),
                 watching.maintain_name_resolution(known_addresses),
                 watching.webhook.run(&watching)

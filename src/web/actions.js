@@ -24,7 +24,7 @@ function offerActions(message) {
   $("choices").replaceChildren(...[
     choice("Reply", () => write({ replyTo: message })),
     isMine && canHere("edit") && choice("Edit", () => write({ edit: message })),
-    isMine && canHere("delete") && choice("Delete", () => outbox.add("delete", { room, id })),
+    isMine && canHere("delete") && choice("Delete", () => change("delete", { room, id })),
     choice("Cancel", () => {}),
   ].filter(Boolean));
   chosen = message;
@@ -36,7 +36,7 @@ function offerActions(message) {
 
 /// Adds this user's reaction, or takes it back.
 function react(message, emoji) {
-  if (canHere("react")) outbox.add("react", { room: current.name, id: message.id, emoji, remove: hasReacted(message, emoji) });
+  if (canHere("react")) change("react", { room: current.name, id: message.id, emoji, remove: hasReacted(message, emoji) });
 }
 
 /// Begins a reply or an edit. `null` ends it, and an edit then gives back the text that was being written before.
@@ -56,7 +56,9 @@ $("text").addEventListener("keydown", (event) => event.key === "Escape" && !even
 /// The original of a reply: a message, `null` if it is gone, or `undefined` while it is being read.
 function original(id) {
   const room = current;
-  if (room.ids.has(id) || room.quoted.has(id) || !hasDetails) return room.ids.get(id) ?? room.quoted.get(id);
+  const { messages, hasOlder } = room.history;
+  if (!hasOlder || id >= messages[0]?.id) return messages.findLast((message) => message.id === id) ?? null;
+  if (room.quoted.has(id)) return room.quoted.get(id);
   room.quoted.set(id, undefined);
   read("history", { ...room.address, id }, ({ messages }) => room.quoted.set(id, messages[0] ?? null)).then(({ error }) => {
     if (error?.retry) room.quoted.delete(id);
@@ -65,27 +67,14 @@ function original(id) {
   });
 }
 
-socket.on("moim:edited", (message) => update(message, message));
-socket.on("moim:reacted", (event) => {
-  const known = rooms.get(event.room)?.ids.get(event.id);
-  if (known) update(event, { ...known, moim: { edited: known.moim?.edited, reactions: event.reactions, mine: event.mine } });
+// An original that may have changed is read again.
+socket.on("moim:edited", ({ room, id }) => rooms.get(room)?.quoted.delete(id));
+socket.on("moim:deleted", ({ room, id }) => {
+  rooms.get(room)?.quoted.delete(id);
+  if (id === chosen?.id) $("actions").close();
 });
-
-socket.on("moim:deleted", (event) => {
-  rooms.get(event.room)?.deleteMessage(event.id);
-  if (event.id === chosen?.id) $("actions").close();
-  changed(event);
-  refreshRooms();
+socket.on("moim:expired", ({ room, id: upto }) => {
+  const quoted = rooms.get(room)?.quoted;
+  for (const id of quoted?.keys() ?? []) if (id <= upto) quoted.set(id, null);
 });
-
-socket.on("moim:missed", async ({ room }) => {
-  await rooms.get(room)?.readChanges(read);
-  list.draw();
-});
-
-function update({ room: name }, message) {
-  const room = rooms.get(name);
-  room?.changeMessage(message);
-  if (room?.last?.id === message.id) noteLast(room, message);
-  if (room === current) list.draw();
-}
+socket.on("ready", () => rooms.forEach(({ quoted }) => quoted.clear()));

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use axum::response::Response;
 
-use super::inlined_page::InlinedHtmlPage;
+use super::{chat_client_files::CLIENT_STORE, inlined_page::InlinedHtmlPage};
 
 /// Styles and scripts, in the order in which `index.html` names them.
 const CHAT_PAGE_ASSETS: [(&str, &str); 18] = [
@@ -17,19 +17,23 @@ const CHAT_PAGE_ASSETS: [(&str, &str); 18] = [
     ("user.js", include_str!("user.js")),
     ("token.js", include_str!("token.js")),
     ("room.js", include_str!("room.js")),
-    ("outbox.js", include_str!("outbox.js")),
+    ("requests.js", include_str!("requests.js")),
     ("rooms.js", include_str!("rooms.js")),
     ("members.js", include_str!("members.js")),
     ("restarts.js", include_str!("restarts.js")),
     ("chat.js", include_str!("chat.js")),
-    ("unread.js", include_str!("unread.js")),
+    ("loss_check.js", include_str!("loss_check.js")),
     ("actions.js", include_str!("actions.js")),
     ("direct.js", include_str!("direct.js")),
     ("receipts.js", include_str!("receipts.js")),
 ];
 
-static CHAT_PAGE: LazyLock<InlinedHtmlPage> =
-    LazyLock::new(|| InlinedHtmlPage::new(include_str!("index.html"), &CHAT_PAGE_ASSETS));
+static CHAT_PAGE: LazyLock<InlinedHtmlPage> = LazyLock::new(|| {
+    // An inlined module cannot be imported, so the store becomes a script that defines only its export.
+    let body = CLIENT_STORE.replace("\nexport function createStore", "\nfunction createStore");
+    let store = format!("const createStore = (() => {{ \"use strict\"; {body}\nreturn createStore; }})();");
+    InlinedHtmlPage::new(include_str!("index.html"), &[&CHAT_PAGE_ASSETS[..], &[("moim-store.js", &store)]].concat())
+});
 
 /// `GET /`
 pub async fn serve_chat_page() -> Response {

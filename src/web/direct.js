@@ -24,14 +24,7 @@ function setPartner(room, partner) {
   if (room !== current) return;
   drawAddress();
   drawConversation();
-  refreshReceipts();
 }
-
-socket.on("moim:conversation", ({ room, with: partner, listed }) => {
-  if (!listed) return lose(room);
-  setPartner(know(room), partner);
-  refreshRooms();
-});
 
 socket.on("moim:blocked", ({ user: name, removed }) => {
   if (removed) blocked.delete(name);
@@ -55,4 +48,5 @@ function drawConversation() {
   $("text").placeholder = current?.with === null ? "this user was deleted" : isBlocked ? "you have blocked this user" : "write a message";
 }
 
-$("block").onclick = () => outbox.add("block", { user: current.with, remove: blocked.has(current.with) });
+// A cluster with nodes of an older version sends no event for a block.
+$("block").onclick = () => change("block", { user: current.with, remove: blocked.has(current.with) }).then(readBlocks);

@@ -21,11 +21,8 @@ function refreshMembers(after = 100) {
 
 function readMembers(room) {
   return ask("users", { room: room.name, limit: 100, nodes: true }, ({ users, next }) => {
-    const hasMore = next !== undefined;
-    // No event says that a room has crossed `presence.limit`, which begins or ends its receipts.
-    if (users.length !== room.members.length || hasMore !== room.hasMoreMembers) refreshReceipts();
     room.members = users.sort((a, b) => Number(b.online) - Number(a.online) || a.user.localeCompare(b.user));
-    room.hasMoreMembers = hasMore;
+    room.hasMoreMembers = next !== undefined;
     if (room === current) drawMembers();
   });
 }

@@ -2,6 +2,7 @@
 //! the admin port serves.
 
 mod blocked_ports;
+mod chat_client_files;
 mod chat_page;
 pub mod dashboard_bundle;
 mod inlined_page;

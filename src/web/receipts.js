@@ -5,42 +5,16 @@
 
 const hasReceipts = () => can.has("receipts") && socket.connected && current?.isDraft === false;
 
-/// Reads the marks of the other members. `moim:receipt` moves them from then on.
-const refreshReceipts = debounced(100, async () => {
-  if (!hasReceipts()) return;
-  const room = current;
-  const { error } = await read("receipts", { room: room.name }, ({ receipts }) => {
-    room.receipts = new Map(receipts.map(({ user, id }) => [user, id]));
-  });
-  if (error && !error.retry) room.receipts.clear();
-  drawReceipts();
-});
-
-socket.on("moim:receipt", ({ room, user: reader, id }) => {
-  rooms.get(room)?.receipts.set(reader, id);
-  if (room === current?.name) drawReceipts();
-});
-
-// A mark ends with its membership. A membership in any room can also show or hide the other user of a conversation.
-for (const event of /** @type {const} */ (["joined", "left", "moim:members"])) {
-  socket.on(event, ({ room }) => (room === current?.name || current?.with) && refreshReceipts());
-}
-
-function drawReceipts() {
-  list.draw();
-  drawReaders();
-}
-
 /// The other members' marks as `[user, id]`, in the order of their names.
 function marksOf(room) {
-  return room && can.has("receipts") ? [...room.receipts].sort(([a], [b]) => a.localeCompare(b)) : [];
+  return (room?.history.receipts ?? []).map(({ user, id }) => [user, id]).sort(([a], [b]) => a.localeCompare(b));
 }
 
 /// Message → the line below it. Each reader is named once, at the last message of somebody else that it has read.
 function receiptLines() {
   const readers = new Map();
   for (const [reader, mark] of marksOf(current)) {
-    const message = current.entries.findLast(({ id, at, user }) => at && id <= mark && user !== reader);
+    const message = current.history.messages.findLast(({ id, user }) => id <= mark && user !== reader);
     readers.set(message, [...(readers.get(message) ?? []), reader]);
   }
   return new Map([...readers].map(([message, names]) => [message, current.with ? "Read" : `Read by ${someNames(names)}`]));

@@ -3,6 +3,7 @@
 // The rooms of this user: the list of them, and the one that is open.
 
 const rooms = new Map(); // name → Room
+const joining = new Set(); // names of rooms that are shown although the store does not list them yet
 let current = null; // the open room
 let roomsFrame = null;
 const drafts = kept.get("drafts", {}); // room → unsent text from before a reload
@@ -23,6 +24,22 @@ function openAddress() {
   else if (at + name !== current?.name) enter(at + name);
 }
 
+/// Makes the page's rooms those of the store, with the joins and leaves that are queued.
+function followRoomList({ rooms: entries, outbox }) {
+  const leaving = new Set(outbox.filter(({ event }) => event === "leave").map(({ payload }) => payload));
+  for (const entry of entries.filter(({ room }) => !leaving.has(room))) setPartner(Object.assign(know(entry.room), { entry }), entry.with);
+  const listed = new Set(entries.map(({ room }) => room));
+  for (const { name, isDraft } of rooms.values()) if (!isDraft && !listed.has(name) && !joining.has(name)) lose(name);
+}
+
+async function join(name) {
+  joining.add(name);
+  know(name);
+  if ((await change("join", name)).ok) await store.settled();
+  else forget(name);
+  joining.delete(name);
+}
+
 function know(name) {
   if (!rooms.has(name)) {
     rooms.set(name, new Room(name, drafts[name]));
@@ -32,6 +49,7 @@ function know(name) {
 }
 
 function forget(name) {
+  rooms.get(name)?.close?.();
   if (!rooms.delete(name)) return;
   if (current?.name === name) openRoom(rooms.values().next().value ?? null);
   drawRooms();
@@ -58,11 +76,12 @@ function replaceRoom(old, room) {
 
 /// Opens a room, and joins it if necessary. The join waits in the outbox while there is no connection, before all messages. Returns
 /// false if no room can have this name.
-function enter(name) {
+function enter(typed) {
+  const name = rooms.has(typed) ? typed : typed.normalize().trim();
   const problem = nameProblem(name);
   say(problem ?? "");
   if (problem) return false;
-  if (!rooms.has(name)) outbox.add("join", name);
+  if (!rooms.has(name)) join(name);
   openRoom(know(name));
   return true;
 }
@@ -75,7 +94,7 @@ function openRoom(room) {
   if (current) current.draft = $("text").value;
   current = room;
   $("text").value = [room?.draft, early].filter(Boolean).join("\n");
-  if (room) load(room);
+  if (room) room.close ??= store.open(room.target);
   drawRooms();
   drawAddress();
   drawConversation();
@@ -83,18 +102,11 @@ function openRoom(room) {
   list.draw({ toEnd: true });
   markRead();
   refreshMembers();
-  refreshReceipts();
 }
 
 function drawAddress() {
   history.replaceState(null, "", `#${current?.with ? "@" : ""}${encodeURIComponent(current?.with ?? current?.name ?? "")}`);
   $("another").hash = current?.with ? "" : location.hash;
-}
-
-async function load(room) {
-  if (room.isLoaded || !socket.connected || outbox.has("join", room.name)) return;
-  await room.load(read);
-  if (room === current) list.draw({ toEnd: true });
 }
 
 /// Lists the rooms, the one with the newest message first. It draws once for all changes of one moment.
@@ -108,10 +120,11 @@ function drawRooms() {
 }
 
 function drawRoomsNow() {
-  const place = (room) => (room.isDraft ? "~" : (room.last?.id ?? ""));
+  const place = (room) => (room.isDraft ? "~" : (room.entry?.last?.id ?? ""));
   const sorted = [...rooms.values()].sort((a, b) => Number(place(b) > place(a)) - Number(place(b) < place(a)) || a.name.localeCompare(b.name));
   sync($("rooms"), sorted.map((room) => (room.item ??= roomItem(room))));
-  for (const { item, title, unread, last } of sorted) {
+  for (const { item, title, entry } of sorted) {
+    const { unread, last } = entry ?? {};
     item.classList.toggle("unread", unread > 0);
     const texts = [title, unread > 99 ? "99+" : String(unread || ""), unread ? " new messages" : "", last ? excerpt(last) : ""];
     texts.forEach((text, nth) => setText(item.firstChild.children[nth], text));
@@ -138,7 +151,7 @@ $("join").onsubmit = (event) => {
 
 $("leave").onclick = () => {
   if (!current) return;
-  if (!current.isDraft) outbox.add("leave", current.name);
+  if (!current.isDraft) change("leave", current.name);
   forget(current.name);
 };
 

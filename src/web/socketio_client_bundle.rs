@@ -26,19 +26,7 @@ type ClientLibraryFile = (&'static [u8], bool);
 /// Routes of the client's files. Their path is below that of the Socket.IO protocol, so requests have to come here
 /// first.
 pub fn client_library_routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
-    Router::new()
-        .route("/socket.io/{file}", get(serve_client_library_file))
-        .route("/socket.io/moim.d.ts", get(serve_typescript_types))
-}
-
-/// Serves the TypeScript types of the chat's events. They change with moim's version, and not with the client's.
-async fn serve_typescript_types() -> Response {
-    let headers = [
-        (header::CONTENT_TYPE, "text/plain; charset=utf-8"),
-        (header::CACHE_CONTROL, "no-cache"),
-        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-    ];
-    (headers, include_str!("../chat/moim.d.ts")).into_response()
+    super::chat_client_files::routes().route("/socket.io/{file}", get(serve_client_library_file))
 }
 
 fn find_client_library_file(name: &str) -> Option<ClientLibraryFile> {

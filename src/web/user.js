@@ -68,12 +68,12 @@ $("naming").onsubmit = (event) => {
 /// Changes the user's name, and joins the same rooms under it.
 function rename(name) {
   const names = [...rooms.values()].filter((room) => room.with === undefined).map((room) => room.name);
-  const joins = names.map((room) => ({ event: "join", payload: room, drops: 0 }));
+  const joins = names.map((room) => ({ event: "join", payload: room }));
   // A name that was made up for this tab leaves its rooms. A chosen one stays in them, because other tabs may have it too.
   if (kept.get("madeUpName") === user) for (const room of names) socket.emit("leave", room);
   socket.disconnect();
   sessionStorage.setItem("user", name);
-  kept.set("outbox", [...joins, ...outbox.requests]);
+  kept.set("outbox", [...joins, ...store.getSnapshot().outbox]);
   history.replaceState(null, "", location.pathname + location.hash);
   location.reload();
 }

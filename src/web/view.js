@@ -26,7 +26,7 @@ class MessageList {
   constructor(contents, nearTop) {
     this.list = $("messages");
     this.contents = contents;
-    this.items = new WeakMap(); // entry → its list item, and the parts of the entry that it shows
+    this.items = new Map(); // id of an entry → its list item, and the parts of the entry that it shows
     this.isAtEnd = true;
     this.list.addEventListener("scroll", () => {
       this.isAtEnd = this.list.scrollHeight - this.list.scrollTop - this.list.clientHeight < 40;
@@ -64,6 +64,7 @@ class MessageList {
       if (entry.at) setText(item.lastChild, receipts.get(entry) ?? "");
       return item;
     }));
+    for (const [key, { item }] of this.items) if (!item.isConnected) this.items.delete(key);
     // The list takes over the focus of a deleted message.
     if (hadFocus && !list.contains(document.activeElement)) list.focus({ preventScroll: true });
     if (this.isAtEnd) this.scrollToEnd();
@@ -74,13 +75,14 @@ class MessageList {
   /// The item of an entry, which is made again if the entry has changed. A button in it keeps the focus.
   #item(entry) {
     const quote = typeof entry.replyTo === "string" ? quoteOf(original(entry.replyTo)) : undefined;
-    const [shown, before] = [[entry.text, entry.moim, quote], this.items.get(entry)];
+    const key = entry.id ?? entry.mid;
+    const [shown, before] = [[entry.text, JSON.stringify(entry.moim), quote], this.items.get(key)];
     if (before?.shown.every((part, nth) => part === shown[nth])) return before.item;
-    const item = entry.note === undefined ? messageItem(entry, quote) : element("li", "note", entry.note);
+    const item = "text" in entry ? messageItem(entry, quote) : element("li", "note", entry.note);
     for (const control of item.querySelectorAll("button, a")) control.tabIndex = -1; // see message_focus.js
     const focused = [...(before?.item.querySelectorAll("button") ?? [])].indexOf(document.activeElement);
     if (focused >= 0) queueMicrotask(() => (item.querySelectorAll("button")[focused] ?? item.querySelector("button")).focus());
-    this.items.set(entry, { item, shown });
+    this.items.set(key, { item, shown });
     return item;
   }
 }

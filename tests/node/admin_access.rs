@@ -44,7 +44,17 @@ async fn remote_admin_request_status(node: &SingleNodeFixture, method: &str, pat
 /// Returns true if a role may use a route. These rules are written down a second time here, so that they test the
 /// router's table.
 fn role_may_use_route(role: Role, method: &str, path: &str) -> bool {
+    let is_status = ["/metrics", "/openapi.json", "/v1/gaps", "/v1/namespaces", "/v1/compact", "/v1/state/hash"]
+        .contains(&path)
+        || path.starts_with("/v1/cluster")
+        || path.starts_with("/v1/nodes");
+    let is_chat =
+        ["/v1/rooms", "/v1/users", "/v1/direct", "/v1/emit", "/v1/import"].iter().any(|it| path.starts_with(it));
+    // Such a request gets status 404 or 405.
+    let is_unknown = !ROUTES.iter().any(|route| route.path == path && route.method == method);
     match role {
+        Role::Monitor => method == "GET" && (is_status || is_unknown),
+        Role::Backend => role_may_use_route(Role::Read, method, path) || is_chat || is_unknown,
         Role::Metrics => (method, path) == ("GET", "/metrics"),
         Role::Read => method == "GET" && !["/v1/backup", "/v1/workers/link"].contains(&path),
         Role::Operate => true,
@@ -89,7 +99,7 @@ async fn each_route_is_for_the_roles_that_may_use_it() {
             }
         }
     }
-    let [(_, (metrics, _)), (_, (read, _)), ..] = &tokens;
+    let [(_, (metrics, _)), (_, (monitor, _)), ..] = &tokens;
     let (_, counted) = node
         .admin_request("GET", "/metrics", &format!("Host: a\r\nAuthorization: Bearer {metrics}\r\n"))
         .await
@@ -100,7 +110,7 @@ async fn each_route_is_for_the_roles_that_may_use_it() {
         assert_ne!(count, "0", "{cause}");
     }
     let verbose = async |token| remote_admin_request_status(&node, "GET", "/readyz?verbose", token).await;
-    assert_eq!((verbose(None).await, verbose(Some(metrics)).await, verbose(Some(read)).await), (401, 403, 200));
+    assert_eq!((verbose(None).await, verbose(Some(metrics)).await, verbose(Some(monitor)).await), (401, 403, 200));
     let (_, error) = node.admin_request("GET", "/v1/cluster", "Host: a\r\n").await.expect("a response");
     let error: Value = serde_json::from_str(&error).expect("JSON");
     assert_eq!(error["error"]["code"], json!("unauthorized"));

@@ -22,7 +22,7 @@ use crate::{
     level::Level,
     state::{
         MemberEventCounts, Outbox, Predecessor, RoomChanges, RoomData, RoomRecord, Session, Shifts, decode_state_value,
-        encode_state_value, user_index::USER_INDEX_BACKFILL_ROW,
+        encode_state_value, totals::TOTALS_ROW, user_index::USER_INDEX_BACKFILL_ROW,
     },
 };
 
@@ -78,8 +78,8 @@ const PER_ROOM_TABLES: [Table; 7] = [
     Table::ImportKeys,
 ];
 /// Rows of the table `meta` that are about nodes and their sessions.
-const NODE_META_KEYS: [&str; 7] =
-    ["drain", "expected", "broadcasts", "compaction", "uncompacted", "outbox", USER_INDEX_BACKFILL_ROW];
+const NODE_META_KEYS: [&str; 8] =
+    ["drain", "expected", "broadcasts", "compaction", "uncompacted", "outbox", USER_INDEX_BACKFILL_ROW, TOTALS_ROW];
 
 /// Contents of a backup, and the number of sessions that it leaves out. They are stored, so a change needs a new format
 /// of the file.

@@ -112,6 +112,8 @@ pub enum ClusterEventKind {
         room: Room,
     },
     UserDeleted(User),
+    /// A message, an edit or a deletion that an operator or the application has made, and no client.
+    ByOperator(Box<ClusterEventKind>),
 }
 
 impl ClusterEventKind {
@@ -153,6 +155,8 @@ impl ClusterEventKind {
             | Effect::Broadcast { .. }
             | Effect::Receipt { .. }
             | Effect::VisibilityChanged { .. }
+            | Effect::Expired { .. }
+            | Effect::ReceiptsSwitched { .. }
             | Effect::RoomData { .. }
             | Effect::WorkerSequence { .. } => return None,
         })
@@ -205,6 +209,7 @@ impl ClusterEventKind {
             Self::Read(_) => "read",
             Self::RoomDeleted { .. } => "room_deleted",
             Self::UserDeleted(_) => "user_deleted",
+            Self::ByOperator(kind) => kind.name(),
         }
     }
 
@@ -216,6 +221,7 @@ impl ClusterEventKind {
             | Self::Read(ReadMark { ns, room, .. })
             | Self::RoomDeleted { ns, room } => Some((ns, room)),
             Self::Membership { ns, room, .. } => Some((ns, room.name())),
+            Self::ByOperator(kind) => kind.room(),
             _ => None,
         }
     }
@@ -230,6 +236,7 @@ impl ClusterEventKind {
         match self {
             Self::Entry { entry, .. } => entry.what.message().map_or(0, |message| message.bytes()),
             Self::Changed { change, .. } => change.bytes(),
+            Self::ByOperator(kind) => kind.text_bytes(),
             _ => 0,
         }
     }

@@ -32,7 +32,7 @@ impl Command {
             Delete { .. } | DeleteEntries { .. } | DeleteTrimmed { .. } | DeleteRoom { .. } | DeleteUser { .. }
             | DeleteReactions { .. } | RemoveReactions { .. } | Sweep(_) => DiskUse::Deletes,
 
-            Edit { .. } | SetRoomData { .. } => DiskUse::Replaces,
+            Edit { .. } | PostEdit { .. } | SetRoomData { .. } => DiskUse::Replaces,
 
             Started(_) | ColdStarted { .. } | Down { .. } | Removed { .. } | SetLimits(_) | SetLevel(_) | SetExpected { .. }
             | TakeDrain { .. } | EndDrain { .. } | Undrain { .. } | ProxyDrained(_) | EndDeploy | Shift { .. } | Compact | DiskFull

@@ -88,6 +88,10 @@ pub enum Effect {
     RoomData { ns: Namespace, room: Room, data: Option<String> },
     /// An operation of a worker was applied. This is the last effect of its command.
     WorkerSequence { worker: WorkerId, sequence: u64 },
+    /// The history has dropped its messages up to `floor`, by age or by size.
+    Expired { ns: Namespace, room: Room, floor: Position },
+    /// The join or leave of `user` has made the room too large for receipts, or small enough again. The others are notified.
+    ReceiptsSwitched { ns: Namespace, room: Room, user: User, members: u64 },
 }
 
 /// Reason why a generation lost its seat. It is stored in the record of an ended session.

@@ -33,6 +33,16 @@ impl MessageChange {
     }
 }
 
+/// An operator's edit of a message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MessageEdit {
+    pub message: Position,
+    pub text: String,
+    pub fields: String,
+    /// Fencing token: the edit is refused if the message has had one with the same or a higher revision.
+    pub revision: Option<u64>,
+}
+
 /// Reactions to one message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reactions {

@@ -29,7 +29,7 @@ pub use self::{
     },
     import::{ImportOutcome, ImportRefusal, ImportedMessage, RoomImport},
     limits::{ExplicitLimits, Limit, Limits},
-    message_change::{EMOJI_BYTES_MAX, MessageChange, Reaction, ReactionFilter, Reactions, ReadMark},
+    message_change::{EMOJI_BYTES_MAX, MessageChange, MessageEdit, Reaction, ReactionFilter, Reactions, ReadMark},
     reply::{Refusal, Reply},
     room_entry::{DirectMessage, EntryHead, MessageContent, RoomEntry, RoomEntryBody},
     socket_change::{Broadcast, SocketChange},
@@ -267,6 +267,8 @@ pub enum Command {
     Worker(Box<WorkerCommand>),
     /// Drops this event from the outbox if it is the oldest, for an operator. The webhook gets a gap in its place.
     SkipWebhookEvent(EventId),
+    /// Replaces the text and the fields of any message, for an operator.
+    PostEdit { ns: Namespace, room: Room, edit: Box<MessageEdit> },
 }
 
 /// Priority of a command in its node's queue. Commands keep their order only within a lane.
@@ -375,6 +377,7 @@ impl Command {
 
             // Operators.
             Self::Post { text, fields, .. } => normal(POSTED_MESSAGES, text.len() + fields.len()),
+            Self::PostEdit { edit, .. } => normal(POSTED_EDITS, edit.text.len() + edit.fields.len()),
             Self::Import(rooms) => normal(IMPORTS, sum_item_bytes(rooms, RoomImport::bytes)),
             Self::Disconnect { .. } | Self::Unban { .. } => priority(BANS, 0),
             Self::Ban { reason, .. } => priority(BANS, reason.len()),

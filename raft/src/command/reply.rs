@@ -77,4 +77,6 @@ pub enum Refusal {
     RecipientDeleted,
     /// The message was trimmed, and the room cannot prove that this user wrote it.
     AuthorUnknown,
+    /// The message has had an edit with this revision, and the new one is not higher.
+    StaleRevision(u64),
 }

@@ -264,7 +264,7 @@ impl Kv {
     }
 
     /// Collects each key with one of these first bytes that is created or deleted from now on.
-    pub(crate) fn watch_tables(&mut self, tables: &'static [u8]) {
+    pub(crate) fn watch_tables(&mut self, tables: &'static [&'static [u8]]) {
         self.watch.tables = tables;
     }
 

@@ -115,6 +115,13 @@ impl EventBuffer {
         }
         starts
     }
+
+    /// Times of a node's last starts, newest first.
+    pub fn last_node_starts(&self, node: NodeId, limit: usize) -> Vec<Stamp> {
+        let ring = &self.rings.lock().by_scope[EventScope::Nodes as usize];
+        let starts = ring.events.iter().rev().filter(|event| event.kind == ClusterEventKind::Up(node));
+        starts.take(limit).map(|event| event.at).collect()
+    }
 }
 
 /// The backfill.

@@ -22,6 +22,14 @@ impl ClusterEventKind {
                 MessageChange::Edited { message, .. } => (ns, room, message.position, Some(&**change)),
                 MessageChange::Reacted { message, .. } => (ns, room, *message, Some(&**change)),
             },
+            // A backend edits one message hundreds of times. Each of these events would become a copy of the last one.
+            Self::ByOperator(kind) if kind.is_superseded_edit(state) => return Some(Erasure::Remove),
+            Self::ByOperator(kind) => {
+                return kind.erasure(state).map(|erasure| match erasure {
+                    Erasure::Replace(kind) => Erasure::Replace(Box::new(Self::ByOperator(kind))),
+                    removal => removal,
+                });
+            }
             _ => return None,
         };
         let Some(stored) = state.message(ns, room, id) else {
@@ -37,6 +45,13 @@ impl ClusterEventKind {
             }
         };
         Some(Erasure::Replace(Box::new(replacement)))
+    }
+
+    /// True for an edit whose text or fields a later edit has replaced.
+    fn is_superseded_edit(&self, state: &State) -> bool {
+        let Self::Changed { ns, room, change } = self else { return false };
+        let MessageChange::Edited { message, .. } = &**change else { return false };
+        state.message(ns, room, message.position).is_some_and(|stored| stored.what.message() != message.what.message())
     }
 }
 

@@ -6,8 +6,8 @@ use super::{
 };
 use crate::{
     command::{
-        ClusterEvent, ClusterEventKind, Command, DirectMessage, EventId, MemberRoom, MessageChange, Position, Reaction,
-        Reactions, ReadMark, RoomEntry, RoomEntryBody, UnseatReason, WebhookSubscription,
+        ClusterEvent, ClusterEventKind, Command, DirectMessage, EventId, MemberRoom, MessageChange, MessageEdit,
+        Position, Reaction, Reactions, ReadMark, RoomEntry, RoomEntryBody, UnseatReason, WebhookSubscription,
     },
     events::{EventBuffer, EventScope},
     state::{Outbox, RoomData},
@@ -37,6 +37,11 @@ pub fn sample_skip_command() -> Command {
     Command::SkipWebhookEvent(EVENT_ID)
 }
 
+pub fn sample_edit_command() -> Command {
+    let edit = MessageEdit { message: POSITION, text: "2".into(), fields: r#""done":true"#.into(), revision: Some(3) };
+    Command::PostEdit { ns: ns(), room: room(), edit: Box::new(edit) }
+}
+
 #[test]
 fn cluster_events_match_golden_files() {
     use ClusterEventKind::*;
@@ -53,7 +58,7 @@ fn cluster_events_match_golden_files() {
     let kinds = vec![
         Attached { ns: ns(), user: user(), sid: sid.clone(), node: 7, resumed: true, gap_ms: Some(54) },
         Detached { ns: ns(), user: user(), sid, why: UnseatReason::Lost },
-        Entry { ns: ns(), room: room(), entry },
+        Entry { ns: ns(), room: room(), entry: entry.clone() },
         Changed { ns: ns(), room: room(), change: Box::new(edit) },
         Membership { ns: ns(), user: user(), room: conversation, id: POSITION, joined: true },
         Blocked { ns: ns(), user: user(), other: user(), removed: false },
@@ -66,6 +71,7 @@ fn cluster_events_match_golden_files() {
         Read(ReadMark { ns: ns(), user: user(), room: room(), message: POSITION }),
         RoomDeleted { ns: ns(), room: room() },
         UserDeleted(user()),
+        ByOperator(Box::new(Entry { ns: ns(), room: room(), entry })),
     ];
     check_golden_variants("cluster_event_kind", kinds);
     let event = ClusterEvent { position: POSITION, at: 5, kind: Up(7), direct: Some(vec![user()]) };

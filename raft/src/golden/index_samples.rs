@@ -1,9 +1,19 @@
-//! Samples of the values of level 11.
+//! Samples of the values that are backfilled.
 
-use super::check_golden_variants;
-use crate::state::user_index::UserIndexBackfill::{After, Done};
+use super::{check_golden_body, check_golden_variants};
+use crate::state::{
+    totals::{NameCount, Totals},
+    user_index::UserIndexBackfill::{After, Done},
+};
 
 #[test]
 fn user_index_backfill_matches_its_golden_file() {
     check_golden_variants("state_user_index_backfill", vec![After(b"\x26/\0ada\0".to_vec()), Done]);
+}
+
+#[test]
+fn totals_match_their_golden_file() {
+    let rooms = NameCount { count: 300, cursor: None };
+    let users = NameCount { count: 256, cursor: Some(b"/\0ada\0".to_vec()) };
+    check_golden_body("state_totals", vec![Totals { rooms, users }]);
 }

@@ -48,7 +48,18 @@ impl State {
                 Some((_, users)) => Some(users.clone()),
                 None => Some(self.conversation(ns, room)?.users),
             });
+            let is_marked = self.cluster_supports(level::OPERATOR_EVENTS) && is_by_operator(command, &kind);
+            let kind = if is_marked { ClusterEventKind::ByOperator(Box::new(kind)) } else { kind };
             events.push(ClusterEvent { position: applied.position, at: applied.at, kind, direct });
         }
+    }
+}
+
+/// True for the event of an operator's post, edit or deletion. The joins that begin a conversation are not marked.
+fn is_by_operator(command: &Command, kind: &ClusterEventKind) -> bool {
+    match command {
+        Command::Post { .. } | Command::PostDirect { .. } => kind.name() == "message",
+        Command::PostEdit { .. } | Command::DeleteEntries { .. } | Command::DeleteTrimmed { .. } => true,
+        _ => false,
     }
 }

@@ -72,6 +72,7 @@ impl State {
             Command::Edit { by, room, message, text, fields } => {
                 self.edit_message(by, room, *message, (text, fields), effects)
             }
+            Command::PostEdit { ns, room, edit } => self.post_edit(ns, room, edit, effects),
             Command::Delete { by, room, message } => self.delete_own_message(by, room, *message, effects),
             Command::React { by, room, message, emoji, remove } => {
                 self.add_or_remove_reaction(by, room, *message, (emoji, *remove), effects)

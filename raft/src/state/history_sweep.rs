@@ -30,6 +30,8 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let mut remaining = ROOM_SWEEP_ENTRIES_MAX;
+        // These effects are added last, because the position of a deletion depends on whether there are effects before it.
+        let mut expiries = Vec::new();
         for (ns, room) in rooms {
             let Some(mut record) = self.room(ns, room) else { continue };
             self.store_conversation_users(ns, room, None);
@@ -47,6 +49,7 @@ impl State {
                 // The record is stored before member events are removed, because the gap that a dropped membership span
                 // leaves depends on the floor.
                 self.put_row(keys::room_row_key(ns, room), &record);
+                expiries.push(Effect::Expired { ns: ns.clone(), room: room.clone(), floor: record.floor });
             }
             if let Some(mut events) = self.member_event_counts(ns, room)
                 && self.remove_oldest_entries_while(ns, room, &mut events.trim_counters_mut(), &mut remaining, is_old)
@@ -68,6 +71,7 @@ impl State {
                 self.put_room(ns, room, &record);
             }
         }
+        effects.append(&mut expiries);
         Ok(Reply::Done)
     }
 

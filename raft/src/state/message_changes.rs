@@ -14,8 +14,8 @@ use super::{State, oldest_entry_cache::history_entry_bytes, reactions::EmojiTall
 use crate::{
     access::Action,
     command::{
-        Effect, MessageChange, Namespace, Position, Refusal, Reply, Room, RoomEntry, RoomEntryBody, SessionEpoch,
-        Stamp, User,
+        Effect, MessageChange, MessageEdit, Namespace, Position, Refusal, Reply, Room, RoomEntry, RoomEntryBody,
+        SessionEpoch, Stamp, User,
     },
     keys::{self, Table},
 };
@@ -61,9 +61,48 @@ impl State {
         let old = self.message(ns, room, message).ok_or(Refusal::NotFound)?;
         let content = old.what.message().filter(|_| old.user == session.user).ok_or(Refusal::NotAuthor)?;
         if (content.text, content.fields) == (text, fields) {
-            return Ok(Reply::Edited { message, at: old.what.edited_at().unwrap_or(old.at) });
+            return Ok(reply_to_repeated_edit(&old));
         }
-        let (text, fields, mid) = (text.to_owned(), fields.to_owned(), content.mid.map(str::to_owned));
+        self.replace_content(ns, room, &old, (text, fields), effects)
+    }
+
+    /// Edits a message for an operator. This is idempotent: the same content with the same revision changes nothing.
+    pub(super) fn post_edit(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        MessageEdit { message, text, fields, revision }: &MessageEdit,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let old = self.message(ns, room, *message).ok_or(Refusal::NotFound)?;
+        let is_same = old.what.message().is_some_and(|old| old.text == text && old.fields == fields);
+        let revision_key = keys::room_entry_key(Table::EditRevisions, ns, room, *message);
+        let stored: Option<u64> = self.get_row(&revision_key);
+        if is_same && (revision.is_none() || *revision == stored) {
+            return Ok(reply_to_repeated_edit(&old));
+        }
+        if let (Some(revision), Some(stored)) = (*revision, stored)
+            && revision <= stored
+        {
+            return Err(Refusal::StaleRevision(stored));
+        }
+        let reply = self.replace_content(ns, room, &old, (text, fields), effects)?;
+        if let Some(revision) = revision {
+            self.put_row(revision_key, revision);
+        }
+        Ok(reply)
+    }
+
+    fn replace_content(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        old: &RoomEntry,
+        (text, fields): (&str, &str),
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let (message, mid) = (old.position, old.what.message().and_then(|content| content.mid));
+        let (text, fields, mid) = (text.to_owned(), fields.to_owned(), mid.map(str::to_owned));
         let new =
             RoomEntry { what: RoomEntryBody::Changed { text, fields, mid, edited: Some(self.time()) }, ..old.clone() };
         let mut record = self.room_record_or_new(ns, room);
@@ -150,6 +189,7 @@ impl State {
     ) {
         let changes = self.message_changes(ns, room, message);
         self.kv.delete(&keys::room_entry_key(Table::MessageChanges, ns, room, message));
+        self.kv.delete(&keys::room_entry_key(Table::EditRevisions, ns, room, message));
         for last in [changes.edited, changes.reacted] {
             self.kv.delete(&keys::room_entry_key(Table::ChangeIndex, ns, room, last));
         }
@@ -170,7 +210,7 @@ impl State {
     }
 
     /// True if the entry is a message whose content was written after this position.
-    pub(super) fn is_edited_after(&self, ns: &Namespace, room: &Room, entry: &RoomEntry, after: Position) -> bool {
+    pub fn is_edited_after(&self, ns: &Namespace, room: &Room, entry: &RoomEntry, after: Position) -> bool {
         entry.what.is_changed() && self.message_changes(ns, room, entry.position).edited > after
     }
 
@@ -182,4 +222,8 @@ impl State {
     pub(super) fn put_room_change_counts(&mut self, ns: &Namespace, room: &Room, record: &RoomChanges) {
         self.put_row(keys::per_room_key(Table::RoomChanges, ns, room), record);
     }
+}
+
+fn reply_to_repeated_edit(message: &RoomEntry) -> Reply {
+    Reply::Edited { message: message.position, at: message.what.edited_at().unwrap_or(message.at) }
 }

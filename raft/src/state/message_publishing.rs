@@ -96,6 +96,7 @@ impl State {
             messages.count_appended_entry(&entry);
             if bounds.is_satisfied_by(&messages) { Ok(record.clone()) } else { Err(record.clone()) }
         });
+        let floor_before = changed.as_ref().unwrap_or_else(|record| record).floor;
         let record = changed.unwrap_or_else(|mut record| {
             if self.cluster_supports(level::MEMBER_EVENTS) {
                 self.migrate_member_events(ns, room, &mut record);
@@ -106,6 +107,9 @@ impl State {
             record
         });
         effects.push(Effect::Entry { ns: ns.clone(), room: room.clone(), entry });
+        if record.floor > floor_before {
+            effects.push(Effect::Expired { ns: ns.clone(), room: room.clone(), floor: record.floor });
+        }
         record
     }
 }

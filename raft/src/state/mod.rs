@@ -71,6 +71,7 @@ pub mod replay;
 mod rewritten_messages;
 mod room_data;
 mod room_membership;
+mod room_summary;
 mod session;
 mod session_cache;
 mod session_note;
@@ -78,6 +79,7 @@ mod silenced_rooms;
 mod skipped_positions;
 mod socket_state;
 mod stored_broadcasts;
+pub(crate) mod totals;
 mod trimmed_messages;
 mod user_events;
 pub(crate) mod user_index;
@@ -140,6 +142,9 @@ pub use crate::aliases::state::*;
 /// Distance by which a stamp must lie below the clock to set it back at level 3. It shows that an earlier leader's clock was
 /// ahead: leaders whose clocks are right differ by less.
 const CLOCK_RESET_THRESHOLD_MS: Stamp = 15_000;
+
+/// Tables from whose created and deleted keys the user index and the totals follow.
+const WATCHED_TABLES: [&[u8]; 3] = [&user_index::INDEXED_TABLES, totals::ROOM_TABLES, totals::USER_TABLES];
 
 /// The replicated state and the two counters that every command touches.
 #[derive(Debug)]
@@ -277,11 +282,15 @@ impl State {
         }
         self.clock = self.clock_after_stamp(batch.stamp);
         let proposer = Proposer { node: batch.node, incarnation: batch.incarnation };
-        self.kv.watch_tables(&user_index::INDEXED_TABLES);
+        self.kv.watch_tables(&WATCHED_TABLES);
+        let mut changed_keys = Vec::new();
         let mut applied = Vec::with_capacity(batch.commands.len());
         for command in &batch.commands {
             let (payers, before) = (self.payers(command), self.kv.cost());
             let result = self.apply_command(proposer, command);
+            let mut changed = self.kv.take_watched_keys();
+            self.update_user_index(&changed);
+            changed_keys.append(&mut changed);
             payers.split(self.kv.cost() - before, &mut charge);
             let first_event = events.len();
             self.derive_events(command, &result, events);
@@ -289,9 +298,15 @@ impl State {
             applied.push(result);
         }
         self.backfill_user_index();
+        self.update_totals(&changed_keys);
         self.put_row(keys::meta_row_key("position"), &self.position.clone());
         self.put_row(keys::meta_row_key("clock"), &self.clock.clone());
         BatchOutcome::Applied(applied)
+    }
+
+    /// True if a backfill needs further batches.
+    pub(crate) fn is_backfill_due(&self) -> bool {
+        self.is_user_index_backfill_due() || self.is_totals_backfill_due()
     }
 
     /// The state's clock after a command with this stamp.
@@ -311,7 +326,6 @@ impl State {
             self.record_deletion();
             self.record_deletion_in_outbox();
         }
-        self.update_user_index();
         AppliedCommand { position: self.position, at: self.time(), reply, effects }
     }
 

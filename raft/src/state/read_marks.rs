@@ -60,9 +60,32 @@ impl State {
 
     /// True if the room is small enough for read receipts.
     pub fn has_receipts(&self, ns: &Namespace, room: &Room) -> bool {
-        let members_max = RECEIPT_MEMBERS_MAX.min(self.limits.presence_limit);
-        let is_small = || self.room(ns, room).is_some_and(|record| record.members <= members_max);
+        let is_small = || self.room(ns, room).is_some_and(|record| record.members <= self.receipt_members_max());
         self.cluster_supports(level::RECEIPTS) && (is_small() || self.conversation(ns, room).is_some())
+    }
+
+    fn receipt_members_max(&self) -> u64 {
+        RECEIPT_MEMBERS_MAX.min(self.limits.presence_limit)
+    }
+
+    /// The notice for a room whose number of members has crossed the limit of receipts, by the join or leave of `user`.
+    pub(super) fn receipts_switch(
+        &self,
+        ns: &Namespace,
+        room: &Room,
+        user: &User,
+        before: u64,
+        members: u64,
+    ) -> Option<Effect> {
+        let has_crossed = self.cluster_supports(level::RECEIPTS)
+            && before.min(members) == self.receipt_members_max()
+            && self.conversation(ns, room).is_none();
+        has_crossed.then(|| Effect::ReceiptsSwitched {
+            ns: ns.clone(),
+            room: room.clone(),
+            user: user.clone(),
+            members,
+        })
     }
 
     /// A user's mark, if the other members may see it.
@@ -103,10 +126,21 @@ impl State {
 
     pub(super) fn unread_messages(&self, ns: &Namespace, user: &User, room: &Room) -> impl Iterator<Item = EntryHead> {
         let read = self.unread_floor(ns, user, room);
-        let above = self.live_ranges(ns, room, read, self.position).into_iter().rev().flat_map(move |(after, upto)| {
+        self.live_messages_newest_first(ns, room, read, self.position).filter(move |head| head.user != *user)
+    }
+
+    /// The messages in `(after, upto]` that were not imported.
+    pub(super) fn live_messages_newest_first(
+        &self,
+        ns: &Namespace,
+        room: &Room,
+        after: Position,
+        upto: Position,
+    ) -> impl Iterator<Item = EntryHead> {
+        let heads = self.live_ranges(ns, room, after, upto).into_iter().rev().flat_map(move |(after, upto)| {
             self.entry_heads_before(ns, room, Position(upto.0 + 1)).take_while(move |head| head.position > after)
         });
-        above.filter(move |head| head.is_message() && head.user != *user)
+        heads.filter(EntryHead::is_message)
     }
 
     /// Position at which a member joined.
@@ -124,7 +158,12 @@ impl State {
         self.entry_heads_before(ns, room, Position(u64::MAX))
     }
 
-    fn entry_heads_before(&self, ns: &Namespace, room: &Room, before: Position) -> impl Iterator<Item = EntryHead> {
+    pub(super) fn entry_heads_before(
+        &self,
+        ns: &Namespace,
+        room: &Room,
+        before: Position,
+    ) -> impl Iterator<Item = EntryHead> {
         let (rows, end) = (
             keys::room_entries_key_prefix(Table::History, ns, room),
             keys::room_entry_key(Table::History, ns, room, before),

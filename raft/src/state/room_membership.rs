@@ -112,6 +112,7 @@ impl State {
         if !self.has_member_events(ns, room, record.members) {
             self.publish_user_event(ns, user, UserChange::Joined(self.member_room(ns, user, room)), effects);
         }
+        effects.extend(self.receipts_switch(ns, room, user, record.members - 1, record.members));
         Ok(Reply::Joined { count: record.members })
     }
 
@@ -201,6 +202,7 @@ impl State {
         let record =
             self.record_member_event(ns, room, user, RoomEntryBody::Left, |record| record.members -= 1, effects);
         effects.push(Effect::Member { ns: ns.clone(), user: user.clone(), room: room.clone(), joined: false });
+        effects.extend(self.receipts_switch(ns, room, user, record.members + 1, record.members));
         // A grant ends with the membership, but a session that has entered a conversation stays in it.
         if record.entered > 0 && self.conversation(ns, room).is_some() {
             effects.push(Effect::Granted { ns: ns.clone(), user: user.clone(), room: room.clone() });

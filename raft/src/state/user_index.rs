@@ -48,11 +48,10 @@ impl State {
         self.last_texts_of_keys(&keys::user_namespaces_key_prefix(user)).filter_map(Namespace::new).collect()
     }
 
-    /// Updates the index after a command.
-    pub(super) fn update_user_index(&mut self) {
-        let changed = self.kv.take_watched_keys();
+    /// Updates the index after a command that has created and deleted these keys.
+    pub(super) fn update_user_index(&mut self, changed: &[KeyBytes]) {
         if self.cluster_supports(level::USER_INDEX) {
-            self.index_users_of(&changed);
+            self.index_users_of(changed);
         }
     }
 
@@ -71,7 +70,7 @@ impl State {
         self.put_row(keys::meta_row_key(USER_INDEX_BACKFILL_ROW), &progress);
     }
 
-    pub(crate) fn is_backfill_due(&self) -> bool {
+    pub(super) fn is_user_index_backfill_due(&self) -> bool {
         self.cluster_supports(level::USER_INDEX) && self.user_index_backfill() != UserIndexBackfill::Done
     }
 
@@ -81,7 +80,8 @@ impl State {
 
     /// Adds or removes the index row for the user of each key.
     fn index_users_of(&mut self, row_keys: &[KeyBytes]) {
-        let mut users: Vec<_> = row_keys.iter().filter_map(|key| keys::user_from_key(key)).collect();
+        let indexed = row_keys.iter().filter(|key| INDEXED_TABLES.contains(&key[0]));
+        let mut users: Vec<_> = indexed.filter_map(|key| keys::user_from_key(key)).collect();
         users.sort_unstable();
         users.dedup();
         for (ns, user) in users {

@@ -2,8 +2,9 @@
 //!
 //! The watcher compares contents and not modification times, because a mounted secret changes behind a symbolic link.
 
-use std::{fmt, future::pending, path::PathBuf, time::Duration};
+use std::{fmt, future::pending, path::PathBuf, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     task::spawn_blocking,
@@ -27,8 +28,8 @@ pub struct FileWatcher {
     sighup_subject: Option<&'static str>,
     /// Error of the last reload, until the next one.
     error: Option<String>,
-    /// The error that was logged last. A file that stays broken is reported once.
-    logged: Option<String>,
+    /// The error that was logged last. A file that stays broken is reported once. Clones share it.
+    logged: Arc<Mutex<Option<String>>>,
 }
 
 impl FileWatcher {
@@ -50,6 +51,11 @@ impl FileWatcher {
     /// The contents of the files, in their order.
     pub fn contents(&self) -> &[FileReadResult] {
         &self.contents
+    }
+
+    /// The reason why the running clone of this watcher cannot use the files now.
+    pub fn reload_error(&self) -> Option<String> {
+        self.logged.lock().clone()
     }
 
     /// True if the file at this index does not exist, while its folder does. A missing folder is a fault, not a deletion.
@@ -118,7 +124,7 @@ impl FileWatcher {
                 return None;
             }
         }
-        let before = std::mem::replace(&mut self.logged, self.error.clone());
+        let before = std::mem::replace(&mut *self.logged.lock(), self.error.clone());
         self.error.clone().filter(|_| self.error != before)
     }
 }

@@ -44,6 +44,9 @@ pub struct InheritedSeat {
     /// The `auth` of the client's handshake, for application handlers.
     #[serde(default)]
     pub auth: Option<Box<RawValue>>,
+    /// JSON of the connection's `info`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub info: Option<String>,
 }
 
 /// The seats of one client, in the request that opens its session for socketioxide. Each is taken by the first CONNECT
@@ -107,7 +110,7 @@ impl Chat {
         played: Position,
         transport: &Transport,
     ) -> Result<(IdentifiedClient, SessionAwaitingSocket), &'static str> {
-        let InheritedSeat { holder: epoch, ns, recovery, rights, expires, key, auth } = seat;
+        let InheritedSeat { holder: epoch, ns, recovery, rights, expires, key, auth, info } = seat;
         let before = self.store.read(|state| state.session(&epoch.sid)).filter(|session| session.epoch() == epoch);
         let before = before.ok_or("another node has its session, or it has ended")?;
         let client = IdentifiedClient {
@@ -117,7 +120,7 @@ impl Chat {
             rights: Arc::new(rights),
             expires,
             signing_key: key,
-            info: None,
+            info,
             session_note: None,
             pid: None,
             offset: Some(self.encoder.offset(played)),

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use moim_raft::{
     access::Action,
-    command::{Position, Room, RoomEntry},
+    command::{Position, Room, RoomEntry, RoomEntryBody},
     state::{
         MemberNotice,
         replay::{Replay, ReplayNotices},
@@ -17,7 +17,10 @@ use crate::{
     chat::{
         Chat,
         delivery::seat::Seat,
-        wire::{server_events, server_events::EventEncodings},
+        wire::server_events::{
+            self, EventEncodings,
+            room_summary::{RoomSummary, SummaryEvent},
+        },
     },
 };
 
@@ -47,15 +50,26 @@ impl Chat {
         let own: HashMap<Position, EventEncodings> =
             own.map(|it| (it.position, self.encoder.encode_user_event(&seat.user, it))).collect();
         let is_own = |entry: &RoomEntry| entry.what.is_member_event() && own.contains_key(&entry.position);
+        let deletions = entries.iter().filter(|(_, entry)| matches!(entry.what, RoomEntryBody::Deleted { .. }));
+        let last_deletions: HashMap<&Room, Position> = deletions.map(|(room, entry)| (room, entry.position)).collect();
         for (room, entry) in entries.iter().filter(|(room, entry)| !is_own(entry) && may_read(room)) {
-            events.push((entry.position, self.encoder.encode_room_entry(room, entry)));
+            let event = match entry.what {
+                RoomEntryBody::Deleted { message } if last_deletions.get(room) == Some(&entry.position) => {
+                    self.encode_with_summary(seat, SummaryEvent::deleted(room, message, entry.position))
+                }
+                _ => self.encoder.encode_room_entry(room, entry),
+            };
+            events.push((entry.position, event));
         }
         events.extend(own);
         for (room, at, change) in changes.iter().filter(|(room, ..)| may_read(room)) {
             events.push((*at, self.encoder.encode_message_change(room, *at, change, true)));
         }
         for (room, mark) in marks.iter().filter(|(room, _)| may_read(room)) {
-            events.push((mark.position, self.encoder.encode_read_mark(room, mark.position, mark.message)));
+            events.push((
+                mark.position,
+                self.encode_with_summary(seat, SummaryEvent::read(room, mark.message, mark.position)),
+            ));
         }
         for (room, data) in notices.room_data.iter().filter(|(room, _)| may_read(room)) {
             events.push((data.changed, self.encoder.encode_room_data(room, data.changed, data.json.as_deref())));
@@ -66,6 +80,12 @@ impl Chat {
         );
         events.sort_by_key(|(position, _)| *position);
         events.into_iter().map(|(_, event)| event).collect()
+    }
+
+    fn encode_with_summary(&self, seat: &Seat, event: SummaryEvent) -> EventEncodings {
+        let summary =
+            self.store.read(|state| RoomSummary::read(state, &seat.ns, event.room, &seat.user, event.position));
+        self.encoder.encode_summary_event(event, summary)
     }
 
     fn encode_member_notice(&self, room: &Room, at: Position, notice: &MemberNotice) -> EventEncodings {

@@ -30,7 +30,10 @@ use tokio::{
 };
 
 pub(crate) use self::backpressure::BackpressureBudget;
-use super::seats::{FanoutWriter, Seats};
+use super::{
+    expiry_queue::{EXPIRY_BATCH_SEATS, pause_after_expiries},
+    seats::{FanoutWriter, Seats},
+};
 use crate::observe::session_attach_history::SessionAttachHistory;
 
 /// Maximum time that seats hold events before they are flushed.
@@ -65,9 +68,11 @@ pub async fn play(
 ) -> Position {
     let (mut budget, mut fanout, mut due) = (BackpressureBudget::new(Instant::now()), FanoutWriter::default(), None);
     let (mut stop_position, mut last, mut played) = (std::pin::pin!(last), None, Position(0));
-    let mut reactions_due = Instant::now();
+    let (mut reactions_due, mut expiries_due) = (Instant::now(), Instant::now());
     loop {
         if last.is_some_and(|last| played >= last) {
+            // The successor keeps the connections, so their clients would not ask what they have missed.
+            seats.announce_expiries(played, usize::MAX, &mut fanout);
             fanout.flush_reactions();
             break;
         }
@@ -86,6 +91,13 @@ pub async fn play(
             () = sleep_until_due(fanout.holds_reactions().then_some(reactions_due)) => {
                 fanout.flush_reactions();
                 reactions_due = Instant::now() + REACTION_FLUSH_INTERVAL;
+                budget.wait_for_seat_capacity(&std::mem::take(&mut fanout.half_full)).await;
+                continue;
+            }
+            () = sleep_until_due((!fanout.expiries.is_empty()).then_some(expiries_due)) => {
+                let notified = seats.announce_expiries(played, EXPIRY_BATCH_SEATS, &mut fanout);
+                fanout.flush();
+                expiries_due = Instant::now() + pause_after_expiries(notified);
                 budget.wait_for_seat_capacity(&std::mem::take(&mut fanout.half_full)).await;
                 continue;
             }
@@ -140,7 +152,7 @@ fn play_command(
     fanout: &mut FanoutWriter,
 ) {
     let is_message = |effect: &Effect| matches!(effect, Effect::Entry { entry, .. } if entry.what.message().is_some());
-    if !applied.effects.iter().all(is_message) {
+    if !applied.effects.iter().all(|effect| is_message(effect) || matches!(effect, Effect::Expired { .. })) {
         fanout.flush_messages();
     }
     for effect in std::mem::take(&mut applied.effects) {

@@ -120,6 +120,8 @@ pub struct Seat {
     expires: Mutex<Option<Duration>>,
     /// The key that has signed the client's token, if it comes from a file.
     signing_key: Mutex<Option<ShortKeyFingerprint>>,
+    /// JSON of the `info` that this connection has brought. The user's stored profile may be that of another connection.
+    user_info: Mutex<Option<Box<str>>>,
     /// Size of the client's unprocessed events, in bytes.
     backlog_bytes: AtomicUsize,
     acks: Mutex<AckQueue<PendingAck>>,
@@ -176,6 +178,7 @@ impl Seat {
             disconnected: false.into(),
             expires: Mutex::default(),
             signing_key: Mutex::default(),
+            user_info: Mutex::default(),
             backlog_bytes: AtomicUsize::new(0),
             command_permits: Arc::new(Semaphore::new(COMMANDS_IN_FLIGHT_MAX as usize)),
             acks: Mutex::default(),
@@ -205,6 +208,14 @@ impl Seat {
     /// Sets the expiry of the client's identity, and the key that has signed its token.
     pub fn set_token_expiry_and_key(&self, expires: Option<Duration>, key: Option<ShortKeyFingerprint>) {
         (*self.expires.lock(), *self.signing_key.lock()) = (expires, key);
+    }
+
+    pub(crate) fn user_info(&self) -> Option<String> {
+        self.user_info.lock().as_deref().map(str::to_owned)
+    }
+
+    pub(crate) fn set_user_info(&self, info: Option<&str>) {
+        *self.user_info.lock() = info.filter(|info| *info != "null").map(Box::from);
     }
 
     /// Adds a queued event of the client to the backlog. Returns the backlog's size in bytes.

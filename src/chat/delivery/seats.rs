@@ -8,6 +8,7 @@
 mod fanout;
 mod message_changes;
 mod play;
+mod room_summaries;
 mod stored_broadcasts;
 mod tables;
 
@@ -18,7 +19,7 @@ use std::{
 };
 
 use moim_raft::{
-    NodeId,
+    NodeId, Store,
     access::AccessFacts,
     command::{Namespace, Room, SessionEpoch, Sid, User},
 };
@@ -49,6 +50,8 @@ pub struct Seats {
     delivered: IntCounter,
     tables: Mutex<SeatTables>,
     typing: Mutex<TypingThrottle>,
+    /// Source of the room summaries in events. Without it, events have none.
+    store: Option<Store>,
     /// True if clients get the read marks of other users.
     pub(crate) has_receipts: bool,
     pub(crate) user_patterns: UserPatternScope,
@@ -67,10 +70,15 @@ impl Seats {
             delivered,
             tables: Mutex::default(),
             typing: Mutex::default(),
+            store: None,
             has_receipts: false,
             user_patterns: UserPatternScope::Everybody,
             read_barriers: ReadBarriers::default(),
         }
+    }
+
+    pub(crate) fn with_store(self, store: Store) -> Self {
+        Self { store: Some(store), ..self }
     }
 
     pub fn with_receipts(self, has_receipts: bool) -> Self {

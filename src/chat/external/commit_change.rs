@@ -44,6 +44,10 @@ impl fmt::Display for ExternalChangeError {
             }
             Self::Refused(Refusal::Forbidden) => "this room is a direct conversation of other users",
             Self::Refused(Refusal::Blocked) => "one user of this direct conversation has blocked the other",
+            Self::Refused(Refusal::TooLarge) => "edits have grown this room to twice history.bytes; raise that setting",
+            Self::Refused(Refusal::StaleRevision(stored)) => {
+                return write!(f, "this message has revision {stored}; a new edit needs a higher one");
+            }
             Self::Refused(_) => "the state has changed meanwhile; try again",
             Self::NotKnown(nodes) if nodes.is_empty() => {
                 "the cluster does not know yet whether all of its nodes support this; try again"
@@ -91,7 +95,7 @@ impl Chat {
     pub async fn post_message(&self, command: Command, by: &str) -> Result<(Position, Stamp), ExternalChangeError> {
         let arrived_at = Instant::now();
         let applied = self.commit_external_change(command).await?;
-        self.metrics.count_if_new_message(&applied);
+        self.metrics.record_if_new_message(&applied, arrived_at);
         message_trace::trace_message_acked(&applied, by, arrived_at);
         match applied.reply {
             Reply::Published { position, at } | Reply::Direct { position, at, .. } => Ok((position, at)),

@@ -25,6 +25,9 @@ pub(super) struct HookRequest<'a> {
     event: &'a str,
     ns: &'a Namespace,
     user: &'a User,
+    /// The `info` of this connection. Left out if there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    info: Option<Box<RawValue>>,
     guest: bool,
     readonly: bool,
     sid: &'a Sid,
@@ -44,6 +47,7 @@ impl<'a> HookRequest<'a> {
             event,
             ns: &seat.ns,
             user: &seat.user,
+            info: seat.user_info().and_then(|info| RawValue::from_string(info).ok()),
             guest: session.ok_or(SESSION_MOVED_REFUSAL)?.guest,
             readonly: rights.is_read_only(),
             sid: &seat.holder.sid,

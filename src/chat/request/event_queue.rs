@@ -107,6 +107,7 @@ pub fn register_socket_handlers(
         rights,
         app: app.clone(),
         hook_state,
+        event_began: std::time::Instant::now(),
     };
     chat.tasks.spawn(run_event_worker(worker, jobs, transport.clone()));
     socket.on_fallback(EventQueue {

@@ -60,6 +60,7 @@ impl EventWorker {
         self.chat.seats.set_rights(&self.seat.holder, identity.rights.clone());
         self.rights = identity.rights;
         self.seat.set_token_expiry_and_key(identity.expires, identity.key);
+        self.seat.set_user_info(identity.info.as_deref());
         self.chat
             .store_profile(&self.seat.holder, &self.seat.ns, &self.seat.user, identity.info.as_deref(), false)
             .await;

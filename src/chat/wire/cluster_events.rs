@@ -11,7 +11,7 @@ use moim_raft::{
 };
 use serde_json::json;
 
-use super::server_events;
+use super::server_events::{self, BackendMetadata};
 
 /// Data of the event `gap`.
 pub const GAP_JSON: &str = r#"{"why":"events between the last one and the next are not kept any more"}"#;
@@ -25,18 +25,28 @@ impl ClusterEventEncoder {
     }
 
     /// The event's data. Messages and their changes have the form in which clients get them, with the namespace in front. The
-    /// users of a conversation are in the member `moim`, because a client can send a field of any other name.
-    pub fn json(&self, ClusterEvent { position, at, kind, direct }: &ClusterEvent) -> String {
+    /// users of a conversation and the origin are in the member `moim`, because a client can send a field of any other name.
+    pub fn json(&self, event: &ClusterEvent) -> String {
+        self.kind_json(event, &event.kind, BackendMetadata { direct: event.direct.as_deref(), by: None })
+    }
+
+    fn kind_json(&self, event: &ClusterEvent, kind: &Kind, metadata: BackendMetadata) -> String {
+        let ClusterEvent { position, at, .. } = event;
         let name = |node: &NodeId| self.0.get(node).cloned().unwrap_or_else(|| node.to_string());
         let message = |ns, room, entry, reactions: &Reactions| {
-            server_events::encode_message(Some(ns), direct.as_deref(), room, entry, reactions).to_string()
+            server_events::encode_message(Some(ns), metadata, room, entry, reactions).to_string()
         };
         let complete = |mut data: serde_json::Value| {
             data["at"] = json!(at);
-            direct.iter().for_each(|users| data["moim"] = json!({ "direct": users }));
+            if !metadata.is_empty() {
+                data["moim"] = json!(metadata);
+            }
             data.to_string()
         };
         complete(match kind {
+            Kind::ByOperator(kind) => {
+                return self.kind_json(event, kind, BackendMetadata { by: Some("operator"), ..metadata });
+            }
             Kind::Entry { ns, room, entry } if entry.what.message().is_some() => {
                 return message(ns, room, entry, &Reactions::default());
             }

@@ -15,8 +15,8 @@ use crate::{
 /// Number of entries or users in one page, if the client sets no limit.
 const PAGE_SIZE_DEFAULT: usize = 100;
 pub const PAGE_SIZE_MAX: usize = 1000;
-/// Maximum number of users that one request names.
-const USERS_PER_QUERY_MAX: usize = 100;
+/// Maximum number of users or rooms that one request names.
+const NAMES_PER_QUERY_MAX: usize = 100;
 
 /// Members of a message that the server writes itself.
 pub(super) const RESERVED_MESSAGE_FIELDS: [&str; 7] = ["room", "user", "text", "id", "at", "mid", "moim"];
@@ -103,13 +103,22 @@ impl<'a> EventPayload<'a> {
 
     /// The users in the member `names`.
     pub fn user_names(&self) -> Result<Option<Vec<User>>, ChatRefusal> {
+        self.names("users", |name| User::new(name))
+    }
+
+    /// The rooms in the member `names`, if the request has it.
+    pub(crate) fn room_names(&self) -> Result<Option<Vec<Room>>, ChatRefusal> {
+        self.names("rooms", |name| Room::new(name).map(self.canonical_room))
+    }
+
+    fn names<T>(&self, kind: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<Vec<T>>, ChatRefusal> {
         let Some(json) = self.non_null_field("names") else { return Ok(None) };
         let names =
-            serde_json::from_str::<Vec<&RawValue>>(json).ok().filter(|names| names.len() <= USERS_PER_QUERY_MAX);
-        let users = names
-            .and_then(|names| names.iter().map(|name| User::new(json::name_from_json(name.get()).ok()?)).collect());
-        users.map(Some).ok_or_else(|| {
-            self.bad_request(format_args!("names is no array of up to {USERS_PER_QUERY_MAX} users' names"))
+            serde_json::from_str::<Vec<&RawValue>>(json).ok().filter(|names| names.len() <= NAMES_PER_QUERY_MAX);
+        let parsed =
+            names.and_then(|names| names.iter().map(|name| parse(&json::name_from_json(name.get()).ok()?)).collect());
+        parsed.map(Some).ok_or_else(|| {
+            self.bad_request(format_args!("names is no array of up to {NAMES_PER_QUERY_MAX} {kind}' names"))
         })
     }
 

@@ -219,6 +219,7 @@ impl From<Refusal> for ChatRefusal {
             | Refusal::TooManySessions
             | Refusal::Contested
             | Refusal::Banned
+            | Refusal::StaleRevision(_)
             | Refusal::DrainHeld(_) => SESSION_MOVED_REFUSAL,
         }
     }

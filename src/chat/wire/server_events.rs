@@ -6,6 +6,7 @@
 //! them, a returning client would miss some events and get others twice.
 
 mod message_changes;
+pub(crate) mod room_summary;
 mod user_events;
 
 use std::sync::{Arc, OnceLock};
@@ -17,8 +18,10 @@ use moim_raft::{
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 
-use self::message_changes::MessageMetadata;
-pub use self::message_changes::{EmojiCounts, ReactionAck, message_change_event, missed_changes_event};
+pub use self::message_changes::{
+    BackendMetadata, EmojiCounts, ReactionAck, message_change_event, missed_changes_event,
+};
+use self::{message_changes::MessageMetadata, room_summary::SummaryEvent};
 use super::{
     custom_fields::with_custom_fields,
     payload::RESERVED_MESSAGE_FIELDS,
@@ -47,12 +50,6 @@ pub struct Message<'a> {
 struct MembershipEvent<'a> {
     room: &'a str,
     user: &'a str,
-    id: String,
-}
-
-#[derive(Serialize)]
-struct MessageDeletedEvent<'a> {
-    room: &'a str,
     id: String,
 }
 
@@ -198,10 +195,9 @@ impl EventEncoder {
             }
             RoomEntryBody::Joined => ("joined", membership_json(room, &entry.user, entry.position)),
             RoomEntryBody::Left => ("left", membership_json(room, &entry.user, entry.position)),
-            RoomEntryBody::Deleted { message } => (
-                MESSAGE_DELETED_EVENT_NAME,
-                to_raw_json(&MessageDeletedEvent { room: room.as_str(), id: message.to_string() }),
-            ),
+            RoomEntryBody::Deleted { message } => {
+                return self.encode_summary_event(SummaryEvent::deleted(room, *message, entry.position), None);
+            }
         };
         self.encode_logged(name, &body, entry.position)
     }
@@ -226,14 +222,13 @@ pub fn message_json(room: &Room, entry: &RoomEntry) -> Box<RawValue> {
 
 /// The same as [`message_json`], with these reactions.
 pub fn message_json_with_reactions(room: &Room, entry: &RoomEntry, reactions: &Reactions) -> Box<RawValue> {
-    encode_message(None, None, room, entry, reactions)
+    encode_message(None, BackendMetadata::default(), room, entry, reactions)
 }
 
-/// Writes a message for any output. Readers of several namespaces pass `ns`, and backends get the users of a conversation as
-/// `direct`.
+/// Writes a message for any output. Readers of several namespaces pass `ns`.
 pub fn encode_message(
     ns: Option<&Namespace>,
-    direct: Option<&[User]>,
+    for_backend: BackendMetadata,
     room: &Room,
     entry: &RoomEntry,
     reactions: &Reactions,
@@ -249,7 +244,7 @@ pub fn encode_message(
         id: entry.position.to_string(),
         at: entry.at,
         mid,
-        moim: MessageMetadata::of(entry, reactions, direct),
+        moim: MessageMetadata::of(entry, reactions, for_backend),
     };
     with_custom_fields(to_raw_json(&message), fields, |name| {
         RESERVED_MESSAGE_FIELDS.contains(&name) || ns.is_some() && name == "ns"
@@ -273,9 +268,6 @@ fn membership_json(room: &Room, user: &User, position: Position) -> Box<RawValue
 pub fn ready(ready: &ReadyPayload<'_>) -> EncodedEvent {
     EncodedEvent::new("ready", &[&to_raw_json(ready)])
 }
-
-/// Name of the event that reports that a message was deleted.
-const MESSAGE_DELETED_EVENT_NAME: &str = "moim:deleted";
 
 /// Name of the event that reports a refusal if the client requested no ack.
 pub const ERROR_EVENT: &str = "moim:error";

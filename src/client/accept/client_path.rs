@@ -57,7 +57,7 @@ impl ClientPath {
         let is_match = match suffix {
             "/" if !self.0.is_empty() => true,
             "" | "/" => query_param(uri, "EIO").is_some(),
-            _ => suffix.starts_with("/socket.io.") || suffix == "/moim.d.ts",
+            _ => suffix.starts_with("/socket.io.") || suffix.starts_with("/moim-store.") || suffix == "/moim.d.ts",
         };
         is_match.then_some(suffix)
     }

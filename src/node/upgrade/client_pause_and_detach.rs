@@ -120,6 +120,7 @@ impl ClientKeptInUpgrade {
                 expires: seat.expires(),
                 key: seat.signing_key(),
                 auth: seat.socket()?.extensions.get::<HandshakeAuth>().and_then(|auth| auth.without_pid()),
+                info: seat.user_info(),
             })
         });
         // A client whose worker was lost in the pause is being closed.

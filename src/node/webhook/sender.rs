@@ -14,6 +14,7 @@ use super::{
 };
 use crate::{
     backend::{
+        credentials::BackendCredentials,
         endpoint::{Endpoint, JsonRequest, RequestFailure},
         response::describe_status,
         signature::RequestSigner,
@@ -73,7 +74,10 @@ impl WebhookFailure {
 
 impl WebhookSender {
     /// `None` if the settings name no webhook.
-    pub fn open(FullConfig { webhook, .. }: &FullConfig, signer: &Arc<RequestSigner>) -> Result<Option<Self>, String> {
+    pub fn open(
+        FullConfig { webhook, .. }: &FullConfig,
+        credentials: &BackendCredentials,
+    ) -> Result<Option<Self>, String> {
         if webhook.url.is_empty() {
             return Ok(None);
         }
@@ -81,9 +85,11 @@ impl WebhookSender {
             true => CHAT_EVENT_TYPES.map(str::to_owned).into(),
             false => webhook.events.iter().cloned().collect(),
         };
+        let mut endpoint = Endpoint::open("webhook.url", &webhook.url, webhook.timeout, 1)?;
+        endpoint.set_header_file(credentials.webhook_headers());
         Ok(Some(Self {
-            endpoint: Endpoint::open("webhook.url", &webhook.url, webhook.timeout, 1)?,
-            signer: signer.clone(),
+            endpoint,
+            signer: credentials.signer.clone(),
             subscription: WebhookSubscription { types, bytes_max: webhook.backlog as u64 },
             failure: Mutex::default(),
             log_throttle: LogThrottle::new(FAILURE_LOG_INTERVAL),

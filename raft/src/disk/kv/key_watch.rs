@@ -5,13 +5,13 @@ use super::KeyBytes;
 #[derive(Debug, Default)]
 pub(super) struct KeyWatch {
     /// First bytes of the keys to collect.
-    pub tables: &'static [u8],
+    pub tables: &'static [&'static [u8]],
     pub keys: Vec<KeyBytes>,
 }
 
 impl KeyWatch {
     pub fn record(&mut self, key: &[u8]) {
-        if key.first().is_some_and(|table| self.tables.contains(table)) {
+        if key.first().is_some_and(|table| self.tables.iter().any(|group| group.contains(table))) {
             self.keys.push(key.into());
         }
     }

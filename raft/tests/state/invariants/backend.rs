@@ -1,6 +1,9 @@
 //! The state that serves the application's backend: the outbox, rewritten messages, room data, and the queries for push.
 
-use moim_raft::command::{ClusterEventKind, EventId, WebhookSubscription};
+use moim_raft::{
+    command::{ClusterEventKind, EventId, MessageEdit, WebhookSubscription},
+    level,
+};
 
 use super::*;
 
@@ -145,4 +148,36 @@ fn each_unread_message_is_found_by_exactly_one_of_the_push_queries() {
     s.apply(Command::Ban { user: user.clone(), for_ms: None, reason: String::new() });
     assert_eq!(s.state.offline_recipients((&ns, &room), later, None, 9).0, []);
     assert_eq!(s.state.messages_above_read_mark((&ns, &room), &user, (since, later)).count(), 0);
+}
+
+#[test]
+fn a_late_edit_of_an_operator_undoes_no_later_one() {
+    let (mut s, alice) = lobby_with_alice(|limits| limits.history_size = 1);
+    let message = s.publish(&alice, "lobby", "0").position;
+    let mut edit = |text: &str, revision| {
+        let edit = Box::new(MessageEdit { message, text: text.into(), fields: String::new(), revision });
+        match s.apply(Command::PostEdit { ns: test_ns(), room: test_room("lobby"), edit }) {
+            AppliedCommand { reply: Reply::Refused(why), .. } => Err(why),
+            applied => Ok(applied.effects.len()),
+        }
+    };
+    assert_eq!(edit("0", Some(2)), Ok(1), "the revision counts although the text stays");
+    assert_eq!([edit("1", Some(1)), edit("1", Some(2))], [Err(Refusal::StaleRevision(2)); 2]);
+    assert_eq!([edit("3", Some(3)), edit("3", Some(3)), edit("4", None)], [Ok(1), Ok(0), Ok(1)]);
+    assert_eq!(edit("3", Some(3)), Err(Refusal::StaleRevision(3)));
+    s.publish(&alice, "lobby", "evicts it");
+    assert!(s.state.pairs().all(|(key, _)| key[0] != 0x3a), "the revision ends with its message");
+}
+
+#[test]
+fn posts_are_marked_only_when_all_nodes_can_read_the_mark() {
+    let mut s = StateTestDriver::new();
+    for level in [level::OPERATOR_EVENTS - 1, level::OPERATOR_EVENTS] {
+        s.apply(Command::SetLevel(level));
+        subscribe(&mut s, "message", 1 << 20);
+        let (text, fields) = ("1".to_owned(), String::new());
+        s.apply(Command::Post { ns: test_ns(), room: test_room("r"), user: test_user("bot"), text, fields, mid: None });
+    }
+    let marks = s.state.outbox_events().map(|(_, event)| matches!(event.kind, ClusterEventKind::ByOperator(_)));
+    assert_eq!(marks.collect::<Vec<_>>(), [false, true]);
 }

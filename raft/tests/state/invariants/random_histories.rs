@@ -82,6 +82,7 @@ impl RandomHistoryRun {
         let outcome = self.driver.state.apply(&batch);
         assert_eq!((&copy.apply(&batch), copy.hash()), (&outcome, self.driver.state.hash()), "{command:?}");
         user_index::assert_user_index_is_exact(&copy);
+        totals::assert_totals_are_exact(&copy);
         match (command, outcome) {
             (Command::Publish { room, .. }, BatchOutcome::Applied(done)) if done[0].is_new_message() => {
                 self.message_ids.push((room, done[0].position));

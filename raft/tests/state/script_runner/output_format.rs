@@ -91,6 +91,8 @@ pub fn format_effect(effect: &Effect) -> String {
         Effect::Marked { mark, .. } => {
             format!("to {}'s sessions: {} is read up to {}", mark.user, mark.room, mark.message.0)
         }
+        Effect::Expired { room, floor, .. } => format!("to {room}: messages up to {} have expired", floor.0),
+        Effect::ReceiptsSwitched { room, members, .. } => format!("to {room}: receipts switch at {members} members"),
         Effect::Down { node, incarnation } => format!("n{node}/{incarnation} is down"),
         Effect::Up { node, incarnation } => format!("n{node}/{incarnation} is up"),
         Effect::SocketRooms { .. } | Effect::Broadcast { .. } => format!("{effect:?}"),

@@ -8,7 +8,10 @@ use std::sync::Arc;
 
 use crate::{
     chat::{
-        delivery::seat::{MergeableReaction, Seat, SeatGone, SeatWriteOutcome},
+        delivery::{
+            expiry_queue::ExpiryQueue,
+            seat::{MergeableReaction, Seat, SeatGone, SeatWriteOutcome},
+        },
         wire::server_events::EventEncodings,
     },
     socketio::EncodedEvent,
@@ -35,6 +38,7 @@ pub struct FanoutWriter {
     stale_offsets: Vec<Arc<Seat>>,
     /// Seats that hold reactions.
     merging: Vec<Arc<Seat>>,
+    pub(crate) expiries: ExpiryQueue,
 }
 
 impl FanoutWriter {

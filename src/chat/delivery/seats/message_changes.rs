@@ -1,4 +1,4 @@
-//! Changes of messages and read marks, played to the seats of this node.
+//! Changes of messages and receipts, played to the seats of this node.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -69,21 +69,5 @@ impl Seats {
             let event = self.encoder.encode_receipt(&room, position, &user, message);
             fanout.write_non_message(self.in_room_except(&ns, &room, &user), &event);
         }
-    }
-
-    /// Plays a read mark to the user's seats. This includes sessions that alone have left the room: they may still list
-    /// it.
-    pub(super) fn play_read_mark(
-        &self,
-        position: Position,
-        ReadMark { ns, user, room, message }: ReadMark,
-        fanout: &mut FanoutWriter,
-    ) {
-        let seats = self.of_user(&ns, &user, |record| record.rooms.lists(&room));
-        if seats.is_empty() {
-            return;
-        }
-        let event = self.encoder.encode_read_mark(&room, position, message);
-        fanout.write_to_seats(seats, |seat| seat.write_event(&event));
     }
 }

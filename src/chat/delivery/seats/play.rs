@@ -3,7 +3,8 @@
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use moim_raft::command::{
-    AttachedSession, Effect, Namespace, Position, Room, RoomEntry, SessionEpoch, Sid, Stamp, UnseatReason, User,
+    AttachedSession, Effect, Namespace, Position, Room, RoomEntry, RoomEntryBody, SessionEpoch, Sid, Stamp,
+    UnseatReason, User,
 };
 
 use super::{
@@ -15,13 +16,17 @@ use crate::chat::{
         message_trace,
         seat::{Seat, SeatBounds},
     },
-    wire::server_events,
+    wire::server_events::{self, room_summary::SummaryEvent},
 };
 
 impl Seats {
     /// Plays one effect. Seats whose queue became half full, or that hold events now, are recorded in `fanout`.
     pub fn play(&self, position: Position, effect: Effect, fanout: &mut FanoutWriter) {
         match effect {
+            Effect::Entry { ns, room, entry: entry @ RoomEntry { what: RoomEntryBody::Deleted { message }, .. } } => {
+                self.play_deletion(&ns, SummaryEvent::deleted(&room, message, entry.position), position, fanout)
+            }
+            Effect::Expired { ns, room, floor } => self.queue_expiry(ns, room, floor, fanout),
             Effect::Entry { ns, room, entry } => self.play_room_entry(&ns, &room, &entry, fanout),
             Effect::Presence { ns, user, rooms, online, seen } => {
                 rooms.iter().for_each(|room| self.play_presence(&ns, room, &user, online, seen, fanout));
@@ -41,7 +46,9 @@ impl Seats {
                     fanout.write_non_message(seats, &self.encoder.encode_user_event(&user, &event));
                 }
             }
-            Effect::VisibilityChanged { ns, room, user, members } => {
+            Effect::ReceiptsSwitched { .. } if !self.has_receipts => {}
+            Effect::VisibilityChanged { ns, room, user, members }
+            | Effect::ReceiptsSwitched { ns, room, user, members } => {
                 let event = server_events::member_count_event(&room, members);
                 fanout.write_without_offset(self.in_room_except(&ns, &room, &user), &event);
             }

@@ -83,6 +83,9 @@ struct HistoryPage {
     deleted: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<String>,
+    /// With `since`: the id up to which the room has dropped its messages.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expired: Option<String>,
     more: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     newer: Option<bool>,
@@ -207,7 +210,9 @@ fn read_history_page(
             let found = state.room_changes_since(ns, room, since, limit);
             let deleted = Some(found.deleted.iter().map(Position::to_string).collect());
             let next = Some(found.next.to_string());
-            (found.messages, HistoryPage { deleted, next, more: found.more, trimmed: found.trimmed, ..page })
+            let floor = state.room(ns, room).map(|record| record.floor).filter(|floor| *floor > Position(0));
+            let expired = floor.as_ref().map(Position::to_string);
+            (found.messages, HistoryPage { deleted, next, expired, more: found.more, trimmed: found.trimmed, ..page })
         }
     }
 }

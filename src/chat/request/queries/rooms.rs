@@ -4,7 +4,7 @@ use std::{cmp::Reverse, time::Instant};
 
 use moim_raft::{
     access::Action,
-    command::{Position, Room, RoomEntry, Stamp, User},
+    command::{Position, Room, User},
     state::State,
 };
 use serde::Serialize;
@@ -14,23 +14,26 @@ use tokio::task::yield_now;
 use super::{Query, QueryResult, users::UserView};
 use crate::chat::{
     request::EventWorker,
-    wire::{payload::PAGE_SIZE_MAX, server_events},
+    wire::{
+        payload::PAGE_SIZE_MAX,
+        server_events::{self, room_summary::LastMessage},
+    },
 };
 
 /// Batch sizes: the number of rooms for which one read of the state gets the sort position, or the details. Apply is
 /// blocked during a read, and each count of unread messages may read 100 rows.
 const ROOM_SORT_BATCH: usize = 250;
 const ROOM_DETAILS_BATCH: usize = 5;
-/// Bytes that are charged for each name in the plain list. It comes from the seats, so the store does not measure it.
+/// Bytes that are charged for each name whose details are not read. It comes from the seats, so the store does not measure it.
 const LISTED_ROOM_BYTES: u64 = 256;
-/// Maximum size of a last message's text in the list, as JSON.
-const PREVIEW_BYTES_MAX: usize = 1024;
 
 #[derive(Serialize)]
 struct RoomsPage {
     rooms: Vec<RoomListEntry>,
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<String>,
+    #[serde(flatten)]
+    session: Option<SessionFacts>,
 }
 
 #[derive(Serialize)]
@@ -43,6 +46,26 @@ struct RoomListEntry {
     unread: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
     data: Option<Box<RawValue>>,
+    #[serde(flatten)]
+    join: Option<RoomJoin>,
+}
+
+/// The facts of `ready`, for code that has begun to listen later. Like [`RoomJoin`], they are sent only on request, because
+/// strict decoders refuse a field that they do not know.
+#[derive(Serialize)]
+struct SessionFacts {
+    user: User,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    can: Option<Vec<&'static str>>,
+}
+
+/// The join by which a session has a room.
+#[derive(Serialize)]
+struct RoomJoin {
+    joined: Option<String>,
+    /// `session` if the user is no member, so that no message counts as unread.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    only: Option<&'static str>,
 }
 
 /// The other user of a direct conversation.
@@ -54,33 +77,19 @@ struct ConversationPartner {
     view: UserView,
 }
 
-#[derive(Serialize)]
-struct LastMessage {
-    id: String,
-    user: Option<User>,
-    at: Stamp,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    text: Option<Box<RawValue>>,
-}
-
-impl From<RoomEntry> for LastMessage {
-    fn from(RoomEntry { position, at, user, what }: RoomEntry) -> Self {
-        let text = what.message().map(|content| content.text).filter(|text| text.len() <= PREVIEW_BYTES_MAX);
-        let text = text.and_then(|text| RawValue::from_string(text.to_owned()).ok());
-        Self { id: position.to_string(), user: Some(user).filter(|user| *user != User::SERVER), at, text }
-    }
-}
-
 impl Query<'_> {
     pub(super) async fn rooms(&mut self) -> QueryResult {
+        let names = self.payload.room_names()?;
+        let is_named = |room: &Room| names.as_ref().is_none_or(|names| names.contains(room));
         if self.payload.is_field_true("details") {
-            return self.room_details().await;
+            return self.room_details(is_named).await;
         }
         let EventWorker { chat, seat, budget, .. } = self.worker;
         self.pause_seat().await;
         let mut rooms: Vec<Room> = chat.seats.rooms(&seat.holder).into_iter().collect();
         rooms.sort_unstable();
         budget.charge_read(rooms.len() as u64 * LISTED_ROOM_BYTES, Instant::now());
+        rooms.retain(is_named);
         Ok(server_events::ok_ack(&json!({ "rooms": chat.non_direct_room_names(&seat.ns, &rooms) })))
     }
 
@@ -93,22 +102,29 @@ impl Query<'_> {
 
     /// Lists the rooms, the one with the newest message first. A room without messages is sorted by the time of the
     /// join.
-    async fn room_details(&mut self) -> QueryResult {
+    async fn room_details(&mut self, is_named: impl Fn(&Room) -> bool) -> QueryResult {
         let (before, limit) = (self.payload.message_id("before")?, self.payload.page_size_or(PAGE_SIZE_MAX)?);
         let worker @ EventWorker { chat, seat, .. } = self.worker;
         chat.marks.flush_user(&chat.store, &seat.ns, &seat.user).await;
         self.pause_seat().await;
-        let rooms = chat.seats.readable_rooms(&seat.holder);
+        let mut rooms = chat.seats.readable_rooms(&seat.holder);
+        let listed = rooms.len();
+        rooms.retain(is_named);
+        worker.budget.charge_read((listed - rooms.len()) as u64 * LISTED_ROOM_BYTES, Instant::now());
         let sort_key = |state: &State, room: &Room| Some((worker.room_sort_position(state, room)?, room.clone()));
         let mut sorted = self.read_in_batches(&rooms, ROOM_SORT_BATCH, sort_key).await;
         sorted.retain(|(position, _)| before.is_none_or(|before| *position < before));
         sorted.sort_unstable_by_key(|(position, _)| Reverse(*position));
         let next = (sorted.len() > limit).then(|| sorted[limit - 1].0.to_string());
         sorted.truncate(limit);
+        let with_session = self.payload.is_field_true("session");
+        let session = with_session.then(|| SessionFacts { user: seat.user.clone(), can: chat.ability_names() });
         let rooms = self
-            .read_in_batches(&sorted, ROOM_DETAILS_BATCH, |state, (_, room)| worker.describe_room(state, room))
+            .read_in_batches(&sorted, ROOM_DETAILS_BATCH, |state, (_, room)| {
+                worker.describe_room(state, room, with_session)
+            })
             .await;
-        Ok(server_events::ok_ack(&RoomsPage { rooms, next }))
+        Ok(server_events::ok_ack(&RoomsPage { rooms, next, session }))
     }
 
     async fn read_in_batches<T, U>(
@@ -131,17 +147,21 @@ impl Query<'_> {
 impl EventWorker {
     /// Position by which a room is sorted. `None` for a conversation that only this session has joined: it is not in the list.
     fn room_sort_position(&self, state: &State, room: &Room) -> Option<Position> {
+        let joined = self.join_position(state, room)?;
+        Some(state.newest_message(&self.seat.ns, room).unwrap_or(joined))
+    }
+
+    fn join_position(&self, state: &State, room: &Room) -> Option<Position> {
         let (ns, user) = (&self.seat.ns, &self.seat.user);
         let entered = || {
             let session = state.session(&self.seat.holder.sid).filter(|_| state.conversation(ns, room).is_none())?;
             session.entered.into_iter().find(|(entered, _)| entered == room).map(|(_, position)| position)
         };
-        let joined = state.joined_at(ns, user, room).or_else(entered)?;
-        Some(state.newest_message(ns, room).unwrap_or(joined))
+        state.joined_at(ns, user, room).or_else(entered)
     }
 
     /// A room's entry in the list. `None` if the client has lost the room since the list was read.
-    fn describe_room(&self, state: &State, room: &Room) -> Option<RoomListEntry> {
+    fn describe_room(&self, state: &State, room: &Room, with_join: bool) -> Option<RoomListEntry> {
         let (ns, user) = (&self.seat.ns, &self.seat.user);
         self.access_facts_in(state, room).ok()?.check(Action::List).ok()?;
         let direct = state.conversation(ns, room).map(|conversation| {
@@ -152,10 +172,14 @@ impl EventWorker {
         Some(RoomListEntry {
             room: room.clone(),
             direct,
-            last: state.newest_message(ns, room).and_then(|id| state.message(ns, room, id)).map(LastMessage::from),
+            last: LastMessage::read(state, ns, room, state.position()),
             read: state.read_mark(ns, user, room).map(|id| id.to_string()),
             unread: state.unread_count(ns, user, room),
             data: server_events::room_data_json(state, ns, room),
+            join: with_join.then(|| RoomJoin {
+                joined: self.join_position(state, room).as_ref().map(Position::to_string),
+                only: (!state.is_member(ns, user, room)).then_some("session"),
+            }),
         })
     }
 }

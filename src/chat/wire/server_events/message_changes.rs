@@ -16,16 +16,38 @@ pub struct MessageMetadata<'a> {
     reactions: Option<EmojiCounts<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     mine: Option<&'a [String]>,
+    #[serde(flatten)]
+    for_backend: BackendMetadata<'a>,
+}
+
+/// The part of the member `moim` that only backends get.
+#[derive(Clone, Copy, Default, Serialize)]
+pub struct BackendMetadata<'a> {
+    /// The users of a conversation.
     #[serde(skip_serializing_if = "Option::is_none")]
-    direct: Option<&'a [User]>,
+    pub direct: Option<&'a [User]>,
+    /// The party that has made the change, if it is no client.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub by: Option<&'static str>,
+}
+
+impl BackendMetadata<'_> {
+    pub fn is_empty(&self) -> bool {
+        self.direct.is_none() && self.by.is_none()
+    }
 }
 
 impl<'a> MessageMetadata<'a> {
     /// `None` if there is nothing to add.
-    pub fn of(entry: &RoomEntry, reactions: &'a Reactions, direct: Option<&'a [User]>) -> Option<Self> {
+    pub fn of(entry: &RoomEntry, reactions: &'a Reactions, for_backend: BackendMetadata<'a>) -> Option<Self> {
         let (edited, any) = (entry.what.edited_at(), Some(reactions).filter(|all| !all.counts.is_empty()));
         let (reactions, mine) = (any.map(|all| EmojiCounts(&all.counts)), any.and_then(|all| all.mine.as_deref()));
-        (edited.is_some() || any.is_some() || direct.is_some()).then_some(Self { edited, reactions, mine, direct })
+        (edited.is_some() || any.is_some() || !for_backend.is_empty()).then_some(Self {
+            edited,
+            reactions,
+            mine,
+            for_backend,
+        })
     }
 }
 
@@ -107,14 +129,5 @@ impl EventEncoder {
     pub fn encode_receipt(&self, room: &Room, position: Position, user: &User, message: Position) -> EventEncodings {
         let body = serde_json::json!({ "room": room, "user": user, "id": message.to_string() });
         self.encode_logged("moim:receipt", &to_raw_json(&body), position)
-    }
-
-    /// Encodes a read mark for the sessions of its user.
-    pub fn encode_read_mark(&self, room: &Room, position: Position, message: Position) -> EventEncodings {
-        self.encode_logged(
-            "moim:read",
-            &to_raw_json(&super::MessageDeletedEvent { room: room.as_str(), id: message.to_string() }),
-            position,
-        )
     }
 }

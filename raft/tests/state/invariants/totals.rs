@@ -1,0 +1,42 @@
+//! The totals of rooms and users agree with the rows, also while older rows are counted.
+
+use std::collections::BTreeSet;
+
+use moim_raft::level;
+
+use super::*;
+
+/// Compares the totals with a scan.
+pub fn assert_totals_are_exact(state: &State) {
+    let count = |tables: &[u8]| {
+        let names = state.pairs().filter(|(key, _)| tables.contains(&key[0])).map(|(key, _)| key[1..].to_vec());
+        Some(names.collect::<BTreeSet<_>>().len() as u64)
+    };
+    assert_eq!((state.room_total(), state.user_total()), (count(&[0x23]), count(&[0x12, 0x26, 0x2c])));
+}
+
+fn add_member(n: usize) -> Command {
+    Command::Grant { ns: test_ns(), user: test_user(&format!("u{n:04}")), room: test_room(&format!("r{n:04}")) }
+}
+
+fn delete_room(n: usize) -> Command {
+    Command::DeleteRoom { ns: test_ns(), room: test_room(&format!("r{n:04}")) }
+}
+
+#[test]
+fn older_rows_are_counted_while_they_change() {
+    let mut s = StateTestDriver::new();
+    s.apply(Command::SetLevel(level::TOTALS - 1));
+    s.apply_all((0..1000).map(add_member).collect());
+    s.open_session("a", "u0500");
+    s.apply(Command::SetLevel(level::TOTALS));
+    assert_eq!((s.state.room_total(), s.state.user_total()), (None, None), "one batch counts only a part");
+    // These are before the cursor, at it, and after it.
+    s.apply_all([0, 255, 256, 500, 999].map(delete_room).into());
+    s.apply_all(vec![add_member(0), delete_room(0), delete_room(1), add_member(1), add_member(2000)]);
+    s.apply(Command::Noop);
+    assert_eq!((s.state.room_total(), s.state.user_total()), (Some(996), Some(997)));
+    assert_totals_are_exact(&s.state);
+    let (_, bytes) = s.state.metered(State::room_total);
+    assert!(bytes < 1000, "{bytes} bytes were read");
+}

@@ -1,0 +1,56 @@
+//! The figures of the whole chat in the cluster's status. They have no names or texts, so the role `monitor` may see them.
+
+use moim_raft::{
+    command::{Limits, Stamp},
+    state::State,
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Chat")]
+pub struct ChatSummary {
+    /// Rooms and conversations. `null` until the cluster has counted them, as is `users`.
+    rooms: Option<u64>,
+    /// Users that have a session or a room, once for each namespace.
+    users: Option<u64>,
+    /// The limits that are in force for the history of each room. `null` before the cluster has any.
+    retention: Option<Retention>,
+    /// `null` if no node has a webhook.
+    webhook: Option<WebhookSummary>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+struct Retention {
+    messages: u64,
+    bytes: u64,
+    ttl_ms: u64,
+}
+
+/// The events that the webhook has not received.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+struct WebhookSummary {
+    events: u64,
+    bytes: u64,
+    /// Size above which events are dropped.
+    bytes_max: u64,
+    /// Age of the oldest event.
+    age_ms: u64,
+}
+
+impl ChatSummary {
+    pub(super) fn of(state: &State, now: Stamp) -> Self {
+        let (limits, outbox) = (state.limits(), state.outbox());
+        let retention =
+            Retention { messages: limits.history_size, bytes: limits.history_bytes, ttl_ms: limits.history_ttl_ms };
+        let age_ms = state.oldest_outbox_event().map_or(0, |event| now.saturating_sub(event.at));
+        let webhook =
+            WebhookSummary { events: outbox.events, bytes: outbox.bytes, bytes_max: outbox.bytes_max(), age_ms };
+        Self {
+            rooms: state.room_total(),
+            users: state.user_total(),
+            retention: (*limits != Limits::UNBOUNDED).then_some(retention),
+            webhook: (!outbox.subscriptions.is_empty()).then_some(webhook),
+        }
+    }
+}

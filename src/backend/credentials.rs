@@ -1,0 +1,54 @@
+//! The files with which a node proves itself to the application's backend.
+
+use std::sync::Arc;
+
+use moim_raft::user_file::FileWatcher;
+
+use super::{header_file::HeaderFile, signature::RequestSigner};
+use crate::config::FullConfig;
+
+#[derive(Default)]
+pub struct BackendCredentials {
+    pub signer: Arc<RequestSigner>,
+    /// Headers for `backend.url` and `hook.url`.
+    pub headers: Arc<HeaderFile>,
+    /// Headers for `webhook.url`, if it has its own.
+    webhook_headers: Option<Arc<HeaderFile>>,
+}
+
+impl BackendCredentials {
+    /// # Errors
+    /// If a file cannot be used.
+    pub fn open(FullConfig { backend, webhook, .. }: &FullConfig) -> Result<Self, String> {
+        let of_webhook =
+            webhook.headers_file.as_deref().map(|file| HeaderFile::read("webhook.headers-file", Some(file)));
+        Ok(Self {
+            signer: Arc::new(RequestSigner::open(&backend.secret_file)?),
+            headers: Arc::new(HeaderFile::read("backend.headers-file", backend.headers_file.as_deref())?),
+            webhook_headers: of_webhook.transpose()?.map(Arc::new),
+        })
+    }
+
+    pub fn webhook_headers(&self) -> &Arc<HeaderFile> {
+        self.webhook_headers.as_ref().unwrap_or(&self.headers)
+    }
+
+    /// One warning for each setting whose files cannot be used now.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        let of_webhook = self.webhook_headers.as_ref().map(|file| &file.watcher);
+        let watchers = [&self.signer.watcher, &self.headers.watcher].into_iter().chain(of_webhook);
+        watchers
+            .filter_map(FileWatcher::reload_error)
+            .map(|why| format!("{why}. The previous content stays in use, but this node could not start again"))
+    }
+
+    /// Reloads the files when they change. Never returns.
+    pub async fn watch(&self) {
+        let of_webhook = async {
+            if let Some(file) = &self.webhook_headers {
+                file.watch().await;
+            }
+        };
+        tokio::join!(self.signer.watch(), self.headers.watch(), of_webhook);
+    }
+}

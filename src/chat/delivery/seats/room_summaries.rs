@@ -1,0 +1,95 @@
+//! Plays the events that carry a room's last message and unread count: read marks, deletions and expiries.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use moim_raft::command::{Namespace, Position, ReadMark, Room, User};
+
+use super::{CROWDED_ROOM_SEATS_MIN, FanoutWriter, Seats};
+use crate::chat::{
+    delivery::seat::Seat,
+    wire::server_events::room_summary::{LastMessage, RoomSummary, SummaryEvent},
+};
+
+/// Number of seats whose unread counts one read of the state gets. Apply waits during a read.
+const UNREAD_COUNT_BATCH: usize = 250;
+
+impl Seats {
+    /// Plays a read mark to the user's seats. This includes sessions that alone have left the room: they may still list
+    /// it.
+    pub(super) fn play_read_mark(&self, position: Position, mark: ReadMark, fanout: &mut FanoutWriter) {
+        let ReadMark { ns, user, room, message } = &mark;
+        let seats = self.of_user(ns, user, |record| record.rooms.lists(room));
+        let event = SummaryEvent::read(room, *message, position);
+        self.write_with_summaries(ns, event, seats, fanout);
+    }
+
+    /// Plays a deletion of the command at `command`. Only the last deletion of a series has the summaries, because they cost a
+    /// read for each seat.
+    pub(super) fn play_deletion(
+        &self,
+        ns: &Namespace,
+        event: SummaryEvent,
+        command: Position,
+        fanout: &mut FanoutWriter,
+    ) {
+        let seats = self.in_room(ns, event.room);
+        let has_later_deletion = || {
+            self.store.iter().any(|store| store.read(|state| state.has_deletion_after(ns, event.room, event.position)))
+        };
+        if event.position < command || seats.len() >= CROWDED_ROOM_SEATS_MIN && has_later_deletion() {
+            fanout.write_non_message(seats, &self.encoder.encode_summary_event(event, None));
+        } else {
+            self.write_with_summaries(ns, event, seats, fanout);
+        }
+    }
+
+    pub(super) fn queue_expiry(&self, ns: Namespace, room: Room, floor: Position, fanout: &mut FanoutWriter) {
+        if self.count_in_room(&ns, &room) > 0 {
+            fanout.expiries.push((ns, room), floor);
+        }
+    }
+
+    /// Sends `moim:expired` to the queued rooms, until `seats_max` seats have got it. Returns the number of these seats.
+    pub(crate) fn announce_expiries(&self, played: Position, seats_max: usize, fanout: &mut FanoutWriter) -> usize {
+        let mut notified = 0;
+        while notified < seats_max
+            && let Some(((ns, room), floor)) = fanout.expiries.pop()
+        {
+            let seats = self.in_room(&ns, &room);
+            notified += seats.len();
+            let event = SummaryEvent::expired(&room, floor, played);
+            self.write_with_summaries(&ns, event, seats, fanout);
+        }
+        notified
+    }
+
+    /// Writes an event to each seat with the summary of its user. Seats with the same count share one encoding.
+    fn write_with_summaries(
+        &self,
+        ns: &Namespace,
+        event: SummaryEvent,
+        seats: Vec<Arc<Seat>>,
+        fanout: &mut FanoutWriter,
+    ) {
+        let SummaryEvent { room, position, .. } = event;
+        let Some(store) = &self.store else {
+            return fanout.write_non_message(seats, &self.encoder.encode_summary_event(event, None));
+        };
+        let mut by_unread: BTreeMap<Option<usize>, Vec<Arc<Seat>>> = BTreeMap::new();
+        let mut last = None;
+        for batch in seats.chunks(UNREAD_COUNT_BATCH) {
+            let users: Vec<&User> = batch.iter().map(|seat| &seat.user).collect();
+            let counts = store.read(|state| {
+                last = LastMessage::read(state, ns, room, position);
+                state.unread_counts_at(ns, room, position, &users)
+            });
+            for (seat, unread) in batch.iter().zip(counts) {
+                by_unread.entry(unread).or_default().push(seat.clone());
+            }
+        }
+        for (unread, seats) in by_unread {
+            let summary = unread.map(|unread| RoomSummary { unread, last: last.clone() });
+            fanout.write_non_message(seats, &self.encoder.encode_summary_event(event, summary));
+        }
+    }
+}

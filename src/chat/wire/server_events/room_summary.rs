@@ -1,0 +1,101 @@
+//! Wire format of a room's last message and unread count, and of the events that carry them.
+
+use moim_raft::{
+    command::{Namespace, Position, Room, RoomEntry, Stamp, User},
+    state::State,
+};
+use serde::Serialize;
+use serde_json::value::RawValue;
+
+use super::{EventEncoder, EventEncodings, to_raw_json};
+use crate::socketio::EncodedEvent;
+
+/// Maximum size of a last message's text, as JSON.
+const PREVIEW_BYTES_MAX: usize = 1024;
+
+#[derive(Clone, Serialize)]
+pub(crate) struct LastMessage {
+    id: String,
+    user: Option<User>,
+    at: Stamp,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    text: Option<Box<RawValue>>,
+}
+
+impl LastMessage {
+    /// The room's last message up to a position. A text from after that position is left out, because the client may have lost
+    /// the room in between. Otherwise `moim:edited` brings it.
+    pub fn read(state: &State, ns: &Namespace, room: &Room, upto: Position) -> Option<Self> {
+        let entry = state.last_message_at(ns, room, upto)?;
+        let is_later_text = state.is_edited_after(ns, room, &entry, upto);
+        let RoomEntry { position, at, user, what } = entry;
+        let content = what.message().filter(|content| content.text.len() <= PREVIEW_BYTES_MAX && !is_later_text);
+        let text = content.and_then(|content| RawValue::from_string(content.text.to_owned()).ok());
+        Some(Self { id: position.to_string(), user: Some(user).filter(|user| *user != User::SERVER), at, text })
+    }
+}
+
+/// What a list of rooms shows of one room.
+#[derive(Serialize)]
+pub(crate) struct RoomSummary {
+    pub unread: usize,
+    pub last: Option<LastMessage>,
+}
+
+impl RoomSummary {
+    /// One user's summary at a position. `None` if the count would take too long.
+    pub fn read(state: &State, ns: &Namespace, room: &Room, user: &User, upto: Position) -> Option<Self> {
+        let unread = state.unread_counts_at(ns, room, upto, &[user]).pop()??;
+        Some(Self { unread, last: LastMessage::read(state, ns, room, upto) })
+    }
+}
+
+/// An event that changes a room's summary in a way that a client cannot calculate.
+#[derive(Clone, Copy)]
+pub(crate) struct SummaryEvent<'a> {
+    kind: SummaryEventKind,
+    pub room: &'a Room,
+    message: Position,
+    /// Position of the event itself.
+    pub position: Position,
+}
+
+impl<'a> SummaryEvent<'a> {
+    pub fn read(room: &'a Room, message: Position, position: Position) -> Self {
+        Self { kind: SummaryEventKind::Read, room, message, position }
+    }
+
+    pub fn deleted(room: &'a Room, message: Position, position: Position) -> Self {
+        Self { kind: SummaryEventKind::Deleted, room, message, position }
+    }
+
+    pub fn expired(room: &'a Room, message: Position, position: Position) -> Self {
+        Self { kind: SummaryEventKind::Expired, room, message, position }
+    }
+}
+
+#[derive(Clone, Copy)]
+enum SummaryEventKind {
+    Read,
+    Deleted,
+    Expired,
+}
+
+#[derive(Serialize)]
+struct SummaryEventBody<'a> {
+    room: &'a Room,
+    id: String,
+    #[serde(flatten)]
+    summary: Option<RoomSummary>,
+}
+
+impl EventEncoder {
+    pub(crate) fn encode_summary_event(&self, event: SummaryEvent, summary: Option<RoomSummary>) -> EventEncodings {
+        let body = to_raw_json(&SummaryEventBody { room: event.room, id: event.message.to_string(), summary });
+        match event.kind {
+            SummaryEventKind::Read => self.encode_logged("moim:read", &body, event.position),
+            SummaryEventKind::Deleted => self.encode_logged("moim:deleted", &body, event.position),
+            SummaryEventKind::Expired => EncodedEvent::new("moim:expired", &[&body]).into(),
+        }
+    }
+}

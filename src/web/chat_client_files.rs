@@ -1,0 +1,24 @@
+//! moim's own files for front ends: the types of the chat's events, and the client store with its types.
+
+use axum::{Router, http::header, routing::get};
+
+pub const CLIENT_STORE: &str = include_str!("../chat/moim-store.mjs");
+
+/// Path, media type and text of each file.
+const CHAT_CLIENT_FILES: [(&str, &str, &str); 3] = [
+    ("/socket.io/moim.d.ts", "text/plain; charset=utf-8", include_str!("../chat/moim.d.ts")),
+    ("/socket.io/moim-store.d.mts", "text/plain; charset=utf-8", include_str!("../chat/moim-store.d.mts")),
+    ("/socket.io/moim-store.mjs", "text/javascript; charset=utf-8", CLIENT_STORE),
+];
+
+/// Routes of the files. Browsers request them anew for each use, because they change with moim's version.
+pub fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
+    CHAT_CLIENT_FILES.into_iter().fold(Router::new(), |router, (path, media_type, text)| {
+        let headers = [
+            (header::CONTENT_TYPE, media_type),
+            (header::CACHE_CONTROL, "no-cache"),
+            (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        ];
+        router.route(path, get((headers, text)))
+    })
+}
