@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use super::inlined_page::InlinedHtmlPage;
 
 /// Styles and scripts, in the order in which `dashboard/index.html` names them.
-const DASHBOARD_ASSETS: [(&str, &str); 14] = [
+const DASHBOARD_ASSETS: [(&str, &str); 16] = [
     ("base.css", include_str!("base.css")),
     ("dashboard.css", include_str!("dashboard/dashboard.css")),
     ("dom.js", include_str!("dom.js")),
@@ -18,6 +18,8 @@ const DASHBOARD_ASSETS: [(&str, &str); 14] = [
     ("workers.js", include_str!("dashboard/workers.js")),
     ("problems.js", include_str!("dashboard/problems.js")),
     ("deploy.js", include_str!("dashboard/deploy.js")),
+    ("chat_figures.js", include_str!("dashboard/chat_figures.js")),
+    ("messages.js", include_str!("dashboard/messages.js")),
     ("search.js", include_str!("dashboard/search.js")),
     ("dashboard.js", include_str!("dashboard/dashboard.js")),
 ];

@@ -1,9 +1,10 @@
 // The dashboard in a browser, as an operator sees it while nodes are restarted.
 import test from "node:test";
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { CHROMIUM, startBrowser } from "./harness/browser.mjs";
+import { moim } from "./harness/cli.mjs";
 import { Client, unique } from "./harness/client.mjs";
 import { BIN, withCluster } from "./harness/cluster.mjs";
 import { spawnGuarded } from "./harness/guard.mjs";
@@ -11,6 +12,7 @@ import { Haproxy } from "./harness/haproxy.mjs";
 import { Load } from "./harness/load.mjs";
 import { http } from "./harness/http.mjs";
 import { rollingRestart } from "./harness/rolling_restart.mjs";
+import { withBackend } from "./harness/signed_backend.mjs";
 import { eventually } from "./harness/wait.mjs";
 
 const skip = CHROMIUM ? false : "needs chromium";
@@ -70,6 +72,13 @@ test("the dashboard", { skip }, withCluster({ settings: { can: "all" } }, async 
     assert.deepEqual(followed(), sent, "each message once, in order, from whichever node");
     follower.kill("SIGKILL");
     await follower.exit;
+  });
+
+  await step("a page that has seen none of these restarts lists each of them", async () => {
+    const { page, shows } = await open(browser, admin(cluster.nodes[0]));
+    await shows("#happenings", /(has restarted.*){4}/);
+    assert.equal(await page.locator("#happenings li", { hasText: "has restarted" }).count(), 4);
+    await page.close();
   });
 
   await step("problems with which a node still works are shown", async () => {
@@ -140,5 +149,64 @@ test("the dashboard", { skip }, withCluster({ settings: { can: "all" } }, async 
     await shows("#said", /was disconnected: 1 session ended\.$/);
     await eventually("the client is away", () => !client.socket.connected);
     assert.deepEqual(errors, []);
+  });
+}));
+
+test("the dashboard shows the chat", { skip }, withBackend({ nodes: 1 }, async ({ cluster, cluster: { nodes: [node] }, backend, step, cleanup }) => {
+  const browser = await startBrowser();
+  cleanup(() => browser.close());
+  const [room, markup] = ["..", `<img src=x onerror="throw 1">${"w".repeat(300)}`];
+  const ada = await Client.ready(node.url, { user: "<b>ada" });
+  await ada.ok("join", room);
+  backend.events = () => [503];
+  const { page, errors, shows } = await open(browser, `127.0.0.1:${node.admin}`, { viewport: { width: 390, height: 844 } });
+
+  await step("its figures", async () => {
+    await eventually("a rate and a latency", async () => {
+      await ada.ok("message", { room, text: "traffic" });
+      return /second(0\.)?[1-9].*99 % within [\d.]+ m?s/.test(await page.textContent("#chat"));
+    }, { every: 100 });
+    await shows("#chat", /room1user1retention; 1,000 messages or 4 MiB a room7 dayswebhook backlog; .* of 256 MiB, oldest .*\d events?$/);
+    await shows("#nodes", /memory[\d.]+ MiB/);
+  });
+
+  await step("a room's messages as text, a page at a time, and one is deleted", async () => {
+    const { id } = await ada.ok("message", { room, text: markup });
+    for (let n = 0; n < 20; n++) await ada.ok("message", { room, text: { n } });
+    await page.getByRole("button", { name: room, exact: true }).click();
+    await shows(".messages", /^<b>ada .*\{"n":0\}.*\{"n":19\}/);
+    await page.getByRole("button", { name: "Older messages" }).click();
+    await page.locator(".messages li", { hasText: markup }).getByRole("button").click();
+    assert.equal(await page.locator("img, b").count(), 0);
+    assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), "nothing sticks out");
+    await page.click("#confirm-do");
+    assert.equal((await ada.next("moim:deleted"))[0].id, id);
+    await page.locator(".messages li", { hasText: markup }).waitFor({ state: "detached" });
+    assert.deepEqual(errors, []);
+  });
+
+  await step("each role sees only what it may use", async () => {
+    const roles = { monitor: [], read: [], backend: ["Delete…"], operate: ["Delete…", "Drain…"] };
+    const tokens = await Promise.all(Object.keys(roles).map(async (role) => (await moim(["token", "admin", "--role", role])).split("\n")));
+    await node.term();
+    cluster.settings["admin-tokens-file"] = join(cluster.folder, "operators");
+    writeFileSync(cluster.settings["admin-tokens-file"], tokens.map(([, line]) => line).join("\n"));
+    node.start();
+    await ada.waitReady(2);
+    for (const [nth, [role, buttons]] of Object.entries(roles).entries()) {
+      const tab = await open(browser, `127.0.0.1:${node.admin}`);
+      await tab.page.fill("#token", tokens[nth][0]);
+      await tab.page.press("#token", "Enter");
+      await tab.shows("#chat", /room1/);
+      assert.equal(await tab.page.isVisible("#find"), role !== "monitor");
+      if (role !== "monitor") {
+        await tab.page.getByRole("button", { name: room, exact: true }).click();
+        await tab.shows(".messages", /ada/);
+      }
+      const offered = await tab.page.getByRole("button").allTextContents();
+      assert.deepEqual(roles.operate.filter((name) => offered.includes(name)), buttons, role);
+      assert.deepEqual(tab.errors.filter((error) => !error.includes("status of 401")), []);
+      await tab.page.close();
+    }
   });
 }));

@@ -2,8 +2,10 @@
 
 // Changes: a button opens a dialog that describes the change, which is made only when the operator confirms it.
 
-/// True if the operator's role allows changes. The page offers only actions that the nodes would accept.
+/// True if the operator's role allows changes of nodes. The page offers only actions that the nodes would accept.
 let mayChange = false;
+/// The same for changes of the chat.
+let mayModerate = false;
 
 /// A button that asks before it acts. `run` gets the text that was entered, where `input` asks for one, and returns a sentence
 /// on what was done.

@@ -2,6 +2,11 @@
 
 const LOOK_EVERY = 400;
 const SEARCH_EVERY = 5000;
+const ROLE_LIMITS = {
+  monitor: "your token may not see rooms and users",
+  read: "your token may only read",
+  backend: "your token may not change nodes",
+};
 
 const band = new Band($("band"));
 let last = null; // the last answer to /v1/cluster
@@ -25,16 +30,21 @@ async function recall() {
 
 function draw(cluster) {
   mayChange = cluster.role === "operate";
+  mayModerate = mayChange || cluster.role === "backend";
+  $("find").hidden = cluster.role === "monitor";
   last = cluster;
   // The node that holds the drain token was stopped as planned, or is upgraded in place. It is expected back.
   for (const node of cluster.nodes) node.restarts = node.name === cluster.drain?.node && !node.ready && !node.draining;
   note(cluster.nodes, Date.now());
+  noteStarts(cluster.nodes);
   band.draw();
   const ready = cluster.nodes.filter(isSteady).length;
   setText($("state"), `${ready} of ${cluster.nodes.length} ready`);
   $("state").className = ready === cluster.nodes.length ? "good" : ready && cluster.leader ? "wait" : "bad";
   setText($("facts"), facts(cluster));
   setText($("total"), String(band.sum));
+  setText($("total").nextElementSibling, band.sum === 1 ? "connected client" : "connected clients");
+  drawChatFigures(cluster);
   drawNodes(cluster.nodes);
   drawWorkers(cluster.nodes);
   drawDeploy(cluster);
@@ -48,7 +58,7 @@ function facts({ nodes, role }) {
   const blind = nodes.length > 1 && !source.isSafe;
   return [
     !nodes.some(isSteady) ? "no client can connect" : spare > 0 ? `${spare} ${up < voters.length ? "more " : ""}may fail` : "none may fail now",
-    ...(role === "operate" ? [] : ["your token may only read"]),
+    ...(role in ROLE_LIMITS ? [ROLE_LIMITS[role]] : []),
     ...(blind ? ["opened by an address that the cluster does not know, so this page stops when its node does"] : []),
   ].join(" · ");
 }
@@ -56,16 +66,19 @@ function facts({ nodes, role }) {
 const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 async function watch() {
+  let hasNewToken = false;
   for (;;) {
     try {
       const cluster = await source.read("/v1/cluster");
       source.learn(cluster.nodes);
       if (!last) await recall();
       draw(cluster);
+      if (hasNewToken && !$("find").hidden) search.begin();
+      hasNewToken = false;
     } catch (error) {
       if (error.status === 401 || (error.status === 403 && source.token)) {
         await askForToken(!source.token ? "" : error.status === 401 ? "The nodes do not know this token." : `${error.message}.`);
-        search.begin();
+        hasNewToken = true;
         continue;
       }
       setText($("state"), error instanceof Refused ? error.message : "no node answers");
@@ -78,7 +91,7 @@ async function watch() {
 async function keepFound() {
   for (;;) {
     // Details that are open stay as they are: somebody reads them, or is about to press a button.
-    if (last && !document.hidden && search.opened === null) {
+    if (last && !document.hidden && !$("find").hidden && search.opened === null) {
       await search.learnNamespaces().catch(() => {}); // The page's header shows the error.
       await search.refresh();
     }

@@ -9,14 +9,33 @@ const SECONDS = new Intl.DateTimeFormat([], { hour: "2-digit", minute: "2-digit"
 const happenings = [];
 const before = new Map(); // node's name → the node as it was last seen
 let lastLeader = null;
+const lastStarts = new Map(); // node's id → times of its starts that are listed
 
 function happen(node, kind, text, at) {
-  happenings.unshift({ at, node, kind, text });
-  happenings.length = Math.min(happenings.length, HAPPENINGS_MAX);
-  const time = element("time", "", SECONDS.format(at));
+  const time = element("time", "", (Date.now() - at < 12 * 3_600_000 ? SECONDS : WHEN).format(at));
   const item = element("li", kind, time, " ", element("span", `swatch ${colourOf(node)}`), element("bdi", "", node), ` ${text}`);
-  $("happenings").prepend(item);
-  while ($("happenings").children.length > HAPPENINGS_MAX) $("happenings").lastElementChild.remove();
+  happenings.unshift({ at, node, kind, text, item });
+  happenings.sort((a, b) => b.at - a.at).splice(HAPPENINGS_MAX);
+  sync($("happenings"), happenings.map((each) => each.item));
+}
+
+/// Lists the starts that the cluster has recorded. A comparison of two samples would miss a restart between them.
+function noteStarts(nodes) {
+  for (const { id, name, incarnation, uptime, ready, upgraded, starts = [] } of nodes) {
+    if (!lastStarts.has(id)) lastStarts.set(id, new Set());
+    for (const [nth, { at, ago }] of starts.entries()) {
+      // The kind of a start is known when the node is ready.
+      if (lastStarts.get(id).has(at) || (nth === 0 && !ready && ago < ANSWER_WITHIN)) continue;
+      lastStarts.get(id).add(at);
+      const isSameProcess = uptime * 1000 > starts[nth + 1]?.ago;
+      let text = incarnation - nth > 1 ? "has restarted" : "has started";
+      if (isSameProcess) text = "is back in the cluster";
+      // Only the running process knows how it has begun.
+      else if (nth > 0 && !(uptime * 1000 > ago - 1000)) text += incarnation - nth > 1 ? " or reconnected" : "";
+      else if (upgraded) text = `was upgraded, and ${count(upgraded.kept, "client")} stayed connected`;
+      happen(name, "back", text, Date.now() - ago);
+    }
+  }
 }
 
 /// Finds the changes since the last answer.
@@ -29,7 +48,7 @@ function compare(nodes, at) {
     if (!last) happen(node.name, "back", "joined the cluster", at);
     else if (node.draining && !last.draining) happen(node.name, "drain", "lets its clients go", at);
     else if (last.ready !== null && node.ready === null) happen(node.name, ...(last.draining || node.restarts ? ["drain", "restarts"] : ["gone", "does not answer"]), at);
-    else if (node.ready && !last.ready) happen(node.name, "back", node.upgraded ? `was upgraded, and ${count(node.upgraded.kept, "client")} stayed connected` : "is ready", at);
+    else if (node.ready && !last.ready) happen(node.name, "back", "is ready", at);
   }
   for (const name of before.keys()) {
     if (nodes.some((node) => node.name === name)) continue;

@@ -8,7 +8,7 @@ const unknown = "–";
 class Card {
   constructor(name) {
     this.name = name;
-    this.parts = Object.fromEntries(["role", "state", "sockets", "version", "lag", "uptime", "disk"].map((part) => [part, element("span")]));
+    this.parts = Object.fromEntries(["role", "state", "sockets", "version", "lag", "uptime", "disk", "memory", "acks"].map((part) => [part, element("span")]));
     const { role, state, sockets, ...rest } = this.parts;
     role.className = "role";
     const title = element("h3", "", element("span", `swatch ${colourOf(name)}`), element("bdi", "", name), role, state);
@@ -20,7 +20,7 @@ class Card {
   }
 
   draw(node) {
-    const { role, state, sockets, version, lag, uptime, disk } = this.parts;
+    const { role, state, sockets, version, lag, uptime, disk, memory, acks } = this.parts;
     const [word, className] = stateOf(node);
     setText(role, node.leader ? "leader" : node.role);
     setText(state, word);
@@ -31,6 +31,8 @@ class Card {
     setText(lag, node.lag === null ? unknown : node.lag === 0 ? "none" : String(node.lag));
     setText(uptime, node.uptime === null ? unknown : duration(node.uptime * 1000));
     setText(disk, node.vitals?.disk == null ? unknown : `${node.vitals.disk} % full`);
+    setText(memory, node.vitals?.memory == null ? unknown : formatBytes(node.vitals.memory));
+    setText(acks, node.vitals?.messages?.ack_p50_ms == null ? unknown : formatLatency(node.vitals.messages.ack_p50_ms));
     this.#offer(node);
   }
 

@@ -48,7 +48,9 @@ const KINDS = {
           return `Sent to ${label}.`;
         },
       });
-      return [element("ul", "people", ...people), ...(mayChange ? [send] : [])];
+      // A node of an older version refuses the request for messages.
+      const { list, buttons } = await messagePage(room, ns).catch(({ message }) => ({ list: element("p", "bad", message), buttons: [] }));
+      return [element("ul", "people", ...people), list, element("p", "actions", ...buttons, ...(mayModerate ? [send] : []))];
     },
   },
   users: {
@@ -78,7 +80,7 @@ const KINDS = {
   },
 };
 
-const disconnect = (user) => mayChange ? [
+const disconnect = (user) => mayModerate ? [
   action("Disconnect…", {
     title: `Disconnect ${user}?`,
     text: "This ends all sessions of the user, on all nodes. Their page stays away until it connects again.",
@@ -94,6 +96,7 @@ class Search {
   #refusal = "";
   limit = PAGE;
   opened = null; // name of the row whose details are shown
+  before = null; // id before which the messages of an open room are shown
   asked = 0;
 
   get kind() {
@@ -152,6 +155,7 @@ class Search {
       button.dataset.name = name;
       button.onclick = () => {
         this.opened = this.opened === name ? null : name;
+        this.before = null;
         this.refresh();
       };
       const row = element("tr", "", element("td", "", button), ...cells.map((cell) => element("td", "", element("bdi", "", String(cell)))));

@@ -66,8 +66,8 @@ class Source {
   }
 
   /// Changes something. It is sent once: a node that does not answer may have done it.
-  async change(path, body) {
-    const options = { method: "POST", body: JSON.stringify(body), signal: AbortSignal.timeout(CHANGED_WITHIN) };
+  async change(path, body, method = "POST") {
+    const options = { method, body: JSON.stringify(body), signal: AbortSignal.timeout(CHANGED_WITHIN) };
     try {
       return await this.#send(this.address, path, options);
     } catch (error) {
