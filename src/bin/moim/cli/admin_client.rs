@@ -1,7 +1,7 @@
 //! Client of the admin port for all commands. Any member can respond for the cluster, so a request goes to one address
 //! after the other until a node serves it.
 
-mod address;
+pub(super) mod address;
 mod args;
 mod cluster_poller;
 mod cluster_status;
@@ -36,6 +36,8 @@ use crate::http_request::{
 const ADMIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of a change of the cluster's nodes, which may need a leadership transfer first.
 const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout of a deletion that scans all rooms.
+const DELETION_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Timeout of the probe before a download. It is generous, because a busy node may be the only one.
 const LIVENESS_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of a request for an upgrade in place. It outlasts that of a node which proxies the request.
@@ -164,6 +166,21 @@ impl AdminClient {
         let sent = body.map(|body| body.to_string()).unwrap_or_default();
         let response = self.send_with_failover(method.clone(), path, sent.into(), MEMBERSHIP_CHANGE_TIMEOUT).await?;
         Self::read_change_response(&method, path, response)
+    }
+
+    /// Sends a deletion that a node makes in many steps. It goes to a node that has just responded, because a frozen one
+    /// would cost the long timeout.
+    pub async fn delete_in_steps<T: DeserializeOwned>(&self, path: &str) -> Result<T, CliError> {
+        let node = self.at_address(self.status_and_responder::<ClusterStatus>().await?.1);
+        let response = node.send_with_failover(Method::DELETE, path, Bytes::new(), DELETION_TIMEOUT).await;
+        match response {
+            Ok((status @ StatusCode::SERVICE_UNAVAILABLE, body, _)) => {
+                Err(unfinished_deletion(describe_http_error(status, &body)))
+            }
+            Ok((status @ StatusCode::NOT_FOUND, body, _)) => Err(CliError::failed(describe_http_error(status, &body))),
+            Ok(response) => Self::read_change_response(&Method::DELETE, path, response),
+            Err(why) => Err(unfinished_deletion(why)),
+        }
     }
 
     /// Runs the preflight of a node. Returns its plan, or `None` if its version has none.
@@ -339,6 +356,10 @@ impl AdminClient {
         }
         Err(CliError::Failed(tried.join("; ")))
     }
+}
+
+fn unfinished_deletion(why: impl fmt::Display) -> CliError {
+    CliError::failed(format!("{why}. The deletion may be unfinished: run the command again"))
 }
 
 /// True for a 503 after which another node may get the request: it changes nothing, or was not executed.

@@ -95,7 +95,13 @@ fn format_event_line(event: &ServerSentEvent) -> String {
     let what = match &*event.name {
         "message" | "edited" => {
             let user = if data["user"].is_null() { "the server".to_owned() } else { text("user") };
-            format!("{user} in {}: {}", text("room"), sanitize_for_terminal(message_display_text(&data["text"])))
+            let origin =
+                if data["moim"]["by"] == "operator" && !data["user"].is_null() { " (by an operator)" } else { "" };
+            format!(
+                "{user}{origin} in {}: {}",
+                text("room"),
+                sanitize_for_terminal(message_display_text(&data["text"]))
+            )
         }
         "deleted" | "reacted" => format!("a message in {}", text("room")),
         "joined" | "left" | "read" => format!("{} {} {}", text("user"), event.name, text("room")),

@@ -16,6 +16,7 @@ mod file_argument;
 mod folder_owner;
 mod gate;
 mod import;
+mod listing;
 mod log_setup;
 mod node_membership;
 mod output;
@@ -23,6 +24,7 @@ mod probe;
 mod recover_cluster;
 mod restore;
 mod rolling_restart;
+mod room;
 mod serve;
 mod setting_flags;
 mod status;
@@ -57,8 +59,7 @@ struct Cli {
 }
 
 const HELP_EXAMPLES: &str = "\
-Examples: moim dev                three nodes and a chat page, to try it
-          moim serve --auth open  one node, alone
+Examples: moim dev (three nodes to try), moim serve --auth open (one node)
 Exit codes: 0 done, 1 failed, 2 wrong usage or settings, 3 refused as unsafe";
 
 #[derive(Subcommand)]
@@ -79,7 +80,9 @@ enum MoimCommand {
     Upgrade(upgrade::UpgradeCommand),
     /// Show, add, promote, replace or remove nodes
     Node(node_membership::NodeMembershipCommand),
-    /// Disconnect and ban users, or put them into rooms
+    /// List rooms, or show one with its messages
+    Room(room::RoomCommand),
+    /// Show, ban or erase users, or put them into rooms
     User(user::UserAdminCommand),
     /// Restart node after node and measure what clients saw
     RollingRestart(rolling_restart::RollingRestartCommand),
@@ -203,6 +206,7 @@ async fn run_cli_subcommand(command: MoimCommand) -> Result<(), CliError> {
         MoimCommand::Undrain(undrain) => undrain.run().await,
         MoimCommand::Upgrade(upgrade) => upgrade.run().await,
         MoimCommand::Node(node) => node.run().await,
+        MoimCommand::Room(room) => room.run().await,
         MoimCommand::User(user) => user.run().await,
         MoimCommand::RollingRestart(restart) => restart.run().await,
         MoimCommand::Compact(compact) => compact.run().await,

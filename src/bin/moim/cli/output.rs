@@ -10,6 +10,8 @@ use std::{
     sync::OnceLock,
 };
 
+use unicode_width::UnicodeWidthStr;
+
 use terminal_size::terminal_size;
 
 use super::CliError;
@@ -124,7 +126,7 @@ pub fn sanitize_for_terminal(text: impl AsRef<str>) -> String {
 
 /// Pads a text to `width` characters. The padding of `format!` panics above 65,535.
 pub fn pad_right(text: &str, fill: char, width: usize) -> String {
-    text.to_owned() + &fill.to_string().repeat(width.saturating_sub(text.chars().count()))
+    text.to_owned() + &fill.to_string().repeat(width.saturating_sub(text.width()))
 }
 
 /// Formats a table. Each column is as wide as its widest cell.
@@ -132,7 +134,7 @@ pub fn format_table<const N: usize>(headings: [&str; N], rows: &[[String; N]]) -
     let headings = headings.map(str::to_string);
     let rows: Vec<[String; N]> = rows.iter().map(|row| row.each_ref().map(sanitize_for_terminal)).collect();
     let all = || std::iter::once(&headings).chain(&rows);
-    let widths: Vec<usize> = (0..N).map(|i| all().map(|row| row[i].chars().count()).max().unwrap_or(0)).collect();
+    let widths: Vec<usize> = (0..N).map(|i| all().map(|row| row[i].width()).max().unwrap_or(0)).collect();
     let mut text = String::new();
     for row in all() {
         let cells: Vec<String> = row.iter().zip(&widths).map(|(cell, width)| pad_right(cell, ' ', *width)).collect();
@@ -149,7 +151,7 @@ mod tests {
     #[test]
     fn a_table_has_cells_of_any_width() {
         let table = format_table(["A", "B"], &[["모".repeat(70_000), "b".to_owned()]]);
-        assert_eq!(Vec::from_iter(table.lines().map(|line| line.chars().count())), [70_003; 2]);
+        assert_eq!(Vec::from_iter(table.lines().map(str::width)), [140_003; 2]);
     }
 
     #[test]

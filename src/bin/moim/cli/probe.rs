@@ -1,14 +1,12 @@
 //! `moim probe`: the health check of a container, whose image has no HTTP client. It finds the node by the node's own settings.
 
-use std::{
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
-    time::Duration,
-};
+use std::{net::SocketAddr, path::Path, time::Duration};
 
 use clap::Args;
 use http::Method;
+use moim::config::{Config, Settings, value::public_address};
 
-use super::{CliError, print_stdout, setting_flags::SettingsArgs};
+use super::{CliError, admin_client::address::reachable_address, print_error, print_stdout};
 use crate::http_request::fetch_http_response;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -19,17 +17,24 @@ pub struct ProbeCommand {
     /// Request /readyz instead of /livez
     #[arg(long)]
     ready: bool,
-    #[command(flatten)]
-    settings: SettingsArgs,
+    /// The node's settings file
+    #[arg(long, short, value_name = "FILE", env = "MOIM_CONFIG")]
+    config: Option<String>,
+    /// The node's setting admin
+    #[arg(long, value_name = "ADDR", env = "MOIM_ADMIN")]
+    admin: Option<String>,
+    /// The node's setting client
+    #[arg(long, value_name = "ADDR", env = "MOIM_CLIENT")]
+    client: Option<String>,
 }
 
 impl ProbeCommand {
     /// Tries both ports, because one of them may have TLS, or an address from a flag that only the node has got.
     pub async fn run(self) -> Result<(), CliError> {
-        let (config, _) = self.settings.merge_sources()?.explain_full()?;
+        let config = self.config.filter(|file| !file.is_empty()).and_then(read_addresses).unwrap_or_default();
         let path = if self.ready { "/readyz" } else { "/livez" };
         let mut failures = Vec::new();
-        for address in [config.admin, config.client].map(local_address) {
+        for address in [address_of(self.admin, config.admin)?, address_of(self.client, config.client)?] {
             match fetch_http_response(Method::GET, &address, path, PROBE_TIMEOUT).await {
                 Ok((status, body)) if status.is_success() => {
                     print_stdout(&format!("{}\n", String::from_utf8_lossy(&body)));
@@ -39,14 +44,19 @@ impl ProbeCommand {
                 Err(why) => failures.push(why),
             }
         }
-        Err(CliError::failed(format!("GET {path} has failed on both ports: {}", failures.join("; "))))
+        let failures = failures.join("; ");
+        Err(CliError::failed(format!("GET {path}, which needs a port without TLS, has failed on both: {failures}")))
     }
 }
 
-/// The address at which this machine reaches a listener.
-fn local_address(mut listener: SocketAddr) -> String {
-    if listener.ip().is_unspecified() {
-        listener.set_ip(if listener.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() });
-    }
-    listener.to_string()
+/// Reads only the two addresses. A mistake in a shared file must not make all running nodes unhealthy.
+fn read_addresses(file: String) -> Option<Config> {
+    let read = Settings::read_some(Path::new(&file), &["admin", "client"]);
+    read.inspect_err(|problem| print_error(&format!("the settings file is ignored: {problem}"))).ok()
+}
+
+/// The address at which this machine reaches a port. An empty variable counts as not set.
+fn address_of(given: Option<String>, configured: SocketAddr) -> Result<String, CliError> {
+    let listener = given.filter(|text| !text.is_empty()).map_or(Ok(configured), |text| public_address::parse(&text));
+    Ok(reachable_address(listener.map_err(CliError::Usage)?).to_string())
 }

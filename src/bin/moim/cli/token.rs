@@ -93,8 +93,9 @@ struct CheckTokenCommand {
 
 #[derive(Args)]
 struct AdminTokenCommand {
-    /// Rights of the token: read /metrics alone, read everything, change things too, or connect as a worker
-    #[arg(long, value_name = "metrics|read|operate|worker")]
+    /// Rights of the token: metrics (only /metrics), monitor (also the status of nodes), read (also rooms, users and
+    /// messages), backend (also changes of these), operate (everything), or worker (only the link of a worker)
+    #[arg(long, value_name = "metrics|monitor|read|backend|operate|worker")]
     role: Role,
     /// Name of its user, for the log [default: the role]
     #[arg(long, value_name = "NAME", value_parser = parse_node_name)]

@@ -1,14 +1,16 @@
-//! `moim user`: disconnects and bans users, and puts them into rooms. Each subcommand is one request to any node.
+//! `moim user`: shows, disconnects, bans and erases users, and puts them into rooms.
+
+mod inspect;
 
 use clap::{Args, Subcommand};
 use http::Method;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{
     CliError,
     admin_client::{AdminClient, AdminConnectionArgs},
+    listing::{ListArgs, path_of, percent_encode, print_json},
     output::sanitize_for_terminal,
     pluralize, print_stdout,
 };
@@ -16,6 +18,7 @@ use super::{
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
+  moim user show ada
   moim user ban eve --for 1h --reason spam
   moim user disconnect eve --reconnect
   moim user join ada lobby")]
@@ -26,6 +29,18 @@ pub struct UserAdminCommand {
 
 #[derive(Subcommand)]
 enum UserSubcommand {
+    /// List the users that have a session or a room
+    List(ListArgs),
+    /// Show a user's sessions, rooms and ban
+    Show {
+        /// The user's name
+        name: String,
+        /// Print the response of the admin port
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        admin: AdminConnectionArgs,
+    },
     /// Disconnect a user, and refuse them until the ban ends
     Ban {
         /// The user's name
@@ -60,6 +75,14 @@ enum UserSubcommand {
     Join(RoomMembershipArgs),
     /// Take a user out of a room
     Leave(RoomMembershipArgs),
+    /// Delete a user's messages, reactions, memberships and sessions in all namespaces. This cannot be undone
+    #[command(alias = "delete")]
+    Erase {
+        /// The user's name
+        name: String,
+        #[command(flatten)]
+        admin: AdminConnectionArgs,
+    },
 }
 
 #[derive(Args)]
@@ -88,6 +111,14 @@ struct UserActionResponse {
 impl UserAdminCommand {
     pub async fn run(self) -> Result<(), CliError> {
         let summary: String = match self.what {
+            UserSubcommand::List(list) => return list.print("/v1/users", inspect::print_users).await,
+            UserSubcommand::Show { name, json: true, admin } => {
+                return print_json(&admin.open_client().await?, &path_of("user", &name)?).await;
+            }
+            UserSubcommand::Show { name, admin, .. } => {
+                return inspect::show_user(&admin.open_client().await?, &name).await;
+            }
+            UserSubcommand::Erase { name, admin } => erase_user(&admin.open_client_for_change().await?, &name).await?,
             UserSubcommand::Ban { name, time, reason, admin } => {
                 let mut body = json!({ "reason": reason });
                 if let Some(time) = &time {
@@ -131,6 +162,22 @@ impl UserAdminCommand {
     }
 }
 
+async fn erase_user(admin: &AdminClient, name: &str) -> Result<String, CliError> {
+    #[derive(Deserialize)]
+    struct Erased {
+        sessions: u64,
+        rooms: u64,
+        messages: u64,
+    }
+    let Erased { sessions, rooms, messages } = admin.delete_in_steps(&path_of("user", name)?).await?;
+    Ok(format!(
+        "{name} is erased: {}, {} and {}.\nThe texts leave the nodes' disks within an hour, or now with \"moim compact\". Backups keep them.",
+        pluralize(messages, "message"),
+        pluralize(rooms, "membership"),
+        pluralize(sessions, "session"),
+    ))
+}
+
 async fn change_room_membership(
     admin: &AdminClient,
     name: &str,
@@ -147,13 +194,5 @@ async fn post_user_action(
     what: &str,
     body: &Value,
 ) -> Result<UserActionResponse, CliError> {
-    if name.is_empty() {
-        return Err(CliError::Usage("the user's name is empty".to_owned()));
-    }
-    admin.send_change_request(Method::POST, &format!("/v1/users/{}/{what}", percent_encode(name)), Some(body)).await
-}
-
-/// Percent-encodes a name for a URL, because it may hold any character.
-fn percent_encode(text: &str) -> String {
-    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
+    admin.send_change_request(Method::POST, &format!("{}/{what}", path_of("user", name)?), Some(body)).await
 }

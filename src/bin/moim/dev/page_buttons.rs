@@ -1,4 +1,4 @@
-//! Buttons that the chat page shows under `moim dev`. They restart, kill or upgrade the node of a tab.
+//! Buttons that the chat page shows under `moim dev`. They restart, kill or upgrade the node of a tab, and lead to the dashboard.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,7 +6,8 @@ use axum::{
     Router,
     extract::{Path, State},
     http::{HeaderMap, StatusCode, header},
-    routing::post,
+    response::Redirect,
+    routing::{get, post},
 };
 use tokio::{
     sync::Mutex,
@@ -30,11 +31,26 @@ struct NodeControlButtons {
     action_lock: Arc<Mutex<()>>,
 }
 
-/// `POST /dev/nodes/{name}/restart`, `/kill` and `/upgrade`, for pages that came from this `port`.
+/// `POST /dev/nodes/{name}/restart`, `/kill` and `/upgrade`, for pages that came from this `port`, and `GET /dev/dashboard`.
 pub fn dev_node_control_routes(nodes: Vec<DevNode>, port: u16) -> Router {
     let origins = ["127.0.0.1", "localhost"].map(|host| format!("http://{host}:{port}"));
     let buttons = NodeControlButtons { nodes: nodes.into(), origins: origins.into(), action_lock: Arc::default() };
-    Router::new().route("/dev/nodes/{name}/{what}", post(handle_node_control_button)).with_state(buttons)
+    Router::new()
+        .route("/dev/nodes/{name}/{what}", post(handle_node_control_button))
+        .route("/dev/dashboard", get(redirect_to_dashboard))
+        .with_state(buttons)
+}
+
+/// Redirects to the admin port of a node that is ready.
+async fn redirect_to_dashboard(
+    State(buttons): State<NodeControlButtons>,
+) -> Result<Redirect, (StatusCode, &'static str)> {
+    for node in &*buttons.nodes {
+        if is_node_ready(node.client_port).await {
+            return Ok(Redirect::temporary(&format!("http://127.0.0.1:{}/", node.admin_port)));
+        }
+    }
+    Err((StatusCode::SERVICE_UNAVAILABLE, "no node is ready; reload this page in a moment"))
 }
 
 /// Handles a button, one node at a time: if two of three were down, nobody could write. Returns the text for the page.
