@@ -6,7 +6,8 @@
 #     moim token secret > jwt.secret
 #     moim token admin --role operate --name admin > admin.token
 #     moim token admin --role metrics --name prometheus > prometheus.token
-#     tail -q -n 1 admin.token prometheus.token > operators
+#     moim token admin --role monitor --name rollout > monitor.token
+#     tail -q -n 1 admin.token prometheus.token monitor.token > operators
 #   )
 #   kubectl create secret generic moim --from-file=cluster.secret --from-file=jwt.secret --from-file=operators
 #   kubectl apply -f kubernetes.yaml

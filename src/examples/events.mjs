@@ -1,5 +1,5 @@
 // Reads moim's event feed and its other admin routes, and continues on the next node when a node fails.
-// push.mjs, archive.mjs and emitter.mjs import this file. The guide is src/docs/extend/event-feed.md in moim's repository.
+// The other examples import this file. The guide is src/docs/extend/event-feed.md in moim's repository.
 //
 //   MOIM_NODES   the admin addresses of the nodes, such as 10.0.0.1:3100,10.0.0.2:3100 or https://moim-1:3100
 //   MOIM_TOKEN   an admin token, if the nodes have `admin-tokens-file`
@@ -34,11 +34,32 @@ const failures = new Map();
  * @param {string} path such as "/v1/rooms"
  * @returns {Promise<Response>}
  */
-export async function get(path) {
+export function get(path) {
+  return requestWithRetries(path, { headers });
+}
+
+/**
+ * Sends a POST request with the retries of `get`, so the request must be idempotent. Returns its response, or throws its refusal.
+ * @param {string} path
+ * @param {unknown} body
+ * @returns {Promise<any>}
+ */
+export async function post(path, body) {
+  const request = { method: "POST", headers: { ...headers, "content-type": "application/json" }, body: JSON.stringify(body) };
+  const response = await requestWithRetries(path, request);
+  if (!response.ok) throw new Error(`moim refuses POST ${path}: status ${response.status} ${await response.text()}`);
+  return response.json();
+}
+
+/**
+ * @param {string} path
+ * @param {RequestInit} request
+ */
+async function requestWithRetries(path, request) {
   while (true) {
     const node = nodes[0];
     try {
-      const response = await fetch(node + path, { headers, signal: AbortSignal.timeout(TIMEOUT_MS) });
+      const response = await fetch(node + path, { ...request, signal: AbortSignal.timeout(TIMEOUT_MS) });
       // Read the body here, so that a connection that breaks in the middle of the body is retried too.
       const body = await response.text();
       if (body && response.status < 500) {
