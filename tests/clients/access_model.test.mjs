@@ -1,5 +1,5 @@
-// Who may see and do what: stock clients take random steps, and an oracle that is written from the manual checks every ack, event and
-// cache (`access/`). `nightly/access.test.mjs` runs more and longer rounds.
+// Who may see and do what: stock clients take random steps, and an oracle that is written from the manual checks every ack, event,
+// cache and client store (`access/`). `nightly/access.test.mjs` runs more and longer rounds.
 import test from "node:test";
 import assert from "node:assert/strict";
 import { round } from "./access/round.mjs";
@@ -13,7 +13,7 @@ const ROUNDS = [
 /// Events for each column of the manual's table.
 const COLUMNS = ["join", "leave", "history", "message", "delete", "users"];
 const EVENTS = ["message", "joined", "left", "online", "offline", "moim:edited", "moim:reacted", "moim:deleted", "moim:read", "moim:receipt",
-  "moim:conversation", "moim:blocked", "moim:members"];
+  "moim:conversation", "moim:blocked", "moim:members", "moim:expired"];
 
 test("clients get what the manual's table of access says", async (t) => {
   const counts = new Map();
@@ -21,7 +21,7 @@ test("clients get what the manual's table of access says", async (t) => {
 
   await t.test("the seeds exercise each cell of the table and each event", () => {
     const cells = ROWS.flatMap(({ name }) => COLUMNS.map((event) => `${name}: ${event}`));
-    const wanted = [...cells, ...EVENTS.map((event) => `live: ${event}`), "replay: message", "refusal: too_large"];
+    const wanted = [...cells, ...EVENTS.map((event) => `live: ${event}`), "replay: message", "refusal: too_large", "store: part of a history"];
     assert.deepEqual(wanted.filter((what) => !counts.has(what)), []);
   });
 });

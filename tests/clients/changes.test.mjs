@@ -101,7 +101,7 @@ test("changes of messages, and read marks", withCluster({ settings }, async ({ c
     assert.deepEqual(followed(bob, room), inShort((await bob.ok("history", { room })).messages));
     assert.deepEqual(["moim:edited", "moim:missed"].map((event) => bob.events(event).length), [1, 0]);
     assert.deepEqual(bob.events("moim:reacted").map(([event]) => event), [{ room, id: ids[1], reactions: { "👍": 2 }, mine: ["👍"] }]);
-    assert.deepEqual(bob.events("moim:read").map(([event]) => event), [{ room, id: ids[9] }]);
+    assert.deepEqual(bob.events("moim:read").map(([event]) => [event.room, event.id, event.unread, event.last.id]), [[room, ids[9], 20, ids[29]]]);
     await away(bob, () => Promise.all(ids.slice(3).map((id) => ada.ok("edit", { room, id, text: "more than a replay takes" }))));
     assert.deepEqual(bob.events("moim:missed"), [[{ room }]]);
   });

@@ -2,7 +2,7 @@
 // text are that program's output. All pages use one cluster, as they do for a reader who leaves `moim dev` running.
 import test from "node:test";
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
+import { execSync, spawn } from "node:child_process";
 import { appendFileSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
@@ -11,7 +11,7 @@ import { withCluster } from "./harness/cluster.mjs";
 import { codeOf } from "./harness/manual.mjs";
 import { eventually } from "./harness/wait.mjs";
 
-const PAGES = ["connect", "rooms", "messages", "edits", "cache", "unread", "direct-messages", "presence", "recovery"];
+const PAGES = ["connect", "rooms", "messages", "edits", "store", "cache", "unread", "direct-messages", "presence", "recovery"];
 const SETTINGS = { ...CAN_ALL, "user-info": "info", relay: "cursor" };
 
 /// The file that a block of code names in its first line, if it does.
@@ -28,6 +28,7 @@ test("the guides of the chat", withCluster({ nodes: 1, settings: SETTINGS }, asy
   const file = (name) => join(cluster.folder, name);
   const blocksOf = (page) => codeOf(`chat/${page}.md`, "js").map((code) => code.replaceAll("http://127.0.0.1:3000", cluster.nodes[0].url));
   symlinkSync(fileURLToPath(new URL("node_modules", import.meta.url)), file("node_modules"));
+  execSync(codeOf("chat/store.md", "sh")[0].replace("http://127.0.0.1:3000", cluster.nodes[0].url), { cwd: cluster.folder, stdio: "pipe" });
   for (const code of PAGES.flatMap(blocksOf).filter(fileOf)) appendFileSync(file(fileOf(code)), code);
 
   for (const page of PAGES) {

@@ -16,7 +16,7 @@ import { eventually } from "./harness/wait.mjs";
 const skip = CHROMIUM ? false : "needs chromium";
 // A client that misses more than 100 entries gets a new session, as after a long time away.
 // A node without a quorum keeps its clients for longer than usual, because tabs on a busy machine may take some seconds to write.
-const settings = { "history.size": 400, "replay.limit": 100, "node.isolation": "40s" };
+const settings = { "history.size": 700, "replay.limit": 100, "node.isolation": "40s" };
 const numbers = (from, to) => Array.from({ length: to - from }, (_, i) => String(from + i));
 
 test("the chat page", { skip }, withCluster({ settings }, async ({ cluster, step: any, cleanup }) => {
@@ -104,9 +104,12 @@ test("the chat page", { skip }, withCluster({ settings }, async ({ cluster, step
     await away(numbers(0, 250));
     assert.deepEqual(await tab.texts(), ["before", ...numbers(0, 250)]);
     await tab.shows("#result", /0 messages lost/);
-    await away(numbers(250, 800));
-    assert.deepEqual(await tab.texts(), ["before", ...numbers(0, 250), ...numbers(400, 800)]);
-    assert.ok((await tab.notes()).some((note) => note.includes("missing here")), await tab.notes());
+    await away(numbers(250, 1000));
+    await eventually("the oldest message, after scrolling up", async () => {
+      await tab.page.$eval("#messages", (list) => (list.scrollTop = 0));
+      return (await tab.notes()).includes("older messages are not kept any more");
+    });
+    assert.deepEqual(await tab.texts(), numbers(300, 1000));
     await tab.shows("#result", /some messages lost/);
   });
 
@@ -114,17 +117,15 @@ test("the chat page", { skip }, withCluster({ settings }, async ({ cluster, step
     const room = unique("room");
     const [tab, other] = [await open({ room }), await witness(room)];
     await tab.page.evaluate(() => {
-      const add = Room.prototype.addMessage;
-      Room.prototype.addMessage = function (message, isLive) {
-        return isLive && message.text === "left out" ? false : add.call(this, message, isLive);
-      };
+      const deliver = socket.emitEvent;
+      socket.emitEvent = (args) => args[1]?.text === "left out" || deliver.call(socket, args);
     });
     await tab.context.setOffline(true);
     await tab.shows("#state", "reconnecting");
     for (const text of ["sent", "left out"]) await other.ok("message", { room, text });
     await tab.context.setOffline(false);
     await tab.shows("#result", /1 message lost/);
-    assert.deepEqual(await tab.texts(), ["sent", "left out"]);
+    await eventually("both are shown", async () => isDeepStrictEqual(await tab.texts(), ["sent", "left out"]));
   });
 
   await step("500 messages at once: one change a frame, and a reader further up is left alone", async () => {
@@ -382,6 +383,8 @@ test("moim dev: the page has a node upgraded, restarted and killed, and nobody e
     const node = await tab.text("#node");
     await eventually("the other tab sees it move", async () => (await other.members()).Ada === node);
     assert.deepEqual([tab.errors, other.errors], [[], []]);
+    const [dashboard] = await Promise.all([tab.context.waitForEvent("page"), tab.page.getByRole("link", { name: "Dashboard" }).click()]);
+    await eventually("the dashboard", async () => (await dashboard.title()) === "moim dashboard");
 
     for (const headers of [{}, { origin: "http://moim.example" }, { origin: `http://127.0.0.1:${port + 1}` }]) {
       const answer = await http(port, `/dev/nodes/${node}/kill`, { method: "POST", headers });

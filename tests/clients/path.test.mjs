@@ -50,7 +50,7 @@ test("the chat is served at the path", withCluster({ settings: { path: `${PATH}/
 
   await step("the client library is below it, and nothing else", async () => {
     assert.match((await http(node.client, `${PATH}/socket.io.min.js`)).text, /Socket\.IO v4/);
-    assert.equal((await http(node.client, `${PATH}/moim.d.ts`)).status, 200);
+    for (const name of ["moim.d.ts", "moim-store.mjs"]) assert.equal((await http(node.client, `${PATH}/${name}`)).status, 200);
     for (const path of [PATH, `${PATH}x/${HANDSHAKE}`, `/api/${HANDSHAKE}`]) assert.equal((await http(node.client, path)).status, 404, path);
   });
 

@@ -1,4 +1,4 @@
-// The programs of src/examples with the commands of their guides, and the component of src/docs/chat/rooms.md, run as they are printed.
+// The programs of src/examples with the commands of their guides, and the component of src/docs/chat/store.md, run as they are printed.
 import test, { after } from "node:test";
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
@@ -175,8 +175,8 @@ test("a picture by its link, and a component in a private room", withCluster({ n
   });
 
   await step("the served types check the component and the README's client, and find a wrong event", async () => {
-    writeFileSync(file("moim.d.ts"), (await http(node.client, "/socket.io/moim.d.ts")).text);
-    writeFileSync(file("room.tsx"), codeOf("chat/rooms.md", "tsx")[0]);
+    for (const name of ["moim.d.ts", "moim-store.d.mts", "moim-store.mjs"]) writeFileSync(file(name), (await http(node.client, `/socket.io/${name}`)).text);
+    writeFileSync(file("room.tsx"), codeOf("chat/store.md", "tsx")[0]);
     writeFileSync(file("readme.ts"), `
       import { io } from "socket.io-client";
       import type { ChatSocket } from "./moim";
@@ -185,7 +185,11 @@ test("a picture by its link, and a component in a private room", withCluster({ n
     writeFileSync(file("wrong.ts"), `
       import { io } from "socket.io-client";
       import type { ChatSocket } from "./moim";
+      import { createStore } from "./moim-store.mjs";
       const socket: ChatSocket = io();
+      createStore(io()).getHistory({ to: "bob" }).messages[0].text.trim();
+      // @ts-expect-error
+      createStore(socket).request("react", { room: "lobby", id: "000000000mk" });
       const list = await socket.emitWithAck("rooms", { details: true });
       if (list.ok) list.rooms[0].unread.toFixed();
       socket.emit("message", { to: "bob", text: "hello" });
@@ -210,6 +214,7 @@ test("a picture by its link, and a component in a private room", withCluster({ n
     const [{ StrictMode, createElement }, { createRoot }, { Room }] = await Promise.all([import("react"), import("react-dom/client"), import(file("room.js"))]);
     for (const { user } of [ada, bob]) await http(node.admin, `/v1/users/${user}/join`, { method: "POST", body: { room: "private" } });
     const [phone, main] = [await Client.ready(node.url, { user: "ada" }), window.document.querySelector("main")];
+    const store = (await import(file("moim-store.mjs"))).createStore(ada.socket);
     const lines = [];
     async function say(text) {
       await bob.ok("message", { room: "private", text });
@@ -220,7 +225,7 @@ test("a picture by its link, and a component in a private room", withCluster({ n
     for (const mount of [1, 2]) {
       await say(`before ${mount}`);
       const root = createRoot(main);
-      root.render(createElement(StrictMode, null, createElement(Room, { socket: ada.socket, room: "private" })));
+      root.render(createElement(StrictMode, null, createElement(Room, { store, room: "private" })));
       await showsAll();
       await say({ during: mount });
       await showsAll();
@@ -228,11 +233,12 @@ test("a picture by its link, and a component in a private room", withCluster({ n
       lines.pop();
       await showsAll();
       root.unmount();
-      await ada.ok("rooms");
+      await store.settled();
       await say(`after ${mount}`);
       await ada.next("message", ({ text }) => text === `after ${mount}`);
     }
-    assert.equal(ada.rawSent.filter((packet) => packet.includes('"leave"')).length, 4, "strict mode has mounted it twice each time");
+    assert.equal(ada.rawSent.filter((packet) => packet.includes('"leave"')).length, 2, "the second mount of strict mode costs no request");
+    assert.ok(window.document.hidden && store.getSnapshot().rooms.every(({ room, read }) => room !== "private" || !read), "a hidden tab marks nothing");
     assert.deepEqual(ada.events("moim:error"), []);
   });
 }));

@@ -17,7 +17,7 @@ function withoutWithheldMoves({ session, position }, events) {
 export function checkEvents(device, verdict) {
   const { session, tenant, recovered } = device;
   const received = device.inbox.splice(0);
-  const stored = received.filter(({ event }) => !RELAYED.includes(event));
+  const stored = received.filter(({ event }) => ![...RELAYED, "moim:expired"].includes(event));
   const source = recovered ? "replay" : "live";
   const result = recovered ? pairUp(withoutWithheldMoves(device, stored), replayOf(session, stored)) : pairUp(stored, session.due);
   if (recovered) result.unexpected = result.unexpected.filter((got) => !wasWithheld(session, got, device.position));
@@ -34,6 +34,13 @@ export function checkEvents(device, verdict) {
     if (index < 0 || !inRoom) verdict.fault(`live: unexpected ${event}`, `${device.name} got ${show(data)}`);
     else session.relayed.splice(index, 1);
     verdict.count(`live: ${event}`);
+  }
+  for (const { data } of received.filter(({ event }) => event === "moim:expired")) {
+    const room = tenant.room(data.room);
+    const inRoom = receives(session, room) || device.cache.room(data.room).upToDate;
+    if (!inRoom || room.kept[0]?.id <= data.id) verdict.fault("live: unexpected moim:expired", `${device.name} got ${show(data)}`);
+    session.expired.set(data.room, data.id);
+    verdict.count("live: moim:expired");
   }
   session.due = [];
   Object.assign(device, { recovered: false, position: positions.at(-1) });

@@ -1,4 +1,4 @@
-// A stock client with its cache, beside its session in the model. It reconnects only when a step says so.
+// A stock client with its cache and its store, beside its session in the model. It reconnects only when a step says so.
 import { Client } from "../harness/client.mjs";
 import { token } from "../harness/tokens.mjs";
 import { Cache } from "./cache.mjs";
@@ -6,6 +6,7 @@ import { aString, inAnyOrder, oneOf, show } from "./match.mjs";
 import { Session } from "./model.mjs";
 import { mayBeLost } from "./replay.mjs";
 import { decide } from "./requests.mjs";
+import { CheckedStore } from "./store.mjs";
 import { rowOf } from "./table.mjs";
 import { roomNames } from "./views.mjs";
 
@@ -69,6 +70,7 @@ export class Device {
       this.client = new Client(node.url, { ns: tenant.ns, auth: (give) => give(this.auth), reconnection: false });
       this.client.socket.onAny((event, data, offset) => UNCHECKED.includes(event) || this.inbox.push({ event, data, position: offset?.split(".")[2] }));
       this.cache.listen(this.client.socket);
+      this.checkedStore = new CheckedStore(this.client.socket);
     }
     const { user, rooms, recovered } = await this.client.waitReady(this.client.readies.length + 1);
     verdict.note(`${this.name} ${former ? "returns" : "connects"} to ${node.name}: ${show({ user, recovered })}`);

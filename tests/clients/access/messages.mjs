@@ -1,5 +1,6 @@
 // Messages in the model: their changes, and the forms in which clients and `/v1/events` get them.
 import { inAnyOrder, maybe } from "./match.mjs";
+import { anySummary, summary } from "./views.mjs";
 
 const SERVER_FIELDS = ["room", "user", "text", "id", "at", "mid", "moim"];
 
@@ -19,27 +20,30 @@ export function shown(message, reader, { page = false } = {}) {
   return { ...without(SERVER_FIELDS, fields), room, user, text, id, at, mid, moim: edited || reacted ? moim : maybe(moim) };
 }
 
-export function publish(tenant, room, content) {
+/// An event's data as `/v1/events` has it. `by` is undefined for a change that a client has made.
+const reported = (data, by) => without(["ns"], by ? { ...data, moim: { ...data.moim, by } } : data);
+
+export function publish(tenant, room, content, by) {
   const message = { ...content, room: room.name, reactions: [] };
   for (const user of room.pair?.filter(Boolean) ?? []) if (!tenant.user(user).ended) tenant.addMember(room, user);
   room.messages.push(message);
   room.writers.add(message.user);
   for (const old of room.kept.slice(0, -tenant.historySize)) old.trimmed = true;
   for (const session of tenant.audience(room)) session.expect("message", shown(message, session.user));
-  tenant.report("message", without(["ns"], shown(message)));
+  tenant.report("message", reported(shown(message), by));
 }
 
-export function edit(tenant, room, message, content) {
+export function edit(tenant, room, message, content, by) {
   Object.assign(message, content, { editStep: tenant.step });
   for (const session of tenant.audience(room)) session.expect("moim:edited", shown(message, session.user));
-  tenant.report("edited", without(["ns"], shown(message)));
+  tenant.report("edited", reported(shown(message), by));
 }
 
-export function remove(tenant, room, message, options) {
+export function remove(tenant, room, message, { by, inSeries = false } = {}) {
   message.deleted = true;
   const data = { room: room.name, id: message.id };
-  for (const session of tenant.audience(room)) session.expect("moim:deleted", data, options);
-  tenant.report("deleted", data, options);
+  for (const session of tenant.audience(room)) session.expect("moim:deleted", { ...data, ...(inSeries ? anySummary(room) : summary(session, room)) });
+  tenant.report("deleted", reported(data, by));
 }
 
 export function react(tenant, room, message, { user, emoji, removed }) {

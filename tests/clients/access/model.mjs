@@ -35,6 +35,7 @@ export class Session {
   deniedUntil = new Map(); // room → the last position at which the session had no right to read it
   hadUntil = new Map(); // room → the last step after which the user was a member, or the session had joined
   leftWhileAway = []; // { joins, memberEvents: the room's counts then, messages: those of the membership } for each announced leave in this gap
+  expired = new Map(); // name of a room → id in its last `moim:expired`
   connected = false;
   due = []; // { event, data, optional, step }: of this step, or of the whole gap while its client is away
   relayed = []; // events that are not stored, and so may come late or never
@@ -121,6 +122,10 @@ export class Tenant {
       else if (mayRead(session, room)) session.expect(event, data);
     }
     if (room.pair || deleted || room.members.size > this.presenceLimit + 1) return;
+    if (this.isLarge(room)) {
+      const count = room.members.size - Number(event === "left");
+      for (const session of this.watchers(room, user)) session.expect("moim:members", { room: room.name, count });
+    }
     // The manual does not say whether the member that crosses the limit counts.
     for (const session of this.watchers(room, user)) session.expect(event, data, { optional: this.isLarge(room) });
   }

@@ -54,7 +54,7 @@ function erase(tenant, user) {
     const isOwn = room.pair?.includes(user);
     if (isOwn) room.pair = [room.other(user), null];
     for (const message of room.kept) {
-      if (message.user === user) messages.remove(tenant, room, message);
+      if (message.user === user) messages.remove(tenant, room, message, { by: "operator", inSeries: true });
       else messages.clearReactions(tenant, room, message, { user });
     }
     if (!isOwn) continue;
@@ -98,13 +98,16 @@ export const OPERATOR_STEPS = {
     const { user: _, ...fields } = draw.fields(world);
     const body = { text: `notice ${world.verdict.step}`, user: world.random.pick([undefined, ...USERS]), fields };
     const { id, at } = await call(world, "POST", `/v1/rooms/${room.name}/messages?ns=${tenant.ns}`, body);
-    messages.publish(tenant, room, { ...body, user: body.user ?? null, id, at });
+    messages.publish(tenant, room, { ...body, user: body.user ?? null, id, at }, "operator");
+    if (world.verdict.step % 2) return;
+    const edit = await call(world, "POST", `/v1/rooms/${room.name}/messages/${id}?ns=${tenant.ns}`, { text: "corrected" });
+    messages.edit(tenant, room, room.find(id), { text: "corrected", fields: {}, edited: edit.at }, "operator");
   }),
 
   deleteMessage: inRoom(({ kept }) => kept.length > 0, async (world, tenant, room) => {
     const message = world.random.pick(room.messages.filter(({ deleted }) => !deleted));
     await call(world, "DELETE", `/v1/rooms/${room.name}/messages/${message.id}?ns=${tenant.ns}`);
-    messages.remove(tenant, room, message);
+    messages.remove(tenant, room, message, { by: "operator" });
   }),
 
   deleteReactions: inRoom(({ kept }) => kept.some(hasReactions), async (world, tenant, room) => {

@@ -2,6 +2,7 @@
 import { aNumber, inAnyOrder, maybe, oneOf } from "./match.mjs";
 import { countsOf, emojisOf, shown } from "./messages.mjs";
 import { hasRoom, mayRead, receives, sees } from "./table.mjs";
+import { anySummary } from "./views.mjs";
 
 /// Events of which a replay has only the last one, and the field that says of what.
 const LAST_ONLY = { "moim:edited": "id", "moim:reacted": "id", "moim:read": "room" };
@@ -45,9 +46,9 @@ function replayed(session, due, got) {
     case "moim:reacted":
       return message && !message.deleted && unless(changeExcused, allReactions(message, session.user));
     case "moim:deleted":
-      return unless(gone);
+      return unless(gone, { ...data, ...anySummary(room) });
     case "moim:read":
-      return unless(room.members.get(session.user)?.mark !== data.id);
+      return unless(room.members.get(session.user)?.mark !== data.id, { ...data, ...anySummary(room) });
     case "joined":
     case "left":
       return unless(gone || got("moim:members"));
@@ -74,7 +75,7 @@ function changesOutside(session, room) {
   const moved = inRoom.some(({ event, data }) => event === "moim:conversation" || (["joined", "left"].includes(event) && data.user === user));
   return (moved && mayRead(session, room) ? room.messages : []).flatMap((message) => {
     const changes = message.deleted
-      ? { "moim:deleted": { room: room.name, id: message.id } }
+      ? { "moim:deleted": { room: room.name, id: message.id, ...anySummary(room) } }
       : { "moim:edited": newestForm(message, user), "moim:reacted": allReactions(message, user) };
     const notDue = Object.entries(changes).filter(([event]) => !inRoom.some((due) => due.event === event && due.data.id === message.id));
     return notDue.map(([event, data]) => ({ event, data, optional: true }));

@@ -91,7 +91,7 @@ export const RULES = {
       const member = room.members.get(user);
       if (member && id > (member.mark ?? "")) {
         member.mark = id;
-        for (const own of tenant.sessionsOf(user)) if (mayRead(own, room)) own.expect("moim:read", { room: room.name, id });
+        for (const own of tenant.sessionsOf(user)) if (mayRead(own, room)) own.expect("moim:read", { room: room.name, id, ...views.summary(own, room) });
         for (const other of tenant.isLarge(room) ? [] : tenant.watchers(room, user)) other.expect("moim:receipt", { room: room.name, user, id });
       }
       return { room: room.name };

@@ -12,6 +12,7 @@ import { DEFAULT_RIGHTS } from "./device.mjs";
 import * as draw from "./draws.mjs";
 import { endsOfAccess } from "./ends_of_access.mjs";
 import { OPERATOR_STEPS } from "./operator_steps.mjs";
+import { receives } from "./table.mjs";
 import { Aborted, Verdict } from "./verdict.mjs";
 import { TENANTS, World } from "./world.mjs";
 
@@ -59,6 +60,14 @@ async function busyGap(world) {
   if (!device.connected) await connect(world, device);
 }
 
+/// One room gets more messages than a small history keeps.
+async function fillRoom(world) {
+  const { tenant, session } = world.devices.find((each) => each.connected && each.tenant.allRooms().some((room) => receives(each.session, room)));
+  world.focus = { tenant, room: draw.room(world, session, 1) };
+  for (let left = 25; left > 0; left--) await STEPS.post(world);
+  world.focus = null;
+}
+
 async function run(world, draws, planned) {
   const connectAll = async () => {
     for (const device of world.devices) if (!device.connected) await connect(world, device);
@@ -75,6 +84,7 @@ async function run(world, draws, planned) {
   await connectAll();
   await crowd(world);
   await endsOfAccess(world);
+  await fillRoom(world);
   await world.cluster.stateHashes();
 }
 

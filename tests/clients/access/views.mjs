@@ -1,5 +1,5 @@
 // What a session is shown of the model when it asks.
-import { inAnyOrder, maybe } from "./match.mjs";
+import { aNumber, inAnyOrder, maybe } from "./match.mjs";
 import { shown } from "./messages.mjs";
 import { mayRead, receives, sees } from "./table.mjs";
 
@@ -39,4 +39,16 @@ export function details(session, room) {
   const last = newest ? { id: newest.id, user: newest.user, at: newest.at, text: newest.text } : null;
   const entry = { room: room.name, last, read: mark, unread: Math.min(unread.length, 100) };
   return room.pair ? { ...entry, with: room.other(session.user), ...profile(session, room, room.other(session.user)) } : entry;
+}
+
+/// The fields `unread` and `last` of an event.
+export function summary(session, room) {
+  const { unread, last } = details(session, room);
+  return { unread, last };
+}
+
+/// The same fields of an event that may lack them, or has them from another moment. The store's check shows whether they add up.
+export function anySummary(room) {
+  const isOfRoom = (last) => !last || room.messages.some(({ id, user }) => id === last.id && user === last.user);
+  return { unread: maybe(aNumber), last: isOfRoom };
 }

@@ -89,8 +89,11 @@ export class World {
     const before = tenants.flatMap((tenant) => tenant.visibility());
     await action();
     for (const tenant of tenants) tenant.deleteUnusedProfiles();
+    const unannounced = [];
     for (const { session, room } of tenants.flatMap((tenant) => tenant.announceVisibility(before))) {
-      devices.find((device) => device.session === session).cache.invalidate(room.name, { messages: false });
+      const device = devices.find((each) => each.session === session);
+      device.cache.invalidate(room.name, { messages: false });
+      unannounced.push(device);
     }
 
     const id = await this.barrier();
@@ -103,5 +106,8 @@ export class World {
     await Promise.all(this.connected.map((device) => device.request("blocks", {})));
     for (const device of this.connected) checkEvents(device, verdict);
     await Promise.all(devices.filter(({ session }) => session).map((device) => checkCache(device, verdict)));
+    // A device hears nothing of a shared room that is large, muted or beyond its token. The store's manual names this limit.
+    for (const { checkedStore } of unannounced) checkedStore.store.refresh();
+    await Promise.all(this.connected.map((device) => device.checkedStore.check(device, verdict)));
   }
 }

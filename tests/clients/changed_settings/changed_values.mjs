@@ -29,7 +29,7 @@ const CANDIDATES = {
   ADDR: async () => [address(await freePort())],
   "HOST:PORT": async () => [address(await freePort())],
   URL: (_, services) => [services.url("/other")],
-  FILE: (present, services) => [newWebhookSecret(), ...(present ? [readFileSync(present)] : [])].map((content) => services.file(content)),
+  FILE: (present, services) => [newWebhookSecret(), present ? readFileSync(present) : "X-Key: 1"].map((content) => services.file(content)),
   NS: () => ["/other"],
   ORIGIN: () => ["https://other.example"],
   NETWORK: () => ["192.0.2.0/24"],
