@@ -164,9 +164,9 @@ test("the dashboard shows the chat", { skip }, withBackend({ nodes: 1 }, async (
   await step("its figures", async () => {
     await eventually("a rate and a latency", async () => {
       await ada.ok("message", { room, text: "traffic" });
-      return /second(0\.)?[1-9].*99 % within [\d.]+ m?s/.test(await page.textContent("#chat"));
+      return /second(0\.)?[1-9].*99\s% within [\d.]+\sm?s/.test(await page.textContent("#chat"));
     }, { every: 100 });
-    await shows("#chat", /room1user1retention; 1,000 messages or 4 MiB a room7 dayswebhook backlog; .* of 256 MiB, oldest .*\d events?$/);
+    await shows("#chat", /room1user1retention; 1,000\smessages or 4\sMiB a room7 dayswebhook backlog; .* of 256\sMiB, oldest .*\d events?$/);
     await shows("#nodes", /memory[\d.]+ MiB/);
   });
 

@@ -14,9 +14,11 @@ import { http } from "./harness/http.mjs";
 import { eventually, sleep } from "./harness/wait.mjs";
 
 const PICTURE = fileURLToPath(new URL("../../src/web/screenshot.png", import.meta.url));
-const CHAT = { width: 800, height: 592 };
-const DASHBOARD = { width: 1040, height: 592 };
+const CHAT = { width: 800, height: 700 };
+const DASHBOARD = { width: 1040, height: 700 };
 const BYSTANDERS = 58;
+const BYSTANDER_ROOMS = 11;
+const MESSAGE_INTERVAL_MS = 2000;
 /** Time before and after the restart, in which the dashboard's chart gets enough samples to be read. */
 const CHART_MS = 40_000;
 
@@ -27,7 +29,11 @@ async function photograph(browser, port) {
   await dashboard.goto(`http://127.0.0.1:${port + 101}/`);
   const ada = await Tab.open(browser, url, { user: "Ada", viewport: CHAT });
   const bora = await Tab.open(browser, url, { user: "Bora" });
-  for (let n = 0; n < BYSTANDERS; n++) await Client.ready(url, { user: `user${n}` });
+  for (let n = 0; n < BYSTANDERS; n++) {
+    const [bystander, room] = [await Client.ready(url, { user: `user${n}` }), `room${n % BYSTANDER_ROOMS}`];
+    await bystander.ok("join", room);
+    setInterval(() => bystander.socket.emit("message", { room, text: "hello" }), MESSAGE_INTERVAL_MS);
+  }
   async function say(tab, text) {
     await tab.write([text]);
     await eventually(text, async () => (await ada.texts()).includes(text));
