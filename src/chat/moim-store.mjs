@@ -34,7 +34,7 @@ const NO_ACK = { code: "unavailable", message: "the server has not responded", r
 /** @type {Problem} */
 const NOT_MEMBER = { code: "not_member", message: "join the room first", retry: false };
 /** @type {Problem} */
-const LEFT_CONVERSATION = { ...NOT_MEMBER, message: "you have left this conversation; it returns with the next message" };
+const LEFT_CONVERSATION = { ...NOT_MEMBER, message: "you have left this conversation, or blocked its user" };
 /** @type {History} */
 const EMPTY_HISTORY = { loaded: false, messages: [], pending: [], hasOlder: false, receipts: [], error: null };
 
@@ -57,6 +57,8 @@ const addressOf = (target) => (target && typeof target === "object" ? { to: targ
 const keyOf = (target) => (target && typeof target === "object" ? `to ${target.to}` : `room ${target}`);
 /** @type {(address: { room?: Name, to?: Name }, entry?: Partial<RoomDetails>) => boolean} */
 const isAddressOf = ({ room, to }, entry) => (room == null ? isSameName(to, entry?.with) : isSameName(room, entry?.room));
+/** The id of the message that a request changes. @type {(request: Request) => Id | undefined} */
+const changedIdOf = ({ event, payload }) => (event === "message" ? undefined : payload?.id);
 /** @type {(message: Message) => RoomDetails["last"]} */
 const previewOf = ({ id, user, at, text }) => (jsonBytes(text) > PREVIEW_BYTES_MAX ? { id, user, at } : { id, user, at, text });
 
@@ -66,10 +68,10 @@ function reuse(before, next) {
   return old.length === now.length && now.every((value, nth) => value === old[nth]) ? before : next;
 }
 
-/** @type {(a: unknown, b: unknown) => boolean} */
-const isSameJson = (a, b) => JSON.stringify(a) === JSON.stringify(b);
-/** Like `reuse`, for JSON values that were built anew. @type {<T extends Record<string, any>>(before: T | undefined, next: T) => T} */
-const reuseEqual = (before, next) => (before && Object.keys({ ...before, ...next }).every((key) => isSameJson(before[key], next[key])) ? before : next);
+/** @type {(a: Record<string, any>, b: Record<string, any>) => boolean} */
+const hasSameFields = (a, b) => Object.keys({ ...a, ...b }).every((key) => JSON.stringify(a[key]) === JSON.stringify(b[key]));
+/** Like `reuse`, for JSON values that were built anew. @type {<T extends object>(before: T | undefined, next: T) => T} */
+const reuseEqual = (before, next) => (before && hasSameFields(before, next) ? before : next);
 
 /** A message with these reactions, in the form that `history` has. @type {(message: Message, reactions?: Record<string, number>, mine?: string[]) => Message} */
 function withReactions({ moim, ...message }, reactions = {}, mine = []) {
@@ -88,6 +90,12 @@ function predict(message, { event, payload }) {
   counts.set(emoji, (counts.get(emoji) ?? 0) + (payload.remove ? -1 : 1));
   const reactions = Object.fromEntries([...counts].filter(([, count]) => count > 0));
   return [withReactions(message, reactions, payload.remove ? mine.filter((each) => each !== emoji) : [...mine, emoji])];
+}
+
+/** The store's own join or leave of a preview. @type {(event: "join" | "leave", room: unknown, resolve: OutboxEntry["resolve"]) => OutboxEntry} */
+function previewEntry(event, room, resolve) {
+  const payload = { room, only: "session", ...(event === "leave" && { mute: false }) };
+  return { request: { event, payload }, resolve, attempts: 0, drops: 0, isPreview: true };
 }
 
 /** The messages of an open room: all from `oldest` on. */
@@ -133,9 +141,9 @@ class OpenHistory {
 
   /** Adds or replaces messages. Those before `oldest` are left out, because a gap would follow them. @param {Message[]} messages */
   merge(messages) {
-    const ids = new Set(messages.map(({ id }) => id));
-    const all = [...this.messages.filter(({ id }) => !ids.has(id)), ...messages.filter(({ id }) => id >= this.oldest)];
-    this.messages = all.sort((a, b) => compareIds(a.id, b.id));
+    const byId = new Map(this.messages.map((message) => [message.id, message]));
+    for (const message of messages) if (message.id >= this.oldest) byId.set(message.id, reuseEqual(byId.get(message.id), message));
+    this.messages = [...byId.values()].sort((a, b) => compareIds(a.id, b.id));
   }
 
   /** @param {Id} id @param {(message: Message) => Message[]} replace */
@@ -295,8 +303,8 @@ export function createStore(socket, { pageSize = 50 } = {}) {
       [user, can, connected, errors.socket] = [ready.user, ready.can ?? [], true, null];
       outbox.forEach(endBackoff);
       for (const mark of marks.values()) mark.isSent = false;
-      if (!ready.recovered) previews.clear();
-      joinPreviews(ready.recovered ? unlistedHistories() : histories.values());
+      if (ready.recovered) joinPreviews(unlistedHistories());
+      else restorePreviews();
       if (!ready.recovered || errors.list) return refresh();
       // A replay has no expiries, and does not say whether the new token has other rights.
       const received = new Set(ready.rooms);
@@ -318,7 +326,7 @@ export function createStore(socket, { pageSize = 50 } = {}) {
       const [entry, mark] = [rooms.get(room), marks.get(room)];
       if (!entry) return void staleRooms.add(room);
       for (const history of historiesOf(room)) {
-        if (!history.error && id > (history.messages.at(-1)?.id ?? "")) history.merge([message]);
+        if (!history.error && id > (history.messages.at(-1)?.id ?? "")) history.messages = [...history.messages, message];
       }
       // The ack of `rooms` may have counted this message already.
       if (entry.last && id <= entry.last.id) return;
@@ -487,22 +495,35 @@ export function createStore(socket, { pageSize = 50 } = {}) {
     return entryAt(address)?.room ?? (to == null ? String(address.room).normalize().trim() : `\t${to}`);
   }
 
-  /** A request that backs off holds up only the later ones about the same room, or about the same message. */
+  /** True if `later` must not overtake `earlier`, which is held up. @type {(later: OutboxEntry, earlier: OutboxEntry) => boolean} */
+  function mustFollow(later, earlier) {
+    const [{ event }, first, room] = [later.request, earlier.request, roomOf(later.request)];
+    if (room !== roomOf(first) || (earlier.isPreview && !later.isPreview && rooms.has(room))) return false;
+    if (event === "delete") return first.event === "join";
+    if (event === "block") return first.event === "block";
+    return [event, first.event].some((each) => ["join", "leave", "block"].includes(each)) || changedIdOf(later.request) === changedIdOf(first);
+  }
+
+  /** The next request to send. Retries come last, because a slow one would starve the others. */
   function nextChange() {
-    const waiting = new Set();
-    return outbox.find(({ request: each, backoff }) => {
-      const subject = (each.event !== "message" && each.payload?.id) || roomOf(each);
-      if (backoff) waiting.add(subject);
-      return !waiting.has(subject);
-    });
+    /** @type {OutboxEntry[]} */ const retries = [];
+    for (const [nth, entry] of outbox.entries()) {
+      if (entry.backoff || outbox.some((earlier, index) => index < nth && mustFollow(entry, earlier))) continue;
+      if (!entry.error) return entry;
+      retries.push(entry);
+    }
+    return retries.sort((a, b) => a.attempts - b.attempts).at(0);
   }
 
   /** The message that an earlier attempt has stored. The server forgets a `mid` after some time, and would store it again. @param {OutboxEntry} entry */
   function findStored({ request: queued, attempts }) {
     if (queued.event !== "message") return;
-    const { mid, text } = queued.payload;
-    const stored = historiesOf(roomOf(queued)).map((history) => findOwnMessage(history, mid)).find(Boolean);
-    return attempts > 0 || isSameJson(stored?.text, text) ? stored : undefined;
+    const stored = historiesOf(roomOf(queued)).map((history) => findOwnMessage(history, queued.payload.mid)).find(Boolean);
+    if (!stored || attempts > 0 || stored.moim?.edited) return stored;
+    // The server refuses other content under the same `mid`.
+    const { room, user: author, id, at, moim } = stored;
+    const expected = { ...queued.payload, to: undefined, room, user: author, id, at, moim };
+    return hasSameFields({ ...stored, to: undefined }, expected) ? stored : undefined;
   }
 
   /** @param {OutboxEntry} entry */
@@ -543,23 +564,30 @@ export function createStore(socket, { pageSize = 50 } = {}) {
   /** @param {Iterable<OpenHistory>} candidates */
   function joinPreviews(candidates) {
     for (const history of [...candidates].filter(({ isPreview }) => isPreview)) {
-      const payload = { ...history.address, only: "session" };
-      const resolve = (/** @type {any} */ ack) => ack.ok || entryAt(history.address) || history.clear(ack.error);
-      dropPreviewRequests(payload.room);
-      outbox.unshift({ request: { event: "join", payload }, resolve, attempts: 0, drops: 0, isPreview: true });
+      const { address } = history;
+      dropPreviewRequests(address.room);
+      outbox.unshift(previewEntry("join", address.room, (ack) => ack.ok || entryAt(address) || history.clear(ack.error)));
     }
   }
 
-  /** A join that was not sent yet is dropped instead, unless a queued request needs it. @param {Name | undefined} room */
+  /** A join that is still queued is dropped, unless a queued request needs it. @param {Name | undefined} room */
   function leavePreview(room) {
-    if (!previews.has(room) && !outbox.some((each) => !each.isPreview && each.request.payload?.room === room)) return dropPreviewRequests(room);
-    const payload = { room, only: "session", mute: false };
-    outbox.push({ request: { event: "leave", payload }, resolve() {}, attempts: 0, drops: 0, isPreview: true });
+    const isNeeded = !entryAt({ room }) && outbox.some((each) => !each.isPreview && each.request.payload?.room === room);
+    if (!isNeeded) dropPreviewRequests(room);
+    if (isNeeded || previews.has(room)) outbox.push(previewEntry("leave", room, () => previews.delete(room)));
+  }
+
+  /** A new session has no joins. A closed preview needs its join once more if requests are queued before its leave. */
+  function restorePreviews() {
+    previews.clear();
+    const leaves = outbox.filter((each) => each.isPreview && each.request.event === "leave");
+    outbox.unshift(...leaves.map((each) => previewEntry("join", each.request.payload.room, () => {})));
+    joinPreviews(histories.values());
   }
 
   /** @param {Name | undefined} room */
   function dropPreviewRequests(room) {
-    for (const entry of outbox.filter((each) => each.isPreview && each.request.payload.room === room)) finishChange(entry, { ok: true });
+    for (const entry of outbox.filter((each) => each.isPreview && each.request.payload.room === room)) outbox.splice(outbox.indexOf(entry), 1);
   }
 
   // ---- snapshots
@@ -620,7 +648,7 @@ export function createStore(socket, { pageSize = 50 } = {}) {
     for (const change of here.filter(({ event }) => event !== "message")) {
       messages = messages.flatMap((message) => (message.id === change.payload.id ? predict(message, change) : message));
     }
-    const changedIds = new Set(here.map(({ payload }) => payload.id));
+    const changedIds = new Set(here.map(changedIdOf));
     messages = messages.map((message) => (changedIds.has(message.id) ? reuseEqual(before.messages.find(({ id }) => id === message.id), message) : message));
     const pending = here.filter(({ event, payload }) => event === "message" && !findOwnMessage(history, payload.mid)).map(({ payload }) => payload);
     const mayEnterList = listCursor || staleRooms.size > 0 || outbox.some((each) => each.request.event === "join");
@@ -641,6 +669,8 @@ export function createStore(socket, { pageSize = 50 } = {}) {
   function open(target, { preview = false } = {}) {
     const [key, reader] = [keyOf(target), { preview }];
     const history = histories.get(key) ?? new OpenHistory(target);
+    // A conversation may be open under its other name. Its messages are shown until the first page has come.
+    if (!histories.has(key)) history.messages = historiesOf(entryAt(history.address)?.room ?? "")[0]?.messages.slice(-pageSize) ?? [];
     const changeReaders = changing((/** @type {"add" | "delete"} */ change) => {
       const wasPreview = history.isPreview;
       if (!history.readers[change](reader)) return;
@@ -706,6 +736,7 @@ export function createStore(socket, { pageSize = 50 } = {}) {
     },
     settled: changing(() => new Promise((resolve) => settledWaiters.push(resolve))),
     close: changing(() => {
+      if (connected) for (const [room, { id }] of unsentMarks()) socket.emit("read", { room, id }, () => {});
       [isClosed, connected] = [true, false];
       for (const [event, handler] of subscriptions) socket.off(event, handler);
       socket.offAnyOutgoing(onOutgoing);

@@ -170,7 +170,7 @@ test("the store on one node", withCluster({ nodes: 1, settings: CAN_ALL }, async
     await settled(store);
     unsubscribe();
     assert.deepEqual([...counts], [1]);
-    assert.equal((await store.send({ to, text: "other", mid: "one" })).error.code, "mid_reused");
+    assert.equal((await store.send({ to, text: "first", picture: 2, mid: "one" })).error.code, "mid_reused");
 
     store.request("leave", room);
     await settled(store);
@@ -225,20 +225,24 @@ test("the store on one node", withCluster({ nodes: 1, settings: CAN_ALL }, async
     for (const event of ["join", "leave"]) store.request(event, "café");
     await settled(store);
     assert.deepEqual(store.getSnapshot().rooms.map(({ only, unread }) => [only, unread]), [["session", 0]]);
+    socket.disconnect();
+    const queued = store.send({ room: "café", text: "from a closed preview" });
     close();
+    socket.connect();
     await settled(store);
+    assert.ok((await queued).ok);
     assert.deepEqual(store.getSnapshot().rooms, []);
     store.close();
     assert.deepEqual([(await store.send({ room: "café", text: "" })).ok, socket.listeners("message")], [false, []]);
   });
 }));
 
-test("a request that a backend cannot check holds up only its room, and can be cancelled", withCluster({ nodes: 1, start: false }, async ({ cluster, cluster: { nodes: [node] }, cleanup }) => {
+test("a request that a backend cannot check holds up only its room, and can be cancelled", withCluster({ nodes: 1, settings: { ...CAN_ALL }, start: false }, async ({ cluster, cluster: { nodes: [node] }, cleanup }) => {
   const [backend, secret] = [await Backend.start(), join(cluster.folder, "secret")];
   cleanup(() => backend.close());
   backend.answer = (check) => ({ status: JSON.stringify(check).includes("stuck") ? 500 : 200, body: { ok: true } });
   writeFileSync(secret, newWebhookSecret());
-  Object.assign(cluster.settings, { "backend.url": backend.url, "backend.check": "message", "backend.secret-file": secret });
+  Object.assign(cluster.settings, { "backend.url": backend.url, "backend.check": "message,edit", "backend.secret-file": secret });
   node.start();
   await cluster.allReady();
 
@@ -248,6 +252,14 @@ test("a request that a backend cannot check holds up only its room, and can be c
   assert.deepEqual([textsOf(store, "a"), store.getSnapshot().error.code], [[], "unavailable"]);
   store.cancel(store.getSnapshot().outbox[0]);
   assert.deepEqual([(await Promise.all(acks)).map(({ ok }) => ok), store.getSnapshot().error], [[false, true, true], null]);
+
+  const [room, { id }] = ["b", await acks[2]];
+  store.request("edit", { room, id, text: "stuck" });
+  store.request("leave", room);
+  store.send({ to: "bob", text: "stuck" });
+  const overtaking = [store.request("delete", { room, id }), store.request("block", { user: "bob" })];
+  assert.deepEqual((await within(PATIENCE, "the deletion and the block", Promise.all(overtaking))).map(({ ok }) => ok), [true, true], "the leave waits");
+  store.close();
 }));
 
 test("messages that expire in an idle room leave a store and a cache", withCluster({ nodes: 1, settings: { "history.ttl": "3s" } }, async ({ cluster: { nodes: [node] } }) => {
