@@ -166,7 +166,7 @@ test("the dashboard shows the chat", { skip }, withBackend({ nodes: 1 }, async (
       await ada.ok("message", { room, text: "traffic" });
       return /second(0\.)?[1-9].*99\s% within [\d.]+\sm?s/.test(await page.textContent("#chat"));
     }, { every: 100 });
-    await shows("#chat", /room1user1retention; 1,000\smessages or 4\sMiB a room7 dayswebhook backlog; .* of 256\sMiB, oldest .*\d events?$/);
+    await shows("#chat-figures", /room1user1retention; 1,000\smessages or 4\sMiB a room7 dayswebhook backlog; .* of 256\sMiB, oldest .*\d events?$/);
     await shows("#nodes", /memory[\d.]+ MiB/);
   });
 
@@ -185,6 +185,14 @@ test("the dashboard shows the chat", { skip }, withBackend({ nodes: 1 }, async (
     assert.deepEqual(errors, []);
   });
 
+  await step("each crash of a single node is listed", async () => {
+    for (const crashes of [1, 2]) {
+      await node.kill9();
+      node.start();
+      await eventually(`${crashes} restarts`, async () => (await page.locator("#happenings li", { hasText: "has restarted" }).count()) === crashes);
+    }
+  });
+
   await step("each role sees only what it may use", async () => {
     const roles = { monitor: [], read: [], backend: ["Delete…"], operate: ["Delete…", "Drain…"] };
     const tokens = await Promise.all(Object.keys(roles).map(async (role) => (await moim(["token", "admin", "--role", role])).split("\n")));
@@ -192,7 +200,7 @@ test("the dashboard shows the chat", { skip }, withBackend({ nodes: 1 }, async (
     cluster.settings["admin-tokens-file"] = join(cluster.folder, "operators");
     writeFileSync(cluster.settings["admin-tokens-file"], tokens.map(([, line]) => line).join("\n"));
     node.start();
-    await ada.waitReady(2);
+    await Client.ready(node.url, { user: ada.user });
     for (const [nth, [role, buttons]] of Object.entries(roles).entries()) {
       const tab = await open(browser, `127.0.0.1:${node.admin}`);
       await tab.page.fill("#token", tokens[nth][0]);

@@ -9,7 +9,7 @@ const SECONDS = new Intl.DateTimeFormat([], { hour: "2-digit", minute: "2-digit"
 const happenings = [];
 const before = new Map(); // node's name → the node as it was last seen
 let lastLeader = null;
-const lastStarts = new Map(); // node's id → times of its starts that are listed
+const listedStarts = new Map(); // node's id → its last incarnation that is listed
 
 function happen(node, kind, text, at) {
   const time = element("time", "", (Date.now() - at < 12 * 3_600_000 ? SECONDS : WHEN).format(at));
@@ -19,23 +19,32 @@ function happen(node, kind, text, at) {
   sync($("happenings"), happenings.map((each) => each.item));
 }
 
-/// Lists the starts that the cluster has recorded. A comparison of two samples would miss a restart between them.
+/// Lists each start that the cluster has counted. A comparison of two samples would miss a restart between them.
 function noteStarts(nodes) {
-  for (const { id, name, incarnation, uptime, ready, upgraded, starts = [] } of nodes) {
-    if (!lastStarts.has(id)) lastStarts.set(id, new Set());
-    for (const [nth, { at, ago }] of starts.entries()) {
-      // The kind of a start is known when the node is ready.
-      if (lastStarts.get(id).has(at) || (nth === 0 && !ready && ago < ANSWER_WITHIN)) continue;
-      lastStarts.get(id).add(at);
-      const isSameProcess = uptime * 1000 > starts[nth + 1]?.ago;
-      let text = incarnation - nth > 1 ? "has restarted" : "has started";
-      if (isSameProcess) text = "is back in the cluster";
-      // Only the running process knows how it has begun.
-      else if (nth > 0 && !(uptime * 1000 > ago - 1000)) text += incarnation - nth > 1 ? " or reconnected" : "";
-      else if (upgraded) text = `was upgraded, and ${count(upgraded.kept, "client")} stayed connected`;
-      happen(name, "back", text, Date.now() - ago);
-    }
+  for (const node of nodes) {
+    const { id, name, incarnation, ready, starts = [] } = node;
+    const unlisted = incarnation - (listedStarts.get(id) ?? 0);
+    // The kind of a start is known when the node is ready.
+    if (!(unlisted > 0) || (!ready && !(starts[0]?.ago >= ANSWER_WITHIN))) continue;
+    listedStarts.set(id, incarnation);
+    const known = Array.from({ length: Math.min(unlisted, starts.length || 1) }, (_, nth) => describeStart(node, nth)).reverse();
+    // The times of earlier starts are lost when all nodes crash.
+    if (unlisted > known.length) known[0].text += `, after ${count(unlisted - known.length, "earlier start")}`;
+    for (const { text, ago } of known) happen(name, "back", text, Date.now() - ago);
   }
+}
+
+/// Text and age of a node's start, counted from the newest. Only the running process knows how it has begun.
+function describeStart({ incarnation, uptime, upgraded, starts = [] }, nth) {
+  const processAge = uptime * 1000;
+  const { ago = processAge } = starts[nth] ?? {};
+  if (processAge > starts[nth + 1]?.ago) return { text: "is back in the cluster", ago };
+  const isFirst = incarnation - nth === 1;
+  const hasBegunProcess = uptime !== null && (nth === 0 || processAge > ago - 1000);
+  if (!hasBegunProcess) return { text: isFirst ? "has started" : "has restarted or reconnected", ago };
+  const text = upgraded ? `was upgraded, and ${count(upgraded.kept, "client")} stayed connected` : isFirst ? "has started" : "has restarted";
+  // After a stop of all nodes, the first start can have the time of the last command before it.
+  return { text, ago: Math.min(ago, processAge + 1000) };
 }
 
 /// Finds the changes since the last answer.
