@@ -50,7 +50,9 @@ socket.on("ready", (ready) => {
 
 socket.on("disconnect", () => {
   lostAt ??= performance.now();
-  showState("reconnecting", "wait");
+  // A stock client does not reconnect after a ban or an operator's disconnect.
+  if (socket.active) showState("reconnecting", "wait");
+  else showState("disconnected; reload the page", "bad");
 });
 
 // Shortens the gap of a planned restart to some milliseconds. The page also works without this handler.

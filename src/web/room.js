@@ -57,7 +57,7 @@ class Room {
     const isCut = hasOlder || this.hasExpired;
     const notes = this.notes.filter(({ id }) => !isCut || id > (messages[0]?.id ?? ""));
     if (this.hasExpired && !hasOlder) notes.push({ id: LOWEST_ID, note: "older messages are not kept any more" });
-    if (error && this.isDraft) notes.push({ id: LOWEST_ID, note: error.message });
+    else if (error && this.isDraft) notes.push({ id: LOWEST_ID, note: error.message });
     else if (!this.isLoaded && !socket.connected) notes.push({ id: LOWEST_ID, note: "the messages are loaded when the connection is back" });
     return [...[...messages, ...notes].sort((a, b) => Number(a.id > b.id) - Number(a.id < b.id)), ...pending];
   }

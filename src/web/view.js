@@ -76,7 +76,7 @@ class MessageList {
   #item(entry) {
     const quote = typeof entry.replyTo === "string" ? quoteOf(original(entry.replyTo)) : undefined;
     const key = entry.id ?? entry.mid;
-    const [shown, before] = [[entry.text, JSON.stringify(entry.moim), quote], this.items.get(key)];
+    const [shown, before] = [[entry.text, entry.note, JSON.stringify(entry.moim), quote], this.items.get(key)];
     if (before?.shown.every((part, nth) => part === shown[nth])) return before.item;
     const item = "text" in entry ? messageItem(entry, quote) : element("li", "note", entry.note);
     for (const control of item.querySelectorAll("button, a")) control.tabIndex = -1; // see message_focus.js

@@ -45,7 +45,7 @@ impl ProbeCommand {
             }
         }
         let failures = failures.join("; ");
-        Err(CliError::failed(format!("GET {path}, which needs a port without TLS, has failed on both: {failures}")))
+        Err(CliError::failed(format!("GET {path} over plain HTTP has failed on both ports: {failures}")))
     }
 }
 
