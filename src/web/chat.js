@@ -27,6 +27,7 @@ function draw() {
   if (snapshot.loaded && !hasStarted) start();
   for (const room of rooms.values()) if (room !== current || list.isAtEnd) room.trim();
   current?.checkExpiry();
+  current?.readIfLeft();
   markRead();
   drawConnection();
   drawRooms();

@@ -26,6 +26,8 @@ class Room {
     this.notes = [];
     /// True if the room has dropped old messages; undefined until the server was asked.
     this.hasExpired = undefined;
+    /// The newest messages of a conversation that the user has left; null until they are requested.
+    this.leftMessages = null;
     /// Closes its history in the store; null until the room is shown for the first time.
     this.close = null;
   }
@@ -40,7 +42,8 @@ class Room {
   }
 
   get history() {
-    return store.getHistory(this.target);
+    const history = store.getHistory(this.target);
+    return history.error && this.leftMessages ? { ...history, messages: this.leftMessages } : history;
   }
 
   get isLoaded() {
@@ -90,6 +93,16 @@ class Room {
   /// Forgets the older half of a long room.
   trim() {
     if (this.history.messages.length > MESSAGES_MAX) store.trim(this.target, MESSAGES_MAX / 2);
+  }
+
+  /// Reads a conversation that the user has left, once for each visit. The store does not keep it, because it has no events.
+  readIfLeft() {
+    if (!this.isDraft || !this.history.error || this.leftMessages) return;
+    this.leftMessages = [];
+    read("history", this.address, ({ messages }) => {
+      this.leftMessages = messages;
+      list.draw();
+    });
   }
 
   /// Asks once whether the room has dropped messages, when its oldest message is loaded.

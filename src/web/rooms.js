@@ -94,7 +94,11 @@ function openRoom(room) {
   if (current) current.draft = $("text").value;
   current = room;
   $("text").value = [room?.draft, early].filter(Boolean).join("\n");
-  if (room) room.close ??= store.open(room.target);
+  if (room) {
+    room.close ??= store.open(room.target);
+    room.leftMessages = null;
+    room.readIfLeft();
+  }
   drawRooms();
   drawAddress();
   drawConversation();
