@@ -205,6 +205,7 @@ export function createStore(socket, { pageSize = 50 } = {}) {
   /** @type {OutboxEntry[]} */ const outbox = [];
   /** Rooms for which the join of a preview was sent. @type {Set<unknown>} */ const previews = new Set();
   /** Rooms whose entries have to be requested. @type {Set<string>} */ const staleRooms = new Set();
+  /** Rooms that this socket has muted. `ready` does not name them. @type {Set<string>} */ const mutedRooms = new Set();
   /** @type {Map<string, Timer>} */ const summaryTimers = new Map();
   /** @type {Set<() => void>} */ const listeners = new Set();
   /** @type {(() => void)[]} */ const settledWaiters = [];
@@ -281,7 +282,10 @@ export function createStore(socket, { pageSize = 50 } = {}) {
 
   /** @param {{ room: string, user: string }} event */
   function onMembership({ room, user: member }) {
-    if (member === user) staleRooms.add(room);
+    if (member === user) {
+      staleRooms.add(room);
+      markMembersStale(room);
+    }
     // The other user of a conversation is visible if it has written there, or else while the two share a room.
     for (const entry of rooms.values()) {
       if (entry.with && entry.last?.user !== entry.with && [user, entry.with].includes(member)) markMembersStale(entry.room);
@@ -308,7 +312,7 @@ export function createStore(socket, { pageSize = 50 } = {}) {
       if (!ready.recovered || errors.list) return refresh();
       // A replay has no expiries, and does not say whether the new token has other rights.
       const received = new Set(ready.rooms);
-      for (const room of received) if (!rooms.has(room)) staleRooms.add(room);
+      for (const room of [...received, ...mutedRooms]) if (!rooms.has(room)) staleRooms.add(room);
       for (const entry of rooms.values()) {
         if (entry.unread > 0 || entry.only || (entry.with === undefined && !received.has(entry.room))) staleRooms.add(entry.room);
       }
@@ -387,6 +391,7 @@ export function createStore(socket, { pageSize = 50 } = {}) {
     if (event !== "join" && event !== "leave") return;
     const room = entryAt({ room: payload?.room ?? payload })?.room ?? (payload?.only && String(payload.room));
     if (!room) return;
+    if (event === "leave" && payload.only && payload.mute !== false) mutedRooms.add(room);
     staleRooms.add(room);
     markHistoriesStale(historiesOf(room));
     // A plain `leave` also ends the session-only join.
