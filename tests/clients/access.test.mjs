@@ -24,7 +24,7 @@ async function during(client, act) {
   const start = client.log.length;
   await act();
   await client.ok("blocks");
-  return client.log.slice(start).filter(({ event }) => !["ack", "ready", "moim:offset"].includes(event)).map(({ event, args }) => [event, args[0]]);
+  return client.log.slice(start).filter(({ event }) => !["ack", "ready", "moim:offset", "moim:expired"].includes(event)).map(({ event, args }) => [event, args[0]]);
 }
 
 /// True if a client that is away while `act` runs recovers afterwards.
@@ -147,7 +147,7 @@ test("access", withCluster({ nodes: 1, auth: "jwt", settings }, async ({ cluster
         await admin("POST", `/v1/users/${bob.user}/leave`, { room });
         await ada.ok("delete", { room, id: late.id });
       });
-      assert.deepEqual(replay.filter(([name]) => name === "moim:deleted"), [["moim:deleted", { room, id: early.id }]]);
+      assert.deepEqual(replay.filter(([name]) => name === "moim:deleted").map(([, event]) => [event.room, event.id]), [[room, early.id]]);
     }
   });
 

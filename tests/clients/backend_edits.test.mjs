@@ -19,6 +19,10 @@ const room = "lobby";
 test("edits of a backend", withBackend({}, async ({ cluster, backend, step }) => {
   const [first, second] = cluster.nodes;
   const post = (path, body) => http(first.admin, `/v1/rooms/${room}/messages${path}`, { method: "POST", body });
+  async function compact() {
+    await eventually("the webhook has all events", async () => (await http(first.admin, "/v1/cluster")).json.chat.webhook.events === 0);
+    await moim(["compact", ...adminOf(first)]);
+  }
   const ada = await Client.ready(first.url, { user: "ada" });
   await ada.ok("join", room);
 
@@ -43,7 +47,7 @@ test("edits of a backend", withBackend({}, async ({ cluster, backend, step }) =>
   await step("the webhook and the feed tell these changes from the user's own, also after a compaction", async () => {
     const { json: { id } } = await post("", { user: "ada", text: "posted" });
     await ada.ok("edit", { room, id, text: "own edit" });
-    await moim(["compact", ...adminOf(first)]);
+    await compact();
     const { text: feed } = await http(second.admin, "/v1/events?follow=false&type=message");
     assert.match(feed, /"text":"own edit".*"by":"operator"/);
     assert.doesNotMatch(feed, /posted/);
@@ -73,7 +77,7 @@ test("edits of a backend", withBackend({}, async ({ cluster, backend, step }) =>
   });
 
   await step("a compaction leaves only the answer's last edit in the feed", async () => {
-    await moim(["compact", ...adminOf(first)]);
+    await compact();
     const edits = await moim(["events", "--type", "edited", ...adminOf(second)]);
     assert.match(edits, /^\S+ +edited +assistant \(by an operator\) in lobby: This answer grows while it is written\.\s*$/);
   });

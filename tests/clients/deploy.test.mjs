@@ -23,7 +23,7 @@ function makeSecrets(folder) {
   mkdirSync(join(folder, "bin"));
   symlinkSync(BIN, join(folder, "bin", "moim"));
   const commands = [...read("kubernetes.yaml").matchAll(/^# {5}((?:umask|moim|tail) .*)$/gm)].map(([, command]) => command);
-  assert.equal(commands.length, 6);
+  assert.equal(commands.length, 7);
   const env = { PATH: `${join(folder, "bin")}:${process.env.PATH}` };
   execFileSync("sh", ["-ec", commands.join("\n")], { cwd: folder, env, timeout: 300_000 });
 }

@@ -132,7 +132,7 @@ test("a refused token ends the examples with the node's reason", withCluster({ n
   for (const [page, script, variables, error] of [
     [FEED, "follow.mjs", {}, /Error: http:\S+ refuses the request: status 401 .*unauthorized/],
     ["extend/push.md", "push.mjs", { MOIM_TOKEN: "wrong" }, /Error: http:\S+ refuses the request: status 401 .*unauthorized/],
-    ["extend/emitter.md", "notice.mjs", { MOIM_TOKEN: reader }, /Error: .*operate/],
+    ["extend/emitter.md", "notice.mjs", { MOIM_TOKEN: reader }, /Error: .*role backend/],
   ]) {
     const program = run(page, script, variables);
     assert.equal(await program.exitCode(), 1);

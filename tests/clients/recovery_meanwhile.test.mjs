@@ -114,7 +114,7 @@ test("while a client was away", { timeout: 300_000 }, withCluster({ settings: SE
     assert.deepEqual([ready.recovered, ready.rooms], [false, [seen.room, seen.other].sort()]);
     await seen.talk();
     await seen.away.next("message", ({ id }) => id === seen.tab.messages(seen.other).at(-1).id);
-    const since = seen.away.log.slice(before).filter(({ event }) => event !== "connect_error");
+    const since = seen.away.log.slice(before).filter(({ event }) => !["connect_error", "moim:expired"].includes(event));
     assert.deepEqual(since.map(({ event }) => event), ["ready", "message", "message"]);
   });
 

@@ -58,7 +58,7 @@ test("what cannot be recovered", { timeout: 300_000 }, withCluster({ settings: S
     assert.deepEqual(ready.rooms, [room]);
     const { id } = await sender.ok("message", { room, text: "live" });
     await away.next("message", (message) => message.id === id);
-    const since = away.log.slice(before).filter(({ event }) => event !== "connect_error");
+    const since = away.log.slice(before).filter(({ event }) => !["connect_error", "moim:expired"].includes(event));
     assert.deepEqual(since.map(({ event }) => event), ["ready", "message"], "nothing of what it missed");
     assert.deepEqual(away.finals, []);
     assert.deepEqual([...sender.events("offline"), ...sender.events("online")], [], "its user was there all the while");
