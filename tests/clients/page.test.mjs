@@ -53,7 +53,11 @@ test("the chat page", { skip }, withCluster({ settings }, async ({ cluster, step
     for (const end of [(node) => node.term(), (node) => node.kill9()]) {
       await writer.shows("#node", /^node/);
       const name = await writer.text("#node");
-      await restart(cluster.nodes.find((node) => node.name === name), end);
+      // The node stays down until the tab has moved. A tab that returns to it would count a reconnection instead.
+      await restart(cluster.nodes.find((node) => node.name === name), async (node) => {
+        await end(node);
+        await writer.shows("#node", new RegExp(`^(?!${name})node`));
+      });
     }
     await writing;
     for (const tab of [writer, reader]) {
