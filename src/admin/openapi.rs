@@ -283,7 +283,7 @@ mod tests {
             let is_json = (route.handler().response)(&mut response_schemas).schema.is_some();
             let has_example = parse_manual_examples().any(|example| example.matches_route(route));
             // A change may be shown as a command instead.
-            let is_shown = has_example || matches!(route.role, Some(Role::Operate | Role::Backend));
+            let is_shown = has_example || route.is_privileged();
             assert!(!is_json || is_shown, "{} {} is not in src/docs/reference/admin.md", route.method, route.path);
         }
     }

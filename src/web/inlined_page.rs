@@ -70,7 +70,9 @@ pub async fn assert_page_self_contained(page: &InlinedHtmlPage, parts: &[(&str, 
         assert!(text.contains(part), "{name} is in the page");
         assert!(!part.contains("</script"), "{name} would end where it says so");
     }
-    for loads in [" src=", "<link rel=\"stylesheet\"", "@import url", "@import \"", "import(", CSP_NONCE_PLACEHOLDER] {
+    // A JSDoc import names types, and loads nothing.
+    let text = text.replace("/** @import {", "");
+    for loads in [" src=", "<link rel=\"stylesheet\"", "@import", "import(", CSP_NONCE_PLACEHOLDER] {
         assert!(!text.contains(loads), "{loads}");
     }
     let (_, rest) = text.split_once("<script nonce=\"").expect("a script");

@@ -171,7 +171,7 @@ async fn join_cost_is_bounded_in_a_room_of_20_000() {
     assert_eq!(effects.len(), LARGE_ROOM_MEMBER_COUNT);
     for (count, effects) in (1..).zip(&effects) {
         match effects.as_slice() {
-            [_, _, Effect::ReceiptsSwitched { .. }] if count == 101 => {}
+            [Effect::Member { .. }, Effect::Entry { .. }, Effect::ReceiptsSwitched { .. }] if count == 101 => {}
             [Effect::Member { .. }, Effect::Entry { .. }] if count <= Limits::default().presence_limit => {}
             [Effect::Member { .. }, Effect::User { .. }] if count > Limits::default().presence_limit => {}
             _ => panic!("member number {count}: {effects:?}"),
