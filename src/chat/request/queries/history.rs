@@ -83,7 +83,7 @@ struct HistoryPage {
     deleted: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<String>,
-    /// With `since`: the id up to which the room has dropped its messages.
+    /// Id up to which the room has dropped its messages. Only the response to `since` has it.
     #[serde(skip_serializing_if = "Option::is_none")]
     expired: Option<String>,
     more: bool,

@@ -35,7 +35,7 @@ impl LastMessage {
     }
 }
 
-/// What a list of rooms shows of one room.
+/// A room's unread count and last message, as a list of rooms shows them.
 #[derive(Serialize)]
 pub(crate) struct RoomSummary {
     pub unread: usize,
