@@ -24,7 +24,7 @@ const SUMMARY_TIMEOUT_MS = 1000;
 const DROPS_MAX = 5;
 // Limits of the server.
 const REQUEST_BYTES_MAX = 999_000;
-const PREVIEW_BYTES_MAX = 1024;
+const SUMMARY_BYTES_MAX = 1024;
 const CHANGES_PER_PAGE_MAX = 1000;
 const NAMES_PER_QUERY_MAX = 100;
 const UNREAD_MAX = 100;
@@ -60,7 +60,9 @@ const isAddressOf = ({ room, to }, entry) => (room == null ? isSameName(to, entr
 /** The id of the message that a request changes. @type {(request: Request) => Id | undefined} */
 const changedIdOf = ({ event, payload }) => (event === "message" ? undefined : payload?.id);
 /** @type {(message: Message) => RoomDetails["last"]} */
-const previewOf = ({ id, user, at, text }) => (jsonBytes(text) > PREVIEW_BYTES_MAX ? { id, user, at } : { id, user, at, text });
+const summaryOf = ({ id, user, at, text }) => (jsonBytes(text) > SUMMARY_BYTES_MAX ? { id, user, at } : { id, user, at, text });
+/** @type {(room: string) => RoomDetails} */
+const emptyRoom = (room) => ({ room, last: null, read: null, unread: 0 });
 
 /** Returns `before` if `next` has the same members, so that React does not render again. @type {<T extends object>(before: T, next: T) => T} */
 function reuse(before, next) {
@@ -307,11 +309,16 @@ export function createStore(socket, { pageSize = 50 } = {}) {
       [user, can, connected, errors.socket] = [ready.user, ready.can ?? [], true, null];
       outbox.forEach(endBackoff);
       for (const mark of marks.values()) mark.isSent = false;
-      if (ready.recovered) joinPreviews(unlistedHistories());
-      else restorePreviews();
+      if (ready.recovered) {
+        joinPreviews(unlistedHistories());
+      } else {
+        mutedRooms.clear();
+        restorePreviews();
+      }
       if (!ready.recovered || errors.list) return refresh();
       // A replay has no expiries, and does not say whether the new token has other rights.
       const received = new Set(ready.rooms);
+      for (const room of received) mutedRooms.delete(room);
       for (const room of [...received, ...mutedRooms]) if (!rooms.has(room)) staleRooms.add(room);
       for (const entry of rooms.values()) {
         if (entry.unread > 0 || entry.only || (entry.with === undefined && !received.has(entry.room))) staleRooms.add(entry.room);
@@ -336,12 +343,12 @@ export function createStore(socket, { pageSize = 50 } = {}) {
       if (entry.last && id <= entry.last.id) return;
       const added = Number(message.user !== user && !entry.only && id > (entry.read ?? ""));
       if (mark && id > mark.id) mark.unread += added;
-      setRoom(room, { ...entry, last: previewOf(message), unread: Math.min(entry.unread + added, UNREAD_MAX) });
+      setRoom(room, { ...entry, last: summaryOf(message), unread: Math.min(entry.unread + added, UNREAD_MAX) });
     },
     "moim:edited"(message) {
       const { room, id, moim } = message;
       for (const history of historiesOf(room)) history.replace(id, (old) => [withReactions(message, moim?.reactions, moim?.mine ?? old.moim?.mine)]);
-      updateRoom(room, ({ last }) => last?.id === id && { last: previewOf(message) });
+      updateRoom(room, ({ last }) => last?.id === id && { last: summaryOf(message) });
     },
     "moim:reacted"({ room, id, reactions, mine }) {
       for (const history of historiesOf(room)) history.replace(id, (old) => [withReactions(old, reactions, mine ?? old.moim?.mine)]);
@@ -368,7 +375,7 @@ export function createStore(socket, { pageSize = 50 } = {}) {
       onMembership(event);
     },
     "moim:conversation"({ room, with: partner, listed }) {
-      setRoom(room, listed ? (rooms.get(room) ?? { room, with: partner, last: null, read: null, unread: 0 }) : undefined);
+      setRoom(room, listed ? (rooms.get(room) ?? { ...emptyRoom(room), with: partner }) : undefined);
       if (listed) staleRooms.add(room);
     },
     "moim:members": ({ room }) => markMembersStale(room),
@@ -408,7 +415,7 @@ export function createStore(socket, { pageSize = 50 } = {}) {
       payload: { details: true, session: true, names, ...listCursor },
       apply(ack) {
         // A node of a version without abilities lists only names.
-        const entries = ack.rooms.map((/** @type {any} */ entry) => (entry.room ? entry : { room: entry, last: null, read: null, unread: 0 }));
+        const entries = ack.rooms.map((/** @type {any} */ entry) => (entry.room ? entry : emptyRoom(entry)));
         const found = new Map(entries.map((/** @type {RoomDetails} */ entry) => [entry.room, entry]));
         for (const room of [...found.keys(), ...(names ?? [])]) {
           setRoom(room, found.get(room));
@@ -500,10 +507,10 @@ export function createStore(socket, { pageSize = 50 } = {}) {
     return entryAt(address)?.room ?? (to == null ? String(address.room).normalize().trim() : `\t${to}`);
   }
 
-  /** True if `later` must not overtake `earlier`, which is held up. @type {(later: OutboxEntry, earlier: OutboxEntry) => boolean} */
-  function mustFollow(later, earlier) {
-    const [{ event }, first, room] = [later.request, earlier.request, roomOf(later.request)];
-    if (room !== roomOf(first) || (earlier.isPreview && !later.isPreview && rooms.has(room))) return false;
+  /** True if `later` must not overtake `earlier`, which is held up in the same room. @type {(later: OutboxEntry, earlier: OutboxEntry, room: string) => boolean} */
+  function mustFollow(later, earlier, room) {
+    const [{ event }, first] = [later.request, earlier.request];
+    if (earlier.isPreview && !later.isPreview && rooms.has(room)) return false;
     if (event === "delete") return first.event === "join";
     if (event === "block") return first.event === "block";
     return [event, first.event].some((each) => ["join", "leave", "block"].includes(each)) || changedIdOf(later.request) === changedIdOf(first);
@@ -512,8 +519,14 @@ export function createStore(socket, { pageSize = 50 } = {}) {
   /** The next request to send. Retries come last, because a slow one would starve the others. */
   function nextChange() {
     /** @type {OutboxEntry[]} */ const retries = [];
-    for (const [nth, entry] of outbox.entries()) {
-      if (entry.backoff || outbox.some((earlier, index) => index < nth && mustFollow(entry, earlier))) continue;
+    /** @type {Map<string, OutboxEntry[]>} */ const heldUp = new Map();
+    for (const entry of outbox) {
+      const room = roomOf(entry.request);
+      const earlier = heldUp.get(room) ?? [];
+      const isBlocked = entry.backoff || earlier.some((each) => mustFollow(entry, each, room));
+      earlier.push(entry);
+      heldUp.set(room, earlier);
+      if (isBlocked) continue;
       if (!entry.error) return entry;
       retries.push(entry);
     }

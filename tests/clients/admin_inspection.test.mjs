@@ -9,8 +9,10 @@ import { Client } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
 import { http } from "./harness/http.mjs";
 import { Page } from "./harness/manual.mjs";
+import { skipWithoutRelease, unpack } from "./harness/releases.mjs";
 import { eventually } from "./harness/wait.mjs";
 
+const OLD_RELEASE = "a7cd9a8";
 const wordsOf = (output) => output.replace(/^(0\w{10} .* UTC|[\w-]{16} )/gm, "… ").trim().split(/\s+/);
 
 test("rooms and users, each with the narrowest role", withCluster({ nodes: 1, settings: CAN_ALL, start: false }, async ({ cluster, cluster: { nodes: [node] }, step }) => {
@@ -83,4 +85,14 @@ test("rooms and users, each with the narrowest role", withCluster({ nodes: 1, se
     assert.deepEqual(await totals(), [3, 1]);
     assert.match(await run("backend", ["user", "erase", "eve"], 1), /nothing is stored/);
   });
+}));
+
+test("room show lists the messages of a node of an earlier release", { skip: skipWithoutRelease(OLD_RELEASE) }, withCluster({ nodes: 1, start: false }, async ({ cluster, cluster: { nodes: [node] } }) => {
+  node.bin = unpack(OLD_RELEASE, cluster.folder);
+  node.start();
+  await cluster.allReady();
+  const ada = await Client.ready(node.url, { user: "ada" });
+  await ada.ok("join", "lobby");
+  await ada.ok("message", { room: "lobby", text: "hello" });
+  assert.match(await moim(["room", "show", "lobby", ...adminOf(node)]), /ada +"?hello/);
 }));

@@ -11,12 +11,14 @@ import { spawnGuarded } from "./harness/guard.mjs";
 import { Haproxy } from "./harness/haproxy.mjs";
 import { Load } from "./harness/load.mjs";
 import { http } from "./harness/http.mjs";
+import { skipWithoutRelease, unpack } from "./harness/releases.mjs";
 import { rollingRestart } from "./harness/rolling_restart.mjs";
 import { withBackend } from "./harness/signed_backend.mjs";
 import { eventually } from "./harness/wait.mjs";
 
 const skip = CHROMIUM ? false : "needs chromium";
 const CLIENTS = 24;
+const OLD_RELEASE = "a7cd9a8";
 
 /// The dashboard of a node, and every error in its console.
 async function open(browser, address, options) {
@@ -217,4 +219,17 @@ test("the dashboard shows the chat", { skip }, withBackend({ nodes: 1 }, async (
       await tab.page.close();
     }
   });
+}));
+
+test("the rate is unknown while a node of an earlier release serves clients", { skip: skip || skipWithoutRelease(OLD_RELEASE) }, withCluster({ start: false }, async ({ cluster, cleanup }) => {
+  const [current, old] = cluster.nodes;
+  old.bin = unpack(OLD_RELEASE, cluster.folder);
+  for (const node of cluster.nodes) node.start();
+  await cluster.allReady();
+  const browser = await startBrowser();
+  cleanup(() => browser.close());
+  const { shows } = await open(browser, `127.0.0.1:${current.admin}`);
+  await shows("#chat-rate dd", /^\D+$/);
+  await old.kill();
+  await shows("#chat-rate dd", /^0$/);
 }));

@@ -7,6 +7,7 @@ import { join } from "node:path";
 import { createStore } from "../../src/chat/moim-store.mjs";
 import { Backend } from "./harness/backend.mjs";
 import { CAN_ALL, updated } from "./harness/chat.mjs";
+import { adminOf, moim } from "./harness/cli.mjs";
 import { Client, unique } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
 import { http } from "./harness/http.mjs";
@@ -271,4 +272,13 @@ test("messages that expire in an idle room leave a store and a cache", withClust
   await away(absent, () => present.next("moim:expired", ({ id }) => id === acks[1].id));
   for (const { store } of [present, absent]) assert.deepEqual([textsOf(store, room), store.getSnapshot().rooms[0].unread], [[2], 1]);
   assert.deepEqual((await updated(writer, room, cache)).map(({ text }) => text), [2]);
+}));
+
+test("refresh finds imported messages, which have no event", withCluster({ nodes: 1 }, async ({ cluster: { nodes: [node] } }) => {
+  const room = "archive";
+  const { store } = await device(node.url, [room]);
+  await moim(["import", "-", ...adminOf(node)], { input: JSON.stringify({ room, user: "ada", text: "old", at: Date.now() - 60_000 }) });
+  store.refresh();
+  await settled(store);
+  assert.deepEqual(textsOf(store, room), ["old"]);
 }));

@@ -12,7 +12,7 @@ import { copyExamples } from "./harness/examples.mjs";
 import { spawnGuarded } from "./harness/guard.mjs";
 import { http } from "./harness/http.mjs";
 import { freePort } from "./harness/ports.mjs";
-import { missing, releases, unpack } from "./harness/releases.mjs";
+import { skipWithoutRelease, unpack } from "./harness/releases.mjs";
 import { ALLOW, gate, newWebhookSecret, withBackend } from "./harness/signed_backend.mjs";
 import { eventually } from "./harness/wait.mjs";
 import { run } from "./hosts/command.mjs";
@@ -290,8 +290,7 @@ async function expectGapFirst(node, backend) {
   await isDelivered(backend, await post(node, "afterwards"));
 }
 
-const oldReleaseIsMissing = missing || (!releases.includes(OLD_RELEASE) && `MOIM_TEST_RELEASES has no release ${OLD_RELEASE}`);
-for (const [maker, skip, program] of [["this version", false, () => BIN], [OLD_RELEASE, oldReleaseIsMissing, (folder) => unpack(OLD_RELEASE, folder)]]) {
+for (const [maker, skip, program] of [["this version", false, () => BIN], [OLD_RELEASE, skipWithoutRelease(OLD_RELEASE), (folder) => unpack(OLD_RELEASE, folder)]]) {
   test(`a cluster that is restored from a backup of ${maker} sends a gap first`, { skip }, withBackend(LONE_NODE, async ({ cluster, backend }) => {
     const [[node], backup] = [cluster.nodes, join(cluster.folder, "chat.backup")];
     await loseAllData(cluster);

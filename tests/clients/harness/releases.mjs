@@ -15,6 +15,9 @@ export const releases = files.flatMap((file) => file.match(/^moim-(.+)\.xz$/)?.[
 /// Reason why no upgrade can be tried, or false.
 export const missing = releases.length ? skipWithout("xz") : "MOIM_TEST_RELEASES names no folder with released binaries for this machine";
 
+/// Reason why that release cannot be run, or false.
+export const skipWithoutRelease = (release) => missing || (!releases.includes(release) && `MOIM_TEST_RELEASES has no release ${release}`);
+
 /// Unpacks the binary of a release into `folder` and returns its path.
 export function unpack(release, folder) {
   const path = join(folder, `moim-${release}`);

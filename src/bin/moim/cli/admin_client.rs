@@ -132,6 +132,15 @@ impl AdminClient {
         }
     }
 
+    /// Like [`AdminClient::get_json`], but reads `fallback` after status 400, which an earlier version gives for a parameter
+    /// that it does not know.
+    pub async fn get_json_with_fallback<T: DeserializeOwned>(&self, path: &str, fallback: &str) -> Result<T, CliError> {
+        match self.request(Method::GET, path).await? {
+            (StatusCode::BAD_REQUEST, ..) => self.get_json(fallback).await,
+            response => Self::read_json_response(path, response),
+        }
+    }
+
     fn read_json_response<T: DeserializeOwned>(
         path: &str,
         (status, body, address): (StatusCode, Bytes, &str),

@@ -137,10 +137,7 @@ async fn show_room(name: &str, messages: u8, page: PageArgs) -> Result<(), CliEr
     if messages > 0 {
         let path = format!("{room_path}/messages?ns={}&limit={messages}", percent_encode(&page.ns));
         // A node before 0.3.0 refuses `what`. Its page also has joins and leaves.
-        let history: History = match admin.get_json(&format!("{path}&what=message")).await {
-            Ok(history) => history,
-            Err(_) => admin.get_json(&path).await?,
-        };
+        let history: History = admin.get_json_with_fallback(&format!("{path}&what=message"), &path).await?;
         let row = |Entry { id, at, user, what, text }| {
             let text = match what.as_str() {
                 "message" => excerpt(text.as_deref().unwrap_or(RawValue::NULL)),
