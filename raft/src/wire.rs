@@ -116,7 +116,9 @@ impl From<&LogEntry> for WireEntry {
     }
 }
 
-impl TryFrom<WireEntry> for openraft::Entry<CommittedLeaderId, EntryPayload<EncodedBatch, NodeId, Peer>> {
+impl TryFrom<WireEntry>
+    for openraft::Entry<CommittedLeaderId, EntryPayload<EncodedBatch, openraft::Membership<NodeId, Peer>>>
+{
     type Error = Error;
 
     fn try_from(wire: WireEntry) -> Result<Self> {

@@ -118,12 +118,14 @@ impl Leadership {
     pub async fn run(self: Arc<Self>) {
         let mut last_transfer: Option<Instant> = None;
         loop {
-            let (why, pause) = match self.unfit_reason(self.local.node()) {
+            let (unfit, leads) = (self.unfit_reason(self.local.node()), self.consensus.leading_term().is_some());
+            self.set_transfer_expiry(leads && unfit.is_none_or(|why| why.may_campaign(true)));
+            let (why, pause) = match unfit {
                 Some(why) => (Some(why.to_string()), UNFIT_LEADER_RETRY_DELAY),
                 None => (self.consensus.space.full_reason(), FULL_DISK_LEADER_RETRY_DELAY),
             };
             if let Some(why) = why
-                && self.consensus.leading_term().is_some()
+                && leads
                 && last_transfer.is_none_or(|at| at.elapsed() >= pause)
             {
                 last_transfer = Some(Instant::now());
@@ -131,6 +133,15 @@ impl Leadership {
                 self.transfer_leadership().await;
             }
             next_tick(LEADER_FITNESS_INTERVAL).await;
+        }
+    }
+
+    /// Sets whether this leader stands for election again after a transfer that has failed. It takes no writes until then,
+    /// and no other node may be able to win. Only openraft's own election timer can make a leader stand.
+    fn set_transfer_expiry(&self, expires: bool) {
+        let settings = self.consensus.raft.runtime_config();
+        if settings.is_elect_enabled() != expires {
+            settings.elect(expires);
         }
     }
 

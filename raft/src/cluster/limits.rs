@@ -62,8 +62,6 @@ pub const LOST_CLUSTER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between two comparisons of the clocks.
 pub const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Timeout of a vote request. A voter syncs before it responds, so a slower disk than this cannot vote.
-pub(crate) const VOTE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between two progress probes of each other node.
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// Time for which a node that starts waits for silent voters: if another voter is running, and if none is.

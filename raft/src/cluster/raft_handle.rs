@@ -25,10 +25,9 @@ use tokio::time::{Instant, timeout};
 use super::{
     latency::Latency,
     limits::{
-        HEARTBEAT_PAUSE_DURATION, HEARTBEAT_PAUSE_THRESHOLD, NODE_UP_TIMEOUT, READY_WITHOUT_LEADER_TIMEOUT,
-        VOTE_TIMEOUT,
+        HEARTBEAT_PAUSE_DURATION, HEARTBEAT_PAUSE_THRESHOLD, NO_QUORUM_TIMEOUT, NODE_UP_TIMEOUT,
+        READY_WITHOUT_LEADER_TIMEOUT,
     },
-    majority,
     probes::Probes,
 };
 use crate::{
@@ -36,7 +35,7 @@ use crate::{
     disk::{log::Log, space::SpaceMonitor},
     error::{Error, Result},
     machine::StateMachine,
-    net::{LeaderConfirmations, LeaderContact},
+    net::LeaderContact,
     raft::{LogId, Peer, TypeConfig, Vote},
     tick::next_tick,
 };
@@ -50,7 +49,6 @@ pub(crate) struct RaftHandle {
     pub log: Log,
     pub probes: Probes,
     leader_contact: LeaderContact,
-    confirmations: LeaderConfirmations,
     /// Vote and commit index in the last request of a leader.
     leader_request: Arc<Mutex<Option<(Vote, u64)>>>,
     node: NodeId,
@@ -73,7 +71,6 @@ impl RaftHandle {
     pub fn new(
         raft: Raft<TypeConfig, StateMachine>,
         leader_contact: LeaderContact,
-        confirmations: LeaderConfirmations,
         node: NodeId,
         space: SpaceMonitor,
         log: Log,
@@ -84,7 +81,6 @@ impl RaftHandle {
             log,
             probes: Probes::default(),
             leader_contact,
-            confirmations,
             leader_request: Arc::default(),
             node,
             quiet: Arc::default(),
@@ -236,19 +232,10 @@ impl RaftHandle {
     /// Index up to which this leader has committed, after a quorum confirmed that it leads.
     pub async fn read_index(&self) -> Result<u64> {
         self.check_not_paused()?;
-        let (term, began) = (self.vote().leader_id().term, Instant::now());
-        let confirmed = async {
-            let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
-            self.confirmations.wait_for(term, began, |followers| self.is_quorum_with(followers)).await;
-            Some(linearizer.read_log_id().index())
-        };
-        let index = timeout(READY_WITHOUT_LEADER_TIMEOUT, confirmed).await.ok().flatten();
-        index.ok_or_else(|| Error::unavailable("no quorum confirms that this node leads"))
-    }
-
-    fn is_quorum_with(&self, mut nodes: BTreeSet<NodeId>) -> bool {
-        nodes.insert(self.node);
-        self.voter_sets().0.iter().all(|voters| voters.intersection(&nodes).count() >= majority(voters.len()))
+        match timeout(READY_WITHOUT_LEADER_TIMEOUT, self.raft.get_read_linearizer(ReadPolicy::ReadIndex)).await {
+            Ok(Ok(linearizer)) => Ok(linearizer.read_log_id().index()),
+            Ok(Err(_)) | Err(_) => Err(Error::unavailable("no quorum confirms that this node leads")),
+        }
     }
 
     /// Fails while this leader pauses its heartbeats, because a read or a write would act as one.
@@ -273,17 +260,10 @@ impl RaftHandle {
             };
             let quiet = should_pause_heartbeats(last_ack.elapsed());
             self.quiet.store(quiet, Ordering::Relaxed);
-            let is_due = term.is_some_and(|term| !self.have_all_confirmed(term, Instant::now() - period / 2));
-            if is_due && !quiet && self.raft.trigger().heartbeat().await.is_err() {
+            if term.is_some() && !quiet && self.raft.trigger().heartbeat().await.is_err() {
                 return;
             }
         }
-    }
-
-    /// True if all followers have accepted a request since then. A recent append replaces a heartbeat.
-    fn have_all_confirmed(&self, term: u64, since: Instant) -> bool {
-        let confirmed = self.confirmations.followers_since(term, since);
-        self.members().iter().all(|(id, _)| *id == self.node || confirmed.contains(id))
     }
 
     /// Waits until Raft has stopped by itself, and returns the reason.
@@ -314,7 +294,7 @@ pub(crate) fn map_write_error(error: RaftError<TypeConfig, ClientWriteError<Type
 }
 
 /// True if a leader pauses its heartbeats after this time without a response from a quorum.
-fn should_pause_heartbeats(since_ack: Duration) -> bool {
+pub(super) fn should_pause_heartbeats(since_ack: Duration) -> bool {
     since_ack
         .checked_sub(HEARTBEAT_PAUSE_THRESHOLD)
         .is_some_and(|time| (time.as_millis() / HEARTBEAT_PAUSE_DURATION.as_millis()).is_multiple_of(2))
@@ -350,18 +330,26 @@ impl LeaderWatch {
     }
 }
 
-/// Settings of openraft. `election` is the base election timeout, see [`super::limits::ELECTION_TIMEOUT`]. Snapshots
-/// and purges are left to [`crate::cluster::log_retention`], because openraft can only count entries.
-pub fn raft_config(election: Duration) -> Result<openraft::Config> {
-    let longest = VOTE_TIMEOUT.max(election * 2).as_millis() as u64;
+/// Settings of openraft. `election` is the base election timeout, see [`super::limits::ELECTION_TIMEOUT`], and `heartbeat`
+/// is the interval of heartbeats. Snapshots and purges are left to [`crate::cluster::log_retention`], because openraft
+/// can only count entries.
+pub fn raft_config(election: Duration, heartbeat: Duration) -> Result<openraft::Config> {
+    let millis = |time: Duration| time.as_millis() as u64;
+    let lease = millis(NO_QUORUM_TIMEOUT.max(election * 2));
     let raft = openraft::Config {
         cluster_name: "moim".to_owned(),
-        // openraft's timers are off, because `election` and `RaftHandle::run_heartbeat_loop` replace them. The three
-        // times remain as the timeout of a heartbeat, the timeout of a vote request, and the longest lease.
+        // openraft's timers are off, because `election` and `RaftHandle::run_heartbeat_loop` replace them. Only a leader
+        // has openraft's election timer: see `Leadership::run`.
         enable_tick: false,
-        heartbeat_interval: NODE_UP_TIMEOUT.as_millis() as u64,
-        election_timeout_min: longest,
-        election_timeout_max: longest + 1,
+        enable_elect: false,
+        enable_pre_vote: Some(true),
+        // The interval remains as the timeout of a heartbeat.
+        heartbeat_interval: millis(NODE_UP_TIMEOUT),
+        // A recent append replaces a heartbeat.
+        heartbeat_min_interval: Some(millis(heartbeat.min(NODE_UP_TIMEOUT) / 2)),
+        // After this time, a leader without a quorum refuses writes, and a leadership transfer expires.
+        election_timeout_min: lease,
+        election_timeout_max: lease + 1,
         // A restarted leader must be elected again.
         enable_leader_restore: Some(false),
         allow_log_reversion: None,

@@ -1,12 +1,11 @@
 //! Filters the Raft requests of other nodes before openraft gets them: applies the rules of [`rollback`](super::rollback)
-//! and [`election`](super::election), and responds to heartbeats and probes while the disk is slow.
+//! and [`election`](super::election), and responds to heartbeats and probes while openraft is blocked.
 
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, future::BoxFuture};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use tokio::{task::spawn_blocking, time::timeout};
 
@@ -19,8 +18,9 @@ use crate::{
     raft::{LogId, NodeId, SnapshotMeta, TypeConfig, Vote},
 };
 
-/// Timeout for openraft's own response to a heartbeat, which waits for the sync of all earlier entries.
-const HEARTBEAT_SYNC_TIMEOUT: Duration = Duration::from_millis(50);
+/// Timeout for openraft's own response to a heartbeat. It sends none while it syncs a vote, installs a snapshot, or
+/// waits for capacity in the queue of the disk or of apply.
+const HEARTBEAT_RESPONSE_TIMEOUT: Duration = Duration::from_millis(50);
 /// Entries are refused while a sync has been pending for this long, or the leader's retries would fill the memory.
 const APPEND_BACKPRESSURE_AGE: Duration = Duration::from_secs(5);
 
@@ -33,7 +33,7 @@ pub(crate) struct RaftRequestFilter {
 }
 
 impl RaftRequestFilter {
-    async fn filter_append(&self, rpc: AppendEntriesRequest<TypeConfig>) -> Result<AppendEntriesResponse<TypeConfig>> {
+    async fn filter_append(&self, rpc: AppendEntriesRequest<TypeConfig>) -> Result<AppendResult<TypeConfig>> {
         self.rollback.wait_until_passed().await;
         let (vote, prev, is_heartbeat) = (rpc.vote, rpc.prev_log_id, rpc.entries.is_empty());
         if self.admit_leader(vote, prev.into_iter().chain(rpc.entries.iter().map(|entry| entry.log_id)))? {
@@ -47,9 +47,9 @@ impl RaftRequestFilter {
         if !is_heartbeat {
             return response.await;
         }
-        match timeout(HEARTBEAT_SYNC_TIMEOUT, &mut response).await {
+        match timeout(HEARTBEAT_RESPONSE_TIMEOUT, &mut response).await {
             Ok(response) => response,
-            Err(_) if self.consensus.log.confirms_heartbeat(vote, prev) => Ok(AppendEntriesResponse::Success),
+            Err(_) if self.consensus.log.confirms_heartbeat(vote, prev) => Ok(Ok(prev)),
             Err(_) => response.await,
         }
     }
@@ -70,17 +70,14 @@ impl RaftRequestFilter {
         if !self.rollback.may_lead(rpc.last_log_id) {
             return Ok(VoteResponse::new(self.consensus.vote(), self.consensus.log.last_log_id(), false));
         }
-        // The flag overrides openraft's own lease, which is far longer.
-        rpc.leadership_transfer |= self.election.lease_left().is_zero();
+        // Workaround: openraft ignores its lease if the request names this node's leader as the source of a transfer.
+        rpc.leadership_transfer_from = Some(self.consensus.vote());
         self.inner.vote(rpc).await
     }
 }
 
 impl Consensus for RaftRequestFilter {
-    fn append(
-        &self,
-        rpc: AppendEntriesRequest<TypeConfig>,
-    ) -> BoxFuture<'_, Result<AppendEntriesResponse<TypeConfig>>> {
+    fn append(&self, rpc: AppendEntriesRequest<TypeConfig>) -> BoxFuture<'_, Result<AppendResult<TypeConfig>>> {
         self.filter_append(rpc).boxed()
     }
 

@@ -15,6 +15,7 @@
 //! only the position of an older entry, in 16 bytes. The entry itself is read from its file, and its checksum is
 //! verified. A wrong checksum is fatal, like a failed write.
 
+mod deferred_payloads;
 mod in_memory_tail;
 
 use std::{
@@ -22,7 +23,10 @@ use std::{
     io,
     ops::{Bound, RangeBounds},
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -34,6 +38,7 @@ use openraft::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
+pub(crate) use self::deferred_payloads::PayloadLoader;
 use self::in_memory_tail::{LogReadPlan, LogTail, VoteSync};
 use super::wal::{
     self, SyncTimer, Wal, WalJobCallback, WalQueuePermit,
@@ -63,6 +68,8 @@ struct LogInner {
     wal: Wal,
     /// Shared with the queued writes, which record their positions here once they are written.
     tail: Arc<Mutex<LogTail>>,
+    /// See [`Log::defer_payloads`].
+    defers_payloads: AtomicBool,
 }
 
 /// Replays one record of the file. Entries are decoded, so that one of a later version is refused at the start.
@@ -95,7 +102,8 @@ impl Log {
             .map(|extent| wal::read_wal_records(dir, &[extent], |record| decode_log_entry(&record)))
             .transpose()?;
         tail.set_last_log_id(last.iter().flatten().map(|entry| entry.log_id).next());
-        Ok(Self(Arc::new(LogInner { dir: dir.to_path_buf(), wal, tail: Arc::new(Mutex::new(tail)) })))
+        let tail = Arc::new(Mutex::new(tail));
+        Ok(Self(Arc::new(LogInner { dir: dir.to_path_buf(), wal, tail, defers_payloads: AtomicBool::new(false) })))
     }
 
     /// Writes what is queued and ends the thread. Later writes fail. Must be called after openraft has shut down.
@@ -262,7 +270,7 @@ impl RaftLogReader<TypeConfig> for Log {
         self.read_entries(start, end, READ_BYTES_MAX).await
     }
 
-    /// Reads in parts, because apply may read all of the log after a start, and only a part of it may be in memory.
+    /// Reads in parts, because the range may be larger than the memory.
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<LogEntry>> + OptionalSend
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
@@ -272,7 +280,10 @@ impl RaftLogReader<TypeConfig> for Log {
         let parts = stream::try_unfold(start, move |start| {
             let log = log.clone();
             async move {
-                let part = log.read_entries(start, end, READ_BYTES_MAX).await?;
+                let mut part = log.read_entries(start, end, READ_BYTES_MAX).await?;
+                if log.0.defers_payloads.load(Ordering::Relaxed) {
+                    part.iter_mut().for_each(deferred_payloads::remove_payload);
+                }
                 let next = part.last().map(|entry| entry.log_id.index + 1);
                 Ok::<_, io::Error>(next.map(|next| (stream::iter(part.into_iter().map(Ok)), next)))
             }

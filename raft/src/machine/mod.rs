@@ -26,6 +26,7 @@ use crate::{
     command::NodeId,
     disk::{
         checkpoint::{self, AppliedPoint, Checkpoints, LoadedCheckpoint, SledHealth},
+        log::PayloadLoader,
         snapshot::{SnapshotReader, Snapshots},
     },
     error::{Error, Result},
@@ -75,6 +76,8 @@ pub struct StateMachine {
     checkpointed_id: Option<LogId>,
     /// Number of written checkpoints whose overlay was dropped from memory.
     released_overlays: u64,
+    /// Set if entries arrive without their batches.
+    payloads: Option<PayloadLoader>,
     /// Dropped after all other fields, so after the last checkpoint of a clean stop was written.
     _alive: oneshot::Sender<()>,
 }
@@ -97,9 +100,22 @@ impl StateMachine {
         let replica = Arc::new(Replica::open(node, levels, proposals, found)?);
         let checkpointed_id = replica.lock().applied;
         let (alive, gone) = oneshot::channel();
-        let machine =
-            Self { replica, checkpoints, snapshots, feed, stop, checkpointed_id, released_overlays: 0, _alive: alive };
+        let machine = Self {
+            replica,
+            checkpoints,
+            snapshots,
+            feed,
+            stop,
+            checkpointed_id,
+            released_overlays: 0,
+            payloads: None,
+            _alive: alive,
+        };
         Ok((machine, gone))
+    }
+
+    pub(crate) fn set_payload_loader(&mut self, loader: PayloadLoader) {
+        self.payloads = Some(loader);
     }
 
     pub fn replica(&self) -> Arc<Replica> {
@@ -247,7 +263,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + Send,
     {
-        while let Some((entry, responder)) = entries.try_next().await? {
+        while let Some((mut entry, responder)) = entries.try_next().await? {
+            if let Some(payloads) = &mut self.payloads {
+                entry = payloads.load(entry).await?;
+            }
             self.apply_entry(entry).await?;
             self.checkpoint_if_due(false);
             self.wait_for_checkpoint_backlog().await?;

@@ -24,7 +24,7 @@ use super::{
         call::{CallRequest, CallResponse},
         frame::{self, FRAME_BYTES_MAX, Frame, FrameBody, ONE_WAY_FRAME_ID},
         hello::Lane,
-        raft_rpc::{RaftRequest, RaftResponse, append_request_from_wire, leader_transfer_from_wire},
+        raft_rpc::{RaftRequest, RaftResponse, append_request_from_wire, last_log_id_of, leader_transfer_from_wire},
     },
     replication::{raft_rpc_handler::Consensus, snapshot_transfer::SnapshotReceiver},
     rpc::link::{FrameOutbox, run_frame_writer},
@@ -245,7 +245,9 @@ impl PeerServer {
     async fn handle_raft(&self, sender: NodeId, request: RaftRequest) -> Result<RaftResponse> {
         Ok(match request {
             RaftRequest::Append { vote, prev, entries, commit } => {
-                self.consensus.append(append_request_from_wire(vote, prev, entries, commit)?).await?.into()
+                let rpc = append_request_from_wire(vote, prev, entries, commit)?;
+                let last = last_log_id_of(&rpc);
+                RaftResponse::from_append(self.consensus.append(rpc).await?, last)
             }
             RaftRequest::Vote(rpc) => self.consensus.vote(rpc.into()).await?.into(),
             RaftRequest::PreVote(rpc) => self.consensus.pre_vote(rpc.into()).await?.into(),

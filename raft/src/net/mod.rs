@@ -60,8 +60,7 @@ pub use protocol::{
 };
 pub(crate) use protocol::{membership::NODE_REMOVED_MESSAGE, progress::PendingAges};
 pub(crate) use replication::{
-    follower_acks::FollowerAcks, leader_confirmations::LeaderConfirmations, raft_client::ProbeOutcome,
-    snapshot_file::remove_stale_snapshots,
+    follower_acks::FollowerAcks, raft_client::ProbeOutcome, snapshot_file::remove_stale_snapshots,
 };
 pub use replication::{
     leader_contact::LeaderContact,

@@ -87,8 +87,6 @@ impl Store {
         async move {
             wait_until_folder_unlocked(&config.data).await?;
             let (proposals, tasks) = (Arc::new(Proposals::default()), StoreTasks::default());
-            // The first histogram of a process builds 25 MiB of tables. openraft would do that after the files have opened.
-            tasks.tracker.spawn_blocking(base2histogram::Histogram::<()>::new);
             let files = NodeFiles::open(&config.data, config.disk, &proposals.observer).await?;
             rollback::check_stored_verdict(&config.data, files.identity.node())?;
             let stored_claim = AddressClaimMonitor::read_stored_claim(&config.data)?;
@@ -136,18 +134,18 @@ impl StartedRaftParts {
         let local = Arc::new(local);
         let machine =
             StateMachine::open(node, levels, checkpoints, found, snapshots.clone(), proposals.clone(), feed, stop);
-        let (machine, machine_dropped) = machine?;
+        let (mut machine, machine_dropped) = machine?;
+        machine.set_payload_loader(log.defer_payloads());
         let (replica, health) = (machine.replica(), machine.health());
         replica.events.load(&config.data, replica.read(|state| state.hash()))?;
         log.protect_committed();
         replica.refuse_gaps();
         // Unacknowledged appends can delay an election by their grace period, so it is a fraction of the timeout.
         let network = PeerClientFactory::new(local.clone()).with_append_grace(config.election / 3);
-        let settings = Arc::new(raft_handle::raft_config(config.election)?);
+        let settings = Arc::new(raft_handle::raft_config(config.election, config.heartbeat)?);
         let raft = Raft::build(node, settings, network.clone(), log.clone(), machine).await.map_err(Error::fatal)?;
         let leader_contact = LeaderContact::default();
-        let consensus =
-            RaftHandle::new(raft.clone(), leader_contact.clone(), network.confirmations(), node, space, log.clone());
+        let consensus = RaftHandle::new(raft.clone(), leader_contact.clone(), node, space, log.clone());
         local.set_cluster_view(PeerClusterView { replica: replica.clone(), consensus: consensus.clone() });
         super::events::set_leader_lookup(&replica, &consensus);
         raft.run();

@@ -23,8 +23,7 @@ use moim_raft::{
     raft::{NodeId, Peer, SnapshotMeta, TypeConfig, Vote},
 };
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use tokio::{
     net::TcpStream,
@@ -47,17 +46,15 @@ pub struct RecordingRaft {
 }
 
 impl Consensus for RecordingRaft {
-    fn append(
-        &self,
-        rpc: AppendEntriesRequest<TypeConfig>,
-    ) -> BoxFuture<'_, Result<AppendEntriesResponse<TypeConfig>>> {
+    fn append(&self, rpc: AppendEntriesRequest<TypeConfig>) -> BoxFuture<'_, Result<AppendResult<TypeConfig>>> {
         let responds = !(rpc.entries.is_empty() && self.stalls_empty_appends.load(Ordering::SeqCst));
+        let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
         self.appended.lock().unwrap().push(rpc);
         Box::pin(async move {
             if !responds {
                 std::future::pending::<()>().await;
             }
-            Ok(AppendEntriesResponse::Success)
+            Ok(Ok(last))
         })
     }
 

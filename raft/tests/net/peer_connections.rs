@@ -23,7 +23,7 @@ use openraft::{
     entry::RaftEntry,
     errors::{RPCError, ReplicationClosed, StreamingError},
     network::{RPCOption, RaftNetworkFactory, RaftNetworkV2},
-    raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest},
+    raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest},
     storage::Snapshot,
 };
 use tempfile::TempDir;
@@ -368,15 +368,14 @@ async fn raft_requests_and_responses_arrive_unchanged() {
     let mut client = network.new_client(b.id, &peer_info(&b)).await;
     let rpc = append_entries_request(&[Bytes::from_static(b"x"), Bytes::from(vec![7; 100_000])]);
     let reply = client.append_entries(rpc.clone(), default_rpc_option()).await.unwrap();
-    assert_eq!(reply, AppendEntriesResponse::Success);
+    assert_eq!(reply, Ok(Some(log_id(6))));
     let got = b.raft.appended.lock().unwrap().pop().unwrap();
     assert_eq!((got.vote, got.prev_log_id, got.leader_commit), (rpc.vote, rpc.prev_log_id, rpc.leader_commit));
     assert_eq!(got.entries, rpc.entries);
 
     let mut beat = network.new_heartbeat_client(b.id, &peer_info(&b)).await;
     beat.append_entries(append_entries_request(&[]), default_rpc_option()).await.unwrap();
-    let mut rpc = VoteRequest::<TypeConfig>::new(Vote::new(3, a.id), Some(log_id(9)));
-    rpc.leadership_transfer = true;
+    let rpc = VoteRequest::<TypeConfig>::new(Vote::new(3, a.id), Some(log_id(9)));
     assert!(beat.vote(rpc.clone(), default_rpc_option()).await.unwrap().vote_granted);
     assert!(!beat.pre_vote(rpc.clone(), default_rpc_option()).await.unwrap().vote_granted, "a default would grant it");
     assert_eq!(*b.raft.votes.lock().unwrap(), [(false, rpc.clone()), (true, rpc)]);
@@ -414,7 +413,7 @@ async fn entries_over_the_byte_limit_are_sent_in_several_requests() {
     let mut client = PeerClientFactory::new(Arc::clone(&a.local)).new_client(b.id, &peer_info(&b)).await;
     let entries = vec![Bytes::from(vec![1; 6 << 20]); 7];
     let reply = client.append_entries(append_entries_request(&entries), RPCOption::new(30 * ONE_SECOND)).await.unwrap();
-    assert_eq!(reply, AppendEntriesResponse::PartialSuccess(Some(log_id(6))));
+    assert_eq!(reply, Ok(Some(log_id(6))));
     assert_eq!(b.raft.appended.lock().unwrap()[0].entries.len(), 2);
 }
 
@@ -432,7 +431,7 @@ async fn a_stopped_peer_is_unreachable() {
 fn make_patterned_snapshot(
     temp: &TempDir,
     len: usize,
-) -> (Vec<u8>, Snapshot<openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>, u64, Peer, SnapshotFile>) {
+) -> (Vec<u8>, openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotFile>) {
     let bytes: Vec<u8> = (0..len).map(|n| (n as u32).wrapping_mul(2_654_435_761).to_le_bytes()[3]).collect();
     let path = temp.path().join("snapshot");
     fs::write(&path, &bytes).unwrap();

@@ -37,7 +37,7 @@ const MIB: u64 = 1 << 20;
 /// Timeout of each wait. It only ends a test that hangs.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-type TestSnapshot = Snapshot<openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>, u64, Peer, SnapshotFile>;
+type TestSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotFile>;
 
 async fn start_node_pair(temp: &TempDir) -> (NetworkTestNode, NetworkTestNode) {
     let a = NetworkTestNode::start_in_cluster(&temp.path().join("a"), "one", "secret").await;

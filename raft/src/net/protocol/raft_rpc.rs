@@ -2,8 +2,8 @@
 //! enums grow only at their end, and structs do not change.
 
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +28,7 @@ pub(crate) enum RaftRequest {
 pub(crate) struct WireVoteRequest {
     pub vote: WireVote,
     pub last: Option<WireLogId>,
+    /// Makes a voter before 0.3.0 ignore its lease. Later versions always set it, and check the lease only for a pre-vote.
     pub transfer: bool,
 }
 
@@ -73,6 +74,11 @@ impl From<&AppendEntriesRequest<TypeConfig>> for RaftRequest {
     }
 }
 
+/// The entry at which an append ends. Without entries, that is the entry which it follows.
+pub(crate) fn last_log_id_of(rpc: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
+    rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id)
+}
+
 /// Rebuilds the request that [`RaftRequest::Append`] carried. Refused when an entry is malformed.
 pub(crate) fn append_request_from_wire(
     vote: WireVote,
@@ -90,15 +96,13 @@ pub(crate) fn append_request_from_wire(
 
 impl From<&VoteRequest<TypeConfig>> for WireVoteRequest {
     fn from(rpc: &VoteRequest<TypeConfig>) -> Self {
-        Self { vote: (&rpc.vote).into(), last: log_id_to_wire(&rpc.last_log_id), transfer: rpc.leadership_transfer }
+        Self { vote: (&rpc.vote).into(), last: log_id_to_wire(&rpc.last_log_id), transfer: true }
     }
 }
 
 impl From<WireVoteRequest> for VoteRequest<TypeConfig> {
     fn from(wire: WireVoteRequest) -> Self {
-        let mut rpc = Self::new(wire.vote.into(), log_id_from_wire(wire.last));
-        rpc.leadership_transfer = wire.transfer;
-        rpc
+        Self::new(wire.vote.into(), log_id_from_wire(wire.last))
     }
 }
 
@@ -115,17 +119,6 @@ pub(crate) fn leader_transfer_from_wire(
     last: Option<WireLogId>,
 ) -> TransferLeaderRequest<TypeConfig> {
     TransferLeaderRequest::new(from.into(), to, log_id_from_wire(last))
-}
-
-impl From<AppendEntriesResponse<TypeConfig>> for RaftResponse {
-    fn from(response: AppendEntriesResponse<TypeConfig>) -> Self {
-        Self::Append(match response {
-            AppendEntriesResponse::Success => WireAppendResponse::Success,
-            AppendEntriesResponse::PartialSuccess(last) => WireAppendResponse::Partial(log_id_to_wire(&last)),
-            AppendEntriesResponse::Conflict => WireAppendResponse::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => WireAppendResponse::HigherVote((&vote).into()),
-        })
-    }
 }
 
 impl From<VoteResponse<TypeConfig>> for RaftResponse {
@@ -154,13 +147,27 @@ impl From<TransferLeaderResponse<TypeConfig>> for RaftResponse {
 }
 
 impl RaftResponse {
-    pub(crate) fn into_append(self) -> Result<AppendEntriesResponse<TypeConfig>> {
+    /// The response to an append that ends at `last`. The wire format has no field for a conflict's hint, so the leader
+    /// finds the matching entry by binary search.
+    pub(crate) fn from_append(result: AppendResult<TypeConfig>, last: Option<LogId>) -> Self {
+        Self::Append(match result {
+            Ok(acked) if acked == last => WireAppendResponse::Success,
+            Ok(acked) => WireAppendResponse::Partial(log_id_to_wire(&acked)),
+            Err(AppendError::Conflict { .. }) => WireAppendResponse::Conflict,
+            Err(AppendError::HigherVote(vote)) => WireAppendResponse::HigherVote((&vote).into()),
+        })
+    }
+
+    /// The result of an append of the entries after `prev` up to `last`.
+    pub(crate) fn into_append(self, prev: Option<LogId>, last: Option<LogId>) -> Result<AppendResult<TypeConfig>> {
         let Self::Append(wire) = self else { return Err(mismatched_response_error()) };
         Ok(match wire {
-            WireAppendResponse::Success => AppendEntriesResponse::Success,
-            WireAppendResponse::Partial(last) => AppendEntriesResponse::PartialSuccess(log_id_from_wire(last)),
-            WireAppendResponse::Conflict => AppendEntriesResponse::Conflict,
-            WireAppendResponse::HigherVote(vote) => AppendEntriesResponse::HigherVote(Vote::from(vote)),
+            WireAppendResponse::Success => Ok(last),
+            WireAppendResponse::Partial(acked) => Ok(log_id_from_wire(acked)),
+            WireAppendResponse::Conflict => {
+                Err(AppendError::Conflict { log_id: prev.ok_or_else(mismatched_response_error)?, hint: None })
+            }
+            WireAppendResponse::HigherVote(vote) => Err(AppendError::HigherVote(Vote::from(vote))),
         })
     }
 

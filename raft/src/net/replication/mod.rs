@@ -8,11 +8,9 @@
 //! | [`outgoing_snapshots`] | the rate limit of snapshots, and the part of the log that is kept for them |
 //! | `snapshot_transfer` | resumable transfer of a snapshot on the `bulk` lane |
 //! | `follower_acks` | detection of a follower that has lost entries which it acknowledged |
-//! | `leader_confirmations` | when each follower last confirmed that this node leads |
 //! | [`raft_client`] | openraft's sending side, with pipelined appends |
 
 pub(super) mod follower_acks;
-pub(super) mod leader_confirmations;
 pub mod leader_contact;
 pub mod outgoing_snapshots;
 pub mod raft_client;

@@ -18,10 +18,9 @@ use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{RPCOption, RaftNetworkFactory, RaftNetworkV2},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+        AppendEntriesRequest, AppendError, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
         VoteRequest, VoteResponse,
     },
-    storage::Snapshot,
     type_config::alias::SnapshotOf,
 };
 use parking_lot::Mutex;
@@ -32,8 +31,7 @@ use self::{
     append_size::AppendSizeLimit,
 };
 use super::{
-    follower_acks::FollowerAcks, leader_confirmations::LeaderConfirmations, outgoing_snapshots::OutgoingSnapshots,
-    snapshot_file::SnapshotFile, snapshot_transfer,
+    follower_acks::FollowerAcks, outgoing_snapshots::OutgoingSnapshots, snapshot_file::SnapshotFile, snapshot_transfer,
 };
 use crate::{
     codec,
@@ -44,7 +42,7 @@ use crate::{
         protocol::{
             hello::Lane,
             progress::{DurablePoint, ProgressReport},
-            raft_rpc::{RaftRequest, RaftResponse},
+            raft_rpc::{RaftRequest, RaftResponse, last_log_id_of},
         },
         rpc::on_demand_link::OnDemandLink,
     },
@@ -57,6 +55,9 @@ const WRONG_PEER_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout of one append. It is far longer than the heartbeat interval, because a follower whose disk stalls is slow,
 /// but not gone.
 const APPEND_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Timeout of a vote request. A voter syncs before it responds, so a slower disk than this cannot vote.
+const VOTE_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout of a pre-vote and of a probe, which wait for no disk.
 const DISKLESS_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -80,7 +81,6 @@ pub struct PeerClientFactory {
     local: Arc<LocalNode>,
     addrs: PeerAddrs,
     follower_acks: Arc<FollowerAcks>,
-    confirmations: LeaderConfirmations,
     /// Connection for urgent requests to each peer. Bounded by the addresses that peers had during the life of this
     /// process.
     beat_links: LinkSlots,
@@ -94,7 +94,6 @@ impl PeerClientFactory {
             local,
             addrs: PeerAddrs::default(),
             follower_acks: Arc::default(),
-            confirmations: LeaderConfirmations::default(),
             beat_links: LinkSlots::default(),
             transfers: Arc::default(),
             append_grace: Duration::ZERO,
@@ -109,10 +108,6 @@ impl PeerClientFactory {
     /// The entries that followers have acknowledged.
     pub(crate) fn follower_acks(&self) -> Arc<FollowerAcks> {
         Arc::clone(&self.follower_acks)
-    }
-
-    pub(crate) fn confirmations(&self) -> LeaderConfirmations {
-        self.confirmations.clone()
     }
 
     /// Sets the present addresses of all peers. Existing connections are kept.
@@ -168,7 +163,6 @@ impl PeerClientFactory {
             addr,
             addrs,
             follower_acks,
-            confirmations: self.confirmations.clone(),
             lane,
             append_link,
             beat_link,
@@ -204,7 +198,6 @@ pub struct PeerClient {
     addr: String,
     addrs: PeerAddrs,
     follower_acks: Arc<FollowerAcks>,
-    confirmations: LeaderConfirmations,
     /// The lane for which openraft made this client. Votes and leadership transfers are urgent even on an ordinary
     /// client.
     lane: Lane,
@@ -249,6 +242,7 @@ impl PeerClient {
                 (Lane::Raft, &self.append_link, APPEND_REQUEST_TIMEOUT.max(option.hard_ttl()))
             }
             (_, RaftRequest::PreVote(_)) => (Lane::Beat, &self.beat_link, DISKLESS_REQUEST_TIMEOUT),
+            (_, RaftRequest::Vote(_)) => (Lane::Beat, &self.beat_link, VOTE_REQUEST_TIMEOUT),
             _ => (Lane::Beat, &self.beat_link, option.hard_ttl()),
         };
         let (slot, deadline) = (Arc::clone(slot), Instant::now() + within);
@@ -271,7 +265,7 @@ impl PeerClient {
         let sent = SentAppend {
             vote: rpc.vote,
             prev: rpc.prev_log_id,
-            last: rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id),
+            last: last_log_id_of(&rpc),
             payload_bytes,
             is_partial: count < all,
             acked_before: self.follower_acks.acked_index(self.target, &rpc.vote),
@@ -285,28 +279,21 @@ impl PeerClient {
         &mut self,
         sent: &SentAppend,
         response: Result<RaftResponse, RPCError<TypeConfig>>,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> AppendOutcome {
         match response {
             Ok(_) if sent.is_partial => self.append_size.record_success(sent.at.elapsed()),
             Err(RPCError::Network(_)) => self.append_size.record_failure(sent.payload_bytes, sent.at.elapsed()),
             _ => {}
         }
-        let response = response?.into_append().map_err(network_error)?;
-        let acked = match (&response, sent.prev) {
-            (AppendEntriesResponse::HigherVote(_), _) => return Ok(response),
-            (AppendEntriesResponse::Conflict, Some(prev)) if Some(prev.index) <= sent.acked_before => {
-                return Err(self.report_lost_entry(prev.index));
+        let result = response?.into_append(sent.prev, sent.last).map_err(network_error)?;
+        match &result {
+            Ok(Some(acked)) => self.follower_acks.record_ack(self.target, &sent.vote, acked.index),
+            Err(AppendError::Conflict { log_id, .. }) if Some(log_id.index) <= sent.acked_before => {
+                return Err(self.report_lost_entry(log_id.index));
             }
-            (AppendEntriesResponse::Conflict, _) => None,
-            (AppendEntriesResponse::Success, _) => sent.last,
-            (AppendEntriesResponse::PartialSuccess(upto), _) => *upto,
-        };
-        acked.inspect(|acked| self.follower_acks.record_ack(self.target, &sent.vote, acked.index));
-        self.confirmations.record(self.target, sent.vote.leader_id().term, sent.at);
-        Ok(match response {
-            AppendEntriesResponse::Success if sent.is_partial => AppendEntriesResponse::PartialSuccess(sent.last),
-            response => response,
-        })
+            Ok(None) | Err(_) => {}
+        }
+        Ok(result)
     }
 
     /// Logs that the wrong node responds at the peer's address, so that an operator learns of it. A peer that does not
@@ -341,7 +328,7 @@ impl PeerClient {
     async fn send_snapshot(
         &mut self,
         vote: &Vote,
-        snapshot: &Snapshot<CommittedLeaderId, NodeId, Peer, SnapshotFile>,
+        snapshot: &SnapshotOf<TypeConfig, SnapshotFile>,
         step_timeout: Duration,
     ) -> Result<Vote, StreamingError<TypeConfig>> {
         self.update_addr();
@@ -367,16 +354,10 @@ impl PeerClient {
     }
 }
 
-type CommittedLeaderId = openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>;
-
 impl RaftNetworkV2<TypeConfig> for PeerClient {
     type SnapshotData = SnapshotFile;
 
-    async fn append_entries(
-        &mut self,
-        rpc: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    async fn append_entries(&mut self, rpc: AppendEntriesRequest<TypeConfig>, option: RPCOption) -> AppendOutcome {
         let (sent, request) = self.prepare_append(rpc);
         let response = self.request(&request, &option).await;
         self.check_append_response(&sent, response)

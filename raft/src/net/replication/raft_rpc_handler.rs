@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use openraft::{
     Raft,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+        AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
         VoteResponse,
     },
     storage::{RaftStateMachine, Snapshot},
@@ -23,8 +23,7 @@ use crate::{
 
 /// Raft, as far as the network needs it. openraft implements this, and a simple model in tests.
 pub trait Consensus: Send + Sync + 'static {
-    fn append(&self, rpc: AppendEntriesRequest<TypeConfig>)
-    -> BoxFuture<'_, Result<AppendEntriesResponse<TypeConfig>>>;
+    fn append(&self, rpc: AppendEntriesRequest<TypeConfig>) -> BoxFuture<'_, Result<AppendResult<TypeConfig>>>;
     fn vote(&self, rpc: VoteRequest<TypeConfig>) -> BoxFuture<'_, Result<VoteResponse<TypeConfig>>>;
     fn pre_vote(&self, rpc: VoteRequest<TypeConfig>) -> BoxFuture<'_, Result<VoteResponse<TypeConfig>>>;
     fn transfer(
@@ -83,15 +82,12 @@ impl<SM> Consensus for RaftConsensus<SM>
 where
     SM: RaftStateMachine<TypeConfig, SnapshotData = SnapshotFile>,
 {
-    fn append(
-        &self,
-        rpc: AppendEntriesRequest<TypeConfig>,
-    ) -> BoxFuture<'_, Result<AppendEntriesResponse<TypeConfig>>> {
+    fn append(&self, rpc: AppendEntriesRequest<TypeConfig>) -> BoxFuture<'_, Result<AppendResult<TypeConfig>>> {
         Box::pin(async move {
             let response = self.raft.append_entries(rpc).await.map_err(Error::unavailable)?;
             // A conflict also counts as contact with the current leader. Only a higher vote means that the sender does
             // not lead any more.
-            if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+            if !matches!(response, Err(AppendError::HigherVote(_))) {
                 self.leader_contact.record();
             }
             Ok(response)

@@ -20,7 +20,7 @@ use futures_util::{
 use openraft::{
     errors::RPCError,
     network::RPCOption,
-    raft::{AppendEntriesRequest, StreamAppendResult},
+    raft::{AppendEntriesRequest, AppendResult},
 };
 use tokio::time::{Instant, sleep_until};
 
@@ -41,7 +41,7 @@ const APPENDS_IN_FLIGHT_MAX: usize = 128;
 /// No further append is sent while this many bytes are in flight. It bounds the memory of a follower with a slow disk.
 const APPEND_BYTES_IN_FLIGHT_MAX: usize = 1 << 20;
 
-pub(super) type AppendOutcome = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+pub(super) type AppendOutcome = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 struct InFlightAppend {
     sent: SentAppend,
@@ -73,7 +73,6 @@ where
             let mut pipeline = pipeline?;
             let (sent, response) = pipeline.next_response().await?;
             let outcome = pipeline.client.check_append_response(&sent, response);
-            let outcome = outcome.map(|response| response.into_stream_result(sent.prev, sent.last));
             let continues = !sent.is_partial && matches!(outcome, Ok(Ok(matched)) if matched == sent.last);
             Some((outcome, continues.then_some(pipeline)))
         })
