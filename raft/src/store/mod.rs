@@ -16,7 +16,6 @@ mod tunnel_upgrade_in_place;
 
 use std::{
     collections::BTreeSet,
-    panic::AssertUnwindSafe,
     path::PathBuf,
     sync::{Arc, OnceLock},
     time::Duration,
@@ -597,12 +596,8 @@ impl Store {
             self.0.tasks.shutdown().await;
             // Proposals are refused once more, because the node's tasks could still have queued some until now.
             self.0.proposals.close("this node is stopping");
-            // openraft panics here if an earlier request was cancelled while it waited for a Raft that had failed. The log must still
-            // be closed, and the caller must still be able to exit.
-            match AssertUnwindSafe(self.0.consensus.raft.shutdown()).catch_unwind().await {
-                Ok(Ok(())) => {}
-                Ok(Err(e)) => tracing::error!("Raft did not stop cleanly: {e}"),
-                Err(_) => tracing::error!("Raft did not stop cleanly: its shutdown has panicked"),
+            if let Err(e) = self.0.consensus.raft.shutdown().await {
+                tracing::error!("Raft did not stop cleanly: {e}");
             }
             self.save_events().await;
             // openraft drops the state machine in the background, and the last checkpoint is written then.

@@ -26,10 +26,10 @@ async fn a_store_closes_after_a_cancelled_wait_for_the_end_of_raft() {
     let c = InProcessCluster::with_voters(1, 1).await;
     let store = c.store(0);
     let raft = store.0.consensus.raft.clone();
-    // The first wait is cancelled, as when a peer closes its connection. The next request then panics inside openraft.
+    // The first wait is cancelled, as when a peer closes its connection.
     assert!(raft.shutdown().now_or_never().is_none());
     store.wait_for_fatal_error().await;
-    assert!(tokio::spawn(async move { raft.trigger().heartbeat().await }).await.is_err(), "openraft has mended this");
+    assert!(raft.trigger().heartbeat().await.is_err());
     store.close().await.unwrap();
 }
 

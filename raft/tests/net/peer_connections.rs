@@ -374,7 +374,7 @@ async fn raft_requests_and_responses_arrive_unchanged() {
     assert_eq!(got.entries, rpc.entries);
 
     let mut beat = network.new_heartbeat_client(b.id, &peer_info(&b)).await;
-    beat.append_entries(append_entries_request(&[]), default_rpc_option()).await.unwrap();
+    beat.append_entries(append_entries_request(&[]), default_rpc_option()).await.unwrap().unwrap();
     let rpc = VoteRequest::<TypeConfig>::new(Vote::new(3, a.id), Some(log_id(9)));
     assert!(beat.vote(rpc.clone(), default_rpc_option()).await.unwrap().vote_granted);
     assert!(!beat.pre_vote(rpc.clone(), default_rpc_option()).await.unwrap().vote_granted, "a default would grant it");

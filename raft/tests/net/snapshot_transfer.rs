@@ -203,7 +203,7 @@ async fn send_snapshot_and_heartbeats() {
         while count < 20 {
             let vote = Vote::new_committed(4, 7);
             let beat = AppendEntriesRequest { vote, prev_log_id: None, entries: vec![], leader_commit: None };
-            client.append_entries(beat, RPCOption::new(WAIT_TIMEOUT)).await.expect("it gets a response");
+            client.append_entries(beat, RPCOption::new(WAIT_TIMEOUT)).await.expect("it gets a response").unwrap();
             (count, most) = (count + 1, resident_memory_bytes().max(most));
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
