@@ -19,6 +19,7 @@ use crate::{
         upgrade::{UPGRADE_START_TIMEOUT, UpgradeClientImpact},
     },
     observe::{
+        health::Cause,
         metrics::PortCertificateExpiry,
         process_usage::process_usage,
         recent_messages::MessageTraffic,
@@ -134,12 +135,12 @@ impl NodeStatusReport {
 
     async fn of(node: &Node) -> Self {
         let vitals = NodeVitals::of(node).await;
-        let (status, reasons) = (node.store.status(), node.health.not_ready_reasons());
-        let stall = node.store.progress().stall.filter(|_| reasons.iter().all(|reason| reason.word != "stalled"));
+        let (status, reasons) = (node.store.status(), node.health.not_ready_causes());
+        let stall = node.store.progress().stall.filter(|_| reasons.iter().all(|reason| reason.cause != Cause::Stalled));
         let stall = stall.filter(|stall| !node.is_caused_by_name_resolution(stall));
         let (ready, withdrawal) = (reasons.is_empty(), node.health.withdrawal());
         let service = ServiceStatus { withdrawn: ready && withdrawal.is_some(), ..node.service_status() };
-        let why = reasons.into_iter().chain(withdrawal).map(|reason| reason.why).collect();
+        let why = reasons.into_iter().map(|reason| reason.why).chain(withdrawal.map(|reason| reason.why)).collect();
         Self {
             committed: status.committed,
             applied: status.applied,

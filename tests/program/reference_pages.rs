@@ -111,8 +111,9 @@ fn explained_under(heading: &str) -> BTreeSet<&'static str> {
 
 #[test]
 fn each_word_of_readyz_is_explained() {
-    let source: String = include_str!("../../src/observe/health.rs").split_whitespace().collect();
-    assert_eq!(explained_under("A node is not ready"), words_after(&source, &["add(\"", "word:\"", "_WORD:&str=\""]));
+    let lines = include_str!("../../src/observe/health/decision.rs").lines();
+    let source: String = lines.filter(|line| line.contains("Self::")).flat_map(str::split_whitespace).collect();
+    assert_eq!(explained_under("A node is not ready"), words_after(&source, &["=>\""]));
 }
 
 #[test]

@@ -30,14 +30,14 @@ use super::{
 };
 use crate::{
     client::accept::listener::InheritedConnection, config::open_connections::needed_connections, node::Node,
-    socketio::service::ClientPortService,
+    observe::health::Cause, socketio::service::ClientPortService,
 };
 
 /// Timeout for this node to rejoin its cluster. After it, the clients are cut off, and recover on other nodes.
 const UPGRADE_REJOIN_TIMEOUT: Duration = Duration::from_secs(5);
 const REJOIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// Words of `/readyz` that a setting causes, and that waiting does not end: those of `join` and of `disk.stop`.
-const UNREADY_BY_SETTINGS: [&str; 2] = ["elsewhere", "disk"];
+/// Causes that come from a setting, and that waiting does not end: those of `join` and of `disk.stop`.
+const UNREADY_BY_SETTINGS: [Cause; 2] = [Cause::Elsewhere, Cause::Disk];
 
 /// Everything that this process has inherited from its predecessor. The node takes it when it can serve the clients.
 /// Until then, a rollback can return it to the predecessor. Clones share it.
@@ -236,8 +236,8 @@ impl InheritedStateInner {
         let (name, address) = (&node.config.name, node.config.peer_address());
         let is_move_pending =
             status.peers.iter().any(|(id, known)| *id == status.node && (known.name != *name || known.addr != address));
-        let mut reasons = node.health.not_ready_reasons().into_iter();
-        let own_reason = reasons.find(|reason| is_move_pending || UNREADY_BY_SETTINGS.contains(&reason.word));
+        let mut reasons = node.health.not_ready_causes().into_iter();
+        let own_reason = reasons.find(|reason| is_move_pending || UNREADY_BY_SETTINGS.contains(&reason.cause));
         let own_reason = own_reason.filter(|_| is_safe && self.changed_settings(node).has_changes);
         status.refused.or(own_reason.map(|reason| reason.why))
     }

@@ -1,0 +1,302 @@
+//! The decision whether a node is ready, admits new clients, and keeps those that it has. Pure.
+//!
+//! Invariants:
+//! - A node that cannot keep its guarantees (not in a cluster, without a quorum, behind, draining) is not ready, and
+//!   gives the reason.
+//! - A node that is not ready admits no new clients, because it could not serve them. A drain is the exception:
+//!   balancers send clients until they notice it, and the node can still serve them.
+//! - A node that cannot serve for a lasting reason also releases its clients, unless the other nodes are no better.
+//! - A node that admits nobody [withdraws](crate::observe::service): it is not ready for balancers, but keeps its clients and its vote.
+//! - A rolling replacement of machines reads "ready" as "the next one may be stopped". So a new node without a vote is
+//!   not ready while the loss of one more voter would cost the quorum. This check ends once the node has been ready.
+//! - A node that was cut off is not ready before it has everything that was committed meanwhile. The others may have
+//!   declared it down, and then it has to start again.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use moim_raft::{
+    NodeId, StoreStatus,
+    cluster::{
+        clock::CLOCK_SKEW_MAX_MS,
+        divergence::DIVERGENCE_ADVICE,
+        limits::{CAUGHT_UP_LAG_MAX, READY_WITHOUT_LEADER_TIMEOUT},
+        majority,
+        progress::{Progress, ServiceLevel, StallCause},
+    },
+    raft::Peer,
+};
+
+/// Everything that the decision depends on, at one moment.
+pub struct Sample {
+    pub status: StoreStatus,
+    pub progress: Progress,
+    pub has_yielded_address: bool,
+    pub uptime: Duration,
+    /// The setting `node.isolation`.
+    pub isolation: Duration,
+    pub is_serving: bool,
+    pub is_stopping: bool,
+    pub is_draining: bool,
+    pub drain_refuses_clients: bool,
+    pub is_catching_up: bool,
+    /// The live nodes, until this node has been ready once.
+    pub live_nodes: Option<BTreeSet<NodeId>>,
+    /// Reason why the node has withdrawn.
+    pub withdrawal: Option<String>,
+    /// Reason why the node has no capacity for another connection.
+    pub full: Option<String>,
+}
+
+pub struct Verdict {
+    pub service: ClientService,
+    /// All reasons why the node is not ready, the most important one first.
+    pub reasons: Vec<Reason>,
+}
+
+/// The service that a node gives to clients. Each variant offers less than the one before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientService {
+    /// Balancers should send clients.
+    Ready,
+    /// The node is not ready, but admits the clients that still come.
+    Admit,
+    /// The node refuses new clients, and keeps those that it has.
+    Refuse(Cause),
+    /// The node also disconnects its clients, which recover on other nodes.
+    Release { cause: Cause, why: &'static str },
+}
+
+pub struct Reason {
+    pub cause: Cause,
+    pub why: String,
+}
+
+/// The kind of a reason why a node is not ready. `src/docs/operate/troubleshooting.md` explains each one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    Stopping,
+    Draining,
+    Stalled,
+    Forming,
+    Starting,
+    Elsewhere,
+    Behind,
+    Stuck,
+    Isolated,
+    Clock,
+    Diverged,
+    Disk,
+    NoVote,
+    CannotAdmit,
+    Full,
+}
+
+impl Cause {
+    /// The body of `/readyz`.
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Stopping => "stopping",
+            Self::Draining => "draining",
+            Self::Stalled => "stalled",
+            Self::Forming => "forming",
+            Self::Starting => "starting",
+            Self::Elsewhere => "elsewhere",
+            Self::Behind => "behind",
+            Self::Stuck => "stuck",
+            Self::Isolated => "isolated",
+            Self::Clock => "clock",
+            Self::Diverged => "diverged",
+            Self::Disk => "disk",
+            Self::NoVote => "no_vote",
+            Self::CannotAdmit => "cannot_admit",
+            Self::Full => "full",
+        }
+    }
+
+    /// True if the node is healthy all the same, and only balancers have to avoid it.
+    pub fn is_only_for_balancers(self) -> bool {
+        matches!(self, Self::CannotAdmit | Self::Full)
+    }
+}
+
+pub fn decide(sample: &Sample) -> Verdict {
+    let reasons = sample.reasons();
+    let refusal = reasons.iter().map(|reason| reason.cause).find(|cause| sample.refuses_clients_for(*cause));
+    let service = match (refusal, sample.release_reason()) {
+        (Some(cause), Some(why)) => ClientService::Release { cause, why },
+        (Some(cause), None) => ClientService::Refuse(cause),
+        (None, _) if reasons.is_empty() => ClientService::Ready,
+        (None, _) => ClientService::Admit,
+    };
+    Verdict { service, reasons }
+}
+
+impl Sample {
+    fn reasons(&self) -> Vec<Reason> {
+        let Self { status, progress, .. } = self;
+        let mut found = Vec::new();
+        let mut add = |cause, why: String| found.push(Reason { cause, why });
+        if self.is_stopping {
+            add(Cause::Stopping, "this node is stopping".to_owned());
+        }
+        if self.is_draining {
+            add(Cause::Draining, "this node is being taken out of service".to_owned());
+        }
+        let is_stalled = progress.service != ServiceLevel::Serve || progress.cut_off_for >= self.isolation;
+        // A stalled disk is the cause of the reasons that follow. For a link, `isolated` and `stuck` say more.
+        let is_disk_stalled =
+            is_stalled && progress.stall.as_ref().is_some_and(|stall| stall.cause == StallCause::Disk);
+        let stall_text = || progress.stall.as_ref().map_or(RECOVERING_TEXT.to_owned(), ToString::to_string);
+        if is_disk_stalled {
+            add(Cause::Stalled, stall_text());
+        }
+        if !status.waiting.is_empty() {
+            add(Cause::Forming, status.waiting.clone());
+        } else if !status.started || !self.is_serving {
+            add(Cause::Starting, not_ready_starting_text(&status.entering));
+        }
+        if !status.elsewhere.is_empty() {
+            add(Cause::Elsewhere, status.elsewhere.clone());
+        }
+        if status.silent_for.is_none_or(|silent| silent >= READY_WITHOUT_LEADER_TIMEOUT.min(self.isolation)) {
+            add(Cause::Isolated, not_ready_isolated_text(status.silent_for, status.refused.as_deref()));
+        } else if self.is_catching_up {
+            add(Cause::Behind, "this node was cut off, and does not know yet what was committed meanwhile".to_owned());
+        } else if !is_disk_stalled && let Some(time) = self.stuck_for() {
+            add(Cause::Stuck, not_ready_log_stuck_text(time));
+        }
+        if is_stalled && !is_disk_stalled {
+            add(Cause::Stalled, stall_text());
+        }
+        if let Some(off) = status.clock_off_ms.filter(|off| off.abs() > CLOCK_SKEW_MAX_MS) {
+            add(Cause::Clock, not_ready_clock_skew_text(off));
+        }
+        if let Some(index) = self.diverged_at() {
+            add(Cause::Diverged, not_ready_diverged_text(index));
+        }
+        if let Some(why) = &status.disk_full {
+            add(Cause::Disk, why.clone());
+        }
+        let lag = status.committed.saturating_sub(status.applied);
+        if lag > CAUGHT_UP_LAG_MAX {
+            add(Cause::Behind, format!("{lag} committed entries are not applied yet"));
+        }
+        if let Some(live) = &self.live_nodes
+            && let Some(why) = not_ready_without_vote(status.node, &status.voters, &status.peers, live)
+        {
+            add(Cause::NoVote, why);
+        }
+        if let Some(why) = &self.withdrawal {
+            add(Cause::CannotAdmit, why.clone());
+        }
+        if let Some(why) = &self.full {
+            add(Cause::Full, why.clone());
+        }
+        found
+    }
+
+    fn refuses_clients_for(&self, cause: Cause) -> bool {
+        match cause {
+            Cause::Draining => self.drain_refuses_clients,
+            Cause::NoVote => false,
+            _ => !cause.is_only_for_balancers(),
+        }
+    }
+
+    fn release_reason(&self) -> Option<&'static str> {
+        // A node that has had no contact yet is isolated since its start.
+        let silent = self.status.silent_for.unwrap_or(self.uptime);
+        if self.has_yielded_address {
+            Some("another cluster has a member at this node's address")
+        } else if self.diverged_at().is_some() {
+            Some("this node's state differs from that of the majority")
+        } else if self.progress.service == ServiceLevel::Release {
+            Some("this node has stalled, and the others have not")
+        } else if silent.max(self.stuck_for().unwrap_or_default()) >= self.isolation {
+            Some("this node has had no contact with a leader for node.isolation")
+        } else if self.progress.cut_off_for >= self.isolation {
+            Some("this node's link has been stalled or flapping for node.isolation")
+        } else {
+            None
+        }
+    }
+
+    /// Age of this node's batch that does not get into the log, unless commits are slow on every node.
+    fn stuck_for(&self) -> Option<Duration> {
+        if self.progress.is_cluster_slow { None } else { self.status.stuck_for }
+    }
+
+    /// Index at which this node's state was found to differ from that of the majority.
+    fn diverged_at(&self) -> Option<u64> {
+        let found = self.status.diverged.as_ref()?;
+        found.wrong.contains(&self.status.node).then_some(found.index)
+    }
+}
+
+const RECOVERING_TEXT: &str = "this node had stalled, and is ready again once it has made progress for a while";
+
+/// Reason why a new node without a vote is not ready: another voter has its name and is being replaced, or the cluster
+/// would lose its quorum if one more live voter stopped.
+fn not_ready_without_vote(
+    node: NodeId,
+    voters: &BTreeSet<NodeId>,
+    peers: &[(NodeId, Peer)],
+    live: &BTreeSet<NodeId>,
+) -> Option<String> {
+    if voters.contains(&node) || voters.is_empty() {
+        return None;
+    }
+    let name = |id: NodeId| peers.iter().find(|(other, _)| *other == id).map(|(_, peer)| &peer.name);
+    let replaced = voters.iter().find(|voter| name(node).is_some() && name(**voter) == name(node));
+    let up = voters.intersection(live).count();
+    let is_last = up < voters.len() && up <= majority(voters.len());
+    (replaced.is_some() || is_last).then(|| {
+        format!(
+            "this new node has no vote yet, and {up} of {} voters run: if one more is stopped now, nobody is served. Wait until \
+             this node votes, or have it replace the lost one (moim node replace)",
+            voters.len()
+        )
+    })
+}
+
+fn not_ready_starting_text(why: &str) -> String {
+    match why.is_empty() {
+        true => "this node has not started in its cluster yet".to_owned(),
+        false => format!("this node has not started in its cluster yet: {why}"),
+    }
+}
+
+fn not_ready_isolated_text(silent: Option<Duration>, refused: Option<&str>) -> String {
+    let heard = match silent {
+        Some(silent) => format!("no leader with a quorum was heard for {} ms", silent.as_millis()),
+        None => "no leader with a quorum was heard yet".to_owned(),
+    };
+    match refused {
+        Some(why) => format!("{heard}; {why}"),
+        None => heard,
+    }
+}
+
+fn not_ready_log_stuck_text(time: Duration) -> String {
+    format!(
+        "a leader is heard, but nothing that this node proposes has got into the log for {} ms: see that it can connect to the \
+         peer addresses of the other nodes, and not only they to its own",
+        time.as_millis()
+    )
+}
+
+fn not_ready_diverged_text(index: u64) -> String {
+    format!("this node's state differs from that of the majority (compared at index {index}): {DIVERGENCE_ADVICE}")
+}
+
+fn not_ready_clock_skew_text(off_ms: i64) -> String {
+    let (seconds, side) = (off_ms.unsigned_abs() / 1000, if off_ms > 0 { "ahead of" } else { "behind" });
+    format!(
+        "this node's wall clock is {seconds} s {side} the median of the voters, {} s are allowed: set it, and see that it is \
+         kept (chrony, ntpd); then the node is ready again by itself",
+        CLOCK_SKEW_MAX_MS / 1000
+    )
+}
+
+#[cfg(test)]
+mod tests;
