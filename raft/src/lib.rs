@@ -49,6 +49,12 @@ pub mod propose;
 pub mod raft;
 #[doc(hidden)]
 pub mod resolver;
+#[cfg(test)]
+#[path = "../tests/common/script_folder.rs"]
+mod script_folder;
+#[cfg(test)]
+#[path = "../tests/process/seeded_rng.rs"]
+mod seeded_rng;
 pub mod state;
 pub mod store;
 #[cfg(test)]

@@ -1,118 +1,137 @@
-//! The election timer and the leader's lease.
+//! Elections: when this node stands, and when it supports another. openraft decides each real vote, so a mistake here
+//! costs an election, but no data.
 //!
-//! openraft's timeouts are fixed at its start, and one value is both the time before an election and the timeout of a
-//! vote request. So openraft runs with long timeouts and without its timer, and accepts late votes. This module decides
-//! when a node stands and when it supports another, from the measured [latency](super::latency):
+//! | module | |
+//! | --- | --- |
+//! | `decision` | the lease, the election timer and the response to a pre-vote. Pure |
+//! | `failover` | an early election when the leader's process has ended. Pure |
+//! | `loss_poll` | the connections and requests that a failover needs |
 //!
-//! ```text
-//! a leader's last message ── lease ──────────▶┐
-//!                                             ├─ one to two election timeouts ─▶ pre-vote ─▶ vote
-//! this node's vote is synced ── one round ───▶┘
-//! ```
-//!
-//! A node neither stands nor grants a pre-vote before both the lease and the round have ended. So a slow election is
-//! not interrupted by the next one. Safety depends on none of this, because openraft decides each real vote.
+//! This module takes the samples, and carries out the decisions. The scripts in `raft/tests/scripts/election` specify them.
 
-use std::{sync::Arc, time::Duration};
+mod decision;
+mod failover;
+mod loss_poll;
+#[cfg(test)]
+mod tests;
 
+use std::{future::pending, sync::Arc, time::Duration};
+
+use futures_util::FutureExt;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::{
-    leadership::Leadership, limits::WRONG_CLOCK_CAMPAIGN_DELAY, raft_handle::RaftHandle, rollback::RollbackCheck,
-};
+use self::decision::{Action, Decision, Event, Sample, State};
+use super::{leadership::Leadership, raft_handle::RaftHandle, rollback::RollbackCheck};
 use crate::{
+    net::{LocalNode, Peers},
     raft::{TypeConfig, Vote},
     tick::next_tick,
 };
 
-/// The timer counts steps of this length instead of time, so that a pause of this process does not count as silence of
-/// the leader.
-const ELECTION_TICK: Duration = Duration::from_millis(20);
-
 pub(crate) struct Election {
-    pub consensus: RaftHandle,
-    pub leadership: Arc<Leadership>,
-    pub rollback: Arc<RollbackCheck>,
+    local: Arc<LocalNode>,
+    consensus: RaftHandle,
+    leadership: Arc<Leadership>,
+    rollback: Arc<RollbackCheck>,
+    peers: Arc<Peers>,
     /// See [`ELECTION_TIMEOUT`](super::limits::ELECTION_TIMEOUT).
-    pub base_timeout: Duration,
-    /// Vote of a leader whose lease has ended early, because a majority has lost it.
-    pub lost_leader: Mutex<Option<Vote>>,
+    base_timeout: Duration,
+    state: Mutex<State>,
 }
 
 impl Election {
+    pub fn new(
+        leadership: Arc<Leadership>,
+        rollback: Arc<RollbackCheck>,
+        peers: Arc<Peers>,
+        base_timeout: Duration,
+    ) -> Self {
+        let (local, consensus) = (leadership.local.clone(), leadership.consensus.clone());
+        Self { local, consensus, leadership, rollback, peers, base_timeout, state: Mutex::default() }
+    }
+
     /// Stands for election whenever there is no leader. Never returns.
     pub async fn run(self: Arc<Self>) {
         self.consensus.wait_until_members_are_known().await;
         self.rollback.wait_until_passed().await;
         let began = Instant::now();
+        let mut poll = pending().boxed().fuse();
+        let mut event = Event::Timeout;
         loop {
-            self.wait_for_timeout().await;
-            let leaderless =
-                self.consensus.last_cluster_contact().unwrap_or(began).elapsed() >= WRONG_CLOCK_CAMPAIGN_DELAY;
-            if self.may_campaign(leaderless) {
-                self.campaign().await;
+            let sample = self.sample();
+            let Decision { action, wait } = self.decide(&sample, event, began.elapsed());
+            match action {
+                Some(Action::PollVoters) => poll = self.poll_voters(sample.vote).boxed().fuse(),
+                Some(Action::RequestPreVotes) => self.request_pre_votes(sample.vote).await,
+                Some(Action::RequestVotes) => self.request_votes(sample.vote).await,
+                None => {}
             }
-            sleep(ELECTION_TICK).await;
+            event = tokio::select! {
+                outcome = &mut poll => Event::Polled(outcome),
+                () = self.local.wait_for_peer_disconnect() => Event::PeerDisconnected,
+                () = sleep(wait) => Event::Timeout,
+                // A vote can end a lease early.
+                () = next_tick(self.base_timeout) => Event::Timeout,
+            };
         }
     }
 
-    async fn wait_for_timeout(&self) {
-        let jitter = 1.0 + f64::from(getrandom::u32().unwrap_or_default()) / f64::from(u32::MAX);
-        let mut waited = Duration::ZERO;
-        loop {
-            let (left, timeout) = (self.support_left(), self.consensus.latency().election_timeout(self.base_timeout));
-            if !left.is_zero() {
-                waited = Duration::ZERO;
-                tokio::select! {
-                    () = sleep(left) => {}
-                    () = next_tick(self.base_timeout) => {}
-                }
-            } else if waited >= timeout.mul_f64(jitter) || self.consensus.is_only_voter() {
-                return;
-            } else {
-                waited += ELECTION_TICK;
-                sleep(ELECTION_TICK).await;
-            }
+    /// Responds to a pre-vote without openraft, which has a longer lease, and responds to nothing while it syncs a vote.
+    pub fn pre_vote(&self, request: &VoteRequest<TypeConfig>) -> VoteResponse<TypeConfig> {
+        let sample = self.sample();
+        let is_granted = self.rollback.may_lead(request.last_log_id)
+            && self.state.lock().grants_pre_vote(&sample, request.vote, request.last_log_id);
+        VoteResponse::new(sample.vote, sample.last_entry, is_granted)
+    }
+
+    /// Records a request of the current leader as it arrives.
+    pub fn record_leader_request(&self, leader: Vote) {
+        self.state.lock().record_leader_request(leader);
+    }
+
+    fn sample(&self) -> Sample {
+        let Self { consensus, .. } = self;
+        let (node, vote, last_entry) = (self.local.node(), consensus.vote(), consensus.log.last_log_id());
+        Sample {
+            node,
+            vote,
+            last_entry,
+            voter_sets: consensus.voter_sets().0,
+            leads: consensus.leading_term().is_some(),
+            unfit: self.leadership.unfit_reason(node),
+            has_known_commits: self.rollback.may_lead(last_entry),
+            is_leader_disconnected: self.local.peer_liveness(vote.leader_id().voted_for).is_gone(),
+            since_contact: consensus.last_cluster_contact().map(|at| at.elapsed()),
+            since_vote: consensus.log.time_since_vote(),
+            latency: consensus.latency(),
+            base_timeout: self.base_timeout,
+            random: f64::from(getrandom::u32().unwrap_or_default()) / f64::from(u32::MAX),
         }
     }
 
-    /// True if this node may stand. `leaderless` is true if the cluster has had no leader for a while.
-    pub fn may_campaign(&self, leaderless: bool) -> bool {
-        let unfit = self.leadership.unfit_reason(self.consensus.own_node_id());
-        unfit.is_none_or(|why| why.may_campaign(leaderless)) && self.rollback.may_lead(self.consensus.log.last_log_id())
+    fn decide(&self, sample: &Sample, event: Event, now: Duration) -> Decision {
+        let mut state = self.state.lock();
+        let (next, decision) = decision::decide(*state, sample, event, now);
+        *state = next;
+        decision
     }
 
-    /// Begins a pre-vote, which never disturbs a leader that a majority hears. Does nothing on a leader or a learner.
-    pub async fn campaign(&self) {
-        let RaftHandle { raft, .. } = &self.consensus;
-        // The notice of a transfer to any other node ends openraft's own lease, which would prevent the pre-vote.
-        let notice = TransferLeaderRequest::new(self.consensus.vote(), !self.consensus.own_node_id(), None);
+    async fn request_pre_votes(&self, vote: Vote) {
+        let raft = &self.consensus.raft;
+        // Workaround: fake a leadership transfer to end openraft's lease, which would prevent the pre-vote. The target is
+        // just an id that is not this node's. openraft ignores the notice if this node has voted since.
+        let notice = TransferLeaderRequest::new(vote, !self.local.node(), None);
         // An error means that Raft has stopped, which is reported elsewhere.
         _ = raft.handle_transfer_leader(notice).await;
         _ = raft.trigger().elect(true).await;
     }
 
-    /// Responds to a pre-vote without openraft, which responds to nothing while it syncs a vote.
-    pub fn pre_vote(&self, request: &VoteRequest<TypeConfig>) -> VoteResponse<TypeConfig> {
-        let (vote, last) = (self.consensus.vote(), self.consensus.log.last_log_id());
-        let is_up_to_date = request.last_log_id >= last && self.rollback.may_lead(request.last_log_id);
-        VoteResponse::new(vote, last, is_up_to_date && request.vote >= vote && self.support_left().is_zero())
-    }
-
-    /// Time until the lease of the current leader ends.
-    pub fn lease_left(&self) -> Duration {
-        let vote = self.consensus.vote();
-        let has_lease = vote.is_committed() && *self.lost_leader.lock() != Some(vote);
-        let contact = self.consensus.last_cluster_contact().filter(|_| has_lease);
-        contact
-            .map_or(Duration::ZERO, |at| self.consensus.latency().lease(self.base_timeout).saturating_sub(at.elapsed()))
-    }
-
-    /// Time for which this node still supports a leader or a candidate.
-    fn support_left(&self) -> Duration {
-        let round_left = |age| self.consensus.latency().election_round().saturating_sub(age);
-        self.consensus.log.time_since_vote().map_or(Duration::ZERO, round_left).max(self.lease_left())
+    async fn request_votes(&self, lost_leader: Vote) {
+        // An error means that Raft has stopped, which is reported elsewhere.
+        _ = self.consensus.raft.trigger().elect(false).await;
+        let name = self.consensus.name_of(lost_leader.leader_id().voted_for);
+        tracing::info!("a majority has lost the leader {name}. This node stands for election");
     }
 }

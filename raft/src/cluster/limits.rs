@@ -19,7 +19,7 @@
 //!
 //! The timeouts of elections and of links grow with the measured round trip and sync time: see `latency`.
 //!
-//! A leader whose process has ended is replaced sooner: see `failover`.
+//! A leader whose process has ended is replaced sooner: see `election::failover`.
 //!
 //! The time after which a node is declared down, and its sessions count as lost, is a setting:
 //! [`StoreConfig::node_timeout`].

@@ -11,7 +11,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{net::TcpStream, sync::mpsc};
 
 use super::{
-    batch_sender::stamp_and_append_batch, clock::Clock, failover::Failover, formation::Formation,
+    batch_sender::stamp_and_append_batch, clock::Clock, election::Election, formation::Formation,
     members::MembershipManager, raft_handle::RaftHandle,
 };
 use crate::{
@@ -34,7 +34,7 @@ pub(crate) struct PeerCallHandler {
     pub formation: Arc<Formation>,
     pub replica: Arc<Replica>,
     pub members: Arc<MembershipManager>,
-    pub failover: Arc<Failover>,
+    pub election: Arc<Election>,
     pub bus: mpsc::Sender<Bytes>,
     pub tunnels: mpsc::Sender<TcpStream>,
     /// Handles requests to the layers above, once they have set it.
@@ -81,7 +81,7 @@ impl PeerCallHandler {
                 CallResponse::Changed(self.members.execute_change(&change).await?)
             }
             CallRequest::Members => CallResponse::Members(self.members.list()),
-            CallRequest::HasLost { term } => CallResponse::Lost(self.failover.confirm_leader_loss(term).await),
+            CallRequest::HasLost { term } => CallResponse::Lost(self.election.confirm_leader_loss(term).await),
             CallRequest::ParkTunnels(ids) => {
                 self.check_caller_is_member(&from)?;
                 self.local.tunnels.park_for_upgrade(from.node, &ids);

@@ -38,7 +38,7 @@ impl RaftRequestFilter {
         let (vote, prev, is_heartbeat) = (rpc.vote, rpc.prev_log_id, rpc.entries.is_empty());
         if self.admit_leader(vote, prev.into_iter().chain(rpc.entries.iter().map(|entry| entry.log_id)))? {
             self.consensus.record_leader_request(vote, rpc.leader_commit);
-            *self.election.lost_leader.lock() = None;
+            self.election.record_leader_request(vote);
         }
         if !is_heartbeat && self.consensus.log.sync_timer().pending() >= APPEND_BACKPRESSURE_AGE {
             return Err(Error::unavailable("this node's disk is stalled"));

@@ -21,7 +21,6 @@ use crate::{
         clock::Clock,
         divergence::DivergenceChecker,
         election::Election,
-        failover::Failover,
         formation::{AddressClaimMonitor, Formation, OwnClusterFacts},
         leader_client::LeaderClient,
         leadership::Leadership,
@@ -202,19 +201,7 @@ impl StartedRaftParts {
             replica: replica.clone(),
             progress: progress.clone(),
         });
-        let election = Arc::new(Election {
-            consensus: consensus.clone(),
-            leadership: leadership.clone(),
-            rollback: rollback.clone(),
-            base_timeout: config.election,
-            lost_leader: Mutex::default(),
-        });
-        let failover = Arc::new(Failover {
-            local: local.clone(),
-            consensus: consensus.clone(),
-            election: election.clone(),
-            peers: peers.clone(),
-        });
+        let election = Arc::new(Election::new(leadership.clone(), rollback.clone(), peers.clone(), config.election));
         let members = Arc::new(MembershipManager {
             node,
             consensus: consensus.clone(),
@@ -252,11 +239,10 @@ impl StartedRaftParts {
         tasks.spawn(consensus.probes.clone().run(consensus.clone(), network.clone()));
         tasks.spawn(progress.clone().run(leader.clone()));
         tasks.spawn(rollback.clone().run());
-        tasks.spawn(election.run());
+        tasks.spawn(election.clone().run());
         tasks.spawn(clock.clone().run());
         tasks.spawn(divergence.clone().run());
         tasks.spawn(leadership.clone().run());
-        tasks.spawn(failover.clone().run());
         tasks.spawn(members.clone().run());
         if local.identity().is_settled()
             && let Err(short) = local.secret.check_strength()
@@ -306,7 +292,7 @@ impl StartedRaftParts {
             formation: formation.clone(),
             replica: replica.clone(),
             members: members.clone(),
-            failover,
+            election,
             bus: bus_feed,
             tunnels: tunnel_feed,
             request_handler: request_handler.clone(),

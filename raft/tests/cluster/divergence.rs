@@ -17,6 +17,8 @@ use openraft::{
 };
 use tokio::time::{sleep, timeout};
 
+use crate::fault_link_setup::cluster_with_fault_links;
+use crate::fault_proxy::LinkMode;
 use crate::harness::{InProcessCluster, TEST_WAIT_TIMEOUT, lobby_room, publish_command, wait_until};
 
 /// There are four nodes with three voters. The learner is there to replace a voter.
@@ -31,19 +33,7 @@ async fn a_diverged_node_is_reported_by_all_and_does_not_lead() {
     let learner = (0..4).find(|i| !voters.contains(&c.store(*i).node())).unwrap();
     let diverged = (0..4).find(|i| ![leader, learner].contains(i)).unwrap();
     let id = c.store(diverged).node();
-    c.stop_node(diverged).await;
-    // The log differs in one word. No checksum is wrong, and no file is damaged.
-    fs::remove_dir_all(c.data_dir(diverged).join("state")).unwrap();
-    tamper_with_logged_message(&c.data_dir(diverged).join("log"), "true", "lies").await;
-    c.reopen_node(diverged).await;
-    c.wait_started().await;
-    assert_eq!(c.node(diverged).lobby_texts(), ["lies"]);
-
-    wait_until(|| {
-        c.running_nodes()
-            .all(|node| node.store.status().diverged.is_some_and(|found| found.wrong == BTreeSet::from([id])))
-    })
-    .await;
+    make_diverged(&mut c, diverged).await;
 
     // Leadership goes to the next higher id among voters with the same log, and from the highest to the lowest. So the
     // diverged node would be the next after `first`.
@@ -68,6 +58,42 @@ async fn a_diverged_node_is_reported_by_all_and_does_not_lead() {
     c.stop_node(first).await;
     c.stop_node(diverged).await;
     wait_until(|| c.running_nodes().all(|node| node.store.status().diverged.is_none())).await;
+}
+
+/// The leader takes no writes during a transfer, and the only other running voter never stands.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_is_elected_again_if_its_only_fit_successor_is_lost_during_a_transfer() {
+    let (mut c, links) = cluster_with_fault_links(3).await;
+    let diverged = (c.leader_index().await + 1) % 3;
+    let by = c.node(diverged).open_lobby_session("client").await;
+    c.node(diverged).execute_with_retry(publish_command(&by, "true")).await;
+    make_diverged(&mut c, diverged).await;
+    let leader = c.leader_index().await;
+    let successor = (0..3).find(|i| ![leader, diverged].contains(i)).unwrap();
+    let term = c.store(leader).status().term;
+    links.set_both(successor, leader, LinkMode::Hold);
+    links.set_both(successor, diverged, LinkMode::Hold);
+    c.store(leader).transfer_leadership_to(c.store(successor).node()).await;
+    c.node(leader).open_lobby_session("later").await;
+    assert!(c.store(leader).status().term > term);
+}
+
+/// Changes the message "true" in the log of that node, and waits until all nodes have noticed it.
+async fn make_diverged(c: &mut InProcessCluster, diverged: usize) {
+    let id = c.store(diverged).node();
+    c.stop_node(diverged).await;
+    // The log differs in one word. No checksum is wrong, and no file is damaged.
+    fs::remove_dir_all(c.data_dir(diverged).join("state")).unwrap();
+    tamper_with_logged_message(&c.data_dir(diverged).join("log"), "true", "lies").await;
+    c.reopen_node(diverged).await;
+    c.wait_started().await;
+    assert_eq!(c.node(diverged).lobby_texts(), ["lies"]);
+
+    wait_until(|| {
+        c.running_nodes()
+            .all(|node| node.store.status().diverged.is_some_and(|found| found.wrong == BTreeSet::from([id])))
+    })
+    .await;
 }
 
 /// Retries a change until it succeeds, and returns all nodes that some node saw leading meanwhile.

@@ -1,6 +1,8 @@
 //! Tests of the state machine, and of its state on disk.
 
 mod disk_state_fixture;
+#[path = "../common/script_folder.rs"]
+mod script_folder;
 mod script_runner;
 #[path = "../common/temp_folder.rs"]
 mod temp_folder;

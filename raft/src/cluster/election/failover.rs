@@ -1,0 +1,196 @@
+//! Failover: an early election when the leader's process has ended. Pure.
+//!
+//! A leader has a lease of twice [`ELECTION_TIMEOUT`](crate::cluster::limits::ELECTION_TIMEOUT), and a voter waits for a
+//! random time after it. That is right for a leader that is only silent. The connections of a process that has ended
+//! are closed at once by its operating system, so a voter that sees the leader's connections end does not have to wait
+//! that long:
+//!
+//! | a new connection to the leader | the voter |
+//! | --- | --- |
+//! | succeeds | does nothing |
+//! | fails, here and on a majority of the voters | stands for election at once, past the lease |
+//! | fails only here, or times out | stands as soon as the lease has ended |
+//!
+//! One voter's report is not enough, because a firewall between two nodes also refuses connections. The voter behind it
+//! would depose a leader that works.
+//!
+//! Invariants:
+//! - Safety does not depend on the lease. Voters still compare terms and logs, and a quorum confirms each read. A wrong
+//!   suspicion costs one change of the leader.
+//! - Candidates are staggered, the one with the longest log first, because two candidates of one term split the votes.
+//!   Only the first omits the pre-vote, so the others do not disturb an election that is slower than expected.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use super::decision::{Action, Event, Sample};
+use crate::{
+    cluster::{leadership::leader_succession_sort_key, majority},
+    raft::{NodeId, Vote},
+};
+
+/// Interval at which the voters are polled. They may notice the leader's end a moment later than this node.
+const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Outcome of [`Action::PollVoters`].
+#[derive(Clone, Debug)]
+pub struct LossPoll {
+    pub dial: DialOutcome,
+    /// The other voters that have lost the leader, each with the index of its last entry.
+    pub lost_by: Vec<(NodeId, u64)>,
+}
+
+/// Outcome of a new connection to the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DialOutcome {
+    Alive,
+    Lost,
+    Unknown,
+}
+
+/// The response to a voter that asks whether this node has lost a leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LossResponse {
+    Lost,
+    NotLost,
+    LostIfDialFails,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Failover {
+    suspicion: Option<Suspicion>,
+    /// Vote of a leader whose lease has ended early, because a majority has lost it.
+    lost_leader: Option<Vote>,
+}
+
+/// The time from the end of a leader's connection until this node stands, or finds the leader alive or replaced.
+#[derive(Clone, Copy, Debug)]
+struct Suspicion {
+    leader: Vote,
+    is_polling: bool,
+    /// Time of the next poll, which waits for the running one.
+    poll_at: Option<Duration>,
+    pre_vote_at: Duration,
+}
+
+impl Failover {
+    /// Advances the failover, and returns its next action.
+    pub fn step(&mut self, sample: &Sample, event: Event, now: Duration) -> Option<Action> {
+        let current = self.suspicion.take().filter(|suspicion| suspicion.leader == sample.vote);
+        let mut suspicion = match event {
+            Event::PeerDisconnected if suspects_leader(sample) && self.lost_leader != Some(sample.vote) => {
+                Suspicion { poll_at: Some(now), ..current.unwrap_or_else(|| Suspicion::new(sample, now)) }
+            }
+            _ => current?,
+        };
+        if let Event::Polled(poll) = event {
+            suspicion.is_polling = false;
+            match (poll.dial, rank_if_majority_agrees(sample, &poll.lost_by)) {
+                // A connection that has ended during the poll makes its outcome stale.
+                (DialOutcome::Alive, _) if suspicion.poll_at.is_none() => return None,
+                (DialOutcome::Lost, Some(rank)) => {
+                    self.lost_leader = Some(sample.vote);
+                    if rank == 0 {
+                        return sample.may_campaign(false).then_some(Action::RequestVotes);
+                    }
+                    suspicion.poll_at = None;
+                    suspicion.pre_vote_at = suspicion.pre_vote_at.min(now + sample.latency.election_round() * rank);
+                }
+                _ => suspicion.poll_at = Some(now + FAILOVER_POLL_INTERVAL),
+            }
+        }
+        if now >= suspicion.pre_vote_at {
+            let stands = self.lease_left(sample).is_zero() && sample.may_campaign(false);
+            return stands.then_some(Action::RequestPreVotes);
+        }
+        let is_poll_due = suspicion.next_poll().is_some_and(|at| now >= at);
+        if is_poll_due {
+            suspicion.is_polling = true;
+            suspicion.poll_at = None;
+        }
+        self.suspicion = Some(suspicion);
+        is_poll_due.then_some(Action::PollVoters)
+    }
+
+    pub fn next_deadline(&self) -> Option<Duration> {
+        let suspicion = self.suspicion?;
+        Some(suspicion.next_poll().unwrap_or(Duration::MAX).min(suspicion.pre_vote_at))
+    }
+
+    /// Time until the leader's lease ends, which is zero once a majority has lost the leader.
+    pub fn lease_left(&self, sample: &Sample) -> Duration {
+        if self.lost_leader == Some(sample.vote) { Duration::ZERO } else { sample.lease_left() }
+    }
+
+    /// Decides whether this node has lost the leader of `term`. A candidate still says so, although it has left that term.
+    /// The next voter would otherwise count itself as the first candidate, and split the votes.
+    pub fn loss_response(&self, sample: &Sample, term: u64) -> LossResponse {
+        if self.lost_leader.is_some_and(|leader| leader.leader_id().term == term) {
+            LossResponse::Lost
+        } else if suspects_leader(sample) && sample.vote.leader_id().term == term {
+            LossResponse::LostIfDialFails
+        } else {
+            LossResponse::NotLost
+        }
+    }
+
+    /// Gives a leader that has sent a request its lease. A new leader also ends the failover, before its vote is in the
+    /// samples: a late poll must not depose it.
+    pub fn record_leader_request(&mut self, leader: Vote) {
+        self.lost_leader = None;
+        self.suspicion = self.suspicion.filter(|suspicion| suspicion.leader == leader);
+    }
+}
+
+impl Suspicion {
+    /// Plans a pre-vote for the end of the lease, in case no majority confirms the loss.
+    fn new(sample: &Sample, now: Duration) -> Self {
+        let lease_left = match sample.since_contact {
+            Some(_) => sample.lease_left(),
+            // A node that has just started knows no lease yet. The leader gets a whole one to make contact.
+            None => sample.latency.lease(sample.base_timeout),
+        };
+        let leader = sample.vote.leader_id().voted_for;
+        let followers: Vec<_> = sample.voters().into_iter().filter(|id| *id != leader).map(|id| (id, 0)).collect();
+        let (rank, round) = (candidate_rank(leader, (sample.node, 0), &followers), sample.latency.election_round());
+        // The others may have had their last contact with the leader a moment later, so they get half a round more.
+        let pre_vote_at = now + lease_left + round / 2 + round * rank;
+        Self { leader: sample.vote, is_polling: false, poll_at: None, pre_vote_at }
+    }
+
+    fn next_poll(&self) -> Option<Duration> {
+        if self.is_polling { None } else { self.poll_at }
+    }
+}
+
+/// True if this node is a voter, and follows a leader whose connection has ended.
+fn suspects_leader(sample: &Sample) -> bool {
+    let follows = sample.vote.is_committed() && sample.vote.leader_id().voted_for != sample.node;
+    follows && sample.is_leader_disconnected && sample.voters().contains(&sample.node)
+}
+
+/// This node's rank as a candidate, if it is a majority together with the voters in `lost_by`.
+fn rank_if_majority_agrees(sample: &Sample, lost_by: &[(NodeId, u64)]) -> Option<u32> {
+    let agreeing: BTreeSet<NodeId> = lost_by.iter().map(|(id, _)| *id).chain([sample.node]).collect();
+    let is_majority = sample.voter_sets.iter().all(|set| set.intersection(&agreeing).count() >= majority(set.len()));
+    let leader = sample.vote.leader_id().voted_for;
+    is_majority.then(|| candidate_rank(leader, (sample.node, sample.last_index()), lost_by))
+}
+
+/// Number of voters before `me` in the [`leader_succession_sort_key`]. Each is given by its id and the index of its last entry.
+fn candidate_rank(leader: NodeId, me: (NodeId, u64), voters: &[(NodeId, u64)]) -> u32 {
+    // The leader's last entry is not known, so the lag is counted from the highest index there is.
+    let order = |(id, last): (NodeId, u64)| leader_succession_sort_key(leader, id, u64::MAX - last);
+    voters.iter().filter(|voter| order(**voter) < order(me)).count() as u32
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_longest_log_campaigns_first_and_ranks_are_unique() {
+        let ranks = |voters: [(NodeId, u64); 4]| voters.map(|me| candidate_rank(5, me, &voters));
+        assert_eq!(ranks([(2, 9), (4, 9), (6, 9), (NodeId::MAX, 9)]), [2, 3, 0, 1]);
+        assert_eq!(ranks([(2, 9), (4, 10), (6, 8), (NodeId::MAX, 9)]), [2, 0, 3, 1]);
+    }
+}

@@ -1,0 +1,502 @@
+//! A cluster in simulated time. Its nodes make the real decisions. The network, the disks and openraft's part, which is
+//! counting votes and comparing terms and logs, are a model.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use crate::{
+    cluster::{
+        election::{
+            decision::{Action, Event, Sample, State, decide},
+            failover::{DialOutcome, LossPoll, LossResponse},
+            loss_poll::{dial_timeout, poll_timeout},
+        },
+        latency::Latency,
+        leadership::UnfitToLead,
+        limits::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL},
+        majority,
+        raft_handle::should_pause_heartbeats,
+    },
+    raft::{LogId, NodeId, Vote},
+    seeded_rng::FaultRng,
+    wire::WireLogId,
+};
+
+/// The step of the simulation, and the default time of a message and of a sync.
+pub const STEP: Duration = Duration::from_millis(1);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Link {
+    Delays(Duration),
+    Drops,
+    /// A firewall refuses connections.
+    Refuses,
+}
+
+#[derive(Clone, Copy)]
+enum Message {
+    PreVote {
+        vote: Vote,
+        last_entry: LogId,
+    },
+    PreVoteResponse {
+        requested: Vote,
+        vote: Vote,
+        is_granted: bool,
+    },
+    Vote {
+        vote: Vote,
+        last_entry: LogId,
+    },
+    VoteResponse {
+        vote: Vote,
+        is_granted: bool,
+    },
+    /// A heartbeat also replicates the leader's whole log.
+    Heartbeat {
+        vote: Vote,
+        last_entry: LogId,
+        sent_at: Duration,
+    },
+    HeartbeatResponse {
+        vote: Vote,
+        sent_at: Duration,
+    },
+    HasLost {
+        term: u64,
+    },
+    Lost {
+        last_index: Option<u64>,
+    },
+    Disconnect,
+}
+
+struct InFlight {
+    from: NodeId,
+    to: NodeId,
+    arrives_at: Duration,
+    message: Message,
+}
+
+pub struct Node {
+    pub vote: Vote,
+    pub last_entry: LogId,
+    pub sync: Duration,
+    pub unfit: Option<UnfitToLead>,
+    /// The number that its election timers get instead of a random one.
+    pub fixed_random: Option<f64>,
+    pub is_dead: bool,
+    pub is_paused: bool,
+    latency: Latency,
+    process: Process,
+}
+
+/// Everything that a node loses when it is killed.
+#[derive(Default)]
+struct Process {
+    state: State,
+    started_at: Duration,
+    wakes_at: Duration,
+    contact_at: Option<Duration>,
+    vote_synced_at: Option<Duration>,
+    leads_since: Option<Duration>,
+    disconnected: BTreeSet<NodeId>,
+    pre_votes: BTreeSet<NodeId>,
+    votes: BTreeSet<NodeId>,
+    /// Send time of the last heartbeat that each follower has acknowledged.
+    acks: BTreeMap<NodeId, Duration>,
+    poll: Option<RunningPoll>,
+}
+
+struct RunningPoll {
+    outcome: LossPoll,
+    awaited: BTreeSet<NodeId>,
+    dial_ends_at: Duration,
+    deadline: Duration,
+}
+
+pub struct Cluster {
+    pub now: Duration,
+    pub nodes: BTreeMap<NodeId, Node>,
+    pub voter_sets: Vec<BTreeSet<NodeId>>,
+    /// Links by sender and receiver. Any other link delays by one [`STEP`].
+    pub links: BTreeMap<(NodeId, NodeId), Link>,
+    pub trace: Vec<(Duration, String)>,
+    in_flight: Vec<InFlight>,
+    rng: FaultRng,
+}
+
+/// Nodes are named `a`, `b` and so on.
+pub fn name(id: NodeId) -> char {
+    char::from(b'a' + id as u8)
+}
+
+fn entry(term: u64, index: u64) -> LogId {
+    WireLogId { term, node: 0, index }.into()
+}
+
+impl Node {
+    pub fn term(&self) -> u64 {
+        self.vote.leader_id().term
+    }
+
+    pub fn leads(&self) -> bool {
+        self.process.leads_since.is_some()
+    }
+}
+
+impl Cluster {
+    /// A cluster that `a` leads in term 1. Its last heartbeat left half an interval ago.
+    pub fn new(size: u64, seed: u64) -> Self {
+        let node = |id| Node {
+            vote: Vote::new_committed(1, 0),
+            last_entry: entry(1, 1),
+            sync: STEP,
+            unfit: None,
+            fixed_random: None,
+            is_dead: false,
+            is_paused: false,
+            latency: Latency::default(),
+            process: Process { leads_since: (id == 0).then_some(Duration::ZERO), ..Process::default() },
+        };
+        let mut cluster = Self {
+            now: Duration::ZERO,
+            nodes: (0..size).map(|id| (id, node(id))).collect(),
+            voter_sets: vec![(0..size).collect()],
+            links: BTreeMap::new(),
+            trace: Vec::new(),
+            in_flight: Vec::new(),
+            rng: FaultRng::new(seed),
+        };
+        cluster.run(HEARTBEAT_INTERVAL * 3 / 2);
+        cluster
+    }
+
+    pub fn ids(&self) -> Vec<NodeId> {
+        self.nodes.keys().copied().collect()
+    }
+
+    pub fn node(&mut self, id: NodeId) -> &mut Node {
+        self.nodes.get_mut(&id).expect("a node of the cluster")
+    }
+
+    pub fn kill(&mut self, id: NodeId) {
+        for to in self.ids() {
+            self.send(id, to, Duration::ZERO, Message::Disconnect);
+        }
+        self.node(id).is_dead = true;
+        self.node(id).process = Process::default();
+    }
+
+    pub fn start(&mut self, id: NodeId) {
+        self.node(id).is_dead = false;
+        self.node(id).process.started_at = self.now;
+    }
+
+    /// Ends a connection from one node to another.
+    pub fn disconnect(&mut self, from: NodeId, to: NodeId) {
+        self.send(from, to, Duration::ZERO, Message::Disconnect);
+    }
+
+    /// Lets each node learn the present latency of its quorum, as probes do after a while.
+    pub fn measure_latency(&mut self) {
+        for id in self.ids() {
+            let of = |(other, node): (&NodeId, &Node)| {
+                let round_trip = if *other == id { Duration::ZERO } else { self.dial(id, *other).1 };
+                Latency { round_trip, sync: node.sync }
+            };
+            let all: Vec<_> = self.nodes.iter().map(of).collect();
+            self.node(id).latency = Latency::of_quorum(all.len(), &all);
+        }
+    }
+
+    pub fn run(&mut self, time: Duration) {
+        let end = self.now + time;
+        while self.now < end {
+            self.now += STEP;
+            while let Some(due) = self.in_flight.iter().position(|it| self.is_deliverable(it)) {
+                let InFlight { from, to, message, .. } = self.in_flight.remove(due);
+                if !self.nodes[&to].is_dead {
+                    self.receive(to, from, message);
+                }
+            }
+            for id in self.ids() {
+                if !self.nodes[&id].is_dead && !self.nodes[&id].is_paused {
+                    self.run_timers(id);
+                }
+            }
+        }
+    }
+
+    /// openraft handles no message while it syncs a vote.
+    fn is_deliverable(&self, InFlight { to, arrives_at, message, .. }: &InFlight) -> bool {
+        let needs_openraft =
+            matches!(message, Message::Vote { .. } | Message::VoteResponse { .. } | Message::PreVoteResponse { .. });
+        *arrives_at <= self.now && !self.nodes[to].is_paused && (!needs_openraft || self.sync_left(*to).is_zero())
+    }
+
+    fn run_timers(&mut self, id: NodeId) {
+        let now = self.now;
+        let is_tick = |period: Duration| now.as_millis().is_multiple_of(period.as_millis());
+        let has_ended =
+            |poll: &mut RunningPoll| now >= poll.deadline || (now >= poll.dial_ends_at && poll.awaited.is_empty());
+        if let Some(poll) = self.node(id).process.poll.take_if(has_ended) {
+            self.decide(id, Event::Polled(poll.outcome));
+        }
+        if now >= self.nodes[&id].process.wakes_at || is_tick(ELECTION_TIMEOUT) {
+            self.decide(id, Event::Timeout);
+        }
+        let Process { leads_since, contact_at, .. } = self.nodes[&id].process;
+        if let Some(since) = leads_since
+            && is_tick(HEARTBEAT_INTERVAL)
+            && !should_pause_heartbeats(now - contact_at.unwrap_or(since))
+        {
+            self.send_heartbeats(id);
+        }
+    }
+
+    fn sample(&mut self, id: NodeId) -> Sample {
+        let node = &self.nodes[&id];
+        Sample {
+            node: id,
+            vote: node.vote,
+            last_entry: Some(node.last_entry),
+            voter_sets: self.voter_sets.clone(),
+            leads: node.leads(),
+            unfit: node.unfit,
+            has_known_commits: true,
+            is_leader_disconnected: node.process.disconnected.contains(&node.vote.leader_id().voted_for),
+            since_contact: node.process.contact_at.map(|at| self.now - at),
+            since_vote: node.process.vote_synced_at.map(|at| self.now.saturating_sub(at)),
+            latency: node.latency,
+            base_timeout: ELECTION_TIMEOUT,
+            random: node.fixed_random.unwrap_or_else(|| self.rng.below(1000) as f64 / 1000.0),
+        }
+    }
+
+    fn decide(&mut self, id: NodeId, event: Event) {
+        let (sample, now) = (self.sample(id), self.now);
+        let process = &mut self.node(id).process;
+        let (state, decision) = decide(process.state, &sample, event, now - process.started_at);
+        assert!(!decision.wait.is_zero(), "the election task would spin");
+        process.state = state;
+        process.wakes_at = now + decision.wait;
+        match decision.action {
+            Some(Action::PollVoters) => self.poll_voters(&sample),
+            // openraft lets no learner stand.
+            Some(_) if !sample.voters().contains(&id) => {}
+            Some(Action::RequestPreVotes) => self.request_pre_votes(id),
+            Some(Action::RequestVotes) => self.request_votes(id),
+            None => {}
+        }
+    }
+
+    fn poll_voters(&mut self, sample: &Sample) {
+        let (id, leader) = (sample.node, sample.vote.leader_id());
+        self.record(id, format!("asks who has lost {}", name(leader.voted_for)));
+        let mut awaited = sample.voters();
+        awaited.retain(|other| ![id, leader.voted_for].contains(other) && self.dial(id, *other).0 != DialOutcome::Lost);
+        for to in &awaited {
+            self.send(id, *to, Duration::ZERO, Message::HasLost { term: leader.term });
+        }
+        let (dial, time) = self.dial(id, leader.voted_for);
+        self.node(id).process.poll = Some(RunningPoll {
+            outcome: LossPoll { dial, lost_by: Vec::new() },
+            awaited,
+            dial_ends_at: self.now + time,
+            deadline: self.now + poll_timeout(sample.latency).max(time),
+        });
+    }
+
+    /// Outcome and duration of a new connection.
+    fn dial(&self, from: NodeId, to: NodeId) -> (DialOutcome, Duration) {
+        let target = &self.nodes[&to];
+        match (self.link(from, to), self.link(to, from)) {
+            (Link::Refuses, _) => (DialOutcome::Lost, STEP),
+            (Link::Delays(there), Link::Delays(back)) if target.is_dead => (DialOutcome::Lost, there + back),
+            (Link::Delays(there), Link::Delays(back)) if !target.is_paused => (DialOutcome::Alive, there + back),
+            _ => (DialOutcome::Unknown, dial_timeout(self.nodes[&from].latency)),
+        }
+    }
+
+    fn request_pre_votes(&mut self, id: NodeId) {
+        self.record(id, "requests pre-votes".to_owned());
+        let (vote, last_entry) = (self.next_vote(id), self.nodes[&id].last_entry);
+        self.send_to_others(id, Duration::ZERO, Message::PreVote { vote, last_entry });
+        self.node(id).process.pre_votes.clear();
+        self.count_pre_vote(id, id);
+    }
+
+    fn count_pre_vote(&mut self, id: NodeId, voter: NodeId) {
+        self.node(id).process.pre_votes.insert(voter);
+        if self.is_quorum(&self.nodes[&id].process.pre_votes) {
+            self.request_votes(id);
+        }
+    }
+
+    fn request_votes(&mut self, id: NodeId) {
+        let (vote, last_entry) = (self.next_vote(id), self.nodes[&id].last_entry);
+        self.record(id, format!("stands in term {}", vote.leader_id().term));
+        self.accept_vote(id, vote);
+        self.send_to_others(id, self.sync_left(id), Message::Vote { vote, last_entry });
+        self.send(id, id, self.sync_left(id), Message::VoteResponse { vote, is_granted: true });
+    }
+
+    fn count_vote(&mut self, id: NodeId, voter: NodeId) {
+        self.node(id).process.votes.insert(voter);
+        if !self.is_quorum(&self.nodes[&id].process.votes) {
+            return;
+        }
+        let (term, now) = (self.nodes[&id].term(), self.now);
+        self.record(id, format!("leads in term {term}"));
+        self.accept_vote(id, Vote::new_committed(term, id));
+        let node = self.node(id);
+        node.last_entry = entry(term, node.last_entry.index + 1);
+        node.process.leads_since = Some(now);
+        node.process.contact_at = None;
+        self.send_heartbeats(id);
+    }
+
+    fn send_heartbeats(&mut self, id: NodeId) {
+        let Node { vote, last_entry, .. } = self.nodes[&id];
+        self.send_to_others(id, Duration::ZERO, Message::Heartbeat { vote, last_entry, sent_at: self.now });
+    }
+
+    fn count_ack(&mut self, id: NodeId, follower: NodeId, sent_at: Duration) {
+        self.node(id).process.acks.insert(follower, sent_at);
+        let Process { acks, contact_at, .. } = &self.nodes[&id].process;
+        let acked = acks.iter().filter(|(_, at)| **at >= sent_at).map(|(other, _)| *other);
+        if self.is_quorum(&acked.chain([id]).collect()) {
+            self.node(id).process.contact_at = Some(sent_at).max(*contact_at);
+        }
+    }
+
+    fn receive(&mut self, id: NodeId, from: NodeId, message: Message) {
+        self.node(id).process.disconnected.remove(&from);
+        let (sample, state) = (self.sample(id), self.nodes[&id].process.state);
+        match message {
+            Message::PreVote { vote, last_entry } => {
+                let is_granted = state.grants_pre_vote(&sample, vote, Some(last_entry));
+                if !is_granted {
+                    self.record(id, format!("refuses the pre-vote of {}", name(from)));
+                }
+                self.send(
+                    id,
+                    from,
+                    Duration::ZERO,
+                    Message::PreVoteResponse { requested: vote, vote: sample.vote, is_granted },
+                );
+            }
+            Message::PreVoteResponse { requested, is_granted: true, .. } => {
+                if requested == self.next_vote(id) && !self.nodes[&id].process.pre_votes.is_empty() {
+                    self.count_pre_vote(id, from);
+                }
+            }
+            Message::Vote { vote, last_entry } => {
+                let is_granted = Some(last_entry) >= sample.last_entry && self.accept_vote(id, vote);
+                let verb = if is_granted { "votes for" } else { "refuses" };
+                self.record(id, format!("{verb} {} in term {}", name(from), vote.leader_id().term));
+                self.send(
+                    id,
+                    from,
+                    self.sync_left(id),
+                    Message::VoteResponse { vote: self.nodes[&id].vote, is_granted },
+                );
+            }
+            Message::VoteResponse { vote, is_granted: true } if vote == sample.vote => self.count_vote(id, from),
+            Message::Heartbeat { vote, last_entry, sent_at } => {
+                if self.accept_vote(id, vote) {
+                    self.node(id).process.state.record_leader_request(vote);
+                    self.node(id).process.contact_at = Some(self.now);
+                    self.node(id).last_entry = last_entry;
+                }
+                self.send(id, from, Duration::ZERO, Message::HeartbeatResponse { vote: self.nodes[&id].vote, sent_at });
+            }
+            Message::HeartbeatResponse { vote, sent_at } if vote == sample.vote && sample.leads => {
+                self.count_ack(id, from, sent_at)
+            }
+            Message::PreVoteResponse { vote, .. }
+            | Message::VoteResponse { vote, .. }
+            | Message::HeartbeatResponse { vote, .. } => {
+                if vote.leader_id() > sample.vote.leader_id() {
+                    self.accept_vote(id, Vote { committed: false, ..vote });
+                }
+            }
+            Message::HasLost { term } => {
+                let (outcome, time) = match state.loss_response(&sample, term) {
+                    LossResponse::Lost => (DialOutcome::Lost, Duration::ZERO),
+                    LossResponse::NotLost => (DialOutcome::Alive, Duration::ZERO),
+                    LossResponse::LostIfDialFails => self.dial(id, sample.vote.leader_id().voted_for),
+                };
+                let last_index = (outcome == DialOutcome::Lost).then(|| sample.last_index());
+                self.send(id, from, time, Message::Lost { last_index });
+            }
+            Message::Lost { last_index } => {
+                if let Some(poll) = &mut self.node(id).process.poll
+                    && poll.awaited.remove(&from)
+                {
+                    poll.outcome.lost_by.extend(last_index.map(|index| (from, index)));
+                }
+            }
+            Message::Disconnect => {
+                self.node(id).process.disconnected.insert(from);
+                self.decide(id, Event::PeerDisconnected);
+            }
+        }
+    }
+
+    /// Stores a vote unless the node has a higher one, or one for another candidate of that term.
+    fn accept_vote(&mut self, id: NodeId, vote: Vote) -> bool {
+        let (before, sync_begins) = (self.nodes[&id].vote, self.now + self.sync_left(id));
+        if vote > before {
+            if self.node(id).process.leads_since.take().is_some() {
+                self.record(id, "steps down".to_owned());
+            }
+            let node = self.node(id);
+            // The win of the candidate that is on the disk already needs no sync.
+            let sync = if vote.leader_id() == before.leader_id() { Duration::ZERO } else { node.sync };
+            node.vote = vote;
+            node.process.vote_synced_at = Some(sync_begins + sync);
+            node.process.votes.clear();
+        }
+        let is_accepted = vote >= before;
+        if is_accepted {
+            self.node(id).process.pre_votes.clear();
+        }
+        is_accepted
+    }
+
+    fn next_vote(&self, id: NodeId) -> Vote {
+        Vote::new(self.nodes[&id].term() + 1, id)
+    }
+
+    fn sync_left(&self, id: NodeId) -> Duration {
+        self.nodes[&id].process.vote_synced_at.unwrap_or_default().saturating_sub(self.now)
+    }
+
+    fn is_quorum(&self, nodes: &BTreeSet<NodeId>) -> bool {
+        self.voter_sets.iter().all(|set| set.intersection(nodes).count() >= majority(set.len()))
+    }
+
+    fn link(&self, from: NodeId, to: NodeId) -> Link {
+        self.links.get(&(from, to)).copied().unwrap_or(Link::Delays(STEP))
+    }
+
+    fn send(&mut self, from: NodeId, to: NodeId, after: Duration, message: Message) {
+        if let Link::Delays(delay) = self.link(from, to) {
+            self.in_flight.push(InFlight { from, to, arrives_at: self.now + after + delay, message });
+        }
+    }
+
+    fn send_to_others(&mut self, from: NodeId, after: Duration, message: Message) {
+        for to in self.ids().into_iter().filter(|to| *to != from) {
+            self.send(from, to, after, message);
+        }
+    }
+
+    fn record(&mut self, id: NodeId, what: String) {
+        self.trace.push((self.now, format!("{} {what}", name(id))));
+    }
+}
