@@ -1,0 +1,145 @@
+//! The decision how a node reacts to one poll of the addresses of `--join`. Pure.
+
+use super::{ForeignClusterStatus, OwnClusterFacts};
+use crate::{
+    command::NodeId,
+    disk::identity::ClusterId,
+    net::{REFUSAL_HAS_MAJORITY_SUFFIX, connect::handshake::ListenerAtAddress},
+};
+
+/// Number of polls after which an unreachable address counts as having no node.
+const JOIN_UNREACHABLE_POLLS_MIN: u32 = 10;
+
+/// Everything that one poll has found.
+pub struct Sample<'a> {
+    pub node: NodeId,
+    pub cluster: &'a str,
+    pub own: OwnClusterFacts,
+    /// Reasons of the nodes that have refused this one.
+    pub refusals: Vec<String>,
+    /// The listeners that were found after the refusals. Empty unless [`History::needs_listeners`].
+    pub listeners: Vec<ListenerAtAddress>,
+}
+
+/// The part of the past that the decision depends on.
+#[derive(Clone, Copy, Debug)]
+pub struct History {
+    seniority: ServedOrNewcomer,
+    was_refused: bool,
+}
+
+/// Result of the check whether this node has served clients while no other node refused it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ServedOrNewcomer {
+    /// Not decided yet. Holds the number of polls so far.
+    Unknown(u32),
+    Served,
+    /// Another node was there first, so this one may be the newcomer.
+    Newcomer,
+}
+
+pub struct Decision {
+    pub status: ForeignClusterStatus,
+    pub logs_refusals: bool,
+    /// True if the node now stores that it has served clients.
+    pub stores_mark: bool,
+    pub polls_again: bool,
+}
+
+impl History {
+    /// `has_served` is the mark that an earlier process has stored.
+    pub fn new(has_served: bool) -> Self {
+        let seniority = if has_served { ServedOrNewcomer::Served } else { ServedOrNewcomer::Unknown(0) };
+        Self { seniority, was_refused: false }
+    }
+
+    /// True if the decision depends on the listeners. It does not after a refusal, which must take effect without waiting
+    /// for slow addresses.
+    pub fn needs_listeners(&self, sample: &Sample) -> bool {
+        matches!(self.seniority, ServedOrNewcomer::Unknown(_)) && sample.own.is_alone && sample.refusals.is_empty()
+    }
+}
+
+pub fn decide(history: History, sample: &Sample) -> (History, Decision) {
+    let (is_alone, is_refused) = (sample.own.is_alone, !sample.refusals.is_empty());
+    let seniority = match history.seniority {
+        ServedOrNewcomer::Unknown(polls) if is_alone => {
+            decide_served_or_newcomer(sample.node, is_refused, &sample.listeners, polls + 1)
+        }
+        decided => decided,
+    };
+    let has_served = seniority == ServedOrNewcomer::Served;
+    let decision = Decision {
+        status: match is_alone {
+            true => resolve_cluster_conflict(sample.cluster, &sample.refusals, has_served, &sample.own.predecessors),
+            false => ForeignClusterStatus::default(),
+        },
+        logs_refusals: is_refused && !history.was_refused,
+        stores_mark: has_served && seniority != history.seniority,
+        polls_again: is_alone,
+    };
+    (History { seniority, was_refused: history.was_refused || is_refused }, decision)
+}
+
+/// Decides from one poll whether another node was there first. A refusal proves that, also if the node that sent it has
+/// stopped since. A refused connection proves that no node is there; an unreachable address does so only after several
+/// polls.
+fn decide_served_or_newcomer(
+    me: NodeId,
+    was_refused: bool,
+    listeners: &[ListenerAtAddress],
+    polls: u32,
+) -> ServedOrNewcomer {
+    let is_other = |listener: &ListenerAtAddress| match listener {
+        ListenerAtAddress::Node(there) => there.node != me,
+        ListenerAtAddress::Silent => true,
+        ListenerAtAddress::Nobody | ListenerAtAddress::Unreachable | ListenerAtAddress::Unresolved => false,
+    };
+    let is_unreachable = |listener: &ListenerAtAddress| {
+        matches!(listener, ListenerAtAddress::Unreachable | ListenerAtAddress::Unresolved)
+    };
+    if was_refused || listeners.iter().any(is_other) {
+        ServedOrNewcomer::Newcomer
+    } else if polls < JOIN_UNREACHABLE_POLLS_MIN && listeners.iter().any(is_unreachable) {
+        ServedOrNewcomer::Unknown(polls)
+    } else {
+        ServedOrNewcomer::Served
+    }
+}
+
+/// Implements the table of the parent module for a node that is alone.
+fn resolve_cluster_conflict(
+    cluster: &str,
+    refusals: &[String],
+    served: bool,
+    predecessors: &[ClusterId],
+) -> ForeignClusterStatus {
+    let lives_on = |why: &&String| {
+        why.contains(REFUSAL_HAS_MAJORITY_SUFFIX) && predecessors.iter().any(|before| why.contains(before))
+    };
+    let counts = if served { refusals.iter().find(lives_on) } else { refusals.first() };
+    match (counts, refusals.first()) {
+        (Some(why), _) => {
+            ForeignClusterStatus { gives_way: split_brain_message(cluster, why), ..ForeignClusterStatus::default() }
+        }
+        (None, Some(why)) => {
+            ForeignClusterStatus { warning: foreign_newcomer_warning(cluster, why), ..ForeignClusterStatus::default() }
+        }
+        (None, None) => ForeignClusterStatus::default(),
+    }
+}
+
+fn split_brain_message(cluster: &str, why: &str) -> String {
+    format!(
+        "this node is alone in its cluster {cluster}, and --join leads to another one ({why}): there would be two chats. Choose \
+         the node whose data you want to keep. Stop the others, move their data folders away and start them again: they join \
+         it. If this node belongs alone, start it without --join"
+    )
+}
+
+fn foreign_newcomer_warning(cluster: &str, why: &str) -> String {
+    format!(
+        "this node keeps serving its clients in cluster {cluster}, and --join leads to a node of another one ({why}). Stop that \
+         node, move its data folder away and start it again: then it joins this one"
+    )
+}

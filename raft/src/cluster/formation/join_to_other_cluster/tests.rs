@@ -1,0 +1,99 @@
+//! The language of the scripts in `raft/tests/scripts/join`.
+//!
+//! | command | |
+//! | --- | --- |
+//! | `poll LISTENER… [refused_by=CLUSTER] [majority=true] [times=N]` | polls, and prints the last decision |
+//! | `restart` | the node keeps only its stored mark |
+//! | `grow` | the node is no longer alone |
+//! | `predecessor CLUSTER` | the node began with the data of that cluster |
+
+use std::error::Error;
+
+use goldenscript::Command;
+
+use super::*;
+use crate::{
+    net::{Lane, REFUSAL_HAS_MAJORITY_SUFFIX, RemoteNode, connect::handshake::ListenerAtAddress},
+    raft::NodeId,
+    script_folder::run_golden_scripts,
+};
+
+type ScriptResult<T> = Result<T, Box<dyn Error>>;
+
+const OWN_ID: NodeId = 1;
+
+struct JoinRunner {
+    history: History,
+    has_mark: bool,
+    is_alone: bool,
+    predecessors: Vec<ClusterId>,
+}
+
+fn listener(word: &str) -> ScriptResult<ListenerAtAddress> {
+    let node = |node| RemoteNode { node, name: word.to_owned(), cluster: None, lane: Lane::Call, process: None };
+    Ok(match word {
+        "self" => ListenerAtAddress::Node(node(OWN_ID)),
+        "node" => ListenerAtAddress::Node(node(OWN_ID + 1)),
+        "silent" => ListenerAtAddress::Silent,
+        "nobody" => ListenerAtAddress::Nobody,
+        "unreachable" => ListenerAtAddress::Unreachable,
+        "unresolved" => ListenerAtAddress::Unresolved,
+        _ => return Err(format!("unknown listener {word}").into()),
+    })
+}
+
+fn describe(Decision { status, logs_refusals, stores_mark, polls_again }: Decision) -> String {
+    let effects = [
+        (status.gives_way.is_empty(), "ready"),
+        (!status.gives_way.is_empty(), "not ready"),
+        (!status.warning.is_empty(), "warns of a newcomer"),
+        (logs_refusals, "logs the refusal"),
+        (stores_mark, "stores that it has served"),
+        (!polls_again, "stops polling"),
+    ];
+    effects.into_iter().filter(|(holds, _)| *holds).map(|(_, text)| text).collect::<Vec<_>>().join(", ")
+}
+
+impl JoinRunner {
+    fn poll(&mut self, command: &Command) -> ScriptResult<String> {
+        let mut args = command.consume_args();
+        let suffix = if args.lookup_parse("majority")? == Some(true) { REFUSAL_HAS_MAJORITY_SUFFIX } else { "" };
+        let refusal = args.lookup("refused_by").map(|cluster| format!("b is in {}{suffix}", cluster.value));
+        let (times, listeners) = (args.lookup_parse("times")?.unwrap_or(1), args.rest_pos());
+        args.reject_rest()?;
+        let mut output = String::new();
+        for _ in 0..times {
+            let own = OwnClusterFacts { is_alone: self.is_alone, predecessors: self.predecessors.clone() };
+            let refusals = refusal.iter().cloned().collect();
+            let mut sample = Sample { node: OWN_ID, cluster: "own", own, refusals, listeners: Vec::new() };
+            if self.history.needs_listeners(&sample) {
+                sample.listeners = listeners.iter().map(|arg| listener(&arg.value)).collect::<ScriptResult<_>>()?;
+            }
+            let (history, decision) = decide(self.history, &sample);
+            self.history = history;
+            self.has_mark |= decision.stores_mark;
+            output = describe(decision);
+        }
+        Ok(output)
+    }
+}
+
+impl goldenscript::Runner for JoinRunner {
+    fn run(&mut self, command: &Command) -> ScriptResult<String> {
+        match (command.name.as_str(), &command.args[..]) {
+            ("poll", _) => return self.poll(command),
+            ("restart", []) => self.history = History::new(self.has_mark),
+            ("grow", []) => self.is_alone = false,
+            ("predecessor", [cluster]) => self.predecessors.push(cluster.value.clone()),
+            _ => return Err(format!("unknown command {command:?}").into()),
+        }
+        Ok(String::new())
+    }
+}
+
+#[test]
+fn join_check_matches_the_golden_scripts() {
+    let runner =
+        || JoinRunner { history: History::new(false), has_mark: false, is_alone: true, predecessors: Vec::new() };
+    run_golden_scripts("join", runner);
+}
