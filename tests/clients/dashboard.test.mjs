@@ -230,6 +230,6 @@ test("the rate is unknown while a node of an earlier release serves clients", { 
   cleanup(() => browser.close());
   const { shows } = await open(browser, `127.0.0.1:${current.admin}`);
   await shows("#chat-rate dd", /^\D+$/);
-  await old.kill();
+  await old.kill9();
   await shows("#chat-rate dd", /^0$/);
 }));

@@ -7,6 +7,7 @@ import { join } from "node:path";
 import { Client, unique } from "./harness/client.mjs";
 import { BIN, withCluster } from "./harness/cluster.mjs";
 import { Haproxy } from "./harness/haproxy.mjs";
+import { http } from "./harness/http.mjs";
 import { Load } from "./harness/load.mjs";
 import { Proxy, firstBytes } from "./harness/proxy.mjs";
 import { missing, releases, unpack } from "./harness/releases.mjs";
@@ -47,6 +48,21 @@ async function read(node, user, room) {
   const { rooms } = await client.ok("rooms");
   client.close();
   return { messages, users: users.map(({ user }) => user), rooms };
+}
+
+/// Transfers the leadership to `node`, kills it, and starts it again once the others have elected a leader.
+async function killAsLeader(cluster, node, balancer) {
+  const [witness] = cluster.others(node);
+  await eventually(`${node.name} leads`, async () => {
+    const leader = await cluster.leader(witness);
+    if (leader !== node) await http(leader.admin, "/v1/cluster/leader", { method: "POST", body: { node: node.name } });
+    return leader === node;
+  });
+  await node.kill9();
+  await eventually("another node leads", async () => (await cluster.leader(witness)) !== node);
+  node.start();
+  await cluster.allReady();
+  await balancer.sees(node);
 }
 
 for (const release of releases.length ? releases : ["a release"]) {
@@ -91,7 +107,11 @@ for (const release of releases.length ? releases : ["a release"]) {
         });
       }
       early.close();
-      for (const node of [first, second]) await restart(node, old);
+      // A leader of each version dies, first with one released node in the cluster and then with two.
+      for (const node of [first, third]) await killAsLeader(cluster, node, haproxy);
+      await restart(first, old);
+      for (const node of [third, second]) await killAsLeader(cluster, node, haproxy);
+      await restart(second, old);
       await cluster.stateHashes();
 
       const said = (await rollingRestart(cluster)).trimEnd().split("\n");
