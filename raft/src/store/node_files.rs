@@ -16,7 +16,7 @@ use crate::{
     error::{Error, Result},
     net::remove_stale_snapshots,
     observe::MetricsObserverHandle,
-    raft::LogId,
+    raft::{LogId, NodeId, Vote},
 };
 
 /// Everything in the data folder.
@@ -56,6 +56,7 @@ impl NodeFiles {
         check_no_log_gap(purged, checkpoint)?;
         ensure_covering_snapshot(purged, &snapshots, &checkpoints).await?;
         skip_log_to_checkpoint(&log, applied).await?;
+        raise_vote_to_last_term(&log, identity.node()).await?;
         remove_stale_snapshots(data, checkpoint.unwrap_or_default())
             .map_err(|e| Error::fatal(format!("cannot tidy {}: {e}", data.display())))?;
         let space = SpaceMonitor::new(data, disk, checkpoints.state_size().clone());
@@ -116,4 +117,14 @@ async fn skip_log_to_checkpoint(log: &Log, applied: Option<LogId>) -> Result<()>
     tracing::warn!(last, %applied, "the checkpoint is newer than the log. The log continues after it");
     log.truncate_after(Some(applied)).await.map_err(Error::fatal)?;
     log.purge(applied).await.map_err(Error::fatal)
+}
+
+/// Raises the vote to the term of the last entry, which is higher if the log was copied before the checkpoint. The node
+/// would otherwise stand in a term that has had a leader. A vote for itself supports no other candidate of that term.
+async fn raise_vote_to_last_term(log: &Log, node: NodeId) -> Result<()> {
+    let last_term = log.last_log_id().map_or(0, |id| id.leader_id.term);
+    if log.vote().map_or(0, |vote| vote.leader_id().term) < last_term {
+        log.clone().save_vote(&Vote::new(last_term, node)).await.map_err(Error::fatal)?;
+    }
+    Ok(())
 }
