@@ -36,7 +36,7 @@ use crate::{
     error::{Error, Result},
     machine::StateMachine,
     net::LeaderContact,
-    raft::{LogId, Peer, TypeConfig, Vote},
+    raft::{LogId, Peer, StoredMembership, TypeConfig, Vote},
     tick::next_tick,
 };
 
@@ -96,6 +96,11 @@ impl RaftHandle {
         self.raft.metrics().borrow_watched().clone()
     }
 
+    /// The newest configuration. It is far cheaper to copy than all metrics.
+    fn stored_membership(&self) -> Arc<StoredMembership> {
+        self.raft.metrics().borrow_watched().membership_config.clone()
+    }
+
     pub fn leader(&self) -> Option<(NodeId, Peer)> {
         let metrics = self.raft.server_metrics().borrow_watched().clone();
         let id = metrics.current_leader?;
@@ -149,7 +154,7 @@ impl RaftHandle {
     }
 
     pub fn is_only_voter(&self) -> bool {
-        self.metrics().membership_config.membership().voter_ids().eq([self.node])
+        self.stored_membership().membership().voter_ids().eq([self.node])
     }
 
     /// Watches which node leads, as far as this node knows.
@@ -158,7 +163,7 @@ impl RaftHandle {
     }
 
     pub fn member_by_id(&self, id: NodeId) -> Option<Peer> {
-        self.metrics().membership_config.membership().get_node(&id).cloned()
+        self.stored_membership().membership().get_node(&id).cloned()
     }
 
     /// True if `id` is not in the *committed* configuration. The newest one does not count: committing it may still
@@ -170,8 +175,7 @@ impl RaftHandle {
     }
 
     pub fn members(&self) -> Vec<(NodeId, Peer)> {
-        let metrics = self.metrics();
-        metrics.membership_config.membership().nodes().map(|(id, peer)| (*id, peer.clone())).collect()
+        self.stored_membership().membership().nodes().map(|(id, peer)| (*id, peer.clone())).collect()
     }
 
     /// Waits until the metrics have a configuration, or Raft has stopped. They have none for a moment after each start,
@@ -182,8 +186,8 @@ impl RaftHandle {
     }
 
     pub fn voters(&self) -> Vec<(NodeId, Peer)> {
-        let metrics = self.metrics();
-        let membership = metrics.membership_config.membership();
+        let stored = self.stored_membership();
+        let membership = stored.membership();
         membership.voter_ids().filter_map(|id| Some((id, membership.get_node(&id)?.clone()))).collect()
     }
 
@@ -225,7 +229,7 @@ impl RaftHandle {
 
     /// Sets of voters in force, and the log entry that set them. A joint configuration has two sets.
     pub fn voter_sets(&self) -> (Vec<BTreeSet<NodeId>>, Option<LogId>) {
-        let membership = self.metrics().membership_config;
+        let membership = self.stored_membership();
         (membership.membership().get_joint_config().clone(), *membership.log_id())
     }
 
@@ -268,10 +272,10 @@ impl RaftHandle {
 
     /// Waits until Raft has stopped by itself, and returns the reason.
     pub async fn wait_until_stopped(&self) -> String {
-        // openraft drops the senders of its metrics when it stops, so an error here means that it has stopped. The full
-        // metrics, which have the reason, change with every log entry; waiting on them would wake this task each time.
-        let mut server_metrics = self.raft.server_metrics();
-        while server_metrics.changed().await.is_ok() {}
+        // openraft drops the senders of its watches when it stops, so an error here means that it has stopped. All metrics
+        // change with every log entry; waiting on them would wake the caller's thread each time.
+        let mut votes = self.raft.watch_vote_progress();
+        while votes.changed().await.is_ok() {}
         self.metrics().running_state.err().map_or_else(|| "Raft has ended".to_owned(), |e| e.to_string())
     }
 }
@@ -309,7 +313,7 @@ fn to_tokio_instant(at: InstantOf<TypeConfig>) -> Instant {
     Instant::now() - at.elapsed()
 }
 
-/// Watch on the current leader. It uses the part of Raft's metrics that does not change with every entry.
+/// Watch on the current leader. It uses the part of Raft's metrics that changes least often.
 pub(crate) struct LeaderWatch(WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>);
 
 impl LeaderWatch {

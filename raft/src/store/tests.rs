@@ -78,3 +78,24 @@ async fn a_running_store_truncates_nothing_that_is_committed() {
     assert!(log.truncate_after(None).await.unwrap_err().to_string().contains("is committed"));
     assert!(log.last_index() >= last);
 }
+
+/// The main thread of a node waits for this. A wake-up for each entry would cost a switch of threads.
+#[tokio::test]
+async fn log_entries_do_not_wake_the_wait_for_the_end_of_raft() {
+    let c = InProcessCluster::with_long_lease(2, 2).await;
+    let follower = c.node(1 - c.leader_index().await);
+    let by = follower.open_lobby_session("ann").await;
+    let consensus = follower.store.0.consensus.clone();
+    let waiter = tokio::spawn(async move {
+        let (mut stopped, mut polls) = (std::pin::pin!(consensus.wait_until_stopped()), 0);
+        let counting = std::future::poll_fn(|context| {
+            polls += 1;
+            stopped.as_mut().poll(context)
+        });
+        counting.await;
+        polls
+    });
+    follower.write_filler_entries(&by, 50).await;
+    follower.store.0.consensus.raft.shutdown().await.unwrap();
+    assert!(waiter.await.unwrap() < 25);
+}
