@@ -151,15 +151,21 @@ impl Leadership {
         if self.consensus.voters().len() <= 1 {
             return;
         }
+        if let Some(to) = self.wait_for_successor(|| self.best_successor()).await {
+            self.transfer_unchecked(to).await;
+        }
+    }
+
+    /// Waits a moment for `find` to name a node, because the next heartbeat may show that one is up.
+    async fn wait_for_successor(&self, find: impl Fn() -> Option<NodeId>) -> Option<NodeId> {
         let deadline = Instant::now() + FIND_SUCCESSOR_TIMEOUT;
-        let to = loop {
-            match self.best_successor() {
-                Some(to) => break to,
-                None if self.consensus.leading_term().is_none() || Instant::now() >= deadline => return,
-                None => sleep(Duration::from_millis(20)).await,
+        loop {
+            let found = find();
+            if found.is_some() || self.consensus.leading_term().is_none() || Instant::now() >= deadline {
+                return found;
             }
-        };
-        self.transfer_unchecked(to).await;
+            sleep(Duration::from_millis(20)).await;
+        }
     }
 
     /// Transfers leadership to that voter, if this node leads, and waits until another node leads, for at most three
@@ -170,7 +176,8 @@ impl Leadership {
     pub async fn transfer_leadership_to(&self, to: NodeId) -> Result<()> {
         self.check_may_lead(to)?;
         let is_down = self.consensus.probes.of(to).is_some_and(|node| !node.responds());
-        if is_down && !self.is_up(to) {
+        let if_connected = || (!self.is_gone(to)).then_some(to);
+        if (is_down && !self.is_up(to)) || self.wait_for_successor(if_connected).await.is_none() {
             return Err(Error::refused(format!("{} does not respond", self.consensus.name_of(to))));
         }
         self.transfer_unchecked(to).await;
@@ -206,7 +213,12 @@ impl Leadership {
     }
 
     fn is_up(&self, node: NodeId) -> bool {
-        self.consensus.last_response_of(node).is_some_and(|at| at.elapsed() < NODE_UP_TIMEOUT)
+        self.consensus.last_response_of(node).is_some_and(|at| at.elapsed() < NODE_UP_TIMEOUT) && !self.is_gone(node)
+    }
+
+    /// True if that node seems to have been killed. A transfer to it would stop all writes until an election.
+    fn is_gone(&self, node: NodeId) -> bool {
+        self.local.peer_liveness(node).is_gone_after(self.consensus.last_response_of(node).map(|at| at.elapsed()))
     }
 
     /// The fit voter that can best take over. If several are equally good, it is the one with the next higher id.

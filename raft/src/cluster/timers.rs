@@ -79,6 +79,7 @@ struct LeaderTimers {
     room_scan: ExpiredRowScan<RoomName>,
     mid_scan: ExpiredRowScan<User>,
     backfill: PendingTicketCounter,
+    down_declarations: PendingTicketCounter,
 }
 
 impl ClusterTimers {
@@ -154,7 +155,9 @@ impl ClusterTimers {
             leading.last_check = now;
             self.propose_limits();
             self.raise_feature_level();
-            self.declare_nodes_down(leading, now);
+            if leading.down_declarations.is_empty() {
+                self.declare_nodes_down(leading, now);
+            }
             let lost = self.replica.read(|state| state.lost_sessions());
             self.declare_users_offline(leading, &lost, now);
             leading.lost_sessions.set_holding(lost, now);
@@ -205,8 +208,8 @@ impl ClusterTimers {
                 continue;
             }
             let last_response = responses.get(&node.id).copied();
-            let timeout = self.node_timeout
-                / if self.has_node_disconnected(node.id, last_response, now) { GONE_NODE_TIMEOUT_DIVISOR } else { 1 };
+            let is_gone = self.local.peer_liveness(node.id).is_gone_after(last_response.map(|at| at.elapsed()));
+            let timeout = self.node_timeout / if is_gone { GONE_NODE_TIMEOUT_DIVISOR } else { 1 };
             // A stalled node responds to heartbeats, but cannot record that its clients have gone.
             let report = self.consensus.probes.report_of(node.id).filter(|report| report.has_released_clients);
             let is_stalled = report.and_then(|report| report.stall).is_some_and(|stall| stall.age >= self.node_timeout);
@@ -218,16 +221,9 @@ impl ClusterTimers {
                     "a node {fault} and counts as down. Its clients can continue on other nodes"
                 );
                 let down = Command::Down { node: node.id, incarnation: node.incarnation };
-                self.proposals.push(down, Ticket::fire_and_forget());
+                self.proposals.push(down, leading.down_declarations.new_ticket());
             }
         }
-    }
-
-    /// True if a node's connections ended after its last response. Then it was killed or is restarting, and is not
-    /// merely slow.
-    fn has_node_disconnected(&self, node: NodeId, last_response: Option<Instant>, now: Instant) -> bool {
-        let liveness = self.local.peer_liveness(node);
-        liveness.is_gone() && last_response.is_none_or(|at| liveness.gone <= Some(now.saturating_duration_since(at)))
     }
 
     /// Declares users offline whose sessions are all lost for long enough. Checking a user costs several reads, so each
@@ -308,6 +304,7 @@ impl LeaderTimers {
             room_scan: ExpiredRowScan::default(),
             mid_scan: ExpiredRowScan::default(),
             backfill: PendingTicketCounter::default(),
+            down_declarations: PendingTicketCounter::default(),
         }
     }
 }

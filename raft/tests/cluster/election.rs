@@ -75,3 +75,17 @@ async fn a_follower_that_alone_has_lost_the_leader_does_not_depose_it() {
     c.assert_converged().await;
     assert!(c.running_nodes().all(|node| node.store.status().term == term), "nobody stood for election");
 }
+
+/// The followers' lease outlasts the test, so no write would succeed after a transfer to the stopped node.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leadership_is_not_transferred_to_a_node_that_has_just_stopped() {
+    let mut c = InProcessCluster::new(3).await;
+    let leader = c.restart_with_endless_lease().await;
+    let [stopped, other] = [1, 2].map(|nth| (leader + nth) % 3);
+    let (id, term) = (c.store(stopped).node(), c.store(leader).status().term);
+    c.stop_node(stopped).await;
+    wait_until(|| c.store(leader).peer_liveness(id).is_gone()).await;
+    c.store(leader).transfer_leadership_to(id).await;
+    c.node(other).open_lobby_session("one").await;
+    assert_eq!(c.store(other).status().term, term);
+}

@@ -28,6 +28,12 @@ impl Liveness {
     pub fn is_gone(&self) -> bool {
         self.gone.is_some_and(|gone| self.heard.is_none_or(|last_frame| gone <= last_frame))
     }
+
+    /// True if the connection also ended after the node's last response, which has this age. Then the node was killed or is
+    /// restarting, and is not merely slow.
+    pub(crate) fn is_gone_after(&self, response_age: Option<Duration>) -> bool {
+        self.is_gone() && response_age.is_none_or(|age| self.gone <= Some(age))
+    }
 }
 
 #[derive(Debug, Default)]
