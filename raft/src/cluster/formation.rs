@@ -73,13 +73,23 @@ pub struct Formation {
     expected_voters: usize,
     waiting: watch::Sender<String>,
     foreign_cluster: watch::Sender<ForeignClusterStatus>,
+    /// True while the node must not start, because `--join` may lead to another cluster.
+    is_join_unchecked: watch::Sender<bool>,
 }
 
 impl Formation {
     /// `expect` is the number of voters with which a cluster is formed.
     pub fn new(local: Arc<LocalNode>, peers: Arc<Peers>, consensus: Arc<dyn Consensus>, expect: usize) -> Self {
         let (waiting, foreign_cluster) = (watch::Sender::default(), watch::Sender::default());
-        Self { local, peers, consensus, expected_voters: expect.max(1), waiting, foreign_cluster }
+        Self {
+            local,
+            peers,
+            consensus,
+            expected_voters: expect.max(1),
+            waiting,
+            foreign_cluster,
+            is_join_unchecked: watch::Sender::new(false),
+        }
     }
 
     /// Reason why the node waits; empty once it is in a cluster.

@@ -67,6 +67,7 @@ impl Store {
             () = self.catch_up_with_retries(join) => {}
             refusal = self.wait_for_clone_refusal() => return Err(refusal),
         }
+        formation.wait_for_join_check().await;
         // Compare clocks before anybody can take this node for ready.
         self.0.clock.compare_clocks().await;
         Ok(outcome)

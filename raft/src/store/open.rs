@@ -312,6 +312,7 @@ impl StartedRaftParts {
         };
         // This is checked before `run_node` can form a cluster, so that the order of the two tasks decides nothing.
         if local.identity().is_settled() {
+            formation.expect_join_check();
             let (formation, join) = (formation.clone(), config.join.clone());
             tasks.spawn(watch_join_addresses(formation, join, consensus.clone(), replica.clone()));
         }

@@ -67,3 +67,16 @@ async fn a_newcomer_with_other_data_is_rejected_and_the_serving_node_continues()
         serves.reopen_node(0).await;
     }
 }
+
+/// One address accepts connections and sends nothing, as a frozen node does. That delays the first poll.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_newcomer_does_not_start_before_it_knows_of_the_other_cluster() {
+    let (serves, mut newcomer) = (InProcessCluster::new(1).await, InProcessCluster::new(1).await);
+    let frozen = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    newcomer.names[0] = "m0".to_owned();
+    newcomer.stop_node(0).await;
+    newcomer.addrs.extend([frozen.local_addr().unwrap().to_string(), serves.addrs[0].clone()]);
+    newcomer.reopen_node(0).await;
+    newcomer.wait_started().await;
+    assert!(newcomer.store(0).status().elsewhere.contains("two chats"));
+}

@@ -49,17 +49,31 @@ pub struct ForeignClusterStatus {
 }
 
 impl Formation {
+    /// Announces that [`Formation::watch_foreign_cluster`] will run.
+    pub(crate) fn expect_join_check(&self) {
+        self.is_join_unchecked.send_replace(true);
+    }
+
+    /// Waits until a possible newcomer has the refusals of its first poll, so that it admits no client before them.
+    pub(crate) async fn wait_for_join_check(&self) {
+        // The sender lives in `self`, so there is no error.
+        _ = self.is_join_unchecked.subscribe().wait_for(|is_unchecked| !is_unchecked).await;
+    }
+
     /// Probes whether these addresses refuse this node: once in a cluster of several nodes, else while it is alone.
     pub async fn watch_foreign_cluster(
         self: Arc<Self>,
         join: Vec<String>,
         local_cluster: impl Fn() -> OwnClusterFacts,
     ) {
+        let mut history = History::new(self.local.identity().has_served_clients());
+        if join.is_empty() || !history.may_be_newcomer(&local_cluster()) {
+            self.is_join_unchecked.send_replace(false);
+        }
         let ClusterBinding::Settled { cluster, .. } = self.cluster_binding() else { return };
         if join.is_empty() {
             return;
         }
-        let mut history = History::new(self.local.identity().has_served_clients());
         loop {
             let refusals = join_all(join.iter().map(|addr| probe_for_refusal_reason(&self.peers, addr))).await;
             let mut sample = Sample {
@@ -70,6 +84,8 @@ impl Formation {
                 listeners: Vec::new(),
             };
             if history.needs_listeners(&sample) {
+                // No node has refused this one, and the listeners matter only for later polls.
+                self.is_join_unchecked.send_replace(false);
                 sample.listeners = join_all(join.iter().map(|addr| identify_listener_at_address(addr))).await;
             }
             let (next, decision) = decide(history, &sample);
@@ -93,6 +109,7 @@ impl Formation {
         }
         let status = &decision.status;
         self.foreign_cluster.send_if_modified(|before| std::mem::replace(before, status.clone()) != *status);
+        self.is_join_unchecked.send_replace(false);
         if decision.stores_mark
             && let Err(error) = self.local.identity().mark_served_clients()
         {

@@ -53,10 +53,15 @@ impl History {
         Self { seniority, was_refused: false }
     }
 
+    /// True if the node is alone, and does not know yet whether it was there first.
+    pub fn may_be_newcomer(&self, own: &OwnClusterFacts) -> bool {
+        own.is_alone && matches!(self.seniority, ServedOrNewcomer::Unknown(_))
+    }
+
     /// True if the decision depends on the listeners. It does not after a refusal, which must take effect without waiting
     /// for slow addresses.
     pub fn needs_listeners(&self, sample: &Sample) -> bool {
-        matches!(self.seniority, ServedOrNewcomer::Unknown(_)) && sample.own.is_alone && sample.refusals.is_empty()
+        self.may_be_newcomer(&sample.own) && sample.refusals.is_empty()
     }
 }
 
