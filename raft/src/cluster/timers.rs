@@ -26,7 +26,7 @@ use super::{
     raft_handle::RaftHandle,
 };
 use crate::{
-    command::{AwayUser, Command, NodeId, SessionEpoch, User},
+    command::{AwayUser, Command, SessionEpoch, User},
     level,
     machine::Replica,
     net::{LocalNode, PeerClientFactory, Peers},
