@@ -144,7 +144,8 @@ fn split_brain_message(cluster: &str, why: &str) -> String {
 
 fn foreign_newcomer_warning(cluster: &str, why: &str) -> String {
     format!(
-        "this node keeps serving its clients in cluster {cluster}, and --join leads to a node of another one ({why}). Stop that \
-         node, move its data folder away and start it again: then it joins this one"
+        "this node keeps serving its clients in cluster {cluster}, and --join leads to a node of another one ({why}). Choose \
+         the cluster whose data you want to keep. Stop the nodes of the other one, move their data folders away and start them \
+         again: they join it"
     )
 }
