@@ -6,13 +6,13 @@ import { readdirSync, renameSync, symlinkSync } from "node:fs";
 import { join } from "node:path";
 import { BIN } from "./harness/cluster.mjs";
 import { upgrade } from "./harness/in_place.mjs";
-import { missing, releases, unpack } from "./harness/releases.mjs";
+import { skipWithoutRelease, unpack } from "./harness/releases.mjs";
 import { withWorkers } from "./workers/harness.mjs";
 import { assertEndings } from "./workers/moves.mjs";
 
 /// The first release with workers.
 const RELEASE = "a7cd9a8";
-const skip = missing || (!releases.includes(RELEASE) && `MOIM_TEST_RELEASES has no release ${RELEASE}`);
+const skip = skipWithoutRelease(RELEASE);
 
 function unpackPackage(program, folder) {
   const vendor = join(folder, "vendor");

@@ -20,7 +20,7 @@ import { requireProgram } from "./harness/installed.mjs";
 import { codeTitled } from "./harness/manual.mjs";
 import { NameServer } from "./harness/name_server.mjs";
 import { freePort } from "./harness/ports.mjs";
-import { missing, releases, unpack } from "./harness/releases.mjs";
+import { skipWithoutRelease, unpack } from "./harness/releases.mjs";
 import { PATIENCE, eventually } from "./harness/wait.mjs";
 import { withWorkers } from "./workers/harness.mjs";
 import { installPackage, openProject } from "./workers/project.mjs";
@@ -268,7 +268,8 @@ test("a worker warns of the options that really differ", withWorkers({ nodes: 1,
   });
 
   await step("a released node is taken to have the default path", async (t) => {
-    if (missing || !releases.includes(FIRST_RELEASE)) return t.skip(missing || `needs the release ${FIRST_RELEASE}`);
+    const whySkipped = skipWithoutRelease(FIRST_RELEASE);
+    if (whySkipped) return t.skip(whySkipped);
     await app.close();
     await node.kill9();
     cluster.settings = { "workers.namespaces": "*" };

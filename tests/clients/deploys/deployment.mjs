@@ -9,7 +9,7 @@ import { moim } from "../harness/cli.mjs";
 import { BIN, withCluster } from "../harness/cluster.mjs";
 import { Haproxy } from "../harness/haproxy.mjs";
 import { requireProgram } from "../harness/installed.mjs";
-import { missing, releases, unpack } from "../harness/releases.mjs";
+import { unpack } from "../harness/releases.mjs";
 import { secret } from "../harness/secrets.mjs";
 import { PATIENCE, eventually } from "../harness/wait.mjs";
 import { Authority } from "./certificates.mjs";
@@ -23,9 +23,6 @@ export const IN_PLACE = "in place";
 export const METHODS = [RESTART, IN_PLACE];
 
 export const address = (port) => `127.0.0.1:${port}`;
-
-/// Value for the `skip` option of a test that needs this release.
-export const skipWithoutRelease = (release) => missing || (!releases.includes(release) && `needs the release ${release}`);
 
 class Deployment {
   commands = [];

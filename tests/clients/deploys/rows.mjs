@@ -13,11 +13,11 @@
 //   untouched  least number of running nodes that the deploy leaves alone, by method; 1 by default
 import { LEFT } from "../harness/in_place.mjs";
 import { freePort } from "../harness/ports.mjs";
-import { unpack } from "../harness/releases.mjs";
+import { skipWithoutRelease, unpack } from "../harness/releases.mjs";
 import { eventually } from "../harness/wait.mjs";
 import { Authority } from "./certificates.mjs";
 import { EXIT } from "./command.mjs";
-import { IN_PLACE, RESTART, address, skipWithoutRelease } from "./deployment.mjs";
+import { IN_PLACE, RESTART, address } from "./deployment.mjs";
 import { deadUrl } from "./services.mjs";
 
 /// A release whose format level is below that of a new cluster.

@@ -5,13 +5,14 @@ import assert from "node:assert/strict";
 import { testBadDeploy } from "../deploys/bad_deploy.mjs";
 import { addChurn } from "../deploys/churn.mjs";
 import { EXIT } from "../deploys/command.mjs";
-import { IN_PLACE, METHODS, RESTART, address, skipWithoutRelease, withDeployment } from "../deploys/deployment.mjs";
+import { IN_PLACE, METHODS, RESTART, address, withDeployment } from "../deploys/deployment.mjs";
 import { healthyDeploy } from "../deploys/healthy_deploy.mjs";
 import { ROWS } from "../deploys/rows.mjs";
 import { metric, readiness, reportsProblem, serviceOf } from "../deploys/service_report.mjs";
 import { ISSUER, ORIGIN, deadUrl } from "../deploys/services.mjs";
 import { BIN } from "../harness/cluster.mjs";
 import { freePort } from "../harness/ports.mjs";
+import { skipWithoutRelease } from "../harness/releases.mjs";
 import { eventually } from "../harness/wait.mjs";
 
 const ROLLS = Number(process.env.MOIM_TEST_ROLLS ?? 100);
