@@ -202,7 +202,7 @@ impl NodeHealth {
     /// Checks whether a new client may connect.
     pub fn check_admission(&self) -> Result<(), &'static str> {
         match self.verdict(None).service {
-            ClientService::Ready | ClientService::Admit => Ok(()),
+            ClientService::Admit => Ok(()),
             ClientService::Refuse(cause) | ClientService::Release { cause, .. } => Err(cause.word()),
         }
     }

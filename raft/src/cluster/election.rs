@@ -3,6 +3,7 @@
 //!
 //! | module | |
 //! | --- | --- |
+//! | `sample` | the inputs and the actions of the decisions |
 //! | `decision` | the lease, the election timer and the response to a pre-vote. Pure |
 //! | `failover` | an early election when the leader's process has ended. Pure |
 //! | `loss_poll` | the connections and requests that a failover needs |
@@ -12,6 +13,7 @@
 mod decision;
 mod failover;
 mod loss_poll;
+mod sample;
 #[cfg(test)]
 mod tests;
 
@@ -22,7 +24,10 @@ use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use self::decision::{Action, Decision, Event, Sample, State};
+use self::{
+    decision::{Decision, State},
+    sample::{Action, Eligibility, Event, Sample},
+};
 use super::{leadership::Leadership, raft_handle::RaftHandle, rollback::RollbackCheck};
 use crate::{
     net::{LocalNode, Peers},
@@ -93,15 +98,12 @@ impl Election {
 
     fn sample(&self) -> Sample {
         let Self { consensus, .. } = self;
-        let (node, vote, last_entry) = (self.local.node(), consensus.vote(), consensus.log.last_log_id());
+        let vote = consensus.vote();
         Sample {
-            node,
+            node: self.local.node(),
             vote,
-            last_entry,
+            last_entry: consensus.log.last_log_id(),
             voter_sets: consensus.voter_sets().0,
-            leads: consensus.leading_term().is_some(),
-            unfit: self.leadership.unfit_reason(node),
-            has_known_commits: self.rollback.may_lead(last_entry),
             is_leader_disconnected: self.local.peer_liveness(vote.leader_id().voted_for).is_gone(),
             since_contact: consensus.last_cluster_contact().map(|at| at.elapsed()),
             since_vote: consensus.log.time_since_vote(),
@@ -112,8 +114,13 @@ impl Election {
     }
 
     fn decide(&self, sample: &Sample, event: Event, now: Duration) -> Decision {
+        let eligibility = Eligibility {
+            leads: self.consensus.leading_term().is_some(),
+            unfit: self.leadership.unfit_reason(sample.node),
+            has_known_commits: self.rollback.may_lead(sample.last_entry),
+        };
         let mut state = self.state.lock();
-        let (next, decision) = decision::decide(*state, sample, event, now);
+        let (next, decision) = decision::decide(*state, sample, eligibility, event, now);
         *state = next;
         decision
     }

@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::GoldenCase;
-use crate::error::Result;
+use crate::{error::Result, seeded_rng::FaultRng};
 
 /// Time budget and largest number of attempts for each type in an ordinary run.
 const DEFAULT_FUZZ_BUDGET: (Duration, u64) = (Duration::from_millis(100), 3_000);
@@ -18,30 +18,23 @@ const DEFAULT_FUZZ_BUDGET: (Duration, u64) = (Duration::from_millis(100), 3_000)
 /// Bytes that start a multi-byte varint, and boundary values.
 const BOUNDARY_BYTE_VALUES: [u8; 8] = [0, 1, 0x7f, 0x80, 251, 252, 253, 255];
 
-/// The generator xorshift64*: the same numbers for the same seed.
-struct XorShiftRng(u64);
+/// A random index into `len` items; zero if there are none.
+fn random_index(random: &mut FaultRng, len: usize) -> usize {
+    random.below(len.max(1) as u64) as usize
+}
 
-impl XorShiftRng {
-    fn below(&mut self, end: usize) -> usize {
-        self.0 ^= self.0 >> 12;
-        self.0 ^= self.0 << 25;
-        self.0 ^= self.0 >> 27;
-        (self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 33) as usize % end.max(1)
-    }
-
-    fn mutate(&mut self, bytes: &mut Vec<u8>) {
-        let (at, other) = (self.below(bytes.len()), self.below(bytes.len()));
-        match self.below(6) {
-            _ if bytes.is_empty() => bytes.push(BOUNDARY_BYTE_VALUES[self.below(BOUNDARY_BYTE_VALUES.len())]),
-            0 => bytes[at] ^= 1 << self.below(8),
-            1 => bytes[at] = BOUNDARY_BYTE_VALUES[self.below(BOUNDARY_BYTE_VALUES.len())],
-            2 => bytes.truncate(at),
-            3 => bytes.insert(at, BOUNDARY_BYTE_VALUES[self.below(BOUNDARY_BYTE_VALUES.len())]),
-            4 => _ = bytes.drain(at.min(other)..at.max(other)),
-            _ => {
-                let part = bytes[at.min(other)..at.max(other)].to_vec();
-                bytes.splice(at..at, part);
-            }
+fn mutate(random: &mut FaultRng, bytes: &mut Vec<u8>) {
+    let (at, other) = (random_index(random, bytes.len()), random_index(random, bytes.len()));
+    match random.below(6) {
+        _ if bytes.is_empty() => bytes.push(random.pick(&BOUNDARY_BYTE_VALUES)),
+        0 => bytes[at] ^= 1 << random.below(8),
+        1 => bytes[at] = random.pick(&BOUNDARY_BYTE_VALUES),
+        2 => bytes.truncate(at),
+        3 => bytes.insert(at, random.pick(&BOUNDARY_BYTE_VALUES)),
+        4 => _ = bytes.drain(at.min(other)..at.max(other)),
+        _ => {
+            let part = bytes[at.min(other)..at.max(other)].to_vec();
+            bytes.splice(at..at, part);
         }
     }
 }
@@ -54,10 +47,10 @@ impl<T: Debug, E: Fn(&T) -> Vec<u8>, D: Fn(&[u8]) -> Result<T>> GoldenCase<T, E,
         let samples: Vec<Vec<u8>> = self.samples.iter().map(&self.encode).collect();
         let begun = Instant::now();
         for seed in (1..=tries).take_while(|_| begun.elapsed() < time) {
-            let mut random = XorShiftRng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-            let mut bytes = samples[random.below(samples.len())].clone();
+            let mut random = FaultRng::new(seed);
+            let mut bytes = samples[random_index(&mut random, samples.len())].clone();
             for _ in 0..=random.below(4) {
-                random.mutate(&mut bytes);
+                mutate(&mut random, &mut bytes);
             }
             let Ok(value) = (self.decode)(&bytes) else { continue };
             let again = (self.decode)(&(self.encode)(&value));

@@ -56,9 +56,7 @@ pub struct Verdict {
 /// The service that a node gives to clients. Each variant offers less than the one before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientService {
-    /// Balancers should send clients.
-    Ready,
-    /// The node is not ready, but admits the clients that still come.
+    /// The node admits new clients. It is also ready if the verdict has no reasons.
     Admit,
     /// The node refuses new clients, and keeps those that it has.
     Refuse(Cause),
@@ -125,7 +123,6 @@ pub fn decide(sample: &Sample) -> Verdict {
     let service = match (refusal, sample.release_reason()) {
         (Some(cause), Some(why)) => ClientService::Release { cause, why },
         (Some(cause), None) => ClientService::Refuse(cause),
-        (None, _) if reasons.is_empty() => ClientService::Ready,
         (None, _) => ClientService::Admit,
     };
     Verdict { service, reasons }

@@ -22,7 +22,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use super::decision::{Action, Event, Sample};
+use super::sample::{Action, DialOutcome, Eligibility, Event, Sample};
 use crate::{
     cluster::{leadership::leader_succession_sort_key, majority},
     raft::{NodeId, Vote},
@@ -30,22 +30,6 @@ use crate::{
 
 /// Interval at which the voters are polled. They may notice the leader's end a moment later than this node.
 const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-/// Outcome of [`Action::PollVoters`].
-#[derive(Clone, Debug)]
-pub struct LossPoll {
-    pub dial: DialOutcome,
-    /// The other voters that have lost the leader, each with the index of its last entry.
-    pub lost_by: Vec<(NodeId, u64)>,
-}
-
-/// Outcome of a new connection to the leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DialOutcome {
-    Alive,
-    Lost,
-    Unknown,
-}
 
 /// The response to a voter that asks whether this node has lost a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,7 +58,7 @@ struct Suspicion {
 
 impl Failover {
     /// Advances the failover, and returns its next action.
-    pub fn step(&mut self, sample: &Sample, event: Event, now: Duration) -> Option<Action> {
+    pub fn step(&mut self, sample: &Sample, eligibility: Eligibility, event: Event, now: Duration) -> Option<Action> {
         let current = self.suspicion.take().filter(|suspicion| suspicion.leader == sample.vote);
         let mut suspicion = match event {
             Event::PeerDisconnected if suspects_leader(sample) && self.lost_leader != Some(sample.vote) => {
@@ -90,7 +74,7 @@ impl Failover {
                 (DialOutcome::Lost, Some(rank)) => {
                     self.lost_leader = Some(sample.vote);
                     if rank == 0 {
-                        return sample.may_campaign(false).then_some(Action::RequestVotes);
+                        return eligibility.may_campaign(false).then_some(Action::RequestVotes);
                     }
                     suspicion.poll_at = None;
                     suspicion.pre_vote_at = suspicion.pre_vote_at.min(now + sample.latency.election_round() * rank);
@@ -99,7 +83,7 @@ impl Failover {
             }
         }
         if now >= suspicion.pre_vote_at {
-            let stands = self.lease_left(sample).is_zero() && sample.may_campaign(false);
+            let stands = self.lease_left(sample).is_zero() && eligibility.may_campaign(false);
             return stands.then_some(Action::RequestPreVotes);
         }
         let is_poll_due = suspicion.next_poll().is_some_and(|at| now >= at);

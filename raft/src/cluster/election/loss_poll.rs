@@ -7,7 +7,8 @@ use tokio::time::timeout;
 
 use super::{
     Election,
-    failover::{DialOutcome, LossPoll, LossResponse},
+    failover::LossResponse,
+    sample::{DialOutcome, LossPoll},
 };
 use crate::{
     cluster::latency::Latency,

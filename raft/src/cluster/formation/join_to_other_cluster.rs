@@ -21,7 +21,7 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
-use self::decision::{Decision, History, Sample, decide};
+use self::decision::{Decision, History, Sample, Step, decide};
 use super::{FORMATION_REQUEST_TIMEOUT, Formation};
 use crate::{
     disk::identity::{ClusterBinding, ClusterId},
@@ -67,34 +67,44 @@ impl Formation {
         local_cluster: impl Fn() -> OwnClusterFacts,
     ) {
         let mut history = History::new(self.local.identity().has_served_clients());
-        if join.is_empty() || !history.may_be_newcomer(&local_cluster()) {
-            self.is_join_unchecked.send_replace(false);
-        }
-        let ClusterBinding::Settled { cluster, .. } = self.cluster_binding() else { return };
-        if join.is_empty() {
-            return;
-        }
+        let (mut step, cluster) = match self.cluster_binding() {
+            ClusterBinding::Settled { cluster, .. } if !join.is_empty() => (Step::Probe, cluster),
+            _ => (Step::Stop, ClusterId::default()),
+        };
+        let new_sample = |refusals| Sample {
+            node: self.local.node(),
+            cluster: &cluster,
+            own: local_cluster(),
+            refusals,
+            listeners: Vec::new(),
+        };
+        let mut sample = new_sample(Vec::new());
         loop {
-            let refusals = join_all(join.iter().map(|addr| probe_for_refusal_reason(&self.peers, addr))).await;
-            let mut sample = Sample {
-                node: self.local.node(),
-                cluster: &cluster,
-                own: local_cluster(),
-                refusals: refusals.into_iter().flatten().collect(),
-                listeners: Vec::new(),
-            };
-            if history.needs_listeners(&sample) {
-                // No node has refused this one, and the listeners matter only for later polls.
+            if history.allows_start_before(step, &sample.own) {
                 self.is_join_unchecked.send_replace(false);
-                sample.listeners = join_all(join.iter().map(|addr| identify_listener_at_address(addr))).await;
             }
-            let (next, decision) = decide(history, &sample);
-            history = next;
-            self.apply_join_decision(&sample, &decision);
-            if !decision.polls_again {
-                return;
-            }
-            sleep(JOIN_ADDRESS_POLL_INTERVAL).await;
+            step = match step {
+                Step::Probe => {
+                    let refusals = join_all(join.iter().map(|addr| probe_for_refusal_reason(&self.peers, addr))).await;
+                    sample = new_sample(refusals.into_iter().flatten().collect());
+                    if history.needs_listeners(&sample) { Step::IdentifyListeners } else { Step::Decide }
+                }
+                Step::IdentifyListeners => {
+                    sample.listeners = join_all(join.iter().map(|addr| identify_listener_at_address(addr))).await;
+                    Step::Decide
+                }
+                Step::Decide => {
+                    let (next, decision) = decide(history, &sample);
+                    history = next;
+                    self.apply_join_decision(&sample, &decision);
+                    if decision.polls_again { Step::Sleep } else { Step::Stop }
+                }
+                Step::Sleep => {
+                    sleep(JOIN_ADDRESS_POLL_INTERVAL).await;
+                    Step::Probe
+                }
+                Step::Stop => return,
+            };
         }
     }
 
@@ -109,7 +119,6 @@ impl Formation {
         }
         let status = &decision.status;
         self.foreign_cluster.send_if_modified(|before| std::mem::replace(before, status.clone()) != *status);
-        self.is_join_unchecked.send_replace(false);
         if decision.stores_mark
             && let Err(error) = self.local.identity().mark_served_clients()
         {

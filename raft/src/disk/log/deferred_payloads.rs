@@ -3,6 +3,9 @@
 //! openraft collects all entries that it is about to apply, and up to 1,024 more, whatever their size. A node whose apply
 //! is behind would hold gigabytes. So openraft gets these entries with empty batches, and the state machine loads them.
 //! A real batch is never empty, because it has an envelope.
+//!
+//! An entry that has left the log's cache is read from its file twice. openraft needs each entry's term and kind, which
+//! the log's index in memory does not have.
 
 use std::{collections::VecDeque, io, sync::atomic::Ordering};
 

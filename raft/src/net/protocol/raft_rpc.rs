@@ -195,3 +195,18 @@ impl RaftResponse {
 pub(crate) fn mismatched_response_error() -> Error {
     Error::refused("a response that does not match the request")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec;
+
+    /// Without the flag, a voter before 0.3.0 would refuse each candidate until its lease has ended.
+    #[test]
+    fn a_vote_request_has_the_transfer_flag_on_the_wire() {
+        let request = VoteRequest::<TypeConfig>::new(Vote::new(3, 7), None);
+        let bytes = codec::body(&RaftRequest::Vote((&request).into())).unwrap();
+        let received: RaftRequest = codec::from_body(&bytes).unwrap();
+        assert!(matches!(received, RaftRequest::Vote(WireVoteRequest { transfer: true, .. })), "{received:?}");
+    }
+}

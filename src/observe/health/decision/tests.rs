@@ -131,7 +131,7 @@ fn each_condition_has_its_service_and_its_words() {
     for (conditions, expected_service, expected_words) in CASES {
         let Verdict { service, reasons } = decide(&sample_with(conditions));
         let service = match service {
-            ClientService::Ready => "ready".to_owned(),
+            ClientService::Admit if reasons.is_empty() => "ready".to_owned(),
             ClientService::Admit => "admit".to_owned(),
             ClientService::Refuse(cause) => format!("refuse {}", cause.word()),
             ClientService::Release { cause, .. } => format!("release {}", cause.word()),

@@ -9,9 +9,10 @@ use std::{
 use crate::{
     cluster::{
         election::{
-            decision::{Action, Event, Sample, State, decide},
-            failover::{DialOutcome, LossPoll, LossResponse},
+            decision::{State, decide},
+            failover::LossResponse,
             loss_poll::{dial_timeout, poll_timeout},
+            sample::{Action, DialOutcome, Eligibility, Event, LossPoll, Sample},
         },
         latency::Latency,
         leadership::UnfitToLead,
@@ -264,9 +265,6 @@ impl Cluster {
             vote: node.vote,
             last_entry: Some(node.last_entry),
             voter_sets: self.voter_sets.clone(),
-            leads: node.leads(),
-            unfit: node.unfit,
-            has_known_commits: true,
             is_leader_disconnected: node.process.disconnected.contains(&node.vote.leader_id().voted_for),
             since_contact: node.process.contact_at.map(|at| self.now - at),
             since_vote: node.process.vote_synced_at.map(|at| self.now.saturating_sub(at)),
@@ -278,8 +276,10 @@ impl Cluster {
 
     fn decide(&mut self, id: NodeId, event: Event) {
         let (sample, now) = (self.sample(id), self.now);
-        let process = &mut self.node(id).process;
-        let (state, decision) = decide(process.state, &sample, event, now - process.started_at);
+        let node = self.node(id);
+        let eligibility = Eligibility { leads: node.leads(), unfit: node.unfit, has_known_commits: true };
+        let process = &mut node.process;
+        let (state, decision) = decide(process.state, &sample, eligibility, event, now - process.started_at);
         assert!(!decision.wait.is_zero(), "the election task would spin");
         process.state = state;
         process.wakes_at = now + decision.wait;
@@ -414,7 +414,7 @@ impl Cluster {
                 }
                 self.send(id, from, Duration::ZERO, Message::HeartbeatResponse { vote: self.nodes[&id].vote, sent_at });
             }
-            Message::HeartbeatResponse { vote, sent_at } if vote == sample.vote && sample.leads => {
+            Message::HeartbeatResponse { vote, sent_at } if vote == sample.vote && self.nodes[&id].leads() => {
                 self.count_ack(id, from, sent_at)
             }
             Message::PreVoteResponse { vote, .. }

@@ -10,6 +10,18 @@ use crate::{
 /// Number of polls after which an unreachable address counts as having no node.
 const JOIN_UNREACHABLE_POLLS_MIN: u32 = 10;
 
+/// The steps of a poll, in their order.
+#[derive(Clone, Copy, Debug)]
+pub enum Step {
+    /// Ask each address whether it refuses this node.
+    Probe,
+    /// Find out what listens at each address, if [`History::needs_listeners`].
+    IdentifyListeners,
+    Decide,
+    Sleep,
+    Stop,
+}
+
 /// Everything that one poll has found.
 pub struct Sample<'a> {
     pub node: NodeId,
@@ -53,8 +65,17 @@ impl History {
         Self { seniority, was_refused: false }
     }
 
+    /// True if the node's start need not wait for this step. A possible newcomer waits until its first refusals have taken
+    /// effect. It does not wait for the listeners, which matter only for later polls.
+    pub fn allows_start_before(&self, step: Step, own: &OwnClusterFacts) -> bool {
+        match step {
+            Step::Probe | Step::Decide => !self.may_be_newcomer(own),
+            Step::IdentifyListeners | Step::Sleep | Step::Stop => true,
+        }
+    }
+
     /// True if the node is alone, and does not know yet whether it was there first.
-    pub fn may_be_newcomer(&self, own: &OwnClusterFacts) -> bool {
+    fn may_be_newcomer(&self, own: &OwnClusterFacts) -> bool {
         own.is_alone && matches!(self.seniority, ServedOrNewcomer::Unknown(_))
     }
 

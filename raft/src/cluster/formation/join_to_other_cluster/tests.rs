@@ -97,3 +97,15 @@ fn join_check_matches_the_golden_scripts() {
         || JoinRunner { history: History::new(false), has_mark: false, is_alone: true, predecessors: Vec::new() };
     run_golden_scripts("join", runner);
 }
+
+#[test]
+fn only_a_possible_newcomer_waits_and_only_for_its_refusals() {
+    let allows_start = |has_served, is_alone| {
+        let own = OwnClusterFacts { is_alone, predecessors: Vec::new() };
+        let steps = [Step::Probe, Step::IdentifyListeners, Step::Decide, Step::Sleep, Step::Stop];
+        steps.map(|step| History::new(has_served).allows_start_before(step, &own))
+    };
+    assert_eq!(allows_start(false, true), [false, true, false, true, true]);
+    assert_eq!(allows_start(true, true), [true; 5], "it has served clients");
+    assert_eq!(allows_start(false, false), [true; 5], "it is not alone");
+}
