@@ -9,7 +9,7 @@
 //! | `credentials` | opens and reloads the files of both |
 //! | `event_hooks`, `response` | requests about the events of clients; what each response means |
 //! | `chat/request/backend_hooks.rs` | makes these requests, after the middleware and the access rule |
-//! | `node/webhook.rs` | sends the events of `raft/src/state/outbox.rs` |
+//! | `node/webhook.rs` | sends the events of `raft/src/state/cluster/outbox.rs` |
 
 pub(crate) mod credentials;
 pub(crate) mod endpoint;

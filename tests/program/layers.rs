@@ -6,7 +6,7 @@
 use std::{fs, path::Path};
 
 /// Folders, each with its modules from the ground up.
-const MODULE_LAYER_ORDER: [(&str, &str); 6] = [
+const MODULE_LAYER_ORDER: &[(&str, &str)] = &[
     (
         "src",
         "json limits tls http_client packet workarounds client peer socketio protocol config backend auth observe chat \
@@ -27,6 +27,10 @@ const MODULE_LAYER_ORDER: [(&str, &str); 6] = [
          store backup golden aliases",
     ),
     ("raft/src/net", "transport protocol local connect rpc replication listener"),
+    (
+        "raft/src/state",
+        "name_set cluster session room read listing message user replay dispatch command_cost command_events",
+    ),
 ];
 /// Modules that stand above all layers of their folder.
 const MODULES_ABOVE_ALL_LAYERS: [&str; 6] = ["lib", "mod", "bin", "examples", "docs", "build"];

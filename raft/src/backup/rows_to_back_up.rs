@@ -21,8 +21,8 @@ use crate::{
     keys::{self, Table},
     level::Level,
     state::{
-        MemberEventCounts, Outbox, Predecessor, RoomChanges, RoomData, RoomRecord, Session, Shifts, decode_state_value,
-        encode_state_value, totals::TOTALS_ROW, user_index::USER_INDEX_BACKFILL_ROW,
+        MemberEventCounts, Outbox, Predecessor, RoomChanges, RoomData, RoomRecord, Session, Shifts,
+        cluster::totals::TOTALS_ROW, decode_state_value, encode_state_value, user::user_index::USER_INDEX_BACKFILL_ROW,
     },
 };
 

@@ -11,7 +11,7 @@
 //! | the history of a majority has skipped this node's position | the same; the two histories may have equal terms |
 //!
 //! A node that starts takes no part in Raft before it has [probed](super::probes) the voters. If the whole cluster went
-//! back there is no evidence; see `state::skipped_positions` for that.
+//! back there is no evidence; see `state::cluster::skipped_positions` for that.
 
 use std::{
     path::{Path, PathBuf},

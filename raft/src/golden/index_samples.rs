@@ -2,8 +2,8 @@
 
 use super::{check_golden_body, check_golden_variants};
 use crate::state::{
-    totals::{NameCount, Totals},
-    user_index::UserIndexBackfill::{After, Done},
+    cluster::totals::{NameCount, Totals},
+    user::user_index::UserIndexBackfill::{After, Done},
 };
 
 #[test]

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     command::{Broadcast, Command, SocketChange, WorkerCommand, WorkerOperation, WorkerSession},
-    state::worker_commands::WorkerRecord,
+    state::session::worker_commands::WorkerRecord,
 };
 
 fn sample_operations() -> Vec<WorkerOperation> {

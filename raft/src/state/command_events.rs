@@ -2,7 +2,7 @@
 //!
 //! The outbox makes events part of the state. So other events for an existing command need a new level.
 
-use super::{AppliedCommand, State, worker_commands::is_worker_session};
+use super::{AppliedCommand, State, session::worker_commands::is_worker_session};
 use crate::{
     command::{ClusterEvent, ClusterEventKind, Command, Reply, Room, Sid, User},
     level,

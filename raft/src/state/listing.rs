@@ -4,7 +4,9 @@
 
 use std::{collections::HashMap, ops::Bound};
 
-use super::{NameSet, RoomRecord, Session, State, decode_state_value_or_panic};
+use super::{
+    State, decode_state_value_or_panic, name_set::NameSet, room::room_membership::RoomRecord, session::Session,
+};
 use crate::{
     command::{Namespace, Room, Sid, User},
     disk::kv::{KeyBytes, Scan},

@@ -19,110 +19,87 @@
 //!   leader's clock must have been ahead.
 //!
 //! The state leaves two decisions to others: a token's rights (the server checks them before it proposes), and when a lost
-//! session expires and a disconnected user goes offline (the leader's monotonic clock, `cluster::timers`).
+//! session expires and a disconnected user goes offline (the leader's monotonic clock, `crate::cluster::timers`).
+//!
+//! # Modules
+//!
+//! From the ground up. A module imports types, constants and functions only from the modules before it, which
+//! `tests/program/layers.rs` checks.
+//!
+//! | module | subject |
+//! | --- | --- |
+//! | `name_set` | a set of names in one row |
+//! | `cluster` | nodes, time, positions, and other facts of the whole cluster |
+//! | `session` | sessions, with the rooms, data and broadcasts of their sockets |
+//! | `room` | rooms and conversations, and who receives in them |
+//! | [`read`], [`listing`] | lookups and listings of the stored records |
+//! | `message` | the history of a room, and each change to it |
+//! | `user` | presence, profiles, blocks and bans |
+//! | [`replay`] | what a reconnecting client has missed |
+//! | `dispatch`, `command_cost`, `command_events` | the function, the payers and the events of each command |
+//!
+//! The order does not hold for the methods of [`State`], because one command changes the rows of several subjects. For
+//! example, the end of a session makes a guest leave its rooms. Inside a folder, a method is `pub(super)` unless another
+//! subject calls it.
 
-mod access_ends;
-mod access_facts;
-mod blocks;
-mod canonical_names;
-pub mod clock_shifts;
+pub(crate) mod cluster;
 mod command_cost;
 mod command_events;
-mod compaction_requests;
-mod conversation_activity_cache;
-mod conversation_list;
-mod conversation_visibility;
-mod declared_limits;
-mod deduplication;
-mod deploy_stats;
-mod direct_messages;
 mod dispatch;
-mod ended_session_records;
-mod entered_rooms;
-mod former_member_negative_cache;
-mod history_sweep;
-mod history_trim;
-mod import;
-mod import_keys;
-mod left_rooms;
 pub mod listing;
-mod member_events;
-mod member_notices;
-mod message_changes;
-mod message_changes_since;
-mod message_publishing;
-mod moderation;
+mod message;
 mod name_set;
-mod node_incarnations;
-mod oldest_entry_cache;
-mod operator_deletions;
-mod outbox;
-mod page_size;
-mod predecessor_clusters;
-mod presence;
-mod presence_changes;
-mod profile;
-mod push_queries;
-mod reactions;
 pub mod read;
-mod read_marks;
-mod rejoin_rights;
 pub mod replay;
-mod rewritten_messages;
-mod room_data;
-mod room_membership;
-mod room_summary;
-mod session;
-mod session_cache;
-mod session_note;
-mod silenced_rooms;
-mod skipped_positions;
-mod socket_state;
-mod stored_broadcasts;
-pub(crate) mod totals;
-mod trimmed_messages;
-mod user_events;
-pub(crate) mod user_index;
-pub(crate) mod worker_commands;
+mod room;
+pub(crate) mod session;
+pub(crate) mod user;
 
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-pub use clock_shifts::Shifts;
+use cluster::totals;
+pub use cluster::{
+    clock_shifts::{self, Shifts},
+    node_incarnations::Node,
+    outbox::Outbox,
+    predecessor_clusters::Predecessor,
+};
 pub use command_cost::Growth;
 use command_events::EventFacts;
-use conversation_activity_cache::ActivityCache;
-pub use conversation_visibility::ConversationUser;
-pub use deduplication::{MidRecord, MidSummary};
-pub use deploy_stats::{Deploy, DeployMark, DrainedNode};
-pub use direct_messages::Conversation;
-pub use ended_session_records::EndedSession;
-use former_member_negative_cache::NeverLeftCache;
-pub use import::ImportRecord;
-pub use member_events::MemberEventCounts;
-pub use member_notices::MemberNotice;
-pub use message_changes::{MessageChanges, RoomChanges};
-pub use message_changes_since::RoomChangesPage;
-pub use moderation::Ban;
+use message::oldest_entry_cache::OldestEntryCache;
+pub use message::{
+    deduplication::{MidRecord, MidSummary},
+    import::ImportRecord,
+    message_changes::{MessageChanges, RoomChanges},
+    message_changes_since::RoomChangesPage,
+    operator_deletions::UserEntryScanCursor,
+    page_size::PageStart,
+    reactions::EmojiTally,
+    read_marks::{StoredReadMark, UNREAD_MAX},
+    trimmed_messages::AuthorDigests,
+};
 pub use name_set::NameSet;
-pub use node_incarnations::Node;
-use oldest_entry_cache::OldestEntryCache;
-pub use operator_deletions::UserEntryScanCursor;
-pub use outbox::Outbox;
-pub use page_size::PageStart;
-pub use predecessor_clusters::Predecessor;
-pub use profile::Profile;
-pub use reactions::EmojiTally;
-pub use read_marks::{StoredReadMark, UNREAD_MAX};
-pub use room_data::RoomData;
-pub use room_membership::{MembershipSpan, MembershipSpans, RoomName, RoomRecord};
-pub use session::Session;
-use session_cache::SessionCache;
-pub use silenced_rooms::SilencedRange;
-pub use stored_broadcasts::{AudienceRecord, BroadcastTotals, StoredBroadcast};
-pub use trimmed_messages::AuthorDigests;
-pub use user_events::UserEventLog;
+pub use replay::member_notices::MemberNotice;
+use room::{conversation_activity_cache::ActivityCache, former_member_negative_cache::NeverLeftCache};
+pub use room::{
+    conversation_visibility::ConversationUser,
+    direct_messages::Conversation,
+    member_events::MemberEventCounts,
+    room_data::RoomData,
+    room_membership::{MembershipSpan, MembershipSpans, RoomName, RoomRecord},
+    silenced_rooms::SilencedRange,
+};
+use session::session_cache::SessionCache;
+pub use session::{
+    Session,
+    deploy_stats::{Deploy, DeployMark, DrainedNode},
+    ended_session_records::EndedSession,
+    stored_broadcasts::{AudienceRecord, BroadcastTotals, StoredBroadcast},
+};
+use user::user_index;
+pub use user::{moderation::Ban, profile::Profile, user_events::UserEventLog};
 
 pub use crate::disk::kv::Cost;
 use crate::{

@@ -5,7 +5,14 @@
 
 use std::{collections::BTreeSet, ops::Bound};
 
-use super::{DrainToken, MembershipSpans, NameSet, Node, RoomRecord, Session, State, decode_state_value_or_panic};
+use super::{
+    DrainToken, State,
+    cluster::node_incarnations::Node,
+    decode_state_value_or_panic,
+    name_set::NameSet,
+    room::room_membership::{MembershipSpans, RoomRecord},
+    session::Session,
+};
 use crate::{
     command::{Namespace, NodeId, PidHash, Position, Room, RoomEntry, SessionEpoch, Sid, User},
     disk::kv::KeyBytes,

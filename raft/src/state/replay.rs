@@ -13,11 +13,27 @@
 //! A replay shows nothing from after the end of access to a room (`access_ends`), although it reads current rows.
 //! So it has only the entries of such a room, and leaves out a message that was edited later, like a deleted one.
 
+mod access_ends;
+mod left_rooms;
+pub(super) mod member_notices;
+mod missed_broadcasts;
+mod missed_changes;
+
 use std::collections::BTreeMap;
 
-use super::{
-    MemberNotice, MembershipSpan, MembershipSpans, RoomData, Session, SilencedRange, State, StoredReadMark,
+use self::{
     access_ends::{AccessEnds, access_ends},
+    member_notices::MemberNotice,
+};
+use super::{
+    State,
+    message::read_marks::StoredReadMark,
+    room::{
+        room_data::RoomData,
+        room_membership::{MembershipSpan, MembershipSpans},
+        silenced_rooms::SilencedRange,
+    },
+    session::Session,
 };
 use crate::{
     command::{Broadcast, MessageChange, Namespace, Position, Room, RoomEntry, UserChange, UserEvent},
@@ -295,14 +311,14 @@ fn subtract_silenced_range(
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct ReplayBudget {
+struct ReplayBudget {
     limit: ReplayLimit,
     entries: usize,
     bytes: usize,
 }
 
 impl ReplayBudget {
-    pub(super) fn spend(&mut self, entries: usize, bytes: usize) -> Result<(), ReplayRefusalReason> {
+    fn spend(&mut self, entries: usize, bytes: usize) -> Result<(), ReplayRefusalReason> {
         self.entries += entries;
         self.bytes += bytes;
         match self.entries > self.limit.entries || self.bytes > self.limit.bytes {

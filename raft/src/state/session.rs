@@ -1,8 +1,21 @@
 //! Sessions: opened at the first CONNECT, attached by the log, lost, resumed, ended.
+//!
+//! This file has a session's record and its life cycle. The modules have what the session needs to continue on another
+//! node: its note, its socket's rooms and data, and the broadcasts of handlers and workers. They also record the ends of
+//! sessions, and the reconnects during a deploy.
+
+pub(super) mod deploy_stats;
+pub(super) mod ended_session_records;
+pub(super) mod session_cache;
+mod session_note;
+mod socket_state;
+pub(super) mod stored_broadcasts;
+pub(crate) mod worker_commands;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Proposer, State, worker_commands::is_worker_session};
+use self::worker_commands::is_worker_session;
+use super::{Proposer, State};
 use crate::{
     command::{
         AttachedSession, Effect, Generation, Incarnation, Namespace, NodeId, PidHash, Position, Refusal, Reply, Room,

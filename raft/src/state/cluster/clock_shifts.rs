@@ -1,0 +1,129 @@
+//! Clock shifts: the offset between the state's clock and the time of day.
+//!
+//! The state's clock never jumps: it advances with the leader's monotonic clock, and only while the cluster runs. Wall
+//! clocks do jump: a time server is wrong for some seconds, a machine starts in the year 1970, or the whole cluster was
+//! off for a night. When the leader believes such a jump ([`cluster::clock`](crate::cluster::clock)), it proposes a
+//! [`Command::Shift`]. Added in level 4; below it, the clock is the time of day.
+//!
+//! | time | made of | used for |
+//! | --- | --- | --- |
+//! | clock | the stamps of batches | durations: gaps, takeovers, deploys |
+//! | time of day | clock and current shift | the time of a message, and every time that is shown |
+//! | time for expiry | clock and the lowest shift within the maximum age | deleting old entries, expiring `mid`s, ending bans |
+//!
+//! Invariant: before the cluster deletes something because of its age, it has run for at least that long, whatever the
+//! wall clocks showed meanwhile.
+//!
+//! [`Command::Shift`]: crate::command::Command::Shift
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    command::{Refusal, Reply, Stamp},
+    keys,
+    state::State,
+};
+
+/// Largest number of stored shifts. A further one merges the two oldest, and the lower of the two counts for both.
+const CLOCK_SHIFTS_MAX: usize = 32;
+
+/// Shifts of the time of day, oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Shifts(Vec<Shift>);
+
+/// An offset between time of day and clock, in milliseconds, that applies from one moment on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Shift {
+    /// The state's clock at that moment.
+    pub since: Stamp,
+    pub ms: i64,
+}
+
+impl Shifts {
+    /// The current shift.
+    pub fn last(&self) -> Shift {
+        self.0.last().copied().unwrap_or_default()
+    }
+
+    pub(crate) fn add(&mut self, shift: Shift) {
+        if self.0.is_empty() {
+            self.0.push(self.last());
+        }
+        if self.0.len() == CLOCK_SHIFTS_MAX {
+            let oldest = self.0.remove(0);
+            self.0[0] = Shift { since: oldest.since, ms: oldest.ms.min(self.0[0].ms) };
+        }
+        self.0.push(shift);
+    }
+
+    /// The lowest shift that was in effect within the last `age` milliseconds.
+    fn lowest_within(&self, clock: Stamp, age: u64) -> i64 {
+        let ends = self.0.iter().skip(1).map(|next| next.since).chain([Stamp::MAX]);
+        let counts = |end: Stamp| end.saturating_add(age) >= clock;
+        self.0.iter().zip(ends).filter(|(_, end)| counts(*end)).map(|(shift, _)| shift.ms).min().unwrap_or_default()
+    }
+}
+
+impl State {
+    /// Changes the offset between time of day and clock. `seen` is the time of the last shift that the leader knew. It
+    /// is a fencing token: a late command changes nothing.
+    pub(in crate::state) fn apply_clock_shift(&mut self, seen: Stamp, ms: i64) -> Result<Reply, Refusal> {
+        if self.shifts.last().since == seen {
+            self.shifts.add(Shift { since: self.clock, ms });
+            self.put_row(keys::meta_row_key("shifts"), &self.shifts.clone());
+        }
+        Ok(Reply::Done)
+    }
+
+    pub fn shifts(&self) -> &Shifts {
+        &self.shifts
+    }
+
+    /// Time of day of the last command.
+    pub fn time(&self) -> Stamp {
+        self.time_of_day_at(self.clock)
+    }
+
+    /// Time of day for a time of the state's clock.
+    pub fn time_of_day_at(&self, clock: Stamp) -> Stamp {
+        clock.saturating_add_signed(self.shifts.last().ms)
+    }
+
+    /// Time against which an entry's time of day is compared to decide whether the entry has reached this age.
+    pub(in crate::state) fn time_of_day_for_expiry(&self, age: u64) -> Stamp {
+        self.time_of_day_for_expiry_at(self.clock, age)
+    }
+
+    /// The same as [`State::time_of_day_for_expiry`], for a time of the state's clock.
+    pub(in crate::state) fn time_of_day_for_expiry_at(&self, clock: Stamp, age: u64) -> Stamp {
+        clock.saturating_add_signed(self.shifts.lowest_within(clock, age))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expiry_uses_the_lowest_shift_within_the_age() {
+        let mut shifts = Shifts::default();
+        assert_eq!((shifts.last().ms, shifts.lowest_within(50, 10)), (0, 0));
+        for (since, ms) in [(100, 70), (200, -30), (300, 500)] {
+            shifts.add(Shift { since, ms });
+        }
+        let lowest = |clock| shifts.lowest_within(clock, 50);
+        assert_eq!([310, 350, 351].map(lowest), [-30, -30, 500]);
+        assert_eq!(shifts.lowest_within(u64::MAX, u64::MAX), -30);
+    }
+
+    #[test]
+    fn shift_list_is_bounded_and_keeps_the_lowest_shift() {
+        let mut shifts = Shifts::default();
+        for n in 1..200 {
+            shifts.add(Shift { since: n * 10, ms: if n == 7 { -5 } else { 9 } });
+        }
+        assert_eq!((shifts.0.len(), shifts.last()), (CLOCK_SHIFTS_MAX, Shift { since: 1990, ms: 9 }));
+        assert_eq!(shifts.lowest_within(2000, 10_000), -5);
+        assert_eq!(shifts.lowest_within(2000, 100), 9);
+    }
+}

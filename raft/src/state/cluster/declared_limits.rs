@@ -1,0 +1,25 @@
+//! The limits that each node was given, from which the leader derives those of the cluster. Added in level 10.
+
+use crate::{
+    command::{ExplicitLimits, Incarnation, Limits, NodeId, Refusal, Reply},
+    keys,
+    state::{Proposer, State},
+};
+
+impl State {
+    pub(in crate::state) fn declare_limits(&mut self, by: Proposer, limits: &ExplicitLimits) -> Result<Reply, Refusal> {
+        self.put_row(keys::declared_limits_key(by.node), &(by.incarnation, limits));
+        Ok(Reply::Done)
+    }
+
+    /// Replaces the limits, unless the leader has decided on an outdated state.
+    pub(in crate::state) fn change_limits(&mut self, seen: &Limits, limits: &Limits) -> Result<Reply, Refusal> {
+        if self.limits == *seen { self.set_limits(limits) } else { Ok(Reply::Done) }
+    }
+
+    /// The limits that a node has declared since its last start. Earlier ones are void, because a start may change settings.
+    pub fn declared_limits(&self, node: NodeId) -> Option<ExplicitLimits> {
+        let (incarnation, limits): (Incarnation, _) = self.get_row(&keys::declared_limits_key(node))?;
+        (self.node(node)?.incarnation == incarnation).then_some(limits)
+    }
+}

@@ -1,0 +1,187 @@
+//! Nodes: their live incarnations, the fencing and ordering of their batches, and the drain token.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    command::{Batch, Command, Effect, Incarnation, NodeId, NodeInfo, Refusal, Reply, Stamp},
+    keys,
+    state::{BatchSkipReason, DrainToken, Proposer, State},
+};
+
+/// A node's record.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Node {
+    pub id: NodeId,
+    pub info: NodeInfo,
+    /// Incarnation that started last.
+    pub incarnation: Incarnation,
+    /// False from a `Down` until the next start.
+    pub live: bool,
+    /// Number of the last applied batch of this incarnation.
+    pub sequence: u64,
+    /// The last incarnations that ended, each with the time at which that was detected, oldest first.
+    pub ended: Vec<(Incarnation, Stamp)>,
+    /// True once the node was removed permanently. Its id can never be used again.
+    pub removed: bool,
+}
+
+/// Number of ended incarnations that are kept. A session of an earlier one counts as lost at the oldest time that is
+/// kept: its gap is then reported too short, and nothing else depends on it.
+const ENDED_INCARNATIONS_MAX: usize = 8;
+
+impl Node {
+    /// Record for a node that never started.
+    fn never_started(id: NodeId) -> Self {
+        let (info, ended) = (NodeInfo::default(), Vec::new());
+        Self { id, info, incarnation: 0, live: false, sequence: 0, ended, removed: false }
+    }
+
+    fn mark_down(&mut self, at: Stamp) {
+        self.live = false;
+        self.ended.push((self.incarnation, at));
+        self.ended.drain(..self.ended.len().saturating_sub(ENDED_INCARNATIONS_MAX));
+    }
+
+    /// Time at which the incarnation was found to be over; `None` if it is not.
+    pub fn ended_at(&self, incarnation: Incarnation) -> Option<Stamp> {
+        self.ended.iter().find(|(ended, _)| *ended >= incarnation).map(|(_, at)| *at)
+    }
+}
+
+impl State {
+    /// Decides whether a batch may take effect, and if so, records it as applied.
+    pub(in crate::state) fn admit_batch(&mut self, batch: &Batch) -> Result<(), BatchSkipReason> {
+        let node = self.node(batch.node);
+        if let (1, Some(Command::Started(_) | Command::ColdStarted { .. })) = (batch.sequence, batch.commands.first()) {
+            // `start_incarnation` writes the row.
+            return match node {
+                Some(node) if node.removed => Err(BatchSkipReason::NotLive),
+                Some(node) if node.incarnation == batch.incarnation => Err(BatchSkipReason::Repeated),
+                Some(node) if node.incarnation > batch.incarnation => Err(BatchSkipReason::NotLive),
+                _ => Ok(()),
+            };
+        }
+        let Some(mut node) = node else { return Err(BatchSkipReason::NotLive) };
+        if node.incarnation != batch.incarnation || !node.live {
+            return Err(BatchSkipReason::NotLive);
+        }
+        if batch.sequence <= node.sequence {
+            return Err(BatchSkipReason::Repeated);
+        }
+        if batch.sequence > node.sequence + 1 {
+            return Err(BatchSkipReason::TooEarly);
+        }
+        node.sequence = batch.sequence;
+        self.put_node(&node);
+        Ok(())
+    }
+
+    pub(in crate::state) fn start_incarnation(
+        &mut self,
+        by: Proposer,
+        info: &NodeInfo,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let mut ended = Vec::new();
+        if let Some(mut before) = self.node(by.node) {
+            if before.live {
+                before.mark_down(self.clock);
+                effects.push(Effect::Down { node: before.id, incarnation: before.incarnation });
+            }
+            ended = before.ended;
+        }
+        let info = info.clone();
+        self.put_node(&Node {
+            id: by.node,
+            info,
+            incarnation: by.incarnation,
+            live: true,
+            sequence: 1,
+            ended,
+            removed: false,
+        });
+        effects.push(Effect::Up { node: by.node, incarnation: by.incarnation });
+        Ok(Reply::Done)
+    }
+
+    pub(in crate::state) fn end_incarnation(
+        &mut self,
+        id: NodeId,
+        incarnation: Incarnation,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let Some(mut node) = self.node(id) else { return Ok(Reply::Done) };
+        if node.incarnation != incarnation || !node.live {
+            return Ok(Reply::Done);
+        }
+        node.mark_down(self.clock);
+        self.put_node(&node);
+        effects.push(Effect::Down { node: id, incarnation });
+        Ok(Reply::Done)
+    }
+
+    pub(in crate::state) fn remove_node(&mut self, id: NodeId, effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
+        let before = self.node(id);
+        if before.as_ref().is_some_and(|node| node.removed) {
+            return Ok(Reply::Done);
+        }
+        if let Some(node) = &before {
+            self.end_incarnation(id, node.incarnation, effects)?;
+        }
+        self.release_drain_token(id, Incarnation::MAX, effects)?;
+        self.kv.delete(&keys::declared_limits_key(id));
+        self.declare_webhook(id, None)?;
+        // A node that never started has no record yet. It gets one, so that its id stays refused.
+        let node = self.node(id).unwrap_or_else(|| Node::never_started(id));
+        self.put_node(&Node { removed: true, ..node });
+        Ok(Reply::Done)
+    }
+
+    pub(in crate::state) fn set_expected_voters(&mut self, voters: u64) -> Result<Reply, Refusal> {
+        self.put_row(keys::meta_row_key("expected"), &voters);
+        Ok(Reply::Done)
+    }
+
+    pub(in crate::state) fn acquire_drain_token(
+        &mut self,
+        by: Proposer,
+        force: bool,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let held = self.drain_token();
+        if let Some(held) = held.as_ref().filter(|held| held.node != by.node && !force) {
+            return Err(Refusal::DrainHeld(held.node));
+        }
+        let taken = DrainToken { node: by.node, incarnation: by.incarnation };
+        if held.as_ref() != Some(&taken) {
+            self.put_row(keys::meta_row_key("drain"), &taken);
+            self.record_drain_start(by);
+            effects.push(Effect::Draining { node: by.node, draining: true });
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Releases the drain token that `node` holds, unless it was acquired in an incarnation after `last`.
+    pub(in crate::state) fn release_drain_token(
+        &mut self,
+        node: NodeId,
+        last: Incarnation,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        if self.drain_token().is_some_and(|held| held.node == node && held.incarnation <= last) {
+            self.kv.delete(&keys::meta_row_key("drain"));
+            self.record_drain_end();
+            effects.push(Effect::Draining { node, draining: false });
+        }
+        Ok(Reply::Done)
+    }
+
+    fn put_node(&mut self, node: &Node) {
+        self.put_row(keys::node_row_key(node.id), node);
+    }
+
+    /// True if this is the node's live incarnation.
+    pub fn is_live(&self, node: NodeId, incarnation: Incarnation) -> bool {
+        self.node(node).is_some_and(|node| node.live && node.incarnation == incarnation)
+    }
+}

@@ -1,0 +1,187 @@
+//! The outbox: the events that the webhook has not received yet. Added in level 12.
+//!
+//! Invariants:
+//! - An event is stored by the command that causes it. So it is as durable as the acknowledged change itself.
+//! - Events leave in order: when they are acknowledged, dropped because the outbox is full, or skipped by an operator.
+//!   A drop or a skip is remembered as a gap until the webhook has been told of it.
+//! - A restored or recovered cluster begins with a gap, because it lacks the outbox of its predecessor.
+//! - An event is stored if any node subscribes to its type. So a rollout of other settings loses nothing.
+//! - One command deletes a bounded number of events. A cluster that never had a webhook or a predecessor has no row.
+
+use std::{collections::BTreeMap, ops::Bound};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    command::{ClusterEvent, EventId, NodeId, Position, Refusal, Reply, WebhookSubscription},
+    keys::{self, Table},
+    state::{State, decode_state_value_or_panic},
+};
+
+/// Largest number of events that one command deletes, besides as many as it adds.
+const OUTBOX_DELETE_BATCH: usize = 1000;
+/// Bytes that an event counts besides its value.
+const OUTBOX_ROW_OVERHEAD_BYTES: u64 = 64;
+
+/// The subscriptions, the cursors and the size of the outbox.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outbox {
+    /// The nodes that have a webhook. An entry outlives a restart of its node.
+    pub subscriptions: BTreeMap<NodeId, WebhookSubscription>,
+    pub events: u64,
+    pub bytes: u64,
+    /// The last event that was acknowledged.
+    pub acked: EventId,
+    /// The last event that was acknowledged, dropped or skipped.
+    pub deleted: EventId,
+    /// Number of all events that were dropped.
+    pub dropped: u64,
+    /// Position of the last deletion or edit at which the outbox had events. Those may have the deleted text.
+    pub last_deletion: Position,
+    /// True if such events were still here at the last compaction.
+    pub has_deferred_compaction: bool,
+}
+
+impl Outbox {
+    /// An empty outbox that has lost the events up to this position.
+    pub(crate) fn with_gap_at(position: Position) -> Self {
+        Self { deleted: EventId { position, index: 0 }, ..Self::default() }
+    }
+
+    /// The last dropped or skipped event, if the webhook has yet to be told of it.
+    pub fn gap(&self) -> Option<EventId> {
+        (self.deleted > self.acked).then_some(self.deleted)
+    }
+
+    /// Size above which events are dropped. It is zero without a subscription.
+    pub fn bytes_max(&self) -> u64 {
+        self.subscriptions.values().map(|it| it.bytes_max).max().unwrap_or_default()
+    }
+}
+
+impl State {
+    pub fn outbox(&self) -> &Outbox {
+        &self.outbox
+    }
+
+    /// The id with which the webhook gets the outbox's [gap](Outbox::gap). That of a restore is the position of the cluster's first
+    /// start, because the predecessor may have given ids until then. The stored gap keeps the position of the restore: if the
+    /// first start moved it, nodes of level 14 would apply that command differently.
+    pub fn outbox_gap(&self) -> Option<EventId> {
+        let gap = self.outbox.gap()?;
+        let is_restore = self.predecessors.last().is_some_and(|before| before.skipped == gap.position);
+        let first_start = self.skipped.iter().find(|range| is_restore && range.start.0 == gap.position.0 + 1);
+        Some(first_start.map_or(gap, |range| EventId { position: range.end, index: 0 }))
+    }
+
+    /// The events of the outbox, oldest first.
+    pub fn outbox_events(&self) -> impl Iterator<Item = (EventId, ClusterEvent)> {
+        self.outbox_rows().map(|(id, event, _)| (id, event))
+    }
+
+    pub fn oldest_outbox_event(&self) -> Option<ClusterEvent> {
+        (self.outbox.events > 0).then(|| self.outbox_events().next()).flatten().map(|(_, event)| event)
+    }
+
+    pub(in crate::state) fn record_deletion_in_outbox(&mut self) {
+        if self.outbox.events > 0 {
+            self.outbox.last_deletion = self.position;
+            self.store_outbox_record();
+        }
+    }
+
+    pub(super) fn record_compaction_in_outbox(&mut self) {
+        let is_deferred = self.oldest_outbox_event().is_some_and(|it| it.position < self.outbox.last_deletion);
+        if std::mem::replace(&mut self.outbox.has_deferred_compaction, is_deferred) != is_deferred {
+            self.store_outbox_record();
+        }
+    }
+
+    pub(in crate::state) fn declare_webhook(
+        &mut self,
+        node: NodeId,
+        subscription: Option<&WebhookSubscription>,
+    ) -> Result<Reply, Refusal> {
+        let before = match subscription {
+            Some(subscription) => self.outbox.subscriptions.insert(node, subscription.clone()),
+            None => self.outbox.subscriptions.remove(&node),
+        };
+        if before.as_ref() != subscription {
+            self.store_outbox_record();
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Acknowledges events. It is idempotent, so a late command of an earlier sender does no harm.
+    pub(in crate::state) fn ack_webhook(&mut self, last: EventId) -> Result<Reply, Refusal> {
+        self.delete_oldest_events(OUTBOX_DELETE_BATCH, |id, _| id <= last);
+        self.outbox.acked = self.outbox.acked.max(last.min(self.outbox.deleted));
+        self.store_outbox_record();
+        Ok(Reply::Done)
+    }
+
+    /// Drops the oldest event, if it has this id. So a late or repeated command drops no other event.
+    pub(in crate::state) fn skip_webhook_event(&mut self, id: EventId) -> Result<Reply, Refusal> {
+        if self.delete_oldest_events(1, |oldest, _| oldest == id) == 0 {
+            return Err(Refusal::NotFound);
+        }
+        self.store_outbox_record();
+        Ok(Reply::Done)
+    }
+
+    /// Stores the subscribed ones among the events of a command, and drops the oldest if the outbox is too large.
+    pub(in crate::state) fn append_to_outbox(&mut self, events: &[ClusterEvent]) {
+        let before = (self.outbox.events, self.outbox.dropped);
+        for (index, event) in (0..).zip(events) {
+            if self.outbox.subscriptions.values().any(|it| it.types.contains(event.kind.name())) {
+                let value = self.encode_reusing_scratch(&(index, event));
+                self.outbox.events += 1;
+                self.outbox.bytes += value.len() as u64 + OUTBOX_ROW_OVERHEAD_BYTES;
+                self.kv.put_new(keys::outbox_key(EventId { position: event.position, index }), value);
+            }
+        }
+        let bytes_max = self.outbox.bytes_max();
+        if self.outbox.bytes > bytes_max {
+            self.outbox.dropped +=
+                self.delete_oldest_events(OUTBOX_DELETE_BATCH + events.len(), |_, bytes| bytes > bytes_max);
+        }
+        if before != (self.outbox.events, self.outbox.dropped) {
+            self.store_outbox_record();
+        }
+    }
+
+    /// Deletes up to `limit` events while `is_due` accepts the oldest one and the size of the outbox. Returns their number.
+    fn delete_oldest_events(&mut self, limit: usize, is_due: impl Fn(EventId, u64) -> bool) -> u64 {
+        let (mut due, mut bytes) = (Vec::new(), self.outbox.bytes);
+        for (id, _, size) in self.outbox_rows().take(limit) {
+            if !is_due(id, bytes) {
+                break;
+            }
+            bytes -= size;
+            due.push(id);
+        }
+        if self.outbox.has_deferred_compaction && !due.is_empty() {
+            self.record_deletion();
+        }
+        for id in &due {
+            self.kv.delete(&keys::outbox_key(*id));
+            self.outbox.deleted = *id;
+        }
+        self.outbox.bytes = bytes;
+        self.outbox.events -= due.len() as u64;
+        due.len() as u64
+    }
+
+    /// The events with their sizes. The scan begins behind the deleted rows, which it would otherwise have to step over.
+    fn outbox_rows(&self) -> impl Iterator<Item = (EventId, ClusterEvent, u64)> {
+        let rows = self.kv.scan_from(&[Table::Outbox as u8], Bound::Excluded(&keys::outbox_key(self.outbox.deleted)));
+        rows.map(|(_, value)| {
+            let (index, event): (u64, ClusterEvent) = decode_state_value_or_panic(&value);
+            (EventId { position: event.position, index }, event, value.len() as u64 + OUTBOX_ROW_OVERHEAD_BYTES)
+        })
+    }
+
+    fn store_outbox_record(&mut self) {
+        self.kv.put(keys::meta_row_key("outbox"), crate::state::encode_state_value(&self.outbox));
+    }
+}

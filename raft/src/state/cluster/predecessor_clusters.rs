@@ -1,0 +1,92 @@
+//! Predecessors: clusters whose data this one started from, through a backup or their last surviving node.
+//!
+//! A predecessor may have kept running after the data was taken, and its clients may still hold ids of messages that
+//! are not here. So a new cluster skips a range of positions before it assigns its first one, and records that range.
+
+use serde::{Deserialize, Serialize};
+
+use super::skipped_positions::position_after;
+use crate::{
+    command::{Position, Stamp},
+    disk::identity::ClusterId,
+    state::State,
+};
+
+/// Number of positions that a new cluster skips if the wall clock is behind its data, and so does not show the data's age.
+const SKIPPED_POSITIONS_WITHOUT_CLOCK: u64 = 1 << 32;
+
+/// A cluster whose data this one started from.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Predecessor {
+    pub cluster: ClusterId,
+    /// Last position of the data.
+    pub last: Position,
+    /// Last position that was skipped.
+    pub skipped: Position,
+    /// True if an operator declared that the cluster has lost its majority permanently.
+    pub is_over: bool,
+}
+
+impl Predecessor {
+    /// `time` is the time of day of the last command, and `now` the wall clock.
+    pub fn new(cluster: ClusterId, last: Position, time: Stamp, now: Stamp, is_over: bool) -> Self {
+        // Positions follow the clock. So the ids of two clusters that started from the same backup differ, and those of a later
+        // new cluster are higher.
+        let skipped = match now > time {
+            true => position_after(last, time, now),
+            false => Position(last.0 + SKIPPED_POSITIONS_WITHOUT_CLOCK),
+        };
+        Self { cluster, last, skipped, is_over }
+    }
+
+    pub(super) fn may_have_used_position(&self, position: Position) -> bool {
+        self.last < position && position <= self.skipped
+    }
+}
+
+impl State {
+    /// Clusters whose data this one started from, oldest first.
+    pub fn predecessors(&self) -> &[Predecessor] {
+        &self.predecessors
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SAMPLE_BACKUP_TIME_MS: Stamp = 1_700_000_000_000;
+
+    fn predecessor_restored_after(seconds: u64) -> Predecessor {
+        Predecessor::new(
+            "abc".to_owned(),
+            Position(100),
+            SAMPLE_BACKUP_TIME_MS,
+            SAMPLE_BACKUP_TIME_MS + seconds * 1000,
+            false,
+        )
+    }
+
+    #[test]
+    fn clusters_restored_from_one_backup_assign_different_positions() {
+        const COMMANDS_PER_SECOND_MAX: u64 = 1_000_000; // Commands a second; apply takes a fifth of that.
+        for seconds in [1, 60, 86_400] {
+            let (first, second) = (predecessor_restored_after(seconds), predecessor_restored_after(seconds + 10));
+            assert!(
+                first.last.0 + seconds * COMMANDS_PER_SECOND_MAX < first.skipped.0,
+                "the predecessor kept running meanwhile"
+            );
+            assert!(first.skipped.0 + 10 * COMMANDS_PER_SECOND_MAX < second.skipped.0);
+        }
+        let wrong = Predecessor::new("abc".to_owned(), Position(100), 0, Stamp::MAX, false);
+        assert!(wrong.skipped.0 < 36_u64.pow(11) / 20, "a wrong clock leaves enough positions");
+    }
+
+    #[test]
+    fn only_skipped_positions_belong_to_a_predecessor() {
+        let before = predecessor_restored_after(0);
+        let (first, last) = (before.last.0 + 1, before.skipped.0);
+        let given = [first - 1, first, last, last + 1].map(|at| before.may_have_used_position(Position(at)));
+        assert_eq!(given, [false, true, true, false]);
+    }
+}

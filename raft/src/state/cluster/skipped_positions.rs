@@ -1,0 +1,149 @@
+//! Positions that a cluster skips when it is new, and at each cold start, when all of its nodes start at once.
+//!
+//! All nodes may have lost their disks or gone back to a snapshot of them, and none of them can tell. Clients and backends
+//! may hold ids of messages that are lost. So the cluster continues at a position that follows from the wall clock, which
+//! did not go back, and records the range in between. No id is assigned twice, and a cursor in such a range is known to be
+//! invalid.
+
+use std::ops::Range;
+
+use crate::{
+    command::{Position, Stamp},
+    keys,
+    state::State,
+};
+
+/// Positions for each millisecond of the wall clock. No cluster assigns that many.
+const POSITIONS_PER_MS: u64 = 1 << 10;
+/// Time of position 0: the beginning of 2026.
+const POSITION_EPOCH: Stamp = 1_767_225_600_000;
+/// A skip never goes beyond this, whatever the clock says, so that positions stay exact as JSON numbers. A right clock
+/// gets there after 139 years.
+const SKIP_TARGET_MAX: u64 = 1 << 52;
+/// Number of ranges that are kept. The oldest two are merged, so that a cursor between them counts as invalid too.
+const SKIPPED_RANGES_MAX: usize = 256;
+
+/// A position above all that any cluster with a right clock has assigned before `now`.
+fn position_at(now: Stamp) -> Position {
+    Position(now.saturating_sub(POSITION_EPOCH).saturating_mul(POSITIONS_PER_MS).min(SKIP_TARGET_MAX))
+}
+
+/// A position above all that a cluster can have assigned by `now`, if it was at the position `last` at `time`. The time in
+/// between counts as well, because positions are ahead of a clock that was once wrong.
+pub(super) fn position_after(last: Position, time: Stamp, now: Stamp) -> Position {
+    let elapsed = now.saturating_sub(time).saturating_mul(POSITIONS_PER_MS);
+    Position(last.0.saturating_add(elapsed).min(SKIP_TARGET_MAX)).max(position_at(now)).max(last)
+}
+
+impl State {
+    /// Position at which a cold start continues.
+    pub(crate) fn cold_start_position(&self, now: Stamp) -> Position {
+        // A restore has counted the age of its data already. Counting it again would put the positions ahead of the clock, and
+        // so above those of the next new cluster.
+        let is_restored = self.predecessors.last().is_some_and(|before| before.skipped == self.position);
+        position_after(self.position, if is_restored { now } else { self.time() }, now)
+    }
+
+    /// Moves a new cluster above the ids that any earlier one has given to the same backend.
+    pub(in crate::state) fn skip_positions_of_earlier_clusters(&mut self) {
+        self.skip_to_position(position_at(self.time()));
+    }
+
+    /// Moves the command that is being applied to the position `to`, and skips all before it.
+    pub(in crate::state) fn skip_to_position(&mut self, to: Position) {
+        if to <= self.position {
+            return;
+        }
+        self.skipped.push(self.position..to);
+        if self.skipped.len() > SKIPPED_RANGES_MAX {
+            self.skipped[0].start = self.skipped.remove(0).start;
+        }
+        self.position = to;
+        self.put_row(keys::meta_row_key("skipped"), &self.skipped.clone());
+    }
+
+    /// The newest skipped ranges, at most `count`.
+    pub(crate) fn last_skipped_ranges(&self, count: usize) -> Vec<Range<Position>> {
+        self.skipped[self.skipped.len().saturating_sub(count)..].to_vec()
+    }
+
+    /// True if this cluster skipped the position, so that only a predecessor or a lost history can have had a message
+    /// there.
+    pub fn is_skipped_position(&self, position: Position) -> bool {
+        self.skipped.iter().any(|range| range.contains(&position))
+            || self.predecessors.iter().any(|before| before.may_have_used_position(position))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::{Batch, Command};
+
+    const NOW: Stamp = POSITION_EPOCH + 1_000_000;
+
+    /// Makes a cold start and two more commands. Returns the positions of all three.
+    fn cold_start(state: &mut State, stamp: Stamp) -> [Position; 3] {
+        let start = Command::ColdStarted { info: Box::default(), position: state.cold_start_position(stamp) };
+        let commands = vec![start, Command::EndDeploy, Command::EndDeploy];
+        state.apply(&Batch { node: 1, incarnation: stamp, sequence: 1, stamp, commands });
+        [2, 1, 0].map(|back| Position(state.position().0 - back))
+    }
+
+    fn copy(state: &State) -> State {
+        State::load(state.pairs().map(|(key, value)| (key.to_vec(), value.to_vec())))
+    }
+
+    #[test]
+    fn each_rollback_skips_the_positions_of_all_lost_histories() {
+        let mut snapshot = State::default();
+        let kept = cold_start(&mut snapshot, NOW);
+        let mut lost = vec![Position(snapshot.position().0 + 1)];
+        for round in 1..=3 {
+            let mut restored = copy(&snapshot);
+            let assigned = cold_start(&mut restored, NOW + round);
+            let restored = copy(&restored);
+            assert!(lost.iter().all(|position| restored.is_skipped_position(*position)));
+            assert!(!kept.iter().chain(&assigned).any(|position| restored.is_skipped_position(*position)));
+            lost.extend(assigned);
+        }
+    }
+
+    #[test]
+    fn a_new_cluster_begins_above_an_earlier_one_that_was_restored() {
+        let found = |level, stamp| {
+            let (mut state, commands) = (State::default(), vec![Command::Started(Default::default()), level]);
+            state.apply(&Batch { node: 1, incarnation: 1, sequence: 1, stamp, commands });
+            state
+        };
+        let newest = || Command::SetLevel(crate::level::KNOWN.max);
+        assert_eq!(found(Command::SetLevel(crate::level::PIPELINING), NOW).position(), Position(2));
+
+        let (mut restored, next_day) = (found(newest(), NOW), NOW + 86_400_000);
+        let before = crate::state::Predecessor::new("abc".to_owned(), restored.position(), NOW, next_day, false);
+        restored.outbox = crate::state::Outbox::with_gap_at(before.skipped);
+        (restored.position, restored.predecessors) = (before.skipped, vec![before]);
+        let [first, ..] = cold_start(&mut restored, next_day + 1);
+        assert_eq!(restored.outbox_gap().map(|gap| gap.position), Some(first));
+        let [.., last] = cold_start(&mut restored, next_day + 2);
+        let new = found(newest(), next_day + 3);
+        assert!(new.position() > last && new.is_skipped_position(last));
+    }
+
+    #[test]
+    fn old_ranges_are_merged_and_never_forgotten() {
+        let mut state = State::default();
+        let assigned: Vec<_> =
+            (0..=SKIPPED_RANGES_MAX as u64).map(|nth| cold_start(&mut state, NOW + nth)[0]).collect();
+        assert_eq!(state.skipped.len(), SKIPPED_RANGES_MAX);
+        assert_eq!(
+            [Position(1), assigned[0], assigned[1]].map(|at| state.is_skipped_position(at)),
+            [true, true, false]
+        );
+    }
+
+    #[test]
+    fn a_wrong_clock_does_not_exhaust_the_positions() {
+        assert!(State::default().cold_start_position(Stamp::MAX).0 < 1 << 53);
+    }
+}

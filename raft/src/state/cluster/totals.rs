@@ -1,0 +1,121 @@
+//! The numbers of all rooms and users, so that a metric needs no scan. Added in level 17.
+//!
+//! Invariants:
+//! - No command updates a total. It follows from the keys that a batch has created and deleted.
+//! - Rows from before the level, or from a backup, are backfilled in steps, one with each batch. Until the last step, a total
+//!   covers only the names up to its cursor, and is not reported.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    disk::kv::{KeyBytes, Kv},
+    keys::{self, Table},
+    level,
+    state::State,
+};
+
+/// Name of the row with the [`Totals`].
+pub(crate) const TOTALS_ROW: &str = "totals";
+pub(in crate::state) const ROOM_TABLES: &[u8] = &[Table::Rooms as u8];
+pub(in crate::state) const USER_TABLES: &[u8] =
+    &[Table::UserSessions as u8, Table::JoinedRooms as u8, Table::UserConversations as u8];
+const BACKFILL_NAMES_PER_BATCH: usize = 256;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Totals {
+    pub rooms: NameCount,
+    pub users: NameCount,
+}
+
+/// Number of the names that have a row in at least one of some tables. A name is a key without its table.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct NameCount {
+    pub count: u64,
+    /// The last name that the backfill has counted. `None` when it is done.
+    pub cursor: Option<Vec<u8>>,
+}
+
+impl Default for NameCount {
+    fn default() -> Self {
+        Self { count: 0, cursor: Some(Vec::new()) }
+    }
+}
+
+impl NameCount {
+    fn total(&self) -> Option<u64> {
+        self.cursor.is_none().then_some(self.count)
+    }
+
+    /// Counts the names that have appeared or disappeared. `changed` has a key once for each creation and each deletion.
+    fn update(&mut self, kv: &Kv, tables: &[u8], changed: &[KeyBytes]) {
+        let mut changes: BTreeMap<&[u8], Vec<u8>> = BTreeMap::new();
+        for (table, name) in changed.iter().filter_map(|key| key.split_first()) {
+            if tables.contains(table) && self.cursor.as_deref().is_none_or(|cursor| name <= cursor) {
+                changes.entry(name).or_default().push(*table);
+            }
+        }
+        for (name, changed_tables) in changes {
+            let exists = |table: &u8| kv.has(&row_key(*table, name));
+            let has_flipped = |table: &u8| changed_tables.iter().filter(|changed| *changed == table).count() % 2 == 1;
+            let existed = |table: &u8| exists(table) != has_flipped(table);
+            self.count += u64::from(tables.iter().any(exists));
+            self.count -= u64::from(tables.iter().any(existed));
+        }
+    }
+
+    fn backfill(&mut self, kv: &Kv, tables: &[u8]) {
+        let Some(cursor) = &self.cursor else { return };
+        let mut names = BTreeSet::new();
+        for table in tables {
+            let rows = kv.scan_from(&[*table], Bound::Excluded(&row_key(*table, cursor)));
+            names.extend(rows.take(BACKFILL_NAMES_PER_BATCH).map(|(key, _)| key[1..].to_vec()));
+        }
+        self.count += names.len().min(BACKFILL_NAMES_PER_BATCH) as u64;
+        self.cursor = names.into_iter().nth(BACKFILL_NAMES_PER_BATCH - 1);
+    }
+}
+
+fn row_key(table: u8, name: &[u8]) -> KeyBytes {
+    std::iter::once(table).chain(name.iter().copied()).collect()
+}
+
+impl State {
+    /// Number of rooms and conversations in all namespaces. `None` until the cluster has counted them.
+    pub fn room_total(&self) -> Option<u64> {
+        self.totals().rooms.total()
+    }
+
+    /// Number of users that have a session or a room, once for each namespace. `None` until the cluster has counted them.
+    pub fn user_total(&self) -> Option<u64> {
+        self.totals().users.total()
+    }
+
+    /// Updates the totals after a batch that has created and deleted these keys, and makes the next step of their backfill.
+    pub(in crate::state) fn update_totals(&mut self, changed: &[KeyBytes]) {
+        if !self.cluster_supports(level::TOTALS) {
+            return;
+        }
+        let before = self.totals();
+        let mut totals = before.clone();
+        for (count, tables) in [(&mut totals.rooms, ROOM_TABLES), (&mut totals.users, USER_TABLES)] {
+            count.update(&self.kv, tables, changed);
+            count.backfill(&self.kv, tables);
+        }
+        if totals != before {
+            self.put_row(keys::meta_row_key(TOTALS_ROW), &totals);
+        }
+    }
+
+    pub(in crate::state) fn is_totals_backfill_due(&self) -> bool {
+        self.cluster_supports(level::TOTALS) && (self.room_total().is_none() || self.user_total().is_none())
+    }
+
+    fn totals(&self) -> Totals {
+        self.get_row(&keys::meta_row_key(TOTALS_ROW)).unwrap_or_default()
+    }
+}

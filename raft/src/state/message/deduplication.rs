@@ -1,0 +1,208 @@
+//! Deduplication by `mid`, which makes sending a message idempotent: a retry with the same `mid` gets the position and
+//! time of the first message.
+//!
+//! Invariants: a user's `mid`s are deleted in order of arrival, when they are older than the window or too many. Each
+//! row of that order has its `mid`, and each `mid` its row. Old ones are deleted when the user's next `mid` arrives.
+//! Since level 2, the leader also scans for those of users who no longer write.
+
+use std::{borrow::Cow, ops::Bound};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    command::{MessageContent, Namespace, Position, Refusal, Reply, Stamp, User},
+    keys::{self, Table, TableKeyBuilder},
+    level,
+    state::{State, decode_state_value_or_panic},
+};
+
+/// Largest number of `mid`s that one `ForgetMids` deletes.
+const MID_EXPIRY_BATCH: u64 = 1000;
+
+/// Record of the first message that was sent with a `mid`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MidRecord {
+    pub position: Position,
+    pub at: Stamp,
+    /// Hash of namespace, room or receiver, text and fields. The same `mid` with other content is a mistake, not a retry.
+    pub content: u64,
+}
+
+/// Number and age of a user's stored `mid`s.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MidSummary {
+    pub count: u64,
+    /// Position and time of the oldest.
+    pub oldest: Position,
+    pub oldest_at: Stamp,
+}
+
+impl State {
+    /// Returns the first message with the same `mid`, if there was one within the window. `scope` identifies its
+    /// receivers. A conversation has two scopes, its room and its recipient: `alias` is the other one.
+    pub(in crate::state) fn find_message_by_mid(
+        &self,
+        ns: &Namespace,
+        (scope, alias): (&str, Option<&str>),
+        user: &User,
+        message: &MessageContent,
+    ) -> Result<Option<MidRecord>, Refusal> {
+        let Some(mid) = message.mid else { return Ok(None) };
+        let find = |mid: &str| {
+            self.get_row::<MidRecord>(&keys::mid_row_key(user, mid)).filter(|it| self.is_in_mid_window(it.at))
+        };
+        let scopes = [Some(scope), alias.filter(|_| self.cluster_supports(level::SCOPED_MIDS))];
+        let is_same =
+            |known: &MidRecord| scopes.iter().flatten().any(|it| self.is_same_message_as_mid(known, ns, it, message));
+        let stored_as = self.mid_in_namespace(ns, mid);
+        match find(&stored_as) {
+            Some(known) if !is_same(&known) => Err(Refusal::MidReused),
+            // The first message may have been stored without its namespace, just before an upgrade.
+            None if stored_as != mid => Ok(find(mid).filter(is_same)),
+            known => Ok(known),
+        }
+    }
+
+    /// The form in which a `mid` is stored. Equal names in two namespaces may be different people.
+    pub(super) fn mid_in_namespace<'a>(&self, ns: &Namespace, mid: &'a str) -> Cow<'a, str> {
+        match ns.as_str() != "/" && self.cluster_supports(level::SCOPED_MIDS) {
+            true => format!("{ns}\0{mid}").into(),
+            false => mid.into(),
+        }
+    }
+
+    /// Hash of a message, which distinguishes a retry from a reused `mid`. Messages have no fields below level 3.
+    pub(super) fn message_hash(&self, ns: &Namespace, scope: &str, message: &MessageContent) -> u64 {
+        fnv1a_64_hash(ns, scope, message.text, self.cluster_supports(level::MESSAGE_FIELDS).then_some(message.fields))
+    }
+
+    /// True if this is the message that was first sent with the `mid`. Fields are not compared if that was below
+    /// level 3, where they were dropped: the client may retry after the upgrade.
+    fn is_same_message_as_mid(&self, known: &MidRecord, ns: &Namespace, scope: &str, message: &MessageContent) -> bool {
+        known.content == self.message_hash(ns, scope, message)
+            || known.content == fnv1a_64_hash(ns, scope, message.text, None)
+    }
+
+    pub(super) fn store_mid(&mut self, user: &User, mid: &str, content: u64) {
+        let mut summary = self.get_row::<MidSummary>(&keys::mid_summary_key(user)).unwrap_or_default();
+        self.evict_mids(user, &mut summary);
+        // The same `mid` may still be stored although it is past the window: if the time of day was set back, it can
+        // come after a younger one in the order.
+        if let Some(old) = self.get_row::<MidRecord>(&keys::mid_row_key(user, mid)) {
+            self.kv.delete(&keys::mid_order_key(user, old.position));
+            summary.count -= 1;
+        }
+        if summary.count == 0 {
+            (summary.oldest, summary.oldest_at) = (self.position, self.time());
+        }
+        summary.count += 1;
+        self.put_row(keys::mid_summary_key(user), &summary);
+        self.put_row(keys::mid_row_key(user, mid), &MidRecord { position: self.position, at: self.time(), content });
+        self.put_row(keys::mid_order_key(user, self.position), &mid);
+    }
+
+    /// Deletes `mid`s that are older than the window, and the oldest if one more would exceed the limit.
+    fn evict_mids(&mut self, user: &User, summary: &mut MidSummary) {
+        let too_many = (summary.count + 1).saturating_sub(self.limits.mids_per_user);
+        if summary.count > 0 && (too_many > 0 || !self.is_in_mid_window(summary.oldest_at)) {
+            self.delete_oldest_mids(user, summary, too_many, u64::MAX);
+        }
+    }
+
+    /// Deletes expired `mid`s of users who no longer write. It stops at [`MID_EXPIRY_BATCH`]; the next command deletes the
+    /// remainder. Age is checked here, so a late command deletes nothing that is still within the window.
+    pub(in crate::state) fn expire_mids(&mut self, users: &[User]) -> Result<Reply, Refusal> {
+        let mut remaining = MID_EXPIRY_BATCH;
+        for user in users {
+            let key = keys::mid_summary_key(user);
+            let Some(mut summary) =
+                self.get_row::<MidSummary>(&key).filter(|summary| !self.is_in_mid_window(summary.oldest_at))
+            else {
+                continue;
+            };
+            let before = summary.count;
+            self.delete_oldest_mids(user, &mut summary, 0, remaining);
+            remaining -= before - summary.count;
+            match summary.count {
+                0 => _ = self.kv.delete(&key),
+                _ => self.put_row(key, &summary),
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Deletes the first `too_many` `mid`s, and then those older than the window, but no more than `max`.
+    fn delete_oldest_mids(&mut self, user: &User, summary: &mut MidSummary, too_many: u64, max: u64) {
+        let mut forgotten = Vec::new();
+        for (nth, (order, mid)) in (0..).zip(self.mids_in_arrival_order(user, summary.oldest)) {
+            let known: MidRecord =
+                self.get_row(&keys::mid_row_key(user, &mid)).expect("each row of the order has its `mid`");
+            if nth >= max || (nth >= too_many && self.is_in_mid_window(known.at)) {
+                (summary.oldest, summary.oldest_at) = (known.position, known.at);
+                break;
+            }
+            forgotten.push((order, mid));
+        }
+        summary.count -= forgotten.len() as u64;
+        for (order, mid) in forgotten {
+            self.kv.delete(&order);
+            self.kv.delete(&keys::mid_row_key(user, &mid));
+        }
+    }
+
+    /// Deletes all `mid`s of a user.
+    pub(super) fn delete_all_mids(&mut self, user: &User) {
+        let key = keys::mid_summary_key(user);
+        if let Some(mut summary) = self.get_row::<MidSummary>(&key) {
+            self.delete_oldest_mids(user, &mut summary, u64::MAX, u64::MAX);
+            self.kv.delete(&key);
+        }
+    }
+
+    /// Scans the next `limit` users after a name. Returns those with `mid`s older than the window, and a cursor if
+    /// there may be more.
+    pub fn users_with_old_mids(&self, after: Option<&User>, limit: usize) -> (Vec<User>, Option<User>) {
+        let prefix = TableKeyBuilder::new(Table::MidSummaries).finish();
+        let from = after.map(keys::mid_summary_key);
+        let from = from.as_deref().map_or(Bound::Included(prefix.as_slice()), Bound::Excluded);
+        let (mut old, mut last, mut seen) = (Vec::new(), None, 0);
+        for (key, value) in self.kv.scan_from(&prefix, from).take(limit) {
+            seen += 1;
+            let user = match keys::last_text_in_key(&prefix, &key) {
+                Some("") => Some(User::SERVER),
+                name => name.and_then(User::new),
+            };
+            let Some(user) = user else { continue };
+            if !self.is_in_mid_window(decode_state_value_or_panic::<MidSummary>(&value).oldest_at) {
+                old.push(user.clone());
+            }
+            last = Some(user);
+        }
+        (old, last.filter(|_| seen == limit))
+    }
+
+    /// A user's `mid`s in order of arrival. The scan starts at the oldest one, to skip recently deleted rows that it
+    /// would otherwise have to step over.
+    fn mids_in_arrival_order(&self, user: &User, oldest: Position) -> impl Iterator<Item = (Vec<u8>, String)> {
+        let (prefix, from) = (keys::mid_order_key_prefix(user), keys::mid_order_key(user, oldest));
+        self.kv
+            .scan_from(&prefix, Bound::Included(&from))
+            .map(|(order, mid)| (order.to_vec(), decode_state_value_or_panic(&mid)))
+    }
+
+    pub(super) fn is_in_mid_window(&self, at: Stamp) -> bool {
+        at.saturating_add(self.limits.mid_window_ms) >= self.time_of_day_for_expiry(self.limits.mid_window_ms)
+    }
+}
+
+/// 64-bit FNV-1a. It is written here and not taken from a library, because its result is stored and may never change.
+/// A client that makes a collision on purpose loses its own message and no other.
+fn fnv1a_64_hash(ns: &Namespace, scope: &str, text: &str, fields: Option<&str>) -> u64 {
+    let parts = [ns.as_str(), "\0", scope, "\0", text];
+    let fields = fields.into_iter().flat_map(|fields| ["\0", fields]);
+    parts
+        .into_iter()
+        .chain(fields)
+        .flat_map(str::bytes)
+        .fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3))
+}

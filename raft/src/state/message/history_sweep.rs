@@ -1,0 +1,164 @@
+//! The sweep: trims idle rooms by age and to a lowered size, and deletes a room with its last entry.
+//!
+//! Invariants since level 6:
+//! - A room keeps its newest message as long as it has a member, so that state which is stored there survives an idle
+//!   period.
+//! - A direct conversation needs both members for that. Otherwise it ends when its last message is too old.
+//! - A room is stale only if a sweep changes it. The leader would otherwise propose the same sweep forever.
+
+use std::ops::Bound;
+
+use super::{history_trim::HistoryTrimLimits, oldest_entry_cache::EntryTrimInfo};
+use crate::{
+    command::{Effect, Namespace, Refusal, Reply, Room, RoomEntry, Stamp},
+    keys::{self, Table, TableKeyBuilder},
+    level,
+    state::{
+        State, decode_state_value_or_panic,
+        room::room_membership::{RoomName, RoomRecord},
+    },
+};
+
+/// Largest number of entries that one sweep removes.
+const ROOM_SWEEP_ENTRIES_MAX: usize = 1000;
+
+impl State {
+    /// Trims rooms, and deletes a room in which nothing is left. It stops at [`ROOM_SWEEP_ENTRIES_MAX`]; the next command
+    /// trims the remainder.
+    pub(in crate::state) fn sweep_rooms(
+        &mut self,
+        rooms: &[(Namespace, Room)],
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let mut remaining = ROOM_SWEEP_ENTRIES_MAX;
+        // These effects are added last, because the position of a deletion depends on whether there are effects before it.
+        let mut expiries = Vec::new();
+        for (ns, room) in rooms {
+            let Some(mut record) = self.room(ns, room) else { continue };
+            self.store_conversation_users(ns, room, None);
+            let kept = self.keeps_newest_message(ns, room, &record).then(|| self.newest_message(ns, room)).flatten();
+            let is_old =
+                |state: &Self, old: &EntryTrimInfo| state.is_past_history_ttl(old.at) && Some(old.position) != kept;
+            let mut swept =
+                self.remove_oldest_entries_while(ns, room, &mut record.trim_counters_mut(), &mut remaining, is_old);
+            if let Some(bounds) = self.exceeded_size_limits(ns, room, &record).filter(|_| remaining > 0) {
+                self.migrate_member_events(ns, room, &mut record);
+                self.trim_to_limits(ns, room, &mut record.trim_counters_mut(), bounds, &mut remaining);
+                swept = true;
+            }
+            if swept {
+                // The record is stored before member events are removed, because the gap that a dropped membership span
+                // leaves depends on the floor.
+                self.put_row(keys::room_row_key(ns, room), &record);
+                expiries.push(Effect::Expired { ns: ns.clone(), room: room.clone(), floor: record.floor });
+            }
+            if let Some(mut events) = self.member_event_counts(ns, room)
+                && self.remove_oldest_entries_while(ns, room, &mut events.trim_counters_mut(), &mut remaining, is_old)
+            {
+                self.put_row(keys::member_event_counts_key(ns, room), &events);
+                swept = true;
+            }
+            if let Some(mut changes) = self.room_change_counts(ns, room)
+                && self.remove_oldest_entries_while(ns, room, &mut changes.trim_counters_mut(), &mut remaining, is_old)
+            {
+                self.put_room_change_counts(ns, room, &changes);
+                swept = true;
+            }
+            if self.is_abandoned_conversation(ns, room, &record) {
+                // Each entry needs a position of its own, also when one command writes several.
+                self.position.0 += u64::from(!effects.is_empty());
+                self.delete_room(ns, room, effects)?;
+            } else if swept {
+                self.put_room(ns, room, &record);
+            }
+        }
+        effects.append(&mut expiries);
+        Ok(Reply::Done)
+    }
+
+    /// The limits to which a sweep trims a history that is too large. A room with changed messages may keep twice the
+    /// bytes, because an edit never trims the history.
+    fn exceeded_size_limits(&self, ns: &Namespace, room: &Room, record: &RoomRecord) -> Option<HistoryTrimLimits> {
+        let may_have_grown = record.bytes > self.limits.history_bytes && self.room_change_counts(ns, room).is_some();
+        let bounds = self.history_trim_limits(Table::History).by_size(if may_have_grown { 2 } else { 1 });
+        let is_exceeded = !bounds.is_satisfied_by(&record.clone().trim_counters_mut());
+        (is_exceeded && self.cluster_supports(level::BOUNDED_TRIM)).then_some(bounds)
+    }
+
+    /// True if a room may need several sweeps: it is too large, or has more old entries than one sweep removes.
+    pub(crate) fn has_sweep_backlog(&self, ns: &Namespace, room: &Room) -> bool {
+        let Some(record) = self.room(ns, room) else { return false };
+        let entries = self.room_rows_after::<RoomEntry>(Table::History, ns, room, record.floor);
+        let mut old = entries.take_while(|entry| self.is_past_history_ttl(entry.at));
+        record.entries > ROOM_SWEEP_ENTRIES_MAX as u64
+            && (self.exceeded_size_limits(ns, room, &record).is_some() || old.nth(ROOM_SWEEP_ENTRIES_MAX).is_some())
+    }
+
+    fn is_past_history_ttl(&self, at: Stamp) -> bool {
+        self.history_trim_limits(Table::History).is_too_old(at)
+    }
+
+    /// Scans the next `limit` rooms after a name. Returns those with entries to trim, and a cursor if there
+    /// may be more.
+    pub fn stale_rooms(&self, after: Option<&RoomName>, limit: usize) -> (Vec<RoomName>, Option<RoomName>) {
+        self.stale_rooms_at(self.clock, after, limit)
+    }
+
+    /// The same as [`State::stale_rooms`], for a sweep with this stamp. The state's own clock stands still in an idle cluster.
+    pub(crate) fn stale_rooms_at(
+        &self,
+        stamp: Stamp,
+        after: Option<&RoomName>,
+        limit: usize,
+    ) -> (Vec<RoomName>, Option<RoomName>) {
+        let now = self.time_of_day_for_expiry_at(self.clock_after_stamp(stamp), self.limits.history_ttl_ms);
+        let bounds = self.history_trim_limits(Table::History).at(now);
+        let prefix = TableKeyBuilder::new(Table::Rooms).finish();
+        let from = after.map(|(ns, room)| keys::room_row_key(ns, room));
+        let from = from.as_deref().map_or(Bound::Included(prefix.as_slice()), Bound::Excluded);
+        let (mut stale, mut last, mut seen) = (Vec::new(), None, 0);
+        for (key, value) in self.kv.scan_from(&prefix, from).take(limit) {
+            seen += 1;
+            let Some((ns, room)) = keys::split_key_into_two_texts(&key[prefix.len()..]) else { continue };
+            let Some(name) = Namespace::new(ns).zip(Room::new(room)) else { continue };
+            let record: RoomRecord = decode_state_value_or_panic(&value);
+            if self.is_room_due_for_sweep(&name.0, &name.1, &record, bounds) {
+                stale.push(name.clone());
+            }
+            last = Some(name);
+        }
+        (stale, last.filter(|_| seen == limit))
+    }
+
+    fn is_room_due_for_sweep(
+        &self,
+        ns: &Namespace,
+        room: &Room,
+        record: &RoomRecord,
+        bounds: HistoryTrimLimits,
+    ) -> bool {
+        let is_old = |entries: u64, oldest: Stamp| entries > 0 && bounds.is_too_old(oldest);
+        let begins_with_newest = || {
+            let first = || self.room_rows_after::<RoomEntry>(Table::History, ns, room, record.floor).next();
+            record.entries == 1 || first().map(|entry| entry.position) == self.newest_message(ns, room)
+        };
+        is_old(record.entries, record.oldest) && !(self.keeps_newest_message(ns, room, record) && begins_with_newest())
+            || self.member_event_counts(ns, room).is_some_and(|events| is_old(events.entries, events.oldest))
+            || self.room_change_counts(ns, room).is_some_and(|changes| is_old(changes.deletions, changes.oldest))
+            || self.exceeded_size_limits(ns, room, record).is_some()
+            || self.is_abandoned_conversation(ns, room, record)
+    }
+
+    fn keeps_newest_message(&self, ns: &Namespace, room: &Room, record: &RoomRecord) -> bool {
+        self.cluster_supports(level::KEEP_NEWEST_MESSAGE)
+            && record.members > u64::from(self.conversation(ns, room).is_some())
+    }
+
+    /// True for a conversation that one of its users has left, and that has neither a message nor a deletion.
+    fn is_abandoned_conversation(&self, ns: &Namespace, room: &Room, record: &RoomRecord) -> bool {
+        record.members < 2
+            && record.entries == 0
+            && self.conversation(ns, room).is_some()
+            && self.room_change_counts(ns, room).is_none_or(|changes| changes.deletions == 0)
+    }
+}

@@ -1,0 +1,274 @@
+//! Trimming: keeps the lists of a room's entries within their limits.
+//!
+//! Invariants: a list is complete above its floor. An append trims what exceeds the limits, but never the new entry
+//! itself, and since level 10 only a bounded number. A sweep (`history_sweep`) trims the remainder, and idle rooms.
+
+use std::ops::Bound;
+
+use super::{
+    message_changes::RoomChanges,
+    oldest_entry_cache::{EntryTrimInfo, OLDEST_ENTRY_PREFETCH_COUNT, history_entry_bytes},
+};
+use crate::{
+    command::{Namespace, Position, Room, RoomEntry, Stamp, User},
+    disk::kv::Kv,
+    keys::{self, Table},
+    level,
+    state::{
+        State, decode_state_value_or_panic,
+        room::{
+            member_events::MemberEventCounts,
+            room_membership::{MembershipSpan, MembershipSpans, RoomRecord},
+        },
+    },
+};
+
+/// Largest number of member events that a room keeps. `history_size` applies too if it is smaller.
+const MEMBER_EVENTS_PER_ROOM_MAX: u64 = 1000;
+/// Number of deletions that a room keeps. `history_size` applies instead if it is larger.
+const TOMBSTONES_PER_ROOM_MAX: u64 = 1000;
+/// Largest number of entries that one append trims, because a lowered limit may leave millions.
+const APPEND_TRIM_ENTRIES_MAX: usize = 100;
+
+/// Counters of one of the room's lists: its history, its member events or its deletions.
+pub(in crate::state) struct HistoryTrimCounters<'a> {
+    table: Table,
+    entries: &'a mut u64,
+    bytes: &'a mut u64,
+    floor: &'a mut Position,
+    oldest: &'a mut Stamp,
+}
+
+impl RoomRecord {
+    pub(in crate::state) fn trim_counters_mut(&mut self) -> HistoryTrimCounters<'_> {
+        let Self { entries, bytes, floor, oldest, .. } = self;
+        HistoryTrimCounters { table: Table::History, entries, bytes, floor, oldest }
+    }
+}
+
+impl MemberEventCounts {
+    pub(in crate::state) fn trim_counters_mut(&mut self) -> HistoryTrimCounters<'_> {
+        let Self { entries, bytes, floor, oldest } = self;
+        HistoryTrimCounters { table: Table::MemberEvents, entries, bytes, floor, oldest }
+    }
+}
+
+impl RoomChanges {
+    pub(in crate::state) fn trim_counters_mut(&mut self) -> HistoryTrimCounters<'_> {
+        let Self { deletions, bytes, floor, oldest, .. } = self;
+        HistoryTrimCounters { table: Table::Deletions, entries: deletions, bytes, floor, oldest }
+    }
+}
+
+impl HistoryTrimCounters<'_> {
+    /// Counts an entry that was added at the end.
+    pub(in crate::state) fn count_appended_entry(&mut self, entry: &RoomEntry) {
+        if *self.entries == 0 {
+            *self.oldest = entry.at;
+        }
+        *self.entries += 1;
+        *self.bytes += history_entry_bytes(&entry.what);
+    }
+}
+
+/// Limits of a list at one moment.
+#[derive(Clone, Copy)]
+pub(in crate::state) struct HistoryTrimLimits {
+    entries: u64,
+    bytes: u64,
+    ttl_ms: u64,
+    /// Time against which the age of an entry is measured.
+    now: Stamp,
+}
+
+impl HistoryTrimLimits {
+    pub(in crate::state) fn is_satisfied_by(&self, list: &HistoryTrimCounters) -> bool {
+        let too_many = *list.entries > self.entries || *list.bytes > self.bytes;
+        // The newest entry stays, whatever its size: its sender gets an ack that it is stored.
+        *list.entries <= 1 || !(too_many || self.is_too_old(*list.oldest))
+    }
+
+    /// The same limits without an age, and with `factor` times the bytes.
+    pub(super) fn by_size(self, factor: u64) -> Self {
+        Self { bytes: self.bytes.saturating_mul(factor), ttl_ms: u64::MAX, ..self }
+    }
+
+    /// The same limits at another time.
+    pub(in crate::state) fn at(self, now: Stamp) -> Self {
+        Self { now, ..self }
+    }
+
+    pub(super) fn is_too_old(&self, at: Stamp) -> bool {
+        at.saturating_add(self.ttl_ms) < self.now
+    }
+}
+
+impl State {
+    pub(in crate::state) fn trim_room_entries(&mut self, ns: &Namespace, room: &Room, list: &mut HistoryTrimCounters) {
+        let mut left = if self.cluster_supports(level::BOUNDED_TRIM) { APPEND_TRIM_ENTRIES_MAX } else { usize::MAX };
+        self.trim_to_limits(ns, room, list, self.history_trim_limits(list.table), &mut left);
+    }
+
+    /// Removes the oldest entries until the list is within `bounds`, up to `left` of them.
+    pub(super) fn trim_to_limits(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        list: &mut HistoryTrimCounters,
+        bounds: HistoryTrimLimits,
+        left: &mut usize,
+    ) {
+        while *left > 0 && !bounds.is_satisfied_by(list) {
+            let Some((oldest, next)) = self.pop_oldest_entry(ns, room, list) else { break };
+            self.remove_oldest_entry(ns, room, list, &oldest);
+            *list.oldest = next;
+            *left -= 1;
+        }
+    }
+
+    /// Removes the oldest entries as long as they are due, up to `left` of them. Returns whether there were any.
+    pub(super) fn remove_oldest_entries_while(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        list: &mut HistoryTrimCounters,
+        left: &mut usize,
+        is_due: impl Fn(&Self, &EntryTrimInfo) -> bool,
+    ) -> bool {
+        let old = untrimmed_room_entries(&self.kv, ns, room, list).take_while(|old| is_due(self, old)).take(*left);
+        let old: Vec<EntryTrimInfo> = old.collect();
+        *left -= old.len();
+        for oldest in &old {
+            self.remove_oldest_entry(ns, room, list, oldest);
+        }
+        if !old.is_empty() {
+            *list.oldest = untrimmed_room_entries(&self.kv, ns, room, list).next().map_or(0, |old| old.at);
+        }
+        !old.is_empty()
+    }
+
+    pub(in crate::state) fn history_trim_limits(&self, table: Table) -> HistoryTrimLimits {
+        let limits = &self.limits;
+        let (entries, bytes) = match table {
+            Table::MemberEvents => (limits.history_size.min(MEMBER_EVENTS_PER_ROOM_MAX), u64::MAX),
+            Table::Deletions => (limits.history_size.max(TOMBSTONES_PER_ROOM_MAX), u64::MAX),
+            _ => (limits.history_size, limits.history_bytes),
+        };
+        HistoryTrimLimits {
+            entries,
+            bytes,
+            ttl_ms: limits.history_ttl_ms,
+            now: self.time_of_day_for_expiry(limits.history_ttl_ms),
+        }
+    }
+
+    /// Removes any entry. The floor stays, so a replay does not count the entry as missing.
+    ///
+    /// The list has no entry below `first`, which is advanced. So a series of calls steps over each deleted row only once.
+    pub(super) fn remove_room_entry(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        list: &mut HistoryTrimCounters,
+        entry: &RoomEntry,
+        first: &mut Position,
+    ) {
+        self.kv.delete(&keys::room_entry_key(list.table, ns, room, entry.position));
+        self.activity_cache.invalidate(ns, room);
+        *list.entries -= 1;
+        *list.bytes -= history_entry_bytes(&entry.what);
+        if entry.what.is_changed() {
+            self.delete_message_change_rows(ns, room, entry.position, false);
+        }
+        self.oldest_cache.invalidate(&keys::room_entries_key_prefix(list.table, ns, room));
+        let after = Position(first.0.saturating_sub(1)).max(*list.floor);
+        let oldest = self.room_rows_after::<RoomEntry>(list.table, ns, room, after).next();
+        (*first, *list.oldest) = oldest.map_or((*first, 0), |oldest| (oldest.position, oldest.at));
+    }
+
+    /// Removes the oldest entry; its position becomes the list's floor.
+    fn remove_oldest_entry(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        list: &mut HistoryTrimCounters,
+        oldest: &EntryTrimInfo,
+    ) {
+        self.kv.delete(&keys::room_entry_key(list.table, ns, room, oldest.position));
+        self.activity_cache.invalidate(ns, room);
+        *list.entries -= 1;
+        *list.bytes -= oldest.bytes;
+        let previous = std::mem::replace(list.floor, oldest.position);
+        if let Some(author) = &oldest.author {
+            self.record_trimmed_author(ns, room, previous, oldest.position, author);
+        }
+        if oldest.is_changed {
+            self.delete_message_change_rows(ns, room, oldest.position, true);
+        }
+        // A membership span is dropped together with its leave event.
+        if let Some(user) = &oldest.leaver {
+            self.drop_ended_membership_spans(ns, room, user, Position(0), oldest.position);
+        }
+    }
+
+    /// The oldest entry, and the time of the next one; `None` if there are fewer than two.
+    fn pop_oldest_entry(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        list: &HistoryTrimCounters,
+    ) -> Option<(EntryTrimInfo, Stamp)> {
+        let (kv, rows) = (&self.kv, keys::room_entries_key_prefix(list.table, ns, room));
+        self.oldest_cache.pop_oldest(rows, *list.floor, || {
+            untrimmed_room_entries(kv, ns, room, list).take(OLDEST_ENTRY_PREFETCH_COUNT).collect()
+        })
+    }
+
+    /// Drops the user's membership spans that ended from `from` to `last`, both included. One of them ended at `last`.
+    pub(in crate::state) fn drop_ended_membership_spans(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        user: &User,
+        from: Position,
+        last: Position,
+    ) {
+        self.kv.delete(&keys::leave_index_key(ns, room, last));
+        let (member, left) = (keys::room_member_key(ns, room, user), keys::former_member_key(ns, user, room));
+        let again = self.kv.has(&member);
+        let row = if again { member } else { left };
+        let Some(mut spans) = self.get_row::<MembershipSpans>(&row) else { return };
+        let is_past = |span: &MembershipSpan| span.left.is_some_and(|left| from <= left && left <= last);
+        // A span that is dropped by its own leave is no gap, because the user's events keep it.
+        let is_gap = from != self.position || !self.cluster_supports(level::USER_EVENTS);
+        for span in spans.spans.iter().filter(|span| is_gap && is_past(span)) {
+            spans.dropped = spans.dropped.max(self.span_replay_floor(ns, room, span));
+        }
+        spans.spans.retain(|span| !is_past(span));
+        match spans.spans.is_empty() {
+            true => {
+                self.kv.delete(&row);
+                // The user's sessions must still learn that a replay would not be complete.
+                if self.has_sessions(ns, user) && spans.dropped > Position(0) {
+                    let dropped = self.last_dropped_membership_end(ns, user).max(spans.dropped);
+                    self.put_row(keys::dropped_spans_key(ns, user), &dropped);
+                }
+            }
+            false => self.put_row(row, &spans),
+        }
+    }
+}
+
+/// The entries of a list, oldest first. The scan starts at the floor, to skip recently deleted rows that it would
+/// otherwise have to step over.
+fn untrimmed_room_entries<'a>(
+    kv: &'a Kv,
+    ns: &Namespace,
+    room: &Room,
+    list: &HistoryTrimCounters,
+) -> impl Iterator<Item = EntryTrimInfo> + use<'a> {
+    let (rows, floor) =
+        (keys::room_entries_key_prefix(list.table, ns, room), keys::room_entry_key(list.table, ns, room, *list.floor));
+    let rows = kv.scan_from(&rows, Bound::Excluded(&floor));
+    rows.map(|(_, value)| EntryTrimInfo::of(&decode_state_value_or_panic::<RoomEntry>(&value)))
+}

@@ -1,0 +1,127 @@
+//! Import of messages from another system. Added in level 10.
+//!
+//! Invariants:
+//! - An imported message is an ordinary entry of the history, with a new position and its original time.
+//! - It is not *live*: it has no effect, is in no replay, and is never unread. A room records the ranges of such
+//!   positions, so that reads skip millions of them in one step.
+//! - An import deletes nothing, and adds nothing that the limits would delete. It stops at such a message.
+//! - An import is idempotent (`import_keys`).
+
+use serde::{Deserialize, Serialize};
+
+use super::{import_keys::ImportKeys, oldest_entry_cache::history_entry_bytes};
+use crate::{
+    command::{ImportOutcome, ImportRefusal, Namespace, Position, Room, RoomEntry, RoomImport, Stamp},
+    keys::{self, Table},
+    state::{
+        State,
+        room::{direct_messages::Conversation, room_membership::RoomRecord},
+    },
+};
+
+/// Time by which the other system's clock may be ahead. A later message would keep all after it from expiring.
+const FUTURE_LEEWAY_MS: Stamp = 3_600_000;
+
+/// Summary of all imports into a room.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImportRecord {
+    pub messages: u64,
+    /// Latest time of a message that an import has added or found at the end of the history.
+    pub latest: Stamp,
+    /// Ascending ranges `(after, upto]` in which all messages of the room are imported.
+    pub ranges: Vec<(Position, Position)>,
+}
+
+impl State {
+    pub(in crate::state) fn import_messages(&mut self, rooms: &[RoomImport]) -> ImportOutcome {
+        let mut outcome = ImportOutcome::default();
+        let refusal = rooms.iter().try_for_each(|import| self.import_into_room(import, &mut outcome)).err();
+        ImportOutcome { refusal, ..outcome }
+    }
+
+    fn import_into_room(&mut self, import: &RoomImport, outcome: &mut ImportOutcome) -> Result<(), ImportRefusal> {
+        let RoomImport { ns, room, total, messages } = import;
+        if Conversation::is_generated_name(room) || self.conversation(ns, room).is_some() {
+            return Err(ImportRefusal::Conversation);
+        }
+        let (mut record, mut imports) = (self.room_record_or_new(ns, room), self.import_record(ns, room));
+        let (start, newest) = (self.position, self.entry_heads_newest_first(ns, room).next());
+        imports.latest = imports.latest.max(newest.as_ref().map_or(0, |newest| newest.at));
+        let mut known = ImportKeys::new(ns, room);
+        let result = messages.iter().try_for_each(|message| {
+            if known.contains(self, (message.at, message.digest)) {
+                outcome.skipped += 1;
+                return Ok(());
+            }
+            let (position, what) = (Position(self.position.0 + 1), message.content().into());
+            let entry = RoomEntry { position, at: message.at, user: message.user.clone(), what };
+            self.check_retention(&record, &entry, total.saturating_sub(imports.messages).max(1))?;
+            if self.position == start {
+                // The room's first join would otherwise read all imported messages.
+                self.migrate_member_events(ns, room, &mut record);
+            }
+            self.position = position;
+            self.put_new_row(keys::room_entry_key(Table::History, ns, room, position), &entry);
+            record.trim_counters_mut().count_appended_entry(&entry);
+            known.insert(self, (message.at, message.digest));
+            outcome.imported += 1;
+            outcome.out_of_order += u64::from(entry.at < imports.latest);
+            (imports.messages, imports.latest) = (imports.messages + 1, imports.latest.max(entry.at));
+            Ok(())
+        });
+        if self.position > start {
+            match imports.ranges.last_mut() {
+                Some((_, upto)) if newest.is_none_or(|newest| newest.position <= *upto) => *upto = self.position,
+                _ => imports.ranges.push((start, self.position)),
+            }
+            known.flush(self);
+            self.put_row(keys::per_room_key(Table::Imports, ns, room), &imports);
+            self.put_room(ns, room, &record);
+        }
+        result
+    }
+
+    /// Checks that the room would keep an entry and all that it has. The import adds at least `pending` more, with this one.
+    fn check_retention(&self, record: &RoomRecord, entry: &RoomEntry, pending: u64) -> Result<(), ImportRefusal> {
+        if entry.at.saturating_add(self.limits.history_ttl_ms) < self.time() {
+            Err(ImportRefusal::TooOld)
+        } else if entry.at > self.time().saturating_add(FUTURE_LEEWAY_MS) {
+            Err(ImportRefusal::InFuture)
+        } else if record.entries.saturating_add(pending) > self.limits.history_size {
+            Err(ImportRefusal::TooManyMessages)
+        } else if record.bytes + history_entry_bytes(&entry.what) > self.limits.history_bytes {
+            Err(ImportRefusal::TooManyBytes)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn import_record(&self, ns: &Namespace, room: &Room) -> ImportRecord {
+        self.get_row(&keys::per_room_key(Table::Imports, ns, room)).unwrap_or_default()
+    }
+
+    /// The parts of `(after, upto]` that have no imported message of the room, in ascending order.
+    pub(in crate::state) fn live_ranges(
+        &self,
+        ns: &Namespace,
+        room: &Room,
+        mut after: Position,
+        upto: Position,
+    ) -> Vec<(Position, Position)> {
+        let mut live = Vec::new();
+        for (start, end) in self.import_record(ns, room).ranges.into_iter().chain([(upto, upto)]) {
+            live.extend(Some((after, start.min(upto))).filter(|(after, upto)| after < upto));
+            after = after.max(end);
+        }
+        live
+    }
+
+    /// Deletes what imports have recorded of a room that is gone.
+    pub(in crate::state) fn delete_import_rows(&mut self, ns: &Namespace, room: &Room) {
+        let record = keys::per_room_key(Table::Imports, ns, room);
+        if self.kv.has(&record) {
+            self.kv.delete(&record);
+            self.delete_import_keys(ns, room, usize::MAX);
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! The idempotency keys of a room's imported messages. They last as long as the room, so that a repeated import does not
+//! bring back a message that was edited, deleted or trimmed since.
+//!
+//! A row for each key would double the rows of a history. So the keys are packed into sorted pages, like the leaves of a
+//! B-tree. A page's row is named after its upper bound. Keys begin with the time, so a sorted import touches few pages.
+
+use std::ops::Bound;
+
+use crate::{
+    command::{Namespace, Room, Stamp},
+    disk::kv::KeyBytes,
+    keys::{self, Table},
+    state::{State, decode_state_value_or_panic},
+};
+
+/// Time and digest of a message.
+type ImportKey = (Stamp, u64);
+
+/// Number of keys that are split off a page when it has twice as many.
+const KEYS_PER_PAGE: usize = 32;
+/// Upper bound of a room's last page.
+const LAST_BOUND: ImportKey = (Stamp::MAX, u64::MAX);
+
+/// The keys of one room, with a write-back cache of one page.
+pub(super) struct ImportKeys<'a> {
+    ns: &'a Namespace,
+    room: &'a Room,
+    bound: ImportKey,
+    page: Vec<ImportKey>,
+    is_dirty: bool,
+}
+
+impl<'a> ImportKeys<'a> {
+    pub fn new(ns: &'a Namespace, room: &'a Room) -> Self {
+        Self { ns, room, bound: LAST_BOUND, page: Vec::new(), is_dirty: false }
+    }
+
+    pub fn contains(&mut self, state: &mut State, key: ImportKey) -> bool {
+        self.seek(state, key).is_ok()
+    }
+
+    pub fn insert(&mut self, state: &mut State, key: ImportKey) {
+        let Err(index) = self.seek(state, key) else { return };
+        self.page.insert(index, key);
+        self.is_dirty = true;
+        if self.page.len() == 2 * KEYS_PER_PAGE {
+            let lower: Vec<ImportKey> = self.page.drain(..KEYS_PER_PAGE).collect();
+            self.put_page(state, lower[KEYS_PER_PAGE - 1], &lower);
+        }
+    }
+
+    /// Stores the cached page. Must be called after the last insert.
+    pub fn flush(&mut self, state: &mut State) {
+        if std::mem::take(&mut self.is_dirty) {
+            self.put_page(state, self.bound, &self.page);
+        }
+    }
+
+    /// Loads the page that a key belongs to, and searches it.
+    fn seek(&mut self, state: &mut State, key: ImportKey) -> Result<usize, usize> {
+        if self.page.first().is_none_or(|first| key < *first) || key > self.bound {
+            self.flush(state);
+            let pages = keys::per_room_key(Table::ImportKeys, self.ns, self.room);
+            let from = keys::import_page_key(self.ns, self.room, key);
+            let row = state.kv.scan_from(&pages, Bound::Included(&from)).next();
+            (self.bound, self.page) =
+                row.map_or((LAST_BOUND, Vec::new()), |(_, row)| decode_state_value_or_panic(&row));
+        }
+        self.page.binary_search(&key)
+    }
+
+    fn put_page(&self, state: &mut State, bound: ImportKey, page: &[ImportKey]) {
+        state.put_row(keys::import_page_key(self.ns, self.room, bound), &(bound, page));
+    }
+}
+
+impl State {
+    /// Deletes up to `limit` pages of a room. Returns their number.
+    pub(super) fn delete_import_keys(&mut self, ns: &Namespace, room: &Room, limit: usize) -> usize {
+        let pages = keys::per_room_key(Table::ImportKeys, ns, room);
+        let rows: Vec<KeyBytes> = self.kv.scan(&pages).take(limit).map(|(key, _)| KeyBytes::from_slice(&key)).collect();
+        rows.iter().for_each(|row| _ = self.kv.delete(row));
+        rows.len()
+    }
+}

@@ -1,0 +1,230 @@
+//! Edits and deletions of messages, and the rows from which a reconnecting client learns of them. Added in level 6.
+//!
+//! Invariants:
+//! - A changed message keeps its position in the history, as [`RoomEntryBody::Changed`]. Only such an entry has a
+//!   [`MessageChanges`] row, so other messages cost no further read.
+//! - The change index has one row for the last edit of a stored message, and one for its last reaction. A further
+//!   change moves the row forward.
+//! - Deletions are in a separate list, so they never evict a message.
+//! - A change never trims the history.
+
+use serde::{Deserialize, Serialize};
+
+use super::{oldest_entry_cache::history_entry_bytes, reactions::EmojiTally};
+use crate::{
+    access::Action,
+    command::{
+        Effect, MessageChange, MessageEdit, Namespace, Position, Refusal, Reply, Room, RoomEntry, RoomEntryBody,
+        SessionEpoch, Stamp, User,
+    },
+    keys::{self, Table},
+    state::State,
+};
+
+/// Changes of one message.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MessageChanges {
+    /// Position of the last edit; zero if there was none.
+    pub edited: Position,
+    /// Position of the last change of the reactions; zero if there was none.
+    pub reacted: Position,
+    pub emojis: Vec<EmojiTally>,
+}
+
+/// Counts of a room's deletions and reactions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RoomChanges {
+    pub deletions: u64,
+    pub bytes: u64,
+    /// Position of the last deletion that was trimmed.
+    pub floor: Position,
+    /// Time of the oldest deletion.
+    pub oldest: Stamp,
+    /// Position of the last edit whose message was trimmed.
+    pub trimmed_edit: Position,
+    /// Total size of the user names in all reactions.
+    pub names: u64,
+    /// Newest message that accepts no more reactions, because their user names were dropped.
+    pub closed: Position,
+}
+
+impl State {
+    pub(in crate::state) fn edit_message(
+        &mut self,
+        by: &SessionEpoch,
+        room: &Room,
+        message: Position,
+        (text, fields): (&str, &str),
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let session = self.session_if_allowed(by, room, Action::Write)?;
+        let ns = &session.ns;
+        let old = self.message(ns, room, message).ok_or(Refusal::NotFound)?;
+        let content = old.what.message().filter(|_| old.user == session.user).ok_or(Refusal::NotAuthor)?;
+        if (content.text, content.fields) == (text, fields) {
+            return Ok(reply_to_repeated_edit(&old));
+        }
+        self.replace_content(ns, room, &old, (text, fields), effects)
+    }
+
+    /// Edits a message for an operator. This is idempotent: the same content with the same revision changes nothing.
+    pub(in crate::state) fn post_edit(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        MessageEdit { message, text, fields, revision }: &MessageEdit,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let old = self.message(ns, room, *message).ok_or(Refusal::NotFound)?;
+        let is_same = old.what.message().is_some_and(|old| old.text == text && old.fields == fields);
+        let revision_key = keys::room_entry_key(Table::EditRevisions, ns, room, *message);
+        let stored: Option<u64> = self.get_row(&revision_key);
+        if is_same && (revision.is_none() || *revision == stored) {
+            return Ok(reply_to_repeated_edit(&old));
+        }
+        if let (Some(revision), Some(stored)) = (*revision, stored)
+            && revision <= stored
+        {
+            return Err(Refusal::StaleRevision(stored));
+        }
+        let reply = self.replace_content(ns, room, &old, (text, fields), effects)?;
+        if let Some(revision) = revision {
+            self.put_row(revision_key, revision);
+        }
+        Ok(reply)
+    }
+
+    fn replace_content(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        old: &RoomEntry,
+        (text, fields): (&str, &str),
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let (message, mid) = (old.position, old.what.message().and_then(|content| content.mid));
+        let (text, fields, mid) = (text.to_owned(), fields.to_owned(), mid.map(str::to_owned));
+        let new =
+            RoomEntry { what: RoomEntryBody::Changed { text, fields, mid, edited: Some(self.time()) }, ..old.clone() };
+        let mut record = self.room_record_or_new(ns, room);
+        let bytes = record.bytes - history_entry_bytes(&old.what) + history_entry_bytes(&new.what);
+        if bytes > record.bytes && bytes > self.limits.history_bytes.saturating_mul(2) {
+            return Err(Refusal::TooLarge);
+        }
+        record.bytes = bytes;
+        self.put_row(keys::room_row_key(ns, room), &record);
+        self.replace_history_entry(ns, room, &new);
+        let mut changes = self.message_changes(ns, room, message);
+        self.reindex_message_change(ns, room, message, &mut changes.edited);
+        self.put_row(keys::room_entry_key(Table::MessageChanges, ns, room, message), &changes);
+        let change = MessageChange::Edited { reactions: self.reactions(ns, room, &new, None), message: new };
+        effects.push(self.message_changed_effect(ns, room, change));
+        Ok(Reply::Edited { message, at: self.time() })
+    }
+
+    /// Deletes a message of the session's user. This is idempotent, because the client may retry its request: a message
+    /// that is gone counts as deleted, unless it was trimmed.
+    pub(in crate::state) fn delete_own_message(
+        &mut self,
+        by: &SessionEpoch,
+        room: &Room,
+        message: Position,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let session = self.session_if_allowed(by, room, Action::Delete)?;
+        match self.message(&session.ns, room, message) {
+            Some(entry) if entry.user != session.user => Err(Refusal::NotAuthor),
+            Some(_) => self.delete_room_entries(&session.ns, room, &[message], effects),
+            None => match self.trimmed_message(&session.ns, room, message) {
+                Some(trimmed) if !trimmed.is_written_by(&session.user) => Err(Refusal::AuthorUnknown),
+                Some(_) => {
+                    self.add_tombstone(&session.ns, room, message, effects);
+                    Ok(Reply::Done)
+                }
+                None => Ok(Reply::Done),
+            },
+        }
+    }
+
+    /// Adds a tombstone to the room's deletions at the current position, and notifies the room.
+    pub(super) fn add_tombstone(&mut self, ns: &Namespace, room: &Room, message: Position, effects: &mut Vec<Effect>) {
+        let what = RoomEntryBody::Deleted { message };
+        let entry = RoomEntry { position: self.position, at: self.time(), user: User::SERVER, what };
+        self.put_new_row(keys::room_entry_key(Table::Deletions, ns, room, self.position), &entry);
+        let mut record = self.room_change_counts(ns, room).unwrap_or_default();
+        record.trim_counters_mut().count_appended_entry(&entry);
+        self.trim_room_entries(ns, room, &mut record.trim_counters_mut());
+        self.put_room_change_counts(ns, room, &record);
+        effects.push(Effect::Entry { ns: ns.clone(), room: room.clone(), entry });
+    }
+
+    /// Replaces an entry of the history.
+    pub(super) fn replace_history_entry(&mut self, ns: &Namespace, room: &Room, entry: &RoomEntry) {
+        self.put_row(keys::room_entry_key(Table::History, ns, room, entry.position), entry);
+        self.oldest_cache.invalidate(&keys::room_entries_key_prefix(Table::History, ns, room));
+        if self.room_change_counts(ns, room).is_none() {
+            self.put_room_change_counts(ns, room, &RoomChanges::default());
+        }
+    }
+
+    /// Moves the index row of a message's last edit or reaction from `last` to the current position.
+    pub(super) fn reindex_message_change(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        message: Position,
+        last: &mut Position,
+    ) {
+        self.kv.delete(&keys::room_entry_key(Table::ChangeIndex, ns, room, *last));
+        *last = self.position;
+        self.put_new_row(keys::room_entry_key(Table::ChangeIndex, ns, room, *last), &(*last, message));
+    }
+
+    /// Deletes the rows of a changed message that leaves the history.
+    pub(super) fn delete_message_change_rows(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        message: Position,
+        is_trimmed: bool,
+    ) {
+        let changes = self.message_changes(ns, room, message);
+        self.kv.delete(&keys::room_entry_key(Table::MessageChanges, ns, room, message));
+        self.kv.delete(&keys::room_entry_key(Table::EditRevisions, ns, room, message));
+        for last in [changes.edited, changes.reacted] {
+            self.kv.delete(&keys::room_entry_key(Table::ChangeIndex, ns, room, last));
+        }
+        let mut record = self.room_change_counts(ns, room).unwrap_or_default();
+        record.names -= changes.reactor_name_bytes();
+        if is_trimmed {
+            record.trimmed_edit = record.trimmed_edit.max(changes.edited);
+        }
+        self.put_room_change_counts(ns, room, &record);
+    }
+
+    pub(super) fn message_changed_effect(&self, ns: &Namespace, room: &Room, change: MessageChange) -> Effect {
+        Effect::Changed { ns: ns.clone(), room: room.clone(), position: self.position, change: Box::new(change) }
+    }
+
+    pub(in crate::state) fn message_changes(&self, ns: &Namespace, room: &Room, message: Position) -> MessageChanges {
+        self.get_row(&keys::room_entry_key(Table::MessageChanges, ns, room, message)).unwrap_or_default()
+    }
+
+    /// True if the entry is a message whose content was written after this position.
+    pub fn is_edited_after(&self, ns: &Namespace, room: &Room, entry: &RoomEntry, after: Position) -> bool {
+        entry.what.is_changed() && self.message_changes(ns, room, entry.position).edited > after
+    }
+
+    /// The record of a room's changes; `None` if no message was changed or deleted.
+    pub(in crate::state) fn room_change_counts(&self, ns: &Namespace, room: &Room) -> Option<RoomChanges> {
+        self.get_row(&keys::per_room_key(Table::RoomChanges, ns, room))
+    }
+
+    pub(super) fn put_room_change_counts(&mut self, ns: &Namespace, room: &Room, record: &RoomChanges) {
+        self.put_row(keys::per_room_key(Table::RoomChanges, ns, room), record);
+    }
+}
+
+fn reply_to_repeated_edit(message: &RoomEntry) -> Reply {
+    Reply::Edited { message: message.position, at: message.what.edited_at().unwrap_or(message.at) }
+}

@@ -1,0 +1,104 @@
+//! All changes to a room's messages since a position: for the replay, and for a client with a cache.
+
+use std::ops::Bound;
+
+use crate::{
+    command::{Namespace, Position, Room, RoomEntry, RoomEntryBody},
+    keys::{self, Table},
+    state::{State, decode_state_value_or_panic, read::EntryKind},
+};
+
+/// One page of a room's changes since a position.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RoomChangesPage {
+    /// New and changed messages, in the order of their last change. All pages together have each of them once.
+    pub messages: Vec<RoomEntry>,
+    pub deleted: Vec<Position>,
+    /// Cursor: the position for the next request.
+    pub next: Position,
+    pub more: bool,
+    /// True if something after the position is no longer stored. `messages` then holds the newest messages.
+    pub trimmed: bool,
+}
+
+/// A row of one of the lists that [`State::room_changes_since`] merges.
+enum RoomChangeRow {
+    Entry(RoomEntry),
+    /// An edit of this message, or a reaction to it.
+    Change(Position),
+}
+
+impl State {
+    /// Reads up to `limit` messages, changes and deletions after a position.
+    pub fn room_changes_since(&self, ns: &Namespace, room: &Room, since: Position, limit: usize) -> RoomChangesPage {
+        let mut page = RoomChangesPage { next: self.position, ..RoomChangesPage::default() };
+        if !self.has_all_changes_since(ns, room, since) {
+            let (messages, _) = self.history(ns, room, None, None, limit, EntryKind::Message);
+            return RoomChangesPage { messages, trimmed: true, ..page };
+        }
+        let entries = [Table::History, Table::Deletions].into_iter().flat_map(|table| {
+            let entries = self.room_rows_after::<RoomEntry>(table, ns, room, since).take(limit + 1);
+            entries.map(|entry| (entry.position, RoomChangeRow::Entry(entry)))
+        });
+        let changes = self.change_index_after(ns, room, since).take(limit + 1);
+        let mut rows: Vec<(Position, RoomChangeRow)> =
+            entries.chain(changes.map(|(at, of)| (at, RoomChangeRow::Change(of)))).collect();
+        rows.sort_unstable_by_key(|(position, _)| *position);
+        if rows.len() > limit {
+            rows.truncate(limit);
+            (page.next, page.more) = (rows.last().map_or(since, |(position, _)| *position), true);
+        }
+        for (position, row) in rows {
+            match row {
+                RoomChangeRow::Entry(entry) => match entry.what {
+                    RoomEntryBody::Message { .. } | RoomEntryBody::Object { .. } => page.messages.push(entry),
+                    RoomEntryBody::Deleted { message } => page.deleted.push(message),
+                    // A changed message is returned at its last change.
+                    RoomEntryBody::Changed { .. } | RoomEntryBody::Joined | RoomEntryBody::Left => {}
+                },
+                RoomChangeRow::Change(message) => {
+                    let changes = self.message_changes(ns, room, message);
+                    let is_last = position == changes.edited.max(changes.reacted);
+                    page.messages.extend(is_last.then(|| self.message(ns, room, message)).flatten());
+                }
+            }
+        }
+        page
+    }
+
+    /// True if all messages, edits and deletions of the room after this position are kept.
+    fn has_all_changes_since(&self, ns: &Namespace, room: &Room, since: Position) -> bool {
+        let changes = self.room_change_counts(ns, room).unwrap_or_default();
+        let floor = self.last_trimmed_position(ns, room).max(changes.floor).max(changes.trimmed_edit);
+        // A room of this name may have been deleted since, unless it has an entry from before.
+        let may_be_new = || {
+            let first = self.room_rows_after::<RoomEntry>(Table::History, ns, room, Position(0)).next();
+            since > Position(0) && first.is_none_or(|first| first.position > since)
+        };
+        let is_known = floor <= since && since <= self.position && !self.is_skipped_position(since);
+        is_known && !(self.last_room_deletion_position() > since && may_be_new())
+    }
+
+    /// Positions of the room's changes after a position, each with its message.
+    pub(in crate::state) fn change_index_after(
+        &self,
+        ns: &Namespace,
+        room: &Room,
+        after: Position,
+    ) -> impl Iterator<Item = (Position, Position)> {
+        self.room_rows_after(Table::ChangeIndex, ns, room, after)
+    }
+
+    /// Values of a room's rows after a position, for tables whose keys end in one.
+    pub(in crate::state) fn room_rows_after<T: serde::de::DeserializeOwned>(
+        &self,
+        table: Table,
+        ns: &Namespace,
+        room: &Room,
+        after: Position,
+    ) -> impl Iterator<Item = T> + use<'_, T> {
+        let (rows, start) =
+            (keys::room_entries_key_prefix(table, ns, room), keys::room_entry_key(table, ns, room, after));
+        self.kv.scan_from(&rows, Bound::Excluded(&start)).map(|(_, value)| decode_state_value_or_panic(&value))
+    }
+}

@@ -1,0 +1,118 @@
+//! Messages: appending entries to a room's history.
+
+use crate::{
+    access::{Action, TokenRights},
+    command::{Effect, MessageContent, Namespace, Refusal, Reply, Room, RoomEntry, RoomEntryBody, SessionEpoch, User},
+    keys::{self, Table},
+    level,
+    state::{
+        State,
+        room::{direct_messages::recipient_scope, room_membership::RoomRecord},
+    },
+};
+
+/// Size at which a room that nobody has joined gets its record of member events. Making that record reads the whole history,
+/// which would otherwise stall apply at the first join or deletion.
+const UNMIGRATED_ENTRIES_MAX: u64 = 255;
+
+impl State {
+    pub(in crate::state) fn publish_message(
+        &mut self,
+        by: &SessionEpoch,
+        room: &Room,
+        content: MessageContent,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let session = self.session_at_epoch(by)?;
+        self.publish_deduplicated(
+            &session.ns,
+            room,
+            &session.user,
+            content,
+            |state| state.access_facts(&session, room, TokenRights::ALL).check(Action::Send),
+            effects,
+        )
+    }
+
+    /// Adds a message to a room unless `check` refuses it. This is idempotent: a retry with the same `mid` gets the reply
+    /// of the first message.
+    pub(in crate::state) fn publish_deduplicated(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        user: &User,
+        content: MessageContent,
+        check: impl FnOnce(&Self) -> Result<(), Refusal>,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let recipient = self.conversation(ns, room).and_then(|it| it.other_user(user).map(recipient_scope));
+        if let Some(first) = self.find_message_by_mid(ns, (room.as_str(), recipient.as_deref()), user, &content)? {
+            // The reply is the same if the user has left the room since, because the first message was accepted.
+            return Ok(Reply::Published { position: first.position, at: first.at });
+        }
+        check(self)?;
+        self.add_message(ns, room, room.as_str(), user, content, effects)?;
+        Ok(Reply::Published { position: self.position, at: self.time() })
+    }
+
+    /// Adds a new message, and stores its `mid` for `scope`.
+    pub(in crate::state) fn add_message(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        scope: &str,
+        user: &User,
+        content: MessageContent,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Refusal> {
+        self.add_conversation_members(ns, room, user, effects)?;
+        if let Some(mid) = content.mid {
+            self.store_mid(user, &self.mid_in_namespace(ns, mid), self.message_hash(ns, scope, &content));
+        }
+        let mut record = self.append_room_entry(ns, room, user, content.into(), |_| {}, effects);
+        if record.entries == UNMIGRATED_ENTRIES_MAX && self.cluster_supports(level::BOUNDED_WORK) {
+            self.migrate_member_events(ns, room, &mut record);
+            self.put_row(keys::room_row_key(ns, room), &record);
+        }
+        Ok(())
+    }
+
+    /// Adds an entry at the current position, applies `change` to the room's record, and trims the history to its
+    /// limits.
+    pub(in crate::state) fn append_room_entry(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        user: &User,
+        what: RoomEntryBody,
+        change: impl Fn(&mut RoomRecord),
+        effects: &mut Vec<Effect>,
+    ) -> RoomRecord {
+        let entry = RoomEntry { position: self.position, at: self.time(), user: user.clone(), what };
+        // The row is new, as no two entries have the same position.
+        self.put_new_row(keys::room_entry_key(Table::History, ns, room, self.position), &entry);
+        self.activity_cache.invalidate(ns, room);
+        let bounds = self.history_trim_limits(Table::History);
+        let changed = self.update_row(keys::room_row_key(ns, room), State::new_room_record, |record| {
+            change(record);
+            let mut messages = record.trim_counters_mut();
+            messages.count_appended_entry(&entry);
+            if bounds.is_satisfied_by(&messages) { Ok(record.clone()) } else { Err(record.clone()) }
+        });
+        let floor_before = changed.as_ref().unwrap_or_else(|record| record).floor;
+        let record = changed.unwrap_or_else(|mut record| {
+            if self.cluster_supports(level::MEMBER_EVENTS) {
+                self.migrate_member_events(ns, room, &mut record);
+            }
+            self.trim_room_entries(ns, room, &mut record.trim_counters_mut());
+            self.put_row(keys::room_row_key(ns, room), &record);
+            self.record_deletion();
+            record
+        });
+        effects.push(Effect::Entry { ns: ns.clone(), room: room.clone(), entry });
+        if record.floor > floor_before {
+            effects.push(Effect::Expired { ns: ns.clone(), room: room.clone(), floor: record.floor });
+        }
+        record
+    }
+}

@@ -1,0 +1,281 @@
+//! Deletions by operators: of messages, of rooms, and of everything that names a user. Added in level 3.
+//!
+//! Invariants:
+//! - A deleted message leaves a tombstone: an entry with only its id. The tombstone is replayed like a message, so
+//!   clients that were disconnected learn of the deletion too. It is in the history below level 6, and in a separate
+//!   list since.
+//! - A deletion does not count as a loss: it never makes a replay incomplete.
+//! - One command deletes a bounded number of rows of a room or a user, because apply waits for it.
+
+use std::{collections::BTreeSet, ops::Bound};
+
+use crate::{
+    command::{
+        Effect, MemberRoom, Namespace, Position, Refusal, Reply, Room, RoomEntry, RoomEntryBody, Sid, User, UserChange,
+    },
+    disk::kv::KeyBytes,
+    keys::{self, Table},
+    level,
+    state::{
+        State, decode_state_value_or_panic,
+        room::room_membership::{MembershipSpans, RoomName},
+    },
+};
+
+/// Largest number of rows that one command deletes of a room, or of a user's memberships or conversations.
+const DELETE_BATCH_ROWS: usize = 500;
+
+/// Cursor of a scan for a user's entries or reactions.
+#[derive(Clone, Debug)]
+pub struct UserEntryScanCursor(KeyBytes);
+
+impl State {
+    /// Deletes messages, and notifies the room of each. Deletes joins and leaves without a notification.
+    pub(in crate::state) fn delete_room_entries(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        entries: &[Position],
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let mut record = self.room(ns, room).ok_or(Refusal::NotFound)?;
+        self.migrate_member_events(ns, room, &mut record);
+        self.put_row(keys::room_row_key(ns, room), &record);
+        self.store_conversation_users(ns, room, None);
+        let (mut messages, mut member_events) = (0, 0);
+        let (mut first_message, mut first_event) = (Position(0), Position(0));
+        for position in entries {
+            if self.delete_message(ns, room, *position, &mut first_message) {
+                // Each entry needs a position of its own, also when one command writes several.
+                self.position.0 += u64::from(messages > 0);
+                messages += 1;
+                match self.cluster_supports(level::DELETIONS) {
+                    true => self.add_tombstone(ns, room, *position, effects),
+                    false => {
+                        _ = self.append_room_entry(
+                            ns,
+                            room,
+                            &User::SERVER,
+                            RoomEntryBody::Deleted { message: *position },
+                            |_| {},
+                            effects,
+                        )
+                    }
+                }
+            } else if self.delete_member_event(ns, room, *position, &mut first_event) {
+                member_events += 1;
+            }
+        }
+        if messages + member_events == 0 {
+            return Err(Refusal::NotFound);
+        }
+        let record = self.room_record_or_new(ns, room);
+        self.put_room(ns, room, &record);
+        Ok(Reply::Done)
+    }
+
+    /// Returns false if there is no such message.
+    fn delete_message(&mut self, ns: &Namespace, room: &Room, position: Position, first: &mut Position) -> bool {
+        let Some((message, mut record)) = self.message(ns, room, position).zip(self.room(ns, room)) else {
+            return false;
+        };
+        self.remove_room_entry(ns, room, &mut record.trim_counters_mut(), &message, first);
+        self.put_row(keys::room_row_key(ns, room), &record);
+        true
+    }
+
+    /// Returns false if there is no such join or leave.
+    fn delete_member_event(&mut self, ns: &Namespace, room: &Room, position: Position, first: &mut Position) -> bool {
+        let entry: Option<RoomEntry> = self.get_row(&keys::room_entry_key(Table::MemberEvents, ns, room, position));
+        let Some((event, mut events)) = entry.zip(self.member_event_counts(ns, room)) else { return false };
+        self.remove_room_entry(ns, room, &mut events.trim_counters_mut(), &event, first);
+        self.put_row(keys::member_event_counts_key(ns, room), &events);
+        if self.cluster_supports(level::PRESENCE_REPLAY) && position > self.last_deleted_member_event(ns, room) {
+            self.put_row(keys::per_room_key(Table::DeletedMemberEvents, ns, room), &position);
+        }
+        if event.what == RoomEntryBody::Left {
+            self.drop_ended_membership_spans(ns, room, &event.user, position, position);
+        }
+        true
+    }
+
+    /// Position of the room's newest join or leave that was deleted. A client that has missed it would keep showing the user.
+    pub(in crate::state) fn last_deleted_member_event(&self, ns: &Namespace, room: &Room) -> Position {
+        self.get_row(&keys::per_room_key(Table::DeletedMemberEvents, ns, room)).unwrap_or_default()
+    }
+
+    /// Deletes a room: first its members and former members, so that no replay needs the entries, then the entries.
+    pub(in crate::state) fn delete_room(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let rejoinable =
+            self.sids_under_key_prefix(&keys::per_room_key(Table::RejoinRights, ns, room), DELETE_BATCH_ROWS);
+        let mut record = match self.room(ns, room) {
+            None if rejoinable.is_empty() => return Err(Refusal::NotFound),
+            record => record.unwrap_or_default(),
+        };
+        self.migrate_member_events(ns, room, &mut record);
+        let mut left = DELETE_BATCH_ROWS - rejoinable.len();
+        rejoinable.iter().for_each(|sid| _ = self.remove_rejoin_right(ns, room, sid));
+        let members = self.members(ns, room, None, left);
+        for user in members.iter().cloned() {
+            left -= 1;
+            record.members -= 1;
+            self.record_room_deletion(ns, &user, room, effects);
+            self.kv.delete(&keys::room_member_key(ns, room, &user));
+            self.delete_membership_rows(ns, &user, room);
+            effects.push(self.room_deleted_effect(ns, room, user));
+        }
+        let mut notified = BTreeSet::new();
+        for sid in self.sids_under_key_prefix(&keys::entered_sessions_key_prefix(ns, room), left) {
+            left -= 1;
+            record.entered -= 1;
+            self.kv.delete(&keys::entered_session_key(ns, room, &sid));
+            let Some(mut session) = self.session(&sid) else { continue };
+            session.entered.retain(|(entered, _)| entered != room);
+            self.put_session(&session);
+            if !members.contains(&session.user) {
+                self.store_user_event(ns, &session.user, UserChange::Removed { room: room.clone(), sid: Some(sid) });
+                if notified.insert(session.user.clone()) {
+                    effects.push(self.room_deleted_effect(ns, room, session.user));
+                }
+            }
+        }
+        for sid in self.sids_under_key_prefix(&keys::silenced_sessions_key_prefix(ns, room), left) {
+            left -= 1;
+            self.kv.delete(&keys::silenced_session_key(ns, room, &sid));
+            let mut silences = self.silenced_ranges(&sid);
+            silences.retain(|silence| silence.room != *room);
+            self.put_row(keys::session_silences_key(&sid), &silences);
+        }
+        let past = keys::room_entries_key_prefix(Table::LeaveIndex, ns, room);
+        let past: Vec<(KeyBytes, User)> = self
+            .kv
+            .scan(&past)
+            .take(left)
+            .map(|(key, user)| (KeyBytes::from_slice(&key), decode_state_value_or_panic(&user)))
+            .collect();
+        for (row, user) in past {
+            left -= 1;
+            self.kv.delete(&row);
+            self.kv.delete(&keys::former_member_key(ns, &user, room));
+        }
+        self.remove_oldest_entries_while(ns, room, &mut record.trim_counters_mut(), &mut left, |_, _| true);
+        let mut events = self.member_event_counts(ns, room).unwrap_or_default();
+        self.remove_oldest_entries_while(ns, room, &mut events.trim_counters_mut(), &mut left, |_, _| true);
+        if let Some(mut changes) = self.room_change_counts(ns, room) {
+            self.remove_oldest_entries_while(ns, room, &mut changes.trim_counters_mut(), &mut left, |_, _| true);
+            self.put_room_change_counts(ns, room, &changes);
+        }
+        left -= self.delete_import_keys(ns, room, left);
+        if left == 0 {
+            self.put_row(keys::room_row_key(ns, room), &record);
+            self.put_row(keys::member_event_counts_key(ns, room), &events);
+            return Ok(Reply::Unfinished);
+        }
+        // The floor is not recorded, unlike that of an emptied room, because it would then count as a loss.
+        self.delete_room_records(ns, room);
+        if self.cluster_supports(level::DELETIONS) {
+            self.put_row(keys::meta_row_key("room deleted"), &self.position.clone());
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Adds the deletion of a room to the events of a member. A conversation causes two: it leaves the list, and it is gone.
+    fn record_room_deletion(&mut self, ns: &Namespace, user: &User, name: &Room, effects: &mut Vec<Effect>) {
+        let (room, joined) = (self.member_room(ns, user, name), self.joined_at(ns, user, name).unwrap_or_default());
+        let is_conversation = matches!(room, MemberRoom::Conversation { .. });
+        let left = UserChange::Left { room, joined, last_message: Position(0), is_room_deleted: true };
+        if !is_conversation {
+            return self.store_user_event(ns, user, left);
+        }
+        self.publish_user_event(ns, user, left, effects);
+        self.advance_past_user_event();
+        self.store_user_event(ns, user, UserChange::Removed { room: name.clone(), sid: None });
+    }
+
+    /// Position at which a room was last deleted.
+    pub(super) fn last_room_deletion_position(&self) -> Position {
+        self.get_row(&keys::meta_row_key("room deleted")).unwrap_or_default()
+    }
+
+    fn room_deleted_effect(&self, ns: &Namespace, room: &Room, user: User) -> Effect {
+        let entry = RoomEntry { position: self.position, at: self.time(), user, what: RoomEntryBody::Left };
+        Effect::RoomDeleted { ns: ns.clone(), room: room.clone(), entry }
+    }
+
+    fn sids_under_key_prefix(&self, prefix: &[u8], limit: usize) -> Vec<Sid> {
+        let rows = self.kv.scan(prefix).take(limit);
+        rows.filter_map(|(key, _)| Sid::parse(keys::last_text_in_key(prefix, &key)?)).collect()
+    }
+
+    /// Deletes everything that the state stores about a user, except entries of rooms, reactions, a ban and the blocks of others.
+    pub(in crate::state) fn delete_user(&mut self, user: &User, effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
+        self.disconnect_user(user, effects)?;
+        let mut left = DELETE_BATCH_ROWS;
+        let mut rooms_left = if self.cluster_supports(level::BOUNDED_WORK) { DELETE_BATCH_ROWS } else { usize::MAX };
+        for ns in self.namespaces_of_user(user) {
+            self.delete_memberships(&ns, user, &mut rooms_left, effects);
+            if rooms_left == 0 {
+                return Ok(Reply::Unfinished);
+            }
+            self.kv.delete(&keys::dropped_spans_key(&ns, user));
+            self.kv.delete(&keys::per_user_key(Table::Blocks, &ns, user));
+            self.remove_from_conversations(&ns, user, &mut left, effects);
+        }
+        self.delete_all_mids(user);
+        Ok(if left == 0 { Reply::Unfinished } else { Reply::Done })
+    }
+
+    /// Ends a user's memberships, and then deletes their spans. Each of these steps counts against `left`.
+    fn delete_memberships(&mut self, ns: &Namespace, user: &User, left: &mut usize, effects: &mut Vec<Effect>) {
+        for room in self.rooms_of_user(ns, user).into_iter().take(*left) {
+            *left -= 1;
+            self.position.0 += 1;
+            self.remove_member(ns, user, &room, effects);
+        }
+        let former: Vec<_> = self.former_memberships(ns, user).take(*left).collect();
+        *left -= former.len();
+        for (room, MembershipSpans { spans, .. }) in former {
+            let ends = spans.iter().filter_map(|span| span.left);
+            ends.for_each(|end| _ = self.kv.delete(&keys::leave_index_key(ns, &room, end)));
+            self.kv.delete(&keys::former_member_key(ns, user, &room));
+        }
+    }
+
+    /// Scans the next `limit` entries of all rooms for the user's messages, joins and leaves. Returns them, and a
+    /// cursor if there may be more.
+    pub fn scan_user_entries(
+        &self,
+        user: &User,
+        after: Option<&UserEntryScanCursor>,
+        limit: usize,
+    ) -> (Vec<(RoomName, RoomEntry)>, Option<UserEntryScanCursor>) {
+        self.scan_room_rows([Table::History, Table::MemberEvents], after, limit, |_, value| {
+            Some(decode_state_value_or_panic::<RoomEntry>(value)).filter(|entry| entry.user == *user)
+        })
+    }
+
+    /// Passes the next `limit` rows of a range of tables to `find`. Their keys must begin with a room.
+    pub(super) fn scan_room_rows<T>(
+        &self,
+        [first, last]: [Table; 2],
+        after: Option<&UserEntryScanCursor>,
+        limit: usize,
+        find: impl Fn(&[u8], &[u8]) -> Option<T>,
+    ) -> (Vec<(RoomName, T)>, Option<UserEntryScanCursor>) {
+        let first = [first as u8];
+        let from =
+            after.map_or(Bound::Included(&first[..]), |UserEntryScanCursor(key)| Bound::Excluded(key.as_slice()));
+        let rows = self.kv.scan_from(&[], from).take_while(|(key, _)| key[0] <= last as u8).take(limit);
+        let (mut found, mut cursor) = (Vec::new(), None);
+        for (nth, (key, value)) in (1..).zip(rows) {
+            found.extend(find(&key, &value).and_then(|one| Some((keys::room_from_entry_key(&key)?, one))));
+            cursor = (nth == limit).then(|| UserEntryScanCursor(KeyBytes::from_slice(&key)));
+        }
+        (found, cursor)
+    }
+}

@@ -1,0 +1,187 @@
+//! Read marks, and the unread messages above them. Added in level 6.
+//!
+//! Invariants:
+//! - A mark belongs to a membership, and ends with it.
+//! - A mark only moves forward, and never beyond the room's newest message. So late commands do no harm, and marking is
+//!   idempotent.
+//! - Unread messages are counted on demand. So a message writes nothing for its readers, and the count stays right
+//!   after deletions and trimming.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    access::RECEIPT_MEMBERS_MAX,
+    codec,
+    command::{Effect, EntryHead, Namespace, Position, ReadMark, Refusal, Reply, Room, User},
+    keys::{self, Table},
+    level,
+    state::{State, decode_state_value_or_panic},
+};
+
+/// Number at which the count of unread messages stops.
+pub const UNREAD_MAX: usize = 100;
+
+/// A member's read mark.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredReadMark {
+    pub message: Position,
+    /// Position at which the mark was set.
+    pub position: Position,
+}
+
+impl State {
+    pub(in crate::state) fn set_read_marks(
+        &mut self,
+        marks: &[ReadMark],
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        for mark in marks {
+            let ReadMark { ns, user, room, .. } = mark;
+            let Some(newest) = self.newest_message(ns, room).filter(|_| self.is_member(ns, user, room)) else {
+                continue;
+            };
+            let message = mark.message.min(newest);
+            if self.read_mark(ns, user, room) >= Some(message) {
+                continue;
+            }
+            // Each mark needs a position of its own, also when one command sets several.
+            self.position.0 += u64::from(!effects.is_empty());
+            self.put_row(keys::read_mark_key(ns, user, room), &StoredReadMark { message, position: self.position });
+            self.activity_cache.invalidate(ns, room);
+            let (position, mark) = (self.position, ReadMark { message, ..mark.clone() });
+            if self.has_receipts(ns, room) && self.is_visible_in(ns, room, user) {
+                effects.push(Effect::Receipt { position, mark: mark.clone() });
+            }
+            effects.push(Effect::Marked { position, mark });
+        }
+        Ok(Reply::Done)
+    }
+
+    /// The message up to which a member has read.
+    pub fn read_mark(&self, ns: &Namespace, user: &User, room: &Room) -> Option<Position> {
+        self.get_row::<StoredReadMark>(&keys::read_mark_key(ns, user, room)).map(|mark| mark.message)
+    }
+
+    /// True if the room is small enough for read receipts.
+    pub fn has_receipts(&self, ns: &Namespace, room: &Room) -> bool {
+        let is_small = || self.room(ns, room).is_some_and(|record| record.members <= self.receipt_members_max());
+        self.cluster_supports(level::RECEIPTS) && (is_small() || self.conversation(ns, room).is_some())
+    }
+
+    fn receipt_members_max(&self) -> u64 {
+        RECEIPT_MEMBERS_MAX.min(self.limits.presence_limit)
+    }
+
+    /// The notice for a room whose number of members has crossed the limit of receipts, by the join or leave of `user`.
+    pub(in crate::state) fn receipts_switch(
+        &self,
+        ns: &Namespace,
+        room: &Room,
+        user: &User,
+        before: u64,
+        members: u64,
+    ) -> Option<Effect> {
+        let has_crossed = self.cluster_supports(level::RECEIPTS)
+            && before.min(members) == self.receipt_members_max()
+            && self.conversation(ns, room).is_none();
+        has_crossed.then(|| Effect::ReceiptsSwitched {
+            ns: ns.clone(),
+            room: room.clone(),
+            user: user.clone(),
+            members,
+        })
+    }
+
+    /// A user's mark, if the other members may see it.
+    pub fn visible_read_mark(&self, ns: &Namespace, room: &Room, user: &User) -> Option<StoredReadMark> {
+        self.get_row(&keys::read_mark_key(ns, user, room)).filter(|_| self.is_visible_in(ns, room, user))
+    }
+
+    /// The user's marks that were set in `(after, upto]`.
+    pub(in crate::state) fn read_marks_set_in_range(
+        &self,
+        ns: &Namespace,
+        user: &User,
+        after: Position,
+        upto: Position,
+    ) -> Vec<(Room, StoredReadMark)> {
+        let prefix = keys::per_user_key(Table::ReadMarks, ns, user);
+        let marks = self.kv.scan(&prefix).filter_map(|(key, mark)| {
+            Some((
+                Room::new(keys::last_text_in_key(&prefix, &key)?)?,
+                decode_state_value_or_panic::<StoredReadMark>(&mark),
+            ))
+        });
+        marks.filter(|(_, mark)| after < mark.position && mark.position <= upto).collect()
+    }
+
+    /// Number of other users' live messages after both the user's mark and its join; at most [`UNREAD_MAX`]. Zero for a user who
+    /// is not a member.
+    pub fn unread_count(&self, ns: &Namespace, user: &User, room: &Room) -> usize {
+        self.unread_messages(ns, user, room).take(UNREAD_MAX).count()
+    }
+
+    /// Position after which the messages of a room are unread. It is beyond all messages for a user who is not a member.
+    pub(in crate::state) fn unread_floor(&self, ns: &Namespace, user: &User, room: &Room) -> Position {
+        // Below level 8, the first message of a direct conversation has the position of both joins.
+        let before_join = self.joined_at(ns, user, room).map_or(Position(u64::MAX), |joined| Position(joined.0 - 1));
+        self.read_mark(ns, user, room).unwrap_or_default().max(before_join)
+    }
+
+    pub(in crate::state) fn unread_messages(
+        &self,
+        ns: &Namespace,
+        user: &User,
+        room: &Room,
+    ) -> impl Iterator<Item = EntryHead> {
+        let read = self.unread_floor(ns, user, room);
+        self.live_messages_newest_first(ns, room, read, self.position).filter(move |head| head.user != *user)
+    }
+
+    /// The messages in `(after, upto]` that were not imported.
+    pub(super) fn live_messages_newest_first(
+        &self,
+        ns: &Namespace,
+        room: &Room,
+        after: Position,
+        upto: Position,
+    ) -> impl Iterator<Item = EntryHead> {
+        let heads = self.live_ranges(ns, room, after, upto).into_iter().rev().flat_map(move |(after, upto)| {
+            self.entry_heads_before(ns, room, Position(upto.0 + 1)).take_while(move |head| head.position > after)
+        });
+        heads.filter(EntryHead::is_message)
+    }
+
+    /// Position at which a member joined.
+    pub fn joined_at(&self, ns: &Namespace, user: &User, room: &Room) -> Option<Position> {
+        self.membership_spans(ns, user, room)?.spans.last().filter(|span| span.left.is_none()).map(|span| span.joined)
+    }
+
+    /// Position of the room's newest message.
+    pub fn newest_message(&self, ns: &Namespace, room: &Room) -> Option<Position> {
+        self.entry_heads_newest_first(ns, room).find(EntryHead::is_message).map(|head| head.position)
+    }
+
+    /// The room's history, newest first. Texts are not decoded.
+    pub(in crate::state) fn entry_heads_newest_first(
+        &self,
+        ns: &Namespace,
+        room: &Room,
+    ) -> impl Iterator<Item = EntryHead> {
+        self.entry_heads_before(ns, room, Position(u64::MAX))
+    }
+
+    pub(super) fn entry_heads_before(
+        &self,
+        ns: &Namespace,
+        room: &Room,
+        before: Position,
+    ) -> impl Iterator<Item = EntryHead> {
+        let (rows, end) = (
+            keys::room_entries_key_prefix(Table::History, ns, room),
+            keys::room_entry_key(Table::History, ns, room, before),
+        );
+        // The first byte of a value is its format.
+        self.kv.scan_back(&rows, &end).filter_map(|(_, value)| codec::decode_leading_fields(value.get(1..)?).ok())
+    }
+}

@@ -1,0 +1,88 @@
+//! Deduplication of messages that the application changes before they are stored. Added in level 12.
+//!
+//! The application may change each attempt differently. So the record of the `mid` has the hash of what the client sent.
+//! The log has only that hash, because the original may be a text that must not be stored.
+
+use super::deduplication::MidRecord;
+use crate::{
+    command::{Command, DirectMessage, Effect, MessageContent, Refusal, Reply, Room, User},
+    disk::kv::KeyBytes,
+    keys,
+    state::{Proposer, State, room::direct_messages::recipient_scope, session::Session},
+};
+
+/// A client's message with a `mid`.
+struct RetryableMessage<'a> {
+    session: Session,
+    content: MessageContent<'a>,
+    /// `None` for the first message of a conversation.
+    room: Option<Room>,
+    /// The other user, if the message goes to a conversation.
+    to: Option<User>,
+    mid_key: KeyBytes,
+}
+
+impl State {
+    /// The hashes that the `mid` of this message may be stored with: one for its recipient, and one for its room. Empty if
+    /// the command is no message with a `mid`.
+    pub fn mid_hashes(&self, command: &Command) -> Vec<u64> {
+        let Some(RetryableMessage { session, content, room, to, .. }) = self.retryable_message(command) else {
+            return Vec::new();
+        };
+        let scopes = to.as_ref().map(recipient_scope).into_iter().chain(room.map(|room| room.to_string()));
+        scopes.map(|scope| self.message_hash(&session.ns, &scope, &content)).collect()
+    }
+
+    /// The reply to the first attempt, if this message is a retry of one with these hashes.
+    pub fn reply_to_retry(&self, command: &Command, hashes: &[u64]) -> Option<Reply> {
+        let RetryableMessage { room, mid_key, .. } = self.retryable_message(command)?;
+        let MidRecord { position, at, content } = self.get_row(&mid_key)?;
+        (hashes.contains(&content) && self.is_in_mid_window(at)).then_some(match command {
+            Command::Direct { .. } => Reply::Direct { room, position, at },
+            _ => Reply::Published { position, at },
+        })
+    }
+
+    pub(in crate::state) fn publish_rewritten(
+        &mut self,
+        by: Proposer,
+        message: &Command,
+        original: &[u64],
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        if let Some(reply) = self.reply_to_retry(message, original) {
+            return Ok(reply);
+        }
+        let reply = self.dispatch_command(by, message, effects)?;
+        if let Some((RetryableMessage { mid_key, .. }, &content)) =
+            self.retryable_message(message).zip(original.first())
+            && let Some(new) = self.get_row::<MidRecord>(&mid_key).filter(|record| record.position == self.position)
+        {
+            self.put_row(mid_key, &MidRecord { content, ..new });
+        }
+        Ok(reply)
+    }
+
+    fn retryable_message<'a>(&self, command: &'a Command) -> Option<RetryableMessage<'a>> {
+        let (by, room, to, text, fields, mid) = match command {
+            Command::Publish { by, room, text, mid } => (by, Some(room), None, text, "", mid),
+            Command::PublishObject { by, room, text, fields, mid } => {
+                (by, Some(room), None, text, fields.as_str(), mid)
+            }
+            Command::Direct { by, message } => {
+                let DirectMessage { to, text, fields, mid, .. } = &**message;
+                (by, None, Some(to), text, fields.as_str(), mid)
+            }
+            _ => return None,
+        };
+        let (mid, session) = (mid.as_deref()?, self.session_at_epoch(by).ok()?);
+        let Session { ns, user, .. } = &session;
+        Some(RetryableMessage {
+            content: MessageContent { text, fields, mid: Some(mid) },
+            room: room.cloned().or_else(|| self.conversation_of(ns, user, to?)),
+            to: to.cloned().or_else(|| self.conversation(ns, room?)?.other_user(user).cloned()),
+            mid_key: keys::mid_row_key(user, &self.mid_in_namespace(ns, mid)),
+            session,
+        })
+    }
+}

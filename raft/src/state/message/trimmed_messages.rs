@@ -1,0 +1,130 @@
+//! Deletion of messages that the history has trimmed. Caches and archives may still have them, so the room is notified.
+//! Added in level 8.
+//!
+//! A client may delete only its own messages. So a room keeps the ids of its last trimmed messages in a ring of rows, each
+//! with a digest of its author. A digest has 8 bytes, and no name that the deletion of a user would have to find.
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::{
+    command::{Effect, Namespace, Position, Refusal, Reply, Room, RoomEntry, RoomEntryBody, User},
+    keys::{self, Table},
+    level,
+    state::{State, decode_state_value_or_panic},
+};
+
+/// Number of digests in a full row. Each trimmed message rewrites the open row, so rows are short.
+const DIGESTS_PER_ROW: usize = 32;
+/// Number of full rows in the ring. The open row has the slot after them.
+const RING_SLOTS: u64 = 125;
+
+/// One row of the ring.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuthorDigests {
+    /// Number of rows that the room has filled before this one.
+    pub number: u64,
+    /// The row has all messages that were trimmed after this position, up to its last one.
+    pub after: Position,
+    pub digests: Vec<(Position, u64)>,
+}
+
+/// A trimmed message of which no deletion is known.
+pub(super) struct TrimmedMessage {
+    id: Position,
+    /// Digest of the author. `None` if the id is older than all that the room remembers.
+    digest: Option<u64>,
+}
+
+impl TrimmedMessage {
+    pub(super) fn is_written_by(&self, user: &User) -> bool {
+        self.digest == Some(author_digest(self.id, user))
+    }
+}
+
+impl State {
+    /// Records the author of a message that is being trimmed. `previous` is the position of the entry that was trimmed before it.
+    pub(super) fn record_trimmed_author(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        previous: Position,
+        message: Position,
+        author: &User,
+    ) {
+        if !self.cluster_supports(level::TRIMMED_DELETIONS) {
+            return;
+        }
+        let append = |open: &mut AuthorDigests| {
+            open.digests.push((message, author_digest(message, author)));
+            let next = AuthorDigests { number: open.number + 1, after: message, digests: Vec::new() };
+            Ok::<_, ()>((open.digests.len() == DIGESTS_PER_ROW).then(|| std::mem::replace(open, next)))
+        };
+        let open = keys::trimmed_authors_key(ns, room, RING_SLOTS);
+        if let Ok(Some(full)) =
+            self.update_row(open, |_| AuthorDigests { after: previous, ..AuthorDigests::default() }, append)
+        {
+            self.put_row(keys::trimmed_authors_key(ns, room, full.number % RING_SLOTS), &full);
+        }
+    }
+
+    /// Deletes the digests of a room that is gone.
+    pub(in crate::state) fn delete_trimmed_authors(&mut self, ns: &Namespace, room: &Room) {
+        let Some(open) = self.get_row::<AuthorDigests>(&keys::trimmed_authors_key(ns, room, RING_SLOTS)) else {
+            return;
+        };
+        for slot in (0..open.number.min(RING_SLOTS)).chain([RING_SLOTS]) {
+            self.kv.delete(&keys::trimmed_authors_key(ns, room, slot));
+        }
+    }
+
+    /// True if the id is that of a trimmed message, or older than all that the room remembers, and no deletion of it is known.
+    pub fn is_trimmed_message(&self, ns: &Namespace, room: &Room, message: Position) -> bool {
+        self.trimmed_message(ns, room, message).is_some()
+    }
+
+    pub(super) fn trimmed_message(&self, ns: &Namespace, room: &Room, message: Position) -> Option<TrimmedMessage> {
+        if !self.cluster_supports(level::TRIMMED_DELETIONS)
+            || message == Position(0)
+            || message > self.room(ns, room)?.floor
+        {
+            return None;
+        }
+        let digest = match self.author_digests_around(ns, room, message) {
+            Some(row) => Some(row.into_iter().find(|(id, _)| *id == message)?.1),
+            None => None,
+        };
+        let mut deletions = self.room_rows_after::<RoomEntry>(Table::Deletions, ns, room, message);
+        let is_deleted = deletions.any(|entry| entry.what == RoomEntryBody::Deleted { message });
+        (!is_deleted).then_some(TrimmedMessage { id: message, digest })
+    }
+
+    /// The row that has this id, if it is that of a trimmed message. `None` if the ring does not reach back to it.
+    fn author_digests_around(&self, ns: &Namespace, room: &Room, message: Position) -> Option<Vec<(Position, u64)>> {
+        let rows = self.kv.scan(&keys::per_room_key(Table::TrimmedAuthors, ns, room));
+        let rows = rows.map(|(_, row)| decode_state_value_or_panic::<AuthorDigests>(&row));
+        rows.filter(|row| row.after < message).max_by_key(|row| row.after).map(|row| row.digests)
+    }
+
+    /// Notifies the room that a trimmed message is deleted, for an operator.
+    pub(in crate::state) fn delete_trimmed_message(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        message: Position,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        if !self.is_trimmed_message(ns, room, message) {
+            return Err(Refusal::NotFound);
+        }
+        self.add_tombstone(ns, room, message, effects);
+        Ok(Reply::Done)
+    }
+}
+
+/// Digest of a message and its author. The hash is cryptographic, because
+/// users choose their names, and a collision would delete another's message.
+fn author_digest(message: Position, author: &User) -> u64 {
+    let hash = Sha256::new().chain_update(message.0.to_be_bytes()).chain_update(author.as_str()).finalize();
+    hash[..8].iter().fold(0, |digest, byte| digest << 8 | u64::from(*byte))
+}

@@ -1,0 +1,38 @@
+//! Finds the position at which a session's access to each room has ended, for a replay.
+//!
+//! Access lasts while the user is a member, or the session has entered the room. Silencing a room does not end it. The
+//! end may lie above the seam, because the state can be ahead of it.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    command::{Position, Room, UserChange, UserEvent},
+    state::{room::room_membership::MembershipSpans, session::Session},
+};
+
+/// The end of the last membership or entry in each room that a session no longer has.
+pub(super) type AccessEnds = BTreeMap<Room, Position>;
+
+/// Finds the ends. The user's events have those of the rooms that keep no spans.
+pub(in crate::state) fn access_ends(
+    session: &Session,
+    spans: &[(Room, MembershipSpans)],
+    events: &[UserEvent],
+) -> AccessEnds {
+    let of_spans = spans.iter().filter_map(|(room, spans)| Some((room, spans.spans.last()?.left?)));
+    let of_events = events.iter().filter_map(|event| match &event.change {
+        UserChange::Left { room, .. } => Some((room.name(), event.position)),
+        _ => None,
+    });
+    let of_exits = session.exited.iter().map(|(room, _, exited)| (room, *exited));
+    let mut ends = AccessEnds::new();
+    for (room, end) in of_spans.chain(of_events).chain(of_exits) {
+        let last = ends.entry(room.clone()).or_default();
+        *last = end.max(*last);
+    }
+    let joined = spans.iter().filter(|(_, spans)| spans.is_member()).map(|(room, _)| room);
+    for room in joined.chain(session.entered.iter().map(|(room, _)| room)) {
+        ends.remove(room);
+    }
+    ends
+}

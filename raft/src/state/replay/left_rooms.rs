@@ -1,0 +1,47 @@
+//! Finds the rooms that a user has left since an offset, for a replay.
+//!
+//! A user may have left any number of rooms. Its [events](crate::state::UserEventLog) name the recent ones, so only those are read.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    command::{Position, Room, UserChange},
+    keys::{self, Table},
+    level::{self, Level},
+    state::{State, room::room_membership::MembershipSpans, session::Session},
+};
+
+/// Name of the row with the position up to which leaves may be missing from the events of users.
+const UNLOGGED_LEAVES_ROW: &str = "unlogged leaves";
+
+impl State {
+    /// Records where the events of users begin, if the cluster rises to this level from one that has none.
+    pub(in crate::state) fn record_unlogged_leaves(&mut self, raised_to: Level) {
+        let begins = !self.cluster_supports(level::USER_EVENTS) && (level::BOUNDED_WORK..).contains(&raised_to);
+        if begins && self.kv.scan(&[Table::FormerMembers as u8]).next().is_some() {
+            self.put_row(keys::meta_row_key(UNLOGGED_LEAVES_ROW), &self.position.clone());
+        }
+    }
+
+    /// The membership spans of a session's user, at least in each room of which it was a member after the offset. `None` if
+    /// the user's events do not reach back that far.
+    pub(super) fn membership_spans_since(
+        &self,
+        Session { ns, user, .. }: &Session,
+        offset: Position,
+    ) -> Option<Vec<(Room, MembershipSpans)>> {
+        let mut rooms = BTreeSet::from_iter(self.rooms_of_user(ns, user));
+        let unlogged: Position = self.get_row(&keys::meta_row_key(UNLOGGED_LEAVES_ROW)).unwrap_or_default();
+        if self.cluster_supports(level::BOUNDED_WORK) && offset >= unlogged {
+            for event in self.stored_user_events_after(ns, user, offset)? {
+                if let UserChange::Left { room, .. } = event.change {
+                    rooms.insert(room.name().clone());
+                }
+            }
+        } else {
+            rooms.extend(self.former_memberships(ns, user).map(|(room, _)| room));
+        }
+        let with_spans = |room| self.membership_spans(ns, user, &room).map(|spans| (room, spans));
+        Some(rooms.into_iter().filter_map(with_spans).collect())
+    }
+}

@@ -1,0 +1,156 @@
+//! The part of a replay that is about other members: their presence, their visibility and their read marks. Added in
+//! level 8.
+//!
+//! Invariants:
+//! - Only the last change of each kind is replayed, and only in rooms in which the session still receives. A change
+//!   above the seam is left to the player.
+//! - The rows that are read are bounded. A room that would exceed the bound gets [`MemberNotice::Outdated`] instead.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    command::{Position, Room, Stamp, User},
+    level,
+    state::{State, room::conversation_visibility::DELETED_USER, session::Session},
+};
+
+/// Largest number of members whose rows one replay reads: once for presence, and once for receipts.
+const MEMBER_SCAN_ROWS: u64 = 10_000;
+
+/// News about the members of a room.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MemberNotice {
+    Presence {
+        user: User,
+        online: bool,
+        seen: Option<Stamp>,
+    },
+    /// The user has read up to this message.
+    Receipt {
+        user: User,
+        message: Position,
+    },
+    /// The client has to request the members again, of which there are this many.
+    Outdated {
+        members: u64,
+    },
+}
+
+/// A room in which the session has missed everything after `since`.
+#[derive(Clone, Copy)]
+struct MissedRoom<'a> {
+    name: &'a Room,
+    since: Position,
+    members: u64,
+}
+
+/// Collects the notices of one replay.
+struct NoticeCollector<'a> {
+    state: &'a State,
+    session: &'a Session,
+    seam: Position,
+    notices: Vec<(Position, Room, MemberNotice)>,
+}
+
+impl State {
+    /// The notices that a session has missed in these rooms, each after the given position and up to the seam.
+    pub(in crate::state) fn member_notices<'a>(
+        &self,
+        session: &Session,
+        rooms: impl Iterator<Item = (&'a Room, Position)>,
+        seam: Position,
+        with_receipts: bool,
+    ) -> Vec<(Position, Room, MemberNotice)> {
+        if !self.cluster_supports(level::PRESENCE_REPLAY) {
+            return Vec::new();
+        }
+        let rooms = rooms.filter_map(|(name, since)| {
+            Some(MissedRoom { name, since, members: self.room(&session.ns, name)?.members })
+        });
+        let mut rooms: Vec<MissedRoom> = rooms.collect();
+        let mut collector = NoticeCollector { state: self, session, seam, notices: Vec::new() };
+        rooms.iter_mut().for_each(|room| _ = collector.add_visibility_change(room));
+        let small = rooms.iter().filter(|room| room.members <= self.limits.presence_limit);
+        collector.add_presence_changes(&small.map(|room| (room.name.as_str(), *room)).collect());
+        if with_receipts {
+            let small = rooms.into_iter().filter(|room| self.has_receipts(&session.ns, room.name));
+            collector.scan_members(small, NoticeCollector::add_receipt);
+        }
+        collector.notices
+    }
+}
+
+impl NoticeCollector<'_> {
+    /// Adds the notice that the other user of a conversation became visible or hidden. It replaces all earlier ones.
+    fn add_visibility_change(&mut self, room: &mut MissedRoom) -> Option<()> {
+        let Session { ns, user, .. } = self.session;
+        let conversation = self.state.conversation(ns, room.name)?;
+        let other =
+            self.state.conversation_user(ns, room.name, conversation.other_user(user).unwrap_or(&DELETED_USER))?;
+        self.add_if_missed(*room, other.visibility_changed, MemberNotice::Outdated { members: room.members });
+        room.since = room.since.max(other.visibility_changed);
+        Some(())
+    }
+
+    /// Reads the shorter of two lists: the namespace's changes, which are few after a short gap, or the rooms' members.
+    fn add_presence_changes(&mut self, rooms: &BTreeMap<&str, MissedRoom>) {
+        let (state, Session { ns, user: own, .. }) = (self.state, self.session);
+        let Some(since) = rooms.values().map(|room| room.since).min() else { return };
+        let members = rooms.values().map(|room| room.members).sum::<u64>().min(MEMBER_SCAN_ROWS) as usize;
+        let changes: Vec<(Position, User)> = state.presence_changes_after(ns, since).take(members + 1).collect();
+        if changes.len() > members {
+            return self.scan_members(rooms.values().copied(), |collector, room, user| {
+                state.last_presence_change(ns, user).inspect(|at| collector.add_presence(room, user, *at));
+            });
+        }
+        for (at, user) in changes.iter().filter(|(_, user)| user != own) {
+            let (joined, conversation) = (state.joined_rooms(ns, user), state.conversation_of(ns, own, user));
+            let names = joined.names().chain(conversation.as_ref().map(Room::as_str));
+            names.filter_map(|name| rooms.get(name)).for_each(|room| self.add_presence(*room, user, *at));
+        }
+    }
+
+    fn add_presence(&mut self, room: MissedRoom, user: &User, at: Position) {
+        let (state, ns) = (self.state, &self.session.ns);
+        let was_member = || state.joined_at(ns, user, room.name).is_some_and(|joined| joined < at);
+        if at > room.since && was_member() && state.is_visible_in(ns, room.name, user) {
+            let online = state.is_online(ns, user);
+            let seen = state.profile(ns, user).and_then(|profile| profile.seen).filter(|_| !online);
+            self.add_if_missed(room, at, MemberNotice::Presence { user: user.clone(), online, seen });
+        }
+    }
+
+    fn add_receipt(&mut self, room: MissedRoom, user: &User) {
+        if let Some(mark) = self.state.visible_read_mark(&self.session.ns, room.name, user) {
+            self.add_if_missed(
+                room,
+                mark.position,
+                MemberNotice::Receipt { user: user.clone(), message: mark.message },
+            );
+        }
+    }
+
+    /// Visits the other members of these rooms, up to [`MEMBER_SCAN_ROWS`].
+    fn scan_members<'a>(
+        &mut self,
+        rooms: impl Iterator<Item = MissedRoom<'a>>,
+        visit: impl Fn(&mut Self, MissedRoom, &User),
+    ) {
+        let (Session { ns, user: own, .. }, mut remaining) = (self.session, MEMBER_SCAN_ROWS);
+        for room in rooms {
+            if room.members > remaining {
+                self.add_if_missed(room, Position(room.since.0 + 1), MemberNotice::Outdated { members: room.members });
+                continue;
+            }
+            remaining -= room.members;
+            let members = self.state.members(ns, room.name, None, usize::MAX);
+            members.iter().filter(|user| *user != own).for_each(|user| visit(self, room, user));
+        }
+    }
+
+    fn add_if_missed(&mut self, room: MissedRoom, at: Position, notice: MemberNotice) {
+        if room.since < at && at <= self.seam {
+            self.notices.push((at, room.name.clone(), notice));
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! The part of a replay that consists of stored broadcasts.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+};
+
+use super::{Replay, ReplayBudget, ReplayRefusalReason};
+use crate::{
+    command::Position,
+    keys,
+    state::{
+        State, decode_state_value_or_panic,
+        session::{Session, stored_broadcasts::StoredBroadcast},
+    },
+};
+
+impl State {
+    /// Adds the broadcasts in `(offset, seam]` that are addressed to a session to its replay.
+    pub(super) fn replay_broadcasts(
+        &self,
+        session: &Session,
+        (offset, seam): (Position, Position),
+        budget: &mut ReplayBudget,
+        replay: &mut Replay,
+    ) -> Result<(), ReplayRefusalReason> {
+        if self.broadcast_totals().is_none() {
+            return Ok(());
+        }
+        let mut rooms: BTreeMap<String, Position> = self.socket_rooms(&session.sid);
+        rooms.insert(session.sid.to_string(), session.first);
+        let mut positions = BTreeSet::new();
+        for (audience, since) in rooms.iter().map(|(room, since)| (Some(room.as_str()), *since)).chain([(None, offset)])
+        {
+            let Some(record) = self.audience_record(&session.ns, audience) else { continue };
+            let from = offset.max(since);
+            if record.floor > from {
+                return Err(ReplayRefusalReason::Trimmed);
+            }
+            let (list, from) = (
+                keys::audience_index_key_prefix(&session.ns, audience),
+                keys::audience_index_key(&session.ns, audience, from),
+            );
+            let listed = self
+                .kv
+                .scan_from(&list, Bound::Excluded(&from))
+                .map(|(_, value)| decode_state_value_or_panic::<Position>(&value));
+            for position in listed.take_while(|position| *position <= seam) {
+                if positions.insert(position) {
+                    budget.spend(1, 0)?;
+                }
+            }
+        }
+        for position in positions {
+            let StoredBroadcast { broadcast, .. } =
+                self.get_row(&keys::broadcast_row_key(position)).ok_or(ReplayRefusalReason::Trimmed)?;
+            budget.spend(0, broadcast.bytes())?;
+            match broadcast.except.iter().any(|room| rooms.get(room).is_some_and(|since| *since < position)) {
+                true => replay.skipped = Some(position),
+                false => replay.broadcasts.push((position, broadcast)),
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,87 @@
+//! Collects the facts for the [access rule](crate::access) from the state.
+
+use super::direct_messages::Conversation;
+use crate::{
+    access::{AccessFacts, Action, ConversationStatus, Membership, OtherUser, Right, RoomKind, TokenRights},
+    command::{Namespace, Refusal, Room, SessionEpoch, User},
+    level,
+    state::{State, session::Session},
+};
+
+impl State {
+    /// The facts about a session with this token in a room.
+    pub fn access_facts(&self, session: &Session, room: &Room, token: TokenRights) -> AccessFacts {
+        let Session { ns, user, sid, entered, .. } = session;
+        // Grants count only for a room that the token does not list, so most requests save these reads.
+        let needs_grant = token.listed == Right::None;
+        let membership = Membership {
+            is_member: self.is_member(ns, user, room),
+            is_granted: needs_grant && self.operator_granted_rooms(ns, user).contains(room.as_str()),
+            may_rejoin: needs_grant && self.has_rejoin_right(session, room),
+            has_entered: entered.iter().any(|(entered, _)| entered == room),
+            is_silenced: self.is_room_silenced(ns, room, sid),
+        };
+        AccessFacts { token, membership, room: self.room_kind(ns, room, user) }
+    }
+
+    /// The session of a command, if it may do this in the room.
+    pub(in crate::state) fn session_if_allowed(
+        &self,
+        by: &SessionEpoch,
+        room: &Room,
+        action: Action,
+    ) -> Result<Session, Refusal> {
+        let session = self.session_at_epoch(by)?;
+        let facts = match action {
+            // These two do not depend on the membership if the token lists the room, and reading it would slow joins down.
+            Action::Join | Action::Enter => self.room_facts(&session.ns, room, &session.user),
+            _ => self.access_facts(&session, room, TokenRights::ALL),
+        };
+        facts.check(action).map(|()| session)
+    }
+
+    /// True if the other users who may read the room see this user's presence, profile and read mark.
+    pub fn is_visible_in(&self, ns: &Namespace, room: &Room, user: &User) -> bool {
+        let other =
+            OtherUser { is_member: self.is_member(ns, user, room), is_stranger: self.is_stranger(ns, room, user) };
+        // A room is of the same kind for all who may read it.
+        self.room_facts(ns, room, user).allows(Action::See(other))
+    }
+
+    /// The facts about a message from `user` to the user `to`. `listed` is the sender's right to begin their conversation.
+    pub(super) fn contact_facts(
+        &self,
+        ns: &Namespace,
+        [user, to]: [&User; 2],
+        has_begun: bool,
+        listed: Right,
+    ) -> AccessFacts {
+        let room = match has_begun {
+            _ if self.is_either_user_blocked(ns, user, to) => RoomKind::Conversation(ConversationStatus::Blocked),
+            true => RoomKind::Conversation(ConversationStatus::Open),
+            false => RoomKind::Reserved,
+        };
+        AccessFacts { room, ..AccessFacts::of_token(TokenRights { listed, is_read_only: false }) }
+    }
+
+    pub(super) fn room_facts(&self, ns: &Namespace, room: &Room, user: &User) -> AccessFacts {
+        AccessFacts { room: self.room_kind(ns, room, user), ..AccessFacts::of_token(TokenRights::ALL) }
+    }
+
+    fn room_kind(&self, ns: &Namespace, room: &Room, user: &User) -> RoomKind {
+        let is_strict = self.cluster_supports(level::ACCESS_RULE);
+        let Some(conversation) = self.conversation(ns, room) else {
+            // Operators and earlier versions make ordinary rooms with this prefix too.
+            let is_unused = Conversation::has_room_name_prefix(room) && self.room(ns, room).is_none();
+            // Earlier versions turned an ended conversation into such a room when it was opened. Only its members keep it.
+            let was_private = Conversation::is_generated_name(room) && !self.is_member(ns, user, room);
+            return if is_strict && (is_unused || was_private) { RoomKind::Reserved } else { RoomKind::Ordinary };
+        };
+        RoomKind::Conversation(match conversation.other_user(user) {
+            _ if !conversation.has_user(user) => return RoomKind::Reserved,
+            Some(other) if self.is_either_user_blocked(ns, user, other) => ConversationStatus::Blocked,
+            None if is_strict => ConversationStatus::OtherUserDeleted,
+            _ => ConversationStatus::Open,
+        })
+    }
+}

@@ -1,0 +1,71 @@
+//! The list of a user's conversations. It is separate from its other rooms, and does not count towards `rooms_per_user`.
+
+use crate::{
+    command::{Effect, Namespace, Room, User},
+    keys::{self, Table},
+    level,
+    state::State,
+};
+
+/// Largest number of conversations that one user is a member of. A further one evicts another.
+pub(super) const CONVERSATIONS_PER_USER_MAX: usize = 1000;
+
+impl State {
+    /// Adds a conversation to the user's list. Returns false if it was already there.
+    pub(super) fn add_user_conversation(
+        &mut self,
+        ns: &Namespace,
+        user: &User,
+        room: &Room,
+        effects: &mut Vec<Effect>,
+    ) -> bool {
+        let mut rooms = self.conversations_of(ns, user);
+        if rooms.contains(room) {
+            return false;
+        }
+        if rooms.len() >= CONVERSATIONS_PER_USER_MAX {
+            let evicted = rooms.remove(self.conversation_to_evict(ns, user, &rooms));
+            self.remove_member(ns, user, &evicted, effects);
+            self.advance_past_user_event();
+        }
+        rooms.push(room.clone());
+        self.put_row(keys::per_user_key(Table::UserConversations, ns, user), &rooms);
+        effects.push(Effect::Granted { ns: ns.clone(), user: user.clone(), room: room.clone() });
+        true
+    }
+
+    /// Index of the conversation that has been idle for longest, among those without unread messages if there are any.
+    /// `rooms` are in the order of joining. Below level 8, the first one is evicted.
+    fn conversation_to_evict(&mut self, ns: &Namespace, user: &User, rooms: &[Room]) -> usize {
+        if !self.cluster_supports(level::IDLE_EVICTION) {
+            return 0;
+        }
+        let mut cache = std::mem::take(&mut self.activity_cache);
+        let last = |room| self.newest_message(ns, room).max(self.joined_at(ns, user, room)).unwrap_or_default();
+        let has_unread = |room| self.unread_messages(ns, user, room).next().is_some();
+        let mut by_activity: Vec<(usize, &Room)> = rooms.iter().enumerate().collect();
+        by_activity
+            .sort_by_cached_key(|(_, room)| *cache.entry(ns, room, user).last.get_or_insert_with(|| last(*room)));
+        let read = by_activity
+            .iter()
+            .find(|(_, room)| !*cache.entry(ns, room, user).has_unread.get_or_insert_with(|| has_unread(*room)));
+        self.activity_cache = cache;
+        read.or(by_activity.first()).map_or(0, |(nth, _)| *nth)
+    }
+
+    pub(super) fn remove_user_conversation(&mut self, ns: &Namespace, user: &User, room: &Room) {
+        let (key, mut rooms) =
+            (keys::per_user_key(Table::UserConversations, ns, user), self.conversations_of(ns, user));
+        self.activity_cache.invalidate(ns, room);
+        rooms.retain(|listed| listed != room);
+        match rooms.is_empty() {
+            true => _ = self.kv.delete(&key),
+            false => self.put_row(key, &rooms),
+        }
+    }
+
+    /// The conversations that a user is a member of, in the order of joining.
+    pub(in crate::state) fn conversations_of(&self, ns: &Namespace, user: &User) -> Vec<Room> {
+        self.get_row(&keys::per_user_key(Table::UserConversations, ns, user)).unwrap_or_default()
+    }
+}

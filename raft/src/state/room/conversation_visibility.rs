@@ -1,0 +1,103 @@
+//! Records which users of a conversation have written in it, and when each became visible or hidden. Added in level 8.
+//!
+//! Invariants:
+//! - Having written is permanent: it outlives the message.
+//! - A conversation older than level 8 gets its rows before its history changes. Until then, the history stands in for them.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    command::{Effect, Namespace, Position, Room, User},
+    keys, level,
+    state::State,
+};
+
+/// Number of messages of an older conversation that are searched for one of a user.
+const AUTHOR_SCAN_ENTRIES: usize = 1000;
+
+/// Name under which a conversation keeps the row of a deleted user. No user has it.
+pub(in crate::state) const DELETED_USER: User = User::SERVER;
+
+/// One of the two users of a conversation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConversationUser {
+    pub has_written: bool,
+    /// Position at which the user last became visible or hidden.
+    pub visibility_changed: Position,
+}
+
+impl State {
+    /// True if the room is a conversation in which this user has not written, and whose users share no room.
+    pub(super) fn is_stranger(&self, ns: &Namespace, room: &Room, user: &User) -> bool {
+        let Some(conversation) = self.conversation(ns, room) else { return false };
+        let shares_room = |other| self.joined_rooms(ns, user).intersects(&self.joined_rooms(ns, other));
+        !self.conversation_user_or_derived(ns, room, user).has_written
+            && !conversation.other_user(user).is_some_and(shares_room)
+    }
+
+    pub(in crate::state) fn conversation_user(
+        &self,
+        ns: &Namespace,
+        room: &Room,
+        user: &User,
+    ) -> Option<ConversationUser> {
+        self.get_row(&keys::conversation_user_key(ns, room, user))
+    }
+
+    fn conversation_user_or_derived(&self, ns: &Namespace, room: &Room, user: &User) -> ConversationUser {
+        self.conversation_user(ns, room, user).unwrap_or_else(|| {
+            let mut newest = self.entry_heads_newest_first(ns, room).take(AUTHOR_SCAN_ENTRIES);
+            ConversationUser { has_written: newest.any(|head| head.user == *user), visibility_changed: Position(0) }
+        })
+    }
+
+    /// Stores the rows of a conversation, before `sender` adds a message or before messages are removed.
+    pub(in crate::state) fn store_conversation_users(&mut self, ns: &Namespace, room: &Room, sender: Option<&User>) {
+        if !self.cluster_supports(level::ACCESS_RULE) {
+            return;
+        }
+        for user in self.conversation(ns, room).iter().flat_map(|it| &it.users) {
+            let mut row = self.conversation_user_or_derived(ns, room, user);
+            row.has_written |= Some(user) == sender;
+            self.put_row(keys::conversation_user_key(ns, room, user), &row);
+        }
+    }
+
+    /// Takes a deleted user's name off its row. A replay still needs the position at which it became hidden.
+    pub(super) fn anonymize_conversation_user(&mut self, ns: &Namespace, room: &Room, user: &User) {
+        if let Some(row) = self.conversation_user(ns, room, user) {
+            self.kv.delete(&keys::conversation_user_key(ns, room, user));
+            self.put_row(keys::conversation_user_key(ns, room, &DELETED_USER), &row);
+        }
+    }
+
+    /// Runs `change`, and notifies an existing conversation of each user that becomes visible or hidden by it.
+    pub(in crate::state) fn with_visibility_notices<T>(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        effects: &mut Vec<Effect>,
+        change: impl FnOnce(&mut Self, &mut Vec<Effect>) -> T,
+    ) -> T {
+        let is_tracked = |_: &_| self.cluster_supports(level::PRESENCE_REPLAY) && self.room(ns, room).is_some();
+        let users = self.conversation(ns, room).filter(is_tracked).into_iter().flat_map(|it| it.users);
+        let before: Vec<(bool, User)> = users.map(|user| (self.is_visible_in(ns, room, &user), user)).collect();
+        let result = change(self, effects);
+        for (was_visible, user) in before {
+            if self.is_visible_in(ns, room, &user) != was_visible
+                && let Some(record) = self.room(ns, room)
+            {
+                let row = self.conversation_user_or_derived(ns, room, &user);
+                let row = ConversationUser { visibility_changed: self.position, ..row };
+                self.put_row(keys::conversation_user_key(ns, room, &user), &row);
+                effects.push(Effect::VisibilityChanged {
+                    ns: ns.clone(),
+                    room: room.clone(),
+                    user,
+                    members: record.members,
+                });
+            }
+        }
+        result
+    }
+}

@@ -1,0 +1,227 @@
+//! Direct conversations: rooms that the log creates for two users. Added in level 6.
+//!
+//! Invariants:
+//! - A room is a conversation if it has a [`Conversation`] row. The prefix of its name only saves the search for that row.
+//! - Nobody but its two users is ever a member or receives in it. They need no right for it.
+//! - Each message makes both users members. So a user who leaves only hides the conversation until the next one.
+//! - The name of a conversation that has ended is never used again (since level 8).
+
+use serde::{Deserialize, Serialize};
+
+use super::conversation_visibility::DELETED_USER;
+use crate::{
+    access::{Action, Right},
+    command::{
+        DirectMessage, Effect, MessageContent, Namespace, Refusal, Reply, Room, SessionEpoch, User, UserChange,
+        bytes_to_url_safe_chars,
+    },
+    keys::{self, Table},
+    level,
+    state::{State, decode_state_value_or_panic},
+};
+
+/// Prefix of the names of all conversations.
+const CONVERSATION_ROOM_PREFIX: &str = "moim:";
+
+/// The users of a direct conversation: two, or fewer after an operator has deleted one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Conversation {
+    pub users: Vec<User>,
+    /// Users that were guests when the conversation began. They are not made members again after their session has
+    /// ended.
+    pub guests: Vec<User>,
+}
+
+impl Conversation {
+    /// Makes the name of a new conversation. It is random, because anybody could join a room with a known name beforehand.
+    pub fn random_name(mut random: [u8; 16]) -> Room {
+        // The first character is a capital letter: see `is_generated_name`.
+        random[0] %= 26;
+        Room::new(format!("{CONVERSATION_ROOM_PREFIX}{}", bytes_to_url_safe_chars(&random)))
+            .expect("it is short, and has no control characters")
+    }
+
+    /// True if the name has the prefix of conversations. This rules out most other rooms without reading the state.
+    pub fn has_room_name_prefix(room: &Room) -> bool {
+        room.as_str().starts_with(CONVERSATION_ROOM_PREFIX)
+    }
+
+    /// True if [`Conversation::random_name`] can have made this name. A capital letter tells it from a chosen name of the
+    /// same length, such as `moim:customer-support`.
+    pub(in crate::state) fn is_generated_name(room: &Room) -> bool {
+        let is_random =
+            |part: &str| part.len() == 16 && part.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it));
+        room.as_str()
+            .strip_prefix(CONVERSATION_ROOM_PREFIX)
+            .is_some_and(|part| is_random(part) && part.contains(char::is_uppercase))
+    }
+
+    pub fn has_user(&self, user: &User) -> bool {
+        self.users.contains(user)
+    }
+
+    /// The user with whom `user` talks.
+    pub fn other_user(&self, user: &User) -> Option<&User> {
+        self.users.iter().find(|other| *other != user)
+    }
+}
+
+impl State {
+    pub(in crate::state) fn send_direct_message(
+        &mut self,
+        by: &SessionEpoch,
+        message: &DirectMessage,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let session = self.session_at_epoch(by)?;
+        self.post_direct_message(&session.ns, &session.user, false, message, effects)
+    }
+
+    /// Adds a message to the conversation of `user` and the recipient, and begins it if there is none.
+    pub(in crate::state) fn post_direct_message(
+        &mut self,
+        ns: &Namespace,
+        user: &User,
+        as_server: bool,
+        message: &DirectMessage,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let DirectMessage { to, name, text, fields, mid } = message;
+        let content = MessageContent { text, fields, mid: mid.as_deref() };
+        let (sender, scope) = match as_server {
+            true => (User::SERVER, [user.min(to), user.max(to)].map(recipient_scope).concat()),
+            false => (user.clone(), recipient_scope(to)),
+        };
+        let known = self.conversation_of(ns, user, to);
+        if let Some(first) =
+            self.find_message_by_mid(ns, (&scope, known.as_ref().map(Room::as_str)), &sender, &content)?
+        {
+            return Ok(Reply::Direct { room: known, position: first.position, at: first.at });
+        }
+        // The proposer names a new conversation only if the sender has the right to begin it.
+        let listed = if name.is_some() && user != to { Right::Write } else { Right::None };
+        self.contact_facts(ns, [user, to], known.is_some(), listed).check(Action::Contact)?;
+        let room = match known {
+            Some(room) => room,
+            None => self.begin_conversation(ns, name.as_ref().ok_or(Refusal::Forbidden)?, [user, to])?,
+        };
+        self.add_message(ns, &room, &scope, &sender, content, effects)?;
+        Ok(Reply::Direct { room: Some(room), position: self.position, at: self.time() })
+    }
+
+    fn begin_conversation(&mut self, ns: &Namespace, room: &Room, [one, other]: [&User; 2]) -> Result<Room, Refusal> {
+        if !Conversation::has_room_name_prefix(room) || self.room(ns, room).is_some() {
+            // 94 random bits do not repeat, so the proposer has sent the same name twice.
+            return Err(Refusal::Moved);
+        }
+        let mut users = vec![one.clone(), other.clone()];
+        users.sort_unstable();
+        let is_guest = |user: &&User| self.sessions_of(ns, user).iter().any(|session| session.guest);
+        let guests = users.iter().filter(is_guest).cloned().collect();
+        self.put_row(keys::per_room_key(Table::Conversations, ns, room), &Conversation { users, guests });
+        self.put_row(keys::user_pair_key(ns, one, other), room);
+        self.put_row(keys::user_pair_key(ns, other, one), room);
+        Ok(room.clone())
+    }
+
+    /// Makes both users members before a message is added, if the room is a conversation.
+    pub(in crate::state) fn add_conversation_members(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        sender: &User,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Refusal> {
+        let Some(conversation) = self.conversation(ns, room) else { return Ok(()) };
+        if self.is_conversation_blocked(ns, room) {
+            // The server may still write there, but its message brings nobody back.
+            return self.room_facts(ns, room, sender).check(Action::Contact);
+        }
+        let has_gone = |user: &User| conversation.guests.contains(user) && !self.has_sessions(ns, user);
+        let absent: Vec<&User> =
+            conversation.users.iter().filter(|user| !has_gone(user) && !self.is_member(ns, user, room)).collect();
+        if absent.is_empty() && self.conversation_user(ns, room, sender).is_some_and(|it| it.has_written) {
+            return Ok(());
+        }
+        self.with_visibility_notices(ns, room, effects, |state, effects| {
+            state.store_conversation_users(ns, room, Some(sender));
+            for user in absent {
+                state.begin_membership(ns, user, room, effects)?;
+                state.advance_past_user_event();
+            }
+            Ok(())
+        })
+    }
+
+    /// Refuses an operator's change that would turn the name of an ended conversation into a room that anybody can join.
+    pub(in crate::state) fn refuse_ended_conversation(&self, ns: &Namespace, room: &Room) -> Result<(), Refusal> {
+        let has_ended = Conversation::is_generated_name(room) && self.room(ns, room).is_none();
+        if has_ended && self.cluster_supports(level::ACCESS_RULE) { Err(Refusal::NotFound) } else { Ok(()) }
+    }
+
+    /// Deletes the rows of a conversation whose room is gone.
+    pub(super) fn delete_conversation(&mut self, ns: &Namespace, room: &Room) {
+        let Some(conversation) = self.conversation(ns, room) else { return };
+        self.kv.delete(&keys::per_room_key(Table::Conversations, ns, room));
+        for user in conversation.users.iter().chain([&DELETED_USER]) {
+            self.kv.delete(&keys::conversation_user_key(ns, room, user));
+            self.kv.delete(&keys::unpaired_user_key(ns, user, room));
+        }
+        if let [one, other] = &conversation.users[..] {
+            self.delete_conversation_lookup(ns, one, other);
+        }
+        self.event_facts.conversations.push((room.clone(), conversation.users));
+    }
+
+    /// Removes a deleted user from up to `remaining` conversations. Their rooms stay private to the other user.
+    pub(in crate::state) fn remove_from_conversations(
+        &mut self,
+        ns: &Namespace,
+        user: &User,
+        remaining: &mut usize,
+        effects: &mut Vec<Effect>,
+    ) {
+        let pairs = self.kv.scan(&keys::per_user_key(Table::UserPairs, ns, user)).take(*remaining);
+        let rooms: Vec<Room> = pairs.map(|(_, room)| decode_state_value_or_panic(&room)).collect();
+        *remaining -= rooms.len();
+        for room in rooms {
+            let Some(mut conversation) = self.conversation(ns, &room) else { continue };
+            conversation.other_user(user).inspect(|other| self.delete_conversation_lookup(ns, user, other));
+            self.event_facts.conversations.push((room.clone(), conversation.users.clone()));
+            conversation.users.retain(|each| each != user);
+            conversation.guests.retain(|each| each != user);
+            self.put_row(keys::per_room_key(Table::Conversations, ns, &room), &conversation);
+            self.anonymize_conversation_user(ns, &room, user);
+            self.kv.delete(&keys::unpaired_user_key(ns, user, &room));
+            if let Some(other) = conversation.other_user(user).filter(|_| self.cluster_supports(level::ACCESS_RULE)) {
+                self.put_row(keys::unpaired_user_key(ns, other, &room), &room);
+            }
+            if let Some(other) = conversation.other_user(user).filter(|other| self.is_member(ns, other, &room)) {
+                self.advance_past_user_event();
+                self.publish_user_event(ns, other, UserChange::OtherUserDeleted(room), effects);
+            }
+        }
+    }
+
+    fn delete_conversation_lookup(&mut self, ns: &Namespace, one: &User, other: &User) {
+        self.kv.delete(&keys::user_pair_key(ns, one, other));
+        self.kv.delete(&keys::user_pair_key(ns, other, one));
+    }
+
+    /// The users of a room that is a direct conversation; `None` for any other room.
+    pub fn conversation(&self, ns: &Namespace, room: &Room) -> Option<Conversation> {
+        Conversation::has_room_name_prefix(room)
+            .then(|| self.get_row(&keys::per_room_key(Table::Conversations, ns, room)))
+            .flatten()
+    }
+
+    /// The room in which two users talk.
+    pub fn conversation_of(&self, ns: &Namespace, one: &User, other: &User) -> Option<Room> {
+        self.get_row(&keys::user_pair_key(ns, one, other))
+    }
+}
+
+/// Scope of the `mid` of a message to a user, whose room may differ at a retry. No room has this name.
+pub(in crate::state) fn recipient_scope(to: &User) -> String {
+    format!("\u{1}{to}")
+}

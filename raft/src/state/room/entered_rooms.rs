@@ -1,0 +1,104 @@
+//! Entered rooms: rooms that a single session has joined. Since level 8, entering never changes a membership.
+
+use super::conversation_list::CONVERSATIONS_PER_USER_MAX;
+use crate::{
+    access::Action,
+    command::{Effect, Refusal, Reply, Room, SessionEpoch},
+    keys, level,
+    state::{State, session::Session},
+};
+
+/// Number of exits that a session's record keeps. A client whose offset lies before a dropped exit cannot be recovered.
+const ROOM_EXITS_PER_SESSION_MAX: usize = 16;
+
+impl State {
+    pub(in crate::state) fn enter_room_as_session(
+        &mut self,
+        by: &SessionEpoch,
+        room: &Room,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let mut session = self.session_if_allowed(by, room, Action::Enter)?;
+        let is_conversation = self.conversation(&session.ns, room).is_some();
+        if is_conversation && !self.cluster_supports(level::ACCESS_RULE) {
+            return self.join_room_as_member(by, room, effects).map(|_| Reply::Done);
+        }
+        self.unsilence_room(&session, room, effects);
+        if session.entered.iter().any(|(entered, _)| entered == room) {
+            return Ok(Reply::Done);
+        }
+        let conversations = self.entered_conversations(&session).count();
+        let is_at_limit = match is_conversation {
+            true => conversations >= CONVERSATIONS_PER_USER_MAX,
+            false => (session.entered.len() - conversations) as u64 >= self.limits.rooms_per_user,
+        };
+        if is_at_limit {
+            return Err(Refusal::TooManyRooms);
+        }
+        if is_conversation {
+            effects.push(Effect::Granted { ns: session.ns.clone(), user: session.user.clone(), room: room.clone() });
+        }
+        session.entered.push((room.clone(), self.position));
+        self.put_session(&session);
+        self.put_empty_row(keys::entered_session_key(&session.ns, room, &session.sid));
+        self.update_room(&session.ns, room, |record| record.entered += 1);
+        effects.push(Effect::Entered { sid: session.sid, ns: session.ns, room: room.clone(), entered: true });
+        Ok(Reply::Done)
+    }
+
+    /// The conversations that a session has entered.
+    pub(in crate::state) fn entered_conversations<'a>(&self, session: &'a Session) -> impl Iterator<Item = &'a Room> {
+        session.entered.iter().map(|(room, _)| room).filter(|room| self.conversation(&session.ns, room).is_some())
+    }
+
+    pub(in crate::state) fn undo_enter(
+        &mut self,
+        by: &SessionEpoch,
+        room: &Room,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        self.exit_if_entered(&mut self.session_at_epoch(by)?, room, effects);
+        Ok(Reply::Done)
+    }
+
+    pub(in crate::state) fn exit_room_as_session(
+        &mut self,
+        by: &SessionEpoch,
+        room: &Room,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let mut session = self.session_at_epoch(by)?;
+        let exited = self.exit_if_entered(&mut session, room, effects);
+        let (ns, user, sid) = (&session.ns, &session.user, &session.sid);
+        let receives = self.cluster_supports(level::SESSION_ONLY)
+            && self.is_member(ns, user, room)
+            && !self.is_room_silenced(ns, room, sid);
+        if receives {
+            self.silence_room(&session, room, effects)?;
+        }
+        if exited || receives { Ok(Reply::Done) } else { Err(Refusal::NotMember) }
+    }
+
+    /// Undoes [`State::enter_room_as_session`]. Returns false if the session had not entered.
+    pub(in crate::state) fn exit_if_entered(
+        &mut self,
+        session: &mut Session,
+        room: &Room,
+        effects: &mut Vec<Effect>,
+    ) -> bool {
+        let Some(nth) = session.entered.iter().position(|(entered, _)| entered == room) else { return false };
+        let (_, since) = session.entered.remove(nth);
+        if session.exited.len() == ROOM_EXITS_PER_SESSION_MAX {
+            let (room, since, until) = session.exited.remove(0);
+            session.forgotten =
+                session.forgotten.max(self.replay_floor_after_span_drop(&session.ns, &room, since, until));
+        }
+        session.exited.push((room.clone(), since, self.position));
+        self.put_session(session);
+        self.kv.delete(&keys::entered_session_key(&session.ns, room, &session.sid));
+        self.update_room(&session.ns, room, |record| record.entered -= 1);
+        let (sid, ns) = (session.sid.clone(), session.ns.clone());
+        effects.push(Effect::Entered { sid, ns, room: room.clone(), entered: false });
+        true
+    }
+}

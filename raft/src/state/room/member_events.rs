@@ -1,0 +1,159 @@
+//! Member events: the entries that record a join or a leave.
+//!
+//! Since level 3, member events are stored separately from the room's messages, so that they never evict a message from
+//! the history. Below level 3, they are entries of the history like messages.
+//!
+//! Invariants from level 3 on:
+//! - A room has a [`MemberEventCounts`] record from its first join on. A room older than level 3 gets it when a member
+//!   joins or leaves, or when its history has to be trimmed. Its history then holds no member events any more.
+//! - A room with more members than `presence_limit` neither sends nor stores member events: their number would grow
+//!   with the square of its members. Nor does a direct conversation.
+//! - A membership span is known as long as its leave event is stored. A dropped span counts as a gap only if a message
+//!   was sent during it. Since level 8, the user's own events keep the spans of rooms without member events.
+
+use serde::{Deserialize, Serialize};
+
+use super::room_membership::{MembershipSpan, RoomRecord};
+use crate::{
+    command::{Effect, Namespace, Position, Room, RoomEntry, RoomEntryBody, Stamp, User},
+    keys::{self, Table},
+    level,
+    state::{State, decode_state_value_or_panic},
+};
+
+/// Counts of a room's member events, and where they begin.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberEventCounts {
+    pub entries: u64,
+    pub bytes: u64,
+    /// Position of the last event that was trimmed. All later ones are kept.
+    pub floor: Position,
+    /// Time of the oldest event.
+    pub oldest: Stamp,
+}
+
+impl State {
+    /// Updates a room's member count for a join or a leave, and notifies the room.
+    pub(super) fn record_member_event(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        user: &User,
+        what: RoomEntryBody,
+        change: impl Fn(&mut RoomRecord),
+        effects: &mut Vec<Effect>,
+    ) -> RoomRecord {
+        if !self.cluster_supports(level::MEMBER_EVENTS) {
+            return self.append_room_entry(ns, room, user, what, change, effects);
+        }
+        let counts_key = keys::member_event_counts_key(ns, room);
+        if !self.kv.has(&counts_key) {
+            let mut record = self.room_record_or_new(ns, room);
+            self.migrate_member_events(ns, room, &mut record);
+            self.put_row(keys::room_row_key(ns, room), &record);
+        }
+        let counted = self.update_row(keys::room_row_key(ns, room), State::new_room_record, |record| {
+            let before = record.members;
+            change(record);
+            Ok::<_, ()>((before.max(record.members), record.clone()))
+        });
+        let Ok((peak, record)) = counted else { unreachable!("a count is never refused") };
+        if !self.has_member_events(ns, room, peak) {
+            if what == RoomEntryBody::Left {
+                self.drop_ended_membership_spans(ns, room, user, self.position, self.position);
+                self.put_room(ns, room, &record);
+            }
+            return record;
+        }
+        let entry = RoomEntry { position: self.position, at: self.time(), user: user.clone(), what };
+        self.put_new_row(keys::room_entry_key(Table::MemberEvents, ns, room, self.position), &entry);
+        let bounds = self.history_trim_limits(Table::MemberEvents);
+        let added = self.update_row(
+            counts_key.clone(),
+            |_| MemberEventCounts::default(),
+            |events| {
+                let mut list = events.trim_counters_mut();
+                list.count_appended_entry(&entry);
+                if bounds.is_satisfied_by(&list) { Ok(()) } else { Err(events.clone()) }
+            },
+        );
+        if let Err(mut events) = added {
+            self.trim_room_entries(ns, room, &mut events.trim_counters_mut());
+            self.put_row(counts_key, &events);
+        }
+        effects.push(Effect::Entry { ns: ns.clone(), room: room.clone(), entry });
+        record
+    }
+
+    /// True if the room is notified of a join or leave. `members` includes the user who joins or leaves.
+    pub(super) fn has_member_events(&self, ns: &Namespace, room: &Room, members: u64) -> bool {
+        members <= self.limits.presence_limit && self.conversation(ns, room).is_none()
+    }
+
+    /// Moves the member events out of a history that is older than level 3, unless that was done before. Afterwards
+    /// `record` counts messages alone; the caller stores it.
+    pub(in crate::state) fn migrate_member_events(&mut self, ns: &Namespace, room: &Room, record: &mut RoomRecord) {
+        let counts_key = keys::member_event_counts_key(ns, room);
+        if self.kv.has(&counts_key) {
+            return;
+        }
+        let mut events = MemberEventCounts { floor: record.floor, ..MemberEventCounts::default() };
+        let history = keys::room_entries_key_prefix(Table::History, ns, room);
+        let entries: Vec<RoomEntry> =
+            self.kv.scan(&history).map(|(_, value)| decode_state_value_or_panic(&value)).collect();
+        self.oldest_cache.invalidate(&history);
+        (record.entries, record.bytes) = (0, 0);
+        for entry in &entries {
+            if !entry.what.is_member_event() {
+                record.trim_counters_mut().count_appended_entry(entry);
+                continue;
+            }
+            self.kv.delete(&keys::room_entry_key(Table::History, ns, room, entry.position));
+            self.put_new_row(keys::room_entry_key(Table::MemberEvents, ns, room, entry.position), entry);
+            events.trim_counters_mut().count_appended_entry(entry);
+        }
+        self.put_row(counts_key, &events);
+    }
+
+    /// The record of a room's member events, or `None` while they are still in its history.
+    pub(in crate::state) fn member_event_counts(&self, ns: &Namespace, room: &Room) -> Option<MemberEventCounts> {
+        self.get_row(&keys::member_event_counts_key(ns, room))
+    }
+
+    /// Number of entries that a room keeps: messages, member events and deletions.
+    pub fn count_entries(&self, ns: &Namespace, room: &Room, record: &RoomRecord) -> u64 {
+        let deletions = self.room_change_counts(ns, room).map_or(0, |changes| changes.deletions);
+        record.entries + deletions + self.member_event_counts(ns, room).map_or(0, |events| events.entries)
+    }
+
+    /// Smallest offset from which a replay is still complete when this span in a room is dropped: the position of the
+    /// span's last message, even a trimmed one. Below level 3, it is the end of the span.
+    pub(super) fn replay_floor_after_span_drop(
+        &self,
+        ns: &Namespace,
+        room: &Room,
+        since: Position,
+        until: Position,
+    ) -> Position {
+        if !self.cluster_supports(level::MEMBER_EVENTS) {
+            return until;
+        }
+        let rows = keys::room_entries_key_prefix(Table::History, ns, room);
+        let end = keys::room_entry_key(Table::History, ns, room, Position(until.0.saturating_add(1)));
+        let entries = self.kv.scan_back(&rows, &end).map(|(_, value)| decode_state_value_or_panic::<RoomEntry>(&value));
+        let message = entries.take_while(|entry| entry.position > since).find(|entry| !entry.what.is_member_event());
+        let trimmed = self.last_trimmed_position(ns, room).min(until);
+        let last = message.map_or(Position(0), |entry| entry.position).max(trimmed);
+        if last > since { last } else { Position(0) }
+    }
+
+    /// The same as [`State::replay_floor_after_span_drop`], for a [`MembershipSpan`].
+    pub(in crate::state) fn span_replay_floor(&self, ns: &Namespace, room: &Room, span: &MembershipSpan) -> Position {
+        self.replay_floor_after_span_drop(ns, room, span.joined, span.left.unwrap_or_default())
+    }
+
+    /// Position of the room's last message that was trimmed.
+    pub(in crate::state) fn last_trimmed_position(&self, ns: &Namespace, room: &Room) -> Position {
+        self.room(ns, room).map_or_else(|| self.deleted_rooms_floor(), |record| record.floor)
+    }
+}

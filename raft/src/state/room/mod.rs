@@ -1,0 +1,18 @@
+//! Rooms, and who receives in them.
+//!
+//! A membership belongs to a user, and holds for all of its sessions (`room_membership`). A single session can differ from
+//! its user: it can enter a further room, or silence one. A conversation is a room that the log creates for two users
+//! (`direct_messages`). `access_facts` collects what the access rule needs to know about all of these.
+
+mod access_facts;
+pub(super) mod conversation_activity_cache;
+mod conversation_list;
+pub(super) mod conversation_visibility;
+pub(super) mod direct_messages;
+mod entered_rooms;
+pub(super) mod former_member_negative_cache;
+pub(super) mod member_events;
+mod rejoin_rights;
+pub(super) mod room_data;
+pub(super) mod room_membership;
+pub(super) mod silenced_rooms;

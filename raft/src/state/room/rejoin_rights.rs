@@ -1,0 +1,76 @@
+//! Rejoin rights: a session that made its user leave a granted room may join it again, which restores the grant. A
+//! component that joins, leaves and joins would otherwise lock its user out of a private room. Added in level 6.
+//!
+//! The right ends with the session, when an operator removes the user from the room, and when the room is deleted.
+
+use crate::{
+    access::{Action, Right, TokenRights},
+    command::{Effect, Namespace, Refusal, Reply, Room, SessionEpoch, Sid},
+    keys::{self, Table},
+    level,
+    state::{State, name_set::NameSet, session::Session},
+};
+
+impl State {
+    /// Joins a room that the session's own rights do not cover, or cover only as long as its user is a member.
+    pub(in crate::state) fn rejoin_granted_room(
+        &mut self,
+        by: &SessionEpoch,
+        room: &Room,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let session = self.session_at_epoch(by)?;
+        let stays = self.cluster_supports(level::MEMBER_REJOIN) && self.is_member(&session.ns, &session.user, room);
+        match stays || self.may_rejoin(&session, room) {
+            true => self.join_room_as_member(by, room, effects),
+            false => Err(Refusal::Forbidden),
+        }
+    }
+
+    /// True if the session needs no right of its own to join the room.
+    pub fn may_rejoin(&self, session: &Session, room: &Room) -> bool {
+        self.access_facts(session, room, TokenRights { listed: Right::None, is_read_only: false }).allows(Action::Join)
+    }
+
+    pub(super) fn has_rejoin_right(&self, session: &Session, room: &Room) -> bool {
+        self.cluster_supports(level::REJOIN)
+            && self.kv.has(&keys::sid_in_room_key(Table::RejoinRights, &session.ns, room, &session.sid))
+    }
+
+    /// Gives the session a rejoin right, if its user is about to leave a granted room.
+    pub(super) fn add_rejoin_right(&mut self, session: &Session, room: &Room) {
+        if !self.cluster_supports(level::REJOIN)
+            || !self.operator_granted_rooms(&session.ns, &session.user).contains(room.as_str())
+        {
+            return;
+        }
+        let mut rooms = self.rejoinable_rooms(&session.sid);
+        if !rooms.contains(room.as_str()) && rooms.len() < self.limits.rooms_per_user {
+            rooms.insert(room.as_str());
+            self.put_row(keys::session_rejoins_key(&session.sid), &rooms);
+            self.put_empty_row(keys::sid_in_room_key(Table::RejoinRights, &session.ns, room, &session.sid));
+        }
+    }
+
+    /// Removes a session's right to rejoin a room. Returns false if it had none.
+    pub(in crate::state) fn remove_rejoin_right(&mut self, ns: &Namespace, room: &Room, sid: &Sid) -> bool {
+        let had = self.kv.delete(&keys::sid_in_room_key(Table::RejoinRights, ns, room, sid));
+        if had {
+            let mut rooms = self.rejoinable_rooms(sid);
+            rooms.remove(room.as_str());
+            self.put_set_or_delete_empty(keys::session_rejoins_key(sid), &rooms);
+        }
+        had
+    }
+
+    /// Deletes the rejoin rights of a session that ends.
+    pub(in crate::state) fn delete_rejoin_rights(&mut self, session: &Session) {
+        for room in self.rejoinable_rooms(&session.sid).names().filter_map(Room::new) {
+            self.remove_rejoin_right(&session.ns, &room, &session.sid);
+        }
+    }
+
+    fn rejoinable_rooms(&self, sid: &Sid) -> NameSet {
+        self.get_row(&keys::session_rejoins_key(sid)).unwrap_or_default()
+    }
+}

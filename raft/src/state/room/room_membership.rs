@@ -1,0 +1,292 @@
+//! Rooms and their members: joining and leaving.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    access::Action,
+    command::{
+        Effect, Namespace, Position, Refusal, Reply, Room, RoomEntryBody, SessionEpoch, Stamp, User, UserChange,
+    },
+    keys::{self, Table},
+    level,
+    state::{State, name_set::NameSet},
+};
+
+/// Counts of a room, and the start of its history.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RoomRecord {
+    pub members: u64,
+    /// Number of sessions that entered the room individually.
+    pub entered: u64,
+    /// Number of entries in the history: messages, tombstones below level 6, and also joins and leaves as long as the
+    /// room has no record of its member events.
+    pub entries: u64,
+    pub bytes: u64,
+    /// Position of the last entry that was trimmed. All later ones are kept, except those that an operator deleted.
+    pub floor: Position,
+    /// Time of the oldest entry.
+    pub oldest: Stamp,
+}
+
+/// A room and its namespace.
+pub type RoomName = (Namespace, Room);
+
+/// Positions of a join and of the leave after it, both included.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MembershipSpan {
+    pub joined: Position,
+    pub left: Option<Position>,
+}
+
+/// The times at which a user was a member of a room: the last two spans, and the end of the last one that was dropped.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MembershipSpans {
+    pub spans: Vec<MembershipSpan>,
+    pub dropped: Position,
+}
+
+impl MembershipSpans {
+    pub fn is_member(&self) -> bool {
+        self.spans.last().is_some_and(|span| span.left.is_none())
+    }
+
+    /// True if the position lies within one of the spans.
+    pub(in crate::state) fn contains(&self, at: Position) -> bool {
+        self.spans.iter().any(|span| span.joined <= at && span.left.is_none_or(|left| at <= left))
+    }
+}
+
+impl State {
+    pub(in crate::state) fn join_room_as_member(
+        &mut self,
+        by: &SessionEpoch,
+        room: &Room,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let session = self.session_if_allowed(by, room, Action::Join)?;
+        self.unsilence_room(&session, room, effects);
+        match self.has_rejoin_right(&session, room) {
+            true => self.grant_membership(&session.ns, &session.user, room, effects),
+            false => self.add_member(&session.ns, &session.user, room, effects),
+        }
+    }
+
+    pub(in crate::state) fn add_member(
+        &mut self,
+        ns: &Namespace,
+        user: &User,
+        room: &Room,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        self.with_visibility_notices(ns, room, effects, |state, effects| {
+            state.begin_membership(ns, user, room, effects)
+        })
+    }
+
+    /// The same as [`State::add_member`], for a caller that sends the visibility notices itself.
+    pub(super) fn begin_membership(
+        &mut self,
+        ns: &Namespace,
+        user: &User,
+        room: &Room,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let is_new = match self.conversation(ns, room) {
+            Some(conversation) if !conversation.has_user(user) => return Err(Refusal::Forbidden),
+            Some(_) => self.add_user_conversation(ns, user, room, effects),
+            None => self.add_joined_room(ns, user, room)?,
+        };
+        if !is_new {
+            return Ok(Reply::Joined { count: self.room(ns, room).map_or(0, |record| record.members) });
+        }
+        let mut spans = self.take_former_membership_spans(ns, user, room);
+        if spans.spans.len() == 2 {
+            let first = spans.spans.remove(0);
+            spans.dropped = spans.dropped.max(self.span_replay_floor(ns, room, &first));
+        }
+        spans.spans.push(MembershipSpan { joined: self.position, left: None });
+        self.put_new_row(keys::room_member_key(ns, room, user), &spans);
+        effects.push(Effect::Member { ns: ns.clone(), user: user.clone(), room: room.clone(), joined: true });
+        let record =
+            self.record_member_event(ns, room, user, RoomEntryBody::Joined, |record| record.members += 1, effects);
+        if !self.has_member_events(ns, room, record.members) {
+            self.publish_user_event(ns, user, UserChange::Joined(self.member_room(ns, user, room)), effects);
+        }
+        effects.extend(self.receipts_switch(ns, room, user, record.members - 1, record.members));
+        Ok(Reply::Joined { count: record.members })
+    }
+
+    /// Adds a room to the user's list. Returns false if it was already there.
+    fn add_joined_room(&mut self, ns: &Namespace, user: &User, room: &Room) -> Result<bool, Refusal> {
+        let rooms_max = self.limits.rooms_per_user;
+        let listed = self.update_row(
+            keys::joined_rooms_key(ns, user),
+            |_| NameSet::default(),
+            |rooms| match rooms.contains(room.as_str()) {
+                true => Err(Ok(false)),
+                false if rooms.len() >= rooms_max => Err(Err(Refusal::TooManyRooms)),
+                false => {
+                    rooms.insert(room.as_str());
+                    Ok(true)
+                }
+            },
+        );
+        listed.or_else(|unchanged| unchanged)
+    }
+
+    /// Deletes the rows of a user that belong to a membership which ends.
+    pub(in crate::state) fn delete_membership_rows(&mut self, ns: &Namespace, user: &User, room: &Room) {
+        if self.conversation(ns, room).is_some() {
+            self.remove_user_conversation(ns, user, room);
+        } else {
+            self.delete_membership_grant(ns, user, room);
+            let mut rooms = self.joined_rooms(ns, user);
+            rooms.remove(room.as_str());
+            self.put_set_or_delete_empty(keys::joined_rooms_key(ns, user), &rooms);
+        }
+        self.kv.delete(&keys::read_mark_key(ns, user, room));
+        self.delete_unused_user_rows(ns, user);
+    }
+
+    /// Removes and returns the record of the user's earlier membership spans in the room.
+    fn take_former_membership_spans(&mut self, ns: &Namespace, user: &User, room: &Room) -> MembershipSpans {
+        let kv = &self.kv;
+        if self
+            .never_left_cache
+            .has_never_left(keys::former_member_key_prefix(ns, user), |rows| kv.scan(rows).next().is_none())
+        {
+            return MembershipSpans::default();
+        }
+        let row = keys::former_member_key(ns, user, room);
+        let spans = self.get_row(&row);
+        if spans.is_some() {
+            self.kv.delete(&row);
+        }
+        spans.unwrap_or_default()
+    }
+
+    pub(in crate::state) fn leave_room_as_member(
+        &mut self,
+        by: &SessionEpoch,
+        room: &Room,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let mut session = self.session_at_epoch(by)?;
+        // Leaving also undoes this session's `Enter` (from level 3 on), because the session should receive nothing more
+        // from the room.
+        let exited = self.cluster_supports(level::SESSION_ONLY) && self.exit_if_entered(&mut session, room, effects);
+        if !self.is_member(&session.ns, &session.user, room) {
+            return if exited { Ok(Reply::Done) } else { Err(Refusal::NotMember) };
+        }
+        self.add_rejoin_right(&session, room);
+        self.remove_member(&session.ns, &session.user, room, effects);
+        Ok(Reply::Done)
+    }
+
+    pub(in crate::state) fn remove_member(
+        &mut self,
+        ns: &Namespace,
+        user: &User,
+        room: &Room,
+        effects: &mut Vec<Effect>,
+    ) {
+        self.with_visibility_notices(ns, room, effects, |state, effects| state.end_membership(ns, user, room, effects));
+    }
+
+    fn end_membership(&mut self, ns: &Namespace, user: &User, room: &Room, effects: &mut Vec<Effect>) {
+        let member = keys::room_member_key(ns, room, user);
+        let Some(mut spans) = self.get_row::<MembershipSpans>(&member) else { return };
+        if let Some(span) = spans.spans.last_mut() {
+            span.left = Some(self.position);
+            self.record_own_leave(ns, user, room, span, effects);
+        }
+        self.kv.delete(&member);
+        self.never_left_cache.record_leave(&keys::former_member_key_prefix(ns, user));
+        self.put_row(keys::former_member_key(ns, user, room), &spans);
+        self.put_row(keys::leave_index_key(ns, room, self.position), user);
+        self.delete_membership_rows(ns, user, room);
+        let record =
+            self.record_member_event(ns, room, user, RoomEntryBody::Left, |record| record.members -= 1, effects);
+        effects.push(Effect::Member { ns: ns.clone(), user: user.clone(), room: room.clone(), joined: false });
+        effects.extend(self.receipts_switch(ns, room, user, record.members + 1, record.members));
+        // A grant ends with the membership, but a session that has entered a conversation stays in it.
+        if record.entered > 0 && self.conversation(ns, room).is_some() {
+            effects.push(Effect::Granted { ns: ns.clone(), user: user.clone(), room: room.clone() });
+        }
+    }
+
+    /// Adds the end of a membership to its user's events. A room without member events drops the span at once, so the
+    /// event keeps what a replay needs of it.
+    fn record_own_leave(
+        &mut self,
+        ns: &Namespace,
+        user: &User,
+        room: &Room,
+        span: &MembershipSpan,
+        effects: &mut Vec<Effect>,
+    ) {
+        let is_announced = self.has_member_events(ns, room, self.room_record_or_new(ns, room).members);
+        let last_message = if is_announced { Position(0) } else { self.span_replay_floor(ns, room, span) };
+        let room = self.member_room(ns, user, room);
+        let left = UserChange::Left { room, joined: span.joined, last_message, is_room_deleted: false };
+        match is_announced {
+            true => self.store_user_event(ns, user, left),
+            false => self.publish_user_event(ns, user, left, effects),
+        }
+    }
+
+    /// Position of the last trimmed entry among all rooms that were deleted.
+    pub(super) fn deleted_rooms_floor(&self) -> Position {
+        self.get_row(&keys::meta_row_key("swept")).unwrap_or_default()
+    }
+
+    pub(in crate::state) fn room_record_or_new(&self, ns: &Namespace, room: &Room) -> RoomRecord {
+        self.room(ns, room).unwrap_or_else(|| self.new_room_record())
+    }
+
+    /// Record for a new room. A room of that name may have existed before, so its floor is the last one of all
+    /// deleted rooms.
+    pub(in crate::state) fn new_room_record(&self) -> RoomRecord {
+        RoomRecord { floor: self.deleted_rooms_floor(), ..RoomRecord::default() }
+    }
+
+    /// Changes a room's counts.
+    pub(in crate::state) fn update_room(&mut self, ns: &Namespace, room: &Room, change: impl FnOnce(&mut RoomRecord)) {
+        let mut record = self.room_record_or_new(ns, room);
+        change(&mut record);
+        self.put_room(ns, room, &record);
+    }
+
+    /// Stores the record, or deletes a room in which nothing is left. The end of its history is then recorded in one
+    /// value for all deleted rooms.
+    pub(in crate::state) fn put_room(&mut self, ns: &Namespace, room: &Room, record: &RoomRecord) {
+        let has_events = || self.member_event_counts(ns, room).is_some_and(|events| events.entries > 0);
+        if record.members + record.entered + record.entries > 0 || has_events() {
+            return self.put_row(keys::room_row_key(ns, room), record);
+        }
+        let changes = self.room_change_counts(ns, room).unwrap_or_default();
+        if changes.deletions > 0 || self.room_data(ns, room).json.is_some() {
+            return self.put_row(keys::room_row_key(ns, room), record);
+        }
+        self.delete_room_records(ns, room);
+        let floor = record.floor.max(changes.floor);
+        if floor > self.deleted_rooms_floor() {
+            self.put_row(keys::meta_row_key("swept"), &floor);
+        }
+    }
+
+    /// Deletes the records of a room whose lists are empty.
+    pub(in crate::state) fn delete_room_records(&mut self, ns: &Namespace, room: &Room) {
+        for table in
+            [Table::Rooms, Table::MemberEventCounts, Table::RoomChanges, Table::DeletedMemberEvents, Table::RoomData]
+        {
+            self.kv.delete(&keys::per_room_key(table, ns, room));
+        }
+        for table in [Table::History, Table::MemberEvents, Table::Deletions] {
+            self.oldest_cache.invalidate(&keys::room_entries_key_prefix(table, ns, room));
+        }
+        self.delete_trimmed_authors(ns, room);
+        self.delete_import_rows(ns, room);
+        self.delete_conversation(ns, room);
+    }
+}

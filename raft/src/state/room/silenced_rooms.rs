@@ -1,0 +1,97 @@
+//! Silenced (muted) rooms: rooms that a single session has exited, while its user stays a member.
+//!
+//! Invariants:
+//! - A session that has silenced a room has not entered it, and receives nothing there. The silence ends when the
+//!   session joins or enters the room again, or when the session ends. It does not end when its user leaves and joins
+//!   again.
+//! - There are no silences below level 3.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    command::{Effect, Namespace, Position, Refusal, Room, Sid},
+    keys, level,
+    state::{State, session::Session},
+};
+
+/// Number of ended silences that are kept for a session. If one is dropped, a replay contains the messages that were
+/// sent during it.
+const ENDED_SILENCED_RANGES_MAX: usize = 16;
+
+/// Range of positions in which a session receives nothing in a room.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SilencedRange {
+    pub room: Room,
+    pub since: Position,
+    pub until: Option<Position>,
+}
+
+impl State {
+    pub fn is_room_silenced(&self, ns: &Namespace, room: &Room, sid: &Sid) -> bool {
+        self.cluster_supports(level::SESSION_ONLY) && self.kv.has(&keys::silenced_session_key(ns, room, sid))
+    }
+
+    /// A session's silenced ranges, oldest first.
+    pub(in crate::state) fn silenced_ranges(&self, sid: &Sid) -> Vec<SilencedRange> {
+        self.get_row(&keys::session_silences_key(sid)).unwrap_or_default()
+    }
+
+    /// Rooms that are currently silenced for the session.
+    pub(in crate::state) fn silenced_rooms(&self, sid: &Sid) -> Vec<Room> {
+        let silences = self.silenced_ranges(sid).into_iter();
+        silences.filter(|silence| silence.until.is_none()).map(|silence| silence.room).collect()
+    }
+
+    /// Silences a room of the session's user for this session.
+    pub(super) fn silence_room(
+        &mut self,
+        session: &Session,
+        room: &Room,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Refusal> {
+        let mut silences = self.silenced_ranges(&session.sid);
+        if silences.iter().filter(|silence| silence.until.is_none()).count() as u64 >= self.limits.rooms_per_user {
+            return Err(Refusal::TooManyRooms);
+        }
+        silences.push(SilencedRange { room: room.clone(), since: self.position, until: None });
+        self.put_row(keys::session_silences_key(&session.sid), &silences);
+        self.put_empty_row(keys::silenced_session_key(&session.ns, room, &session.sid));
+        effects.push(room_silenced_effect(session, room, true));
+        Ok(())
+    }
+
+    /// Ends the session's silence in a room, if there is one.
+    pub(super) fn unsilence_room(&mut self, session: &Session, room: &Room, effects: &mut Vec<Effect>) {
+        if !self.cluster_supports(level::SESSION_ONLY)
+            || !self.kv.delete(&keys::silenced_session_key(&session.ns, room, &session.sid))
+        {
+            return;
+        }
+        let mut silences = self.silenced_ranges(&session.sid);
+        for silence in silences.iter_mut().filter(|silence| silence.room == *room && silence.until.is_none()) {
+            silence.until = Some(self.position);
+        }
+        if silences.iter().filter(|silence| silence.until.is_some()).count() > ENDED_SILENCED_RANGES_MAX
+            && let Some(oldest) = silences.iter().position(|silence| silence.until.is_some())
+        {
+            silences.remove(oldest);
+        }
+        self.put_row(keys::session_silences_key(&session.sid), &silences);
+        effects.push(room_silenced_effect(session, room, false));
+    }
+
+    /// Deletes the silences of a session that ends.
+    pub(in crate::state) fn delete_silenced_ranges(&mut self, session: &Session) {
+        if !self.cluster_supports(level::SESSION_ONLY) {
+            return;
+        }
+        for room in self.silenced_rooms(&session.sid) {
+            self.kv.delete(&keys::silenced_session_key(&session.ns, &room, &session.sid));
+        }
+        self.kv.delete(&keys::session_silences_key(&session.sid));
+    }
+}
+
+fn room_silenced_effect(session: &Session, room: &Room, silenced: bool) -> Effect {
+    Effect::Silenced { sid: session.sid.clone(), ns: session.ns.clone(), room: room.clone(), silenced }
+}

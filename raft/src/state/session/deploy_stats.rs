@@ -1,0 +1,294 @@
+//! Statistics of the last deploy: what clients noticed during a rolling restart of the nodes. Added in level 3.
+//!
+//! ```text
+//! a node takes the drain token ─▶ its sessions lose their transport ─▶ they are resumed on other nodes ─▶ the next node …
+//! ```
+//!
+//! The record is part of the state, so every node can show it, also after its own restart. It does not depend on a
+//! deploy tool: a node takes the token at every planned stop.
+//!
+//! Invariants:
+//! - A deploy continues with the next node, and is replaced when another deploy begins: when one of its nodes drains
+//!   again in a later incarnation, or at the first drain after it was [ended](crate::command::Command::EndDeploy) or idle
+//!   for [`DEPLOY_IDLE_TIMEOUT_MS`].
+//! - A session has *moved* if it lost its transport because its node drained, or the node that proxied it. It is
+//!   *recovered* if its client is back, and *lost* if it ended first. It is *away* until one of the two happens:
+//!   `moved = recovered + lost + away`. A session that is [inherited](crate::command::Command::Keep) in an upgrade in place
+//!   has not moved.
+//! - A client that returns without a `pid` does not say which session it had. So any moved session of its user is
+//!   [marked](DeployMark) as recovered, and is not ended: it may belong to another device. If that device resumes it, its
+//!   gap is corrected, and the mark passes to the user's next moved session.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::Session;
+use crate::{
+    command::{Incarnation, Namespace, NodeId, Refusal, Reply, SessionEpoch, Sid, Stamp, User},
+    keys, level,
+    state::{Proposer, State},
+};
+
+/// Idle time after which the next drain begins a new deploy.
+const DEPLOY_IDLE_TIMEOUT_MS: Stamp = 3_600_000;
+/// Row of the table `meta` that exists from an operator's end of a deploy until the next drain.
+const DEPLOY_ENDED_ROW: &str = "deploy_ended";
+/// Gaps shorter than this number of milliseconds are counted exactly, longer ones to one part in this number.
+const RESUME_GAP_PRECISION: u64 = 64;
+
+/// The last deploy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Deploy {
+    /// Its nodes, in the order in which they were drained.
+    pub nodes: Vec<DrainedNode>,
+    /// Time of the last change of this record, not counting sessions that were lost.
+    pub changed: Stamp,
+    pub moved: u64,
+    pub recovered: u64,
+    pub lost: u64,
+    /// Histogram of the gaps. The key is the lower bound of a bucket, in milliseconds.
+    pub gaps: BTreeMap<u64, u64>,
+    pub longest_ms: Option<u64>,
+}
+
+/// A node that drained.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrainedNode {
+    pub node: NodeId,
+    pub incarnation: Incarnation,
+    pub since: Stamp,
+}
+
+/// Exception to the rule that a session has moved if its own node drained. Added in level 7.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DeployMark {
+    /// The node that proxied it began to release it at this time. It moves, although its own node does not drain.
+    ProxyDrained(Stamp),
+    /// Its user returned with a new session at this time. It is counted as recovered, and must not be counted again.
+    Returned(Stamp),
+}
+
+impl Deploy {
+    /// Percentile of the gaps of the recovered sessions, by nearest rank. It is exact to one part in 64.
+    pub fn gap_ms(&self, percent: u64) -> Option<u64> {
+        let rank = (self.gaps.values().sum::<u64>() * percent).div_ceil(100).max(1);
+        let mut seen = 0;
+        self.gaps.iter().find_map(|(ms, count)| {
+            seen += count;
+            (seen >= rank).then_some(*ms)
+        })
+    }
+
+    /// Number of moved sessions that have neither been resumed nor ended yet.
+    pub fn unresumed_session_count(&self) -> u64 {
+        self.moved.saturating_sub(self.recovered + self.lost)
+    }
+
+    fn is_continued_by_drain(&self, by: Proposer, now: Stamp) -> bool {
+        let again = self.nodes.iter().any(|drained| drained.node == by.node && drained.incarnation != by.incarnation);
+        !again && now.saturating_sub(self.changed) < DEPLOY_IDLE_TIMEOUT_MS
+    }
+
+    /// True if this time is not before the deploy's first drain.
+    fn has_begun_by(&self, time: Stamp) -> bool {
+        self.nodes.first().is_some_and(|first| first.since <= time)
+    }
+
+    /// True if the session lost its transport while its node was draining.
+    fn was_session_drained(&self, session: &Session, lost: Stamp) -> bool {
+        let mut nodes = self.nodes.iter();
+        nodes.any(|at| (at.node, at.incarnation) == (session.node, session.incarnation) && at.since <= lost)
+    }
+
+    fn record_recovery(&mut self, gap_ms: Option<u64>) {
+        self.recovered += 1;
+        gap_ms.into_iter().for_each(|ms| self.record_resume_gap(ms));
+    }
+
+    fn remove_resume_gap(&mut self, ms: u64) {
+        self.gaps.entry(resume_gap_bucket(ms)).and_modify(|clients| *clients -= 1);
+        self.gaps.retain(|_, clients| *clients > 0);
+    }
+
+    fn record_resume_gap(&mut self, ms: u64) {
+        *self.gaps.entry(resume_gap_bucket(ms)).or_default() += 1;
+        self.longest_ms = self.longest_ms.max(Some(ms));
+    }
+}
+
+/// Lower bound of the histogram bucket that contains this gap.
+fn resume_gap_bucket(ms: u64) -> u64 {
+    let step = (ms / RESUME_GAP_PRECISION).checked_ilog2().map_or(0, |log| log + 1);
+    ms >> step << step
+}
+
+impl State {
+    /// The last deploy. `None` before the first one.
+    pub fn last_deploy_stats(&self) -> Option<Deploy> {
+        self.get_row(&keys::meta_row_key("deploy"))
+    }
+
+    /// Records that a node has taken the drain token.
+    pub(in crate::state) fn record_drain_start(&mut self, by: Proposer) {
+        if !self.cluster_supports(level::DEPLOY_RECORD) {
+            return;
+        }
+        let was_ended = self.kv.get(&keys::meta_row_key(DEPLOY_ENDED_ROW)).is_some();
+        if was_ended {
+            self.kv.delete(&keys::meta_row_key(DEPLOY_ENDED_ROW));
+        }
+        let continued =
+            self.last_deploy_stats().filter(|deploy| !was_ended && deploy.is_continued_by_drain(by, self.clock));
+        let mut deploy = continued.unwrap_or_default();
+        if !deploy.nodes.iter().any(|drained| drained.node == by.node) {
+            deploy.nodes.push(DrainedNode { node: by.node, incarnation: by.incarnation, since: self.clock });
+        }
+        self.put_deploy(deploy);
+    }
+
+    /// Makes the next drain begin another deploy. The last record stays until then.
+    pub(in crate::state) fn end_deploy(&mut self) -> Result<Reply, Refusal> {
+        self.put_row(keys::meta_row_key(DEPLOY_ENDED_ROW), &true);
+        Ok(Reply::Done)
+    }
+
+    /// Records that a node has released the drain token.
+    pub(in crate::state) fn record_drain_end(&mut self) {
+        if let Some(deploy) = self.last_deploy_stats() {
+            self.put_deploy(deploy);
+        }
+    }
+
+    /// Records the loss of these sessions' transports.
+    pub(super) fn record_drained_sessions(&mut self, lost: &[Session]) {
+        let Some(mut deploy) = self.last_deploy_stats() else { return };
+        let moved = lost.iter().filter(|session| self.counts_in_deploy(&deploy, session)).count() as u64;
+        if moved > 0 {
+            deploy.moved += moved;
+            self.put_deploy(deploy);
+        }
+    }
+
+    /// Marks attached sessions as moving, because the node that proxies them drains.
+    pub(in crate::state) fn record_drained_proxy(&mut self, epochs: &[SessionEpoch]) -> Result<Reply, Refusal> {
+        let Some(deploy) = self.drain_token().and_then(|_| self.last_deploy_stats()) else { return Ok(Reply::Done) };
+        for epoch in epochs {
+            let is_attached = self.session_at_epoch(epoch).is_ok_and(|session| self.is_attached(&session));
+            if is_attached && self.deploy_mark(&deploy, &epoch.sid).is_none() {
+                self.put_row(keys::deploy_mark_key(&epoch.sid), &DeployMark::ProxyDrained(self.clock));
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Counts one moved session of this user as recovered at the time `at`, if there is one.
+    pub(in crate::state) fn record_return(&mut self, ns: &Namespace, user: &User, at: Stamp) -> Result<Reply, Refusal> {
+        if let Some(session) = self.session_awaiting_return(ns, user)
+            && let Some(deploy) = self.last_deploy_stats()
+        {
+            let gap_ms = self.gap_until(&session, at);
+            self.record_drained_outcome(deploy, &session, |deploy| deploy.record_recovery(gap_ms));
+            self.put_row(keys::deploy_mark_key(&session.sid), &DeployMark::Returned(at));
+        }
+        Ok(Reply::Done)
+    }
+
+    /// The session that [`Returned`](crate::command::Command::Returned) would count: the one that has been away for
+    /// longest. An attached session that is about to move counts too, because a client may return before the loss is recorded.
+    pub fn session_awaiting_return(&self, ns: &Namespace, user: &User) -> Option<Session> {
+        let deploy = self.last_deploy_stats()?;
+        if deploy.unresumed_session_count() == 0 && self.clock.saturating_sub(deploy.changed) >= DEPLOY_IDLE_TIMEOUT_MS
+        {
+            return None;
+        }
+        let is_draining = self.drain_token().is_some();
+        let mut sessions = self.sessions_of(ns, user);
+        sessions
+            .retain(|session| (is_draining || !self.is_attached(session)) && self.counts_in_deploy(&deploy, session));
+        sessions.into_iter().min_by_key(|session| (self.lost_since(session).unwrap_or(Stamp::MAX), session.first))
+    }
+
+    /// Records that a session was resumed. `before` is its previous record. A resume may come before the loss is
+    /// recorded.
+    pub(super) fn record_deploy_session_resume(&mut self, before: &Session, gap_ms: Option<u64>) {
+        let Some(mut deploy) = self.last_deploy_stats() else { return };
+        let Some(DeployMark::Returned(at)) = self.deploy_mark(&deploy, &before.sid) else {
+            return self.record_drained_outcome(deploy, before, |deploy| deploy.record_recovery(gap_ms));
+        };
+        // The return that was counted for this session was that of another device.
+        self.gap_until(before, at).into_iter().for_each(|ms| deploy.remove_resume_gap(ms));
+        gap_ms.into_iter().for_each(|ms| deploy.record_resume_gap(ms));
+        self.put_deploy(deploy);
+        _ = self.record_return(&before.ns, &before.user, at);
+    }
+
+    /// Time from the loss of a session's transport until `at`. `None` if it was attached then.
+    fn gap_until(&self, session: &Session, at: Stamp) -> Option<u64> {
+        at.checked_sub(self.lost_since(session)?)
+    }
+
+    /// Records the end of a session. It counts as lost if it was away.
+    pub(super) fn record_deploy_session_end(&mut self, session: &Session) {
+        if !self.is_attached(session)
+            && let Some(deploy) = self.last_deploy_stats()
+        {
+            self.record_drained_outcome(deploy, session, |deploy| deploy.lost += 1);
+        }
+    }
+
+    fn record_drained_outcome(&mut self, mut deploy: Deploy, session: &Session, record: impl FnOnce(&mut Deploy)) {
+        if !self.counts_in_deploy(&deploy, session) {
+            return;
+        }
+        if session.lost_at.is_none() {
+            deploy.moved += 1;
+        }
+        let lost_before = deploy.lost;
+        record(&mut deploy);
+        // A lost session does not prolong the deploy, because it expires long after the last restart.
+        match deploy.lost > lost_before && self.cluster_supports(level::DEPLOY_MARKS) {
+            true => self.put_row(keys::meta_row_key("deploy"), &deploy),
+            false => self.put_deploy(deploy),
+        }
+    }
+
+    /// True if the loss of this session's transport belongs to the deploy, and its outcome is not counted yet.
+    fn counts_in_deploy(&self, deploy: &Deploy, session: &Session) -> bool {
+        match self.deploy_mark(deploy, &session.sid) {
+            Some(DeployMark::ProxyDrained(_)) => true,
+            Some(DeployMark::Returned(_)) => false,
+            None => deploy.was_session_drained(session, self.lost_since(session).unwrap_or(self.clock)),
+        }
+    }
+
+    /// The session's mark, unless that is from an earlier deploy.
+    fn deploy_mark(&self, deploy: &Deploy, sid: &Sid) -> Option<DeployMark> {
+        let mark = self.get_row(&keys::deploy_mark_key(sid));
+        mark.filter(|(DeployMark::ProxyDrained(at) | DeployMark::Returned(at))| deploy.has_begun_by(*at))
+    }
+
+    fn put_deploy(&mut self, deploy: Deploy) {
+        self.put_row(keys::meta_row_key("deploy"), &Deploy { changed: self.clock, ..deploy });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gap_histogram_is_exact_to_one_part_in_64() {
+        let mut deploy = Deploy::default();
+        assert_eq!((deploy.gap_ms(50), deploy.longest_ms), (None, None));
+        (1..=100).for_each(|ms| deploy.record_resume_gap(ms));
+        assert_eq!((deploy.gap_ms(50), deploy.gap_ms(99), deploy.gap_ms(100)), (Some(50), Some(98), Some(100)));
+        for ms in [0, 63, 64, 129, 1_000, 120_001, u64::MAX] {
+            let shortest = resume_gap_bucket(ms);
+            assert!(shortest <= ms && ms - shortest <= ms / RESUME_GAP_PRECISION, "{ms}: {shortest}");
+        }
+        deploy.record_resume_gap(120_001);
+        assert_eq!(deploy.longest_ms, Some(120_001));
+        assert!(deploy.gaps.len() < 100);
+    }
+}

@@ -1,0 +1,96 @@
+//! Rooms and data that application handlers have given a socket. They belong to its session, so they are restored with
+//! it on any node, and end with it. Added in level 5.
+
+use std::collections::BTreeMap;
+
+use super::Session;
+use crate::{
+    command::{Effect, Namespace, Position, Refusal, Reply, SessionEpoch, Sid, SocketChange},
+    keys,
+    state::{State, decode_state_value_or_panic},
+};
+
+impl State {
+    pub(in crate::state) fn apply_socket_change(
+        &mut self,
+        by: &SessionEpoch,
+        change: &SocketChange,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let mut session = self.session_at_epoch(by)?;
+        let sid = by.sid.clone();
+        match change {
+            SocketChange::Join(rooms) => {
+                if !self.kv.has(&keys::socket_row_key(&sid)) {
+                    self.put_row(keys::socket_row_key(&sid), &"{}");
+                }
+                rooms.iter().for_each(|room| self.join_socket_room(&session, room));
+                effects.push(Effect::SocketRooms { sid, rooms: rooms.clone(), joined: true });
+            }
+            SocketChange::Leave(rooms) => {
+                // Broadcasts of a room that was left are not replayed, so the client must have the last one.
+                if let Some(last) = rooms.iter().filter_map(|room| self.leave_socket_room(&session, room)).max() {
+                    session.forgotten = session.forgotten.max(last);
+                    self.put_session(&session);
+                }
+                effects.push(Effect::SocketRooms { sid, rooms: rooms.clone(), joined: false });
+            }
+            SocketChange::Data(json) => self.put_row(keys::socket_row_key(&sid), json),
+            SocketChange::Overflow => self.put_session(&Session { forgotten: Position(u64::MAX), ..session }),
+        }
+        Ok(Reply::Done)
+    }
+
+    fn join_socket_room(&mut self, session: &Session, room: &str) {
+        let key = keys::socket_room_key(&session.sid, room);
+        if self.kv.has(&key) {
+            return;
+        }
+        self.put_row(key, &(room, self.position));
+        let mut record = self.audience_record(&session.ns, Some(room)).unwrap_or_default();
+        record.sockets += 1;
+        self.put_audience(&session.ns, Some(room), &record);
+    }
+
+    /// Removes a session from a socket room. Returns the position of the last broadcast that it got there, if any.
+    fn leave_socket_room(&mut self, session: &Session, room: &str) -> Option<Position> {
+        let key = keys::socket_room_key(&session.sid, room);
+        let (_, since): (String, Position) = self.get_row(&key)?;
+        self.kv.delete(&key);
+        let mut record = self.audience_record(&session.ns, Some(room))?;
+        record.sockets -= 1;
+        self.put_audience(&session.ns, Some(room), &record);
+        Some(record.last).filter(|last| *last > since)
+    }
+
+    /// Deletes the rows of a session's socket. The session's own rows must be gone already.
+    pub(super) fn delete_socket_rows(&mut self, session: &Session) {
+        for room in self.socket_rooms(&session.sid).keys() {
+            self.leave_socket_room(session, room);
+        }
+        self.kv.delete(&keys::socket_row_key(&session.sid));
+        self.delete_empty_audiences(session);
+    }
+
+    /// The socket rooms of a session, each with the position at which it was joined.
+    pub fn socket_rooms(&self, sid: &Sid) -> BTreeMap<String, Position> {
+        // Sessions that only use the chat need no scan.
+        if !self.kv.has(&keys::socket_row_key(sid)) {
+            return BTreeMap::new();
+        }
+        self.kv
+            .scan(&keys::socket_rooms_key_prefix(sid))
+            .map(|(_, value)| decode_state_value_or_panic(&value))
+            .collect()
+    }
+
+    /// The data of a session's socket, as a JSON object.
+    pub fn socket_data(&self, sid: &Sid) -> Option<String> {
+        self.get_row(&keys::socket_row_key(sid))
+    }
+
+    /// True if a session is in this socket room, or has it as its sid.
+    pub fn has_socket_room(&self, ns: &Namespace, room: &str) -> bool {
+        self.audience_has_sessions(ns, Some(room), &self.audience_record(ns, Some(room)).unwrap_or_default())
+    }
+}

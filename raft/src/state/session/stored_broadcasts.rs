@@ -1,0 +1,188 @@
+//! Stored broadcasts: events of application handlers, kept for disconnected clients. Added in level 5.
+//!
+//! An *audience* is a socket room, a single sid, or all sessions of a namespace. A broadcast is stored once, and
+//! indexed under each of its audiences.
+//!
+//! Invariants:
+//! - The index of an audience is complete above its floor. So a busy room does not prevent the clients of a quiet one
+//!   from recovering.
+//! - An audience has a record only while it has a session.
+//! - Each broadcast, and each end of a session, removes the oldest broadcasts that have expired or exceed
+//!   [`STORED_BROADCAST_BYTES_MAX`].
+
+use std::ops::Bound;
+
+use serde::{Deserialize, Serialize};
+
+use super::Session;
+use crate::{
+    command::{Broadcast, Effect, Namespace, Position, Refusal, Reply, Sid, Stamp},
+    keys::{self, Table},
+    state::{State, decode_state_value_or_panic},
+};
+
+/// Largest total size of the stored broadcasts.
+const STORED_BROADCAST_BYTES_MAX: u64 = 64 << 20;
+/// Rough size of the rows of a broadcast, without its contents.
+const BROADCAST_ROW_OVERHEAD_BYTES: u64 = 64;
+/// Largest number of expired broadcasts that one command removes.
+const BROADCAST_EXPIRY_BATCH: usize = 1000;
+
+/// The name of a socket room or a sid. `None` stands for all sessions of the namespace.
+type BroadcastAudience<'a> = Option<&'a str>;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AudienceRecord {
+    /// Number of sessions that have joined it as a socket room.
+    pub sockets: u64,
+    /// Position of its newest broadcast.
+    pub last: Position,
+    /// Position of its newest broadcast that was removed.
+    pub floor: Position,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredBroadcast {
+    pub position: Position,
+    /// Time on the state's clock after which it is removed.
+    pub until: Stamp,
+    pub ns: Namespace,
+    pub broadcast: Broadcast,
+}
+
+/// Totals of all stored broadcasts. The row exists from the cluster's first stored broadcast on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BroadcastTotals {
+    pub bytes: u64,
+    /// Position of the newest broadcast that was removed.
+    pub floor: Position,
+    /// Time on the state's clock before which no broadcast expires.
+    pub due: Stamp,
+}
+
+fn broadcast_audiences(broadcast: &Broadcast) -> impl Iterator<Item = BroadcastAudience<'_>> {
+    broadcast.rooms.iter().map(|room| Some(room.as_str())).chain(broadcast.rooms.is_empty().then_some(None))
+}
+
+fn stored_broadcast_bytes(broadcast: &Broadcast) -> u64 {
+    BROADCAST_ROW_OVERHEAD_BYTES + broadcast.bytes() as u64
+}
+
+impl State {
+    pub(in crate::state) fn store_broadcast(
+        &mut self,
+        ns: &Namespace,
+        broadcast: &Broadcast,
+        keep_ms: u64,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let (position, mut is_received) = (self.position, false);
+        for audience in broadcast_audiences(broadcast) {
+            let record = AudienceRecord { last: position, ..self.audience_record(ns, audience).unwrap_or_default() };
+            if self.put_audience(ns, audience, &record) {
+                self.put_row(keys::audience_index_key(ns, audience, position), &position);
+                is_received = true;
+            }
+        }
+        if is_received {
+            let until = self.clock.saturating_add(keep_ms);
+            let stored = StoredBroadcast { position, until, ns: ns.clone(), broadcast: broadcast.clone() };
+            self.put_new_row(keys::broadcast_row_key(position), &stored);
+            let mut totals = self.broadcast_totals().unwrap_or_default();
+            totals.bytes += stored_broadcast_bytes(broadcast);
+            self.trim_broadcasts(totals);
+            effects.push(Effect::Broadcast { ns: stored.ns, broadcast: Box::new(stored.broadcast) });
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Removes the oldest broadcasts while they are expired or exceed the size limit, and stores the totals.
+    fn trim_broadcasts(&mut self, mut totals: BroadcastTotals) {
+        let (mut removed, now) = (0, self.clock);
+        let is_due = |totals: &BroadcastTotals, removed| {
+            totals.bytes > STORED_BROADCAST_BYTES_MAX || totals.due < now && removed < BROADCAST_EXPIRY_BATCH
+        };
+        while totals.bytes > 0 && is_due(&totals, removed) {
+            let Some(oldest) = self.next_stored_broadcast(totals.floor) else { break };
+            totals.due = oldest.until;
+            if is_due(&totals, removed) {
+                self.remove_broadcast(&oldest);
+                totals.bytes -= stored_broadcast_bytes(&oldest.broadcast);
+                totals.floor = oldest.position;
+                removed += 1;
+            }
+        }
+        self.put_row(keys::meta_row_key("broadcasts"), &totals);
+    }
+
+    fn next_stored_broadcast(&self, position: Position) -> Option<StoredBroadcast> {
+        let mut later =
+            self.kv.scan_from(&[Table::Broadcasts as u8], Bound::Excluded(&keys::broadcast_row_key(position)));
+        later.next().map(|(_, value)| decode_state_value_or_panic(&value))
+    }
+
+    fn remove_broadcast(&mut self, StoredBroadcast { position, ns, broadcast, .. }: &StoredBroadcast) {
+        self.kv.delete(&keys::broadcast_row_key(*position));
+        for audience in broadcast_audiences(broadcast) {
+            self.kv.delete(&keys::audience_index_key(ns, audience, *position));
+            if let Some(record) = self.audience_record(ns, audience) {
+                self.put_row(keys::audience_row_key(ns, audience), &AudienceRecord { floor: *position, ..record });
+            }
+        }
+    }
+
+    /// Deletes the records of audiences whose last session was this one.
+    pub(super) fn delete_empty_audiences(&mut self, session: &Session) {
+        let totals = self.broadcast_totals();
+        // The record of a whole namespace is made only by a broadcast.
+        let all = totals.is_some().then_some(None);
+        for audience in [Some(session.sid.as_str())].into_iter().chain(all) {
+            if let Some(record) = self.audience_record(&session.ns, audience) {
+                self.put_audience(&session.ns, audience, &record);
+            }
+        }
+        if let Some(totals) = totals {
+            self.trim_broadcasts(totals);
+        }
+    }
+
+    pub(in crate::state) fn broadcast_totals(&self) -> Option<BroadcastTotals> {
+        self.get_row(&keys::meta_row_key("broadcasts"))
+    }
+
+    pub(in crate::state) fn audience_record(
+        &self,
+        ns: &Namespace,
+        audience: BroadcastAudience,
+    ) -> Option<AudienceRecord> {
+        self.get_row(&keys::audience_row_key(ns, audience))
+    }
+
+    /// Stores the record of an audience, or deletes it if the audience has no session. Returns true if it was stored.
+    pub(super) fn put_audience(
+        &mut self,
+        ns: &Namespace,
+        audience: BroadcastAudience,
+        record: &AudienceRecord,
+    ) -> bool {
+        let has_receivers = self.audience_has_sessions(ns, audience, record);
+        match has_receivers {
+            true => self.put_row(keys::audience_row_key(ns, audience), record),
+            false => _ = self.kv.delete(&keys::audience_row_key(ns, audience)),
+        }
+        has_receivers
+    }
+
+    pub(super) fn audience_has_sessions(
+        &self,
+        ns: &Namespace,
+        audience: BroadcastAudience,
+        record: &AudienceRecord,
+    ) -> bool {
+        let is_session = |sid: Sid| self.session(&sid).is_some_and(|session| session.ns == *ns);
+        match audience {
+            Some(room) => record.sockets > 0 || Sid::parse(room).is_some_and(is_session),
+            None => self.kv.scan(&keys::namespace_key_prefix(Table::UserSessions, ns)).next().is_some(),
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Applies the operations of each worker once and in order, whichever nodes propose them. Added in level 13.
+
+use std::ops::Bound;
+
+use serde::{Deserialize, Serialize};
+
+use super::Session;
+use crate::{
+    command::{
+        Effect, Refusal, Reply, SessionEpoch, Sid, Stamp, User, WorkerCommand, WorkerId, WorkerOperation, WorkerSession,
+    },
+    keys::{self, Table},
+    level,
+    state::{Proposer, State, decode_state_value_or_panic},
+};
+
+/// Time for which the record of a silent worker is kept. No retry is in flight for that long.
+const WORKER_RECORD_TTL_MS: Stamp = 24 * 3_600_000;
+/// Number of records that each new one checks for expiry. Ids are random, so the next ones are a random sample.
+const WORKER_EXPIRY_SAMPLE: usize = 8;
+
+/// The last operation of a worker.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct WorkerRecord {
+    pub worker: WorkerId,
+    pub sequence: u64,
+    pub at: Stamp,
+}
+
+/// True for the session of a worker's socket. Its user is named after its sid, which no client can choose.
+pub(in crate::state) fn is_worker_session(sid: &Sid, user: &User) -> bool {
+    user.as_str() == sid.as_str()
+}
+
+impl State {
+    /// Sequence number of the last operation of a worker that was applied.
+    pub fn worker_sequence(&self, worker: WorkerId) -> Option<u64> {
+        self.get_row(&keys::worker_row_key(worker)).map(|record: WorkerRecord| record.sequence)
+    }
+
+    /// The epoch with which the client last resumed a session of a worker. Lower generations belong to replaced connections.
+    pub fn last_worker_resume(&self, sid: &Sid) -> Option<SessionEpoch> {
+        Some(SessionEpoch { sid: sid.clone(), generation: self.get_row(&keys::worker_resume_key(sid))? })
+    }
+
+    pub fn is_worker_epoch_replaced(&self, epoch: &SessionEpoch) -> bool {
+        self.last_worker_resume(&epoch.sid).is_some_and(|last| last.generation > epoch.generation)
+    }
+
+    pub(super) fn record_worker_resume(&mut self, session: &Session) {
+        if is_worker_session(&session.sid, &session.user) && self.cluster_supports(level::WORKER_FENCING) {
+            self.put_row(keys::worker_resume_key(&session.sid), &session.generation);
+        }
+    }
+
+    /// Ignores a duplicate, and an operation after a gap. A refused operation counts as applied.
+    pub(in crate::state) fn apply_worker_command(
+        &mut self,
+        &WorkerCommand { worker, sequence, confirmed, ref operation }: &WorkerCommand,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let last = self.worker_sequence(worker);
+        if sequence.checked_sub(1) != Some(last.unwrap_or(0).max(confirmed)) {
+            return Ok(Reply::Done);
+        }
+        if last.is_none() {
+            self.expire_worker_records(worker);
+        }
+        self.put_row(keys::worker_row_key(worker), &WorkerRecord { worker, sequence, at: self.clock });
+        let result = self.apply_worker_operation(operation, effects);
+        effects.push(Effect::WorkerSequence { worker, sequence });
+        result
+    }
+
+    fn apply_worker_operation(
+        &mut self,
+        operation: &WorkerOperation,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        match operation {
+            &WorkerOperation::Open(WorkerSession { ref sid, ref ns, ref pid, node, incarnation }) => {
+                // Only the worker knows who the client is, so each session is a guest that is named after its sid.
+                let user = User::new(sid.as_str()).filter(|_| self.is_live(node, incarnation)).ok_or(Refusal::Moved)?;
+                self.open_session(Proposer { node, incarnation }, sid, ns, &user, true, pid, effects)
+            }
+            WorkerOperation::FencedChange { epoch, .. } if self.is_worker_epoch_replaced(epoch) => Err(Refusal::Moved),
+            WorkerOperation::ChangeSocket { sid, change }
+            | WorkerOperation::FencedChange { epoch: SessionEpoch { sid, .. }, change } => {
+                let session = self.session(sid).ok_or(Refusal::UnknownSession)?;
+                self.apply_socket_change(&session.epoch(), change, effects)
+            }
+            WorkerOperation::Broadcast { ns, broadcast, keep_ms } => {
+                let reply = self.store_broadcast(ns, broadcast, *keep_ms, effects);
+                // Sockets of a worker without recovery have no session, and get the event too.
+                if effects.is_empty() {
+                    effects.push(Effect::Broadcast { ns: ns.clone(), broadcast: Box::new(broadcast.clone()) });
+                }
+                reply
+            }
+            WorkerOperation::Noop => Ok(Reply::Done),
+        }
+    }
+
+    fn expire_worker_records(&mut self, after: WorkerId) {
+        let rows = self.kv.scan_from(&[Table::Workers as u8], Bound::Excluded(&keys::worker_row_key(after)));
+        let sample: Vec<WorkerRecord> =
+            rows.take(WORKER_EXPIRY_SAMPLE).map(|(_, value)| decode_state_value_or_panic(&value)).collect();
+        for record in sample {
+            if self.clock.saturating_sub(record.at) > WORKER_RECORD_TTL_MS {
+                self.kv.delete(&keys::worker_row_key(record.worker));
+            }
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Blocks between users. Added in level 6.
+//!
+//! Invariant: neither of two users writes to the other, or sees it in their conversation, while one has blocked the other.
+
+use crate::{
+    command::{Effect, Namespace, Refusal, Reply, Room, SessionEpoch, User, UserChange},
+    keys::{self, Table},
+    state::{State, name_set::NameSet},
+};
+
+/// Largest number of users that one user has blocked.
+const BLOCKED_USERS_MAX: u64 = 1000;
+
+impl State {
+    /// Blocks or unblocks a user. The blocking user leaves their conversation.
+    pub(in crate::state) fn set_user_blocked(
+        &mut self,
+        by: &SessionEpoch,
+        other: &User,
+        remove: bool,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let session = self.session_at_epoch(by)?;
+        let (ns, user) = (&session.ns, &session.user);
+        let mut blocked = self.blocked_users(ns, user);
+        let room = self.conversation_of(ns, user, other);
+        if blocked.contains(other.as_str()) == remove {
+            match remove {
+                true => blocked.remove(other.as_str()),
+                false if blocked.len() >= BLOCKED_USERS_MAX => return Err(Refusal::TooManyBlocks),
+                false => blocked.insert(other.as_str()),
+            }
+            let key = keys::per_user_key(Table::Blocks, ns, user);
+            match &room {
+                Some(room) => self.with_visibility_notices(ns, room, effects, |state, _| {
+                    state.put_set_or_delete_empty(key, &blocked)
+                }),
+                None => self.put_set_or_delete_empty(key, &blocked),
+            }
+            self.publish_user_event(ns, user, UserChange::Blocked { user: other.clone(), removed: remove }, effects);
+        }
+        if let Some(room) = room.filter(|_| !remove) {
+            self.advance_past_user_event();
+            self.remove_member(ns, user, &room, effects);
+        }
+        Ok(Reply::Done)
+    }
+
+    /// The users that a user has blocked.
+    pub fn blocked_users(&self, ns: &Namespace, user: &User) -> NameSet {
+        self.get_row(&keys::per_user_key(Table::Blocks, ns, user)).unwrap_or_default()
+    }
+
+    pub(in crate::state) fn is_either_user_blocked(&self, ns: &Namespace, one: &User, other: &User) -> bool {
+        self.blocked_users(ns, one).contains(other.as_str()) || self.blocked_users(ns, other).contains(one.as_str())
+    }
+
+    /// True if the room is a conversation in which one user has blocked the other.
+    pub fn is_conversation_blocked(&self, ns: &Namespace, room: &Room) -> bool {
+        let conversation = self.conversation(ns, room);
+        conversation
+            .is_some_and(|it| matches!(&it.users[..], [one, other] if self.is_either_user_blocked(ns, one, other)))
+    }
+}

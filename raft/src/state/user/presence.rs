@@ -1,0 +1,147 @@
+//! Presence: which users are online, as others see it.
+//!
+//! ```text
+//!         its first session is attached                    its last session ends, or the leader
+//! absent ──────────────────────────────▶ present (a row) ───────────────────────────────────────▶ absent
+//!         `online`                                         finds it away for too long: `offline`
+//! ```
+//!
+//! Invariants:
+//! - A present user has a session, with or without a transport. An absent user may have sessions, but none with a
+//!   transport.
+//! - The row holds the position at which one of the user's sessions was last attached. A user is *away* when it is
+//!   present but has no transport. A command about an absence names that position as a fencing token, so it cannot end
+//!   a later presence.
+//! - A node's start or end changes nobody's presence.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    command::{
+        AwayUser, ClusterEventKind, Effect, Namespace, Position, Refusal, Reply, Room, SessionEpoch, Stamp, User,
+    },
+    keys::{self, Table},
+    level,
+    state::{State, session::Session},
+};
+
+impl State {
+    /// True from when the user's first session is attached until its last one has ended or had no transport for too long.
+    pub fn is_online(&self, ns: &Namespace, user: &User) -> bool {
+        self.kv.has(&keys::presence_row_key(ns, user))
+    }
+
+    /// All users that are online, with their namespaces.
+    pub fn online_users(&self) -> BTreeSet<(Namespace, User)> {
+        let rows = self.kv.scan(&[Table::Presence as u8]);
+        let users = rows.filter_map(|(key, _)| {
+            let (ns, user) = keys::split_key_into_two_texts(key.get(1..)?)?;
+            Some((Namespace::new(ns)?, User::new(user)?))
+        });
+        users.collect()
+    }
+
+    /// Rooms whose members are notified when the user comes online or goes offline.
+    pub fn rooms_notified_of_presence(&self, ns: &Namespace, user: &User) -> Vec<Room> {
+        let small =
+            |room: &Room| self.room(ns, room).is_some_and(|record| record.members <= self.limits.presence_limit);
+        self.rooms_of_user(ns, user)
+            .into_iter()
+            .filter(|room| small(room) && self.is_visible_in(ns, room, user))
+            .collect()
+    }
+
+    /// The users of these lost sessions that are away, each once.
+    pub fn away_users(&self, lost: &[SessionEpoch]) -> Vec<AwayUser> {
+        let sessions = lost.iter().filter_map(|epoch| self.session_at_epoch(epoch).ok());
+        let users: BTreeSet<(Namespace, User)> = sessions.map(|session| (session.ns, session.user)).collect();
+        let away = |(ns, user): (Namespace, User)| {
+            let attached = self.last_attach_position(&ns, &user).filter(|_| !self.has_attached_session(&ns, &user))?;
+            Some(AwayUser { ns, user, attached })
+        };
+        users.into_iter().filter_map(away).collect()
+    }
+
+    /// True if the user is still away, and was not attached again since.
+    pub fn is_still_away(&self, away: &AwayUser) -> bool {
+        self.last_attach_position(&away.ns, &away.user) == Some(away.attached)
+            && !self.has_attached_session(&away.ns, &away.user)
+    }
+
+    /// Records that a session of the user is being attached. It must run before the seat is made, so that the session
+    /// is not notified of its own arrival.
+    pub(in crate::state) fn set_online(&mut self, session: &Session, effects: &mut Vec<Effect>) {
+        let Session { ns, user, .. } = session;
+        if !self.is_online(ns, user) {
+            self.notify_presence(ns, user, true, None, effects);
+            self.report_presence(session, ClusterEventKind::Online { ns: ns.clone(), user: user.clone() });
+        }
+        self.put_row(keys::presence_row_key(ns, user), &self.position.clone());
+    }
+
+    /// Ends the presence of the user whose last connection this session had, if it has not ended before.
+    pub(in crate::state) fn set_offline(&mut self, session: &Session, effects: &mut Vec<Effect>) {
+        let Session { ns, user, .. } = session;
+        if let Some(attached) = self.last_attach_position(ns, user) {
+            self.kv.delete(&keys::presence_row_key(ns, user));
+            let since = self.presence_since(ns, user).unwrap_or(attached);
+            self.report_presence(session, ClusterEventKind::Offline { ns: ns.clone(), user: user.clone(), since });
+            let seen = self.record_last_seen(ns, user, self.lost_since(session).unwrap_or(self.clock));
+            self.notify_presence(ns, user, false, seen, effects);
+        }
+    }
+
+    pub(in crate::state) fn expire_presence(
+        &mut self,
+        users: &[AwayUser],
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        for AwayUser { ns, user, attached } in users {
+            if self.last_attach_position(ns, user) == Some(*attached)
+                && !self.has_attached_session(ns, user)
+                && let Some(last) = self.sessions_of(ns, user).into_iter().max_by_key(|it| self.lost_since(it))
+            {
+                self.set_offline(&last, effects);
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Adds an event for the backend.
+    fn report_presence(&mut self, session: &Session, event: ClusterEventKind) {
+        if self.has_events(&session.sid, &session.user) {
+            self.event_facts.presence.push(event);
+        }
+    }
+
+    fn notify_presence(
+        &mut self,
+        ns: &Namespace,
+        user: &User,
+        online: bool,
+        seen: Option<Stamp>,
+        effects: &mut Vec<Effect>,
+    ) {
+        let rooms = self.rooms_notified_of_presence(ns, user);
+        if !rooms.is_empty() {
+            self.record_presence_change(ns, user, effects);
+            effects.push(Effect::Presence { ns: ns.clone(), user: user.clone(), rooms, online, seen });
+        }
+        if self.cluster_supports(level::PRESENCE_SINCE) {
+            self.put_row(keys::per_user_key(Table::PresenceSince, ns, user), &self.position.clone());
+        }
+    }
+
+    /// Position since which the user is online or offline. `None` if that was before level 12, or never changed.
+    pub(super) fn presence_since(&self, ns: &Namespace, user: &User) -> Option<Position> {
+        self.get_row(&keys::per_user_key(Table::PresenceSince, ns, user))
+    }
+
+    fn last_attach_position(&self, ns: &Namespace, user: &User) -> Option<Position> {
+        self.get_row(&keys::presence_row_key(ns, user))
+    }
+
+    fn has_attached_session(&self, ns: &Namespace, user: &User) -> bool {
+        self.sessions_of(ns, user).iter().any(|session| self.is_attached(session))
+    }
+}

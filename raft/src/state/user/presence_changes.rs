@@ -1,0 +1,53 @@
+//! The position of each user's last change of presence, for the replay. Added in level 8.
+//!
+//! Invariant: a user has one row and one index row from the first change that a room was notified of, until it has
+//! neither a session nor a room. So a change costs the same for any number of rooms.
+
+use std::ops::Bound;
+
+use crate::{
+    command::{Effect, Namespace, Position, User},
+    keys::{self, Table},
+    level,
+    state::{State, decode_state_value_or_panic},
+};
+
+impl State {
+    /// Records that the user's presence changes. `effects` are those that the command has had so far.
+    pub(super) fn record_presence_change(&mut self, ns: &Namespace, user: &User, effects: &[Effect]) {
+        if !self.cluster_supports(level::PRESENCE_REPLAY) {
+            return;
+        }
+        // The change needs a position above the offset of any event before it, or a client that recovers in between misses it.
+        let mut recent = effects.iter().rev().take_while(|effect| !matches!(effect, Effect::Presence { .. }));
+        self.position.0 += u64::from(recent.any(|effect| matches!(effect, Effect::Entry { .. })));
+        let position = self.position;
+        self.delete_presence_change(ns, user);
+        self.put_row(keys::per_user_key(Table::PresenceChanges, ns, user), &position);
+        self.put_row(keys::presence_index_key(ns, position, user), &(position, user));
+    }
+
+    pub(super) fn delete_presence_change(&mut self, ns: &Namespace, user: &User) {
+        if let Some(position) = self.last_presence_change(ns, user) {
+            self.kv.delete(&keys::per_user_key(Table::PresenceChanges, ns, user));
+            self.kv.delete(&keys::presence_index_key(ns, position, user));
+        }
+    }
+
+    /// Position of the user's last `online` or `offline`, if a replay can have it.
+    pub fn last_presence_change(&self, ns: &Namespace, user: &User) -> Option<Position> {
+        self.get_row(&keys::per_user_key(Table::PresenceChanges, ns, user))
+    }
+
+    /// The users of a namespace whose presence last changed after a position, in the order of these changes.
+    pub(in crate::state) fn presence_changes_after(
+        &self,
+        ns: &Namespace,
+        after: Position,
+    ) -> impl Iterator<Item = (Position, User)> {
+        let rows = keys::namespace_key_prefix(Table::PresenceIndex, ns);
+        // The server's name is empty, and sorts before all others.
+        let first = keys::presence_index_key(ns, Position(after.0 + 1), &User::SERVER);
+        self.kv.scan_from(&rows, Bound::Included(&first)).map(|(_, value)| decode_state_value_or_panic(&value))
+    }
+}

@@ -1,0 +1,66 @@
+//! Profiles: the data that other members may see of a user, and the time at which it was last seen. Added in level 6.
+//!
+//! Invariants: a user has a profile only after a node has set one, so a cluster that does not publish
+//! profiles stores nothing. A profile is kept as long as its user has a session or a room. Guests have none.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    command::{Namespace, Refusal, Reply, SessionEpoch, Stamp, User},
+    keys::{self, Table},
+    state::State,
+};
+
+/// The data that other members may see of a user.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Profile {
+    /// JSON from the user's token; `null` if it has none.
+    pub info: String,
+    /// Time of day at which the user last had a connection, as of the last time that it went offline.
+    pub seen: Option<Stamp>,
+}
+
+impl State {
+    pub(in crate::state) fn set_profile(&mut self, by: &SessionEpoch, info: Option<&String>) -> Result<Reply, Refusal> {
+        let session = self.session_at_epoch(by)?;
+        let key = keys::per_user_key(Table::Profiles, &session.ns, &session.user);
+        match info.filter(|_| !session.guest) {
+            Some(info) => {
+                let seen = self.get_row::<Profile>(&key).and_then(|profile| profile.seen);
+                self.put_row(key, &Profile { info: info.clone(), seen });
+            }
+            None => _ = self.kv.delete(&key),
+        }
+        Ok(Reply::Done)
+    }
+
+    pub(in crate::state) fn ensure_profile(&mut self, by: &SessionEpoch) -> Result<Reply, Refusal> {
+        let session = self.session_at_epoch(by)?;
+        match self.profile(&session.ns, &session.user) {
+            Some(_) => Ok(Reply::Done),
+            None => self.set_profile(by, Some(&"null".to_owned())),
+        }
+    }
+
+    /// Records that a user with a profile goes offline, and returns when it was last seen. Its connection was lost at `lost` by
+    /// the state's clock.
+    pub(super) fn record_last_seen(&mut self, ns: &Namespace, user: &User, lost: Stamp) -> Option<Stamp> {
+        let seen = Some(self.time().saturating_sub(self.clock.saturating_sub(lost)));
+        let profile = Profile { seen, ..self.profile(ns, user)? };
+        self.put_row(keys::per_user_key(Table::Profiles, ns, user), &profile);
+        seen
+    }
+
+    /// Deletes the profile and the last presence change of a user that has neither a session nor a room.
+    pub(in crate::state) fn delete_unused_user_rows(&mut self, ns: &Namespace, user: &User) {
+        if !self.is_user_known_in_namespace(ns, user) {
+            self.kv.delete(&keys::per_user_key(Table::Profiles, ns, user));
+            self.kv.delete(&keys::per_user_key(Table::PresenceSince, ns, user));
+            self.delete_presence_change(ns, user);
+        }
+    }
+
+    pub fn profile(&self, ns: &Namespace, user: &User) -> Option<Profile> {
+        self.get_row(&keys::per_user_key(Table::Profiles, ns, user))
+    }
+}

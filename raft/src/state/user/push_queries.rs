@@ -1,0 +1,56 @@
+//! The two queries with which a backend pushes each unread message once.
+//!
+//! A member is either offline or online at the position of a message. The first query finds the offline ones. The second
+//! finds the message when an online one goes offline. Both compare positions, so no member is found by both, however late
+//! they run. A banned user keeps its memberships but may read nothing, so neither query has anything for it.
+
+use std::ops::Bound;
+
+use crate::{
+    command::{Namespace, Position, Room, RoomEntry, User},
+    keys::{self, Table},
+    state::{State, decode_state_value_or_panic, room::room_membership::MembershipSpans},
+};
+
+impl State {
+    /// Scans the next `limit` members after a name. Returns those that were members at `message` and have been offline since
+    /// before it, and a cursor if there may be more.
+    pub fn offline_recipients(
+        &self,
+        (ns, room): (&Namespace, &Room),
+        message: Position,
+        after: Option<&User>,
+        limit: usize,
+    ) -> (Vec<User>, Option<User>) {
+        let prefix = keys::room_members_key_prefix(ns, room);
+        let from = after.map(|user| keys::room_member_key(ns, room, user));
+        let from = from.as_deref().map_or(Bound::Included(prefix.as_slice()), Bound::Excluded);
+        let (mut found, mut next) = (Vec::new(), None);
+        for (nth, (key, value)) in (1..=limit).zip(self.kv.scan_from(&prefix, from)) {
+            let Some(user) = keys::last_text_in_key(&prefix, &key).and_then(User::new) else { continue };
+            next = (nth == limit).then(|| user.clone());
+            let MembershipSpans { spans, .. } = decode_state_value_or_panic(&value);
+            let was_member = spans.last().is_some_and(|span| span.joined <= message);
+            let was_offline = || !self.is_online(ns, &user) && self.presence_since(ns, &user) < Some(message);
+            if was_member && was_offline() && self.active_ban(&user).is_none() {
+                found.push(user);
+            }
+        }
+        (found, next)
+    }
+
+    /// The messages in `(after, upto]` that are above a member's read mark, oldest first. They include the member's own.
+    pub fn messages_above_read_mark(
+        &self,
+        (ns, room): (&Namespace, &Room),
+        user: &User,
+        (after, upto): (Position, Position),
+    ) -> impl Iterator<Item = RoomEntry> {
+        let floor = if self.active_ban(user).is_some() { upto } else { self.unread_floor(ns, user, room) };
+        let ranges = self.live_ranges(ns, room, after.max(floor), upto);
+        let entries = ranges
+            .into_iter()
+            .flat_map(move |(after, upto)| self.room_entries_in_range(Table::History, ns, room, after, upto));
+        entries.filter(|entry| entry.what.message().is_some())
+    }
+}

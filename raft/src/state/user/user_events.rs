@@ -1,0 +1,135 @@
+//! The log of a user's own [events](UserEvent), from which a session that recovers learns of them. Added in level 8.
+//!
+//! Invariants:
+//! - A user has a log only while it has a session. The log is bounded, and complete above its floor.
+//! - Joins are not stored. A membership has the position of its join, and so has the event of its end.
+//! - No two events for one session have the same position, so a client can recover between any two.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    command::{Effect, MemberRoom, Namespace, Position, Room, User, UserChange, UserEvent},
+    keys::{self, Table},
+    level,
+    state::{State, room::room_membership::MembershipSpans, session::Session},
+};
+
+/// Number of events that a user's log keeps. A client that has missed more cannot recover.
+const USER_EVENTS_MAX: u64 = 1000;
+
+/// Bounds of a user's log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UserEventLog {
+    /// Sequence number of the next event.
+    pub next: u64,
+    /// Position of the last event that was trimmed.
+    pub floor: Position,
+}
+
+impl UserEventLog {
+    fn kept_numbers(self) -> std::ops::Range<u64> {
+        self.next.saturating_sub(USER_EVENTS_MAX)..self.next
+    }
+}
+
+impl State {
+    /// Notifies the user's sessions of a change at the current position, also those that are away.
+    pub(in crate::state) fn publish_user_event(
+        &mut self,
+        ns: &Namespace,
+        user: &User,
+        change: UserChange,
+        effects: &mut Vec<Effect>,
+    ) {
+        if self.cluster_supports(level::USER_EVENTS) {
+            let event = Box::new(UserEvent { position: self.position, change: change.clone() });
+            effects.push(Effect::User { ns: ns.clone(), user: user.clone(), event });
+            self.store_user_event(ns, user, change);
+        }
+    }
+
+    /// Stores a change for the sessions that are away. Another effect notifies the attached ones.
+    pub(in crate::state) fn store_user_event(&mut self, ns: &Namespace, user: &User, change: UserChange) {
+        if !self.cluster_supports(level::USER_EVENTS)
+            || matches!(change, UserChange::Joined(_))
+            || !self.has_sessions(ns, user)
+        {
+            return;
+        }
+        let mut log = self.user_event_log(ns, user);
+        if let Some(oldest) = log.next.checked_sub(USER_EVENTS_MAX) {
+            let key = keys::user_event_key(ns, user, oldest);
+            log.floor = self.get_row(&key).map_or(log.floor, |event: UserEvent| event.position);
+            self.kv.delete(&key);
+        }
+        self.put_new_row(keys::user_event_key(ns, user, log.next), &UserEvent { position: self.position, change });
+        log.next += 1;
+        self.put_row(keys::per_user_key(Table::UserEventLogs, ns, user), &log);
+    }
+
+    /// Moves to the next position, because the command has published a user event and goes on to cause another event.
+    pub(in crate::state) fn advance_past_user_event(&mut self) {
+        self.position.0 += u64::from(self.cluster_supports(level::USER_EVENTS));
+    }
+
+    /// Deletes the log of a user whose last session ends.
+    pub(in crate::state) fn delete_user_events(&mut self, ns: &Namespace, user: &User) {
+        for number in self.user_event_log(ns, user).kept_numbers() {
+            self.kv.delete(&keys::user_event_key(ns, user, number));
+        }
+        self.kv.delete(&keys::per_user_key(Table::UserEventLogs, ns, user));
+    }
+
+    /// Describes a room that the user is a member of.
+    pub(in crate::state) fn member_room(&self, ns: &Namespace, user: &User, room: &Room) -> MemberRoom {
+        match self.conversation(ns, room) {
+            Some(it) => MemberRoom::Conversation { room: room.clone(), with: it.other_user(user).cloned() },
+            None => {
+                let is_granted = self.operator_granted_rooms(ns, user).contains(room.as_str());
+                MemberRoom::Ordinary { room: room.clone(), is_granted }
+            }
+        }
+    }
+
+    /// The events of a session's user after an offset, in any order; `None` if some were trimmed. `spans` include
+    /// those of the user's current rooms.
+    pub(in crate::state) fn user_events_after(
+        &self,
+        Session { ns, user, .. }: &Session,
+        offset: Position,
+        spans: &[(Room, MembershipSpans)],
+    ) -> Option<Vec<UserEvent>> {
+        if !self.cluster_supports(level::USER_EVENTS) {
+            return Some(Vec::new());
+        }
+        let stored = self.stored_user_events_after(ns, user, offset)?;
+        let ended = stored.iter().filter_map(|event| match &event.change {
+            UserChange::Left { room, joined, .. } if *joined > offset => Some((*joined, room.clone())),
+            _ => None,
+        });
+        let current = spans.iter().filter_map(|(room, spans)| {
+            let span = spans.spans.last().filter(|span| span.left.is_none() && span.joined > offset)?;
+            Some((span.joined, self.member_room(ns, user, room)))
+        });
+        let joins =
+            ended.chain(current).map(|(position, room)| UserEvent { position, change: UserChange::Joined(room) });
+        Some(joins.chain(stored.iter().cloned()).collect())
+    }
+
+    /// The events of the user's log after an offset, newest first; `None` if some were trimmed.
+    pub(in crate::state) fn stored_user_events_after(
+        &self,
+        ns: &Namespace,
+        user: &User,
+        offset: Position,
+    ) -> Option<Vec<UserEvent>> {
+        let log = Some(self.user_event_log(ns, user)).filter(|log| log.floor <= offset)?;
+        let stored =
+            log.kept_numbers().rev().filter_map(|number| self.get_row(&keys::user_event_key(ns, user, number)));
+        Some(stored.take_while(|event: &UserEvent| event.position > offset).collect())
+    }
+
+    fn user_event_log(&self, ns: &Namespace, user: &User) -> UserEventLog {
+        self.get_row(&keys::per_user_key(Table::UserEventLogs, ns, user)).unwrap_or_default()
+    }
+}

@@ -1,0 +1,102 @@
+//! The index from a user to its namespaces, so that a request about one user does not read all namespaces. Added in level 11.
+//!
+//! Invariants:
+//! - The index names a user and a namespace exactly if one of [`INDEXED_TABLES`] has a row of both. No command updates it:
+//!   it follows from the keys that each command has created and deleted.
+//! - Rows from before the level, or from a backup, are backfilled in steps, one with each batch. The index is read only
+//!   after the last step.
+
+use std::ops::Bound;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    command::{Namespace, User},
+    disk::kv::KeyBytes,
+    keys::{self, Table},
+    level,
+    state::State,
+};
+
+/// Tables whose keys begin with a namespace and a user, in key order. A user's rows in other tables end with these.
+pub(in crate::state) const INDEXED_TABLES: [u8; 6] = [
+    Table::UserSessions as u8,
+    Table::FormerMembers as u8,
+    Table::JoinedRooms as u8,
+    Table::UserPairs as u8,
+    Table::UserConversations as u8,
+    Table::Blocks as u8,
+];
+/// Name of the row with the [`UserIndexBackfill`].
+pub(crate) const USER_INDEX_BACKFILL_ROW: &str = "user index";
+const BACKFILL_ROWS_PER_BATCH: usize = 128;
+
+/// Progress of the backfill.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum UserIndexBackfill {
+    /// The rows up to this key are indexed.
+    After(Vec<u8>),
+    Done,
+}
+
+impl State {
+    /// Namespaces in which the user may have a session, a present or former room, a conversation or a block, in name order.
+    pub fn namespaces_of_user(&self, user: &User) -> Vec<Namespace> {
+        if self.user_index_backfill() != UserIndexBackfill::Done {
+            return self.namespaces_in_tables(&[Table::Rooms, Table::UserSessions, Table::Blocks], None).collect();
+        }
+        self.last_texts_of_keys(&keys::user_namespaces_key_prefix(user)).filter_map(Namespace::new).collect()
+    }
+
+    /// Updates the index after a command that has created and deleted these keys.
+    pub(in crate::state) fn update_user_index(&mut self, changed: &[KeyBytes]) {
+        if self.cluster_supports(level::USER_INDEX) {
+            self.index_users_of(changed);
+        }
+    }
+
+    /// Makes the next step of the backfill, if there is one.
+    pub(in crate::state) fn backfill_user_index(&mut self) {
+        if !self.cluster_supports(level::USER_INDEX) {
+            return;
+        }
+        let UserIndexBackfill::After(cursor) = self.user_index_backfill() else { return };
+        let rows_of = |table: &[u8]| self.kv.scan_from(table, Bound::Excluded(table.max(&cursor)));
+        let rows = INDEXED_TABLES.chunks(1).flat_map(rows_of).take(BACKFILL_ROWS_PER_BATCH);
+        let found: Vec<KeyBytes> = rows.map(|(key, _)| KeyBytes::from_slice(&key)).collect();
+        self.index_users_of(&found);
+        let last = found.get(BACKFILL_ROWS_PER_BATCH - 1);
+        let progress = last.map_or(UserIndexBackfill::Done, |last| UserIndexBackfill::After(last.to_vec()));
+        self.put_row(keys::meta_row_key(USER_INDEX_BACKFILL_ROW), &progress);
+    }
+
+    pub(in crate::state) fn is_user_index_backfill_due(&self) -> bool {
+        self.cluster_supports(level::USER_INDEX) && self.user_index_backfill() != UserIndexBackfill::Done
+    }
+
+    fn user_index_backfill(&self) -> UserIndexBackfill {
+        self.get_row(&keys::meta_row_key(USER_INDEX_BACKFILL_ROW)).unwrap_or(UserIndexBackfill::After(Vec::new()))
+    }
+
+    /// Adds or removes the index row for the user of each key.
+    fn index_users_of(&mut self, row_keys: &[KeyBytes]) {
+        let indexed = row_keys.iter().filter(|key| INDEXED_TABLES.contains(&key[0]));
+        let mut users: Vec<_> = indexed.filter_map(|key| keys::user_from_key(key)).collect();
+        users.sort_unstable();
+        users.dedup();
+        for (ns, user) in users {
+            let key = keys::user_namespace_key(&user, &ns);
+            if !self.has_indexed_rows(&ns, &user) {
+                self.kv.delete(&key);
+            } else if !self.kv.has(&key) {
+                self.put_empty_row(key);
+            }
+        }
+    }
+
+    fn has_indexed_rows(&self, ns: &Namespace, user: &User) -> bool {
+        let has_rows = |table| self.kv.scan(&keys::per_user_key(table, ns, user)).next().is_some();
+        self.is_user_known_in_namespace(ns, user)
+            || [Table::FormerMembers, Table::UserPairs, Table::Blocks].into_iter().any(has_rows)
+    }
+}
