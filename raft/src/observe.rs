@@ -3,12 +3,9 @@
 //! The layers above do the counting. Without an observer, an observation costs one atomic load.
 
 use std::{
-    fs::File,
     sync::{Arc, OnceLock},
-    time::{Duration, Instant},
+    time::Duration,
 };
-
-use crate::disk::wal;
 
 /// One event.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -39,17 +36,5 @@ impl MetricsObserverHandle {
         if let Some(observer) = self.0.get() {
             observer(observation);
         }
-    }
-
-    /// Makes the log measure each sync.
-    pub fn measure_syncs(&self, options: wal::WalOptions) -> wal::WalOptions {
-        let (handle, sync) = (self.clone(), options.sync);
-        let timed = move |file: &File| {
-            let began = Instant::now();
-            let done = sync(file);
-            handle.notify(Observation::Sync(began.elapsed()));
-            done
-        };
-        wal::WalOptions { sync: Arc::new(timed), ..options }
     }
 }

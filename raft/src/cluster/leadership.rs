@@ -25,7 +25,6 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{
     clock::Clock,
     divergence::DivergenceChecker,
-    limits::NODE_UP_TIMEOUT,
     progress::{ProgressMonitor, ServiceLevel, Stall, StallCause},
     raft_handle::RaftHandle,
 };
@@ -213,7 +212,7 @@ impl Leadership {
     }
 
     fn is_up(&self, node: NodeId) -> bool {
-        self.consensus.last_response_of(node).is_some_and(|at| at.elapsed() < NODE_UP_TIMEOUT) && !self.is_gone(node)
+        self.consensus.has_responded_recently(node) && !self.is_gone(node)
     }
 
     /// True if that node seems to have been killed. A transfer to it would stop all writes until an election.

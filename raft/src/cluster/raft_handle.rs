@@ -213,6 +213,11 @@ impl RaftHandle {
         self.metrics().heartbeat?.get(&node).copied().flatten().map(|at| to_tokio_instant(*at))
     }
 
+    /// True if a node has responded to this leader within [`NODE_UP_TIMEOUT`].
+    pub(crate) fn has_responded_recently(&self, node: NodeId) -> bool {
+        self.last_response_of(node).is_some_and(|at| at.elapsed() < NODE_UP_TIMEOUT)
+    }
+
     /// Time at which each node last responded to this leader, or `None` if this node no longer leads in `term`. A leader
     /// forgets all responses when it steps down, which can happen at any moment and must not count as silence.
     pub fn last_responses(&self, term: u64) -> Option<BTreeMap<NodeId, Instant>> {

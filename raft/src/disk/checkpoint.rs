@@ -24,6 +24,7 @@ mod bulk_load;
 mod checksum_verifier;
 mod exec_filter;
 mod large_rows;
+mod leak_guard;
 mod reader;
 mod reopen;
 mod rewrite;

@@ -199,7 +199,8 @@ impl StateMachine {
         receive_checkpoint_result(self.begin_snapshot())
     }
 
-    /// Like [`StateMachine::snapshot`], for a backup.
+    /// Like [`StateMachine::snapshot`], for a backup. It makes no checkpoint of an empty state, so a node that has
+    /// applied nothing returns an error instead of an empty backup.
     pub(crate) fn export(&mut self) -> impl Future<Output = Result<[SnapshotReader; 2]>> + use<> {
         self.ensure_checkpoint();
         receive_checkpoint_result(self.checkpoints.export())

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     command::{Namespace, NodeId, PidHash, Position, Room, RoomEntry, SessionEpoch, Sid, User},
-    disk::kv::KeyBytes,
+    disk::kv::{KeyBytes, KvBytes},
     keys::{self, Table, TableKeyBuilder},
 };
 
@@ -174,11 +174,21 @@ impl State {
 
     /// Up to `limit` members in name order, after a name.
     pub fn members(&self, ns: &Namespace, room: &Room, after: Option<&User>, limit: usize) -> Vec<User> {
+        self.member_rows(ns, room, after).map(|(user, _)| user).take(limit).collect()
+    }
+
+    /// The members after a name, in name order, each with its encoded [`MembershipSpans`].
+    pub(super) fn member_rows(
+        &self,
+        ns: &Namespace,
+        room: &Room,
+        after: Option<&User>,
+    ) -> impl Iterator<Item = (User, KvBytes<'_>)> {
         let prefix = keys::room_members_key_prefix(ns, room);
         let from = after.map(|user| keys::room_member_key(ns, room, user));
         let from = from.as_deref().map_or(Bound::Included(prefix.as_slice()), Bound::Excluded);
         let rows = self.kv.scan_from(&prefix, from);
-        rows.filter_map(|(key, _)| User::new(keys::last_text_in_key(&prefix, &key)?)).take(limit).collect()
+        rows.filter_map(move |(key, spans)| Some((User::new(keys::last_text_in_key(&prefix, &key)?)?, spans)))
     }
 
     pub fn room(&self, ns: &Namespace, room: &Room) -> Option<RoomRecord> {

@@ -43,7 +43,8 @@ impl NodeFiles {
         if identity.is_used() && !wal::folder_has_wal(&folder)? {
             return Err(missing_log_error(&folder));
         }
-        let log = Log::open(&folder, observer.measure_syncs(wal::WalOptions::default()))?;
+        let log = Log::open(&folder, wal::WalOptions::default())?;
+        log.sync_timer().report_to(observer.clone());
         // Runs on another thread, because opening sled needs most of a stack, and the caller has used part of this one.
         let (folder, files) = (data.join("state"), snapshots.clone());
         let opening = tokio::task::spawn_blocking(move || Checkpoints::open(&folder, &files));

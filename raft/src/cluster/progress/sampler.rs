@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     cluster::{
-        limits::{LINK_STALL_AGE, NODE_UP_TIMEOUT, READY_WITHOUT_LEADER_TIMEOUT},
+        limits::{LINK_STALL_AGE, READY_WITHOUT_LEADER_TIMEOUT},
         raft_handle::RaftHandle,
     },
     net::PendingAges,
@@ -97,7 +97,7 @@ impl Sampler {
 
     fn awaited_nodes(&self, consensus: &RaftHandle, leads: bool) -> Vec<String> {
         let lags = consensus.replication_lags();
-        let is_silent = |id| consensus.last_response_of(id).is_none_or(|at| at.elapsed() >= NODE_UP_TIMEOUT);
+        let is_silent = |id| !consensus.has_responded_recently(id);
         let is_awaited = |id| if leads { lags.get(&id) != Some(&0) || is_silent(id) } else { self.leader == Some(id) };
         let awaited =
             consensus.voters().into_iter().filter(|(id, _)| *id != consensus.own_node_id() && is_awaited(*id));

@@ -6,12 +6,12 @@
 use std::{
     cell::Cell,
     fs, io,
-    mem::ManuallyDrop,
     path::{Path, PathBuf},
 };
 
 use super::{
     AppliedPoint, SledCallHeartbeat, SledDirectory,
+    leak_guard::LeakGuard,
     sled_directory::{self, APPLIED_POINT_KEY, SLED_BATCH_PAIRS, SledDb, open_sled_db},
 };
 use crate::{
@@ -147,12 +147,11 @@ impl SledBulkLoader {
 }
 
 impl Drop for SledBulkLoader {
-    /// Closes an unfinished directory only if its pairs could be flushed, and leaks the handle otherwise. Closing flushes
-    /// too: after a failed flush it would wait forever, and if it fails itself, sled aborts the process.
+    /// Closes an unfinished directory only if its pairs could be flushed, and leaks the handle otherwise.
     fn drop(&mut self) {
-        let Some(db) = self.db.take().map(ManuallyDrop::new) else { return };
+        let Some(db) = self.db.take().map(LeakGuard::new) else { return };
         if !self.has_failed.get() && !std::thread::panicking() && db.flush().is_ok() {
-            drop(ManuallyDrop::into_inner(db));
+            drop(db.disarm());
         } else if let Err(e) = truncate_leaf_files(&self.path) {
             tracing::warn!("the disk space of {} is not freed until this node restarts: {e}", self.path.display());
         }

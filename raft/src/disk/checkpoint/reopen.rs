@@ -12,7 +12,10 @@
 
 use std::{collections::BTreeSet, ffi::OsString, fs, io, path::Path};
 
-use super::sled_directory::{self, SledDb, SledDirectory};
+use super::{
+    leak_guard::LeakGuard,
+    sled_directory::{self, SledDb, SledDirectory},
+};
 use crate::{
     disk,
     error::{Error, Result},
@@ -49,7 +52,7 @@ pub fn open_linked_copy(current: &SledDirectory) -> Result<SledDirectory> {
             return Ok(copy);
         }
         // The copy is leaked, because closing it could write to slots that `current` uses.
-        std::mem::forget(copy);
+        LeakGuard::leak(copy.db);
         Err(Error::refused(format!("{} holds another point", path.display())))
     };
     open().inspect_err(|_| _ = sled_directory::remove_dir_if_exists(&path))

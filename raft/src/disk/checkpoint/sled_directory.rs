@@ -3,7 +3,6 @@
 use std::{
     ffi::OsStr,
     fs, io,
-    mem::ManuallyDrop,
     ops::Bound,
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
@@ -15,6 +14,7 @@ use super::{
     bulk_load::load_snapshot_into_sled,
     exec_filter::run_without_exec,
     large_rows::LargeRowMeter,
+    leak_guard::LeakGuard,
     scan::{SledPair, SledScan},
 };
 use crate::{
@@ -261,8 +261,7 @@ fn open_sled_dir_if_usable(dir: &Path, path: &Path) -> Result<Option<SledDirecto
 /// Opens the files and reads the point. `Refused` when they are damaged.
 pub fn load_sled_dir(path: &Path) -> Result<SledDirectory> {
     let io = |e| classify_sled_open_error(path, &e);
-    // The handle is leaked after a failure, because closing it flushes, and sled aborts the process if that fails.
-    let db = ManuallyDrop::new(open_sled_files(path).map_err(io)?);
+    let db = LeakGuard::new(open_sled_files(path).map_err(io)?);
     let point = db
         .get(APPLIED_POINT_KEY)
         .map_err(io)?
@@ -271,7 +270,7 @@ pub fn load_sled_dir(path: &Path) -> Result<SledDirectory> {
     let unknown = point.is_none() && db.iter().next().transpose().map_err(io)?.is_some();
     match unknown {
         true => Err(Error::refused(format!("{} holds pairs of an unknown point", path.display()))),
-        false => Ok(SledDirectory::new(ManuallyDrop::into_inner(db), path.to_path_buf(), point)),
+        false => Ok(SledDirectory::new(db.disarm(), path.to_path_buf(), point)),
     }
 }
 

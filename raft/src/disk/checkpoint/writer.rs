@@ -18,6 +18,7 @@ use tokio::sync::oneshot;
 use super::{
     AppliedPoint, CheckpointReader, LoadedCheckpoint, SledDirectory, SledHealth,
     checksum_verifier::CheckpointVerifier,
+    leak_guard::LeakGuard,
     reopen,
     rewrite::CheckpointRewrite,
     scan::SledPair,
@@ -122,9 +123,8 @@ impl CheckpointWriter {
                 Err(_) => break self.health.report_damage(&self.current.path, "sled panicked"),
             }
         }
-        // The last handle to be dropped flushes what remains of a failed checkpoint, and aborts the process if it
-        // cannot.
-        mem::forget(self.current.db);
+        // Only a failure leaves the loop.
+        LeakGuard::leak(self.current.db);
     }
 
     fn run_job(&mut self, job: CheckpointJob) -> Result<()> {

@@ -209,9 +209,7 @@ impl WalFlusher {
     }
 
     fn sync(&self) -> io::Result<()> {
-        (self.options.sync)(&self.file)?;
-        self.timer.record_sync(self.timer.pending());
-        Ok(())
+        self.timer.time_sync(|| (self.options.sync)(&self.file))
     }
 
     fn buffer_record(&mut self, record: &WalRecord<'_>) -> io::Result<()> {

@@ -1,12 +1,21 @@
 //! The latency of the log's disk, including a write or sync that has not returned.
 
-use std::time::{Duration, Instant};
+use std::{
+    io,
+    sync::OnceLock,
+    time::{Duration, Instant},
+};
 
 use parking_lot::Mutex;
 
+use crate::observe::{MetricsObserverHandle, Observation};
+
 /// Times the flusher's calls to the disk. Other threads read it while a call hangs.
 #[derive(Default)]
-pub(crate) struct SyncTimer(Mutex<SyncTimes>);
+pub(crate) struct SyncTimer {
+    times: Mutex<SyncTimes>,
+    observer: OnceLock<MetricsObserverHandle>,
+}
 
 #[derive(Default)]
 struct SyncTimes {
@@ -17,38 +26,57 @@ struct SyncTimes {
 }
 
 impl SyncTimer {
+    /// Reports each later sync to `observer`. Only the first observer counts.
+    pub fn report_to(&self, observer: MetricsObserverHandle) {
+        _ = self.observer.set(observer);
+    }
+
     /// Runs disk I/O, whose age counts until it returns.
     pub(super) fn watch<T>(&self, io: impl FnOnce() -> T) -> T {
-        self.0.lock().running_since = Some(Instant::now());
+        self.times.lock().running_since = Some(Instant::now());
         let result = io();
-        self.0.lock().running_since = None;
+        self.times.lock().running_since = None;
         result
     }
 
-    pub(super) fn record_sync(&self, took: Duration) {
-        let mut times = self.0.lock();
+    /// Runs a sync inside [`Self::watch`]. The observer gets the time of the sync alone. The latency includes the write
+    /// before it, because an append waits for both.
+    pub(super) fn time_sync(&self, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let began = Instant::now();
+        let result = sync();
+        if let Some(observer) = self.observer.get() {
+            observer.notify(Observation::Sync(began.elapsed()));
+        }
+        if result.is_ok() {
+            self.record_sync(self.pending());
+        }
+        result
+    }
+
+    fn record_sync(&self, took: Duration) {
+        let mut times = self.times.lock();
         times.recent = [took, times.recent[0]];
         times.last_sync_end = Some(Instant::now());
     }
 
     pub(super) fn last_sync(&self) -> Duration {
-        self.0.lock().recent[0]
+        self.times.lock().recent[0]
     }
 
     /// Age of the call that has not returned; zero if there is none.
     pub fn pending(&self) -> Duration {
-        self.0.lock().running_since.map_or(Duration::ZERO, |since| since.elapsed())
+        self.times.lock().running_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Time that a sync takes now. A single slow sync counts only until it returns.
     pub fn latency(&self) -> Duration {
-        let [last, before] = self.0.lock().recent;
+        let [last, before] = self.times.lock().recent;
         last.min(before).max(self.pending())
     }
 
     /// True if no call runs, and no sync has ended within `time`.
     pub fn is_idle_for(&self, time: Duration) -> bool {
-        let times = self.0.lock();
+        let times = self.times.lock();
         times.running_since.is_none() && times.last_sync_end.is_none_or(|end| end.elapsed() >= time)
     }
 }

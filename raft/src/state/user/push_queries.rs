@@ -4,11 +4,9 @@
 //! finds the message when an online one goes offline. Both compare positions, so no member is found by both, however late
 //! they run. A banned user keeps its memberships but may read nothing, so neither query has anything for it.
 
-use std::ops::Bound;
-
 use crate::{
     command::{Namespace, Position, Room, RoomEntry, User},
-    keys::{self, Table},
+    keys::Table,
     state::{State, decode_state_value_or_panic, room::room_membership::MembershipSpans},
 };
 
@@ -22,12 +20,8 @@ impl State {
         after: Option<&User>,
         limit: usize,
     ) -> (Vec<User>, Option<User>) {
-        let prefix = keys::room_members_key_prefix(ns, room);
-        let from = after.map(|user| keys::room_member_key(ns, room, user));
-        let from = from.as_deref().map_or(Bound::Included(prefix.as_slice()), Bound::Excluded);
         let (mut found, mut next) = (Vec::new(), None);
-        for (nth, (key, value)) in (1..=limit).zip(self.kv.scan_from(&prefix, from)) {
-            let Some(user) = keys::last_text_in_key(&prefix, &key).and_then(User::new) else { continue };
+        for (nth, (user, value)) in (1..=limit).zip(self.member_rows(ns, room, after)) {
             next = (nth == limit).then(|| user.clone());
             let MembershipSpans { spans, .. } = decode_state_value_or_panic(&value);
             let was_member = spans.last().is_some_and(|span| span.joined <= message);
