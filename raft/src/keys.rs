@@ -321,7 +321,7 @@ pub fn room_entry_key(table: Table, ns: &Namespace, room: &Room, position: Posit
     TableKeyBuilder(per_room_key(table, ns, room)).push_number(position.0).finish()
 }
 
-pub fn import_page_key(ns: &Namespace, room: &Room, (at, digest): (Stamp, u64)) -> KeyBytes {
+pub fn import_page_key(ns: &Namespace, room: &Room, at: Stamp, digest: u64) -> KeyBytes {
     TableKeyBuilder(per_room_key(Table::ImportKeys, ns, room)).push_number(at).push_number(digest).finish()
 }
 

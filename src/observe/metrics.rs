@@ -163,25 +163,35 @@ impl Default for Metrics {
         );
         let refused: IntCounterVec = factory.register(IntCounterVec::new(refused, &["cause"]));
         // Each label value is used once here, because a value that was never used is missing from the output.
-        ReconnectGapCause::ALL.iter().for_each(|cause| _ = gap.with_label_values(&[cause.as_str()]));
-        REPLAY_REFUSAL_LABELS.iter().for_each(|cause| _ = refused.with_label_values(&[*cause]));
+        for cause in ReconnectGapCause::ALL {
+            gap.with_label_values(&[cause.as_str()]);
+        }
+        for cause in REPLAY_REFUSAL_LABELS {
+            refused.with_label_values(&[cause]);
+        }
         let connections_refused =
             Opts::new("moim_connections_refused_total", "Clients that were not admitted to a namespace, by cause.");
         let connections_refused: IntCounterVec = factory.register(IntCounterVec::new(connections_refused, &["cause"]));
-        CONNECT_REFUSAL_LABELS.iter().for_each(|cause| _ = connections_refused.with_label_values(&[*cause]));
+        for cause in CONNECT_REFUSAL_LABELS {
+            connections_refused.with_label_values(&[cause]);
+        }
         let admin_refused = Opts::new(
             "moim_admin_refused_total",
             "Requests to the admin port that were refused for want of a token or its role, by cause.",
         );
         let admin_refused: IntCounterVec = factory.register(IntCounterVec::new(admin_refused, &["cause"]));
-        ADMIN_REFUSAL_LABELS.iter().for_each(|cause| _ = admin_refused.with_label_values(&[*cause]));
+        for cause in ADMIN_REFUSAL_LABELS {
+            admin_refused.with_label_values(&[cause]);
+        }
         let hook = HistogramOpts::new(
             "moim_hook_seconds",
             "From a request to your backend (hook.url) to its response, by outcome.",
         );
         let hook: HistogramVec =
             factory.register(HistogramVec::new(hook.buckets(DURATION_BUCKETS.to_vec()), &["outcome"]));
-        HookOutcome::ALL.iter().for_each(|outcome| _ = hook.with_label_values(&[outcome.as_str()]));
+        for outcome in HookOutcome::ALL {
+            hook.with_label_values(&[outcome.as_str()]);
+        }
         let limit_hits = LimitHits::default();
         factory.register(Ok(limit_hits.prometheus_counter()));
         let outcomes = OutcomeCounters::default();

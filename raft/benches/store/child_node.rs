@@ -48,7 +48,9 @@ pub fn main(data: PathBuf) {
 fn print_response_line(line: &str) {
     let mut out = std::io::stdout().lock();
     // This fails when the parent is gone, and then the input ends as well.
-    _ = writeln!(out, "{line}").and_then(|()| out.flush());
+    if writeln!(out, "{line}").is_ok() {
+        _ = out.flush();
+    }
 }
 
 fn bench_store_config(data: PathBuf, peer: String, join: Vec<String>) -> StoreConfig {

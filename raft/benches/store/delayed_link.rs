@@ -23,7 +23,9 @@ pub fn start_delay_proxy(target: String, delay: Duration) -> String {
     thread::spawn(move || {
         for near in front.incoming().flatten() {
             // If the target is gone, the caller notices that by itself.
-            _ = TcpStream::connect(&target).and_then(|far| forward_with_delay(&near, &far, delay));
+            if let Ok(far) = TcpStream::connect(&target) {
+                _ = forward_with_delay(&near, &far, delay);
+            }
         }
     });
     address

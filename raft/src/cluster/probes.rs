@@ -53,7 +53,9 @@ impl ProbedNode {
         };
         self.failing_since = None;
         self.round_trip = (self.round_trip * (ROUND_TRIP_SMOOTHING - 1) + round_trip) / ROUND_TRIP_SMOOTHING;
-        report.iter().for_each(|report| self.raise_durable(report.durable));
+        if let Some(report) = &report {
+            self.raise_durable(report.durable);
+        }
         self.last_report = report.map(|report| *report);
     }
 

@@ -215,14 +215,12 @@ impl Kv {
         if let Some(row) = self.value_in_overlays(&key) {
             return row.replace(&value);
         }
-        let mut sum = self.sum;
-        sum.add(&key, &value);
-        let before = self.get(&key).inspect(|old| sum.remove(&key, old)).map(|old| old.len());
+        let before = self.remove_from_sum(&key);
+        self.sum.add(&key, &value);
         self.meter.count_write(&key, before, Some(value.len()));
         if before.is_none() {
             self.watch.record(&key);
         }
-        self.sum = sum;
         self.record_change(key, Some(value));
     }
 
@@ -249,13 +247,23 @@ impl Kv {
         Some(ChangedValue { key, value, bytes, sum: &mut self.sum, meter: &mut self.meter })
     }
 
+    /// Takes the present pair of a key out of the checksum. Returns the length of its value, if there is one.
+    fn remove_from_sum(&mut self, key: &[u8]) -> Option<usize> {
+        let mut sum = self.sum;
+        let len = {
+            let old = self.get(key)?;
+            sum.remove(key, &old);
+            old.len()
+        };
+        self.sum = sum;
+        Some(len)
+    }
+
     /// Deletes a key; true if it existed.
     pub fn delete(&mut self, key: &[u8]) -> bool {
-        let mut sum = self.sum;
-        let Some(before) = self.get(key).inspect(|old| sum.remove(key, old)).map(|old| old.len()) else { return false };
+        let Some(before) = self.remove_from_sum(key) else { return false };
         self.meter.count_write(key, Some(before), None);
         self.watch.record(key);
-        self.sum = sum;
         match self.checkpoint.is_none() && self.frozen.is_empty() {
             true => self.overlay.remove(key),
             false => self.record_change(key.into(), None),

@@ -70,12 +70,12 @@ impl State {
             Command::ChangeSocket { by, change } => self.apply_socket_change(by, change, effects),
             Command::Broadcast { ns, broadcast, keep_ms } => self.store_broadcast(ns, broadcast, *keep_ms, effects),
             Command::Edit { by, room, message, text, fields } => {
-                self.edit_message(by, room, *message, (text, fields), effects)
+                self.edit_message(by, room, *message, text, fields, effects)
             }
             Command::PostEdit { ns, room, edit } => self.post_edit(ns, room, edit, effects),
             Command::Delete { by, room, message } => self.delete_own_message(by, room, *message, effects),
             Command::React { by, room, message, emoji, remove } => {
-                self.add_or_remove_reaction(by, room, *message, (emoji, *remove), effects)
+                self.add_or_remove_reaction(by, room, *message, emoji, *remove, effects)
             }
             Command::DeleteReactions { ns, room, messages, user } => {
                 self.delete_user_reactions(ns, room, messages, user, effects)

@@ -117,7 +117,7 @@ impl State {
     pub fn replay_with_notices(
         &self,
         session: &Session,
-        (offset, seam): PositionRange,
+        (offset, seam): (Position, Position),
         limit: ReplayLimit,
         with_receipts: bool,
     ) -> Result<(Replay, ReplayNotices), ReplayRefusalReason> {
@@ -131,8 +131,8 @@ impl State {
         let spans = self.membership_spans_since(session, offset).ok_or(ReplayRefusalReason::Trimmed)?;
         let mut user_events = self.user_events_after(session, offset, &spans).ok_or(ReplayRefusalReason::Trimmed)?;
         let ends = access_ends(session, &spans, &user_events);
-        let received = self.session_receiving_ranges(session, spans, &user_events, (offset, seam))?;
-        let replay = self.replay_ranges(session, &received, &ends, (offset, seam), limit)?;
+        let received = self.session_receiving_ranges(session, spans, &user_events, offset, seam)?;
+        let replay = self.replay_ranges(session, &received, &ends, offset, seam, limit)?;
         user_events.retain(|event| event.position <= seam);
         let current = received.iter().filter(|(room, _)| !ends.contains_key(room));
         let current = current.filter_map(|(room, ranges)| Some((room, receives_since(ranges, seam)?)));
@@ -159,7 +159,8 @@ impl State {
         session: &Session,
         received: &BTreeMap<Room, Vec<PositionRange>>,
         ends: &AccessEnds,
-        (offset, seam): PositionRange,
+        offset: Position,
+        seam: Position,
         limit: ReplayLimit,
     ) -> Result<Replay, ReplayRefusalReason> {
         let mut budget = ReplayBudget { limit, entries: 0, bytes: 0 };
@@ -169,14 +170,14 @@ impl State {
             let (changes, end) = (self.room_change_counts(ns, room), ends.get(room));
             let floor =
                 self.last_trimmed_position(ns, room).max(changes.as_ref().map_or(Position(0), |changes| changes.floor));
-            for (from, upto) in ranges {
-                if floor > *from {
+            for &PositionRange { after, upto } in ranges {
+                if floor > after {
                     return Err(ReplayRefusalReason::Trimmed);
                 }
-                let messages = self.live_ranges(ns, room, *from, *upto).into_iter().map(|live| (Table::History, live));
-                let lists = messages.chain(changes.as_ref().map(|_| (Table::Deletions, (*from, *upto))));
+                let messages = self.live_ranges(ns, room, after, upto).into_iter().map(|live| (Table::History, live));
+                let lists = messages.chain(changes.as_ref().map(|_| (Table::Deletions, (after, upto))));
                 for entry in
-                    lists.flat_map(|(list, (from, upto))| self.room_entries_in_range(list, ns, room, from, upto))
+                    lists.flat_map(|(list, (after, upto))| self.room_entries_in_range(list, ns, room, after, upto))
                 {
                     if end.is_some_and(|end| self.is_edited_after(ns, room, &entry, *end)) {
                         continue;
@@ -186,11 +187,12 @@ impl State {
                 }
             }
             let still_receives = end.is_none() && receives_since(ranges, seam).is_some();
-            changed.extend(changes.filter(|_| still_receives).map(|changes| (room, ranges[0].0, changes)));
+            changed.extend(changes.filter(|_| still_receives).map(|changes| (room, ranges[0].after, changes)));
         }
-        self.replay_broadcasts(session, (offset, seam), &mut budget, &mut replay)?;
-        for (room, from, record) in changed {
-            match self.replay_edits_and_reactions((ns, room, &record), (from, seam), &session.user, &mut budget) {
+        self.replay_broadcasts(session, offset, seam, &mut budget, &mut replay)?;
+        for (room, after, record) in changed {
+            let range = PositionRange { after, upto: seam };
+            match self.replay_edits_and_reactions(ns, room, &record, range, &session.user, &mut budget) {
                 Some(changes) => {
                     replay.changes.extend(changes.into_iter().map(|(at, change)| (room.clone(), at, change)))
                 }
@@ -214,7 +216,8 @@ impl State {
         session: &Session,
         spans: Vec<(Room, MembershipSpans)>,
         user_events: &[UserEvent],
-        (offset, seam): PositionRange,
+        offset: Position,
+        seam: Position,
     ) -> Result<BTreeMap<Room, Vec<PositionRange>>, ReplayRefusalReason> {
         let mut received: BTreeMap<Room, Vec<PositionRange>> = BTreeMap::new();
         for (room, spans) in spans {
@@ -222,7 +225,10 @@ impl State {
                 return Err(ReplayRefusalReason::Trimmed);
             }
             // The entry of the join is included, because it notifies the user's other sessions of the room.
-            let range = |span: &MembershipSpan| (Position(span.joined.0.saturating_sub(1)), span.left.unwrap_or(seam));
+            let range = |span: &MembershipSpan| PositionRange {
+                after: Position(span.joined.0.saturating_sub(1)),
+                upto: span.left.unwrap_or(seam),
+            };
             received.entry(room).or_default().extend(spans.spans.iter().map(range));
         }
         for UserEvent { position: left, change } in user_events {
@@ -230,7 +236,7 @@ impl State {
             let (room, from) = (room.name(), Position(joined.0.saturating_sub(1)).max(offset));
             let deletions = || self.room_entries_in_range(Table::Deletions, &session.ns, room, from, *left);
             if *last_message > offset || deletions().next().is_some() {
-                received.entry(room.clone()).or_default().push((from, *left));
+                received.entry(room.clone()).or_default().push(PositionRange { after: from, upto: *left });
             }
         }
         for silence in self.silenced_ranges(&session.sid) {
@@ -239,13 +245,14 @@ impl State {
             }
         }
         for (room, entered) in &session.entered {
-            received.entry(room.clone()).or_default().push((*entered, seam));
+            received.entry(room.clone()).or_default().push(PositionRange { after: *entered, upto: seam });
         }
         for (room, entered, exited) in &session.exited {
-            received.entry(room.clone()).or_default().push((*entered, *exited));
+            received.entry(room.clone()).or_default().push(PositionRange { after: *entered, upto: *exited });
         }
         for ranges in received.values_mut() {
-            let clamped = ranges.iter().map(|(from, upto)| ((*from).max(offset), (*upto).min(seam)));
+            let clamped =
+                ranges.iter().map(|range| PositionRange { after: range.after.max(offset), upto: range.upto.min(seam) });
             *ranges = merge_ranges(clamped.collect());
         }
         received.retain(|_, ranges| !ranges.is_empty());
@@ -266,8 +273,8 @@ impl State {
         if floor > offset {
             return None;
         }
-        let seam = ranges.last().map_or(offset, |range| range.1);
-        let is_due = |at: Position| ranges.iter().any(|(from, upto)| *from < at && at <= *upto);
+        let seam = ranges.last().map_or(offset, |range| range.upto);
+        let is_due = |at: Position| ranges.iter().any(|range| range.after < at && at <= range.upto);
         let since = self.room_entries_in_range(Table::MemberEvents, &session.ns, room, offset, seam);
         let (due, others): (Vec<RoomEntry>, Vec<RoomEntry>) = since.partition(|entry| is_due(entry.position));
         // An event of this user outside its known membership spans shows that a span was dropped. The ranges alone
@@ -280,21 +287,25 @@ impl State {
 }
 
 /// A range of positions that excludes its start and includes its end.
-type PositionRange = (Position, Position);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct PositionRange {
+    after: Position,
+    upto: Position,
+}
 
 /// The start of the range that reaches the seam, if there is one.
 fn receives_since(ranges: &[PositionRange], seam: Position) -> Option<Position> {
-    ranges.last().filter(|(_, upto)| *upto == seam).map(|(from, _)| *from)
+    ranges.last().filter(|range| range.upto == seam).map(|range| range.after)
 }
 
 /// Merges overlapping ranges, so that no position is in two: a session can enter a room that its user has joined.
 fn merge_ranges(mut ranges: Vec<PositionRange>) -> Vec<PositionRange> {
-    ranges.retain(|(from, upto)| from < upto);
+    ranges.retain(|range| range.after < range.upto);
     ranges.sort_unstable();
     ranges.dedup_by(|next, last| {
-        let overlap = next.0 <= last.1;
+        let overlap = next.after <= last.upto;
         if overlap {
-            last.1 = last.1.max(next.1);
+            last.upto = last.upto.max(next.upto);
         }
         overlap
     });
@@ -303,11 +314,12 @@ fn merge_ranges(mut ranges: Vec<PositionRange>) -> Vec<PositionRange> {
 
 /// A range without the positions at which the session had silenced the room.
 fn subtract_silenced_range(
-    (from, upto): PositionRange,
+    PositionRange { after, upto }: PositionRange,
     silence: &SilencedRange,
 ) -> impl Iterator<Item = PositionRange> {
-    let behind = silence.until.map(|until| (from.max(until), upto));
-    [Some((from, upto.min(silence.since))), behind].into_iter().flatten().filter(|(from, upto)| from < upto)
+    let before = PositionRange { after, upto: upto.min(silence.since) };
+    let behind = silence.until.map(|until| PositionRange { after: after.max(until), upto });
+    [Some(before), behind].into_iter().flatten().filter(|range| range.after < range.upto)
 }
 
 #[derive(Clone, Copy)]

@@ -11,6 +11,7 @@ use tokio::{sync::oneshot, time::timeout};
 use crate::fault_link_setup::cluster_with_fault_links;
 use crate::fault_proxy::LinkMode;
 use crate::harness::{InProcessCluster, TEST_WAIT_TIMEOUT, lobby_room, publish_command, test_ns, test_sid, wait_until};
+use crate::session_status::SessionStatus;
 
 /// Session lifetime, as the harness sets it, and a lower bound for the harness's node timeout.
 const SESSION_TTL: Duration = Duration::from_secs(3);
@@ -18,8 +19,8 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Tolerance for a time that is measured on another node, or at the next tick.
 const TIME_TOLERANCE: Duration = Duration::from_millis(200);
 
-fn is_session_attached(store: &Store, name: &str) -> Option<bool> {
-    store.read(|state| state.session(&test_sid(name)).map(|session| state.is_attached(&session)))
+fn session_status(store: &Store, name: &str) -> SessionStatus {
+    store.read(|state| SessionStatus::of(state, &test_sid(name)))
 }
 
 async fn run_partition_scenario(leads: bool) {
@@ -36,10 +37,10 @@ async fn run_partition_scenario(leads: bool) {
     let (sender, receiver) = oneshot::channel();
     let ticket = Ticket::new(move |outcome| _ = sender.send(outcome.map(|applied| applied.position)));
     c.store(away).propose(publish_command(&moves, "late"), ticket);
-    wait_until(|| is_session_attached(&c.store(connected), "stays") == Some(false)).await;
+    wait_until(|| session_status(&c.store(connected), "stays") == SessionStatus::Lost).await;
     let down_at = Instant::now();
     assert!(cut_at.elapsed() >= NODE_TIMEOUT - TIME_TOLERANCE, "declared down after {:?}", cut_at.elapsed());
-    assert_eq!(is_session_attached(&c.store(connected), "other"), Some(true));
+    assert_eq!(session_status(&c.store(connected), "other"), SessionStatus::Attached);
 
     let mut pid = [0; 32];
     pid[..5].copy_from_slice(b"moves");
@@ -51,9 +52,9 @@ async fn run_partition_scenario(leads: bool) {
     c.node(connected).execute_with_retry(publish_command(&moved, "from here")).await;
     assert!(c.store(away).linearizable().await.is_err());
 
-    wait_until(|| is_session_attached(&c.store(connected), "stays").is_none()).await;
+    wait_until(|| session_status(&c.store(connected), "stays") == SessionStatus::Absent).await;
     assert!(down_at.elapsed() >= SESSION_TTL - TIME_TOLERANCE, "expired after {:?}", down_at.elapsed());
-    assert_eq!(is_session_attached(&c.store(connected), "moves"), Some(true));
+    assert_eq!(session_status(&c.store(connected), "moves"), SessionStatus::Attached);
 
     links.heal();
     let result = timeout(TEST_WAIT_TIMEOUT, receiver).await.expect("the ticket completes").unwrap();
@@ -64,7 +65,7 @@ async fn run_partition_scenario(leads: bool) {
     c.node(connected).execute_with_retry(publish_command(&moved, "end")).await;
     c.assert_converged().await;
     assert_eq!(c.node(away).lobby_texts(), ["from here", "end"], "its queued command has no effect");
-    assert_eq!(is_session_attached(&c.store(away), "moves"), Some(true));
+    assert_eq!(session_status(&c.store(away), "moves"), SessionStatus::Attached);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -88,7 +89,7 @@ async fn a_leader_change_extends_the_lifetime_of_a_lost_session() {
     tokio::time::sleep(TIME_TOLERANCE * 3).await;
     let stopped = Instant::now();
     c.stop_node(leader).await;
-    wait_until(|| is_session_attached(&other, "lost").is_none()).await;
+    wait_until(|| session_status(&other, "lost") == SessionStatus::Absent).await;
     assert!(
         stopped.elapsed() >= SESSION_TTL - TIME_TOLERANCE,
         "expired {:?} after the first leader stopped",

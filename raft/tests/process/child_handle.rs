@@ -147,7 +147,11 @@ async fn read_child_output(
                 let (verdict, words) = rest.split_once(' ').unwrap_or((rest, ""));
                 _ = sender.send(if verdict == "ok" { Ok(words.to_owned()) } else { Err(words.to_owned()) });
             }
-            Err(_) if word == "listening" => _ = listening.take().map(|sender| sender.send(rest.to_owned())),
+            Err(_) if word == "listening" => {
+                if let Some(sender) = listening.take() {
+                    _ = sender.send(rest.to_owned());
+                }
+            }
             Err(_) => on_event(line),
         }
     }

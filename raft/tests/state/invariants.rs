@@ -33,6 +33,8 @@ use moim_raft::{
     },
 };
 
+use crate::session_status::SessionStatus;
+
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
 const TEST_START_TIME_MS: u64 = 1_700_000_000_000;
@@ -206,8 +208,8 @@ impl StateTestDriver {
         Ok(due.iter().map(|(room, entry)| format!("{room}:{}", summarize_entry(entry))).collect())
     }
 
-    fn is_session_attached(&self, name: &str) -> Option<bool> {
-        self.state.session(&test_sid(name)).map(|session| self.state.is_attached(&session))
+    fn session_status(&self, name: &str) -> SessionStatus {
+        SessionStatus::of(&self.state, &test_sid(name))
     }
 }
 

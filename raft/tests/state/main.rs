@@ -4,6 +4,8 @@ mod disk_state_fixture;
 #[path = "../common/script_folder.rs"]
 mod script_folder;
 mod script_runner;
+#[path = "../common/session_status.rs"]
+mod session_status;
 #[path = "../common/temp_folder.rs"]
 mod temp_folder;
 #[path = "../common/nightly_test_sizes.rs"]

@@ -19,8 +19,8 @@ use moim_raft::{
     },
 };
 use naive::{
-    MID_WINDOW_MS, MIDS_PER_USER, ModelCommand, ModelRoomEntry, NODE_COUNT, NaiveModel, PRESENCE_MEMBERS_MAX,
-    ROOM_COUNT, ROOM_HISTORY_SIZE, USER_COUNT, is_guest,
+    MID_WINDOW_MS, MIDS_PER_USER, ModelCommand, ModelEpoch, ModelRoomEntry, NODE_COUNT, NaiveModel,
+    PRESENCE_MEMBERS_MAX, ROOM_COUNT, ROOM_HISTORY_SIZE, USER_COUNT, is_guest,
 };
 
 use crate::{disk_state_fixture::DiskStateFixture, test_size::test_size};
@@ -77,11 +77,11 @@ struct ModelComparisonRun {
 }
 
 impl ModelComparisonRun {
-    fn random_epoch(&mut self) -> (u64, u64) {
+    fn random_epoch(&mut self) -> ModelEpoch {
         let sid = self.rng.below(self.last_sid + 1);
         let generation = self.model.sessions.get(&sid).map_or(1, |seat| seat.generation);
         let stale = self.rng.below(8) == 0;
-        (sid, if stale { generation.saturating_sub(1) } else { generation })
+        ModelEpoch { sid, generation: if stale { generation.saturating_sub(1) } else { generation } }
     }
 
     fn random_command(&mut self) -> ModelCommand {
@@ -120,7 +120,7 @@ impl ModelComparisonRun {
     }
 
     fn to_real_command(&self, model_command: &ModelCommand) -> Command {
-        let epoch = |(n, generation): &(u64, u64)| SessionEpoch { sid: nth_sid(*n), generation: *generation };
+        let epoch = |by: &ModelEpoch| SessionEpoch { sid: nth_sid(by.sid), generation: by.generation };
         let pid = |n: u64| [n as u8; 32];
         let owner = |n: &u64| nth_user(self.model.sessions.get(n).map_or(0, |seat| seat.user));
         match model_command {
@@ -132,7 +132,7 @@ impl ModelComparisonRun {
                 pid: pid(*n),
             },
             ModelCommand::Resume(by) => {
-                Command::Resume { read: epoch(by), ns: test_ns(), user: owner(&by.0), pid: pid(by.0) }
+                Command::Resume { read: epoch(by), ns: test_ns(), user: owner(&by.sid), pid: pid(by.sid) }
             }
             ModelCommand::Lost(all) => Command::Lost(all.iter().map(epoch).collect()),
             ModelCommand::Expire(all) => Command::Expire(all.iter().map(epoch).collect()),

@@ -96,8 +96,12 @@ impl Gauges {
         );
         let certificates: IntGaugeVec = factory.register(IntGaugeVec::new(certificates, &["port"]));
         // Each label value is used once here, because a value that was never used is missing from the output.
-        TRANSPORT_LABELS.iter().for_each(|transport| _ = opened.with_label_values(&[*transport]));
-        TLS_PORT_LABELS.iter().for_each(|port| _ = certificates.with_label_values(&[*port]));
+        for transport in TRANSPORT_LABELS {
+            opened.with_label_values(&[transport]);
+        }
+        for port in TLS_PORT_LABELS {
+            certificates.with_label_values(&[port]);
+        }
         let build = Opts::new("moim_build_info", "1, with the version of this build.");
         let build: IntGaugeVec = factory.register(IntGaugeVec::new(build, &["version"]));
         build.with_label_values(&[crate::VERSION]).set(1);
@@ -172,7 +176,9 @@ impl Gauges {
         }
         // The reset removes the series of peers whose link works again.
         self.stall.reset();
-        StallCause::ALL.iter().for_each(|cause| _ = self.stall.with_label_values(&[cause.as_str(), ""]));
+        for cause in StallCause::ALL {
+            self.stall.with_label_values(&[cause.as_str(), ""]);
+        }
         if let Some(Stall { cause, age, peers, .. }) = stall {
             for peer in peers.iter().map(String::as_str).chain(peers.is_empty().then_some("")) {
                 set(&self.stall.with_label_values(&[cause.as_str(), peer]), age.as_secs());

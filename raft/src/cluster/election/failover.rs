@@ -135,7 +135,7 @@ impl Suspicion {
         };
         let leader = sample.vote.leader_id().voted_for;
         let followers: Vec<_> = sample.voters().into_iter().filter(|id| *id != leader).map(|id| (id, 0)).collect();
-        let (rank, round) = (candidate_rank(leader, (sample.node, 0), &followers), sample.latency.election_round());
+        let (rank, round) = (candidate_rank(leader, sample.node, 0, &followers), sample.latency.election_round());
         // The others may have had their last contact with the leader a moment later, so they get half a round more.
         let pre_vote_at = now + lease_left + round / 2 + round * rank;
         Self { leader: sample.vote, is_polling: false, poll_at: None, pre_vote_at }
@@ -157,14 +157,14 @@ fn rank_if_majority_agrees(sample: &Sample, lost_by: &[(NodeId, u64)]) -> Option
     let agreeing: BTreeSet<NodeId> = lost_by.iter().map(|(id, _)| *id).chain([sample.node]).collect();
     let is_majority = sample.voter_sets.iter().all(|set| set.intersection(&agreeing).count() >= majority(set.len()));
     let leader = sample.vote.leader_id().voted_for;
-    is_majority.then(|| candidate_rank(leader, (sample.node, sample.last_index()), lost_by))
+    is_majority.then(|| candidate_rank(leader, sample.node, sample.last_index(), lost_by))
 }
 
 /// Number of voters before `me` in the [`leader_succession_sort_key`]. Each is given by its id and the index of its last entry.
-fn candidate_rank(leader: NodeId, me: (NodeId, u64), voters: &[(NodeId, u64)]) -> u32 {
+fn candidate_rank(leader: NodeId, me: NodeId, last_index: u64, voters: &[(NodeId, u64)]) -> u32 {
     // The leader's last entry is not known, so the lag is counted from the highest index there is.
-    let order = |(id, last): (NodeId, u64)| leader_succession_sort_key(leader, id, u64::MAX - last);
-    voters.iter().filter(|voter| order(**voter) < order(me)).count() as u32
+    let order = |id: NodeId, last: u64| leader_succession_sort_key(leader, id, u64::MAX - last);
+    voters.iter().filter(|(id, last)| order(*id, *last) < order(me, last_index)).count() as u32
 }
 
 #[cfg(test)]
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn the_longest_log_campaigns_first_and_ranks_are_unique() {
-        let ranks = |voters: [(NodeId, u64); 4]| voters.map(|me| candidate_rank(5, me, &voters));
+        let ranks = |voters: [(NodeId, u64); 4]| voters.map(|(me, last)| candidate_rank(5, me, last, &voters));
         assert_eq!(ranks([(2, 9), (4, 9), (6, 9), (NodeId::MAX, 9)]), [2, 3, 0, 1]);
         assert_eq!(ranks([(2, 9), (4, 10), (6, 8), (NodeId::MAX, 9)]), [2, 0, 3, 1]);
     }

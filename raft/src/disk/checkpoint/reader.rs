@@ -42,7 +42,9 @@ impl CheckpointReader {
     pub fn get(&self, key: &[u8]) -> Option<SledBytes> {
         let lock = self.source.lock();
         let directory = lock.borrow();
-        self.read_or_panic(|| directory.db.get(key)).inspect(|value| directory.large_rows.record(key, value))
+        let value = self.read_or_panic(|| directory.db.get(key))?;
+        directory.large_rows.record(key, &value);
+        Some(value)
     }
 
     /// Pairs in ascending key order, or in descending order if `back` is true.

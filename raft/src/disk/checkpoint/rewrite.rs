@@ -29,7 +29,9 @@ struct UnfinishedDirectory(Option<PathBuf>);
 impl Drop for UnfinishedDirectory {
     fn drop(&mut self) {
         // The next start deletes what is left.
-        _ = self.0.as_deref().map(sled_directory::remove_dir_if_exists);
+        if let Some(path) = &self.0 {
+            _ = sled_directory::remove_dir_if_exists(path);
+        }
     }
 }
 

@@ -118,7 +118,11 @@ fn find_stuck_sled_call(
 /// True if the disk completes a small write in time. An error counts as a response.
 fn is_disk_responsive(dir: &Path) -> bool {
     let (scratch, began) = (dir.join(DISK_PROBE_FILE), Instant::now());
-    _ = File::create(&scratch).and_then(|mut file| file.write_all(b"?").and_then(|()| file.sync_all()));
+    if let Ok(mut file) = File::create(&scratch)
+        && file.write_all(b"?").is_ok()
+    {
+        _ = file.sync_all();
+    }
     _ = fs::remove_file(&scratch);
     began.elapsed() < DISK_STALL_THRESHOLD
 }

@@ -62,7 +62,10 @@ async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Re
     };
     let proofs = HandshakeProofInputs::new(local, stream, &theirs)?;
     let proved = proofs.verify(b"dialer", Some(&mine).filter(|_| !stream.is_encrypted()), &proof);
-    if let (Ok(()), Some(is_alone)) = (&proved, recovered_cluster_notice::is_alone_if_successor(local, &theirs)) {
+    if proved.is_ok()
+        && let Some(successor) = recovered_cluster_notice::successor_of(local, &theirs)
+    {
+        let is_alone = successor.is_alone;
         let proof = proofs.prove(recovered_cluster_notice::successor_proof_role(is_alone), Some(&mine))?;
         send_handshake_step(stream, &HandshakeStep::Heir { proof, is_alone }).await?;
         return Err(Error::refused(format!("{} belongs to a cluster that was given up for this one", theirs.name)));

@@ -20,12 +20,18 @@ pub(super) fn successor_proof_role(is_alone: bool) -> &'static [u8] {
     if is_alone { b"heir, alone" } else { b"heir" }
 }
 
-/// `Some` if this node's cluster is the successor of a dialer's: true if this node is alone in it.
-pub(super) fn is_alone_if_successor(local: &LocalNode, theirs: &Hello) -> Option<bool> {
+/// A cluster that has replaced an abandoned one.
+pub(super) struct SuccessorCluster {
+    /// True if this node is its only node.
+    pub is_alone: bool,
+}
+
+/// This node's cluster, if it is the successor of a dialer's.
+pub(super) fn successor_of(local: &LocalNode, theirs: &Hello) -> Option<SuccessorCluster> {
     let cluster =
         theirs.cluster.as_ref().filter(|_| theirs.settled && theirs.levels.supports(level::SUCCESSOR_CLUSTERS))?;
     let view = local.cluster_view()?;
-    (view.succeeds(cluster) == Some(true)).then(|| view.members() == 1)
+    (view.succeeds(cluster) == Some(true)).then(|| SuccessorCluster { is_alone: view.members() == 1 })
 }
 
 /// Suffix of a refusal by a node whose cluster has several nodes and a majority.

@@ -177,6 +177,13 @@ pub(crate) struct SnapshotReceiver {
     newest_offer: watch::Sender<(u64, u64)>,
 }
 
+/// The fields of a [`SnapshotTransferMessage::Offer`].
+struct SnapshotOffer {
+    vote: WireVote,
+    meta: WireSnapshotMeta,
+    len: u64,
+}
+
 impl SnapshotReceiver {
     pub fn new(progress: Arc<SnapshotReceiveProgress>) -> Self {
         Self { progress, ..Self::default() }
@@ -199,7 +206,9 @@ impl SnapshotReceiver {
         });
         let outcome = match mine {
             None => Err(Error::refused("a newer leader sends a snapshot")),
-            Some(mine) => self.receive_and_install(stream, dir, consensus, mine, (vote, meta, len)).await,
+            Some(mine) => {
+                self.receive_and_install(stream, dir, consensus, mine, SnapshotOffer { vote, meta, len }).await
+            }
         };
         let (part, result) = match outcome {
             Ok(vote) => (SnapshotTransferMessage::Installed { vote: (&vote).into() }, Ok(())),
@@ -217,7 +226,7 @@ impl SnapshotReceiver {
         dir: &Path,
         consensus: &dyn Consensus,
         mine: u64,
-        (vote, meta, len): (WireVote, WireSnapshotMeta, u64),
+        SnapshotOffer { vote, meta, len }: SnapshotOffer,
     ) -> Result<Vote> {
         let mut newest = self.newest_offer.subscribe();
         let _lock = self.transfer_lock.lock().await;

@@ -173,8 +173,13 @@ async fn run_bus_sender(
         backlog.is_unreachable.store(!is_sent, Relaxed);
         if !is_sent {
             link = None;
-            let lost = (0..waiting).map_while(|_| frames.try_recv().ok()).inspect(taken).count();
-            dropped.fetch_add(1 + lost as u64, Relaxed);
+            let mut lost = 1;
+            for _ in 0..waiting {
+                let Ok(frame) = frames.try_recv() else { break };
+                taken(&frame);
+                lost += 1;
+            }
+            dropped.fetch_add(lost, Relaxed);
             sleep(BUS_REDIAL_DELAY).await;
         }
     }

@@ -43,7 +43,8 @@ impl State {
     pub(in crate::state) fn find_message_by_mid(
         &self,
         ns: &Namespace,
-        (scope, alias): (&str, Option<&str>),
+        scope: &str,
+        alias: Option<&str>,
         user: &User,
         message: &MessageContent,
     ) -> Result<Option<MidRecord>, Refusal> {

@@ -9,7 +9,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{import_keys::ImportKeys, oldest_entry_cache::history_entry_bytes};
+use super::{
+    import_keys::{ImportKey, ImportKeys},
+    oldest_entry_cache::history_entry_bytes,
+};
 use crate::{
     command::{ImportOutcome, ImportRefusal, Namespace, Position, Room, RoomEntry, RoomImport, Stamp},
     keys::{self, Table},
@@ -49,7 +52,8 @@ impl State {
         imports.latest = imports.latest.max(newest.as_ref().map_or(0, |newest| newest.at));
         let mut known = ImportKeys::new(ns, room);
         let result = messages.iter().try_for_each(|message| {
-            if known.contains(self, (message.at, message.digest)) {
+            let key = ImportKey { at: message.at, digest: message.digest };
+            if known.contains(self, key) {
                 outcome.skipped += 1;
                 return Ok(());
             }
@@ -63,7 +67,7 @@ impl State {
             self.position = position;
             self.put_new_row(keys::room_entry_key(Table::History, ns, room, position), &entry);
             record.trim_counters_mut().count_appended_entry(&entry);
-            known.insert(self, (message.at, message.digest));
+            known.insert(self, key);
             outcome.imported += 1;
             outcome.out_of_order += u64::from(entry.at < imports.latest);
             (imports.messages, imports.latest) = (imports.messages + 1, imports.latest.max(entry.at));

@@ -6,6 +6,8 @@
 
 use std::ops::Bound;
 
+use serde::{Deserialize, Serialize};
+
 use crate::{
     command::{Namespace, Room, Stamp},
     disk::kv::KeyBytes,
@@ -13,13 +15,17 @@ use crate::{
     state::{State, decode_state_value_or_panic},
 };
 
-/// Time and digest of a message.
-type ImportKey = (Stamp, u64);
+/// The key of one message. It is stored, and sorted, in the order of its fields.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct ImportKey {
+    pub at: Stamp,
+    pub digest: u64,
+}
 
 /// Number of keys that are split off a page when it has twice as many.
 const KEYS_PER_PAGE: usize = 32;
 /// Upper bound of a room's last page.
-const LAST_BOUND: ImportKey = (Stamp::MAX, u64::MAX);
+const LAST_BOUND: ImportKey = ImportKey { at: Stamp::MAX, digest: u64::MAX };
 
 /// The keys of one room, with a write-back cache of one page.
 pub(super) struct ImportKeys<'a> {
@@ -61,7 +67,7 @@ impl<'a> ImportKeys<'a> {
         if self.page.first().is_none_or(|first| key < *first) || key > self.bound {
             self.flush(state);
             let pages = keys::per_room_key(Table::ImportKeys, self.ns, self.room);
-            let from = keys::import_page_key(self.ns, self.room, key);
+            let from = keys::import_page_key(self.ns, self.room, key.at, key.digest);
             let row = state.kv.scan_from(&pages, Bound::Included(&from)).next();
             (self.bound, self.page) =
                 row.map_or((LAST_BOUND, Vec::new()), |(_, row)| decode_state_value_or_panic(&row));
@@ -70,7 +76,7 @@ impl<'a> ImportKeys<'a> {
     }
 
     fn put_page(&self, state: &mut State, bound: ImportKey, page: &[ImportKey]) {
-        state.put_row(keys::import_page_key(self.ns, self.room, bound), &(bound, page));
+        state.put_row(keys::import_page_key(self.ns, self.room, bound.at, bound.digest), &(bound, page));
     }
 }
 
@@ -79,7 +85,20 @@ impl State {
     pub(super) fn delete_import_keys(&mut self, ns: &Namespace, room: &Room, limit: usize) -> usize {
         let pages = keys::per_room_key(Table::ImportKeys, ns, room);
         let rows: Vec<KeyBytes> = self.kv.scan(&pages).take(limit).map(|(key, _)| KeyBytes::from_slice(&key)).collect();
-        rows.iter().for_each(|row| _ = self.kv.delete(row));
+        for row in &rows {
+            self.kv.delete(row);
+        }
         rows.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec;
+
+    #[test]
+    fn a_key_is_stored_as_the_pair_in_its_golden_file() {
+        assert_eq!(codec::body(&ImportKey { at: 300, digest: 7 }).unwrap(), codec::body(&(300_u64, 7_u64)).unwrap());
     }
 }

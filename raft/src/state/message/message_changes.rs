@@ -54,7 +54,8 @@ impl State {
         by: &SessionEpoch,
         room: &Room,
         message: Position,
-        (text, fields): (&str, &str),
+        text: &str,
+        fields: &str,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let session = self.session_if_allowed(by, room, Action::Write)?;
@@ -64,7 +65,7 @@ impl State {
         if (content.text, content.fields) == (text, fields) {
             return Ok(reply_to_repeated_edit(&old));
         }
-        self.replace_content(ns, room, &old, (text, fields), effects)
+        self.replace_content(ns, room, &old, text, fields, effects)
     }
 
     /// Edits a message for an operator. This is idempotent: the same content with the same revision changes nothing.
@@ -87,7 +88,7 @@ impl State {
         {
             return Err(Refusal::StaleRevision(stored));
         }
-        let reply = self.replace_content(ns, room, &old, (text, fields), effects)?;
+        let reply = self.replace_content(ns, room, &old, text, fields, effects)?;
         if let Some(revision) = revision {
             self.put_row(revision_key, revision);
         }
@@ -99,7 +100,8 @@ impl State {
         ns: &Namespace,
         room: &Room,
         old: &RoomEntry,
-        (text, fields): (&str, &str),
+        text: &str,
+        fields: &str,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let (message, mid) = (old.position, old.what.message().and_then(|content| content.mid));

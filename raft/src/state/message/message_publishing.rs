@@ -46,7 +46,7 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let recipient = self.conversation(ns, room).and_then(|it| it.other_user(user).map(recipient_scope));
-        if let Some(first) = self.find_message_by_mid(ns, (room.as_str(), recipient.as_deref()), user, &content)? {
+        if let Some(first) = self.find_message_by_mid(ns, room.as_str(), recipient.as_deref(), user, &content)? {
             // The reply is the same if the user has left the room since, because the first message was accepted.
             return Ok(Reply::Published { position: first.position, at: first.at });
         }

@@ -119,7 +119,9 @@ impl State {
         };
         self.migrate_member_events(ns, room, &mut record);
         let mut left = DELETE_BATCH_ROWS - rejoinable.len();
-        rejoinable.iter().for_each(|sid| _ = self.remove_rejoin_right(ns, room, sid));
+        for sid in &rejoinable {
+            self.remove_rejoin_right(ns, room, sid);
+        }
         let members = self.members(ns, room, None, left);
         for user in members.iter().cloned() {
             left -= 1;

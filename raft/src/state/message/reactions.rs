@@ -149,7 +149,8 @@ impl State {
         by: &SessionEpoch,
         room: &Room,
         message: Position,
-        (emoji, removed): (&String, bool),
+        emoji: &str,
+        removed: bool,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let session = self.session_if_allowed(by, room, Action::Write)?;
@@ -159,8 +160,8 @@ impl State {
             return Err(Refusal::TooManyReactions);
         }
         let mut changes = self.merged_message_changes(ns, room, message);
-        let first_form = changes.emojis.iter().map(|each| &each.emoji).find(|each| is_same_emoji(each, emoji));
-        let emoji = &first_form.filter(|_| self.cluster_supports(level::EMOJI_FORMS)).unwrap_or(emoji).clone();
+        let first_form = changes.emojis.iter().map(|each| each.emoji.as_str()).find(|each| is_same_emoji(each, emoji));
+        let emoji = &first_form.filter(|_| self.cluster_supports(level::EMOJI_FORMS)).unwrap_or(emoji).to_owned();
         match (changes.emojis_of_user(user).contains(emoji), removed) {
             (false, false) => changes.add_reaction(user, emoji)?,
             (true, true) => changes.remove_reaction(user, emoji),

@@ -100,7 +100,9 @@ impl NoticeCollector<'_> {
         let changes: Vec<(Position, User)> = state.presence_changes_after(ns, since).take(members + 1).collect();
         if changes.len() > members {
             return self.scan_members(rooms.values().copied(), |collector, room, user| {
-                state.last_presence_change(ns, user).inspect(|at| collector.add_presence(room, user, *at));
+                if let Some(at) = state.last_presence_change(ns, user) {
+                    collector.add_presence(room, user, at);
+                }
             });
         }
         for (at, user) in changes.iter().filter(|(_, user)| user != own) {

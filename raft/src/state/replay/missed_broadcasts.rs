@@ -20,7 +20,8 @@ impl State {
     pub(super) fn replay_broadcasts(
         &self,
         session: &Session,
-        (offset, seam): (Position, Position),
+        offset: Position,
+        seam: Position,
         budget: &mut ReplayBudget,
         replay: &mut Replay,
     ) -> Result<(), ReplayRefusalReason> {

@@ -1,6 +1,6 @@
 //! The part of a replay that consists of edits and reactions.
 
-use super::ReplayBudget;
+use super::{PositionRange, ReplayBudget};
 use crate::{
     command::{MessageChange, Namespace, Position, Room, User},
     state::{State, message::message_changes::RoomChanges},
@@ -13,8 +13,10 @@ impl State {
     /// user. So such a message is included too, at `upto`.
     pub(super) fn replay_edits_and_reactions(
         &self,
-        (ns, room, record): (&Namespace, &Room, &RoomChanges),
-        (after, upto): (Position, Position),
+        ns: &Namespace,
+        room: &Room,
+        record: &RoomChanges,
+        PositionRange { after, upto }: PositionRange,
         reader: &User,
         budget: &mut ReplayBudget,
     ) -> Option<Vec<(Position, MessageChange)>> {

@@ -94,7 +94,7 @@ impl State {
         };
         let known = self.conversation_of(ns, user, to);
         if let Some(first) =
-            self.find_message_by_mid(ns, (&scope, known.as_ref().map(Room::as_str)), &sender, &content)?
+            self.find_message_by_mid(ns, &scope, known.as_ref().map(Room::as_str), &sender, &content)?
         {
             return Ok(Reply::Direct { room: known, position: first.position, at: first.at });
         }
@@ -186,7 +186,9 @@ impl State {
         *remaining -= rooms.len();
         for room in rooms {
             let Some(mut conversation) = self.conversation(ns, &room) else { continue };
-            conversation.other_user(user).inspect(|other| self.delete_conversation_lookup(ns, user, other));
+            if let Some(other) = conversation.other_user(user) {
+                self.delete_conversation_lookup(ns, user, other);
+            }
             self.event_facts.conversations.push((room.clone(), conversation.users.clone()));
             conversation.users.retain(|each| each != user);
             conversation.guests.retain(|each| each != user);

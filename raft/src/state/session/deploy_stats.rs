@@ -103,7 +103,9 @@ impl Deploy {
 
     fn record_recovery(&mut self, gap_ms: Option<u64>) {
         self.recovered += 1;
-        gap_ms.into_iter().for_each(|ms| self.record_resume_gap(ms));
+        if let Some(ms) = gap_ms {
+            self.record_resume_gap(ms);
+        }
     }
 
     fn remove_resume_gap(&mut self, ms: u64) {
@@ -217,8 +219,12 @@ impl State {
             return self.record_drained_outcome(deploy, before, |deploy| deploy.record_recovery(gap_ms));
         };
         // The return that was counted for this session was that of another device.
-        self.gap_until(before, at).into_iter().for_each(|ms| deploy.remove_resume_gap(ms));
-        gap_ms.into_iter().for_each(|ms| deploy.record_resume_gap(ms));
+        if let Some(ms) = self.gap_until(before, at) {
+            deploy.remove_resume_gap(ms);
+        }
+        if let Some(ms) = gap_ms {
+            deploy.record_resume_gap(ms);
+        }
         self.put_deploy(deploy);
         _ = self.record_return(&before.ns, &before.user, at);
     }

@@ -66,7 +66,9 @@ impl State {
     }
 
     pub(in crate::state) fn delete_session_ends(&mut self, sids: &[Sid]) -> Result<Reply, Refusal> {
-        sids.iter().for_each(|sid| _ = self.kv.delete(&keys::ended_session_key(sid)));
+        for sid in sids {
+            self.kv.delete(&keys::ended_session_key(sid));
+        }
         Ok(Reply::Done)
     }
 

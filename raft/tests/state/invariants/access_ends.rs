@@ -40,9 +40,10 @@ impl StateTestDriver {
     }
 
     /// The texts in Eve's replay, and the number of its edits and reactions.
-    fn replayed_texts(&self, by: &Sessions, range: (Position, Position)) -> (Vec<String>, usize, ReplayNotices) {
+    fn replayed_texts(&self, by: &Sessions, offset: Position, seam: Position) -> (Vec<String>, usize, ReplayNotices) {
         let session = self.state.session(&by.away.sid).unwrap();
-        let (replay, notices) = self.state.replay_with_notices(&session, range, LARGE_REPLAY_LIMIT, true).unwrap();
+        let (replay, notices) =
+            self.state.replay_with_notices(&session, (offset, seam), LARGE_REPLAY_LIMIT, true).unwrap();
         let messages = replay.entries.iter().filter(|(_, entry)| entry.what.message().is_some());
         (messages.map(|(_, entry)| summarize_entry(entry)).collect(), replay.changes.len(), notices)
     }
@@ -67,7 +68,7 @@ fn replay_has_nothing_from_after_the_end_of_access() {
             s.react(&by.ann, "r", early, "+1");
             s.edit_message(&by.ann, "kept", elsewhere, "elsewhere");
             let seam = if is_end_above_seam { before_end } else { s.state.position() };
-            let (texts, changes, _) = s.replayed_texts(&by, (offset, seam));
+            let (texts, changes, _) = s.replayed_texts(&by, offset, seam);
             let case = format!("stay {nth}, limit {presence_limit}, end above the seam: {is_end_above_seam}");
             assert_eq!(texts, ["before the end", "elsewhere"], "{case}");
             assert_eq!(changes, usize::from(!is_end_above_seam), "{case}");
@@ -85,9 +86,9 @@ fn replay_has_the_later_edit_for_a_session_that_is_back_or_has_only_silenced_the
         s.apply(end(&by));
         s.edit_message(&by.ann, "r", message, "edited");
         s.apply(begin(&by));
-        assert_eq!(s.replayed_texts(&by, (offset, s.state.position())).0, ["edited"]);
+        assert_eq!(s.replayed_texts(&by, offset, s.state.position()).0, ["edited"]);
         s.exit(&by.away, "r");
-        assert_eq!(s.replayed_texts(&by, (offset, s.state.position())).0, ["edited"]);
+        assert_eq!(s.replayed_texts(&by, offset, s.state.position()).0, ["edited"]);
     }
 }
 
@@ -99,7 +100,7 @@ fn replay_has_no_edit_from_after_a_conversation_was_left() {
     let (room, message) = (s.send_direct(&by.ann, "eve", "2").unwrap(), s.state.position());
     s.leave(&by.other, room.as_str());
     s.edit_message(&by.ann, room.as_str(), message, "after the end");
-    assert_eq!(s.replayed_texts(&by, (offset, s.state.position())).0, ["1"]);
+    assert_eq!(s.replayed_texts(&by, offset, s.state.position()).0, ["1"]);
 }
 
 #[test]
@@ -113,7 +114,7 @@ fn replay_has_nothing_of_a_new_room_with_the_name_of_a_deleted_one() {
     let message = s.publish(&by.ann, "r", "new").position;
     s.react(&by.ann, "r", message, "+1");
     for seam in [seam, s.state.position()] {
-        let (texts, changes, notices) = s.replayed_texts(&by, (offset, seam));
+        let (texts, changes, notices) = s.replayed_texts(&by, offset, seam);
         assert_eq!((texts.len(), changes, notices.members.len()), (0, 0, 0));
     }
 }

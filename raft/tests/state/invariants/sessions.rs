@@ -8,13 +8,13 @@ fn expire_needs_the_generation_and_a_session_without_a_transport() {
     let alice = s.open_session("a", "alice");
     assert!(s.apply(Command::Expire(vec![alice.clone()])).effects.is_empty(), "it is attached");
     s.apply(Command::Lost(vec![alice.clone()]));
-    assert_eq!(s.is_session_attached("a"), Some(false));
+    assert_eq!(s.session_status("a"), SessionStatus::Lost);
     assert_eq!(s.state.lost_sessions(), std::slice::from_ref(&alice));
     assert!(s.apply(Command::Expire(vec![epoch_at_generation(&alice, 2)])).effects.is_empty(), "another generation");
     let gone = s.apply(Command::Expire(vec![alice.clone()]));
     let [Effect::Unseated { holder, why: UnseatReason::Expired, .. }] = &gone.effects[..] else { panic!("{gone:?}") };
     assert_eq!(*holder, alice);
-    assert_eq!(s.is_session_attached("a"), None);
+    assert_eq!(s.session_status("a"), SessionStatus::Absent);
     assert!(s.state.lost_sessions().is_empty());
 }
 
@@ -34,8 +34,8 @@ fn a_node_start_or_failure_detaches_its_sessions_without_rewriting_them() {
         }
         let changed = s.state.kv().changed_keys();
         assert!(changed <= 5, "{changed} pairs were written");
-        assert!((0..50).all(|i| s.is_session_attached(&format!("s{i}")) == Some(false)));
-        assert_eq!(s.is_session_attached("b"), Some(true));
+        assert!((0..50).all(|i| s.session_status(&format!("s{i}")) == SessionStatus::Lost));
+        assert_eq!(s.session_status("b"), SessionStatus::Attached);
         assert_eq!(s.state.lost_sessions().len(), 50);
         assert!(!s.state.lost_sessions().contains(&elsewhere));
     }

@@ -144,8 +144,8 @@ fn a_leaders_clock_may_jump_and_the_states_clock_never_goes_back() {
     }
     assert_eq!(clock, TEST_START_TIME_MS + DAY_MS + 1);
     assert_eq!(
-        (s.is_session_attached("a"), s.is_session_attached("b")),
-        (Some(true), Some(false)),
+        (s.session_status("a"), s.session_status("b")),
+        (SessionStatus::Attached, SessionStatus::Lost),
         "sessions do not depend on this clock"
     );
     assert_eq!(

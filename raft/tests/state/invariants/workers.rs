@@ -88,7 +88,7 @@ fn open_for_a_dead_incarnation_is_refused_and_takes_its_sequence_number() {
     let refused = s.apply_operation(1, open_on(2, 1));
     assert_eq!(refused.reply, Reply::Refused(Refusal::Moved));
     assert_eq!(refused.effects, [Effect::WorkerSequence { worker: WORKER, sequence: 1 }]);
-    assert_eq!(s.is_session_attached("ada"), None);
+    assert_eq!(s.session_status("ada"), SessionStatus::Absent);
     let change = WorkerOperation::ChangeSocket { sid: test_sid("ada"), change: SocketChange::Data("{}".into()) };
     assert_eq!(s.apply_operation(2, change).reply, Reply::Refused(Refusal::UnknownSession));
     assert!(s.worker_broadcast(WORKER, 3, 0));
@@ -99,9 +99,9 @@ fn session_belongs_to_the_node_of_its_client_and_not_to_the_proposer() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
     s.apply_operation(1, open_on(2, 1));
     s.start_node(1);
-    assert_eq!(s.is_session_attached("ada"), Some(true));
+    assert_eq!(s.session_status("ada"), SessionStatus::Attached);
     s.start_node(2);
-    assert_eq!(s.is_session_attached("ada"), Some(false));
+    assert_eq!(s.session_status("ada"), SessionStatus::Lost);
 }
 
 #[test]

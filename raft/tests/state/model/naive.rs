@@ -172,12 +172,12 @@ impl NaiveModel {
         self.members.iter().filter(|(r, _)| *r == room).count() as u64
     }
 
-    pub fn session_mut(&mut self, by: &(u64, u64)) -> Option<&mut ModelSession> {
-        self.sessions.get_mut(&by.0).filter(|seat| seat.generation == by.1)
+    pub fn session_mut(&mut self, by: &ModelEpoch) -> Option<&mut ModelSession> {
+        self.sessions.get_mut(&by.sid).filter(|seat| seat.generation == by.generation)
     }
 
     /// Returns true if the session was taken over too often. Otherwise records one more takeover.
-    pub fn refuse_takeover(&mut self, by: &(u64, u64)) -> bool {
+    pub fn refuse_takeover(&mut self, by: &ModelEpoch) -> bool {
         let Some(seat) = self.session_mut(by).cloned().filter(|seat| self.is_attached(seat)) else { return false };
         let (now, (max, within)) = (self.clock, TAKEOVER_RATE_LIMITS[usize::from(self.level >= 2)]);
         let mut taken = seat.takeover_times;
@@ -217,7 +217,7 @@ impl NaiveModel {
     }
 
     /// Writes a message, unless it is a retry with the same `mid`.
-    pub fn publish(&mut self, by: (u64, u64), room: u64, mid: Option<u64>) -> bool {
+    pub fn publish(&mut self, by: ModelEpoch, room: u64, mid: Option<u64>) -> bool {
         let Some(seat) = self.session_mut(&by).cloned() else { return false };
         let known = self.mids.iter().find(|known| known.user == seat.user && Some(known.mid) == mid);
         if let Some(known) = known.filter(|known| !self.is_mid_expired(known)) {
@@ -363,15 +363,21 @@ impl NaiveModel {
                     return false;
                 }
                 let Some(seat) = self.session_mut(&by) else { return false };
-                *seat = ModelSession { generation: by.1 + 1, node, incarnation, lost: false, ..seat.clone() };
+                *seat = ModelSession { generation: by.generation + 1, node, incarnation, lost: false, ..seat.clone() };
                 let user = seat.user;
                 self.present.insert(user, position);
             }
-            ModelCommand::Lost(all) => all.iter().for_each(|by| _ = self.session_mut(by).map(|seat| seat.lost = true)),
+            ModelCommand::Lost(all) => {
+                for by in all {
+                    if let Some(seat) = self.session_mut(&by) {
+                        seat.lost = true;
+                    }
+                }
+            }
             ModelCommand::Expire(all) => {
                 for by in all {
                     if self.session_mut(&by).cloned().is_some_and(|seat| !self.is_attached(&seat)) {
-                        self.end_session(by.0);
+                        self.end_session(by.sid);
                     }
                 }
             }
@@ -379,7 +385,7 @@ impl NaiveModel {
                 if self.session_mut(&by).is_none() {
                     return false;
                 }
-                self.end_session(by.0);
+                self.end_session(by.sid);
             }
             ModelCommand::Join(by, room) => {
                 let Some(seat) = self.session_mut(&by) else { return false };
@@ -440,19 +446,25 @@ impl NaiveModel {
     }
 }
 
-/// A command in the model's terms. A session epoch is (sid, generation).
+#[derive(Clone, Copy)]
+pub struct ModelEpoch {
+    pub sid: u64,
+    pub generation: u64,
+}
+
+/// A command in the model's terms.
 pub enum ModelCommand {
     Open(u64, u64),
-    Resume((u64, u64)),
-    Lost(Vec<(u64, u64)>),
-    Expire(Vec<(u64, u64)>),
-    Close((u64, u64)),
-    Join((u64, u64), u64),
-    Leave((u64, u64), u64),
-    Enter((u64, u64), u64),
-    Exit((u64, u64), u64),
+    Resume(ModelEpoch),
+    Lost(Vec<ModelEpoch>),
+    Expire(Vec<ModelEpoch>),
+    Close(ModelEpoch),
+    Join(ModelEpoch, u64),
+    Leave(ModelEpoch, u64),
+    Enter(ModelEpoch, u64),
+    Exit(ModelEpoch, u64),
     /// A message, perhaps with a `mid`.
-    Publish((u64, u64), u64, Option<u64>),
+    Publish(ModelEpoch, u64, Option<u64>),
     ForgetMids(Vec<u64>),
     Down(u64),
     Level(u16),

@@ -129,7 +129,9 @@ where
 
     fn send(&mut self, link: &Link, rpc: AppendEntriesRequest<TypeConfig>) {
         if rpc.entries.is_empty() {
-            _ = codec::body(&RaftRequest::from(&rpc)).and_then(|body| link.try_send_one_way(body.into()));
+            if let Ok(body) = codec::body(&RaftRequest::from(&rpc)) {
+                _ = link.try_send_one_way(body.into());
+            }
             return;
         }
         let (sent, request) = self.client.prepare_append(rpc);
