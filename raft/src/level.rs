@@ -246,6 +246,11 @@ impl Levels {
     }
 }
 
+/// True if a cluster at `level` has the feature. For the present level, use `cluster_supports`.
+pub(crate) fn supports(level: Level, feature: Level) -> bool {
+    level >= feature
+}
+
 /// Level that a cluster can be at, given the announcements of its members. `None` if one of them has announced
 /// nothing yet, or if there is no level that all know.
 pub fn common(announced: impl IntoIterator<Item = Option<Levels>>) -> Option<Level> {

@@ -53,6 +53,13 @@ const WALL_CLOCK_READER_FILES: [(&str, &str); 10] = [
     ("src/tls/expiry.rs", "warns of a certificate that ends soon"),
 ];
 
+/// Expressions that compare levels without `cluster_supports`, with the reason.
+const ALLOWED_LEVEL_COMPARISONS: [(&str, &str); 3] = [
+    ("cluster.level >= Some(level::DEPLOY_MARKS)", "the command line has only the number from the admin port"),
+    ("former_max_level >= Some(level::KNOWN.max)", "compares two programs, and asks for no feature"),
+    ("(level::BASE..=level).rev()", "lists the folders of golden files"),
+];
+
 /// Returns the files that contain one of `patterns` outside of their tests and comments, and whose path does not begin with one of
 /// `allowed`. Panics if a pattern or an allowed path matches nothing, because a rename would otherwise switch the check off.
 fn files_with_banned_patterns(patterns: &[&str], allowed: &[&str]) -> Vec<String> {
@@ -139,15 +146,39 @@ fn feature_levels_are_compared_only_through_supports() {
     assert_eq!(files_with_banned_patterns(&[">= feature"], &allowed), [""; 0]);
     for root in ["src", "raft/src"] {
         for_each_source_file(Path::new(root), &mut |path, text| {
-            let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default().replace("moim_raft::", "");
-            let compares = ["<", "<=", ">", ">="].iter().any(|operator| {
-                let forms = [format!(" {operator} level::"), format!("proposal_level() {operator} ")];
-                forms.iter().any(|form| text.contains(form))
-            });
+            let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+            let text = ALLOWED_LEVEL_COMPARISONS.iter().fold(text.to_owned(), |text, (code, _)| text.replace(code, ""));
+            let compares = compares_levels(&text);
             let is_allowed = allowed.iter().any(|allowed| path.starts_with(allowed));
             assert!(!compares || is_allowed, "{}: write cluster_supports(level::FEATURE)", path.display());
         });
     }
+}
+
+#[test]
+fn level_check_finds_comparisons_and_ranges() {
+    for code in [
+        "now >= level::EDITS",
+        "now < Some(moim_raft::level::EDITS)",
+        "crate::level::EDITS <= now",
+        "(level::EDITS..).contains(&now)",
+        "matches!(now, ..=level::EDITS)",
+        "store.proposal_level() > 5",
+    ] {
+        assert!(compares_levels(code), "{code}");
+    }
+    assert!(!compares_levels("Edit => level::EDITS, _ if state.cluster_supports(level::EDITS) => 1"));
+}
+
+/// True if a named level is an operand of a comparison, or a bound of a range.
+fn compares_levels(code: &str) -> bool {
+    let code = code.replace("moim_raft::", "").replace("crate::", "").replace("Some(", "");
+    let operators = [" < ", " <= ", " > ", " >= ", "..", "..="];
+    let mut levels = code.match_indices("level::").chain(code.match_indices("proposal_level()"));
+    levels.any(|(at, found)| {
+        let after = code[at + found.len()..].trim_start_matches(|c: char| c.is_alphanumeric() || "_)".contains(c));
+        operators.iter().any(|operator| code[..at].ends_with(operator) || after.starts_with(operator))
+    })
 }
 
 #[test]
