@@ -39,6 +39,7 @@ const DUMP_SINGLE_READ_ROWS_MAX: usize = 1000;
 /// Shortest pause between two reads.
 const DUMP_READ_PAUSE_MIN: Duration = Duration::from_millis(1);
 /// Limits the number of concurrent large dumps. Each may hold a large room's sessions in memory, 24 bytes per session.
+#[expect(clippy::disallowed_methods, reason = "only operators dump the state")]
 static STATE_DUMP_PERMITS: Semaphore = Semaphore::const_new(2);
 
 /// Response with the maps of a namespace as JSON.

@@ -289,6 +289,7 @@ impl TokenVerifier {
     /// # Errors
     /// If the token is refused, with the check that failed.
     pub async fn check(&self, token: &str, time: Duration) -> Result<Identity, TokenRefusal> {
+        #[expect(clippy::disallowed_methods, reason = "the second witness for the time of a token")]
         let wall = now();
         self.rules.check_with_two_clocks(&self.keys.verify_token(token).await?, [time, wall])
     }
@@ -297,6 +298,7 @@ impl TokenVerifier {
 /// Wall clock of this machine since the Unix epoch, as tokens count time. A node uses the cluster's time, which does
 /// not jump.
 #[doc(hidden)]
+#[expect(clippy::disallowed_methods, reason = "the callers give their reasons")]
 pub fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }

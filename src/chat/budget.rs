@@ -135,6 +135,7 @@ impl UserBudget {
             released: Notify::new(),
             admitting: Mutex::new(()),
             reading: Mutex::new(()),
+            #[expect(clippy::disallowed_methods, reason = "each user has its own pool")]
             backend_requests: Semaphore::new(BACKEND_REQUESTS_MAX),
         }
     }

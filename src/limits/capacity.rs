@@ -40,6 +40,7 @@ impl ConnectionCapacity {
         let size = size.min(Semaphore::MAX_PERMITS);
         Self(Arc::new(ConnectionCapacityInner {
             size,
+            #[expect(clippy::disallowed_methods, reason = "`AddressLimit` bounds the connections of each address")]
             slots: Arc::new(Semaphore::new(size)),
             lacks_files: false.into(),
             last_full: Mutex::default(),

@@ -136,6 +136,7 @@ impl Node {
                 ..Default::default()
             },
             workers,
+            #[expect(clippy::disallowed_methods, reason = "only operators read events")]
             event_readers: Arc::new(Semaphore::new(EVENT_READERS_MAX)),
             webhook: Default::default(),
             credentials: Default::default(),

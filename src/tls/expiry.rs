@@ -41,6 +41,7 @@ impl CertificateExpiry {
         next: &CertifiedKey,
         install: impl FnOnce() -> Result<(), String>,
     ) -> Result<(), String> {
+        #[expect(clippy::disallowed_methods, reason = "a certificate expires by the wall clock")]
         self.install_certificate_at(file, next.cert.first().map_or(&[], |leaf| leaf), install, SystemTime::now())?;
         self.log_warning(file);
         Ok(())
@@ -70,6 +71,7 @@ impl CertificateExpiry {
         self.current.lock().map(|current| current.end)
     }
 
+    #[expect(clippy::disallowed_methods, reason = "a certificate expires by the wall clock")]
     pub fn has_expired(&self) -> bool {
         self.expires_at().is_some_and(|end| end <= SystemTime::now())
     }
@@ -83,6 +85,7 @@ impl CertificateExpiry {
 
     /// The warning for a certificate that has expired, or has less than a tenth of its validity left. Automatic renewal
     /// happens before that.
+    #[expect(clippy::disallowed_methods, reason = "a certificate expires by the wall clock")]
     pub fn warning(&self) -> Option<String> {
         self.warning_at(SystemTime::now())
     }
@@ -133,6 +136,7 @@ mod tests {
         let expiry = CertificateExpiry::new("browsers");
         assert_eq!((expiry.expires_at(), expiry.warning()), (None, None));
         // The first date is written as UTCTime, the second as GeneralizedTime.
+        #[expect(clippy::disallowed_methods, reason = "a test")]
         expiry
             .install_certificate_at(
                 CERT_FILE_NAME.as_ref(),
@@ -162,6 +166,7 @@ mod tests {
             [(2020, 2021), (2020, 2030), (2020, 2040)].map(|(from, to)| test_certificate(from, to));
         let expiry = CertificateExpiry::new("browsers");
         let renew = |next: &[u8], now| expiry.install_certificate_at(CERT_FILE_NAME.as_ref(), next, || Ok(()), now);
+        #[expect(clippy::disallowed_methods, reason = "a test")]
         renew(&short, SystemTime::now()).unwrap();
         let end = expiry.expires_at().unwrap();
         assert_eq!(renew(&old, end - DAY).unwrap_err(), "the new certificate in cert.pem has expired already");

@@ -17,6 +17,7 @@ type WebSocket = WebSocketStream<TcpStream>;
 async fn start_three_namespace_node() -> (ClientPortFixture, Arc<Semaphore>) {
     let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
+    #[expect(clippy::disallowed_methods, reason = "a test")]
     let gate = Arc::new(Semaphore::new(0));
     let opens = gate.clone();
     let waits = async move |socket: SocketRef| {

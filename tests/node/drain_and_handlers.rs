@@ -141,6 +141,7 @@ async fn drain_does_not_wait_for_a_client_that_has_left() {
 
 /// Handlers of a namespace `/slow`, where each connect takes one permit of this semaphore.
 fn gated_connect_handlers() -> (Handlers, Arc<Semaphore>) {
+    #[expect(clippy::disallowed_methods, reason = "a test")]
     let gate = Arc::new(Semaphore::new(0));
     let opens = gate.clone();
     let handlers = Handlers::default().on_connect("/slow", move |_: SocketRef| {

@@ -75,6 +75,7 @@ async fn on_redis_chat_message<A: Adapter>(
     ack: AckSender<A>,
     Extension(user): Extension<UserName>,
 ) {
+    #[expect(clippy::disallowed_methods, reason = "dates a message")]
     let at = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64);
     let event = json!({ "room": message.room, "user": &*user.0, "text": message.text, "at": at });
     let sent = match io.of(socket.ns()) {

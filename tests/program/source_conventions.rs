@@ -1,4 +1,5 @@
-//! Conventions of the source, each with the one module that implements it. New code that goes its own way fails a test here.
+//! Conventions of the source, each with the one module that implements it. New code that goes its own way fails a test here,
+//! or a rule in `.clippy.toml`. That file restricts the wall clock, semaphores, and syncs of a whole file system.
 //!
 //! | convention | implemented in | also tested in |
 //! | --- | --- | --- |
@@ -14,7 +15,8 @@ use std::{fs, path::Path};
 
 use super::layers::for_each_source_file;
 
-/// Files that refuse a client permanently. A stock client does not reconnect by itself after that.
+/// Files that refuse a client permanently. A stock client does not reconnect by itself after that. Clippy cannot check
+/// this, because the refusals are variants of an enum.
 const PERMANENT_REFUSAL_FILES: [&str; 7] = [
     "src/workers/connect.rs",
     "src/chat/connect.rs",
@@ -23,34 +25,6 @@ const PERMANENT_REFUSAL_FILES: [&str; 7] = [
     "src/chat/connect/identity.rs",
     "src/chat/connect/namespace_registration.rs",
     "src/chat/connect/refused_sessions.rs",
-];
-
-/// Pools that do not go through `limits::address_quota`, with the reason.
-const POOLS_WITHOUT_ADDRESS_QUOTA: [(&str, &str); 7] = [
-    ("src/limits/capacity.rs", "`AddressLimit` bounds the connections of each address"),
-    ("src/node/wiring.rs", "only operators read events"),
-    ("src/chat/budget.rs", "each user has its own"),
-    ("src/chat/delivery/seat.rs", "each seat has its own"),
-    ("raft/src/disk/wal.rs", "the node alone writes its log"),
-    ("raft/src/net/rpc/link.rs", "a link belongs to a node of the cluster"),
-    ("raft/src/net/listener.rs", "a silent connection to the peer port is closed after seconds"),
-];
-
-/// Files that read the wall clock, with the reason. A wall clock may be wrong for a moment, so nothing else depends on it.
-const WALL_CLOCK_READER_FILES: [(&str, &str); 10] = [
-    ("raft/src/cluster/batch_sender.rs", "skips positions by it, because the state's time may have gone back"),
-    ("raft/src/cluster/clock.rs", "compares it with those of the other nodes"),
-    ("raft/src/cluster/formation.rs", "tells it to the other nodes"),
-    ("raft/src/backup", "dates a backup"),
-    ("src/auth/mod.rs", "is the second witness for the time of a token"),
-    ("src/bin", "shows times to people, and makes tokens"),
-    (
-        "src/node/upgrade/changed_settings.rs",
-        "dates the settings file; a wrong result is a reconnect too many or too few",
-    ),
-    ("src/node/upgrade/predecessor.rs", "measures the silence of an upgrade, which is only shown"),
-    ("raft/src/store/events.rs", "dates an event"),
-    ("src/tls/expiry.rs", "warns of a certificate that ends soon"),
 ];
 
 /// Expressions that compare levels without `cluster_supports`, with the reason.
@@ -95,23 +69,6 @@ fn few_files_refuse_a_client_permanently() {
         [""; 0],
         "see src/docs/develop/irreversible-steps.md"
     );
-}
-
-#[test]
-fn pools_have_a_quota_for_each_address() {
-    let allowed = POOLS_WITHOUT_ADDRESS_QUOTA.map(|(path, _)| path);
-    assert_eq!(
-        files_with_banned_patterns(&["Semaphore::new("], &allowed),
-        [""; 0],
-        "use limits::address_quota, or say why not"
-    );
-}
-
-#[test]
-fn only_listed_files_read_the_wall_clock() {
-    let allowed = WALL_CLOCK_READER_FILES.map(|(path, _)| path);
-    let found = files_with_banned_patterns(&["SystemTime::now()", "wall_clock()", "auth::now()"], &allowed);
-    assert_eq!(found, [""; 0], "use Store::time, or say why not");
 }
 
 #[test]
@@ -179,13 +136,4 @@ fn compares_levels(code: &str) -> bool {
         let after = code[at + found.len()..].trim_start_matches(|c: char| c.is_alphanumeric() || "_)".contains(c));
         operators.iter().any(|operator| code[..at].ends_with(operator) || after.starts_with(operator))
     })
-}
-
-#[test]
-fn nothing_syncs_the_files_of_other_programs() {
-    for root in ["src", "raft/src"] {
-        for_each_source_file(Path::new(root), &mut |path, text| {
-            assert!(!text.contains("fs::sync") && !text.contains("libc::sync"), "{}", path.display());
-        });
-    }
 }

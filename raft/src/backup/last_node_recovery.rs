@@ -207,6 +207,10 @@ impl SurvivingNode {
             log.close().await?;
             let mut durable = DurableRows::scan_snapshot(open_state()?)?;
             let (position, time) = (durable.last_command_position()?, durable.last_command_time()?);
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "skips the positions that the old cluster may have used until now"
+            )]
             durable.add_predecessor(Predecessor::new(self.cluster, position, time, wall_clock(), true))?;
             let rows = open_state()?;
             std::fs::remove_dir_all(&scratch).map_err(|e| crate::disk::fatal_io_error("remove", &scratch, &e))?;

@@ -31,6 +31,7 @@ impl TakenBackup {
         cluster: ClusterId,
         version: String,
     ) -> Result<Self> {
+        #[expect(clippy::disallowed_methods, reason = "dates a backup")]
         let made_at = wall_clock();
         let durable = DurableRows::scan_snapshot(first)?;
         let (position, clock, level, counts) =

@@ -58,6 +58,10 @@ impl Backup {
             let mut durable = self.summarize_rows()?;
             check_space_for_node(data, self.size_bytes())?;
             let BackupHeader { cluster, position, clock, .. } = self.about.clone();
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "skips the positions that the old cluster may have used until now"
+            )]
             durable.add_predecessor(Predecessor::new(cluster, position, clock, wall_clock(), false))?;
             let folder = DataFolder::acquire(data)?;
             // Somebody may have started a node there meanwhile.

@@ -201,6 +201,10 @@ impl BatchSender {
     fn start_command(&self, is_cold: bool) -> Command {
         let info = self.node_info.clone();
         self.replica.read(|state| match is_cold && state.cluster_supports(level::COLD_STARTS) {
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "skips positions by the wall clock, because the state's time may have gone back"
+            )]
             true => {
                 Command::ColdStarted { info: info.into(), position: state.cold_start_position(clock::wall_clock()) }
             }

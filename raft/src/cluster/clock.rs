@@ -44,7 +44,8 @@ const CLOCK_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// state that it is computed from is locked while commands are applied.
 const TIME_OF_DAY_CACHE_TTL: Duration = Duration::from_millis(100);
 
-/// Milliseconds since the Unix epoch. This crate reads the wall clock nowhere else.
+/// Milliseconds since the Unix epoch.
+#[expect(clippy::disallowed_methods, reason = "the callers give their reasons")]
 pub fn wall_clock() -> Stamp {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis().try_into().unwrap_or(Stamp::MAX))
 }
@@ -98,6 +99,7 @@ impl Clock {
     /// Time stamp for a batch.
     pub fn batch_stamp(&self) -> Stamp {
         match self.with_timekeeper(Timekeeper::state_clock) {
+            #[expect(clippy::disallowed_methods, reason = "the cluster has no time yet")]
             0 => wall_clock(),
             clock => clock,
         }
@@ -111,6 +113,7 @@ impl Clock {
         if let Some((time, at)) = cached.filter(|(_, at)| elapsed(*at) < TIME_OF_DAY_CACHE_TTL) {
             return time + saturating_millis(elapsed(at));
         }
+        #[expect(clippy::disallowed_methods, reason = "the cluster has no time yet")]
         let time = self.with_timekeeper(Timekeeper::time_of_day).unwrap_or_else(wall_clock);
         *self.cached_time.lock() = Some((time, now));
         time
@@ -153,6 +156,7 @@ impl Clock {
     /// Compares the clocks once. The last result stays if no majority responds.
     pub async fn compare_clocks(&self) {
         let voters = self.consensus.voters();
+        #[expect(clippy::disallowed_methods, reason = "compares the clock with those of the other nodes")]
         let (at, local_clock) = (Instant::now(), wall_clock());
         let requests =
             voters.iter().filter(|(id, _)| *id != self.node).map(|(id, peer)| self.fetch_voter_time(*id, peer, at));

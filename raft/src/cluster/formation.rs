@@ -345,6 +345,7 @@ impl Formation {
             formed: identity.is_settled(),
             expect: self.expected_voters as u64,
             barred: self.check_may_form(&identity).err().map(|e| e.to_string()),
+            #[expect(clippy::disallowed_methods, reason = "the other nodes compare their clocks with this one")]
             clock_ms: wall_clock(),
         }
     }

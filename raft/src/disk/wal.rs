@@ -273,6 +273,7 @@ impl Wal {
             hint,
             jobs: AtomicU64::new(0),
             thread: Mutex::new(Some(thread)),
+            #[expect(clippy::disallowed_methods, reason = "the node alone writes its log")]
             queue_capacity: Arc::new(Semaphore::new(WAL_QUEUE_BYTES_MAX)),
             bytes,
             failure,

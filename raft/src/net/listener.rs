@@ -69,6 +69,7 @@ pub async fn serve(
     app: Arc<dyn PeerApp>,
     stop: CancellationToken,
 ) {
+    #[expect(clippy::disallowed_methods, reason = "a silent connection to the peer port is closed after seconds")]
     let handshakes = Arc::new(Semaphore::new(CONCURRENT_HANDSHAKES_MAX));
     let snapshots = Arc::new(SnapshotReceiver::new(local.snapshot_progress.clone()));
     let server = PeerServer { local, consensus, app, snapshots };

@@ -24,6 +24,7 @@ pub(super) fn set_leader_lookup(replica: &Replica, consensus: &RaftHandle) {
     replica.leader_lookup.get_or_init(|| {
         Box::new(move |term| {
             let metrics = metrics.borrow_watched().clone();
+            #[expect(clippy::disallowed_methods, reason = "dates an event")]
             Some((metrics.current_leader.filter(|_| metrics.vote.leader_id().term == term)?, wall_clock()))
         })
     });

@@ -79,6 +79,7 @@ async fn throttle_snapshot_lane(
 
 /// Proposes messages until it is stopped, with up to four in flight.
 async fn publish_until_stopped(store: Store, by: SessionEpoch, keep_running: Arc<AtomicBool>, count: Arc<AtomicUsize>) {
+    #[expect(clippy::disallowed_methods, reason = "a test")]
     let window = Arc::new(tokio::sync::Semaphore::new(4));
     while keep_running.load(Ordering::SeqCst) {
         let permit = window.clone().acquire_owned().await.unwrap();

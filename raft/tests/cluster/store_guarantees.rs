@@ -457,6 +457,7 @@ async fn propose_numbered_messages(
     count: usize,
     outcomes: ProposalOutcomes,
 ) {
+    #[expect(clippy::disallowed_methods, reason = "a test")]
     let window = Arc::new(tokio::sync::Semaphore::new(32));
     for n in 0..count {
         let permit = window.clone().acquire_owned().await.unwrap();

@@ -204,6 +204,7 @@ impl NetworkTestNode {
             rejects_form: AtomicBool::new(false),
             delay_ms: AtomicU64::new(0),
             formation_requests: AtomicU64::new(0),
+            #[expect(clippy::disallowed_methods, reason = "a test")]
             gate: Semaphore::new(0),
         });
         let stop = CancellationToken::new();

@@ -243,6 +243,7 @@ mod tests {
             let (request, ()) = Request::get("/socket.io/?EIO=4&transport=polling").body(()).unwrap().into_parts();
             let connect = ConnectRequest::read("/", Some(&auth), &request)?;
             let AuthMode::Tokens(tokens) = &authenticator.mode else { panic!("the mode requires tokens") };
+            #[expect(clippy::disallowed_methods, reason = "the test has no cluster")]
             let identity = connect.token_identity(tokens, auth::now()).await.map_err(|denial| denial.refusal)?;
             let client = connect.into_client(&authenticator, identity).map_err(|denial| denial.refusal)?;
             Ok(client.guest && client.user.as_str().starts_with("guest-"))

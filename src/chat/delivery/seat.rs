@@ -180,6 +180,7 @@ impl Seat {
             signing_key: Mutex::default(),
             user_info: Mutex::default(),
             backlog_bytes: AtomicUsize::new(0),
+            #[expect(clippy::disallowed_methods, reason = "each seat has its own pool")]
             command_permits: Arc::new(Semaphore::new(COMMANDS_IN_FLIGHT_MAX as usize)),
             acks: Mutex::default(),
         }

@@ -86,6 +86,10 @@ pub(super) fn serves_all_namespaces(node: &Node, seats: &[InheritedSeat], socket
 /// does not change the time at which the process began.
 pub(super) fn was_written_since_process_start(file: &Path) -> bool {
     let changed = fs::metadata(file).ok().map(|file| Duration::new(file.ctime() as u64, file.ctime_nsec() as u32));
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "dates the settings file; a wrong result is a reconnect too many or too few"
+    )]
     let age = changed.map(|changed| crate::auth::now().saturating_sub(changed));
     age.zip(process_age()).is_none_or(|(file, process)| file + START_TIME_PRECISION < process)
 }

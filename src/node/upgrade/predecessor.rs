@@ -104,6 +104,7 @@ pub struct NodePausedForUpgrade<'a> {
 impl<'a> NodePausedForUpgrade<'a> {
     /// # Errors
     /// If the node cannot be upgraded now. Its clients are then served as before.
+    #[expect(clippy::disallowed_methods, reason = "measures the silence of an upgrade, which is only shown")]
     async fn begin(
         node: &'a Node,
         program: &UpgradableProgram,

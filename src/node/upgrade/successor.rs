@@ -200,6 +200,7 @@ pub(crate) async fn resume_inherited_clients(
         closed: total - kept,
         leaving: leaving.len(),
         changed: if kept < inherited { changes.names } else { Vec::new() },
+        #[expect(clippy::disallowed_methods, reason = "measures the silence of an upgrade, which is only shown")]
         silence_ms: silent_since.elapsed().unwrap_or_default().as_millis() as u64,
         failed,
     };

@@ -37,6 +37,7 @@ async fn events_pass_the_middleware_and_reach_the_handlers_of_their_namespace() 
     struct TeamName(String);
     type SharedEventCounter = Arc<AtomicU32>;
 
+    #[expect(clippy::disallowed_methods, reason = "a test")]
     let gate = Arc::new(Semaphore::new(0));
     let (ended, mut ends) = mpsc::unbounded_channel();
     let handlers = Handlers::default()

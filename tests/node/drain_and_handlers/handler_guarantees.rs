@@ -37,7 +37,9 @@ async fn connect_namespace_and_wait(ws: &mut WebSocketStream<TcpStream>, ns: &st
 #[tokio::test(flavor = "multi_thread")]
 async fn app_disconnect_handler_runs_in_addition_to_the_chats() {
     let (ended, mut ends) = mpsc::unbounded_channel();
+    #[expect(clippy::disallowed_methods, reason = "a test")]
     let (gate, late) = (Arc::new(Semaphore::new(0)), ended.clone());
+    #[expect(clippy::disallowed_methods, reason = "a test")]
     let (opens, begun) = (gate.clone(), Arc::new(Semaphore::new(0)));
     let begins = begun.clone();
     let handlers = Handlers::default().on_connect("/late", move |socket: SocketRef| {
@@ -105,6 +107,7 @@ async fn app_disconnect_handler_runs_in_addition_to_the_chats() {
 #[tokio::test(flavor = "multi_thread")]
 async fn events_reach_their_handlers_in_order_however_long_connecting_takes() {
     const ORDERED_EVENT_COUNT: usize = 300;
+    #[expect(clippy::disallowed_methods, reason = "a test")]
     let gate = Arc::new(Semaphore::new(0));
     let opens = gate.clone();
     let handlers = Handlers::default().on_connect("/game", move |socket: SocketRef| {

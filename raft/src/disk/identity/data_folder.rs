@@ -102,6 +102,7 @@ pub(crate) async fn wait_until_folder_unlocked(dir: &Path) -> Result<()> {
 }
 
 /// Time since a node first opened this folder, by the wall clock. The lock file has that time, because it is never written.
+#[expect(clippy::disallowed_methods, reason = "a file's time is by the wall clock")]
 pub(crate) fn data_folder_age(dir: &Path) -> Option<Duration> {
     dir.join(DATA_FOLDER_LOCK_FILE).metadata().ok()?.modified().ok()?.elapsed().ok()
 }

@@ -60,6 +60,7 @@ pub(crate) struct QueuedFrame {
 impl FrameOutbox {
     pub(crate) fn new() -> (Self, mpsc::Receiver<QueuedFrame>) {
         let (queue, frames) = mpsc::channel(QUEUE_FRAMES_MAX);
+        #[expect(clippy::disallowed_methods, reason = "a link belongs to a node of the cluster")]
         (Self { queue, capacity: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)) }, frames)
     }
 

@@ -26,6 +26,7 @@ impl TokenSigner {
     }
 
     pub fn sign_token(&self, user: &str, audience: Option<&str>, issuer: Option<&str>) -> String {
+        #[expect(clippy::disallowed_methods, reason = "dates a token")]
         let now = auth::now().as_secs();
         let mut claims =
             json!({ "sub": user, "rooms": [BENCH_ROOMS], "iat": now, "exp": now + BENCH_TOKEN_TTL.as_secs() });

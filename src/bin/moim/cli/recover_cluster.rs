@@ -87,6 +87,7 @@ impl RecoverClusterCommand {
 /// Describes the node that was found, and the messages that may be lost.
 fn describe_surviving_node(node: &SurvivingNode, up: &[OldClusterPeer]) -> String {
     let (index, at) = node.last;
+    #[expect(clippy::disallowed_methods, reason = "the age is only shown")]
     let age = format_duration(wall_clock().saturating_sub(at) / 1000);
     let row = |other: &OldClusterPeer| {
         let (role, responds) =

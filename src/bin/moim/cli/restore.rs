@@ -45,6 +45,7 @@ impl RestoreCommand {
         folder_owner::chown_data_folder(&self.data)?;
         let (about, data) = (&restored.about, self.data.display());
         let argument = output::shell_quote(&data.to_string());
+        #[expect(clippy::disallowed_methods, reason = "the age is only shown")]
         let age = wall_clock().saturating_sub(about.made_at) / 1000;
         print_stdout(&format!(
             "{data} has {} of cluster {}, as they were {} ago.\n\

@@ -118,6 +118,7 @@ impl TokenCommand {
 
 impl CreateTokenCommand {
     fn run(self) -> Result<(), CliError> {
+        #[expect(clippy::disallowed_methods, reason = "dates a token")]
         let now = auth::now().as_secs();
         let mut claims =
             json!({ "sub": self.user.as_str(), "iat": now, "exp": now.saturating_add(self.ttl.as_secs()) });
@@ -160,6 +161,7 @@ impl CheckTokenCommand {
         };
         let keys = read_token_keys(&self.key)?;
         let rules = ClaimRules { issuers: self.issuer, audiences: self.audience, ..ClaimRules::default() };
+        #[expect(clippy::disallowed_methods, reason = "checks a token without a cluster")]
         let now = auth::now();
         let identity = token::verify_token_signature(user_file::extract_bare_secret(&token), keys.iter())
             .and_then(|claims| rules.check(&claims, now));

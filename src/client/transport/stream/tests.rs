@@ -208,6 +208,7 @@ async fn connection_detaches_between_two_packets_and_loses_no_byte() {
     let tcp = std::net::TcpStream::from(detached.as_fd().try_clone_to_owned().unwrap());
     drop((stream, detached));
 
+    #[expect(clippy::disallowed_methods, reason = "a test")]
     let (slots, transport) = (Arc::new(tokio::sync::Semaphore::new(1)), Transports::default().open_for_test());
     let socket = MaybeTlsSocket::plain(TcpStream::from_std(tcp).unwrap());
     let slot = slots.try_acquire_owned().unwrap();
