@@ -1,100 +1,27 @@
 //! Table of the admin routes. The router, the checks of roles, query keys and requirements, and the OpenAPI document
-//! ([`super::openapi`]) are generated from it.
+//! ([`openapi`]) are generated from it.
 
-use std::sync::Arc;
+use std::sync::LazyLock;
 
-use axum::{
-    Router,
-    extract::MatchedPath,
-    middleware::{from_fn, from_fn_with_state, map_request},
-};
-use http::{Method, StatusCode};
+use http::Method;
 
 use super::{
-    access_control, backup, client_count_history, cluster_membership, compaction, dashboard_page_and_cors,
-    deploy_summary, direct_messages, dot_name_rewrite, emit, event_stream,
-    handler_schemas::{HandlerWithSchemas, delete_route_with_schemas, get_route_with_schemas, post_route_with_schemas},
-    import, message_edit, messages, node_actions, openapi, push_queries, query_key_check,
-    request_response::AdminFailure,
-    requirement::{Requirement, enforce_requirement},
-    room_and_user_deletion, room_data, room_queries, session_queries, snapshot, state_dump, status, user_actions,
-    user_queries, webhook, worker_link,
+    api_description::{
+        openapi,
+        route::{Route, monitoring_route, mutating_route, read_route},
+    },
+    common::{
+        handler_schemas::{delete_route_with_schemas, get_route_with_schemas, post_route_with_schemas},
+        requirement::Requirement,
+    },
+    events::{emit, event_stream, webhook, worker_link},
+    monitoring::{client_count_history, dashboard_page_and_cors, deploy_summary, status},
+    nodes::{cluster_membership, node_actions},
+    rooms::{direct_messages, import, message_edit, messages, push_queries, room_data, room_queries},
+    storage::{backup, compaction, snapshot, state_dump},
+    users::{room_and_user_deletion, session_queries, user_actions, user_queries},
 };
-use crate::{
-    auth::operators::Role::{self, Backend, Metrics, Monitor, Operate, Read, Worker},
-    node::Node,
-};
-
-/// One method of one path.
-pub struct Route {
-    pub method: Method,
-    /// Path in axum's form: `{name}` stands for one segment.
-    pub path: &'static str,
-    /// Role that a token needs. `None` if the route is open to everybody who can reach the port.
-    pub role: Option<Role>,
-    /// Keys that the query may have. `None` allows any key, because balancers and scrapers add their own.
-    pub(super) query: Option<&'static [&'static str]>,
-    /// Condition that the node must meet. Each kind of route has its default, which [`Route::needs`] replaces.
-    pub(super) requirement: Requirement,
-    /// One sentence on the route's purpose, for the OpenAPI document.
-    pub(super) summary: &'static str,
-    handler: fn() -> HandlerWithSchemas,
-}
-
-type AllowedQueryKeys = &'static [&'static str];
-
-const fn monitoring_route(
-    path: &'static str,
-    role: Option<Role>,
-    summary: &'static str,
-    handler: fn() -> HandlerWithSchemas,
-) -> Route {
-    Route { method: Method::GET, path, role, query: None, requirement: Requirement::Process, summary, handler }
-}
-
-const fn read_route(
-    role: Role,
-    path: &'static str,
-    query: AllowedQueryKeys,
-    summary: &'static str,
-    handler: fn() -> HandlerWithSchemas,
-) -> Route {
-    let (role, requirement) = (Some(role), Requirement::State);
-    Route { method: Method::GET, path, role, query: Some(query), requirement, summary, handler }
-}
-
-const fn mutating_route(
-    role: Role,
-    method: Method,
-    path: &'static str,
-    query: AllowedQueryKeys,
-    summary: &'static str,
-    handler: fn() -> HandlerWithSchemas,
-) -> Route {
-    let (role, requirement) = (Some(role), Requirement::Membership);
-    Route { method, path, role, query: Some(query), requirement, summary, handler }
-}
-
-impl Route {
-    const fn needs(mut self, requirement: Requirement) -> Self {
-        self.requirement = requirement;
-        self
-    }
-
-    /// True if the role `read` is not enough, because the route changes something or makes a backup.
-    pub(super) fn is_privileged(&self) -> bool {
-        matches!(self.role, Some(Backend | Operate))
-    }
-
-    pub(super) fn handler(&self) -> HandlerWithSchemas {
-        (self.handler)()
-    }
-
-    /// Allowed query keys. Empty for a route that allows any key.
-    pub(super) fn query_keys(&self) -> &'static [&'static str] {
-        self.query.unwrap_or_default()
-    }
-}
+use crate::auth::operators::Role::{self, Backend, Metrics, Monitor, Operate, Read, Worker};
 
 const POST: Method = Method::POST;
 const DELETE: Method = Method::DELETE;
@@ -109,7 +36,7 @@ pub static ROUTES: &[Route] = &[
         || get_route_with_schemas(status::readyz)),
     monitoring_route("/metrics", Some(Metrics), "Metrics for Prometheus.", || get_route_with_schemas(status::serve_metrics)),
     read_route(Monitor, "/openapi.json", &[], "This description.",
-        || get_route_with_schemas(openapi::serve_openapi)).needs(Requirement::Process),
+        || get_route_with_schemas(serve_openapi)).needs(Requirement::Process),
     read_route(Monitor, "/v1/cluster", &["consistency"], "The cluster and each of its nodes.",
         || get_route_with_schemas(status::cluster_status)).needs(Requirement::Process),
     read_route(Monitor, "/v1/cluster/history", &["consistency"], "Clients of each node in the last minutes.",
@@ -200,6 +127,12 @@ pub static ROUTES: &[Route] = &[
         summary: "Upgrades the connection to the link of a worker.", handler: || get_route_with_schemas(worker_link::open_worker_link) },
 ];
 
+/// `GET /openapi.json`. This handler is beside the table, because its response is generated from the table.
+async fn serve_openapi() -> openapi::OpenApiResponse {
+    static OPENAPI_DOCUMENT: LazyLock<String> = LazyLock::new(|| openapi::build_openapi_document(ROUTES).to_string());
+    openapi::OpenApiResponse(&OPENAPI_DOCUMENT)
+}
+
 /// Finds the route of a request.
 pub(super) fn find_admin_route(method: &Method, path: &str) -> Option<&'static Route> {
     let method = if *method == Method::HEAD { &Method::GET } else { method };
@@ -213,22 +146,4 @@ pub(super) fn required_role(method: &Method, path: &str) -> Option<Role> {
         None if matches!(*method, Method::GET | Method::HEAD) => Some(Monitor),
         None => Some(Backend),
     }
-}
-
-pub(super) fn admin_router(node: Arc<Node>) -> Router {
-    let routes = ROUTES.iter().fold(Router::new(), |router, route| router.route(route.path, route.handler().router));
-    let routes = routes
-        .route_layer(from_fn_with_state(node.clone(), enforce_requirement))
-        .route_layer(from_fn(query_key_check::refuse_unknown_query_keys))
-        .fallback(async || AdminFailure::not_found("there is no such route; GET /openapi.json describes all"))
-        .method_not_allowed_fallback(async |path: MatchedPath| {
-            let methods = ROUTES.iter().filter(|route| route.path == path.as_str()).map(|route| route.method.as_str());
-            let message = format!("this route accepts {}", methods.collect::<Vec<_>>().join(" or "));
-            AdminFailure::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", message)
-        })
-        // Added last, so that the access check runs before everything else.
-        .layer(from_fn_with_state(node.clone(), access_control::authorize_admin_request))
-        .with_state(node);
-    // The path is rewritten in an outer router, because a layer of the inner one would run after routing.
-    Router::new().fallback_service(routes).layer(map_request(dot_name_rewrite::fill_path_name_from_query))
 }

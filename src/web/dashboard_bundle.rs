@@ -1,4 +1,4 @@
-//! The dashboard's files, as one page. `admin/dashboard_page_and_cors.rs` serves it.
+//! The dashboard's files, as one page. `admin/monitoring/dashboard_page_and_cors.rs` serves it.
 
 use std::sync::LazyLock;
 

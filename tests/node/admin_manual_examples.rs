@@ -109,7 +109,7 @@ async fn page_of_metrics_has_each_metric() {
     let (_, scraped) = node.try_admin_get("/metrics").await.expect("a response");
     let of_node = scraped.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
     // Only a node with workers reports these.
-    let of_workers = include_str!("../../src/admin/worker_metrics.rs").split('"');
+    let of_workers = include_str!("../../src/admin/monitoring/worker_metrics.rs").split('"');
     let is_metric = |name: &&str| name.starts_with("moim_") || name.starts_with("process_");
     let metrics: BTreeSet<_> = of_node.chain(of_workers.filter(is_metric)).collect();
     assert_eq!(code_in_first_column(METRICS_PAGE).filter(is_metric).collect::<BTreeSet<_>>(), metrics);

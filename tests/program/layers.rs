@@ -12,6 +12,8 @@ const MODULE_LAYER_ORDER: &[(&str, &str)] = &[
         "json limits tls http_client packet workarounds client peer socketio protocol config backend auth observe chat \
          handlers workers node web admin server aliases",
     ),
+    ("src/admin", "common peers rooms users events storage monitoring nodes api_description routes port"),
+    ("src/admin/peers", "removal_barrier node_reports local_actions peer_requests"),
     ("src/chat", "budget wire delivery app request connect external"),
     (
         "src/client",

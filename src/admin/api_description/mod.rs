@@ -1,0 +1,5 @@
+//! The declaration of a route, and the OpenAPI document that is generated from these declarations.
+
+pub mod openapi;
+mod openapi_parameters;
+pub mod route;

@@ -1,0 +1,105 @@
+//! Path and query parameters in the OpenAPI document, each with the values that it may have.
+
+use moim_raft::command::{EMOJI_BYTES_MAX, cluster_event_types};
+use serde_json::{Value, json};
+
+use super::route::Route;
+use crate::{
+    admin::common::request_response::{PAGE_ROWS_DEFAULT, PAGE_ROWS_MAX},
+    chat::wire::names::name_schema,
+};
+
+/// Describes the parameters of a route.
+pub(super) fn openapi_parameters(route: &Route) -> Vec<Value> {
+    let names = route.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
+    let in_query = route.query_keys().iter().filter_map(|key| query_parameter(route, key));
+    names.filter_map(path_parameter).chain(in_query).collect()
+}
+
+fn path_parameter(name: &str) -> Option<Value> {
+    const ANY_NAME: &str = "Any name can be given, percent-encoded. For `.` and `..` write `-` and add `?name=..`.";
+    let (schema, example, about) = match name {
+        "room" => (name_schema(), "lobby", ANY_NAME),
+        "user" => (name_schema(), "ada", ANY_NAME),
+        "sid" => (sid_schema(), "b0HnAqZ4tKcWx1_R", "Id of a session, as `socket.id` has it."),
+        "name" => (name_schema(), "node1", "A node's name. Its id is taken too where two nodes have the same name."),
+        "id" => (position_schema(), "00000000007", "Id of a message."),
+        _ => return None,
+    };
+    Some(
+        json!({ "name": name, "in": "path", "required": true, "schema": schema, "example": example, "description": about }),
+    )
+}
+
+fn query_parameter(route: &Route, key: &str) -> Option<Value> {
+    let text = json!({ "type": "string" });
+    let flag = |default: bool| json!({ "type": "boolean", "default": default });
+    let (schema, about) = match key {
+        "after" => (
+            cursor_schema(route),
+            "The list continues after this name, sid, id or position: `next` of the previous page.",
+        ),
+        "before" => (position_schema(), "Only entries before the message with this id."),
+        "consistency" => (
+            json!({ "type": "string", "enum": ["local", "linearizable"], "default": "local" }),
+            "`linearizable` waits until the response is as new as everything acknowledged before.",
+        ),
+        "emoji" => {
+            let mut schema = name_schema();
+            schema["maxLength"] = json!(EMOJI_BYTES_MAX);
+            (schema, "Only reactions with this emoji. Its length counts in bytes of UTF-8.")
+        }
+        "follow" => (flag(true), "False ends the response after the events that are known now."),
+        "force" => (flag(false), "Drains although another node does, or the quorum would be lost."),
+        "index" => (json!({ "type": "integer", "minimum": 0, "maximum": i64::MAX }), "An index of the log."),
+        "limit" => (
+            json!({ "type": "integer", "minimum": 1, "maximum": PAGE_ROWS_MAX, "default": PAGE_ROWS_DEFAULT }),
+            "Largest number of rows.",
+        ),
+        "node" => (text, "Only sessions on this node."),
+        "ns" => (name_schema(), "Socket.IO namespace. The default is `/`."),
+        "prefix" => (text, "Only names that begin with this text."),
+        "stale" => (flag(false), "Uses the state of the responding node, even if it has no quorum."),
+        "type" => {
+            let any = cluster_event_types().join("|");
+            let pattern = format!("^(({any})(,({any}))*)?$");
+            (json!({ "type": "string", "pattern": pattern }), "Only events of these types, separated by commas.")
+        }
+        "user" => (name_schema(), "Only those of this user."),
+        "what" => (json!({ "type": "string", "enum": ["message"] }), "Only messages, without joins and leaves."),
+        _ => return None,
+    };
+    Some(json!({ "name": key, "in": "query", "schema": schema, "description": about }))
+}
+
+/// Schema of `after`, which is the key by which the route's list is sorted.
+fn cursor_schema(route: &Route) -> Value {
+    match route.path {
+        "/v1/events" | "/v1/rooms/{room}/messages" | "/v1/users/{user}/unread" => position_schema(),
+        "/v1/gaps" => json!({ "type": "string", "pattern": "^[0-9]{1,19}$" }),
+        "/v1/sids" => sid_schema(),
+        _ => name_schema(),
+    }
+}
+
+fn position_schema() -> Value {
+    json!({ "type": "string", "pattern": "^[0-9a-z]{11}$" })
+}
+
+fn sid_schema() -> Value {
+    json!({ "type": "string", "pattern": "^[A-Za-z0-9_-]{16}([A-Za-z0-9_-]{4})?$" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::routes::ROUTES;
+
+    #[test]
+    fn every_path_and_query_parameter_is_described() {
+        for route in ROUTES {
+            let expected = route.path.matches('{').count() + route.query_keys().len();
+            assert_eq!(openapi_parameters(route).len(), expected, "{}", route.path);
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! A row of the table of routes, and the constructors for each kind of route.
+
+use http::Method;
+
+use crate::{
+    admin::common::{handler_schemas::HandlerWithSchemas, requirement::Requirement},
+    auth::operators::Role::{self, Backend, Operate},
+};
+
+/// One method of one path.
+pub struct Route {
+    pub method: Method,
+    /// Path in axum's form: `{name}` stands for one segment.
+    pub path: &'static str,
+    /// Role that a token needs. `None` if the route is open to everybody who can reach the port.
+    pub role: Option<Role>,
+    /// Keys that the query may have. `None` allows any key, because balancers and scrapers add their own.
+    pub(in crate::admin) query: Option<&'static [&'static str]>,
+    /// Condition that the node must meet. Each kind of route has its default, which [`Route::needs`] replaces.
+    pub(in crate::admin) requirement: Requirement,
+    /// One sentence on the route's purpose, for the OpenAPI document.
+    pub(in crate::admin) summary: &'static str,
+    pub(in crate::admin) handler: fn() -> HandlerWithSchemas,
+}
+
+type AllowedQueryKeys = &'static [&'static str];
+
+pub const fn monitoring_route(
+    path: &'static str,
+    role: Option<Role>,
+    summary: &'static str,
+    handler: fn() -> HandlerWithSchemas,
+) -> Route {
+    Route { method: Method::GET, path, role, query: None, requirement: Requirement::Process, summary, handler }
+}
+
+pub const fn read_route(
+    role: Role,
+    path: &'static str,
+    query: AllowedQueryKeys,
+    summary: &'static str,
+    handler: fn() -> HandlerWithSchemas,
+) -> Route {
+    let (role, requirement) = (Some(role), Requirement::State);
+    Route { method: Method::GET, path, role, query: Some(query), requirement, summary, handler }
+}
+
+pub const fn mutating_route(
+    role: Role,
+    method: Method,
+    path: &'static str,
+    query: AllowedQueryKeys,
+    summary: &'static str,
+    handler: fn() -> HandlerWithSchemas,
+) -> Route {
+    let (role, requirement) = (Some(role), Requirement::Membership);
+    Route { method, path, role, query: Some(query), requirement, summary, handler }
+}
+
+impl Route {
+    pub(in crate::admin) const fn needs(mut self, requirement: Requirement) -> Self {
+        self.requirement = requirement;
+        self
+    }
+
+    /// True if the role `read` is not enough, because the route changes something or makes a backup.
+    pub(in crate::admin) fn is_privileged(&self) -> bool {
+        matches!(self.role, Some(Backend | Operate))
+    }
+
+    pub(in crate::admin) fn handler(&self) -> HandlerWithSchemas {
+        (self.handler)()
+    }
+
+    /// Allowed query keys. Empty for a route that allows any key.
+    pub(in crate::admin) fn query_keys(&self) -> &'static [&'static str] {
+        self.query.unwrap_or_default()
+    }
+}

@@ -1,0 +1,61 @@
+//! The sender of a request, and what its role allows.
+
+use http::StatusCode;
+
+use super::request_response::AdminFailure;
+use crate::{
+    auth::operators::{Operator, Role},
+    node::Node,
+};
+
+/// Name in the audit log of a caller that needed no token.
+const TOKENLESS_CALLER_NAME: &str = "(no token)";
+
+/// Sender of a request.
+#[derive(Clone)]
+pub enum AdminCaller {
+    /// A tool on this machine, while no tokens are configured. It may do everything.
+    Local,
+    Operator(Operator),
+    Unauthenticated,
+}
+
+impl AdminCaller {
+    /// Refuses a caller whose role is insufficient.
+    pub fn require_role(&self, needed: Role) -> Result<(), AdminFailure> {
+        match self {
+            Self::Local => Ok(()),
+            Self::Operator(operator) if operator.role.includes(needed) => Ok(()),
+            Self::Operator(operator) => {
+                let why =
+                    format!("this token has the role {}, and the role {needed} is needed for this", operator.role);
+                Err(AdminFailure::new(StatusCode::FORBIDDEN, "forbidden", why))
+            }
+            Self::Unauthenticated => Err(AdminFailure::unauthorized()),
+        }
+    }
+
+    /// True as long as the caller's token is valid. An endless response checks this again before each chunk.
+    pub fn has_valid_token(&self, node: &Node) -> bool {
+        match self {
+            Self::Operator(operator) => node.operators.contains(operator),
+            Self::Local | Self::Unauthenticated => true,
+        }
+    }
+
+    /// Role of an admitted caller.
+    pub fn role(&self) -> Role {
+        match self {
+            Self::Operator(operator) => operator.role,
+            Self::Local | Self::Unauthenticated => Role::Operate,
+        }
+    }
+
+    /// Name of the caller in the audit log.
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Operator(operator) => &operator.name,
+            Self::Local | Self::Unauthenticated => TOKENLESS_CALLER_NAME,
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Empty values in a request's body. PHP writes an empty object as `[]`, and Go writes an empty list or map as `null`.
+//!
+//! The schema of the body's type says where an object or a list is expected, so no field has to opt in:
+//!
+//! | the body has | where the schema has | result |
+//! | --- | --- | --- |
+//! | `null`, `[]` or `{}` | an object or a list | the empty one of that type; an optional member is left out |
+//! | `null` | any other optional member | the member is left out |
+//!
+//! Everything else stays byte for byte, such as a message's text, the items of `args`, and members that the schema lacks.
+
+use std::{any::TypeId, borrow::Cow, collections::BTreeMap, sync::Arc};
+
+use parking_lot::Mutex;
+use schemars::{JsonSchema, generate::SchemaSettings};
+use serde_json::{Value, value::RawValue};
+
+use crate::{chat::wire::payload::join_json_members, json::RawJsonObject};
+
+/// Rewrites the empty values of a body into the form that `T` reads. Invalid JSON stays as it is.
+pub fn normalize_empty_values<T: JsonSchema + 'static>(json: &str) -> Cow<'_, str> {
+    normalize(json, &cached_schema::<T>())
+}
+
+fn cached_schema<T: JsonSchema + 'static>() -> Arc<Value> {
+    static SCHEMAS: Mutex<BTreeMap<TypeId, Arc<Value>>> = Mutex::new(BTreeMap::new());
+    let generate = || {
+        let settings = SchemaSettings::draft2020_12().with(|settings| settings.inline_subschemas = true);
+        Arc::new(settings.into_generator().into_root_schema_for::<T>().to_value())
+    };
+    SCHEMAS.lock().entry(TypeId::of::<T>()).or_insert_with(generate).clone()
+}
+
+fn normalize<'a>(json: &'a str, schema: &Value) -> Cow<'a, str> {
+    let rewritten = match empty_collection(schema) {
+        Some(empty) if is_empty(json) => Some(empty.to_owned()),
+        Some(_) if schema.get("properties").is_some() => normalize_members(json, schema),
+        Some(_) => normalize_items(json, &schema["items"]),
+        None => None,
+    };
+    rewritten.map_or(Cow::Borrowed(json), Cow::Owned)
+}
+
+/// Rewrites an object. `None` if nothing changes, so that the positions in a parser's error stay right.
+fn normalize_members(json: &str, schema: &Value) -> Option<String> {
+    let object = RawJsonObject::read(json)?;
+    let is_required = |name: &str| schema["required"].as_array().is_some_and(|all| all.iter().any(|it| it == name));
+    let members = object.members().filter_map(|(name, json)| {
+        let Some(member) = schema["properties"].get(name) else { return Some((name, Cow::Borrowed(json))) };
+        let has_no_value = json == "null" || is_empty(json) && empty_collection(member).is_some();
+        (!has_no_value || is_required(name)).then(|| (name, normalize(json, member)))
+    });
+    let members: Vec<_> = members.collect();
+    let members = || members.iter().map(|(name, json)| (*name, &**json));
+    members().ne(object.members()).then(|| format!("{{{}}}", join_json_members(members())))
+}
+
+/// Rewrites a list. `None` if nothing changes.
+fn normalize_items(json: &str, item: &Value) -> Option<String> {
+    empty_collection(item)?;
+    let given: Vec<&RawValue> = serde_json::from_str(json).ok()?;
+    let items: Vec<_> = given.iter().map(|json| normalize(json.get(), item)).collect();
+    items.iter().any(|item| matches!(item, Cow::Owned(_))).then(|| format!("[{}]", items.join(",")))
+}
+
+/// JSON of the empty object or list, if the schema describes one of the two.
+fn empty_collection(schema: &Value) -> Option<&'static str> {
+    let types = &schema["type"];
+    let allows = |name: &str| types == name || types.as_array().is_some_and(|all| all.iter().any(|it| it == name));
+    [("object", "{}"), ("array", "[]")].into_iter().find(|(name, _)| allows(name)).map(|(_, empty)| empty)
+}
+
+fn is_empty(json: &str) -> bool {
+    let inside = |open, close| json.strip_prefix(open)?.strip_suffix(close);
+    json == "null" || inside('[', ']').or(inside('{', '}')).is_some_and(|inside| inside.trim_ascii().is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{admin::rooms::import_types::ImportRequest, chat::external::emit::EmitRequest};
+
+    #[test]
+    fn empty_values_take_the_form_of_their_type_at_any_depth() {
+        for empty in ["null", "[]", "{}", "[\n ]"] {
+            let with = |json: &str| json.replace('_', empty);
+            assert_eq!(normalize_empty_values::<EmitRequest>(empty), "{}");
+            let emit = with(r#"{"users":_,"args":_,"except":{"rooms":_,"users":["ada"]}}"#);
+            assert_eq!(normalize_empty_values::<EmitRequest>(&emit), r#"{"except":{"users":["ada"]}}"#);
+            assert_eq!(
+                normalize_empty_values::<ImportRequest>(&with(
+                    r#"{"rooms":[{"messages":_},{"messages":[{"text":_,"fields":_}]}]}"#
+                )),
+                with(r#"{"rooms":[{"messages":[]},{"messages":[{"text":_}]}]}"#)
+            );
+        }
+        assert_eq!(normalize_empty_values::<EmitRequest>(r#"{"all":null,"event":null}"#), r#"{"event":null}"#);
+    }
+
+    #[test]
+    fn other_values_stay_byte_for_byte() {
+        for json in [
+            r#"{ "args": [null, [], {}, { "a": null }, 1.0], "rooms": [null] }"#,
+            r#"{ "all": [], "ns": {}, "usres": null }"#,
+            r#"{ "users": null"#,
+            "[}",
+        ] {
+            assert_eq!(normalize_empty_values::<EmitRequest>(json), json);
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! What the handlers of all routes share: extractors, responses, errors, and the requirements of a route.
+
+pub mod caller;
+pub mod canonical_names;
+mod empty_values;
+pub mod handler_schemas;
+pub mod mutation_helpers;
+pub mod request_response;
+pub mod requirement;
+pub mod streaming_body;

@@ -1,0 +1,32 @@
+//! `POST /v1/emit`: sends an event to sockets on all nodes. The event is not stored.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+
+use crate::{
+    admin::common::{
+        mutation_helpers::{BodyWithExample, JsonBody, MutationResponse},
+        request_response::{AdminFailure, require_chat_namespace},
+    },
+    chat::external::emit::{EmitRequest, EmitResponse},
+    node::Node,
+};
+
+/// Largest request body. A socket's queue would not hold more anyway.
+pub const EMIT_BODY_BYTES_MAX: usize = 1 << 20;
+
+impl BodyWithExample for EmitRequest {
+    const EXAMPLE: &'static str = r#"{ "rooms": ["lobby"], "event": "notice", "args": [{ "in": 60 }] }"#;
+}
+
+/// `POST /v1/emit`: responds with the number of sockets that the event was sent to, and the nodes that did not respond.
+pub async fn emit_event(
+    State(node): State<Arc<Node>>,
+    JsonBody(emit): JsonBody<EmitRequest>,
+) -> Result<MutationResponse<EmitResponse>, AdminFailure> {
+    // An invalid request is refused before its namespace is checked.
+    emit.check()?;
+    require_chat_namespace(&node, emit.ns())?;
+    Ok(MutationResponse::new(emit.send(&node.chat).await?))
+}

@@ -1,0 +1,229 @@
+//! `GET /v1/events`: what happens in the cluster, as server-sent events.
+//!
+//! The id of an event is the position of its command, so `Last-Event-ID` works on every node. A command may have several
+//! events. Only the last one of them carries the id, so a reader that is cut off between them gets all of them again.
+
+use std::{convert::Infallible, fmt::Write, sync::Arc, time::Duration};
+
+use axum::{Extension, body::Body, extract::State, response::IntoResponse};
+use bytes::Bytes;
+use futures_util::stream::unfold;
+use http::{HeaderMap, StatusCode, header};
+use moim_raft::{
+    command::{ClusterEvent, Position, cluster_event_types},
+    events::{EventBatch, EventCursor, EventScope},
+};
+use tokio::{
+    sync::{OwnedSemaphorePermit, watch},
+    time::{Instant, sleep_until, timeout},
+};
+
+use crate::{
+    admin::common::{
+        caller::AdminCaller,
+        handler_schemas::SseResponse,
+        request_response::{AdminFailure, QueryParams},
+    },
+    auth::operators::Role,
+    chat::wire::cluster_events::{ClusterEventEncoder, GAP_JSON},
+    node::Node,
+};
+
+/// Number of events that are encoded at once.
+const EVENT_ENCODE_BATCH: usize = 256;
+/// Idle time after which the reader is sent its current cursor, which also keeps the connection open.
+const SSE_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+/// Number of events of other types after which the cursor is sent too. An old cursor would cause a gap at a reconnect.
+const SKIPPED_EVENTS_MAX: usize = 100;
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const BACKFILL_TIMEOUT: Duration = Duration::from_secs(2);
+const LAST_EVENT_ID_HEADER: &str = "last-event-id";
+const ONLY_NODE_EVENTS: &str = "the role monitor gets only the events of nodes: name some of the types up,down,draining,undrained,leader, or use the role read";
+
+/// State of one event stream, with its cursor.
+struct ClusterEventStream {
+    node: Arc<Node>,
+    caller: AdminCaller,
+    new_events: watch::Receiver<()>,
+    scope: EventScope,
+    cursor: EventCursor,
+    types: Vec<String>,
+    /// False if the response ends after the events that are known now.
+    follow: bool,
+    /// Written before anything else.
+    preamble: Option<String>,
+    next_health_check: Instant,
+    _permit: OwnedSemaphorePermit,
+}
+
+/// `GET /v1/events?type=&after=&follow=`, with the header `Last-Event-ID`
+pub async fn stream_cluster_events(
+    State(node): State<Arc<Node>>,
+    Extension(caller): Extension<AdminCaller>,
+    headers: HeaderMap,
+    params: QueryParams,
+) -> Result<SseResponse, AdminFailure> {
+    let types = parse_event_types(params.get("type"))?;
+    let scope = EventScope::for_types(&types);
+    if matches!(scope, EventScope::All) {
+        caller
+            .require_role(Role::Read)
+            .map_err(|_| AdminFailure::new(StatusCode::FORBIDDEN, "forbidden", ONLY_NODE_EVENTS))?;
+    }
+    let follow = params.get("follow").is_none() || params.is_flag_set("follow")?;
+    let last_id = match headers.get(LAST_EVENT_ID_HEADER) {
+        Some(id) => Some(id.to_str().unwrap_or_default()),
+        None => params.get("after"),
+    };
+    let permit = node.event_readers.clone().try_acquire_owned().map_err(|_| {
+        AdminFailure::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "unavailable",
+            "this node has too many readers of events; use another one",
+        )
+    })?;
+    let events = node.store.events();
+    let (cursor, missed) = match last_id {
+        None | Some("") if follow => (events.cursor_at_end(scope), false),
+        None | Some("") => (wait_for_backfill(&node).await.map(|()| events.cursor_at_start(scope))?, false),
+        Some(id) => {
+            let position = id.parse::<Position>().map_err(|()| {
+                AdminFailure::bad_request(format!("{id:?} is no id of an event; it has 11 digits and small letters"))
+            })?;
+            event_cursor_after(&node, scope, position).await?
+        }
+    };
+    let reader = ClusterEventStream {
+        new_events: events.subscribe(),
+        node,
+        caller,
+        scope,
+        cursor: cursor.for_types(&types),
+        types,
+        follow,
+        preamble: Some(format!("{}retry: 1000\nid: {}\n\n", gap_frame_if(missed), cursor.after)),
+        next_health_check: Instant::now() + HEALTH_CHECK_INTERVAL,
+        _permit: permit,
+    };
+    let body = Body::from_stream(unfold(reader, ClusterEventStream::next_chunk));
+    let headers = [
+        (header::CONTENT_TYPE, "text/event-stream"),
+        (header::CACHE_CONTROL, "no-store"),
+        // nginx would buffer the events otherwise.
+        (header::HeaderName::from_static("x-accel-buffering"), "no"),
+    ];
+    Ok(SseResponse((headers, body).into_response()))
+}
+
+fn gap_frame_if(missed: bool) -> String {
+    if missed { format!("event: gap\ndata: {GAP_JSON}\n\n") } else { String::new() }
+}
+
+fn parse_event_types(wanted: Option<&str>) -> Result<Vec<String>, AdminFailure> {
+    let wanted: Vec<String> =
+        wanted.unwrap_or_default().split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect();
+    match wanted.iter().find(|name| !cluster_event_types().contains(&&***name)) {
+        Some(other) => Err(AdminFailure::bad_request(format!(
+            "there is no type {other:?}, but {}",
+            cluster_event_types().join(", ")
+        ))),
+        None => Ok(wanted),
+    }
+}
+
+/// Returns the cursor after a position, and whether events were missed. This node may lag behind the one that the
+/// reader comes from. A position that is ahead of the whole cluster belongs to another cluster, so the reader gets only
+/// new events.
+async fn event_cursor_after(
+    node: &Node,
+    scope: EventScope,
+    position: Position,
+) -> Result<(EventCursor, bool), AdminFailure> {
+    let (events, known) = (node.store.events(), || node.store.read(|state| state.position()));
+    if position > known() && node.store.linearizable().await.is_ok() && position > known() {
+        return Ok((events.cursor_at_end(scope), true));
+    }
+    if position < events.cursor_at_start(scope).after {
+        wait_for_backfill(node).await?;
+    }
+    Ok(match events.cursor_at_start(scope) {
+        start if position < start.after => (start, true),
+        _ => (EventCursor::after(position), node.store.read(|state| state.is_skipped_position(position))),
+    })
+}
+
+/// Waits until this node has all events that any node has, so that a gap is a real one.
+async fn wait_for_backfill(node: &Node) -> Result<(), AdminFailure> {
+    let is_complete =
+        timeout(BACKFILL_TIMEOUT, node.store.events().due_backfill().wait_for(Option::is_none)).await.is_ok();
+    let why = "this node still requests older events from the others; use another one";
+    is_complete.then_some(()).ok_or_else(|| AdminFailure::service_unavailable(why))
+}
+
+impl ClusterEventStream {
+    /// Waits for the next events and encodes them. Ends when the node is not ready, has skipped events that another one may
+    /// have, or the caller's token is no longer valid.
+    async fn next_chunk(mut self) -> Option<(Result<Bytes, Infallible>, Self)> {
+        if let Some(preamble) = self.preamble.take() {
+            return Some((Ok(preamble.into()), self));
+        }
+        let (began, mut skipped) = (Instant::now(), 0);
+        loop {
+            self.new_events.mark_unchanged();
+            if !self.caller.has_valid_token(&self.node) || self.follow && !self.is_node_ready() {
+                return None;
+            }
+            let read = self.node.store.events().read(self.scope, &mut self.cursor, EVENT_ENCODE_BATCH)?;
+            let text = self.encode_batch(&read);
+            if !text.is_empty() {
+                return Some((Ok(text.into()), self));
+            }
+            skipped += read.events.len();
+            if self.follow && (skipped >= SKIPPED_EVENTS_MAX || began.elapsed() >= SSE_KEEPALIVE_INTERVAL) {
+                return Some((Ok(format!("id: {}\n\n", self.cursor.after).into()), self));
+            }
+            if !read.events.is_empty() {
+                continue;
+            }
+            if !self.follow {
+                return None;
+            }
+            tokio::select! {
+                _ = self.new_events.changed() => {}
+                () = self.node.operators.changed() => {}
+                () = sleep_until(self.next_health_check) => {}
+                () = self.node.chat.stopping.cancelled() => return None,
+            }
+        }
+    }
+
+    /// False if the node is found not to be ready. That is checked at intervals, because it takes several locks.
+    fn is_node_ready(&mut self) -> bool {
+        if Instant::now() < self.next_health_check {
+            return true;
+        }
+        self.next_health_check = Instant::now() + HEALTH_CHECK_INTERVAL;
+        self.node.health.not_ready_reasons().is_empty()
+    }
+
+    fn encode_batch(&self, read: &EventBatch) -> String {
+        let mut text = gap_frame_if(read.missed);
+        let is_wanted = |event: &&Arc<ClusterEvent>| {
+            self.types.is_empty() || self.types.iter().any(|name| name == event.kind.name())
+        };
+        let wanted: Vec<&Arc<ClusterEvent>> = read.events.iter().filter(is_wanted).collect();
+        if wanted.is_empty() {
+            return text;
+        }
+        let encoder = ClusterEventEncoder::new(&self.node.store);
+        for (i, event) in wanted.iter().enumerate() {
+            if wanted.get(i + 1).is_none_or(|next| next.position != event.position) {
+                writeln!(text, "id: {}", event.position).expect("a text can grow");
+            }
+            // Users' JSON may have line breaks between its values, and a line break would end the data.
+            let data = encoder.json(event).replace(['\n', '\r'], " ");
+            write!(text, "event: {}\ndata: {data}\n\n", event.kind.name()).expect("a text can grow");
+        }
+        text
+    }
+}

@@ -1,0 +1,86 @@
+//! The last deploy, as the cluster has recorded it: what clients noticed while nodes were restarted.
+
+use std::sync::Arc;
+
+use axum::extract;
+use moim_raft::{
+    command::{Command, Stamp},
+    state::{self, State},
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    admin::common::{
+        mutation_helpers::{EmptyResponseData, MutationResponse, propose_and_await_play},
+        request_response::AdminFailure,
+    },
+    node::Node,
+};
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Deploy")]
+pub struct DeploySummary {
+    /// Names of the nodes in the order of their restarts.
+    nodes: Vec<String>,
+    /// Start time, in milliseconds since the Unix epoch.
+    pub at: Stamp,
+    took_ms: u64,
+    /// True while one of the nodes is draining or restarting.
+    running: bool,
+    /// Sessions that lost their connection because of the deploy: `recovered` + `lost` + `away`.
+    pub moved: u64,
+    pub recovered: u64,
+    pub lost: u64,
+    away: u64,
+    /// Time without a connection. `null` if no client had to wait.
+    gap_ms: Option<DeployGapPercentiles>,
+    /// Histogram of these times, in ascending order: pairs of milliseconds and the number of clients.
+    #[serde(default)]
+    pub gaps: Vec<[u64; 2]>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "GapMs")]
+struct DeployGapPercentiles {
+    p50: u64,
+    p99: u64,
+    max: u64,
+}
+
+impl DeploySummary {
+    pub fn of(state: &State) -> Option<Self> {
+        let deploy = state.last_deploy_stats()?;
+        // Nodes that were removed since have no name any more, as after a recovery from a lost majority.
+        let named = |drained: &state::DrainedNode| Some((state.node(drained.node)?.info.name, drained.since));
+        let nodes: Vec<_> = deploy.nodes.iter().filter_map(named).collect();
+        let at = nodes.first().map_or(deploy.changed, |(_, since)| *since);
+        Some(Self {
+            nodes: nodes.into_iter().map(|(name, _)| name).collect(),
+            at: state.time_of_day_at(at),
+            took_ms: deploy.changed.saturating_sub(at),
+            running: state.drain_token().is_some(),
+            moved: deploy.moved,
+            recovered: deploy.recovered,
+            lost: deploy.lost,
+            away: deploy.unresumed_session_count(),
+            gap_ms: deploy_gap_percentiles(&deploy),
+            gaps: deploy.gaps.iter().map(|(ms, clients)| [*ms, *clients]).collect(),
+        })
+    }
+
+    /// Exact length of the longest gap. The histogram rounds it down.
+    pub fn longest_gap_ms(&self) -> Option<u64> {
+        self.gap_ms.as_ref().map(|gap| gap.max)
+    }
+}
+
+fn deploy_gap_percentiles(deploy: &state::Deploy) -> Option<DeployGapPercentiles> {
+    Some(DeployGapPercentiles { p50: deploy.gap_ms(50)?, p99: deploy.gap_ms(99)?, max: deploy.longest_ms? })
+}
+
+/// `POST /v1/deploy/end`
+pub async fn end_deploy(extract::State(node): extract::State<Arc<Node>>) -> Result<MutationResponse, AdminFailure> {
+    propose_and_await_play(&node, Command::EndDeploy).await?;
+    Ok(MutationResponse::new(EmptyResponseData {}))
+}

@@ -1,0 +1,10 @@
+//! Routes that show the condition of the cluster: status, probes, metrics and the dashboard.
+
+mod chat_summary;
+pub mod client_count_history;
+pub mod dashboard_page_and_cors;
+pub mod deploy_summary;
+pub mod status;
+pub mod status_types;
+mod worker_metrics;
+mod worker_warnings;

@@ -1,0 +1,288 @@
+//! Status of the cluster as this node sees it, and of each node as that node reports it.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use axum::{
+    Extension,
+    extract::State,
+    response::{IntoResponse, Response},
+};
+use http::{StatusCode, header};
+use moim_raft::{NodeId, Store, StoreStatus, raft::Peer, state};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{
+    chat_summary::ChatSummary,
+    deploy_summary::DeploySummary,
+    status_types::{ClusterStatus, DivergedStatus, DrainHolder, NodeStart, NodeStatus, StallStatus},
+    worker_metrics::encode_worker_metrics,
+    worker_warnings::add_worker_warnings,
+};
+use crate::{
+    admin::{
+        common::{
+            caller::AdminCaller,
+            request_response::{AdminFailure, AdminReadRequest, AdminReadResponse, QueryParams},
+            requirement::Requirement,
+        },
+        peers::node_reports::{self, NodeStatusReport},
+    },
+    auth::operators::Role,
+    node::Node,
+    observe::{health, metrics::GaugeValues, session_attach_history::SessionAttachRecord},
+};
+
+/// Number of starts within [`CRASH_LOOP_WINDOW_MS`] that causes a warning. Two upgrades have fewer.
+const CRASH_LOOP_STARTS_MIN: usize = 4;
+const CRASH_LOOP_WINDOW_MS: u64 = 10 * 60 * 1000;
+/// Number of starts that are listed for each node.
+const LISTED_STARTS_MAX: usize = 10;
+
+/// `GET /v1/cluster`
+pub async fn cluster_status(
+    Extension(caller): Extension<AdminCaller>,
+    read: AdminReadRequest,
+) -> AdminReadResponse<ClusterStatus> {
+    let not_member = Requirement::Membership.unmet_reason(&read.node);
+    let status = read.node.store.status();
+    let this_node = Peer { name: read.node.config.name.clone(), addr: read.node.config.peer_address() };
+    let members = cluster_peers_by_id(&status, this_node);
+    let reports = node_reports::fetch_node_reports(&read.node, members.keys().copied()).await;
+    // The state is read last, so that no node's own report is newer than the rows around it.
+    let seen =
+        read.read_state(|state| (state.nodes(), state.drain_token(), state.position(), DeploySummary::of(state)));
+    // Only starts that this process has outlived count, because repeated rolling restarts are no crash loop.
+    let window = CRASH_LOOP_WINDOW_MS.min(read.node.started_at.elapsed().as_millis() as u64);
+    let now = read.node.store.time();
+    let starts = read.node.store.events().node_starts_since(now.saturating_sub(window));
+    let chat = Some(read.node.store.read(|state| ChatSummary::of(state, now)));
+    seen.map(|(nodes, drain, position, deploy)| {
+        let mut cluster = build_cluster_status(&status, caller.role(), members, &reports, &nodes, drain, position.0);
+        for node in &mut cluster.nodes {
+            add_stall(node, &read.node.store);
+            add_starts(node, &read.node.store, now);
+            warn_of_crash_loops(node, &starts);
+        }
+        add_worker_warnings(&mut cluster.nodes);
+        ClusterStatus { deploy, chat, not_member, ..cluster }
+    })
+}
+
+/// Adds the stall that a node reports in its probes. They may get through where its full report does not.
+fn add_stall(node: &mut NodeStatus, store: &Store) {
+    let Some(stall) = node.id.parse().ok().and_then(|id| store.stall_of(id)) else { return };
+    node.warnings.get_or_insert_with(|| vec![stall.to_string()]);
+    node.stall =
+        Some(StallStatus { cause: stall.cause.as_str().into(), ms: stall.age.as_millis() as u64, peers: stall.peers });
+}
+
+fn add_starts(node: &mut NodeStatus, store: &Store, now: u64) {
+    let Ok(id) = node.id.parse() else { return };
+    let times = store.events().last_node_starts(id, LISTED_STARTS_MAX);
+    node.starts = times.into_iter().map(|at| NodeStart { at, ago: now.saturating_sub(at) }).collect();
+}
+
+/// Warns of a node in a crash loop. Each start may seem healthy by itself.
+fn warn_of_crash_loops(node: &mut NodeStatus, starts: &BTreeMap<NodeId, usize>) {
+    let count = node.id.parse().ok().and_then(|id: NodeId| starts.get(&id)).copied().unwrap_or_default();
+    if count >= CRASH_LOOP_STARTS_MIN {
+        let warning = format!("it has started {count} times in the last 10 minutes: its log says why it ends");
+        node.warnings.get_or_insert_default().push(warning);
+    }
+}
+
+/// Returns the members by id, with name and peer address. Includes this node even before it is a member.
+fn cluster_peers_by_id(status: &StoreStatus, this_node: Peer) -> BTreeMap<NodeId, Peer> {
+    let mut members: BTreeMap<_, _> = status.peers.iter().cloned().collect();
+    members.entry(status.node).or_insert(this_node);
+    members
+}
+
+fn build_cluster_status(
+    status: &StoreStatus,
+    caller_role: Role,
+    members: BTreeMap<NodeId, Peer>,
+    reports: &BTreeMap<NodeId, NodeStatusReport>,
+    nodes: &[state::Node],
+    drain: Option<state::DrainToken>,
+    position: u64,
+) -> ClusterStatus {
+    let leader = health::recently_seen_leader(status);
+    let committed = reports.values().map(|about| about.committed).fold(status.committed, u64::max);
+    let row = |(id, peer): (NodeId, Peer)| {
+        let (about, known) = (reports.get(&id), nodes.iter().find(|node| node.id == id));
+        let info = known.map(|node| &node.info);
+        NodeStatus {
+            id: id.to_string(),
+            name: info.map_or(peer.name, |info| info.name.clone()),
+            client: info.map(|info| info.client.clone()),
+            admin: info.map(|info| info.admin.clone()),
+            peer: peer.addr,
+            role: node_role(status, id).into(),
+            leader: leader == Some(id),
+            version: about.map(|about| about.version.clone()).or_else(|| info.map(|info| info.version.clone())),
+            max_level: info.map(|info| info.levels.max),
+            incarnation: about.map(|about| about.incarnation).or_else(|| known.map(|node| node.incarnation)),
+            applied: about.map(|about| about.applied),
+            lag: about.map(|about| committed.saturating_sub(about.applied)),
+            sockets: about.map(|about| about.sockets),
+            relayed: about.map(|about| about.relayed),
+            uptime: about.map(|about| about.uptime),
+            draining: about.map(|about| about.draining),
+            ready: about.map(NodeStatusReport::is_ready_for_clients),
+            live: known.map(|node| node.live),
+            why: about.map(|about| about.why.clone()),
+            note: about.map(|about| about.note.clone()).filter(|note| !note.is_empty()),
+            vitals: about.and_then(|about| about.vitals.clone()),
+            warnings: about.map(|about| about.warnings.clone()),
+            upgraded: about.and_then(|about| about.upgraded.clone()),
+            starts: Vec::new(),
+            stall: None,
+            service: about.and_then(|about| about.service.clone()),
+            workers: about.and_then(|about| about.workers.clone()),
+        }
+    };
+    let mut rows: Vec<NodeStatus> = members.into_iter().map(row).collect();
+    rows.sort_by(|a, b| a.name.cmp(&b.name));
+    let drain = drain.map(|held| DrainHolder {
+        node: node_name(nodes, held.node).unwrap_or_else(|| held.node.to_string()),
+        incarnation: held.incarnation,
+    });
+    let name = |id: &NodeId| node_name(nodes, *id).unwrap_or_else(|| id.to_string());
+    let diverged = status.diverged.as_ref().map(|found| DivergedStatus {
+        index: found.index,
+        wrong: found.wrong.iter().map(name).collect(),
+        hashes: found.hashes.iter().map(|(id, hash)| (name(id), format!("{hash:032x}"))).collect(),
+    });
+    ClusterStatus {
+        node: rows.iter().find(|row| row.id == status.node.to_string()).map(|row| row.name.clone()).unwrap_or_default(),
+        cluster: status.cluster.as_ref().map(ToString::to_string),
+        leader: rows.iter().find(|row| row.leader).map(|row| row.name.clone()),
+        term: status.term,
+        committed,
+        position,
+        drain,
+        role: caller_role.as_str().into(),
+        level: status.level,
+        diverged,
+        nodes: rows,
+        ..ClusterStatus::default()
+    }
+}
+
+fn node_role(status: &StoreStatus, id: NodeId) -> &'static str {
+    match status.peers.iter().any(|(member, _)| *member == id) {
+        true if status.voters.contains(&id) => "voter",
+        true => "learner",
+        false => "joining",
+    }
+}
+
+fn node_name(nodes: &[state::Node], id: NodeId) -> Option<String> {
+    nodes.iter().find(|node| node.id == id).map(|node| node.info.name.clone())
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Gaps")]
+pub struct ReconnectGapReport {
+    position: u64,
+    /// Number of sessions that were resumed.
+    resumed: usize,
+    /// Number of sessions that were newly opened.
+    fresh: usize,
+    gaps: Vec<ReconnectGap>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Gap")]
+struct ReconnectGap {
+    sid: moim_raft::command::Sid,
+    ms: u64,
+}
+
+/// `GET /v1/gaps?after=`: sessions that were opened or resumed after a position, as far as this node has applied the
+/// log.
+pub async fn list_reconnect_gaps(
+    read: AdminReadRequest,
+) -> Result<AdminReadResponse<ReconnectGapReport>, AdminFailure> {
+    let after = read.params.parse_value("after", "a number", |text| text.parse().ok())?.unwrap_or(0);
+    let response = read.read_state(|state| state.position().0);
+    let seen = read.node.observers.report.attachments_after(moim_raft::command::Position(after));
+    Ok(response.map(|position| {
+        let resumed = seen.iter().filter(|attachment| attachment.resumed).count();
+        let fresh = seen.len() - resumed;
+        let gap = |attachment: SessionAttachRecord| Some(ReconnectGap { sid: attachment.sid, ms: attachment.gap_ms? });
+        ReconnectGapReport { position, resumed, fresh, gaps: seen.into_iter().filter_map(gap).collect() }
+    }))
+}
+
+/// `GET /metrics`
+pub async fn serve_metrics(State(node): State<Arc<Node>>) -> Response {
+    let measures = node.disk_usage.read(&node.store, &node.config.data).await.gauges;
+    node.store.read(|state| node.chat.metrics.record_totals(state));
+    let mut text = node.chat.metrics.encode_text(&GaugeValues {
+        status: node.store.status(),
+        stall: node.store.progress().stall,
+        sockets: node.chat.seats.len() + node.workers.socket_count(),
+        ready: node.health.check_ready().is_ok(),
+        bus_dropped: node.store.bus_dropped(),
+        clients: node.chat.transports.counts(),
+        store_gauges: measures,
+        starts: node.store.incarnation(),
+        certificates: node.certificates.clone(),
+        problems: node.service_problems(),
+    });
+    text.extend(node.workers.status().and_then(|workers| encode_worker_metrics(&workers).ok()));
+    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
+}
+
+/// `GET /livez`
+pub async fn livez() -> &'static str {
+    "live"
+}
+
+/// `GET /readyz`: responds with one word. `?verbose` lists every reason, one on each line, and says why a learner has
+/// no vote. Reasons contain paths and addresses, so `?verbose` needs the role `monitor`.
+pub async fn readyz(
+    State(node): State<Arc<Node>>,
+    Extension(caller): Extension<AdminCaller>,
+    params: QueryParams,
+) -> Result<Response, AdminFailure> {
+    let reasons = node.health.balancer_unready_reasons();
+    let verbose = params.is_flag_set("verbose")?;
+    if verbose {
+        caller.require_role(Role::Monitor)?;
+    }
+    let learner = Some(node.store.status().learner).filter(|why| verbose && !why.is_empty());
+    let learner = learner.map(|why| format!("learner: {why}\n")).unwrap_or_default();
+    let Some(first) = reasons.first() else {
+        return Ok(if learner.is_empty() {
+            "ready".into_response()
+        } else {
+            format!("ready\n{learner}").into_response()
+        });
+    };
+    let body = match verbose {
+        true => reasons.iter().map(|reason| format!("{}: {}\n", reason.word, reason.why)).chain([learner]).collect(),
+        false => first.word.to_owned(),
+    };
+    Ok((StatusCode::SERVICE_UNAVAILABLE, body).into_response())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn crash_looping_node_gets_a_warning() {
+        let warnings = |starts| {
+            let node = serde_json::json!({ "id": "7", "name": "b", "warnings": [] });
+            let mut node: NodeStatus = serde_json::from_value(node).expect("a node");
+            warn_of_crash_loops(&mut node, &BTreeMap::from([(7, starts)]));
+            node.warnings.unwrap_or_default()
+        };
+        assert!(warnings(CRASH_LOOP_STARTS_MIN - 1).is_empty());
+        assert!(warnings(CRASH_LOOP_STARTS_MIN)[0].contains("has started 4 times"));
+    }
+}

@@ -1,0 +1,207 @@
+//! JSON types for the status of the cluster and its nodes. The admin port writes them, and the CLI reads them.
+//!
+//! A node of another version may omit fields, which then have their default value.
+
+use std::{borrow::Cow, collections::BTreeMap};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::chat_summary::ChatSummary;
+pub use super::deploy_summary::DeploySummary;
+use crate::{
+    admin::peers::node_reports::NodeVitals,
+    node::upgrade::UpgradeClientImpact,
+    observe::service::{ServiceStatus, WITHDRAWAL_TEXT},
+    workers::status::WorkersStatus,
+};
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default, rename = "Cluster")]
+pub struct ClusterStatus {
+    /// Name of the responding node.
+    pub node: String,
+    /// Id of the cluster. `null` before the cluster is formed.
+    pub cluster: Option<String>,
+    /// Name of the leader. `null` if this node has had no recent contact with one.
+    pub leader: Option<String>,
+    pub term: u64,
+    /// Highest committed index that any responding node knows.
+    pub committed: u64,
+    /// Position of the state in the order of all commands.
+    pub position: u64,
+    pub drain: Option<DrainHolder>,
+    /// Role of the requesting operator. The dashboard offers only the actions of this role.
+    pub role: Cow<'static, str>,
+    /// Format level that every node understands. It rises when the last node runs a version that knows a higher one.
+    /// `null` before it is first set.
+    pub level: Option<u16>,
+    /// Alarm: the nodes do not have the same state. `null` if all is well.
+    pub diverged: Option<DivergedStatus>,
+    /// The last planned restarts, as clients noticed them. `null` before the first one.
+    pub deploy: Option<DeploySummary>,
+    pub chat: Option<ChatSummary>,
+    /// Reason why the responding node is no member of a cluster, so that another node knows more. Left out for a member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub not_member: Option<String>,
+    pub nodes: Vec<NodeStatus>,
+    /// Index of the enclosing response. Not serialized, because that response has the field itself.
+    #[serde(skip_serializing)]
+    #[schemars(skip)]
+    pub applied: u64,
+}
+
+impl ClusterStatus {
+    pub fn node_by_id(&self, id: &str) -> Option<&NodeStatus> {
+        self.nodes.iter().find(|node| node.id == id)
+    }
+
+    pub fn has_leader(&self) -> bool {
+        self.nodes.iter().any(|node| node.leader)
+    }
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default, rename = "Diverged")]
+pub struct DivergedStatus {
+    /// Index at which the states were compared.
+    pub index: u64,
+    /// Names of the nodes whose state differs from that of the majority. Empty if there is no majority.
+    pub wrong: Vec<String>,
+    /// State hash of each node, by name.
+    pub hashes: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+pub struct DrainHolder {
+    pub node: String,
+    pub incarnation: u64,
+}
+
+/// One node. Fields that only the node itself knows are `null` if it does not respond.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default, rename = "Node")]
+pub struct NodeStatus {
+    /// A 64-bit number, as text because JavaScript cannot represent it exactly.
+    pub id: String,
+    pub name: String,
+    pub client: Option<String>,
+    pub admin: Option<String>,
+    pub peer: String,
+    /// `voter`, `learner`, or `joining` while this node is not a member yet.
+    pub role: Cow<'static, str>,
+    pub leader: bool,
+    pub version: Option<String>,
+    /// Highest format level that its version understands, as announced at its last start.
+    pub max_level: Option<u16>,
+    pub incarnation: Option<u64>,
+    pub applied: Option<u64>,
+    pub lag: Option<u64>,
+    pub sockets: Option<usize>,
+    pub relayed: Option<usize>,
+    pub uptime: Option<u64>,
+    /// The last times at which the node has started, or has returned after it was declared down. The newest is first.
+    pub starts: Vec<NodeStart>,
+    pub draining: Option<bool>,
+    pub ready: Option<bool>,
+    /// False if the cluster has declared the node down.
+    pub live: Option<bool>,
+    pub why: Option<Vec<String>>,
+    /// Reason why the node is still a learner.
+    pub note: Option<String>,
+    pub vitals: Option<NodeVitals>,
+    /// Problems that do not stop the node from working.
+    pub warnings: Option<Vec<String>>,
+    /// Outcome of the upgrade in place that started the node's process: connections that were kept and closed.
+    pub upgraded: Option<UpgradeClientImpact>,
+    /// Stage at which the node makes no progress. `why` or `warnings` has a sentence about it.
+    pub stall: Option<StallStatus>,
+    /// The node's problems, and what it has accepted and refused. `null` also if its version does not report that.
+    pub service: Option<ServiceStatus>,
+    /// Missing if the node has no `workers.namespaces`, or does not respond.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub workers: Option<WorkersStatus>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Start")]
+pub struct NodeStart {
+    /// Time in milliseconds since the Unix epoch.
+    pub at: u64,
+    /// Milliseconds before the response, for a reader whose clock differs.
+    pub ago: u64,
+}
+
+impl NodeStatus {
+    pub fn is_voter(&self) -> bool {
+        self.role == "voter"
+    }
+
+    /// True if the node is ready, or would be if it could admit clients.
+    pub fn is_operational(&self) -> bool {
+        self.ready == Some(true) || self.service.as_ref().is_some_and(|service| service.withdrawn)
+    }
+
+    /// The reason why the node leaves new clients to the others, if it does.
+    pub fn withdrawal_reason(&self) -> Option<&String> {
+        self.why.iter().flatten().find(|why| why.starts_with(WITHDRAWAL_TEXT))
+    }
+
+    /// True if the node does not respond, and the cluster has declared it down.
+    pub fn is_down(&self) -> bool {
+        self.ready.is_none() && self.live == Some(false)
+    }
+
+    /// Fingerprint of the node's rules, if it reports one.
+    pub fn rules(&self) -> Option<&str> {
+        self.service.as_ref().map(|service| service.rules.as_str())
+    }
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default, rename = "Stall")]
+pub struct StallStatus {
+    /// `disk`, `link` or `apply`.
+    pub cause: Cow<'static, str>,
+    /// Names of the nodes at the other end of the link.
+    pub peers: Vec<String>,
+    /// Age of the oldest entry that waits at this stage, in milliseconds.
+    pub ms: u64,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default, rename = "Nodes")]
+pub struct NodeList {
+    /// Number of voters with which the cluster was formed. Learners are promoted automatically up to this number.
+    pub expected: Option<u64>,
+    pub voters: usize,
+    pub nodes: Vec<ListedNode>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default, rename = "Member")]
+pub struct ListedNode {
+    /// A 64-bit number, as text because JavaScript cannot represent it exactly.
+    pub id: String,
+    pub name: String,
+    pub peer: String,
+    pub role: Cow<'static, str>,
+    pub leader: bool,
+    /// True if the leader has had recent contact with the node. `null` if there is no leader, as are `silent_ms` and
+    /// `lag`.
+    pub up: Option<bool>,
+    /// True while the node is being taken out of service.
+    pub draining: bool,
+    pub silent_ms: Option<u64>,
+    pub lag: Option<u64>,
+    /// Reason why the node is still a learner.
+    pub note: Option<String>,
+}

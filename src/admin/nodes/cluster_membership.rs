@@ -1,0 +1,305 @@
+//! Management of the cluster's nodes: list, promote, replace and remove them.
+//!
+//! Requests identify a node by its name, or by its id if two nodes have the same name, as after a lost disk. Any node
+//! accepts them. The leader decides and makes the change; if it refuses, the response has status 409 and the reason.
+
+use std::{sync::Arc, time::Duration};
+
+use axum::extract::State;
+use http::StatusCode;
+use moim_raft::{
+    Error, Member, MembershipChange, NodeId,
+    cluster::limits::{NODE_UP_TIMEOUT, READY_WITHOUT_LEADER_TIMEOUT},
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    admin::{
+        common::{
+            mutation_helpers::{BodyWithExample, JsonBody, MutationResponse, change_refused_error, quote_name},
+            request_response::{AdminFailure, AdminReadRequest, AdminReadResponse, PathNameExtractor},
+        },
+        monitoring::status_types::{ListedNode, NodeList},
+    },
+    node::Node,
+    observe::health,
+};
+
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// `GET /v1/nodes`
+pub async fn list_nodes(read: AdminReadRequest) -> AdminReadResponse<NodeList> {
+    let (rows, voters) = list_node_rows(&read.node).await;
+    read.read_state(|state| state.expected_voters()).map(|expected| NodeList { expected, voters, nodes: rows })
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "OneNode")]
+pub struct NodeDetails {
+    #[serde(flatten)]
+    row: ListedNode,
+}
+
+/// `GET /v1/nodes/{name}`: one node of the list, by its name or id.
+pub async fn get_node(
+    PathNameExtractor(name): PathNameExtractor,
+    read: AdminReadRequest,
+) -> Result<AdminReadResponse<NodeDetails>, AdminFailure> {
+    let (mut rows, _) = list_node_rows(&read.node).await;
+    rows.retain(|row| row.name == name || row.id == name);
+    match (rows.pop(), rows.is_empty()) {
+        (Some(row), true) => Ok(read.read_state(|_| NodeDetails { row })),
+        (Some(_), false) => Err(ambiguous_node_name_error(format!(
+            "more than one node has the name {name:?}; use its id: GET /v1/nodes"
+        ))),
+        (None, _) => Err(unknown_node_error(&name)),
+    }
+}
+
+/// All members by name, and the number of voters among them.
+async fn list_node_rows(node: &Node) -> (Vec<ListedNode>, usize) {
+    let (members, leader) = members_and_leader(node).await;
+    let has_leader = leader.is_some();
+    let draining = node.store.read(|state| state.drain_token()).map(|held| held.node);
+    let row = |member: Member| ListedNode {
+        id: member.node.to_string(),
+        leader: leader == Some(member.node),
+        role: member_role_name(&member).into(),
+        draining: draining == Some(member.node),
+        up: has_leader.then_some(is_member_up(&member)),
+        silent_ms: has_leader.then_some(member.silent_ms),
+        name: member.peer.name,
+        peer: member.peer.addr,
+        lag: member.lag,
+        note: member.note,
+    };
+    let voters = members.iter().filter(|member| member.voter).count();
+    let mut nodes: Vec<ListedNode> = members.into_iter().map(row).collect();
+    nodes.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+    (nodes, voters)
+}
+
+fn member_role_name(member: &Member) -> &'static str {
+    if member.voter { "voter" } else { "learner" }
+}
+
+fn is_member_up(member: &Member) -> bool {
+    u128::from(member.silent_ms) < NODE_UP_TIMEOUT.as_millis()
+}
+
+/// Returns the members as the leader sees them, and the leader's id. Returns them as this node knows them if no leader
+/// has a quorum.
+async fn members_and_leader(node: &Node) -> (Vec<Member>, Option<NodeId>) {
+    let from_leader = node.store.members().await;
+    let status = node.store.status();
+    if let (Ok(members), Some(leader)) = (from_leader, health::recently_seen_leader(&status)) {
+        return (members, Some(leader));
+    }
+    let known = status.peers.into_iter().map(|(id, peer)| {
+        let voter = status.voters.contains(&id);
+        Member { node: id, peer, voter, lag: None, silent_ms: 0, note: None }
+    });
+    (known.collect(), None)
+}
+
+/// Returns the members as the leader sees them, for a request that changes them. Waits for an election if there is no
+/// leader. That wait and the change together stay below the CLI's timeout.
+async fn fetch_members_from_leader(node: &Node) -> Result<Vec<Member>, AdminFailure> {
+    let deadline = Instant::now() + READY_WITHOUT_LEADER_TIMEOUT;
+    loop {
+        match members_and_leader(node).await {
+            (members, Some(_)) => return Ok(members),
+            _ if Instant::now() >= deadline => return Err(AdminFailure::no_leader()),
+            _ => sleep(LEADER_POLL_INTERVAL).await,
+        }
+    }
+}
+
+/// Request to promote a node to voter. The node replaces the voter `replace`, if that is given.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "Wanted", extend("oneOf" = [{ "required": ["name"] }, { "required": ["id"] }]))]
+pub struct PromoteRequest {
+    name: Option<String>,
+    id: Option<String>,
+    #[serde(default = "default_role")]
+    #[schemars(extend("enum" = ["voter"]))]
+    role: String,
+    replace: Option<String>,
+}
+
+impl BodyWithExample for PromoteRequest {
+    const EXAMPLE: &'static str = r#"{ "name": "node4", "role": "voter", "replace": "node3" }"#;
+}
+
+fn default_role() -> String {
+    "voter".to_owned()
+}
+
+/// The node that a request has changed.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Changed")]
+pub struct NodeChangeResponse {
+    id: String,
+    name: String,
+    /// Role of the node from now on. Left out if it was removed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    role: Option<&'static str>,
+}
+
+impl NodeChangeResponse {
+    fn of(member: &Member, role: Option<&'static str>) -> Self {
+        Self { id: member.node.to_string(), name: member.peer.name.clone(), role }
+    }
+}
+
+/// `POST /v1/nodes`, with `{ name | id, role?: "voter", replace?: name or id }`: promotes a node to voter. Nodes join
+/// by themselves, as learners.
+pub async fn promote_node(
+    State(node): State<Arc<Node>>,
+    JsonBody(wanted): JsonBody<PromoteRequest>,
+) -> Result<MutationResponse<NodeChangeResponse>, AdminFailure> {
+    let new = match (&wanted.name, &wanted.id) {
+        (Some(one), None) | (None, Some(one)) => one,
+        _ => return Err(AdminFailure::bad_request("give either the name or the id")),
+    };
+    if wanted.role != "voter" {
+        return Err(AdminFailure::bad_request(
+            "role is \"voter\": a node is a learner when it joins, and a voter that is to learn is removed and joins again",
+        ));
+    }
+    let members = fetch_members_from_leader(&node).await?;
+    let learner = match &wanted.replace {
+        Some(old) if old == new => find_replacing_learner(&members, new)?,
+        _ => find_cluster_member(&members, new, |member| !member.voter)?,
+    };
+    let change = match &wanted.replace {
+        // The new node may have the same name, so it is left out of the search for the old one.
+        Some(old) => {
+            let others: Vec<Member> = members.iter().filter(|member| member.node != learner.node).cloned().collect();
+            MembershipChange::Replace {
+                old: find_cluster_member(&others, old, |member| member.voter)?.node,
+                new: learner.node,
+            }
+        }
+        None => MembershipChange::Promote { node: learner.node },
+    };
+    change_cluster_membership(&node, &change).await?;
+    let detail = match &wanted.replace {
+        Some(old) => format!("new voter: {}; replaces: {}", quote_name(new), quote_name(old)),
+        None => format!("new voter: {}", quote_name(new)),
+    };
+    Ok(MutationResponse::new(NodeChangeResponse::of(learner, Some("voter"))).with_audit_detail(detail))
+}
+
+/// `DELETE /v1/nodes/{name}`: removes a node permanently. Its id is never used again.
+pub async fn remove_node(
+    State(node): State<Arc<Node>>,
+    PathNameExtractor(name): PathNameExtractor,
+) -> Result<MutationResponse<NodeChangeResponse>, AdminFailure> {
+    let members = fetch_members_from_leader(&node).await?;
+    let gone = find_cluster_member(&members, &name, |_| true)?;
+    change_cluster_membership(&node, &MembershipChange::Remove { node: gone.node }).await?;
+    Ok(MutationResponse::new(NodeChangeResponse::of(gone, None)))
+}
+
+async fn change_cluster_membership(node: &Node, change: &MembershipChange) -> Result<(), AdminFailure> {
+    node.store.change_members(change).await.map_err(|e| match e {
+        Error::Refused(why) => change_refused_error(why),
+        e => AdminFailure::service_unavailable(format!("{}; GET /v1/nodes shows how far it came", e.why())),
+    })
+}
+
+/// Finds the learner that has the same name as the node that it replaces. An earlier one with that name may be dead.
+fn find_replacing_learner<'a>(members: &'a [Member], name: &str) -> Result<&'a Member, AdminFailure> {
+    let mut alive = members.iter().filter(|member| member.peer.name == name && !member.voter && is_member_up(member));
+    if let (Some(only), None) = (alive.next(), alive.next()) {
+        return Ok(only);
+    }
+    match find_cluster_member(members, name, |member| !member.voter) {
+        Ok(found) if !found.voter => Ok(found),
+        Err(e) if e.status == StatusCode::CONFLICT => Err(e),
+        _ => Err(change_refused_error(format!(
+            "there is no new node {name:?} that could replace it: stop the old one, start a node with --name {name}, \
+             --join and an empty data folder, and repeat the command when it has joined"
+        ))),
+    }
+}
+
+/// Finds a member by its id or name. If several have the name, exactly one of them must be `likely`.
+fn find_cluster_member<'a>(
+    members: &'a [Member],
+    text: &str,
+    likely: impl Fn(&Member) -> bool,
+) -> Result<&'a Member, AdminFailure> {
+    let id: Option<NodeId> = text.parse().ok();
+    if let Some(member) = members.iter().find(|member| Some(member.node) == id) {
+        return Ok(member);
+    }
+    let named: Vec<&Member> = members.iter().filter(|member| member.peer.name == text).collect();
+    let probable: Vec<&Member> = named.iter().copied().filter(|member| likely(member)).collect();
+    match (named.as_slice(), probable.as_slice()) {
+        ([], _) => Err(unknown_node_error(text)),
+        ([one], _) | (_, [one]) => Ok(one),
+        _ => {
+            let of = |member: &&Member| {
+                format!(
+                    "{} ({}, {})",
+                    member.node,
+                    member_role_name(member),
+                    if is_member_up(member) { "up" } else { "down" }
+                )
+            };
+            let all: Vec<String> = named.iter().map(of).collect();
+            let why = format!("more than one node has the name {text:?}; give the id: {}", all.join(", "));
+            Err(ambiguous_node_name_error(why))
+        }
+    }
+}
+
+fn unknown_node_error(name: &str) -> AdminFailure {
+    let hint = "a new one joins by itself when it is started with --join";
+    AdminFailure::not_found(format!("there is no node {name:?} in this cluster; {hint}"))
+}
+
+fn ambiguous_node_name_error(why: String) -> AdminFailure {
+    AdminFailure::new(StatusCode::CONFLICT, "ambiguous", why)
+}
+
+#[cfg(test)]
+mod tests {
+    use moim_raft::raft::Peer;
+
+    use super::*;
+
+    fn test_cluster_member(node: NodeId, name: &str, voter: bool) -> Member {
+        let peer = Peer { name: name.to_owned(), addr: String::new() };
+        Member { node, peer, voter, lag: None, silent_ms: 0, note: None }
+    }
+
+    #[test]
+    fn shared_name_resolves_to_the_only_likely_member_or_fails() {
+        let members =
+            [test_cluster_member(1, "a", true), test_cluster_member(2, "b", true), test_cluster_member(3, "b", false)];
+        let found = |text: &str, voter: bool| {
+            find_cluster_member(&members, text, |member| member.voter == voter).map(|found| found.node)
+        };
+        assert_eq!(found("a", false).unwrap(), 1, "it is the only one of its name");
+        assert_eq!((found("b", true).unwrap(), found("b", false).unwrap()), (2, 3));
+        assert_eq!(found("3", true).unwrap(), 3);
+        assert_eq!(found("c", true).unwrap_err().status, StatusCode::NOT_FOUND);
+        assert_eq!(find_replacing_learner(&members, "b").unwrap().node, 3);
+        let none = find_replacing_learner(&members, "a").unwrap_err();
+        assert!(none.status == StatusCode::CONFLICT && none.message.contains("empty data folder"), "{none:?}");
+        let dead = Member { silent_ms: 60_000, ..test_cluster_member(4, "b", false) };
+        let again = [&members[..], &[dead]].concat();
+        assert_eq!(find_replacing_learner(&again, "b").unwrap().node, 3, "the other new one is down");
+        let both = find_cluster_member(&members, "b", |_| true).unwrap_err();
+        assert!(
+            both.status == StatusCode::CONFLICT && both.message.contains("2 (voter, up), 3 (learner, up)"),
+            "{both:?}"
+        );
+    }
+}

@@ -1,0 +1,173 @@
+//! Operators' actions on nodes: drain, undrain, upgrade in place, preflight, and leadership transfer.
+
+use std::{net::SocketAddr, sync::Arc};
+
+use axum::extract::State;
+use http::StatusCode;
+use moim_raft::NodeId;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    admin::{
+        common::{
+            mutation_helpers::{BodyWithExample, EmptyResponseData, JsonBody, MutationResponse, change_refused_error},
+            request_response::{AdminFailure, PathNameExtractor, QueryParams},
+        },
+        peers::peer_requests,
+    },
+    node::{Node, upgrade::NodePlan},
+    observe::health,
+    peer::{PeerRequest, PeerResponse},
+};
+
+/// `POST /v1/drain?force=`
+pub async fn drain_this_node(
+    State(node): State<Arc<Node>>,
+    params: QueryParams,
+) -> Result<MutationResponse, AdminFailure> {
+    let me = node.store.node();
+    request_node_action(&node, me, PeerRequest::Drain { force: params.is_flag_set("force")? }).await
+}
+
+/// `POST /v1/undrain`
+pub async fn undrain_this_node(State(node): State<Arc<Node>>) -> Result<MutationResponse, AdminFailure> {
+    let me = node.store.node();
+    request_node_action(&node, me, PeerRequest::Undrain).await
+}
+
+/// `POST /v1/nodes/{name}/drain?force=`
+pub async fn drain_node(
+    State(node): State<Arc<Node>>,
+    PathNameExtractor(name): PathNameExtractor,
+    params: QueryParams,
+) -> Result<MutationResponse, AdminFailure> {
+    let id = node_id_by_name(&node, &name)?;
+    request_node_action(&node, id, PeerRequest::Drain { force: params.is_flag_set("force")? }).await
+}
+
+/// `POST /v1/nodes/{name}/undrain`
+pub async fn undrain_node(
+    State(node): State<Arc<Node>>,
+    PathNameExtractor(name): PathNameExtractor,
+) -> Result<MutationResponse, AdminFailure> {
+    let id = node_id_by_name(&node, &name)?;
+    request_node_action(&node, id, PeerRequest::Undrain).await
+}
+
+/// `POST /v1/nodes/{name}/upgrade`: responds when the node's process is about to be replaced. `/v1/cluster` shows the
+/// result.
+pub async fn upgrade_node(
+    State(node): State<Arc<Node>>,
+    PathNameExtractor(name): PathNameExtractor,
+) -> Result<MutationResponse<NodeUpgradeResponse>, AdminFailure> {
+    let id = node_id_by_name(&node, &name)?;
+    request_node_action(&node, id, PeerRequest::Upgrade).await?;
+    Ok(MutationResponse::new(NodeUpgradeResponse { admin: node.upgrade.next_admin_address() }))
+}
+
+/// `POST /v1/nodes/{name}/check`, with `{ in_place? }`: runs the node's preflight.
+pub async fn check_node_settings(
+    State(node): State<Arc<Node>>,
+    PathNameExtractor(name): PathNameExtractor,
+    JsonBody(PreflightRequest { in_place }): JsonBody<PreflightRequest>,
+) -> Result<MutationResponse<PreflightResponse>, AdminFailure> {
+    let id = node_id_by_name(&node, &name)?;
+    let plan = match send_node_action(&node, id, PeerRequest::Plan { in_place }).await? {
+        PeerResponse::Plan(plan) => plan.parse(),
+        // An earlier version only checks its settings, and a still earlier one is restarted without a check.
+        _ => send_node_action(&node, id, PeerRequest::Check).await.map(|_| None)?,
+    };
+    Ok(MutationResponse::new(PreflightResponse { plan }))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[schemars(rename = "Check")]
+pub struct PreflightRequest {
+    /// True for an upgrade in place, false for a restart.
+    #[serde(default)]
+    in_place: bool,
+}
+
+impl BodyWithExample for PreflightRequest {
+    const EXAMPLE: &'static str = r#"{ "in_place": true }"#;
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Checked")]
+pub struct PreflightResponse {
+    /// `null` if the node's version cannot tell.
+    plan: Option<NodePlan>,
+}
+
+/// Response when a node's process is about to be replaced.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "UpgradeBegun")]
+pub struct NodeUpgradeResponse {
+    /// New admin address of the responding node, if its new settings change it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    admin: Option<SocketAddr>,
+}
+
+/// Body of a request to transfer leadership. The most caught-up voter becomes leader if `node` is missing.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "Leader")]
+pub struct LeaderTransferRequest {
+    node: Option<String>,
+}
+
+impl BodyWithExample for LeaderTransferRequest {
+    const EXAMPLE: &'static str = r#"{ "node": "node2" }"#;
+}
+
+/// `POST /v1/cluster/leader`, with `{ node? }`: transfers leadership to that node, or to the most caught-up voter.
+pub async fn transfer_leadership(
+    State(node): State<Arc<Node>>,
+    JsonBody(body): JsonBody<LeaderTransferRequest>,
+) -> Result<MutationResponse, AdminFailure> {
+    let to = body.node.map(|name| node_id_by_name(&node, &name)).transpose()?;
+    let leader = health::recently_seen_leader(&node.store.status()).ok_or_else(AdminFailure::no_leader)?;
+    request_node_action(&node, leader, PeerRequest::HandOver { to }).await
+}
+
+fn node_id_by_name(node: &Node, name: &str) -> Result<NodeId, AdminFailure> {
+    let members = node.store.status().peers;
+    let known = members.iter().find(|(_, peer)| peer.name == name).map(|(id, _)| *id);
+    known.ok_or_else(|| AdminFailure::not_found(format!("there is no node {name:?} in this cluster")))
+}
+
+async fn request_node_action(
+    node: &Arc<Node>,
+    id: NodeId,
+    request: PeerRequest,
+) -> Result<MutationResponse, AdminFailure> {
+    let unknown = match request {
+        PeerRequest::Upgrade => needs_restart_error("its version cannot be upgraded in place"),
+        _ => AdminFailure::service_unavailable("that node does not know this request; it may run another version"),
+    };
+    match send_node_action(node, id, request).await? {
+        PeerResponse::Done => Ok(MutationResponse::new(EmptyResponseData {})),
+        _ => Err(unknown),
+    }
+}
+
+/// Sends a request to a node. A refusal and a missing response are errors.
+async fn send_node_action(node: &Arc<Node>, id: NodeId, request: PeerRequest) -> Result<PeerResponse, AdminFailure> {
+    let timeout = peer_requests::node_action_timeout(&request);
+    match peer_requests::send_request_to_node(node, id, request, timeout).await {
+        Some(PeerResponse::Refused(why)) => Err(change_refused_error(why)),
+        Some(PeerResponse::NeedsRestart(why)) => Err(needs_restart_error(why)),
+        Some(PeerResponse::Unavailable(why)) => Err(AdminFailure::service_unavailable(why)),
+        Some(response) => Ok(response),
+        None => Err(AdminFailure::service_unavailable(
+            "that node does not respond; GET /v1/cluster shows whether it has done it",
+        )),
+    }
+}
+
+/// Refuses an upgrade in place permanently: a retry would fail too.
+fn needs_restart_error(why: impl Into<String>) -> AdminFailure {
+    AdminFailure::new(StatusCode::CONFLICT, "needs_restart", why)
+}

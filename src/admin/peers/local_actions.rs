@@ -1,0 +1,129 @@
+//! The actions that a node performs on itself for an operator, whichever node has received the operator's request.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use moim_raft::{NodeId, cluster::majority};
+use tokio::time::{sleep, timeout};
+
+use super::node_reports::{NodeStatusReport, fetch_node_reports};
+use crate::{
+    node::{
+        Node,
+        upgrade::{self, UpgradeRefused},
+    },
+    peer::{JsonText, PeerResponse},
+};
+
+/// Timeout for committing a change of the drain token. After it the request gets its response, the work continues, and
+/// `/v1/cluster` shows the result.
+const DRAIN_TOKEN_COMMIT_TIMEOUT: Duration = Duration::from_millis(1400);
+/// Timeout for a restarted node to release its drain token. The node does that soon after it is ready.
+const DRAIN_TOKEN_RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
+const DRAIN_TOKEN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Starts the drain of this node, if that is safe.
+pub async fn drain_self(node: &Arc<Node>, force: bool) -> PeerResponse {
+    let me = node.store.node();
+    let others = node.store.status().voters.into_iter().filter(|id| *id != me);
+    let others = fetch_node_reports(node, others).await;
+    await_drain_token_release(node, &others).await;
+    let ready = others.values().filter(|about| about.ready).count();
+    let drain = node.drain.clone();
+    run_drain_task(node, async move { drain.start(ready, force).await }).await
+}
+
+/// Waits briefly if the drain token belongs to a node that has restarted and is ready again. Such a node no longer
+/// needs the token, but releases it only a moment after it reports ready.
+async fn await_drain_token_release(node: &Node, others: &BTreeMap<NodeId, NodeStatusReport>) {
+    let is_token_stale = || {
+        let held = node.store.read(|state| state.drain_token());
+        held.is_some_and(|held| {
+            others.get(&held.node).is_some_and(|about| about.ready && about.incarnation > held.incarnation)
+        })
+    };
+    let deadline = Instant::now() + DRAIN_TOKEN_RELEASE_TIMEOUT;
+    while is_token_stale() && Instant::now() < deadline {
+        sleep(DRAIN_TOKEN_POLL_INTERVAL).await;
+    }
+}
+
+/// Upgrades this node in place, if enough other voters are ready to cover its short absence.
+pub async fn upgrade_self(node: &Arc<Node>) -> PeerResponse {
+    let (me, status) = (node.store.node(), node.store.status());
+    let voters = || status.voters.iter().copied().filter(|id| *id != me);
+    let others = fetch_node_reports(node, voters()).await;
+    await_drain_token_release(node, &others).await;
+    let is_ready = |id: &NodeId| others.get(id).is_some_and(|about| about.ready);
+    if voters().filter(is_ready).count() < majority(status.voters.len()).min(voters().count()) {
+        let away = status.peers.iter().filter(|(id, _)| voters().any(|voter| voter == *id) && !is_ready(id));
+        let names: Vec<&str> = away.map(|(_, peer)| peer.name.as_str()).collect();
+        return PeerResponse::Refused(format!("{} must be ready first", names.join(" and ")));
+    }
+    match node.upgrade.request().await {
+        Ok(()) => PeerResponse::Done,
+        Err(UpgradeRefused::Settings(why) | UpgradeRefused::NotNow(why)) => PeerResponse::Refused(why),
+        Err(UpgradeRefused::NeedsRestart(why)) => PeerResponse::NeedsRestart(why),
+    }
+}
+
+/// Runs this node's preflight, and responds with its plan.
+pub async fn plan_own_deploy(node: &Node, in_place: bool) -> PeerResponse {
+    match upgrade::plan_deploy(node, in_place).await {
+        Ok(plan) => PeerResponse::Plan(JsonText::of(&plan)),
+        Err(refused) => PeerResponse::Refused(refused.to_string()),
+    }
+}
+
+/// Takes this node back into service.
+pub async fn undrain_self(node: &Arc<Node>) -> PeerResponse {
+    let drain = node.drain.clone();
+    run_drain_task(node, async move { drain.undrain().await }).await
+}
+
+/// Runs the work as a task of the drain, and waits for it up to [`DRAIN_TOKEN_COMMIT_TIMEOUT`]. The task continues after
+/// that, because it must not be cancelled half-way: a token taken for a drain that never starts would block every other
+/// drain.
+async fn run_drain_task(
+    node: &Node,
+    work: impl Future<Output = Result<(), crate::node::drain::DrainRefused>> + Send + 'static,
+) -> PeerResponse {
+    match timeout(DRAIN_TOKEN_COMMIT_TIMEOUT, node.drain.spawn_tracked_task(work)).await {
+        Ok(Ok(Some(Ok(())))) => PeerResponse::Done,
+        Ok(Ok(Some(Err(refused)))) => PeerResponse::Refused(refused.0),
+        Ok(Ok(None)) => PeerResponse::Unavailable("this node is stopping".to_owned()),
+        Ok(Err(_)) => PeerResponse::Unavailable("the upgrade has failed; see the node's log".to_owned()),
+        Err(_) => {
+            PeerResponse::Unavailable("the log accepts nothing now; it is done as soon as there is a quorum".to_owned())
+        }
+    }
+}
+
+/// Transfers leadership to the given voter, or else to the most caught-up one. Only the leader can do this.
+pub async fn transfer_own_leadership(node: &Node, to: Option<NodeId>) -> PeerResponse {
+    let me = node.store.node();
+    if node.store.status().leader != Some(me) {
+        return PeerResponse::Unavailable("the leader has changed; try again".to_owned());
+    }
+    match to {
+        Some(to) if to == me => return PeerResponse::Refused("that node is the leader".to_owned()),
+        Some(to) if !node.store.status().voters.contains(&to) => {
+            return PeerResponse::Refused("that node has no vote, so it cannot lead".to_owned());
+        }
+        Some(to) => match node.store.check_may_lead(to) {
+            Ok(()) => node.store.transfer_leadership_to(to).await,
+            Err(why) => return PeerResponse::Refused(why.why().to_owned()),
+        },
+        None => node.store.transfer_leadership().await,
+    }
+    match node.store.status().leader {
+        leader if to.is_some() && leader != to => {
+            PeerResponse::Refused("that node did not take over: it may be down or stalled. See moim status".to_owned())
+        }
+        Some(leader) if leader == me => PeerResponse::Refused("no other voter could take over".to_owned()),
+        _ => PeerResponse::Done,
+    }
+}

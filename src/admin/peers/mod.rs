@@ -1,0 +1,6 @@
+//! Requests between nodes, with which any node serves an operator for the whole cluster.
+
+mod local_actions;
+pub mod node_reports;
+pub mod peer_requests;
+pub mod removal_barrier;

@@ -1,0 +1,205 @@
+//! The report in which a node describes itself, and the collection of these reports from other nodes.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use moim_raft::{NodeId, StoreStatus, command::Incarnation, resolver};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    node::{Node, settings_check::limits_warning, upgrade::UpgradeClientImpact},
+    observe::{
+        health::Cause,
+        metrics::PortCertificateExpiry,
+        process_usage::process_usage,
+        recent_messages::MessageTraffic,
+        service::{ServiceStatus, withdrawal::OtherNode},
+    },
+    peer::{self, JsonText, PEER_QUERY_TIMEOUT, PeerRequest, PeerResponse},
+    workers::status::WorkersStatus,
+};
+
+/// A node's report of the state that only it knows.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct NodeStatusReport {
+    pub committed: u64,
+    pub applied: u64,
+    pub incarnation: Incarnation,
+    pub sockets: usize,
+    /// Number of WebSockets that this node proxies to other nodes.
+    #[serde(default)]
+    pub relayed: usize,
+    pub version: String,
+    /// Uptime in seconds.
+    pub uptime: u64,
+    pub draining: bool,
+    /// True also for a node that has withdrawn, because its vote still counts when another node wants to drain.
+    pub ready: bool,
+    /// Reasons why the node is not ready, or has withdrawn.
+    pub why: Vec<String>,
+    /// Reason why the node is still a learner. Empty for a voter.
+    #[serde(default)]
+    pub note: String,
+    /// `None` from a node whose version does not report them.
+    #[serde(default)]
+    pub vitals: Option<NodeVitals>,
+    /// Problems that do not stop the node from working.
+    #[serde(default)]
+    pub warnings: Vec<String>,
+    /// Outcome of the upgrade in place that started the node's process.
+    #[serde(default)]
+    pub upgraded: Option<UpgradeClientImpact>,
+    /// Position up to which deleted data has left the node.
+    #[serde(default)]
+    pub compacted: u64,
+    /// Reason why its last compaction failed.
+    #[serde(default)]
+    pub compaction_failure: Option<String>,
+    /// `None` from a node without `workers.namespaces`.
+    #[serde(default)]
+    pub workers: Option<WorkersStatus>,
+    /// `None` from a node whose version does not report it.
+    #[serde(default)]
+    pub service: Option<ServiceStatus>,
+}
+
+/// Numbers that show whether a node is in trouble.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Vitals")]
+pub struct NodeVitals {
+    /// Percentage of the disk with the data folder that is in use.
+    disk: Option<u8>,
+    /// Slowest commit and slowest sync to disk of the last 15 to 30 seconds, in milliseconds.
+    commit_ms: u64,
+    sync_ms: u64,
+    /// Sessions that could not be continued, and connections cut because their client was slow, since the node's start.
+    replays_refused: u64,
+    slow_clients: u64,
+    /// Resident memory in bytes. `null` if the system or the node's version does not report it.
+    memory: Option<u64>,
+    /// `null` if the node's version does not report them.
+    messages: Option<MessageTraffic>,
+}
+
+impl NodeVitals {
+    async fn of(node: &Node) -> Self {
+        let metrics = &node.chat.metrics;
+        let (commit, sync) = metrics.slowest_commit_and_sync();
+        Self {
+            disk: node.disk_usage.read(&node.store, &node.config.data).await.used_percent,
+            commit_ms: commit.as_millis() as u64,
+            sync_ms: sync.as_millis() as u64,
+            replays_refused: metrics.refused_replay_count(),
+            slow_clients: metrics.slow_consumers_counter().get(),
+            memory: process_usage().map(|usage| usage.resident_bytes),
+            messages: Some(metrics.message_traffic()),
+        }
+    }
+}
+
+impl NodeStatusReport {
+    /// Readiness as operators see it.
+    pub fn is_ready_for_clients(&self) -> bool {
+        self.ready && !self.service.as_ref().is_some_and(|service| service.withdrawn)
+    }
+
+    /// This report as a node with the uptime `own_uptime` compares itself with it.
+    pub fn as_other_node(&self, own_uptime: u64) -> OtherNode {
+        OtherNode { is_ready: self.ready, is_older: self.uptime > own_uptime, service: self.service.clone() }
+    }
+
+    async fn of(node: &Node) -> Self {
+        let vitals = NodeVitals::of(node).await;
+        let (status, reasons) = (node.store.status(), node.health.not_ready_causes());
+        let stall = node.store.progress().stall.filter(|_| reasons.iter().all(|reason| reason.cause != Cause::Stalled));
+        let stall = stall.filter(|stall| !node.is_caused_by_name_resolution(stall));
+        let (ready, withdrawal) = (reasons.is_empty(), node.health.withdrawal());
+        let service = ServiceStatus { withdrawn: ready && withdrawal.is_some(), ..node.service_status() };
+        let why = reasons.into_iter().map(|reason| reason.why).chain(withdrawal.map(|reason| reason.why)).collect();
+        Self {
+            committed: status.committed,
+            applied: status.applied,
+            incarnation: node.store.incarnation(),
+            sockets: node.chat.seats.len() + node.workers.socket_count(),
+            relayed: node.proxy.websocket_count(),
+            version: crate::VERSION.to_owned(),
+            uptime: node.started_at.elapsed().as_secs(),
+            draining: node.health.is_draining(),
+            ready,
+            why,
+            warnings: stall.iter().map(ToString::to_string).chain(node_warnings(node, &status)).collect(),
+            note: status.learner,
+            vitals: Some(vitals),
+            upgraded: node.upgrade.client_impact(),
+            compacted: node.store.events().erased_position().0,
+            compaction_failure: compaction_failure(node),
+            workers: node.workers.status(),
+            service: Some(service),
+        }
+    }
+}
+
+/// Problems that do not stop the node from working.
+fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
+    let certificates = node.certificates.iter().filter_map(PortCertificateExpiry::warning);
+    let compaction = compaction_failure(node).map(|why| format!("a compaction has failed, and is retried: {why}"));
+    let of_store = [&status.disk_low, &status.clock_leap, &status.newcomer].into_iter().flatten().cloned();
+    let limits = limits_warning(node).filter(|_| status.started);
+    of_store
+        .chain(resolver::problems().iter().map(ToString::to_string))
+        .chain(node.capacity.full_reason())
+        .chain(certificates)
+        .chain(compaction)
+        .chain(limits)
+        .chain(node.access_check.warnings())
+        .chain(node.webhook.warning())
+        .chain(node.chat.hooks.iter().filter_map(|hooks| Some(hooks.failures.last_failure()?.why)))
+        .chain(node.authentication_problem().map(|problem| problem.why))
+        .chain(node.chat.auth.key_file_warnings())
+        .chain(node.credentials.warnings())
+        .chain(node.chat.user_pattern_room_warnings())
+        .chain(missing_join_warning(&node.config.join, status))
+        .collect()
+}
+
+/// Warns of a member whose `join` names no other node. It would not find its cluster without its data folder.
+fn missing_join_warning(join: &[String], status: &StoreStatus) -> Option<String> {
+    let is_own = |addr: &String| status.peers.iter().any(|(id, peer)| *id == status.node && peer.addr == *addr);
+    (status.peers.len() > 1 && join.iter().all(is_own)).then(|| {
+        let addresses: Vec<&str> = status.peers.iter().map(|(_, peer)| peer.addr.as_str()).collect();
+        format!(
+            "join names no other node, so this node would not find its cluster after the loss of its data folder: start it \
+             with --join {}",
+            addresses.join(",")
+        )
+    })
+}
+
+fn compaction_failure(node: &Node) -> Option<String> {
+    node.store.compaction_status().borrow().failure.clone()
+}
+
+/// Responds with this node's report.
+pub(super) async fn report_self(node: &Node) -> PeerResponse {
+    PeerResponse::About(JsonText::of(&NodeStatusReport::of(node).await))
+}
+
+/// Requests the reports of these nodes concurrently. Nodes that do not respond are left out.
+pub async fn fetch_node_reports(
+    node: &Node,
+    ids: impl IntoIterator<Item = NodeId>,
+) -> BTreeMap<NodeId, NodeStatusReport> {
+    let requests = ids.into_iter().map(|id| async move {
+        let response = if id == node.store.node() {
+            Some(report_self(node).await)
+        } else {
+            peer::send_peer_request(&node.store, id, &PeerRequest::About, PEER_QUERY_TIMEOUT).await
+        };
+        match response {
+            Some(PeerResponse::About(about)) => Some((id, about.parse()?)),
+            _ => None,
+        }
+    });
+    join_all(requests).await.into_iter().flatten().collect()
+}

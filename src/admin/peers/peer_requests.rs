@@ -1,0 +1,74 @@
+//! Requests between nodes on behalf of their operators.
+//!
+//! A request to this node itself is handled without the network. A late response and an unreadable one count as no response.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use moim_raft::NodeId;
+
+use super::{local_actions, node_reports, removal_barrier};
+use crate::{
+    chat::external::emit::EmitRequest,
+    node::{Node, upgrade::UPGRADE_START_TIMEOUT},
+    peer::{self, PeerRequest, PeerResponse},
+};
+
+/// Timeout for starting or ending a drain. It covers the node's requests to other nodes and its write to the log.
+const NODE_ACTION_TIMEOUT: Duration = Duration::from_millis(2500);
+/// Timeout for a node to check its new program and settings.
+const SETTINGS_CHECK_TIMEOUT: Duration = Duration::from_secs(9);
+
+/// Timeout of a request with which an operator acts on a node.
+pub fn node_action_timeout(request: &PeerRequest) -> Duration {
+    match request {
+        PeerRequest::Upgrade => UPGRADE_START_TIMEOUT,
+        PeerRequest::Check | PeerRequest::Plan { .. } => SETTINGS_CHECK_TIMEOUT,
+        _ => NODE_ACTION_TIMEOUT,
+    }
+}
+
+/// Responds to the request of another node.
+pub async fn respond_to_peer(node: Arc<Node>, request: Bytes) -> Bytes {
+    peer::respond_to_peer_request(&request, |request| handle_peer_request(&node, request)).await
+}
+
+async fn handle_peer_request(node: &Arc<Node>, request: PeerRequest) -> PeerResponse {
+    match request {
+        PeerRequest::About => node_reports::report_self(node).await,
+        PeerRequest::Transport(epoch) => {
+            let transport = node.chat.seats.get(&epoch).and_then(|seat| seat.transport());
+            let word = transport.map(|it| if it.is_websocket() { "websocket" } else { "polling" });
+            PeerResponse::Transport(word.map(str::to_owned))
+        }
+        PeerRequest::Drain { force } => local_actions::drain_self(node, force).await,
+        PeerRequest::Undrain => local_actions::undrain_self(node).await,
+        PeerRequest::HandOver { to } => local_actions::transfer_own_leadership(node, to).await,
+        PeerRequest::Emit(emit) => emit.parse().map_or(PeerResponse::Unknown, |emit: EmitRequest| {
+            PeerResponse::Emitted { sockets: emit.send_locally(&node.chat) }
+        }),
+        PeerRequest::Upgrade => local_actions::upgrade_self(node).await,
+        PeerRequest::Check => match local_actions::plan_own_deploy(node, false).await {
+            PeerResponse::Plan(_) => PeerResponse::Done,
+            refused => refused,
+        },
+        PeerRequest::Plan { in_place } => local_actions::plan_own_deploy(node, in_place).await,
+        PeerRequest::Events { scope, upto } => PeerResponse::Events(node.store.events().backfill_page(scope, upto)),
+        PeerRequest::WebhookInFlight => PeerResponse::WebhookInFlight(!node.webhook.in_flight.is_idle()),
+        PeerRequest::AwaitPlay(position) => removal_barrier::await_play(node, position).await,
+        of_adapter => node.chat.hub.handle_adapter_request(of_adapter).await,
+    }
+}
+
+/// Sends a request to a node, which may be this one. Returns `None` if no response came in time.
+pub async fn send_request_to_node(
+    node: &Arc<Node>,
+    id: NodeId,
+    request: PeerRequest,
+    timeout: Duration,
+) -> Option<PeerResponse> {
+    if id == node.store.node() {
+        return Some(handle_peer_request(node, request).await);
+    }
+    peer::send_peer_request(&node.store, id, &request, timeout).await
+}

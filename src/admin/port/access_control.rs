@@ -1,0 +1,139 @@
+//! Access control: checks whether a caller may use a route, and writes an audit log line for each change.
+//!
+//! ```text
+//! request ─▶ no tokens are configured ─▶ `loopback_guard` ──────┐
+//!         └▶ `Authorization: Bearer` ─▶ `operators` ─▶ its role ─┴▶ the role that the route needs ─▶ handler
+//! ```
+
+use std::{net::SocketAddr, sync::Arc};
+
+use axum::{
+    extract::{ConnectInfo, MatchedPath, Request, State},
+    middleware::Next,
+    response::{IntoResponse, Response},
+};
+use http::{HeaderMap, Method, StatusCode, header};
+
+use super::loopback_guard;
+use crate::{
+    admin::{
+        common::{caller::AdminCaller, mutation_helpers::AuditDetail, request_response::AdminFailure},
+        monitoring::dashboard_page_and_cors,
+        routes,
+    },
+    node::Node,
+};
+
+/// Middleware that checks every request before its handler runs, also a request whose path matches no route.
+pub async fn authorize_admin_request(State(node): State<Arc<Node>>, mut request: Request, next: Next) -> Response {
+    let path = request.extensions().get::<MatchedPath>().map_or("", MatchedPath::as_str);
+    let needed = routes::required_role(request.method(), path);
+    let origin = dashboard_page_and_cors::cluster_page_origin(&node, request.headers());
+    let caller = match identify_admin_caller(&node, &request, origin.is_some()) {
+        Ok(caller) => caller,
+        Err(why) => return AdminFailure::new(StatusCode::FORBIDDEN, "forbidden", why).into_response(),
+    };
+    if let Some(origin) =
+        origin.clone().filter(|_| dashboard_page_and_cors::is_preflight(request.method(), request.headers()))
+    {
+        return dashboard_page_and_cors::preflight_response(origin);
+    }
+    let allowed = needed.map_or(Ok(()), |role| caller.require_role(role));
+    let change = AuditedRequest::of(&request).filter(|_| !matches!(caller, AdminCaller::Unauthenticated));
+    let mut response = match allowed {
+        Ok(()) => {
+            request.extensions_mut().insert(caller.clone());
+            next.run(request).await
+        }
+        Err(refused) => {
+            node.chat.metrics.count_refused_admin_request(match caller {
+                AdminCaller::Unauthenticated if bearer_token(request.headers()).is_none() => "no_token",
+                AdminCaller::Unauthenticated => "unknown_token",
+                AdminCaller::Local | AdminCaller::Operator(_) => "role",
+            });
+            refused.into_response()
+        }
+    };
+    if let Some(change) = change {
+        change.log(&caller, &response);
+    }
+    if let Some(origin) = origin {
+        dashboard_page_and_cors::add_cors_headers(&mut response, origin);
+    }
+    response
+}
+
+/// Identifies the sender of a request. `is_page` is true if the sender is a page of this cluster's dashboard.
+fn identify_admin_caller(node: &Node, request: &Request, is_page: bool) -> Result<AdminCaller, &'static str> {
+    if !node.operators.is_token_required() {
+        return loopback_guard::refuse_cross_site_request(request.uri(), request.headers(), is_page)
+            .map(|()| AdminCaller::Local);
+    }
+    let operator = bearer_token(request.headers()).and_then(|token| node.operators.find(token));
+    Ok(operator.map_or(AdminCaller::Unauthenticated, AdminCaller::Operator))
+}
+
+/// The token of `Authorization: Bearer TOKEN`.
+fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+    let (scheme, token) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+}
+
+/// A request that changes something, as the audit log records it.
+struct AuditedRequest {
+    method: Method,
+    path: String,
+    query: String,
+    from: Option<SocketAddr>,
+}
+
+impl AuditedRequest {
+    fn of(request: &Request) -> Option<Self> {
+        if matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS) {
+            return None;
+        }
+        let from = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|info| info.0);
+        let (path, query) = (request.uri().path().to_owned(), request.uri().query().unwrap_or_default().to_owned());
+        Some(Self { method: request.method().clone(), path, query, from })
+    }
+
+    /// Writes the audit log line. The query of a refused request is omitted, because it may contain a token by mistake.
+    fn log(self, caller: &AdminCaller, response: &Response) {
+        let status = response.status();
+        let from = self.from.map_or_else(|| "unknown".to_owned(), |from| from.to_string());
+        let query = if status.is_success() { &*self.query } else { "" };
+        let detail = response.extensions().get::<AuditDetail>().map_or("", |detail| &*detail.0);
+        let (by, method, path, status) = (caller.name(), self.method, self.path, status.as_u16());
+        tracing::info!(target: "moim::audit", by, %from, %method, path, query, detail, status, "an operator's change");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_request_except_reads_is_audited() {
+        let from: SocketAddr = "10.0.0.9:4000".parse().expect("an address");
+        let audited = |method: Method| {
+            let request = Request::builder().method(method).uri("/v1/drain?force=true").extension(ConnectInfo(from));
+            AuditedRequest::of(&request.body(axum::body::Body::empty()).expect("a request"))
+        };
+        let change = audited(Method::POST).expect("it changes something");
+        assert_eq!((&*change.path, &*change.query, change.from), ("/v1/drain", "force=true", Some(from)));
+        assert!(audited(Method::DELETE).is_some() && audited(Method::PUT).is_some());
+        assert!(audited(Method::GET).is_none() && audited(Method::HEAD).is_none());
+    }
+
+    #[test]
+    fn token_is_parsed_from_the_bearer_scheme_only() {
+        let read = |value: &str| {
+            let mut headers = HeaderMap::new();
+            headers.insert(header::AUTHORIZATION, value.parse().expect("a header"));
+            bearer_token(&headers).map(str::to_owned)
+        };
+        assert_eq!((read("Bearer abc"), read("bearer  abc")), (Some("abc".to_owned()), Some("abc".to_owned())));
+        assert_eq!((read("Basic abc"), read("abc"), read("Bearer")), (None, None, None));
+        assert_eq!(bearer_token(&HeaderMap::new()), None);
+    }
+}

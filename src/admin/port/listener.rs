@@ -1,0 +1,118 @@
+//! The admin listener. It limits the number of connections ([`connection_limit`](super::connection_limit)), and shuts
+//! down promptly with the node.
+//!
+//! Invariants:
+//! - Each connection belongs to a task that `serve` waits for.
+//! - A connection is closed if its caller sends no request within [`ADMIN_HEADER_TIMEOUT`].
+//! - A slow caller delays the node's shutdown by at most [`ADMIN_SHUTDOWN_TIMEOUT`].
+
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use axum::{Extension, Router, extract::ConnectInfo};
+use hyper::server::conn::http1;
+use hyper_util::{
+    rt::{TokioIo, TokioTimer},
+    service::TowerToHyperService,
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::{TcpListener, TcpStream},
+    time::{sleep, timeout},
+};
+use tokio_rustls::TlsAcceptor;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tower::{ServiceExt, service_fn};
+
+use super::{
+    connection_limit::{AdminConnectionGuard, AdminConnections},
+    router::admin_router,
+};
+use crate::{node::Node, tls::PortTls};
+
+/// Timeout from the start of a connection, or the end of a response, to the end of the next request's header.
+const ADMIN_HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time that responses in flight get to finish when the node shuts down.
+const ADMIN_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Serves until `token` is cancelled.
+pub async fn serve(listener: TcpListener, tls: Option<PortTls>, node: Arc<Node>, token: CancellationToken) {
+    let routes = admin_router(node);
+    let connections = AdminConnections::default();
+    let tasks = TaskTracker::new();
+    while let Some((tcp, from)) = token.run_until_cancelled(accept_admin_connection(&listener)).await {
+        // The link of a worker carries small messages, which must not wait for each other. An error only costs latency.
+        _ = tcp.set_nodelay(true);
+        // Each request carries its caller's address, for the audit log.
+        let routes = routes.clone().layer(Extension(ConnectInfo(from)));
+        tasks.spawn(tls_handshake_and_serve(tcp, tls.clone(), routes, connections.register(), token.clone()));
+    }
+    tasks.close();
+    tasks.wait().await;
+}
+
+async fn accept_admin_connection(listener: &TcpListener) -> (TcpStream, SocketAddr) {
+    loop {
+        match listener.accept().await {
+            Ok(accepted) => return accepted,
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept an admin connection");
+                sleep(Duration::from_millis(100)).await;
+            }
+        }
+    }
+}
+
+async fn tls_handshake_and_serve(
+    tcp: TcpStream,
+    tls: Option<PortTls>,
+    routes: Router,
+    guard: AdminConnectionGuard,
+    token: CancellationToken,
+) {
+    let Some(tls) = tls else { return serve_admin_connection(tcp, routes, guard, token).await };
+    let handshake = timeout(ADMIN_HEADER_TIMEOUT, TlsAcceptor::from(tls.config).accept(tcp));
+    let handshake = guard.evicted.run_until_cancelled(handshake);
+    match token.run_until_cancelled(handshake).await.flatten() {
+        Some(Ok(Ok(stream))) => serve_admin_connection(stream, routes, guard, token).await,
+        Some(Ok(Err(error))) => tracing::debug!(%error, "an admin connection did not get as far as TLS"),
+        Some(Err(_)) | None => {}
+    }
+}
+
+async fn serve_admin_connection(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    routes: Router,
+    guard: AdminConnectionGuard,
+    token: CancellationToken,
+) {
+    let service = service_fn(|request| {
+        guard.record_request();
+        routes.clone().oneshot(request)
+    });
+    let http = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(ADMIN_HEADER_TIMEOUT)
+        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(service))
+        .with_upgrades();
+    let mut http = std::pin::pin!(http);
+    tokio::select! {
+        biased;
+        ended = &mut http => return log_connection_error(ended),
+        () = token.cancelled() => {}
+        () = guard.evicted.cancelled() => http.as_mut().graceful_shutdown(),
+    }
+    let ended = tokio::select! {
+        ended = &mut http => ended,
+        () = token.cancelled() => {
+            http.as_mut().graceful_shutdown();
+            timeout(ADMIN_SHUTDOWN_TIMEOUT, http).await.unwrap_or(Ok(()))
+        }
+    };
+    log_connection_error(ended);
+}
+
+fn log_connection_error(ended: hyper::Result<()>) {
+    if let Err(error) = ended {
+        tracing::debug!(%error, "admin connection ended");
+    }
+}

@@ -1,0 +1,53 @@
+//! Guard for the keys of a query. A misspelt key is refused: if it were ignored, the caller would get the result of a
+//! different query and not notice.
+
+use axum::{
+    extract::{MatchedPath, Query, Request},
+    middleware::Next,
+    response::Response,
+};
+
+use crate::admin::{common::request_response::AdminFailure, routes};
+
+/// Refuses a key that the route does not know. The error lists the known ones.
+pub async fn refuse_unknown_query_keys(
+    path: MatchedPath,
+    request: Request,
+    next: Next,
+) -> Result<Response, AdminFailure> {
+    if let Some(keys) = routes::find_admin_route(request.method(), path.as_str()).and_then(|route| route.query) {
+        let Query(pairs): Query<Vec<(String, String)>> =
+            Query::try_from_uri(request.uri()).map_err(|e| AdminFailure::bad_request(e.body_text()))?;
+        check_query_keys(keys, pairs.iter().map(|(key, _)| key.as_str()))?;
+    }
+    Ok(next.run(request).await)
+}
+
+fn check_query_keys<'a>(keys: &[&str], mut given: impl Iterator<Item = &'a str>) -> Result<(), AdminFailure> {
+    let Some(other) = given.find(|key| !keys.contains(key)) else { return Ok(()) };
+    Err(AdminFailure::bad_request(match keys {
+        [] => format!("this route takes no query, and {other:?} was given"),
+        keys => format!("this route does not know {other:?} in its query, but {}", keys.join(", ")),
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use http::Method;
+
+    use super::*;
+
+    #[test]
+    fn unknown_query_key_is_refused_and_known_keys_are_listed() {
+        let of = |method: Method, path: &str, key: &str| {
+            let keys =
+                routes::find_admin_route(&method, path).and_then(|route| route.query).expect("it has a list of keys");
+            check_query_keys(keys, [key].into_iter()).map_err(|e| e.message)
+        };
+        assert_eq!(of(Method::GET, "/v1/rooms", "prefix"), Ok(()));
+        let why = of(Method::GET, "/v1/rooms", "prefx").unwrap_err();
+        assert_eq!(why, "this route does not know \"prefx\" in its query, but ns, prefix, limit, after, consistency");
+        let why = of(Method::POST, "/v1/emit", "ns").unwrap_err();
+        assert_eq!(why, "this route takes no query, and \"ns\" was given");
+    }
+}

@@ -1,0 +1,91 @@
+//! `POST /v1/direct`: a message to the conversation of two users.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use moim_raft::{
+    command::{Command, DirectMessage, Room, Stamp},
+    state::Conversation,
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use crate::{
+    admin::common::{
+        canonical_names::parse_canonical_user_in,
+        mutation_helpers::{BodyWithExample, JsonBody, MutationResponse, quote_name, sender_detail},
+        request_response::{AdminFailure, QueryParams},
+    },
+    chat::{
+        external::post_message::{checked_content, checked_mid},
+        wire::{names::UncheckedName, payload::IncomingMessage, random_ids::random_bytes},
+    },
+    node::Node,
+};
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "DirectPost")]
+pub struct PostDirectRequest {
+    /// The two users.
+    #[schemars(length(equal = 2))]
+    between: Vec<UncheckedName>,
+    /// Sender: one of the two. If it is missing, the message comes from the server.
+    user: Option<UncheckedName>,
+    /// Any JSON, delivered unchanged.
+    text: Box<RawValue>,
+    /// Object with other members of the message.
+    #[schemars(with = "Option<serde_json::Map<String, serde_json::Value>>")]
+    fields: Option<Box<RawValue>>,
+    /// Idempotency key, unique for the sender.
+    #[schemars(length(min = 1, max = moim_raft::command::MID_CHARS_MAX))]
+    mid: Option<String>,
+}
+
+impl BodyWithExample for PostDirectRequest {
+    const EXAMPLE: &'static str = r#"{ "between": ["ada", "bob"], "text": "The offer is accepted." }"#;
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "DirectPostMade")]
+pub struct PostDirectResponse {
+    id: String,
+    /// Time in milliseconds since the Unix epoch.
+    at: Stamp,
+    /// The conversation's room; `null` if it was deleted since.
+    room: Option<Room>,
+}
+
+/// `POST /v1/direct?ns=`: begins the conversation if there is none.
+pub async fn post_direct_message(
+    State(node): State<Arc<Node>>,
+    params: QueryParams,
+    JsonBody(body): JsonBody<PostDirectRequest>,
+) -> Result<MutationResponse<PostDirectResponse>, AdminFailure> {
+    let ns = params.chat_namespace(&node)?;
+    let parse = |UncheckedName(name): &UncheckedName| parse_canonical_user_in(&node, &ns, name);
+    let sender = body.user.as_ref().map(parse).transpose()?;
+    let between = body.between.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
+    let (user, to) = match &between[..] {
+        [user, to] | [to, user] if user != to && sender.as_ref().is_none_or(|sender| sender == user) => (user, to),
+        _ => {
+            return Err(AdminFailure::bad_request(
+                "between has two different users, and user is one of them or is left out",
+            ));
+        }
+    };
+    let IncomingMessage { text, fields, .. } = checked_content(
+        body.text.to_string(),
+        body.fields.as_deref().map(RawValue::get),
+        node.chat.settings.text_bytes_max,
+    )?;
+    let name = Some(Conversation::random_name(random_bytes()));
+    let message = Box::new(DirectMessage { to: to.clone(), name, text, fields, mid: checked_mid(body.mid)? });
+    let command = Command::PostDirect { ns: ns.clone(), user: user.clone(), as_server: sender.is_none(), message };
+    let (position, at) = node.chat.post_message(command, "(admin port)").await?;
+    let room = node.store.read(|state| state.conversation_of(&ns, user, to));
+    let sender = sender_detail(sender.as_ref().map(|sender| sender.as_str()));
+    let detail = format!("between: {}, {}; {sender}", quote_name(user.as_str()), quote_name(to.as_str()));
+    Ok(MutationResponse::new(PostDirectResponse { id: position.to_string(), at, room }).with_audit_detail(detail))
+}

@@ -1,0 +1,151 @@
+//! `POST /v1/import`: validates a batch of messages of another system, and writes it to the log as one command.
+
+use std::{sync::Arc, time::Duration};
+
+use axum::extract::State;
+use http::StatusCode;
+use moim_raft::{
+    command::{
+        Command, ImportOutcome, ImportRefusal, ImportedMessage, Limit, Limits, Namespace, Reply, RoomImport, User,
+    },
+    propose::TEXT_BYTES_MAX,
+};
+use sha2::{Digest, Sha256};
+use tokio::time::{sleep, timeout};
+
+use super::import_types::{
+    IMPORT_MESSAGES_MAX, ImportCounts, ImportMessage, ImportRequest, ImportRoom, check_imported_room,
+};
+use crate::{
+    admin::common::{
+        canonical_names::{parse_canonical_room, parse_canonical_user_in},
+        mutation_helpers::{BodyWithExample, JsonBody, MutationResponse, change_refused_error, propose_and_await_play},
+        request_response::{AdminFailure, require_chat_namespace},
+    },
+    chat::external::post_message::checked_content,
+    config::cluster_limits::show_limit,
+    json::minify_json,
+    node::Node,
+    socketio::invalid_name_message,
+};
+
+/// Timeout for the leader to adopt the higher limits of a voter that has just started.
+const RAISED_LIMITS_TIMEOUT: Duration = Duration::from_secs(2);
+const LIMITS_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Longest delay of one request while the disk is behind. It slows an import down without failing it.
+const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl BodyWithExample for ImportRequest {
+    const EXAMPLE: &'static str = r#"{ "rooms": [{ "room": "lobby", "messages": [] }] }"#;
+}
+
+pub async fn import_messages(
+    State(node): State<Arc<Node>>,
+    JsonBody(ImportRequest { mut rooms }): JsonBody<ImportRequest>,
+) -> Result<MutationResponse<ImportCounts>, AdminFailure> {
+    rooms.retain(|room| !room.messages.is_empty());
+    let messages = || rooms.iter().flat_map(|room| (0..room.messages.len()).map(move |index| (room, index)));
+    if messages().count() > IMPORT_MESSAGES_MAX {
+        return Err(too_large());
+    }
+    let command = Command::Import(rooms.iter().map(|room| checked_room(&node, room)).collect::<Result<_, _>>()?);
+    if command.size() > TEXT_BYTES_MAX {
+        return Err(too_large());
+    }
+    _ = timeout(RAISED_LIMITS_TIMEOUT, wait_for_raised_limits(&node)).await;
+    _ = timeout(BACKPRESSURE_TIMEOUT, node.store.wait_for_bulk_write_capacity()).await;
+    let reply = propose_and_await_play(&node, command).await?.reply;
+    let Reply::Imported(ImportOutcome { imported, skipped, out_of_order, refusal }) = reply else {
+        return Err(AdminFailure::service_unavailable(format!("the log gave an unexpected reply: {reply:?}")));
+    };
+    if let Some((refusal, (room, index))) = refusal.zip(messages().nth((imported + skipped) as usize)) {
+        let why = node.store.read(|state| describe_refusal(refusal, room, state.limits()));
+        return Err(with_location(change_refused_error(why), room, index));
+    }
+    let counts = ImportCounts { imported, skipped, out_of_order };
+    Ok(MutationResponse::new(counts).with_audit_detail(format!("messages: {imported}")))
+}
+
+/// Waits until the cluster's limits are at least this voter's, because operators raise them just before an import.
+async fn wait_for_raised_limits(Node { config, explicit_defaults, store, .. }: &Node) {
+    let own = config.explicit_limits(explicit_defaults);
+    while store.read(|state| own.iter().any(|(limit, value)| state.limits().get(*limit) < *value))
+        && store.status().voters.contains(&store.node())
+    {
+        sleep(LIMITS_POLL_INTERVAL).await;
+    }
+}
+
+fn checked_room(node: &Node, import: &ImportRoom) -> Result<RoomImport, AdminFailure> {
+    let names = || {
+        let ns = import.ns.as_deref().unwrap_or("/");
+        let ns = Namespace::new(ns).ok_or_else(|| AdminFailure::bad_request(invalid_name_message("ns", ns)))?;
+        require_chat_namespace(node, &ns)?;
+        let room = parse_canonical_room(node, &ns, &import.room)?;
+        check_imported_room(&room).map_err(AdminFailure::bad_request)?;
+        Ok((room, ns))
+    };
+    let (room, ns) = names().map_err(|failure| with_location(failure, import, 0))?;
+    let check =
+        |(index, message)| checked_message(node, &ns, message).map_err(|failure| with_location(failure, import, index));
+    let messages = import.messages.iter().enumerate().map(check).collect::<Result<_, _>>()?;
+    Ok(RoomImport { ns, room, total: import.total.unwrap_or_default(), messages })
+}
+
+fn checked_message(node: &Node, ns: &Namespace, message: &ImportMessage) -> Result<ImportedMessage, AdminFailure> {
+    let user = message.user.as_ref().map_or(Ok(User::SERVER), |name| parse_canonical_user_in(node, ns, name))?;
+    let fields = message.fields.as_ref().map(|fields| fields.get());
+    let content = checked_content(minify_json(message.text.get()), fields, node.config.limits.text)?;
+    let digest = message_digest(&user, &content.text, message.repeat);
+    Ok(ImportedMessage { at: message.at, digest, user, text: content.text, fields: content.fields })
+}
+
+/// Identifies a message among those of its room and time. Fields do not count, because a later export may have others,
+/// such as a number of replies. Digests are stored, so this function must not change.
+fn message_digest(user: &User, text: &str, repeat: u64) -> u64 {
+    let hash = Sha256::digest(format!("{repeat}\0{user}\0{text}"));
+    hash[..8].iter().fold(0, |digest, byte| digest << 8 | u64::from(*byte))
+}
+
+fn describe_refusal(refusal: ImportRefusal, ImportRoom { room, total, .. }: &ImportRoom, limits: &Limits) -> String {
+    let exceeds = |what: String, name: &str, limit| {
+        let value = show_limit(limit, limits.get(limit));
+        format!("{what} {name} ({value}), so messages would be deleted; raise {name} on the nodes")
+    };
+    match refusal {
+        ImportRefusal::TooOld => exceeds("the message is older than".to_owned(), "history.ttl", Limit::HistoryTtl),
+        ImportRefusal::TooManyMessages => {
+            let import = total.map_or(String::new(), |total| format!("with {total} imported messages, "));
+            exceeds(format!("{import}room {room:?} would exceed"), "history.size", Limit::HistorySize)
+        }
+        ImportRefusal::TooManyBytes => {
+            exceeds(format!("room {room:?} would exceed"), "history.bytes", Limit::HistoryBytes)
+        }
+        ImportRefusal::InFuture => "the time is in the future; check its unit and its time zone".to_owned(),
+        ImportRefusal::Conversation => format!("{room:?} is the name of a direct conversation; choose another room"),
+    }
+}
+
+/// Names the message that an error is about.
+fn with_location(failure: AdminFailure, room: &ImportRoom, index: usize) -> AdminFailure {
+    let location = match room.messages.get(index).and_then(|message| message.line) {
+        Some(line) => format!("line {line}"),
+        None => format!("message {} of room {:?}", index + 1, room.room),
+    };
+    AdminFailure { message: format!("{location}: {}", failure.message), ..failure }
+}
+
+fn too_large() -> AdminFailure {
+    let why = format!("a request takes up to {IMPORT_MESSAGES_MAX} messages and 1 MiB; send them in several");
+    AdminFailure::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", why)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn digest_is_the_same_in_every_version() {
+        assert_eq!(message_digest(&User::new("ada").unwrap(), "\"hello\"", 1), 0x822f0e8e0ff844c0);
+    }
+}

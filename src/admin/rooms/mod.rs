@@ -1,0 +1,10 @@
+//! Routes for rooms and conversations: their members, data and messages.
+
+pub mod direct_messages;
+pub mod import;
+pub mod import_types;
+pub mod message_edit;
+pub mod messages;
+pub mod push_queries;
+pub mod room_data;
+pub mod room_queries;

@@ -1,0 +1,136 @@
+//! Queries for push notifications: who was offline at a message, and what a user has left unread.
+
+use std::collections::BTreeMap;
+
+use moim_raft::{
+    command::{Namespace, Position, Reactions, Room, User},
+    state::State,
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::value::RawValue;
+use tokio::task::yield_now;
+
+use super::messages::parse_message_id;
+use crate::{
+    admin::common::{
+        canonical_names::{parse_canonical_room, parse_canonical_user_in},
+        request_response::{
+            AdminFailure, AdminReadRequest, AdminReadResult, PathNameExtractor, STATE_SCAN_BATCH_ROWS,
+            await_fresh_state,
+        },
+    },
+    chat::wire::server_events::{BackendMetadata, encode_message},
+};
+
+/// Number of members that one page scans.
+const SCANNED_MEMBERS_MAX: usize = 50_000;
+/// A page of unread messages ends early at this size, or after this many of the user's own messages.
+const UNREAD_PAGE_BYTES_MAX: usize = 8 << 20;
+const OWN_MESSAGES_MAX: usize = 10_000;
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "OfflineMembers")]
+pub struct OfflineRecipients {
+    users: Vec<User>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<User>,
+}
+
+/// `GET /v1/rooms/{room}/messages/{id}/offline?ns=&after=`
+pub async fn list_offline_recipients(
+    PathNameExtractor((name, id)): PathNameExtractor<(String, String)>,
+    read: AdminReadRequest,
+) -> AdminReadResult<OfflineRecipients> {
+    let id = parse_message_id(&id)?;
+    catch_up_with(&read, id).await?;
+    let ns = read.ns()?;
+    let room = parse_canonical_room(&read.node, &ns, &name)?;
+    let (mut users, mut next) = (Vec::new(), read.params.parse_name("after", |text| User::new(text))?);
+    let sender = read.read_or_not_found("message", |state| Some(state.message(&ns, &room, id)?.user))?;
+    for _ in 0..SCANNED_MEMBERS_MAX / STATE_SCAN_BATCH_ROWS {
+        let found;
+        (found, next) = read
+            .node
+            .store
+            .read(|state| state.offline_recipients((&ns, &room), id, next.as_ref(), STATE_SCAN_BATCH_ROWS));
+        users.extend(found.into_iter().filter(|user| *user != sender.data));
+        if next.is_none() {
+            break;
+        }
+        yield_now().await;
+    }
+    Ok(sender.map(|_| OfflineRecipients { users, next }))
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "UnreadMessages")]
+pub struct UnreadMessages {
+    /// Oldest first, each like the data of the event `message`.
+    #[schemars(with = "Vec<serde_json::Map<String, serde_json::Value>>")]
+    messages: Vec<Box<RawValue>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+}
+
+/// `GET /v1/users/{user}/unread?ns=&after=&before=&limit=`: merges the user's rooms, and reads one message at a time.
+pub async fn list_unread_messages(
+    PathNameExtractor(name): PathNameExtractor,
+    read: AdminReadRequest,
+) -> AdminReadResult<UnreadMessages> {
+    let (mut after, before) = (read.params.message_id("after")?.unwrap_or_default(), read.params.message_id("before")?);
+    catch_up_with(&read, before.unwrap_or_default()).await?;
+    let (ns, limit, store) = (read.ns()?, read.params.page_limit()?, &read.node.store);
+    let user = parse_canonical_user_in(&read.node, &ns, &name)?;
+    let found = read.read_state(|state| (state.rooms_of_user(&ns, &user), state.position()));
+    let (rooms, now) = &found.data;
+    let upto = before.map_or(*now, |before| Position(before.0.saturating_sub(1)).min(*now));
+    let next_in = |room, after| {
+        let next = store.read(|state| state.messages_above_read_mark((&ns, room), &user, (after, upto)).next());
+        next.map(|message| (message.position, room))
+    };
+    let mut heads = BTreeMap::new();
+    for room in rooms {
+        heads.extend(next_in(room, after));
+        yield_now().await;
+    }
+    let (mut messages, mut bytes, mut own) = (Vec::new(), 0, 0);
+    while messages.len() < limit && bytes < UNREAD_PAGE_BYTES_MAX && own < OWN_MESSAGES_MAX {
+        let Some((id, room)) = heads.pop_first() else { break };
+        match store.read(|state| message_of_other_user(state, (&ns, room), id, &user)) {
+            Some(message) => {
+                bytes += message.get().len();
+                messages.push(message);
+            }
+            None => own += 1,
+        }
+        after = id;
+        heads.extend(next_in(room, after));
+        yield_now().await;
+    }
+    let next = (!heads.is_empty()).then(|| after.to_string());
+    Ok(read.response_at_index(found.applied, UnreadMessages { messages, next }))
+}
+
+fn message_of_other_user(
+    state: &State,
+    (ns, room): (&Namespace, &Room),
+    id: Position,
+    user: &User,
+) -> Option<Box<RawValue>> {
+    let message = state.message(ns, room, id).filter(|message| message.user != *user)?;
+    let direct = state.conversation(ns, room).map(|conversation| conversation.users);
+    let for_backend = BackendMetadata { direct: direct.as_deref(), by: None };
+    Some(encode_message(Some(ns), for_backend, room, &message, &Reactions::default()))
+}
+
+/// Waits until this node has the event at a position, which the caller may have got from a node that is ahead.
+async fn catch_up_with(
+    AdminReadRequest { node, .. }: &AdminReadRequest,
+    position: Position,
+) -> Result<(), AdminFailure> {
+    match node.store.read(State::position) < position {
+        true => await_fresh_state(node).await,
+        false => Ok(()),
+    }
+}

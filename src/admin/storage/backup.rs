@@ -1,0 +1,60 @@
+//! `GET /v1/backup`: everything that outlives sessions, as one file. The file is streamed, so the node's memory does
+//! not grow with it.
+
+use std::{io, sync::Arc};
+
+use axum::{
+    extract::State,
+    response::{IntoResponse, Response},
+};
+use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
+use schemars::SchemaGenerator;
+
+use crate::{
+    admin::common::{
+        handler_schemas::{ContentSpec, HandlerResponse},
+        request_response::{AdminFailure, QueryParams},
+        requirement::Requirement,
+        streaming_body,
+    },
+    node::Node,
+};
+
+const BACKUP_MEDIA_TYPE: &str = "application/octet-stream";
+
+/// Response with the backup file.
+pub struct BackupResponse(Response);
+
+impl IntoResponse for BackupResponse {
+    fn into_response(self) -> Response {
+        self.0
+    }
+}
+
+impl HandlerResponse for BackupResponse {
+    fn content(_: &mut SchemaGenerator) -> ContentSpec {
+        ContentSpec { media_type: BACKUP_MEDIA_TYPE, schema: None, example: None }
+    }
+}
+
+/// `GET /v1/backup?stale=`
+pub async fn download_backup(
+    State(node): State<Arc<Node>>,
+    params: QueryParams,
+) -> Result<BackupResponse, AdminFailure> {
+    let taken = match params.is_flag_set("stale")? {
+        true => node.store.stale_backup(crate::VERSION).await,
+        false => {
+            // A node that has yielded its address is its own quorum, but its data is not the cluster's.
+            Requirement::Membership.check(&node)?;
+            node.store.backup(crate::VERSION).await
+        }
+    };
+    let taken = taken.map_err(|e| AdminFailure::service_unavailable(e.why()))?;
+    let about = &taken.about;
+    tracing::info!(position = %about.position, messages = about.counts.messages, "a backup is sent");
+    let name = format!("attachment; filename=\"moim-{}-{}.backup\"", about.cluster, about.position);
+    let body = streaming_body::body_from_writer("a backup", move |out| taken.write(out).map_err(io::Error::from));
+    let headers = [(CONTENT_TYPE, BACKUP_MEDIA_TYPE.to_owned()), (CONTENT_DISPOSITION, name)];
+    Ok(BackupResponse((headers, body).into_response()))
+}

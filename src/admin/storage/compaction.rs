@@ -1,0 +1,104 @@
+//! `/v1/compact`: makes every node remove deleted data from its files, and reports how far each one is.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use axum::extract::State;
+use moim_raft::command::{Command, Position};
+use schemars::JsonSchema;
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    admin::{
+        common::{
+            mutation_helpers::{MutationResponse, propose_and_await_play},
+            request_response::{AdminFailure, AdminReadRequest, AdminReadResponse},
+        },
+        peers::node_reports::fetch_node_reports,
+    },
+    node::Node,
+};
+
+/// Timeout of the wait for the nodes. They continue after it.
+const COMPACTION_RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);
+const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Number of requests after which a node counts as away. A node that compacts may miss the short timeout of one.
+const REPORT_ATTEMPTS: usize = 4;
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Compaction")]
+pub struct CompactionReport {
+    /// Position of the last request for a compaction; 0 if there was none.
+    position: u64,
+    /// True if everything that was deleted before that request has left all nodes, except what `warning` names.
+    done: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<&'static str>,
+    nodes: Vec<NodeCompaction>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct NodeCompaction {
+    name: String,
+    state: CompactionState,
+    /// Reason of the failure.
+    why: Option<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+enum CompactionState {
+    Done,
+    Running,
+    /// The last attempt has failed, and the node retries.
+    Failed,
+    /// The node does not respond, and compacts when it is back.
+    Away,
+}
+
+/// `POST /v1/compact`
+pub async fn compact(State(node): State<Arc<Node>>) -> Result<MutationResponse<CompactionReport>, AdminFailure> {
+    let deadline = Instant::now() + COMPACTION_RESPONSE_TIMEOUT;
+    let position = propose_and_await_play(&node, Command::Compact).await?.position;
+    loop {
+        let report = fetch_compaction_report(&node, position).await;
+        // A failure may be that of an earlier attempt, so the wait covers a retry.
+        let has_ended = |it: &NodeCompaction| matches!(it.state, CompactionState::Done | CompactionState::Away);
+        if report.nodes.iter().all(has_ended) || Instant::now() >= deadline {
+            return Ok(MutationResponse::new(report));
+        }
+        sleep(COMPACTION_POLL_INTERVAL).await;
+    }
+}
+
+/// `GET /v1/compact`
+pub async fn get_compaction(read: AdminReadRequest) -> AdminReadResponse<CompactionReport> {
+    let mut position = Position::default();
+    let response = read.read_state(|state| position = state.requested_compaction());
+    let report = fetch_compaction_report(&read.node, position).await;
+    response.map(|()| report)
+}
+
+async fn fetch_compaction_report(node: &Arc<Node>, Position(position): Position) -> CompactionReport {
+    let mut peers = node.store.status().peers;
+    peers.sort_by(|(_, a), (_, b)| a.name.cmp(&b.name));
+    let mut reports = BTreeMap::new();
+    for _ in 0..REPORT_ATTEMPTS {
+        let missing: Vec<_> = peers.iter().map(|(id, _)| *id).filter(|id| !reports.contains_key(id)).collect();
+        reports.extend(fetch_node_reports(node, missing).await);
+    }
+    let nodes = peers.into_iter().map(|(id, peer)| {
+        let (state, why) = match reports.remove(&id) {
+            None => (CompactionState::Away, None),
+            Some(report) if report.compacted >= position => (CompactionState::Done, None),
+            Some(report) if report.compaction_failure.is_some() => (CompactionState::Failed, report.compaction_failure),
+            Some(_) => (CompactionState::Running, None),
+        };
+        NodeCompaction { name: peer.name, state, why }
+    });
+    let nodes: Vec<_> = nodes.collect();
+    let warning = node.store.read(|state| state.outbox().has_deferred_compaction).then_some(
+        "deleted texts may remain, in events that the webhook had not received; compact again after their delivery",
+    );
+    CompactionReport { position, warning, done: nodes.iter().all(|it| it.state == CompactionState::Done), nodes }
+}

@@ -1,0 +1,269 @@
+//! State dump: the maps of a namespace, and the state hash, which is equal on all nodes.
+//!
+//! A small namespace is read at once. A larger one is read in batches while the response is streamed, so apply waits
+//! for one batch at most, and no more than one room's sessions are in memory.
+
+use std::{
+    cell::Cell,
+    collections::BTreeMap,
+    iter::successors,
+    thread::sleep,
+    time::{Duration, Instant},
+};
+
+use axum::{
+    Json,
+    response::{IntoResponse, Response},
+};
+use http::header::CONTENT_TYPE;
+use moim_raft::{
+    Store,
+    command::{Namespace, Room, Sid, User},
+    state::{
+        RoomRecord, State,
+        listing::{ListPage, page_of_names},
+    },
+};
+use schemars::{JsonSchema, SchemaGenerator};
+use serde::{Serialize, Serializer};
+use tokio::sync::Semaphore;
+
+use crate::admin::common::{
+    handler_schemas::{ContentSpec, HandlerResponse},
+    request_response::{AdminFailure, AdminReadRequest, AdminReadResponse, STATE_SCAN_BATCH_ROWS},
+    streaming_body,
+};
+
+/// Largest number of users, rooms and memberships of a namespace that is read at once.
+const DUMP_SINGLE_READ_ROWS_MAX: usize = 1000;
+/// Shortest pause between two reads.
+const DUMP_READ_PAUSE_MIN: Duration = Duration::from_millis(1);
+/// Limits the number of concurrent large dumps. Each may hold a large room's sessions in memory, 24 bytes per session.
+#[expect(clippy::disallowed_methods, reason = "only operators dump the state")]
+static STATE_DUMP_PERMITS: Semaphore = Semaphore::const_new(2);
+
+/// Response with the maps of a namespace as JSON.
+pub struct StateDumpResponse(Response);
+
+impl IntoResponse for StateDumpResponse {
+    fn into_response(self) -> Response {
+        self.0
+    }
+}
+
+impl HandlerResponse for StateDumpResponse {
+    fn content(schemas: &mut SchemaGenerator) -> ContentSpec {
+        AdminReadResponse::<NamespaceDump>::content(schemas)
+    }
+}
+
+/// `GET /v1/state?ns=`
+pub async fn dump_state(read: AdminReadRequest) -> Result<StateDumpResponse, AdminFailure> {
+    let ns = read.ns()?;
+    let at_once = read.node.store.read_at(|state, applied| {
+        let reader = NamespaceDumpReader::new(&ns, DumpRowSource::Locked(state, usize::MAX), applied);
+        state
+            .is_namespace_small(&ns, DUMP_SINGLE_READ_ROWS_MAX)
+            .then(|| Json(read.response_at_index(applied, reader.serializable_dump())).into_response())
+    });
+    if let Some(response) = at_once {
+        return Ok(StateDumpResponse(response));
+    }
+    let permit = STATE_DUMP_PERMITS.try_acquire().map_err(|_| {
+        AdminFailure::service_unavailable(
+            "this node is sending the whole state to others; retry later, or use another node",
+        )
+    })?;
+    let body = streaming_body::body_from_writer("the state", move |out| {
+        let _permit = permit;
+        let store = &read.node.store;
+        let applied = store.read_at(|_, applied| applied);
+        let reader = NamespaceDumpReader::new(&ns, DumpRowSource::Shared(store), applied);
+        serde_json::to_writer(out, &read.response_at_index(applied, reader.serializable_dump()))?;
+        tracing::debug!(reads = reader.reads.get(), "the state was sent");
+        Ok(())
+    });
+    Ok(StateDumpResponse(([(CONTENT_TYPE, "application/json")], body).into_response()))
+}
+
+/// Socket.IO's two maps and the members of rooms, for one namespace. They are read while they are serialized.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Maps")]
+struct NamespaceDump<'a> {
+    /// Rooms of every session, also of sessions in no room.
+    #[schemars(with = "BTreeMap<Sid, Vec<Room>>")]
+    sids: RoomsBySidSerializer<'a>,
+    /// Sessions of every room that has a receiver.
+    #[schemars(with = "BTreeMap<Room, Vec<Sid>>")]
+    rooms: SidsByRoomSerializer<'a>,
+    /// Members of every room that has one.
+    #[schemars(with = "BTreeMap<Room, Vec<User>>")]
+    members: MembersByRoomSerializer<'a>,
+    /// Index of the log up to which the maps were read, if the state changed meanwhile.
+    #[serde(skip_serializing_if = "LastReadIndex::is_unchanged")]
+    #[schemars(with = "u64")]
+    until: LastReadIndex<'a>,
+}
+
+struct RoomsBySidSerializer<'a>(&'a NamespaceDumpReader<'a>);
+struct SidsByRoomSerializer<'a>(&'a NamespaceDumpReader<'a>);
+struct MembersByRoomSerializer<'a>(&'a NamespaceDumpReader<'a>);
+struct RoomMembersSerializer<'a>(&'a NamespaceDumpReader<'a>, Room);
+struct LastReadIndex<'a>(&'a NamespaceDumpReader<'a>);
+
+impl Serialize for RoomsBySidSerializer<'_> {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        let Self(reader) = self;
+        out.collect_map(reader.read_batches(|state, after, limit| state.rooms_of_sids(reader.ns, after, limit)))
+    }
+}
+
+impl Serialize for SidsByRoomSerializer<'_> {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        let rooms = self.0.rooms().map(|(room, _)| (self.0.sids_in_room(&room), room));
+        out.collect_map(rooms.filter(|(sids, _)| !sids.is_empty()).map(|(sids, room)| (room, sids)))
+    }
+}
+
+impl Serialize for MembersByRoomSerializer<'_> {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        let rooms = self.0.rooms().filter(|(_, record)| record.members > 0);
+        out.collect_map(rooms.map(|(room, _)| (room.clone(), RoomMembersSerializer(self.0, room))))
+    }
+}
+
+impl Serialize for RoomMembersSerializer<'_> {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        let Self(reader, room) = self;
+        out.collect_seq(
+            reader
+                .read_batches(|state, after, limit| page_of_names(state.members(reader.ns, room, after, limit), limit)),
+        )
+    }
+}
+
+impl Serialize for LastReadIndex<'_> {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        self.0.last_index.get().serialize(out)
+    }
+}
+
+impl LastReadIndex<'_> {
+    fn is_unchanged(&self) -> bool {
+        self.0.last_index.get() == self.0.first_index
+    }
+}
+
+/// Source of the rows that a [`NamespaceDumpReader`] reads.
+enum DumpRowSource<'a> {
+    /// The state, locked for the whole dump, and the batch size.
+    Locked(&'a State, usize),
+    /// The store, read in batches of [`STATE_SCAN_BATCH_ROWS`] names. Apply continues between them, and has the state for half of
+    /// the time.
+    Shared(&'a Store),
+}
+
+/// Reads the maps of a namespace.
+struct NamespaceDumpReader<'a> {
+    ns: &'a Namespace,
+    source: DumpRowSource<'a>,
+    /// Index of the log at the first and at the last read.
+    first_index: u64,
+    last_index: Cell<u64>,
+    reads: Cell<usize>,
+    /// Time of the reads since the last pause.
+    read_time: Cell<Duration>,
+}
+
+impl<'a> NamespaceDumpReader<'a> {
+    fn new(ns: &'a Namespace, source: DumpRowSource<'a>, first_index: u64) -> Self {
+        Self {
+            ns,
+            source,
+            first_index,
+            last_index: Cell::new(first_index),
+            reads: Cell::new(0),
+            read_time: Cell::default(),
+        }
+    }
+
+    fn serializable_dump(&self) -> NamespaceDump<'_> {
+        NamespaceDump {
+            sids: RoomsBySidSerializer(self),
+            rooms: SidsByRoomSerializer(self),
+            members: MembersByRoomSerializer(self),
+            until: LastReadIndex(self),
+        }
+    }
+
+    /// Reads one batch after another. `read` gets the name to continue after, and how many names it may scan.
+    fn read_batches<T, Name>(
+        &self,
+        read: impl Fn(&State, Option<&Name>, usize) -> ListPage<T, Name>,
+    ) -> impl Iterator<Item = T> {
+        let next = move |after: Option<&Name>| {
+            self.reads.update(|reads| reads + 1);
+            match self.source {
+                DumpRowSource::Locked(state, limit) => read(state, after, limit),
+                DumpRowSource::Shared(store) => {
+                    let begun = Instant::now();
+                    let found = store.read_at(|state, applied| {
+                        self.last_index.set(applied);
+                        state.kv().without_caching(|| read(state, after, STATE_SCAN_BATCH_ROWS))
+                    });
+                    // The pause lets apply lock the state. Otherwise this thread would usually lock it again first.
+                    // Short reads share one pause, because the system cannot sleep for less than its timer resolution.
+                    let read_time = self.read_time.get() + begun.elapsed();
+                    let is_due = read_time >= DUMP_READ_PAUSE_MIN;
+                    self.read_time.set(if is_due { Duration::ZERO } else { read_time });
+                    if is_due {
+                        sleep(read_time);
+                    }
+                    found
+                }
+            }
+        };
+        let parts = successors(Some(next(None)), move |(_, after)| after.as_ref().map(|after| next(Some(after))));
+        parts.flat_map(|(found, _)| found)
+    }
+
+    fn rooms(&self) -> impl Iterator<Item = (Room, RoomRecord)> {
+        self.read_batches(|state, after: Option<&(Room, RoomRecord)>, limit| {
+            page_of_names(state.rooms_after(self.ns, "", after.map(|(room, _)| room)).take(limit).collect(), limit)
+        })
+    }
+
+    /// Sessions that receive the room's messages, sorted.
+    fn sids_in_room(&self, room: &Room) -> Vec<Sid> {
+        let members = self.read_batches(|state, after, limit| state.sids_of_members(self.ns, room, after, limit));
+        let entered = self
+            .read_batches(|state, after, limit| page_of_names(state.sids_entered(self.ns, room, after, limit), limit));
+        let mut sids: Vec<Sid> = members.chain(entered).collect();
+        sids.sort_unstable();
+        sids.dedup();
+        sids
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Hash")]
+pub struct StateHashResponse {
+    index: u64,
+    hash: String,
+}
+
+/// `GET /v1/state/hash?index=`: the state hash at an index. If it is not known, the 404 says for which indexes it is.
+pub async fn get_state_hash(read: AdminReadRequest) -> Result<AdminReadResponse<StateHashResponse>, AdminFailure> {
+    let index = read.params.parse_value("index", "a number", |text| text.parse().ok())?;
+    let AdminReadResponse { applied, consistency, data } = read.read_state(|state| state.hash());
+    let (index, hash) = match index {
+        Some(index) if index != applied => read.node.store.hash_at(Some(index)).map_err(|(oldest, newest)| {
+            AdminFailure::not_found(format!("the hash is known from index {oldest} to index {newest}"))
+        })?,
+        _ => (applied, data),
+    };
+    Ok(AdminReadResponse { applied, consistency, data: StateHashResponse { index, hash: format!("{hash:032x}") } })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,6 @@
+//! Routes for users and their sessions, and for the deletion of a whole user or room.
+
+pub mod room_and_user_deletion;
+pub mod session_queries;
+pub mod user_actions;
+pub mod user_queries;

@@ -1,0 +1,149 @@
+//! Deletion of whole rooms and users. Each takes several commands, so that apply never waits for long.
+//!
+//! A request that was interrupted can be retried: it deletes what is left.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use axum::extract::State;
+use futures_util::future::join_all;
+use http::StatusCode;
+use moim_raft::{
+    command::{Command, Position, Reply},
+    state::{RoomName, State as Replicated, UserEntryScanCursor},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+use tokio::task::yield_now;
+
+use super::user_actions;
+use crate::{
+    admin::{
+        common::{
+            canonical_names::{parse_canonical_room, parse_canonical_user},
+            mutation_helpers::{MutationResponse, propose_and_await_play},
+            request_response::{AdminFailure, PathNameExtractor, QueryParams, await_fresh_state},
+        },
+        peers::removal_barrier::wait_for_other_nodes,
+    },
+    node::Node,
+};
+
+/// Number of room entries that one read scans, because apply waits meanwhile.
+const DELETION_SCAN_ENTRIES: usize = 500;
+/// Note on copies of the deleted texts that are removed later, or never.
+const DELETED_TEXT_COPIES_NOTE: &str = "The log and the snapshots of each node still have the texts until the next compaction, which \
+                       begins within an hour, or now with POST /v1/compact. Backups keep them.";
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "RoomDeleted")]
+pub struct DeleteRoomResponse {
+    /// Number of members that the room had.
+    members: u64,
+    note: &'static str,
+}
+
+/// `DELETE /v1/rooms/{room}?ns=`: the room with its history and memberships.
+pub async fn delete_room(
+    State(node): State<Arc<Node>>,
+    PathNameExtractor(name): PathNameExtractor,
+    params: QueryParams,
+) -> Result<MutationResponse<DeleteRoomResponse>, AdminFailure> {
+    let ns = params.served_namespace(&node)?;
+    let room = parse_canonical_room(&node, &ns, &name)?;
+    await_fresh_state(&node).await?;
+    let members = node.store.read(|state| state.room(&ns, &room)).map_or(0, |record| record.members);
+    repeat_command_until_done(&node, Command::DeleteRoom { ns, room }).await?;
+    Ok(MutationResponse::new(DeleteRoomResponse { members, note: DELETED_TEXT_COPIES_NOTE }))
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "UserDeleted")]
+pub struct DeleteUserResponse {
+    /// Number of sessions that were ended.
+    sessions: usize,
+    /// Number of rooms that the user was a member of.
+    rooms: usize,
+    /// Number of messages that were deleted.
+    messages: usize,
+    note: &'static str,
+}
+
+/// `DELETE /v1/users/{user}`: the user's sessions, memberships, messages and reactions in all namespaces. A ban stays.
+pub async fn delete_user(
+    State(node): State<Arc<Node>>,
+    PathNameExtractor(name): PathNameExtractor,
+) -> Result<MutationResponse<DeleteUserResponse>, AdminFailure> {
+    let user = parse_canonical_user(&node, &name)?;
+    let sessions = user_actions::sessions_of_user(&node, &user).await?.len();
+    let rooms = node
+        .store
+        .read(|state| state.namespaces_of_user(&user).iter().map(|ns| state.rooms_of_user(ns, &user).len()).sum());
+    repeat_command_until_done(&node, Command::DeleteUser { user: user.clone() }).await?;
+    // This node has played the end of the user's sessions, so nothing can be added unless the user connects again.
+    let mut messages = 0;
+    let entries = scan_rooms_and_delete(
+        &node,
+        |state, after| {
+            let (found, next) = state.scan_user_entries(&user, after, DELETION_SCAN_ENTRIES);
+            messages += found.iter().filter(|(_, entry)| entry.what.message().is_some()).count();
+            (found.into_iter().map(|(room, entry)| (room, entry.position)).collect(), next)
+        },
+        |(ns, room), entries| Command::DeleteEntries { ns, room, entries },
+    );
+    let entries = entries.await?;
+    let reactions = scan_rooms_and_delete(
+        &node,
+        |state, after| state.scan_user_reactions(&user, after, DELETION_SCAN_ENTRIES),
+        |(ns, room), messages| Command::DeleteReactions { ns, room, messages, user: user.clone() },
+    );
+    if sessions + rooms + entries + reactions.await? == 0 {
+        return Err(AdminFailure::not_found("nothing is stored for this user"));
+    }
+    Ok(MutationResponse::new(DeleteUserResponse { sessions, rooms, messages, note: DELETED_TEXT_COPIES_NOTE }))
+}
+
+/// Repeats a command until nothing is left for it to do.
+async fn repeat_command_until_done(node: &Node, command: Command) -> Result<(), AdminFailure> {
+    loop {
+        let applied = propose_and_await_play(node, command.clone()).await?;
+        if applied.reply != Reply::Unfinished {
+            wait_for_other_nodes(node, applied.position).await;
+            return Ok(());
+        }
+        yield_now().await;
+    }
+}
+
+/// Scans all rooms in batches, and executes one command per batch and room for the positions found. Returns their
+/// number.
+async fn scan_rooms_and_delete(
+    node: &Node,
+    mut find: impl FnMut(
+        &Replicated,
+        Option<&UserEntryScanCursor>,
+    ) -> (Vec<(RoomName, Position)>, Option<UserEntryScanCursor>),
+    delete: impl Fn(RoomName, Vec<Position>) -> Command,
+) -> Result<usize, AdminFailure> {
+    let (mut deleted, mut after) = (0, None);
+    loop {
+        let (found, next) = node.store.read(|state| find(state, after.as_ref()));
+        deleted += found.len();
+        let mut by_room: BTreeMap<RoomName, Vec<Position>> = BTreeMap::new();
+        found.into_iter().for_each(|(room, position)| by_room.entry(room).or_default().push(position));
+        // The commands are proposed together, so that they share a commit.
+        let commands =
+            by_room.into_iter().map(|(room, positions)| propose_and_await_play(node, delete(room, positions)));
+        for outcome in join_all(commands).await {
+            match outcome {
+                // The entries may have been trimmed meanwhile.
+                Err(failure) if failure.status != StatusCode::NOT_FOUND => return Err(failure),
+                _ => {}
+            }
+        }
+        match next {
+            Some(next) => after = Some(next),
+            None => return Ok(deleted),
+        }
+        yield_now().await;
+    }
+}

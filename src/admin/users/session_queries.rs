@@ -1,0 +1,191 @@
+//! Queries for sessions and users: lists and details.
+
+use moim_raft::{
+    command::{Namespace, Room, Sid, Stamp, User},
+    state::{Session, State},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::user_actions::BanDetails;
+use crate::{
+    admin::{
+        common::request_response::{AdminReadRequest, AdminReadResult, PathNameExtractor, scan_page},
+        peers::peer_requests,
+        rooms::room_queries::SessionLocation,
+    },
+    peer::{PEER_QUERY_TIMEOUT, PeerRequest, PeerResponse},
+};
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Sids")]
+pub struct SessionList {
+    sids: Vec<SessionRow>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<Sid>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "SidRow")]
+struct SessionRow {
+    #[serde(flatten)]
+    place: SessionLocation,
+    ns: Namespace,
+    generation: u64,
+    /// Time at which the session lost its transport, in milliseconds since the Unix epoch. `null` while it is attached.
+    lost_at: Option<Stamp>,
+}
+
+impl SessionRow {
+    fn of(state: &State, session: &Session) -> Self {
+        let lost_at = state.lost_since(session).map(|at| state.time_of_day_at(at));
+        Self {
+            place: SessionLocation::of(state, session),
+            ns: session.ns.clone(),
+            generation: session.generation,
+            lost_at,
+        }
+    }
+}
+
+/// `GET /v1/sids?ns=&node=&user=&limit=&after=`
+pub async fn list_sessions(read: AdminReadRequest) -> AdminReadResult<SessionList> {
+    let (ns, limit) = (read.ns()?, read.params.page_limit()?);
+    let user =
+        read.params.parse_name("user", |text| User::new(text))?.map(|user| read.node.chat.canonical_user_in(&ns, user));
+    let after = read.params.parse_value("after", "the id of a session", Sid::parse)?;
+    let node = read.params.get("node");
+    let found = read.read_page(after, limit, |state, after, limit| {
+        let node = node.map(|name| state.nodes().into_iter().find(|node| node.info.name == name).map(|node| node.id));
+        let wanted = |session: &Session| {
+            let here = node.is_none_or(|node| node == Some(session.node));
+            (session.ns == ns && here).then(|| SessionRow::of(state, session))
+        };
+        let (sids, next) = match &user {
+            Some(user) => {
+                let mut sessions = state.sessions_of(&ns, user);
+                sessions.retain(|session| after.is_none_or(|after| session.sid > *after));
+                scan_page(sessions.into_iter(), limit, wanted)
+            }
+            None => scan_page(state.sessions_after(after), limit, wanted),
+        };
+        (sids, next.map(|session| session.sid))
+    });
+    Ok(found.await.map(|(sids, next)| SessionList { sids, next }))
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "OneSid")]
+pub struct SessionDetails {
+    #[serde(flatten)]
+    row: SessionRow,
+    rooms: Vec<Room>,
+    /// `websocket` or `polling`, as reported by the session's node. `null` if that node does not respond.
+    transport: Option<String>,
+}
+
+/// `GET /v1/sids/{sid}`
+pub async fn get_session(
+    PathNameExtractor(text): PathNameExtractor,
+    read: AdminReadRequest,
+) -> AdminReadResult<SessionDetails> {
+    let found = read.read_or_not_found("sid", |state| {
+        let session = state.session(&Sid::parse(&text)?)?;
+        Some((SessionRow::of(state, &session), state.rooms_of_session(&session), session))
+    })?;
+    let session = &found.data.2;
+    let transport = match found.data.0.place.attached {
+        true => {
+            peer_requests::send_request_to_node(
+                &read.node,
+                session.node,
+                PeerRequest::Transport(session.epoch()),
+                PEER_QUERY_TIMEOUT,
+            )
+            .await
+        }
+        false => None,
+    };
+    let transport = match transport {
+        Some(PeerResponse::Transport(transport)) => transport,
+        _ => None,
+    };
+    Ok(found.map(|(row, rooms, _)| SessionDetails { row, rooms, transport }))
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Users")]
+pub struct UserList {
+    users: Vec<UserRow>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<User>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct UserRow {
+    user: User,
+    online: bool,
+    rooms: usize,
+    sids: usize,
+}
+
+/// `GET /v1/users?ns=&prefix=&limit=&after=`: users that have a session or a room, ordered by name.
+pub async fn list_users(read: AdminReadRequest) -> AdminReadResult<UserList> {
+    let (ns, limit) = (read.ns()?, read.params.page_limit()?);
+    let prefix = read.params.get("prefix").unwrap_or_default();
+    let after = read.params.parse_name("after", |text| User::new(text))?;
+    let found = read.read_page(after, limit, |state, after, limit| {
+        let row = |user: &User| {
+            let (rooms, sids) = (state.rooms_of_user(&ns, user).len(), state.sids_of_user(&ns, user).len());
+            let online = state.is_online(&ns, user);
+            (rooms + sids > 0).then(|| UserRow { user: user.clone(), online, rooms, sids })
+        };
+        scan_page(state.users_after(&ns, prefix, after), limit, row)
+    });
+    Ok(found.await.map(|(users, next)| UserList { users, next }))
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "OneUser")]
+pub struct UserDetails {
+    user: User,
+    /// True if the user is online in at least one namespace.
+    online: bool,
+    /// The user's ban, if one is in force now.
+    banned: Option<BanDetails>,
+    namespaces: Vec<UserInNamespace>,
+}
+
+/// A user in one namespace.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "UserIn")]
+struct UserInNamespace {
+    ns: Namespace,
+    /// Online status as other users see it: for the time `presence.grace`, a user without a transport still counts as
+    /// online.
+    online: bool,
+    rooms: Vec<Room>,
+    sids: Vec<SessionLocation>,
+}
+
+/// `GET /v1/users/{user}`
+pub async fn get_user(
+    PathNameExtractor(name): PathNameExtractor,
+    read: AdminReadRequest,
+) -> AdminReadResult<UserDetails> {
+    let now = read.node.store.time();
+    read.read_or_not_found("user", |state| {
+        let user = state.canonical_user(User::new(name)?);
+        let within = |ns: Namespace| {
+            let (rooms, sessions) = (state.rooms_of_user(&ns, &user), state.sessions_of(&ns, &user));
+            let sids: Vec<SessionLocation> =
+                sessions.iter().map(|session| SessionLocation::of(state, session)).collect();
+            let known = !rooms.is_empty() || !sids.is_empty();
+            known.then(|| UserInNamespace { online: state.is_online(&ns, &user), ns, rooms, sids })
+        };
+        let namespaces: Vec<UserInNamespace> = state.namespaces_of_user(&user).into_iter().filter_map(within).collect();
+        let online = namespaces.iter().any(|ns| ns.online);
+        let banned: Option<BanDetails> = state.active_ban(&user).and_then(|ban| BanDetails::active_at(now, ban, state));
+        (!namespaces.is_empty() || banned.is_some()).then_some(UserDetails { user, online, banned, namespaces })
+    })
+}

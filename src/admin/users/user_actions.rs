@@ -1,0 +1,258 @@
+//! Operators' changes to a user: connections, bans and room memberships. Each change is a command in the log, so it
+//! applies on all nodes and survives a restart.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use moim_raft::command::{Command, Namespace, Reply, Room, SessionEpoch, Stamp, User};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    admin::{
+        common::{
+            canonical_names::{parse_canonical_room, parse_canonical_user, parse_canonical_user_in},
+            mutation_helpers::{
+                BodyWithExample, EmptyResponseData, JsonBody, MutationResponse, propose_and_await_play, quote_name,
+            },
+            request_response::{
+                AdminFailure, AdminReadRequest, AdminReadResult, PathNameExtractor, QueryParams, await_fresh_state,
+                scan_page,
+            },
+        },
+        peers::removal_barrier::propose_removal,
+    },
+    chat::wire::names::UncheckedName,
+    config::{Auth, value},
+    node::Node,
+};
+
+/// Largest size of a ban's reason, in bytes. It is limited because every node stores it.
+const BAN_REASON_BYTES_MAX: usize = 1024;
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "Disconnect")]
+pub struct DisconnectUserRequest {
+    /// If true, the clients reconnect by themselves and resume their sessions.
+    #[serde(default)]
+    reconnect: bool,
+}
+
+impl BodyWithExample for DisconnectUserRequest {
+    const EXAMPLE: &'static str = r#"{ "reconnect": true }"#;
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Disconnected")]
+pub struct DisconnectUserResponse {
+    /// Number of sessions that the user had.
+    sessions: usize,
+}
+
+/// `POST /v1/users/{user}/disconnect`, with `{ reconnect? }`: ends the user's sessions, or only cuts their connections
+/// if `reconnect` is true.
+pub async fn disconnect_user(
+    State(node): State<Arc<Node>>,
+    PathNameExtractor(name): PathNameExtractor,
+    JsonBody(body): JsonBody<DisconnectUserRequest>,
+) -> Result<MutationResponse<DisconnectUserResponse>, AdminFailure> {
+    let user = parse_canonical_user(&node, &name)?;
+    let epochs = sessions_of_user(&node, &user).await?;
+    let sessions = epochs.len();
+    match body.reconnect {
+        // The clients reconnect by themselves and resume their sessions.
+        true => propose_removal(&node, Command::Lost(epochs)).await?,
+        false => propose_removal(&node, Command::Disconnect { user }).await?,
+    };
+    Ok(MutationResponse::new(DisconnectUserResponse { sessions })
+        .with_audit_detail(format!("reconnect: {}", body.reconnect)))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "Ban")]
+pub struct BanRequest {
+    /// Length of the ban, such as `10m` or `7d`. The ban has no end if this is missing.
+    #[serde(rename = "for")]
+    #[schemars(pattern(r"^( *[0-9]+ *(ms|s|sec|m|min|h|d|w|((milli)?second|minute|hour|day|week)s?))+ *$"))]
+    time: Option<String>,
+    /// Text for the user.
+    #[serde(default)]
+    #[schemars(length(max = BAN_REASON_BYTES_MAX))]
+    reason: String,
+}
+
+impl BodyWithExample for BanRequest {
+    const EXAMPLE: &'static str = r#"{ "for": "1h", "reason": "spam" }"#;
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "BanMade")]
+pub struct BanResponse {
+    /// Number of sessions that the user had.
+    sessions: usize,
+    /// End of the ban in milliseconds since the Unix epoch. `null` if it has no end.
+    until: Option<Stamp>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<&'static str>,
+}
+
+/// `POST /v1/users/{user}/ban`, with `{ for?, reason? }`: bans the user from all namespaces until the time is over or
+/// `unban` is called.
+pub async fn ban_user(
+    State(node): State<Arc<Node>>,
+    PathNameExtractor(name): PathNameExtractor,
+    JsonBody(body): JsonBody<BanRequest>,
+) -> Result<MutationResponse<BanResponse>, AdminFailure> {
+    let user = parse_canonical_user(&node, &name)?;
+    let time = body.time.as_deref().map(value::duration::parse).transpose();
+    let time = time.map_err(|why| AdminFailure::bad_request(format!("for: {why}")))?;
+    if time.is_some_and(|time| time.is_zero()) {
+        return Err(AdminFailure::bad_request("for must be longer than 0s; without it a ban has no end"));
+    }
+    if body.reason.len() > BAN_REASON_BYTES_MAX {
+        return Err(AdminFailure::bad_request(format!("a reason has at most {BAN_REASON_BYTES_MAX} bytes")));
+    }
+    let sessions = sessions_of_user(&node, &user).await?.len();
+    let is_known = node.store.read(|state| state.is_known_user(&user));
+    let for_ms = time.map(|time| time.as_millis().try_into().unwrap_or(u64::MAX));
+    propose_removal(&node, Command::Ban { user: user.clone(), for_ms, reason: body.reason }).await?;
+    let until = node.store.read(|state| state.active_ban(&user)?.until);
+    let warning = match node.config.auth {
+        _ if !is_known => Some("this name has no session and no room. Check its spelling with GET /v1/users"),
+        Some(Auth::Open) => Some("auth is open, so this user can come back under another name"),
+        _ => None,
+    };
+    let made = BanResponse { sessions, until, warning };
+    Ok(MutationResponse::new(made).with_audit_detail(format!("for: {}", body.time.as_deref().unwrap_or("ever"))))
+}
+
+/// `POST /v1/users/{user}/unban`
+pub async fn unban_user(
+    State(node): State<Arc<Node>>,
+    PathNameExtractor(name): PathNameExtractor,
+) -> Result<MutationResponse, AdminFailure> {
+    propose_and_await_play(&node, Command::Unban { user: parse_canonical_user(&node, &name)? }).await?;
+    Ok(MutationResponse::new(EmptyResponseData {}))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "InRoom")]
+pub struct RoomMembershipRequest {
+    room: UncheckedName,
+}
+
+impl BodyWithExample for RoomMembershipRequest {
+    const EXAMPLE: &'static str = r#"{ "room": "lobby" }"#;
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Joined")]
+pub struct AddUserToRoomResponse {
+    room: Room,
+    /// Number of the room's members.
+    count: u64,
+}
+
+/// `POST /v1/users/{user}/join?ns=`, with `{ room }`: makes the user a member of the room. The user may be offline, and
+/// their sessions need no right for the room.
+pub async fn add_user_to_room(
+    State(node): State<Arc<Node>>,
+    PathNameExtractor(name): PathNameExtractor,
+    params: QueryParams,
+    JsonBody(body): JsonBody<RoomMembershipRequest>,
+) -> Result<MutationResponse<AddUserToRoomResponse>, AdminFailure> {
+    let (ns, user, room) = parse_membership_request(&node, &name, &params, &body)?;
+    let reply = propose_and_await_play(&node, Command::Grant { ns, user, room: room.clone() }).await?.reply;
+    let count = if let Reply::Joined { count } = reply { count } else { 0 };
+    let detail = format!("room: {}", quote_name(room.as_str()));
+    Ok(MutationResponse::new(AddUserToRoomResponse { room, count }).with_audit_detail(detail))
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Left")]
+pub struct RemoveUserFromRoomResponse {
+    room: Room,
+}
+
+/// `POST /v1/users/{user}/leave?ns=`, with `{ room }`: takes the user out of the room, with all their sessions.
+pub async fn remove_user_from_room(
+    State(node): State<Arc<Node>>,
+    PathNameExtractor(name): PathNameExtractor,
+    params: QueryParams,
+    JsonBody(body): JsonBody<RoomMembershipRequest>,
+) -> Result<MutationResponse<RemoveUserFromRoomResponse>, AdminFailure> {
+    let (ns, user, room) = parse_membership_request(&node, &name, &params, &body)?;
+    propose_removal(&node, Command::Revoke { ns, user, room: room.clone() }).await?;
+    let detail = format!("room: {}", quote_name(room.as_str()));
+    Ok(MutationResponse::new(RemoveUserFromRoomResponse { room }).with_audit_detail(detail))
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Bans")]
+pub struct BanList {
+    bans: Vec<BanRow>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<User>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct BanRow {
+    user: User,
+    #[serde(flatten)]
+    ban: BanDetails,
+}
+
+/// A ban, as it appears in responses.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Banned")]
+pub struct BanDetails {
+    /// End of the ban in milliseconds since the Unix epoch. `null` if it has no end.
+    until: Option<Stamp>,
+    reason: String,
+}
+
+impl BanDetails {
+    /// Returns `None` for a ban that has expired at `now`. The state notices the expiry only with the next command,
+    /// which may take long in a quiet cluster.
+    pub fn active_at(now: Stamp, ban: moim_raft::state::Ban, state: &moim_raft::state::State) -> Option<Self> {
+        state.is_ban_active(&ban, now).then_some(Self { until: ban.until, reason: ban.reason })
+    }
+}
+
+/// `GET /v1/bans?limit=&after=`: the bans that are in force now, ordered by user.
+pub async fn list_bans(read: AdminReadRequest) -> AdminReadResult<BanList> {
+    let limit = read.params.page_limit()?;
+    let after = read.params.parse_name("after", |text| User::new(text))?;
+    let now = read.node.store.time();
+    let found = read.read_page(after, limit, |state, after, limit| {
+        let (bans, next) = scan_page(state.bans_after(after), limit, |(user, ban)| {
+            Some(BanRow { user: user.clone(), ban: BanDetails::active_at(now, ban.clone(), state)? })
+        });
+        (bans, next.map(|(user, _)| user))
+    });
+    Ok(found.await.map(|(bans, next)| BanList { bans, next }))
+}
+
+fn parse_membership_request(
+    node: &Node,
+    name: &str,
+    params: &QueryParams,
+    body: &RoomMembershipRequest,
+) -> Result<(Namespace, User, Room), AdminFailure> {
+    let ns = params.chat_namespace(node)?;
+    let room = parse_canonical_room(node, &ns, &body.room.0)?;
+    let user = parse_canonical_user_in(node, &ns, name)?;
+    Ok((ns, user, room))
+}
+
+/// Returns the user's sessions in all namespaces, at least as new as this request.
+pub(super) async fn sessions_of_user(node: &Node, user: &User) -> Result<Vec<SessionEpoch>, AdminFailure> {
+    await_fresh_state(node).await?;
+    Ok(node.store.read(|state| {
+        let sessions = state.namespaces_of_user(user).into_iter().flat_map(|ns| state.sessions_of(&ns, user));
+        sessions.map(|session| session.epoch()).collect()
+    }))
+}

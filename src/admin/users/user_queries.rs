@@ -1,0 +1,74 @@
+//! Queries for one user's rooms and blocks. A user of whom nothing is stored has empty lists.
+
+use moim_raft::command::{Room, User};
+use schemars::JsonSchema;
+use serde::Serialize;
+use tokio::task::yield_now;
+
+use crate::admin::common::{
+    canonical_names::parse_canonical_user_in,
+    request_response::{AdminReadRequest, AdminReadResult, PathNameExtractor},
+};
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "UserRooms")]
+pub struct UserRoomList {
+    rooms: Vec<UserRoom>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<Room>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct UserRoom {
+    room: Room,
+    /// The users of a direct conversation. Left out for any other room.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    direct: Option<Vec<User>>,
+    /// Id of the newest message.
+    last: Option<String>,
+    /// Id of the message up to which the user has read.
+    read: Option<String>,
+    /// Number of unread messages, up to 100.
+    unread: usize,
+}
+
+/// `GET /v1/users/{user}/rooms?ns=&limit=&after=`: by name. Apply continues between two rooms.
+pub async fn list_rooms_of_user(
+    PathNameExtractor(name): PathNameExtractor,
+    read: AdminReadRequest,
+) -> AdminReadResult<UserRoomList> {
+    let (ns, limit) = (read.ns()?, read.params.page_limit()?);
+    let user = parse_canonical_user_in(&read.node, &ns, &name)?;
+    let after = read.params.parse_name("after", |text| Room::new(text))?;
+    let mut names = read.read_state(|state| state.rooms_of_user(&ns, &user));
+    names.data.retain(|room| Some(room) > after.as_ref());
+    let mut rooms = Vec::new();
+    for room in names.data.iter().take(limit) {
+        rooms.push(read.node.store.read(|state| UserRoom {
+            room: room.clone(),
+            direct: state.conversation(&ns, room).map(|conversation| conversation.users),
+            last: state.newest_message(&ns, room).map(|id| id.to_string()),
+            read: state.read_mark(&ns, &user, room).map(|id| id.to_string()),
+            unread: state.unread_count(&ns, &user, room),
+        }));
+        yield_now().await;
+    }
+    Ok(names.map(|names| UserRoomList { rooms, next: (names.len() > limit).then(|| names[limit - 1].clone()) }))
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Blocks")]
+pub struct BlockList {
+    users: Vec<String>,
+}
+
+/// `GET /v1/users/{user}/blocks?ns=`
+pub async fn list_blocks(
+    PathNameExtractor(name): PathNameExtractor,
+    read: AdminReadRequest,
+) -> AdminReadResult<BlockList> {
+    let ns = read.ns()?;
+    let user = parse_canonical_user_in(&read.node, &ns, &name)?;
+    Ok(read
+        .read_state(|state| BlockList { users: state.blocked_users(&ns, &user).names().map(str::to_owned).collect() }))
+}
