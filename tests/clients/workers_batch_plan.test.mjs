@@ -1,7 +1,7 @@
 // The sizes and the schedule of the batches in which clients leave a stopping worker.
 import test from "node:test";
 import assert from "node:assert/strict";
-import { planLargeBatches, planOneBatch, planPacedBatches } from "../../src/workers/npm/batch_plan.js";
+import { planLargeBatches, planOneBatch, planPacedBatches } from "../../src/workers/npm/transfer/batch_plan.js";
 
 /// 1200 ms is the time that PM2's defaults leave for a stop.
 const STOPS = [1200, 8000, 60_000].flatMap((timeoutMs) => [0, 1, 51, 1000, 10_000, 100_000].map((clients) => ({ clients, timeoutMs })));

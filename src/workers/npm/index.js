@@ -1,34 +1,43 @@
 // The entry point. The other files, from the top:
 //
-//   worker                      its parts, and the messages of the nodes
-//   startup, readiness          the start, and the nodes' admission
-//   registry, engine_options    its checks: the other workers of the process, and the program's options
-//   own_port                    the program's port: the readiness probe, and the refusal of clients
-//   shutdown, planned_stop      the stop, and the release of its clients
-//   batch_plan                  how many of them leave at once
-//   signals, http_servers, pm2  what begins a stop, and what limits its time
-//   client, binding, dispatch   one connection, one of its sockets, and one of its events
-//   admission, generations      whether the program lets a client in; whether a connection has been replaced
-//   listeners, promise_watch    the calls of the program's listeners, and the end of their promises
-//   departures, departure       a move on the old worker: all clients, and one
-//   socket_release              the end of a socket that another worker has
-//   arrival, batch              a move on the new worker: one client, and those that arrive together
-//   snapshot, method            what passes between the two; the interface of the folders `handover` and `move`
-//   values                      the encoding of the program's values
-//   adapter                     broadcasts and the other calls that reach the whole cluster
-//   selections, server_events   what other workers send: their socketsJoin and its siblings; their serverSideEmit
-//   rooms                       the names of rooms on the nodes
-//   outbox, producer            the order of all output; the operations for the log
-//   cluster, link, frame        the connections to the nodes
-//   inbox, resolver             the order of their messages; the look-ups of their names
-//   internals                   every private member of socket.io that the package uses
+//   worker, options               a worker's parts, and the messages of the nodes; the validation of its options
+//   start/
+//     startup, readiness          the start, and the nodes' admission
+//     registry, engine_options    its checks: the other workers of the process, and the program's options
+//     own_port                    the program's port: the readiness probe, and the refusal of clients
+//   stop/
+//     shutdown, planned_stop      the stop, and the release of its clients
+//     signals, http_servers, pm2  what begins a stop, and what limits its time
+//   transfer/
+//     departures, departure       a move on the old worker: all clients, and one
+//     arrival, batch              a move on the new worker: one client, and those that arrive together
+//     snapshot, batch_plan        what passes between the two; how many clients leave at once
+//     method                      the interface of the next two folders
+//   handover/, move/              the two ways to save and rebuild a socket, each named after its option
+//   clients/
+//     client, binding, dispatch   one connection, one of its sockets, and one of its events
+//     connection                  the Engine.IO connection, as socket.io sees it
+//     admission, generations      whether the program lets a client in; whether a connection has been replaced
+//     socket_release              the end of a socket that another worker has
+//     internals                   every private member of socket.io that the package uses
+//   messaging/
+//     adapter                     broadcasts and the other calls that reach the whole cluster
+//     selections, server_events   what other workers send: their socketsJoin and its siblings; their serverSideEmit
+//     outbox, producer, removals  the order of all output; the operations for the log; unconfirmed leaves and kicks
+//   nodes/
+//     cluster, link, frame        the connections to the nodes
+//     inbox, resolver             the order of their messages; the look-ups of their names
+//   common/
+//     listeners, promise_watch    the calls of the program's listeners, and the end of their promises
+//     jobs, wait                  work in progress; waits with a timeout
+//     values, rooms               the encoding of the program's values; the names of rooms on the nodes
 "use strict";
 
-const { findLibrary } = require("./internals");
-const { inRootContext } = require("./listeners");
-const { loadMoveMethod } = require("./method");
+const { findLibrary } = require("./clients/internals");
+const { inRootContext } = require("./common/listeners");
 const { readOptions } = require("./options");
-const { checkProcess } = require("./startup");
+const { checkProcess } = require("./start/startup");
+const { loadMoveMethod } = require("./transfer/method");
 const { Worker } = require("./worker");
 
 /** @import { Server } from "socket.io" */

@@ -4,8 +4,8 @@
 const { isAsyncFunction } = require("node:util").types;
 const { DiscoveryService, ModulesContainer } = require("@nestjs/core");
 const { IoAdapter } = require("@nestjs/platform-socket.io");
+const { addListenerResult } = require("./common/listeners");
 const { moim, stop } = require("./index");
-const { addListenerResult } = require("./listeners");
 
 /** The metadata that `@WebSocketGateway()` gives a class. */
 const GATEWAY_METADATA = "websockets:is_gateway";

@@ -2,25 +2,25 @@
 "use strict";
 
 const { randomInt } = require("node:crypto");
-const { createAdapter } = require("./adapter");
-const { checkCors } = require("./admission");
-const { Arrival } = require("./arrival");
-const { Batch } = require("./batch");
-const { Client } = require("./client");
-const { Cluster } = require("./cluster");
-const { encodeFrame } = require("./frame");
-const { Generations } = require("./generations");
-const { Internals } = require("./internals");
-const { RECONNECT_RULES } = require("./method");
-const { Outbox } = require("./outbox");
-const { Selections } = require("./selections");
-const { receiveServerEvent } = require("./server_events");
-const { Shutdown } = require("./shutdown");
-const { Startup } = require("./startup");
-const { within } = require("./wait");
+const { checkCors } = require("./clients/admission");
+const { Client } = require("./clients/client");
+const { Generations } = require("./clients/generations");
+const { Internals } = require("./clients/internals");
+const { within } = require("./common/wait");
+const { createAdapter } = require("./messaging/adapter");
+const { Outbox } = require("./messaging/outbox");
+const { Selections } = require("./messaging/selections");
+const { receiveServerEvent } = require("./messaging/server_events");
+const { Cluster } = require("./nodes/cluster");
+const { encodeFrame } = require("./nodes/frame");
+const { Startup } = require("./start/startup");
+const { Shutdown } = require("./stop/shutdown");
+const { Arrival } = require("./transfer/arrival");
+const { Batch } = require("./transfer/batch");
+const { RECONNECT_RULES } = require("./transfer/method");
 
-/** @import { Message, Payload } from "./frame" */
-/** @import { Link } from "./link" */
+/** @import { Message, Payload } from "./nodes/frame" */
+/** @import { Link } from "./nodes/link" */
 
 const HEARTBEAT_INTERVAL_MS = 1000;
 /** Number of heartbeats in which the data of every socket is compared once. */
@@ -28,7 +28,7 @@ const DATA_SWEEP_HEARTBEATS = 5;
 
 class Worker {
   id = randomInt(1, 2 ** 48);
-  /** Sockets by their sid. @type {Map<string, import("./binding").Binding>} */
+  /** Sockets by their sid. @type {Map<string, import("./clients/binding").Binding>} */
   bindings = new Map();
   generations = new Generations();
   /** Number of handlers that run and of broadcasts that wait for acks. */
@@ -48,7 +48,7 @@ class Worker {
   /** The last batch of moved clients. New clients wait for it too. @type {Batch | undefined} */
   #batch;
 
-  /** @param {import("socket.io").Server} io @param {import("./options").Settings} settings @param {import("./method").MoveMethod | undefined} method */
+  /** @param {import("socket.io").Server} io @param {import("./options").Settings} settings @param {import("./transfer/method").MoveMethod | undefined} method */
   constructor(io, settings, method) {
     this.settings = settings;
     this.method = method;
@@ -88,7 +88,7 @@ class Worker {
     this.#batch = new Batch(this);
   }
 
-  /** @param {import("./outbox").Target} target */
+  /** @param {import("./messaging/outbox").Target} target */
   sendReady(target) {
     this.outbox.send(target, { type: "ready", ...this.startup.identity() });
   }
@@ -158,7 +158,7 @@ class Worker {
 
   /**
    * Sends an event that wants acks. Resolves to the number of those that are missing after the timeout.
-   * @param {import("./outbox").Target} target @param {Message} message @param {unknown[]} data @param {number} timeoutMs
+   * @param {import("./messaging/outbox").Target} target @param {Message} message @param {unknown[]} data @param {number} timeoutMs
    * @param {(...args: unknown[]) => void} onAck @param {(count: number) => void} [onCount]
    * @returns {Promise<number | "all">}
    */

@@ -7,19 +7,19 @@
 //   rebuild     the steps on the new worker
 "use strict";
 
-const { planPacedBatches } = require("../batch_plan");
+const { until } = require("../common/wait");
+const { planPacedBatches } = require("../transfer/batch_plan");
 const { findMissing, recordBaseline, takeInventory } = require("./inventory");
 const { beforeDisconnect, rebuild } = require("./rebuild");
 const { captureState, isSameState } = require("./state");
-const { until } = require("../wait");
 
-/** @import { Binding } from "../binding" */
+/** @import { Binding } from "../clients/binding" */
 /** @typedef {ReturnType<typeof capture>} SocketSnapshot */
 
 /** Time in which a callback of the set-up may still add a missing listener or property. */
 const LATE_SET_UP_MS = 1000;
 const LISTED_ITEMS_MAX = 4;
-/** @type {import("../method").MoveRules} */
+/** @type {import("../transfer/method").MoveRules} */
 const RULES = { planBatches: planPacedBatches, needsFinalState: true, forbidsRecoveryIfUnsaved: true, hasLiveSetUp: true, ownsUntilCommit: true };
 
 /** @param {Binding} binding */
@@ -38,7 +38,7 @@ function compare(binding, { state, inventory }) {
   }
 }
 
-/** @param {import("../client").Client} client @param {{ sockets: SocketSnapshot[] }} snapshot */
+/** @param {import("../clients/client").Client} client @param {{ sockets: SocketSnapshot[] }} snapshot */
 async function verify(client, { sockets }) {
   const missing = () => sockets.flatMap(({ origin, inventory }) => (client.bindings.has(origin.id) ? findMissing(client.bindings.get(origin.id), inventory) : []));
   if (missing().length === 0 || (await until(() => missing().length === 0, LATE_SET_UP_MS))) return;
@@ -48,5 +48,5 @@ async function verify(client, { sockets }) {
   client.reject("transport close", `its new socket lacks ${items.slice(0, LISTED_ITEMS_MAX).join(", ")}${more}. Set that up again in handover.restore${skipped}`);
 }
 
-/** @type {import("../method").MoveMethod} */
+/** @type {import("../transfer/method").MoveMethod} */
 exports.method = { format: "handover/1", rules: RULES, capture, compare, rebuild, verify, beforeDisconnect, onSetUp: recordBaseline };

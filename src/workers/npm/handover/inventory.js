@@ -2,10 +2,10 @@
 // again, or the client reconnects. A variable in a closure cannot be found in this way.
 "use strict";
 
-const { quote } = require("../jobs");
+const { quote } = require("../common/jobs");
 const { Baseline, hasChange, isSet, propertiesOf } = require("./properties");
 
-/** @import { Binding } from "../binding" */
+/** @import { Binding } from "../clients/binding" */
 /**
  * @typedef {object} Inventory
  * @property {[string, number][]} counts The numbers of listeners, by their description.

@@ -2,9 +2,9 @@
 // properties again, but repeats no later change.
 "use strict";
 
-const { isPlain, isRecord, sizeOf } = require("../values");
+const { isPlain, isRecord, sizeOf } = require("../common/values");
 
-/** @import { Binding } from "../binding" */
+/** @import { Binding } from "../clients/binding" */
 /** @typedef {[path: string[], value: string]} Change The path begins with a key of `propertiesOf`. The value is a result of `describeValue`. */
 
 /** Largest depth and size of an object whose fields are compared. */

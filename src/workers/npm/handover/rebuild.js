@@ -3,15 +3,15 @@
 //   the carried state ─▶ middleware ─▶ `connection` ─▶ check that they kept that state ─▶ the program's `restore`
 "use strict";
 
-const { Binding } = require("../binding");
-const { quote } = require("../jobs");
-const { isolate } = require("../listeners");
-const { decodeRoom, encodeRooms } = require("../rooms");
-const { until } = require("../wait");
+const { Binding } = require("../clients/binding");
+const { quote } = require("../common/jobs");
+const { isolate } = require("../common/listeners");
+const { decodeRoom, encodeRooms } = require("../common/rooms");
+const { until } = require("../common/wait");
 const { recordBaseline } = require("./inventory");
 const { decodeState, describeException, findChangedKey } = require("./state");
 
-/** @import { Client } from "../client" */
+/** @import { Client } from "../clients/client" */
 /** @import { SocketSnapshot } from "./index" */
 
 const STEP_TIMEOUT_MS = 10_000;
@@ -20,7 +20,7 @@ const SET_UP = "its middleware or connection handler";
 /** The clients that are being rebuilt, each with the snapshots of its sockets. @type {Map<Client, SocketSnapshot[]>} */
 const arriving = new Map();
 
-/** @type {import("../method").MoveMethod["rebuild"]} */
+/** @type {import("../transfer/method").MoveMethod["rebuild"]} */
 async function rebuild(client, batch, { request, sockets }, { rooms, gap }) {
   arriving.set(client, sockets);
   try {
@@ -45,7 +45,7 @@ async function rebuild(client, batch, { request, sockets }, { rooms, gap }) {
 /**
  * The set-up of a client may end its user's other sessions, and so select a socket of its own that does not exist here yet. Its
  * node would disconnect that one permanently.
- * @type {import("../method").MoveMethod["beforeDisconnect"]}
+ * @type {import("../transfer/method").MoveMethod["beforeDisconnect"]}
  */
 function beforeDisconnect(worker, { ns, rooms, except }) {
   const isIn = (/** @type {SocketSnapshot} */ saved, /** @type {string[]} */ names) => names.some((name) => saved.rooms.includes(name));

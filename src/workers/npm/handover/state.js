@@ -2,10 +2,10 @@
 "use strict";
 
 const { isDeepStrictEqual, types } = require("node:util");
-const { quote } = require("../jobs");
-const { deserialize, isPlain, isRecord, serialize } = require("../values");
+const { quote } = require("../common/jobs");
+const { deserialize, isPlain, isRecord, serialize } = require("../common/values");
 
-/** @import { Binding } from "../binding" */
+/** @import { Binding } from "../clients/binding" */
 
 /** Logs the stack of an exception in `save` or `restore`, and returns the reason for the reconnect. @param {Binding} binding @param {string} name @param {any} error */
 function describeException({ worker }, name, error) {

@@ -4,12 +4,12 @@
 // Only a replay rebuilds those, so the program has to declare such an event.
 "use strict";
 
-const { VOLATILE_PROPERTIES } = require("../internals");
-const { quote } = require("../jobs");
+const { VOLATILE_PROPERTIES } = require("../clients/internals");
+const { quote } = require("../common/jobs");
+const { encodeRoom } = require("../common/rooms");
+const { findInstances, serialize, sizeOf } = require("../common/values");
 const { classifyAck, encodePayload, exceedsLimits, withoutRefused } = require("./recording");
-const { encodeRoom } = require("../rooms");
 const { SetUp, valuesByPath } = require("./state");
-const { findInstances, serialize, sizeOf } = require("../values");
 
 /** @import { RecordedEvent } from "./recording" */
 /** @typedef {ReturnType<Guard["snapshot"]>} SocketSnapshot */
@@ -47,7 +47,7 @@ class Guard {
   #binding;
   #move;
 
-  /** @param {import("../binding").Binding} binding */
+  /** @param {import("../clients/binding").Binding} binding */
   constructor(binding) {
     this.#binding = binding;
     this.#move = binding.worker.settings.move;
@@ -63,7 +63,7 @@ class Guard {
     return this.#move.replay.has(name) || this.#move.skip.has(name);
   }
 
-  /** Returns the outcome to fill in, if the event is recorded. @param {string} name @param {import("../frame").Payload} payload @param {boolean} hasAck */
+  /** Returns the outcome to fill in, if the event is recorded. @param {string} name @param {import("../nodes/frame").Payload} payload @param {boolean} hasAck */
   record(name, payload, hasAck) {
     if (this.finding || !this.#move.replay.has(name)) return undefined;
     const outcome = {};

@@ -8,13 +8,13 @@
 "use strict";
 
 const { isDeepStrictEqual } = require("node:util");
-const { planLargeBatches } = require("../batch_plan");
-const { deserialize } = require("../values");
+const { deserialize } = require("../common/values");
+const { planLargeBatches } = require("../transfer/batch_plan");
 const { checkRuntime } = require("./runtime");
 
-/** @import { Binding } from "../binding" */
+/** @import { Binding } from "../clients/binding" */
 
-/** @type {import("../method").MoveRules} */
+/** @type {import("../transfer/method").MoveRules} */
 const RULES = { planBatches: planLargeBatches, removesSocketsLate: true, waitsWhileBatchProgresses: true };
 
 /** @param {Binding} binding */
@@ -23,7 +23,7 @@ function capture({ guard }) {
   return guard.snapshot();
 }
 
-/** A change by a timer only gives a warning, because programs with such timers have always moved. @type {import("../method").MoveMethod["compare"]} */
+/** A change by a timer only gives a warning, because programs with such timers have always moved. @type {import("../transfer/method").MoveMethod["compare"]} */
 function compare({ guard, worker }, captured, hasHeardWorkers) {
   const [before, now] = [captured.state, guard.captureState()];
   if (before === now || isDeepStrictEqual(deserialize(before).fields, deserialize(now).fields)) return;
@@ -31,7 +31,7 @@ function compare({ guard, worker }, captured, hasHeardWorkers) {
   worker.settings.warn("the state of a socket changed on this worker during its move, and that change is lost. With the option handover, the client would reconnect");
 }
 
-/** Throws if the runtime lacks the hooks of Node.js. The files that use them are loaded only after that check. @returns {import("../method").MoveMethod} */
+/** Throws if the runtime lacks the hooks of Node.js. The files that use them are loaded only after that check. @returns {import("../transfer/method").MoveMethod} */
 function loadMethod() {
   checkRuntime();
   const { Guard } = require("./guard");

@@ -3,7 +3,7 @@
 // A replay can take another path than the original: a name that was taken may be free now. The outcomes show that.
 "use strict";
 
-const { quote } = require("../jobs");
+const { quote } = require("../common/jobs");
 
 const EVENTS_MAX = 64;
 const BYTES_MAX = 1 << 20;
@@ -44,7 +44,7 @@ function exceedsLimits(events) {
   return events.length > EVENTS_MAX || parts.reduce((sum, part) => sum + part.length, 0) > BYTES_MAX;
 }
 
-/** @param {import("../frame").Payload} payload */
+/** @param {import("../nodes/frame").Payload} payload */
 function encodePayload({ json, attachments }) {
   return [json, ...attachments.map((one) => one.toString("base64"))];
 }

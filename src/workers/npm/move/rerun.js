@@ -5,9 +5,9 @@
 
 const { AsyncLocalStorage, createHook } = require("node:async_hooks");
 const { promiseHooks } = require("node:v8");
-const { quote } = require("../jobs");
-const { isolate } = require("../listeners");
-const { until } = require("../wait");
+const { quote } = require("../common/jobs");
+const { isolate } = require("../common/listeners");
+const { until } = require("../common/wait");
 
 /** Timeout for middleware and for the promises that listeners return. */
 const STEP_TIMEOUT_MS = 10_000;
@@ -53,7 +53,7 @@ class Rerun {
   /** @type {string | undefined} */
   #failure;
 
-  /** @param {import("../client").Client} client @param {import("../batch").Batch} batch */
+  /** @param {import("../clients/client").Client} client @param {import("../transfer/batch").Batch} batch */
   constructor(client, batch) {
     this.batch = batch;
     this.client = client;

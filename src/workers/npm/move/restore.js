@@ -3,21 +3,21 @@
 //   its state ─▶ middleware ─▶ its state ─▶ `connection` ─▶ its state before the first recorded event ─▶ those events ─▶ its state
 "use strict";
 
-const { Binding } = require("../binding");
-const { quote } = require("../jobs");
+const { Binding } = require("../clients/binding");
+const { quote } = require("../common/jobs");
+const { decodeRoom, encodeRoom } = require("../common/rooms");
+const { deserialize, isPlain } = require("../common/values");
+const { sleep, until } = require("../common/wait");
 const { ADVICE_FOR_PROPERTY } = require("./guard");
 const { checkOutcome, decodePayload } = require("./recording");
 const { HIDDEN_WORK_TIMEOUT_MS, Rerun } = require("./rerun");
-const { decodeRoom, encodeRoom } = require("../rooms");
-const { deserialize, isPlain } = require("../values");
-const { sleep, until } = require("../wait");
 
 /** @import { SocketSnapshot, SocketState } from "./guard" */
 
 /** Time for the callbacks of a replay that has failed late. They may not expect the `disconnect` handlers before them. */
 const LAST_CALLBACKS_MS = 250;
 
-/** @type {import("../method").MoveMethod["rebuild"]} */
+/** @type {import("../transfer/method").MoveMethod["rebuild"]} */
 async function rebuild(client, batch, { request, sockets }, { rooms }) {
   const rerun = new Rerun(client, batch);
   try {

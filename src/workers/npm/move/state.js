@@ -9,7 +9,7 @@
 "use strict";
 
 const { isDeepStrictEqual } = require("node:util");
-const { define, isPlain, isRecord, tryJson } = require("../values");
+const { define, isPlain, isRecord, tryJson } = require("../common/values");
 
 /** @typedef {[string, any][]} Entries */
 /** @typedef {Record<string, "own" | "shared">} Ownership By path, which is a list of keys as JSON. */

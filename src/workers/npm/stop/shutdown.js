@@ -22,7 +22,7 @@ class Shutdown {
   #timeoutMs;
   #worker;
 
-  /** @param {import("./worker").Worker} worker @param {any} io */
+  /** @param {import("../worker").Worker} worker @param {any} io */
   constructor(worker, io) {
     const { internals, settings } = worker;
     this.#worker = worker;

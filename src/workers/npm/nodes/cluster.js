@@ -4,9 +4,9 @@
 const http = require("node:http");
 const https = require("node:https");
 const { text } = require("node:stream/consumers");
+const { sleep, until } = require("../common/wait");
 const { Link } = require("./link");
 const { Resolver } = require("./resolver");
-const { sleep, until } = require("./wait");
 
 /** @import { LinkListener, NodeStatus } from "./link" */
 /** @typedef {{ claim(node: string): boolean, onStatus(): void, onClose(): void }} ClusterObserver */
@@ -38,7 +38,7 @@ class Cluster {
   #settings;
   #listener;
 
-  /** @param {import("./options").Settings} settings @param {LinkListener & { hello(): import("./frame").Message }} listener */
+  /** @param {import("../options").Settings} settings @param {LinkListener & { hello(): import("./frame").Message }} listener */
   constructor(settings, listener) {
     this.#settings = settings;
     this.#listener = listener;
@@ -156,7 +156,7 @@ class Cluster {
 }
 
 /**
- * @param {string} origin @param {import("node:net").LookupFunction | undefined} lookup @param {import("./options").Settings} settings
+ * @param {string} origin @param {import("node:net").LookupFunction | undefined} lookup @param {import("../options").Settings} settings
  * @returns {Promise<{ node: string, socket: import("node:net").Socket }>}
  */
 function dial(origin, lookup, { token, ca }) {

@@ -2,9 +2,9 @@
 // applies each sequence number once, and none after a gap.
 "use strict";
 
-const { FrameReader, encodeFrame } = require("./frame");
+const { FrameReader, encodeFrame } = require("../nodes/frame");
 
-/** @import { Link } from "./link" */
+/** @import { Link } from "../nodes/link" */
 
 /** Limits of the operations in flight. They keep a burst from filling the node's proposal queue. */
 const WINDOW_OPERATIONS = 4096;
@@ -27,7 +27,7 @@ class Producer {
   #avoidedUntil = new WeakMap();
   #cluster;
 
-  /** @param {import("./cluster").Cluster} cluster */
+  /** @param {import("../nodes/cluster").Cluster} cluster */
   constructor(cluster) {
     this.#cluster = cluster;
   }
@@ -37,7 +37,7 @@ class Producer {
     return this.#sent === this.sequence;
   }
 
-  /** @param {import("./frame").Message} operation @param {import("./frame").Payload} [payload] */
+  /** @param {import("../nodes/frame").Message} operation @param {import("../nodes/frame").Payload} [payload] */
   propose(operation, payload) {
     const frame = encodeFrame({ type: "propose", sequence: this.sequence + 1, confirmed: this.confirmed, operation }, payload);
     this.#frames.set(++this.sequence, frame);

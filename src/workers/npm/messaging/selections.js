@@ -2,15 +2,15 @@
 // their own join was still on its way to it.
 "use strict";
 
-const { isolate } = require("./listeners");
-const { decodeRoom } = require("./rooms");
+const { isolate } = require("../common/listeners");
+const { decodeRoom } = require("../common/rooms");
 
 class Selections {
   /** For each worker, the number of its last call before its latest event. @type {Map<number, number>} */
   #skipped = new Map();
   #worker;
 
-  /** @param {import("./worker").Worker} worker */
+  /** @param {import("../worker").Worker} worker */
   constructor(worker) {
     this.#worker = worker;
   }
@@ -20,7 +20,7 @@ class Selections {
     this.#skipped.set(caller, call);
   }
 
-  /** @param {import("./link").Link} link @param {import("./frame").Message} message */
+  /** @param {import("../nodes/link").Link} link @param {import("../nodes/frame").Message} message */
   apply(link, { type, worker: caller, call, to, handled, rooms, join, close }) {
     const { bindings, internals } = this.#worker;
     const nsp = internals.namespace(to.ns);

@@ -1,14 +1,14 @@
 // One client of this worker. It handles the node's messages about that client in their order.
 "use strict";
 
+const { Jobs } = require("../common/jobs");
+const { isolate } = require("../common/listeners");
+const { nextTurn, until } = require("../common/wait");
 const { admit } = require("./admission");
 const { Binding } = require("./binding");
 const { Connection } = require("./connection");
-const { Jobs } = require("./jobs");
-const { isolate } = require("./listeners");
-const { nextTurn, until } = require("./wait");
 
-/** @import { Message, Payload } from "./frame" */
+/** @import { Message, Payload } from "../nodes/frame" */
 /** @import { Epoch } from "./generations" */
 
 const MOVE_MESSAGES = new Set(["no_successor", "restored", "committed", "aborted"]);
@@ -20,7 +20,7 @@ class Client {
   connecting = new Map();
   /** The sessions with which the client came from another worker. @type {Epoch[]} */
   movedEpochs = [];
-  /** This worker's side of a move that is in progress. @type {import("./arrival").Arrival | import("./departure").Departure | undefined} */
+  /** This worker's side of a move that is in progress. @type {import("../transfer/arrival").Arrival | import("../transfer/departure").Departure | undefined} */
   move;
   jobs = new Jobs();
   /** @type {Connection | undefined} */
@@ -39,7 +39,7 @@ class Client {
   /** @type {[Message, Payload][]} */
   #queue = [];
 
-  /** @param {import("./worker").Worker} worker @param {import("./link").Link} link @param {number} id */
+  /** @param {import("../worker").Worker} worker @param {import("../nodes/link").Link} link @param {number} id */
   constructor(worker, link, id) {
     this.worker = worker;
     this.link = link;

@@ -1,12 +1,12 @@
 // Decides whether the program lets a client in: its Engine.IO middleware, `transports`, `allowRequest` and CORS headers, in that order.
 "use strict";
 
+const { quote } = require("../common/jobs");
 const { buildRequest, buildResponse } = require("./connection");
-const { quote } = require("./jobs");
 
 /** @import { IncomingMessage } from "node:http" */
 /** @import { ClientRequest } from "./connection" */
-/** @import { Worker } from "./worker" */
+/** @import { Worker } from "../worker" */
 /** @typedef {Record<string, unknown>} Headers Headers of a response, with names in lower case. */
 /** @typedef {{ origin: boolean, credentials: boolean }} Cors Whether a browser lets the page read a response, and whether it may send credentials. */
 

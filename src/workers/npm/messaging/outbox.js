@@ -5,15 +5,15 @@
 // all later ones.
 "use strict";
 
-const { encodeFrame } = require("./frame");
-const { isolate } = require("./listeners");
+const { isolate } = require("../common/listeners");
+const { until, within } = require("../common/wait");
+const { encodeFrame } = require("../nodes/frame");
 const { Producer } = require("./producer");
 const { Removals } = require("./removals");
-const { until, within } = require("./wait");
 
-/** @import { Message, Payload } from "./frame" */
-/** @import { Epoch } from "./generations" */
-/** @import { Link } from "./link" */
+/** @import { Message, Payload } from "../nodes/frame" */
+/** @import { Epoch } from "../clients/generations" */
+/** @import { Link } from "../nodes/link" */
 /** @typedef {Link | "all" | "any"} Target */
 /** @typedef {{ ns: string, rooms: string[], except: string[], own?: Epoch[] }} Selection `own` has the sockets that the caller has handled itself. */
 
@@ -44,7 +44,7 @@ class Outbox {
   #awaitedCalls = 0;
   #cluster;
 
-  /** @param {import("./cluster").Cluster} cluster */
+  /** @param {import("../nodes/cluster").Cluster} cluster */
   constructor(cluster) {
     this.#cluster = cluster;
     this.producer = new Producer(cluster);

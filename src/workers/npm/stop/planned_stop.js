@@ -1,14 +1,14 @@
 // A planned stop: waits for the work in progress, and then moves each client to another worker or makes it reconnect.
 "use strict";
 
-const { WAIT_SHARE_MAX, planOneBatch } = require("./batch_plan");
-const { Departure } = require("./departure");
-const { Departures, SLOW_NODE_MS } = require("./departures");
-const { after, quote } = require("./jobs");
-const { sleep, until, within } = require("./wait");
+const { after, quote } = require("../common/jobs");
+const { sleep, until, within } = require("../common/wait");
+const { WAIT_SHARE_MAX, planOneBatch } = require("../transfer/batch_plan");
+const { Departure } = require("../transfer/departure");
+const { Departures, SLOW_NODE_MS } = require("../transfer/departures");
 
-/** @import { Client } from "./client" */
-/** @import { Worker } from "./worker" */
+/** @import { Client } from "../clients/client" */
+/** @import { Worker } from "../worker" */
 
 /** Time for which idle clients wait for long handlers while another worker runs. A process manager may not allow much more. */
 const LONG_HANDLER_MS = 300;

@@ -7,8 +7,8 @@
 
 const { decodeSnapshot } = require("./snapshot");
 
-/** @import { Client } from "./client" */
-/** @import { Message } from "./frame" */
+/** @import { Client } from "../clients/client" */
+/** @import { Message } from "../nodes/frame" */
 
 class Arrival {
   isCommitting = false;

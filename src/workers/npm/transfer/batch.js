@@ -2,7 +2,7 @@
 // look for a user who is not in the program's maps yet.
 "use strict";
 
-const { until } = require("./wait");
+const { until } = require("../common/wait");
 
 const SYNC_TIMEOUT_MS = 1000;
 /** Time for which a step waits until the other clients have reached theirs. */
@@ -18,7 +18,7 @@ class Batch {
   /** @type {{ at: number, start: () => void }[]} */
   #steps = [];
 
-  /** @param {import("./worker").Worker} worker */
+  /** @param {import("../worker").Worker} worker */
   constructor(worker) {
     this.restored = this.#waitForClients(worker);
   }
@@ -46,7 +46,7 @@ class Batch {
     for (const { start } of this.#steps.splice(0).sort((a, b) => a.at - b.at)) start();
   }
 
-  /** @param {import("./worker").Worker} worker */
+  /** @param {import("../worker").Worker} worker */
   async #waitForClients({ outbox, rules, settings }) {
     void outbox.request("all", { type: "sync" }).then(() => (this.isComplete = true));
     await until(() => this.isComplete, SYNC_TIMEOUT_MS);

@@ -1,7 +1,7 @@
 // The end of a socket that another worker has: its removal from the program without `disconnect`, and its `onRelease` listeners.
 "use strict";
 
-const { callListeners, isolate } = require("./listeners");
+const { callListeners, isolate } = require("../common/listeners");
 
 /** For each method of a socket, the call that reaches the socket on any worker. */
 const CLUSTER_CALLS = { emit: "emit", join: "socketsJoin", leave: "socketsLeave", disconnect: "disconnectSockets" };

@@ -1,9 +1,9 @@
 // The snapshot with which a client passes from one worker to the next, and the check that the two workers agree.
 "use strict";
 
-const { quote } = require("./jobs");
+const { quote } = require("../common/jobs");
 
-/** @import { Client } from "./client" */
+/** @import { Client } from "../clients/client" */
 /**
  * Released versions of the package read these fields too.
  * @typedef {object} Snapshot
@@ -11,19 +11,19 @@ const { quote } = require("./jobs");
  * @property {"handover" | "move"} [option] Released versions leave it out, and have only `move`.
  * @property {string} version
  * @property {boolean} hasRecovery
- * @property {import("./connection").ClientRequest} request
+ * @property {import("../clients/connection").ClientRequest} request
  * @property {any[]} sockets
  */
 /** @typedef {{ option?: "handover" | "move", version?: string, hasRecovery: boolean }} Switches The options on which two workers must agree. */
 
 const SNAPSHOT_BYTES_MAX = 4 << 20;
 
-/** @param {import("./worker").Worker} worker @returns {Switches} */
+/** @param {import("../worker").Worker} worker @returns {Switches} */
 function ownSwitches({ settings: { handover, move }, hasRecovery }) {
   return { option: handover ? "handover" : move ? "move" : undefined, version: (handover ?? move)?.version, hasRecovery };
 }
 
-/** @param {import("./link").NodeStatus["workers"][0]} listed @returns {Switches} */
+/** @param {import("../nodes/link").NodeStatus["workers"][0]} listed @returns {Switches} */
 function listedSwitches({ handover_version: handover, move_version: move, recovery }) {
   const option = typeof handover === "string" ? "handover" : typeof move === "string" ? "move" : undefined;
   return { option, version: handover ?? move, hasRecovery: recovery };

@@ -1,18 +1,18 @@
 // Socket.IO's adapter. It keeps the rooms of this worker's sockets as the stock one does, and leaves delivery to the nodes.
 "use strict";
 
+const { canonicalName, decodeRoom, encodeRoom, encodeRooms, objectNames } = require("../common/rooms");
+const { deserialize } = require("../common/values");
+const { within } = require("../common/wait");
 const { REQUEST_TIMEOUT_MS } = require("./outbox");
-const { canonicalName, decodeRoom, encodeRoom, encodeRooms, objectNames } = require("./rooms");
-const { deserialize } = require("./values");
-const { within } = require("./wait");
 
 /** @import { BroadcastOptions } from "socket.io-adapter" */
-/** @import { Epoch } from "./generations" */
+/** @import { Epoch } from "../clients/generations" */
 
 /** Selects no socket. Without any room, it would select all. */
 const NO_SOCKETS = { rooms: new Set([""]), except: new Set([""]) };
 
-/** @param {import("./worker").Worker} worker @returns {typeof import("socket.io-adapter").Adapter} */
+/** @param {import("../worker").Worker} worker @returns {typeof import("socket.io-adapter").Adapter} */
 function createAdapter(worker) {
   const { bindings, internals, outbox, currentRerun } = worker;
 

@@ -1,9 +1,9 @@
 // The link to one node. It outlives its connection while the node is upgraded in place.
 "use strict";
 
+const { isolate } = require("../common/listeners");
 const { FrameReader, encodeFrame } = require("./frame");
 const { inbox } = require("./inbox");
-const { isolate } = require("./listeners");
 
 /** @import { Message, Payload } from "./frame" */
 /** @typedef {{ nodes: { id: string, address: string, live: boolean }[], leader: boolean, stopping?: boolean, workers: { id: number, emit_only: boolean, recovery: boolean, move_version: string | null, handover_version?: string | null, successor?: boolean }[] }} NodeStatus */
@@ -24,9 +24,9 @@ class Link {
   socket;
   /** @type {NodeStatus | undefined} */
   status;
-  /** @type {Map<number, import("./client").Client>} */
+  /** @type {Map<number, import("../clients/client").Client>} */
   clients = new Map();
-  /** The clients that a stop in progress has released. They can still ack. @type {Map<number, import("./client").Client>} */
+  /** The clients that a stop in progress has released. They can still ack. @type {Map<number, import("../clients/client").Client>} */
   releasedClients = new Map();
   /** True if the node knows the messages of a move in two phases. */
   knowsCommit = false;

@@ -4,7 +4,7 @@
 
 const dns = require("node:dns");
 const { isIP } = require("node:net");
-const { within } = require("./wait");
+const { within } = require("../common/wait");
 
 /** Time for which a dial waits for a look-up although it has earlier addresses. Those may belong to another host by now. */
 const REFRESH_TIMEOUT_MS = 250;

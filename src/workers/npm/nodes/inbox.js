@@ -4,7 +4,7 @@
 // That news bypasses the inbox, so it comes first.
 "use strict";
 
-const { isolate } = require("./listeners");
+const { isolate } = require("../common/listeners");
 
 /** Time after which the links are read again before the next message. A client needs longer than this to recover. */
 const SLICE_MS = 50;

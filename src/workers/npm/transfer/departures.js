@@ -1,12 +1,12 @@
 // The clients that leave a stopping worker: their snapshots, and the removal of their sockets.
 "use strict";
 
+const { nextTurn } = require("../common/wait");
 const { Departure } = require("./departure");
 const { checkOtherWorkers, encodeSnapshot } = require("./snapshot");
-const { nextTurn } = require("./wait");
 
-/** @import { Binding } from "./binding" */
-/** @import { Client } from "./client" */
+/** @import { Binding } from "../clients/binding" */
+/** @import { Client } from "../clients/client" */
 
 /** Time for which the clients of other nodes wait for a node that does not respond. */
 const SLOW_NODE_MS = 1000;
@@ -21,7 +21,7 @@ class Departures {
   #nextSync;
   #worker;
 
-  /** @param {import("./worker").Worker} worker */
+  /** @param {import("../worker").Worker} worker */
   constructor(worker) {
     this.#worker = worker;
   }

@@ -1,16 +1,16 @@
 // The start of a worker: it connects to the nodes, checks the program against them, and asks for clients.
 "use strict";
 
+const { until } = require("../common/wait");
 const { DEFAULT_PATH, RELEASED_NODE_SETTINGS, compareOptions, pathOf } = require("./engine_options");
 const { serveOwnPort } = require("./own_port");
 const { Readiness } = require("./readiness");
 const { findConflict, registry } = require("./registry");
-const { until } = require("./wait");
 
 /** @import { Server } from "socket.io" */
-/** @import { Message } from "./frame" */
-/** @import { Link } from "./link" */
-/** @import { Settings } from "./options" */
+/** @import { Message } from "../nodes/frame" */
+/** @import { Link } from "../nodes/link" */
+/** @import { Settings } from "../options" */
 /** @import { Entry, Identity } from "./registry" */
 
 /** Time for which a server that listens, but has no `connection` handler, gets no clients. It may be about to add one. */
@@ -49,7 +49,7 @@ class Startup {
   #worker;
   #io;
 
-  /** @param {import("./worker").Worker} worker @param {Server} io */
+  /** @param {import("../worker").Worker} worker @param {Server} io */
   constructor(worker, io) {
     const { internals, settings } = worker;
     this.#worker = worker;

@@ -1,8 +1,8 @@
 // Follows one event of a client from its middleware until its listeners have finished and its ack is sent.
 "use strict";
 
-const { after } = require("./jobs");
-const { callListeners, emitEvent } = require("./listeners");
+const { after } = require("../common/jobs");
+const { callListeners, emitEvent } = require("../common/listeners");
 
 class Dispatch {
   #isAcked = false;
@@ -15,7 +15,7 @@ class Dispatch {
   #isProbablyOver;
   #inMiddleware;
 
-  /** @param {import("./binding").Binding} binding @param {string} name @param {import("./move/recording").Outcome} outcome */
+  /** @param {import("./binding").Binding} binding @param {string} name @param {import("../move/recording").Outcome} outcome */
   constructor(binding, name, outcome) {
     this.#binding = binding;
     this.#name = name;
@@ -66,7 +66,7 @@ class Dispatch {
     this.#onAck = () => client.jobs.delete(job) && endWatch?.();
   }
 
-  /** @param {Function[]} listeners @param {unknown[]} args @param {() => import("./promise_watch").PromiseWatch[]} action Calls the listeners. */
+  /** @param {Function[]} listeners @param {unknown[]} args @param {() => import("../common/promise_watch").PromiseWatch[]} action Calls the listeners. */
   #call(listeners, args, action) {
     const { guard } = this.#binding;
     const joins = guard?.joins;

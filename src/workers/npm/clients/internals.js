@@ -7,7 +7,7 @@ const { join } = require("node:path");
 const { buildRequest } = require("./connection");
 
 /** @import { Binding } from "./binding" */
-/** @import { Payload } from "./frame" */
+/** @import { Payload } from "../nodes/frame" */
 
 const SUPPORTED_VERSIONS = /^4\.[678]\./;
 const PRIVATE_MEMBERS = {

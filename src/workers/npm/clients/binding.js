@@ -1,15 +1,15 @@
 // Binds one of the program's sockets to its counterpart on a node.
 "use strict";
 
+const { after, quote } = require("../common/jobs");
+const { emitEvent } = require("../common/listeners");
+const { canonicalName, decodeRoom, encodeRooms, objectNames } = require("../common/rooms");
+const { deserialize, encodeData, tryJson } = require("../common/values");
 const { Dispatch } = require("./dispatch");
-const { after, quote } = require("./jobs");
-const { emitEvent } = require("./listeners");
-const { canonicalName, decodeRoom, encodeRooms, objectNames } = require("./rooms");
 const { SocketRelease } = require("./socket_release");
-const { deserialize, encodeData, tryJson } = require("./values");
 
-/** @import { Message, Payload } from "./frame" */
-/** @import { PromiseWatch } from "./promise_watch" */
+/** @import { Message, Payload } from "../nodes/frame" */
+/** @import { PromiseWatch } from "../common/promise_watch" */
 /**
  * @typedef {object} SocketOrigin
  * @property {number} id
@@ -45,7 +45,7 @@ class Binding {
   /** True while the node is not told of joins and leaves, because the set-up may still be refused. */
   defersRooms;
   release = new SocketRelease(this);
-  /** The outcome of the event that is being delivered. @type {import("./move/recording").Outcome | undefined} */
+  /** The outcome of the event that is being delivered. @type {import("../move/recording").Outcome | undefined} */
   #outcome;
   #isApplyingRemote = false;
   #canAck = true;
@@ -221,7 +221,7 @@ class Binding {
     this.#canAck = false;
   }
 
-  /** @param {unknown[]} data @param {number | undefined} id @param {import("./move/recording").Outcome} [outcome] Is filled in. */
+  /** @param {unknown[]} data @param {number | undefined} id @param {import("../move/recording").Outcome} [outcome] Is filled in. */
   deliverEvent(data, id, outcome) {
     this.#outcome = outcome;
     this.worker.internals.deliverEvent(this.socket, data, id);

@@ -13,7 +13,7 @@ function usesShutdownMessage(env) {
 
 /**
  * The time for which a stop can wait for handlers and acks before PM2 kills the process. Warns if that is less than `stopTimeout`.
- * @param {import("./options").Settings} settings @param {NodeJS.ProcessEnv} env
+ * @param {import("../options").Settings} settings @param {NodeJS.ProcessEnv} env
  */
 function limitStopTimeout({ stopTimeout, emitOnly, warn }, env) {
   if (env.pm_id === undefined || emitOnly) return stopTimeout;

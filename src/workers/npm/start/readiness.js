@@ -2,7 +2,7 @@
 // admission. An emitter sends no `ready`, and is admitted by `welcome`.
 "use strict";
 
-/** @import { Link } from "./link" */
+/** @import { Link } from "../nodes/link" */
 
 class Readiness {
   /** True once all nodes that the worker reaches have admitted it. */
@@ -14,7 +14,7 @@ class Readiness {
   #cluster;
   #outbox;
 
-  /** @param {import("./worker").Worker} worker */
+  /** @param {import("../worker").Worker} worker */
   constructor({ cluster, outbox }) {
     this.#cluster = cluster;
     this.#outbox = outbox;

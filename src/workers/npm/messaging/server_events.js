@@ -6,8 +6,8 @@ const { REQUEST_TIMEOUT_MS } = require("./outbox");
 /**
  * A node counts every worker as a receiver. One that the Redis adapter would not count acks at once, without a value: it lacks
  * the namespace, or it is still starting and has no listener yet.
- * @param {import("./worker").Worker} worker @param {import("./link").Link} link
- * @param {import("./frame").Message} message @param {import("./frame").Payload} payload
+ * @param {import("../worker").Worker} worker @param {import("../nodes/link").Link} link
+ * @param {import("../nodes/frame").Message} message @param {import("../nodes/frame").Payload} payload
  */
 function receiveServerEvent(worker, link, { ns, worker: sender, id }, payload) {
   const { internals, outbox, settings } = worker;

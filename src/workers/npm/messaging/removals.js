@@ -2,7 +2,7 @@
 // meanwhile, so the worker warns of it.
 "use strict";
 
-/** @import { Epoch } from "./generations" */
+/** @import { Epoch } from "../clients/generations" */
 
 class Removals {
   /** The last removal of each session, in the order of the sequence numbers. @type {Map<string, { sequence: number, generation?: number }>} */

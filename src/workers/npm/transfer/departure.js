@@ -3,9 +3,9 @@
 //   release ─▶ `restored` ─▶ sync with all nodes ─▶ compare the state ─▶ commit ─▶ `committed`
 "use strict";
 
-const { until } = require("./wait");
+const { until } = require("../common/wait");
 
-/** @import { Client } from "./client" */
+/** @import { Client } from "../clients/client" */
 /** @typedef {{ sync(): Promise<unknown>, onCommitted(client: Client): void }} DepartureListener */
 
 class Departure {
@@ -18,7 +18,7 @@ class Departure {
   #listener;
   #serverEvents;
 
-  /** @param {Client} client @param {Map<import("./binding").Binding, unknown>} captured @param {DepartureListener} listener */
+  /** @param {Client} client @param {Map<import("../clients/binding").Binding, unknown>} captured @param {DepartureListener} listener */
   constructor(client, captured, listener) {
     this.#client = client;
     this.#captured = captured;
@@ -28,7 +28,7 @@ class Departure {
     for (const binding of captured.keys()) binding.phase = "leaving";
   }
 
-  /** @param {import("./frame").Message} message */
+  /** @param {import("../nodes/frame").Message} message */
   receive({ type, lost }) {
     const client = this.#client;
     if (client.isClosed) return;

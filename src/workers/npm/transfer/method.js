@@ -5,8 +5,8 @@
 const { planLargeBatches } = require("./batch_plan");
 
 /** @import { Batch } from "./batch" */
-/** @import { Binding } from "./binding" */
-/** @import { Client } from "./client" */
+/** @import { Binding } from "../clients/binding" */
+/** @import { Client } from "../clients/client" */
 /** @import { Snapshot } from "./snapshot" */
 /**
  * A function that throws makes the client reconnect. The error's message continues a sentence after "because".
@@ -19,11 +19,11 @@ const { planLargeBatches } = require("./batch_plan");
  * @property {(client: Client, batch: Batch, snapshot: Snapshot, arrival: ArrivalFacts) => Promise<void>} rebuild Makes the sockets
  *   on the new worker. The other clients of the batch wait for this.
  * @property {(client: Client, snapshot: Snapshot) => Promise<void>} [verify] Throws if the new sockets lack something.
- * @property {(worker: import("./worker").Worker, to: import("./outbox").Selection) => void} [beforeDisconnect] Is called before
+ * @property {(worker: import("../worker").Worker, to: import("../messaging/outbox").Selection) => void} [beforeDisconnect] Is called before
  *   `disconnectSockets` reaches the nodes.
  * @property {(binding: Binding) => void} [onSetUp] Is called when a `connection` handler has returned, and when its promise has settled.
- * @property {(binding: Binding) => import("./move/guard").Guard} [guard]
- * @property {() => import("./move/rerun").Rerun | undefined} [currentRerun]
+ * @property {(binding: Binding) => import("../move/guard").Guard} [guard]
+ * @property {() => import("../move/rerun").Rerun | undefined} [currentRerun]
  */
 /**
  * The differences between the methods in the steps that they share.
@@ -48,10 +48,10 @@ const { planLargeBatches } = require("./batch_plan");
 /** The rules of a worker without a method, whose clients reconnect. @type {MoveRules} */
 const RECONNECT_RULES = { planBatches: planLargeBatches };
 
-/** Undefined if the clients reconnect in a deploy. @param {import("./options").Settings} settings @returns {MoveMethod | undefined} */
+/** Undefined if the clients reconnect in a deploy. @param {import("../options").Settings} settings @returns {MoveMethod | undefined} */
 function loadMoveMethod({ handover, move }) {
-  if (handover) return require("./handover/index").method;
-  return move && require("./move/index").loadMethod();
+  if (handover) return require("../handover/index").method;
+  return move && require("../move/index").loadMethod();
 }
 
 exports.RECONNECT_RULES = RECONNECT_RULES;
