@@ -78,9 +78,20 @@ impl Config {
 
     /// Checks the relations between settings, which would otherwise cause an error much later.
     pub(crate) fn check(&self) -> Result<(), Problem> {
-        let shown = value::duration::show;
-        let rule = |holds: bool, text: String| if holds { Ok(()) } else { Err(Problem::new(text)) };
+        self.check_addresses()?;
+        self.check_expected_nodes()?;
+        self.check_authentication()?;
+        self.check_timeouts()?;
+        self.check_nonzero_limits()?;
+        self.check_sizes()?;
+        self.check_disk_thresholds()?;
+        self.check_namespaces_and_origins()?;
+        self.check_tls()?;
+        self.proxies()?;
+        self.check_relayed_events()
+    }
 
+    fn check_addresses(&self) -> Result<(), Problem> {
         let addresses = [("client", self.client), ("admin", self.admin), ("peer", self.peer)];
         for (i, (a, left)) in addresses.iter().enumerate() {
             for (b, right) in &addresses[i + 1..] {
@@ -109,7 +120,10 @@ impl Config {
         rule(
             !self.peer.ip().is_unspecified() || self.advertise_peer.is_some(),
             format!("--peer {} is no address to connect to; say how others reach it with --advertise-peer", self.peer),
-        )?;
+        )
+    }
+
+    fn check_expected_nodes(&self) -> Result<(), Problem> {
         if let Some(expect) = self.expect {
             rule(expect >= 1, "--expect 0 is no cluster; leave it out to join one that exists".into())?;
             rule(
@@ -121,6 +135,10 @@ impl Config {
                 format!("--expect {expect} cannot come true: --join names only {}; name them all", self.join.len()),
             )?;
         }
+        Ok(())
+    }
+
+    fn check_authentication(&self) -> Result<(), Problem> {
         rule(
             self.auth != Some(Auth::Jwt) || !self.jwt.keys.is_empty(),
             "--auth jwt needs the keys that tokens are signed with: give their files with --jwt-keys. \
@@ -139,7 +157,11 @@ impl Config {
                  \"namespaces\" is good for: --rights-namespaces, where \"*\" stands for any characters",
                 pattern.map_or("", |name| name)
             ),
-        )?;
+        )
+    }
+
+    fn check_timeouts(&self) -> Result<(), Problem> {
+        let shown = value::duration::show;
         rule(
             self.node.isolation > self.node.timeout,
             format!(
@@ -174,6 +196,10 @@ impl Config {
         ] {
             rule(!time.is_zero(), format!("{name} must be longer than 0s"))?;
         }
+        Ok(())
+    }
+
+    fn check_nonzero_limits(&self) -> Result<(), Problem> {
         for (name, count) in [
             ("limits.sessions-per-user", self.limits.sessions_per_user),
             ("limits.connections-per-user", self.limits.connections_per_user),
@@ -196,6 +222,10 @@ impl Config {
                 format!("{name} = 0 does not mean \"no limit\": nothing would be kept or taken; write a large number"),
             )?;
         }
+        Ok(())
+    }
+
+    fn check_sizes(&self) -> Result<(), Problem> {
         rule(
             self.limits.text <= TEXT_BYTES_MAX,
             format!(
@@ -221,17 +251,28 @@ impl Config {
                 format!("{name} ({}) must hold at least one message of limits.text", value::bytes::show(&bytes)),
             )?;
         }
+        Ok(())
+    }
+
+    fn check_disk_thresholds(&self) -> Result<(), Problem> {
         rule(
             self.disk.warn <= self.disk.stop && (10..100).contains(&self.disk.stop),
             format!(
                 "disk.warn ({}%) must not be above disk.stop ({}%), and that is 10% to 99%",
                 self.disk.warn, self.disk.stop
             ),
-        )?;
+        )
+    }
+
+    fn check_namespaces_and_origins(&self) -> Result<(), Problem> {
         rule(!self.namespaces.is_empty(), "namespaces must name at least one, such as /".into())?;
         ServedNamespaces::new(self.namespaces.iter().map(String::as_str))
             .map_err(|why| Problem::new(format!("namespaces: {why}")))?;
         client::AllowedOrigins::new(&self.origins).map_err(|why| Problem::new(format!("origins: {why}")))?;
+        Ok(())
+    }
+
+    fn check_tls(&self) -> Result<(), Problem> {
         let peer_tls = &self.peer_tls;
         for (name, cert, key) in [
             ("tls", &self.tls.cert, &self.tls.key),
@@ -259,8 +300,10 @@ impl Config {
             "peer-tls goes with the cluster's secret, without which nodes do not encrypt: give every node the same \
              --cluster-secret-file"
                 .into(),
-        )?;
-        self.proxies()?;
+        )
+    }
+
+    fn check_relayed_events(&self) -> Result<(), Problem> {
         let taken = self.relay.iter().find(|name| reserved_names::is_reserved_event_name(name));
         rule(
             taken.is_none(),
@@ -270,4 +313,9 @@ impl Config {
             ),
         )
     }
+}
+
+/// Fails with the error `text` unless the rule holds.
+fn rule(holds: bool, text: String) -> Result<(), Problem> {
+    if holds { Ok(()) } else { Err(Problem::new(text)) }
 }
