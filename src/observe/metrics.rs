@@ -123,14 +123,15 @@ impl DeltaCounter {
 }
 
 /// Creates metrics and registers each of them.
-struct MetricFactory(Registry);
+#[derive(Default)]
+pub(crate) struct MetricFactory(Registry);
 
 impl MetricFactory {
-    fn counter(&self, name: &str, help: &str) -> IntCounter {
+    pub fn counter(&self, name: &str, help: &str) -> IntCounter {
         self.register(IntCounter::new(name, help))
     }
 
-    fn gauge(&self, name: &str, help: &str) -> IntGauge {
+    pub fn gauge(&self, name: &str, help: &str) -> IntGauge {
         self.register(IntGauge::new(name, help))
     }
 
@@ -142,16 +143,22 @@ impl MetricFactory {
         DeltaCounter { last: AtomicU64::new(0), counter: self.counter(name, help) }
     }
 
-    fn register<M: Collector + Clone + 'static>(&self, metric: prometheus::Result<M>) -> M {
+    pub fn register<M: Collector + Clone + 'static>(&self, metric: prometheus::Result<M>) -> M {
         let metric = metric.expect("names, labels and buckets are constants");
         self.0.register(Box::new(metric.clone())).expect("each name is made once");
         metric
+    }
+
+    /// The registered metrics in Prometheus' text format.
+    pub fn encode_text(&self) -> String {
+        // Encoding fails only for a metric without a name, and there is none.
+        TextEncoder::new().encode_to_string(&self.0.gather()).unwrap_or_default()
     }
 }
 
 impl Default for Metrics {
     fn default() -> Self {
-        let factory = MetricFactory(Registry::new());
+        let factory = MetricFactory::default();
         let gap = HistogramOpts::new(
             "moim_session_gap_seconds",
             "From a transport's loss to the same session live again on this node, by cause.",

@@ -233,7 +233,7 @@ pub async fn serve_metrics(State(node): State<Arc<Node>>) -> Response {
         certificates: node.certificates.clone(),
         problems: node.service_problems(),
     });
-    text.extend(node.workers.status().and_then(|workers| encode_worker_metrics(&workers).ok()));
+    text.extend(node.workers.status().map(|workers| encode_worker_metrics(&workers)));
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }
 
