@@ -29,7 +29,7 @@
 //     inbox, resolver             the order of their messages; the look-ups of their names
 //   common/
 //     listeners, promise_watch    the calls of the program's listeners, and the end of their promises
-//     jobs, wait                  work in progress; waits with a timeout
+//     jobs, wait, step_queue      work in progress; waits with a timeout; steps that run in order
 //     values, rooms               the encoding of the program's values; the names of rooms on the nodes
 "use strict";
 

@@ -3,6 +3,7 @@
 
 const { Jobs } = require("../common/jobs");
 const { isolate } = require("../common/listeners");
+const { StepQueue } = require("../common/step_queue");
 const { nextTurn, until } = require("../common/wait");
 const { admit } = require("./admission");
 const { Binding } = require("./binding");
@@ -28,16 +29,13 @@ class Client {
   /** @type {import("./connection").ClientRequest} */
   request;
   lastEventAt = -Infinity;
-  /** True while messages wait for an earlier step. */
-  isBlocked = false;
   /** True once the client has left this worker. */
   isClosed = false;
   /** True while a timeout runs that a rerun has started. The last worker may have cleared the original. */
   isInRestartedTimeout = false;
   #isAllowed = false;
   #closeReason = "transport close";
-  /** @type {[Message, Payload][]} */
-  #queue = [];
+  #steps = new StepQueue();
 
   /** @param {import("../worker").Worker} worker @param {import("../nodes/link").Link} link @param {number} id */
   constructor(worker, link, id) {
@@ -64,16 +62,13 @@ class Client {
   }
 
   /** Makes later messages wait for a step. @param {Promise<unknown> | void} step */
-  async blockOn(step) {
-    this.isBlocked = true;
-    await step;
-    while (this.#queue.length > 0) {
-      for (const [message, payload] of this.#queue.splice(0)) {
-        isolate(() => (step = this.#handle(message, payload)));
-        if (step) await step;
-      }
-    }
-    this.isBlocked = false;
+  blockOn(step) {
+    return this.#steps.blockOn(step);
+  }
+
+  /** True while messages wait for an earlier step. */
+  get isBlocked() {
+    return this.#steps.isBlocked;
   }
 
   /** @param {Message} message @param {Payload} payload */
@@ -85,9 +80,7 @@ class Client {
     // A handler may wait for an ack while the client arrives and its events wait, or after it has left.
     const acking = message.type === "socket_ack" ? this.bindings.get(message.socket) : undefined;
     if (acking && (acking.hasMoved || this.isClosed)) return acking.receiveAck(payload, message.id);
-    if (this.isBlocked) return void this.#queue.push([message, payload]);
-    const step = this.#handle(message, payload);
-    if (step) void this.blockOn(step);
+    this.#steps.run(() => this.#handle(message, payload));
   }
 
   /** @param {Message} message @param {Payload} [payload] */

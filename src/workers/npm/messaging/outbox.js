@@ -5,7 +5,7 @@
 // all later ones.
 "use strict";
 
-const { isolate } = require("../common/listeners");
+const { StepQueue } = require("../common/step_queue");
 const { until, within } = require("../common/wait");
 const { encodeFrame } = require("../nodes/frame");
 const { Producer } = require("./producer");
@@ -33,9 +33,7 @@ class Outbox {
   usesLog = false;
   /** Sockets whose data may have changed. It is saved before the next output. @type {Set<{ saveData(): void }>} */
   #dirty = new Set();
-  /** @type {(() => Promise<unknown> | void)[]} */
-  #steps = [];
-  #isBlocked = false;
+  #steps = new StepQueue();
   #isExiting = false;
   #isRepeated = false;
   #lastId = 0;
@@ -64,10 +62,9 @@ class Outbox {
   /** Runs a step after the earlier ones. If it returns a promise, later ones wait for that. @param {() => Promise<unknown> | void} step */
   enqueue(step) {
     this.#saveData();
-    if (this.#isBlocked) return void this.#steps.push(step);
-    const blocker = step();
-    if (blocker) void this.#block(blocker);
-    if (this.#isExiting) for (const link of this.#cluster.links) link.flush();
+    const runsAtOnce = !this.#steps.isBlocked;
+    this.#steps.run(step);
+    if (runsAtOnce && this.#isExiting) for (const link of this.#cluster.links) link.flush();
   }
 
   /** @param {Target} link @param {Message} message @param {Payload} [payload] */
@@ -96,7 +93,7 @@ class Outbox {
     this.#isExiting = true;
     this.#saveData();
     for (const link of links) link.flush();
-    return !this.#isBlocked && this.producer.hasSentAll && links.every((link) => link.isFlushed);
+    return !this.#steps.isBlocked && this.producer.hasSentAll && links.every((link) => link.isFlushed);
   }
 
   /** @param {Message} operation @param {Payload} [payload] */
@@ -206,19 +203,6 @@ class Outbox {
     const id = message.id ?? this.nextId();
     this.#write(link, encodeFrame({ ...message, id }, payload));
     return this.#linksOf(link).map((each) => each.response(id));
-  }
-
-  /** @param {Promise<unknown> | void} blocker */
-  async #block(blocker) {
-    this.#isBlocked = true;
-    await blocker;
-    while (this.#steps.length > 0) {
-      for (const step of this.#steps.splice(0)) {
-        isolate(() => (blocker = step()));
-        if (blocker) await blocker;
-      }
-    }
-    this.#isBlocked = false;
   }
 
   #saveData() {
