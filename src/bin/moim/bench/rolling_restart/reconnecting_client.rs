@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::super::{
     BenchClient, BenchConnectTarget,
-    client::{ClientResumeState, ReceivedBenchPacket, event_recovery_offset},
+    client::{ClientResumeState, ReceivedBenchPacket, event_recovery_offset, is_ok_ack},
     result_figures::LatencyHistogram,
 };
 
@@ -102,7 +102,7 @@ impl ReconnectingClient {
                 packet = client.next_packet() => match packet {
                     Ok(ReceivedBenchPacket::Event(body)) => self.record_event(&body),
                     Ok(ReceivedBenchPacket::Ack { id, body }) => {
-                        if let Some(message) = unacked.remove(&id).filter(|_| body.contains("\"ok\":true")) {
+                        if let Some(message) = unacked.remove(&id) && is_ok_ack(&body) {
                             let mut acked = self.run.acked.lock();
                             acked.insert(message, self.room_number());
                         }
