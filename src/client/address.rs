@@ -107,7 +107,9 @@ mod tests {
         values: &[&'static str],
     ) -> String {
         let mut headers = HeaderMap::new();
-        values.iter().for_each(|value| _ = headers.append(header, HeaderValue::from_static(value)));
+        for value in values {
+            headers.append(header, HeaderValue::from_static(value));
+        }
         proxies.client_address(SocketAddr::new(peer.parse().unwrap(), 7), &headers).to_string()
     }
 

@@ -185,7 +185,8 @@ where
                         (&PostError::TooLong(bytes), None) => {
                             transport::log_oversized_packet("unknown", client, bytes, bytes_max)
                         }
-                        (_, found) => _ = found.inspect(|(_, transport)| transport.cut()),
+                        (_, Some((_, transport))) => transport.cut(),
+                        (_, None) => {}
                     }
                     return why.response(bytes_max);
                 }
@@ -252,7 +253,9 @@ where
             Some(check) => check(&parts, client).await,
             None => None,
         };
-        cors.map(|decision| parts.extensions.insert(decision));
+        if let Some(decision) = cors {
+            parts.extensions.insert(decision);
+        }
         let transport =
             self.transports.open(InitialTransport::Polling, client, self.max_payload, self.close_session.clone());
         transport.set_pending_session_permit(permit);
@@ -270,7 +273,9 @@ where
         transport.register_polling_ids(PollingIds { secret, internal });
         let length = open.len();
         let mut response = long_poll::uncached_text_response(Body::from(open), length);
-        cors.map(|decision| response.extensions_mut().insert(decision));
+        if let Some(decision) = cors {
+            response.extensions_mut().insert(decision);
+        }
         response
     }
 

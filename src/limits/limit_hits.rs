@@ -77,7 +77,9 @@ impl Default for LimitHits {
         );
         let counter = IntCounterVec::new(opts, &["limit"]).expect("name and label are constants");
         // Each label value is used once here, because a value that was never used is missing from the output.
-        ClientLimit::ALL.iter().for_each(|limit| _ = counter.with_label_values(&[limit.as_str()]));
+        for limit in ClientLimit::ALL {
+            counter.with_label_values(&[limit.as_str()]);
+        }
         Self(Arc::new(LimitHitsInner { counter, tallies: Mutex::default() }))
     }
 }

@@ -126,7 +126,9 @@ impl OutboundEditor {
         self.connects.record_outbound(packet);
         let mut substitutions = self.substitutions.lock();
         let found = substitutions.iter().enumerate().find_map(|(n, each)| Some((n, each.apply(packet)?)));
-        found.as_ref().inspect(|(n, _)| _ = substitutions.swap_remove(*n));
+        if let Some((n, _)) = &found {
+            substitutions.swap_remove(*n);
+        }
         if substitutions.is_empty() {
             // The buffer is freed, because most clients need none after their CONNECT reply.
             substitutions.shrink_to_fit();

@@ -48,7 +48,9 @@ impl AdminConnections {
                 .iter()
                 .filter(|connection| !connection.evicted.is_cancelled())
                 .min_by_key(|connection| connection.last_active);
-            idlest.inspect(|connection| connection.evicted.cancel());
+            if let Some(connection) = idlest {
+                connection.evicted.cancel();
+            }
         }
         let (id, evicted) = (all.next_activity_sequence(), CancellationToken::new());
         all.open.push(AdminConnectionEntry { id, last_active: id, evicted: evicted.clone() });

@@ -70,13 +70,19 @@ pub struct HistoryEntry {
     reactions: Option<BTreeMap<String, u64>>,
 }
 
-fn entry_with_reactions(state: &Replicated, ns: &Namespace, room: &Room, entry: RoomEntry) -> (RoomEntry, Reactions) {
-    let reactions = state.reactions(ns, room, &entry, None);
-    (entry, reactions)
+/// An entry and its reactions, from one read of the state.
+struct EntryWithReactions {
+    entry: RoomEntry,
+    reactions: Reactions,
 }
 
-impl From<(RoomEntry, Reactions)> for HistoryEntry {
-    fn from((entry, Reactions { counts, .. }): (RoomEntry, Reactions)) -> Self {
+fn entry_with_reactions(state: &Replicated, ns: &Namespace, room: &Room, entry: RoomEntry) -> EntryWithReactions {
+    let reactions = state.reactions(ns, room, &entry, None);
+    EntryWithReactions { entry, reactions }
+}
+
+impl From<EntryWithReactions> for HistoryEntry {
+    fn from(EntryWithReactions { entry, reactions }: EntryWithReactions) -> Self {
         let (what, deleted) = match entry.what {
             RoomEntryBody::Message { .. } | RoomEntryBody::Object { .. } | RoomEntryBody::Changed { .. } => {
                 ("message", None)
@@ -100,7 +106,8 @@ impl From<(RoomEntry, Reactions)> for HistoryEntry {
             what,
             deleted,
             edited: entry.what.edited_at(),
-            reactions: Some(counts.into_iter().collect::<BTreeMap<_, _>>()).filter(|counts| !counts.is_empty()),
+            reactions: Some(reactions.counts.into_iter().collect::<BTreeMap<_, _>>())
+                .filter(|counts| !counts.is_empty()),
         }
     }
 }
@@ -127,7 +134,7 @@ pub async fn list_messages(
     })?;
     Ok(entries.map(|(entries, more)| {
         let end = if after.is_some() { entries.last() } else { entries.first() };
-        let next = end.filter(|_| more).map(|(entry, _)| entry.position.to_string());
+        let next = end.filter(|_| more).map(|end| end.entry.position.to_string());
         HistoryResponse { messages: entries.into_iter().map(HistoryEntry::from).collect(), more, next }
     }))
 }

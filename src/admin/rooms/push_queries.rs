@@ -97,7 +97,7 @@ pub async fn list_unread_messages(
     let (mut messages, mut bytes, mut own) = (Vec::new(), 0, 0);
     while messages.len() < limit && bytes < UNREAD_PAGE_BYTES_MAX && own < OWN_MESSAGES_MAX {
         let Some((id, room)) = heads.pop_first() else { break };
-        match store.read(|state| message_of_other_user(state, (&ns, room), id, &user)) {
+        match store.read(|state| message_of_other_user(state, &ns, room, id, &user)) {
             Some(message) => {
                 bytes += message.get().len();
                 messages.push(message);
@@ -114,7 +114,8 @@ pub async fn list_unread_messages(
 
 fn message_of_other_user(
     state: &State,
-    (ns, room): (&Namespace, &Room),
+    ns: &Namespace,
+    room: &Room,
     id: Position,
     user: &User,
 ) -> Option<Box<RawValue>> {

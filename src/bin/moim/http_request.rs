@@ -76,7 +76,9 @@ pub async fn download_body(
         };
         while let Some(frame) = timeout(timeouts.chunk, body.frame()).await.map_err(|_| DOWNLOAD_TIMED_OUT)? {
             let frame = frame.map_err(|error| format!("the response was cut off: {error}"))?;
-            frame.data_ref().map_or(Ok(()), |bytes| on_chunk(bytes))?;
+            if let Some(bytes) = frame.data_ref() {
+                on_chunk(bytes)?;
+            }
         }
         Ok((StatusCode::OK, Bytes::new()))
     };

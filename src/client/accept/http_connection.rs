@@ -76,7 +76,8 @@ pub(super) async fn serve_http_connection<S>(
     service: S,
     gate: AdmissionGate,
     limits: ClientPortLimits,
-    (idle_state, app_requests): (ConnectionIdleState, JobTracker),
+    idle_state: ConnectionIdleState,
+    app_requests: JobTracker,
 ) -> FinishedHttpConnection
 where
     S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible> + Clone + Send + Sync + 'static,
@@ -148,7 +149,9 @@ where
             if let OriginVerdict::Allowed(mut headers) = verdict {
                 origins::apply_program_decision(&response, &mut headers);
                 // `Vary` is a list, and the response may have one already.
-                headers.remove(VARY).into_iter().for_each(|vary| _ = response.headers_mut().append(VARY, vary));
+                if let Some(vary) = headers.remove(VARY) {
+                    response.headers_mut().append(VARY, vary);
+                }
                 response.headers_mut().extend(headers);
             }
             if peer_kind != ConnectionOpenerKind::Node && response.status() != StatusCode::SWITCHING_PROTOCOLS {

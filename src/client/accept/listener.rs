@@ -242,7 +242,8 @@ pub async fn serve_client_port<S>(
                         service,
                         gate,
                         limits,
-                        (idle_state, app_requests),
+                        idle_state,
+                        app_requests,
                     )
                     .await,
                 ),

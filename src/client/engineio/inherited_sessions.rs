@@ -75,7 +75,9 @@ where
         transport.set_address_slot(Some(address_slot));
         transport.outbound_editor().add_substitution(PacketSubstitution::DropOpen);
         transport.outbound_editor().set_needs_close_frame(needs_close_frame(request.uri(), request.headers()));
-        connects.iter().for_each(|packet| _ = transport.outbound_editor().connects.record_inbound(packet));
+        for packet in &connects {
+            transport.outbound_editor().connects.record_inbound(packet);
+        }
         transport.attach_websocket(&connection, client, proxied_id.is_some());
         if let Some(secret) = proxied_id {
             // socketioxide's internal id is not known here, and only a polling session needs it.

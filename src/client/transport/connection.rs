@@ -310,7 +310,9 @@ impl Connection {
         if std::mem::replace(&mut self.lock().has_ended, true) {
             return;
         }
-        self.transport().inspect(|transport| transport.mark_ended());
+        if let Some(transport) = self.transport() {
+            transport.mark_ended();
+        }
         self.0.closed.cancel();
     }
 }

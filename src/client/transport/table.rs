@@ -95,7 +95,9 @@ impl Transports {
     ) -> Transport {
         let mut tables = self.lock();
         tables.last_id += 1;
-        tables.opened.get_mut(initial as usize).into_iter().for_each(|opened| *opened += 1);
+        if let Some(opened) = tables.opened.get_mut(initial as usize) {
+            *opened += 1;
+        }
         let transport =
             Transport::new(tables.last_id, peer, packet_max, self.rates.clone(), hangup, Arc::downgrade(&self.tables));
         tables.all.insert(transport.id(), transport.clone());
@@ -189,7 +191,9 @@ impl TransportTables {
 
     pub fn remove(&mut self, id: u64, ids: Option<PollingIds>) {
         self.all.remove(&id);
-        ids.and_then(|ids| self.by_secret.remove(&ids.secret));
+        if let Some(ids) = ids {
+            self.by_secret.remove(&ids.secret);
+        }
     }
 }
 

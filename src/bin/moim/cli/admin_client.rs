@@ -59,6 +59,14 @@ pub struct AdminClient {
     authorization: Option<HeaderValue>,
 }
 
+/// The response of one node.
+struct AdminResponse<'a> {
+    status: StatusCode,
+    body: Bytes,
+    /// Address of the node that has responded.
+    address: &'a str,
+}
+
 /// Formats the addresses as another command takes them after `--admin`.
 impl fmt::Display for AdminClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -105,17 +113,17 @@ impl AdminClient {
     /// Reads the status from the first member of a cluster, or else from the first node that responds.
     pub async fn status_and_responder<T: DeserializeOwned>(&self) -> Result<(T, &str), CliError> {
         let first = self.request(Method::GET, STATUS_PATH).await?;
-        let (_, body, responder) = &first;
-        if is_status_of_non_member(body) {
-            for address in self.addresses.iter().skip_while(|address| address != responder).skip(1) {
-                if let Ok((StatusCode::OK, body, _)) = self.at_address(address).request(Method::GET, STATUS_PATH).await
-                    && !is_status_of_non_member(&body)
+        let responder = first.address;
+        if is_status_of_non_member(&first.body) {
+            for address in self.addresses.iter().skip_while(|address| *address != responder).skip(1) {
+                if let Ok(response) = self.at_address(address).request(Method::GET, STATUS_PATH).await
+                    && response.status == StatusCode::OK
+                    && !is_status_of_non_member(&response.body)
                 {
-                    return Ok((Self::read_json_response(STATUS_PATH, (StatusCode::OK, body, address))?, address));
+                    return Ok((Self::read_json_response(STATUS_PATH, response)?, address));
                 }
             }
         }
-        let responder = *responder;
         Ok((Self::read_json_response(STATUS_PATH, first)?, responder))
     }
 
@@ -127,7 +135,7 @@ impl AdminClient {
     /// Like [`AdminClient::get_json`], but returns `None` for status 404.
     pub async fn get_json_if_found<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, CliError> {
         match self.request(Method::GET, path).await? {
-            (StatusCode::NOT_FOUND, ..) => Ok(None),
+            AdminResponse { status: StatusCode::NOT_FOUND, .. } => Ok(None),
             response => Self::read_json_response(path, response).map(Some),
         }
     }
@@ -136,14 +144,14 @@ impl AdminClient {
     /// that it does not know.
     pub async fn get_json_with_fallback<T: DeserializeOwned>(&self, path: &str, fallback: &str) -> Result<T, CliError> {
         match self.request(Method::GET, path).await? {
-            (StatusCode::BAD_REQUEST, ..) => self.get_json(fallback).await,
+            AdminResponse { status: StatusCode::BAD_REQUEST, .. } => self.get_json(fallback).await,
             response => Self::read_json_response(path, response),
         }
     }
 
     fn read_json_response<T: DeserializeOwned>(
         path: &str,
-        (status, body, address): (StatusCode, Bytes, &str),
+        AdminResponse { status, body, address }: AdminResponse<'_>,
     ) -> Result<T, CliError> {
         if !status.is_success() {
             return Err(CliError::failed(format!(
@@ -160,7 +168,7 @@ impl AdminClient {
 
     /// Sends `POST path`. Status 409 means that the cluster refuses; the error then has its reason.
     pub async fn post(&self, path: &str) -> Result<(), CliError> {
-        let (status, body, address) = self.request(Method::POST, path).await?;
+        let AdminResponse { status, body, address } = self.request(Method::POST, path).await?;
         check_http_status(status, &body, || format!("{address} responds to POST {path}"))
     }
 
@@ -183,10 +191,12 @@ impl AdminClient {
         let node = self.at_address(self.status_and_responder::<ClusterStatus>().await?.1);
         let response = node.send_with_failover(Method::DELETE, path, Bytes::new(), DELETION_TIMEOUT).await;
         match response {
-            Ok((status @ StatusCode::SERVICE_UNAVAILABLE, body, _)) => {
+            Ok(AdminResponse { status: status @ StatusCode::SERVICE_UNAVAILABLE, body, .. }) => {
                 Err(unfinished_deletion(describe_http_error(status, &body)))
             }
-            Ok((status @ StatusCode::NOT_FOUND, body, _)) => Err(CliError::failed(describe_http_error(status, &body))),
+            Ok(AdminResponse { status: status @ StatusCode::NOT_FOUND, body, .. }) => {
+                Err(CliError::failed(describe_http_error(status, &body)))
+            }
             Ok(response) => Self::read_change_response(&Method::DELETE, path, response),
             Err(why) => Err(unfinished_deletion(why)),
         }
@@ -225,9 +235,10 @@ impl AdminClient {
         let deadline = tokio::time::Instant::now() + IDEMPOTENT_RETRY_TIMEOUT;
         loop {
             let response = self.send_with_failover(method.clone(), path, body.clone(), MEMBERSHIP_CHANGE_TIMEOUT).await;
-            let is_transient = matches!(response, Err(_) | Ok((StatusCode::SERVICE_UNAVAILABLE, ..)));
+            let is_transient =
+                matches!(response, Err(_) | Ok(AdminResponse { status: StatusCode::SERVICE_UNAVAILABLE, .. }));
             let responder =
-                response.as_ref().ok().and_then(|(.., from)| self.addresses.iter().position(|it| it == from));
+                response.as_ref().ok().and_then(|response| self.addresses.iter().position(|it| it == response.address));
             let result = response.and_then(|response| Self::read_change_response(&method, path, response));
             self.addresses.rotate_left(responder.unwrap_or_default() + usize::from(is_transient));
             if !is_transient || tokio::time::Instant::now() >= deadline {
@@ -240,7 +251,7 @@ impl AdminClient {
     fn read_change_response<T: DeserializeOwned>(
         method: &Method,
         path: &str,
-        (status, body, address): (StatusCode, Bytes, &str),
+        AdminResponse { status, body, address }: AdminResponse<'_>,
     ) -> Result<T, CliError> {
         if status == StatusCode::NOT_FOUND {
             return Err(CliError::Usage(
@@ -253,7 +264,7 @@ impl AdminClient {
         })
     }
 
-    async fn request(&self, method: Method, path: &str) -> Result<(StatusCode, bytes::Bytes, &str), CliError> {
+    async fn request(&self, method: Method, path: &str) -> Result<AdminResponse<'_>, CliError> {
         self.send_with_failover(method, path, Bytes::new(), ADMIN_REQUEST_TIMEOUT).await
     }
 
@@ -265,7 +276,7 @@ impl AdminClient {
         path: &str,
         body: Bytes,
         timeout: Duration,
-    ) -> Result<(StatusCode, Bytes, &str), CliError> {
+    ) -> Result<AdminResponse<'_>, CliError> {
         let (mut tried, mut has_response) = (Vec::new(), false);
         let extra = HttpRequestOptions { body, authorization: self.authorization.clone() };
         for address in &self.addresses {
@@ -277,7 +288,7 @@ impl AdminClient {
                         describe_http_error(status, &body)
                     ));
                 }
-                Ok((status, body)) => return Ok((status, body, address)),
+                Ok((status, body)) => return Ok(AdminResponse { status, body, address }),
                 Err(why) => tried.push(why),
             }
         }

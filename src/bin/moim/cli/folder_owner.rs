@@ -11,6 +11,12 @@ use moim_raft::disk::{folder_marker, identity};
 
 use super::CliError;
 
+#[derive(Clone, Copy)]
+struct Owner {
+    user: u32,
+    group: u32,
+}
+
 /// Changes the owner of a node's folder, its contents and its marker to the owner of the folder, or of its parent if
 /// the folder is root's. Changes nothing if this process is not root, or there is no node in the folder.
 pub fn chown_data_folder(data: &Path) -> Result<(), CliError> {
@@ -31,22 +37,22 @@ pub fn chown_data_folder(data: &Path) -> Result<(), CliError> {
 }
 
 /// User and group of the folder, or else of its parent; `None` if both are root's.
-fn find_folder_owner(data: &Path) -> io::Result<Option<(u32, u32)>> {
+fn find_folder_owner(data: &Path) -> io::Result<Option<Owner>> {
     let data = data.canonicalize()?;
     for dir in data.ancestors().take(2) {
         let found = fs::metadata(dir)?;
         if found.uid() != 0 {
-            return Ok(Some((found.uid(), found.gid())));
+            return Ok(Some(Owner { user: found.uid(), group: found.gid() }));
         }
     }
     Ok(None)
 }
 
-fn chown_recursive(path: &Path, (user, group): (u32, u32)) -> io::Result<()> {
+fn chown_recursive(path: &Path, owner: Owner) -> io::Result<()> {
     if fs::symlink_metadata(path)?.is_dir() {
         for inner in fs::read_dir(path)? {
-            chown_recursive(&inner?.path(), (user, group))?;
+            chown_recursive(&inner?.path(), owner)?;
         }
     }
-    lchown(path, Some(user), Some(group))
+    lchown(path, Some(owner.user), Some(owner.group))
 }

@@ -128,7 +128,9 @@ pub async fn upgrade_node(
     }
     let no_response = match poller.client().request_upgrade(name).await {
         Ok(response) => {
-            response["admin"].as_str().inspect(|address| poller.expect_address(address));
+            if let Some(address) = response["admin"].as_str() {
+                poller.expect_address(address);
+            }
             None
         }
         // The response may be lost with the process.

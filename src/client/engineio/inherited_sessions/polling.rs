@@ -106,7 +106,9 @@ where
         on_registered();
         let (editor, connects) =
             (transport.outbound_editor(), namespaces.iter().map(|ns| connect_packet(ns)).collect::<Vec<_>>());
-        connects.iter().for_each(|packet| _ = editor.connects.record_inbound(packet));
+        for packet in &connects {
+            editor.connects.record_inbound(packet);
+        }
         let connects = polling_body::join_packets(connects.iter().map(Vec::as_slice));
         send_to_socketioxide(&mut self.inner, synthetic_polling_request(Method::POST, internal, connects.into()))
             .await?;

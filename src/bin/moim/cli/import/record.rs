@@ -49,15 +49,15 @@ impl Record {
             _ => Some("room"),
         };
         used.extend(room_field);
-        let name = |field| (field, object.get_non_null(field));
+        let room_json = room_field.and_then(|field| object.get_non_null(field));
         let record = Self {
             room: (
-                parse_name(name(ns_field), Some(ns), Namespace::new)?,
-                parse_name(room_field.map_or(("room", None), name), room, Room::new)?,
+                parse_name(ns_field, object.get_non_null(ns_field), Some(ns), Namespace::new)?,
+                parse_name("room", room_json, room, Room::new)?,
             ),
             user: match object.get("user") {
                 Some("null") => User::SERVER,
-                _ => parse_name(name("user"), None, User::new)?,
+                _ => parse_name("user", object.get_non_null("user"), None, User::new)?,
             },
             text: minify_json(required("text")?),
             micros: parse_micros(required(time_field)?)?,
@@ -81,7 +81,8 @@ impl Record {
 }
 
 fn parse_name<T>(
-    (field, json): (&str, Option<&str>),
+    field: &str,
+    json: Option<&str>,
     default: Option<&str>,
     new: fn(String) -> Option<T>,
 ) -> Result<T, String> {
