@@ -5,6 +5,7 @@ pub mod client_count_history;
 pub mod dashboard_page_and_cors;
 pub mod deploy_summary;
 pub mod status;
+#[doc(hidden)]
 pub mod status_types;
 mod worker_metrics;
 mod worker_warnings;

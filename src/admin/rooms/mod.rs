@@ -2,6 +2,7 @@
 
 pub mod direct_messages;
 pub mod import;
+#[doc(hidden)]
 pub mod import_types;
 pub mod message_edit;
 pub mod messages;
