@@ -19,25 +19,23 @@ use crate::{
             socket_handlers::{ConnectPhase, OnEvent, SocketHandlers},
         },
         budget::UserBudgets,
-        delivery::{
-            lost_sessions::PendingSessionLosses,
-            seat::{AckOrderSlot, Seat, SeatGone, SeatWriteOutcome},
-            seats::{PendingAttachGuard, Seats},
-        },
+        delivery::seats::{PendingAttachGuard, Seats},
         external::{commit_change::ExternalChangeError, emit::EmitRequest, post_message::ExternalMessage},
         request::{
             app_event::{AppHandlerEvent, SocketEnd},
             event_queue::ClientEvent,
             read_marks::PendingReadMarks,
         },
-        wire::{
-            refusal::ChatRefusal,
-            server_events::{EventEncoder, EventEncodings, room_summary::SummaryEvent},
-        },
+        wire::{refusal::ChatRefusal, server_events::room_summary::SummaryEvent},
     },
     client::{Transport, TrustedProxies},
     node::upgrade::PendingUpgradeExec,
     protocol::EventKind,
+    session::{
+        lost_sessions::PendingSessionLosses,
+        offsets::{EventEncoder, EventEncodings},
+        seat::{AckOrderSlot, Seat, SeatGone, SeatWriteOutcome},
+    },
     socketio::{AckHandle, EncodedEvent, SocketSink},
     workarounds::preframed_events::BurstCache,
 };
@@ -120,19 +118,19 @@ pub mod chat {
     }
     pub mod event {
         pub use crate::chat::wire::server_events::{
-            ERROR_EVENT as ERROR, EmojiCounts as Counts, EventEncoder as Encoder, Message,
-            ReactionAck as ReactionCounts, ReadyPayload as Ready, drain_notice as drain, error,
-            member_count_event as members, message_change_event as change, message_json as message,
+            ERROR_EVENT as ERROR, EmojiCounts as Counts, Message, ReactionAck as ReactionCounts, ReadyPayload as Ready,
+            error, member_count_event as members, message_change_event as change, message_json as message,
             message_json_with_reactions as message_with, missed_changes_event as missed, ok_ack as ok, presence, ready,
             refusal_ack as refused, refusal_json as refusal, relayed_event_body as relayed, to_raw_json as raw,
             typing_body,
         };
+        pub use crate::session::{graceful_close::drain_notice as drain, offsets::EventEncoder as Encoder};
     }
     pub mod growth {
         pub use crate::chat::budget::UserBudgets as HistoryGrowth;
     }
     pub mod loss {
-        pub use crate::chat::delivery::lost_sessions::PendingSessionLosses as Losses;
+        pub use crate::session::lost_sessions::PendingSessionLosses as Losses;
     }
     pub mod marks {
         pub use crate::chat::request::read_marks::PendingReadMarks as Marks;
@@ -141,11 +139,9 @@ pub mod chat {
         pub use crate::chat::delivery::player::{PlayObservers as Records, play};
     }
     pub mod seat {
-        pub use crate::chat::{
-            delivery::seat::{
-                AckOrderSlot as CommandTurn, Seat, SeatBounds, SeatGone as Gone, SeatWriteOutcome as Fill,
-            },
-            wire::server_events::EventEncodings as Played,
+        pub use crate::session::{
+            offsets::EventEncodings as Played,
+            seat::{AckOrderSlot as CommandTurn, Seat, SeatBounds, SeatGone as Gone, SeatWriteOutcome as Fill},
         };
     }
     pub mod seats {
@@ -198,8 +194,8 @@ pub mod chat_connect {
         crate::chat::connect::register_namespace(chat, io, ns, &Default::default())
     }
 
-    pub use crate::chat::{
-        connect::register_unserved_fallback as register_unserved, wire::connect_error::ConnectRefusal as Final,
+    pub use crate::{
+        chat::connect::register_unserved_fallback as register_unserved, session::connect_error::ConnectRefusal as Final,
     };
 }
 
@@ -303,6 +299,7 @@ impl TokenRefusal {
 impl Chat {
     #[doc(hidden)] pub async fn change(&self, command: Command) -> Result<AppliedCommand, ExternalChangeError> { self.commit_external_change(command).await }
     #[doc(hidden)] pub fn end_left(&self) { self.end_orphaned_sessions() }
+    #[doc(hidden)] pub fn end_session(&self, epoch: SessionEpoch) { self.sessions.end_session(epoch) }
     #[doc(hidden)] pub fn give_up(&self, seat: &Seat) { self.release_seat(seat) }
     #[doc(hidden)] pub async fn post(&self, command: Command, by: &str) -> Result<(Position, Stamp), ExternalChangeError> { self.post_message(command, by).await }
     #[doc(hidden)] pub fn typing(&self, ns: &Namespace, room: &Room, user: &User, from: &Sid) -> Result<(), ChatRefusal> { self.send_typing(ns, room, user, from) }

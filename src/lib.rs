@@ -77,6 +77,7 @@ pub mod packet;
 mod peer;
 mod protocol;
 pub mod server;
+mod session;
 #[doc(hidden)]
 pub mod socketio;
 #[doc(hidden)]

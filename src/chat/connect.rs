@@ -18,25 +18,21 @@
 //! | --- | --- |
 //! | `namespace_registration` | registers the middleware and the handler in socketioxide's namespaces |
 //! | `identity`, `authenticate` | reads the identity that the client claims, and verifies it |
-//! | `connect_rate`, `user_limit` | limits on connects per second, and on the connections of one user |
+//! | `user_limit` | the limit on the connections of one user |
 //! | `admission` | runs the application's admission checks |
 //! | `refused_sessions` | counts refusals, and delays that of a client with a session during a deploy |
 //! | `attach_session` | opens a session, or resumes the client's earlier one |
-//! | `replay`, `transport_loss_cause` | the events that a returning client missed; the time and cause of its absence |
+//! | `replay` | encodes the events that a returning client missed |
 //! | `inherited_seats` | sessions that are inherited with their connection in an upgrade in place |
-//! | `resume_barrier` | lets inherited sessions share their commits |
 
 mod admission;
 mod attach_session;
 mod authenticate;
-pub(super) mod connect_rate;
 pub(crate) mod identity;
 pub(crate) mod inherited_seats;
 mod namespace_registration;
 pub(super) mod refused_sessions;
 mod replay;
-pub(crate) mod resume_barrier;
-mod transport_loss_cause;
 mod user_limit;
 
 use std::{convert::Infallible, panic::AssertUnwindSafe, sync::Arc, time::Duration};
@@ -60,13 +56,20 @@ use self::{
 use super::{
     Chat,
     app::{SocketHandlers, admission_check::AdmittedData, socket_handlers::ConnectPhase},
-    delivery::seat::{Seat, SeatGone},
     request::event_queue,
-    wire::{connect_error::ConnectRefusal, random_ids::random_bytes, refusal, refusal::ChatRefusal, server_events},
+    wire::{
+        refusal::{self, ChatRefusal},
+        server_events,
+    },
 };
 use crate::{
     client::Transport,
     limits::outcomes::ClientCause,
+    session::{
+        connect_error::ConnectRefusal,
+        random_ids::random_bytes,
+        seat::{Seat, SeatGone},
+    },
     socketio::{PeerAdapter, SocketRef, SocketSink, SocketStateSaver, service, socket_disconnect},
     workarounds::connect_reply,
 };

@@ -73,14 +73,22 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use self::{
     app::AppHandlers,
     budget::{UserBudget, UserBudgets},
-    connect::connect_rate::{ConnectLimiter, UnservedNamespaceLimiter},
-    delivery::{lost_sessions::PendingSessionLosses, seats::Seats},
+    delivery::seats::Seats,
     request::read_marks::PendingReadMarks,
-    wire::server_events::EventEncoder,
 };
 use crate::{
-    auth::Authenticator, backend::event_hooks::EventHooks, client::Transports, config::Ability,
-    observe::metrics::Metrics, socketio::Hub,
+    auth::Authenticator,
+    backend::event_hooks::EventHooks,
+    client::Transports,
+    config::Ability,
+    observe::metrics::Metrics,
+    session::{
+        Sessions,
+        connect_rate::{ConnectLimiter, UnservedNamespaceLimiter},
+        lost_sessions::PendingSessionLosses,
+        offsets::EventEncoder,
+    },
+    socketio::Hub,
 };
 
 #[doc(hidden)]
@@ -94,35 +102,32 @@ pub struct Chat(pub Arc<ChatState>);
 /// The contents of a [`Chat`].
 #[doc(hidden)]
 pub struct ChatState {
+    pub(crate) sessions: Arc<Sessions>,
     pub auth: Authenticator,
-    pub store: Store,
     pub seats: Arc<Seats>,
     /// The budget of each user.
     pub growth: UserBudgets,
-    pub transports: Transports,
-    /// Lost sessions that are not in the log yet.
-    pub losses: PendingSessionLosses,
     /// Read marks that are not in the log yet.
     pub marks: PendingReadMarks,
-    pub encoder: EventEncoder,
-    pub hub: Hub,
     /// The application's handlers.
     pub team: AppHandlers,
     /// The application's backend, if it checks or handles events.
     pub(crate) hooks: Option<EventHooks>,
-    pub metrics: Arc<Metrics>,
     pub settings: ChatSettings,
-    /// Rate limiter for CONNECTs (`limits.handshakes`).
-    pub turns: ConnectLimiter,
-    /// Rate limiter for CONNECTs to namespaces that this node does not serve.
-    pub unserved: UnservedNamespaceLimiter,
     pub(crate) refused_sessions: connect::refused_sessions::RefusedSessions,
     pub(crate) user_pattern_warnings: delivery::user_patterns::UserPatternWarnings,
-    /// Tasks that handle sockets and their requests. The node waits for them when it stops.
+
+    // The remaining fields are handles of the parts of `sessions`. They stay here because released versions have made them public.
+    pub store: Store,
+    pub hub: Hub,
+    pub metrics: Arc<Metrics>,
+    pub transports: Transports,
+    pub losses: PendingSessionLosses,
+    pub encoder: EventEncoder,
+    pub turns: Arc<ConnectLimiter>,
+    pub unserved: Arc<UnservedNamespaceLimiter>,
     pub tasks: TaskTracker,
-    /// Cancelled when the node's shutdown is requested, before its drain.
     pub told_to_stop: CancellationToken,
-    /// Cancelled after the drain.
     pub stopping: CancellationToken,
 }
 

@@ -42,13 +42,15 @@ use super::{
     Chat,
     app::SocketHandlers,
     budget::UserBudget,
-    delivery::{message_trace, seat::Seat},
+    delivery::message_trace,
     wire::{
         payload::EventPayload,
         refusal::{BUDGET_EXHAUSTED, ChatRefusal, QUORUM_UNAVAILABLE, UNSUPPORTED_BY_CLUSTER},
     },
 };
-use crate::{auth::Rights, json, limits::limit_hits::ClientLimit, protocol::EventKind, socketio::AckHandle};
+use crate::{
+    auth::Rights, json, limits::limit_hits::ClientLimit, protocol::EventKind, session::seat::Seat, socketio::AckHandle,
+};
 
 /// Processes the events of one socket.
 pub(super) struct EventWorker {
@@ -90,7 +92,7 @@ impl EventWorker {
     /// Ends the session after its read marks. Otherwise a backend would see `offline` first, and push what the user has read.
     async fn end_session(&self) {
         self.chat.marks.flush_user(&self.chat.store, &self.seat.ns, &self.seat.user).await;
-        self.chat.end_session(self.seat.holder.clone());
+        self.chat.sessions.end_session(self.seat.holder.clone());
     }
 
     /// Validates an event, and returns its kind if the server accepts it from this client.

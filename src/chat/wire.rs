@@ -6,14 +6,11 @@
 //! | `server_events` | encodes the events and acks that clients get |
 //! | `cluster_events` | encodes the events that backends get |
 //! | `custom_fields` | writes a client's fields beside the server's |
-//! | `refusal`, `connect_error` | the refusals of an event, and those of a CONNECT |
-//! | `random_ids` | random ids and secrets |
+//! | `refusal` | the refusals of an event |
 
 pub mod cluster_events;
-pub mod connect_error;
 mod custom_fields;
 pub(crate) mod names;
 pub(crate) mod payload;
-pub(crate) mod random_ids;
 pub mod refusal;
 pub mod server_events;

@@ -27,13 +27,11 @@ use tokio::{
 use tokio_util::task::TaskTracker;
 
 use crate::{
-    chat::{
-        Chat,
-        delivery::{graceful_close, seat::Seat},
-    },
+    chat::Chat,
     client::{BalancerProbes, Proxy, Transport, accept::listener::AppRouteRequestTracker},
     config,
     observe::health::{self, NodeHealth},
+    session::{Sessions, graceful_close, seat::Seat},
     workers::Workers,
 };
 
@@ -48,6 +46,7 @@ pub struct DrainRefused(pub String);
 
 /// Drains this node, and takes it back into service.
 pub struct Drainer {
+    pub(crate) sessions: Arc<Sessions>,
     pub chat: Chat,
     pub(crate) workers: Arc<Workers>,
     pub proxy: Proxy,
@@ -60,7 +59,7 @@ pub struct Drainer {
 
 impl Drainer {
     fn store(&self) -> &Store {
-        &self.chat.store
+        &self.sessions.store
     }
 
     /// Starts a drain for an operator; it continues in the background. `others_ready` is the number of other voters
@@ -97,7 +96,7 @@ impl Drainer {
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<Option<T>> {
-        self.tasks.spawn(self.chat.stopping.clone().run_until_cancelled_owned(work))
+        self.tasks.spawn(self.sessions.stopping.clone().run_until_cancelled_owned(work))
     }
 
     /// Waits until all spawned work has ended. Called when the node stops.
@@ -128,7 +127,7 @@ impl Drainer {
     /// # Errors
     /// If the process is shutting down, or the command cannot be committed.
     pub async fn undrain(&self) -> Result<(), DrainRefused> {
-        if self.chat.told_to_stop.is_cancelled() {
+        if self.sessions.told_to_stop.is_cancelled() {
             return Err(DrainRefused("this node was told to stop; start it again when it has".to_owned()));
         }
         let ended = self.store().propose_and_wait(self.store().end_drain_command(self.store().incarnation())).await;
@@ -139,7 +138,7 @@ impl Drainer {
 
     /// Drains a node that is shutting down, with or without the token.
     pub async fn drain_for_shutdown(&self) {
-        self.chat.told_to_stop.cancel();
+        self.sessions.told_to_stop.cancel();
         let missing = self.store().voters_missing_for_stop().join(", ");
         let has_quorum = health::recently_seen_leader(&self.store().status()).is_some();
         if has_quorum && !missing.is_empty() {
@@ -168,7 +167,7 @@ impl Drainer {
             },
             () = self.transfer_and_close_clients() => {}
         }
-        self.chat.transports.wait_for_websocket_probes().await;
+        self.sessions.transports.wait_for_websocket_probes().await;
         self.routes.close.cancel();
         self.routes.in_flight.wait_until_idle().await;
         self.wait_for_handlers().await;
@@ -179,13 +178,13 @@ impl Drainer {
 
     /// Waits for the disconnect handlers of the clients that have gone, and then for all other handlers that run.
     pub(crate) async fn wait_for_handlers(&self) {
-        self.chat.hub.lifetimes().wait_for_closed_sockets().await;
-        self.chat.hub.work().wait_for_current_jobs().await;
+        self.sessions.hub.lifetimes().wait_for_closed_sockets().await;
+        self.sessions.hub.work().wait_for_current_jobs().await;
     }
 
     /// True if an application handler or a request to the application's routes is running.
     pub(crate) fn is_app_work_running(&self) -> bool {
-        !(self.chat.hub.work().is_idle() && self.routes.in_flight.is_idle())
+        !(self.sessions.hub.work().is_idle() && self.routes.in_flight.is_idle())
     }
 
     /// Waits until this node has neither a transport nor a quorum. Then nothing can get into the log, and nothing
@@ -196,7 +195,7 @@ impl Drainer {
             || self.health.time_since_leader_contact().is_none_or(|silent| silent >= READY_WITHOUT_LEADER_TIMEOUT);
         let has_given_up =
             || self.store().has_released_clients(self.store().node()) || self.store().has_yielded_address();
-        while !((silent() || has_given_up()) && self.chat.transports.is_empty()) {
+        while !((silent() || has_given_up()) && self.sessions.transports.is_empty()) {
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
     }
@@ -212,7 +211,7 @@ impl Drainer {
         self.health.stop_admitting();
         self.close_transports(deadline).await;
         self.chat.marks.flush(self.store()).await;
-        self.chat.losses.wait_until_committed().await;
+        self.sessions.losses.wait_until_committed().await;
     }
 
     /// Waits until balancers send no more clients. This takes `drain.delay`, or no time if there are no clients. If
@@ -222,14 +221,14 @@ impl Drainer {
         let config::Drain { delay, window, deadline } = self.settings;
         let needed = self.balancers.time_to_detect_unready().min(deadline.saturating_sub(window));
         let since = |time| self.health.draining_since().is_some_and(|since| since.elapsed() < time);
-        while since(needed) || since(delay) && !self.chat.transports.is_empty() {
+        while since(needed) || since(delay) && !self.sessions.transports.is_empty() {
             tokio::time::sleep(DRAIN_POLL_INTERVAL.min(delay.max(needed))).await;
         }
     }
 
     /// False once the node was taken back into service. Then the remaining transports stay open.
     fn is_still_draining(&self) -> bool {
-        self.health.is_draining() || self.chat.told_to_stop.is_cancelled()
+        self.health.is_draining() || self.sessions.told_to_stop.is_cancelled()
     }
 
     /// The transports that are in a namespace, each with its seats.
@@ -257,7 +256,7 @@ impl Drainer {
         shuffle(&mut transports);
         transports.sort_by_key(|(transport, _)| !transport.is_proxied());
         // The clients of a lone node have nowhere else to go. They wait for its next start, so the window is skipped.
-        let window = if self.chat.hub.others().is_empty() { Duration::ZERO } else { self.settings.window };
+        let window = if self.sessions.hub.others().is_empty() { Duration::ZERO } else { self.settings.window };
         let mut times = jittered_close_times(window, transports.len() + proxied);
         self.proxy.drain(&mut times).await;
         for ((transport, seats), close_at) in transports.into_iter().zip(times) {

@@ -11,24 +11,46 @@ use crate::{
     client::{AllowedOrigins, TrustedProxies},
     config::{FullConfig, Problem, value},
     handlers::Handlers,
+    observe::metrics::PortCertificateExpiry,
     socketio::namespaces::ServedNamespaces,
     tls::{PortTls, peer::PeerTls},
 };
 
 /// Parts of a node that are made from its settings alone.
 pub(crate) struct LoadedSettings {
+    pub services: LoadedServices,
+    pub origins: AllowedOrigins,
+    pub proxies: TrustedProxies,
+    pub tls: TlsOfPorts,
+    pub secret: Secret,
+}
+
+/// The loaded parts that the [`Node`](super::Node) holds.
+pub(crate) struct LoadedServices {
     pub auth: Authenticator,
     pub credentials: BackendCredentials,
     pub hooks: Option<EventHooks>,
     pub webhook: Webhook,
-    pub origins: AllowedOrigins,
-    pub proxies: TrustedProxies,
     pub operators: Operators,
-    pub tls: Option<PortTls>,
-    pub admin_tls: Option<PortTls>,
-    pub peer_tls: Option<PeerTls>,
-    pub secret: Secret,
     pub namespaces: ServedNamespaces,
+}
+
+/// The certificates of the ports that have one.
+pub(crate) struct TlsOfPorts {
+    pub client: Option<PortTls>,
+    pub admin: Option<PortTls>,
+    pub peer: Option<PeerTls>,
+}
+
+impl TlsOfPorts {
+    pub fn expiries(&self) -> Vec<PortCertificateExpiry> {
+        let all = [
+            ("client", self.client.as_ref().map(PortTls::expiry)),
+            ("admin", self.admin.as_ref().map(PortTls::expiry)),
+            ("peer", self.peer.as_ref().map(PeerTls::expiry)),
+        ];
+        all.into_iter().filter_map(|(port, expiry)| Some(PortCertificateExpiry { port, expiry: expiry? })).collect()
+    }
 }
 
 impl LoadedSettings {
@@ -41,20 +63,20 @@ impl LoadedSettings {
         if let AuthMode::Hook(hook) = &mut auth.mode {
             hook.endpoint.set_header_file(&credentials.headers);
         }
-        Ok(Self {
-            hooks: EventHooks::open(config, &credentials).map_err(Problem::new)?,
-            webhook: Webhook::open(config, &credentials).map_err(Problem::new)?,
-            credentials,
-            auth,
-            origins: AllowedOrigins::new(&config.origins).map_err(Problem::new)?,
-            proxies: config.proxies()?,
-            operators: Operators::open(config.admin_tokens_file.as_deref()).map_err(Problem::new)?,
-            tls: config.tls.open("tls").map_err(Problem::new)?,
-            admin_tls: config.admin_tls.open("admin-tls").map_err(Problem::new)?,
-            peer_tls: config.peer_tls.open().map_err(Problem::new)?,
-            secret: read_cluster_secrets(config.cluster_secret_file.as_deref()).map_err(|e| Problem::new(e.why()))?,
-            namespaces: served_namespaces(config, handlers).map_err(Problem::new)?,
-        })
+        let hooks = EventHooks::open(config, &credentials).map_err(Problem::new)?;
+        let webhook = Webhook::open(config, &credentials).map_err(Problem::new)?;
+        let origins = AllowedOrigins::new(&config.origins).map_err(Problem::new)?;
+        let proxies = config.proxies()?;
+        let operators = Operators::open(config.admin_tokens_file.as_deref()).map_err(Problem::new)?;
+        let tls = TlsOfPorts {
+            client: config.tls.open("tls").map_err(Problem::new)?,
+            admin: config.admin_tls.open("admin-tls").map_err(Problem::new)?,
+            peer: config.peer_tls.open().map_err(Problem::new)?,
+        };
+        let secret = read_cluster_secrets(config.cluster_secret_file.as_deref()).map_err(|e| Problem::new(e.why()))?;
+        let namespaces = served_namespaces(config, handlers).map_err(Problem::new)?;
+        let services = LoadedServices { auth, credentials, hooks, webhook, operators, namespaces };
+        Ok(Self { services, origins, proxies, tls, secret })
     }
 }
 

@@ -51,6 +51,7 @@ use crate::{
         client_count_timeline::ClusterTimeline, disk_usage::DiskUsageReader, health::NodeHealth,
         metrics::PortCertificateExpiry,
     },
+    session::Sessions,
     workers::Workers,
 };
 
@@ -65,6 +66,7 @@ pub struct Node {
     pub operators: Operators,
     pub handlers: Handlers,
     pub store: Store,
+    pub(crate) sessions: Arc<Sessions>,
     pub chat: Chat,
     pub(crate) workers: Arc<Workers>,
     pub health: NodeHealth,

@@ -52,7 +52,7 @@ impl Node {
     fn report_lookup_problems(&self, before: &BTreeSet<String>) -> BTreeSet<String> {
         static LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
         let problems = resolver::problems();
-        self.chat.metrics.failing_names.set(problems.len() as i64);
+        self.sessions.metrics.failing_names.set(problems.len() as i64);
         for problem in problems.iter().filter(|it| !before.contains(&it.name) && LOG_THROTTLE.is_due(&it.name)) {
             tracing::warn!("{problem}");
         }

@@ -43,7 +43,7 @@ impl ServiceMonitor {
 impl Node {
     /// This node's report. `withdrawn` is left to the caller, which knows the other reasons against readiness.
     pub(crate) fn service_status(&self) -> ServiceStatus {
-        let outcomes = &self.chat.metrics.outcomes;
+        let outcomes = &self.sessions.metrics.outcomes;
         let settings = self.service.settings_fingerprint.get_or_init(|| comparison::rules_fingerprint(&self.config));
         let keys = self.chat.auth.fingerprint();
         ServiceStatus {

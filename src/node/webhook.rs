@@ -107,8 +107,8 @@ impl Node {
             .replace(outbox.dropped)
             .map_or(0, |before| outbox.dropped.saturating_sub(before));
         let failure = self.webhook.failure();
-        self.chat.metrics.backend.record_backlog(&outbox, age, dropped);
-        self.chat.metrics.backend.set_event_failures(failure.as_ref().map_or(0, |it| it.event_failures));
+        self.sessions.metrics.backend.record_backlog(&outbox, age, dropped);
+        self.sessions.metrics.backend.set_event_failures(failure.as_ref().map_or(0, |it| it.event_failures));
         if dropped > 0 && outbox.bytes_max() > 0 && DROP_LOG_THROTTLE.is_due("") {
             tracing::error!("webhook.backlog is full, so its oldest events are dropped. The webhook gets a gap");
         }
@@ -137,13 +137,13 @@ impl Node {
         let leader = recently_seen_leader(&self.store.status());
         let sender = leader.and_then(|leader| self.store.read(|state| webhook_sender(state, leader)));
         // A node that has yielded its address could commit no ack, and would send the same batch for ever.
-        let has_stopped = self.chat.stopping.is_cancelled() || self.store.has_yielded_address();
+        let has_stopped = self.sessions.stopping.is_cancelled() || self.store.has_yielded_address();
         sender == Some(self.store.node()) && self.webhook.pauses.is_idle() && !has_stopped
     }
 
     /// True if no node that responds has a batch in flight, and this node has applied their acks.
     async fn has_previous_sender_finished(&self) -> bool {
-        let others = self.chat.hub.others().into_iter();
+        let others = self.sessions.hub.others().into_iter();
         let request = PeerRequest::WebhookInFlight;
         let responses =
             join_all(others.map(|id| peer::send_peer_request(&self.store, id, &request, PEER_QUERY_TIMEOUT)));

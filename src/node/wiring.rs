@@ -7,34 +7,35 @@ use moim_raft::{
     Secret, Store,
     cluster::limits::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL},
     command::NodeInfo,
-    state::replay::ReplayLimit,
 };
 use tokio::{sync::Semaphore, time::Instant};
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::task::TaskTracker;
 
 use super::{
     Node,
     drain::{Drainer, move_client},
+    loaded_settings::LoadedServices,
     settings_check::AccessSettingsChecker,
     upgrade::InPlaceUpgradeState,
 };
 use crate::{
-    auth::{Authenticator, operators::Operators},
+    auth::Authenticator,
     backend::event_hooks::EventHooks,
-    chat,
     chat::{
-        Chat,
+        self, Chat,
         budget::UserBudgets,
-        delivery::{lost_sessions::PendingSessionLosses, player::PlayObservers, seats::Seats},
-        wire::server_events::EventEncoder,
+        delivery::{player::PlayObservers, seats::Seats},
     },
-    client::{
-        AddressConnectionLimit, AdmissionGate, BalancerProbes, Proxy, Transports, proxy, rate_limit::ClientRateLimits,
-    },
+    client::{AddressConnectionLimit, AdmissionGate, BalancerProbes, Proxy, proxy},
     config::{Ability, Config, ExplicitDefaults, FullConfig},
     handlers::Handlers,
     limits::{capacity::ConnectionCapacity, outcomes::ClientCause},
-    observe::{client_count_timeline::ClusterTimeline, health::NodeHealth, metrics::Metrics},
+    observe::{
+        client_count_timeline::ClusterTimeline,
+        health::NodeHealth,
+        metrics::{Metrics, PortCertificateExpiry},
+    },
+    session::Sessions,
     socketio::{Hub, SendQueueLimit, namespaces::ServedNamespaces},
     workers::Workers,
 };
@@ -45,72 +46,32 @@ const ENTRIES_PER_SNAPSHOT: u64 = 1_000_000;
 /// Largest number of concurrent readers of events. Each holds a connection of the admin port.
 const EVENT_READERS_MAX: usize = 64;
 
+/// Everything that a [`Node`] is made from.
+pub(crate) struct NodeParts {
+    pub config: FullConfig,
+    pub explicit_defaults: ExplicitDefaults,
+    pub handlers: Handlers,
+    pub services: LoadedServices,
+    pub certificates: Vec<PortCertificateExpiry>,
+    pub store: Store,
+    pub upgrade: InPlaceUpgradeState,
+}
+
 impl Node {
-    pub(crate) fn new(
-        (config, explicit_defaults): (FullConfig, ExplicitDefaults),
-        (auth, hooks): (Authenticator, Option<EventHooks>),
-        operators: Operators,
-        handlers: Handlers,
-        namespaces: ServedNamespaces,
-        store: Store,
-        upgrade: InPlaceUpgradeState,
-    ) -> Self {
-        let encoder = EventEncoder::default();
-        let metrics = Arc::new(Metrics::default());
-        let (queue_bytes_max, slow) = (config.limits.queue_bytes, metrics.slow_consumers_counter());
-        let seats = Seats::new(store.node(), queue_bytes_max, encoder.clone(), &metrics).with_store(store.clone());
-        let seats = seats.with_direct_messages(config.can.contains(&Ability::Direct));
-        let seats = Arc::new(seats.with_receipts(config.can.contains(&Ability::Receipts)));
-        let (app, keep) = (handlers.app_handlers().clone(), config.broadcast_retention());
-        let keeps_events = Box::new(move |ns: &str| app.for_namespace(ns)?.keeps_events.then_some(keep));
-        let hub = Hub::new(store.clone(), SendQueueLimit { queue_bytes_max, slow }, namespaces, keeps_events);
-        let observing = metrics.clone();
-        store.set_observer(Box::new(move |observation| observing.record_store_observation(observation)));
-        let settings = chat::ChatSettings {
-            node_name: config.name.clone(),
-            text_bytes_max: config.limits.text,
-            queue_bytes_max: config.limits.queue_bytes,
-            replay: ReplayLimit { entries: config.replay.limit, bytes: config.replay.bytes },
-            relay: config.relay.clone(),
-            can: config.can.clone(),
-            connections_per_user: config.limits.connections_per_user,
-            handshakes: config.limits.handshakes,
-        };
-        let budgets =
-            UserBudgets::with_limits(config.limits.history_per_user, config.limits.bytes, metrics.limit_hits.clone());
-        let charged = budgets.clone();
-        store.set_cost_observer(move |user, cost| charged.of(user).charge_command(cost, std::time::Instant::now()));
-        let allowed = ClientRateLimits::new(config.limits.events, config.limits.bytes, metrics.limit_hits.clone());
-        let chat = Chat(Arc::new(chat::ChatState {
-            auth,
-            store: store.clone(),
-            seats,
-            growth: budgets,
-            transports: Transports::new(allowed),
-            losses: PendingSessionLosses::default(),
-            marks: Default::default(),
-            encoder,
-            hub,
-            team: handlers.app_handlers().clone(),
-            hooks,
-            metrics,
-            settings,
-            refused_sessions: Default::default(),
-            user_pattern_warnings: Default::default(),
-            turns: Default::default(),
-            unserved: Default::default(),
-            tasks: TaskTracker::new(),
-            told_to_stop: CancellationToken::new(),
-            stopping: CancellationToken::new(),
-        }));
-        let workers = Workers::new(chat.clone(), &config, config.program_decides_origins(&explicit_defaults));
-        let capacity = ConnectionCapacity::new(config.limits.connections, chat.metrics.limit_hits.clone());
+    pub(crate) fn new(parts: NodeParts) -> Self {
+        let NodeParts { config, explicit_defaults, handlers, services, certificates, store, upgrade } = parts;
+        let LoadedServices { auth, credentials, hooks, webhook, operators, namespaces } = services;
+        let sessions = Arc::new(new_sessions(&config, &store, &handlers, namespaces));
+        let chat = new_chat(&config, &sessions, &handlers, auth, hooks);
+        let workers = Workers::new(sessions.clone(), &config, config.program_decides_origins(&explicit_defaults));
+        let capacity = ConnectionCapacity::new(config.limits.connections, sessions.metrics.limit_hits.clone());
         let health = NodeHealth::new(store.clone(), capacity.clone(), config.node.isolation);
         let (reading, probing) = (store.clone(), store.clone());
         let proxy = Proxy::new(proxy_callbacks(&chat, workers.clone(), config.drain.handler_timeout()))
             .with_upgrade_check(move |node| reading.is_upgrading(node))
             .with_store_check(move |node| probing.responds(node));
         let drain = Drainer {
+            sessions: sessions.clone(),
             chat: chat.clone(),
             workers: workers.clone(),
             proxy: proxy.clone(),
@@ -126,6 +87,7 @@ impl Node {
             operators,
             handlers,
             store,
+            sessions,
             chat,
             health,
             capacity,
@@ -138,13 +100,13 @@ impl Node {
             workers,
             #[expect(clippy::disallowed_methods, reason = "only operators read events")]
             event_readers: Arc::new(Semaphore::new(EVENT_READERS_MAX)),
-            webhook: Default::default(),
-            credentials: Default::default(),
+            webhook,
+            credentials,
             timeline: ClusterTimeline::default(),
             upgrade,
             explicit_defaults,
             disk_usage: Default::default(),
-            certificates: Vec::new(),
+            certificates,
             started_at,
             service: Default::default(),
             access_check: AccessSettingsChecker::default(),
@@ -152,12 +114,15 @@ impl Node {
     }
 
     pub(crate) fn new_per_address_limit(&self) -> AddressConnectionLimit {
-        AddressConnectionLimit::new(self.config.limits.connections_per_address, self.chat.metrics.limit_hits.clone())
+        AddressConnectionLimit::new(
+            self.config.limits.connections_per_address,
+            self.sessions.metrics.limit_hits.clone(),
+        )
     }
 
     pub(crate) fn admission_gate(&self) -> AdmissionGate {
         let (admit, ready) = (self.health.clone(), self.health.clone());
-        let outcomes = self.chat.metrics.outcomes.clone();
+        let outcomes = self.sessions.metrics.outcomes.clone();
         AdmissionGate {
             admit: Arc::new(move || {
                 admit.check_admission().inspect_err(|_| outcomes.count_refused_client(ClientCause::NotReady))
@@ -168,6 +133,69 @@ impl Node {
             balancers: self.drain.balancers.clone(),
         }
     }
+}
+
+fn new_sessions(config: &FullConfig, store: &Store, handlers: &Handlers, namespaces: ServedNamespaces) -> Sessions {
+    let metrics = Arc::new(Metrics::default());
+    let observing = metrics.clone();
+    store.set_observer(Box::new(move |observation| observing.record_store_observation(observation)));
+    let queue_limit =
+        SendQueueLimit { queue_bytes_max: config.limits.queue_bytes, slow: metrics.slow_consumers_counter() };
+    let (app, keep) = (handlers.app_handlers().clone(), config.broadcast_retention());
+    let keeps_events = Box::new(move |ns: &str| app.for_namespace(ns)?.keeps_events.then_some(keep));
+    let hub = Hub::new(store.clone(), queue_limit, namespaces, keeps_events);
+    Sessions::new(config, store.clone(), hub, metrics)
+}
+
+fn new_chat(
+    config: &Config,
+    sessions: &Arc<Sessions>,
+    handlers: &Handlers,
+    auth: Authenticator,
+    hooks: Option<EventHooks>,
+) -> Chat {
+    let Sessions { store, metrics, limits, .. } = &**sessions;
+    let seats = Seats::new(store.node(), limits.queue_bytes_max, sessions.encoder.clone(), metrics)
+        .with_store(store.clone())
+        .with_direct_messages(config.can.contains(&Ability::Direct))
+        .with_receipts(config.can.contains(&Ability::Receipts));
+    let settings = chat::ChatSettings {
+        node_name: config.name.clone(),
+        text_bytes_max: config.limits.text,
+        queue_bytes_max: limits.queue_bytes_max,
+        replay: limits.replay,
+        relay: config.relay.clone(),
+        can: config.can.clone(),
+        connections_per_user: config.limits.connections_per_user,
+        handshakes: limits.handshakes,
+    };
+    let budgets =
+        UserBudgets::with_limits(config.limits.history_per_user, config.limits.bytes, metrics.limit_hits.clone());
+    let charged = budgets.clone();
+    store.set_cost_observer(move |user, cost| charged.of(user).charge_command(cost, std::time::Instant::now()));
+    Chat(Arc::new(chat::ChatState {
+        sessions: sessions.clone(),
+        auth,
+        seats: Arc::new(seats),
+        growth: budgets,
+        marks: Default::default(),
+        team: handlers.app_handlers().clone(),
+        hooks,
+        settings,
+        refused_sessions: Default::default(),
+        user_pattern_warnings: Default::default(),
+        store: store.clone(),
+        hub: sessions.hub.clone(),
+        metrics: metrics.clone(),
+        transports: sessions.transports.clone(),
+        losses: sessions.losses.clone(),
+        encoder: sessions.encoder.clone(),
+        turns: sessions.connect_limiter.clone(),
+        unserved: sessions.unserved.clone(),
+        tasks: sessions.tasks.clone(),
+        told_to_stop: sessions.told_to_stop.clone(),
+        stopping: sessions.stopping.clone(),
+    }))
 }
 
 /// Callbacks through which the proxy reaches other nodes and their clients.

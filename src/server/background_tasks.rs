@@ -58,11 +58,11 @@ impl Node {
         }
         _ = timeout(CLUSTER_LEVEL_TIMEOUT, self.wait_for_cluster_level()).await;
         if let Some(cluster) = self.store.cluster() {
-            self.chat.encoder.set_cluster_id(&cluster);
+            self.sessions.encoder.set_cluster_id(&cluster);
         }
         // The application finds the server through the hub for as long as this function runs.
         let io = Arc::new(io);
-        self.chat.hub.belongs_to(&io);
+        self.sessions.hub.belongs_to(&io);
         for ns in self.chat.team.served_namespaces(&self.config.chat_namespaces()) {
             if let Err(e) = chat::connect::register_namespace(&self.chat, &io, ns, &inherited) {
                 return Error::refused(format!("the namespace {ns} cannot be served: {e}"));
@@ -87,7 +87,7 @@ impl Node {
             }
         };
         let forever = CancellationToken::new();
-        let losses = self.chat.losses.run(&self.store, &forever);
+        let losses = self.sessions.losses.run(&self.store, &forever);
         let marks = self.chat.marks.run(&self.store);
         let timeline = admin::record_cluster_timeline(&self);
         let keys = async { tokio::join!(self.chat.auth.watch(), self.chat.close_clients_on_key_removal()) };
@@ -110,7 +110,7 @@ impl Node {
     fn handle_peer_notice(&self, bytes: &[u8]) {
         match peer::decode_peer_message(bytes) {
             Some(PeerNotice::Broadcast { ns, to, volatile, event }) => {
-                self.chat.hub.broadcast(&ns, to, volatile, event)
+                self.sessions.hub.broadcast(&ns, to, volatile, event)
             }
             Some(PeerNotice::Volatile(event)) => self.chat.receive_volatile(event),
             Some(PeerNotice::Access { node, settings }) => {
@@ -131,8 +131,8 @@ impl Node {
             limits_check.log_differences(self);
             self.check_service();
             status_log.log_changes(&self.health, &self.store);
-            self.access_check.broadcast(&self.config, &self.chat.auth, &self.chat.hub);
-            self.chat.metrics.count_store_status_changes(&self.store.status());
+            self.access_check.broadcast(&self.config, &self.chat.auth, &self.sessions.hub);
+            self.sessions.metrics.count_store_status_changes(&self.store.status());
             for seat in self.chat.seats.abandoned() {
                 self.chat.release_seat(&seat);
                 // The transport is cut, so that the client connects again. The end of a new session alone would leave
@@ -157,7 +157,7 @@ impl Node {
     fn disconnect_clients(&self) {
         self.chat.seats.evict_all();
         self.proxy.cut_all();
-        for transport in self.chat.transports.all() {
+        for transport in self.sessions.transports.all() {
             transport.cut();
         }
     }

@@ -10,12 +10,10 @@ use moim_raft::{
 };
 
 use crate::{
-    auth::Authenticator,
     chat::delivery::player,
     config::Config,
     handlers::Handlers,
-    node::{Node, ports, upgrade::InPlaceUpgradeState, wiring},
-    socketio::namespaces::ServedNamespaces,
+    node::{Node, loaded_settings::LoadedSettings, ports, upgrade::InPlaceUpgradeState, wiring},
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -26,17 +24,16 @@ async fn client_that_never_takes_its_seat_is_cut() {
     let port = ports::bind_configured_port("peer", config.peer).and_then(ports::into_tokio_listener).expect("a port");
     let config_of_store = wiring::store_config(&config, &Default::default(), Secret::default(), Default::default());
     let (store, feeds) = Store::open(config_of_store, port).await.expect("an empty folder");
-    let auth = Authenticator::open(&config).expect("it needs no file");
-    let upgrade = InPlaceUpgradeState::new(true, None).0;
-    let node = Node::new(
-        (config.into(), Default::default()),
-        (auth, None),
-        Default::default(),
-        Handlers::default(),
-        ServedNamespaces::default(),
+    let (config, handlers) = (config.into(), Handlers::default());
+    let node = Node::new(wiring::NodeParts {
+        services: LoadedSettings::new(&config, &handlers).expect("it needs no file").services,
+        config,
+        explicit_defaults: Default::default(),
+        handlers,
+        certificates: Vec::new(),
         store,
-        upgrade,
-    );
+        upgrade: InPlaceUpgradeState::new(true, None).0,
+    });
 
     let scenario = async {
         node.store.started().wait_for(|started| *started).await.expect("it starts");
@@ -47,7 +44,7 @@ async fn client_that_never_takes_its_seat_is_cut() {
             panic!()
         };
         let seat = node.chat.seats.get(&SessionEpoch { sid, generation }).expect("the player made it");
-        let transport = node.chat.transports.open_for_test();
+        let transport = node.sessions.transports.open_for_test();
         seat.bind_transport(&transport, true);
         tokio::time::timeout(Duration::from_secs(30), transport.closed()).await.expect("it is cut");
     };

@@ -21,11 +21,12 @@ use super::{
     socket_table::Verdict,
 };
 use crate::{
-    chat::{
-        connect::{identity::PID_CHARS, inherited_seats::InheritedSeats, register_with_pattern},
-        wire::{connect_error::ConnectRefusal, random_ids::random_text},
-    },
+    chat::connect::{inherited_seats::InheritedSeats, register_with_pattern},
     limits::outcomes::ClientCause,
+    session::{
+        connect_error::ConnectRefusal,
+        random_ids::{PID_CHARS, random_text},
+    },
     socketio::{PeerAdapter, SocketIo, SocketRef, SocketSink, namespaces::is_namespace_pattern, service},
     workarounds::{connect_reply, dynamic_namespaces::DynamicNamespaces},
 };
@@ -50,7 +51,7 @@ impl Workers {
         let inherited: BTreeSet<_> = self.router().tables.sockets.namespaces().filter_map(Namespace::new).collect();
         for ns in &self.namespaces.entries {
             let pattern = is_namespace_pattern(ns).then(|| Arc::new(DynamicNamespaces::new(io, ns)));
-            let (workers, counted, chat) = (self.clone(), pattern.clone(), self.chat.clone());
+            let (workers, counted, sessions) = (self.clone(), pattern.clone(), self.sessions.clone());
             let middleware = move |socket: SocketRef, auth: TryData<Box<RawValue>>| {
                 let (workers, pattern) = (workers.clone(), counted.clone());
                 async move {
@@ -61,14 +62,14 @@ impl Workers {
             };
             let handler = move |socket: SocketRef| {
                 if let Some(PendingOutput(output)) = socket.extensions.remove() {
-                    match SocketSink::new(&chat.hub, socket, output.transport.clone()) {
-                        Some(sink) => output.open(sink.with_limit(chat.settings.queue_bytes_max)),
+                    match SocketSink::new(&sessions.hub, socket, output.transport.clone()) {
+                        Some(sink) => output.open(sink.with_limit(sessions.limits.queue_bytes_max)),
                         None => output.transport.cut(),
                     }
                 }
                 async {}
             };
-            register_with_pattern(&self.chat, io, (ns, pattern.as_deref()), &inherited, || {
+            register_with_pattern(&self.sessions, io, (ns, pattern.as_deref()), &inherited, || {
                 handler.clone().with(middleware.clone())
             })
             .map_err(|why| format!("the namespace {ns} cannot be served: {why}"))?;
@@ -83,15 +84,16 @@ impl Workers {
         pattern: Option<&DynamicNamespaces<PeerAdapter>>,
     ) -> Result<(), ConnectRefusal> {
         let (ns, transport) = (socket.ns(), service::transport_of_socket(socket).ok_or(ConnectRefusal::Cut)?);
-        let output = SocketOutput::new(transport.clone(), self.chat.metrics.slow_consumers_counter());
+        let output = SocketOutput::new(transport.clone(), self.sessions.metrics.slow_consumers_counter());
         let _pinned = pattern.map(|pattern| pattern.pin_during_connect(ns));
         let admission = tokio::select! {
             biased;
             result = timeout(self.timeout, self.admit(socket, &output, auth)) => result.unwrap_or(Err(ConnectRefusal::Cut)),
             () = transport.closed() => Err(ConnectRefusal::Cut),
         };
-        let has_namespace =
-            |sid| pattern.is_none_or(|it| it.count_against_limit(ns) && self.chat.hub.name(socket, sid, &transport));
+        let has_namespace = |sid| {
+            pattern.is_none_or(|it| it.count_against_limit(ns) && self.sessions.hub.name(socket, sid, &transport))
+        };
         let admission = match &admission {
             Ok(admission) if has_namespace(&admission.sid) => admission,
             Ok(_) | Err(ConnectRefusal::Cut) => {
@@ -102,7 +104,7 @@ impl Workers {
             }
             Err(refusal) => return Err(refusal.clone()),
         };
-        admission.offset.inspect(|offset| transport.set_initial_offset(ns, &self.chat.encoder.offset(*offset)));
+        admission.offset.inspect(|offset| transport.set_initial_offset(ns, &self.sessions.encoder.offset(*offset)));
         transport.substitute_outbound_packet(connect_reply::connect_reply_substitution(
             ns,
             socket.id,
@@ -130,7 +132,7 @@ impl Workers {
             return Err(ConnectRefusal::Cut);
         }
         let request = serde_json::from_str::<RecoveryRequest>(&auth).ok();
-        self.chat.throttle_connect(&self.chat.turns, request.as_ref().map(|it| pid_hash(&it.pid))).await?;
+        self.sessions.throttle_connect(request.as_ref().map(|it| pid_hash(&it.pid))).await?;
         let encode =
             |is_polling| self.encode_request(socket.req_parts(), output.transport.client_address(), is_polling);
         let id = self.router().add_socket(ns.as_str(), output.clone(), encode);
@@ -147,7 +149,7 @@ impl Workers {
         let (word, transport) = ("refused", &output.transport);
         match verdict.await.map_err(|_| ConnectRefusal::Cut)? {
             Verdict::Accept { sid, recovery } => {
-                self.chat.metrics.outcomes.count_admitted_client(has_session);
+                self.sessions.metrics.outcomes.count_admitted_client(has_session);
                 let reply = connect_reply::build_connect_reply(socket.ns(), sid.as_str(), recovery.then_some(&pid));
                 return Ok(Admission { socket: id, sid, reply, offset: recovery.then_some(offset) });
             }
@@ -159,11 +161,11 @@ impl Workers {
             }
             Verdict::RefuseTransport => {
                 transport.substitute_outbound_packet(connect_reply::transport_error_substitution(socket.ns(), word));
-                self.chat.tasks.spawn(flush_and_close(transport.clone(), Vec::new()));
+                self.sessions.tasks.spawn(flush_and_close(transport.clone(), Vec::new()));
             }
         }
-        self.chat.metrics.count_refused_connection("not_admitted");
-        self.chat.metrics.outcomes.count_refused_client(ClientCause::Application);
+        self.sessions.metrics.count_refused_connection("not_admitted");
+        self.sessions.metrics.outcomes.count_refused_client(ClientCause::Application);
         Err(ConnectRefusal::NotAdmitted(word.to_owned(), None))
     }
 }

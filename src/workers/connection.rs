@@ -16,7 +16,7 @@ use super::{
     message::{Feature, Hello, NodeMessage},
     router::{LinkRefusal, Router},
 };
-use crate::{chat::delivery::player::BackpressureBudget, limits::log_throttle::LogThrottle};
+use crate::{limits::log_throttle::LogThrottle, session::backpressure::BackpressureBudget};
 
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for the barriers of an ended connection. The operations that they wait for may have been lost with the worker.
@@ -46,7 +46,7 @@ impl Workers {
             );
         }
         let worker = hello.worker;
-        let applied = self.chat.store.read(|state| state.worker_sequence(worker)).unwrap_or(0);
+        let applied = self.sessions.store.read(|state| state.worker_sequence(worker)).unwrap_or(0);
         let opened = self.router().open_link(hello, applied);
         let signals = match opened {
             Ok(signals) => signals,

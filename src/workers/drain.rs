@@ -3,7 +3,7 @@
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{Workers, output};
-use crate::{chat::delivery::graceful_close::SOCKET_FLUSH_TIMEOUT, client::Transport};
+use crate::{client::Transport, session::graceful_close::SOCKET_FLUSH_TIMEOUT};
 
 impl Workers {
     /// Waits until the worker has handled the client's events, or until `deadline`, and writes the acks.

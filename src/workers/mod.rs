@@ -54,9 +54,9 @@ use self::{
     status::WorkersStatus,
 };
 use crate::{
-    chat::{Chat, delivery::player::EffectConsumer},
     client::Transport,
     config::FullConfig,
+    session::{Sessions, effect_consumer::EffectConsumer},
 };
 
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
@@ -64,7 +64,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The workers of this node, and their clients.
 pub(crate) struct Workers {
-    chat: Chat,
+    sessions: Arc<Sessions>,
     namespaces: WorkerNamespaces,
     /// The setting `workers.timeout`.
     timeout: Duration,
@@ -79,12 +79,12 @@ pub(crate) struct Workers {
 }
 
 impl Workers {
-    pub fn new(chat: Chat, config: &FullConfig, program_decides_origins: bool) -> Arc<Self> {
-        let namespaces = WorkerNamespaces { entries: config.worker_namespaces(), hub: chat.hub.clone() };
+    pub fn new(sessions: Arc<Sessions>, config: &FullConfig, program_decides_origins: bool) -> Arc<Self> {
+        let namespaces = WorkerNamespaces { entries: config.worker_namespaces(), hub: sessions.hub.clone() };
         let changed = Arc::new(Notify::new());
         Arc::new(Self {
-            router: Mutex::new(Router::new(chat.clone(), config, namespaces.clone(), changed.clone())),
-            chat,
+            router: Mutex::new(Router::new(sessions.clone(), config, namespaces.clone(), changed.clone())),
+            sessions,
             namespaces,
             timeout: config.workers.timeout,
             is_client_port_encrypted: config.tls.cert.is_some(),
@@ -163,7 +163,7 @@ impl Workers {
 
     async fn wait_for_capacity(&self, half_full: Vec<Transport>) {
         for transport in half_full {
-            transport.wait_until_drained(self.chat.settings.queue_bytes_max / 2).await;
+            transport.wait_until_drained(self.sessions.limits.queue_bytes_max / 2).await;
         }
     }
 }

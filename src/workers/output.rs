@@ -7,8 +7,8 @@ use prometheus::IntCounter;
 use tokio::time::timeout;
 
 use crate::{
-    chat::delivery::graceful_close::SOCKET_FLUSH_TIMEOUT,
     client::{Transport, pending_work_tracker::JobGuard},
+    session::graceful_close::SOCKET_FLUSH_TIMEOUT,
     socketio::{EncodedEvent, SocketSink, SocketSinkError, adapter::PacketType, service::SEND_QUEUE_PACKETS_MAX},
     workarounds::flush_marker,
 };

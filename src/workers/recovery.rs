@@ -10,7 +10,7 @@ use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
 use super::{Workers, message::SocketId, output::SocketOutput};
-use crate::chat::wire::{connect_error::ConnectRefusal, random_ids::random_bytes};
+use crate::session::{connect_error::ConnectRefusal, random_ids::random_bytes};
 
 /// The fields of `auth` with which a client asks for its session.
 #[derive(Deserialize)]
@@ -46,7 +46,7 @@ impl Workers {
             Command::Resume { read: session.epoch(), ns: ns.clone(), user: session.user.clone(), pid: session.pid };
         if let Some(attached) = self.attach_session(id, &session.sid, resume).await? {
             let gap_ms = self.router().tables.sockets.get(id).and_then(|socket| socket.gap_ms);
-            let offset = request.offset.as_deref().map_or(Some(Position(0)), |it| self.chat.encoder.position(it));
+            let offset = request.offset.as_deref().map_or(Some(Position(0)), |it| self.sessions.encoder.position(it));
             let replayed = match offset {
                 None => Err("foreign"),
                 Some(_) if gap_ms > Some(gap_ms_max) => Err("too_long"),
@@ -56,11 +56,11 @@ impl Workers {
             };
             match replayed {
                 Ok(count) => {
-                    self.chat.record_recovery(&session, gap_ms, arrived_at, count);
+                    self.sessions.record_recovery(&session, gap_ms, arrived_at, count);
                     return Ok(offset);
                 }
                 Err(why) => {
-                    self.chat.metrics.count_refused_replay(why);
+                    self.sessions.metrics.count_refused_replay(why);
                     tracing::info!(sid = %session.sid, why, "a client of a worker cannot recover. It gets a new session");
                 }
             }
@@ -81,7 +81,7 @@ impl Workers {
         command: Command,
     ) -> Result<Option<AttachedEpoch>, ConnectRefusal> {
         self.router().await_session(id, sid.clone());
-        let applied = self.chat.store.propose_and_wait(command).await.map_err(|_| ConnectRefusal::Cut)?;
+        let applied = self.sessions.store.propose_and_wait(command).await.map_err(|_| ConnectRefusal::Cut)?;
         let epoch = match applied.reply {
             Reply::Seated { generation, .. } => SessionEpoch { sid: sid.clone(), generation },
             Reply::Refused(Refusal::Moved) => return Err(ConnectRefusal::Cut),
@@ -100,15 +100,15 @@ impl Workers {
         attached: &AttachedEpoch,
         offset: Position,
     ) -> Result<usize, &'static str> {
-        let replay = self.chat.store.read(|state| {
+        let replay = self.sessions.store.read(|state| {
             let session = state.session(&attached.epoch.sid).ok_or("trimmed")?;
-            state.replay(&session, offset, attached.seam, self.chat.settings.replay).map_err(|why| why.as_str())
+            state.replay(&session, offset, attached.seam, self.sessions.limits.replay).map_err(|why| why.as_str())
         })?;
         if replay.broadcasts.iter().any(|(_, broadcast)| broadcast.json.is_empty()) {
             return Err("too_long");
         }
         output.prepend(
-            replay.broadcasts.iter().map(|(at, event)| self.chat.encoder.encode_broadcast(*at, event).with_offset),
+            replay.broadcasts.iter().map(|(at, event)| self.sessions.encoder.encode_broadcast(*at, event).with_offset),
         );
         // The offset of a client may be behind broadcasts that have excluded it.
         let mut router = self.router();
@@ -121,7 +121,7 @@ impl Workers {
 
     /// Fails if the worker could not store the socket's last data.
     fn restore_data(&self, id: SocketId, sid: &Sid) -> Result<(), &'static str> {
-        let data = self.chat.store.read(|state| state.socket_data(sid)).unwrap_or_else(|| "{}".to_owned());
+        let data = self.sessions.store.read(|state| state.socket_data(sid)).unwrap_or_else(|| "{}".to_owned());
         if data.is_empty() {
             return Err("too_long");
         }
@@ -134,7 +134,7 @@ impl Workers {
     /// Finds the session of a pid. Unless its loss is recorded, the lookup waits for this node's earlier commands: the state may
     /// be behind, or the client may just have ended the session.
     async fn find_session(&self, ns: &Namespace, pid: &str) -> Result<Option<Session>, ConnectRefusal> {
-        let (store, hash) = (&self.chat.store, pid_hash(pid));
+        let (store, hash) = (&self.sessions.store, pid_hash(pid));
         let find = || store.read(|state| state.session_of_pid(&hash)).filter(|session| session.ns == *ns);
         let is_current = match find() {
             Some(session) if session.lost_at.is_some() => return Ok(Some(session)),

@@ -41,13 +41,13 @@ use super::{
     stop_log::StopLog,
 };
 use crate::{
-    chat::{Chat, wire::random_ids::random_bytes},
     client::{Transport, engineio::cross_origin::CorsDecision},
     config::{self, FullConfig},
+    session::{Sessions, random_ids::random_bytes},
 };
 
 pub struct Router {
-    chat: Chat,
+    sessions: Arc<Sessions>,
     namespaces: WorkerNamespaces,
     settings: config::Workers,
     engine_settings: EngineSettings,
@@ -60,7 +60,7 @@ pub struct Router {
     /// Clients by the id of their transport.
     by_transport: HashMap<u64, ClientId>,
     /// Sockets that have a session, and those that wait for one.
-    sessions: HashMap<Sid, SocketId>,
+    by_session: HashMap<Sid, SocketId>,
     awaited_sessions: HashMap<Sid, SocketId>,
     /// Last played sequence numbers of workers without a link.
     unlinked_sequences: HashMap<WorkerId, u64>,
@@ -101,11 +101,16 @@ impl Tables {
 }
 
 impl Router {
-    pub fn new(chat: Chat, config: &FullConfig, namespaces: WorkerNamespaces, changed: Arc<Notify>) -> Self {
+    pub fn new(
+        sessions: Arc<Sessions>,
+        config: &FullConfig,
+        namespaces: WorkerNamespaces,
+        changed: Arc<Notify>,
+    ) -> Self {
         // Ids of acks begin at random, because a client may send a late ack on its next connection, to another node.
         let last_ack = u32::from_le_bytes(random_bytes()).into();
         Self {
-            chat,
+            sessions,
             namespaces,
             settings: config.workers.clone(),
             engine_settings: EngineSettings {
@@ -119,7 +124,7 @@ impl Router {
             changed,
             tables: Tables { last_ack, ..Tables::default() },
             by_transport: HashMap::new(),
-            sessions: HashMap::new(),
+            by_session: HashMap::new(),
             awaited_sessions: HashMap::new(),
             unlinked_sequences: HashMap::new(),
             played: Position(0),
@@ -146,7 +151,7 @@ impl Router {
             waiting_clients: self.tables.waiting.len(),
             backlog_bytes: self.tables.backlog_bytes,
             totals: self.totals.clone(),
-            stops: self.tables.stops.report(self.chat.store.time()),
+            stops: self.tables.stops.report(self.sessions.store.time()),
         }
     }
 

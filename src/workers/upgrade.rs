@@ -14,7 +14,7 @@ use serde_json::value::{RawValue, to_raw_value};
 use tokio::time::timeout;
 
 use super::{Workers, connect::Admission, link::LINK_PAUSE_TIMEOUT, message::SocketId, output::SocketOutput};
-use crate::{chat::wire::connect_error::ConnectRefusal, client::Transport, socketio::SocketRef};
+use crate::{client::Transport, session::connect_error::ConnectRefusal, socketio::SocketRef};
 
 /// A client's socket in one namespace, as stored in the upgrade record.
 #[derive(Serialize, Deserialize)]

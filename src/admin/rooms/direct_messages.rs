@@ -19,9 +19,10 @@ use crate::{
     },
     chat::{
         external::post_message::{checked_content, checked_mid},
-        wire::{names::UncheckedName, payload::IncomingMessage, random_ids::random_bytes},
+        wire::{names::UncheckedName, payload::IncomingMessage},
     },
     node::Node,
+    session::random_ids::random_bytes,
 };
 
 #[derive(Deserialize, JsonSchema)]

@@ -33,11 +33,14 @@ use super::{
 use crate::{
     chat::{
         Chat,
-        delivery::seat::Seat,
         wire::{refusal::ChatRefusal, server_events::ERROR_EVENT},
     },
     client::{Transport, pending_work_tracker::JobGuard},
-    socketio::{PeerAdapter, SocketRef, SocketStateSaver, socket_disconnect, socket_disconnect::SocketLifetimeGuard},
+    session::seat::Seat,
+    socketio::{
+        PeerAdapter, SocketRef, SocketStateSaver,
+        socket_disconnect::{self, SocketLifetimeGuard},
+    },
 };
 
 pub type OnEvent =

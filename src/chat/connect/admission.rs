@@ -11,8 +11,8 @@ use crate::{
     chat::{
         Chat,
         app::admission_check::{AdmissionCheckResults, AdmittedData, Handshake, HandshakeAuth, Refusal},
-        wire::connect_error::ConnectRefusal,
     },
+    session::connect_error::ConnectRefusal,
     socketio::{SocketRef, service},
 };
 

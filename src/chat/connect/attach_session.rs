@@ -17,20 +17,16 @@ use moim_raft::{
 use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 
-use super::{
-    identity::{IdentifiedClient, PID_CHARS},
-    transport_loss_cause::TransportLoss,
-};
+use super::identity::IdentifiedClient;
 use crate::{
-    chat::{
-        Chat,
-        delivery::seat::Seat,
-        wire::{
-            random_ids::{random_bytes, random_text},
-            server_events::EventEncodings,
-        },
-    },
+    chat::Chat,
     client::Transport,
+    session::{
+        offsets::EventEncodings,
+        random_ids::{PID_CHARS, random_bytes, random_text},
+        seat::Seat,
+        transport_loss_cause::TransportLoss,
+    },
 };
 
 /// Maximum number of attempts to resume a session. An attempt fails if another connection resumes the session first.
@@ -216,7 +212,7 @@ impl Chat {
     pub(super) async fn end_former_session(&self, seat: &Seat, former: FormerSession) {
         match former {
             FormerSession::None => {}
-            FormerSession::Resumed(epoch) => self.end_session(epoch),
+            FormerSession::Resumed(epoch) => self.sessions.end_session(epoch),
             FormerSession::Lost => self.end_unrecoverable_session(seat).await,
             FormerSession::Unknown => self.report_return(seat),
         }
@@ -250,7 +246,9 @@ impl Chat {
                 .await
                 .map(|applied| applied.reply)
             {
-                Ok(Reply::Seated { generation, .. }) => return self.end_session(SessionEpoch { sid, generation }),
+                Ok(Reply::Seated { generation, .. }) => {
+                    return self.sessions.end_session(SessionEpoch { sid, generation });
+                }
                 // Another client of this user has ended it first.
                 Ok(Reply::Refused(Refusal::Moved | Refusal::UnknownSession)) => {}
                 _ => return,

@@ -17,8 +17,9 @@ use crate::{
         AuthHookClient, AuthMode,
         hook::{AuthHookAdmission, AuthHookDenial},
     },
-    chat::{Chat, wire::connect_error::ConnectRefusal},
+    chat::Chat,
     limits::outcomes::ClientCause,
+    session::connect_error::ConnectRefusal,
     socketio::{SocketRef, service},
 };
 
@@ -36,7 +37,7 @@ impl Chat {
         let pid = connect.pid().map(|pid| pid_hash(&pid));
         let client = self.authenticate(socket, connect).await.map_err(|denial| self.count_denial(denial, pid))?;
         // Only authenticated clients count against the rate limit, so nobody else can delay them.
-        self.throttle_connect(&self.turns, pid).await?;
+        self.sessions.throttle_connect(pid).await?;
         self.run_admission_checks(socket, client, auth).await.map_err(|refusal| self.count_denial(refusal.into(), pid))
     }
 

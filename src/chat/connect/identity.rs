@@ -12,18 +12,19 @@ use serde_json::value::RawValue;
 
 use super::refused_sessions::Denial;
 use crate::{
-    auth,
-    auth::{Authenticator, Identity, Rights, ShortKeyFingerprint, TokenRefusal, TokenVerifier, hook::AuthHookRequest},
-    chat::wire::{connect_error::ConnectRefusal, random_ids::random_text},
+    auth::{
+        self, Authenticator, Identity, Rights, ShortKeyFingerprint, TokenRefusal, TokenVerifier, hook::AuthHookRequest,
+    },
     client::request,
-    json,
-    json::RawJsonObject,
+    json::{self, RawJsonObject},
     limits::log_throttle::LogThrottle,
+    session::{
+        connect_error::ConnectRefusal,
+        random_ids::{PID_CHARS, random_text},
+    },
     socketio::invalid_name_message,
 };
 
-/// Number of characters in each `pid` that this server gives out.
-pub const PID_CHARS: usize = 32;
 /// Members of a client's `auth` that concern only its session. The application's backend does not get them.
 const SESSION_AUTH_FIELDS: [&str; 3] = ["pid", "offset", "csr"];
 /// Members of `auth` in which clients often send their identity. They are ignored if the server trusts every client.

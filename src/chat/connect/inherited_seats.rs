@@ -17,12 +17,12 @@ use serde_json::value::RawValue;
 use super::{
     attach_session::{AttachError, ResumeOutcome, SessionAwaitingSocket},
     identity::IdentifiedClient,
-    resume_barrier::ResumeBarrier,
 };
 use crate::{
     auth::{Rights, ShortKeyFingerprint},
-    chat::{Chat, wire::connect_error::ConnectRefusal},
+    chat::Chat,
     client::Transport,
+    session::{connect_error::ConnectRefusal, resume_barrier::ResumeBarrier},
     socketio::{PeerAdapter, SocketRef, service},
     workarounds::dynamic_namespaces::DynamicNamespaces,
 };

@@ -8,8 +8,9 @@ use socketioxide::{extract::TryData, handler::ConnectHandler};
 
 use super::{SocketExtractor, inherited_seats::InheritedSeats};
 use crate::{
-    chat::{Chat, wire::connect_error::ConnectRefusal},
+    chat::Chat,
     limits::outcomes::ClientCause,
+    session::{Sessions, connect_error::ConnectRefusal},
     socketio::{PeerAdapter, SocketIo, SocketRef, namespaces::is_namespace_pattern, service},
     workarounds::dynamic_namespaces::DynamicNamespaces,
 };
@@ -53,12 +54,14 @@ pub(crate) fn register_namespace(
         let chat = on_connect.clone();
         async move { chat.give_seat_its_socket(socket).await }
     };
-    register_with_pattern(chat, io, (ns, pattern.as_deref()), inherited, || handler.clone().with(middleware.clone()))
+    register_with_pattern(&chat.sessions, io, (ns, pattern.as_deref()), inherited, || {
+        handler.clone().with(middleware.clone())
+    })
 }
 
 /// Registers a handler for a name, or for a pattern and its `inherited` namespaces: see [`register_namespace`].
 pub(crate) fn register_with_pattern<C: ConnectHandler<PeerAdapter, T>, T: Send + Sync + 'static>(
-    chat: &Chat,
+    sessions: &Sessions,
     io: &SocketIo,
     (ns, pattern): (&str, Option<&DynamicNamespaces<PeerAdapter>>),
     inherited: &BTreeSet<Namespace>,
@@ -68,7 +71,9 @@ pub(crate) fn register_with_pattern<C: ConnectHandler<PeerAdapter, T>, T: Send +
         io.ns(ns.to_owned(), handler());
         return Ok(());
     };
-    for name in inherited.iter().map(Namespace::as_str).filter(|name| chat.hub.namespace_pattern_of(name) == Some(ns)) {
+    for name in
+        inherited.iter().map(Namespace::as_str).filter(|name| sessions.hub.namespace_pattern_of(name) == Some(ns))
+    {
         io.ns(name.to_owned(), handler());
         // The pattern counts the namespace at once, because it removes one that it does not count when it refuses a client.
         // If the pattern is full, the clients of this namespace will have to reconnect.
@@ -90,7 +95,7 @@ pub fn register_unserved_fallback(chat: &Chat, io: &SocketIo) {
             let ns = &socket.ns().to_owned();
             let Some(transport) = service::transport_of_socket(&socket) else { return Err(ConnectRefusal::Cut) };
             chat.metrics.outcomes.count_refused_client(ClientCause::Namespace);
-            let refusal = match chat.throttle_unserved_connect(transport.client_address().ip()).await {
+            let refusal = match chat.sessions.throttle_unserved_connect(transport.client_address().ip()).await {
                 Err(cut) => cut,
                 Ok(_permit) => match chat.hub.is_served_elsewhere(ns).await {
                     true => ConnectRefusal::Cut,

@@ -14,8 +14,9 @@ use moim_raft::command::PidHash;
 use parking_lot::Mutex;
 
 use crate::{
-    chat::{Chat, wire::connect_error::ConnectRefusal},
+    chat::Chat,
     limits::outcomes::{CauseClass, ClientCause, RECENT_WINDOW},
+    session::connect_error::ConnectRefusal,
 };
 
 /// Longest delay of a refusal. A client that reaches no other node in this time must learn that it is refused.

@@ -16,12 +16,12 @@ use crate::{
     auth::Rights,
     chat::{
         Chat,
-        delivery::seat::Seat,
         wire::server_events::{
-            self, EventEncodings,
+            self,
             room_summary::{RoomSummary, SummaryEvent},
         },
     },
+    session::{offsets::EventEncodings, seat::Seat},
 };
 
 impl Chat {

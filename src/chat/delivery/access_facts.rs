@@ -6,8 +6,7 @@ use moim_raft::{
     state::{Conversation, State},
 };
 
-use super::seat::Seat;
-use crate::{auth::Rights, chat::Chat};
+use crate::{auth::Rights, chat::Chat, session::seat::Seat};
 
 impl Chat {
     /// The facts about a seat in a room, but for its right to rejoin. `None` if the seat is gone. The state is locked only for a

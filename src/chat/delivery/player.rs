@@ -7,18 +7,15 @@
 //! Invariants:
 //! - The ack of a command is written when the player reaches it, so acks and events of one socket have one order.
 //! - A seat that cannot accept a packet is evicted. The player does not wait for clients that do not read. It only
-//!   gives socket writers a short time to catch up (`backpressure`).
+//!   gives socket writers a short time to catch up (`session::backpressure`).
 //! - In a large room, events other than messages may be held for `SEAT_FLUSH_DELAY`. Their order among a socket's packets
 //!   stays the same. Reactions in a crowded room may be held for `REACTION_FLUSH_INTERVAL`, and are merged meanwhile.
 //! - Consecutive messages in the feed reach a large room as one burst. They are written before any other command is
 //!   played, and before a task that waits for one of them resumes.
 //! - When the node's incarnation is over, or its state skipped entries, every seat is evicted.
 
-mod backpressure;
-
 use std::{sync::Arc, time::Duration};
 
-use futures_util::future::BoxFuture;
 use moim_raft::{
     Play, Ticket,
     command::{Effect, Position},
@@ -29,12 +26,14 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-pub(crate) use self::backpressure::BackpressureBudget;
 use super::{
     expiry_queue::{EXPIRY_BATCH_SEATS, pause_after_expiries},
     seats::{FanoutWriter, Seats},
 };
-use crate::observe::session_attach_history::SessionAttachHistory;
+use crate::{
+    observe::session_attach_history::SessionAttachHistory,
+    session::{backpressure::BackpressureBudget, effect_consumer::EffectConsumer},
+};
 
 /// Maximum time that seats hold events before they are flushed.
 const SEAT_FLUSH_DELAY: Duration = Duration::from_millis(25);
@@ -46,16 +45,6 @@ const REACTION_FLUSH_INTERVAL: Duration = Duration::from_millis(500);
 pub struct PlayObservers {
     pub report: SessionAttachHistory,
     pub(crate) consumer: Option<Arc<dyn EffectConsumer>>,
-}
-
-/// Plays the log to sockets that have no seat: those of workers.
-pub(crate) trait EffectConsumer: Send + Sync {
-    /// Returns true if the effect concerns no seat.
-    fn consume(&self, position: Position, effect: &Effect) -> bool;
-    /// Called when a snapshot has replaced the state.
-    fn skip_to_snapshot(&self);
-    /// A wait for the sockets whose queues have become half full, if there are any.
-    fn backpressure(&self) -> Option<BoxFuture<'_, ()>>;
 }
 
 /// Plays everything from the feed until the store closes it, or up to the position that `last` returns.

@@ -14,7 +14,7 @@ use moim_raft::{command::Position, state::State};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::seat::{PausedSeat, Seat};
+use crate::session::seat::{PausedSeat, Seat};
 
 /// The barriers of this node's seats.
 #[derive(Default)]

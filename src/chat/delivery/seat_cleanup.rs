@@ -2,14 +2,9 @@
 
 use std::sync::Arc;
 
-use moim_raft::{
-    Ticket,
-    command::{Command, SessionEpoch},
-    level,
-};
+use moim_raft::{Ticket, command::Command, level};
 
-use super::seat::Seat;
-use crate::{chat::Chat, client::Transport};
+use crate::{chat::Chat, client::Transport, session::seat::Seat};
 
 impl Chat {
     /// Ends the sessions of sockets that have left without the chat noticing: a handler that is generic over
@@ -23,7 +18,7 @@ impl Chat {
             match seat.transport().filter(Transport::is_websocket) {
                 Some(transport) => {
                     transport.forget_namespace(seat.ns.as_str());
-                    self.end_session(seat.holder.clone());
+                    self.sessions.end_session(seat.holder.clone());
                 }
                 // The client may also have timed out. Then it reconnects.
                 None => self.losses.report(seat.holder.clone()),
@@ -47,17 +42,6 @@ impl Chat {
         if epoch.generation > 1 || !seat.is_unclaimed() {
             return self.losses.report(epoch);
         }
-        self.end_session(epoch);
-    }
-
-    /// Ends a session. If the proposal fails, the session is reported as lost, and expires like any other.
-    pub fn end_session(&self, epoch: SessionEpoch) {
-        let (chat, close) = (self.clone(), Command::Close(epoch.clone()));
-        let ticket = Ticket::new(move |outcome| {
-            if outcome.is_err() {
-                chat.losses.report(epoch);
-            }
-        });
-        self.store.propose(close, ticket);
+        self.sessions.end_session(epoch);
     }
 }

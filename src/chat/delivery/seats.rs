@@ -28,11 +28,12 @@ use prometheus::IntCounter;
 
 pub use self::fanout::FanoutWriter;
 use self::tables::{PendingAttach, SeatTables, SeatWithRooms};
-use super::{
-    read_barriers::ReadBarriers, seat::Seat, typing_throttle::TypingThrottle, user_patterns::UserPatternScope,
-};
+use super::{read_barriers::ReadBarriers, typing_throttle::TypingThrottle, user_patterns::UserPatternScope};
 use crate::{
-    auth::Rights, chat::wire::server_events::EventEncoder, client::Transport, observe::metrics::Metrics,
+    auth::Rights,
+    client::Transport,
+    observe::metrics::Metrics,
+    session::{offsets::EventEncoder, seat::Seat},
     socketio::EncodedEvent,
 };
 

@@ -11,11 +11,11 @@ use moim_raft::{
 };
 use parking_lot::Mutex;
 
-use super::seat::Seat;
 use crate::{
     auth::{Rights, rights::USER_PATTERN_PREFIX},
     chat::Chat,
     limits::log_throttle::LogThrottle,
+    session::seat::Seat,
 };
 
 /// Minimum interval between two log lines about one room.

@@ -20,16 +20,14 @@ use crate::{
     chat::{
         Chat,
         wire::{
-            names,
-            names::{UncheckedName, main_namespace},
+            names::{self, UncheckedName, main_namespace},
             refusal::ChatRefusal,
             server_events,
-            server_events::EventEncodings,
         },
     },
-    peer,
-    peer::{JsonText, PEER_QUERY_TIMEOUT, PeerRequest, PeerResponse},
+    peer::{self, JsonText, PEER_QUERY_TIMEOUT, PeerRequest, PeerResponse},
     protocol::reserved_names,
+    session::offsets::EventEncodings,
     socketio::EncodedEvent,
 };
 

@@ -13,14 +13,12 @@ use parking_lot::Mutex;
 use serde_json::value::RawValue;
 
 use crate::{
-    chat::{
-        delivery::seat::{AckOrderSlot, Seat},
-        wire::{
-            refusal::{BACKEND_UNAVAILABLE, ChatRefusal, RATE_LIMITED_REFUSAL},
-            server_events,
-        },
+    chat::wire::{
+        refusal::{BACKEND_UNAVAILABLE, ChatRefusal, RATE_LIMITED_REFUSAL},
+        server_events,
     },
     limits::outcomes::{BACKEND_EVENT_CAUSE, OutcomeCounters},
+    session::seat::{AckOrderSlot, Seat},
     socketio::AckHandle,
 };
 

@@ -30,14 +30,12 @@ use crate::{
     },
     chat::{
         Chat,
-        wire::{
-            random_ids::random_bytes,
-            refusal::{BACKEND_UNAVAILABLE, ChatRefusal},
-        },
+        wire::refusal::{BACKEND_UNAVAILABLE, ChatRefusal},
     },
     client::{Transport, pending_work_tracker::JobGuard},
     json,
     observe::metrics::{BackendOutcome, BackendRequestKind},
+    session::random_ids::random_bytes,
     socketio::AckHandle,
 };
 

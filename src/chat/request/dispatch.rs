@@ -14,11 +14,11 @@ use super::{EventWorker, ack_body::AckEchoedFields, queries::QueryKind};
 use crate::{
     chat::wire::{
         payload::{EventPayload, IncomingMessage},
-        random_ids::random_bytes,
         refusal::{ChatRefusal, SESSION_ONLY_UNSUPPORTED},
         server_events,
     },
     protocol::EventKind,
+    session::random_ids::random_bytes,
     socketio::AckHandle,
 };
 

@@ -26,18 +26,17 @@ use super::{
 };
 use crate::{
     auth::Rights,
-    chat::{Chat, app::SocketHandlers, delivery::seat::Seat, wire::refusal::CONNECTION_CLOSING},
+    chat::{Chat, app::SocketHandlers, wire::refusal::CONNECTION_CLOSING},
     client::Transport,
     json,
     limits::outcomes::ClientCause,
+    session::seat::{EVENT_QUEUE_BYTES_MAX, Seat},
     socketio::{AckHandle, PeerAdapter, SocketRef, socket_disconnect},
     workarounds::event_name_escapes,
 };
 
 /// Maximum number of events of one socket that may wait. Further ones are refused.
 const EVENT_QUEUE_EVENTS_MAX: usize = 16_384;
-/// Maximum total size of one socket's unprocessed events, in bytes.
-pub(crate) const EVENT_QUEUE_BYTES_MAX: usize = 8 << 20;
 
 /// An event as the client sent it.
 pub struct ClientEvent {
@@ -167,7 +166,7 @@ async fn run_event_worker(
     Box::pin(worker.close_connection()).await;
     while let Some(job) = jobs.next().await {
         match job {
-            EventQueueItem::Close => worker.chat.end_session(worker.seat.holder.clone()),
+            EventQueueItem::Close => worker.chat.sessions.end_session(worker.seat.holder.clone()),
             EventQueueItem::End(end) => return end.call_disconnect_handlers(),
             EventQueueItem::Event(_) | EventQueueItem::AppEvent(_) => {}
         }

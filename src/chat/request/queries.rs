@@ -11,9 +11,10 @@ use serde_json::value::RawValue;
 use super::EventWorker;
 use crate::{
     chat::{
-        delivery::{read_barriers::ReadBarrier, seat::PausedSeat},
+        delivery::read_barriers::ReadBarrier,
         wire::{payload::EventPayload, refusal::ChatRefusal},
     },
+    session::seat::PausedSeat,
     socketio::AckHandle,
 };
 

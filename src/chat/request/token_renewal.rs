@@ -12,12 +12,12 @@ use crate::{
     auth::{AuthMode, KeyRemoval, TokenRefusal},
     chat::{
         Chat,
-        delivery::{graceful_close, seat::Seat},
         wire::{
             payload::EventPayload,
             refusal::{ChatRefusal, UNREADABLE_KEYS_REFUSAL},
         },
     },
+    session::{graceful_close, seat::Seat},
 };
 
 impl Chat {

@@ -78,7 +78,7 @@ impl ChangedSettings {
 
 /// True if each namespace of a client is still served in the same way: by the chat and handlers, or by workers.
 pub(super) fn serves_all_namespaces(node: &Node, seats: &[InheritedSeat], sockets: &[InheritedSocket]) -> bool {
-    let has_seats = |ns: &str| node.chat.hub.serves(ns) && !node.workers.serves(ns);
+    let has_seats = |ns: &str| node.sessions.hub.serves(ns) && !node.workers.serves(ns);
     seats.iter().all(|seat| has_seats(seat.ns.as_str())) && sockets.iter().all(|socket| node.workers.serves(&socket.ns))
 }
 

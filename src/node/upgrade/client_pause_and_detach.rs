@@ -18,13 +18,13 @@ use crate::{
     chat::{
         app::{SocketHandlers, admission_check::HandshakeAuth},
         connect::inherited_seats::InheritedSeat,
-        delivery::{graceful_close, seat::Seat},
     },
     client::{
         Transport,
         transport::connection::{Connection, DetachedConnection},
     },
     node::Node,
+    session::{graceful_close, seat::Seat},
     socketio::service::ClientPortService,
 };
 

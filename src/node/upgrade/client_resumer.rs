@@ -16,10 +16,7 @@ use super::{
     successor_record::{PollingUpgradeRecord, WebSocketUpgradeRecord},
 };
 use crate::{
-    chat::connect::{
-        inherited_seats::{InheritedSeat, InheritedSeats},
-        resume_barrier::ResumeBarrier,
-    },
+    chat::connect::inherited_seats::{InheritedSeat, InheritedSeats},
     client::{
         Transport,
         accept::listener::InheritedConnection,
@@ -27,6 +24,7 @@ use crate::{
         engineio::inherited_sessions::{InheritedPollingSession, InheritedWebSocket},
     },
     node::Node,
+    session::resume_barrier::ResumeBarrier,
     socketio::service::ClientPortService,
     workers::upgrade::{InheritedSocket, InheritedSockets},
 };

@@ -7,9 +7,9 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    chat::delivery::graceful_close::SOCKET_FLUSH_TIMEOUT,
     client::Transport,
     node::{Node, drain},
+    session::graceful_close::SOCKET_FLUSH_TIMEOUT,
 };
 
 /// An inherited client that is served again.

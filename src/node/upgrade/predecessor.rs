@@ -26,12 +26,10 @@ use super::{
     successor_record::RollbackProgramFiles,
 };
 use crate::{
-    chat::{
-        Chat,
-        delivery::{graceful_close, seat::Seat},
-    },
+    chat::Chat,
     client::{Transport, pending_work_tracker::JobGuard},
     node::Node,
+    session::{graceful_close, seat::Seat},
 };
 
 /// Timeout for clients that are connecting to enter their namespaces.
@@ -154,7 +152,7 @@ impl<'a> NodePausedForUpgrade<'a> {
             .unwrap_or_else(|_| Err(upgrade_too_slow_error()))?;
         paused.step_timeout += started.elapsed() * 2;
         // Polling clients get their acks only while connections are accepted.
-        let mut working = node.chat.transports.all();
+        let mut working = node.sessions.transports.all();
         working.retain(|transport| !transport.app_work().handlers.is_idle());
         wait_for_app_work(deadline, join_all(working.iter().map(graceful_close::wait_for_handlers_and_acks))).await?;
         node.upgrade.accept_switch.send_replace(false);

@@ -63,7 +63,7 @@ pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<NodePlan, Upgrad
     let needs_restart = program.check_can_take_over(&next).err().map(|refused| refused.to_string());
     let ProgramCapabilities { version, build, levels, settings, .. } = next;
     let all = settings.as_ref().filter(|settings| !settings.written.is_empty());
-    let [websockets, polling] = node.chat.transports.counts().open.map(|count| count as usize);
+    let [websockets, polling] = node.sessions.transports.counts().open.map(|count| count as usize);
     let connections = needed_connections(websockets + node.proxy.websocket_count(), polling);
     Ok(NodePlan {
         version: match version {

@@ -192,7 +192,7 @@ impl WebhookSender {
         let response = self.endpoint.post(request).await;
         let is_success = response.as_ref().is_ok_and(|response| response.status().is_success());
         let outcome = if is_success { BackendOutcome::Ok } else { BackendOutcome::Failed };
-        node.chat.metrics.backend.record_request(BackendRequestKind::Webhook, outcome, began.elapsed());
+        node.sessions.metrics.backend.record_request(BackendRequestKind::Webhook, outcome, began.elapsed());
         response
     }
 }

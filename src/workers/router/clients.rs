@@ -21,9 +21,9 @@ use tokio::sync::oneshot;
 
 use super::Router;
 use crate::{
-    chat::request::event_queue::EVENT_QUEUE_BYTES_MAX,
     client::Transport,
     limits::log_throttle::LogThrottle,
+    session::seat::EVENT_QUEUE_BYTES_MAX,
     workers::{
         frame::{Payload, encode_frame},
         message::{ClientId, EndReason, Feature, NodeMessage, SocketId},
@@ -163,7 +163,7 @@ impl Router {
         let rooms = client.sockets.iter().filter_map(|id| Some((*id, self.tables.sockets.get(*id)?.rooms()))).collect();
         let overlap = matches!(client.assignment, Assignment::Moving { .. });
         let frame = encode_frame(&NodeMessage::Attach { client: id, moved, overlap, rooms }, &state.into());
-        let resume_of = |sid| self.chat.store.read(|state| state.last_worker_resume(sid));
+        let resume_of = |sid| self.sessions.store.read(|state| state.last_worker_resume(sid));
         let resumes: Vec<_> = client.lost_sessions.iter().filter_map(resume_of).collect();
         self.with_link(worker, |link| {
             link.clients += 1;
@@ -281,7 +281,7 @@ impl Router {
         let outputs = self.outputs_of(id);
         transport.app_work().mark_closing();
         self.end_sockets_of(id, reason);
-        self.chat.tasks.spawn(flush_and_close(transport, outputs));
+        self.sessions.tasks.spawn(flush_and_close(transport, outputs));
     }
 
     fn end_sockets_of(&mut self, id: ClientId, reason: EndReason) {

@@ -67,7 +67,7 @@ impl Router {
 
             Broadcast { to, id, volatile, offset } => {
                 let (sockets, event) =
-                    (self.select(&to), encode(offset.then(|| self.chat.encoder.offset(self.played))));
+                    (self.select(&to), encode(offset.then(|| self.sessions.encoder.offset(self.played))));
                 id.inspect(|id| self.with_link(worker, |link| link.respond(*id, &sockets.len())));
                 let ack = id.map(|id| AckRoute { worker, id, is_broadcast: true });
                 sockets.into_iter().for_each(|socket| self.emit(socket, &event, ack, volatile));

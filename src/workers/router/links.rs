@@ -175,7 +175,7 @@ impl Router {
         self.tables.links.values_mut().for_each(|link| link.confirm(1));
         self.close_links_where("too many messages wait on its link", Link::is_overloaded);
         self.assign_waiting_clients();
-        if !self.has_announced_stop && self.chat.told_to_stop.is_cancelled() {
+        if !self.has_announced_stop && self.sessions.told_to_stop.is_cancelled() {
             self.has_announced_stop = true;
             self.send_status();
         }
@@ -195,7 +195,7 @@ impl Router {
     }
 
     pub(super) fn send_status(&mut self) {
-        let (store, links) = (&self.chat.store, &self.tables.links);
+        let (store, links) = (&self.sessions.store, &self.tables.links);
         let status = store.status();
         let members = store
             .read(|state| state.nodes())

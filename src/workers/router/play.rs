@@ -31,7 +31,7 @@ impl Router {
             Effect::Broadcast { ns, broadcast } if self.namespaces.contains(ns.as_str()) => {
                 self.play_broadcast(ns.as_str(), broadcast)
             }
-            Effect::SocketRooms { sid, rooms, joined } if let Some(&id) = self.sessions.get(sid) => {
+            Effect::SocketRooms { sid, rooms, joined } if let Some(&id) = self.by_session.get(sid) => {
                 self.tables.sockets.change_rooms(id, rooms, *joined);
                 // A replay is refused unless the client's offset is past all broadcasts of a room that it has left.
                 if !joined {
@@ -43,8 +43,8 @@ impl Router {
                 _ => self.cut_socket(id),
             },
             Effect::WorkerSequence { worker, sequence } => self.advance_sequence(*worker, *sequence),
-            Effect::Down { node, .. } if *node == self.chat.store.node() => {
-                Vec::from_iter(self.sessions.values().copied()).into_iter().for_each(|id| self.cut_socket(id));
+            Effect::Down { node, .. } if *node == self.sessions.store.node() => {
+                Vec::from_iter(self.by_session.values().copied()).into_iter().for_each(|id| self.cut_socket(id));
                 return false;
             }
             _ => return false,
@@ -67,7 +67,7 @@ impl Router {
     }
 
     pub fn socket_of_session(&self, epoch: &SessionEpoch) -> Option<SocketId> {
-        let id = *self.sessions.get(&epoch.sid)?;
+        let id = *self.by_session.get(&epoch.sid)?;
         (self.tables.sockets.get(id)?.generation == Some(epoch.generation)).then_some(id)
     }
 
@@ -75,14 +75,14 @@ impl Router {
     pub fn release_session(&mut self, id: SocketId, is_recoverable: bool) {
         self.tables.sockets.unsubscribe(id);
         let Some(socket) = self.tables.sockets.get_mut(id) else { return };
-        for index in [&mut self.sessions, &mut self.awaited_sessions] {
+        for index in [&mut self.by_session, &mut self.awaited_sessions] {
             if index.get(&socket.sid) == Some(&id) {
                 index.remove(&socket.sid);
             }
         }
         match socket.epoch() {
-            Some(epoch) if is_recoverable => self.chat.losses.report(epoch),
-            Some(epoch) => self.chat.end_session(epoch),
+            Some(epoch) if is_recoverable => self.sessions.losses.report(epoch),
+            Some(epoch) => self.sessions.end_session(epoch),
             None => {}
         }
         socket.generation = None;
@@ -104,15 +104,15 @@ impl Router {
     }
 
     fn bind_session(&mut self, AttachedSession { holder: epoch, node, incarnation, gap_ms, .. }: &AttachedSession) {
-        if (*node, *incarnation) != (self.chat.store.node(), self.chat.store.incarnation()) {
+        if (*node, *incarnation) != (self.sessions.store.node(), self.sessions.store.incarnation()) {
             return;
         }
         let awaiting = self.awaited_sessions.remove(&epoch.sid);
         let Some((id, socket)) = awaiting.and_then(|id| Some((id, self.tables.sockets.get_mut(id)?))) else {
-            return self.chat.losses.report(epoch.clone());
+            return self.sessions.losses.report(epoch.clone());
         };
         (socket.generation, socket.gap_ms) = (Some(epoch.generation), *gap_ms);
-        self.sessions.insert(epoch.sid.clone(), id);
+        self.by_session.insert(epoch.sid.clone(), id);
         self.tables.sockets.subscribe(id);
     }
 
@@ -122,7 +122,7 @@ impl Router {
         if ids.is_empty() || broadcast.json.is_empty() {
             return;
         }
-        let event = self.chat.encoder.encode_broadcast(self.played, broadcast);
+        let event = self.sessions.encoder.encode_broadcast(self.played, broadcast);
         let except = BTreeSet::from_iter(broadcast.except.iter().cloned());
         for id in ids {
             let Some(socket) = self.tables.sockets.get_mut(id) else { continue };
@@ -146,7 +146,7 @@ impl Router {
             socket.skipped = 0;
             self.write_packet(
                 id,
-                &self.chat.encoder.encode_offset_only(self.played).with_offset,
+                &self.sessions.encoder.encode_offset_only(self.played).with_offset,
                 PacketType::Event(None),
             );
         }

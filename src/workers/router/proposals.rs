@@ -28,13 +28,13 @@ impl Router {
             return self.close_link(worker, "it has proposed an invalid operation");
         };
         let command = WorkerCommand { worker, sequence, confirmed, operation };
-        self.chat.store.propose(Command::Worker(Box::new(command)), Ticket::fire_and_forget());
+        self.sessions.store.propose(Command::Worker(Box::new(command)), Ticket::fire_and_forget());
     }
 
     fn parse_operation(&self, operation: Operation, Payload { json, attachments }: Payload) -> Option<WorkerOperation> {
         let change = |sid: String, generation: Option<_>, change| {
             let sid = Sid::parse(&sid)?;
-            Some(match generation.filter(|_| self.chat.store.cluster_supports(level::WORKER_FENCING)) {
+            Some(match generation.filter(|_| self.sessions.store.cluster_supports(level::WORKER_FENCING)) {
                 Some(generation) => WorkerOperation::FencedChange { epoch: SessionEpoch { sid, generation }, change },
                 None => WorkerOperation::ChangeSocket { sid, change },
             })

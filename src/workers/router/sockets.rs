@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use super::Router;
 use crate::{
-    chat::wire::random_ids::random_bytes,
+    session::random_ids::random_bytes,
     socketio::{EncodedEvent, adapter::PacketType},
     workarounds::acks_as_events::REWRITTEN_ACK_IDS,
     workers::{
@@ -53,7 +53,7 @@ impl Router {
         let socket = self.tables.sockets.get_mut(id)?;
         let (sender, verdict) = oneshot::channel();
         socket.verdict = Some(sender);
-        let (client, ns, sid, store) = (socket.client, &socket.ns, &socket.sid, &self.chat.store);
+        let (client, ns, sid, store) = (socket.client, &socket.ns, &socket.sid, &self.sessions.store);
         let recovered = socket.generation.map(|_| Recovered { rooms: socket.rooms(), data: &socket.data });
         let session = WorkerSession {
             sid: sid.clone(),
@@ -160,7 +160,7 @@ impl Router {
 
     pub(super) fn write_packet(&mut self, id: SocketId, event: &EncodedEvent, kind: PacketType) {
         let Some(Socket { output: Some(output), .. }) = self.tables.sockets.get(id) else { return };
-        let is_half_full = || output.transport.queued_bytes() > self.chat.settings.queue_bytes_max / 2;
+        let is_half_full = || output.transport.queued_bytes() > self.sessions.limits.queue_bytes_max / 2;
         let was_half_full = is_half_full();
         output.send(event, kind);
         if !was_half_full && is_half_full() {

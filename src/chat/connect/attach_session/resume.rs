@@ -14,8 +14,9 @@ use super::{
     pid_hash,
 };
 use crate::{
-    chat::{Chat, connect::identity::IdentifiedClient, delivery::seat::Seat},
+    chat::{Chat, connect::identity::IdentifiedClient},
     client::Transport,
+    session::seat::Seat,
 };
 
 /// Reason why there is no replay: another connection has the session now and gets the replay.
@@ -95,7 +96,7 @@ impl Chat {
                 let offset = client.offset.as_deref().and_then(|offset| self.encoder.position(offset));
                 let received_up_to = offset.unwrap_or(Position(0));
                 let replay = self.encode_replay_events(&seat, client, &missed, &notices);
-                let transport_loss = Some(self.transport_loss(&seat, before, client.arrived_at));
+                let transport_loss = Some(self.sessions.transport_loss(&seat, before, client.arrived_at));
                 let pid = pid.to_owned();
                 let (is_inherited, former) = (false, FormerSession::None);
                 let attachment = SessionAwaitingSocket {

@@ -7,12 +7,10 @@
 use std::sync::Arc;
 
 use crate::{
-    chat::{
-        delivery::{
-            expiry_queue::ExpiryQueue,
-            seat::{MergeableReaction, Seat, SeatGone, SeatWriteOutcome},
-        },
-        wire::server_events::EventEncodings,
+    chat::delivery::expiry_queue::ExpiryQueue,
+    session::{
+        offsets::EventEncodings,
+        seat::{MergeableReaction, Seat, SeatGone, SeatWriteOutcome},
     },
     socketio::EncodedEvent,
     workarounds::preframed_events::BurstCache,

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use moim_raft::command::{MessageChange, Namespace, Position, ReadMark, Room, User};
 
 use super::{CROWDED_ROOM_SEATS_MIN, FanoutWriter, Seats};
-use crate::chat::delivery::seat::{MergeableReaction, Seat};
+use crate::session::seat::{MergeableReaction, Seat};
 
 impl Seats {
     pub(super) fn play_message_change(

@@ -11,12 +11,12 @@ use super::{
     FanoutWriter, Seats,
     tables::{SeatRooms, SeatWithRooms},
 };
-use crate::chat::{
-    delivery::{
-        message_trace,
-        seat::{Seat, SeatBounds},
+use crate::{
+    chat::{
+        delivery::message_trace,
+        wire::server_events::{self, room_summary::SummaryEvent},
     },
-    wire::server_events::{self, room_summary::SummaryEvent},
+    session::seat::{Seat, SeatBounds},
 };
 
 impl Seats {

@@ -5,9 +5,9 @@ use std::{collections::BTreeMap, sync::Arc};
 use moim_raft::command::{Namespace, Position, ReadMark, Room, User};
 
 use super::{CROWDED_ROOM_SEATS_MIN, FanoutWriter, Seats};
-use crate::chat::{
-    delivery::seat::Seat,
-    wire::server_events::room_summary::{LastMessage, RoomSummary, SummaryEvent},
+use crate::{
+    chat::wire::server_events::room_summary::{LastMessage, RoomSummary, SummaryEvent},
+    session::seat::Seat,
 };
 
 /// Number of seats whose unread counts one read of the state gets. Apply waits during a read.

@@ -8,7 +8,7 @@ use std::{
 use moim_raft::command::{Broadcast, Namespace, Position, Sid};
 
 use super::{FanoutWriter, Seats};
-use crate::chat::delivery::seat::Seat;
+use crate::session::seat::Seat;
 
 /// The socket rooms of this node's seats at the played position, indexed by room and by sid.
 #[derive(Default)]

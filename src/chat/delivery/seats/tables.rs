@@ -11,10 +11,7 @@ use moim_raft::{
 };
 
 use super::stored_broadcasts::SocketRoomIndex;
-use crate::{
-    auth::Rights,
-    chat::delivery::{seat::Seat, user_patterns::UserPatternScope},
-};
+use crate::{auth::Rights, chat::delivery::user_patterns::UserPatternScope, session::seat::Seat};
 
 /// The seats and their indexes. `by_room` has each seat in exactly the rooms in which it receives.
 #[derive(Default)]

@@ -10,15 +10,17 @@ use serde_json::value::RawValue;
 use tokio::task::yield_now;
 
 use super::{Query, QueryResult};
-use crate::chat::{
-    budget::YIELD_INTERVAL_BYTES,
-    delivery::seat::Seat,
-    request::EventWorker,
-    wire::{
-        payload::EventPayload,
-        refusal::{ChatRefusal, FORBIDDEN_IN_ROOM},
-        server_events,
+use crate::{
+    chat::{
+        budget::YIELD_INTERVAL_BYTES,
+        request::EventWorker,
+        wire::{
+            payload::EventPayload,
+            refusal::{ChatRefusal, FORBIDDEN_IN_ROOM},
+            server_events,
+        },
     },
+    session::seat::Seat,
 };
 
 /// Size at which a page ends, even if it has fewer messages than were requested.

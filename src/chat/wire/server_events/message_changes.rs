@@ -3,8 +3,11 @@
 use moim_raft::command::{MessageChange, Position, Reactions, Room, RoomEntry, Stamp, User};
 use serde::{Serialize, Serializer};
 
-use super::{EventEncoder, EventEncodings, message_json_with_reactions, to_raw_json};
-use crate::socketio::EncodedEvent;
+use super::{message_json_with_reactions, to_raw_json};
+use crate::{
+    session::offsets::{EventEncoder, EventEncodings},
+    socketio::EncodedEvent,
+};
 
 /// The member `moim` of a message: everything that the server adds after it was sent. Clients could never send this name, so
 /// none of them can forge it.

@@ -7,8 +7,11 @@ use moim_raft::{
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use super::{EventEncoder, EventEncodings, to_raw_json};
-use crate::socketio::EncodedEvent;
+use super::to_raw_json;
+use crate::{
+    session::offsets::{EventEncoder, EventEncodings},
+    socketio::EncodedEvent,
+};
 
 /// Maximum size of a last message's text, as JSON.
 const PREVIEW_BYTES_MAX: usize = 1024;

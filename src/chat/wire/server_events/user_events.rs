@@ -3,7 +3,8 @@
 use moim_raft::command::{MemberRoom, Room, User, UserChange, UserEvent};
 use serde_json::json;
 
-use super::{EventEncoder, EventEncodings, membership_json, to_raw_json};
+use super::{membership_json, to_raw_json};
+use crate::session::offsets::{EventEncoder, EventEncodings};
 
 impl EventEncoder {
     /// Encodes an event for the sessions of `user`. A conversation has its own event, because clients of earlier versions show the

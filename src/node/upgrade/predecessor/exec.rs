@@ -81,7 +81,7 @@ impl NodePausedForUpgrade<'_> {
         }
         let workers = workers.export_tables();
         // A probe that has begun since the clients were sorted ends with this process.
-        self.node.chat.transports.wait_for_websocket_probes().await;
+        self.node.sessions.transports.wait_for_websocket_probes().await;
         let kept = clients.len() + polling.len();
         let tunnels = moved.iter().zip(&clients).filter(|(_, client)| client.relayed_as.is_some());
         let proxied = match self.keeps_all_kinds {

@@ -2,7 +2,7 @@
 
 use super::{LiveSeatSocket, Seat, SeatGone, SeatPacket, SeatStage};
 use crate::{
-    chat::wire::server_events::EventEncodings,
+    session::offsets::EventEncodings,
     socketio::{EncodedEvent, SocketSink},
 };
 

@@ -33,9 +33,9 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 pub(crate) use self::merged_reactions::MergeableReaction;
 pub use self::pause::PausedSeat;
 use self::{ack_queue::AckQueue, pause::DeferredPackets};
+use super::offsets::EventEncodings;
 use crate::{
     auth::ShortKeyFingerprint,
-    chat::wire::server_events::EventEncodings,
     client::Transport,
     socketio::{AckHandle, EncodedEvent, SocketRef, SocketSink, socket_disconnect},
 };
@@ -43,6 +43,8 @@ use crate::{
 /// Maximum number of commands of one socket that are in the log's queue at once. Further ones wait in the socket's own
 /// queue (backpressure).
 const COMMANDS_IN_FLIGHT_MAX: u32 = 512;
+/// Maximum total size of one socket's unprocessed events, in bytes.
+pub(crate) const EVENT_QUEUE_BYTES_MAX: usize = 8 << 20;
 
 /// One packet on its way to a socket.
 enum SeatPacket {

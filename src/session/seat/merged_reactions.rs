@@ -8,7 +8,7 @@
 use moim_raft::command::Position;
 
 use super::{LiveSeatSocket, Seat, SeatGone, SeatStage, SeatWriteOutcome};
-use crate::chat::wire::server_events::EventEncodings;
+use crate::session::offsets::EventEncodings;
 
 /// Maximum number of messages whose reactions a seat holds before it writes them.
 const MERGED_MESSAGES_MAX: usize = 64;

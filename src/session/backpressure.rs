@@ -12,7 +12,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::{Instant, timeout};
 
-use crate::chat::delivery::seat::Seat;
+use super::seat::Seat;
 
 /// Timeout of a single wait. Writers and clients may wait this long for a CPU on a busy machine. The other clients
 /// hardly notice it.

@@ -6,7 +6,7 @@ use serde_json::value::RawValue;
 
 use super::{LiveSeatSocket, Seat, SeatGone, SeatPacket, SeatStage, SeatWriteOutcome};
 use crate::{
-    chat::wire::server_events::EventEncodings,
+    session::offsets::EventEncodings,
     socketio::{AckHandle, EncodedEvent, SocketSink, SocketSinkError, socket_sink::queue_flush_marker},
     workarounds::preframed_events::BurstCache,
 };

@@ -7,32 +7,29 @@
 //! Losses that are reported during a proposal are batched into one command. So even very many losses at once need only
 //! a few writes.
 
-use std::{collections::HashSet, time::Duration};
+use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use moim_raft::{
-    Store,
+    Store, Ticket,
     command::{Command, SessionEpoch},
 };
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
+use super::Sessions;
+
 /// Maximum number of losses in one command.
 const LOSSES_PER_COMMAND_MAX: usize = 1000;
 /// Delay before a failed proposal is retried.
 const PROPOSAL_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Losses that are not in the log yet. Their number is bounded by the sessions of this node.
+/// Losses that are not in the log yet. Their number is bounded by the sessions of this node. Cheap to clone.
+#[derive(Clone, Default)]
 pub struct PendingSessionLosses {
-    pending: Mutex<HashSet<SessionEpoch>>,
-    wakeup: Notify,
+    pending: Arc<Mutex<HashSet<SessionEpoch>>>,
+    wakeup: Arc<Notify>,
     pending_count: watch::Sender<usize>,
-}
-
-impl Default for PendingSessionLosses {
-    fn default() -> Self {
-        Self { pending: Mutex::default(), wakeup: Notify::new(), pending_count: watch::channel(0).0 }
-    }
 }
 
 impl PendingSessionLosses {
@@ -79,5 +76,18 @@ impl PendingSessionLosses {
             pending.remove(epoch);
         }
         self.pending_count.send_replace(pending.len());
+    }
+}
+
+impl Sessions {
+    /// Ends a session. If the proposal fails, the session is reported as lost, and expires like any other.
+    pub fn end_session(&self, epoch: SessionEpoch) {
+        let (losses, close) = (self.losses.clone(), Command::Close(epoch.clone()));
+        let ticket = Ticket::new(move |outcome| {
+            if outcome.is_err() {
+                losses.report(epoch);
+            }
+        });
+        self.store.propose(close, ticket);
     }
 }

@@ -1,4 +1,4 @@
-//! Pauses a seat at a [read barrier](crate::chat::delivery::read_barriers). Its packets wait until the reader has
+//! Pauses a seat, to give the result of a read its position among the events. Its packets wait until the reader has
 //! encoded its result. The pause never depends on the client, so it is short.
 
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub(super) struct DeferredPackets {
 }
 
 impl Seat {
-    pub(in crate::chat::delivery) fn pause(self: Arc<Self>) -> PausedSeat {
+    pub(crate) fn pause(self: Arc<Self>) -> PausedSeat {
         if let SeatStage::Live(live) = &mut *self.stage.lock() {
             live.deferred.get_or_insert_default();
         }

@@ -9,7 +9,7 @@ use tokio::{
 };
 
 use super::seat::Seat;
-use crate::{chat::wire::server_events, client::Transport};
+use crate::{client::Transport, socketio::EncodedEvent};
 
 /// Timeout for one socket to finish its commands and flush its queue. It is then closed regardless, and its client
 /// recovers.
@@ -75,7 +75,7 @@ pub async fn send_drain_notice(
     within: Duration,
 ) -> Vec<OwnedSemaphorePermit> {
     transport.app_work().mark_closing();
-    let notice = server_events::drain_notice(DRAIN_NOTICE_PERIOD);
+    let notice = drain_notice(DRAIN_NOTICE_PERIOD);
     for seat in seats {
         seat.write_best_effort_event(&notice);
     }
@@ -95,4 +95,11 @@ pub async fn send_drain_notice(
         tracing::debug!(peer = %transport.client_address(), "timeout while flushing a client's acks and packets");
     }
     permits
+}
+
+/// Encodes `moim:drain`. A client without a handler for it is not affected: the event asks for no ack, and does not end in a string,
+/// which a stock client would take for its offset.
+pub fn drain_notice(within: Duration) -> EncodedEvent {
+    let payload = format!(r#"{{"within":{}}}"#, within.as_millis());
+    EncodedEvent::from_json("moim:drain", payload).expect("an object with a number is JSON")
 }

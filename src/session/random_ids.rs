@@ -2,6 +2,9 @@
 
 use moim_raft::command::bytes_to_url_safe_chars;
 
+/// Number of characters in each `pid` that this server gives out.
+pub const PID_CHARS: usize = 32;
+
 /// Returns `N` random characters that are allowed in a URL.
 pub fn random_text<const N: usize>() -> String {
     bytes_to_url_safe_chars(&random_bytes::<N>())

@@ -12,13 +12,11 @@ use std::{
 use moim_raft::command::PidHash;
 use tokio::time::{sleep, timeout};
 
-use crate::{
-    chat::{Chat, wire::connect_error::ConnectRefusal},
-    limits::{
-        address_quota::{AddressQuota, QuotaPermit},
-        limit_hits::ClientLimit,
-        rate::{RateLimit, RateMeter},
-    },
+use super::{Sessions, connect_error::ConnectRefusal};
+use crate::limits::{
+    address_quota::{AddressQuota, QuotaPermit},
+    limit_hits::ClientLimit,
+    rate::{RateLimit, RateMeter},
 };
 
 /// Maximum delay of a client. If it would have to wait longer, its connection is closed, and it retries, perhaps on
@@ -57,16 +55,16 @@ impl Default for UnservedNamespaceLimiter {
     }
 }
 
-impl Chat {
+impl Sessions {
     /// Waits until a client at this address may cause one more namespace query to the other nodes. The caller holds the
     /// permit until they have responded.
     ///
     /// # Errors
     /// If too many clients are waiting.
-    pub(super) async fn throttle_unserved_connect(&self, address: IpAddr) -> Result<QuotaPermit, ConnectRefusal> {
+    pub(crate) async fn throttle_unserved_connect(&self, address: IpAddr) -> Result<QuotaPermit, ConnectRefusal> {
         let permit =
             timeout(CONNECT_DELAY_MAX, self.unserved.quota.acquire(address)).await.map_err(|_| ConnectRefusal::Cut)?;
-        self.throttle_connect(&self.unserved.limiter, None).await?;
+        self.wait_for_limiter(&self.unserved.limiter, None).await?;
         Ok(permit)
     }
 
@@ -74,13 +72,13 @@ impl Chat {
     ///
     /// # Errors
     /// If too many clients are waiting.
-    pub(crate) async fn throttle_connect(
-        &self,
-        limiter: &ConnectLimiter,
-        pid: Option<PidHash>,
-    ) -> Result<(), ConnectRefusal> {
+    pub(crate) async fn throttle_connect(&self, pid: Option<PidHash>) -> Result<(), ConnectRefusal> {
+        self.wait_for_limiter(&self.connect_limiter, pid).await
+    }
+
+    async fn wait_for_limiter(&self, limiter: &ConnectLimiter, pid: Option<PidHash>) -> Result<(), ConnectRefusal> {
         let returns = pid.is_some_and(|pid| self.store.read(|state| state.session_of_pid(&pid).is_some()));
-        let per_second = self.settings.handshakes;
+        let per_second = self.limits.handshakes;
         let wait = limiter.next_delay(returns, per_second, Instant::now());
         if wait == Some(Duration::ZERO) {
             return Ok(());

@@ -8,10 +8,8 @@ use std::time::{Duration, Instant};
 
 use moim_raft::{cluster::limits::DEAD_NODE_TIMEOUT, state::Session};
 
-use crate::{
-    chat::{Chat, delivery::seat::Seat},
-    observe::metrics::ReconnectGapCause,
-};
+use super::{Sessions, seat::Seat};
+use crate::observe::metrics::ReconnectGapCause;
 
 /// Time and cause of the loss of a session's transport.
 #[derive(Clone, Copy, Debug)]
@@ -20,10 +18,10 @@ pub struct TransportLoss {
     pub cause: ReconnectGapCause,
 }
 
-impl Chat {
+impl Sessions {
     /// Determines when and why a session lost its transport. `before` is the session before it was resumed, and
     /// `arrived_at` is the time at which the client connected.
-    pub(super) fn transport_loss(&self, seat: &Seat, before: &Session, arrived_at: Instant) -> TransportLoss {
+    pub(crate) fn transport_loss(&self, seat: &Seat, before: &Session, arrived_at: Instant) -> TransportLoss {
         self.classify_loss(seat.gap.map(|gap| seat.made - gap), before, arrived_at)
     }
 

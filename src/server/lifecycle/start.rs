@@ -1,0 +1,227 @@
+//! Starts a node: its store, its background tasks, and its ports.
+
+use std::sync::Arc;
+
+use axum::Router;
+use futures_util::FutureExt;
+use moim_raft::{Feeds, Result, disk::address_file, resolver};
+use sd_notify::NotifyState;
+use tokio::{net::TcpListener, sync::mpsc};
+use tokio_util::{
+    sync::CancellationToken,
+    task::{AbortOnDropHandle, TaskTracker},
+};
+
+use super::{NodeLauncher, RunningNode};
+use crate::{
+    admin,
+    chat::app::session_end_dispatch::run_session_end_handlers,
+    client::{self, AllowedOrigins, ConnectionSources, TrustedProxies, accept::listener::InheritedConnection},
+    config::{ExplicitDefaults, FullConfig},
+    limits::file_descriptors,
+    node::{
+        Node,
+        loaded_settings::{LoadedSettings, TlsOfPorts},
+        ports,
+        upgrade::{self, InPlaceUpgradeState, InheritedState},
+        wiring::{NodeParts, store_config},
+    },
+    server::{
+        store_runtime::StoreRuntime,
+        systemd::{self, notify_systemd},
+    },
+    socketio::{
+        SocketIo,
+        service::{self, ClientPortService},
+    },
+    tls::{PortTls, peer::PeerTls},
+    web,
+};
+
+/// Maximum number of inherited connections that are queued to be served.
+const INHERITED_ACCEPT_QUEUE_MAX: usize = 64;
+
+impl NodeLauncher {
+    /// # Errors
+    /// `Refused` if the data folder cannot be used.
+    pub(super) async fn start_node(self) -> Result<RunningNode> {
+        let Self { config, defaults, handlers, loaded, ports, app, program, from_predecessor: inheritance } = self;
+        let LoadedSettings { services, origins, proxies, tls, secret } = loaded;
+        // The store alone opens about a hundred files.
+        file_descriptors::raise_file_limit_quietly();
+        let listener = Arc::new(ports::into_tokio_listener(ports.client)?);
+        let admin_port = ports::into_tokio_listener(ports.admin)?;
+        let known_addresses = address_file::read(&config.data);
+        resolver::add_known_addresses(&known_addresses);
+
+        let peer_certificates = tls.peer.as_ref().map(PeerTls::certificates).unwrap_or_default();
+        let config_of_store = store_config(&config, &defaults, secret, peer_certificates);
+        let opening = StoreRuntime::open_store(config_of_store, config.explicit_limits(&defaults), ports.peer);
+        let (store_runtime, store, Feeds { plays, bus, tunnels }) =
+            systemd::extend_systemd_timeout_while(opening).await?;
+        // The store is open by now, so a node that was refused has logged only the reason.
+        log_start(&config, &defaults);
+        file_descriptors::raise_file_limit(config.limits.connections);
+
+        // New clients wait after an upgrade in place, until this node can serve them.
+        let (upgrade, upgrade_requests) = InPlaceUpgradeState::new(inheritance.is_none(), program);
+        let certificates = tls.expiries();
+        let parts = NodeParts { config, explicit_defaults: defaults, handlers, services, certificates, store, upgrade };
+        let node = Arc::new(Node::new(parts));
+        let tasks = NodeTasks::default();
+        tasks.serve_operators_and_peers(&node, admin_port, tls.admin.clone());
+        tasks.run_maintenance(&node, known_addresses);
+        let limits = client_port_limits(&node, origins, proxies, tls.client.clone());
+        tasks.watch_certificates(tls);
+
+        // A planned stop does not wait for requests to moim's own pages.
+        let routes = if app.is_some() { node.drain.routes.clone() } else { Default::default() };
+        let (service, io) = client_port_service(&node, app);
+        let namespaces = inheritance.as_ref().map(InheritedState::client_namespaces).unwrap_or_default();
+        let sources = ConnectionSources {
+            localhost: ports::open_ipv6_localhost(&listener),
+            listener,
+            accepted: inheritance.as_ref().map(InheritedState::take_accepted_connections).unwrap_or_default(),
+            routes,
+            accept_control: node.upgrade.accept_control(),
+            tunnels,
+            inherited: tasks.resume_inherited_clients(&node, inheritance.clone(), &service),
+        };
+        let listener = Arc::downgrade(&sources.listener);
+        tasks.spawn_graceful(|stop| {
+            client::serve_client_port(sources, service.clone(), node.admission_gate(), limits, stop)
+        });
+
+        // The player runs as a task and not as part of this future, because the caller may run the node with `block_on`. The
+        // player would then run on a thread that is no worker, and each socket that it wakes would cost a thread's
+        // wake-up.
+        let player = node.clone().run_player_and_tasks(plays, bus, io, namespaces, tasks.stop.clone());
+        let serving = AbortOnDropHandle::new(tokio::spawn(player));
+        notify_systemd(NotifyState::Ready);
+        Ok(RunningNode { node, store_runtime, tasks, serving, upgrade_requests, listener, service, inheritance })
+    }
+}
+
+/// The tasks that end before the store closes.
+#[derive(Default)]
+pub(super) struct NodeTasks {
+    tracker: TaskTracker,
+    stop: CancellationToken,
+}
+
+impl NodeTasks {
+    pub async fn stop_and_join(&self) {
+        self.stop.cancel();
+        self.tracker.close();
+        self.tracker.wait().await;
+    }
+
+    /// Spawns a task that is dropped when the node stops.
+    fn spawn(&self, task: impl Future<Output: Send> + Send + 'static) {
+        self.spawn_graceful(|stop| stop.run_until_cancelled_owned(task));
+    }
+
+    /// Spawns a task that ends by itself when its token is cancelled.
+    fn spawn_graceful<F: Future<Output: Send> + Send + 'static>(&self, task: impl FnOnce(CancellationToken) -> F) {
+        self.tracker.spawn(task(self.stop.child_token()));
+    }
+
+    fn serve_operators_and_peers(&self, node: &Arc<Node>, admin_port: TcpListener, tls: Option<PortTls>) {
+        self.spawn_graceful(|stop| admin::serve(admin_port, tls, node.clone(), stop));
+        let responding = node.clone();
+        node.store
+            .set_request_handler(Box::new(move |request| admin::respond_to_peer(responding.clone(), request).boxed()));
+    }
+
+    fn run_maintenance(&self, node: &Arc<Node>, known_addresses: resolver::KnownAddresses) {
+        self.spawn_graceful(|stop| run_session_end_handlers(node.chat.clone(), stop));
+        let node = node.clone();
+        self.spawn(async move {
+            tokio::join!(
+                node.operators.watch(),
+                node.credentials.watch(),
+                node.maintain_events(),
+                node.maintain_name_resolution(known_addresses),
+                node.webhook.run(&node)
+            );
+        });
+    }
+
+    fn watch_certificates(&self, tls: TlsOfPorts) {
+        for port in [tls.client, tls.admin].into_iter().flatten() {
+            self.spawn(async move { port.watch().await });
+        }
+        if let Some(peer) = tls.peer {
+            self.spawn(async move { peer.watch().await });
+        }
+    }
+
+    /// Returns the queue from which the client port takes the inherited connections.
+    fn resume_inherited_clients(
+        &self,
+        node: &Arc<Node>,
+        inheritance: Option<InheritedState>,
+        service: &ClientPortService,
+    ) -> mpsc::Receiver<InheritedConnection> {
+        let (sender, connections) = mpsc::channel(INHERITED_ACCEPT_QUEUE_MAX);
+        if let Some(inheritance) = inheritance {
+            inheritance.restore_workers(node);
+            let (node, service) = (node.clone(), service.clone());
+            self.spawn(async move { upgrade::resume_inherited_clients(&node, inheritance, service, sender).await });
+        }
+        connections
+    }
+}
+
+fn log_start(config: &FullConfig, defaults: &ExplicitDefaults) {
+    let (version, name, data) = (crate::VERSION, &config.name, config.data.display());
+    tracing::info!(version, name, client = %config.client, admin = %config.admin, peer = %config.peer, %data, "moim starts");
+    for warning in config.warnings_with(defaults) {
+        tracing::warn!("{warning}");
+    }
+    for port in [config.client.port(), config.admin.port()] {
+        if web::is_browser_blocked_port(port) {
+            tracing::warn!("browsers refuse port {port}: they can reach it only through a balancer on another port");
+        }
+    }
+}
+
+/// Builds socketioxide, with the application's routes or moim's own pages beside it.
+fn client_port_service(node: &Node, app: Option<Router>) -> (ClientPortService, SocketIo) {
+    let settings = service::SocketIoSettings {
+        ping_interval: node.config.ping.interval,
+        ping_timeout: node.config.ping.timeout,
+        max_payload: node.config.limits.packet_bytes(),
+        ..Default::default()
+    };
+    let pages = match app {
+        Some(app) => web::client_port_routes_with_app(app),
+        None if !node.config.has_chat() || node.workers.serves("/") => {
+            web::client_port_routes_for_workers(&node.config.path)
+        }
+        None => web::client_port_routes(),
+    };
+    let (transports, hub) = (node.sessions.transports.clone(), node.sessions.hub.clone());
+    let (service, io) = service::build_client_port_service(&settings, transports, node.proxy.clone(), pages, hub);
+    let has_other_namespaces = node.config.has_chat() || !node.chat.team.is_empty();
+    (service.with_cors_check(node.workers.cors_check(has_other_namespaces)), io)
+}
+
+fn client_port_limits(
+    node: &Node,
+    origins: AllowedOrigins,
+    proxies: TrustedProxies,
+    tls: Option<PortTls>,
+) -> client::ClientPortLimits {
+    client::ClientPortLimits {
+        path: client::ClientPath::new(&node.config.path),
+        origins,
+        proxies,
+        capacity: node.capacity.clone(),
+        address_limit: node.new_per_address_limit(),
+        tls,
+        outcomes: node.sessions.metrics.outcomes.clone(),
+        idle_timeout: node.config.limits.idle,
+        ..Default::default()
+    }
+}
