@@ -10,6 +10,7 @@ pub mod offsets;
 pub mod random_ids;
 pub mod resume_barrier;
 pub mod seat;
+pub mod socket_rooms;
 pub mod transport_loss_cause;
 
 use std::sync::Arc;

@@ -13,6 +13,7 @@ use super::{
     message::{ClientId, RequestId, SocketId},
     output::SocketOutput,
 };
+use crate::session::socket_rooms::{JoinedRooms, SocketRoomIndex};
 
 /// One client in one namespace.
 #[derive(Serialize, Deserialize)]
@@ -32,7 +33,7 @@ pub struct Socket {
     pub acks: BTreeMap<i64, AckRoute>,
     /// Number of stored broadcasts that have excluded the socket since it last got an offset.
     pub skipped: usize,
-    rooms: BTreeSet<String>,
+    rooms: JoinedRooms,
     /// `None` after an upgrade in place, until the connection is resumed.
     #[serde(skip)]
     pub output: Option<Arc<SocketOutput>>,
@@ -73,18 +74,18 @@ impl Socket {
             data: String::new(),
             acks: BTreeMap::new(),
             skipped: 0,
-            rooms: BTreeSet::new(),
+            rooms: JoinedRooms::default(),
             output: Some(output),
             verdict: None,
         }
     }
 
     pub fn rooms(&self) -> &BTreeSet<String> {
-        &self.rooms
+        self.rooms.names()
     }
 
     pub fn is_in_any(&self, rooms: &BTreeSet<String>) -> bool {
-        !self.rooms.is_disjoint(rooms)
+        !self.rooms().is_disjoint(rooms)
     }
 
     pub fn epoch(&self) -> Option<SessionEpoch> {
@@ -95,14 +96,7 @@ impl Socket {
 #[derive(Default, Serialize, Deserialize)]
 pub struct SocketTable {
     sockets: HashMap<SocketId, Socket>,
-    namespaces: HashMap<String, NamespaceIndex>,
-}
-
-/// The sockets of a namespace that get broadcasts.
-#[derive(Default, Serialize, Deserialize)]
-struct NamespaceIndex {
-    all: BTreeSet<SocketId>,
-    rooms: HashMap<String, BTreeSet<SocketId>>,
+    namespaces: SocketRoomIndex<SocketId>,
 }
 
 impl SocketTable {
@@ -138,43 +132,26 @@ impl SocketTable {
     /// Lets a socket get broadcasts, and puts it into the room of its sid.
     pub fn subscribe(&mut self, id: SocketId) {
         let Some(socket) = self.sockets.get(&id) else { return };
-        if self.namespaces.entry(socket.ns.clone()).or_default().all.insert(id) {
+        if self.namespaces.subscribe(&socket.ns, id) {
             self.change_rooms(id, &[socket.sid.to_string()], true);
         }
     }
 
     pub fn unsubscribe(&mut self, id: SocketId) {
-        let Some(socket) = self.sockets.get(&id) else { return };
-        let ns = socket.ns.clone();
-        self.change_rooms(id, &Vec::from_iter(socket.rooms.clone()), false);
-        if self.namespaces.get_mut(&ns).is_some_and(|index| index.all.remove(&id) && index.all.is_empty()) {
-            self.namespaces.remove(&ns);
+        if let Some(socket) = self.sockets.get_mut(&id) {
+            self.namespaces.unsubscribe(&socket.ns, &id, &mut socket.rooms);
         }
     }
 
     /// Joins or leaves rooms. Does nothing for a socket that is not subscribed.
     pub fn change_rooms(&mut self, id: SocketId, rooms: &[String], join: bool) {
-        let Some(socket) = self.sockets.get_mut(&id) else { return };
-        let Some(index) = self.namespaces.get_mut(&socket.ns).filter(|index| index.all.contains(&id)) else { return };
-        for room in rooms {
-            if join {
-                socket.rooms.insert(room.clone());
-                index.rooms.entry(room.clone()).or_default().insert(id);
-            } else if socket.rooms.remove(room)
-                && index.rooms.get_mut(room).is_some_and(|ids| ids.remove(&id) && ids.is_empty())
-            {
-                index.rooms.remove(room);
-            }
+        if let Some(socket) = self.sockets.get_mut(&id) {
+            self.namespaces.change_rooms(&socket.ns, &id, &mut socket.rooms, rooms, join);
         }
     }
 
     /// The sockets in one of these rooms, oldest first. No rooms stand for the whole namespace.
     pub fn in_rooms(&self, ns: &str, rooms: &[String]) -> Vec<SocketId> {
-        let Some(index) = self.namespaces.get(ns) else { return Vec::new() };
-        let sets = rooms.iter().filter_map(|room| index.rooms.get(room)).chain(rooms.is_empty().then_some(&index.all));
-        let mut ids: Vec<SocketId> = sets.flatten().copied().collect();
-        ids.sort_unstable();
-        ids.dedup();
-        ids
+        self.namespaces.in_rooms(ns, rooms)
     }
 }

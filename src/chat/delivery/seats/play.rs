@@ -68,7 +68,7 @@ impl Seats {
             Effect::Silenced { sid, ns, room, silenced } => {
                 self.add_or_remove_seat_room(&sid, &ns, &room, silenced, |record| &mut record.rooms.silenced);
             }
-            Effect::SocketRooms { sid, rooms, joined } => self.update_socket_rooms(&sid, rooms, joined),
+            Effect::SocketRooms { sid, rooms, joined } => self.update_socket_rooms(&sid, &rooms, joined),
             Effect::Broadcast { ns, broadcast } => self.play_broadcast(position, &ns, &broadcast, fanout),
             // A change of another node does not concern these seats. The player handles changes of this node.
             Effect::Down { .. } | Effect::Up { .. } | Effect::Draining { .. } => {}
@@ -101,8 +101,9 @@ impl Seats {
         for room in all {
             tables.by_room.entry((ns.clone(), room)).or_default().insert(sid.clone(), seat.clone());
         }
+        tables.socket_rooms.subscribe(ns.as_str(), sid.clone());
         tables.by_user.entry((ns, user)).or_default().insert(sid.clone());
-        tables.seats.insert(sid, SeatWithRooms { seat, rooms });
+        tables.seats.insert(sid, SeatWithRooms { seat, rooms, socket_rooms: Default::default() });
     }
 
     fn remove_seat(&self, epoch: &SessionEpoch, why: UnseatReason) {

@@ -1,55 +1,27 @@
 //! Plays the stored broadcasts of application handlers to the seats that the log has in the target rooms.
 
-use std::{
-    collections::{BTreeSet, HashMap, HashSet},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use moim_raft::command::{Broadcast, Namespace, Position, Sid};
 
-use super::{FanoutWriter, Seats};
+use super::{FanoutWriter, Seats, tables::SeatTables};
 use crate::session::seat::Seat;
 
-/// The socket rooms of this node's seats at the played position, indexed by room and by sid.
-#[derive(Default)]
-pub struct SocketRoomIndex {
-    by_room: HashMap<(Namespace, String), HashSet<Sid>>,
-    by_sid: HashMap<Sid, HashSet<String>>,
-}
-
-impl SocketRoomIndex {
-    fn join(&mut self, sid: &Sid, ns: &Namespace, room: String) {
-        self.by_sid.entry(sid.clone()).or_default().insert(room.clone());
-        self.by_room.entry((ns.clone(), room)).or_default().insert(sid.clone());
-    }
-
-    fn leave(&mut self, sid: &Sid, ns: &Namespace, room: String) {
-        self.by_sid.get_mut(sid).map(|rooms| rooms.remove(&room));
-        let key = (ns.clone(), room);
-        if self.by_room.get_mut(&key).is_some_and(|sids| sids.remove(sid) && sids.is_empty()) {
-            self.by_room.remove(&key);
-        }
-    }
-
-    pub fn leave_all(&mut self, sid: &Sid, ns: &Namespace) {
-        for room in self.by_sid.remove(sid).into_iter().flatten() {
-            self.leave(sid, ns, room);
-        }
-    }
-
-    /// The sessions in these rooms. A room that is named like a sid also includes that session.
-    fn sids(&self, ns: &Namespace, rooms: &[String]) -> BTreeSet<Sid> {
-        let joined = rooms.iter().filter_map(|room| self.by_room.get(&(ns.clone(), room.clone()))).flatten();
-        joined.cloned().chain(rooms.iter().filter_map(|room| Sid::parse(room))).collect()
+impl SeatTables {
+    /// The sessions in these socket rooms, or in the whole namespace if there are none. Each session is also in the room of its
+    /// sid. That room is not in the index, because it would cost memory for each client of the chat.
+    fn sids_in_socket_rooms(&self, ns: &Namespace, rooms: &[String]) -> BTreeSet<Sid> {
+        let joined = self.socket_rooms.in_rooms(ns.as_str(), rooms).into_iter();
+        joined.chain(rooms.iter().filter_map(|room| Sid::parse(room))).collect()
     }
 }
 
 impl Seats {
-    pub(super) fn update_socket_rooms(&self, sid: &Sid, rooms: Vec<String>, joined: bool) {
-        let mut tables = self.tables.lock();
-        let Some(ns) = tables.seats.get(sid).map(|record| record.seat.ns.clone()) else { return };
-        let change = if joined { SocketRoomIndex::join } else { SocketRoomIndex::leave };
-        rooms.into_iter().for_each(|room| change(&mut tables.socket_rooms, sid, &ns, room));
+    pub(super) fn update_socket_rooms(&self, sid: &Sid, rooms: &[String], joined: bool) {
+        let SeatTables { seats, socket_rooms, .. } = &mut *self.tables.lock();
+        if let Some(record) = seats.get_mut(sid) {
+            socket_rooms.change_rooms(record.seat.ns.as_str(), sid, &mut record.socket_rooms, rooms, joined);
+        }
     }
 
     pub(super) fn play_broadcast(
@@ -60,9 +32,13 @@ impl Seats {
         fanout: &mut FanoutWriter,
     ) {
         let tables = self.tables.lock();
-        let [named, except] = [&broadcast.rooms, &broadcast.except].map(|rooms| tables.socket_rooms.sids(ns, rooms));
-        let all = broadcast.rooms.is_empty().then(|| tables.seats.values()).into_iter().flatten();
-        let records = named.iter().filter_map(|sid| tables.seats.get(sid)).chain(all);
+        let named = tables.sids_in_socket_rooms(ns, &broadcast.rooms);
+        let except = if broadcast.except.is_empty() {
+            BTreeSet::new()
+        } else {
+            tables.sids_in_socket_rooms(ns, &broadcast.except)
+        };
+        let records = named.iter().filter_map(|sid| tables.seats.get(sid));
         let seats = records.map(|record| &record.seat).filter(|seat| seat.ns == *ns).cloned();
         let (mut skipped, receivers): (Vec<Arc<Seat>>, _) = seats.partition(|seat| except.contains(&seat.holder.sid));
         drop(tables);

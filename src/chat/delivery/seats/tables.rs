@@ -10,8 +10,14 @@ use moim_raft::{
     command::{Namespace, Room, Sid, User},
 };
 
-use super::stored_broadcasts::SocketRoomIndex;
-use crate::{auth::Rights, chat::delivery::user_patterns::UserPatternScope, session::seat::Seat};
+use crate::{
+    auth::Rights,
+    chat::delivery::user_patterns::UserPatternScope,
+    session::{
+        seat::Seat,
+        socket_rooms::{JoinedRooms, SocketRoomIndex},
+    },
+};
 
 /// The seats and their indexes. `by_room` has each seat in exactly the rooms in which it receives.
 #[derive(Default)]
@@ -21,7 +27,7 @@ pub struct SeatTables {
     pub seats: HashMap<Sid, SeatWithRooms>,
     pub by_user: HashMap<(Namespace, User), HashSet<Sid>>,
     pub by_room: HashMap<(Namespace, Room), BTreeMap<Sid, Arc<Seat>>>,
-    pub socket_rooms: SocketRoomIndex,
+    pub socket_rooms: SocketRoomIndex<Sid>,
 }
 
 /// A session that is being attached to this node.
@@ -36,6 +42,8 @@ pub struct PendingAttach {
 pub struct SeatWithRooms {
     pub seat: Arc<Seat>,
     pub rooms: SeatRooms,
+    /// The rooms that handlers have given the socket, at the played position.
+    pub socket_rooms: JoinedRooms,
 }
 
 /// The rooms of a seat: those of its user, and those that only this session has entered.
@@ -80,12 +88,12 @@ impl SeatRooms {
 
 impl SeatTables {
     pub fn remove(&mut self, sid: &Sid) -> Option<SeatWithRooms> {
-        let record = self.seats.remove(sid)?;
+        let mut record = self.seats.remove(sid)?;
         let Seat { ns, user, .. } = &*record.seat;
         for room in record.rooms.received() {
             self.remove_from_room(sid, ns, room);
         }
-        self.socket_rooms.leave_all(sid, ns);
+        self.socket_rooms.unsubscribe(ns.as_str(), sid, &mut record.socket_rooms);
         let key = (ns.clone(), user.clone());
         if let Some(sids) = self.by_user.get_mut(&key) {
             sids.remove(sid);
