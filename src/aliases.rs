@@ -189,14 +189,17 @@ pub mod chat {
 }
 
 pub mod chat_connect {
+    pub use self::register_unserved_fallback as register_unserved;
+    pub use crate::session::connect_error::ConnectRefusal as Final;
+    use crate::{chat::Chat, session::namespace_registration, socketio::SocketIo};
 
-    pub fn register(chat: &crate::chat::Chat, io: &crate::socketio::SocketIo, ns: &str) -> Result<(), String> {
-        crate::chat::connect::register_namespace(chat, io, ns, &Default::default())
+    pub fn register(chat: &Chat, io: &SocketIo, ns: &str) -> Result<(), String> {
+        namespace_registration::register_namespace(&chat.sessions, chat, io, ns, &Default::default())
     }
 
-    pub use crate::{
-        chat::connect::register_unserved_fallback as register_unserved, session::connect_error::ConnectRefusal as Final,
-    };
+    pub fn register_unserved_fallback(chat: &Chat, io: &SocketIo) {
+        namespace_registration::register_unserved_fallback(&chat.sessions, io)
+    }
 }
 
 pub mod client {
@@ -302,6 +305,7 @@ impl Chat {
     #[doc(hidden)] pub fn end_session(&self, epoch: SessionEpoch) { self.sessions.end_session(epoch) }
     #[doc(hidden)] pub fn give_up(&self, seat: &Seat) { self.release_seat(seat) }
     #[doc(hidden)] pub async fn post(&self, command: Command, by: &str) -> Result<(Position, Stamp), ExternalChangeError> { self.post_message(command, by).await }
+    #[doc(hidden)] pub fn report_drained_proxy(&self, seats: &[Arc<Seat>]) { self.sessions.report_moving_sessions(seats) }
     #[doc(hidden)] pub fn typing(&self, ns: &Namespace, room: &Room, user: &User, from: &Sid) -> Result<(), ChatRefusal> { self.send_typing(ns, room, user, from) }
     #[doc(hidden)] pub async fn watch_keys(&self) { self.close_clients_on_key_removal().await }
 }
@@ -364,6 +368,7 @@ impl Seat {
     #[doc(hidden)] pub async fn settled(&self) { self.wait_for_replay_end().await }
     #[doc(hidden)] pub async fn take(&self, sink: SocketSink, ready: Option<&EncodedEvent>, replay: Vec<EventEncodings>) -> Result<(), SeatGone> { self.attach_socket(sink, ready, replay).await }
     #[doc(hidden)] pub fn volatile(&self, event: &EncodedEvent) { self.write_volatile(event) }
+    #[doc(hidden)] pub async fn wait_until_written(&self) -> Result<(), SeatGone> { self.write_flush_marker()?; self.transport().ok_or(SeatGone)?.wait_for_outbound_edits().await; Ok(()) }
     #[doc(hidden)] pub async fn written(&self) -> Result<(), SeatGone> { self.wait_until_written().await }
 }
 
@@ -374,6 +379,8 @@ impl Seats {
     #[doc(hidden)] pub fn limit(&self, epoch: &SessionEpoch, rights: Arc<Rights>) { self.set_rights(epoch, rights) }
     #[doc(hidden)] pub fn named(&self, ns: &Namespace, rooms: &[Room], users: &[User], sids: &[Sid]) -> Vec<Arc<Seat>> { self.by_rooms_users_or_sids(ns, rooms, users, sids) }
     #[doc(hidden)] pub fn on(&self, transport: &Transport) -> Vec<Arc<Seat>> { self.on_transport(transport) }
+    #[doc(hidden)] pub fn on_transport(&self, transport: &Transport) -> Vec<Arc<Seat>> { self.clients.of(transport).seats }
+    #[doc(hidden)] pub fn transports(&self) -> Vec<(Transport, Vec<Arc<Seat>>)> { self.clients.all().into_iter().map(|client| (client.transport, client.seats)).collect() }
     #[doc(hidden)] pub fn readable(&self, epoch: &SessionEpoch) -> Vec<Room> { self.readable_rooms(epoch) }
     #[doc(hidden)] pub fn volatile(&self, ns: &Namespace, room: &Room, except: Option<&Sid>, event: &EncodedEvent) { self.send_volatile(ns, room, except, event) }
 }

@@ -1,4 +1,4 @@
-//! Handles a CONNECT, until the client's seat has its socket.
+//! Handles a CONNECT to the chat or to Rust handlers, until the client's seat has its socket.
 //!
 //! ```text
 //! middleware   authenticate the client ─▶ `Open` or `Resume`, applied and played here ─▶ a seat
@@ -9,14 +9,11 @@
 //! Invariants:
 //! - `recovered` is decided before the reply is written, because it cannot be changed afterwards. If the replay is
 //!   incomplete, the client gets a new session.
-//! - If the middleware fails for a transient reason, it cuts the transport before it returns. So the client never gets
-//!   the CONNECT_ERROR (packet `44`) that socketioxide writes afterwards, and which would end its retries.
 //! - A seat that gets no socket is released: a session that was just opened is closed, and a resumed one is reported as
 //!   lost again.
 //!
 //! | file | purpose |
 //! | --- | --- |
-//! | `namespace_registration` | registers the middleware and the handler in socketioxide's namespaces |
 //! | `identity`, `authenticate` | reads the identity that the client claims, and verifies it |
 //! | `user_limit` | the limit on the connections of one user |
 //! | `admission` | runs the application's admission checks |
@@ -28,27 +25,24 @@
 mod admission;
 mod attach_session;
 mod authenticate;
-pub(crate) mod identity;
-pub(crate) mod inherited_seats;
-mod namespace_registration;
+mod identity;
+mod inherited_seats;
 pub(super) mod refused_sessions;
 mod replay;
 mod user_limit;
 
-use std::{convert::Infallible, panic::AssertUnwindSafe, sync::Arc, time::Duration};
+use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
-use moim_raft::{command::Sid, level};
-use parking_lot::Mutex;
-use serde_json::json;
-use socketioxide::{
-    handler::{FromConnectParts, Value},
-    socket::Socket,
+use moim_raft::{
+    command::{Position, Sid},
+    level,
 };
+use parking_lot::Mutex;
+use serde_json::{json, value::RawValue};
+use socketioxide::socket::Socket;
 use tokio::time::timeout;
 
-pub use self::namespace_registration::register_unserved_fallback;
-pub(crate) use self::namespace_registration::{register_namespace, register_with_pattern};
 use self::{
     attach_session::{AttachError, SessionAwaitingSocket},
     identity::IdentifiedClient,
@@ -63,14 +57,16 @@ use super::{
     },
 };
 use crate::{
-    client::Transport,
     limits::outcomes::ClientCause,
     session::{
-        connect_error::ConnectRefusal,
+        connect::{Admission, Connect, ConnectReply},
+        connect_error::{ConnectRefusal, OTHER_OWNER, TransientFailure},
+        inherited_seats::SeatRecord,
         random_ids::random_bytes,
+        resume::AttachedSeat,
         seat::{Seat, SeatGone},
     },
-    socketio::{PeerAdapter, SocketRef, SocketSink, SocketStateSaver, service, socket_disconnect},
+    socketio::{PeerAdapter, SocketRef, SocketStateSaver, service, socket_disconnect},
     workarounds::connect_reply,
 };
 
@@ -79,17 +75,6 @@ pub use crate::aliases::chat_connect::*;
 
 /// Timeout for a refused client to receive the reason, before its transport is closed.
 const REFUSAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// A connected socket, in the form that extractors take.
-struct SocketExtractor(Arc<Socket<PeerAdapter>>);
-
-impl FromConnectParts<PeerAdapter> for SocketExtractor {
-    type Error = Infallible;
-
-    fn from_connect_parts(socket: &Arc<Socket<PeerAdapter>>, _: &Option<Value>) -> Result<Self, Infallible> {
-        Ok(Self(socket.clone()))
-    }
-}
 
 /// Result of the middleware. The socket keeps it until the connect handler takes it.
 #[derive(Clone)]
@@ -112,6 +97,45 @@ impl AdmissionOutcomeCell {
     }
 }
 
+impl Admission for Chat {
+    async fn admit(&self, connect: &Connect<'_>, auth: Option<Box<RawValue>>) -> Result<(), ConnectRefusal> {
+        let client = self.authenticate_and_check(&connect.socket, auth).await;
+        if self.sessions.stopping.is_cancelled() {
+            return Err(ConnectRefusal::Cut);
+        }
+        let client = client.map_err(|refusal| self.add_connect_error_reason(connect, refusal))?;
+        match self.attach_client(connect, &client).await {
+            Ok(()) => Ok(()),
+            Err(AttachError::TooManySessions) => {
+                self.count_user_limit_refusal(&client.ns, &client.user);
+                connect.set_reply(&Sid::from_random(random_bytes()), None);
+                let rejected = AdmissionOutcome::Rejected(refusal::TOO_MANY_SESSIONS);
+                connect.socket.extensions.insert(AdmissionOutcomeCell::new(rejected));
+                Ok(())
+            }
+            Err(AttachError::Banned(reason)) => {
+                self.metrics.outcomes.count_refused_client(ClientCause::Banned);
+                Err(self.add_connect_error_reason(connect, ConnectRefusal::Banned(reason)))
+            }
+            Err(AttachError::Cut(failure)) => Err(connect.refuse_for_now(failure)),
+        }
+    }
+
+    async fn admit_inherited(
+        &self,
+        connect: &Connect<'_>,
+        record: SeatRecord,
+        played: Position,
+    ) -> Result<(), TransientFailure> {
+        let SeatRecord::Chat(seat) = record else { return Err(OTHER_OWNER) };
+        self.continue_inherited_seat(connect, *seat, played).await
+    }
+
+    async fn attach_socket(self, socket: Arc<Socket<PeerAdapter>>) {
+        self.give_seat_its_socket(socket).await;
+    }
+}
+
 impl Chat {
     /// The abilities that clients can use. `None` while the cluster has nodes without abilities.
     pub(super) fn ability_names(&self) -> Option<Vec<&'static str>> {
@@ -119,94 +143,46 @@ impl Chat {
         is_supported(level::ABILITIES).then(|| self.settings.usable_abilities(is_supported))
     }
 
-    /// The middleware: attaches the client to a seat and prepares its CONNECT reply. See the module.
-    async fn run_connect_middleware(
-        &self,
-        socket: SocketRef,
-        client: Result<IdentifiedClient, ConnectRefusal>,
-    ) -> Result<(), ConnectRefusal> {
-        let Some(transport) = service::transport_of_socket(&socket) else { return Err(ConnectRefusal::Cut) };
-        if self.stopping.is_cancelled() || matches!(client, Err(ConnectRefusal::Cut)) {
-            transport.cut();
-            return Err(ConnectRefusal::Cut);
-        }
-        let client = match client {
-            Ok(client) => client,
-            Err(refusal) => return Err(self.add_connect_error_reason(&socket, &transport, refusal)),
-        };
-        let attachment = match self.resume_or_open_session(&client, &transport).await {
-            Ok(attachment) => attachment,
-            Err(AttachError::TooManySessions) => {
-                self.count_user_limit_refusal(&client.ns, &client.user);
-                let sid = Sid::from_random(random_bytes());
-                let reply = connect_reply::build_connect_reply(socket.ns(), sid.as_str(), None);
-                transport.substitute_outbound_packet(connect_reply::connect_reply_substitution(
-                    socket.ns(),
-                    socket.id,
-                    reply,
-                ));
-                socket
-                    .extensions
-                    .insert(AdmissionOutcomeCell::new(AdmissionOutcome::Rejected(refusal::TOO_MANY_SESSIONS)));
-                return Ok(());
-            }
-            Err(AttachError::Banned(reason)) => {
-                self.metrics.outcomes.count_refused_client(ClientCause::Banned);
-                return Err(self.add_connect_error_reason(&socket, &transport, ConnectRefusal::Banned(reason)));
-            }
-            Err(AttachError::Cut(why)) => {
-                tracing::debug!(peer = %transport.client_address(), "a client is disconnected while it attaches: {why}");
-                transport.cut();
-                return Err(ConnectRefusal::Cut);
-            }
-        };
-        self.metrics.outcomes.count_admitted_client(attachment.transport_loss.is_some());
-        let sid = attachment.seat.holder.sid.as_str();
-        let reply = connect_reply::build_connect_reply(socket.ns(), sid, client.recovery.then_some(&attachment.pid));
-        self.prepare_socket_for_seat(&socket, &transport, &client, attachment, reply)
+    /// Attaches an authenticated client to a seat, and prepares its socket.
+    async fn attach_client(&self, connect: &Connect<'_>, client: &IdentifiedClient) -> Result<(), AttachError> {
+        connect.count_namespace()?;
+        let _pinned = connect.pin_namespace();
+        let session = self.resume_or_open_session(client, &connect.transport).await?;
+        Ok(self.prepare_socket_for_seat(connect, client, session)?)
     }
 
-    /// Prepares the socket for its seat. The client gets `reply` instead of the CONNECT reply that socketioxide writes.
-    pub(super) fn prepare_socket_for_seat(
+    /// Gives the socket its saved state, its CONNECT reply and its handlers.
+    fn prepare_socket_for_seat(
         &self,
-        socket: &SocketRef,
-        transport: &Transport,
+        connect: &Connect,
         client: &IdentifiedClient,
-        attachment: SessionAwaitingSocket,
-        reply: Vec<u8>,
-    ) -> Result<(), ConnectRefusal> {
-        let session = (attachment.seat.holder.clone(), attachment.seat.user.clone());
+        session: SessionAwaitingSocket,
+    ) -> Result<(), TransientFailure> {
+        let (Connect { socket, transport, .. }, seat) = (connect, &session.attached.seat);
+        let identity = (seat.holder.clone(), seat.user.clone());
         let keeps_events = self.hub.keeps_events(socket.ns()).is_some();
-        let saved = SocketStateSaver::restore(socket, self.store.clone(), session, transport.clone(), keeps_events);
+        let saved = SocketStateSaver::restore(socket, self.store.clone(), identity, transport.clone(), keeps_events);
         if let Some(AdmittedData(data)) = socket.extensions.remove() {
             saved.set_data(data.0);
         }
-        if !self.hub.name(socket, &attachment.seat.holder.sid, transport) {
-            transport.cut();
-            self.release_seat(&attachment.seat);
-            return Err(ConnectRefusal::Cut);
+        if let Err(failure) = self.sessions.name_socket(connect, &seat.holder.sid) {
+            self.release_seat(seat);
+            return Err(failure);
         }
-        if client.recovery {
-            transport.set_initial_offset(socket.ns(), &self.encoder.offset(attachment.received_up_to));
-        }
-        transport.substitute_outbound_packet(connect_reply::connect_reply_substitution(socket.ns(), socket.id, reply));
-        attachment.seat.set_token_expiry_and_key(client.expires, client.signing_key);
-        attachment.seat.set_user_info(client.info.as_deref());
+        self.sessions.prepare_connect_reply(connect, &session.attached, &session.reply);
+        seat.set_token_expiry_and_key(client.expires, client.signing_key);
+        seat.set_user_info(client.info.as_deref());
         if client.guest {
-            socket.extensions.insert(self.growth.bind_guest(&attachment.seat.user, transport.client_address().ip()));
+            socket.extensions.insert(self.growth.bind_guest(&seat.user, transport.client_address().ip()));
         }
-        event_queue::register_socket_handlers(self, socket, transport, attachment.seat.clone(), client.rights.clone());
-        socket.extensions.insert(AdmissionOutcomeCell::new(AdmissionOutcome::Seat(attachment)));
+        event_queue::register_socket_handlers(self, socket, transport, seat.clone(), client.rights.clone());
+        socket.extensions.insert(AdmissionOutcomeCell::new(AdmissionOutcome::Seat(session)));
         Ok(())
     }
 
     /// Adds the reason to the CONNECT_ERROR that socketioxide writes for a refusal.
-    fn add_connect_error_reason(
-        &self,
-        socket: &SocketRef,
-        transport: &Transport,
-        refusal: ConnectRefusal,
-    ) -> ConnectRefusal {
+    fn add_connect_error_reason(&self, connect: &Connect, refusal: ConnectRefusal) -> ConnectRefusal {
+        let Connect { socket, transport, .. } = connect;
         let (word, ns) = (refusal.to_string(), socket.ns());
         let (counted, data) = match &refusal {
             ConnectRefusal::NotAdmitted(_, data) => ("not_admitted", data.clone()),
@@ -227,18 +203,19 @@ impl Chat {
     }
 
     /// The connect handler: gives the seat its socket.
-    async fn give_seat_its_socket(&self, SocketExtractor(connected): SocketExtractor) {
+    async fn give_seat_its_socket(&self, connected: Arc<Socket<PeerAdapter>>) {
         let (app, socket) = (SocketHandlers::of(&connected), SocketRef::from(connected.clone()));
         let mut connecting = app.clone().and_then(SocketHandlers::begin_connect_phase);
-        let SessionAwaitingSocket { seat, transport_loss: resumed, replay, is_inherited, former, last_node, .. } =
+        let SessionAwaitingSocket { attached, reply, former } =
             match socket.extensions.remove::<AdmissionOutcomeCell>().and_then(AdmissionOutcomeCell::take) {
                 Some(AdmissionOutcome::Seat(attachment)) => attachment,
                 Some(AdmissionOutcome::Rejected(refused)) => return self.reject_and_close(socket, &refused).await,
                 None => return,
             };
-        let Some(transport) = service::transport_of_socket(&socket).filter(|transport| !transport.is_closed()) else {
+        let AttachedSeat { seat, transport_loss: resumed, replay, last_node, .. } = attached;
+        if seat.is_transport_closed() {
             return self.release_seat(&seat);
-        };
+        }
         // The seat is claimed before the registered handler runs, because that handler may be slow, and a seat that
         // nobody claims in time is released. The client has its reply already, and must get its `ready`.
         if seat.claim() == Err(SeatGone) {
@@ -253,12 +230,11 @@ impl Chat {
         };
         // Stored broadcasts are replayed before the connect handlers emit new ones, as in Socket.IO's own server.
         let later = connecting.take_if(|_| app.as_ref().is_some_and(|app| app.of.keeps_events));
-        let sink = handle(connecting).await.then(|| SocketSink::new(&self.hub, socket.clone(), transport));
+        let sink = handle(connecting).await.then(|| self.sessions.open_sink(socket.clone()));
         let Some(sink) = sink.flatten() else {
             seat.evict();
             return self.release_seat(&seat);
         };
-        let sink = sink.with_limit(self.settings.queue_bytes_max);
         if let Some(rights) = self.seats.rights(&seat.holder) {
             seat.rooms.iter().for_each(|room| self.warn_of_user_pattern_member(&seat, &rights, room));
         }
@@ -271,8 +247,9 @@ impl Chat {
             can: self.ability_names(),
         });
         let has_chat = app.is_none_or(|app| !app.of.without_chat);
+        let ready = (has_chat && reply != ConnectReply::Suppressed).then_some(&ready);
         let replayed = replay.len();
-        match (seat.attach_socket(sink, Some(&ready).filter(|_| !is_inherited && has_chat), replay).await, resumed) {
+        match (seat.attach_socket(sink, ready, replay).await, resumed) {
             (Err(SeatGone), _) => return self.end_unseated_socket(&seat, socket),
             (Ok(()), Some(loss)) => self.metrics.record_session_resumed(loss.cause, loss.since.elapsed(), replayed),
             (Ok(()), None) => {}
@@ -285,7 +262,7 @@ impl Chat {
 
     async fn reject_and_close(&self, socket: SocketRef, refused: &ChatRefusal) {
         let Some(transport) = service::transport_of_socket(&socket) else { return };
-        if let Some(sink) = SocketSink::new(&self.hub, socket, transport.clone()) {
+        if let Some(sink) = self.sessions.open_sink(socket) {
             // An error means that the transport has ended, so there is nobody to notify.
             _ = sink.send_event(&server_events::error(None, refused));
             _ = timeout(REFUSAL_FLUSH_TIMEOUT, transport.wait_until_drained(0)).await;

@@ -4,6 +4,7 @@
 //!
 //! | folder | purpose |
 //! | --- | --- |
+//! | `owner` | the chat's part in a drain and in an upgrade in place |
 //! | `external` | changes and events of operators and applications |
 //! | `connect` | a CONNECT, until the client has its seat, its replay and its `ready`. A reconnect stays in this folder |
 //! | `request` | a client's events, from its socket to a command or a read, and their acks |
@@ -57,6 +58,7 @@ pub(crate) mod budget;
 pub mod connect;
 pub(crate) mod delivery;
 pub(crate) mod external;
+mod owner;
 pub(crate) mod request;
 pub(crate) mod wire;
 

@@ -31,8 +31,7 @@ use crate::{
     client::{BalancerProbes, Proxy, Transport, accept::listener::AppRouteRequestTracker},
     config,
     observe::health::{self, NodeHealth},
-    session::{Sessions, graceful_close, seat::Seat},
-    workers::Workers,
+    session::{Sessions, graceful_close, owner::Owners},
 };
 
 /// Timeout for a stopping node to get the drain token. It can drain without one.
@@ -48,7 +47,7 @@ pub struct DrainRefused(pub String);
 pub struct Drainer {
     pub(crate) sessions: Arc<Sessions>,
     pub chat: Chat,
-    pub(crate) workers: Arc<Workers>,
+    pub(crate) owners: Owners,
     pub proxy: Proxy,
     pub balancers: BalancerProbes,
     pub health: NodeHealth,
@@ -231,35 +230,31 @@ impl Drainer {
         self.health.is_draining() || self.sessions.told_to_stop.is_cancelled()
     }
 
-    /// The transports that are in a namespace, each with its seats.
-    fn clients(&self) -> Vec<(Transport, Vec<Arc<Seat>>)> {
-        let mut clients = self.chat.seats.transports();
-        let seated: HashSet<u64> = clients.iter().map(|(transport, _)| transport.id()).collect();
-        let others = self.workers.transports().into_iter().filter(|transport| !seated.contains(&transport.id()));
-        clients.extend(others.map(|transport| (transport, Vec::new())));
-        clients
-    }
-
     /// Closes every transport. Waits for the application's work for a client until `deadline`.
     async fn close_transports(&self, deadline: Instant) {
+        let clients = &self.sessions.clients;
         let (mut closing, mut begun) = (JoinSet::new(), HashSet::new());
         // Each transport is closed once, so that its client is notified only once, however long closing takes.
-        let mut begin = |transport: Transport, seats| {
+        let mut begin = |transport: Transport| {
             if begun.insert(transport.id()) {
-                closing.spawn(close_client(self.workers.clone(), transport, seats, deadline));
+                closing.spawn(graceful_close::close_after_handlers(
+                    self.owners.clone(),
+                    clients.of(&transport),
+                    deadline,
+                ));
             }
         };
-        let mut transports = self.clients();
-        transports.retain(|(transport, _)| !transport.is_closed());
+        let mut transports: Vec<_> = clients.all().into_iter().map(|client| client.transport).collect();
+        transports.retain(|transport| !transport.is_closed());
         let proxied = self.proxy.websocket_count();
         tracing::info!(transports = transports.len(), passing = proxied, "moving all clients to other nodes");
         shuffle(&mut transports);
-        transports.sort_by_key(|(transport, _)| !transport.is_proxied());
+        transports.sort_by_key(|transport| !transport.is_proxied());
         // The clients of a lone node have nowhere else to go. They wait for its next start, so the window is skipped.
         let window = if self.sessions.hub.others().is_empty() { Duration::ZERO } else { self.settings.window };
         let mut times = jittered_close_times(window, transports.len() + proxied);
         self.proxy.drain(&mut times).await;
-        for ((transport, seats), close_at) in transports.into_iter().zip(times) {
+        for (transport, close_at) in transports.into_iter().zip(times) {
             tokio::select! {
                 biased;
                 () = transport.closed() => continue,
@@ -268,12 +263,12 @@ impl Drainer {
             if !self.is_still_draining() {
                 break;
             }
-            begin(transport, seats);
+            begin(transport);
         }
         // These clients had sent their CONNECT when the drain began.
-        while self.is_still_draining() && !(self.chat.seats.is_empty() && self.workers.socket_count() == 0) {
-            for (transport, seats) in self.clients() {
-                begin(transport, seats);
+        while self.is_still_draining() && !clients.is_empty() {
+            for client in clients.all() {
+                begin(client.transport);
             }
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
@@ -285,34 +280,13 @@ impl Drainer {
     /// drain late or never, and still send some. A WebSocket may stay until `handler_timeout`, for the handlers on its node.
     async fn wait_for_proxied_clients(&self, for_work: Instant) {
         let deadline = Instant::now() + self.settings.delay + graceful_close::SOCKET_FLUSH_TIMEOUT;
-        let may_work = || {
-            (!self.chat.team.is_empty() || self.workers.is_enabled())
-                && self.proxy.websocket_count() > 0
-                && Instant::now() < for_work
-        };
+        let may_work =
+            || self.owners.run_application() && self.proxy.websocket_count() > 0 && Instant::now() < for_work;
         while self.is_still_draining() && !self.proxy.is_empty() && (Instant::now() < deadline || may_work()) {
             self.proxy.drain(std::iter::repeat_with(Instant::now)).await;
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
     }
-}
-
-/// Closes one transport although this process does not drain. Its sessions count as moved by the deploy.
-pub(super) fn move_client(
-    chat: &Chat,
-    workers: Arc<Workers>,
-    transport: Transport,
-    deadline: Instant,
-) -> impl Future<Output = ()> + use<> {
-    let seats = chat.seats.on_transport(&transport);
-    chat.report_moving_sessions(&seats);
-    close_client(workers, transport, seats, deadline)
-}
-
-/// Closes one transport after the work of its worker and of its handlers, or at the deadline.
-async fn close_client(workers: Arc<Workers>, transport: Transport, seats: Vec<Arc<Seat>>, deadline: Instant) {
-    workers.drain_client(&transport, deadline).await;
-    graceful_close::close_after_handlers(transport, seats, deadline).await;
 }
 
 /// Times at which transports are closed: the first at once, each other one with random jitter in its part of the

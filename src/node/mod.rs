@@ -51,7 +51,7 @@ use crate::{
         client_count_timeline::ClusterTimeline, disk_usage::DiskUsageReader, health::NodeHealth,
         metrics::PortCertificateExpiry,
     },
-    session::Sessions,
+    session::{Sessions, owner::Owners},
     workers::Workers,
 };
 
@@ -67,6 +67,8 @@ pub struct Node {
     pub handlers: Handlers,
     pub store: Store,
     pub(crate) sessions: Arc<Sessions>,
+    /// `workers` and `chat`, for the code that treats both alike.
+    pub(crate) owners: Owners,
     pub chat: Chat,
     pub(crate) workers: Arc<Workers>,
     pub health: NodeHealth,

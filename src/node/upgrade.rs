@@ -27,7 +27,6 @@
 
 pub(crate) mod app;
 mod changed_settings;
-mod client_pause_and_detach;
 mod client_resumer;
 mod leaving_clients;
 mod predecessor;

@@ -12,10 +12,7 @@ use tokio::{sync::Semaphore, time::Instant};
 use tokio_util::task::TaskTracker;
 
 use super::{
-    Node,
-    drain::{Drainer, move_client},
-    loaded_settings::LoadedServices,
-    settings_check::AccessSettingsChecker,
+    Node, drain::Drainer, loaded_settings::LoadedServices, settings_check::AccessSettingsChecker,
     upgrade::InPlaceUpgradeState,
 };
 use crate::{
@@ -35,7 +32,7 @@ use crate::{
         health::NodeHealth,
         metrics::{Metrics, PortCertificateExpiry},
     },
-    session::Sessions,
+    session::{Sessions, owner::Owners},
     socketio::{Hub, SendQueueLimit, namespaces::ServedNamespaces},
     workers::Workers,
 };
@@ -64,16 +61,17 @@ impl Node {
         let sessions = Arc::new(new_sessions(&config, &store, &handlers, namespaces));
         let chat = new_chat(&config, &sessions, &handlers, auth, hooks);
         let workers = Workers::new(sessions.clone(), &config, config.program_decides_origins(&explicit_defaults));
+        let owners = Owners::new(vec![workers.clone(), chat.0.clone()]);
         let capacity = ConnectionCapacity::new(config.limits.connections, sessions.metrics.limit_hits.clone());
         let health = NodeHealth::new(store.clone(), capacity.clone(), config.node.isolation);
         let (reading, probing) = (store.clone(), store.clone());
-        let proxy = Proxy::new(proxy_callbacks(&chat, workers.clone(), config.drain.handler_timeout()))
+        let proxy = Proxy::new(proxy_callbacks(sessions.clone(), owners.clone(), config.drain.handler_timeout()))
             .with_upgrade_check(move |node| reading.is_upgrading(node))
             .with_store_check(move |node| probing.responds(node));
         let drain = Drainer {
             sessions: sessions.clone(),
             chat: chat.clone(),
-            workers: workers.clone(),
+            owners: owners.clone(),
             proxy: proxy.clone(),
             balancers: BalancerProbes::default(),
             health: health.clone(),
@@ -88,6 +86,7 @@ impl Node {
             handlers,
             store,
             sessions,
+            owners,
             chat,
             health,
             capacity,
@@ -156,7 +155,7 @@ fn new_chat(
 ) -> Chat {
     let Sessions { store, metrics, limits, .. } = &**sessions;
     let seats = Seats::new(store.node(), limits.queue_bytes_max, sessions.encoder.clone(), metrics)
-        .with_store(store.clone())
+        .with_sessions(sessions)
         .with_direct_messages(config.can.contains(&Ability::Direct))
         .with_receipts(config.can.contains(&Ability::Receipts));
     let settings = chat::ChatSettings {
@@ -199,10 +198,10 @@ fn new_chat(
 }
 
 /// Callbacks through which the proxy reaches other nodes and their clients.
-fn proxy_callbacks(chat: &Chat, workers: Arc<Workers>, for_work: Duration) -> proxy::ProxyCallbacks {
-    let (dialing, reading, leaving) = (chat.store.clone(), chat.store.clone(), chat.clone());
+fn proxy_callbacks(sessions: Arc<Sessions>, owners: Owners, for_work: Duration) -> proxy::ProxyCallbacks {
+    let (dialing, reading) = (sessions.store.clone(), sessions.store.clone());
     proxy::ProxyCallbacks {
-        node_id: chat.store.node(),
+        node_id: sessions.store.node(),
         dial: Arc::new(move |node| {
             let store = dialing.clone();
             async move { store.tunnel(node).await.map_err(std::io::Error::other) }.boxed()
@@ -212,7 +211,7 @@ fn proxy_callbacks(chat: &Chat, workers: Arc<Workers>, for_work: Duration) -> pr
             reading.read(|state| state.node(node)).is_some_and(|node| node.live) && !reading.has_released_clients(node)
         }),
         close_transport: Arc::new(move |transport| {
-            move_client(&leaving, workers.clone(), transport, Instant::now() + for_work).boxed()
+            sessions.move_client(&owners, &transport, Instant::now() + for_work).boxed()
         }),
     }
 }

@@ -12,12 +12,12 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    admin, chat,
+    admin,
     chat::delivery::player,
     node::{Node, settings_check::ClusterLimitsChecker},
     observe::status_log::ClusterStatusLogger,
-    peer,
-    peer::PeerNotice,
+    peer::{self, PeerNotice},
+    session::namespace_registration::{register_namespace, register_unserved_fallback},
     socketio::SocketIo,
 };
 
@@ -63,15 +63,9 @@ impl Node {
         // The application finds the server through the hub for as long as this function runs.
         let io = Arc::new(io);
         self.sessions.hub.belongs_to(&io);
-        for ns in self.chat.team.served_namespaces(&self.config.chat_namespaces()) {
-            if let Err(e) = chat::connect::register_namespace(&self.chat, &io, ns, &inherited) {
-                return Error::refused(format!("the namespace {ns} cannot be served: {e}"));
-            }
-        }
-        if let Err(why) = self.workers.register(&io) {
+        if let Err(why) = self.register_namespaces(&io, &inherited) {
             return Error::refused(why);
         }
-        chat::connect::register_unserved_fallback(&self.chat, &io);
         // This is proposed before any command of a client, so that the webhook gets the first message too.
         self.declare_webhook();
         self.health.set_serving();
@@ -104,6 +98,19 @@ impl Node {
         ]);
         tokio::join!(play, volatile, periodic.collect::<()>());
         Error::fatal("the store has closed its feed")
+    }
+
+    /// Gives each namespace to its owner.
+    fn register_namespaces(&self, io: &SocketIo, inherited: &BTreeSet<Namespace>) -> Result<(), String> {
+        let describe = |ns: &str, why| format!("the namespace {ns} cannot be served: {why}");
+        for ns in self.chat.team.served_namespaces(&self.config.chat_namespaces()) {
+            register_namespace(&self.sessions, &self.chat, io, ns, inherited).map_err(|why| describe(ns, why))?;
+        }
+        for ns in &self.config.worker_namespaces() {
+            register_namespace(&self.sessions, &self.workers, io, ns, inherited).map_err(|why| describe(ns, why))?;
+        }
+        register_unserved_fallback(&self.sessions, io);
+        Ok(())
     }
 
     /// Handles a notice that another node sent on the bus.

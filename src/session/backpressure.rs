@@ -43,12 +43,8 @@ impl BackpressureBudget {
                 seat.wait_for_capacity().await;
             }
         };
-        self.wait(all).await;
-    }
-
-    /// Waits for `capacity`, or until the timeout. Clients that remain after it count as not reading.
-    pub async fn wait(&mut self, capacity: impl Future<Output = ()>) {
-        timeout(self.next_timeout(Instant::now()), capacity).await.ok();
+        // Clients that remain after the timeout count as not reading.
+        _ = timeout(self.next_timeout(Instant::now()), all).await;
         self.charge_wait(Instant::now());
     }
 

@@ -28,3 +28,13 @@ impl fmt::Display for ConnectRefusal {
         })
     }
 }
+
+/// A failure after which the client should retry, with its cause for the log. The transport has to be cut, because a stock client
+/// does not reconnect after a CONNECT_ERROR.
+#[derive(Clone, Copy, Debug)]
+pub struct TransientFailure(pub &'static str);
+
+pub const NO_QUORUM: TransientFailure = TransientFailure("no quorum");
+pub const CLIENT_GONE: TransientFailure = TransientFailure("it has gone");
+pub const SEAT_GONE: TransientFailure = TransientFailure("its seat is gone");
+pub const OTHER_OWNER: TransientFailure = TransientFailure("its namespace has another owner now");

@@ -2,13 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::future::join_all;
+use moim_raft::{Ticket, command::Command, level};
 use tokio::{
     sync::OwnedSemaphorePermit,
     time::{Instant, sleep, timeout, timeout_at},
 };
 
-use super::seat::Seat;
+use super::{Sessions, clients::Client, owner::Owners, seat::Seat};
 use crate::{client::Transport, socketio::EncodedEvent};
 
 /// Timeout for one socket to finish its commands and flush its queue. It is then closed regardless, and its client
@@ -39,41 +39,64 @@ pub async fn wait_for_handlers_and_acks(transport: &Transport) {
     }
 }
 
-/// Waits for the application's handlers, and then for its backend, before a transport is closed. A client that always has an
-/// event at the backend gets no further one started.
-pub async fn finish_app_work(transport: &Transport) {
-    const IDLE_HOOKS_TIMEOUT: Duration = Duration::from_secs(1);
-    wait_for_handlers_and_acks(transport).await;
-    let work = transport.app_work();
-    _ = timeout(IDLE_HOOKS_TIMEOUT, work.hooks.wait_until_idle()).await;
-    work.mark_closing();
-    work.hooks.wait_for_current_jobs().await;
+impl Sessions {
+    /// Closes one transport as a drain does, although this process does not drain: the node that proxies it drains, or the
+    /// settings have changed in an upgrade in place. Its sessions count as moved by the deploy.
+    pub fn move_client(
+        &self,
+        owners: &Owners,
+        transport: &Transport,
+        deadline: Instant,
+    ) -> impl Future<Output = ()> + use<> {
+        let client = self.clients.of(transport);
+        self.report_moving_sessions(&client.seats);
+        close_after_handlers(owners.clone(), client, deadline)
+    }
+
+    /// Tells the deploy record that these seats are about to be closed.
+    pub fn report_moving_sessions(&self, seats: &[Arc<Seat>]) {
+        let mut epochs: Vec<_> = seats.iter().map(|seat| seat.holder.clone()).collect();
+        // The sockets of a worker without recovery stay out of the log.
+        epochs.retain(|epoch| self.store.read(|state| state.session(&epoch.sid).is_some()));
+        if !epochs.is_empty() && self.store.cluster_supports(level::DEPLOY_MARKS) {
+            self.store.propose(Command::ProxyDrained(epochs), Ticket::fire_and_forget());
+        }
+    }
 }
 
-/// Closes one transport after its application handlers have returned, or at the deadline. Handlers that still run then
+/// Closes one transport after the application has handled its events, or at the deadline. Handlers that still run then
 /// continue without their client.
-pub async fn close_after_handlers(transport: Transport, seats: Vec<Arc<Seat>>, deadline: Instant) {
+pub async fn close_after_handlers(owners: Owners, client: Client, deadline: Instant) {
     // Only a live seat gets the drain notice, and a seat becomes live a moment after its CONNECT reply.
-    let live = join_all(seats.iter().map(|seat| seat.wait_for_replay_end()));
-    _ = timeout_at(deadline.min(Instant::now() + SOCKET_FLUSH_TIMEOUT), live).await;
-    _ = timeout_at(deadline, finish_app_work(&transport)).await;
-    flush_and_close_transport(transport, seats).await;
+    _ = timeout_at(deadline.min(Instant::now() + SOCKET_FLUSH_TIMEOUT), client.wait_for_replay_ends()).await;
+    owners.finish_events(&client.transport, deadline).await;
+    flush_and_close_transport(client).await;
 }
 
 /// Closes one transport after all commands of its client are acked and all pending packets are written.
-pub async fn flush_and_close_transport(transport: Transport, seats: Vec<Arc<Seat>>) {
-    let _permits = send_drain_notice(&transport, &seats, SOCKET_FLUSH_TIMEOUT).await;
-    transport.close_gracefully().await;
+pub async fn flush_and_close_transport(client: Client) {
+    let _permits = send_drain_notice(&client, SOCKET_FLUSH_TIMEOUT).await;
+    client.transport.close_gracefully().await;
+}
+
+/// Closes one transport after its packets, for a cause other than a planned stop of the node. The client reconnects, unless it
+/// was disconnected from its namespaces.
+pub async fn close_without_notice(client: Client) {
+    let flush = async {
+        client.wait_for_replay_ends().await;
+        // An error means that the client polls or has no socket. The reply to its CONNECT may still be pending then.
+        _ = client.wait_until_written().await;
+        client.transport.wait_for_outbound_edits().await;
+    };
+    _ = timeout(SOCKET_FLUSH_TIMEOUT, flush).await;
+    client.transport.close_gracefully().await;
 }
 
 /// Notifies a client that it has to reconnect, and waits until all of its commands are acked and all pending packets
 /// are written, with the timeout `within`. Hold the permits until the transport is closed: no new command begins then,
 /// and the client knows the outcome of each.
-pub async fn send_drain_notice(
-    transport: &Transport,
-    seats: &[Arc<Seat>],
-    within: Duration,
-) -> Vec<OwnedSemaphorePermit> {
+pub async fn send_drain_notice(client: &Client, within: Duration) -> Vec<OwnedSemaphorePermit> {
+    let Client { transport, seats } = client;
     transport.app_work().mark_closing();
     let notice = drain_notice(DRAIN_NOTICE_PERIOD);
     for seat in seats {
@@ -85,11 +108,8 @@ pub async fn send_drain_notice(
             permits.push(seat.wait_until_commands_acked().await);
         }
         transport.wait_until_drained(0).await;
-        if let Some(seat) = seats.iter().find(|seat| seat.is_live()) {
-            // An error means that the client polls, and gets the remaining packets with its last poll, or that it has
-            // gone.
-            _ = seat.wait_until_written().await;
-        }
+        // An error means that the client polls, and gets the remaining packets with its last poll, or that it has gone.
+        _ = client.wait_until_written().await;
     };
     if timeout(within, flush).await.is_err() {
         tracing::debug!(peer = %transport.client_address(), "timeout while flushing a client's acks and packets");

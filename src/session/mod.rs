@@ -1,17 +1,62 @@
 //! The session layer: what all sockets share, whoever owns their namespace.
+//!
+//! A namespace has one *owner*: the chat, the application's Rust handlers, or its workers. Rust handlers run inside the chat's
+//! event queue, so there are two implementations of an owner. This layer does six jobs for both:
+//!
+//! | job | module | the owner supplies |
+//! | --- | --- | --- |
+//! | connect and resume | `connect`, `resume` | [`Admission`](connect::Admission); its part of a replay ([`Recovery`](resume::Recovery)) |
+//! | the ordered queue of a socket | `seat` | the packets |
+//! | the index of socket rooms | `socket_rooms` | joins and leaves, when they take effect |
+//! | offsets | `offsets`, `seat::skipped_broadcasts` | |
+//! | a drain | `graceful_close` | the wait for a client's events ([`Owner`](owner::Owner)) |
+//! | an upgrade in place | `upgrade`, `inherited_seats` | the record of a seat ([`Owner`](owner::Owner)) |
+//!
+//! The other modules support these jobs:
+//!
+//! | module | purpose |
+//! | --- | --- |
+//! | `clients` | the one list of clients and their seats |
+//! | `namespace_registration`, `connect_rate`, `connect_error` | gives namespaces to their owners; the rate limit of CONNECTs; their refusals |
+//! | `lost_sessions`, `transport_loss_cause` | reports the loss or the end of a session to the log; finds out when and why it was lost |
+//! | `effect_consumer`, `backpressure` | the player's interface to workers; its bounded wait for full seats |
+//! | `resume_barrier`, `random_ids` | lets inherited sessions share their commits; sids and secrets |
+//!
+//! ## Intended differences between the owners
+//!
+//! A worker's program is written for Socket.IO's own server, and must behave as it does there. The named item has the reason.
+//!
+//! | | chat and Rust handlers | workers | in `src/workers/` |
+//! | --- | --- | --- | --- |
+//! | a session in the log | always | only with `connectionStateRecovery` | `mod.rs` |
+//! | hash of the `pid` | plain | with a prefix | `pid_hash` |
+//! | resume of a session that is not lost | at once | after one more commit | `wait_for_pending_close` |
+//! | packets before the CONNECT reply | up to `limits.queue-bytes` | up to 32 MiB | `SEAT_POLICY` |
+//! | the replay is written | as fast as the client reads | at once | `attach_socket` |
+//! | `moim:offset` for an excluded socket | after each broadcast | after 256, and at a leave | `SEAT_POLICY` |
+//! | `socket.data` is too large | the session never recovers | it recovers once the data fits | `restore_data` |
+//!
+//! `tests/clients/session.test.mjs` runs the same steps against all three owners.
 
 pub mod backpressure;
+pub mod clients;
+pub mod connect;
 pub mod connect_error;
 pub mod connect_rate;
 pub mod effect_consumer;
 pub mod graceful_close;
+pub mod inherited_seats;
 pub mod lost_sessions;
+pub mod namespace_registration;
 pub mod offsets;
+pub mod owner;
 pub mod random_ids;
+pub mod resume;
 pub mod resume_barrier;
 pub mod seat;
 pub mod socket_rooms;
 pub mod transport_loss_cause;
+pub mod upgrade;
 
 use std::sync::Arc;
 
@@ -19,6 +64,7 @@ use moim_raft::{Store, state::replay::ReplayLimit};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::{
+    clients::Clients,
     connect_rate::{ConnectLimiter, UnservedNamespaceLimiter},
     lost_sessions::PendingSessionLosses,
     offsets::EventEncoder,
@@ -36,7 +82,9 @@ pub(crate) struct Sessions {
     pub hub: Hub,
     pub metrics: Arc<Metrics>,
     pub limits: SessionLimits,
+    /// All connections, also those that are in no namespace.
     pub transports: Transports,
+    pub clients: Clients,
     /// Lost sessions that are not in the log yet.
     pub losses: PendingSessionLosses,
     pub encoder: EventEncoder,
@@ -73,6 +121,7 @@ impl Sessions {
                 handshakes: config.limits.handshakes,
             },
             transports: Transports::new(rates),
+            clients: Clients::default(),
             losses: PendingSessionLosses::default(),
             encoder: EventEncoder::default(),
             connect_limiter: Arc::default(),

@@ -1,6 +1,7 @@
-//! A seat: the queue of one attached session on this node, between the player and the session's socket.
+//! A seat: the ordered queue of the packets for one socket.
 //!
-//! The player makes a seat when it plays an `open` or `resume` of this node, and writes to it from the next position on.
+//! The owner of a namespace makes a seat when the player reaches an `Open` or a `Resume` of this node, and writes to it from the
+//! next position on. A new socket of a worker gets its seat earlier, because it may never get a session.
 //!
 //! Invariants:
 //! - Packets go to the socket in the order in which they came to the seat. They wait in the seat's queue while there
@@ -13,6 +14,7 @@ mod ack_queue;
 mod attach_socket;
 mod merged_reactions;
 mod pause;
+mod skipped_broadcasts;
 mod write;
 
 use std::{
@@ -37,7 +39,7 @@ use super::offsets::EventEncodings;
 use crate::{
     auth::ShortKeyFingerprint,
     client::Transport,
-    socketio::{AckHandle, EncodedEvent, SocketRef, SocketSink, socket_disconnect},
+    socketio::{AckHandle, EncodedEvent, SocketRef, SocketSink, adapter::PacketType, socket_disconnect},
 };
 
 /// Maximum number of commands of one socket that are in the log's queue at once. Further ones wait in the socket's own
@@ -50,11 +52,12 @@ pub(crate) const EVENT_QUEUE_BYTES_MAX: usize = 8 << 20;
 enum SeatPacket {
     /// An event of the log. Clients that disabled recovery get it without the offset.
     Event(EventEncodings),
-    /// An event that is not in the log, so it never has an offset.
-    Unlogged(EncodedEvent),
+    /// An event or an ack that is not in the log. It is written as it is.
+    Unlogged(EncodedEvent, PacketType),
     /// A `moim:offset`. It is dropped if the client of a new seat turns out to have disabled recovery.
     Offset(EncodedEvent),
     Ack(AckHandle, Box<RawValue>),
+    Disconnect,
 }
 
 /// A command's slot in the order of acks, held from its proposal to its ack.
@@ -93,21 +96,22 @@ struct LiveSeatSocket {
     deferred: Option<Box<DeferredPackets>>,
 }
 
-/// The queue and the state of one attached session on this node.
+/// The queue and the state of one socket on this node.
 pub struct Seat {
-    /// The session's epoch: its sid and generation.
+    /// The session's epoch: its sid and generation. The log does not know it if the socket's worker has no recovery.
     pub holder: SessionEpoch,
     pub ns: Namespace,
     pub user: User,
     /// Position at which the session was attached. Entries up to it are replayed, later ones are played.
     pub seam: Position,
-    /// The rooms at the seam, in name order.
+    /// The rooms of the chat at the seam, in name order.
     pub rooms: Vec<Room>,
     /// Time at which the seat was created.
     pub made: Instant,
     /// Time that the session was without a transport before this seat, if the log knows it.
     pub gap: Option<Duration>,
     bounds: SeatBounds,
+    policy: SeatPolicy,
     stage: Mutex<SeatStage>,
     /// Wakes tasks that wait in [`Seat::wait_while_stage`].
     stage_changed: Notify,
@@ -115,7 +119,9 @@ pub struct Seat {
     has_recovery: AtomicBool,
     /// True from an event without an offset until the next [`Seat::write_offset`].
     is_offset_stale: AtomicBool,
-    /// True once [`Seat::disconnect`] was called.
+    /// Number of stored broadcasts that have excluded the socket since it last got an offset.
+    skipped_broadcasts: AtomicUsize,
+    /// True once the server has disconnected the client permanently.
     disconnected: AtomicBool,
     /// Expiry of the client's token or of the backend's response about it, since the Unix epoch. `None` if it never
     /// expires.
@@ -137,6 +143,15 @@ pub struct SeatBounds {
     pub queue_bytes_max: usize,
     /// Counts slow consumers: clients that exceeded a limit.
     pub slow: IntCounter,
+}
+
+/// The limits of a seat that depend on its owner.
+#[derive(Clone, Copy)]
+pub(crate) struct SeatPolicy {
+    /// Size of the packets that may wait until the seat is live.
+    pub waiting_bytes_max: usize,
+    /// Number of stored broadcasts that may exclude the socket before it gets a `moim:offset`.
+    pub skipped_broadcasts_max: usize,
 }
 
 /// Effect of a packet on the queue of its socket.
@@ -171,12 +186,14 @@ impl Seat {
             rooms,
             made: Instant::now(),
             gap: None,
+            policy: SeatPolicy { waiting_bytes_max: bounds.queue_bytes_max, skipped_broadcasts_max: 1 },
             bounds,
             stage: Mutex::new(stage),
             stage_changed: Notify::new(),
             transport: Mutex::new(None),
             has_recovery: true.into(),
             is_offset_stale: false.into(),
+            skipped_broadcasts: 0.into(),
             disconnected: false.into(),
             expires: Mutex::default(),
             signing_key: Mutex::default(),
@@ -188,10 +205,23 @@ impl Seat {
         }
     }
 
-    /// Sets the session's transport, which is cut when the seat is evicted, and whether the client wants offsets.
+    pub(crate) fn with_policy(self, policy: SeatPolicy) -> Self {
+        Self { policy, ..self }
+    }
+
+    /// Sets the session's transport, and whether the client wants offsets. Log lines about the transport name the seat's user.
     pub fn bind_transport(&self, transport: &Transport, recovery: bool) {
-        self.has_recovery.store(recovery, Ordering::Relaxed);
+        self.set_wants_offsets(recovery);
         transport.set_user(self.user.as_str());
+        self.set_transport(transport);
+    }
+
+    pub(crate) fn set_wants_offsets(&self, wants_offsets: bool) {
+        self.has_recovery.store(wants_offsets, Ordering::Relaxed);
+    }
+
+    /// Sets the transport, which is cut when the seat is evicted.
+    pub(crate) fn set_transport(&self, transport: &Transport) {
         *self.transport.lock() = Some(transport.clone());
         if matches!(*self.stage.lock(), SeatStage::Gone) && !self.is_disconnected() {
             transport.cut();
@@ -331,7 +361,7 @@ impl Seat {
         }
     }
 
-    /// True if the seat was ended by [`Seat::disconnect`].
+    /// True if the server has disconnected the client permanently.
     pub fn is_disconnected(&self) -> bool {
         self.disconnected.load(Ordering::Acquire)
     }

@@ -4,7 +4,7 @@
 //! seconds later. Its sessions count as lost since the last activity that this node saw from it. A node that has just
 //! started may have seen none: it counts such a session as taken over.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use moim_raft::{cluster::limits::DEAD_NODE_TIMEOUT, state::Session};
 
@@ -21,19 +21,8 @@ pub struct TransportLoss {
 impl Sessions {
     /// Determines when and why a session lost its transport. `before` is the session before it was resumed, and
     /// `arrived_at` is the time at which the client connected.
-    pub(crate) fn transport_loss(&self, seat: &Seat, before: &Session, arrived_at: Instant) -> TransportLoss {
-        self.classify_loss(seat.gap.map(|gap| seat.made - gap), before, arrived_at)
-    }
-
-    /// Counts the recovery of a session that has no seat.
-    pub(crate) fn record_recovery(&self, before: &Session, gap_ms: Option<u64>, arrived_at: Instant, replayed: usize) {
-        let recorded = gap_ms.and_then(|gap| Instant::now().checked_sub(Duration::from_millis(gap)));
-        let loss = self.classify_loss(recorded, before, arrived_at);
-        self.metrics.record_session_resumed(loss.cause, loss.since.elapsed(), replayed);
-    }
-
-    /// `recorded` is the time of the loss according to the log.
-    fn classify_loss(&self, recorded: Option<Instant>, before: &Session, arrived_at: Instant) -> TransportLoss {
+    pub(super) fn transport_loss(&self, seat: &Seat, before: &Session, arrived_at: Instant) -> TransportLoss {
+        let recorded = seat.gap.and_then(|gap| seat.made.checked_sub(gap));
         let (over, draining) = self.store.read(|state| {
             let draining = state.drain_token().is_some_and(|held| held.node == before.node);
             (!state.is_live(before.node, before.incarnation), draining)

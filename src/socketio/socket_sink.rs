@@ -247,9 +247,18 @@ impl SocketSink {
         }
     }
 
-    /// Queues a flush marker: see [`queue_flush_marker`].
-    pub(crate) fn send_flush_marker(&self) -> Result<(), SocketSinkError> {
-        queue_flush_marker(&self.socket, &self.transport)
+    /// Queues a DISCONNECT packet, and ends the socket. The packet serves as a flush marker: see [`queue_flush_marker`].
+    pub(crate) fn send_disconnect(&self) -> Result<(), SocketSinkError> {
+        if !self.socket.connected() {
+            return Err(SocketSinkError::Closed);
+        }
+        self.transport.substitute_outbound_packet(flush_marker::disconnect_as_flush_marker(self.socket.ns()));
+        self.transport.forget_namespace(self.socket.ns());
+        if self.socket.clone().disconnect().is_err() {
+            self.close();
+            return Err(SocketSinkError::Closed);
+        }
+        Ok(())
     }
 
     /// Ends the sink: nothing more is written, and the transport is cut.

@@ -111,9 +111,7 @@ impl Workers {
                 router.receive(worker, message, payload);
                 mem::take(&mut router.half_full)
             };
-            if !half_full.is_empty() {
-                budget.wait(self.wait_for_capacity(half_full)).await;
-            }
+            budget.wait_for_seat_capacity(&half_full).await;
             consume_budget().await;
         }
     }

@@ -3,42 +3,44 @@
 //!
 //! ```text
 //! client ─▶ socketioxide ─▶ socket_handlers ─▶ router ─▶ link ─▶ connection ─▶ worker (`npm/`)
-//! client ◀─ socketioxide ◀─ output ◀─────────── router ◀─ connection, or with recovery the player ◀─┘
+//! client ◀─ socketioxide ◀─ seat ◀──────────── router ◀─ connection, or with recovery the player ◀─┘
 //! ```
 //!
-//! A socket of a worker has no seat, and without recovery no session either. The modules are layers. From the top:
+//! Workers are one of the owners of the session layer (`src/session/`). Without recovery their sockets have seats but no sessions,
+//! and stay out of the log: such a program needs no commit for a client, and nothing of it reaches the disks.
+//!
+//! The modules are layers. From the top:
 //!
 //! | module | purpose |
 //! | --- | --- |
-//! | `upgrade`, `drain` | an upgrade in place and a planned stop of the node |
+//! | `owner`, `upgrade` | clients in a drain and in an upgrade in place of the node; links in such an upgrade |
 //! | `connect`, `recovery`, `first_request` | a CONNECT; the session of a returning client; its request and its origin |
 //! | `connection`, `socket_handlers` | I/O of workers and of clients |
-//! | `router` | all decisions, behind one lock |
-//! | `link`, `socket_table`, `output`, `stop_log` | the state of a worker's link; sockets and their rooms; the packets for one socket; the outcome of the last stops |
+//! | `router`, `router_node` | all decisions, behind one lock; what they need of the node |
+//! | `link`, `socket_table`, `stop_log` | the state of a worker's link; sockets and their rooms; the outcome of the last stops |
 //! | `frame`, `message`, `status`, `namespaces`, `program` | the protocol; what operators see; which namespaces belong to workers; which program they run |
 
 mod connect;
 mod connection;
-mod drain;
 mod first_request;
 mod frame;
 mod link;
 mod message;
 mod namespaces;
-mod output;
+mod owner;
 mod program;
 mod recovery;
 mod router;
+mod router_node;
 mod socket_handlers;
 mod socket_table;
 #[doc(hidden)]
 pub mod status;
 mod stop_log;
-pub(crate) mod upgrade;
+mod upgrade;
 
 use std::{mem, sync::Arc, time::Duration};
 
-use futures_util::{FutureExt, future::BoxFuture};
 use moim_raft::{
     command::{Effect, Position},
     tick::Ticker,
@@ -54,9 +56,8 @@ use self::{
     status::WorkersStatus,
 };
 use crate::{
-    client::Transport,
     config::FullConfig,
-    session::{Sessions, effect_consumer::EffectConsumer},
+    session::{Sessions, effect_consumer::EffectConsumer, seat::Seat},
 };
 
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
@@ -99,25 +100,9 @@ impl Workers {
         !self.namespaces.entries.is_empty()
     }
 
-    pub fn serves(&self, ns: &str) -> bool {
-        self.namespaces.contains(ns)
-    }
-
     /// `None` if this node has no `workers.namespaces`.
     pub fn status(&self) -> Option<WorkersStatus> {
         self.is_enabled().then(|| self.router().status())
-    }
-
-    pub fn socket_count(&self) -> usize {
-        self.router().tables.sockets.count()
-    }
-
-    pub fn transports(&self) -> Vec<Transport> {
-        self.router().transports()
-    }
-
-    pub fn has_client(&self, transport: &Transport) -> bool {
-        self.router().client_of(transport).is_some()
     }
 
     /// Runs the router's periodic checks. Returns only if there are no namespaces of workers.
@@ -137,11 +122,7 @@ impl Workers {
         let mut router = self.router.lock();
         let ended = mem::take(&mut *self.ended.lock());
         for (id, reason) in ended {
-            // Nothing else notifies the transport of a polling client that has timed out.
-            let failed =
-                router.tables.sockets.get(id).and_then(|it| it.output.clone()).filter(|_| reason.is_recoverable());
-            router.end_socket(id, reason);
-            failed.inspect(|output| output.transport.cut());
+            router.end_closed_socket(id, reason);
         }
         router
     }
@@ -160,12 +141,6 @@ impl Workers {
             changed.await;
         }
     }
-
-    async fn wait_for_capacity(&self, half_full: Vec<Transport>) {
-        for transport in half_full {
-            transport.wait_until_drained(self.sessions.limits.queue_bytes_max / 2).await;
-        }
-    }
 }
 
 impl EffectConsumer for Workers {
@@ -177,8 +152,7 @@ impl EffectConsumer for Workers {
         self.router().skip_to_snapshot();
     }
 
-    fn backpressure(&self) -> Option<BoxFuture<'_, ()>> {
-        let half_full = mem::take(&mut self.router().half_full);
-        (!half_full.is_empty()).then(|| self.wait_for_capacity(half_full).boxed())
+    fn take_half_full(&self) -> Vec<Arc<Seat>> {
+        mem::take(&mut self.router().half_full)
     }
 }

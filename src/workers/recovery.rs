@@ -1,16 +1,31 @@
-//! Resumes the session of a returning client, and queues the events that it has missed. A recovery is complete or refused.
+//! The workers' part in the recovery of a client: its stored broadcasts, its `socket.data`, and the worker's limit on its absence.
 
-use std::time::Instant;
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use moim_raft::{
-    command::{Command, Namespace, PidHash, Position, Refusal, Reply, SessionEpoch, Sid},
-    state::Session,
+    command::{Command, Namespace, PidHash, Position, SessionEpoch, Sid, User},
+    state::{
+        Session,
+        replay::{Replay, ReplayRefusalReason},
+    },
 };
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
-use super::{Workers, message::SocketId, output::SocketOutput};
-use crate::session::{connect_error::ConnectRefusal, random_ids::random_bytes};
+use super::{Workers, message::SocketId};
+use crate::{
+    client::Transport,
+    session::{
+        connect_error::{NO_QUORUM, SEAT_GONE, TransientFailure},
+        offsets::EventEncodings,
+        random_ids::random_bytes,
+        resume::{AttachedSeat, Recovery, ReplayFailure, ResumeOutcome, ResumeRequest},
+        seat::Seat,
+    },
+};
 
 /// The fields of `auth` with which a client asks for its session.
 #[derive(Deserialize)]
@@ -24,123 +39,109 @@ pub fn pid_hash(pid: &str) -> PidHash {
     Sha256::new().chain_update("pid of a socket that a worker serves: ").chain_update(pid).finalize().into()
 }
 
-/// A session that is attached to its new socket.
-pub struct AttachedEpoch {
-    epoch: SessionEpoch,
-    seam: Position,
-}
-
 impl Workers {
-    /// Returns the client's offset if it has recovered. Otherwise the socket continues as a new one.
+    /// Resumes a client's session. If it returns `None`, the socket continues as a new one.
     pub(super) async fn recover(
         &self,
         id: SocketId,
-        output: &SocketOutput,
+        transport: &Transport,
         ns: &Namespace,
         request: &RecoveryRequest,
         gap_ms_max: u64,
-    ) -> Result<Option<Position>, ConnectRefusal> {
-        let arrived_at = Instant::now();
-        let Some(session) = self.find_session(ns, &request.pid).await? else { return Ok(None) };
-        let resume =
-            Command::Resume { read: session.epoch(), ns: ns.clone(), user: session.user.clone(), pid: session.pid };
-        if let Some(attached) = self.attach_session(id, &session.sid, resume).await? {
-            let gap_ms = self.router().tables.sockets.get(id).and_then(|socket| socket.gap_ms);
-            let offset = request.offset.as_deref().map_or(Some(Position(0)), |it| self.sessions.encoder.position(it));
-            let replayed = match offset {
-                None => Err("foreign"),
-                Some(_) if gap_ms > Some(gap_ms_max) => Err("too_long"),
-                Some(offset) => {
-                    self.restore_data(id, &session.sid).and_then(|()| self.replay(output, &attached, offset))
-                }
-            };
-            match replayed {
-                Ok(count) => {
-                    self.sessions.record_recovery(&session, gap_ms, arrived_at, count);
-                    return Ok(offset);
-                }
-                Err(why) => {
-                    self.sessions.metrics.count_refused_replay(why);
-                    tracing::info!(sid = %session.sid, why, "a client of a worker cannot recover. It gets a new session");
-                }
-            }
+    ) -> Result<Option<AttachedSeat>, TransientFailure> {
+        let (pid, offset) = (pid_hash(&request.pid), request.offset.as_deref());
+        let request = ResumeRequest { ns, pid, offset, transport, arrived_at: Instant::now() };
+        self.wait_for_pending_close(&pid).await?;
+        let recovery = WorkerRecovery { workers: self, socket: id, gap_max: Some(Duration::from_millis(gap_ms_max)) };
+        let ResumeOutcome::Recovered(attached) = self.sessions.resume_session(request, recovery).await? else {
+            self.router().continue_as_new_socket(id, Sid::from_random(random_bytes()));
+            return Ok(None);
+        };
+        if let Some(loss) = attached.transport_loss {
+            self.sessions.metrics.record_session_resumed(loss.cause, loss.since.elapsed(), attached.replay.len());
         }
-        let mut router = self.router();
-        router.release_session(id, false);
-        router.await_session(id, Sid::from_random(random_bytes()));
-        output.discard_pending();
-        Ok(None)
+        Ok(Some(attached))
     }
 
-    /// Proposes a command that attaches a session to this node. From its position on, the socket collects the session's
-    /// events. `None` if the log refuses it.
-    pub(super) async fn attach_session(
+    /// Attaches the session of a socket that is inherited in an upgrade in place.
+    pub(super) async fn keep_session(
         &self,
         id: SocketId,
-        sid: &Sid,
-        command: Command,
-    ) -> Result<Option<AttachedEpoch>, ConnectRefusal> {
-        self.router().await_session(id, sid.clone());
-        let applied = self.sessions.store.propose_and_wait(command).await.map_err(|_| ConnectRefusal::Cut)?;
-        let epoch = match applied.reply {
-            Reply::Seated { generation, .. } => SessionEpoch { sid: sid.clone(), generation },
-            Reply::Refused(Refusal::Moved) => return Err(ConnectRefusal::Cut),
-            _ => return Ok(None),
-        };
-        match self.router().socket_of_session(&epoch) == Some(id) {
-            true => Ok(Some(AttachedEpoch { epoch, seam: applied.position })),
-            false => Err(ConnectRefusal::Cut),
-        }
+        epoch: &SessionEpoch,
+        played: Position,
+    ) -> Result<AttachedSeat, TransientFailure> {
+        let session = self.sessions.inherited_session(epoch)?;
+        self.sessions.keep_session(&session, played, WorkerRecovery { workers: self, socket: id, gap_max: None }).await
     }
 
-    /// Queues the events after `offset`. Returns their number, or the reason why some are missing.
-    pub(super) fn replay(
-        &self,
-        output: &SocketOutput,
-        attached: &AttachedEpoch,
-        offset: Position,
-    ) -> Result<usize, &'static str> {
-        let replay = self.sessions.store.read(|state| {
-            let session = state.session(&attached.epoch.sid).ok_or("trimmed")?;
-            state.replay(&session, offset, attached.seam, self.sessions.limits.replay).map_err(|why| why.as_str())
-        })?;
-        if replay.broadcasts.iter().any(|(_, broadcast)| broadcast.json.is_empty()) {
-            return Err("too_long");
-        }
-        output.prepend(
-            replay.broadcasts.iter().map(|(at, event)| self.sessions.encoder.encode_broadcast(*at, event).with_offset),
-        );
-        // The offset of a client may be behind broadcasts that have excluded it.
-        let mut router = self.router();
-        if let Some(socket) = router.socket_of_session(&attached.epoch).and_then(|id| router.tables.sockets.get_mut(id))
-        {
-            socket.skipped += usize::from(replay.skipped > replay.broadcasts.last().map(|(at, _)| *at));
-        }
-        Ok(replay.broadcasts.len())
-    }
-
-    /// Fails if the worker could not store the socket's last data.
-    fn restore_data(&self, id: SocketId, sid: &Sid) -> Result<(), &'static str> {
-        let data = self.sessions.store.read(|state| state.socket_data(sid)).unwrap_or_else(|| "{}".to_owned());
-        if data.is_empty() {
-            return Err("too_long");
-        }
-        if let Some(socket) = self.router().tables.sockets.get_mut(id) {
-            socket.data = data;
+    /// Waits for this node's earlier commands, unless the session's loss is recorded. The client may just have ended the session with
+    /// `disconnect()`, and programs rely on Socket.IO's rule that it does not recover then.
+    async fn wait_for_pending_close(&self, pid: &PidHash) -> Result<(), TransientFailure> {
+        let store = &self.sessions.store;
+        if store.read(|state| state.session_of_pid(pid)).is_some_and(|session| session.lost_at.is_none()) {
+            store.propose_and_wait(Command::Noop).await.map_err(|_| NO_QUORUM)?;
         }
         Ok(())
     }
+}
 
-    /// Finds the session of a pid. Unless its loss is recorded, the lookup waits for this node's earlier commands: the state may
-    /// be behind, or the client may just have ended the session.
-    async fn find_session(&self, ns: &Namespace, pid: &str) -> Result<Option<Session>, ConnectRefusal> {
-        let (store, hash) = (&self.sessions.store, pid_hash(pid));
-        let find = || store.read(|state| state.session_of_pid(&hash)).filter(|session| session.ns == *ns);
-        let is_current = match find() {
-            Some(session) if session.lost_at.is_some() => return Ok(Some(session)),
-            Some(_) => store.propose_and_wait(Command::Noop).await.is_ok(),
-            None => store.linearizable().await.is_ok(),
-        };
-        is_current.then(find).ok_or(ConnectRefusal::Cut)
+struct WorkerRecovery<'a> {
+    workers: &'a Workers,
+    socket: SocketId,
+    /// The worker's `maxDisconnectionDuration`. `None` for an inherited socket, which its worker still has.
+    gap_max: Option<Duration>,
+}
+
+impl Recovery for WorkerRecovery<'_> {
+    fn expect_session(&mut self, session: &Session) -> User {
+        self.workers.router().await_session(self.socket, session.sid.clone());
+        session.user.clone()
+    }
+
+    fn take_seat(&self, epoch: &SessionEpoch) -> Result<Arc<Seat>, TransientFailure> {
+        let seat = self.workers.router().seat_of(self.socket).cloned();
+        seat.filter(|seat| seat.holder == *epoch).ok_or(SEAT_GONE)
+    }
+
+    async fn replay(&self, seat: &Seat, offset: Position) -> Result<Vec<EventEncodings>, ReplayFailure> {
+        if let (Some(gap), Some(gap_max)) = (seat.gap, self.gap_max)
+            && gap > gap_max
+        {
+            return Err(ReplayRefusalReason::TooLong.into());
+        }
+        let sessions = &self.workers.sessions;
+        let (Replay { broadcasts, skipped, .. }, _) =
+            sessions.store.read(|state| sessions.read_replay(state, seat, offset, false))?;
+        // An empty broadcast is the placeholder for one that is too large for the log.
+        if broadcasts.iter().any(|(_, broadcast)| broadcast.json.is_empty()) {
+            return Err(ReplayRefusalReason::TooLong.into());
+        }
+        if self.gap_max.is_some() {
+            self.restore_data(&seat.holder.sid)?;
+        }
+        // If the newest broadcast excluded this socket, its offset is stale. Count that, so the next leave sends `moim:offset`.
+        if skipped > broadcasts.last().map(|(at, _)| *at) {
+            seat.add_skipped_broadcasts(1);
+        }
+        Ok(broadcasts.iter().map(|(at, broadcast)| sessions.encoder.encode_broadcast(*at, broadcast)).collect())
+    }
+}
+
+impl WorkerRecovery<'_> {
+    /// Gives the socket its stored `socket.data`, for its new worker.
+    fn restore_data(&self, sid: &Sid) -> Result<(), ReplayRefusalReason> {
+        let data = self.workers.sessions.store.read(|state| {
+            state.session(sid).ok_or(ReplayRefusalReason::Trimmed)?;
+            Ok(state.socket_data(sid).unwrap_or_else(|| "{}".to_owned()))
+        })?;
+        // A worker stores an empty text for data that is too large or circular. Unlike the `Overflow` of Rust handlers, that is
+        // not final: `socket.data` is an ordinary object, and its next version may fit again.
+        if data.is_empty() {
+            return Err(ReplayRefusalReason::TooLong);
+        }
+        if let Some(socket) = self.workers.router().tables.sockets.get_mut(self.socket) {
+            socket.data = data;
+        }
+        Ok(())
     }
 }

@@ -5,7 +5,8 @@
 //! | `links` | opens and closes links, and runs the periodic checks |
 //! | `clients` | assigns clients to workers, and queues their events |
 //! | `moves` | the stop of a worker, and the moves of its clients |
-//! | `sockets` | the life of a socket, from its CONNECT to its end |
+//! | `sockets`, `seats` | the life of a socket, from its CONNECT to its end; the queue of its packets |
+//! | `upgrade` | the tables in an upgrade in place |
 //! | `dispatch` | the action for each message of a worker |
 //! | `selections`, `server_events` | the calls that change the sockets of other workers; the events between workers |
 //! | `proposals`, `play` | a worker's operations on their way into the log, and from it to the sockets |
@@ -16,9 +17,11 @@ mod links;
 mod moves;
 mod play;
 mod proposals;
+mod seats;
 mod selections;
 mod server_events;
 mod sockets;
+mod upgrade;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -36,18 +39,19 @@ use super::{
     link::Link,
     message::{ClientId, EngineSettings, RequestId, SocketId},
     namespaces::WorkerNamespaces,
+    router_node::RouterNode,
     socket_table::SocketTable,
     status::{WorkerStatus, WorkerTotals, WorkersStatus},
     stop_log::StopLog,
 };
 use crate::{
-    client::{Transport, engineio::cross_origin::CorsDecision},
+    client::engineio::cross_origin::CorsDecision,
     config::{self, FullConfig},
-    session::{Sessions, random_ids::random_bytes},
+    session::{random_ids::random_bytes, seat::Seat},
 };
 
 pub struct Router {
-    sessions: Arc<Sessions>,
+    node: Arc<dyn RouterNode>,
     namespaces: WorkerNamespaces,
     settings: config::Workers,
     engine_settings: EngineSettings,
@@ -60,7 +64,7 @@ pub struct Router {
     /// Clients by the id of their transport.
     by_transport: HashMap<u64, ClientId>,
     /// Sockets that have a session, and those that wait for one.
-    by_session: HashMap<Sid, SocketId>,
+    sessions: HashMap<Sid, SocketId>,
     awaited_sessions: HashMap<Sid, SocketId>,
     /// Last played sequence numbers of workers without a link.
     unlinked_sequences: HashMap<WorkerId, u64>,
@@ -71,8 +75,8 @@ pub struct Router {
     is_pausing: bool,
     /// True once the workers were told that this node stops.
     has_announced_stop: bool,
-    /// Transports whose queue has become half full. The writer waits for them.
-    pub half_full: Vec<Transport>,
+    /// Seats whose queue has become half full. The writer waits for them.
+    pub half_full: Vec<Arc<Seat>>,
     totals: WorkerTotals,
 }
 
@@ -102,7 +106,7 @@ impl Tables {
 
 impl Router {
     pub fn new(
-        sessions: Arc<Sessions>,
+        node: Arc<dyn RouterNode>,
         config: &FullConfig,
         namespaces: WorkerNamespaces,
         changed: Arc<Notify>,
@@ -110,7 +114,7 @@ impl Router {
         // Ids of acks begin at random, because a client may send a late ack on its next connection, to another node.
         let last_ack = u32::from_le_bytes(random_bytes()).into();
         Self {
-            sessions,
+            node,
             namespaces,
             settings: config.workers.clone(),
             engine_settings: EngineSettings {
@@ -124,7 +128,7 @@ impl Router {
             changed,
             tables: Tables { last_ack, ..Tables::default() },
             by_transport: HashMap::new(),
-            by_session: HashMap::new(),
+            sessions: HashMap::new(),
             awaited_sessions: HashMap::new(),
             unlinked_sequences: HashMap::new(),
             played: Position(0),
@@ -151,12 +155,14 @@ impl Router {
             waiting_clients: self.tables.waiting.len(),
             backlog_bytes: self.tables.backlog_bytes,
             totals: self.totals.clone(),
-            stops: self.tables.stops.report(self.sessions.store.time()),
+            stops: self.tables.stops.report(self.node.time()),
         }
     }
 
     /// Does nothing if the worker has no link any more.
     fn with_link(&mut self, worker: WorkerId, action: impl FnOnce(&mut Link)) {
-        self.tables.links.get_mut(&worker).map(action);
+        if let Some(link) = self.tables.links.get_mut(&worker) {
+            action(link);
+        }
     }
 }

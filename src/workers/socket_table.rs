@@ -9,11 +9,11 @@ use moim_raft::command::{Generation, SessionEpoch, Sid, WorkerId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
-use super::{
-    message::{ClientId, RequestId, SocketId},
-    output::SocketOutput,
+use super::message::{ClientId, RequestId, SocketId};
+use crate::session::{
+    seat::Seat,
+    socket_rooms::{JoinedRooms, SocketRoomIndex},
 };
-use crate::session::socket_rooms::{JoinedRooms, SocketRoomIndex};
 
 /// One client in one namespace.
 #[derive(Serialize, Deserialize)]
@@ -23,20 +23,18 @@ pub struct Socket {
     pub sid: Sid,
     /// Generation of the socket's session. `None` without recovery.
     pub generation: Option<Generation>,
-    /// Time for which the client was away before it resumed the session.
-    pub gap_ms: Option<u64>,
     pub is_accepted: bool,
     /// The worker's encodings of the handshake and of `socket.data`, for `fetchSockets`.
     pub handshake: String,
     pub data: String,
     /// Acks that the client owes, by the ids that it got.
     pub acks: BTreeMap<i64, AckRoute>,
-    /// Number of stored broadcasts that have excluded the socket since it last got an offset.
+    /// The seat's count of skipped broadcasts at an upgrade in place.
     pub skipped: usize,
     rooms: JoinedRooms,
     /// `None` after an upgrade in place, until the connection is resumed.
     #[serde(skip)]
-    pub output: Option<Arc<SocketOutput>>,
+    pub seat: Option<Arc<Seat>>,
     #[serde(skip)]
     pub verdict: Option<oneshot::Sender<Verdict>>,
 }
@@ -51,10 +49,7 @@ pub struct AckRoute {
 
 /// A worker's decision on a CONNECT.
 pub enum Verdict {
-    Accept {
-        sid: Sid,
-        recovery: bool,
-    },
+    Accept(Arc<Seat>),
     /// Holds the JSON of the CONNECT_ERROR. The client does not retry.
     Refuse(String),
     /// The client gets a transport error, and retries.
@@ -62,20 +57,19 @@ pub enum Verdict {
 }
 
 impl Socket {
-    pub fn new(client: ClientId, ns: &str, sid: Sid, output: Arc<SocketOutput>) -> Self {
+    pub fn new(client: ClientId, ns: &str, sid: Sid) -> Self {
         Self {
             client,
             ns: ns.to_owned(),
             sid,
             generation: None,
-            gap_ms: None,
             is_accepted: false,
             handshake: String::new(),
             data: String::new(),
             acks: BTreeMap::new(),
             skipped: 0,
             rooms: JoinedRooms::default(),
-            output: Some(output),
+            seat: None,
             verdict: None,
         }
     }
@@ -117,16 +111,11 @@ impl SocketTable {
         self.sockets.get_mut(&id)
     }
 
-    pub fn count(&self) -> usize {
-        self.sockets.len()
-    }
-
+    /// The sockets that meet a condition, oldest first.
     pub fn ids_where(&self, condition: impl Fn(&Socket) -> bool) -> Vec<SocketId> {
-        self.sockets.iter().filter(|(_, socket)| condition(socket)).map(|(id, _)| *id).collect()
-    }
-
-    pub fn namespaces(&self) -> impl Iterator<Item = &str> {
-        self.sockets.values().map(|socket| socket.ns.as_str())
+        let mut ids: Vec<_> = self.sockets.iter().filter(|(_, socket)| condition(socket)).map(|(id, _)| *id).collect();
+        ids.sort_unstable();
+        ids
     }
 
     /// Lets a socket get broadcasts, and puts it into the room of its sid.

@@ -9,12 +9,22 @@ use std::{fs, path::Path};
 const MODULE_LAYER_ORDER: &[(&str, &str)] = &[
     (
         "src",
-        "json limits tls http_client packet workarounds client peer socketio protocol config backend auth observe chat \
-         handlers workers node web admin server aliases",
+        "json limits tls http_client packet workarounds client peer socketio protocol config backend auth observe \
+         session workers chat handlers node web admin server aliases",
+    ),
+    ("src/chat", "budget wire delivery app request connect external owner"),
+    (
+        "src/session",
+        "random_ids connect_error offsets socket_rooms seat backpressure effect_consumer clients lost_sessions connect_rate \
+         transport_loss_cause resume resume_barrier inherited_seats connect namespace_registration owner graceful_close upgrade",
+    ),
+    (
+        "src/workers",
+        "npm program namespaces status message frame stop_log socket_table link router_node router socket_handlers connection \
+         first_request recovery connect upgrade owner",
     ),
     ("src/admin", "common peers rooms users events storage monitoring nodes api_description routes port"),
     ("src/admin/peers", "removal_barrier node_reports local_actions peer_requests"),
-    ("src/chat", "budget wire delivery app request connect external"),
     (
         "src/client",
         "pending_work_tracker protocol_mismatch_warnings address rate_limit address_limit polling_id request gzip library_quirks transport proxy engineio accept",

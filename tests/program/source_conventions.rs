@@ -23,7 +23,7 @@ const PERMANENT_REFUSAL_FILES: [&str; 7] = [
     "src/chat/connect/admission.rs",
     "src/chat/connect/authenticate.rs",
     "src/chat/connect/identity.rs",
-    "src/chat/connect/namespace_registration.rs",
+    "src/session/namespace_registration.rs",
     "src/chat/connect/refused_sessions.rs",
 ];
 

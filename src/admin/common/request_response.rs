@@ -19,7 +19,7 @@ use schemars::JsonSchema;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::task::yield_now;
 
-use crate::{chat::wire::names::main_namespace, node::Node, socketio::invalid_name_message};
+use crate::{chat::wire::names::main_namespace, node::Node, session::owner::Owner, socketio::invalid_name_message};
 
 /// Rows of a page if the request has no `limit`.
 pub const PAGE_ROWS_DEFAULT: usize = 100;
@@ -233,7 +233,7 @@ pub fn require_chat_namespace(node: &Node, ns: &Namespace) -> Result<(), AdminFa
 /// Refuses a namespace that clients cannot connect to.
 fn require_served_namespace(node: &Node, ns: &Namespace) -> Result<(), AdminFailure> {
     // A namespace that is no longer served may still have data in the state.
-    if node.chat.hub.serves(ns.as_str()) || node.store.read(|state| state.has_namespace(ns)) {
+    if node.sessions.hub.serves(ns.as_str()) || node.store.read(|state| state.has_namespace(ns)) {
         return Ok(());
     }
     let served = [node.config.chat_namespaces(), node.config.workers.namespaces.clone()].concat().join(", ");

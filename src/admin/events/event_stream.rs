@@ -192,7 +192,7 @@ impl ClusterEventStream {
                 _ = self.new_events.changed() => {}
                 () = self.node.operators.changed() => {}
                 () = sleep_until(self.next_health_check) => {}
-                () = self.node.chat.stopping.cancelled() => return None,
+                () = self.node.sessions.stopping.cancelled() => return None,
             }
         }
     }

@@ -220,14 +220,14 @@ pub async fn list_reconnect_gaps(
 /// `GET /metrics`
 pub async fn serve_metrics(State(node): State<Arc<Node>>) -> Response {
     let measures = node.disk_usage.read(&node.store, &node.config.data).await.gauges;
-    node.store.read(|state| node.chat.metrics.record_totals(state));
-    let mut text = node.chat.metrics.encode_text(&GaugeValues {
+    node.store.read(|state| node.sessions.metrics.record_totals(state));
+    let mut text = node.sessions.metrics.encode_text(&GaugeValues {
         status: node.store.status(),
         stall: node.store.progress().stall,
-        sockets: node.chat.seats.len() + node.workers.socket_count(),
+        sockets: node.sessions.clients.seat_count(),
         ready: node.health.check_ready().is_ok(),
         bus_dropped: node.store.bus_dropped(),
-        clients: node.chat.transports.counts(),
+        clients: node.sessions.transports.counts(),
         store_gauges: measures,
         starts: node.store.incarnation(),
         certificates: node.certificates.clone(),

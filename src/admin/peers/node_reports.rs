@@ -84,7 +84,7 @@ pub struct NodeVitals {
 
 impl NodeVitals {
     async fn of(node: &Node) -> Self {
-        let metrics = &node.chat.metrics;
+        let metrics = &node.sessions.metrics;
         let (commit, sync) = metrics.slowest_commit_and_sync();
         Self {
             disk: node.disk_usage.read(&node.store, &node.config.data).await.used_percent,
@@ -121,7 +121,7 @@ impl NodeStatusReport {
             committed: status.committed,
             applied: status.applied,
             incarnation: node.store.incarnation(),
-            sockets: node.chat.seats.len() + node.workers.socket_count(),
+            sockets: node.sessions.clients.seat_count(),
             relayed: node.proxy.websocket_count(),
             version: crate::VERSION.to_owned(),
             uptime: node.started_at.elapsed().as_secs(),

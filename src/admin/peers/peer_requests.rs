@@ -37,7 +37,7 @@ async fn handle_peer_request(node: &Arc<Node>, request: PeerRequest) -> PeerResp
     match request {
         PeerRequest::About => node_reports::report_self(node).await,
         PeerRequest::Transport(epoch) => {
-            let transport = node.chat.seats.get(&epoch).and_then(|seat| seat.transport());
+            let transport = node.sessions.clients.transport_of_session(&epoch);
             let word = transport.map(|it| if it.is_websocket() { "websocket" } else { "polling" });
             PeerResponse::Transport(word.map(str::to_owned))
         }
@@ -56,7 +56,7 @@ async fn handle_peer_request(node: &Arc<Node>, request: PeerRequest) -> PeerResp
         PeerRequest::Events { scope, upto } => PeerResponse::Events(node.store.events().backfill_page(scope, upto)),
         PeerRequest::WebhookInFlight => PeerResponse::WebhookInFlight(!node.webhook.in_flight.is_idle()),
         PeerRequest::AwaitPlay(position) => removal_barrier::await_play(node, position).await,
-        of_adapter => node.chat.hub.handle_adapter_request(of_adapter).await,
+        of_adapter => node.sessions.hub.handle_adapter_request(of_adapter).await,
     }
 }
 

@@ -26,7 +26,7 @@ pub async fn propose_removal(node: &Node, command: Command) -> Result<(), AdminF
 /// Waits until each live node has played this position, or the timeout has passed.
 pub async fn wait_for_other_nodes(node: &Node, position: Position) {
     let request = PeerRequest::AwaitPlay(position);
-    let others = node.chat.hub.others().into_iter();
+    let others = node.sessions.hub.others().into_iter();
     join_all(others.map(|id| peer::send_peer_request(&node.store, id, &request, PLAY_TIMEOUT))).await;
 }
 

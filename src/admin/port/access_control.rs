@@ -46,7 +46,7 @@ pub async fn authorize_admin_request(State(node): State<Arc<Node>>, mut request:
             next.run(request).await
         }
         Err(refused) => {
-            node.chat.metrics.count_refused_admin_request(match caller {
+            node.sessions.metrics.count_refused_admin_request(match caller {
                 AdminCaller::Unauthenticated if bearer_token(request.headers()).is_none() => "no_token",
                 AdminCaller::Unauthenticated => "unknown_token",
                 AdminCaller::Local | AdminCaller::Operator(_) => "role",

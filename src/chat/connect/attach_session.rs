@@ -10,7 +10,7 @@ use std::{
 use futures_util::future::join;
 use moim_raft::{
     Ticket,
-    command::{Command, NodeId, PidHash, Position, Refusal, Reply, SessionEpoch, Sid, User},
+    command::{Command, PidHash, Refusal, Reply, SessionEpoch, Sid, User},
     level,
     state::{Session, State},
 };
@@ -22,26 +22,25 @@ use crate::{
     chat::Chat,
     client::Transport,
     session::{
-        offsets::EventEncodings,
+        connect::ConnectReply,
+        connect_error::{CLIENT_GONE, NO_QUORUM, SEAT_GONE, TransientFailure},
         random_ids::{PID_CHARS, random_bytes, random_text},
+        resume::{AttachedSeat, RESUME_ATTEMPTS_MAX, ResumeOutcome},
         seat::Seat,
-        transport_loss_cause::TransportLoss,
     },
 };
 
-/// Maximum number of attempts to resume a session. An attempt fails if another connection resumes the session first.
-const RESUME_ATTEMPTS_MAX: usize = 8;
 /// Cost of an attach for each room of its user, as bytes read, and the number of rooms that are free.
 const ATTACH_BYTES_PER_ROOM: u64 = 2 << 10;
 const FREE_ROOMS_PER_ATTACH: usize = 32;
 /// Timeout for an attach or a replay to wait for the budget of its user. It is below the timeout for a seat to be claimed.
 const ATTACH_BUDGET_TIMEOUT: Duration = Duration::from_secs(3);
+const READS_TOO_MUCH: TransientFailure = TransientFailure("its user reads too much");
 
 /// Reason why a client cannot be attached now. Transient reasons must not reach the client as a permanent refusal,
 /// because a stock client would not reconnect.
 pub enum AttachError {
-    /// A transient failure. The caller must cut the transport, so that the client retries.
-    Cut(&'static str),
+    Cut(TransientFailure),
     /// The user has as many connections as one user may have. Some of them may belong to clients that are gone, which
     /// the server has not noticed yet.
     TooManySessions,
@@ -49,21 +48,17 @@ pub enum AttachError {
     Banned(String),
 }
 
+impl From<TransientFailure> for AttachError {
+    fn from(failure: TransientFailure) -> Self {
+        Self::Cut(failure)
+    }
+}
+
 /// A session that is attached to this node and waits for its socket.
 pub struct SessionAwaitingSocket {
-    pub seat: Arc<Seat>,
-    pub pid: String,
-    /// Position up to which the client has received everything.
-    pub received_up_to: Position,
-    /// Events that the client missed.
-    pub replay: Vec<EventEncodings>,
-    /// Time and cause of the loss of its transport. `None` if there was none.
-    pub transport_loss: Option<TransportLoss>,
-    /// True if the connection was inherited in an upgrade in place, which the client must not notice.
-    pub is_inherited: bool,
+    pub attached: AttachedSeat,
+    pub reply: ConnectReply,
     pub former: FormerSession,
-    /// Node that had the session before.
-    pub last_node: Option<NodeId>,
 }
 
 /// Earlier session that a client's new one replaces, see [`Chat::end_former_session`].
@@ -79,16 +74,6 @@ pub enum FormerSession {
     Unknown,
 }
 
-/// Outcome of the attempt to resume a client's earlier session.
-pub(super) enum ResumeOutcome {
-    Recovered(Box<SessionAwaitingSocket>),
-    /// The session was resumed, but its replay would be incomplete. The caller has to end this session and open a new
-    /// one.
-    ReplayIncomplete(SessionEpoch),
-    /// There is no such session, or this client may not resume it.
-    NotResumed,
-}
-
 impl Chat {
     /// Resumes the client's earlier session if that is possible, and opens a new one otherwise.
     pub(super) async fn resume_or_open_session(
@@ -102,12 +87,14 @@ impl Chat {
             None => ResumeOutcome::NotResumed,
         };
         match resumed {
-            ResumeOutcome::Recovered(attachment) => {
-                let seat = &attachment.seat;
-                self.store_session_data(&seat.holder, &seat.user, client)
-                    .await
-                    .inspect_err(|_| self.release_seat(seat))?;
-                Ok(*attachment)
+            ResumeOutcome::Recovered(attached) => {
+                let seat = &attached.seat;
+                if let Err(failure) = self.store_session_data(&seat.holder, &seat.user, client).await {
+                    self.release_seat(seat);
+                    return Err(failure);
+                }
+                let reply = ConnectReply::WithPid(client.pid.clone().unwrap_or_default());
+                Ok(SessionAwaitingSocket { attached, reply, former: FormerSession::None })
             }
             ResumeOutcome::NotResumed => {
                 let former = if client.recovery { FormerSession::Unknown } else { FormerSession::Lost };
@@ -118,10 +105,7 @@ impl Chat {
                 if let Err(AttachError::TooManySessions) = opened {
                     // The old session counts as one of the user's connections. So it has to end before the new one can
                     // open.
-                    self.store
-                        .propose_and_wait(Command::Close(epoch))
-                        .await
-                        .map_err(|_| AttachError::Cut("no quorum"))?;
+                    self.store.propose_and_wait(Command::Close(epoch)).await.map_err(|_| NO_QUORUM)?;
                     return self.open_session(client, transport).await;
                 }
                 Ok(SessionAwaitingSocket { former: FormerSession::Resumed(epoch), ..opened? })
@@ -135,7 +119,7 @@ impl Chat {
         let Some(charged) = rooms.checked_sub(FREE_ROOMS_PER_ATTACH) else { return Ok(()) };
         let budget = self.budget_of(&client.user);
         let reading = timeout(ATTACH_BUDGET_TIMEOUT, budget.begin_read()).await;
-        let _reading = reading.map_err(|_| AttachError::Cut("its user reads too much"))?;
+        let _reading = reading.map_err(|_| READS_TOO_MUCH)?;
         budget.charge_read(charged as u64 * ATTACH_BYTES_PER_ROOM, Instant::now());
         Ok(())
     }
@@ -163,32 +147,26 @@ impl Chat {
         let epoch = SessionEpoch { sid: sid.clone(), generation: 1 };
         let (opened, completed) =
             join(self.store.propose_and_wait(command), self.store_session_data(&epoch, &client.user, client)).await;
-        let applied = opened.map_err(|_| AttachError::Cut("no quorum"))?;
+        let applied = opened.map_err(|_| NO_QUORUM)?;
         match applied.reply {
             Reply::Seated { generation, .. } => {
-                let seat = self.bind_seat(SessionEpoch { sid, generation }, client, transport)?;
-                completed.inspect_err(|_| self.release_seat(&seat))?;
+                let seat = self.bind_seat(&SessionEpoch { sid, generation }, client, transport)?;
+                if let Err(failure) = completed {
+                    self.release_seat(&seat);
+                    return Err(failure);
+                }
                 // The profile may have ended with the user's last session, after it was compared.
                 if self.auth.info.is_some() {
                     self.store_profile(&seat.holder, &seat.ns, &seat.user, client.info.as_deref(), client.guest).await;
                 }
-                let (received_up_to, replay, former) = (seat.seam, Vec::new(), FormerSession::None);
-                Ok(SessionAwaitingSocket {
-                    seat,
-                    pid,
-                    received_up_to,
-                    transport_loss: None,
-                    replay,
-                    is_inherited: false,
-                    former,
-                    last_node: None,
-                })
+                let attached = AttachedSeat::without_replay(seat);
+                Ok(SessionAwaitingSocket { attached, reply: ConnectReply::WithPid(pid), former: FormerSession::None })
             }
             Reply::Refused(Refusal::TooManySessions) => Err(AttachError::TooManySessions),
             Reply::Refused(Refusal::Banned) => Err(AttachError::Banned(self.ban_reason(&client.user))),
             other => {
                 tracing::error!("the log gave an unexpected reply to a new session: {other:?}");
-                Err(AttachError::Cut("an unexpected reply"))
+                Err(TransientFailure("an unexpected reply").into())
             }
         }
     }
@@ -204,7 +182,7 @@ impl Chat {
         self.store_backend_note(epoch, client.session_note.as_ref());
         let profile_stored = self.store_profile(epoch, &client.ns, user, client.info.as_deref(), client.guest);
         let (awaited, ()) = join(self.track_session_end(client.ns.as_str(), epoch), profile_stored).await;
-        awaited.map_err(|_| AttachError::Cut("no quorum"))
+        awaited.map_err(|_| AttachError::Cut(NO_QUORUM))
     }
 
     /// Ends the session that the one of `seat` replaces. The seat must have been claimed: a session that ends before that is
@@ -265,22 +243,23 @@ impl Chat {
     /// Returns the seat that the player made, and binds it to the client's transport.
     fn bind_seat(
         &self,
-        epoch: SessionEpoch,
+        epoch: &SessionEpoch,
         client: &IdentifiedClient,
         transport: &Transport,
-    ) -> Result<Arc<Seat>, AttachError> {
-        let seat = self.seats.get(&epoch).ok_or(AttachError::Cut("its seat is gone"))?;
+    ) -> Result<Arc<Seat>, TransientFailure> {
+        let seat = self.seats.get(epoch).ok_or(SEAT_GONE)?;
         // Two connections of one session may arrive at the same time with different tokens. The seat may then have the
         // rights of the other one.
         let has_other_rights = || self.seats.rights(&seat.holder).is_none_or(|rights| rights != client.rights);
         if !seat.is_disconnected() && has_other_rights() {
             self.release_seat(&seat);
-            return Err(AttachError::Cut("it has the rights of another connection"));
+            return Err(TransientFailure("it has the rights of another connection"));
         }
         seat.bind_transport(transport, client.recovery);
+        self.sessions.clients.add(&seat);
         if transport.is_closed() {
             self.release_seat(&seat);
-            return Err(AttachError::Cut("it has gone"));
+            return Err(CLIENT_GONE);
         }
         Ok(seat)
     }

@@ -99,8 +99,8 @@ pub async fn play(
                     played = applied.position;
                     fanout.may_gather = nth + 1 < count || !feed.is_empty();
                     play_command(&seats, observers, applied, ticket, &mut fanout);
-                    if let Some(capacity) = observers.consumer.as_ref().and_then(|it| it.backpressure()) {
-                        budget.wait(capacity).await;
+                    if let Some(consumer) = &observers.consumer {
+                        fanout.half_full.extend(consumer.take_half_full());
                     }
                     budget.wait_for_seat_capacity(&std::mem::take(&mut fanout.half_full)).await;
                 }

@@ -1,9 +1,5 @@
 //! Ends seats that have no socket any more.
 
-use std::sync::Arc;
-
-use moim_raft::{Ticket, command::Command, level};
-
 use crate::{chat::Chat, client::Transport, session::seat::Seat};
 
 impl Chat {
@@ -23,15 +19,6 @@ impl Chat {
                 // The client may also have timed out. Then it reconnects.
                 None => self.losses.report(seat.holder.clone()),
             }
-        }
-    }
-
-    /// Tells the deploy record that these seats are about to be closed although this process does not drain: the node that proxies
-    /// them drains, or the settings have changed in an upgrade in place.
-    pub fn report_moving_sessions(&self, seats: &[Arc<Seat>]) {
-        if !seats.is_empty() && self.store.cluster_supports(level::DEPLOY_MARKS) {
-            let epochs = seats.iter().map(|seat| seat.holder.clone()).collect();
-            self.store.propose(Command::ProxyDrained(epochs), Ticket::fire_and_forget());
         }
     }
 

@@ -13,7 +13,7 @@ mod stored_broadcasts;
 mod tables;
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, HashSet},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -31,9 +31,8 @@ use self::tables::{PendingAttach, SeatTables, SeatWithRooms};
 use super::{read_barriers::ReadBarriers, typing_throttle::TypingThrottle, user_patterns::UserPatternScope};
 use crate::{
     auth::Rights,
-    client::Transport,
     observe::metrics::Metrics,
-    session::{offsets::EventEncoder, seat::Seat},
+    session::{Sessions, clients::Clients, offsets::EventEncoder, seat::Seat},
     socketio::EncodedEvent,
 };
 
@@ -50,6 +49,8 @@ pub struct Seats {
     slow_consumers: IntCounter,
     delivered: IntCounter,
     tables: Mutex<SeatTables>,
+    /// The list from which each seat is removed at its end.
+    pub(crate) clients: Clients,
     typing: Mutex<TypingThrottle>,
     /// Source of the room summaries in events. Without it, events have none.
     store: Option<Store>,
@@ -70,6 +71,7 @@ impl Seats {
             slow_consumers: slow,
             delivered,
             tables: Mutex::default(),
+            clients: Clients::default(),
             typing: Mutex::default(),
             store: None,
             has_receipts: false,
@@ -78,8 +80,8 @@ impl Seats {
         }
     }
 
-    pub(crate) fn with_store(self, store: Store) -> Self {
-        Self { store: Some(store), ..self }
+    pub(crate) fn with_sessions(self, sessions: &Sessions) -> Self {
+        Self { store: Some(sessions.store.clone()), clients: sessions.clients.clone(), ..self }
     }
 
     pub fn with_receipts(self, has_receipts: bool) -> Self {
@@ -244,6 +246,7 @@ impl Seats {
         let tables = std::mem::take(&mut *self.tables.lock());
         for record in tables.seats.into_values() {
             record.seat.evict();
+            self.clients.remove(&record.seat);
         }
     }
 
@@ -251,22 +254,6 @@ impl Seats {
     pub fn abandoned(&self) -> Vec<Arc<Seat>> {
         let late = |seat: &Seat| seat.is_unclaimed() && seat.made.elapsed() >= SEAT_CLAIM_TIMEOUT;
         self.all().into_iter().filter(|seat| seat.is_transport_closed() || late(seat)).collect()
-    }
-
-    /// The seats on one transport, one for each of its namespaces.
-    pub fn on_transport(&self, transport: &Transport) -> Vec<Arc<Seat>> {
-        let is_on = |seat: &Arc<Seat>| seat.transport().is_some_and(|other| other.is_same(transport));
-        self.all().into_iter().filter(is_on).collect()
-    }
-
-    /// Transports with their seats, each transport once.
-    pub fn transports(&self) -> Vec<(Transport, Vec<Arc<Seat>>)> {
-        let mut found: HashMap<u64, (Transport, Vec<Arc<Seat>>)> = HashMap::new();
-        for seat in self.all() {
-            let Some(transport) = seat.transport() else { continue };
-            found.entry(transport.id()).or_insert_with(|| (transport, Vec::new())).1.push(seat);
-        }
-        found.into_values().collect()
     }
 }
 

@@ -28,9 +28,8 @@ impl Chat {
             let is_void = |seat: &Arc<Seat>| {
                 self.auth.may_have_lost_key(seat.signing_key(), seat.expires(), Some(KeyRemoval::FromFile))
             };
-            let void = self.seats.transports().into_iter().filter(|(_, seats)| seats.iter().any(is_void));
-            let closing: Vec<_> =
-                void.map(|(transport, seats)| graceful_close::flush_and_close_transport(transport, seats)).collect();
+            let void = self.sessions.clients.all().into_iter().filter(|client| client.seats.iter().any(is_void));
+            let closing: Vec<_> = void.map(graceful_close::flush_and_close_transport).collect();
             tracing::info!(
                 clients = closing.len(),
                 "a key was taken out of jwt.keys: its clients have to connect again"
@@ -84,8 +83,7 @@ impl EventWorker {
     pub(super) async fn close_connection(&self) {
         if let Some(transport) = self.seat.transport() {
             tracing::debug!(peer = %transport.client_address(), "a client's token has expired: it has to connect again");
-            let seats = self.chat.seats.on_transport(&transport);
-            graceful_close::flush_and_close_transport(transport, seats).await;
+            graceful_close::flush_and_close_transport(self.chat.sessions.clients.of(&transport)).await;
         }
     }
 }

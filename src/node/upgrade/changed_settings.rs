@@ -4,13 +4,12 @@ use std::{fs, os::unix::fs::MetadataExt, path::Path, time::Duration};
 
 use crate::{
     auth::KeyRemoval,
-    chat::connect::inherited_seats::InheritedSeat,
     config::{
         FullConfig,
         open_connections::{OpenConnections, effects_of_changes},
     },
     node::Node,
-    workers::upgrade::InheritedSocket,
+    session::inherited_seats::SeatRecord,
 };
 
 /// Precision of a process's start time and of a file's times, which both come from coarse clocks.
@@ -69,17 +68,13 @@ impl ChangedSettings {
     }
 
     /// True if the client with these seats has to reconnect. It is served until then.
-    pub fn must_reconnect(&self, node: &Node, seats: &[InheritedSeat]) -> bool {
-        let has_lost_key =
-            |seat: &InheritedSeat| node.chat.auth.may_have_lost_key(seat.key, seat.expires, self.key_removal);
+    pub fn must_reconnect(&self, node: &Node, seats: &[SeatRecord]) -> bool {
+        let has_lost_key = |record: &SeatRecord| match record {
+            SeatRecord::Chat(seat) => node.chat.auth.may_have_lost_key(seat.key, seat.expires, self.key_removal),
+            SeatRecord::Worker(_) => false,
+        };
         self.must_all_reconnect || seats.iter().any(has_lost_key)
     }
-}
-
-/// True if each namespace of a client is still served in the same way: by the chat and handlers, or by workers.
-pub(super) fn serves_all_namespaces(node: &Node, seats: &[InheritedSeat], sockets: &[InheritedSocket]) -> bool {
-    let has_seats = |ns: &str| node.sessions.hub.serves(ns) && !node.workers.serves(ns);
-    seats.iter().all(|seat| has_seats(seat.ns.as_str())) && sockets.iter().all(|socket| node.workers.serves(&socket.ns))
 }
 
 /// True if this file was written or replaced after the process began, or if that cannot be found out. An upgrade in place

@@ -11,12 +11,11 @@ use tokio::{
 };
 
 use super::{
-    changed_settings::{ChangedSettings, serves_all_namespaces},
+    changed_settings::ChangedSettings,
     leaving_clients::ResumedClient,
     successor_record::{PollingUpgradeRecord, WebSocketUpgradeRecord},
 };
 use crate::{
-    chat::connect::inherited_seats::{InheritedSeat, InheritedSeats},
     client::{
         Transport,
         accept::listener::InheritedConnection,
@@ -24,9 +23,11 @@ use crate::{
         engineio::inherited_sessions::{InheritedPollingSession, InheritedWebSocket},
     },
     node::Node,
-    session::resume_barrier::ResumeBarrier,
+    session::{
+        inherited_seats::{InheritedSeats, SeatRecord},
+        resume_barrier::ResumeBarrier,
+    },
     socketio::service::ClientPortService,
-    workers::upgrade::{InheritedSocket, InheritedSockets},
 };
 
 /// Resumes inherited clients, and sorts those that are served again.
@@ -66,16 +67,12 @@ impl<'a> InheritedClientResumer<'a> {
 
     /// Checks a client against the new settings. Returns the function to call when it is served again, or `None` if it
     /// cannot be served even for a moment.
-    fn recheck(
-        &self,
-        seats: &[InheritedSeat],
-        worker_sockets: &[InheritedSocket],
-    ) -> Option<impl FnOnce(Transport) + use<>> {
+    fn recheck(&self, seats: &[SeatRecord]) -> Option<impl FnOnce(Transport) + use<>> {
         let (must_reconnect, resumed_tx) = (self.changes.must_reconnect(self.node, seats), self.resumed_tx.clone());
         // An error of the channel means that nobody waits for the result any more.
         let on_resumed =
             move |transport| _ = resumed_tx.send(must_reconnect.then_some(ResumedClient::Local(transport)));
-        serves_all_namespaces(self.node, seats, worker_sockets).then_some(on_resumed)
+        self.node.owners.can_inherit(seats).then_some(on_resumed)
     }
 
     /// Starts resuming polling sessions. Returns when their requests can find them.
@@ -83,8 +80,9 @@ impl<'a> InheritedClientResumer<'a> {
         // Nothing is sent on this channel. It ends when each session has dropped its sender.
         let (unnamed, mut all_named) = mpsc::channel::<()>(1);
         for PollingUpgradeRecord { secret, client, unpolled, uri, headers, seats, worker_sockets } in sessions {
-            let Some(on_resumed) = self.recheck(&seats, &worker_sockets) else { continue };
-            let opened = build_resume_handshake(&uri, &headers, seats, worker_sockets, self.played, &self.barrier);
+            let seats = SeatRecord::merge(seats, worker_sockets);
+            let Some(on_resumed) = self.recheck(&seats) else { continue };
+            let opened = build_resume_handshake(&uri, &headers, seats, self.played, &self.barrier);
             let (service, unnamed) = (self.service.clone(), unnamed.clone());
             let serve = move |_slot, permit| async move {
                 let (request, namespaces) = opened?;
@@ -104,9 +102,10 @@ impl<'a> InheritedClientResumer<'a> {
             WebSocketUpgradeRecord { peer, client, unread, uri, headers, seats, worker_sockets, relayed_as, .. },
         ) in clients
         {
-            let Some(on_resumed) = self.recheck(&seats, &worker_sockets) else { continue };
+            let seats = SeatRecord::merge(seats, worker_sockets);
+            let Some(on_resumed) = self.recheck(&seats) else { continue };
             // The URI stays as the client has sent it. socketioxide takes a WebSocket even if its URI names long-polling.
-            let opened = build_resume_handshake(&uri, &headers, seats, worker_sockets, self.played, &self.barrier);
+            let opened = build_resume_handshake(&uri, &headers, seats, self.played, &self.barrier);
             let service = self.service.clone();
             let serve = move |slot, permit| async move {
                 let ((request, namespaces), tcp) = (opened?, TcpStream::from_std(fd.into())?);
@@ -154,8 +153,7 @@ pub(super) fn log_dropped_connection(error: &dyn std::error::Error) {
 fn build_resume_handshake(
     uri: &str,
     headers: &[(String, String)],
-    seats: Vec<InheritedSeat>,
-    worker_sockets: Vec<InheritedSocket>,
+    seats: Vec<SeatRecord>,
     played: Position,
     barrier: &ResumeBarrier,
 ) -> io::Result<(Request<()>, Vec<String>)> {
@@ -165,12 +163,7 @@ fn build_resume_handshake(
         Some((name.parse::<HeaderName>().ok()?, HeaderValue::from_bytes(value.as_bytes()).ok()?))
     });
     headers.for_each(|(name, value)| _ = request.headers_mut().append(name, value));
-    let namespaces = seats
-        .iter()
-        .map(|seat| seat.ns.as_str().to_owned())
-        .chain(worker_sockets.iter().map(|socket| socket.ns.clone()))
-        .collect();
-    request.extensions_mut().insert(InheritedSockets::new(worker_sockets, played));
+    let namespaces = seats.iter().map(|seat| seat.ns().to_owned()).collect();
     request.extensions_mut().insert(InheritedSeats::new(seats, played, barrier));
     Ok((request, namespaces))
 }

@@ -35,7 +35,7 @@ impl ResumedClient {
     /// Closes the client as a drain does. The application's work for it may take until `deadline`.
     async fn close(self, node: &Node, deadline: Instant) {
         match self {
-            Self::Local(transport) => drain::move_client(&node.chat, node.workers.clone(), transport, deadline).await,
+            Self::Local(transport) => node.sessions.move_client(&node.owners, &transport, deadline).await,
             Self::Proxied { to, id, end } => {
                 node.proxy.request_client_release(to, &id).await;
                 _ = timeout_at(deadline + SOCKET_FLUSH_TIMEOUT, end.cancelled()).await;

@@ -3,7 +3,6 @@
 mod exec;
 
 use std::{
-    collections::HashMap,
     iter,
     sync::{Arc, Weak},
     time::{Duration, SystemTime},
@@ -20,16 +19,17 @@ use tokio::{
 pub use self::exec::PendingUpgradeExec;
 use super::{
     UpgradeRefused, UpgradeResponder,
-    client_pause_and_detach::{ClientKeptInUpgrade, UNKEPT_CLIENT_CLOSE_TIMEOUT, close_unkept_client},
     preflight::{NOT_REPLACEABLE, run_preflight},
     program_check_and_exec::UpgradableProgram,
     successor_record::RollbackProgramFiles,
 };
 use crate::{
-    chat::Chat,
     client::{Transport, pending_work_tracker::JobGuard},
     node::Node,
-    session::{graceful_close, seat::Seat},
+    session::{
+        graceful_close,
+        upgrade::{ClientKeptInUpgrade, UNKEPT_CLIENT_CLOSE_TIMEOUT, close_unkept_client},
+    },
 };
 
 /// Timeout for clients that are connecting to enter their namespaces.
@@ -179,18 +179,15 @@ impl<'a> NodePausedForUpgrade<'a> {
 
     /// Waits until the clients that were accepted last are in their namespaces, and have chosen their transports.
     async fn wait_for_connects(&self) {
-        let Node { chat, upgrade, workers, .. } = self.node;
+        let Node { sessions, upgrade, .. } = self.node;
         // Polling clients cannot finish connecting, because each of their requests may need a new connection.
-        let arrives = |seated: &SeatsByTransport, each: &Transport| {
-            each.is_websocket() && !seated.contains_key(&each.id()) && !workers.has_client(each)
-        };
-        let is_seated = |seated: &SeatsByTransport| !chat.transports.all().iter().any(|each| arrives(seated, each));
+        let is_connecting = |transport: &Transport| transport.is_websocket() && !sessions.clients.contains(transport);
         let deadline = Instant::now() + PENDING_CONNECTS_TIMEOUT;
         loop {
             // The client port may still accept one more connection.
             sleep(UPGRADE_PAUSE_POLL_INTERVAL).await;
-            let have_transports = upgrade.new_connections.is_empty() && !chat.transports.has_websocket_probes();
-            if Instant::now() > deadline || have_transports && is_seated(&seats_by_transport(chat)) {
+            let have_transports = upgrade.new_connections.is_empty() && !sessions.transports.has_websocket_probes();
+            if Instant::now() > deadline || have_transports && !sessions.transports.all().iter().any(is_connecting) {
                 return;
             }
         }
@@ -198,13 +195,13 @@ impl<'a> NodePausedForUpgrade<'a> {
 
     /// Sorts the clients into those that are kept and the others, which are closed as in a drain.
     async fn close_unkept_clients(&mut self, deadline: Instant) {
-        let Node { chat, proxy, .. } = self.node;
-        let (mut seated, mut closing) = (seats_by_transport(chat), Vec::new());
-        for transport in chat.transports.all() {
-            let seats = seated.remove(&transport.id()).unwrap_or_default();
-            match ClientKeptInUpgrade::new(self.node, &transport, &seats, self.keeps_all_kinds) {
-                Some(client) => self.clients.push(client),
-                None => closing.push(close_unkept_client(self.node, transport, seats, self.step_timeout, deadline)),
+        let Node { sessions, owners, proxy, .. } = self.node;
+        let mut closing = Vec::new();
+        for transport in sessions.transports.all() {
+            let client = sessions.clients.of(&transport);
+            match ClientKeptInUpgrade::new(owners, &client, self.keeps_all_kinds) {
+                Some(kept) => self.clients.push(kept),
+                None => closing.push(close_unkept_client(owners, client, self.step_timeout, deadline)),
             }
         }
         let proxied_count = || if self.keeps_all_kinds { proxy.tls_websocket_count() } else { proxy.websocket_count() };
@@ -220,25 +217,19 @@ impl<'a> NodePausedForUpgrade<'a> {
         };
         // Clients that are still here after that are cut off when the process ends.
         _ = tokio::join!(join_all(closing), timeout(UNKEPT_CLIENT_CLOSE_TIMEOUT, proxied));
-        chat.transports.wait_for_websocket_probes().await;
+        sessions.transports.wait_for_websocket_probes().await;
     }
 
     /// Pauses the clients that are kept.
     async fn pause_clients(&mut self, deadline: Instant) -> Result<(), UpgradeRefused> {
-        let (chat, step_timeout) = (&self.node.chat, self.step_timeout);
+        let (Node { sessions, owners, chat, .. }, step_timeout) = (self.node, self.step_timeout);
         join_all(self.clients.iter_mut().map(|client| client.stop_reading(step_timeout))).await;
         if let Some(hooks) = &chat.hooks {
             _ = timeout_at(hooks.cutoff().unwrap_or(deadline), hooks.queued.wait_until_idle()).await;
             wait_for_app_work(deadline, hooks.in_flight.wait_until_idle()).await?;
             _ = timeout(step_timeout, hooks.queued.wait_until_idle()).await;
         }
-        // The seats are read only now, because a client may have entered another namespace since it was sorted.
-        let mut seated = seats_by_transport(chat);
-        let paused = self.clients.iter_mut().map(|client| {
-            let seats = seated.remove(&client.transport.id()).unwrap_or_default();
-            client.pause(self.node, seats, step_timeout)
-        });
-        join_all(paused).await;
+        join_all(self.clients.iter_mut().map(|client| client.pause(&sessions.clients, owners, step_timeout))).await;
         // Marks that are not in the log within the timeout are lost, as after a crash.
         _ = timeout(step_timeout, chat.marks.flush(&chat.store)).await;
         // Clients whose end is not in the log within the timeout stay online until `presence.grace` is over.
@@ -249,7 +240,8 @@ impl<'a> NodePausedForUpgrade<'a> {
     /// Waits until the log has the end of every session whose client has left. The successor does not know these
     /// sessions.
     async fn wait_for_session_ends(&self) {
-        while self.node.chat.seats.all().iter().any(|seat| seat.has_ended()) {
+        let clients = &self.node.sessions.clients;
+        while clients.all().iter().flat_map(|client| &client.seats).any(|seat| seat.has_ended()) {
             sleep(UPGRADE_PAUSE_POLL_INTERVAL).await;
         }
     }
@@ -270,13 +262,6 @@ impl Drop for NodePausedForUpgrade<'_> {
             store.propose(store.end_drain_command(store.incarnation()), Ticket::fire_and_forget());
         }
     }
-}
-
-/// The seats of each transport, by its id.
-type SeatsByTransport = HashMap<u64, Vec<Arc<Seat>>>;
-
-fn seats_by_transport(chat: &Chat) -> SeatsByTransport {
-    chat.seats.transports().into_iter().map(|(transport, seats)| (transport.id(), seats)).collect()
 }
 
 /// Waits for work of the application until `deadline`. Work that is already done succeeds even after the deadline.

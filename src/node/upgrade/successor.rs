@@ -126,16 +126,25 @@ impl InheritedState {
     /// Namespaces that the clients are in.
     pub(crate) fn client_namespaces(&self) -> BTreeSet<Namespace> {
         let Some(InheritedStateInner { record, .. }) = &*self.0.lock() else { return BTreeSet::new() };
-        let websockets = record.clients.iter().flat_map(|client| &client.seats);
-        let polling = record.polling.iter().flat_map(|client| &client.seats);
-        websockets.chain(polling).map(|seat| seat.ns.clone()).collect()
+        let websockets = record.clients.iter().map(|client| (&client.seats, &client.worker_sockets));
+        let polling = record.polling.iter().map(|client| (&client.seats, &client.worker_sockets));
+        let mut namespaces = BTreeSet::new();
+        for (seats, worker_sockets) in websockets.chain(polling) {
+            namespaces.extend(seats.iter().map(|seat| seat.ns.clone()));
+            namespaces.extend(worker_sockets.iter().filter_map(|socket| Namespace::new(&socket.ns)));
+        }
+        namespaces
     }
 
     /// Restores the links to workers, and the state of their clients.
     pub(crate) fn restore_workers(&self, node: &Node) {
         let inner = self.0.lock();
         let tables = inner.as_ref().and_then(|inner| inner.record.workers.as_ref());
-        tables.filter(|_| node.workers.is_enabled()).inspect(|tables| node.workers.import_tables(tables));
+        if let Some(tables) = tables
+            && node.workers.is_enabled()
+        {
+            node.workers.import_tables(tables);
+        }
     }
 
     /// True if a rollback to the predecessor is possible.

@@ -7,7 +7,6 @@ use std::{
     collections::BTreeMap,
     fs::File,
     io::{self, Seek, SeekFrom, Write},
-    net::SocketAddr,
     os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd},
     path::PathBuf,
     time::SystemTime,
@@ -17,10 +16,10 @@ use moim_raft::{command::Position, level::Level};
 use rustix::io::{FdFlags, fcntl_setfd};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use socketioxide::socket::Sid;
 
 use super::{presence::OnlineUsers, proxied_websockets::ProxyUpgradeRecord};
-use crate::{chat::connect::inherited_seats::InheritedSeat, config::FullConfig, workers::upgrade::InheritedSocket};
+use crate::config::FullConfig;
+pub use crate::session::inherited_seats::{PollingUpgradeRecord, WebSocketUpgradeRecord};
 
 /// Version of the format. A process upgrades only to a program with the same version.
 pub const UPGRADE_RECORD_VERSION: u32 = 1;
@@ -71,42 +70,6 @@ pub struct PredecessorFds {
 pub struct RollbackProgramFiles {
     pub program: OwnedFd,
     pub settings: OwnedFd,
-}
-
-/// One WebSocket.
-#[derive(Serialize, Deserialize)]
-pub struct WebSocketUpgradeRecord {
-    pub fd: RawFd,
-    /// Peer of the connection, and the address of the client, which may be behind a balancer.
-    pub peer: SocketAddr,
-    pub client: SocketAddr,
-    /// Bytes that were read from the connection and not handled.
-    pub unread: Vec<u8>,
-    /// URI and headers of the request that opened the client's session. Later CONNECTs are checked against them.
-    pub uri: String,
-    pub headers: Vec<(String, String)>,
-    pub seats: Vec<InheritedSeat>,
-    #[serde(default)]
-    pub(crate) worker_sockets: Vec<InheritedSocket>,
-    /// Id by which another node names the session, if that node proxies the WebSocket.
-    #[serde(default)]
-    pub relayed_as: Option<Sid>,
-}
-
-/// One polling session.
-#[derive(Serialize, Deserialize)]
-pub struct PollingUpgradeRecord {
-    /// Id by which the client's requests name the session.
-    pub secret: Sid,
-    pub client: SocketAddr,
-    /// Packets that the client has not polled yet, as one body.
-    pub unpolled: String,
-    /// The same as in a [`WebSocketUpgradeRecord`].
-    pub uri: String,
-    pub headers: Vec<(String, String)>,
-    pub seats: Vec<InheritedSeat>,
-    #[serde(default)]
-    pub(crate) worker_sockets: Vec<InheritedSocket>,
 }
 
 impl UpgradeRecord {

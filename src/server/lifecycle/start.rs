@@ -30,6 +30,7 @@ use crate::{
         store_runtime::StoreRuntime,
         systemd::{self, notify_systemd},
     },
+    session::owner::Owner,
     socketio::{
         SocketIo,
         service::{self, ClientPortService},

@@ -36,6 +36,32 @@ impl Seat {
         self.flush_queue_and_go_live(sink).await
     }
 
+    /// Attaches the socket without backpressure: the replay and the waiting packets get extra capacity in the socket's queue.
+    /// Does nothing if the seat has ended.
+    pub(crate) fn attach_socket_at_once(&self, sink: SocketSink, replay: Vec<EventEncodings>) {
+        let mut stage = self.stage.lock();
+        let SeatStage::Waiting { queue, .. } = &mut *stage else { return };
+        let packets: Vec<SeatPacket> = replay.into_iter().map(SeatPacket::Event).chain(queue.drain(..)).collect();
+        let extra = packets.iter().map(|packet| self.packet_bytes(packet)).sum();
+        for packet in packets {
+            if self.send_packet_with_extra_capacity(&sink, packet, extra).is_err() {
+                return self.mark_gone(stage);
+            }
+        }
+        self.go_live(&mut stage, sink);
+    }
+
+    fn go_live(&self, stage: &mut SeatStage, sink: SocketSink) {
+        *stage = SeatStage::Live(LiveSeatSocket {
+            sink,
+            batched_events: Vec::new(),
+            batched_offset: None,
+            merged_reactions: Vec::new(),
+            deferred: None,
+        });
+        self.stage_changed.notify_waiters();
+    }
+
     async fn write_replay(
         &self,
         sink: &SocketSink,
@@ -73,14 +99,7 @@ impl Seat {
                     }
                 }
                 let Some(next) = queue.front() else {
-                    *stage = SeatStage::Live(LiveSeatSocket {
-                        sink,
-                        batched_events: Vec::new(),
-                        batched_offset: None,
-                        merged_reactions: Vec::new(),
-                        deferred: None,
-                    });
-                    self.stage_changed.notify_waiters();
+                    self.go_live(&mut stage, sink);
                     return Ok(());
                 };
                 self.queue_limit_for_packet(next)

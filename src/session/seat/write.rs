@@ -7,13 +7,13 @@ use serde_json::value::RawValue;
 use super::{LiveSeatSocket, Seat, SeatGone, SeatPacket, SeatStage, SeatWriteOutcome};
 use crate::{
     session::offsets::EventEncodings,
-    socketio::{AckHandle, EncodedEvent, SocketSink, SocketSinkError, socket_sink::queue_flush_marker},
+    socketio::{
+        AckHandle, EncodedEvent, SocketSink, SocketSinkError, adapter::PacketType, service::SEND_QUEUE_PACKETS_MAX,
+        socket_sink::queue_flush_marker,
+    },
     workarounds::preframed_events::BurstCache,
 };
 
-/// Maximum number of packets that may wait for a socket. `queue_bytes_max` limits their bytes. The seat is evicted if
-/// either limit is exceeded.
-const SEAT_WAITING_PACKETS_MAX: usize = 16_384;
 /// Maximum number of events that a seat holds before it writes them.
 const SEAT_BATCHED_EVENTS_MAX: usize = 256;
 
@@ -26,7 +26,20 @@ impl Seat {
     /// Writes an event that the player makes but that is not an entry of the log. It is ordered with the other packets,
     /// and is not replayed.
     pub fn write_unlogged(&self, event: &EncodedEvent) -> Result<SeatWriteOutcome, SeatGone> {
-        self.write(SeatPacket::Unlogged(event.clone()))
+        self.write_packet(event, PacketType::Event(None))
+    }
+
+    /// The same as [`Seat::write_unlogged`], for an event or an ack that a worker has encoded.
+    pub(crate) fn write_packet(&self, event: &EncodedEvent, kind: PacketType) -> Result<SeatWriteOutcome, SeatGone> {
+        self.write(SeatPacket::Unlogged(event.clone(), kind))
+    }
+
+    /// Disconnects the client from the namespace permanently. Unlike [`Seat::disconnect`], it drops no earlier packet. The socket's
+    /// disconnect handler runs while the seat is locked, so it must not call the seat.
+    pub(crate) fn write_disconnect(&self) {
+        self.disconnected.store(true, Ordering::Release);
+        // An error means that the client has gone already.
+        _ = self.write(SeatPacket::Disconnect);
     }
 
     /// Writes an event of the log, or holds it briefly for a batch. Writing twenty packets at once takes little longer
@@ -126,15 +139,12 @@ impl Seat {
         }
     }
 
-    /// Waits until everything that was emitted to the seat's WebSocket so far is written. The count of queued bytes
-    /// does not show that, because it excludes the acks and events that handlers send to a single socket.
-    pub async fn wait_until_written(&self) -> Result<(), SeatGone> {
+    /// Queues a flush marker behind everything that was emitted to the seat's WebSocket. Fails if the client polls or has left.
+    pub(crate) fn write_flush_marker(&self) -> Result<(), SeatGone> {
         let transport = self.transport().ok_or(SeatGone)?;
         let socket = self.socket().ok_or(SeatGone)?;
         self.flush()?;
-        queue_flush_marker(&socket, &transport).map_err(|_| SeatGone)?;
-        transport.wait_for_outbound_edits().await;
-        Ok(())
+        queue_flush_marker(&socket, &transport).map_err(|_| SeatGone)
     }
 
     fn write(&self, packet: SeatPacket) -> Result<SeatWriteOutcome, SeatGone> {
@@ -164,12 +174,13 @@ impl Seat {
             }
             SeatStage::Waiting { queue, bytes, .. } => {
                 let Some(packet) = packet else { return Ok(SeatWriteOutcome::Unchanged) };
-                *bytes += self.packet_bytes(&packet);
-                queue.push_back(packet);
-                let fits = *bytes <= self.bounds.queue_bytes_max && queue.len() <= SEAT_WAITING_PACKETS_MAX;
-                fits.then_some(SeatWriteOutcome::Unchanged).ok_or_else(|| {
-                    self.cut_slow_client("more messages arrived since it reconnected than its queue can hold")
-                })
+                if *bytes > self.policy.waiting_bytes_max || queue.len() >= SEND_QUEUE_PACKETS_MAX {
+                    Err(self.cut_slow_client("more messages arrived since it reconnected than its queue can hold"))
+                } else {
+                    *bytes += self.packet_bytes(&packet);
+                    queue.push_back(packet);
+                    Ok(SeatWriteOutcome::Unchanged)
+                }
             }
         };
         if written.is_err() {
@@ -187,11 +198,24 @@ impl Seat {
     }
 
     pub(super) fn send_packet(&self, sink: &SocketSink, packet: SeatPacket) -> Result<(), SeatGone> {
+        self.send_packet_with_extra_capacity(sink, packet, 0)
+    }
+
+    /// Sends a packet. The socket's queue may exceed its limit by `extra` bytes, until it is empty again.
+    pub(super) fn send_packet_with_extra_capacity(
+        &self,
+        sink: &SocketSink,
+        packet: SeatPacket,
+        extra: usize,
+    ) -> Result<(), SeatGone> {
+        let send_event = |event: &EncodedEvent| sink.send_packet(event, PacketType::Event(None), extra);
         let done = match packet {
-            SeatPacket::Event(event) => sink.send_event(self.choose_event_encoding(&event)),
+            SeatPacket::Event(event) => send_event(self.choose_event_encoding(&event)),
             SeatPacket::Offset(_) if !self.wants_offsets() => Ok(()),
-            SeatPacket::Unlogged(event) | SeatPacket::Offset(event) => sink.send_event(&event),
+            SeatPacket::Offset(event) => send_event(&event),
+            SeatPacket::Unlogged(event, kind) => sink.send_packet(&event, kind, extra),
             SeatPacket::Ack(ack, body) => sink.send_ack(ack, &body),
+            SeatPacket::Disconnect => sink.send_disconnect(),
         };
         done.map_err(|lost| self.handle_write_error(lost))
     }
@@ -216,8 +240,9 @@ impl Seat {
     pub(super) fn packet_bytes(&self, packet: &SeatPacket) -> usize {
         match packet {
             SeatPacket::Event(event) => event.with_offset.wire_bytes(self.ns.as_str()),
-            SeatPacket::Unlogged(event) | SeatPacket::Offset(event) => event.wire_bytes(self.ns.as_str()),
+            SeatPacket::Unlogged(event, _) | SeatPacket::Offset(event) => event.wire_bytes(self.ns.as_str()),
             SeatPacket::Ack(_, body) => body.get().len() + 32,
+            SeatPacket::Disconnect => 0,
         }
     }
 }

@@ -11,7 +11,6 @@
 use std::{
     collections::VecDeque,
     mem,
-    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -27,7 +26,6 @@ use crate::{
     workers::{
         frame::{Payload, encode_frame},
         message::{ClientId, EndReason, Feature, NodeMessage, SocketId},
-        output::{SocketOutput, flush_and_close},
         stop_log::MoveOutcome,
     },
 };
@@ -99,20 +97,20 @@ impl Router {
         self.by_transport.get(&transport.id()).copied()
     }
 
-    pub fn transports(&self) -> Vec<Transport> {
-        self.tables.clients.values().filter_map(|client| client.transport.clone()).collect()
+    pub(super) fn transport_of(&self, client: ClientId) -> Option<&Transport> {
+        self.tables.clients.get(&client)?.transport.as_ref()
     }
 
-    pub fn sockets_of(&self, client: ClientId) -> Vec<SocketId> {
+    pub(super) fn sockets_of(&self, client: ClientId) -> Vec<SocketId> {
         self.tables.clients.get(&client).map(|client| client.sockets.clone()).unwrap_or_default()
     }
 
-    pub fn outputs_of(&self, client: ClientId) -> Vec<Arc<SocketOutput>> {
-        self.sockets_of(client).into_iter().filter_map(|id| self.tables.sockets.get(id)?.output.clone()).collect()
-    }
-
+    /// The clients of a worker, oldest first.
     pub(super) fn clients_of(&self, worker: WorkerId) -> Vec<ClientId> {
-        self.tables.clients.iter().filter(|(_, client)| client.has_worker(worker)).map(|(id, _)| *id).collect()
+        let clients = self.tables.clients.iter().filter(|(_, client)| client.has_worker(worker));
+        let mut ids: Vec<_> = clients.map(|(id, _)| *id).collect();
+        ids.sort_unstable();
+        ids
     }
 
     pub(super) fn add_client(&mut self, transport: &Transport, request: String, is_polling: bool) -> ClientId {
@@ -134,7 +132,7 @@ impl Router {
         id
     }
 
-    pub fn bind_transport(&mut self, id: ClientId, transport: &Transport) {
+    pub(super) fn bind_transport(&mut self, id: ClientId, transport: &Transport) {
         let Some(client) = self.tables.clients.get_mut(&id) else { return };
         client.transport = Some(transport.clone());
         self.by_transport.insert(transport.id(), id);
@@ -163,7 +161,7 @@ impl Router {
         let rooms = client.sockets.iter().filter_map(|id| Some((*id, self.tables.sockets.get(*id)?.rooms()))).collect();
         let overlap = matches!(client.assignment, Assignment::Moving { .. });
         let frame = encode_frame(&NodeMessage::Attach { client: id, moved, overlap, rooms }, &state.into());
-        let resume_of = |sid| self.sessions.store.read(|state| state.last_worker_resume(sid));
+        let resume_of = |sid| self.node.last_resume(sid);
         let resumes: Vec<_> = client.lost_sessions.iter().filter_map(resume_of).collect();
         self.with_link(worker, |link| {
             link.clients += 1;
@@ -243,7 +241,9 @@ impl Router {
             return;
         }
         client.drains.clear();
-        client.transport.take().map(|transport| self.by_transport.remove(&transport.id()));
+        if let Some(transport) = client.transport.take() {
+            self.by_transport.remove(&transport.id());
+        }
         match client.assignment {
             Assignment::Waiting { moved: false, .. } => self.remove_client(id),
             _ => self.enqueue(id, &NodeMessage::Detach { client: id }),
@@ -261,9 +261,18 @@ impl Router {
         }
     }
 
+    /// Cuts a transport if it has sockets of workers, and ends them at once.
+    pub fn cut_transport(&mut self, transport: &Transport) {
+        if let Some(id) = self.client_of(transport) {
+            self.cut_client(id);
+        }
+    }
+
     /// Cuts a client's transport. Its worker still gets the messages that wait.
-    pub fn cut_client(&mut self, id: ClientId) {
-        self.tables.clients.get(&id).and_then(|client| client.transport.as_ref()).inspect(|transport| transport.cut());
+    pub(super) fn cut_client(&mut self, id: ClientId) {
+        if let Some(transport) = self.transport_of(id) {
+            transport.cut();
+        }
         self.end_sockets_of(id, EndReason::TransportClose);
     }
 
@@ -275,13 +284,11 @@ impl Router {
 
     /// Ends a client's sockets, and closes its transport after its packets.
     pub(super) fn close_transport(&mut self, id: ClientId, reason: EndReason) {
-        let Some(transport) = self.tables.clients.get(&id).and_then(|client| client.transport.clone()) else {
-            return self.end_sockets_of(id, reason);
-        };
-        let outputs = self.outputs_of(id);
+        let Some(transport) = self.transport_of(id) else { return self.end_sockets_of(id, reason) };
         transport.app_work().mark_closing();
+        let client = self.node.clients().of(transport);
         self.end_sockets_of(id, reason);
-        self.sessions.tasks.spawn(flush_and_close(transport, outputs));
+        self.node.close_client(client);
     }
 
     fn end_sockets_of(&mut self, id: ClientId, reason: EndReason) {

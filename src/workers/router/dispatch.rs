@@ -38,9 +38,7 @@ impl Router {
             |offset: Option<String>| EncodedEvent::broadcast(&payload.json, &payload.attachments, offset.as_deref());
         match message {
             Heartbeat => self.with_link(worker, |link| link.heard_at = Instant::now()),
-            Propose { sequence, confirmed, operation } => {
-                self.propose(worker, (sequence, confirmed), operation, payload)
-            }
+            Propose { sequence, confirmed, operation } => self.propose(worker, sequence, confirmed, operation, payload),
             Barrier { .. } => {}
             Ready(program) => self.mark_ready(worker, program),
             Cors { id, decision } => _ = self.cors_checks.remove(&id).map(|waiting| waiting.send(decision)),
@@ -61,13 +59,13 @@ impl Router {
             Emit { socket, id, volatile } => {
                 self.emit(socket, &encode(None), id.map(|id| AckRoute { worker, id, is_broadcast: false }), volatile)
             }
-            Ack { socket, id } => self.write_packet(socket, &encode(None), PacketType::Ack(id)),
+            Ack { socket, id } => self.write(socket, |seat| seat.write_packet(&encode(None), PacketType::Ack(id))),
             Disconnect { socket, close } => self.disconnect(socket, close),
             Close { client, unmovable } => self.close_for_worker(worker, client, unmovable),
 
             Broadcast { to, id, volatile, offset } => {
                 let (sockets, event) =
-                    (self.select(&to), encode(offset.then(|| self.sessions.encoder.offset(self.played))));
+                    (self.select(&to), encode(offset.then(|| self.node.encoder().offset(self.played))));
                 id.inspect(|id| self.with_link(worker, |link| link.respond(*id, &sockets.len())));
                 let ack = id.map(|id| AckRoute { worker, id, is_broadcast: true });
                 sockets.into_iter().for_each(|socket| self.emit(socket, &event, ack, volatile));

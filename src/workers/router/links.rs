@@ -1,8 +1,8 @@
 //! Opens and closes the links to workers, and runs the periodic checks.
 
-use std::{mem, net::SocketAddr, sync::Arc, time::Duration};
+use std::{mem, sync::Arc, time::Duration};
 
-use moim_raft::command::{NodeInfo, WorkerId};
+use moim_raft::command::WorkerId;
 use tokio::sync::oneshot;
 
 use super::Router;
@@ -12,7 +12,7 @@ use crate::{
     workers::{
         frame::encode_frame,
         link::{LINK_PAUSE_TIMEOUT, Link, LinkSignals},
-        message::{Feature, Hello, ListedWorker, NodeAddress, NodeMessage},
+        message::{Feature, Hello, ListedWorker, NodeMessage},
         program::Program,
         status::WorkerPhase,
     },
@@ -175,7 +175,7 @@ impl Router {
         self.tables.links.values_mut().for_each(|link| link.confirm(1));
         self.close_links_where("too many messages wait on its link", Link::is_overloaded);
         self.assign_waiting_clients();
-        if !self.has_announced_stop && self.sessions.told_to_stop.is_cancelled() {
+        if !self.has_announced_stop && self.node.is_stopping() {
             self.has_announced_stop = true;
             self.send_status();
         }
@@ -195,16 +195,10 @@ impl Router {
     }
 
     pub(super) fn send_status(&mut self) {
-        let (store, links) = (&self.sessions.store, &self.tables.links);
-        let status = store.status();
-        let members = store
-            .read(|state| state.nodes())
-            .into_iter()
-            .filter(|node| status.peers.iter().any(|(id, _)| *id == node.id));
-        let nodes: Vec<_> = members
-            .map(|node| NodeAddress { id: node.id.to_string(), address: dialable_address(&node.info), live: node.live })
-            .collect();
-        let workers: Vec<_> = links
+        let nodes = self.node.members();
+        let workers: Vec<_> = self
+            .tables
+            .links
             .values()
             .map(|link @ Link { hello, .. }| ListedWorker {
                 id: hello.worker,
@@ -215,16 +209,8 @@ impl Router {
                 successor: self.is_successor(link),
             })
             .collect();
-        let (leader, stopping) = (status.leader == Some(status.node), self.has_announced_stop);
+        let (leader, stopping) = (self.node.is_leader(), self.has_announced_stop);
         let message = NodeMessage::Status { nodes: &nodes, leader, stopping, workers: &workers };
         self.tables.links.values_mut().for_each(|link| link.send(&message));
-    }
-}
-
-/// The address of a node's admin port. If that listens on all interfaces, its host is the one that other nodes dial.
-fn dialable_address(info: &NodeInfo) -> String {
-    match (info.admin.parse::<SocketAddr>(), info.peer.rsplit_once(':')) {
-        (Ok(admin), Some((host, _))) if admin.ip().is_unspecified() => format!("{host}:{}", admin.port()),
-        _ => info.admin.clone(),
     }
 }

@@ -32,7 +32,7 @@ impl Router {
     pub fn begin_stop(&mut self, worker: WorkerId) {
         let Some(link) = self.tables.links.get_mut(&worker) else { return };
         if link.phase == WorkerPhase::Ready {
-            self.tables.stops.begin_stop(&link.hello, self.sessions.store.time());
+            self.tables.stops.begin_stop(&link.hello, self.node.time());
         }
         link.phase = WorkerPhase::Stopping;
         self.send_status();
@@ -139,7 +139,7 @@ impl Router {
             let why_in_move = if comes_from_other { "the new worker was lost during the move" } else { &why };
             if !self.end_move_with_reconnect(id, why_in_move) {
                 if !is_recorded {
-                    self.tables.stops.begin_stop(&link.hello, self.sessions.store.time());
+                    self.tables.stops.begin_stop(&link.hello, self.node.time());
                     is_recorded = true;
                 }
                 self.tables.stops.count_reconnect(worker, &why);

@@ -1,22 +1,17 @@
 //! Plays the log to the sockets that have a session.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use moim_raft::command::{AttachedSession, Broadcast, Effect, Position, SessionEpoch, Sid, UnseatReason, WorkerId};
 
 use super::{Router, sockets::FIRST_GENERATION};
-use crate::{
-    socketio::adapter::PacketType,
-    workers::{
-        message::{EndReason, NodeMessage, SocketId},
-        status::WorkerPhase,
-    },
+use crate::workers::{
+    message::{EndReason, NodeMessage, SocketId},
+    status::WorkerPhase,
 };
 
 /// Number of operations after which they are confirmed before the next tick.
 const CONFIRM_BATCH: u64 = 256;
-/// Number of broadcasts that may exclude a socket before it gets a new offset. They count towards `replay.limit`.
-const SKIPPED_BROADCASTS_MAX: usize = 256;
 const UNLINKED_WORKERS_MAX: usize = 1024;
 
 impl Router {
@@ -31,11 +26,12 @@ impl Router {
             Effect::Broadcast { ns, broadcast } if self.namespaces.contains(ns.as_str()) => {
                 self.play_broadcast(ns.as_str(), broadcast)
             }
-            Effect::SocketRooms { sid, rooms, joined } if let Some(&id) = self.by_session.get(sid) => {
+            Effect::SocketRooms { sid, rooms, joined } if let Some(&id) = self.sessions.get(sid) => {
                 self.tables.sockets.change_rooms(id, rooms, *joined);
                 // A replay is refused unless the client's offset is past all broadcasts of a room that it has left.
                 if !joined {
-                    self.send_offset_if_skipped(id, 1);
+                    let encoder = self.node.encoder().clone();
+                    self.write(id, |seat| seat.write_offset_if_skipped(&encoder, position));
                 }
             }
             Effect::Unseated { holder, why, .. } if let Some(id) = self.socket_of_session(holder) => match why {
@@ -43,8 +39,10 @@ impl Router {
                 _ => self.cut_socket(id),
             },
             Effect::WorkerSequence { worker, sequence } => self.advance_sequence(*worker, *sequence),
-            Effect::Down { node, .. } if *node == self.sessions.store.node() => {
-                Vec::from_iter(self.by_session.values().copied()).into_iter().for_each(|id| self.cut_socket(id));
+            Effect::Down { node, .. } if *node == self.node.id() => {
+                for id in BTreeSet::from_iter(self.sessions.values().copied()) {
+                    self.cut_socket(id);
+                }
                 return false;
             }
             _ => return false,
@@ -61,34 +59,45 @@ impl Router {
 
     /// Gives a socket this sid. It gets the session when the player reaches the command that attaches it.
     pub fn await_session(&mut self, id: SocketId, sid: Sid) {
+        // In an earlier attempt, the socket may have got the session through the command of another connection.
+        if self.sessions.get(&sid) == Some(&id) {
+            self.release_session(id, true);
+        }
         let Some(socket) = self.tables.sockets.get_mut(id) else { return };
         (socket.sid, socket.generation) = (sid.clone(), None);
         self.awaited_sessions.insert(sid, id);
     }
 
-    pub fn socket_of_session(&self, epoch: &SessionEpoch) -> Option<SocketId> {
-        let id = *self.by_session.get(&epoch.sid)?;
+    /// Gives a socket that could not recover a new sid. A session that it has resumed ends.
+    pub fn continue_as_new_socket(&mut self, id: SocketId, sid: Sid) {
+        self.release_session(id, false);
+        self.await_session(id, sid);
+        self.replace_seat(id, Position(0), None);
+    }
+
+    fn socket_of_session(&self, epoch: &SessionEpoch) -> Option<SocketId> {
+        let id = *self.sessions.get(&epoch.sid)?;
         (self.tables.sockets.get(id)?.generation == Some(epoch.generation)).then_some(id)
     }
 
     /// Takes its session from a socket. The session is reported as lost if it `is_recoverable`, and ends otherwise.
-    pub fn release_session(&mut self, id: SocketId, is_recoverable: bool) {
+    pub(super) fn release_session(&mut self, id: SocketId, is_recoverable: bool) {
         self.tables.sockets.unsubscribe(id);
         let Some(socket) = self.tables.sockets.get_mut(id) else { return };
-        for index in [&mut self.by_session, &mut self.awaited_sessions] {
+        for index in [&mut self.sessions, &mut self.awaited_sessions] {
             if index.get(&socket.sid) == Some(&id) {
                 index.remove(&socket.sid);
             }
         }
         match socket.epoch() {
-            Some(epoch) if is_recoverable => self.sessions.losses.report(epoch),
-            Some(epoch) => self.sessions.end_session(epoch),
+            Some(epoch) if is_recoverable => self.node.report_loss(epoch),
+            Some(epoch) => self.node.end_session(epoch),
             None => {}
         }
         socket.generation = None;
     }
 
-    pub fn cut_socket(&mut self, id: SocketId) {
+    pub(super) fn cut_socket(&mut self, id: SocketId) {
         if let Some(socket) = self.tables.sockets.get(id) {
             self.cut_client(socket.client);
         }
@@ -104,15 +113,20 @@ impl Router {
     }
 
     fn bind_session(&mut self, AttachedSession { holder: epoch, node, incarnation, gap_ms, .. }: &AttachedSession) {
-        if (*node, *incarnation) != (self.sessions.store.node(), self.sessions.store.incarnation()) {
+        if (*node, *incarnation) != (self.node.id(), self.node.incarnation()) {
             return;
         }
         let awaiting = self.awaited_sessions.remove(&epoch.sid);
         let Some((id, socket)) = awaiting.and_then(|id| Some((id, self.tables.sockets.get_mut(id)?))) else {
-            return self.sessions.losses.report(epoch.clone());
+            return self.node.report_loss(epoch.clone());
         };
-        (socket.generation, socket.gap_ms) = (Some(epoch.generation), *gap_ms);
-        self.by_session.insert(epoch.sid.clone(), id);
+        socket.generation = Some(epoch.generation);
+        match &socket.seat {
+            // The seat of a new session stays, because it has the events that the worker's middleware has emitted.
+            Some(seat) if seat.holder == *epoch => seat.set_wants_offsets(true),
+            _ => self.replace_seat(id, self.played, gap_ms.map(Duration::from_millis)),
+        }
+        self.sessions.insert(epoch.sid.clone(), id);
         self.tables.sockets.subscribe(id);
     }
 
@@ -122,33 +136,14 @@ impl Router {
         if ids.is_empty() || broadcast.json.is_empty() {
             return;
         }
-        let event = self.sessions.encoder.encode_broadcast(self.played, broadcast);
+        let (encoder, played) = (self.node.encoder().clone(), self.played);
+        let event = encoder.encode_broadcast(played, broadcast);
         let except = BTreeSet::from_iter(broadcast.except.iter().cloned());
         for id in ids {
-            let Some(socket) = self.tables.sockets.get_mut(id) else { continue };
-            let has_session = socket.generation.is_some();
-            if socket.is_in_any(&except) {
-                socket.skipped += usize::from(has_session);
-                self.send_offset_if_skipped(id, SKIPPED_BROADCASTS_MAX);
-            } else {
-                socket.skipped = 0;
-                self.write_packet(
-                    id,
-                    if has_session { &event.with_offset } else { &event.plain },
-                    PacketType::Event(None),
-                );
+            match self.tables.sockets.get(id).is_some_and(|socket| socket.is_in_any(&except)) {
+                true => self.write(id, |seat| seat.skip_broadcast(&encoder, played)),
+                false => self.write(id, |seat| seat.write_broadcast(&event)),
             }
-        }
-    }
-
-    fn send_offset_if_skipped(&mut self, id: SocketId, count: usize) {
-        if let Some(socket) = self.tables.sockets.get_mut(id).filter(|socket| socket.skipped >= count) {
-            socket.skipped = 0;
-            self.write_packet(
-                id,
-                &self.sessions.encoder.encode_offset_only(self.played).with_offset,
-                PacketType::Event(None),
-            );
         }
     }
 

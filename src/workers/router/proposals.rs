@@ -1,7 +1,6 @@
 //! Proposes the operations of a worker. The worker retries them until they are confirmed, so no outcome is awaited.
 
 use moim_raft::{
-    Ticket,
     command::{
         Broadcast, Command, Namespace, SessionEpoch, Sid, SocketChange, WorkerCommand, WorkerId, WorkerOperation,
         WorkerSession,
@@ -20,7 +19,8 @@ impl Router {
     pub(super) fn propose(
         &mut self,
         worker: WorkerId,
-        (sequence, confirmed): (u64, u64),
+        sequence: u64,
+        confirmed: u64,
         operation: Operation,
         payload: Payload,
     ) {
@@ -28,13 +28,13 @@ impl Router {
             return self.close_link(worker, "it has proposed an invalid operation");
         };
         let command = WorkerCommand { worker, sequence, confirmed, operation };
-        self.sessions.store.propose(Command::Worker(Box::new(command)), Ticket::fire_and_forget());
+        self.node.propose(Command::Worker(Box::new(command)));
     }
 
     fn parse_operation(&self, operation: Operation, Payload { json, attachments }: Payload) -> Option<WorkerOperation> {
         let change = |sid: String, generation: Option<_>, change| {
             let sid = Sid::parse(&sid)?;
-            Some(match generation.filter(|_| self.sessions.store.cluster_supports(level::WORKER_FENCING)) {
+            Some(match generation.filter(|_| self.node.cluster_supports(level::WORKER_FENCING)) {
                 Some(generation) => WorkerOperation::FencedChange { epoch: SessionEpoch { sid, generation }, change },
                 None => WorkerOperation::ChangeSocket { sid, change },
             })

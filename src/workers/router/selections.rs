@@ -29,8 +29,8 @@ impl Router {
 
     /// The socket on this node that has replaced one of a worker's own.
     fn successor_of(&self, OwnSocket { sid, generation }: &OwnSocket) -> Option<SocketId> {
-        let (id, epoch) = (*self.by_session.get(sid)?, SessionEpoch { sid: sid.clone(), generation: (*generation)? });
-        self.sessions.store.read(|state| state.is_worker_epoch_replaced(&epoch)).then_some(id)
+        let (id, generation) = (*self.sessions.get(sid)?, (*generation)?);
+        (self.node.last_resume(sid)?.generation > generation).then_some(id)
     }
 
     /// Returns the sessions whose change has to go through the log.

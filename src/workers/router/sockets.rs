@@ -1,19 +1,18 @@
 //! The life of a socket: its CONNECT, its packets in both directions, and its end.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 
-use moim_raft::command::{Generation, Namespace, PidHash, Sid, WorkerSession};
+use moim_raft::command::{Generation, Namespace, PidHash, Position, Sid, WorkerSession};
 use tokio::sync::oneshot;
 
 use super::Router;
 use crate::{
-    session::random_ids::random_bytes,
+    client::Transport,
     socketio::{EncodedEvent, adapter::PacketType},
     workarounds::acks_as_events::REWRITTEN_ACK_IDS,
     workers::{
         frame::{Payload, encode_frame, to_json},
         message::{EndReason, Hello, NodeMessage, Recovered, SocketId},
-        output::SocketOutput,
         socket_table::{AckRoute, Socket, Verdict},
     },
 };
@@ -29,15 +28,17 @@ impl Router {
     /// Adds a socket, and its client if it is the first one. `request` encodes the client's first request.
     pub fn add_socket(
         &mut self,
-        ns: &str,
-        output: Arc<SocketOutput>,
+        ns: &Namespace,
+        sid: Sid,
+        transport: &Transport,
         request: impl FnOnce(bool) -> String,
     ) -> SocketId {
-        let (transport, is_polling) = (&output.transport, !output.transport.is_websocket());
+        let is_polling = !transport.is_websocket();
         let client =
             self.client_of(transport).unwrap_or_else(|| self.add_client(transport, request(is_polling), is_polling));
         let id = self.tables.next_id();
-        self.tables.sockets.insert(id, Socket::new(client, ns, Sid::from_random(random_bytes()), output));
+        self.tables.sockets.insert(id, Socket::new(client, ns.as_str(), sid));
+        self.replace_seat(id, Position(0), None);
         self.tables.clients.entry(client).and_modify(|client| client.sockets.push(id));
         self.assign_waiting_clients();
         id
@@ -53,14 +54,14 @@ impl Router {
         let socket = self.tables.sockets.get_mut(id)?;
         let (sender, verdict) = oneshot::channel();
         socket.verdict = Some(sender);
-        let (client, ns, sid, store) = (socket.client, &socket.ns, &socket.sid, &self.sessions.store);
+        let (client, ns, sid) = (socket.client, &socket.ns, &socket.sid);
         let recovered = socket.generation.map(|_| Recovered { rooms: socket.rooms(), data: &socket.data });
         let session = WorkerSession {
             sid: sid.clone(),
             ns: Namespace::new(ns)?,
             pid,
-            node: store.node(),
-            incarnation: store.incarnation(),
+            node: self.node.id(),
+            incarnation: self.node.incarnation(),
         };
         let session = recovered.is_none().then(|| to_json(&session));
         if session.is_some() {
@@ -75,7 +76,7 @@ impl Router {
 
     pub(super) fn accept_socket(&mut self, id: SocketId, recovery: bool) {
         let Some(socket) = self.tables.sockets.get_mut(id) else { return };
-        let (Some(verdict), Some(output)) = (socket.verdict.take(), &socket.output) else { return };
+        let (Some(verdict), Some(seat)) = (socket.verdict.take(), &socket.seat) else { return };
         // The log has refused the session. The client reconnects, because it gets no verdict.
         if recovery != socket.generation.is_some() {
             return;
@@ -84,8 +85,7 @@ impl Router {
             self.awaited_sessions.remove(&socket.sid);
         }
         socket.is_accepted = true;
-        output.mark_accepted();
-        _ = verdict.send(Verdict::Accept { sid: socket.sid.clone(), recovery });
+        _ = verdict.send(Verdict::Accept(seat.clone()));
         self.tables.sockets.subscribe(id);
     }
 
@@ -96,11 +96,22 @@ impl Router {
         }
     }
 
+    /// Ends a socket that socketioxide has ended.
+    pub fn end_closed_socket(&mut self, id: SocketId, reason: EndReason) {
+        // Nothing else notifies the transport of a polling client that has timed out.
+        if let Some(seat) = self.seat_of(id)
+            && reason.is_recoverable()
+        {
+            seat.evict();
+        }
+        self.end_socket(id, reason);
+    }
+
     /// Ends a socket, and notifies its worker. Idempotent.
-    pub fn end_socket(&mut self, id: SocketId, reason: EndReason) {
+    pub(super) fn end_socket(&mut self, id: SocketId, reason: EndReason) {
         let has_session = self.tables.sockets.get(id).is_some_and(|socket| socket.generation.is_some());
         self.release_session(id, reason.is_recoverable());
-        let Some(Socket { client, sid, output, acks, .. }) = self.tables.sockets.remove(id) else { return };
+        let Some(Socket { client, sid, seat, is_accepted, acks, .. }) = self.tables.sockets.remove(id) else { return };
         // `end` may wait in the inbox for the next worker, and a stopping one must not wait for these acks meanwhile.
         for worker in BTreeSet::from_iter(acks.values().filter(|ack| !ack.is_broadcast).map(|ack| ack.worker)) {
             self.with_link(worker, |link| link.send(&NodeMessage::NoAcks { client, socket: id }));
@@ -108,7 +119,15 @@ impl Router {
         if has_session && reason.is_recoverable() {
             self.record_lost_session(client, sid);
         }
-        output.filter(|_| reason == EndReason::ServerDisconnect).inspect(|output| output.disconnect());
+        if let Some(seat) = seat {
+            // The seat of an accepted socket is not vacated, because its packets may still wait for the CONNECT reply.
+            if !is_accepted {
+                seat.vacate();
+            } else if reason == EndReason::ServerDisconnect {
+                seat.write_disconnect();
+            }
+            self.node.clients().remove(&seat);
+        }
         self.enqueue(client, &NodeMessage::End { client, socket: id, reason });
         self.remove_from_client(client, id);
     }
@@ -116,7 +135,7 @@ impl Router {
     /// Ends the sockets whose transport has closed before socketioxide knew them.
     pub(super) fn end_orphaned_sockets(&mut self) {
         for id in
-            self.tables.sockets.ids_where(|socket| socket.output.as_ref().is_some_and(|it| it.transport.is_closed()))
+            self.tables.sockets.ids_where(|socket| socket.seat.as_ref().is_some_and(|it| it.is_transport_closed()))
         {
             self.end_socket(id, EndReason::TransportClose);
         }
@@ -141,8 +160,9 @@ impl Router {
 
     /// Sends an event. The node issues the id of its ack, because the ids of two workers can be equal.
     pub(super) fn emit(&mut self, id: SocketId, event: &EncodedEvent, ack: Option<AckRoute>, is_volatile: bool) {
-        let Some(Socket { acks, output: Some(output), .. }) = self.tables.sockets.get_mut(id) else { return };
-        if is_volatile && output.transport.queued_bytes() > VOLATILE_QUEUE_BYTES_MAX {
+        let Some(Socket { acks, seat: Some(seat), .. }) = self.tables.sockets.get_mut(id) else { return };
+        if is_volatile && seat.transport().is_some_and(|transport| transport.queued_bytes() > VOLATILE_QUEUE_BYTES_MAX)
+        {
             return;
         }
         let ack = ack.map(|route| {
@@ -155,16 +175,6 @@ impl Router {
             acks.insert(ack, route);
             ack
         });
-        self.write_packet(id, event, PacketType::Event(ack));
-    }
-
-    pub(super) fn write_packet(&mut self, id: SocketId, event: &EncodedEvent, kind: PacketType) {
-        let Some(Socket { output: Some(output), .. }) = self.tables.sockets.get(id) else { return };
-        let is_half_full = || output.transport.queued_bytes() > self.sessions.limits.queue_bytes_max / 2;
-        let was_half_full = is_half_full();
-        output.send(event, kind);
-        if !was_half_full && is_half_full() {
-            self.half_full.push(output.transport.clone());
-        }
+        self.write(id, |seat| seat.write_packet(event, PacketType::Event(ack)));
     }
 }

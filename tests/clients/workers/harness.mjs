@@ -65,7 +65,7 @@ class Client {
 
   constructor(socket) {
     this.socket = socket;
-    this.socket.onAny((...event) => event[0] !== "moim:offset" && this.events.push(event));
+    this.socket.onAny((...event) => !["moim:offset", "moim:drain"].includes(event[0]) && this.events.push(event));
     this.socket.on("connect_error", (error) => this.errors.push(error));
     this.socket.on("connect", () => {
       this.id = this.socket.id;

@@ -124,6 +124,7 @@ impl Seats {
             UnseatReason::Disconnected => record.seat.disconnect(),
             _ => record.seat.evict(),
         }
+        self.clients.remove(&record.seat);
     }
 
     fn update_membership(&self, ns: &Namespace, user: &User, room: &Room, joined: bool) {

@@ -40,13 +40,12 @@ impl Seats {
         };
         let records = named.iter().filter_map(|sid| tables.seats.get(sid));
         let seats = records.map(|record| &record.seat).filter(|seat| seat.ns == *ns).cloned();
-        let (mut skipped, receivers): (Vec<Arc<Seat>>, _) = seats.partition(|seat| except.contains(&seat.holder.sid));
+        let (skipped, receivers): (Vec<Arc<Seat>>, _) = seats.partition(|seat| except.contains(&seat.holder.sid));
         drop(tables);
         if !receivers.is_empty() {
             let event = self.encoder.encode_broadcast(position, broadcast);
-            fanout.write_to_seats(receivers, |seat| seat.write_event(&event));
+            fanout.write_to_seats(receivers, |seat| seat.write_broadcast(&event));
         }
-        skipped.retain(|seat| seat.wants_offsets());
-        fanout.write_to_seats(skipped, |seat| seat.write_event(&self.encoder.encode_offset_only(position)));
+        fanout.write_to_seats(skipped, |seat| seat.skip_broadcast(&self.encoder, position));
     }
 }

@@ -17,13 +17,12 @@ use crate::{
     node::{
         Node,
         upgrade::{
-            client_pause_and_detach::{ClientKeptInUpgrade, DetachedClient},
             program_check_and_exec::UpgradableProgram,
             proxied_websockets::DetachedProxyState,
-            successor_record,
-            successor_record::{RollbackProgramFiles, UpgradeRecord},
+            successor_record::{self, RollbackProgramFiles, UpgradeRecord},
         },
     },
+    session::upgrade::{ClientKeptInUpgrade, DetachedClient},
     socketio::service::ClientPortService,
 };
 
@@ -62,13 +61,13 @@ impl NodePausedForUpgrade<'_> {
     /// paused are cut off.
     pub async fn detach_clients(mut self, service: &ClientPortService) -> PendingUpgradeExec {
         self.is_final = true;
-        let Node { store, upgrade, workers, .. } = self.node;
+        let Node { store, upgrade, owners, workers, .. } = self.node;
         workers.pause_links().await;
         let stopped = timeout(PLAYER_STOP_TIMEOUT, upgrade.stop_player(store)).await.ok();
         let is_paused = |client: &&ClientKeptInUpgrade| client.is_paused && stopped.is_some();
-        self.clients.iter().filter(|client| !is_paused(client)).for_each(|client| client.transport.cut());
+        self.clients.iter().filter(|client| !is_paused(client)).for_each(|client| client.transport().cut());
         let moving =
-            self.clients.iter().filter(is_paused).map(|client| client.detach(self.node, service, self.step_timeout));
+            self.clients.iter().filter(is_paused).map(|client| client.detach(owners, service, self.step_timeout));
         let (mut moved, mut clients, mut polling) = (Vec::new(), Vec::new(), Vec::new());
         for client in join_all(moving).await.into_iter().flatten() {
             match client {

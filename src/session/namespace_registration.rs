@@ -1,28 +1,46 @@
 //! Registers the middleware and the connect handler in socketioxide's namespaces.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, convert::Infallible, sync::Arc};
 
 use moim_raft::command::Namespace;
 use serde_json::value::RawValue;
-use socketioxide::{extract::TryData, handler::ConnectHandler};
+use socketioxide::{
+    extract::TryData,
+    handler::{ConnectHandler, FromConnectParts, Value},
+    socket::Socket,
+};
 
-use super::{SocketExtractor, inherited_seats::InheritedSeats};
+use super::{
+    Sessions,
+    connect::{Admission, run_connect_middleware},
+    connect_error::ConnectRefusal,
+};
 use crate::{
-    chat::Chat,
     limits::outcomes::ClientCause,
-    session::{Sessions, connect_error::ConnectRefusal},
     socketio::{PeerAdapter, SocketIo, SocketRef, namespaces::is_namespace_pattern, service},
     workarounds::dynamic_namespaces::DynamicNamespaces,
 };
 
-/// Registers the chat in a namespace. A name with a part in braces is a pattern for dynamic namespaces.
+/// A connected socket, in the form that extractors take.
+struct SocketExtractor(Arc<Socket<PeerAdapter>>);
+
+impl FromConnectParts<PeerAdapter> for SocketExtractor {
+    type Error = Infallible;
+
+    fn from_connect_parts(socket: &Arc<Socket<PeerAdapter>>, _: &Option<Value>) -> Result<Self, Infallible> {
+        Ok(Self(socket.clone()))
+    }
+}
+
+/// Gives a namespace to its owner. A name with a part in braces is a pattern for dynamic namespaces.
 /// A pattern also registers those of its namespaces that are `inherited`: they have clients
 /// of the predecessor process.
 ///
 /// These clients all arrive at once. socketioxide would create a namespace for each of the first ones, and all but the
 /// last would be cut (see `Hub::add_adapter`).
-pub(crate) fn register_namespace(
-    chat: &Chat,
+pub fn register_namespace(
+    sessions: &Sessions,
+    owner: &impl Admission,
     io: &SocketIo,
     ns: &str,
     inherited: &BTreeSet<Namespace>,
@@ -30,43 +48,14 @@ pub(crate) fn register_namespace(
     if !ns.starts_with('/') {
         return Err(format!("its name has to begin with a slash, like /{ns}"));
     }
-    let (on_middleware, on_connect) = (chat.clone(), chat.clone());
     let pattern = is_namespace_pattern(ns).then(|| Arc::new(DynamicNamespaces::new(io, ns)));
-    let middleware_pattern = pattern.clone();
+    let (admitting, attaching, shared_pattern) = (owner.clone(), owner.clone(), pattern.clone());
     let middleware = move |socket: SocketRef, auth: TryData<Box<RawValue>>| {
-        let (chat, pattern) = (on_middleware.clone(), middleware_pattern.clone());
-        async move {
-            if let Some((seat, played, barrier)) = InheritedSeats::take(&socket) {
-                barrier.wait().await;
-                return chat.continue_inherited_seat(socket, seat, played, pattern.as_deref()).await;
-            }
-            let client = chat.authenticate_and_check(&socket, auth.0.ok()).await;
-            let Some(pattern) = pattern else { return chat.run_connect_middleware(socket, client).await };
-            let ns = socket.ns().to_owned();
-            let client = client.inspect_err(|_| pattern.remove_if_uncounted(&ns));
-            let client =
-                client.and_then(|client| pattern.count_against_limit(&ns).then_some(client).ok_or(ConnectRefusal::Cut));
-            let _kept = pattern.pin_during_connect(&ns);
-            chat.run_connect_middleware(socket, client).await
-        }
+        let (owner, pattern) = (admitting.clone(), shared_pattern.clone());
+        async move { run_connect_middleware(&owner, socket, auth.0.ok(), pattern.as_deref()).await }
     };
-    let handler = move |socket: SocketExtractor| {
-        let chat = on_connect.clone();
-        async move { chat.give_seat_its_socket(socket).await }
-    };
-    register_with_pattern(&chat.sessions, io, (ns, pattern.as_deref()), inherited, || {
-        handler.clone().with(middleware.clone())
-    })
-}
-
-/// Registers a handler for a name, or for a pattern and its `inherited` namespaces: see [`register_namespace`].
-pub(crate) fn register_with_pattern<C: ConnectHandler<PeerAdapter, T>, T: Send + Sync + 'static>(
-    sessions: &Sessions,
-    io: &SocketIo,
-    (ns, pattern): (&str, Option<&DynamicNamespaces<PeerAdapter>>),
-    inherited: &BTreeSet<Namespace>,
-    handler: impl Fn() -> C,
-) -> Result<(), String> {
+    let attach = move |SocketExtractor(socket)| attaching.clone().attach_socket(socket);
+    let handler = || attach.clone().with(middleware.clone());
     let Some(pattern) = pattern else {
         io.ns(ns.to_owned(), handler());
         return Ok(());
@@ -87,17 +76,17 @@ pub(crate) fn register_with_pattern<C: ConnectHandler<PeerAdapter, T>, T: Send +
 /// `Invalid namespace` is permanent for a stock client. During a rolling restart that adds a namespace, only some nodes
 /// have it. So the client is refused only if no live node serves the namespace. Otherwise its transport is cut, and it
 /// retries, perhaps on a node that does.
-pub fn register_unserved_fallback(chat: &Chat, io: &SocketIo) {
-    let (shared_chat, shared_io) = (chat.clone(), io.clone());
+pub fn register_unserved_fallback(sessions: &Arc<Sessions>, io: &SocketIo) {
+    let (shared_sessions, shared_io) = (sessions.clone(), io.clone());
     let middleware = move |socket: SocketRef| {
-        let (chat, io) = (shared_chat.clone(), shared_io.clone());
+        let (sessions, io) = (shared_sessions.clone(), shared_io.clone());
         async move {
             let ns = &socket.ns().to_owned();
             let Some(transport) = service::transport_of_socket(&socket) else { return Err(ConnectRefusal::Cut) };
-            chat.metrics.outcomes.count_refused_client(ClientCause::Namespace);
-            let refusal = match chat.sessions.throttle_unserved_connect(transport.client_address().ip()).await {
+            sessions.metrics.outcomes.count_refused_client(ClientCause::Namespace);
+            let refusal = match sessions.throttle_unserved_connect(transport.client_address().ip()).await {
                 Err(cut) => cut,
-                Ok(_permit) => match chat.hub.is_served_elsewhere(ns).await {
+                Ok(_permit) => match sessions.hub.is_served_elsewhere(ns).await {
                     true => ConnectRefusal::Cut,
                     false => ConnectRefusal::InvalidNamespace,
                 },
@@ -106,12 +95,15 @@ pub fn register_unserved_fallback(chat: &Chat, io: &SocketIo) {
             if ns != MAIN_NAMESPACE {
                 io.delete_ns(ns);
             }
-            chat.run_connect_middleware(socket, Err(refusal)).await
+            if sessions.stopping.is_cancelled() || matches!(refusal, ConnectRefusal::Cut) {
+                transport.cut();
+            }
+            Err::<(), _>(refusal)
         }
     };
     let handler = async |_: SocketRef| {};
     let others = |pattern| io.dyn_ns(pattern, handler.with(middleware.clone())).is_ok();
-    if !chat.hub.serves(MAIN_NAMESPACE) {
+    if !sessions.hub.serves(MAIN_NAMESPACE) {
         io.ns(MAIN_NAMESPACE, handler.with(middleware.clone()));
     }
     // The first pattern matches everything but "/". It conflicts with one such as `/{tenant}`; the second does not.

@@ -1,0 +1,107 @@
+//! The one list of this node's clients, whoever owns their namespaces. A drain and an upgrade in place walk it.
+
+use std::{collections::HashMap, sync::Arc};
+
+use moim_raft::command::SessionEpoch;
+use parking_lot::Mutex;
+
+use super::seat::{Seat, SeatGone};
+use crate::client::Transport;
+
+/// A transport and its seats at one moment.
+#[derive(Clone)]
+pub struct Client {
+    pub transport: Transport,
+    /// One seat for each namespace. A seat that has ended may still be here, until the log knows of its end.
+    pub seats: Vec<Arc<Seat>>,
+}
+
+/// The clients that have a seat, by the id of their transport. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Clients(Arc<Mutex<HashMap<u64, Client>>>);
+
+impl Clients {
+    /// Adds a seat that has its transport. A seat that has ended is not added, because its owner may have removed it already.
+    pub fn add(&self, seat: &Arc<Seat>) {
+        let Some(transport) = seat.transport() else { return };
+        let mut clients = self.0.lock();
+        if !seat.has_ended() {
+            let client =
+                clients.entry(transport.id()).or_insert_with(|| Client { transport, seats: Vec::with_capacity(1) });
+            client.seats.push(seat.clone());
+        }
+    }
+
+    /// Removes a seat. If another task may be adding it, end the seat first.
+    pub fn remove(&self, seat: &Arc<Seat>) {
+        let Some(transport) = seat.transport() else { return };
+        let mut clients = self.0.lock();
+        let Some(client) = clients.get_mut(&transport.id()) else { return };
+        client.seats.retain(|other| !Arc::ptr_eq(other, seat));
+        if client.seats.is_empty() {
+            clients.remove(&transport.id());
+        }
+    }
+
+    /// The client of a transport. It has no seats if it is in no namespace.
+    pub fn of(&self, transport: &Transport) -> Client {
+        let listed = self.0.lock().get(&transport.id()).cloned();
+        listed.unwrap_or_else(|| Client { transport: transport.clone(), seats: Vec::new() })
+    }
+
+    pub fn all(&self) -> Vec<Client> {
+        self.0.lock().values().cloned().collect()
+    }
+
+    pub fn contains(&self, transport: &Transport) -> bool {
+        self.0.lock().contains_key(&transport.id())
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.lock().is_empty()
+    }
+
+    pub fn seat_count(&self) -> usize {
+        self.0.lock().values().map(|client| client.seats.len()).sum()
+    }
+
+    /// Searches all clients for the transport of a session.
+    pub fn transport_of_session(&self, epoch: &SessionEpoch) -> Option<Transport> {
+        self.0.lock().values().find(|client| client.has_session(epoch)).map(|client| client.transport.clone())
+    }
+}
+
+impl Client {
+    pub fn has_session(&self, epoch: &SessionEpoch) -> bool {
+        self.seats.iter().any(|seat| seat.holder == *epoch)
+    }
+
+    /// Waits until each seat is live, or has ended.
+    pub async fn wait_for_replay_ends(&self) {
+        for seat in &self.seats {
+            seat.wait_for_replay_end().await;
+        }
+    }
+
+    /// Waits until everything that was emitted to the client's WebSocket so far has left this process. The count of queued bytes
+    /// does not show that, because it excludes the acks and events that handlers send to a single socket.
+    ///
+    /// # Errors
+    /// If the client polls, or has left all of its namespaces.
+    pub async fn wait_until_written(&self) -> Result<(), SeatGone> {
+        self.write_flush_marker()?;
+        self.transport.wait_for_outbound_edits().await;
+        Ok(())
+    }
+
+    /// Writes one marker. That is enough, because all sockets of a transport share a queue.
+    fn write_flush_marker(&self) -> Result<(), SeatGone> {
+        for seat in &self.seats {
+            if seat.write_flush_marker().is_ok() {
+                return Ok(());
+            }
+        }
+        // The DISCONNECT packet of a worker is a marker too.
+        if self.seats.iter().any(|seat| seat.is_disconnected()) { Ok(()) } else { Err(SeatGone) }
+    }
+}

@@ -1,0 +1,169 @@
+//! The steps of a CONNECT that are the same for all owners.
+//!
+//! Invariant: if a CONNECT fails for a transient reason, its transport is cut before the middleware returns. So the client never gets
+//! the CONNECT_ERROR (packet `44`) that socketioxide writes afterwards, and which would end its retries.
+
+use std::sync::Arc;
+
+use moim_raft::command::{Position, Sid};
+use serde_json::value::RawValue;
+use socketioxide::socket::Socket;
+
+use super::{
+    Sessions,
+    connect_error::{ConnectRefusal, TransientFailure},
+    inherited_seats::{InheritedSeats, PendingInheritedSeat, SeatRecord},
+    resume::AttachedSeat,
+};
+use crate::{
+    client::Transport,
+    socketio::{PeerAdapter, SocketRef, SocketSink, service},
+    workarounds::{
+        connect_reply,
+        dynamic_namespaces::{DynamicNamespaces, NamespacePinGuard},
+    },
+};
+
+/// The owner's part in a CONNECT. To admit a client, the owner gives it a seat, calls [`Sessions::prepare_connect_reply`], and
+/// registers its handlers of events on the socket.
+pub trait Admission: Clone + Send + Sync + 'static {
+    /// Decides on the CONNECT of a client.
+    fn admit(
+        &self,
+        connect: &Connect<'_>,
+        auth: Option<Box<RawValue>>,
+    ) -> impl Future<Output = Result<(), ConnectRefusal>> + Send;
+
+    /// Continues a seat of the predecessor, whose client has everything up to `played`. The client must not notice it.
+    fn admit_inherited(
+        &self,
+        connect: &Connect<'_>,
+        record: SeatRecord,
+        played: Position,
+    ) -> impl Future<Output = Result<(), TransientFailure>> + Send;
+
+    /// Gives the seat its socket, after socketioxide has written the CONNECT reply.
+    fn attach_socket(self, socket: Arc<Socket<PeerAdapter>>) -> impl Future<Output = ()> + Send + 'static;
+}
+
+/// A CONNECT that waits for its reply.
+pub struct Connect<'a> {
+    pub socket: SocketRef,
+    pub transport: Transport,
+    /// The pattern that matches the namespace, unless that is served under its own name.
+    pub pattern: Option<&'a DynamicNamespaces<PeerAdapter>>,
+}
+
+/// The reply that an admitted client gets.
+#[derive(PartialEq, Eq)]
+pub enum ConnectReply {
+    /// The sid, and this secret if the client can recover.
+    WithPid(String),
+    /// None, because the connection was inherited in an upgrade in place.
+    Suppressed,
+}
+
+impl Connect<'_> {
+    /// Counts the namespace against the limit of its pattern. Call it once the client is authenticated.
+    pub fn count_namespace(&self) -> Result<(), TransientFailure> {
+        match self.pattern.is_none_or(|pattern| pattern.count_against_limit(self.socket.ns())) {
+            true => Ok(()),
+            false => Err(TransientFailure("its namespace cannot be kept")),
+        }
+    }
+
+    /// Protects a counted namespace from eviction until the guard is dropped.
+    pub fn pin_namespace(&self) -> Option<NamespacePinGuard<'_, PeerAdapter>> {
+        self.pattern.map(|pattern| pattern.pin_during_connect(self.socket.ns()))
+    }
+
+    /// Replaces socketioxide's reply by one with this sid and this secret.
+    pub fn set_reply(&self, sid: &Sid, pid: Option<&str>) {
+        self.substitute_reply(connect_reply::build_connect_reply(self.socket.ns(), sid.as_str(), pid));
+    }
+
+    /// Logs a failure, and returns the refusal after which the client retries.
+    pub fn refuse_for_now(&self, failure: TransientFailure) -> ConnectRefusal {
+        tracing::debug!(peer = %self.transport.client_address(), "a client is disconnected while it attaches: {}", failure.0);
+        ConnectRefusal::Cut
+    }
+
+    fn substitute_reply(&self, reply: Vec<u8>) {
+        let substitution = connect_reply::connect_reply_substitution(self.socket.ns(), self.socket.id, reply);
+        self.transport.substitute_outbound_packet(substitution);
+    }
+}
+
+impl Sessions {
+    /// Sets the reply of an admitted client, and its first offset.
+    pub fn prepare_connect_reply(&self, connect: &Connect, attached: &AttachedSeat, reply: &ConnectReply) {
+        let AttachedSeat { seat, received_up_to, transport_loss, .. } = attached;
+        if seat.wants_offsets() {
+            connect.transport.set_initial_offset(seat.ns.as_str(), &self.encoder.offset(*received_up_to));
+        }
+        match reply {
+            ConnectReply::WithPid(pid) => {
+                self.metrics.outcomes.count_admitted_client(transport_loss.is_some());
+                connect.set_reply(&seat.holder.sid, seat.wants_offsets().then_some(pid));
+            }
+            ConnectReply::Suppressed => connect.substitute_reply(Vec::new()),
+        }
+    }
+
+    /// Registers a socket under its sid. Fails if socketioxide has replaced the socket's namespace meanwhile.
+    pub fn name_socket(&self, connect: &Connect, sid: &Sid) -> Result<(), TransientFailure> {
+        match self.hub.name(&connect.socket, sid, &connect.transport) {
+            true => Ok(()),
+            false => Err(TransientFailure("its namespace was replaced")),
+        }
+    }
+
+    /// Makes the writer of a connected socket. `None` if its namespace is gone.
+    pub fn open_sink(&self, socket: SocketRef) -> Option<SocketSink> {
+        let transport = service::transport_of_socket(&socket)?;
+        Some(SocketSink::new(&self.hub, socket, transport)?.with_limit(self.limits.queue_bytes_max))
+    }
+}
+
+/// The connect middleware of every served namespace.
+pub(super) async fn run_connect_middleware(
+    owner: &impl Admission,
+    socket: SocketRef,
+    auth: Option<Box<RawValue>>,
+    pattern: Option<&DynamicNamespaces<PeerAdapter>>,
+) -> Result<(), ConnectRefusal> {
+    let transport = service::transport_of_socket(&socket).ok_or(ConnectRefusal::Cut)?;
+    let connect = Connect { socket, transport, pattern };
+    let result = match InheritedSeats::take(&connect.socket) {
+        Some(seat) => continue_inherited_seat(owner, &connect, seat).await,
+        None => owner.admit(&connect, auth).await,
+    };
+    if let Some(pattern) = pattern
+        && result.is_err()
+    {
+        pattern.remove_if_uncounted(connect.socket.ns());
+    }
+    if let Err(ConnectRefusal::Cut) = result {
+        connect.transport.cut();
+    }
+    result
+}
+
+async fn continue_inherited_seat(
+    owner: &impl Admission,
+    connect: &Connect<'_>,
+    seat: PendingInheritedSeat,
+) -> Result<(), ConnectRefusal> {
+    seat.barrier.wait().await;
+    // The pattern has to count this client, because it removes a namespace without clients when it refuses another one.
+    let result = match connect.count_namespace() {
+        Ok(()) => owner.admit_inherited(connect, seat.record, seat.played).await,
+        Err(failure) => Err(failure),
+    };
+    let Err(TransientFailure(why)) = result else { return Ok(()) };
+    tracing::info!(
+        peer = %connect.transport.client_address(),
+        "the connection of a client is closed, and the client reconnects, because it could not be kept in the upgrade: {why}"
+    );
+    Err(ConnectRefusal::Cut)
+}

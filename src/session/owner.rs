@@ -1,0 +1,68 @@
+//! The part that the owner of a namespace has in a drain and in an upgrade in place.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use tokio::time::Instant;
+
+use super::{clients::Client, inherited_seats::SeatRecord, seat::Seat};
+use crate::{client::Transport, socketio::SocketRef};
+
+/// The chat with the application's Rust handlers, or the workers.
+pub trait Owner: Send + Sync {
+    fn serves(&self, ns: &str) -> bool;
+
+    /// True if code of the application handles events, which may take long.
+    fn runs_application(&self) -> bool;
+
+    /// Waits until the events that a client has sent are handled, or until the deadline. The transport is closed afterwards.
+    fn finish_events<'a>(&'a self, transport: &'a Transport, deadline: Instant) -> BoxFuture<'a, ()>;
+
+    /// True if the sockets of this namespace can stay connected through an upgrade in place.
+    fn keeps_connections(&self, ns: &str) -> bool;
+
+    /// Describes a seat for the successor. `None` if its socket has ended meanwhile.
+    fn export_seat(&self, seat: &Seat) -> Option<SeatRecord>;
+
+    /// Forgets a socket that the successor inherits, so that the application does not learn of its end in this process.
+    fn clear_for_upgrade(&self, socket: &SocketRef);
+
+    /// True if this owner writes such records. The predecessor's settings may have given the namespace to another owner.
+    fn can_inherit(&self, record: &SeatRecord) -> bool;
+}
+
+/// All owners of a node. A namespace belongs to the first that serves it. Cheap to clone.
+#[derive(Clone)]
+pub struct Owners(Arc<[Arc<dyn Owner>]>);
+
+impl Owners {
+    pub fn new(owners: Vec<Arc<dyn Owner>>) -> Self {
+        Self(owners.into())
+    }
+
+    pub fn of(&self, ns: &str) -> Option<&dyn Owner> {
+        self.0.iter().map(Arc::as_ref).find(|owner| owner.serves(ns))
+    }
+
+    pub fn run_application(&self) -> bool {
+        self.0.iter().any(|owner| owner.runs_application())
+    }
+
+    /// Waits until each owner has handled the events of a client, or until the deadline.
+    pub async fn finish_events(&self, transport: &Transport, deadline: Instant) {
+        for owner in self.0.iter() {
+            owner.finish_events(transport, deadline).await;
+        }
+    }
+
+    /// True if a client is in a namespace, and can stay connected to all of its namespaces through an upgrade in place.
+    pub fn can_keep(&self, client: &Client) -> bool {
+        let is_kept = |ns: &str| self.of(ns).is_some_and(|owner| owner.keeps_connections(ns));
+        !client.seats.is_empty() && client.seats.iter().all(|seat| is_kept(seat.ns.as_str()))
+    }
+
+    /// True if each namespace of an inherited client still has the owner that it had in the predecessor.
+    pub fn can_inherit(&self, records: &[SeatRecord]) -> bool {
+        records.iter().all(|record| self.of(record.ns()).is_some_and(|owner| owner.can_inherit(record)))
+    }
+}

@@ -1,0 +1,206 @@
+//! One client in an upgrade in place: the predecessor pauses it, and detaches its connection from the process.
+
+use std::{
+    os::fd::{AsFd, AsRawFd},
+    time::Duration,
+};
+
+use http::request::Parts;
+use tokio::{
+    sync::OwnedSemaphorePermit,
+    time::{Instant, timeout},
+};
+
+use super::{
+    clients::{Client, Clients},
+    graceful_close,
+    inherited_seats::{PollingUpgradeRecord, SeatRecord, WebSocketUpgradeRecord},
+    owner::Owners,
+};
+use crate::{
+    client::{
+        Transport,
+        transport::connection::{Connection, DetachedConnection},
+    },
+    socketio::service::ClientPortService,
+};
+
+/// Timeout for clients that cannot be kept to receive everything that is due to them.
+pub const UNKEPT_CLIENT_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A client that may be kept.
+pub struct ClientKeptInUpgrade {
+    /// Its seats are read again when it is paused.
+    client: Client,
+    /// The client's WebSocket. `None` if it polls.
+    connection: Option<Connection>,
+    /// Permits that block further commands of the client.
+    command_permits: Vec<OwnedSemaphorePermit>,
+    pub is_paused: bool,
+    /// True if pausing the client timed out. False for a client that has left.
+    pub is_late: bool,
+}
+
+impl ClientKeptInUpgrade {
+    /// `None` if the client cannot be kept. `keeps_all_kinds` is true if proxied WebSockets and polling sessions can be.
+    pub fn new(owners: &Owners, client: &Client, keeps_all_kinds: bool) -> Option<Self> {
+        let transport = &client.transport;
+        let connection = transport.websocket();
+        let can_move = match &connection {
+            Some(websocket) => websocket.is_unencrypted() && (keeps_all_kinds || !transport.is_proxied()),
+            None => keeps_all_kinds && transport.polling_secret().is_some(),
+        };
+        let is_kept = can_move && owners.can_keep(client);
+        is_kept.then(|| Self {
+            client: client.clone(),
+            connection,
+            command_permits: Vec::new(),
+            is_paused: false,
+            is_late: false,
+        })
+    }
+
+    pub fn transport(&self) -> &Transport {
+        &self.client.transport
+    }
+
+    /// Stops reading from the client after its last packet, and waits until its CONNECTs have their replies. The client
+    /// enters no further namespace after that.
+    pub async fn stop_reading(&mut self, within: Duration) {
+        // A client that polled may have got its WebSocket since it was sorted.
+        self.connection = self.transport().websocket();
+        let has_stopped = async {
+            match &self.connection {
+                Some(connection) => {
+                    connection.pause_reading();
+                    self.transport().wait_until(|| connection.is_paused()).await;
+                }
+                None => self.transport().pause_polling().await,
+            }
+            self.transport().wait_for_outbound_edits().await;
+        };
+        self.is_late = timeout(within, has_stopped).await.is_err();
+    }
+
+    /// Waits until the chat has handled and acked everything that the client has sent. A worker's acks reach the client through
+    /// the successor.
+    pub async fn pause(&mut self, clients: &Clients, owners: &Owners, within: Duration) {
+        // The client may have entered another namespace since it was sorted.
+        self.client = clients.of(self.transport());
+        let Client { transport, seats } = &self.client;
+        let acked = async {
+            transport.wait_until(|| seats.iter().all(|seat| seat.is_idle())).await;
+            for seat in seats {
+                // The CONNECT of a late client may still wait for its worker, and all other clients would wait with it.
+                if !self.is_late {
+                    seat.wait_for_replay_end().await;
+                }
+                self.command_permits.push(seat.wait_until_commands_acked().await);
+            }
+        };
+        self.is_late |= timeout(within, acked).await.is_err();
+        // The client may have left a namespace whose seat is still in the list.
+        self.client.seats.retain(|seat| seat.is_live() && !seat.has_left_namespace());
+        self.is_paused = !self.is_late && !self.transport().is_closed() && owners.can_keep(&self.client);
+    }
+
+    /// Resumes reading from the client and running its commands.
+    pub fn resume(&self) {
+        match &self.connection {
+            Some(connection) => connection.resume_reading(),
+            None => self.transport().unpause_polling(),
+        }
+    }
+
+    /// Detaches the client from this process. `None` on a timeout.
+    pub async fn detach(
+        &self,
+        owners: &Owners,
+        service: &ClientPortService,
+        within: Duration,
+    ) -> Option<DetachedClient> {
+        // A client whose worker was lost in the pause is being closed.
+        if self.transport().app_work().is_closing() {
+            return None;
+        }
+        let (mut records, mut sockets) = (Vec::new(), Vec::new());
+        for seat in self.client.seats.iter().filter(|seat| !seat.is_disconnected()) {
+            let owner = owners.of(seat.ns.as_str())?;
+            records.push(owner.export_seat(seat)?);
+            sockets.push((owner, seat.socket()?));
+        }
+        let (_, any_socket) = sockets.first()?;
+        let detached =
+            timeout(within, self.detach_transport(any_socket.req_parts(), records, service)).await.ok()??;
+        for (owner, socket) in &sockets {
+            owner.clear_for_upgrade(socket);
+        }
+        Some(detached)
+    }
+
+    /// `request` has opened the transport.
+    async fn detach_transport(
+        &self,
+        request: &Parts,
+        records: Vec<SeatRecord>,
+        service: &ClientPortService,
+    ) -> Option<DetachedClient> {
+        let (seats, worker_sockets) = SeatRecord::split(records);
+        let text = |value: &http::HeaderValue| std::str::from_utf8(value.as_bytes()).ok().map(str::to_owned);
+        let headers = request.headers.iter().filter_map(|(name, value)| Some((name.to_string(), text(value)?)));
+        let (client, uri, headers) = (self.transport().client_address(), request.uri.to_string(), headers.collect());
+        let Some(connection) = &self.connection else {
+            self.transport().app_work().commits.wait_for_current_jobs().await;
+            let secret = self.transport().polling_secret()?;
+            let unpolled = service.take_unpolled_packets(self.transport())?;
+            let record = PollingUpgradeRecord { secret, client, unpolled, uri, headers, seats, worker_sockets };
+            return Some(DetachedClient::Polling(record));
+        };
+        let mut detached = self.flush_and_detach(connection).await?;
+        let record = WebSocketUpgradeRecord {
+            fd: detached.as_fd().as_raw_fd(),
+            peer: connection.peer(),
+            client,
+            unread: std::mem::take(&mut detached.unread),
+            uri,
+            headers,
+            seats,
+            worker_sockets,
+            relayed_as: self.transport().proxied_session_id(),
+        };
+        Some(DetachedClient::WebSocket(detached, record))
+    }
+
+    /// Waits until everything that was written has left this process, and detaches the connection.
+    async fn flush_and_detach(&self, connection: &Connection) -> Option<DetachedConnection> {
+        self.client.wait_until_written().await.ok()?;
+        let mut moved = None;
+        let has_moved = || {
+            moved = connection.detach_from_process();
+            moved.is_some()
+        };
+        self.transport().wait_until(has_moved).await;
+        moved
+    }
+}
+
+/// A client that was detached from this process.
+pub enum DetachedClient {
+    WebSocket(DetachedConnection, WebSocketUpgradeRecord),
+    Polling(PollingUpgradeRecord),
+}
+
+/// Closes the transport of a client that cannot be kept, after its handlers or at `deadline`. Does not wait for the
+/// next poll of a polling client: that would reach only the successor, which responds that the client must open a new
+/// session.
+pub async fn close_unkept_client(owners: &Owners, client: Client, step_timeout: Duration, deadline: Instant) {
+    let transport = client.transport.clone();
+    owners.finish_events(&transport, deadline).await;
+    if transport.is_websocket() {
+        _ = timeout(UNKEPT_CLIENT_CLOSE_TIMEOUT, graceful_close::flush_and_close_transport(client)).await;
+        transport.cut();
+    } else {
+        let _permits = graceful_close::send_drain_notice(&client, step_timeout.min(UNKEPT_CLIENT_CLOSE_TIMEOUT)).await;
+        transport.cut();
+    }
+}

@@ -1,0 +1,57 @@
+//! Gives sockets their seats, and writes to them.
+
+use std::{sync::Arc, time::Duration};
+
+use moim_raft::command::{Namespace, Position, SessionEpoch, User};
+
+use super::{Router, sockets::FIRST_GENERATION};
+use crate::{
+    session::seat::{Seat, SeatGone, SeatPolicy, SeatWriteOutcome},
+    workers::message::SocketId,
+};
+
+const SEAT_POLICY: SeatPolicy = SeatPolicy {
+    // Socket.IO has no limit for what a program emits while a client connects, and the client cannot read any of it yet.
+    waiting_bytes_max: 32 << 20,
+    // Socket.IO sends an excluded socket nothing, and its `onAny` listener sees each `moim:offset`. So these events are rare, yet
+    // frequent enough that skipped broadcasts use up little of `replay.limit`.
+    skipped_broadcasts_max: 256,
+};
+
+impl Router {
+    pub fn seat_of(&self, id: SocketId) -> Option<&Arc<Seat>> {
+        self.tables.sockets.get(id)?.seat.as_ref()
+    }
+
+    /// Gives a socket a seat for its current sid and generation. The packets in its earlier seat are dropped.
+    pub(super) fn replace_seat(&mut self, id: SocketId, seam: Position, gap: Option<Duration>) {
+        let Some(seat) = self.new_seat(id, seam, gap) else { return };
+        let Some(socket) = self.tables.sockets.get_mut(id) else { return };
+        self.node.clients().add(&seat);
+        if let Some(earlier) = socket.seat.replace(seat) {
+            earlier.vacate();
+            self.node.clients().remove(&earlier);
+        }
+    }
+
+    fn new_seat(&self, id: SocketId, seam: Position, gap: Option<Duration>) -> Option<Arc<Seat>> {
+        let socket = self.tables.sockets.get(id)?;
+        let epoch = SessionEpoch { sid: socket.sid.clone(), generation: socket.generation.unwrap_or(FIRST_GENERATION) };
+        // Only the worker knows who the client is. So the user is named after the sid, as in the log.
+        let (ns, user) = (Namespace::new(&socket.ns)?, User::new(socket.sid.as_str())?);
+        let mut seat = Seat::new(epoch, ns, user, seam, Vec::new(), self.node.seat_bounds()).with_policy(SEAT_POLICY);
+        seat.gap = gap;
+        seat.set_wants_offsets(socket.generation.is_some());
+        seat.add_skipped_broadcasts(socket.skipped);
+        seat.set_transport(self.transport_of(socket.client)?);
+        Some(Arc::new(seat))
+    }
+
+    /// Writes to the seat of a socket. A seat that cannot accept a packet cuts its transport, which ends the socket.
+    pub(super) fn write(&mut self, id: SocketId, write: impl FnOnce(&Seat) -> Result<SeatWriteOutcome, SeatGone>) {
+        let Some(seat) = self.seat_of(id) else { return };
+        if write(seat) == Ok(SeatWriteOutcome::HalfFull) {
+            self.half_full.push(seat.clone());
+        }
+    }
+}
