@@ -412,3 +412,20 @@ impl Seat {
         self.transport.lock().clone()
     }
 }
+
+#[cfg(test)]
+impl Seat {
+    /// Takes the packets that wait for the socket, as the client would get them.
+    pub(crate) fn take_waiting_packets(&self) -> Vec<String> {
+        let SeatStage::Waiting { queue, .. } = &mut *self.stage.lock() else { return Vec::new() };
+        let describe = |packet| match packet {
+            SeatPacket::Event(event) => self.choose_event_encoding(&event).json().to_owned(),
+            SeatPacket::Unlogged(event, PacketType::Event(None)) | SeatPacket::Offset(event) => event.json().to_owned(),
+            SeatPacket::Unlogged(event, PacketType::Event(Some(id))) => format!("{} id={id}", event.json()),
+            SeatPacket::Unlogged(ack, PacketType::Ack(id)) => format!("ack {} id={id}", ack.json()),
+            SeatPacket::Ack(_, body) => format!("ack [{body}]"),
+            SeatPacket::Disconnect => "DISCONNECT".to_owned(),
+        };
+        queue.drain(..).map(describe).collect()
+    }
+}

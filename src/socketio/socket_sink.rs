@@ -81,6 +81,11 @@ impl EncodedEvent {
         recovery_offset::append_null_argument(&self.0).map(|json| Self(json.into(), self.1.clone()))
     }
 
+    #[cfg(test)]
+    pub(crate) fn json(&self) -> &str {
+        &self.0
+    }
+
     /// Size of the event on a WebSocket in this namespace.
     pub fn wire_bytes(&self, ns: &str) -> usize {
         predict_event_wire_size(ns, &self.0, self.1.as_deref())

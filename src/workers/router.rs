@@ -1,4 +1,5 @@
 //! The router: the links, clients and sockets of this node, behind one lock. None of its functions waits.
+//! The golden scripts in `tests/router` show what it does.
 //!
 //! | file | purpose |
 //! | --- | --- |
@@ -21,6 +22,8 @@ mod seats;
 mod selections;
 mod server_events;
 mod sockets;
+#[cfg(test)]
+mod tests;
 mod upgrade;
 
 use std::{

@@ -1,0 +1,306 @@
+//! Runs the golden scripts in `tests/router`. Each command prints what the workers and the clients get.
+//!
+//! | command | effect |
+//! | --- | --- |
+//! | `link WORKER [FIELD=JSON…]`, `unlink WORKER` | a worker connects with this `hello`; its connection ends |
+//! | `worker WORKER TYPE [PAYLOAD] [FIELD=JSON…]` | a worker sends a message |
+//! | `propose WORKER TYPE [PAYLOAD] [FIELD=JSON…]` | a worker proposes its next operation. `open` takes the last `connect` |
+//! | `commit` | applies and plays the proposed commands |
+//! | `connect CLIENT` | a new connection sends its CONNECT. Its sid is made from its name |
+//! | `resume CLIENT SESSION` | a new connection proposes to resume the session of the client `SESSION` |
+//! | `verdict CLIENT`, `renew CLIENT` | the CONNECT goes to the worker; it continues as a new socket, because its replay is refused |
+//! | `event CLIENT PAYLOAD [ID]`, `ack CLIENT PAYLOAD ID` | a client sends a packet |
+//! | `leave CLIENT`, `lose CLIENT` | a client sends DISCONNECT; its transport fails |
+//! | `drain CLIENT` | the node waits for the client's events |
+//! | `pause`, `upgrade [CLIENT…]` | pauses the links; prints the tables, and passes them and these clients to a new router |
+//! | `snapshot` | a snapshot replaces the state |
+//! | `expire`, `backlog BYTES` | `workers.timeout` passes; sets `workers.backlog` |
+//! | `status` | prints the counts that are not zero |
+
+mod script_node;
+
+use std::{error::Error, fs, mem, path::Path};
+
+use futures_util::FutureExt;
+use goldenscript::Command as ScriptCommand;
+use moim_raft::command::{Command, Namespace, Reply};
+use serde_json::{Map, Value, json};
+
+use self::script_node::ScriptNode;
+use super::*;
+use crate::{
+    client::{Transport, Transports},
+    workers::{
+        frame::{Payload, read_frame},
+        message::EndReason,
+        recovery::pid_hash,
+        socket_table::Verdict,
+    },
+};
+
+type ScriptResult<T = ()> = Result<T, Box<dyn Error>>;
+
+struct RouterRunner {
+    node: Arc<ScriptNode>,
+    router: Router,
+    transports: Transports,
+    clients: BTreeMap<String, ScriptClient>,
+    /// Last sequence number of each worker.
+    sequences: BTreeMap<WorkerId, u64>,
+    /// The field `session` of the last `connect`.
+    last_session: String,
+    output: Vec<String>,
+}
+
+struct ScriptClient {
+    transport: Transport,
+    socket: SocketId,
+    verdict: Option<oneshot::Receiver<Verdict>>,
+    /// Set once the worker has accepted the client.
+    seat: Option<Arc<Seat>>,
+    drained: Option<oneshot::Receiver<()>>,
+}
+
+fn new_router(node: &Arc<ScriptNode>) -> Router {
+    let namespaces = WorkerNamespaces { entries: vec!["/".to_owned()], hub: Default::default() };
+    let mut router = Router::new(node.clone(), &FullConfig::default(), namespaces, Arc::default());
+    router.tables.last_ack = 0;
+    router
+}
+
+fn sid_of(client: &str) -> Sid {
+    Sid::parse(&format!("{client:_<16}")).expect("a short name")
+}
+
+/// The named arguments of a command as an object. A value that is not JSON is a text.
+fn fields_of(command: &ScriptCommand) -> Value {
+    let named = command.args.iter().filter_map(|arg| Some((arg.key.clone()?, &arg.value)));
+    named.map(|(key, value)| (key, serde_json::from_str(value).unwrap_or_else(|_| json!(value)))).collect()
+}
+
+/// Writes the fields that are set as ` name=value`.
+fn format_fields(mut object: Value) -> String {
+    object.sort_all_objects();
+    let unset = [json!(null), json!(false), json!(0), json!([]), json!({}), json!("")];
+    let fields = object.as_object().into_iter().flatten().filter(|(_, value)| !unset.contains(value));
+    fields.map(|(name, value)| format!(" {name}={value}")).collect()
+}
+
+impl RouterRunner {
+    fn new() -> Self {
+        let node = Arc::new(ScriptNode::start());
+        Self {
+            router: new_router(&node),
+            node,
+            transports: Transports::default(),
+            clients: BTreeMap::new(),
+            sequences: BTreeMap::new(),
+            last_session: String::new(),
+            output: Vec::new(),
+        }
+    }
+
+    fn run_worker_command(&mut self, name: &str, worker: WorkerId, args: &[&str], mut fields: Value) -> ScriptResult {
+        let payload = Payload::from(args.get(1).copied().unwrap_or_default().to_owned());
+        fields["type"] = json!(args.first());
+        match name {
+            "link" => {
+                fields["worker"] = json!(worker);
+                match self.router.open_link(serde_json::from_value(fields)?, 0) {
+                    Ok(_) => {}
+                    Err(LinkRefusal::Pausing) => self.output.push(format!("worker {worker} has to retry")),
+                    Err(LinkRefusal::OtherProgram(_)) => {
+                        self.output.push(format!("worker {worker} runs another program"))
+                    }
+                }
+            }
+            "unlink" => self.router.close_link(worker, "it was killed"),
+            "propose" => {
+                let sequence = self.sequences.entry(worker).or_default();
+                *sequence += 1;
+                let message = json!({ "type": "propose", "sequence": sequence, "confirmed": 0, "operation": fields });
+                let payload = if args == ["open"] { self.last_session.clone().into() } else { payload };
+                self.router.receive(worker, serde_json::from_value(message)?, payload);
+            }
+            _ => self.router.receive(worker, serde_json::from_value(fields)?, payload),
+        }
+        Ok(())
+    }
+
+    fn run_client_command(&mut self, command: &str, name: &str, args: &[&str]) -> ScriptResult {
+        let (client, router) = (self.clients.get_mut(name).ok_or("no such client")?, &mut self.router);
+        let payload = Payload::from(args.first().copied().unwrap_or_default().to_owned());
+        let id = args.get(1).map(|id| id.parse()).transpose()?;
+        match command {
+            "verdict" => client.verdict = router.request_verdict(client.socket, String::new(), pid_hash(name)),
+            "renew" => router.continue_as_new_socket(client.socket, sid_of(name)),
+            "event" => router.receive_event(client.socket, id, &payload),
+            "ack" => router.receive_ack(client.socket, id.ok_or("no id")?, &payload),
+            "leave" => router.end_closed_socket(client.socket, EndReason::ClientDisconnect),
+            "lose" => router.end_closed_socket(client.socket, EndReason::PingTimeout),
+            "drain" => client.drained = router.request_drain(router.client_of(&client.transport).ok_or("it has left")?),
+            _ => return Err("unknown command".into()),
+        }
+        Ok(())
+    }
+
+    fn connect(&mut self, name: &str) -> SocketId {
+        let (transport, ns) = (self.transports.open_for_test(), Namespace::new("/").expect("a name"));
+        let socket = self.router.add_socket(&ns, sid_of(name), &transport, |_| String::new());
+        self.clients
+            .insert(name.to_owned(), ScriptClient { transport, socket, verdict: None, seat: None, drained: None });
+        socket
+    }
+
+    fn resume(&mut self, name: &str, earlier: &str) -> ScriptResult {
+        let session = self.node.state.lock().session(&sid_of(earlier)).ok_or("no such session")?;
+        let socket = self.connect(name);
+        self.router.await_session(socket, session.sid.clone());
+        self.node.propose(Command::Resume {
+            read: session.epoch(),
+            ns: session.ns,
+            user: session.user,
+            pid: session.pid,
+        });
+        Ok(())
+    }
+
+    fn commit(&mut self) {
+        let commands = mem::take(&mut *self.node.proposed.lock());
+        for command in commands {
+            let debug = match &command {
+                Command::Worker(command) => format!("{:?}", command.operation),
+                command => format!("{command:?}"),
+            };
+            let name: String = debug.chars().take_while(char::is_ascii_alphabetic).collect();
+            let applied = self.node.apply(command);
+            let refusal =
+                if let Reply::Refused(why) = &applied.reply { format!(", refused: {why:?}") } else { String::new() };
+            self.output.push(format!("log {}: {name}{refusal}", applied.position));
+            for effect in &applied.effects {
+                self.router.play(applied.position, effect);
+            }
+        }
+    }
+
+    fn upgrade(&mut self, kept: &[&str]) -> ScriptResult {
+        for seat in self.node.clients().all().iter().flat_map(|client| &client.seats) {
+            self.router.export_socket(seat).ok_or("a listed seat has no socket")?;
+            self.node.clients().remove(seat);
+        }
+        let tables = self.router.export_tables()?;
+        for (name, mut table) in serde_json::from_str::<BTreeMap<String, Value>>(tables.get())? {
+            table.sort_all_objects();
+            self.output.push(format!("{name}: {table}"));
+        }
+        self.router = new_router(&self.node);
+        self.router.import_tables(tables.get())?;
+        self.clients.retain(|name, _| kept.contains(&name.as_str()));
+        for client in self.clients.values_mut() {
+            client.seat = self.router.bind_inherited_socket(client.socket, &client.transport);
+        }
+        self.router.end_unkept_sockets();
+        Ok(())
+    }
+
+    fn print_status(&mut self) {
+        let status = self.router.status();
+        let mut counts = json!(status.totals);
+        counts["waiting"] = json!(status.waiting_clients);
+        counts["seats"] = json!(self.node.clients().seat_count());
+        counts["proposals"] = json!(self.node.proposed.lock().len());
+        self.output.push(format!("status:{}", format_fields(counts)));
+        self.output.extend(status.stops.iter().map(|stop| format!("stop:{}", format_fields(json!(stop)))));
+    }
+
+    /// Prints the messages for a worker, except for its heartbeats.
+    fn print_frames(&mut self, worker: WorkerId) -> ScriptResult {
+        let output = self.router.take_output(worker);
+        let mut frames = &output[..];
+        while !frames.is_empty() {
+            let (mut fields, payload) = read_frame::<Map<_, _>>(&mut frames).now_or_never().ok_or("half a frame")??;
+            let Some(Value::String(kind)) = fields.remove("type") else { return Err("no type".into()) };
+            if let Some(Value::String(session)) = fields.remove("session") {
+                self.last_session = session;
+            }
+            fields.retain(|name, _| kind != "welcome" || name == "resumed");
+            if kind != "status" {
+                self.output.push(format!("worker {worker} ◀ {kind}{} {}", format_fields(fields.into()), payload.json));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl ScriptClient {
+    /// Describes what has happened to this client since the last call.
+    fn take_news(&mut self) -> Vec<String> {
+        let mut news = Vec::new();
+        match take_if_ready(&mut self.verdict) {
+            Some(Ok(Verdict::Accept(seat))) => {
+                news.push(format!("◀ CONNECT {}", seat.holder.sid));
+                self.seat = Some(seat);
+            }
+            Some(Ok(Verdict::Refuse(error))) => news.push(format!("◀ CONNECT_ERROR {error}")),
+            Some(Ok(Verdict::RefuseTransport) | Err(_)) => news.push("has to retry".to_owned()),
+            None => {}
+        }
+        news.extend(self.seat.iter().flat_map(|seat| seat.take_waiting_packets()).map(|packet| format!("◀ {packet}")));
+        if take_if_ready(&mut self.drained).is_some() {
+            news.push("is drained".to_owned());
+        }
+        if self.transport.is_closed() {
+            news.push(if self.transport.app_work().is_closing() { "is closed" } else { "is cut" }.to_owned());
+        }
+        news
+    }
+}
+
+fn take_if_ready<F: Future + Unpin>(future: &mut Option<F>) -> Option<F::Output> {
+    let output = future.as_mut()?.now_or_never()?;
+    *future = None;
+    Some(output)
+}
+
+impl goldenscript::Runner for RouterRunner {
+    fn run(&mut self, command: &ScriptCommand) -> ScriptResult<String> {
+        let args: Vec<_> = command.args.iter().filter(|arg| arg.key.is_none()).map(|arg| arg.value.as_str()).collect();
+        match (command.name.as_str(), &args[..]) {
+            (name @ ("link" | "unlink" | "worker" | "propose"), [worker, args @ ..]) => {
+                self.run_worker_command(name, worker.parse()?, args, fields_of(command))?
+            }
+            ("connect", [client]) => _ = self.connect(client),
+            ("resume", [client, earlier]) => self.resume(client, earlier)?,
+            ("commit", []) => self.commit(),
+            ("pause", []) => self.router.pause_links(),
+            ("upgrade", kept) => self.upgrade(kept)?,
+            ("snapshot", []) => self.router.skip_to_snapshot(),
+            ("expire", []) => {
+                self.router.settings.timeout = Duration::ZERO;
+                self.router.expire_waiting_clients();
+            }
+            ("backlog", [bytes]) => self.router.settings.backlog = bytes.parse()?,
+            ("status", []) => self.print_status(),
+            (name, [client, args @ ..]) => self.run_client_command(name, client, args)?,
+            _ => return Err("unknown command".into()),
+        }
+        for worker in Vec::from_iter(self.router.tables.links.keys().copied()) {
+            self.print_frames(worker)?;
+        }
+        for (name, client) in &mut self.clients {
+            self.output.extend(client.take_news().iter().map(|news| format!("{name} {news}")));
+        }
+        self.clients.retain(|_, client| !client.transport.is_closed());
+        Ok(self.output.drain(..).map(|line| format!("{}\n", line.trim_end())).collect())
+    }
+}
+
+#[test]
+fn golden_scripts() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/router");
+    let scripts: Vec<_> = fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
+    assert!(!scripts.is_empty());
+    for script in scripts {
+        goldenscript::run(&mut RouterRunner::new(), &script).unwrap_or_else(|e| panic!("{}: {e}", script.display()));
+    }
+}
