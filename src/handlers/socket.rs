@@ -135,7 +135,9 @@ impl SocketRef {
             true => self.socket.join(rooms.clone()),
             false => self.socket.leave(rooms.clone()),
         }
-        saved.inspect(|saved| saved.save_room_change(&rooms, joins));
+        if let Some(saved) = saved {
+            saved.save_room_change(&rooms, joins);
+        }
     }
 
     /// Emits an event to the socket, and returns its ack. A planned stop of the node waits for the ack.

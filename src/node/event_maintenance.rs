@@ -15,6 +15,17 @@ const BACKFILL_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Interval at which a node that lacks events looks for nodes that have returned.
 const PEER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Outcome of the requests to one node.
+#[derive(PartialEq)]
+enum Backfill {
+    /// This node has all events that there are.
+    Complete,
+    /// The other node lacks older events itself.
+    PeerIncomplete,
+    /// The other node has to be asked again.
+    Retry,
+}
+
 impl Node {
     /// Runs each backfill and erasure that is due. Never returns.
     pub(crate) async fn maintain_events(&self) {
@@ -34,7 +45,11 @@ impl Node {
             if compacted > events.erased_position() {
                 self.store.erase_deleted_events(compacted).await;
             }
-            due.filter(|_| is_done).inspect(|due| events.complete_backfill(*due));
+            if let Some(due) = due
+                && is_done
+            {
+                events.complete_backfill(due);
+            }
             tokio::select! {
                 _ = backfill.changed() => {}
                 _ = compaction.changed() => {}
@@ -55,23 +70,24 @@ impl Node {
         for (node, _) in self.live_peers() {
             responses.push(self.backfill_from(node, scope).await);
         }
-        responses.contains(&Some(true)) || !responses.contains(&None)
+        responses.contains(&Backfill::Complete) || !responses.contains(&Backfill::Retry)
     }
 
-    /// Adds all older events of one node. Returns whether that node had all there are, or `None` if it has to be asked again.
-    async fn backfill_from(&self, node: NodeId, scope: EventScope) -> Option<bool> {
+    /// Adds all older events of one node.
+    async fn backfill_from(&self, node: NodeId, scope: EventScope) -> Backfill {
         while let Some(upto) = self.store.events().missing_up_to(scope) {
             let request = PeerRequest::Events { scope, upto };
-            let page = match peer::send_peer_request(&self.store, node, &request, BACKFILL_PAGE_TIMEOUT).await? {
-                PeerResponse::Events(page) => page?,
+            let page = match peer::send_peer_request(&self.store, node, &request, BACKFILL_PAGE_TIMEOUT).await {
+                Some(PeerResponse::Events(Some(page))) => page,
+                Some(PeerResponse::Events(None)) | None => return Backfill::Retry,
                 // The node runs an earlier version.
-                _ => return Some(false),
+                Some(_) => return Backfill::PeerIncomplete,
             };
             let is_backfilled = page.is_backfilled;
             if !self.store.events().prepend(scope, page) {
-                return Some(is_backfilled);
+                return if is_backfilled { Backfill::Complete } else { Backfill::PeerIncomplete };
             }
         }
-        Some(true)
+        Backfill::Complete
     }
 }

@@ -185,7 +185,11 @@ impl InPlaceUpgradeState {
     }
 
     fn count_client_as_left(&self) {
-        self.outcome.send_modify(|outcome| outcome.iter_mut().for_each(|outcome| outcome.leaving -= 1));
+        self.outcome.send_modify(|outcome| {
+            if let Some(outcome) = outcome {
+                outcome.leaving -= 1;
+            }
+        });
     }
 
     /// Waits until all inherited clients are served.

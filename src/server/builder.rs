@@ -152,7 +152,9 @@ impl Builder {
         // A node on port 0 is not upgraded in place: the successor would get another port, which nobody knows.
         let program = upgrade.program.clone().filter(|_| config.admin.port() != 0 && config.peer.port() != 0);
         (config.admin, config.peer) = (admin.local_addr()?, peer.local_addr()?);
-        upgrade.inheritance.iter().for_each(|inheritance| inheritance.close_listener());
+        if let Some(inheritance) = &upgrade.inheritance {
+            inheritance.close_listener();
+        }
         let upgrade = upgrade.into();
         Ok(Server { config, defaults, handlers, loaded, client, admin, peer, shutdown: None, program, upgrade })
     }

@@ -235,7 +235,9 @@ impl PeerAdapter {
             PacketType::Ack(id) => Packet::ack(self.local.path().clone(), data, id),
             PacketType::Event(id) => {
                 let mut packet = self.event_packet(data);
-                id.inspect(|id| packet.inner.set_ack_id(*id));
+                if let Some(id) = id {
+                    packet.inner.set_ack_id(id);
+                }
                 packet
             }
         };

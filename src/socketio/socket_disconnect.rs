@@ -26,7 +26,9 @@ pub use crate::aliases::socketio_lifetimes::*;
 
 /// Disconnects a socket permanently. Use this function instead of socketioxide's, so that [`corrected_disconnect_reason`] is correct.
 pub fn disconnect_permanently<A: Adapter>(socket: SocketRef<A>) -> Result<(), SocketError> {
-    SocketStateSaver::of(&socket).inspect(|saved| saved.mark_disconnected());
+    if let Some(saved) = SocketStateSaver::of(&socket) {
+        saved.mark_disconnected();
+    }
     socket.disconnect()
 }
 

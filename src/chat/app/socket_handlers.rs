@@ -268,7 +268,9 @@ impl SocketHandlers {
         let lifetime = registered.lifetime.clone();
         let _others = (registered.connect != ConnectHandlerProgress::Suspended).then(|| registered.take_all());
         drop(registered);
-        SocketStateSaver::of(&socket).inspect(|saved| saved.stop_saving());
+        if let Some(saved) = SocketStateSaver::of(&socket) {
+            saved.stop_saving();
+        }
         for handler in due {
             match handler(&socket, reason) {
                 Ok(run) => start_handler_eagerly(run, (lifetime.clone(), self.chat.hub.work().begin())),

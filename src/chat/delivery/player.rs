@@ -109,7 +109,9 @@ pub async fn play(
             Some(Play::Installed) => {
                 tracing::warn!("a snapshot replaced this node's state. All clients are disconnected, and recover");
                 seats.evict_all();
-                observers.consumer.iter().for_each(|it| it.skip_to_snapshot());
+                if let Some(consumer) = &observers.consumer {
+                    consumer.skip_to_snapshot();
+                }
             }
             None => break,
         }

@@ -56,7 +56,9 @@ impl AppUpgradeState {
             *config = read_predecessor_settings(settings)?;
         }
         let mut program = UpgradableProgram::of_this_process().ok();
-        program.iter_mut().for_each(|program| program.is_app = true);
+        if let Some(program) = &mut program {
+            program.is_app = true;
+        }
         SERVERS_IN_PROCESS.fetch_add(1, Relaxed);
         Ok(Self { program, inheritance, is_check: flags == format!("{} {TAKE_OVER_CHECK_FLAG}", parent_id()) })
     }

@@ -139,7 +139,13 @@ pub(super) async fn serve_with_connection_slot<F: Future<Output = io::Result<()>
     serve: impl FnOnce(OwnedSemaphorePermit, AddressSlot) -> F + Send + 'static,
 ) {
     let serve = Box::new(|slot, permit| {
-        serve(slot, permit).map(|served| _ = served.inspect_err(|e| log_dropped_connection(e))).boxed()
+        serve(slot, permit)
+            .map(|served| {
+                if let Err(error) = served {
+                    log_dropped_connection(&error);
+                }
+            })
+            .boxed()
     });
     // An error means that the node stops.
     _ = serving.send(InheritedConnection { client: client.ip(), serve }).await;

@@ -253,7 +253,9 @@ impl Drop for NodePausedForUpgrade<'_> {
             return;
         }
         self.node.chat.growth.set_log_rate_suspended(false);
-        self.node.chat.hooks.iter().for_each(|hooks| hooks.set_cutoff(None));
+        if let Some(hooks) = &self.node.chat.hooks {
+            hooks.set_cutoff(None);
+        }
         self.clients.iter().for_each(|client| client.resume());
         self.node.upgrade.accept_switch.send_replace(true);
         let Node { store, health, .. } = self.node;

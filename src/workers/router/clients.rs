@@ -211,7 +211,9 @@ impl Router {
     pub(super) fn flush_inboxes(&mut self) {
         let mut ids = Vec::from_iter(self.tables.backlogged.iter().copied());
         ids.sort_by_cached_key(|id| self.tables.clients.get(id).map(|client| client.inbox_bytes));
-        ids.into_iter().for_each(|id| self.flush_inbox(id));
+        for id in ids {
+            self.flush_inbox(id);
+        }
     }
 
     pub(super) fn flush_inbox(&mut self, id: ClientId) {
@@ -292,7 +294,9 @@ impl Router {
     }
 
     fn end_sockets_of(&mut self, id: ClientId, reason: EndReason) {
-        self.sockets_of(id).into_iter().for_each(|socket| self.end_socket(socket, reason));
+        for socket in self.sockets_of(id) {
+            self.end_socket(socket, reason);
+        }
     }
 
     /// Asks the client's worker to report when the events so far are handled. `None` if nothing has to be waited for.
@@ -331,7 +335,9 @@ impl Router {
 
     pub(super) fn report_transport_upgrades(&mut self) {
         let polling = self.tables.clients.iter().filter(|(_, client)| client.is_polling);
-        polling.map(|(id, _)| *id).collect::<Vec<_>>().into_iter().for_each(|id| self.report_transport_upgrade(id));
+        for id in polling.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.report_transport_upgrade(id);
+        }
     }
 
     pub(super) fn report_transport_upgrade(&mut self, id: ClientId) {

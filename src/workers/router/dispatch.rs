@@ -41,7 +41,11 @@ impl Router {
             Propose { sequence, confirmed, operation } => self.propose(worker, sequence, confirmed, operation, payload),
             Barrier { .. } => {}
             Ready(program) => self.mark_ready(worker, program),
-            Cors { id, decision } => _ = self.cors_checks.remove(&id).map(|waiting| waiting.send(decision)),
+            Cors { id, decision } => {
+                if let Some(waiting) = self.cors_checks.remove(&id) {
+                    _ = waiting.send(decision);
+                }
+            }
             Sync { id } => {
                 self.with_link(worker, |link| link.syncs.push(id));
                 self.respond_to_syncs();
@@ -52,8 +56,12 @@ impl Router {
             Refuse { socket, retry: false } => self.refuse_socket(socket, Verdict::Refuse(payload.json)),
             Describe { socket, handshake, data } => {
                 let Some(socket) = self.tables.sockets.get_mut(socket) else { return };
-                handshake.into_iter().for_each(|handshake| socket.handshake = handshake);
-                data.into_iter().for_each(|data| socket.data = data);
+                if let Some(handshake) = handshake {
+                    socket.handshake = handshake;
+                }
+                if let Some(data) = data {
+                    socket.data = data;
+                }
             }
             Rooms { socket, rooms, join } => self.tables.sockets.change_rooms(socket, &rooms, join),
             Emit { socket, id, volatile } => {
@@ -66,9 +74,13 @@ impl Router {
             Broadcast { to, id, volatile, offset } => {
                 let (sockets, event) =
                     (self.select(&to), encode(offset.then(|| self.node.encoder().offset(self.played))));
-                id.inspect(|id| self.with_link(worker, |link| link.respond(*id, &sockets.len())));
+                if let Some(id) = id {
+                    self.with_link(worker, |link| link.respond(id, &sockets.len()));
+                }
                 let ack = id.map(|id| AckRoute { worker, id, is_broadcast: true });
-                sockets.into_iter().for_each(|socket| self.emit(socket, &event, ack, volatile));
+                for socket in sockets {
+                    self.emit(socket, &event, ack, volatile);
+                }
             }
             FetchSockets { id, to } => {
                 let describe = |it: &Socket| json!({ "sid": it.sid, "rooms": it.rooms(), "handshake": it.handshake, "data": it.data });
@@ -87,7 +99,7 @@ impl Router {
                 self.disconnect_selected(Call { worker, number: call }, &to, close)
             }
             ServerEvent { ns, id, calls } => self.relay_server_event(worker, &ns, id, calls, &payload),
-            ServerAck { worker: sender, id } => self.relay_server_ack(worker, (sender, id), &payload),
+            ServerAck { worker: sender, id } => self.relay_server_ack(worker, sender, id, &payload),
 
             Stopping { id } => {
                 self.begin_stop(worker);
@@ -95,7 +107,9 @@ impl Router {
                 self.respond_to_syncs();
             }
             Hold { id, clients } => {
-                clients.into_iter().for_each(|client| self.hold_client(worker, client));
+                for client in clients {
+                    self.hold_client(worker, client);
+                }
                 self.with_link(worker, |link| {
                     link.is_releasing = true;
                     link.respond(id, &());
@@ -110,7 +124,11 @@ impl Router {
                 self.respond_to_syncs();
             }
             Stopped => self.with_link(worker, |link| link.hello.emit_only = true),
-            Drained { client } => _ = self.tables.clients.get_mut(&client).and_then(|client| client.drains.pop_front()),
+            Drained { client } => {
+                if let Some(client) = self.tables.clients.get_mut(&client) {
+                    client.drains.pop_front();
+                }
+            }
             Paused => {
                 self.with_link(worker, |link| link.is_paused = true);
                 self.changed.notify_waiters();

@@ -166,7 +166,9 @@ impl Router {
         let is_releasing = self.tables.links.values().any(|link| link.is_releasing);
         // Only a ready worker gets clients. Two stopping ones would otherwise wait for each other.
         for link in self.tables.links.values_mut().filter(|link| !is_releasing || link.phase != WorkerPhase::Ready) {
-            mem::take(&mut link.syncs).into_iter().for_each(|id| link.respond(id, &()));
+            for id in mem::take(&mut link.syncs) {
+                link.respond(id, &());
+            }
         }
     }
 

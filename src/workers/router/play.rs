@@ -54,7 +54,9 @@ impl Router {
     pub fn skip_to_snapshot(&mut self) {
         self.unlinked_sequences.clear();
         self.close_links_where("a snapshot replaced this node's state", |_| true);
-        self.tables.sockets.ids_where(|_| true).into_iter().for_each(|id| self.cut_socket(id));
+        for id in self.tables.sockets.ids_where(|_| true) {
+            self.cut_socket(id);
+        }
     }
 
     /// Gives a socket this sid. It gets the session when the player reaches the command that attaches it.

@@ -61,7 +61,9 @@ impl Router {
     pub(super) fn disconnect_selected(&mut self, call: Call, to: &Selection, close: bool) {
         let ids = self.select(to);
         let handled = self.sockets_by_worker(call, &ids);
-        ids.into_iter().for_each(|id| self.disconnect(id, close));
+        for id in ids {
+            self.disconnect(id, close);
+        }
         for (worker, handled) in &handled {
             self.with_link(*worker, |link| link.send(&NodeMessage::DisconnectSockets { to, close, call, handled }));
         }

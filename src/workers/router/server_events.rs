@@ -33,22 +33,28 @@ impl Router {
             }
             count += 1;
         }
-        id.inspect(|id| self.with_link(sender, |link| link.respond(*id, &count)));
+        if let Some(id) = id {
+            self.with_link(sender, |link| link.respond(id, &count));
+        }
     }
 
-    pub(super) fn relay_server_ack(&mut self, receiver: WorkerId, event: (WorkerId, RequestId), payload: &Payload) {
+    pub(super) fn relay_server_ack(&mut self, receiver: WorkerId, sender: WorkerId, id: RequestId, payload: &Payload) {
         self.with_link(receiver, |link| {
-            link.owed_acks.iter().position(|owed| *owed == event).map(|index| link.owed_acks.remove(index));
+            if let Some(index) = link.owed_acks.iter().position(|owed| *owed == (sender, id)) {
+                link.owed_acks.remove(index);
+            }
         });
-        self.send_server_ack(event, payload);
+        self.send_server_ack(sender, id, payload);
     }
 
     /// Tells the senders that a worker which has left does not count, as Socket.IO's cluster adapter does.
     pub(super) fn cancel_server_acks(&mut self, closed: &Link) {
-        closed.owed_acks.iter().for_each(|event| self.send_server_ack(*event, &EMPTY_ACK.to_owned().into()));
+        for &(sender, id) in &closed.owed_acks {
+            self.send_server_ack(sender, id, &EMPTY_ACK.to_owned().into());
+        }
     }
 
-    fn send_server_ack(&mut self, (sender, id): (WorkerId, RequestId), payload: &Payload) {
+    fn send_server_ack(&mut self, sender: WorkerId, id: RequestId, payload: &Payload) {
         self.with_link(sender, |link| {
             // The package of a released version would pass an empty ack to its program as a response.
             if payload.json != EMPTY_ACK || link.hello.has(Feature::EmptyAcks) {

@@ -42,7 +42,8 @@ impl Seats {
     /// Plays an operator's removal of reactions. Each user in `remaining` also gets the emojis that it still has.
     pub(super) fn play_reaction_removal(
         &self,
-        (ns, room): (&Namespace, &Room),
+        ns: &Namespace,
+        room: &Room,
         at: Position,
         mut change: MessageChange,
         remaining: &BTreeMap<User, Vec<String>>,

@@ -37,7 +37,7 @@ impl Seats {
             Effect::Marked { position, mark } => self.play_read_mark(position, mark, fanout),
             Effect::Receipt { position, mark } => self.play_receipt(position, mark, fanout),
             Effect::ReactionsRemoved { ns, room, change, remaining } => {
-                self.play_reaction_removal((&ns, &room), position, *change, &remaining, fanout)
+                self.play_reaction_removal(&ns, &room, position, *change, &remaining, fanout)
             }
             Effect::User { ns, user, event } => {
                 let seats =

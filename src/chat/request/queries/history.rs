@@ -39,7 +39,7 @@ enum HistoryRange {
 
 impl HistoryRange {
     /// The number of messages to read: `limit`, or fewer if they are large.
-    fn page_size(self, state: &State, room: (&Namespace, &Room), limit: usize) -> usize {
+    fn page_size(self, state: &State, ns: &Namespace, room: &Room, limit: usize) -> usize {
         const END: Position = Position(u64::MAX);
         let starts: &[PageStart] = match self {
             _ if limit <= UNCHECKED_PAGE_SIZE_MAX => &[],
@@ -50,7 +50,7 @@ impl HistoryRange {
             // The page has the newest messages if some changes are no longer kept.
             Self::Since(since) => &[PageStart::After(since), PageStart::ChangedAfter(since), PageStart::Before(END)],
         };
-        starts.iter().fold(limit, |limit, start| state.page_size_within(room, *start, limit, PAGE_BYTES_MAX))
+        starts.iter().fold(limit, |limit, start| state.page_size_within((ns, room), *start, limit, PAGE_BYTES_MAX))
     }
 
     fn read(payload: &EventPayload) -> Result<Self, ChatRefusal> {
@@ -155,7 +155,7 @@ struct UnencodedPage {
 
 impl UnencodedPage {
     fn read(state: &State, Seat { ns, user, .. }: &Seat, room: &Room, range: HistoryRange, limit: usize) -> Self {
-        let limit = range.page_size(state, (ns, room), limit);
+        let limit = range.page_size(state, ns, room, limit);
         let (entries, page) = read_history_page(state, ns, room, range, limit);
         let messages =
             entries.into_iter().map(|entry| (state.reactions(ns, room, &entry, Some(user)), entry)).collect();
