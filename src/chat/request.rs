@@ -52,6 +52,8 @@ use crate::{
     auth::Rights, json, limits::limit_hits::ClientLimit, protocol::EventKind, session::seat::Seat, socketio::AckHandle,
 };
 
+const BINARY_DATA_MESSAGE: &str = "binary data is not taken, but any JSON is";
+
 /// Processes the events of one socket.
 pub(super) struct EventWorker {
     pub chat: Chat,
@@ -106,7 +108,7 @@ impl EventWorker {
         match kind.spec().ability {
             Some(ability) if !settings.can.contains(&ability) => Err(ChatRefusal::ability_disabled(ability)),
             _ if payload.is_too_deep() => Err(payload.bad_request(json::JSON_TOO_DEEP_MESSAGE)),
-            _ if is_binary => Err(payload.bad_request("binary data is not taken, but any JSON is")),
+            _ if is_binary => Err(payload.bad_request(BINARY_DATA_MESSAGE)),
             _ if !self.chat.store.cluster_supports(kind.spec().level) => Err(UNSUPPORTED_BY_CLUSTER),
             _ => self.check_right(kind, payload).await.map(|()| kind),
         }

@@ -8,7 +8,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{CallError, Handlers};
 use crate::{
     chat::Chat,
-    peer::{PeerRequest, PeerResponse},
+    peer::{PeerRequest, PeerResponse, live_peers},
     socketio::TargetNodes,
 };
 
@@ -58,13 +58,12 @@ impl<A: DeserializeOwned> Answers<A> {
                 format!("the data has {} bytes as JSON, and {SERVER_SIDE_EMIT_BYTES_MAX} can be sent", data.len());
             return Err(CallError::refused("too_large", why));
         }
-        let me = chat.store.node();
-        let nodes = chat.store.read(|state| state.nodes());
+        let nodes = live_peers(&chat.store);
         let request = PeerRequest::ServerSide { event: event.to_owned(), data };
         let responses = chat.hub.ask_within(TargetNodes::Everywhere, request, SERVER_SIDE_EMIT_TIMEOUT).await;
         let mut responses: BTreeMap<NodeId, PeerResponse> = responses.into_iter().collect();
         let mut all = Self { answers: Vec::new(), missing: Vec::new() };
-        for node in nodes.into_iter().filter(|node| node.live && node.id != me) {
+        for node in nodes {
             let name = node.info.name;
             match responses.remove(&node.id) {
                 Some(PeerResponse::Unknown) => {}

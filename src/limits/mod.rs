@@ -8,6 +8,7 @@
 //! | `limit_hits` | counts how often each limit on clients was reached |
 //! | `log_throttle` | keeps log lines about clients from filling the disk |
 //! | `outcomes` | counts the clients and events that are accepted and refused, by cause |
+//! | `prune_schedule` | decides when a table of rate meters is pruned |
 //! | `rate` | rate limits: an amount per second, and a burst |
 
 pub mod address_quota;
@@ -16,4 +17,5 @@ pub mod file_descriptors;
 pub mod limit_hits;
 pub mod log_throttle;
 pub mod outcomes;
+pub(crate) mod prune_schedule;
 pub(crate) mod rate;

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use moim_raft::{NodeId, command::Incarnation, events::EventScope};
+use moim_raft::{NodeId, events::EventScope};
 use tokio::time::sleep;
 
 use super::Node;
@@ -35,7 +35,8 @@ impl Node {
         // A node that was down during the backfill may return with older events, so it is repeated then.
         let mut asked = Vec::new();
         loop {
-            let (due, peers) = (*backfill.borrow_and_update(), self.live_peers());
+            let due = *backfill.borrow_and_update();
+            let peers: Vec<_> = peer::live_peers(&self.store).iter().map(|node| (node.id, node.incarnation)).collect();
             let is_done = due.is_none() && peers == asked
                 || self.backfill(EventScope::All).await && self.backfill(EventScope::Nodes).await;
             if is_done {
@@ -59,16 +60,11 @@ impl Node {
         }
     }
 
-    fn live_peers(&self) -> Vec<(NodeId, Incarnation)> {
-        let nodes = self.store.read(|state| state.nodes()).into_iter();
-        nodes.filter(|it| it.live && it.id != self.store.node()).map(|it| (it.id, it.incarnation)).collect()
-    }
-
     /// Requests older events from each live node. Returns true if all have responded, or one that has asked all others itself.
     async fn backfill(&self, scope: EventScope) -> bool {
         let mut responses = Vec::new();
-        for (node, _) in self.live_peers() {
-            responses.push(self.backfill_from(node, scope).await);
+        for node in peer::live_peers(&self.store) {
+            responses.push(self.backfill_from(node.id, scope).await);
         }
         responses.contains(&Backfill::Complete) || !responses.contains(&Backfill::Retry)
     }

@@ -9,7 +9,7 @@ mod message;
 use std::{fmt, time::Duration};
 
 use bytes::Bytes;
-use moim_raft::{NodeId, Store, codec};
+use moim_raft::{NodeId, Store, codec, state::Node};
 use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::{
@@ -36,6 +36,12 @@ impl fmt::Display for PeerSendError {
 }
 
 impl std::error::Error for PeerSendError {}
+
+/// The other nodes that the log counts as live.
+pub(crate) fn live_peers(store: &Store) -> Vec<Node> {
+    let nodes = store.read(|state| state.nodes());
+    nodes.into_iter().filter(|node| node.live && node.id != store.node()).collect()
+}
 
 /// Sends a request to another node. Returns `None` if no response came in time, or if this version cannot read it.
 pub async fn send_peer_request(

@@ -14,7 +14,9 @@ use tokio::sync::watch;
 use super::{BudgetRates, UserBudget};
 use crate::{
     client::address_limit::is_private_address,
-    limits::{address_quota::ip_to_quota_network, limit_hits::LimitHits, rate::RateLimit},
+    limits::{
+        address_quota::ip_to_quota_network, limit_hits::LimitHits, prune_schedule::PruneSchedule, rate::RateLimit,
+    },
 };
 
 /// Period in which a user may store its whole budget.
@@ -52,8 +54,7 @@ struct BudgetTable {
     budgets: HashMap<BudgetOwner, Arc<UserBudget>>,
     /// Guests that use the budget of their address, as long as they have a lease.
     guests: HashMap<User, Weak<GuestLease>>,
-    /// Number of entries at which the table is pruned next.
-    prune_at: usize,
+    pruning: PruneSchedule<PRUNE_THRESHOLD>,
 }
 
 /// Binds a guest to the budget of its address, until it is dropped.
@@ -98,7 +99,7 @@ impl UserBudgets {
     }
 
     fn of_owner(&self, table: &mut BudgetTable, owner: BudgetOwner) -> Arc<UserBudget> {
-        if table.len() >= table.prune_at.max(PRUNE_THRESHOLD) {
+        if table.pruning.is_due(table.len()) {
             table.prune(Instant::now());
         }
         let new =
@@ -115,7 +116,7 @@ impl BudgetTable {
     fn prune(&mut self, now: Instant) {
         self.guests.retain(|_, lease| lease.strong_count() > 0);
         self.budgets.retain(|_, budget| Arc::strong_count(budget) > 1 || !budget.is_replenished(now));
-        self.prune_at = 2 * self.len();
+        self.pruning.record_pruning(self.len());
     }
 }
 

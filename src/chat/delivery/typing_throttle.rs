@@ -10,7 +10,10 @@ use std::{
 
 use moim_raft::command::{Namespace, Room, User};
 
-use crate::limits::rate::{RateLimit, RateMeter};
+use crate::limits::{
+    prune_schedule::PruneSchedule,
+    rate::{RateLimit, RateMeter},
+};
 
 /// Rate of one user in a room. The burst allows for the jitter of a client that sends once a second.
 const USER_TYPING_RATE: RateLimit = RateLimit { per_second: 1, burst: 2 };
@@ -24,17 +27,16 @@ const TYPING_PRUNE_THRESHOLD: usize = 256;
 pub struct TypingThrottle {
     /// A key without a user is that of the whole room.
     meters: HashMap<(Namespace, Room, Option<User>), RateMeter>,
-    /// Number of meters at which the table is pruned next.
-    prune_at: usize,
+    pruning: PruneSchedule<TYPING_PRUNE_THRESHOLD>,
 }
 
 impl TypingThrottle {
     /// Counts an event, and returns true if it is within both rates. The user's is checked first, so that one user cannot
     /// use up the room's.
     pub fn admit(&mut self, ns: &Namespace, room: &Room, user: &User, now: Instant) -> bool {
-        if self.meters.len() >= self.prune_at {
+        if self.pruning.is_due(self.meters.len()) {
             self.meters.retain(|_, meter| !meter.is_replenished(now));
-            self.prune_at = TYPING_PRUNE_THRESHOLD.max(2 * self.meters.len());
+            self.pruning.record_pruning(self.meters.len());
         }
         let mut spend = |user, rate| {
             let meter = self.meters.entry((ns.clone(), room.clone(), user)).or_default();

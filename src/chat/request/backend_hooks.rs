@@ -17,7 +17,7 @@ use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 use super::{
-    EventWorker,
+    BINARY_DATA_MESSAGE, EventWorker,
     ack_body::AckEchoedFields,
     backend_payloads::{HookRequest, apply_changes},
     event_queue::ClientEvent,
@@ -168,11 +168,7 @@ impl EventWorker {
     pub(super) async fn forward_to_backend(&mut self, hooks: &EventHooks, name: &str, event: ClientEvent) {
         let result = async {
             if event.is_binary || json::is_nested_too_deep(&event.json) {
-                let why = if event.is_binary {
-                    "binary data is not taken, but any JSON is"
-                } else {
-                    json::JSON_TOO_DEEP_MESSAGE
-                };
+                let why = if event.is_binary { BINARY_DATA_MESSAGE } else { json::JSON_TOO_DEEP_MESSAGE };
                 return Err(ChatRefusal::invalid_request(why).into());
             }
             let body = self.read_state(|state| HookRequest::new(self, state, name))?.forward_json(&event.json);
@@ -182,9 +178,7 @@ impl EventWorker {
         match result.await {
             // The ack may be large, so it has the backpressure of a query.
             Ok(body) if event.ack.is_requested() => {
-                self.seat.wait_for_replay_end().await;
-                self.seat.wait_for_capacity().await;
-                let _permit = self.seat.wait_until_commands_acked().await;
+                let _permit = self.seat.prepare_large_ack().await;
                 _ = self.seat.write_large_ack(event.ack, &body);
             }
             result => self.send_hook_ack(name, event.ack, result).await,

@@ -45,10 +45,8 @@ impl EventWorker {
     /// Acks with a view of this node's state, after everything that the client sent before has been played. The ack may
     /// be large, so the state is read only when the client has received most of what was written to it (backpressure).
     pub(super) async fn ack_query(&self, kind: QueryKind, payload: &EventPayload<'_>, ack: AckHandle) {
-        // These waits come before the state is read, because the client's later events are deferred from then on.
-        self.seat.wait_for_replay_end().await;
-        self.seat.wait_for_capacity().await;
-        let permit = self.seat.wait_until_commands_acked().await;
+        // This wait comes before the state is read, because the client's later events are deferred from then on.
+        let permit = self.seat.prepare_large_ack().await;
         let reading = self.budget.begin_read().await;
         // The queue of a client that has gone may be long, and its user would have to pay for it.
         if self.seat.has_ended() || self.seat.is_transport_closed() {

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use serde_json::value::RawValue;
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::{LiveSeatSocket, Seat, SeatGone, SeatPacket, SeatStage, SeatWriteOutcome};
 use crate::{
@@ -104,8 +105,15 @@ impl Seat {
         self.write(SeatPacket::Ack(ack, body))
     }
 
-    /// Writes an ack that may be larger than the queue's limit. Call it after [`Seat::wait_for_replay_end`] and
-    /// [`Seat::wait_for_capacity`].
+    /// Waits until the client has received most of what was written to it (backpressure), and its commands are acked. Hold the
+    /// permit until [`Seat::write_large_ack`] has returned.
+    pub(crate) async fn prepare_large_ack(&self) -> OwnedSemaphorePermit {
+        self.wait_for_replay_end().await;
+        self.wait_for_capacity().await;
+        self.wait_until_commands_acked().await
+    }
+
+    /// Writes an ack that may be larger than the queue's limit. Call it after `prepare_large_ack`.
     pub fn write_large_ack(&self, ack: AckHandle, body: &RawValue) -> Result<(), SeatGone> {
         let mut stage = self.stage.lock();
         let written = match &mut *stage {

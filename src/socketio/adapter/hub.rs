@@ -188,9 +188,7 @@ impl Hub {
     /// The other nodes that the log counts as live.
     pub fn others(&self) -> Vec<NodeId> {
         let Some(store) = &self.0.store else { return Vec::new() };
-        let me = store.node();
-        let live = store.read(|state| state.nodes());
-        live.into_iter().filter(|node| node.live && node.id != me).map(|node| node.id).collect()
+        peer::live_peers(store).iter().map(|node| node.id).collect()
     }
 
     /// The node that holds a session, according to the replicated state.
