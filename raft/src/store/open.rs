@@ -1,58 +1,35 @@
 //! Opening a store: first its [files](NodeFiles), then Raft on them, then the tasks that live as long as the store.
 
-use std::sync::{Arc, OnceLock};
+mod node_tasks;
+
+use std::sync::Arc;
 
 use futures_util::{FutureExt, future::BoxFuture};
 use openraft::Raft;
-use parking_lot::Mutex;
 use tokio::{
     net::TcpListener,
     runtime::Handle,
-    sync::{mpsc, oneshot, watch},
+    sync::{mpsc, oneshot},
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    Feeds, Store, StoreConfig, StoreInner, compaction::CompactionState, node_files::NodeFiles, task_tracker::StoreTasks,
-};
+use super::{Feeds, Store, StoreConfig, node_files::NodeFiles, task_tracker::StoreTasks};
 use crate::{
     cluster::{
-        batch_sender::BatchSender,
-        clock::Clock,
-        divergence::DivergenceChecker,
-        election::Election,
-        formation::{AddressClaimMonitor, Formation, OwnClusterFacts},
-        leader_client::LeaderClient,
-        leadership::Leadership,
+        formation::AddressClaimMonitor,
         limits::LOST_CLUSTER_TIMEOUT,
-        log_retention::LogRetention,
-        members::{MembershipChangeState, MembershipManager},
-        peer_call_handler::PeerCallHandler,
-        progress::ProgressMonitor,
         raft_handle::{self, RaftHandle},
-        raft_request_filter::RaftRequestFilter,
-        rollback::{self, RollbackCheck},
-        timers::{ClusterTimers, LimitAgreement},
+        rollback,
     },
     command::ExplicitLimits,
-    disk::{
-        checkpoint::SledHealth,
-        identity::data_folder::wait_until_folder_unlocked,
-        log::Log,
-        snapshot::{self, Snapshots},
-    },
+    disk::{checkpoint::SledHealth, identity::data_folder::wait_until_folder_unlocked, log::Log, snapshot::Snapshots},
     error::{Error, Result},
     level::{Level, Levels},
     machine::{FEED_ENTRIES, Play, Replica, StateMachine},
-    net::{ClusterView, LeaderContact, LocalNode, PeerClientFactory, Peers, RaftConsensus, StoreAndAppRuntimes, serve},
+    net::{ClusterView, LeaderContact, LocalNode, PeerClientFactory, StoreAndAppRuntimes},
     propose::Proposals,
     raft::{NodeId, Peer},
 };
-
-/// Number of bus frames of other nodes that may wait for the layers above. Beyond that, the senders get backpressure.
-const QUEUED_BUS_FRAMES_MAX: usize = 64;
-/// Number of tunnels that may wait for the layers above. More are closed.
-const QUEUED_TUNNELS_MAX: usize = 1024;
 
 impl Store {
     /// Opens the data folder and starts the node. It serves its peers on `listener`, forms or finds its cluster,
@@ -161,211 +138,6 @@ impl StartedRaftParts {
             machine_dropped,
         })
     }
-
-    /// Starts all tasks of the node.
-    fn spawn_node_tasks(
-        self,
-        config: StoreConfig,
-        explicit: Option<ExplicitLimits>,
-        stored_claim: Option<String>,
-        listener: TcpListener,
-        tasks: StoreTasks,
-        plays: mpsc::Receiver<Play>,
-    ) -> (Store, Feeds) {
-        let Self {
-            local,
-            consensus,
-            leader_contact,
-            network,
-            replica,
-            proposals,
-            log,
-            snapshots,
-            health,
-            machine_dropped,
-        } = self;
-        let node = local.node();
-        let peers = Arc::new(Peers::new(local.clone()));
-        let leader = LeaderClient { consensus: consensus.clone(), peers: peers.clone() };
-        let clock = Arc::new(Clock::new(node, consensus.clone(), peers.clone(), replica.clone()));
-        let divergence = Arc::new(DivergenceChecker::new(node, consensus.clone(), peers.clone(), replica.clone()));
-        let (started_now, started) = watch::channel(false);
-        let progress =
-            Arc::new(ProgressMonitor::new(consensus.clone(), replica.clone(), proposals.clone(), started.clone()));
-        let rollback = Arc::new(RollbackCheck::new(local.clone(), consensus.clone(), replica.clone()));
-        let leadership = Arc::new(Leadership {
-            local: local.clone(),
-            consensus: consensus.clone(),
-            clock: clock.clone(),
-            divergence: divergence.clone(),
-            replica: replica.clone(),
-            progress: progress.clone(),
-        });
-        let election = Arc::new(Election::new(leadership.clone(), rollback.clone(), peers.clone(), config.election));
-        let members = Arc::new(MembershipManager {
-            node,
-            consensus: consensus.clone(),
-            leader: leader.clone(),
-            leadership: leadership.clone(),
-            replica: replica.clone(),
-            proposals: proposals.clone(),
-            acked: network.follower_acks(),
-            replace_after: config.replace_after,
-            expect: (config.expect != usize::MAX).then_some(config.expect as u64),
-            state: MembershipChangeState::default(),
-        });
-        let receiving = Arc::new(RaftRequestFilter {
-            inner: RaftConsensus::new(consensus.raft.clone(), leader_contact, snapshot::verify_snapshot),
-            consensus: consensus.clone(),
-            election: election.clone(),
-            rollback: rollback.clone(),
-            progress: progress.clone(),
-        });
-        let formation = Arc::new(Formation::new(local.clone(), peers.clone(), receiving.clone(), config.expect));
-        let address_claims = AddressClaimMonitor::new(
-            local.clone(),
-            consensus.clone(),
-            replica.clone(),
-            proposals.clone(),
-            tasks.tracker.clone(),
-        );
-        if let Some(claim) = stored_claim {
-            address_claims.stop_serving(&claim);
-        }
-        let (contact_now, contact) = watch::channel(None);
-
-        tasks.spawn(consensus.clone().run_heartbeat_loop(config.heartbeat));
-        tasks.spawn(consensus.space.clone().run());
-        tasks.spawn(consensus.probes.clone().run(consensus.clone(), network.clone()));
-        tasks.spawn(progress.clone().run(leader.clone()));
-        tasks.spawn(rollback.clone().run());
-        tasks.spawn(election.clone().run());
-        tasks.spawn(clock.clone().run());
-        tasks.spawn(divergence.clone().run());
-        tasks.spawn(leadership.clone().run());
-        tasks.spawn(members.clone().run());
-        if local.identity().is_settled()
-            && let Err(short) = local.secret.check_strength()
-        {
-            tracing::warn!("{}", short.why());
-        }
-        tasks.spawn(local.secret.clone().watch_files());
-        tasks.spawn(local.identity().marker().run_applied_index_updates(node, replica.applied(), log.clone()));
-        let retention = Arc::new(LogRetention {
-            node,
-            consensus: consensus.clone(),
-            log: log.clone(),
-            snapshots: snapshots.clone(),
-            transfers: network.transfers(),
-            snapshot_every: config.snapshot_every,
-        });
-        tasks.spawn(retention.clone().run());
-        let timers = ClusterTimers {
-            local: local.clone(),
-            consensus: consensus.clone(),
-            clock: clock.clone(),
-            replica: replica.clone(),
-            proposals: proposals.clone(),
-            peers: peers.clone(),
-            network,
-            started: started.clone(),
-            last_contact: contact_now,
-            node_timeout: config.node_timeout,
-            session_ttl: config.session_ttl,
-            presence_grace: config.presence_grace,
-            limits: LimitAgreement::new(
-                node,
-                config.limits,
-                explicit,
-                (config.expect != usize::MAX).then_some(config.expect),
-            ),
-        };
-        tasks.spawn(timers.run());
-
-        let (bus_feed, bus) = mpsc::channel(QUEUED_BUS_FRAMES_MAX);
-        let (tunnel_feed, tunnels) = mpsc::channel(QUEUED_TUNNELS_MAX);
-        let request_handler = Arc::new(OnceLock::new());
-        let responder = Arc::new(PeerCallHandler {
-            local: local.clone(),
-            consensus: consensus.clone(),
-            clock: clock.clone(),
-            formation: formation.clone(),
-            replica: replica.clone(),
-            members: members.clone(),
-            election,
-            bus: bus_feed,
-            tunnels: tunnel_feed,
-            request_handler: request_handler.clone(),
-        });
-        tasks.spawn_graceful(serve(listener, local.clone(), receiving, responder, tasks.stop_token()));
-
-        let sender = BatchSender {
-            local: local.clone(),
-            leader: leader.clone(),
-            clock: clock.clone(),
-            proposals: proposals.clone(),
-            replica: replica.clone(),
-            rollback,
-            tasks: tasks.tracker.clone(),
-            node_info: config.info,
-            started: started_now,
-        };
-        // This is checked before `run_node` can form a cluster, so that the order of the two tasks decides nothing.
-        if local.identity().is_settled() {
-            formation.expect_join_check();
-            let (formation, join) = (formation.clone(), config.join.clone());
-            tasks.spawn(watch_join_addresses(formation, join, consensus.clone(), replica.clone()));
-        }
-        let store = Store(Arc::new(StoreInner {
-            wait_reason: formation.waiting(),
-            foreign_cluster: formation.foreign_cluster_status(),
-            address_claims,
-            local,
-            consensus,
-            clock,
-            divergence,
-            leader,
-            leadership,
-            members,
-            peers,
-            progress,
-            replica,
-            proposals,
-            log,
-            snapshots,
-            machine_dropped: Mutex::new(Some(machine_dropped)),
-            checkpoints: health,
-            fatal: watch::channel(None).0,
-            startup_note: watch::Sender::default(),
-            started,
-            last_contact: contact,
-            request_handler,
-            compaction: CompactionState::open(&config.data),
-            tasks,
-        }));
-        store.0.tasks.spawn(store.clone().run_node(formation, config.join, sender));
-        store.0.tasks.spawn(store.clone().run_compactions(retention));
-        store.0.tasks.spawn(store.clone().run_periodic_checkpoints());
-        (store, Feeds { plays, bus, tunnels })
-    }
-}
-
-/// Watches whether `--join` leads to another cluster. `--join` mostly names nodes of this node's own cluster. They are
-/// not probed here: if one of them refuses this node, that is reported elsewhere.
-async fn watch_join_addresses(
-    formation: Arc<Formation>,
-    mut join: Vec<String>,
-    consensus: RaftHandle,
-    replica: Arc<Replica>,
-) {
-    consensus.wait_until_members_are_known().await;
-    let members = consensus.members();
-    join.retain(|addr| members.iter().all(|(_, peer)| peer.addr != *addr));
-    let own_cluster = move || OwnClusterFacts {
-        is_alone: matches!(consensus.members()[..], [(only, _)] if only == consensus.own_node_id()),
-        predecessors: replica.read(|state| state.predecessors().iter().map(|before| before.cluster.clone()).collect()),
-    };
-    formation.watch_foreign_cluster(join, own_cluster).await;
 }
 
 /// The cluster as this node's connections see it.
