@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Invariant: each such move ends with `committed` for both workers, or with `aborted` for the worker that has not ended it.
-//! A client that is released without a successor waits for the next worker, and has no owner meanwhile.
+//! A client that is released without a successor waits for the next worker, and has no worker meanwhile.
 
 use std::time::{Duration, Instant};
 
