@@ -89,7 +89,8 @@ impl EventHooks {
     pub async fn post(
         &self,
         id: &str,
-        (user_slots, address): (&Semaphore, IpAddr),
+        user_slots: &Semaphore,
+        address: IpAddr,
         mut request: JsonRequest,
         now: impl FnOnce() -> Duration,
     ) -> Result<(StatusCode, Bytes), RequestFailure> {

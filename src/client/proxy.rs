@@ -168,6 +168,11 @@ impl Proxy {
         self.0.in_flight.lock().values().filter(|in_flight| counts(in_flight.kind)).count()
     }
 
+    /// True if the cluster counts a node as down. A node in an upgrade in place still has its sessions.
+    fn is_down(&self, node: u64) -> bool {
+        !(self.0.callbacks.is_up)(node) && !self.is_upgrading(node)
+    }
+
     /// Forwards a request for the session `id` to its node.
     pub(super) async fn forward(
         &self,
@@ -176,7 +181,7 @@ impl Proxy {
         request: Request<Full<Bytes>>,
         client: SocketAddr,
     ) -> Response<Body> {
-        if !(self.0.callbacks.is_up)(to) && !self.is_upgrading(to) {
+        if self.is_down(to) {
             return UNKNOWN_SID_ERROR.response();
         }
         match self.forward_with_retry(to, id, request, client).await {

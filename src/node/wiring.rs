@@ -79,7 +79,7 @@ impl Node {
             tasks: TaskTracker::new(),
             routes: Default::default(),
         };
-        let started_at = std::time::Instant::now();
+        let started_at = health.started_at();
         Self {
             config,
             operators,

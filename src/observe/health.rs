@@ -73,6 +73,10 @@ impl NodeHealth {
         }))
     }
 
+    pub(crate) fn started_at(&self) -> Instant {
+        self.0.started_at
+    }
+
     /// Begins or ends a drain. Idempotent: beginning it twice keeps the first start time.
     pub fn set_draining(&self, draining: bool) {
         let mut since = self.0.draining.lock();

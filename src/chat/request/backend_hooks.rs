@@ -200,8 +200,8 @@ impl EventWorker {
         let (began, id) = (Instant::now(), format!("req_{}", bytes_to_url_safe_chars(&random_bytes::<20>())));
         let is_idempotent = matches!(kind, BackendRequestKind::Check);
         let request = JsonRequest { headers: HeaderMap::new(), body, response_bytes_max, is_idempotent };
-        let owner = (&self.budget.backend_requests, self.hook_state.address);
-        let response = hooks.post(&id, owner, request, || self.chat.cluster_time()).await;
+        let (user_slots, address) = (&self.budget.backend_requests, self.hook_state.address);
+        let response = hooks.post(&id, user_slots, address, request, || self.chat.cluster_time()).await;
         self.hook_state.end_request(matches!(response, Err(RequestFailure::Timeout(_) | RequestFailure::Busy(_))));
         let parsed = response.and_then(|(status, body)| parse(status, &body).map_err(RequestFailure::Other));
         hooks.record_outcome(parsed.as_ref().err());

@@ -51,8 +51,7 @@ impl Proxy {
                 ProbeResult::Busy => (failed, busy + 1),
                 ProbeResult::Failed => (failed + 1, busy),
             };
-            let gone =
-                failed == PROXY_FAILED_PROBES_MAX || busy == PROXY_BUSY_PROBES_MAX || !(self.0.callbacks.is_up)(node);
+            let gone = failed == PROXY_FAILED_PROBES_MAX || busy == PROXY_BUSY_PROBES_MAX || self.is_down(node);
             let mut watched = self.0.watched.lock();
             if gone && !watch_ended.is_cancelled() {
                 tracing::info!(
