@@ -14,11 +14,7 @@ use crate::{
 pub(super) type AccessEnds = BTreeMap<Room, Position>;
 
 /// Finds the ends. The user's events have those of the rooms that keep no spans.
-pub(in crate::state) fn access_ends(
-    session: &Session,
-    spans: &[(Room, MembershipSpans)],
-    events: &[UserEvent],
-) -> AccessEnds {
+pub(super) fn access_ends(session: &Session, spans: &[(Room, MembershipSpans)], events: &[UserEvent]) -> AccessEnds {
     let of_spans = spans.iter().filter_map(|(room, spans)| Some((room, spans.spans.last()?.left?)));
     let of_events = events.iter().filter_map(|event| match &event.change {
         UserChange::Left { room, .. } => Some((room.name(), event.position)),

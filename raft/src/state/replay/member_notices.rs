@@ -54,7 +54,7 @@ struct NoticeCollector<'a> {
 
 impl State {
     /// The notices that a session has missed in these rooms, each after the given position and up to the seam.
-    pub(in crate::state) fn member_notices<'a>(
+    pub(super) fn member_notices<'a>(
         &self,
         session: &Session,
         rooms: impl Iterator<Item = (&'a Room, Position)>,
