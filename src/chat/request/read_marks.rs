@@ -46,15 +46,18 @@ impl PendingReadMarks {
 
     /// Waits until all marks are committed, or their proposal has failed.
     pub async fn flush(&self, store: &Store) {
-        let all: Vec<ReadMark> = self.pending.lock().iter().flat_map(read_marks_of_user).collect();
-        self.propose(store, all).await;
+        self.propose(store, self.all()).await;
+    }
+
+    fn all(&self) -> Vec<ReadMark> {
+        self.pending.lock().iter().flat_map(|((ns, user), rooms)| read_marks_of_user(ns, user, rooms)).collect()
     }
 
     /// The same as [`PendingReadMarks::flush`] for the marks of one user.
     pub async fn flush_user(&self, store: &Store, ns: &Namespace, user: &User) {
         let key = (ns.clone(), user.clone());
         let marks: Vec<ReadMark> =
-            self.pending.lock().get_key_value(&key).into_iter().flat_map(read_marks_of_user).collect();
+            self.pending.lock().get(&key).into_iter().flat_map(|rooms| read_marks_of_user(ns, user, rooms)).collect();
         self.propose(store, marks).await;
     }
 
@@ -88,7 +91,7 @@ impl PendingReadMarks {
     }
 }
 
-fn read_marks_of_user(((ns, user), rooms): (&(Namespace, User), &MarksByRoom)) -> impl Iterator<Item = ReadMark> {
+fn read_marks_of_user(ns: &Namespace, user: &User, rooms: &MarksByRoom) -> impl Iterator<Item = ReadMark> {
     rooms.iter().map(|(room, message)| ReadMark {
         ns: ns.clone(),
         user: user.clone(),
@@ -106,10 +109,9 @@ mod tests {
         let (ns, user, room) = (Namespace::new("/").unwrap(), User::new("ada").unwrap(), Room::new("r").unwrap());
         let mark = |at| ReadMark { ns: ns.clone(), user: user.clone(), room: room.clone(), message: Position(at) };
         let marks = PendingReadMarks::default();
-        let pending = || marks.pending.lock().iter().flat_map(read_marks_of_user).collect::<Vec<_>>();
         [5, 9, 7].into_iter().for_each(|at| marks.add(mark(at)));
         marks.remove_committed(&mark(5));
-        assert_eq!(pending(), [mark(9)]);
+        assert_eq!(marks.all(), [mark(9)]);
         marks.remove_committed(&mark(9));
         assert!(marks.pending.lock().is_empty());
     }
