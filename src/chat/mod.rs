@@ -1,12 +1,12 @@
 //! The chat translates between Socket.IO events and replicated commands. `src/docs/reference/events.md` has its events.
 //!
-//! Its folders are layers (`tests/program/layers.rs`). From the top:
+//! It stands on the session layer (`src/session/`). Its folders are layers (`tests/program/layers.rs`). From the top:
 //!
 //! | folder | purpose |
 //! | --- | --- |
 //! | `owner` | the chat's part in a drain and in an upgrade in place |
 //! | `external` | changes and events of operators and applications |
-//! | `connect` | a CONNECT, until the client has its seat, its replay and its `ready`. A reconnect stays in this folder |
+//! | `connect` | a CONNECT, until the client has its seat, its replay and its `ready` |
 //! | `request` | a client's events, from its socket to a command or a read, and their acks |
 //! | `app` | the application's handlers, as the chat calls them |
 //! | `delivery` | the way from the log to the sockets: player, seats, and the end of a seat |

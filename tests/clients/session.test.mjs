@@ -117,9 +117,15 @@ test("all owners of a namespace share one session layer", withWorkers({ program:
 
     await scenario(`${ns}: a client recovers from the death of its node`, async () => {
       const { room, readers } = await openRoom(ns);
-      for (const reader of readers) redirect(reader, second);
+      for (const { socket } of readers) socket.io.reconnection(false);
       await first.kill9();
+      await eventually("a live leader", async () => (await cluster.leaderNow(stable))?.running);
       await room.write(5);
+      for (const reader of readers) {
+        await reader.hasHistory("new", "lost");
+        redirect(reader, second);
+        await reader.reconnect();
+      }
       await room.reaches(...readers);
       for (const reader of readers) await reader.hasHistory("new", "lost", "recovered");
     });
@@ -167,6 +173,7 @@ test("all owners of a namespace share one session layer", withWorkers({ program:
 
     await scenario(`${ns}: an upgrade in place keeps its clients`, async () => {
       const { room, readers } = await openRoom(ns);
+      // A client that misses more than the limit is not kept, so the writer only idles after that many.
       await during(upgrade(first), () => room.sent < REPLAY_LIMIT ? room.write() : room.join(room.writer), 1);
       await room.reaches(...readers);
       for (const reader of readers) assert.deepEqual([reader.history, reader.drainNotices], [["new"], []]);
