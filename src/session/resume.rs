@@ -105,8 +105,13 @@ impl Sessions {
         request: ResumeRequest<'_>,
         mut owner: impl Recovery,
     ) -> Result<ResumeOutcome, TransientFailure> {
-        for _ in 0..RESUME_ATTEMPTS_MAX {
+        for attempt in 0..RESUME_ATTEMPTS_MAX {
             let Some(session) = self.find_session(&request).await? else { return Ok(ResumeOutcome::NotResumed) };
+            // The session may still be attached through this same transport. The client has then left the namespace and connects again,
+            // and the end of that session is not applied yet. In a later attempt, such a seat belongs to this very CONNECT.
+            if attempt == 0 && self.clients.of(request.transport).has_session(&session.epoch()) {
+                return Ok(ResumeOutcome::NotResumed);
+            }
             let user = owner.expect_session(&session);
             let command = Command::Resume { read: session.epoch(), ns: session.ns.clone(), user, pid: session.pid };
             match self.store.propose_and_wait(command).await.map_err(|_| NO_QUORUM)?.reply {
@@ -123,7 +128,7 @@ impl Sessions {
                 Reply::Refused(Refusal::Moved) => {}
                 Reply::Refused(Refusal::Contested) => {
                     self.metrics.count_refused_replay("contested");
-                    tracing::info!(sid = %session.sid, "two connections keep taking over the same session. This one gets a new session");
+                    tracing::info!(ns = %session.ns, sid = %session.sid, "two connections keep taking over the same session. This one gets a new session");
                     return Ok(ResumeOutcome::NotResumed);
                 }
                 _ => return Ok(ResumeOutcome::NotResumed),
@@ -182,7 +187,7 @@ impl Sessions {
         Ok(state.replay_with_notices(&session, (offset, seat.seam), self.limits.replay, with_receipts)?)
     }
 
-    /// Finds the session that a client may resume.
+    /// Finds the session of a client's `pid`.
     async fn find_session(&self, request: &ResumeRequest<'_>) -> Result<Option<Session>, TransientFailure> {
         if request.transport.is_closed() {
             return Err(CLIENT_GONE);
@@ -194,9 +199,7 @@ impl Sessions {
             self.store.linearizable().await.map_err(|_| NO_QUORUM)?;
             session = find();
         }
-        // A session may still be attached through this same transport. The client has then left the namespace and connects again,
-        // and the end of that session is not applied yet.
-        Ok(session.filter(|session| !self.clients.of(request.transport).has_session(&session.epoch())))
+        Ok(session)
     }
 
     /// Returns `None` if the replay would be incomplete. `before` is the session before it was attached here. `offset` is `None`
@@ -230,6 +233,6 @@ impl Sessions {
 
     fn record_refused_replay(&self, seat: &Seat, why: &str) {
         self.metrics.count_refused_replay(why);
-        tracing::info!(sid = %seat.holder.sid, why, "the messages that a client missed cannot be replayed. It gets a new session");
+        tracing::info!(ns = %seat.ns, sid = %seat.holder.sid, why, "the messages that a client missed cannot be replayed. It gets a new session");
     }
 }

@@ -53,8 +53,12 @@ impl Workers {
         let request = ResumeRequest { ns, pid, offset, transport, arrived_at: Instant::now() };
         self.wait_for_pending_close(&pid).await?;
         let recovery = WorkerRecovery { workers: self, socket: id, gap_max: Some(Duration::from_millis(gap_ms_max)) };
-        let ResumeOutcome::Recovered(attached) = self.sessions.resume_session(request, recovery).await? else {
-            self.router().continue_as_new_socket(id, Sid::from_random(random_bytes()));
+        let outcome = self.sessions.resume_session(request, recovery).await?;
+        let ResumeOutcome::Recovered(attached) = outcome else {
+            let mut router = self.router();
+            // Only an incomplete replay ends the session. Otherwise another connection may still resume it.
+            router.release_session(id, matches!(outcome, ResumeOutcome::NotResumed));
+            router.continue_as_new_socket(id, Sid::from_random(random_bytes()));
             return Ok(None);
         };
         if let Some(loss) = attached.transport_loss {

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { http } from "./harness/http.mjs";
 import { upgrade } from "./harness/in_place.mjs";
 import { BUILT, during } from "./harness/program.mjs";
+import { Raw } from "./harness/raw.mjs";
 import { eventually } from "./harness/wait.mjs";
 import { range, withWorkers } from "./workers/harness.mjs";
 
@@ -157,6 +158,23 @@ test("all owners of a namespace share one session layer", withWorkers({ program:
       opened.push(copy);
       await eventually("each has its own session", () => reader.socket.connected && copy.socket.connected && reader.id !== copy.id);
       assert.equal(await contests(), before + 1);
+    });
+
+    await scenario(`${ns}: a session outlives two connections that resume it at once on one node`, async () => {
+      const { room, readers: [reader] } = await openRoom(ns);
+      await reader.drop();
+      const auth = { ...reader.socket.auth, pid: reader.socket._pid, offset: reader.socket._lastOffset };
+      const rivals = await Promise.all(range(2).map(() => Raw.open(first.client)));
+      // Both CONNECTs wait in the kernel, so that the node reads them before it has committed either.
+      await first.freeze();
+      for (const rival of rivals) rival.send(`40${ns},${JSON.stringify(auth)}`);
+      first.cont();
+      const hasOutcome = (rival) => rival.closed || rival.packets.some((packet) => packet.startsWith("40"));
+      await eventually("each is connected or cut", () => rivals.every(hasOutcome));
+      for (const rival of rivals) rival.destroy();
+      await reader.reconnect();
+      await reader.hasHistory("new", "lost", "recovered");
+      await room.reaches(reader);
     });
 
     await scenario(`${ns}: a drain announces itself, and its clients recover`, async () => {

@@ -241,7 +241,7 @@ impl Seat {
         self.bounds.slow.inc();
         self.cut_transport();
         let (sid, user, bound) = (&self.holder.sid, &self.user, self.bounds.queue_bytes_max);
-        tracing::info!(%sid, %user, bound, "a client reads too slowly. It is disconnected, and recovers: {why}");
+        tracing::info!(ns = %self.ns, %sid, %user, bound, "a client reads too slowly. It is disconnected, and reconnects: {why}");
         SeatGone
     }
 

@@ -70,9 +70,8 @@ impl Router {
         self.awaited_sessions.insert(sid, id);
     }
 
-    /// Gives a socket that could not recover a new sid. A session that it has resumed ends.
+    /// Gives a socket that could not recover a new sid. Release its session first.
     pub fn continue_as_new_socket(&mut self, id: SocketId, sid: Sid) {
-        self.release_session(id, false);
         self.await_session(id, sid);
         self.replace_seat(id, Position(0), None);
     }
@@ -83,7 +82,7 @@ impl Router {
     }
 
     /// Takes its session from a socket. The session is reported as lost if it `is_recoverable`, and ends otherwise.
-    pub(super) fn release_session(&mut self, id: SocketId, is_recoverable: bool) {
+    pub fn release_session(&mut self, id: SocketId, is_recoverable: bool) {
         self.tables.sockets.unsubscribe(id);
         let Some(socket) = self.tables.sockets.get_mut(id) else { return };
         for index in [&mut self.sessions, &mut self.awaited_sessions] {

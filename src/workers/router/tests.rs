@@ -133,7 +133,10 @@ impl RouterRunner {
         let id = args.get(1).map(|id| id.parse()).transpose()?;
         match command {
             "verdict" => client.verdict = router.request_verdict(client.socket, String::new(), pid_hash(name)),
-            "renew" => router.continue_as_new_socket(client.socket, sid_of(name)),
+            "renew" => {
+                router.release_session(client.socket, false);
+                router.continue_as_new_socket(client.socket, sid_of(name));
+            }
             "event" => router.receive_event(client.socket, id, &payload),
             "ack" => router.receive_ack(client.socket, id.ok_or("no id")?, &payload),
             "leave" => router.end_closed_socket(client.socket, EndReason::ClientDisconnect),
