@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::timeout;
 
 use super::{
     ChatState,
@@ -21,6 +21,9 @@ use crate::{
     socketio::SocketRef,
 };
 
+/// Timeout for a moment at which a client has no event at the backend. A busy client may always have one.
+const IDLE_HOOKS_TIMEOUT: Duration = Duration::from_secs(1);
+
 impl Owner for ChatState {
     /// The chat comes last among the owners, and takes each served namespace that is left.
     fn serves(&self, ns: &str) -> bool {
@@ -31,8 +34,16 @@ impl Owner for ChatState {
         !self.team.is_empty()
     }
 
-    fn finish_events<'a>(&'a self, transport: &'a Transport, deadline: Instant) -> BoxFuture<'a, ()> {
-        timeout_at(deadline, finish_app_work(transport)).map(drop).boxed()
+    /// Waits for the application's handlers, and then for its backend.
+    fn wait_for_events<'a>(&'a self, transport: &'a Transport) -> BoxFuture<'a, ()> {
+        Box::pin(async {
+            wait_for_handlers_and_acks(transport).await;
+            _ = timeout(IDLE_HOOKS_TIMEOUT, transport.app_work().hooks.wait_until_idle()).await;
+        })
+    }
+
+    fn wait_for_last_events<'a>(&'a self, transport: &'a Transport) -> BoxFuture<'a, ()> {
+        transport.app_work().hooks.wait_for_current_jobs().boxed()
     }
 
     /// The application must opt in, because everything that its handlers hold in memory is lost with this process.
@@ -63,15 +74,4 @@ impl Owner for ChatState {
     fn can_inherit(&self, record: &SeatRecord) -> bool {
         matches!(record, SeatRecord::Chat(_))
     }
-}
-
-/// Waits for the application's handlers, and then for its backend, before a transport is closed. A client that always has an
-/// event at the backend gets no further one started.
-async fn finish_app_work(transport: &Transport) {
-    const IDLE_HOOKS_TIMEOUT: Duration = Duration::from_secs(1);
-    wait_for_handlers_and_acks(transport).await;
-    let work = transport.app_work();
-    _ = timeout(IDLE_HOOKS_TIMEOUT, work.hooks.wait_until_idle()).await;
-    work.mark_closing();
-    work.hooks.wait_for_current_jobs().await;
 }

@@ -126,6 +126,8 @@ struct TransportState {
     websocket: Option<WeakConnection>,
     /// True while a poll is in progress.
     is_polling: bool,
+    /// Number of polls that have begun.
+    polls: u64,
     /// True while a post is being read or handled.
     is_posting: bool,
     /// True while a WebSocket is offered that the client has not chosen yet.
@@ -171,6 +173,7 @@ impl Transport {
                 ids: None,
                 websocket: None,
                 is_polling: false,
+                polls: 0,
                 is_posting: false,
                 is_websocket_offered: false,
                 proxy_draining: false,
@@ -254,7 +257,7 @@ impl Transport {
     }
 
     /// Waits until `condition` is true, or the transport has ended. `condition` is checked again whenever packets were
-    /// written, and when the client's packets are all handled.
+    /// written, when a poll begins, and when the client's packets are all handled.
     pub(crate) async fn wait_until(&self, mut condition: impl FnMut() -> bool) {
         loop {
             let notified = self.0.progress.notified();
@@ -360,6 +363,7 @@ impl Transport {
         }
         self.0.proxied.store(proxied, Relaxed);
         websocket.set_transport(self);
+        self.0.progress.notify_waiters();
         true
     }
 

@@ -69,8 +69,25 @@ impl Sessions {
 pub async fn close_after_handlers(owners: Owners, client: Client, deadline: Instant) {
     // Only a live seat gets the drain notice, and a seat becomes live a moment after its CONNECT reply.
     _ = timeout_at(deadline.min(Instant::now() + SOCKET_FLUSH_TIMEOUT), client.wait_for_replay_ends()).await;
-    owners.finish_events(&client.transport, deadline).await;
-    flush_and_close_transport(client).await;
+    let transport = &client.transport;
+    if transport.is_websocket() || !client.seats.iter().any(|seat| seat.is_live()) {
+        owners.finish_events(transport, deadline).await;
+        write_drain_notice(&client);
+    } else {
+        owners.wait_for_events(transport, deadline).await;
+        _ = timeout(SOCKET_FLUSH_TIMEOUT, notify_polling_client(&client)).await;
+        owners.finish_events(transport, deadline).await;
+    }
+    let _permits = flush_acks_and_packets(&client, SOCKET_FLUSH_TIMEOUT).await;
+    transport.close_gracefully().await;
+}
+
+/// Sends the drain notice to a client that is still served, and waits for its next poll. The notice ends a poll, and only the next
+/// poll can report the close. The events that the client sends in between would otherwise be lost.
+async fn notify_polling_client(client: &Client) {
+    let poll = client.transport.wait_for_poll(0).await;
+    write_drain_notice(client);
+    client.transport.wait_for_poll(poll).await;
 }
 
 /// Closes one transport after all commands of its client are acked and all pending packets are written.
@@ -92,16 +109,24 @@ pub async fn close_without_notice(client: Client) {
     client.transport.close_gracefully().await;
 }
 
-/// Notifies a client that it has to reconnect, and waits until all of its commands are acked and all pending packets
-/// are written, with the timeout `within`. Hold the permits until the transport is closed: no new command begins then,
-/// and the client knows the outcome of each.
+/// Notifies a client that it has to reconnect, and calls [`flush_acks_and_packets`].
 pub async fn send_drain_notice(client: &Client, within: Duration) -> Vec<OwnedSemaphorePermit> {
-    let Client { transport, seats } = client;
-    transport.app_work().mark_closing();
+    client.transport.app_work().mark_closing();
+    write_drain_notice(client);
+    flush_acks_and_packets(client, within).await
+}
+
+fn write_drain_notice(client: &Client) {
     let notice = drain_notice(DRAIN_NOTICE_PERIOD);
-    for seat in seats {
+    for seat in &client.seats {
         seat.write_best_effort_event(&notice);
     }
+}
+
+/// Waits until all commands of a client are acked and all pending packets are written, with the timeout `within`. Hold the permits
+/// until the transport is closed: no new command begins then, and the client knows the outcome of each.
+async fn flush_acks_and_packets(client: &Client, within: Duration) -> Vec<OwnedSemaphorePermit> {
+    let Client { transport, seats } = client;
     let mut permits = Vec::new();
     let flush = async {
         for seat in seats {

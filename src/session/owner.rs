@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::{clients::Client, inherited_seats::SeatRecord, seat::Seat};
 use crate::{client::Transport, socketio::SocketRef};
@@ -15,8 +15,12 @@ pub trait Owner: Send + Sync {
     /// True if code of the application handles events, which may take long.
     fn runs_application(&self) -> bool;
 
-    /// Waits until the events that a client has sent are handled, or until the deadline. The transport is closed afterwards.
-    fn finish_events<'a>(&'a self, transport: &'a Transport, deadline: Instant) -> BoxFuture<'a, ()>;
+    /// Waits until the events that a client has sent are handled. The client is served meanwhile.
+    fn wait_for_events<'a>(&'a self, transport: &'a Transport) -> BoxFuture<'a, ()>;
+
+    /// Waits for the events that have begun during [`Owner::wait_for_events`]. The transport is marked as closing by now, so the
+    /// application gets no further event that asks for an ack.
+    fn wait_for_last_events<'a>(&'a self, transport: &'a Transport) -> BoxFuture<'a, ()>;
 
     /// True if the sockets of this namespace can stay connected through an upgrade in place.
     fn keeps_connections(&self, ns: &str) -> bool;
@@ -49,9 +53,18 @@ impl Owners {
     }
 
     /// Waits until each owner has handled the events of a client, or until the deadline.
-    pub async fn finish_events(&self, transport: &Transport, deadline: Instant) {
+    pub async fn wait_for_events(&self, transport: &Transport, deadline: Instant) {
         for owner in self.0.iter() {
-            owner.finish_events(transport, deadline).await;
+            _ = timeout_at(deadline, owner.wait_for_events(transport)).await;
+        }
+    }
+
+    /// The same as [`Owners::wait_for_events`], but no further event with an ack begins afterwards.
+    pub async fn finish_events(&self, transport: &Transport, deadline: Instant) {
+        self.wait_for_events(transport, deadline).await;
+        transport.app_work().mark_closing();
+        for owner in self.0.iter() {
+            _ = timeout_at(deadline, owner.wait_for_last_events(transport)).await;
         }
     }
 

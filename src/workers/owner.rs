@@ -1,7 +1,6 @@
 //! The part that workers have in a drain and in an upgrade in place of the node.
 
-use futures_util::future::{BoxFuture, FutureExt};
-use tokio::time::{Instant, timeout_at};
+use futures_util::future::BoxFuture;
 
 use super::Workers;
 use crate::{
@@ -19,8 +18,18 @@ impl Owner for Workers {
         self.is_enabled()
     }
 
-    fn finish_events<'a>(&'a self, transport: &'a Transport, deadline: Instant) -> BoxFuture<'a, ()> {
-        self.drain_client(transport, deadline).boxed()
+    fn wait_for_events<'a>(&'a self, transport: &'a Transport) -> BoxFuture<'a, ()> {
+        let mut router = self.router();
+        let drained = router.client_of(transport).and_then(|client| router.request_drain(client));
+        Box::pin(async {
+            if let Some(drained) = drained {
+                _ = drained.await;
+            }
+        })
+    }
+
+    fn wait_for_last_events<'a>(&'a self, transport: &'a Transport) -> BoxFuture<'a, ()> {
+        self.wait_for_events(transport)
     }
 
     /// A worker is another process, so it loses nothing.
@@ -37,19 +46,5 @@ impl Owner for Workers {
 
     fn can_inherit(&self, record: &SeatRecord) -> bool {
         matches!(record, SeatRecord::Worker(_))
-    }
-}
-
-impl Workers {
-    async fn drain_client(&self, transport: &Transport, deadline: Instant) {
-        let Some(client) = self.router().client_of(transport) else { return };
-        // The client is served during the first wait, which may be long. The second one covers what it has sent meanwhile.
-        for _ in 0..2 {
-            let drained = self.router().request_drain(client);
-            if let Some(drained) = drained {
-                _ = timeout_at(deadline, drained).await;
-            }
-            transport.app_work().mark_closing();
-        }
     }
 }

@@ -189,6 +189,25 @@ test("all owners of a namespace share one session layer", withWorkers({ program:
       }
     });
 
+    await scenario(`${ns}: a polling client is served between the drain notice and its next poll`, async () => {
+      const { room } = await openRoom(ns);
+      const handshake = `${first.url}/socket.io/?EIO=4&transport=polling`;
+      const request = async (url, body) => (await fetch(url, { method: body ? "POST" : "GET", body })).text();
+      const session = `${handshake}&sid=${JSON.parse((await request(handshake)).slice(1)).sid}`;
+      const pollUntil = (text) => eventually(text, async () => (await request(session)).includes(text), { every: 0 });
+      await request(session, `40${ns},`);
+      await pollUntil(`40${ns},`);
+      await request(session, `42${ns},1${JSON.stringify(["join", { room: room.name }])}`);
+      await pollUntil(`43${ns},1`);
+
+      const stopped = first.term();
+      await pollUntil("moim:drain");
+      await request(session, `42${ns},2${JSON.stringify(["message", { room: room.name, text: room.sent++ }])}`);
+      await pollUntil(`43${ns},2`);
+      await stopped;
+      await room.reaches(room.writer);
+    });
+
     await scenario(`${ns}: an upgrade in place keeps its clients`, async () => {
       const { room, readers } = await openRoom(ns);
       // A client that misses more than the limit is not kept, so the writer only idles after that many.

@@ -35,7 +35,22 @@ impl Transport {
     pub(in crate::client) fn begin_poll(&self) -> Result<PollGuard, PollingError> {
         let mut state = self.lock();
         state.ensure_polling()?;
-        try_mark_request_in_progress(&mut state.is_polling).map(|()| PollGuard { transport: self.clone(), done: false })
+        try_mark_request_in_progress(&mut state.is_polling)?;
+        state.polls += 1;
+        drop(state);
+        self.0.progress.notify_waiters();
+        Ok(PollGuard { transport: self.clone(), done: false })
+    }
+
+    /// Waits for a poll that is in progress, and returns its number. Polls are numbered from 1, and those up to `after` do not count.
+    /// The wait also ends when the client has a WebSocket, or the transport has ended.
+    pub(crate) async fn wait_for_poll(&self, after: u64) -> u64 {
+        let has_poll = || {
+            let state = self.lock();
+            state.websocket.is_some() || state.is_polling && state.polls > after
+        };
+        self.wait_until(has_poll).await;
+        self.lock().polls
     }
 
     /// Returns as many packets of `body` as every client can read in one poll, and keeps the others as the backlog for
