@@ -85,9 +85,12 @@ pub async fn close_after_handlers(owners: Owners, client: Client, deadline: Inst
 /// Sends the drain notice to a client that is still served, and waits for its next poll. The notice ends a poll, and only the next
 /// poll can report the close. The events that the client sends in between would otherwise be lost.
 async fn notify_polling_client(client: &Client) {
-    let poll = client.transport.wait_for_poll(0).await;
+    let transport = &client.transport;
+    // A client that has stopped polling gets no notice, for which the flush would wait in vain.
+    transport.wait_for_poll(transport.next_poll_to_respond()).await;
+    let poll_with_notice = transport.next_poll_to_respond();
     write_drain_notice(client);
-    client.transport.wait_for_poll(poll).await;
+    transport.wait_for_poll(poll_with_notice + 1).await;
 }
 
 /// Closes one transport after all commands of its client are acked and all pending packets are written.

@@ -45,6 +45,23 @@ class Room {
     return client;
   }
 
+  /// A member that polls only when the test says so.
+  async manualPoller(server) {
+    const handshake = `${server.url}/socket.io/?EIO=4&transport=polling`;
+    const request = async (url, body) => (await fetch(url, { method: body ? "POST" : "GET", body })).text();
+    const session = `${handshake}&sid=${JSON.parse((await request(handshake)).slice(1)).sid}`;
+    const emit = (id, ...event) => request(session, `42${this.ns},${id}${JSON.stringify(event)}`);
+    const pollUntil = (text, beforeEachPoll) => eventually(text, async () => {
+      await beforeEachPoll?.();
+      return (await request(session)).includes(text);
+    }, { every: 0 });
+    await request(session, `40${this.ns},`);
+    await pollUntil(`40${this.ns},`);
+    await emit(1, "join", { room: this.name });
+    await pollUntil(`43${this.ns},1`);
+    return { emit, pollUntil };
+  }
+
   async write(count = 1) {
     const send = () => this.writer.request("message", { room: this.name, text: this.sent++ });
     for (const ack of await Promise.all(range(count).map(send))) assert.equal(ack.ok, true);
@@ -191,21 +208,21 @@ test("all owners of a namespace share one session layer", withWorkers({ program:
 
     await scenario(`${ns}: a polling client is served between the drain notice and its next poll`, async () => {
       const { room } = await openRoom(ns);
-      const handshake = `${first.url}/socket.io/?EIO=4&transport=polling`;
-      const request = async (url, body) => (await fetch(url, { method: body ? "POST" : "GET", body })).text();
-      const session = `${handshake}&sid=${JSON.parse((await request(handshake)).slice(1)).sid}`;
-      const pollUntil = (text) => eventually(text, async () => (await request(session)).includes(text), { every: 0 });
-      await request(session, `40${ns},`);
-      await pollUntil(`40${ns},`);
-      await request(session, `42${ns},1${JSON.stringify(["join", { room: room.name }])}`);
-      await pollUntil(`43${ns},1`);
-
+      const poller = await room.manualPoller(first);
       const stopped = first.term();
-      await pollUntil("moim:drain");
-      await request(session, `42${ns},2${JSON.stringify(["message", { room: room.name, text: room.sent++ }])}`);
-      await pollUntil(`43${ns},2`);
+      await poller.pollUntil("moim:drain");
+      await poller.emit(2, "message", { room: room.name, text: room.sent++ });
+      await poller.pollUntil(`43${ns},2`);
       await stopped;
       await room.reaches(room.writer);
+    });
+
+    await scenario(`${ns}: a client whose polls never wait gets the drain notice too`, async () => {
+      const { room } = await openRoom(ns);
+      const poller = await room.manualPoller(first);
+      const stopped = first.term();
+      await poller.pollUntil("moim:drain", () => room.write(2));
+      await stopped;
     });
 
     await scenario(`${ns}: an upgrade in place keeps its clients`, async () => {

@@ -42,15 +42,19 @@ impl Transport {
         Ok(PollGuard { transport: self.clone(), done: false })
     }
 
-    /// Waits for a poll that is in progress, and returns its number. Polls are numbered from 1, and those up to `after` do not count.
-    /// The wait also ends when the client has a WebSocket, or the transport has ended.
-    pub(crate) async fn wait_for_poll(&self, after: u64) -> u64 {
-        let has_poll = || {
+    /// Number of the poll that gets the next packets: the poll in progress, or else the one to come. Polls are numbered from 1.
+    pub(crate) fn next_poll_to_respond(&self) -> u64 {
+        let state = self.lock();
+        if state.is_polling { state.polls } else { state.polls + 1 }
+    }
+
+    /// Waits until the poll with this number has begun, the client has a WebSocket, or the transport has ended.
+    pub(crate) async fn wait_for_poll(&self, number: u64) {
+        let has_begun = || {
             let state = self.lock();
-            state.websocket.is_some() || state.is_polling && state.polls > after
+            state.polls >= number || state.websocket.is_some()
         };
-        self.wait_until(has_poll).await;
-        self.lock().polls
+        self.wait_until(has_begun).await;
     }
 
     /// Returns as many packets of `body` as every client can read in one poll, and keeps the others as the backlog for
