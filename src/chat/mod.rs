@@ -1,6 +1,6 @@
 //! The chat translates between Socket.IO events and replicated commands. `src/docs/reference/events.md` has its events.
 //!
-//! It stands on the session layer (`src/session/`). Its folders are layers (`tests/program/layers.rs`). From the top:
+//! The chat uses the session layer (`src/session/`). Its folders are layers (`tests/program/layers.rs`). From the top:
 //!
 //! | folder | purpose |
 //! | --- | --- |

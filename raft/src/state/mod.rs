@@ -23,8 +23,8 @@
 //!
 //! # Modules
 //!
-//! From the ground up. A module imports types, constants and functions only from the modules before it, which
-//! `tests/program/layers.rs` checks.
+//! The modules are listed from the ground up. Each imports types, constants and functions only from the modules before
+//! it, which `tests/program/layers.rs` checks.
 //!
 //! | module | subject |
 //! | --- | --- |

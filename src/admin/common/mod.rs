@@ -1,4 +1,4 @@
-//! What the handlers of all routes share: extractors, responses, errors, and the requirements of a route.
+//! Shared parts of the route handlers: extractors, responses, errors, and the requirements of a route.
 
 pub mod caller;
 pub mod canonical_names;

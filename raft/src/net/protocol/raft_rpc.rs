@@ -201,7 +201,7 @@ mod tests {
     use super::*;
     use crate::codec;
 
-    /// Without the flag, a voter before 0.3.0 would refuse each candidate until its lease has ended.
+    /// A vote request needs the transfer flag, because a voter before 0.3.0 otherwise refuses it until its lease has ended.
     #[test]
     fn a_vote_request_has_the_transfer_flag_on_the_wire() {
         let request = VoteRequest::<TypeConfig>::new(Vote::new(3, 7), None);
