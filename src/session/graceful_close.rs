@@ -93,7 +93,8 @@ async fn notify_polling_client(client: &Client) {
     transport.wait_for_poll(poll_with_notice + 1).await;
 }
 
-/// Closes one transport after all commands of its client are acked and all pending packets are written.
+/// Closes one transport after all commands of its client are acked and all pending packets are written. A polling client
+/// is not served until its next poll, as in a drain, because its token may no longer be valid.
 pub async fn flush_and_close_transport(client: Client) {
     let _permits = send_drain_notice(&client, SOCKET_FLUSH_TIMEOUT).await;
     client.transport.close_gracefully().await;

@@ -52,7 +52,8 @@ impl Workers {
         let (pid, offset) = (pid_hash(&request.pid), request.offset.as_deref());
         let request = ResumeRequest { ns, pid, offset, transport, arrived_at: Instant::now() };
         self.wait_for_pending_close(&pid).await?;
-        let recovery = WorkerRecovery { workers: self, socket: id, gap_max: Some(Duration::from_millis(gap_ms_max)) };
+        let origin = SocketOrigin::Reconnected { gap_max: Duration::from_millis(gap_ms_max) };
+        let recovery = WorkerRecovery { workers: self, socket: id, origin };
         let outcome = self.sessions.resume_session(request, recovery).await?;
         let ResumeOutcome::Recovered(attached) = outcome else {
             let mut router = self.router();
@@ -75,7 +76,8 @@ impl Workers {
         played: Position,
     ) -> Result<AttachedSeat, TransientFailure> {
         let session = self.sessions.inherited_session(epoch)?;
-        self.sessions.keep_session(&session, played, WorkerRecovery { workers: self, socket: id, gap_max: None }).await
+        let recovery = WorkerRecovery { workers: self, socket: id, origin: SocketOrigin::Inherited };
+        self.sessions.keep_session(&session, played, recovery).await
     }
 
     /// Waits for this node's earlier commands, unless the session's loss is recorded. The client may just have ended the session with
@@ -92,8 +94,14 @@ impl Workers {
 struct WorkerRecovery<'a> {
     workers: &'a Workers,
     socket: SocketId,
-    /// The worker's `maxDisconnectionDuration`. `None` for an inherited socket, which its worker still has.
-    gap_max: Option<Duration>,
+    origin: SocketOrigin,
+}
+
+enum SocketOrigin {
+    /// The client has reconnected. `gap_max` is the worker's `maxDisconnectionDuration`.
+    Reconnected { gap_max: Duration },
+    /// The socket is inherited in an upgrade in place, so its worker still has it.
+    Inherited,
 }
 
 impl Recovery for WorkerRecovery<'_> {
@@ -108,8 +116,8 @@ impl Recovery for WorkerRecovery<'_> {
     }
 
     async fn replay(&self, seat: &Seat, offset: Position) -> Result<Vec<EventEncodings>, ReplayFailure> {
-        if let (Some(gap), Some(gap_max)) = (seat.gap, self.gap_max)
-            && gap > gap_max
+        if let SocketOrigin::Reconnected { gap_max } = self.origin
+            && seat.gap.is_some_and(|gap| gap > gap_max)
         {
             return Err(ReplayRefusalReason::TooLong.into());
         }
@@ -120,7 +128,7 @@ impl Recovery for WorkerRecovery<'_> {
         if broadcasts.iter().any(|(_, broadcast)| broadcast.json.is_empty()) {
             return Err(ReplayRefusalReason::TooLong.into());
         }
-        if self.gap_max.is_some() {
+        if matches!(self.origin, SocketOrigin::Reconnected { .. }) {
             self.restore_data(&seat.holder.sid)?;
         }
         // If the newest broadcast excluded this socket, its offset is stale. Count that, so the next leave sends `moim:offset`.

@@ -17,9 +17,11 @@
 //! | `expire`, `backlog BYTES` | `workers.timeout` passes; sets `workers.backlog` |
 //! | `status` | prints the counts that are not zero |
 
+#[path = "../../../raft/tests/common/script_folder.rs"]
+mod script_folder;
 mod script_node;
 
-use std::{error::Error, fs, mem, path::Path};
+use std::{error::Error, mem};
 
 use futures_util::FutureExt;
 use goldenscript::Command as ScriptCommand;
@@ -300,10 +302,5 @@ impl goldenscript::Runner for RouterRunner {
 
 #[test]
 fn golden_scripts() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/router");
-    let scripts: Vec<_> = fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
-    assert!(!scripts.is_empty());
-    for script in scripts {
-        goldenscript::run(&mut RouterRunner::new(), &script).unwrap_or_else(|e| panic!("{}: {e}", script.display()));
-    }
+    script_folder::run_golden_scripts("router", RouterRunner::new);
 }

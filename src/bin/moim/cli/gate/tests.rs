@@ -11,7 +11,10 @@
 //! | `after SECONDS` | lets time pass |
 //! | `ask PHASE [NAME] [moved=N] [returned=N] [earlier=N]` | prints the verdict |
 
-use std::{error::Error, fs, path::Path};
+#[path = "../../../../../raft/tests/common/script_folder.rs"]
+mod script_folder;
+
+use std::error::Error;
 
 use goldenscript::{Argument, Command};
 use serde_json::{Value, json};
@@ -128,10 +131,5 @@ impl goldenscript::Runner for GateRunner {
 
 #[test]
 fn gate_matches_the_golden_scripts() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/gate");
-    let scripts: Vec<_> = fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
-    assert!(!scripts.is_empty());
-    for script in scripts {
-        goldenscript::run(&mut GateRunner::default(), &script).unwrap_or_else(|e| panic!("{}: {e}", script.display()));
-    }
+    script_folder::run_golden_scripts("gate", GateRunner::default);
 }
