@@ -1,5 +1,7 @@
 // Parts that several benchmarks share.
 import { readFileSync } from "node:fs";
+import { http } from "../harness/http.mjs";
+import { PATIENCE, eventually, sleep } from "../harness/wait.mjs";
 
 /// Processor time that a node has used, in milliseconds. Linux counts it in hundredths of a second.
 export function processorTime({ pid }) {
@@ -13,4 +15,27 @@ export const median = (numbers) => numbers.toSorted((a, b) => a - b)[numbers.len
 /// Prints figures, one on each line.
 export function print(figures) {
   for (const [name, value] of Object.entries(figures)) console.log(`${name.padEnd(36)}${Number(value.toPrecision(6))}`);
+}
+
+export const percentile = (numbers, share) => numbers.toSorted((a, b) => a - b)[Math.floor(numbers.length * share)];
+
+/// Value of a metric without labels.
+export async function metric(node, name) {
+  const { text } = await http(node.admin, "/metrics", { timeout: PATIENCE });
+  return Number(text.match(new RegExp(`^${name} (\\S+)$`, "m"))[1]);
+}
+
+/// A number in one of the node's files in /proc, such as `VmHWM` in `status`.
+export const procField = ({ pid }, file, name) => Number(readFileSync(`/proc/${pid}/${file}`, "utf8").match(`${name}:\\s+(\\d+)`)[1]);
+
+/// Bytes of the node's write calls. `wchar` leaves out `send` on sockets. `write_bytes` is far too high, because it counts whole folios.
+export const writtenBytes = (node) => procField(node, "io", "wchar");
+
+/// Waits until the nodes write almost nothing for longer than the interval of checkpoints.
+export function writesSettled(nodes) {
+  return eventually("the nodes have finished writing", async () => {
+    const before = sum(nodes.map(writtenBytes));
+    await sleep(5000);
+    return sum(nodes.map(writtenBytes)) - before < 1 << 20;
+  });
 }

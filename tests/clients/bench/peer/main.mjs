@@ -14,6 +14,8 @@ const USAGE = `scripts/bench-peer.sh [OPTIONS] [SCENARIO…]     all scenarios u
   --peers NAME,…   node, socketioxide, or none (node,socketioxide)
   --seconds N      duration of a measurement (5)
   --runs N         runs of each scenario; the summary has the medians (1)
+  --messages N     history of the aged cluster, which is compared with an empty moim (1000000)
+  --rooms N        rooms of these two clusters; a room keeps 1,000 messages (10000)
 
   MOIM_BIN         a built moim; without it, a release is built
   PEER_BIN         the same for the peer on socketioxide (tests/peer)
@@ -31,7 +33,8 @@ function refuse(reason) {
 
 function parseCommandLine() {
   const text = (value) => ({ type: "string", default: value });
-  const options = { peers: text("node,socketioxide"), seconds: text("5"), runs: text("1"), help: { type: "boolean" } };
+  const sizes = { messages: text("1000000"), rooms: text("10000") };
+  const options = { peers: text("node,socketioxide"), seconds: text("5"), runs: text("1"), ...sizes, help: { type: "boolean" } };
   try {
     return parseArgs({ allowPositionals: true, options });
   } catch (error) {
@@ -64,11 +67,14 @@ if (values.help) {
 }
 const [seconds, runCount] = [Number(values.seconds), Number(values.runs)];
 if (![seconds, runCount].every((number) => Number.isInteger(number) && number >= 1)) refuse("--seconds and --runs are whole numbers from 1");
-const peers = values.peers === "none" ? [] : values.peers.split(",");
-for (const name of peers) if (!Object.hasOwn(PEERS, name)) refuse(`there is no peer ${name}; --help lists them`);
+const sizes = { messages: Number(values.messages), roomCount: Number(values.rooms) };
+if (!Object.values(sizes).every((number) => Number.isInteger(number) && number >= 1)) refuse("--messages and --rooms are whole numbers from 1");
+const namedPeers = values.peers === "none" ? [] : values.peers.split(",");
+for (const name of namedPeers) if (!Object.hasOwn(PEERS, name)) refuse(`there is no peer ${name}; --help lists them`);
 const scenarios = positionals.length === 0 || positionals.includes("all") ? Object.keys(SCENARIOS) : positionals;
 for (const name of scenarios) if (!Object.hasOwn(SCENARIOS, name)) refuse(`there is no scenario ${name}; --help lists them`);
 const trials = scenarios.flatMap((name) => SCENARIOS[name]);
+const peers = trials.every(({ baseline }) => baseline) ? [] : namedPeers;
 const missing = (peers.length > 0 && skipWithout("redis-server")) || (trials.some(({ roundTrip }) => roundTrip) && skipWithout("cc"));
 if (missing) refuse(`${missing}. On Debian: apt-get install redis-server gcc`);
 
@@ -77,14 +83,14 @@ const generator = givenBinary("BENCH_BIN") ?? process.env.MOIM_BIN;
 const commands = Object.fromEntries(peers.map((name) => [name, PEERS[name]()]));
 const { Stack } = await import("./stack.mjs"); // The harness reads MOIM_BIN when it is imported.
 
-/// Runs a trial on moim and then on each peer. Only one stack exists at a time, so that its backlog cannot slow the next.
-async function runTrial({ title, roundTrip, measure }) {
+/// Runs a trial on moim and then on each peer or its baseline. Only one stack exists at a time, so that its backlog cannot slow the next.
+async function runTrial({ title, roundTrip, baseline, settings, measure }) {
   const figures = {};
-  for (const name of ["moim", ...peers]) {
+  for (const name of ["moim", ...(baseline ? [baseline] : peers)]) {
     const stack = new Stack({ name, generator, roundTrip });
     try {
-      await (name === "moim" ? stack.startMoim() : stack.startPeer(...commands[name]));
-      figures[name] = await measure(stack, seconds);
+      await (name === "moim" || name === baseline ? stack.startMoim(settings) : stack.startPeer(...commands[name]));
+      figures[name] = await measure(stack, seconds, sizes);
     } catch (error) {
       console.error(`bench-peer.sh: ${name} failed in "${title}": ${error.message}`);
       process.exitCode = 1;
@@ -98,6 +104,8 @@ const results = [];
 for (const trial of trials) {
   const runs = [];
   while (runs.length < runCount) runs.push(await runTrial(trial));
-  results.push({ title: trial.title, runs });
+  results.push({ title: trial.title, baseline: trial.baseline, runs });
 }
-console.log(formatSummary(results, peers));
+const tables = [...new Set(results.map(({ baseline }) => baseline))].map((baseline) =>
+  formatSummary(results.filter((result) => result.baseline === baseline), baseline ? [baseline] : peers));
+console.log(tables.join("\n\n"));

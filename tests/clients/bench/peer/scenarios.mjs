@@ -1,5 +1,6 @@
 // The scenarios. Each has trials, and each trial gets fresh servers, so that its figures do not depend on the other trials.
 // `measure` returns the rows of the summary by their names. An undefined figure is left out.
+import { NO_USER_LIMITS } from "../../harness/aged.mjs";
 import { measureAcks } from "./ack_latency.mjs";
 
 /// Sends messages that are not measured, so that Node.js has compiled its hot paths.
@@ -80,6 +81,17 @@ const delay = (roundTrip) => ({
   },
 });
 
+/// This trial has a second moim, the `baseline`, in place of the peers.
+const aged = {
+  title: "aged cluster",
+  baseline: "empty moim",
+  settings: NO_USER_LIMITS,
+  async measure({ name, cluster }, seconds, { roomCount, messages }) {
+    const { measureAged } = await import("./aged.mjs"); // The harness reads MOIM_BIN when it is imported.
+    return measureAged(cluster, { seconds, roomCount, messages: name === aged.baseline ? 0 : messages });
+  },
+};
+
 export const SCENARIOS = {
   busy: [fanout("6,000 messages a second to 10 readers", 10, 6000)],
   storm: [storm],
@@ -92,4 +104,5 @@ export const SCENARIOS = {
   ramp: [ramp],
   delay2: [delay(2)],
   delay40: [delay(40)],
+  aged: [aged],
 };

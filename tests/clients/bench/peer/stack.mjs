@@ -26,8 +26,8 @@ export class Stack {
     Object.assign(this, { name, generator, roundTrip });
   }
 
-  async startMoim() {
-    const cluster = (this.cluster = await Cluster.start({ start: false }));
+  async startMoim(settings) {
+    const cluster = (this.cluster = await Cluster.start({ start: false, settings }));
     for (const node of cluster.nodes) node.advertised = await this.delayed(node.peer);
     cluster.join = cluster.nodes.map(({ advertised }) => `127.0.0.1:${advertised}`);
     for (const node of cluster.nodes) node.start();

@@ -1,0 +1,73 @@
+// Measures a cluster whose rooms have a history, or an empty cluster under the same load. Stock clients send to random rooms.
+import assert from "node:assert/strict";
+import { Writers, importHistory, proseGenerator, roomNames, rotateNodes, underLoad } from "../../harness/aged.mjs";
+import { Load } from "../../harness/load.mjs";
+import { rng } from "../../harness/rng.mjs";
+import { rollingRestart } from "../../harness/rolling_restart.mjs";
+import { sleep } from "../../harness/wait.mjs";
+import { percentile, processorTime, sum, writesSettled, writtenBytes } from "../common.mjs";
+
+const CHARACTERS = 100;
+/// Milliseconds of load that are not measured, so that Node.js has compiled its hot paths.
+const WARM_UP = 2000;
+const STEADY_RATE = 1000;
+/// Messages that wait for their ack at most.
+const CONCURRENCY = 500;
+/// Factor for `--seconds`, so that a measurement spans many checkpoints.
+const DURATION_FACTOR = 6;
+
+async function measureMessages({ nodes }, name, load, seconds) {
+  const used = () => [sum(nodes.map(writtenBytes)), sum(nodes.map(processorTime)), processorTime(process)];
+  const before = used();
+  const latencies = await underLoad(load, () => sleep(seconds * DURATION_FACTOR * 1000));
+  const [bytes, cpu, clientCpu] = used().map((now, nth) => now - before[nth]);
+  return {
+    [`${name}, messages a second`]: latencies.length / (seconds * DURATION_FACTOR),
+    [`${name}, ack, p99, ms`]: percentile(latencies, 0.99),
+    [`${name}, written for a message on a node, bytes`]: bytes / latencies.length / nodes.length,
+    [`${name}, CPU of a message, ms`]: cpu / latencies.length,
+    [`${name}, CPU of a message in the clients, ms`]: clientCpu / latencies.length,
+  };
+}
+
+/// Restarts all nodes under the load, beside further clients that chat with each other. Fails if a message or a session is lost.
+async function measureRestart(cluster, load) {
+  const chat = await Load.start({ urls: cluster.nodes.map(({ url }) => url) });
+  try {
+    for (const { client } of chat.members) rotateNodes(client.socket, cluster.nodes);
+    const start = performance.now();
+    const latencies = await underLoad(load, () => rollingRestart(cluster));
+    const elapsed = performance.now() - start;
+    assert.deepEqual(await chat.finish({ demand: { reconnects: chat.members.length } }), []);
+    await cluster.stateHashes();
+    const gaps = chat.ledger.gaps();
+    return {
+      "rolling restart without a loss, s": elapsed / 1000,
+      "rolling restart, reconnect, p50, ms": gaps.p50,
+      "rolling restart, reconnect, p99, ms": gaps.p99,
+      "rolling restart, ack, p99, ms": percentile(latencies, 0.99),
+    };
+  } finally {
+    chat.close();
+  }
+}
+
+export async function measureAged(cluster, { seconds, roomCount, messages }) {
+  const [rooms, writers, prose, random] = [roomNames(roomCount), new Writers(), proseGenerator(), rng("rooms")];
+  const saturating = { concurrency: CONCURRENCY, action: () => writers.send(random.pick(rooms), prose(CHARACTERS)) };
+  const steady = { ...saturating, rate: STEADY_RATE };
+  try {
+    await importHistory(await cluster.leader(), { rooms, perRoom: Math.ceil(messages / roomCount), text: () => prose(CHARACTERS) });
+    await writers.join(cluster.nodes, rooms);
+    await writesSettled(cluster.nodes);
+    await underLoad(steady, () => sleep(WARM_UP));
+    // The highest rate comes last, because it ages the empty cluster.
+    return {
+      ...(await measureMessages(cluster, "steady load", steady, seconds)),
+      ...(await measureRestart(cluster, steady)),
+      ...(await measureMessages(cluster, "highest rate", saturating, seconds)),
+    };
+  } finally {
+    writers.close();
+  }
+}
