@@ -12,6 +12,8 @@
 #                  (which needs libssl-dev and pkg-config), a project outside the checkout, the Debian package, also in a real systemd
 #                  (as root); kubernetes.yaml in a real API server (fetched with micromamba, if there is one)
 #   hosts     25   each fault of a disk, link or machine on hosts in network namespaces, and random pairs of them (as root)
+#   soak      62   an hour of steady load, in whose second half memory, disk and open files must be level
+#   aged      20   upgrades from each release in MOIM_TEST_RELEASES and rollbacks, with a million messages
 #   peer      13   our log beside an independent one, on the same random operations
 #   fuzz       9   damaged input for our parsers, 20 seconds for each kind
 #   api       25   the API of both crates beside that of the last release; most of it builds cargo-semver-checks, once
@@ -53,6 +55,17 @@ hosts() {
     MOIM_BIN=$PWD/target/release/moim npm run nightly:hosts --prefix tests/clients
 }
 
+soak() {
+  cargo build --release --locked && install_npm_packages &&
+    MOIM_BIN=$PWD/target/release/moim npm run nightly:soak --prefix tests/clients
+}
+
+aged() {
+  cargo build --release --locked && install_npm_packages &&
+    MOIM_BIN=$PWD/target/release/moim MOIM_TEST_AGED_MESSAGES=${MOIM_TEST_AGED_MESSAGES:-1000000} \
+      node --test --test-reporter=spec --test-force-exit tests/clients/upgrade_aged.test.mjs
+}
+
 peer() { cargo clippy --locked -p moim-peer --all-targets -- -D warnings && cargo test --locked -p moim-peer; }
 
 fuzz() { scripts/fuzz.sh 20; }
@@ -85,7 +98,7 @@ systems() {
     RUSTC=$TOOLS/rust/bin/rustc scripts/check-systems.sh
 }
 
-ALL_PARTS=(store clients hosts peer fuzz api release packaging systems)
+ALL_PARTS=(store clients hosts soak aged peer fuzz api release packaging systems)
 parts=("$@")
 [ $# -gt 0 ] || parts=("${ALL_PARTS[@]}")
 for part in "${parts[@]}"; do
