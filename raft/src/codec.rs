@@ -39,6 +39,7 @@ pub enum EnvelopeKind {
     Meta = 7,
     Backup = 8,
     Events = 9,
+    Journal = 10,
 }
 
 fn bincode_config() -> Configuration<BigEndian, Varint, Limit<ENVELOPE_BODY_BYTES_MAX>> {

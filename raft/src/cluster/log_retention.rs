@@ -1,6 +1,6 @@
 //! Retention: when a snapshot is written, and how much of the log is kept behind it.
 //!
-//! A snapshot is due when a start would have too much log to apply: after `max(64 MiB, half of the last snapshot)`. A
+//! A snapshot is due when a start would have too much log to apply: after `max(64 MiB, half of the state)`. A
 //! number of entries counts too. So snapshots cost at most twice what the log costs, and a small cluster rarely writes
 //! one. The snapshots of the nodes are staggered by their ids.
 //!
@@ -33,7 +33,7 @@ use crate::{
     command::NodeId,
     disk::{
         check_free_space,
-        checkpoint::AppliedPoint,
+        checkpoint::{AppliedPoint, SledHealth},
         log::Log,
         snapshot::{self, Snapshots},
     },
@@ -57,6 +57,7 @@ pub(crate) struct LogRetention {
     pub consensus: RaftHandle,
     pub log: Log,
     pub snapshots: Snapshots,
+    pub health: SledHealth,
     pub transfers: Arc<OutgoingSnapshots>,
     /// Number of entries after which a snapshot is due, however few bytes they have. The log keeps no more entries than
     /// that behind the newest snapshot, except for those that another node needs.
@@ -68,7 +69,6 @@ pub(crate) struct LogRetention {
 struct SnapshotFilesSummary {
     /// Last index of the newest snapshot that Raft knows.
     newest: u64,
-    bytes: u64,
     /// Last index of the snapshot before it.
     older: Option<u64>,
 }
@@ -174,7 +174,7 @@ impl LogRetention {
         LogStats {
             applied: metrics.last_applied.map_or(0, |id| id.index),
             snapshot,
-            snapshot_bytes: files.map_or(0, |files| files.bytes),
+            state_bytes: self.health.is_verified().then(|| self.health.state_size.bytes()),
             purged,
             bytes_since_snapshot: snapshot.map_or_else(|| self.log.entry_bytes(), |index| self.log.bytes_after(index)),
             keep_from: snapshot.map_or(0, |index| self.log.first_index_within_bytes(index, TRAILING_LOG_BYTES)),
@@ -201,8 +201,8 @@ impl LogRetention {
 
     fn snapshot_files(&self) -> Option<SnapshotFilesSummary> {
         let mut headers = self.snapshots.headers();
-        let (path, point) = headers.next()?;
+        let (_, point) = headers.next()?;
         let older = headers.next().and_then(|(_, point)| point.index());
-        Some(SnapshotFilesSummary { newest: point.index()?, bytes: path.metadata().ok()?.len(), older })
+        Some(SnapshotFilesSummary { newest: point.index()?, older })
     }
 }

@@ -3,17 +3,23 @@
 //! ```text
 //! state/CURRENT      the number of the current directory
 //! state/7/           sled: all pairs of one point of the log, and that point
+//! state/7/journal    the changes of the checkpoints since that point
 //! state/unusable     the number of a directory that was found damaged
 //! state/aside/       the last damaged directory, kept for examination
 //! state/scratch      written briefly, to probe whether the disk responds
 //! ```
 //!
 //! The log and the snapshot files are the primary data. The checkpoint saves a start from applying all of the log
-//! again, and saves memory. Invariants:
-//! - sled holds the state at one point of the log between two checkpoints. One thread writes to it, and does one thing
-//!   at a time: it writes a checkpoint, writes a snapshot of the present one (the next checkpoint waits), or installs a
-//!   received snapshot.
-//! - A checkpoint is atomic: all of its changes and its point reach the disk in one flush, or none of them.
+//! again, and saves memory.
+//!
+//! sled writes a whole leaf for each change. Two things keep that cheap when changes are scattered over a large state. Most
+//! checkpoints only append to the `journal`, and are merged into sled together later (`merge_policy`). And leaves with long values
+//! are kept small (`leaf_split`). Invariants:
+//! - sled and the journal together hold the state at one point of the log between two checkpoints. One thread writes to them, and
+//!   does one thing at a time: it writes a checkpoint, writes a snapshot of the present one (the next checkpoint waits), or
+//!   installs a received snapshot.
+//! - A checkpoint is atomic: a start finds all of its changes and its point, or none of them.
+//! - sled alone is an older checkpoint, or has no point during a merge. So a version without a journal never misreads it.
 //! - No guarantee depends on sled. A start uses the checkpoint at once and verifies it in the background. Damage that
 //!   is found at any time ends the node with a clear message, and the next start rebuilds the checkpoint by itself.
 //! - An installed snapshot goes to a new directory, which takes effect as soon as `CURRENT` names it. The old one is
@@ -23,13 +29,18 @@
 mod bulk_load;
 mod checksum_verifier;
 mod exec_filter;
+mod journal;
 mod large_rows;
+mod leaf_split;
 mod leak_guard;
+mod memtable;
+mod merge_policy;
 mod reader;
 mod reopen;
 mod rewrite;
 mod scan;
 mod sled_directory;
+mod sled_point;
 mod sled_watchdog;
 mod thread_scheduling_delay;
 mod writer;
@@ -47,6 +58,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::{oneshot, watch as latest};
 
+pub(crate) use memtable::{Change, Memtable};
 pub use reader::{CheckpointReader, SledBytes};
 pub use sled_directory::LEAF_PAIRS;
 pub use sled_watchdog::SledTimeouts;
@@ -232,6 +244,16 @@ impl Checkpoints {
         self.send_job(CheckpointJob::Checkpoint(changes, point));
     }
 
+    /// Merges the checkpoints that were requested so far into sled, where earlier versions find them too.
+    pub(crate) fn merge(&self) {
+        self.send_job(CheckpointJob::Merge);
+    }
+
+    /// Cancels long work: snapshots and merges. Checkpoints are still written to the journal.
+    pub(crate) fn begin_stop(&self) {
+        self.stopping.store(true, Ordering::Relaxed);
+    }
+
     /// Drops changes on the writer thread, because that takes time and the thread is off the critical path.
     pub fn discard(&self, changes: Arc<Overlay>) {
         self.send_job(CheckpointJob::Discard(changes));
@@ -310,7 +332,7 @@ impl Checkpoints {
 
     /// Writes the checkpoints that are waiting, then ends the thread.
     pub fn close(&mut self) {
-        self.stopping.store(true, Ordering::Relaxed);
+        self.begin_stop();
         self.jobs = None;
         if let Some(thread) = self.thread.take() {
             _ = thread.join();

@@ -3,7 +3,7 @@
 //! ```text
 //! put, delete ──▶ overlay: what changed since the last checkpoint began        in memory
 //!                 frozen:  what a checkpoint is writing at this moment, per checkpoint
-//! get, scan  ◀──  checkpoint: the last one that was written                       in sled, or nothing at all
+//! get, scan  ◀──  checkpoint: the last one that was written                       in the memtable and in sled, or nothing at all
 //! ```
 //!
 //! Invariants:
@@ -36,7 +36,7 @@ use gap_cache::{CheckpointGapCache, is_past_end};
 use key_watch::KeyWatch;
 pub use merged_scan::{KeyRange, Scan};
 
-use super::checkpoint::{CheckpointReader, SledBytes};
+use super::checkpoint::{Change, CheckpointReader, Memtable, SledBytes};
 
 #[doc(hidden)]
 pub use crate::aliases::disk_kv::*;
@@ -79,18 +79,23 @@ pub struct Overlay {
 }
 
 impl Overlay {
-    /// Memory that the changes take, roughly.
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    fn set(&mut self, key: KeyBytes, value: Option<ValueBytes>) {
+    /// Returns the earlier change of the key, if there is one.
+    fn set(&mut self, key: KeyBytes, value: Option<ValueBytes>) -> Option<Option<ValueBytes>> {
         let length = |value: &Option<ValueBytes>| value.as_ref().map_or(0, |value| value.len());
         let (key_length, now) = (key.len(), length(&value));
-        match self.map.insert(key, value) {
-            Some(old) => self.bytes = self.bytes + now - length(&old),
+        let earlier = self.map.insert(key, value);
+        match &earlier {
+            Some(old) => self.bytes = self.bytes + now - length(old),
             None => self.bytes += key_length + now + KV_CHANGE_OVERHEAD_BYTES,
         }
+        earlier
+    }
+
+    /// Like [`Overlay::set`] with a deletion, but only for a key that has a change already.
+    fn take(&mut self, key: &[u8]) -> Option<Option<ValueBytes>> {
+        let earlier = self.map.get_mut(key)?.take();
+        self.bytes -= earlier.as_ref().map_or(0, |value| value.len());
+        Some(earlier)
     }
 
     fn remove(&mut self, key: &[u8]) {
@@ -103,14 +108,8 @@ impl Overlay {
         self.map.iter().map(|(key, value)| (&**key, value.as_deref()))
     }
 
-    fn rows<'a>(
-        &'a self,
-        range: KeyRange<'_>,
-        back: bool,
-    ) -> Box<dyn Iterator<Item = merged_scan::KvLayerRow<'a>> + 'a> {
-        let rows = self.map.range::<[u8], _>(range);
-        let rows = rows.map(|(key, value)| (KvBytes::Memory(key), value.as_deref().map(KvBytes::Memory)));
-        if back { Box::new(rows.rev()) } else { Box::new(rows) }
+    fn range<'a>(&'a self, range: KeyRange<'_>) -> impl DoubleEndedIterator<Item = Change<'a>> + use<'a> {
+        self.map.range::<[u8], _>(range).map(|(key, value)| (&**key, value.as_deref()))
     }
 }
 
@@ -120,6 +119,8 @@ pub struct Kv {
     overlay: Overlay,
     /// Changes that checkpoints are writing, oldest first.
     frozen: VecDeque<Arc<Overlay>>,
+    /// Changes that sled may lack. It has those of each frozen overlay that was dropped.
+    memtable: Arc<Memtable>,
     checkpoint: Option<CheckpointReader>,
     /// Cache of the checkpoint's pairs. A `RefCell` is enough, because all readers hold the lock of the state.
     cache: RefCell<CheckpointRowCache>,
@@ -178,7 +179,7 @@ impl KvChecksum {
 impl Kv {
     /// A view of a checkpoint whose pairs have this sum.
     pub fn backed_by_checkpoint(checkpoint: CheckpointReader, sum: KvChecksum) -> Self {
-        Self { checkpoint: Some(checkpoint), sum, ..Self::default() }
+        Self { memtable: checkpoint.memtable(), checkpoint: Some(checkpoint), sum, ..Self::default() }
     }
 
     pub fn get(&self, key: &[u8]) -> Option<KvBytes<'_>> {
@@ -193,8 +194,14 @@ impl Kv {
                 return known.as_deref().map(KvBytes::Memory);
             }
         }
-        let checkpoint = self.checkpoint.as_ref()?;
-        self.cache.borrow_mut().get(key, || checkpoint.get(key)).map(KvBytes::Checkpoint)
+        self.cache.borrow_mut().get(key, || self.read_checkpoint(key)).map(KvBytes::Checkpoint)
+    }
+
+    fn read_checkpoint(&self, key: &[u8]) -> Option<SledBytes> {
+        match self.memtable.get(key) {
+            Some((_, value)) => value.map(SledBytes::from),
+            None => self.checkpoint.as_ref()?.get(key),
+        }
     }
 
     /// Runs `read` without adding to the cache, so that rows that will not be needed again soon do not evict others.
@@ -211,17 +218,14 @@ impl Kv {
     }
 
     pub fn put(&mut self, key: KeyBytes, value: ValueBytes) {
-        // This one search is enough for pairs that change often.
-        if let Some(row) = self.value_in_overlays(&key) {
-            return row.replace(&value);
-        }
-        let before = self.remove_from_sum(&key);
+        let length = value.len();
         self.sum.add(&key, &value);
-        self.meter.count_write(&key, before, Some(value.len()));
+        let earlier = self.overlay.set(key.clone(), Some(value));
+        let before = self.subtract_former_pair(&key, earlier.as_ref());
+        self.meter.count_write(&key, before, Some(length));
         if before.is_none() {
             self.watch.record(&key);
         }
-        self.record_change(key, Some(value));
     }
 
     /// Like [`Kv::put`], for a key that is known not to exist. It saves the search, which is expensive in the
@@ -234,11 +238,6 @@ impl Kv {
         self.overlay.set(key, Some(value));
     }
 
-    fn record_change(&mut self, key: KeyBytes, value: Option<ValueBytes>) {
-        self.cache.get_mut().invalidate(&key);
-        self.overlay.set(key, value);
-    }
-
     /// The value of a key that changed since the last checkpoint began. One search is enough to read and replace it.
     pub fn value_in_overlays<'a>(&'a mut self, key: &'a [u8]) -> Option<ChangedValue<'a>> {
         let Overlay { map, bytes, .. } = &mut self.overlay;
@@ -247,26 +246,29 @@ impl Kv {
         Some(ChangedValue { key, value, bytes, sum: &mut self.sum, meter: &mut self.meter })
     }
 
-    /// Takes the present pair of a key out of the checksum. Returns the length of its value, if there is one.
-    fn remove_from_sum(&mut self, key: &[u8]) -> Option<usize> {
-        let mut sum = self.sum;
-        let len = {
-            let old = self.get(key)?;
-            sum.remove(key, &old);
-            old.len()
+    /// Takes the pair that a change replaces out of the checksum and the cache. Returns the length of its value, if there is one.
+    /// `earlier` is the key's previous change in the overlay.
+    fn subtract_former_pair(&mut self, key: &[u8], earlier: Option<&Option<ValueBytes>>) -> Option<usize> {
+        let former = match earlier.or_else(|| self.frozen.iter().rev().find_map(|layer| layer.map.get(key))) {
+            Some(change) => change.as_deref().map(KvBytes::Memory),
+            None => self.cache.get_mut().take(key).or_else(|| self.read_checkpoint(key)).map(KvBytes::Checkpoint),
         };
-        self.sum = sum;
-        Some(len)
+        self.meter.count_read(key, former.as_deref().unwrap_or_default());
+        let former = former?;
+        self.sum.remove(key, &former);
+        Some(former.len())
     }
 
     /// Deletes a key; true if it existed.
     pub fn delete(&mut self, key: &[u8]) -> bool {
-        let Some(before) = self.remove_from_sum(key) else { return false };
+        let earlier = self.overlay.take(key);
+        let Some(before) = self.subtract_former_pair(key, earlier.as_ref()) else { return false };
         self.meter.count_write(key, Some(before), None);
         self.watch.record(key);
-        match self.checkpoint.is_none() && self.frozen.is_empty() {
-            true => self.overlay.remove(key),
-            false => self.record_change(key.into(), None),
+        if self.checkpoint.is_none() && self.frozen.is_empty() {
+            self.overlay.remove(key);
+        } else if earlier.is_none() {
+            self.overlay.set(key.into(), None);
         }
         true
     }
@@ -290,6 +292,17 @@ impl Kv {
     pub fn scan_from(&self, prefix: &[u8], from: Bound<&[u8]>) -> Scan<'_> {
         let end = merged_scan::prefix_upper_bound(prefix);
         self.scan_layers((from, end.as_deref().map_or(Bound::Unbounded, Bound::Excluded)), false)
+    }
+
+    /// Like [`Kv::scan_from`], but only for the pairs that have changed since the last merge into sled. It reads no leaf.
+    pub(crate) fn scan_unmerged_from(&self, prefix: &[u8], from: Bound<&[u8]>) -> Scan<'_> {
+        let end = merged_scan::prefix_upper_bound(prefix);
+        self.scan_memory((from, end.as_deref().map_or(Bound::Unbounded, Bound::Excluded)), false)
+    }
+
+    /// The value that a key had at the last merge into sled, or a later one.
+    pub(crate) fn merged_value(&self, key: &[u8]) -> Option<SledBytes> {
+        self.checkpoint.as_ref()?.get(key)
     }
 
     /// Like [`Kv::scan`] in descending key order, beginning below `before`.
@@ -336,6 +349,9 @@ impl Kv {
     /// drop them off the critical path.
     pub fn pop_frozen_overlay(&mut self) -> Option<Arc<Overlay>> {
         self.gaps.get_mut().clear();
+        if let Some(checkpoint) = &self.checkpoint {
+            self.memtable = checkpoint.memtable();
+        }
         self.frozen.pop_front()
     }
 
@@ -354,10 +370,20 @@ impl Kv {
     }
 
     fn scan_layers(&self, range: KeyRange<'_>, back: bool) -> Scan<'_> {
+        let mut scan = self.scan_memory(range, back);
+        if !merged_scan::is_empty_range(range) {
+            self.add_checkpoint_layer(&mut scan, range, back);
+        }
+        scan
+    }
+
+    fn scan_memory(&self, range: KeyRange<'_>, back: bool) -> Scan<'_> {
         let mut scan = Scan::new(back, &self.meter);
         if !merged_scan::is_empty_range(range) {
-            self.overlays_newest_first().for_each(|layer| scan.add_layer(layer.rows(range, back)));
-            self.add_checkpoint_layer(&mut scan, range, back);
+            self.overlays_newest_first().for_each(|layer| scan.add_changes(layer.range(range)));
+            if !self.memtable.is_empty() {
+                scan.add_changes(self.memtable.range(range));
+            }
         }
         scan
     }

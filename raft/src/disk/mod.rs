@@ -24,6 +24,7 @@ pub mod checkpoint;
 pub(crate) mod compaction_mark;
 pub(crate) mod data_folder_replacement;
 mod file_helpers;
+mod file_parts;
 pub mod folder_marker;
 pub mod identity;
 pub mod kv;

@@ -24,7 +24,8 @@ struct StateSizeInner {
     applied_growth: AtomicI64,
     checkpointed_growth: AtomicI64,
     notified_growth: AtomicI64,
-    largest_flush: AtomicU64,
+    journal: AtomicU64,
+    largest_merge: AtomicU64,
     changed: Notify,
 }
 
@@ -34,20 +35,23 @@ impl StateSize {
         (self.0.base.load(Relaxed) + self.0.applied_growth.load(Relaxed)).max(0) as u64
     }
 
-    /// Disk space that the next checkpoint may add: twice the growth, because sled pads leaves and frees old ones late.
+    /// Disk space that the next merge may add: a copy of the journal, and twice the growth since, which may go to the journal
+    /// first.
     pub fn pending_disk_bytes(&self) -> u64 {
-        2 * (self.0.applied_growth.load(Relaxed) - self.0.checkpointed_growth.load(Relaxed)).max(0) as u64
+        let growth = (self.0.applied_growth.load(Relaxed) - self.0.checkpointed_growth.load(Relaxed)).max(0) as u64;
+        2 * growth + self.0.journal.load(Relaxed)
     }
 
     /// Disk space to keep free for checkpoints. sled writes a changed leaf as a whole to another slot, so even a deletion
-    /// takes space. The largest checkpoint so far shows how much.
+    /// takes space. The largest merge so far shows how much.
     pub fn checkpoint_margin_bytes(&self) -> u64 {
-        self.pending_disk_bytes() + (self.bytes() * 3 / 2).min(2 * self.0.largest_flush.load(Relaxed))
+        self.pending_disk_bytes() + (self.bytes() * 3 / 2).min(2 * self.0.largest_merge.load(Relaxed))
     }
 
-    /// Records the size of the leaves that a checkpoint has written.
-    pub fn record_flush(&self, bytes: u64) {
-        self.0.largest_flush.fetch_max(bytes, Relaxed);
+    /// Records the size of the journal, and that of the leaves which its merge is expected to write.
+    pub fn record_journal(&self, bytes: u64, merge_bytes: u64) {
+        self.0.journal.store(bytes, Relaxed);
+        self.0.largest_merge.fetch_max(merge_bytes, Relaxed);
     }
 
     /// Records the [growth](super::kv::Kv::growth) of the applied state.

@@ -25,12 +25,12 @@ pub use self::applied_state::Replica;
 use crate::{
     command::NodeId,
     disk::{
-        checkpoint::{self, AppliedPoint, Checkpoints, LoadedCheckpoint, SledHealth},
+        checkpoint::{AppliedPoint, Checkpoints, LoadedCheckpoint, SledHealth},
         log::PayloadLoader,
         snapshot::{SnapshotReader, Snapshots},
     },
     error::{Error, Result},
-    level::Levels,
+    level::{Level, Levels},
     net::SnapshotFile,
     propose::{Proposals, Ticket},
     raft::{EmptyApplyResponse, LogEntry, LogId, SnapshotMeta, StoredMembership, TypeConfig},
@@ -41,12 +41,8 @@ use crate::{
 #[doc(hidden)]
 pub use crate::aliases::machine::*;
 
-/// Bytes of changes in memory after which a checkpoint is written at once. Few large checkpoints are cheaper than many
-/// small ones, because sled writes whole leaves.
+/// Bytes of changes in memory after which a checkpoint is written at once.
 const CHECKPOINT_AFTER_BYTES: usize = 32 << 20;
-/// Number of sled's leaves that a checkpoint may change. Each of them is in memory as a whole until the checkpoint is
-/// written.
-const CHECKPOINT_LEAVES_MAX: usize = 1 << 16;
 /// Apply waits for the checkpoint that is being written once the changes in memory reach this many times
 /// [`CHECKPOINT_AFTER_BYTES`].
 const CHECKPOINT_BACKLOG_FACTOR: usize = 6;
@@ -74,6 +70,7 @@ pub struct StateMachine {
     stop: CancellationToken,
     /// Last log entry covered by the newest checkpoint (requested, or found at the start).
     checkpointed_id: Option<LogId>,
+    checkpointed_level: Option<Level>,
     /// Number of written checkpoints whose overlay was dropped from memory.
     released_overlays: u64,
     /// Set if entries arrive without their batches.
@@ -99,6 +96,7 @@ impl StateMachine {
     ) -> Result<(Self, oneshot::Receiver<()>)> {
         let replica = Arc::new(Replica::open(node, levels, proposals, found)?);
         let checkpointed_id = replica.lock().applied;
+        let checkpointed_level = replica.read(|state| state.level());
         let (alive, gone) = oneshot::channel();
         let machine = Self {
             replica,
@@ -107,6 +105,7 @@ impl StateMachine {
             feed,
             stop,
             checkpointed_id,
+            checkpointed_level,
             released_overlays: 0,
             payloads: None,
             _alive: alive,
@@ -150,25 +149,25 @@ impl StateMachine {
     /// Starts a checkpoint if enough has changed, or in any case if `now` is set.
     fn checkpoint_if_due(&mut self, now: bool) {
         self.drop_checkpointed_overlays();
-        let (changes, point) = {
+        let (changes, point, level) = {
             let mut inner = self.replica.lock();
             let kv = inner.state.kv();
             self.checkpoints.state_size().record_applied(kv.growth());
             if !now && self.checkpoints.is_busy() {
                 return;
             }
-            let (keys, bytes) = (kv.changed_keys(), kv.changed_bytes());
-            // Each key can change one leaf, but no more leaves than there are.
-            let leaves = keys.min(kv.sum().pairs as usize / checkpoint::LEAF_PAIRS);
-            let due = leaves >= CHECKPOINT_LEAVES_MAX || bytes >= CHECKPOINT_AFTER_BYTES;
-            if !(now || due) {
+            if !now && kv.changed_bytes() < CHECKPOINT_AFTER_BYTES {
                 return;
             }
-            let point = inner.applied_point();
-            (inner.state.kv_mut().freeze(), point)
+            let (point, level) = (inner.applied_point(), inner.state.level());
+            (inner.state.kv_mut().freeze(), point, level)
         };
         self.checkpointed_id = point.applied.map(LogId::from);
         self.checkpoints.checkpoint(changes, point);
+        // A version that is too old for the level reads it from sled, and then refuses to start.
+        if std::mem::replace(&mut self.checkpointed_level, level) != level {
+            self.checkpoints.merge();
+        }
     }
 
     /// Makes sure that a checkpoint of the present state exists or was requested.
@@ -222,7 +221,7 @@ impl StateMachine {
         self.checkpoints.snapshot()
     }
 
-    /// Drops the overlays of checkpoints that were written: sled has their changes now.
+    /// Drops the overlays of checkpoints that were written: the memtable or sled has their changes now.
     fn drop_checkpointed_overlays(&mut self) {
         while self.released_overlays < self.checkpoints.written() {
             self.released_overlays += 1;
@@ -311,6 +310,7 @@ impl Drop for StateMachine {
     /// Writes a last checkpoint, so that the next start has nothing to apply again. None is written after a panic,
     /// because the state may contain half an entry, and the next start would skip the other half.
     fn drop(&mut self) {
+        self.checkpoints.begin_stop();
         if !std::thread::panicking() {
             self.ensure_checkpoint();
         }

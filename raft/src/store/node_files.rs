@@ -43,12 +43,14 @@ impl NodeFiles {
         if identity.is_used() && !wal::folder_has_wal(&folder)? {
             return Err(missing_log_error(&folder));
         }
-        let log = Log::open(&folder, wal::WalOptions::default())?;
+        // The checkpoint opens on another thread while the log is read. sled also needs most of a stack, and the caller has used
+        // part of this one.
+        let (state, files) = (data.join("state"), snapshots.clone());
+        let opening = tokio::task::spawn_blocking(move || Checkpoints::open(&state, &files));
+        let (log, opened) = (Log::open(&folder, wal::WalOptions::default()), opening.await);
+        let log = log?;
         log.sync_timer().report_to(observer.clone());
-        // Runs on another thread, because opening sled needs most of a stack, and the caller has used part of this one.
-        let (folder, files) = (data.join("state"), snapshots.clone());
-        let opening = tokio::task::spawn_blocking(move || Checkpoints::open(&folder, &files));
-        let (checkpoints, found) = opening.await.map_err(Error::fatal)??;
+        let (checkpoints, found) = opened.map_err(Error::fatal)??;
         let applied = found.point.as_ref().and_then(|point| point.applied).map(LogId::from);
         let checkpoint = applied.map(|id| id.index);
         let reaches = log.last_index().max(checkpoint).unwrap_or_default();

@@ -2,8 +2,8 @@
 //!
 //! Both rules leave the disk's reserve to backups and compactions:
 //! - An idle node writes its last changes too. Otherwise they would need the reserve if the disk filled later.
-//! - A full disk gets no periodic checkpoint. sled writes each changed leaf to another slot, even for a deletion, and its
-//!   files shrink only in a compaction. The log holds the changes meanwhile.
+//! - A full disk gets no periodic checkpoint. Even a deletion takes space in the journal or in sled, whose files shrink
+//!   only in a compaction. The log holds the changes meanwhile.
 
 use std::time::Duration;
 

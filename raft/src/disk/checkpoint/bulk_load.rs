@@ -11,11 +11,12 @@ use std::{
 
 use super::{
     AppliedPoint, SledCallHeartbeat, SledDirectory,
+    leaf_split::SplittingBatch,
     leak_guard::LeakGuard,
     sled_directory::{self, APPLIED_POINT_KEY, SLED_BATCH_PAIRS, SledDb, open_sled_db},
+    sled_point::SledPoint,
 };
 use crate::{
-    codec::{self, EnvelopeKind},
     disk::{self, snapshot::SnapshotReader},
     error::{Error, Result},
 };
@@ -50,8 +51,7 @@ pub struct SledBulkLoader {
     db: Option<SledDb>,
     path: PathBuf,
     heartbeat: SledCallHeartbeat,
-    batch: sled::Batch,
-    batch_pairs: usize,
+    batch: SplittingBatch,
     /// Bytes since the last flush, and since the files were opened.
     unflushed_bytes: usize,
     bytes_since_open: usize,
@@ -66,8 +66,7 @@ impl SledBulkLoader {
             db,
             path: path.to_path_buf(),
             heartbeat: heartbeat.clone(),
-            batch: sled::Batch::default(),
-            batch_pairs: 0,
+            batch: SplittingBatch::default(),
             unflushed_bytes: 0,
             bytes_since_open: 0,
             has_failed: Cell::default(),
@@ -77,12 +76,11 @@ impl SledBulkLoader {
     pub fn push(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         self.batch.insert(key, value);
         let bytes = key.len() + value.len();
-        (self.batch_pairs, self.unflushed_bytes, self.bytes_since_open) =
-            (self.batch_pairs + 1, self.unflushed_bytes + bytes, self.bytes_since_open + bytes);
-        if self.batch_pairs == SLED_BATCH_PAIRS {
+        self.unflushed_bytes += bytes;
+        self.bytes_since_open += bytes;
+        if self.batch.keys() >= SLED_BATCH_PAIRS {
             self.apply_batch()?;
             self.heartbeat.report_progress();
-            // A flush waits for a whole batch, however large its pairs are, because it leaves an unused copy of the last leaf.
             if self.unflushed_bytes >= BULK_LOAD_FLUSH_BYTES {
                 self.flush()?;
             }
@@ -95,7 +93,7 @@ impl SledBulkLoader {
     }
 
     pub fn remove(&mut self, key: &[u8]) -> Result<()> {
-        if self.batch_pairs > 0 {
+        if self.batch.keys() > 0 {
             self.apply_batch()?;
         }
         let db = self.db.as_ref().ok_or_else(sled_not_reopened_error)?;
@@ -108,19 +106,19 @@ impl SledBulkLoader {
 
     /// Writes the point of the pairs, and syncs the directory.
     pub fn finish(mut self, point: AppliedPoint) -> Result<SledDirectory> {
-        self.batch.insert(APPLIED_POINT_KEY, codec::encode_with_envelope(EnvelopeKind::Meta, &point)?);
         self.apply_batch()?;
+        let point = SledPoint::At(Some(point));
+        let db = self.db.as_ref().ok_or_else(sled_not_reopened_error)?;
+        db.apply_batch(point.to_batch()?).map_err(|e| self.record_failure(&e))?;
         self.flush()?;
         disk::sync_parent_dir(&self.path)?;
         let db = self.db.take().ok_or_else(sled_not_reopened_error)?;
-        Ok(SledDirectory::new(db, self.path.clone(), Some(point)))
+        Ok(SledDirectory::new(db, self.path.clone(), point))
     }
 
     fn apply_batch(&mut self) -> Result<()> {
-        let batch = std::mem::take(&mut self.batch);
-        self.batch_pairs = 0;
         let db = self.db.as_ref().ok_or_else(sled_not_reopened_error)?;
-        db.apply_batch(batch).map_err(|e| self.record_failure(&e))
+        self.batch.apply(db).map_err(|e| self.record_failure(&e))
     }
 
     fn flush(&mut self) -> Result<()> {

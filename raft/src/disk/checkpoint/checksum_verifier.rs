@@ -34,12 +34,12 @@ impl CheckpointVerifier {
         }
     }
 
-    /// Updates the sum for a change. Must be called before the change reaches sled.
+    /// Updates the sum for a change. Must be called before the change is written.
     pub fn record_change(&mut self, current: &SledDirectory, key: &[u8], value: Option<&[u8]>) -> Result<()> {
         if *key > *self.cursor {
             return Ok(());
         }
-        if let Some(old) = current.db.get(key).map_err(|e| sled_directory::sled_error("read", &current.path, &e))? {
+        if let Some(old) = current.get(key)? {
             self.sum.remove(key, &old);
             self.bytes = self.bytes.saturating_sub((key.len() + old.len()) as u64);
         }

@@ -12,6 +12,8 @@ use parking_lot::ReentrantMutex;
 
 use super::{
     SledHealth,
+    journal::Journal,
+    memtable::Memtable,
     scan::SledScan,
     sled_directory::{self, APPLIED_POINT_KEY, SledDirectory},
 };
@@ -20,7 +22,7 @@ use crate::disk::kv::KeyRange;
 /// Bytes as sled returns them: shared, not copied.
 pub type SledBytes = sled::InlineArray;
 
-/// The pairs of the newest checkpoint.
+/// The pairs in sled. The newest checkpoint consists of these and the changes in the memtable.
 #[derive(Clone)]
 pub struct CheckpointReader {
     /// A scan holds the lock until it ends, and its thread may read other pairs meanwhile.
@@ -37,6 +39,15 @@ impl CheckpointReader {
     /// previous one when this returns.
     pub(super) fn switch_to(&self, directory: &SledDirectory) {
         let _previous = self.source.lock().replace(directory.clone());
+    }
+
+    pub(super) fn set_journal(&self, journal: &Journal) {
+        self.source.lock().borrow_mut().journal = journal.clone();
+    }
+
+    /// The changes of the written checkpoints that sled may lack.
+    pub(crate) fn memtable(&self) -> Arc<Memtable> {
+        self.source.lock().borrow().journal.memtable.clone()
     }
 
     pub fn get(&self, key: &[u8]) -> Option<SledBytes> {

@@ -48,8 +48,8 @@ pub fn open_linked_copy(current: &SledDirectory) -> Result<SledDirectory> {
         link_folder(&current.path, &path).map_err(|e| disk::fatal_io_error("link files into", &path, &e))?;
         disk::sync_parent_dir(&path)?;
         let copy = sled_directory::load_sled_dir(&path)?;
-        if copy.point == current.point {
-            return Ok(copy);
+        if copy.sled_point == current.sled_point {
+            return Ok(SledDirectory { point: current.point.clone(), journal: current.journal.clone(), ..copy });
         }
         // The copy is leaked, because closing it could write to slots that `current` uses.
         LeakGuard::leak(copy.db);

@@ -9,6 +9,7 @@ use std::{io, ops::Bound};
 use super::{
     SledBytes,
     large_rows::LargeRowMeter,
+    leaf_split::is_filler,
     sled_directory::{LEAF_PAIRS, SledDirectory, SledRows},
 };
 use crate::disk::kv::KeyRange;
@@ -45,7 +46,8 @@ impl<Lookup: Fn(&[u8])> SledScan<Lookup> {
             (self.look_up)(&key);
         }
         self.steps += 1;
-        let row = if self.back { self.rows.next_back() } else { self.rows.next() }.transpose()?;
+        let is_wanted = |row: &io::Result<SledPair>| !row.as_ref().is_ok_and(|(key, _)| is_filler(key));
+        let row = if self.back { self.rows.rfind(is_wanted) } else { self.rows.find(is_wanted) }.transpose()?;
         if let Some((key, value)) = &row {
             self.large_rows.record(key, value);
             self.position = Some(key.clone());

@@ -2,23 +2,29 @@
 
 use std::{
     ffi::OsStr,
-    fs, io,
+    fs, io, iter,
     ops::Bound,
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
+    thread,
     time::Duration,
 };
 
+use bytes::Bytes;
+
 use super::{
-    AppliedPoint, CheckpointReader, SledCallHeartbeat, SledHealth,
+    AppliedPoint, CheckpointReader, SledBytes, SledCallHeartbeat, SledHealth,
     bulk_load::load_snapshot_into_sled,
     exec_filter::run_without_exec,
+    journal::{Journal, StoredJournal},
     large_rows::LargeRowMeter,
+    leaf_split::SplittingBatch,
     leak_guard::LeakGuard,
+    memtable::merge_sorted,
     scan::{SledPair, SledScan},
+    sled_point::SledPoint,
 };
 use crate::{
-    codec::{self, EnvelopeKind},
     disk::{
         self,
         snapshot::{SnapshotReader, Snapshots},
@@ -35,7 +41,7 @@ pub const APPLIED_POINT_KEY: &[u8] = &[0];
 
 /// Pairs in one leaf. Small leaves make random changes and short scans cheaper, because a scan copies the whole leaf it
 /// begins in. Large leaves compress better. A hundred rows took 8 µs to read with 128, and 24 µs with 1024.
-const SLED_LEAF_FANOUT: usize = 128;
+pub const SLED_LEAF_FANOUT: usize = 128;
 /// Smallest number of pairs in most leaves: a full leaf is split in halves.
 pub const LEAF_PAIRS: usize = SLED_LEAF_FANOUT / 2;
 /// Cache for leaves that were only read. A leaf that was written stays in memory until sled is
@@ -49,7 +55,7 @@ const SLED_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Level of zstd. Higher ones save little on such small pairs.
 const ZSTD_LEVEL: i32 = 1;
 
-/// Pairs in one sled batch. A batch locks out the readers of all leaves that it changes.
+/// Pairs in one batch of a bulk load.
 pub const SLED_BATCH_PAIRS: usize = 1024;
 /// Bytes of pairs after which a batch of a long scan ends.
 const SCAN_BATCH_BYTES: usize = 512 << 10;
@@ -62,13 +68,21 @@ pub type SledRows = sled::Iter<SLED_LEAF_FANOUT>;
 pub struct SledDirectory {
     pub db: SledDb,
     pub path: PathBuf,
+    /// Point of the newest checkpoint, which may be in the journal.
     pub point: Option<AppliedPoint>,
+    pub sled_point: SledPoint,
+    pub journal: Journal,
     pub large_rows: LargeRowMeter,
 }
 
 impl SledDirectory {
-    pub fn new(db: SledDb, path: PathBuf, point: Option<AppliedPoint>) -> Self {
-        Self { db, path, point, large_rows: LargeRowMeter::default() }
+    /// A directory without a journal.
+    pub fn new(db: SledDb, path: PathBuf, sled_point: SledPoint) -> Self {
+        let point = match &sled_point {
+            SledPoint::At(point) => point.clone(),
+            SledPoint::MergingTo(_) => None,
+        };
+        Self { db, path, point, sled_point, journal: Journal::default(), large_rows: LargeRowMeter::default() }
     }
 
     pub fn reader(&self, health: &SledHealth) -> CheckpointReader {
@@ -83,7 +97,14 @@ impl SledDirectory {
     /// Creates an empty directory.
     fn create(path: PathBuf) -> Result<Self> {
         let db = open_sled_db(&path)?;
-        Ok(Self::new(db, path, None))
+        Ok(Self::new(db, path, SledPoint::At(None)))
+    }
+
+    pub fn get(&self, key: &[u8]) -> Result<Option<SledBytes>> {
+        match self.journal.memtable.get(key) {
+            Some((_, value)) => Ok(value.map(SledBytes::from)),
+            None => self.db.get(key).map_err(|e| sled_error("read", &self.path, &e)),
+        }
     }
 
     /// Reads the next pairs after `cursor`, and advances it. A scan of all pairs begins at [`APPLIED_POINT_KEY`], and ends with an
@@ -94,12 +115,20 @@ impl SledDirectory {
     pub fn read_batch(&self, cursor: &mut Vec<u8>) -> Result<Vec<SledPair>> {
         let range = (Bound::Excluded(cursor.as_slice()), Bound::Unbounded);
         let mut scan = SledScan::new(self, range, false, |key| _ = self.db.get(key));
+        let mut failure = None;
+        let stored = iter::from_fn(|| scan.next_row().map_err(|e| failure = Some(e)).ok()?).fuse();
+        let changes = self.journal.memtable.range(range).map(|(key, value)| (key.into(), value.map(SledBytes::from)));
         let (mut batch, mut bytes) = (Vec::new(), 0);
-        while bytes < SCAN_BATCH_BYTES
-            && let Some((key, value)) = scan.next_row().map_err(|e| Error::refused(sled_error_text(&e)))?
-        {
+        for (key, value) in merge_sorted(stored.map(|(key, value)| (key, Some(value))), changes) {
+            let Some(value) = value else { continue };
             bytes += key.len() + value.len();
             batch.push((key, value));
+            if bytes >= SCAN_BATCH_BYTES {
+                break;
+            }
+        }
+        if let Some(e) = failure {
+            return Err(Error::refused(sled_error_text(&e)));
         }
         if let Some((key, _)) = batch.last() {
             *cursor = key.to_vec();
@@ -119,8 +148,27 @@ impl SledDirectory {
         self.db.remove(key).map(|_| ()).map_err(|e| sled_error("write", &self.path, &e))
     }
 
-    pub fn apply_batch(&self, batch: sled::Batch) -> Result<()> {
-        self.db.apply_batch(batch).map_err(|e| sled_error("write", &self.path, &e))
+    pub fn apply_batch(&self, batch: &mut SplittingBatch) -> Result<()> {
+        batch.apply(&self.db).map_err(|e| sled_error("write", &self.path, &e))
+    }
+
+    /// Changes sled's point. The next flush writes it.
+    pub fn set_sled_point(&mut self, point: SledPoint) -> Result<()> {
+        self.db.apply_batch(point.to_batch()?).map_err(|e| sled_error("write", &self.path, &e))?;
+        self.sled_point = point;
+        Ok(())
+    }
+
+    /// Writes the changes that lead to `point` to the journal's file.
+    pub fn append_to_journal(&mut self, blocks: impl Iterator<Item = Bytes>, point: &AppliedPoint) -> Result<()> {
+        self.journal.append(&self.path, self.point.as_ref(), blocks, point)?;
+        self.point = Some(point.clone());
+        Ok(())
+    }
+
+    /// Number of leaves that were read from the disk since sled was opened.
+    pub fn leaves_read(&self) -> u64 {
+        self.db.stats().cache.cache_misses
     }
 }
 
@@ -247,7 +295,7 @@ fn open_sled_dir_if_usable(dir: &Path, path: &Path) -> Result<Option<SledDirecto
         tracing::error!("there is no checkpoint in {}; it will be rebuilt", path.display());
         return Ok(None);
     }
-    match catch_unwind(AssertUnwindSafe(|| load_sled_dir(path))) {
+    match catch_unwind(AssertUnwindSafe(|| load_sled_dir_with_journal(path))) {
         Ok(Ok(found)) => return Ok(Some(found)),
         Ok(Err(e @ Error::Fatal(_))) => return Err(e),
         Ok(Err(e)) => tracing::error!("the checkpoint is not usable and will be rebuilt: {e}"),
@@ -258,19 +306,33 @@ fn open_sled_dir_if_usable(dir: &Path, path: &Path) -> Result<Option<SledDirecto
     Ok(None)
 }
 
-/// Opens the files and reads the point. `Refused` when they are damaged.
+/// Opens sled and its journal. `Refused` when they are damaged.
+fn load_sled_dir_with_journal(path: &Path) -> Result<SledDirectory> {
+    // The journal is read while sled opens, because clients wait for both in an upgrade in place.
+    let (found, stored) = thread::scope(|scope| {
+        let reading = thread::Builder::new().name("journal read".to_owned());
+        let reading = reading.spawn_scoped(scope, || StoredJournal::read(path));
+        let reading =
+            reading.map_err(|e| Error::fatal(format!("cannot start the thread that reads the journal: {e}")))?;
+        Result::Ok((load_sled_dir(path)?, reading.join().ok().flatten()))
+    })?;
+    match stored.and_then(|stored| stored.continuing(&found.sled_point)) {
+        Some((journal, point)) => Ok(SledDirectory { journal, point: Some(point), ..found }),
+        None if matches!(found.sled_point, SledPoint::MergingTo(_)) => {
+            LeakGuard::leak(found.db);
+            Err(Error::refused(format!("{} lacks the journal of an unfinished merge", path.display())))
+        }
+        None => Journal::default().clear(path).map(|()| found),
+    }
+}
+
+/// Opens sled's own files and reads their point. `Refused` when they are damaged.
 pub fn load_sled_dir(path: &Path) -> Result<SledDirectory> {
     let io = |e| classify_sled_open_error(path, &e);
     let db = LeakGuard::new(open_sled_files(path).map_err(io)?);
-    let point = db
-        .get(APPLIED_POINT_KEY)
-        .map_err(io)?
-        .map(|bytes| codec::decode::<AppliedPoint>(EnvelopeKind::Meta, &bytes))
-        .transpose()?;
-    let unknown = point.is_none() && db.iter().next().transpose().map_err(io)?.is_some();
-    match unknown {
-        true => Err(Error::refused(format!("{} holds pairs of an unknown point", path.display()))),
-        false => Ok(SledDirectory::new(db.disarm(), path.to_path_buf(), point)),
+    match SledPoint::read(&db, io)? {
+        Some(point) => Ok(SledDirectory::new(db.disarm(), path.to_path_buf(), point)),
+        None => Err(Error::refused(format!("{} holds pairs of an unknown point", path.display()))),
     }
 }
 
@@ -336,8 +398,6 @@ fn sled_dir_number(path: &Path) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use std::thread;
-
     use rustix::fs::{FlockOperation, flock};
 
     use super::*;

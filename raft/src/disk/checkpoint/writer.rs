@@ -1,4 +1,6 @@
-//! The single thread that writes to sled.
+//! The single thread that writes to sled and to the journal.
+
+mod merge;
 
 use std::{
     cell::Cell,
@@ -19,14 +21,17 @@ use super::{
     AppliedPoint, CheckpointReader, LoadedCheckpoint, SledDirectory, SledHealth,
     checksum_verifier::CheckpointVerifier,
     leak_guard::LeakGuard,
+    memtable,
+    merge_policy::{JOURNAL_BYTES_MAX, MergePolicy},
     reopen,
     rewrite::CheckpointRewrite,
     scan::SledPair,
-    sled_directory::{self, APPLIED_POINT_KEY, SLED_BATCH_PAIRS},
+    sled_directory::{self, APPLIED_POINT_KEY},
+    sled_point::SledPoint,
 };
 use crate::{
-    codec::{self, EnvelopeKind},
     disk::{
+        check_free_space,
         kv::{Kv, Overlay},
         snapshot::{SnapshotReader, Snapshots},
     },
@@ -50,6 +55,7 @@ const CHECKPOINT_THREAD_NICENESS: i32 = 5;
 /// A request to the thread. Requests are executed in order.
 pub enum CheckpointJob {
     Checkpoint(Arc<Overlay>, AppliedPoint),
+    Merge,
     Discard(Arc<Overlay>),
     Snapshot(oneshot::Sender<Result<(PathBuf, AppliedPoint)>>),
     Install { file: PathBuf, expected: Option<WireLogId>, respond: oneshot::Sender<Result<LoadedCheckpoint>> },
@@ -67,8 +73,9 @@ pub struct CheckpointWriter {
     verifier: Option<CheckpointVerifier>,
     /// A clone of the state's reader.
     reader: CheckpointReader,
-    /// Size of all changes since sled was opened.
+    /// Size of all changes that were merged since sled was opened.
     changed_bytes: u64,
+    merge_policy: MergePolicy,
     /// The rewrite that is under way, and its requester.
     rewrite: Option<(CheckpointRewrite, oneshot::Sender<Result<()>>)>,
 }
@@ -81,7 +88,10 @@ impl CheckpointWriter {
         health: SledHealth,
         stopping: Arc<AtomicBool>,
     ) -> Self {
+        let merge_policy = MergePolicy::for_pairs(current.point.as_ref().map_or(0, |point| point.pairs));
+        health.state_size.record_journal(current.journal.bytes, merge_policy.merge_bytes);
         Self {
+            merge_policy,
             current,
             snapshots,
             health,
@@ -130,16 +140,12 @@ impl CheckpointWriter {
     fn run_job(&mut self, job: CheckpointJob) -> Result<()> {
         match job {
             CheckpointJob::Checkpoint(changes, point) => {
-                self.write_checkpoint(&changes, point)?;
+                self.write_checkpoint(&changes, &point)?;
                 self.health.state_size.record_checkpoint(changes.growth);
                 self.health.progress.send_modify(|progress| progress.written += 1);
                 self.with_rewrite(|rewrite, _| rewrite.apply(&changes));
-                self.changed_bytes += changes.bytes() as u64;
-                drop(changes);
-                if reopen::is_reopen_due(&self.current.db, self.changed_bytes, self.health.state_size.bytes()) {
-                    self.reopen()?;
-                }
             }
+            CheckpointJob::Merge => self.merge_journal()?,
             CheckpointJob::Discard(changes) => drop(changes),
             CheckpointJob::Snapshot(respond) => {
                 send_checkpoint_job_result(respond, self.write_snapshot(), |e| matches!(e, Error::Unavailable(_)))?
@@ -172,33 +178,45 @@ impl CheckpointWriter {
         Ok(())
     }
 
-    /// Writes a checkpoint in several batches, so that readers never wait for all of them. It is atomic because sled
-    /// writes them in one flush. The first batch also removes the point, and the last one writes it back, so half a
-    /// checkpoint is never taken for a whole one. Keys are removed one by one, because a batch would leave empty leaves
-    /// behind forever.
-    fn write_checkpoint(&mut self, changes: &Overlay, point: AppliedPoint) -> Result<()> {
+    fn write_checkpoint(&mut self, changes: &Overlay, point: &AppliedPoint) -> Result<()> {
         fail::point("checkpoint-before-batch")?;
-        let mut batch = sled::Batch::default();
-        batch.remove(APPLIED_POINT_KEY);
-        for (nth, (key, value)) in changes.iter().enumerate() {
-            if let Some(verifier) = &mut self.verifier {
+        if let Some(verifier) = &mut self.verifier {
+            for (key, value) in changes.iter() {
                 verifier.record_change(&self.current, key, value)?;
-            }
-            match value {
-                Some(value) => batch.insert(key, value),
-                None => self.current.remove(key)?,
-            }
-            if nth % SLED_BATCH_PAIRS == SLED_BATCH_PAIRS - 1 {
-                self.current.apply_batch(mem::take(&mut batch))?;
                 self.health.write_heartbeat.report_progress();
             }
         }
-        batch.insert(APPLIED_POINT_KEY, codec::encode_with_envelope(EnvelopeKind::Meta, &point)?);
-        self.current.apply_batch(batch)?;
-        self.health.state_size.record_flush(self.current.flush()?);
-        fail::point("checkpoint-after-flush")?;
-        self.current.point = Some(point);
-        Ok(())
+        if self.is_merge_due(changes) {
+            self.merge(changes, point)?;
+        } else {
+            let blocks = Vec::from_iter(memtable::encode_blocks(changes.iter()));
+            self.current.append_to_journal(blocks.iter().cloned(), point)?;
+            self.current.journal.add_to_memtable(&blocks);
+            self.publish_journal();
+        }
+        fail::point("checkpoint-after-flush")
+    }
+
+    /// A node that is stopping begins no merge, because its clients may be waiting for the next start.
+    fn is_merge_due(&self, changes: &Overlay) -> bool {
+        let journal = &self.current.journal;
+        let bytes = journal.bytes + changes.iter().map(memtable::row_bytes).sum::<usize>() as u64;
+        let was_interrupted = matches!(self.current.sled_point, SledPoint::MergingTo(_));
+        let is_worthwhile = was_interrupted || self.merge_policy.is_due(bytes, journal.memtable.skipped_tombstones());
+        let is_due = bytes >= JOURNAL_BYTES_MAX || is_worthwhile && self.has_space_to_merge();
+        is_due && !self.stopping.load(Ordering::Relaxed)
+    }
+
+    /// True if a merge leaves space for a snapshot. Otherwise the changes stay in the journal until a compaction, which needs no merge.
+    fn has_space_to_merge(&self) -> bool {
+        let size = &self.health.state_size;
+        check_free_space(&self.current.path, size.checkpoint_margin_bytes() + size.bytes()).is_ok()
+    }
+
+    /// Passes a changed journal on to the readers, and to the reserve of disk space.
+    fn publish_journal(&self) {
+        self.reader.set_journal(&self.current.journal);
+        self.health.state_size.record_journal(self.current.journal.bytes, self.merge_policy.merge_bytes);
     }
 
     fn point(&self) -> Result<AppliedPoint> {
@@ -206,6 +224,8 @@ impl CheckpointWriter {
     }
 
     fn write_snapshot(&mut self) -> Result<(PathBuf, AppliedPoint)> {
+        // A start without the journal, as after a rollback, has to rebuild a sled that is older than the snapshot.
+        self.merge_journal()?;
         let (point, bytes) = (self.point()?, Cell::new(0));
         let count = |(key, value): &SledPair| bytes.set(bytes.get() + (key.len() + value.len()) as u64);
         let path = self.snapshots.clone().write(self.all_rows().map(|row| row.inspect(count)), &point)?;
@@ -298,6 +318,7 @@ impl CheckpointWriter {
         let SledDirectory { db, path, .. } = mem::replace(&mut self.current, copy);
         drop(db);
         self.changed_bytes = 0;
+        self.publish_journal();
         sled_directory::set_current_sled_dir(self.current.parent(), &self.current)?;
         sled_directory::remove_dir_if_exists(&path)
     }
@@ -325,6 +346,8 @@ impl CheckpointWriter {
         sled_directory::set_current_sled_dir(&dir, &built)?;
         fail::point("install-after-current")?;
         (self.reader, self.current, self.changed_bytes) = (built.reader(&self.health), built, 0);
+        self.merge_policy = MergePolicy::for_pairs(point.pairs);
+        self.publish_journal();
         self.health.state_size.record_applied(0);
         self.health.state_size.record_checkpoint(0);
         self.set_verified(kept.metadata().map_or(0, |file| file.len()));
@@ -357,5 +380,7 @@ fn send_checkpoint_job_result<T>(
     fatal.map_or(Ok(()), Err)
 }
 
+#[cfg(test)]
+mod journal_tests;
 #[cfg(test)]
 mod tests;

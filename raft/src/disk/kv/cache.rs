@@ -39,7 +39,8 @@ impl CheckpointRowCache {
         Some(value)
     }
 
-    pub fn invalidate(&mut self, key: &[u8]) {
-        self.rows.remove(key);
+    /// Invalidates the entry of a key that changes, and returns its value.
+    pub fn take(&mut self, key: &[u8]) -> Option<SledBytes> {
+        self.rows.remove(key)
     }
 }

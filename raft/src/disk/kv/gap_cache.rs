@@ -1,8 +1,8 @@
-//! A cache of the ranges of keys in which the checkpoint has no row.
+//! A cache of the ranges of keys in which sled has no row.
 //!
 //! A scan of sled copies a whole leaf even if it finds nothing, and most scans of a replay find nothing there: they look
-//! for rows that are newer than the checkpoint. Invariant: a row that a checkpoint writes into a cached gap is in a frozen
-//! overlay, and the cache is cleared when that overlay is dropped.
+//! for rows that are newer than the checkpoint. Invariant: a row that a merge writes into a cached gap is in a frozen
+//! overlay or in the view's memtable, and the cache is cleared when either is dropped.
 
 use std::{collections::BTreeMap, ops::Bound};
 

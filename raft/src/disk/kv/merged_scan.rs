@@ -2,7 +2,7 @@
 
 use std::{cmp::Ordering, iter::Peekable, ops::Bound};
 
-use super::{CostMeter, KvBytes};
+use super::{Change, CostMeter, KvBytes};
 
 /// Begin and end of a range of keys.
 pub type KeyRange<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
@@ -26,6 +26,12 @@ impl<'a> Scan<'a> {
     pub(super) fn add_layer(&mut self, rows: impl Iterator<Item = KvLayerRow<'a>> + 'a) {
         let rows: Box<dyn Iterator<Item = KvLayerRow<'a>> + 'a> = Box::new(rows);
         self.layers.push(rows.peekable());
+    }
+
+    /// Adds the next older layer, whose changes are in memory and in ascending order.
+    pub(super) fn add_changes(&mut self, changes: impl DoubleEndedIterator<Item = Change<'a>> + 'a) {
+        let rows = changes.map(|(key, value)| (KvBytes::Memory(key), value.map(KvBytes::Memory)));
+        if self.reverse { self.add_layer(rows.rev()) } else { self.add_layer(rows) }
     }
 
     /// Returns the next key of any layer, with its newest value. Older layers skip that key.

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::row_encoding::{SNAPSHOT_PART_BYTES, SnapshotRowEncoder, decode_snapshot_rows};
 use crate::{
-    codec::{self, ENVELOPE_BODY_BYTES_MAX, ENVELOPE_HEADER_BYTES, EnvelopeKind},
-    disk::{self, checkpoint::AppliedPoint, kv::KvChecksum},
+    codec::{self, EnvelopeKind},
+    disk::{self, checkpoint::AppliedPoint, file_parts, kv::KvChecksum},
     error::{Error, Result},
     wire::WireLogId,
 };
@@ -205,23 +205,9 @@ pub fn verify_snapshot(path: &Path, last: Option<WireLogId>) -> Result<()> {
 
 fn write_snapshot_part(out: &mut impl Write, part: &SnapshotPart, path: &Path) -> Result<()> {
     let bytes = codec::encode_with_envelope(EnvelopeKind::Snapshot, part)?;
-    let length = (bytes.len() as u32).to_be_bytes();
-    out.write_all(&length).and_then(|()| out.write_all(&bytes)).map_err(|e| snapshot_write_error("write", path, &e))
+    file_parts::write_part(out, &bytes).map_err(|e| snapshot_write_error("write", path, &e))
 }
 
 fn read_snapshot_part(input: &mut impl Read, path: &Path) -> Result<SnapshotPart> {
-    let io = |e: io::Error| match e.kind() {
-        io::ErrorKind::UnexpectedEof => Error::refused(format!("{} is cut short", path.display())),
-        _ => Error::refused(format!("{} is damaged: {e}", path.display())),
-    };
-    let mut length = [0; 4];
-    input.read_exact(&mut length).map_err(io)?;
-    let length = u32::from_be_bytes(length) as usize;
-    if length > ENVELOPE_BODY_BYTES_MAX + ENVELOPE_HEADER_BYTES {
-        return Err(Error::refused(format!("{} is damaged: a part of {length} bytes", path.display())));
-    }
-    let mut bytes = vec![0; length];
-    input.read_exact(&mut bytes).map_err(io)?;
-    codec::decode(EnvelopeKind::Snapshot, &bytes)
-        .map_err(|e| Error::refused(format!("{} is damaged: {}", path.display(), e.why())))
+    file_parts::read_part(EnvelopeKind::Snapshot, input, path)
 }

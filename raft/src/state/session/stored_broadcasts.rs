@@ -78,9 +78,11 @@ impl State {
     ) -> Result<Reply, Refusal> {
         let (position, mut is_received) = (self.position, false);
         for audience in broadcast_audiences(broadcast) {
-            let record = AudienceRecord { last: position, ..self.audience_record(ns, audience).unwrap_or_default() };
-            if self.put_audience(ns, audience, &record) {
-                self.put_row(keys::audience_index_key(ns, audience, position), &position);
+            let record = self.audience_record(ns, audience).unwrap_or_default();
+            // A broadcast may name an audience twice.
+            if record.last != position && self.put_audience(ns, audience, &AudienceRecord { last: position, ..record })
+            {
+                self.put_new_row(keys::audience_index_key(ns, audience, position), &position);
                 is_received = true;
             }
         }

@@ -4,6 +4,7 @@ use std::{fs::File, io, sync::mpsc::channel};
 
 use super::*;
 use crate::{
+    disk::checkpoint::sled_directory::SLED_BATCH_PAIRS,
     test_file_systems::{self, Mount},
     wire::{WireMembership, WireStoredMembership},
 };
@@ -83,5 +84,18 @@ fn writer_stops_during_a_rewrite_on_a_full_disk() {
         let (health, (_, jobs)) = (writer.health.clone(), channel());
         writer.run(&jobs);
         assert_eq!(health.failed(), None);
+    });
+}
+
+#[test]
+fn a_disk_without_space_for_a_merge_still_gets_a_snapshot() {
+    with_rewrite_on_full_disk(|mut writer, kv| {
+        writer.rewrite_next_batch().unwrap();
+        File::create(writer.current.parent().with_file_name("ballast")).unwrap();
+        writer.health.state_size.record_scan(16 << 20);
+        let merged = writer.current.sled_point.clone();
+        writer.run_job(checkpoint_of_new_pairs(kv)).unwrap();
+        assert_eq!(writer.write_snapshot().unwrap().1.sum(), kv.sum());
+        assert_eq!(writer.current.sled_point, merged);
     });
 }

@@ -1,0 +1,135 @@
+//! The journal: a file with the checkpoints that are not merged into sled yet.
+//!
+//! ```text
+//! [base] [rows] … [commit] [rows] … [commit] …        each a part of `disk::file_parts`
+//! ```
+//!
+//! Invariants:
+//! - A checkpoint counts once its commit is in the file. A start uses the checkpoints before the first damaged part, and applies
+//!   the log from there.
+//! - The journal counts only together with the sled that it continues. An earlier version ignores the file and writes to sled,
+//!   after which the base differs from sled's point.
+//! - The file lies in sled's directory, so a compaction by any version deletes it.
+
+use std::{
+    fs::File,
+    io::{BufReader, BufWriter, Seek, Write},
+    iter,
+    path::Path,
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{AppliedPoint, memtable::Memtable, sled_point::SledPoint};
+use crate::{
+    codec::{self, EnvelopeKind},
+    disk::{self, file_parts},
+    error::Result,
+};
+
+pub const JOURNAL_FILE: &str = "journal";
+
+/// One part of the file. It is stored, so variants may only be added at the end.
+#[derive(Serialize, Deserialize)]
+enum JournalPart {
+    /// The point of sled when the journal began.
+    Base(Option<AppliedPoint>),
+    /// A block of the [memtable](super::memtable).
+    Rows(Bytes),
+    Commit(AppliedPoint),
+}
+
+/// The journal of one directory. The default is that of a directory without the file.
+#[derive(Clone, Default)]
+pub struct Journal {
+    /// Length of the file up to its last commit.
+    pub bytes: u64,
+    pub memtable: Arc<Memtable>,
+}
+
+impl Journal {
+    /// Appends a checkpoint that leads from the point `from` to the point `to`, and syncs it. The memtable does not change.
+    pub fn append(
+        &mut self,
+        dir: &Path,
+        from: Option<&AppliedPoint>,
+        blocks: impl Iterator<Item = Bytes>,
+        to: &AppliedPoint,
+    ) -> Result<()> {
+        let (path, is_new) = (dir.join(JOURNAL_FILE), self.bytes == 0);
+        let io = |e| disk::fatal_io_error("write the checkpoint", &path, &e);
+        let file = File::options().create(true).append(true).open(&path).map_err(io)?;
+        // A crash may have left an incomplete checkpoint at the end.
+        file.set_len(self.bytes).map_err(io)?;
+        let mut out = BufWriter::new(&file);
+        let base = is_new.then(|| JournalPart::Base(from.cloned()));
+        let commit = iter::once(JournalPart::Commit(to.clone()));
+        for part in base.into_iter().chain(blocks.map(JournalPart::Rows)).chain(commit) {
+            file_parts::write_part(&mut out, &codec::encode_with_envelope(EnvelopeKind::Journal, &part)?)
+                .map_err(io)?;
+        }
+        out.flush().and_then(|()| file.sync_data()).map_err(io)?;
+        self.bytes = out.stream_position().map_err(io)?;
+        if is_new { disk::sync_parent_dir(&path) } else { Ok(()) }
+    }
+
+    pub fn add_to_memtable(&mut self, blocks: &[Bytes]) {
+        self.memtable = Arc::new(self.memtable.with_blocks(blocks));
+    }
+
+    /// Deletes the file and the memtable.
+    pub fn clear(&mut self, dir: &Path) -> Result<()> {
+        *self = Self::default();
+        disk::remove_file_if_exists(&dir.join(JOURNAL_FILE))
+    }
+}
+
+/// A journal as a start finds it.
+pub struct StoredJournal {
+    journal: Journal,
+    base: Option<AppliedPoint>,
+    commits: Vec<AppliedPoint>,
+}
+
+impl StoredJournal {
+    /// Reads the complete checkpoints. `None` if the directory has no readable journal.
+    pub fn read(dir: &Path) -> Option<Self> {
+        let path = dir.join(JOURNAL_FILE);
+        let mut input = BufReader::new(File::open(&path).ok()?);
+        let next_part = |input: &mut _| file_parts::read_part(EnvelopeKind::Journal, input, &path).ok();
+        let JournalPart::Base(base) = next_part(&mut input)? else { return None };
+        let (mut journal, mut commits) = (Journal::default(), Vec::new());
+        let (mut blocks, mut committed_blocks) = (Vec::new(), 0);
+        loop {
+            match next_part(&mut input) {
+                Some(JournalPart::Rows(block)) => blocks.push(block),
+                Some(JournalPart::Commit(point)) => {
+                    commits.push(point);
+                    committed_blocks = blocks.len();
+                    journal.bytes = input.stream_position().ok()?;
+                }
+                Some(JournalPart::Base(_)) | None => break,
+            }
+        }
+        if path.metadata().is_ok_and(|file| file.len() > journal.bytes) {
+            tracing::warn!(
+                "{} is incomplete or damaged after byte {}. The log restores the rest",
+                path.display(),
+                journal.bytes
+            );
+        }
+        journal.add_to_memtable(&blocks[..committed_blocks]);
+        Some(Self { journal, base, commits })
+    }
+
+    /// Returns the journal and its last point, if it continues the sled that has this point.
+    pub fn continuing(mut self, sled: &SledPoint) -> Option<(Journal, AppliedPoint)> {
+        let continues = match sled {
+            SledPoint::At(point) => self.base == *point,
+            SledPoint::MergingTo(target) => self.commits.contains(target),
+        };
+        continues.then_some((self.journal, self.commits.pop()?))
+    }
+}

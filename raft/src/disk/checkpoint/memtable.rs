@@ -1,0 +1,166 @@
+//! The memtable: the changes of the [journal](super::journal) in memory, in key order.
+//!
+//! ```text
+//! row: [u32 length of the key][u32 length of the value, or all ones for a deletion][key][value]      little-endian
+//! ```
+//!
+//! The rows stay in the blocks in which the journal stores them, so a start only has to sort an index. A memtable never changes.
+//! Each checkpoint makes a new one that shares the blocks, so readers need no lock.
+
+use std::{
+    cmp::Ordering,
+    fmt, iter,
+    ops::Bound,
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+};
+
+use bytes::Bytes;
+
+use crate::disk::kv::KeyRange;
+
+/// Size of the rows after which a block ends.
+const BLOCK_BYTES: usize = 256 << 10;
+const ROW_HEADER_BYTES: usize = 8;
+const TOMBSTONE_LENGTH: u32 = u32::MAX;
+
+/// A key with its new value, or with `None` if it was deleted.
+pub type Change<'a> = (&'a [u8], Option<&'a [u8]>);
+
+#[derive(Default)]
+pub struct Memtable {
+    blocks: Vec<Bytes>,
+    /// The newest row of each key, in key order.
+    index: Vec<RowAddress>,
+    /// Number of times that a scan has stepped over a deleted key.
+    skipped_tombstones: AtomicU64,
+}
+
+#[derive(Clone, Copy)]
+struct RowAddress {
+    block: u32,
+    offset: u32,
+}
+
+impl Memtable {
+    /// Returns a memtable that also has the rows of these blocks. A later row replaces an earlier one with the same key.
+    pub fn with_blocks(&self, added: &[Bytes]) -> Self {
+        let mut rows = Vec::new();
+        for (block, bytes) in (self.blocks.len() as u32..).zip(added) {
+            let mut offset = 0;
+            while let Some(change) = decode_row(&bytes[offset..]) {
+                rows.push((change.0, RowAddress { block, offset: offset as u32 }));
+                offset += row_bytes(change);
+            }
+        }
+        // The sort is stable, and only has to merge: the rows of each checkpoint are in order.
+        rows.sort_by_key(|(key, _)| *key);
+        let (mut index, mut older) = (Vec::with_capacity(self.index.len() + rows.len()), self.index.as_slice());
+        for (key, address) in rows.chunk_by(|a, b| a.0 == b.0).filter_map(<[_]>::last) {
+            let (before, after) = self.bounds_of(older, key);
+            index.extend_from_slice(&older[..before]);
+            index.push(*address);
+            older = &older[after..];
+        }
+        index.extend_from_slice(older);
+        Self { blocks: [&self.blocks, added].concat(), index, skipped_tombstones: self.skipped_tombstones().into() }
+    }
+
+    /// The change of a key, if it has one.
+    pub fn get(&self, key: &[u8]) -> Option<Change<'_>> {
+        let (before, after) = self.bounds_of(&self.index, key);
+        (before < after).then(|| self.row(self.index[before]))
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = Change<'_>> {
+        self.index.iter().map(|address| self.row(*address))
+    }
+
+    pub fn range<'a>(&'a self, (from, to): KeyRange<'_>) -> impl DoubleEndedIterator<Item = Change<'a>> + use<'a> {
+        let rest = match from {
+            Bound::Included(key) => &self.index[self.bounds_of(&self.index, key).0..],
+            Bound::Excluded(key) => &self.index[self.bounds_of(&self.index, key).1..],
+            Bound::Unbounded => &self.index,
+        };
+        let addresses = match to {
+            Bound::Included(key) => &rest[..self.bounds_of(rest, key).1],
+            Bound::Excluded(key) => &rest[..self.bounds_of(rest, key).0],
+            Bound::Unbounded => rest,
+        };
+        addresses.iter().map(|address| self.row(*address)).inspect(|(_, value)| {
+            if value.is_none() {
+                self.skipped_tombstones.fetch_add(1, Relaxed);
+            }
+        })
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.index.is_empty()
+    }
+
+    pub fn skipped_tombstones(&self) -> u64 {
+        self.skipped_tombstones.load(Relaxed)
+    }
+
+    /// Counts the rows of `index` before a key: without that key's own row, and with it.
+    fn bounds_of(&self, index: &[RowAddress], key: &[u8]) -> (usize, usize) {
+        match index.binary_search_by(|address| self.row(*address).0.cmp(key)) {
+            Ok(at) => (at, at + 1),
+            Err(at) => (at, at),
+        }
+    }
+
+    fn row(&self, RowAddress { block, offset }: RowAddress) -> Change<'_> {
+        decode_row(&self.blocks[block as usize][offset as usize..]).expect("only a row that decodes is in the index")
+    }
+}
+
+impl fmt::Debug for Memtable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Memtable({} keys)", self.index.len())
+    }
+}
+
+/// Size of a change in a block.
+pub fn row_bytes((key, value): Change<'_>) -> usize {
+    ROW_HEADER_BYTES + key.len() + value.map_or(0, <[u8]>::len)
+}
+
+pub fn encode_blocks<'a>(mut changes: impl Iterator<Item = Change<'a>>) -> impl Iterator<Item = Bytes> {
+    let mut block = Vec::new();
+    iter::from_fn(move || {
+        block.clear();
+        while block.len() < BLOCK_BYTES
+            && let Some((key, value)) = changes.next()
+        {
+            block.extend((key.len() as u32).to_le_bytes());
+            block.extend(value.map_or(TOMBSTONE_LENGTH, |value| value.len() as u32).to_le_bytes());
+            block.extend_from_slice(key);
+            block.extend_from_slice(value.unwrap_or_default());
+        }
+        (!block.is_empty()).then(|| Bytes::copy_from_slice(&block))
+    })
+}
+
+fn decode_row(bytes: &[u8]) -> Option<Change<'_>> {
+    let (key_length, rest) = bytes.split_first_chunk()?;
+    let (value_length, rest) = rest.split_first_chunk()?;
+    let (key, rest) = rest.split_at_checked(u32::from_le_bytes(*key_length) as usize)?;
+    match u32::from_le_bytes(*value_length) {
+        TOMBSTONE_LENGTH => Some((key, None)),
+        length => Some((key, Some(rest.get(..length as usize)?))),
+    }
+}
+
+/// Merges two sequences that are in key order. A key that both have gets its value from `newer`.
+pub fn merge_sorted<K: Ord, V>(
+    older: impl Iterator<Item = (K, V)>,
+    newer: impl Iterator<Item = (K, V)>,
+) -> impl Iterator<Item = (K, V)> {
+    let (mut older, mut newer) = (older.peekable(), newer.peekable());
+    iter::from_fn(move || match older.peek().zip(newer.peek()).map(|(old, new)| old.0.cmp(&new.0)) {
+        Some(Ordering::Less) => older.next(),
+        Some(Ordering::Equal) => older.next().and(newer.next()),
+        Some(Ordering::Greater) => newer.next(),
+        None => older.next().or_else(|| newer.next()),
+    })
+}

@@ -1,0 +1,255 @@
+//! Checkpoints through the journal and merges, compared with a map in memory.
+
+use std::{collections::BTreeMap, fs, ops::Bound, thread};
+
+use tempfile::TempDir;
+
+use super::*;
+use crate::{
+    disk::checkpoint::{journal::JOURNAL_FILE, leaf_split::is_filler},
+    raft::StoredMembership,
+    seeded_rng::FaultRng,
+};
+
+type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
+
+const NEVER_MERGE: MergePolicy = MergePolicy { merge_bytes: 1 << 40 };
+const ALWAYS_MERGE: MergePolicy = MergePolicy { merge_bytes: 0 };
+
+struct ModelledWriter {
+    writer: CheckpointWriter,
+    kv: Kv,
+    model: Pairs,
+    rng: FaultRng,
+    dir: TempDir,
+}
+
+fn message_key(room: u64, position: u64) -> Vec<u8> {
+    [format!("room {room}\0").as_bytes(), &position.to_be_bytes()].concat()
+}
+
+impl ModelledWriter {
+    fn new() -> Box<Self> {
+        Self::open(tempfile::tempdir().unwrap(), Pairs::new(), FaultRng::new(1))
+    }
+
+    fn open(dir: TempDir, model: Pairs, rng: FaultRng) -> Box<Self> {
+        let snapshots = Snapshots::open(&dir.path().join("snapshots")).unwrap();
+        let current = sled_directory::open_or_rebuild_sled(&dir.path().join("state"), &snapshots).unwrap();
+        let health = SledHealth::new();
+        let reader = current.reader(&health);
+        let kv =
+            Kv::backed_by_checkpoint(reader.clone(), current.point.as_ref().map(AppliedPoint::sum).unwrap_or_default());
+        let writer = CheckpointWriter::new(current, reader, snapshots, health, Arc::default());
+        Box::new(Self { writer, kv, model, rng, dir })
+    }
+
+    fn restart(self: Box<Self>) -> Box<Self> {
+        drop(self.writer);
+        drop(self.kv);
+        Self::open(self.dir, self.model, self.rng)
+    }
+
+    /// Puts a value that cannot be compressed.
+    fn put(&mut self, key: Vec<u8>, bytes: u64) {
+        let value = Vec::from_iter((0..bytes).map(|_| self.rng.below(256) as u8));
+        self.kv.put(key.as_slice().into(), value.as_slice().into());
+        self.model.insert(key, value);
+    }
+
+    fn delete(&mut self, key: &[u8]) {
+        assert_eq!(self.kv.delete(key), self.model.remove(key).is_some());
+    }
+
+    fn random_key(&mut self) -> Vec<u8> {
+        message_key(self.rng.below(20), self.rng.below(40) * 128)
+    }
+
+    fn change_randomly(&mut self, count: u64) {
+        for _ in 0..count {
+            let key = self.random_key();
+            match self.rng.pick(&[None, None, Some(0), Some(100), Some(100), Some(5000)]) {
+                Some(bytes) => self.put(key, bytes),
+                None => self.delete(&key),
+            }
+        }
+    }
+
+    fn checkpoint(&mut self, policy: MergePolicy) {
+        let (sum, membership) = (self.kv.sum(), (&StoredMembership::default()).into());
+        let point = AppliedPoint { applied: None, membership, hash: sum.hash, pairs: sum.pairs };
+        self.writer.merge_policy = policy;
+        self.writer.run_job(CheckpointJob::Checkpoint(self.kv.freeze(), point)).unwrap();
+        self.kv.pop_frozen_overlay();
+    }
+
+    /// Begins a merge of several steps, which ends after the first.
+    fn interrupt_merge(&mut self) {
+        (0..150).for_each(|room| self.put(message_key(room, 1), 40_000));
+        self.checkpoint(NEVER_MERGE);
+        self.writer.stopping.store(true, Ordering::Relaxed);
+        self.writer.run_job(CheckpointJob::Merge).unwrap();
+        assert!(matches!(self.writer.current.sled_point, SledPoint::MergingTo(_)));
+    }
+
+    fn journal_path(&self) -> PathBuf {
+        self.writer.current.path.join(JOURNAL_FILE)
+    }
+
+    fn leaf_bytes_written(&self) -> u64 {
+        self.writer.current.db.stats().cache.flush_sum.write_batch.heap_bytes_written
+    }
+
+    fn check(&mut self) {
+        let owned = |(key, value): (&Vec<u8>, &Vec<u8>)| (key.clone(), value.clone());
+        let copied = |scan: crate::disk::kv::Scan| Vec::from_iter(scan.map(|(k, v)| (k.to_vec(), v.to_vec())));
+        assert!(copied(self.kv.iter()).into_iter().eq(self.model.clone()));
+        let rows = self.writer.all_rows().map(Result::unwrap);
+        assert!(rows.map(|(key, value)| (key.to_vec(), value.to_vec())).eq(self.model.clone()));
+        for _ in 0..20 {
+            let key = self.random_key();
+            let room = &key[..key.len() - 8];
+            let in_room = || self.model.iter().filter(|(other, _)| other.starts_with(room));
+            assert_eq!(self.kv.get(&key).as_deref(), self.model.get(&key).map(Vec::as_slice));
+            let later = in_room().filter(|(other, _)| **other > key).map(owned);
+            assert!(later.eq(copied(self.kv.scan_from(room, Bound::Excluded(&key)))));
+            let earlier = in_room().rev().filter(|(other, _)| **other < key).map(owned);
+            assert!(earlier.eq(copied(self.kv.scan_back(room, &key))));
+        }
+        assert!(!self.writer.current.db.iter().keys().any(|key| is_filler(&key.unwrap())));
+    }
+}
+
+#[test]
+fn random_checkpoints_merges_rewrites_and_restarts_keep_the_pairs() {
+    let mut state = ModelledWriter::new();
+    for _ in 0..120 {
+        state.change_randomly(60);
+        let policy = state.rng.pick(&[NEVER_MERGE, NEVER_MERGE, NEVER_MERGE, ALWAYS_MERGE]);
+        state.checkpoint(policy);
+        match state.rng.below(12) {
+            0 => state = state.restart(),
+            1 => state.writer.reopen().unwrap(),
+            2 => state.writer.run_job(CheckpointJob::Merge).unwrap(),
+            3 => state.writer.run_job(CheckpointJob::Rewrite(oneshot::channel().0)).unwrap(),
+            4..8 => state.writer.rewrite_next_batch().unwrap(),
+            _ => state.writer.verify_next_batch().unwrap(),
+        }
+        state.check();
+    }
+}
+
+#[test]
+fn a_start_uses_the_checkpoints_before_damage_in_the_journal() {
+    let mut state = ModelledWriter::new();
+    let damages: [fn(&mut Vec<u8>, usize); 3] =
+        [|file, from| file.truncate(from + 2), |file, _| _ = file.pop(), |file, from| file[from + 40] ^= 1];
+    for damage in damages {
+        state.change_randomly(50);
+        state.checkpoint(NEVER_MERGE);
+        let (intact, length) = (state.model.clone(), state.writer.current.journal.bytes);
+        state.change_randomly(50);
+        state.checkpoint(NEVER_MERGE);
+        let mut file = fs::read(state.journal_path()).unwrap();
+        damage(&mut file, length as usize);
+        fs::write(state.journal_path(), file).unwrap();
+        state.model = intact;
+        state = state.restart();
+        state.check();
+    }
+}
+
+#[test]
+fn a_journal_is_deleted_if_sled_was_written_without_it() {
+    let mut state = ModelledWriter::new();
+    state.change_randomly(200);
+    state.checkpoint(NEVER_MERGE);
+    let stale = fs::read(state.journal_path()).unwrap();
+    state.change_randomly(200);
+    state.checkpoint(ALWAYS_MERGE);
+    fs::write(state.journal_path(), stale).unwrap();
+    state = state.restart();
+    state.check();
+    assert!(!state.journal_path().exists());
+}
+
+#[test]
+fn an_interrupted_merge_has_no_point_for_earlier_versions_and_is_repeated() {
+    let mut state = ModelledWriter::new();
+    state.change_randomly(200);
+    state.checkpoint(ALWAYS_MERGE);
+    state.interrupt_merge();
+    state.change_randomly(200);
+    state.checkpoint(ALWAYS_MERGE);
+    state = state.restart();
+    assert_eq!(state.writer.current.db.get(APPLIED_POINT_KEY).unwrap(), None);
+    state.check();
+    state.checkpoint(NEVER_MERGE);
+    assert!(!state.journal_path().exists() && state.writer.current.db.contains_key(APPLIED_POINT_KEY).unwrap());
+    state.restart().check();
+}
+
+#[test]
+fn an_interrupted_merge_without_its_journal_is_rebuilt_from_the_snapshot() {
+    let mut state = ModelledWriter::new();
+    state.change_randomly(200);
+    state.checkpoint(NEVER_MERGE);
+    state.writer.write_snapshot().unwrap();
+    assert!(!state.journal_path().exists(), "sled is as new as the snapshot");
+    let in_snapshot = state.model.clone();
+    state.interrupt_merge();
+    fs::remove_file(state.journal_path()).unwrap();
+    state.model = in_snapshot;
+    state.restart().check();
+}
+
+#[test]
+fn scattered_messages_write_a_small_multiple_of_their_size() {
+    const ROOMS: u64 = 200;
+    let mut state = ModelledWriter::new();
+    (0..ROOMS * 100).for_each(|n| state.put(message_key(n % ROOMS, n), 100));
+    state.checkpoint(ALWAYS_MERGE);
+    let before = state.leaf_bytes_written();
+    for round in 100..250 {
+        (0..ROOMS).for_each(|room| state.put(message_key(room, round * ROOMS), 100));
+        state.checkpoint(state.writer.merge_policy);
+    }
+    let per_message = (state.leaf_bytes_written() - before) / (150 * ROOMS);
+    assert!((1..500).contains(&per_message), "{per_message} bytes, and a leaf has 10,000");
+}
+
+#[test]
+fn a_long_message_does_not_rewrite_its_room_and_a_deletion_frees_its_leaves() {
+    let mut state = ModelledWriter::new();
+    (0..1000).for_each(|n| state.put(message_key(n % 10, n), 10_000));
+    state.checkpoint(ALWAYS_MERGE);
+    (0..10).for_each(|room| state.put(message_key(room, 1000), 10_000));
+    state.checkpoint(ALWAYS_MERGE);
+    assert!(state.writer.merge_policy.merge_bytes < 10 * 120_000, "a room has 1,000,000 bytes");
+
+    state.model.clone().keys().for_each(|key| state.put(key.clone(), 10_000));
+    state.checkpoint(ALWAYS_MERGE);
+    state.model.clone().keys().for_each(|key| state.delete(key));
+    state.checkpoint(ALWAYS_MERGE);
+    state = state.restart();
+    state.check();
+    assert!(state.writer.current.leaves_read() <= 3, "{} leaves", state.writer.current.leaves_read());
+}
+
+#[test]
+fn scans_during_leaf_splits_see_each_pair_and_nothing_else() {
+    let mut state = ModelledWriter::new();
+    let write_all = |state: &mut ModelledWriter| {
+        (0..40).for_each(|n| state.put(message_key(n % 4, n), 20_000));
+        state.checkpoint(ALWAYS_MERGE);
+    };
+    write_all(&mut state);
+    let (reader, keys) = (state.writer.reader.clone(), Vec::from_iter(state.model.keys().cloned()));
+    let scan = |back| reader.rows((Bound::Unbounded, Bound::Unbounded), back).map(|(key, _)| key.to_vec());
+    thread::scope(|scope| {
+        let writing = scope.spawn(|| (0..20).for_each(|_| write_all(&mut state)));
+        while !writing.is_finished() {
+            assert!(scan(false).eq(keys.clone()) && scan(true).eq(keys.iter().rev().cloned()));
+        }
+    });
+}

@@ -1,0 +1,103 @@
+//! Merges the journal and a new checkpoint into sled.
+//!
+//! A large merge is flushed in steps. That bounds its memory, and the time for which its syncs delay those of the log. Invariants:
+//! - The journal has all changes before the first of several flushes. So a merge can end after any step, and is then repeated.
+//! - Readers find each changed key in the memtable or in a frozen overlay until the merge is complete.
+
+use std::{sync::atomic::Ordering, time::Instant};
+
+use super::CheckpointWriter;
+use crate::{
+    disk::{
+        checkpoint::{
+            AppliedPoint,
+            leaf_split::SplittingBatch,
+            memtable::{self, Change},
+            reopen,
+            sled_point::SledPoint,
+        },
+        kv::Overlay,
+    },
+    error::Result,
+};
+
+/// Size of the changes after which a step ends.
+const MERGE_STEP_BYTES: u64 = 4 << 20;
+/// Number of leaves after which a step ends, counting those that had to be read from the disk.
+const MERGE_STEP_LEAVES: u64 = 256;
+/// Keys in one batch of sled. A batch locks out the readers of all leaves that it changes.
+const MERGE_BATCH_KEYS: usize = 128;
+/// Memory of a pair in a leaf, in addition to its bytes.
+const LEAF_PAIR_OVERHEAD_BYTES: u64 = 64;
+
+impl CheckpointWriter {
+    /// Merges the journal, if there is one and the disk has space.
+    pub(super) fn merge_journal(&mut self) -> Result<()> {
+        if self.current.journal.bytes == 0 || !self.has_space_to_merge() {
+            return Ok(());
+        }
+        self.merge(&Overlay::default(), &self.point()?)
+    }
+
+    /// Merges the journal, and the `changes` that lead from its end to `point`. Ends early if the node is stopping.
+    pub(super) fn merge(&mut self, changes: &Overlay, point: &AppliedPoint) -> Result<()> {
+        let (began, journaled) = (Instant::now(), self.current.journal.memtable.clone());
+        let mut rows = memtable::merge_sorted(journaled.iter(), changes.iter()).peekable();
+        let (mut steps, mut written) = (1, 0);
+        self.current.set_sled_point(SledPoint::MergingTo(point.clone()))?;
+        self.apply_merge_step(&mut rows)?;
+        if rows.peek().is_some() {
+            self.current.append_to_journal(memtable::encode_blocks(changes.iter()), point)?;
+        }
+        while rows.peek().is_some() {
+            written += self.current.flush()?;
+            if self.stopping.load(Ordering::Relaxed) {
+                self.current.journal.add_to_memtable(&Vec::from_iter(memtable::encode_blocks(changes.iter())));
+                self.publish_journal();
+                return Ok(());
+            }
+            self.reopen_if_due()?;
+            self.apply_merge_step(&mut rows)?;
+            steps += 1;
+        }
+        self.current.set_sled_point(SledPoint::At(Some(point.clone())))?;
+        written += self.current.flush()?;
+        self.current.point = Some(point.clone());
+        self.current.journal.clear(&self.current.path)?;
+        self.merge_policy.record_merge(written);
+        self.publish_journal();
+        tracing::debug!(steps, written, took = ?began.elapsed(), "merged a checkpoint into sled");
+        self.reopen_if_due()
+    }
+
+    /// Applies the changes of one step. Keys are removed one by one, because a batch would leave empty leaves behind forever.
+    fn apply_merge_step<'a>(&mut self, rows: &mut impl Iterator<Item = Change<'a>>) -> Result<()> {
+        let leaves_end = self.current.leaves_read() + MERGE_STEP_LEAVES;
+        let bytes_end = self.changed_bytes + MERGE_STEP_BYTES;
+        let (mut batch, mut removals) = (SplittingBatch::default(), 0);
+        for (key, value) in rows {
+            self.changed_bytes += memtable::row_bytes((key, value)) as u64 + LEAF_PAIR_OVERHEAD_BYTES;
+            match value {
+                Some(value) => batch.insert(key, value),
+                None => {
+                    self.current.remove(key)?;
+                    removals += 1;
+                }
+            }
+            if batch.keys() + removals >= MERGE_BATCH_KEYS {
+                removals = 0;
+                self.current.apply_batch(&mut batch)?;
+                self.health.write_heartbeat.report_progress();
+                if self.changed_bytes >= bytes_end || self.current.leaves_read() >= leaves_end {
+                    break;
+                }
+            }
+        }
+        self.current.apply_batch(&mut batch)
+    }
+
+    fn reopen_if_due(&mut self) -> Result<()> {
+        let is_due = reopen::is_reopen_due(&self.current.db, self.changed_bytes, self.health.state_size.bytes());
+        if is_due { self.reopen() } else { Ok(()) }
+    }
+}
