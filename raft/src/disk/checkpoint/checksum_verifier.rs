@@ -56,10 +56,7 @@ impl CheckpointVerifier {
     /// `Refused` if they do not.
     pub fn verify_batch(&mut self, current: &SledDirectory) -> Result<bool> {
         let began = Instant::now();
-        let batch = current.read_batch(&mut self.cursor)?;
-        if batch.is_empty() {
-            return self.compare_final_checksum(current);
-        }
+        let Some(batch) = current.read_batch(&mut self.cursor)? else { return self.compare_final_checksum(current) };
         for (key, value) in batch {
             self.sum.add(&key, &value);
             self.bytes += (key.len() + value.len()) as u64;

@@ -47,8 +47,9 @@ impl SplittingBatch {
         // Only a single removal frees a leaf that becomes empty, but a batch is faster. Each leaf that has nothing but fillers
         // has one of those that are removed singly.
         let (mut removals, mut single_removals) = (sled::Batch::default(), Vec::new());
-        for (nth, filler) in fillers.into_iter().enumerate() {
-            inserts.insert(filler.clone(), &[]);
+        // A batch is a `BTreeMap`, which searches each node from its lowest key. So descending order takes the fewest comparisons.
+        for (nth, filler) in fillers.into_iter().enumerate().rev() {
+            inserts.insert(filler.clone(), [].as_slice());
             match nth % SLED_LEAF_FANOUT {
                 nth if nth % (LEAF_PAIRS / 2) == 0 || nth == SLED_LEAF_FANOUT - 1 => single_removals.push(filler),
                 _ => removals.remove(filler),

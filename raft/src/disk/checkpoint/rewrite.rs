@@ -58,9 +58,9 @@ impl CheckpointRewrite {
     pub fn copy_batch(&mut self, current: &SledDirectory) -> Result<bool> {
         // sled pads a leaf by as much as a half, after it has compressed even random text by about a quarter.
         disk::check_free_space(&current.path, self.loader.unflushed_bytes() as u64 * 9 / 8)?;
-        let batch = current.read_batch(&mut self.cursor)?;
+        let Some(batch) = current.read_batch(&mut self.cursor)? else { return Ok(true) };
         batch.iter().try_for_each(|(key, value)| self.loader.push(key, value))?;
-        Ok(batch.is_empty())
+        Ok(false)
     }
 
     /// Flushes the complete copy of `current`.

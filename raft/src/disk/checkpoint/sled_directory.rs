@@ -59,6 +59,8 @@ const ZSTD_LEVEL: i32 = 1;
 pub const SLED_BATCH_PAIRS: usize = 1024;
 /// Bytes of pairs after which a batch of a long scan ends.
 const SCAN_BATCH_BYTES: usize = 512 << 10;
+/// Bytes that a deleted key counts in such a batch. The scan has to read its former value from sled.
+const SCAN_TOMBSTONE_BYTES: usize = 1 << 10;
 
 pub type SledDb = sled::Db<SLED_LEAF_FANOUT>;
 pub type SledRows = sled::Iter<SLED_LEAF_FANOUT>;
@@ -107,22 +109,22 @@ impl SledDirectory {
         }
     }
 
-    /// Reads the next pairs after `cursor`, and advances it. A scan of all pairs begins at [`APPLIED_POINT_KEY`], and ends with an
-    /// empty batch.
+    /// Reads the next pairs after `cursor`, and advances it. A scan of all pairs begins at [`APPLIED_POINT_KEY`], and ends with
+    /// `None`. A batch is empty if the journal has deleted all of its pairs.
     ///
     /// # Errors
     /// `Refused`, because the directory is damaged.
-    pub fn read_batch(&self, cursor: &mut Vec<u8>) -> Result<Vec<SledPair>> {
+    pub fn read_batch(&self, cursor: &mut Vec<u8>) -> Result<Option<Vec<SledPair>>> {
         let range = (Bound::Excluded(cursor.as_slice()), Bound::Unbounded);
         let mut scan = SledScan::new(self, range, false, |key| _ = self.db.get(key));
         let mut failure = None;
         let stored = iter::from_fn(|| scan.next_row().map_err(|e| failure = Some(e)).ok()?).fuse();
         let changes = self.journal.memtable.range(range).map(|(key, value)| (key.into(), value.map(SledBytes::from)));
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let (mut batch, mut bytes, mut last_key) = (Vec::new(), 0, None);
         for (key, value) in merge_sorted(stored.map(|(key, value)| (key, Some(value))), changes) {
-            let Some(value) = value else { continue };
-            bytes += key.len() + value.len();
-            batch.push((key, value));
+            bytes += value.as_ref().map_or(SCAN_TOMBSTONE_BYTES, |value| key.len() + value.len());
+            batch.extend(value.map(|value| (key.clone(), value)));
+            last_key = Some(key);
             if bytes >= SCAN_BATCH_BYTES {
                 break;
             }
@@ -130,10 +132,9 @@ impl SledDirectory {
         if let Some(e) = failure {
             return Err(Error::refused(sled_error_text(&e)));
         }
-        if let Some((key, _)) = batch.last() {
-            *cursor = key.to_vec();
-        }
-        Ok(batch)
+        let Some(last_key) = last_key else { return Ok(None) };
+        *cursor = last_key.to_vec();
+        Ok(Some(batch))
     }
 
     /// Returns the size of the leaves that were written.

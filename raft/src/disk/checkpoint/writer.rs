@@ -238,13 +238,14 @@ impl CheckpointWriter {
     fn all_rows(&mut self) -> impl Iterator<Item = Result<SledPair>> {
         let (mut cursor, mut batch) = (APPLIED_POINT_KEY.to_vec(), Vec::new().into_iter());
         let mut next_row = move || {
-            if batch.as_slice().is_empty() {
+            while batch.as_slice().is_empty() {
                 self.health.write_heartbeat.report_progress();
                 if self.stopping.load(Ordering::Relaxed) {
                     return Err(Error::unavailable("the node is stopping"));
                 }
                 self.free_large_rows()?;
-                batch = self.current.read_batch(&mut cursor)?.into_iter();
+                let Some(next) = self.current.read_batch(&mut cursor)? else { return Ok(None) };
+                batch = next.into_iter();
             }
             Ok(batch.next())
         };

@@ -6,7 +6,10 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::{
-    disk::checkpoint::{journal::JOURNAL_FILE, leaf_split::is_filler},
+    disk::{
+        checkpoint::{journal::JOURNAL_FILE, leaf_split::is_filler},
+        kv::Scan,
+    },
     raft::StoredMembership,
     seeded_rng::FaultRng,
 };
@@ -102,7 +105,7 @@ impl ModelledWriter {
 
     fn check(&mut self) {
         let owned = |(key, value): (&Vec<u8>, &Vec<u8>)| (key.clone(), value.clone());
-        let copied = |scan: crate::disk::kv::Scan| Vec::from_iter(scan.map(|(k, v)| (k.to_vec(), v.to_vec())));
+        let copied = |scan: Scan| Vec::from_iter(scan.map(|(k, v)| (k.to_vec(), v.to_vec())));
         assert!(copied(self.kv.iter()).into_iter().eq(self.model.clone()));
         let rows = self.writer.all_rows().map(Result::unwrap);
         assert!(rows.map(|(key, value)| (key.to_vec(), value.to_vec())).eq(self.model.clone()));
@@ -201,6 +204,17 @@ fn an_interrupted_merge_without_its_journal_is_rebuilt_from_the_snapshot() {
     fs::remove_file(state.journal_path()).unwrap();
     state.model = in_snapshot;
     state.restart().check();
+}
+
+#[test]
+fn a_long_scan_continues_after_a_batch_of_deleted_pairs() {
+    let mut state = ModelledWriter::new();
+    (0..2000).for_each(|n| state.put(message_key(1, n), 10));
+    state.checkpoint(ALWAYS_MERGE);
+    (0..1900).for_each(|n| state.delete(&message_key(1, n)));
+    state.checkpoint(NEVER_MERGE);
+    assert_eq!(state.writer.current.read_batch(&mut APPLIED_POINT_KEY.to_vec()).unwrap(), Some(vec![]));
+    state.check();
 }
 
 #[test]
