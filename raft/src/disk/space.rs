@@ -317,6 +317,17 @@ mod tests {
     }
 
     #[test]
+    fn deleted_rows_in_the_journal_need_no_free_space() {
+        let (dir, state) = (tempfile::tempdir().unwrap(), StateSize::default());
+        let space = SpaceMonitor::new(dir.path(), DiskThresholds::default(), state.clone());
+        state.record_scan(100 << 20);
+        state.record_journal(20 << 20, 30 << 20);
+        assert_eq!((space.snapshot_bytes(), state.checkpoint_margin_bytes()), (100 << 20, 80 << 20));
+        state.record_applied(-100 << 20);
+        assert_eq!((space.snapshot_bytes(), state.checkpoint_margin_bytes()), (0, 0));
+    }
+
+    #[test]
     fn a_truncated_space_reserve_file_is_recreated() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(SPACE_RESERVE_FILE);

@@ -35,17 +35,16 @@ impl StateSize {
         (self.0.base.load(Relaxed) + self.0.applied_growth.load(Relaxed)).max(0) as u64
     }
 
-    /// Disk space that the next merge may add: a copy of the journal, and twice the growth since, which may go to the journal
-    /// first.
+    /// Disk space that the next checkpoint may add: twice the growth, which may be in both the journal and sled for a moment.
     pub fn pending_disk_bytes(&self) -> u64 {
-        let growth = (self.0.applied_growth.load(Relaxed) - self.0.checkpointed_growth.load(Relaxed)).max(0) as u64;
-        2 * growth + self.0.journal.load(Relaxed)
+        2 * (self.0.applied_growth.load(Relaxed) - self.0.checkpointed_growth.load(Relaxed)).max(0) as u64
     }
 
-    /// Disk space to keep free for checkpoints. sled writes a changed leaf as a whole to another slot, so even a deletion
-    /// takes space. The largest merge so far shows how much.
+    /// Disk space to keep free for checkpoints. A merge copies the journal, and writes each changed leaf as a whole to another
+    /// slot, so even a deletion takes space. The largest merge so far shows how much. No merge writes more than the state.
     pub fn checkpoint_margin_bytes(&self) -> u64 {
-        self.pending_disk_bytes() + (self.bytes() * 3 / 2).min(2 * self.0.largest_merge.load(Relaxed))
+        let merge = self.0.journal.load(Relaxed) + 2 * self.0.largest_merge.load(Relaxed);
+        self.pending_disk_bytes() + (self.bytes() * 3 / 2).min(merge)
     }
 
     /// Records the size of the journal, and that of the leaves which its merge is expected to write.

@@ -99,7 +99,10 @@ impl StoredJournal {
         let path = dir.join(JOURNAL_FILE);
         let mut input = BufReader::new(File::open(&path).ok()?);
         let next_part = |input: &mut _| file_parts::read_part(EnvelopeKind::Journal, input, &path).ok();
-        let JournalPart::Base(base) = next_part(&mut input)? else { return None };
+        let Some(JournalPart::Base(base)) = next_part(&mut input) else {
+            warn_of_damage(&path, 0);
+            return None;
+        };
         let (mut journal, mut commits) = (Journal::default(), Vec::new());
         let (mut blocks, mut committed_blocks) = (Vec::new(), 0);
         loop {
@@ -114,11 +117,7 @@ impl StoredJournal {
             }
         }
         if path.metadata().is_ok_and(|file| file.len() > journal.bytes) {
-            tracing::warn!(
-                "{} is incomplete or damaged after byte {}. The log restores the rest",
-                path.display(),
-                journal.bytes
-            );
+            warn_of_damage(&path, journal.bytes);
         }
         journal.add_to_memtable(&blocks[..committed_blocks]);
         Some(Self { journal, base, commits })
@@ -132,4 +131,8 @@ impl StoredJournal {
         };
         continues.then_some((self.journal, self.commits.pop()?))
     }
+}
+
+fn warn_of_damage(path: &Path, intact_bytes: u64) {
+    tracing::warn!("{} is incomplete or damaged after {intact_bytes} bytes. The log restores the rest", path.display());
 }
