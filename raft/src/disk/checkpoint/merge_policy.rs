@@ -4,7 +4,7 @@
 //! the journal is as large as the leaves that the last merge has written. So scattered changes are collected, and changes that
 //! fill their leaves go to sled at once.
 
-/// Size of the journal at which a merge is due in any case. It bounds the memtable, and the time that a start takes to load it.
+/// Size of the journal at which a merge is due at any cost. It bounds the memtable, and the time that a start takes to load it.
 pub const JOURNAL_BYTES_MAX: u64 = 32 << 20;
 /// Guess for the first merge after a start: the bytes that it writes for each pair of the state.
 const FIRST_MERGE_BYTES_PER_PAIR: u64 = 32;

@@ -203,14 +203,18 @@ impl CheckpointWriter {
         let bytes = journal.bytes + changes.iter().map(memtable::row_bytes).sum::<usize>() as u64;
         let was_interrupted = matches!(self.current.sled_point, SledPoint::MergingTo(_));
         let is_worthwhile = was_interrupted || self.merge_policy.is_due(bytes, journal.memtable.skipped_tombstones());
-        let is_due = bytes >= JOURNAL_BYTES_MAX || is_worthwhile && self.has_space_to_merge();
+        // The larger the journal, the less free space postpones its merge, because the memtable needs a bound.
+        let is_due = match bytes / JOURNAL_BYTES_MAX {
+            0 => is_worthwhile && self.has_space_to_merge(self.health.state_size.bytes()),
+            1 => self.has_space_to_merge(0),
+            _ => true,
+        };
         is_due && !self.stopping.load(Ordering::Relaxed)
     }
 
-    /// True if a merge leaves space for a snapshot. Otherwise the changes stay in the journal until a compaction, which needs no merge.
-    fn has_space_to_merge(&self) -> bool {
-        let size = &self.health.state_size;
-        check_free_space(&self.current.path, size.checkpoint_margin_bytes() + size.bytes()).is_ok()
+    /// True if a merge leaves space for a snapshot of this size. A compaction needs that space, but no merge.
+    fn has_space_to_merge(&self, snapshot_bytes: u64) -> bool {
+        check_free_space(&self.current.path, self.health.state_size.checkpoint_margin_bytes() + snapshot_bytes).is_ok()
     }
 
     /// Passes a changed journal on to the readers, and to the reserve of disk space.

@@ -33,7 +33,7 @@ const LEAF_PAIR_OVERHEAD_BYTES: u64 = 64;
 impl CheckpointWriter {
     /// Merges the journal, if there is one and the disk has space.
     pub(super) fn merge_journal(&mut self) -> Result<()> {
-        if self.current.journal.bytes == 0 || !self.has_space_to_merge() {
+        if self.current.journal.bytes == 0 || !self.has_space_to_merge(self.health.state_size.bytes()) {
             return Ok(());
         }
         self.merge(&Overlay::default(), &self.point()?)
