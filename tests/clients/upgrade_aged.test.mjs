@@ -5,7 +5,7 @@ import { describe, test } from "node:test";
 import assert from "node:assert/strict";
 import { readdirSync, rmSync, statSync, symlinkSync } from "node:fs";
 import { join, resolve } from "node:path";
-import { Writers, byId, proseGenerator, roomNames } from "./harness/aged.mjs";
+import { Writers, byId, importHistory, proseGenerator, roomNames } from "./harness/aged.mjs";
 import { BIN, withCluster } from "./harness/cluster.mjs";
 import { upgrade } from "./harness/in_place.mjs";
 import { missing, releases, unpack } from "./harness/releases.mjs";
@@ -17,6 +17,8 @@ const ROOMS = roomNames(Math.max(50, Math.ceil(MESSAGES / 100)));
 const PENDING_MESSAGES = 200;
 /// Releases to which a node cannot go back in place.
 const RESTART_ONLY = ["d40209d"];
+/// Releases without an import, which is much faster than clients.
+const NO_IMPORT = ["d40209d", "bab3af9", "8ed09d9"];
 const REBUILD = /rebuilt|installed a snapshot/;
 
 const prose = proseGenerator();
@@ -35,6 +37,16 @@ class Chat {
         this.histories.get(room).push({ id: await this.writers.send(room, text), text });
       }
     }));
+  }
+
+  /// Imports the histories of empty rooms.
+  async importInto(node, count) {
+    const perRoom = Math.ceil(count / ROOMS.length);
+    await importHistory(node, { rooms: ROOMS, perRoom, text: () => prose(this.random.chance(0.02) ? 2000 : 100) });
+    for await (const [room, messages] of this.writers.readHistories(node)) {
+      assert.equal(messages.length, perRoom);
+      this.histories.set(room, messages);
+    }
   }
 
   async verify(node) {
@@ -81,7 +93,7 @@ const upgradeAndRollBack = (release) => withCluster({ start: false }, async ({ c
   const chat = new Chat();
   cleanup(() => chat.writers.close());
   await chat.writers.join(others, ROOMS);
-  await chat.write(MESSAGES);
+  await (NO_IMPORT.includes(release) ? chat.write(MESSAGES) : chat.importInto(node, MESSAGES));
   await cluster.stateHashes();
 
   async function changeTo(program, change) {
