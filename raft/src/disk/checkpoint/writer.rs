@@ -214,7 +214,9 @@ impl CheckpointWriter {
 
     /// True if a merge leaves space for a snapshot of this size. A compaction needs that space, but no merge.
     fn has_space_to_merge(&self, snapshot_bytes: u64) -> bool {
-        check_free_space(&self.current.path, self.health.state_size.checkpoint_margin_bytes() + snapshot_bytes).is_ok()
+        // The margin follows the size of the state, which a start underestimates until the checkpoint is verified.
+        let merge_bytes = self.health.state_size.checkpoint_margin_bytes().max(2 * self.current.journal.bytes);
+        check_free_space(&self.current.path, merge_bytes + snapshot_bytes).is_ok()
     }
 
     /// Passes a changed journal on to the readers, and to the reserve of disk space.

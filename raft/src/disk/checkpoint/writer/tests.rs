@@ -97,5 +97,10 @@ fn a_disk_without_space_for_a_merge_still_gets_a_snapshot() {
         writer.run_job(checkpoint_of_new_pairs(kv)).unwrap();
         assert_eq!(writer.write_snapshot().unwrap().1.sum(), kv.sum());
         assert_eq!(writer.current.sled_point, merged);
+
+        writer.health.state_size.record_scan(0);
+        assert!(writer.has_space_to_merge(0));
+        writer.current.journal.bytes = 8 << 20;
+        assert!(!writer.has_space_to_merge(0), "the journal counts while the size of the state is unknown");
     });
 }
