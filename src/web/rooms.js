@@ -15,8 +15,8 @@ onpagehide = () => {
 };
 
 /// Opens the room that the page's address names: `#lobby`, or `#@ada` for a conversation.
-function openAddress() {
-  const [, at, encoded] = location.hash.match(/^#?(@?)(.*)/s);
+function openAddress(hash = location.hash) {
+  const [, at, encoded] = hash.match(/^#?(@?)(.*)/s);
   let name = "";
   try { name = decodeURIComponent(encoded); } catch { /* An address that was cut off names nothing. */ }
   if (!name) return;
@@ -166,4 +166,5 @@ $("link").onclick = async () => {
   say(isCopied ? "The link to this room is copied." : link);
 };
 
-onhashchange = openAddress;
+// The event comes some time after the change. By then, an event of the server may have made the page rewrite its address.
+onhashchange = ({ newURL }) => openAddress(new URL(newURL).hash);

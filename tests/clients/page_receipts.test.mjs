@@ -160,7 +160,8 @@ test("receipts and lists on the page", { skip }, withCluster({ nodes: 1, setting
     await has(ada, "#title, .text, #notice", ["@bob", "You are no longer in the conversation with @bob."]);
     await ada.page.press("#text", "Enter");
     await bob.next("message", ({ text }) => text === "private");
-    await ada.page.evaluate(`location.hash = "${room}"`);
+    // The new conversation rewrites the address, which may happen before the page has seen this change.
+    await ada.page.evaluate(`location.hash = "${room}"; drawAddress()`);
     await ada.shows("#notice", /^Cannot join this conversation: it has ended/);
     await has(ada, "#rooms bdi", ["@bob", "team"]);
   });
