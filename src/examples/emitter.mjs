@@ -4,7 +4,9 @@
 //   await new Emitter().to("lobby").except("user:ada").emit("notice", { in: 60 });
 import { headers, nodes } from "./events.mjs";
 
+/** A slow node is skipped quickly. The last node gets longer, because the event fails without it. */
 const READY_TIMEOUT_MS = 1000;
+const LAST_NODE_TIMEOUT_MS = 15_000;
 
 /**
  * @typedef {object} Selection
@@ -108,8 +110,9 @@ const failures = new Map();
 
 async function findReadyNode() {
   // A copy, because events.mjs reorders the list while this loop waits.
-  for (const node of [...nodes]) {
-    const failure = await probe(node);
+  const candidates = [...nodes];
+  for (const node of candidates) {
+    const failure = await probe(node, node === candidates.at(-1) ? LAST_NODE_TIMEOUT_MS : READY_TIMEOUT_MS);
     if (failure === null) {
       failures.delete(node);
       return node;
@@ -123,11 +126,12 @@ async function findReadyNode() {
 /**
  * Resolves to null if the node is ready, and otherwise to the reason.
  * @param {string} node
+ * @param {number} timeoutMs
  * @returns {Promise<string | null>}
  */
-async function probe(node) {
+async function probe(node, timeoutMs) {
   try {
-    const response = await fetch(`${node}/readyz`, { method: "HEAD", signal: AbortSignal.timeout(READY_TIMEOUT_MS) });
+    const response = await fetch(`${node}/readyz`, { method: "HEAD", signal: AbortSignal.timeout(timeoutMs) });
     return response.ok ? null : `not ready, status ${response.status}`;
   } catch (/** @type {any} */ error) {
     // The error of `fetch` says only "fetch failed", and has the reason in `cause`.
