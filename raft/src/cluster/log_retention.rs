@@ -33,7 +33,7 @@ use crate::{
     command::NodeId,
     disk::{
         check_free_space,
-        checkpoint::{AppliedPoint, SledHealth},
+        checkpoint::AppliedPoint,
         log::Log,
         snapshot::{self, Snapshots},
     },
@@ -57,7 +57,6 @@ pub(crate) struct LogRetention {
     pub consensus: RaftHandle,
     pub log: Log,
     pub snapshots: Snapshots,
-    pub health: SledHealth,
     pub transfers: Arc<OutgoingSnapshots>,
     /// Number of entries after which a snapshot is due, however few bytes they have. The log keeps no more entries than
     /// that behind the newest snapshot, except for those that another node needs.
@@ -174,7 +173,7 @@ impl LogRetention {
         LogStats {
             applied: metrics.last_applied.map_or(0, |id| id.index),
             snapshot,
-            state_bytes: self.health.is_verified().then(|| self.health.state_size.bytes()),
+            state_bytes: self.consensus.space.state_bytes(),
             purged,
             bytes_since_snapshot: snapshot.map_or_else(|| self.log.entry_bytes(), |index| self.log.bytes_after(index)),
             keep_from: snapshot.map_or(0, |index| self.log.first_index_within_bytes(index, TRAILING_LOG_BYTES)),

@@ -4,6 +4,7 @@
 //! state/CURRENT      the number of the current directory
 //! state/7/           sled: all pairs of one point of the log, and that point
 //! state/7/journal    the changes of the checkpoints since that point
+//! state/size         the bytes of all pairs, as an estimate for the next start
 //! state/unusable     the number of a directory that was found damaged
 //! state/aside/       the last damaged directory, kept for examination
 //! state/scratch      written briefly, to probe whether the disk responds
@@ -39,9 +40,11 @@ mod reader;
 mod reopen;
 mod rewrite;
 mod scan;
+mod size_file;
 mod sled_directory;
 mod sled_point;
 mod sled_watchdog;
+mod state_folder;
 mod thread_scheduling_delay;
 mod writer;
 
@@ -165,7 +168,7 @@ impl SledHealth {
 
     /// Reports damage. The directory is never used again.
     fn report_damage(&self, path: &Path, what: &str) {
-        sled_directory::mark_sled_dir_unusable(path);
+        state_folder::mark_sled_dir_unusable(path);
         self.report_failure(&format!(
             "the checkpoint in {} is damaged: {what}; the next start of this node rebuilds it by itself",
             path.display()
@@ -207,10 +210,9 @@ impl Checkpoints {
         timeouts: SledTimeouts,
     ) -> Result<(Self, LoadedCheckpoint)> {
         let health = SledHealth::new();
-        let found = sled_directory::open_or_rebuild_sled(dir, snapshots)?;
-        // The newest snapshot gives an estimate of the size until the pairs are verified.
-        let newest = snapshots.newest_header().and_then(|(path, _)| path.metadata().ok());
-        health.state_size.record_scan(newest.map_or(0, |file| file.len()));
+        let found = state_folder::open_or_rebuild_sled(dir, snapshots)?;
+        let snapshot_bytes = || Some(snapshots.newest_header()?.0.metadata().ok()?.len());
+        health.state_size.record_scan(size_file::read(dir).or_else(snapshot_bytes).unwrap_or(0));
         let stopping = Arc::new(AtomicBool::new(false));
         let reader = found.reader(&health);
         let kv =
@@ -244,7 +246,8 @@ impl Checkpoints {
         self.send_job(CheckpointJob::Checkpoint(changes, point));
     }
 
-    /// Merges the checkpoints that were requested so far into sled, where earlier versions find them too.
+    /// Merges the checkpoints that were requested so far into sled, where earlier versions find them too. This is the only merge that
+    /// also begins during a stop.
     pub(crate) fn merge(&self) {
         self.send_job(CheckpointJob::Merge);
     }

@@ -125,6 +125,8 @@ pub struct Kv {
     /// Cache of the checkpoint's pairs. A `RefCell` is enough, because all readers hold the lock of the state.
     cache: RefCell<CheckpointRowCache>,
     gaps: RefCell<CheckpointGapCache>,
+    /// Results of [`Kv::merged_value`] since the memtable was last replaced.
+    merged_values: RefCell<BTreeMap<KeyBytes, Option<SledBytes>>>,
     sum: KvChecksum,
     meter: CostMeter,
     watch: KeyWatch,
@@ -198,10 +200,7 @@ impl Kv {
     }
 
     fn read_checkpoint(&self, key: &[u8]) -> Option<SledBytes> {
-        match self.memtable.get(key) {
-            Some((_, value)) => value.map(SledBytes::from),
-            None => self.checkpoint.as_ref()?.get(key),
-        }
+        self.memtable.get(key).unwrap_or_else(|| self.checkpoint.as_ref()?.get(key))
     }
 
     /// Runs `read` without adding to the cache, so that rows that will not be needed again soon do not evict others.
@@ -300,9 +299,10 @@ impl Kv {
         self.scan_memory((from, end.as_deref().map_or(Bound::Unbounded, Bound::Excluded)), false)
     }
 
-    /// The value that a key had at the last merge into sled, or a later one.
-    pub(crate) fn merged_value(&self, key: &[u8]) -> Option<SledBytes> {
-        self.checkpoint.as_ref()?.get(key)
+    /// The value that a key had at the last merge into sled, or a later one. It is read once for each checkpoint.
+    pub(crate) fn merged_value(&self, key: KeyBytes) -> Option<SledBytes> {
+        let checkpoint = self.checkpoint.as_ref()?;
+        self.merged_values.borrow_mut().entry(key).or_insert_with_key(|key| checkpoint.get(key)).clone()
     }
 
     /// Like [`Kv::scan`] in descending key order, beginning below `before`.
@@ -349,6 +349,7 @@ impl Kv {
     /// drop them off the critical path.
     pub fn pop_frozen_overlay(&mut self) -> Option<Arc<Overlay>> {
         self.gaps.get_mut().clear();
+        self.merged_values.get_mut().clear();
         if let Some(checkpoint) = &self.checkpoint {
             self.memtable = checkpoint.memtable();
         }

@@ -30,6 +30,7 @@ pub mod identity;
 pub mod kv;
 pub mod log;
 pub mod snapshot;
+mod sorted_merge;
 pub mod space;
 pub(crate) mod state_size;
 pub mod wal;

@@ -1,7 +1,7 @@
 //! Size of the state's pairs, from which the free space for a snapshot and for the reserve follows.
 //!
-//! The size is not stored. Each scan of a whole checkpoint measures it, and apply reports the growth since. So it is an
-//! estimate after a start, until the checkpoint is verified.
+//! Each scan of a whole checkpoint measures the size, and apply reports the growth since. A start continues with the size that was
+//! stored beside the checkpoint, or else with that of the newest snapshot, until the checkpoint is verified.
 
 use std::sync::{
     Arc,
@@ -33,6 +33,11 @@ impl StateSize {
     /// Bytes of all keys and values.
     pub fn bytes(&self) -> u64 {
         (self.0.base.load(Relaxed) + self.0.applied_growth.load(Relaxed)).max(0) as u64
+    }
+
+    /// Like [`StateSize::bytes`], at the newest checkpoint.
+    pub fn checkpointed_bytes(&self) -> u64 {
+        (self.0.base.load(Relaxed) + self.0.checkpointed_growth.load(Relaxed)).max(0) as u64
     }
 
     /// Disk space that the next checkpoint may add: twice the growth, which may be in both the journal and sled for a moment.

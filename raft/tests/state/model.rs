@@ -298,7 +298,11 @@ impl ModelComparisonRun {
             let offset = self.rng.below(model.position + 1);
             let due = model.entries_to_replay(seat, offset, model.position);
             let since = offset.max(seat.first_position);
-            match state.replay(&session, Position(offset), Position(model.position), NO_REPLAY_LIMIT) {
+            let replay_in =
+                |state: &State| state.replay(&session, Position(offset), Position(model.position), NO_REPLAY_LIMIT);
+            // The state on disk skips sled if it has nothing after the offset.
+            assert_eq!(replay_in(&self.disk.state), replay_in(state), "{n} from {offset}");
+            match replay_in(state) {
                 Ok(replay) => {
                     self.replays += 1;
                     let omitted: BTreeSet<Room> = replay.untold.into_iter().collect();

@@ -15,8 +15,8 @@ pub struct LogStats {
     pub applied: u64,
     /// Last index of the newest snapshot.
     pub snapshot: Option<u64>,
-    /// Size of the state, which the next snapshot has to write. `None` after a start, until the checkpoint is verified.
-    pub state_bytes: Option<u64>,
+    /// Size of the state, which the next snapshot has to write.
+    pub state_bytes: u64,
     /// Last index that was purged.
     pub purged: Option<u64>,
     pub bytes_since_snapshot: u64,
@@ -43,9 +43,8 @@ impl RetentionPolicy {
         // The threshold of the last node is up to 1.5 times that of the first.
         let staggered = |bound: u64| bound + bound / 2 * rank / nodes.max(1);
         let entries = stats.snapshot.map_or(stats.applied, |snapshot| stats.applied.saturating_sub(snapshot));
-        let bytes = stats.state_bytes.map(|state| SNAPSHOT_AFTER_LOG_BYTES.max(state / 2));
-        let long = bytes.is_some_and(|bytes| stats.bytes_since_snapshot >= staggered(bytes))
-            || entries >= staggered(self.snapshot_every);
+        let bytes = SNAPSHOT_AFTER_LOG_BYTES.max(stats.state_bytes / 2);
+        let long = stats.bytes_since_snapshot >= staggered(bytes) || entries >= staggered(self.snapshot_every);
         let may = !stats.is_sending || stats.bytes_since_snapshot >= LOG_HELD_FOR_PEERS_BYTES_MAX;
         entries > 0 && long && may
     }
@@ -72,7 +71,7 @@ mod tests {
             applied: 900,
             snapshot: Some(100),
             bytes_since_snapshot: since,
-            state_bytes: Some(size),
+            state_bytes: size,
             node_rank: (0, 3),
             ..LogStats::default()
         };
@@ -82,7 +81,6 @@ mod tests {
         assert!(SNAPSHOT_BY_BYTES_POLICY.is_snapshot_due(&stats(1 << 29, 1 << 30)));
         assert!(RetentionPolicy { snapshot_every: 800 }.is_snapshot_due(&stats(1, 0)));
         assert!(!RetentionPolicy { snapshot_every: 801 }.is_snapshot_due(&stats(1, 0)));
-        assert!(!SNAPSHOT_BY_BYTES_POLICY.is_snapshot_due(&LogStats { state_bytes: None, ..stats(1 << 29, 0) }));
         let nothing_new = LogStats { applied: 100, ..stats(SNAPSHOT_AFTER_LOG_BYTES, 0) };
         assert!(!SNAPSHOT_BY_BYTES_POLICY.is_snapshot_due(&nothing_new));
     }
@@ -93,7 +91,6 @@ mod tests {
             SNAPSHOT_BY_BYTES_POLICY.is_snapshot_due(&LogStats {
                 applied: 9,
                 bytes_since_snapshot: bytes,
-                state_bytes: Some(0),
                 node_rank: (rank, 3),
                 ..LogStats::default()
             })
@@ -108,13 +105,8 @@ mod tests {
 
     #[test]
     fn a_transfer_defers_the_next_snapshot_up_to_a_limit() {
-        let stats = |since| LogStats {
-            applied: 9,
-            bytes_since_snapshot: since,
-            state_bytes: Some(0),
-            is_sending: true,
-            ..LogStats::default()
-        };
+        let stats =
+            |since| LogStats { applied: 9, bytes_since_snapshot: since, is_sending: true, ..LogStats::default() };
         assert!(!SNAPSHOT_BY_BYTES_POLICY.is_snapshot_due(&stats(LOG_HELD_FOR_PEERS_BYTES_MAX - 1)));
         assert!(SNAPSHOT_BY_BYTES_POLICY.is_snapshot_due(&stats(LOG_HELD_FOR_PEERS_BYTES_MAX)));
     }

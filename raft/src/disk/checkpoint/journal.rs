@@ -13,7 +13,7 @@
 
 use std::{
     fs::File,
-    io::{BufReader, BufWriter, Seek, Write},
+    io::{BufReader, BufWriter, ErrorKind, Seek, Write},
     iter,
     path::Path,
     sync::Arc,
@@ -97,7 +97,14 @@ impl StoredJournal {
     /// Reads the complete checkpoints. `None` if the directory has no readable journal.
     pub fn read(dir: &Path) -> Option<Self> {
         let path = dir.join(JOURNAL_FILE);
-        let mut input = BufReader::new(File::open(&path).ok()?);
+        let mut input = match File::open(&path) {
+            Ok(file) => BufReader::new(file),
+            Err(e) if e.kind() == ErrorKind::NotFound => return None,
+            Err(e) => {
+                tracing::warn!("{} cannot be opened: {e}. The log restores its changes", path.display());
+                return None;
+            }
+        };
         let next_part = |input: &mut _| file_parts::read_part(EnvelopeKind::Journal, input, &path).ok();
         let Some(JournalPart::Base(base)) = next_part(&mut input) else {
             warn_of_damage(&path, 0);

@@ -8,7 +8,6 @@
 //! Each checkpoint makes a new one that shares the blocks, so readers need no lock.
 
 use std::{
-    cmp::Ordering,
     fmt, iter,
     ops::Bound,
     sync::atomic::{AtomicU64, Ordering::Relaxed},
@@ -16,6 +15,7 @@ use std::{
 
 use bytes::Bytes;
 
+use super::SledBytes;
 use crate::disk::kv::KeyRange;
 
 /// Size of the rows after which a block ends.
@@ -65,10 +65,10 @@ impl Memtable {
         Self { blocks: [&self.blocks, added].concat(), index, skipped_tombstones: self.skipped_tombstones().into() }
     }
 
-    /// The change of a key, if it has one.
-    pub fn get(&self, key: &[u8]) -> Option<Change<'_>> {
+    /// The change of a key, if it has one: its new value, or `None` for a deletion.
+    pub fn get(&self, key: &[u8]) -> Option<Option<SledBytes>> {
         let (before, after) = self.bounds_of(&self.index, key);
-        (before < after).then(|| self.row(self.index[before]))
+        (before < after).then(|| self.row(self.index[before]).1.map(SledBytes::from))
     }
 
     pub fn iter(&self) -> impl Iterator<Item = Change<'_>> {
@@ -149,18 +149,4 @@ fn decode_row(bytes: &[u8]) -> Option<Change<'_>> {
         TOMBSTONE_LENGTH => Some((key, None)),
         length => Some((key, Some(rest.get(..length as usize)?))),
     }
-}
-
-/// Merges two sequences that are in key order. A key that both have gets its value from `newer`.
-pub fn merge_sorted<K: Ord, V>(
-    older: impl Iterator<Item = (K, V)>,
-    newer: impl Iterator<Item = (K, V)>,
-) -> impl Iterator<Item = (K, V)> {
-    let (mut older, mut newer) = (older.peekable(), newer.peekable());
-    iter::from_fn(move || match older.peek().zip(newer.peek()).map(|(old, new)| old.0.cmp(&new.0)) {
-        Some(Ordering::Less) => older.next(),
-        Some(Ordering::Equal) => older.next().and(newer.next()),
-        Some(Ordering::Greater) => newer.next(),
-        None => older.next().or_else(|| newer.next()),
-    })
 }

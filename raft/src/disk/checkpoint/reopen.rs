@@ -15,6 +15,7 @@ use std::{collections::BTreeSet, ffi::OsString, fs, io, path::Path};
 use super::{
     leak_guard::LeakGuard,
     sled_directory::{self, SledDb, SledDirectory},
+    state_folder,
 };
 use crate::{
     disk,
@@ -43,7 +44,7 @@ pub fn is_reopen_due(db: &SledDb, changed_bytes: u64, state_bytes: u64) -> bool 
 
 /// Opens a second instance on the files of `current`, which must be flushed. Nothing has changed after an error.
 pub fn open_linked_copy(current: &SledDirectory) -> Result<SledDirectory> {
-    let path = sled_directory::next_sled_dir_path(current.parent(), Some(&current.path));
+    let path = state_folder::next_sled_dir_path(current.parent(), Some(&current.path));
     let open = || {
         link_folder(&current.path, &path).map_err(|e| disk::fatal_io_error("link files into", &path, &e))?;
         disk::sync_parent_dir(&path)?;
@@ -55,7 +56,7 @@ pub fn open_linked_copy(current: &SledDirectory) -> Result<SledDirectory> {
         LeakGuard::leak(copy.db);
         Err(Error::refused(format!("{} holds another point", path.display())))
     };
-    open().inspect_err(|_| _ = sled_directory::remove_dir_if_exists(&path))
+    open().inspect_err(|_| _ = state_folder::remove_dir_if_exists(&path))
 }
 
 /// Links all files below `from` into the new folder `to`. sled merges its metadata files once after a flush, on a thread

@@ -9,6 +9,7 @@ use super::{
     SledCallHeartbeat,
     bulk_load::SledBulkLoader,
     sled_directory::{self, SledDirectory},
+    state_folder,
 };
 use crate::{
     disk::{self, kv::Overlay},
@@ -30,14 +31,14 @@ impl Drop for UnfinishedDirectory {
     fn drop(&mut self) {
         // The next start deletes what is left.
         if let Some(path) = &self.0 {
-            _ = sled_directory::remove_dir_if_exists(path);
+            _ = state_folder::remove_dir_if_exists(path);
         }
     }
 }
 
 impl CheckpointRewrite {
     pub fn begin(current: &SledDirectory, heartbeat: &SledCallHeartbeat) -> Result<Self> {
-        let path = sled_directory::next_sled_dir_path(current.parent(), Some(&current.path));
+        let path = state_folder::next_sled_dir_path(current.parent(), Some(&current.path));
         let unfinished = UnfinishedDirectory(Some(path.clone()));
         let loader = SledBulkLoader::new(&path, heartbeat)?;
         Ok(Self { loader, cursor: sled_directory::APPLIED_POINT_KEY.to_vec(), unfinished })

@@ -22,7 +22,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{SledHealth, sled_directory};
+use super::{SledHealth, state_folder};
 
 /// Timeouts for calls into sled.
 #[derive(Clone, Copy, Debug)]
@@ -90,7 +90,7 @@ pub fn run_sled_watchdog(dir: &Path, health: &SledHealth, timeout: SledTimeouts,
         let before = mem::replace(&mut waited, health.cpu_wait.total());
         let elapsed = poll_interval.saturating_sub(waited.saturating_sub(before));
         if let Some(stuck) = find_stuck_sled_call(&mut calls, elapsed, || is_disk_responsive(dir)) {
-            let path = sled_directory::current_sled_dir_path(dir).ok().flatten().unwrap_or_else(|| PathBuf::from(dir));
+            let path = state_folder::current_sled_dir_path(dir).ok().flatten().unwrap_or_else(|| PathBuf::from(dir));
             health.report_damage(&path, &format!("sled has not responded for {stuck:?}"));
             std::thread::sleep(LOG_FLUSH_DELAY);
             std::process::exit(SLED_FAILURE_EXIT_CODE);

@@ -18,20 +18,12 @@ use std::{
 use tokio::sync::oneshot;
 
 use super::{
-    AppliedPoint, CheckpointReader, LoadedCheckpoint, SledDirectory, SledHealth,
-    checksum_verifier::CheckpointVerifier,
-    leak_guard::LeakGuard,
-    memtable,
-    merge_policy::{JOURNAL_BYTES_MAX, MergePolicy},
-    reopen,
-    rewrite::CheckpointRewrite,
-    scan::SledPair,
-    sled_directory::{self, APPLIED_POINT_KEY},
-    sled_point::SledPoint,
+    AppliedPoint, CheckpointReader, LoadedCheckpoint, SledDirectory, SledHealth, checksum_verifier::CheckpointVerifier,
+    leak_guard::LeakGuard, memtable, merge_policy::MergePolicy, reopen, rewrite::CheckpointRewrite, scan::SledPair,
+    size_file, sled_directory::APPLIED_POINT_KEY, state_folder,
 };
 use crate::{
     disk::{
-        check_free_space,
         kv::{Kv, Overlay},
         snapshot::{SnapshotReader, Snapshots},
     },
@@ -142,6 +134,7 @@ impl CheckpointWriter {
             CheckpointJob::Checkpoint(changes, point) => {
                 self.write_checkpoint(&changes, &point)?;
                 self.health.state_size.record_checkpoint(changes.growth);
+                self.store_state_size();
                 self.health.progress.send_modify(|progress| progress.written += 1);
                 self.with_rewrite(|rewrite, _| rewrite.apply(&changes));
             }
@@ -156,7 +149,7 @@ impl CheckpointWriter {
                 send_checkpoint_job_result(respond, exported, |e| matches!(e, Error::Unavailable(_)))?
             }
             CheckpointJob::Rewrite(respond) => {
-                sled_directory::remove_quarantined_sled_dir(self.current.parent())?;
+                state_folder::remove_quarantined_sled_dir(self.current.parent())?;
                 match CheckpointRewrite::begin(&self.current, &self.health.write_heartbeat) {
                     Ok(rewrite) => self.rewrite = Some((rewrite, respond)),
                     Err(e) => _ = respond.send(Err(e)),
@@ -172,7 +165,7 @@ impl CheckpointWriter {
                 // Dropped before the files are deleted: the last handle flushes, and aborts the process if its files
                 // are gone.
                 drop(before);
-                sled_directory::remove_other_sled_dirs(self.current.parent(), Some(&self.current.path))?;
+                state_folder::remove_other_sled_dirs(self.current.parent(), Some(&self.current.path))?;
             }
         }
         Ok(())
@@ -197,26 +190,14 @@ impl CheckpointWriter {
         fail::point("checkpoint-after-flush")
     }
 
-    /// A node that is stopping begins no merge, because its clients may be waiting for the next start.
-    fn is_merge_due(&self, changes: &Overlay) -> bool {
-        let journal = &self.current.journal;
-        let bytes = journal.bytes + changes.iter().map(memtable::row_bytes).sum::<usize>() as u64;
-        let was_interrupted = matches!(self.current.sled_point, SledPoint::MergingTo(_));
-        let is_worthwhile = was_interrupted || self.merge_policy.is_due(bytes, journal.memtable.skipped_tombstones());
-        // The larger the journal, the less free space postpones its merge, because the memtable needs a bound.
-        let is_due = match bytes / JOURNAL_BYTES_MAX {
-            0 => is_worthwhile && self.has_space_to_merge(self.health.state_size.bytes()),
-            1 => self.has_space_to_merge(0),
-            _ => true,
-        };
-        is_due && !self.stopping.load(Ordering::Relaxed)
+    fn store_state_size(&self) {
+        if let Err(e) = size_file::write(self.current.parent(), self.health.state_size.checkpointed_bytes()) {
+            tracing::debug!("the next start has to estimate the size of the state: {}", e.why());
+        }
     }
 
-    /// True if a merge leaves space for a snapshot of this size. A compaction needs that space, but no merge.
-    fn has_space_to_merge(&self, snapshot_bytes: u64) -> bool {
-        // The margin follows the size of the state, which a start underestimates until the checkpoint is verified.
-        let merge_bytes = self.health.state_size.checkpoint_margin_bytes().max(2 * self.current.journal.bytes);
-        check_free_space(&self.current.path, merge_bytes + snapshot_bytes).is_ok()
+    fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Relaxed)
     }
 
     /// Passes a changed journal on to the readers, and to the reserve of disk space.
@@ -231,7 +212,9 @@ impl CheckpointWriter {
 
     fn write_snapshot(&mut self) -> Result<(PathBuf, AppliedPoint)> {
         // A start without the journal, as after a rollback, has to rebuild a sled that is older than the snapshot.
-        self.merge_journal()?;
+        if !self.is_stopping() {
+            self.merge_journal()?;
+        }
         let (point, bytes) = (self.point()?, Cell::new(0));
         let count = |(key, value): &SledPair| bytes.set(bytes.get() + (key.len() + value.len()) as u64);
         let path = self.snapshots.clone().write(self.all_rows().map(|row| row.inspect(count)), &point)?;
@@ -246,7 +229,7 @@ impl CheckpointWriter {
         let mut next_row = move || {
             while batch.as_slice().is_empty() {
                 self.health.write_heartbeat.report_progress();
-                if self.stopping.load(Ordering::Relaxed) {
+                if self.is_stopping() {
                     return Err(Error::unavailable("the node is stopping"));
                 }
                 self.free_large_rows()?;
@@ -271,6 +254,7 @@ impl CheckpointWriter {
     /// Records that all pairs, of this size, match the checksum.
     fn set_verified(&mut self, bytes: u64) {
         self.health.state_size.record_scan(bytes);
+        self.store_state_size();
         self.verifier = None;
         self.health.progress.send_modify(|progress| progress.verified = true);
     }
@@ -282,7 +266,7 @@ impl CheckpointWriter {
 
     /// Frees all leaves that sled has in memory.
     fn reopen(&mut self) -> Result<()> {
-        if self.stopping.load(Ordering::Relaxed) {
+        if self.is_stopping() {
             return Ok(());
         }
         self.changed_bytes = 0;
@@ -326,8 +310,8 @@ impl CheckpointWriter {
         drop(db);
         self.changed_bytes = 0;
         self.publish_journal();
-        sled_directory::set_current_sled_dir(self.current.parent(), &self.current)?;
-        sled_directory::remove_dir_if_exists(&path)
+        state_folder::set_current_sled_dir(self.current.parent(), &self.current)?;
+        state_folder::remove_dir_if_exists(&path)
     }
 
     /// Installs a snapshot. A start can continue from the folder after each step: with the old state before
@@ -335,22 +319,18 @@ impl CheckpointWriter {
     /// until it is retired.
     fn install_snapshot(&mut self, file: &Path, expected: Option<WireLogId>) -> Result<LoadedCheckpoint> {
         let dir = self.current.parent().to_path_buf();
-        let built = sled_directory::build_sled_from_snapshot(
-            &dir,
-            Some(&self.current.path),
-            file,
-            &self.health.write_heartbeat,
-        )?;
+        let built =
+            state_folder::build_sled_from_snapshot(&dir, Some(&self.current.path), file, &self.health.write_heartbeat)?;
         let point = built.point.clone().expect("a built one has its point");
         if point.applied.map(LogId::from) != expected.map(LogId::from) {
             let path = built.path.clone();
             drop(built);
-            sled_directory::remove_dir_if_exists(&path)?;
+            state_folder::remove_dir_if_exists(&path)?;
             return Err(Error::refused("the snapshot is of another point than its offer said"));
         }
         let kept = self.snapshots.add_received(file, &point)?;
         fail::point("install-before-current")?;
-        sled_directory::set_current_sled_dir(&dir, &built)?;
+        state_folder::set_current_sled_dir(&dir, &built)?;
         fail::point("install-after-current")?;
         (self.reader, self.current, self.changed_bytes) = (built.reader(&self.health), built, 0);
         self.merge_policy = MergePolicy::for_pairs(point.pairs);

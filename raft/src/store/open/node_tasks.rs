@@ -225,7 +225,6 @@ impl StartedRaftParts {
             consensus: consensus.clone(),
             log: log.clone(),
             snapshots: snapshots.clone(),
-            health: self.health.clone(),
             transfers: network.transfers(),
             snapshot_every: config.snapshot_every,
         });

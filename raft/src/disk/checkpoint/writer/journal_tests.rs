@@ -7,7 +7,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::{
     disk::{
-        checkpoint::{journal::JOURNAL_FILE, leaf_split::is_filler},
+        checkpoint::{journal::JOURNAL_FILE, leaf_split::is_filler, sled_point::SledPoint},
         kv::Scan,
     },
     raft::StoredMembership,
@@ -38,7 +38,7 @@ impl ModelledWriter {
 
     fn open(dir: TempDir, model: Pairs, rng: FaultRng) -> Box<Self> {
         let snapshots = Snapshots::open(&dir.path().join("snapshots")).unwrap();
-        let current = sled_directory::open_or_rebuild_sled(&dir.path().join("state"), &snapshots).unwrap();
+        let current = state_folder::open_or_rebuild_sled(&dir.path().join("state"), &snapshots).unwrap();
         let health = SledHealth::new();
         let reader = current.reader(&health);
         let kv =
@@ -90,8 +90,10 @@ impl ModelledWriter {
     fn interrupt_merge(&mut self) {
         (0..150).for_each(|room| self.put(message_key(room, 1), 40_000));
         self.checkpoint(NEVER_MERGE);
+        let journal_bytes = self.writer.current.journal.bytes;
         self.writer.stopping.store(true, Ordering::Relaxed);
         self.writer.run_job(CheckpointJob::Merge).unwrap();
+        assert_eq!(self.writer.current.journal.bytes, journal_bytes, "the journal had all changes");
         assert!(matches!(self.writer.current.sled_point, SledPoint::MergingTo(_)));
     }
 
@@ -190,6 +192,32 @@ fn an_interrupted_merge_has_no_point_for_earlier_versions_and_is_repeated() {
     state.checkpoint(NEVER_MERGE);
     assert!(!state.journal_path().exists() && state.writer.current.db.contains_key(APPLIED_POINT_KEY).unwrap());
     state.restart().check();
+}
+
+#[test]
+fn a_stop_begins_no_merge_for_a_checkpoint_or_a_snapshot() {
+    let mut state = ModelledWriter::new();
+    state.writer.stopping.store(true, Ordering::Relaxed);
+    state.change_randomly(200);
+    state.checkpoint(ALWAYS_MERGE);
+    assert!(state.writer.write_snapshot().is_err());
+    assert_eq!(state.writer.current.sled_point, SledPoint::At(None));
+    state.restart().check();
+}
+
+#[test]
+fn a_start_knows_the_size_of_the_state_before_it_is_verified() {
+    let mut state = ModelledWriter::new();
+    for policy in [ALWAYS_MERGE, NEVER_MERGE] {
+        state.change_randomly(200);
+        state.checkpoint(policy);
+        let bytes = state.model.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
+        assert_eq!(size_file::read(state.writer.current.parent()), Some(bytes));
+    }
+    fs::write(state.writer.current.parent().join("size"), [b'x'; 100]).unwrap();
+    assert_eq!(size_file::read(state.writer.current.parent()), None);
+    state.writer.store_state_size();
+    assert!(size_file::read(state.writer.current.parent()).is_some(), "damage is overwritten");
 }
 
 #[test]

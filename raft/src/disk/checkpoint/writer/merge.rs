@@ -4,19 +4,22 @@
 //! - The journal has all changes before the first of several flushes. So a merge can end after any step, and is then repeated.
 //! - Readers find each changed key in the memtable or in a frozen overlay until the merge is complete.
 
-use std::{sync::atomic::Ordering, time::Instant};
+use std::time::Instant;
 
 use super::CheckpointWriter;
 use crate::{
     disk::{
+        check_free_space,
         checkpoint::{
             AppliedPoint,
             leaf_split::SplittingBatch,
             memtable::{self, Change},
+            merge_policy::{MergeBacklog, MergeSpace},
             reopen,
             sled_point::SledPoint,
         },
         kv::Overlay,
+        sorted_merge::merge_sorted,
     },
     error::Result,
 };
@@ -31,27 +34,49 @@ const MERGE_BATCH_KEYS: usize = 128;
 const LEAF_PAIR_OVERHEAD_BYTES: u64 = 64;
 
 impl CheckpointWriter {
+    /// True if these changes go into a merge. None is due during a stop, because clients may be waiting for the next start.
+    pub(super) fn is_merge_due(&self, changes: &Overlay) -> bool {
+        let journal = &self.current.journal;
+        let backlog = MergeBacklog {
+            journal_bytes: journal.bytes + changes.iter().map(memtable::row_bytes).sum::<usize>() as u64,
+            skipped_tombstones: journal.memtable.skipped_tombstones(),
+            was_interrupted: matches!(self.current.sled_point, SledPoint::MergingTo(_)),
+        };
+        !self.is_stopping() && self.merge_policy.is_due(backlog, self.free_space())
+    }
+
     /// Merges the journal, if there is one and the disk has space.
     pub(super) fn merge_journal(&mut self) -> Result<()> {
-        if self.current.journal.bytes == 0 || !self.has_space_to_merge(self.health.state_size.bytes()) {
+        if self.current.journal.bytes == 0 || self.free_space() < MergeSpace::ForMergeAndSnapshot {
             return Ok(());
         }
         self.merge(&Overlay::default(), &self.point()?)
     }
 
+    fn free_space(&self) -> MergeSpace {
+        let size = &self.health.state_size;
+        let fits_beside_merge =
+            |bytes| check_free_space(&self.current.path, size.checkpoint_margin_bytes() + bytes).is_ok();
+        match () {
+            () if fits_beside_merge(size.bytes()) => MergeSpace::ForMergeAndSnapshot,
+            () if fits_beside_merge(0) => MergeSpace::ForMerge,
+            () => MergeSpace::TooLittle,
+        }
+    }
+
     /// Merges the journal, and the `changes` that lead from its end to `point`. Ends early if the node is stopping.
     pub(super) fn merge(&mut self, changes: &Overlay, point: &AppliedPoint) -> Result<()> {
         let (began, journaled) = (Instant::now(), self.current.journal.memtable.clone());
-        let mut rows = memtable::merge_sorted(journaled.iter(), changes.iter()).peekable();
+        let mut rows = merge_sorted(journaled.iter(), changes.iter(), Ord::cmp).peekable();
         let (mut steps, mut written) = (1, 0);
         self.current.set_sled_point(SledPoint::MergingTo(point.clone()))?;
         self.apply_merge_step(&mut rows)?;
-        if rows.peek().is_some() {
+        if rows.peek().is_some() && self.current.point.as_ref() != Some(point) {
             self.current.append_to_journal(memtable::encode_blocks(changes.iter()), point)?;
         }
         while rows.peek().is_some() {
             written += self.current.flush()?;
-            if self.stopping.load(Ordering::Relaxed) {
+            if self.is_stopping() {
                 self.current.journal.add_to_memtable(&Vec::from_iter(memtable::encode_blocks(changes.iter())));
                 self.publish_journal();
                 return Ok(());

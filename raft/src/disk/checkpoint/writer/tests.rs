@@ -27,7 +27,7 @@ fn with_rewrite_on_full_disk(test: impl FnOnce(CheckpointWriter, &mut Kv)) {
     let temp = tempfile::tempdir().unwrap();
     let disk = Mount::tmpfs(temp.path().join("disk"), "16m").unwrap();
     let (dir, snapshots) = (disk.path.join("state"), Snapshots::open(&disk.path.join("snapshots")).unwrap());
-    let (current, health) = (sled_directory::open_or_rebuild_sled(&dir, &snapshots).unwrap(), SledHealth::new());
+    let (current, health) = (state_folder::open_or_rebuild_sled(&dir, &snapshots).unwrap(), SledHealth::new());
     let reader = current.reader(&health);
     let mut writer = CheckpointWriter::new(current, reader, snapshots, health, Arc::default());
     let (mut kv, (respond, mut response)) = (Kv::default(), oneshot::channel());
@@ -97,10 +97,5 @@ fn a_disk_without_space_for_a_merge_still_gets_a_snapshot() {
         writer.run_job(checkpoint_of_new_pairs(kv)).unwrap();
         assert_eq!(writer.write_snapshot().unwrap().1.sum(), kv.sum());
         assert_eq!(writer.current.sled_point, merged);
-
-        writer.health.state_size.record_scan(0);
-        assert!(writer.has_space_to_merge(0));
-        writer.current.journal.bytes = 8 << 20;
-        assert!(!writer.has_space_to_merge(0), "the journal counts while the size of the state is unknown");
     });
 }

@@ -1,0 +1,206 @@
+//! The folder of sled's directories: which one is current, how one is built from a snapshot, and how old ones are removed.
+
+use std::{
+    ffi::OsStr,
+    fs,
+    panic::{AssertUnwindSafe, catch_unwind},
+    path::{Path, PathBuf},
+};
+
+use super::{
+    SledCallHeartbeat,
+    bulk_load::load_snapshot_into_sled,
+    sled_directory::{SledDirectory, load_sled_dir_with_journal},
+};
+use crate::{
+    disk::{
+        self,
+        snapshot::{SnapshotReader, Snapshots},
+    },
+    error::{Error, Result},
+};
+
+const CURRENT_SLED_POINTER_FILE: &str = "CURRENT";
+const UNUSABLE_SLED_MARKER_FILE: &str = "unusable";
+const SLED_QUARANTINE_DIR: &str = "aside";
+
+/// Opens the current directory, or builds a new one if the newest usable snapshot is newer. If there is neither, an
+/// empty one is created.
+pub fn open_or_rebuild_sled(dir: &Path, snapshots: &Snapshots) -> Result<SledDirectory> {
+    fs::create_dir_all(dir).map_err(|e| disk::fatal_io_error("create", dir, &e))?;
+    let named = current_sled_dir_path(dir)?;
+    let found = named.as_deref().map(|path| open_sled_dir_if_usable(dir, path)).transpose()?.flatten();
+    if found.is_none() {
+        quarantine_sled_dir(dir, named.as_deref())?;
+    }
+    remove_other_sled_dirs(dir, found.as_ref().map(|found| found.path.as_path()))?;
+    let known = found.as_ref().and_then(|found| found.point.as_ref()?.index());
+    for file in snapshots.newest_first() {
+        let point = match SnapshotReader::open(&file).map(|reading| reading.point().clone()) {
+            Ok(point) if known.is_some() && point.index() <= known => break,
+            Ok(point) => point,
+            Err(e) => {
+                tracing::error!("the snapshot is not usable: {e}");
+                continue;
+            }
+        };
+        match build_sled_from_snapshot(dir, named.as_deref(), &file, &SledCallHeartbeat::default()) {
+            Ok(built) => {
+                tracing::warn!(index = point.index(), "rebuilt the checkpoint from a snapshot");
+                set_current_sled_dir(dir, &built)?;
+                drop(found);
+                remove_other_sled_dirs(dir, Some(&built.path))?;
+                return Ok(built);
+            }
+            Err(e @ Error::Refused(_)) => {
+                tracing::error!("the snapshot is not usable: {e}");
+                // Raft reads only the header, which is intact, and would use this file as a snapshot newer than the
+                // checkpoint.
+                snapshots.quarantine(&file)?;
+            }
+            Err(e) => return Err(e),
+        }
+    }
+    match found {
+        Some(found) => Ok(found),
+        None => {
+            let fresh = SledDirectory::create(next_sled_dir_path(dir, named.as_deref()))?;
+            set_current_sled_dir(dir, &fresh)?;
+            Ok(fresh)
+        }
+    }
+}
+
+/// Builds a new directory from a snapshot, verified and on disk. The directory is not used before [`set_current_sled_dir`].
+/// Progress is reported to `heartbeat`.
+pub fn build_sled_from_snapshot(
+    dir: &Path,
+    before: Option<&Path>,
+    file: &Path,
+    pulse: &SledCallHeartbeat,
+) -> Result<SledDirectory> {
+    let reading = SnapshotReader::open(file)?;
+    let path = next_sled_dir_path(dir, before);
+    load_snapshot_into_sled(&path, reading, pulse).or_else(|e| remove_dir_if_exists(&path).and(Err(e)))
+}
+
+/// Makes this directory the current one.
+pub fn set_current_sled_dir(dir: &Path, directory: &SledDirectory) -> Result<()> {
+    let name = directory.path.file_name().expect("the path ends in a number").to_string_lossy();
+    disk::write_atomically(&dir.join(CURRENT_SLED_POINTER_FILE), name.as_bytes())
+}
+
+/// Records that a directory must not be used again. The next start quarantines it.
+pub fn mark_sled_dir_unusable(path: &Path) {
+    let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else { return };
+    if let Err(e) = disk::write_atomically(&dir.join(UNUSABLE_SLED_MARKER_FILE), name.as_encoded_bytes()) {
+        tracing::error!("the damage could not be recorded for the next start, which will check for it again: {e}");
+    }
+}
+
+/// Deletes a directory if it exists.
+pub fn remove_dir_if_exists(path: &Path) -> Result<()> {
+    match fs::remove_dir_all(path) {
+        Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(disk::fatal_io_error("remove", path, &e)),
+        _ => Ok(()),
+    }
+}
+
+/// Opens a directory. `None` if it does not open, or was found damaged before. sled was seen to panic on damaged files.
+///
+/// # Errors
+/// `Fatal` when the directory may be intact and merely cannot be opened now.
+fn open_sled_dir_if_usable(dir: &Path, path: &Path) -> Result<Option<SledDirectory>> {
+    let name = path.file_name().map(OsStr::as_encoded_bytes);
+    if fs::read(dir.join(UNUSABLE_SLED_MARKER_FILE)).is_ok_and(|marked| Some(marked.as_slice()) == name) {
+        tracing::error!("the checkpoint in {} was found damaged and will be rebuilt", path.display());
+        return Ok(None);
+    }
+    if !path.is_dir() {
+        tracing::error!("there is no checkpoint in {}; it will be rebuilt", path.display());
+        return Ok(None);
+    }
+    match catch_unwind(AssertUnwindSafe(|| load_sled_dir_with_journal(path))) {
+        Ok(Ok(found)) => return Ok(Some(found)),
+        Ok(Err(e @ Error::Fatal(_))) => return Err(e),
+        Ok(Err(e)) => tracing::error!("the checkpoint is not usable and will be rebuilt: {e}"),
+        Err(_) => {
+            tracing::error!("sled panicked on its files in {}; the checkpoint will be rebuilt", path.display());
+        }
+    }
+    Ok(None)
+}
+
+/// The directory that `CURRENT` names. If the file is unreadable there is none, because the contents cannot be trusted.
+pub fn current_sled_dir_path(dir: &Path) -> Result<Option<PathBuf>> {
+    let file = dir.join(CURRENT_SLED_POINTER_FILE);
+    let number = |name: Vec<u8>| std::str::from_utf8(&name).ok()?.trim().parse::<u64>().ok();
+    let name = disk::read_if_exists(&file).map_err(|e| disk::fatal_io_error("read", &file, &e))?;
+    Ok(name.and_then(number).map(|number| dir.join(number.to_string())))
+}
+
+/// Renames an unusable directory, so that it can be examined. It replaces the one that was quarantined before.
+fn quarantine_sled_dir(dir: &Path, path: Option<&Path>) -> Result<()> {
+    if let Some(path) = path.filter(|path| path.exists()) {
+        let aside = dir.join(SLED_QUARANTINE_DIR);
+        remove_dir_if_exists(&aside)?;
+        fs::rename(path, &aside).map_err(|e| disk::fatal_io_error("move aside", path, &e))?;
+    }
+    disk::remove_file_if_exists(&dir.join(UNUSABLE_SLED_MARKER_FILE))
+}
+
+/// Deletes the directory that was quarantined last.
+pub fn remove_quarantined_sled_dir(dir: &Path) -> Result<()> {
+    remove_dir_if_exists(&dir.join(SLED_QUARANTINE_DIR))
+}
+
+/// Removes all directories but one: those of an interrupted installation, and those from before the last one.
+pub fn remove_other_sled_dirs(dir: &Path, keep: Option<&Path>) -> Result<()> {
+    let entries = fs::read_dir(dir).map_err(|e| disk::fatal_io_error("read", dir, &e))?;
+    let paths = entries.flatten().map(|entry| entry.path());
+    for path in paths.filter(|path| sled_dir_number(path).is_some() && Some(path.as_path()) != keep) {
+        remove_dir_if_exists(&path)?;
+    }
+    Ok(())
+}
+
+/// Path for a new directory: the first unused number after that of `before`.
+pub fn next_sled_dir_path(dir: &Path, before: Option<&Path>) -> PathBuf {
+    let mut number = before.and_then(sled_dir_number).unwrap_or(0) + 1;
+    while dir.join(number.to_string()).exists() {
+        number += 1;
+    }
+    dir.join(number.to_string())
+}
+
+fn sled_dir_number(path: &Path) -> Option<u64> {
+    path.file_name()?.to_str()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{io, thread, time::Duration};
+
+    use rustix::fs::{FlockOperation, flock};
+
+    use super::*;
+    use crate::disk::checkpoint::sled_directory::SLED_LOCK_TIMEOUT;
+
+    #[test]
+    fn briefly_locked_directory_is_not_rebuilt() {
+        let temp = tempfile::tempdir().expect("a folder");
+        let (dir, snapshots) = (temp.path().join("state"), temp.path().join("snapshots"));
+        let snapshots = Snapshots::open(&snapshots).expect("a folder");
+        let path = open_or_rebuild_sled(&dir, &snapshots).expect("an empty one").path;
+        let lock = fs::File::open(&path).expect("it is there");
+        let take = || flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(io::Error::from);
+        disk::retry_while_locked(SLED_LOCK_TIMEOUT, take).expect("the lock was released");
+        let lock_holder = thread::spawn(move || {
+            thread::sleep(Duration::from_millis(100));
+            drop(lock);
+        });
+        assert_eq!(open_or_rebuild_sled(&dir, &snapshots).expect("it opens").path, path);
+        assert!(!dir.join(SLED_QUARANTINE_DIR).exists());
+        lock_holder.join().expect("it only sleeps");
+    }
+}
