@@ -3,9 +3,9 @@
 // keep the release, so the cluster's level does not rise.
 import { describe, test } from "node:test";
 import assert from "node:assert/strict";
-import { readdirSync, rmSync, statSync, symlinkSync } from "node:fs";
+import { rmSync, statSync, symlinkSync } from "node:fs";
 import { join, resolve } from "node:path";
-import { Writers, byId, importHistory, proseGenerator, roomNames } from "./harness/aged.mjs";
+import { Writers, byId, importHistory, journalFile, proseGenerator, roomNames } from "./harness/aged.mjs";
 import { BIN, withCluster } from "./harness/cluster.mjs";
 import { upgrade } from "./harness/in_place.mjs";
 import { missing, releases, unpack } from "./harness/releases.mjs";
@@ -58,12 +58,7 @@ class Chat {
 }
 
 /// Time of the last write to the node's journal, or 0 if it has none.
-function journalTime(node) {
-  const state = join(node.data, "state");
-  const folders = readdirSync(state).filter((name) => /^\d+$/.test(name));
-  const journals = folders.map((name) => statSync(join(state, name, "journal"), { throwIfNoEntry: false }));
-  return Math.max(0, ...journals.filter((file) => file?.size > 0).map(({ mtimeMs }) => mtimeMs));
-}
+const journalTime = (node) => journalFile(node)?.mtimeMs ?? 0;
 
 async function writeUntilJournaled(chat, node) {
   const before = journalTime(node);

@@ -7,7 +7,7 @@
 // figure divided by the baseline's.
 import { resolve } from "node:path";
 import { parseArgs } from "node:util";
-import { NO_USER_LIMITS, Writers, importHistory, proseGenerator, request, roomNames, underLoad } from "../harness/aged.mjs";
+import { NO_USER_LIMITS, Writers, importHistory, journalFile, proseGenerator, request, roomNames, underLoad } from "../harness/aged.mjs";
 import { BIN, Cluster } from "../harness/cluster.mjs";
 import { upgrade } from "../harness/in_place.mjs";
 import { rng } from "../harness/rng.mjs";
@@ -68,10 +68,19 @@ async function upgradePause(node) {
   return (await node.cluster.admin(node, "/v1/cluster")).nodes[0].upgraded.silence_ms;
 }
 
-async function measureRestarts(name, restart) {
-  const times = [];
-  for (const interval of RESTART_INTERVALS) times.push(await sleep(interval).then(restart));
-  return { [`${name}, p50, ms`]: median(times), [`${name}, max, ms`]: Math.max(...times) };
+/// A start loads the journal, so its size is reported too. It depends on SECONDS, and is full at 32 MiB.
+async function measureRestarts(node, name, restart) {
+  const [times, journals] = [[], []];
+  for (const interval of RESTART_INTERVALS) {
+    await sleep(interval);
+    journals.push((journalFile(node)?.size ?? 0) / (1 << 20));
+    times.push(await restart(node));
+  }
+  return {
+    [`${name}, p50, ms`]: median(times),
+    [`${name}, max, ms`]: Math.max(...times),
+    [`${name}, journal, p50, MiB`]: median(journals) || undefined,
+  };
 }
 
 async function measure(program) {
@@ -88,8 +97,8 @@ async function measure(program) {
     const figures = await measureMessages(node, load);
     await underLoad(load, async () => {
       Object.assign(figures, await measureHistory(writers));
-      Object.assign(figures, await measureRestarts("start after kill -9", () => startAfterKill(node)));
-      Object.assign(figures, await measureRestarts("pause of an upgrade in place", () => upgradePause(node)));
+      Object.assign(figures, await measureRestarts(node, "start after kill -9", startAfterKill));
+      Object.assign(figures, await measureRestarts(node, "pause of an upgrade in place", upgradePause));
     });
     return figures;
   } finally {

@@ -2,6 +2,8 @@
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { once } from "node:events";
+import { readFileSync, statSync } from "node:fs";
+import { join } from "node:path";
 import { io } from "socket.io-client";
 import { http } from "./http.mjs";
 import { rng } from "./rng.mjs";
@@ -54,6 +56,13 @@ export async function importHistory(node, { rooms, perRoom, text }) {
     }
   }
   if (messages > 0) await flush();
+}
+
+/// The `fs.Stats` of the journal in the node's current checkpoint, if there is one.
+export function journalFile(node) {
+  const state = join(node.data, "state");
+  const file = statSync(join(state, readFileSync(join(state, "CURRENT"), "utf8"), "journal"), { throwIfNoEntry: false });
+  return file?.size > 0 ? file : undefined;
 }
 
 /// Sends each reconnect of a socket to the next node, as a load balancer does.
