@@ -22,8 +22,9 @@ use crate::{
     error::{Error, Result},
 };
 
-/// Memory of written leaves above which sled is reopened.
-const WRITTEN_LEAVES_BYTES_MAX: u64 = 160 << 20;
+/// Size of the written leaves above which sled is reopened. sled reports their compressed size, so prose takes up to twice as much
+/// memory.
+const WRITTEN_LEAVES_BYTES_MAX: u64 = 96 << 20;
 /// Size of the large rows that were read above which sled is reopened.
 pub const LARGE_ROWS_BYTES_MAX: u64 = 96 << 20;
 /// Memory of a leaf with ordinary messages.
