@@ -28,7 +28,8 @@ pub struct RawJsonObject<'a>(Vec<(Cow<'a, str>, &'a str)>);
 impl<'a> RawJsonObject<'a> {
     /// Reads a JSON object. Returns `None` for JSON of any other type.
     pub fn read(json: &'a str) -> Option<Self> {
-        serde_json::from_str(json).ok()
+        // The check saves formatting an error for each payload that is only the name of a room.
+        if json.trim_start().starts_with('{') { serde_json::from_str(json).ok() } else { None }
     }
 
     /// JSON of the member `name`, which must be a name without escapes. If several members have this name, the last one

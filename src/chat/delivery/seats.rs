@@ -131,7 +131,12 @@ impl Seats {
 
     /// Reads the rooms and rights of a seat at the played position. `None` if the seat is not on this node.
     fn read_seat_rooms<T>(&self, epoch: &SessionEpoch, read: impl FnOnce(&SeatWithRooms) -> T) -> Option<T> {
-        self.tables.lock().seats.get(&epoch.sid).filter(|record| record.seat.holder == *epoch).map(read)
+        self.tables
+            .lock()
+            .seats
+            .get(&epoch.sid)
+            .filter(|record| record.seat.holder == *epoch)
+            .map(|record| read(record))
     }
 
     /// Rooms in which a seat receives.

@@ -103,7 +103,7 @@ impl Seats {
         }
         tables.socket_rooms.subscribe(ns.as_str(), sid.clone());
         tables.by_user.entry((ns, user)).or_default().insert(sid.clone());
-        tables.seats.insert(sid, SeatWithRooms { seat, rooms, socket_rooms: Default::default() });
+        tables.seats.insert(sid, Box::new(SeatWithRooms { seat, rooms, socket_rooms: Default::default() }));
     }
 
     fn remove_seat(&self, epoch: &SessionEpoch, why: UnseatReason) {

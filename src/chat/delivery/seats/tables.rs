@@ -24,7 +24,8 @@ use crate::{
 pub struct SeatTables {
     /// Sessions that are being attached to this node.
     pub pending_attaches: HashMap<Sid, PendingAttach>,
-    pub seats: HashMap<Sid, SeatWithRooms>,
+    /// The records are boxed, because up to half of a map's slots are unused.
+    pub seats: HashMap<Sid, Box<SeatWithRooms>>,
     pub by_user: HashMap<(Namespace, User), HashSet<Sid>>,
     pub by_room: HashMap<(Namespace, Room), BTreeMap<Sid, Arc<Seat>>>,
     pub socket_rooms: SocketRoomIndex<Sid>,
@@ -87,7 +88,7 @@ impl SeatRooms {
 }
 
 impl SeatTables {
-    pub fn remove(&mut self, sid: &Sid) -> Option<SeatWithRooms> {
+    pub fn remove(&mut self, sid: &Sid) -> Option<Box<SeatWithRooms>> {
         let mut record = self.seats.remove(sid)?;
         let Seat { ns, user, .. } = &*record.seat;
         for room in record.rooms.received() {
