@@ -28,10 +28,11 @@ const [roomCount = 10_000, perRoom = 100, rate = 1000, seconds = 60, characters 
 const rooms = roomNames(roomCount);
 
 async function measureMessages(node, load) {
-  const used = async () => [writtenBytes(node), processorTime(node), await metric(node, "moim_sync_seconds_count")];
+  const counts = () => Promise.all(["moim_sync_seconds_count", "moim_raft_snapshots_total"].map((name) => metric(node, name)));
+  const used = async () => [writtenBytes(node), processorTime(node), ...(await counts())];
   const before = await used();
   const latencies = await underLoad(load, () => sleep(seconds * 1000));
-  const [bytes, cpu, syncs] = (await used()).map((now, nth) => now - before[nth]);
+  const [bytes, cpu, syncs, snapshots] = (await used()).map((now, nth) => now - before[nth]);
   return {
     "messages a second": latencies.length / seconds,
     "written for a message, bytes": bytes / latencies.length,
@@ -40,6 +41,7 @@ async function measureMessages(node, load) {
     "ack, p99, ms": percentile(latencies, 0.99),
     "peak memory, MiB": procField(node, "status", "VmHWM") / 1024,
     "syncs of the log a second": syncs / seconds,
+    snapshots,
   };
 }
 
