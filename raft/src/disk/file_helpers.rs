@@ -96,6 +96,11 @@ impl DiskCapacity {
             free_files: found.f_favail,
         })
     }
+
+    /// Free space that [`check_free_space`] demands beside the file.
+    pub fn headroom_bytes(&self) -> u64 {
+        (self.bytes / DISK_HEADROOM_DIVISOR).clamp(DISK_HEADROOM_BYTES_MIN, DISK_HEADROOM_BYTES_MAX)
+    }
 }
 
 /// Checks that this many bytes fit on the disk and leave some free space for other files.
@@ -104,8 +109,8 @@ impl DiskCapacity {
 /// `Unavailable` when they do not. If the file system cannot be queried, the check passes: the write will reveal a full
 /// disk.
 pub fn check_free_space(dir: &Path, bytes: u64) -> Result<()> {
-    let Some(DiskCapacity { bytes: capacity, free_bytes: left, .. }) = DiskCapacity::of(dir) else { return Ok(()) };
-    let headroom = (capacity / DISK_HEADROOM_DIVISOR).clamp(DISK_HEADROOM_BYTES_MIN, DISK_HEADROOM_BYTES_MAX);
+    let Some(disk) = DiskCapacity::of(dir) else { return Ok(()) };
+    let (left, headroom) = (disk.free_bytes, disk.headroom_bytes());
     if left >= bytes.saturating_add(headroom) {
         return Ok(());
     }

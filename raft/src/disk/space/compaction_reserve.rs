@@ -2,7 +2,7 @@
 //!
 //! The reserve is a file for the state and the next checkpoint, so that other programs cannot take the space.
 //! The file is deleted during a compaction or a backup, and when deletions on a full disk need its space.
-//! The reserve always counts as used space, so deleting its file does not admit more messages.
+//! The state and the checkpoint always count as used space, so deleting the file does not admit more messages.
 
 use std::{
     fs::{self, OpenOptions},
@@ -76,8 +76,11 @@ impl CompactionReserve {
         let is_ample = free.saturating_add(held) >= 2 * (AMPLE_FREE_BYTES + state);
         let margin = self.state.checkpoint_margin_bytes();
         let is_short = free < margin + 2 * EXHAUSTED_FREE_BYTES;
-        // The file holds the margin only as far as the next checkpoint and snapshot fit beside it, for they do not release it.
-        let whole = (free + held).saturating_sub(margin + state).clamp(state, state + margin);
+        // A copy is refused without the disk's headroom. The margin is usually larger, but not after a start.
+        let headroom = DiskCapacity::of(&self.dir).map_or(0, |disk| disk.headroom_bytes());
+        let largest = (state + margin).max((state + headroom).next_multiple_of(RESERVE_STEP_BYTES));
+        // The file exceeds the state only as far as the next checkpoint and snapshot fit beside it, for they do not release it.
+        let whole = (free + held).saturating_sub(margin + state).clamp(state, largest);
         let whole = whole - whole % RESERVE_STEP_BYTES;
         let wanted = match full_for {
             _ if is_ample || state < RESERVE_STEP_BYTES || self.in_use.strong_count() > 0 => 0,
@@ -104,5 +107,31 @@ impl CompactionReserve {
 
     fn free_bytes(&self) -> u64 {
         DiskCapacity::of(&self.dir).map_or(0, |disk| disk.free_bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use super::*;
+    use crate::{
+        disk::check_free_space,
+        test_file_systems::{self, Mount},
+    };
+
+    #[test]
+    fn the_reserve_of_an_idle_node_is_enough_for_a_copy() {
+        if let Some(why) = test_file_systems::skip_reason() {
+            return eprintln!("{why}");
+        }
+        let temp = tempfile::tempdir().unwrap();
+        let (disk, state) = (Mount::tmpfs(temp.path().join("disk"), "128m").unwrap(), StateSize::default());
+        state.record_scan(11_500_000);
+        let mut reserve = CompactionReserve::new(&disk.path, state.clone());
+        reserve.resize_file(None);
+        io::copy(&mut io::repeat(1), &mut fs::File::create(disk.path.join("other")).unwrap()).unwrap_err();
+        let _released = reserve.release();
+        check_free_space(&disk.path, state.bytes()).unwrap();
     }
 }
