@@ -131,12 +131,9 @@ impl Seats {
 
     /// Reads the rooms and rights of a seat at the played position. `None` if the seat is not on this node.
     fn read_seat_rooms<T>(&self, epoch: &SessionEpoch, read: impl FnOnce(&SeatWithRooms) -> T) -> Option<T> {
-        self.tables
-            .lock()
-            .seats
-            .get(&epoch.sid)
-            .filter(|record| record.seat.holder == *epoch)
-            .map(|record| read(record))
+        let tables = self.tables.lock();
+        let record = tables.seats.get(&epoch.sid).filter(|record| record.seat.holder == *epoch)?;
+        Some(read(record))
     }
 
     /// Rooms in which a seat receives.

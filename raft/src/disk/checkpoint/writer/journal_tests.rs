@@ -206,7 +206,7 @@ fn a_stop_begins_no_merge_for_a_checkpoint_or_a_snapshot() {
 }
 
 #[test]
-fn a_start_knows_the_size_of_the_state_before_it_is_verified() {
+fn each_checkpoint_stores_the_size_of_the_state() {
     let mut state = ModelledWriter::new();
     for policy in [ALWAYS_MERGE, NEVER_MERGE] {
         state.change_randomly(200);
