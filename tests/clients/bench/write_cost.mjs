@@ -17,6 +17,7 @@ import { formatSummary } from "./peer/summary.mjs";
 
 /// Milliseconds of load before each kill and each upgrade. They differ, so that these meet different phases of the checkpoints.
 const RESTART_INTERVALS = [0, 4500, 500, 5000, 1500];
+const LOG_TAIL_CHARACTERS = 4000;
 const HISTORY_PAGE = 50;
 const HISTORY_DURATION = 4000;
 /// Bytes of history that are read in a second at most, to stay below a user's rate limit.
@@ -103,6 +104,8 @@ async function measure(program) {
       Object.assign(figures, await measureRestarts(node, "pause of an upgrade in place", upgradePause));
     });
     return figures;
+  } catch (cause) {
+    throw new Error(`${program} has failed. Its log ends with:\n${node.log().slice(-LOG_TAIL_CHARACTERS)}`, { cause });
   } finally {
     writers.close();
     await cluster.destroy();
