@@ -181,7 +181,8 @@ fn the_state_is_recovered_after_any_damage_to_any_checkpoint_file() {
             let (took, found) = start_until_recovered(dir.path());
             println!("{damage:?} {}: {took}", file.display());
             assert_eq!(found, sum, "{damage:?} {}", file.display());
-            let left = fs::read_dir(dir.path().join("state")).unwrap().count();
+            let names = fs::read_dir(dir.path().join("state")).unwrap().map(|entry| entry.unwrap().file_name());
+            let left = names.filter(|name| name != "size").count();
             assert!(left <= 3, "the present checkpoint, the file that names it, and the damaged one");
             (tries, starts) = (tries + 1, starts + took);
         }

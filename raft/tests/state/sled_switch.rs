@@ -56,7 +56,7 @@ impl ModelledState {
     fn check_after_restart(self, dir: &Path) {
         drop((self.checkpoints, self.kv));
         assert!(!dir.join("state/1").exists());
-        assert_eq!(fs::read_dir(dir.join("state")).unwrap().count(), 2, "CURRENT and one directory");
+        assert_eq!(fs::read_dir(dir.join("state")).unwrap().count(), 3, "CURRENT, size and one directory");
         Self::open(dir, self.model).check();
     }
 }
