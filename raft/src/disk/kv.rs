@@ -20,7 +20,7 @@ mod key_watch;
 mod merged_scan;
 
 use std::{
-    cell::RefCell,
+    cell::{OnceCell, RefCell},
     collections::{BTreeMap, VecDeque},
     ops::{Bound, Deref},
     sync::Arc,
@@ -125,8 +125,8 @@ pub struct Kv {
     /// Cache of the checkpoint's pairs. A `RefCell` is enough, because all readers hold the lock of the state.
     cache: RefCell<CheckpointRowCache>,
     gaps: RefCell<CheckpointGapCache>,
-    /// Results of [`Kv::merged_value`] since the memtable was last replaced.
-    merged_values: RefCell<BTreeMap<KeyBytes, Option<SledBytes>>>,
+    /// Result of [`Kv::merged_position`] since the memtable was last replaced.
+    merged_position: OnceCell<Option<SledBytes>>,
     sum: KvChecksum,
     meter: CostMeter,
     watch: KeyWatch,
@@ -299,10 +299,10 @@ impl Kv {
         self.scan_memory((from, end.as_deref().map_or(Bound::Unbounded, Bound::Excluded)), false)
     }
 
-    /// The value that a key had at the last merge into sled, or a later one. It is read once for each checkpoint.
-    pub(crate) fn merged_value(&self, key: KeyBytes) -> Option<SledBytes> {
+    /// The state's encoded position at the last merge into sled, or a later one. It is read once for each checkpoint.
+    pub(crate) fn merged_position(&self, position_key: &[u8]) -> Option<&[u8]> {
         let checkpoint = self.checkpoint.as_ref()?;
-        self.merged_values.borrow_mut().entry(key).or_insert_with_key(|key| checkpoint.get(key)).clone()
+        self.merged_position.get_or_init(|| checkpoint.get(position_key)).as_deref()
     }
 
     /// Like [`Kv::scan`] in descending key order, beginning below `before`.
@@ -349,7 +349,7 @@ impl Kv {
     /// drop them off the critical path.
     pub fn pop_frozen_overlay(&mut self) -> Option<Arc<Overlay>> {
         self.gaps.get_mut().clear();
-        self.merged_values.get_mut().clear();
+        self.merged_position.take();
         if let Some(checkpoint) = &self.checkpoint {
             self.memtable = checkpoint.memtable();
         }

@@ -3,13 +3,13 @@
 //! The file is only an estimate: it is not synced, and an earlier version does not update it. The verification of the checkpoint
 //! corrects the size.
 
-use std::{fs, io::Write, path::Path};
-
-use crate::{
-    codec::{self, EnvelopeKind},
-    disk,
-    error::Result,
+use std::{
+    fs,
+    io::{self, Write},
+    path::Path,
 };
+
+use crate::codec::{self, EnvelopeKind};
 
 const SIZE_FILE: &str = "size";
 
@@ -19,11 +19,35 @@ pub fn read(dir: &Path) -> Option<u64> {
 }
 
 /// Overwrites the file in place, which needs no free space. So the size is stored with a fixed length.
-pub fn write(dir: &Path, bytes: u64) -> Result<()> {
-    let (path, contents) =
-        (dir.join(SIZE_FILE), codec::encode_with_envelope(EnvelopeKind::Meta, &bytes.to_be_bytes())?);
-    let file = fs::File::options().create(true).truncate(false).write(true).open(&path);
-    let written =
-        file.and_then(|mut file| file.write_all(&contents).and_then(|()| file.set_len(contents.len() as u64)));
-    written.map_err(|e| disk::fatal_io_error("write", &path, &e))
+pub fn write(dir: &Path, bytes: u64) -> io::Result<()> {
+    let contents = codec::encode_with_envelope(EnvelopeKind::Meta, &bytes.to_be_bytes())?;
+    let mut file = fs::File::options().create(true).truncate(false).write(true).open(dir.join(SIZE_FILE))?;
+    file.write_all(&contents)?;
+    file.set_len(contents.len() as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        disk::{
+            checkpoint::{AppliedPoint, Checkpoints, bulk_load::SledBulkLoader, state_folder},
+            snapshot::Snapshots,
+        },
+        raft::StoredMembership,
+    };
+
+    #[test]
+    fn a_start_uses_the_stored_size_until_the_checkpoint_is_verified() {
+        let temp = tempfile::tempdir().unwrap();
+        let (dir, snapshots) = (temp.path().join("state"), Snapshots::open(&temp.path().join("snapshots")).unwrap());
+        // The checksum is wrong, so the verification never replaces the size.
+        let point =
+            AppliedPoint { applied: None, membership: (&StoredMembership::default()).into(), hash: 1, pairs: 1 };
+        let loader = SledBulkLoader::new(&dir.join("1"), &Default::default()).unwrap();
+        state_folder::set_current_sled_dir(&dir, &loader.finish(point).unwrap()).unwrap();
+        write(&dir, 12_345).unwrap();
+        let (checkpoints, _) = Checkpoints::open(&dir, &snapshots).unwrap();
+        assert_eq!(checkpoints.state_size().bytes(), 12_345);
+    }
 }

@@ -192,7 +192,7 @@ impl CheckpointWriter {
 
     fn store_state_size(&self) {
         if let Err(e) = size_file::write(self.current.parent(), self.health.state_size.checkpointed_bytes()) {
-            tracing::debug!("the next start has to estimate the size of the state: {}", e.why());
+            tracing::debug!("the next start has to estimate the size of the state: {e}");
         }
     }
 

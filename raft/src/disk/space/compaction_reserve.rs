@@ -72,12 +72,13 @@ impl CompactionReserve {
 
     /// Gives the file its size. A disk with ample space needs none, and on a full disk the file only shrinks.
     pub fn resize_file(&self, full_for: Option<Duration>) {
-        let (state, held, free) = (self.state.bytes(), self.file_bytes(), self.free_bytes());
+        let (state, held) = (self.state.bytes(), self.file_bytes());
+        let (free, headroom) =
+            DiskCapacity::of(&self.dir).map_or((0, 0), |disk| (disk.free_bytes, disk.headroom_bytes()));
         let is_ample = free.saturating_add(held) >= 2 * (AMPLE_FREE_BYTES + state);
         let margin = self.state.checkpoint_margin_bytes();
         let is_short = free < margin + 2 * EXHAUSTED_FREE_BYTES;
         // A copy is refused without the disk's headroom. The margin is usually larger, but not after a start.
-        let headroom = DiskCapacity::of(&self.dir).map_or(0, |disk| disk.headroom_bytes());
         let largest = (state + margin).max((state + headroom).next_multiple_of(RESERVE_STEP_BYTES));
         // The file exceeds the state only as far as the next checkpoint and snapshot fit beside it, for they do not release it.
         let whole = (free + held).saturating_sub(margin + state).clamp(state, largest);

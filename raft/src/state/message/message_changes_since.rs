@@ -100,8 +100,8 @@ impl State {
         let (rows, start) =
             (keys::room_entries_key_prefix(table, ns, room), keys::room_entry_key(table, ns, room, after));
         // sled has no row above its own position. So most replays read no leaf, however many rooms their sessions have.
-        let merged = self.kv.merged_value(keys::meta_row_key("position"));
-        let scan = match merged.is_some_and(|merged| after >= decode_state_value_or_panic::<Position>(&merged)) {
+        let merged = self.kv.merged_position(&keys::meta_row_key("position"));
+        let scan = match merged.is_some_and(|merged| after >= decode_state_value_or_panic::<Position>(merged)) {
             true => self.kv.scan_unmerged_from(&rows, Bound::Excluded(&start)),
             false => self.kv.scan_from(&rows, Bound::Excluded(&start)),
         };
