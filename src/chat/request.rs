@@ -45,7 +45,7 @@ use super::{
     delivery::message_trace,
     wire::{
         payload::EventPayload,
-        refusal::{BUDGET_EXHAUSTED, ChatRefusal, QUORUM_UNAVAILABLE, UNSUPPORTED_BY_CLUSTER},
+        refusal::{BUDGET_EXHAUSTED, ChatRefusal, STORE_UNAVAILABLE, UNSUPPORTED_BY_CLUSTER},
     },
 };
 use crate::{
@@ -143,7 +143,7 @@ impl EventWorker {
                     message_trace::trace_message_acked(applied, sid.as_str(), arrived_at);
                     subject.ack_body(&chat.store, &budget, &ns, &applied.reply)
                 }
-                Err(_) => Err(QUORUM_UNAVAILABLE),
+                Err(_) => Err(STORE_UNAVAILABLE),
             };
             acks.write_ack(slot, &event, ack, result);
         });

@@ -78,8 +78,11 @@ pub const MID_REUSED_REFUSAL: ChatRefusal =
     static_refusal("mid_reused", "this mid was used for another message; make a new one for each message", false);
 pub const SESSION_MOVED_REFUSAL: ChatRefusal =
     static_refusal("unavailable", "another connection has taken over this session", true);
-pub const QUORUM_UNAVAILABLE: ChatRefusal =
-    static_refusal("unavailable", "no quorum responded in time; the outcome is not known", true);
+pub const STORE_UNAVAILABLE: ChatRefusal = static_refusal(
+    "unavailable",
+    "no quorum responded in time, or the cluster is overloaded or has a full disk; the outcome is not known",
+    true,
+);
 pub const BACKEND_UNAVAILABLE: ChatRefusal =
     static_refusal("unavailable", "the server's backend is not available now; send this again later", true);
 pub const CONNECTION_CLOSING: ChatRefusal = static_refusal(
