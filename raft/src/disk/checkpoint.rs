@@ -32,6 +32,7 @@ mod checksum_verifier;
 mod exec_filter;
 mod journal;
 mod large_rows;
+mod leaf_repair;
 mod leaf_split;
 mod leak_guard;
 mod memtable;

@@ -11,9 +11,10 @@ use std::{
 
 use super::{
     AppliedPoint, SledCallHeartbeat, SledDirectory,
+    leaf_repair::flush_and_repair,
     leaf_split::SplittingBatch,
     leak_guard::LeakGuard,
-    sled_directory::{self, APPLIED_POINT_KEY, SLED_BATCH_PAIRS, SledDb, open_sled_db},
+    sled_directory::{self, APPLIED_POINT_KEY, SLED_BATCH_PAIRS, SLED_LEAF_FOLDER, SledDb, open_sled_db},
     sled_point::SledPoint,
 };
 use crate::{
@@ -25,8 +26,6 @@ use crate::{
 const BULK_LOAD_FLUSH_BYTES: usize = 4 << 20;
 /// Bytes of pairs after which sled is closed and opened again, because it never frees a leaf that it has written.
 const REOPEN_SLED_AFTER_BYTES: usize = 64 << 20;
-/// Folder in which sled keeps the files with its leaves.
-const SLED_LEAF_FOLDER: &str = "slabs";
 
 /// Loads a snapshot into the directory. The pairs are verified and on disk when this returns; after an error, some of
 /// them may be there. Progress is reported to `heartbeat`.
@@ -124,7 +123,7 @@ impl SledBulkLoader {
     fn flush(&mut self) -> Result<()> {
         self.unflushed_bytes = 0;
         let db = self.db.as_ref().ok_or_else(sled_not_reopened_error)?;
-        db.flush().map(|_| ()).map_err(|e| self.record_failure(&e))
+        flush_and_repair(db, &self.path, None, &self.heartbeat).map(|_| ()).map_err(|e| self.record_failure(&e))
     }
 
     fn reopen(&mut self) -> Result<()> {

@@ -61,6 +61,12 @@ impl SplittingBatch {
     }
 }
 
+/// Splits the leaf of `key`, so that it ends with that key.
+pub fn split_leaf_after(db: &SledDb, key: &[u8]) -> io::Result<()> {
+    let just_above = [key, &[0; 8], &[1]].concat();
+    SplittingBatch { fillers: fillers_before(&just_above).collect(), ..SplittingBatch::default() }.apply(db)
+}
+
 pub fn is_filler(key: &[u8]) -> bool {
     key.ends_with(FILLER_SUFFIX)
 }

@@ -41,6 +41,11 @@ impl CheckpointReader {
         let _previous = self.source.lock().replace(directory.clone());
     }
 
+    /// Waits for the running reads of other threads, and makes new ones wait until the result is dropped.
+    pub(super) fn pause_reads(&self) -> impl Sized + use<'_> {
+        self.source.lock()
+    }
+
     pub(super) fn set_journal(&self, journal: &Journal) {
         self.source.lock().borrow_mut().journal = journal.clone();
     }

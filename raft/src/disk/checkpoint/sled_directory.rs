@@ -11,10 +11,11 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    AppliedPoint, CheckpointReader, SledBytes, SledHealth,
+    AppliedPoint, CheckpointReader, SledBytes, SledCallHeartbeat, SledHealth,
     exec_filter::run_without_exec,
     journal::{Journal, StoredJournal},
     large_rows::LargeRowMeter,
+    leaf_repair::flush_and_repair,
     leaf_split::SplittingBatch,
     leak_guard::LeakGuard,
     scan::{SledPair, SledScan},
@@ -44,6 +45,8 @@ const SLED_FLUSH_INTERVAL_MS: usize = 1 << 50;
 pub const SLED_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Level of zstd. Higher ones save little on such small pairs.
 const ZSTD_LEVEL: i32 = 1;
+/// Folder in which sled keeps the files with its leaves.
+pub const SLED_LEAF_FOLDER: &str = "slabs";
 
 /// Pairs in one batch of a bulk load.
 pub const SLED_BATCH_PAIRS: usize = 1024;
@@ -126,11 +129,8 @@ impl SledDirectory {
     }
 
     /// Returns the size of the leaves that were written.
-    pub fn flush(&self) -> Result<u64> {
-        self.db
-            .flush()
-            .map(|stats| stats.write_batch.heap_bytes_written)
-            .map_err(|e| sled_error("write", &self.path, &e))
+    pub fn flush(&self, reader: &CheckpointReader, heartbeat: &SledCallHeartbeat) -> Result<u64> {
+        flush_and_repair(&self.db, &self.path, Some(reader), heartbeat).map_err(|e| sled_error("write", &self.path, &e))
     }
 
     pub fn remove(&self, key: &[u8]) -> Result<()> {

@@ -7,7 +7,10 @@ use tempfile::TempDir;
 use super::*;
 use crate::{
     disk::{
-        checkpoint::{journal::JOURNAL_FILE, leaf_split::is_filler, sled_point::SledPoint},
+        checkpoint::{
+            journal::JOURNAL_FILE, leaf_repair::tests::pairs_for_damaged_leaves, leaf_split::is_filler,
+            sled_point::SledPoint,
+        },
         kv::Scan,
     },
     raft::StoredMembership,
@@ -276,6 +279,29 @@ fn a_long_message_does_not_rewrite_its_room_and_a_deletion_frees_its_leaves() {
     state = state.restart();
     state.check();
     assert!(state.writer.current.leaves_read() <= 3, "{} leaves", state.writer.current.leaves_read());
+}
+
+#[test]
+fn a_merge_a_rewrite_and_a_rebuild_leave_no_damaged_leaf() {
+    let mut state = ModelledWriter::new();
+    state.model = pairs_for_damaged_leaves(64, 0);
+    state.model.iter().for_each(|(key, value)| state.kv.put(key.as_slice().into(), value.as_slice().into()));
+    state.checkpoint(ALWAYS_MERGE);
+    state = state.restart();
+    state.check();
+
+    state.writer.run_job(CheckpointJob::Rewrite(oneshot::channel().0)).unwrap();
+    while state.writer.rewrite.is_some() {
+        state.writer.rewrite_next_batch().unwrap();
+    }
+    state = state.restart();
+    state.check();
+
+    state.writer.write_snapshot().unwrap();
+    state_folder::mark_sled_dir_unusable(&state.writer.current.path);
+    state = state.restart();
+    state.writer.reopen().unwrap();
+    state.check();
 }
 
 #[test]

@@ -75,7 +75,7 @@ impl CheckpointWriter {
             self.current.append_to_journal(memtable::encode_blocks(changes.iter()), point)?;
         }
         while rows.peek().is_some() {
-            written += self.current.flush()?;
+            written += self.current.flush(&self.reader, &self.health.write_heartbeat)?;
             if self.is_stopping() {
                 self.current.journal.add_to_memtable(&Vec::from_iter(memtable::encode_blocks(changes.iter())));
                 self.publish_journal();
@@ -86,7 +86,7 @@ impl CheckpointWriter {
             steps += 1;
         }
         self.current.set_sled_point(SledPoint::At(Some(point.clone())))?;
-        written += self.current.flush()?;
+        written += self.current.flush(&self.reader, &self.health.write_heartbeat)?;
         self.current.point = Some(point.clone());
         self.current.journal.clear(&self.current.path)?;
         self.merge_policy.record_merge(written);

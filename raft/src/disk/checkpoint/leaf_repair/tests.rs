@@ -1,0 +1,114 @@
+//! Leaves with sizes around the one that sled damages.
+
+use std::{
+    collections::BTreeMap,
+    ops::Bound,
+    panic::{AssertUnwindSafe, catch_unwind},
+    thread,
+};
+
+use tempfile::TempDir;
+
+use super::*;
+use crate::{
+    disk::checkpoint::{SledDirectory, SledHealth, leaf_split::SplittingBatch, sled_directory::open_sled_db},
+    seeded_rng::FaultRng,
+};
+
+type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// Returns pairs for leaves of nearly the same size, of which sled damages several. Each leaf has one long value of random bytes below
+/// `alphabet`, and `short_pairs` more pairs.
+pub fn pairs_for_damaged_leaves(alphabet: u64, short_pairs: u8) -> Pairs {
+    const LEAVES: u8 = 120;
+    let mut rng = FaultRng::new(1);
+    let text = Vec::from_iter((0..200_000).map(|_| rng.below(alphabet) as u8));
+    let pairs_with = |length: u64| {
+        let mut pairs = Pairs::new();
+        for leaf in 1..=LEAVES {
+            pairs.insert(vec![leaf, 1], text[..length as usize + usize::from(leaf % 20)].to_vec());
+            pairs.extend((0..short_pairs).map(|nth| (vec![leaf, 2, nth], vec![nth])));
+        }
+        pairs
+    };
+    // Each trial scales the length by the average size that sled has written.
+    let mut length = DAMAGED_LEAF_BYTES;
+    for _ in 0..3 {
+        let (_dir, db) = unflushed_sled_with(&pairs_with(length));
+        length = length * DAMAGED_LEAF_BYTES * u64::from(LEAVES) / db.flush().unwrap().write_batch.heap_bytes_written;
+    }
+    pairs_with(length)
+}
+
+fn unflushed_sled_with(pairs: &Pairs) -> (TempDir, SledDb) {
+    let dir = tempfile::tempdir().unwrap();
+    let (db, mut batch) = (open_sled_db(dir.path()).unwrap(), SplittingBatch::default());
+    for (key, value) in pairs {
+        batch.insert(key, value);
+        batch.apply(&db).unwrap();
+    }
+    (dir, db)
+}
+
+fn count_damaged_slots(dir: &TempDir) -> usize {
+    SlotFile::open(dir.path()).unwrap().damaged_slots(&SledCallHeartbeat::default()).unwrap().len()
+}
+
+fn pairs_on_disk(dir: &TempDir, db: SledDb) -> Pairs {
+    drop(db);
+    let db = open_sled_db(dir.path()).unwrap();
+    db.iter().map(Result::unwrap).map(|(key, value)| (key.to_vec(), value.to_vec())).collect()
+}
+
+#[test]
+fn sled_still_damages_leaves() {
+    let (dir, db) = unflushed_sled_with(&pairs_for_damaged_leaves(64, 0));
+    db.flush().unwrap();
+    assert!(count_damaged_slots(&dir) > 0);
+    assert!(catch_unwind(AssertUnwindSafe(|| pairs_on_disk(&dir, db))).is_err());
+}
+
+#[test]
+fn damaged_leaves_are_written_again() {
+    // With 10 different bytes, a leaf has two blocks of zstd. With 256, it is not compressed.
+    for (alphabet, short_pairs) in [(64, 0), (64, 5), (10, 0), (256, 0)] {
+        let pairs = pairs_for_damaged_leaves(alphabet, short_pairs);
+        let (dir, db) = unflushed_sled_with(&pairs);
+        flush_and_repair(&db, dir.path(), None, &SledCallHeartbeat::default()).unwrap();
+        let stats = db.stats().cache;
+        assert!(stats.flush_sum.objects_flushed > stats.flush_max.objects_flushed, "no repair for {alphabet} bytes");
+        assert_eq!(count_damaged_slots(&dir), 0);
+        assert!(pairs_on_disk(&dir, db) == pairs);
+    }
+}
+
+#[test]
+fn a_free_slot_with_a_damaged_leaf_changes_no_pair() {
+    let mut pairs = pairs_for_damaged_leaves(64, 0);
+    let (dir, db) = unflushed_sled_with(&pairs);
+    db.flush().unwrap();
+    for (key, value) in &mut pairs {
+        value.truncate(1000);
+        db.insert(key, value.as_slice()).unwrap();
+    }
+    assert!(count_damaged_slots(&dir) > 0);
+    flush_and_repair(&db, dir.path(), None, &SledCallHeartbeat::default()).unwrap();
+    assert_eq!(count_damaged_slots(&dir), 0);
+    assert!(pairs_on_disk(&dir, db) == pairs);
+}
+
+#[test]
+fn scans_see_each_pair_while_leaves_are_resized() {
+    let dir = tempfile::tempdir().unwrap();
+    let directory = SledDirectory::create(dir.path().into()).unwrap();
+    let (reader, keys) = (&directory.reader(&SledHealth::new()), [[1], [2], [3]]);
+    keys.iter().for_each(|key| _ = directory.db.insert(key, key).unwrap());
+    thread::scope(|scope| {
+        let resize = move |key: &[u8; 1]| resize_leaf(&directory.db, key, Some(reader)).unwrap();
+        let writing = scope.spawn(|| keys.iter().cycle().take(1000).for_each(resize));
+        while !writing.is_finished() {
+            assert!(reader.rows((Bound::Unbounded, Bound::Unbounded), false).map(|(key, _)| [key[0]]).eq(keys));
+            assert!(keys.iter().all(|key| reader.get(key).is_some()));
+        }
+    });
+}
