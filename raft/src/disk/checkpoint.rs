@@ -6,7 +6,7 @@
 //! state/7/journal    the changes of the checkpoints since that point
 //! state/size         the bytes of all pairs, as an estimate for the next start
 //! state/unusable     the number of a directory that was found damaged
-//! state/aside/       the last damaged directory, kept for examination
+//! state/aside/       the last damaged directory, kept for examination while the disk has space
 //! state/scratch      written briefly, to probe whether the disk responds
 //! ```
 //!
@@ -212,8 +212,7 @@ impl Checkpoints {
     ) -> Result<(Self, LoadedCheckpoint)> {
         let health = SledHealth::new();
         let found = state_folder::open_or_rebuild_sled(dir, snapshots)?;
-        let snapshot_bytes = || Some(snapshots.newest_header()?.0.metadata().ok()?.len());
-        health.state_size.record_scan(size_file::read(dir).or_else(snapshot_bytes).unwrap_or(0));
+        health.state_size.record_scan(size_file::read_or_estimate(dir, snapshots));
         let stopping = Arc::new(AtomicBool::new(false));
         let reader = found.reader(&health);
         let kv =

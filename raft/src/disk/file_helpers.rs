@@ -3,7 +3,7 @@
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, Write},
-    os::unix::fs::OpenOptionsExt,
+    os::unix::fs::{MetadataExt, OpenOptionsExt},
     path::Path,
     thread,
     time::{Duration, Instant},
@@ -47,6 +47,26 @@ pub fn remove_file_if_exists(path: &Path) -> Result<()> {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(fatal_io_error("remove", path, &e)),
         _ => Ok(()),
     }
+}
+
+/// Deletes a directory if it exists.
+pub fn remove_dir_if_exists(path: &Path) -> Result<()> {
+    match fs::remove_dir_all(path) {
+        Err(e) if e.kind() != io::ErrorKind::NotFound => Err(fatal_io_error("remove", path, &e)),
+        _ => Ok(()),
+    }
+}
+
+/// Empties all files below `path`. Unlike a deletion, that also frees the space of files that are still open. Symbolic and hard links
+/// are skipped, because their contents have another owner.
+pub fn truncate_files(path: &Path) -> io::Result<()> {
+    let found = fs::symlink_metadata(path)?;
+    if found.is_dir() {
+        fs::read_dir(path)?.try_for_each(|entry| truncate_files(&entry?.path()))?;
+    } else if found.is_file() && found.nlink() == 1 {
+        File::options().write(true).truncate(true).open(path)?;
+    }
+    Ok(())
 }
 
 /// Makes a creation, renaming or removal in the folder of `path` survive a power cut.

@@ -29,6 +29,7 @@ pub mod folder_marker;
 pub mod identity;
 pub mod kv;
 pub mod log;
+mod quarantine;
 pub mod snapshot;
 mod sorted_merge;
 pub mod space;
@@ -36,8 +37,8 @@ pub(crate) mod state_size;
 pub mod wal;
 
 pub(crate) use file_helpers::{
-    DiskCapacity, check_free_space, fatal_io_error, read_if_exists, remove_file_if_exists, retry_while_locked,
-    sync_parent_dir, write_atomically,
+    DiskCapacity, check_free_space, fatal_io_error, read_if_exists, remove_dir_if_exists, remove_file_if_exists,
+    retry_while_locked, sync_parent_dir, truncate_files, write_atomically,
 };
 
 #[doc(hidden)]

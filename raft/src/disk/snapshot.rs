@@ -24,7 +24,7 @@ use tokio::sync::watch;
 pub(crate) use self::file::SnapshotWriter;
 pub use self::file::{KeyValueSink, SnapshotReader, verify_snapshot};
 use self::file::{snapshot_write_error, write_snapshot_file};
-use super::checkpoint::AppliedPoint;
+use super::{checkpoint::AppliedPoint, quarantine::SNAPSHOT_QUARANTINE_FILE};
 use crate::{
     disk,
     error::{Error, Result},
@@ -37,8 +37,6 @@ pub use crate::aliases::disk_snapshot::*;
 /// Number of files that are kept: the newest, and the one before it in case the newest is damaged. The log reaches back
 /// to that one (see `retention`).
 const SNAPSHOTS_KEPT: usize = 2;
-/// Name under which a damaged file is quarantined.
-const SNAPSHOT_QUARANTINE_FILE: &str = "damaged";
 
 /// The folder of a node's snapshots.
 #[derive(Clone, Debug)]

@@ -32,7 +32,7 @@ use self::{
 };
 pub use self::{compaction_reserve::ReserveGuard, usage::used_percent};
 use crate::{
-    disk::{self, DiskCapacity, state_size::StateSize},
+    disk::{self, DiskCapacity, quarantine, state_size::StateSize},
     error::{Error, Result},
 };
 
@@ -233,6 +233,14 @@ impl SpaceMonitor {
     pub fn poll_usage(&self) {
         let reserve = self.0.reserve.lock();
         let unallocated = reserve.unallocated_bytes();
+        let would_snapshot_exceed = |threshold| {
+            let with_snapshot = DiskUsage::of(&self.0.dir, unallocated + self.state_bytes());
+            with_snapshot.is_ok_and(|usage| usage.effective_percent().0 > threshold)
+        };
+        if would_snapshot_exceed(self.0.thresholds.warn) {
+            quarantine::reclaim_checkpoint_space(&self.0.dir.join("state"));
+            quarantine::reclaim_snapshot_space(&self.0.dir.join("snapshots"));
+        }
         let usage = match DiskUsage::of(&self.0.dir, unallocated) {
             Ok(usage) => usage,
             Err(e) => return tracing::warn!("the free space in {} cannot be read: {e}", self.0.dir.display()),
@@ -240,8 +248,7 @@ impl SpaceMonitor {
         let before = *self.0.free_space.borrow();
         let (used, scarcest) = usage.effective_percent();
         let free_space = self.0.thresholds.classify(before, used);
-        let with_snapshot = DiskUsage::of(&self.0.dir, unallocated + self.state_bytes());
-        let would_fill = with_snapshot.is_ok_and(|usage| usage.effective_percent().0 > self.0.thresholds.stop);
+        let would_fill = would_snapshot_exceed(self.0.thresholds.stop);
         self.0.would_snapshot_fill.store(would_fill || free_space == DiskSpaceLevel::None, Ordering::Relaxed);
         if free_space != before {
             *self.0.changed_at.lock() = Instant::now();

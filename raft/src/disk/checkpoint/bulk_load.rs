@@ -5,7 +5,7 @@
 
 use std::{
     cell::Cell,
-    fs, io,
+    io,
     path::{Path, PathBuf},
 };
 
@@ -149,15 +149,10 @@ impl Drop for SledBulkLoader {
         let Some(db) = self.db.take().map(LeakGuard::new) else { return };
         if !self.has_failed.get() && !std::thread::panicking() && db.flush().is_ok() {
             drop(db.disarm());
-        } else if let Err(e) = truncate_leaf_files(&self.path) {
+        } else if let Err(e) = disk::truncate_files(&self.path.join(SLED_LEAF_FOLDER)) {
             tracing::warn!("the disk space of {} is not freed until this node restarts: {e}", self.path.display());
         }
     }
-}
-
-/// Frees the space of a directory whose handle is leaked. Deleting its files frees nothing, because they stay open.
-fn truncate_leaf_files(path: &Path) -> io::Result<()> {
-    fs::read_dir(path.join(SLED_LEAF_FOLDER))?.try_for_each(|file| fs::write(file?.path(), []))
 }
 
 /// Opens sled's files without a timeout, because [`open_sled_db`] may wait for every disk of the machine.

@@ -57,7 +57,7 @@ pub fn open_linked_copy(current: &SledDirectory) -> Result<SledDirectory> {
         LeakGuard::leak(copy.db);
         Err(Error::refused(format!("{} holds another point", path.display())))
     };
-    open().inspect_err(|_| _ = state_folder::remove_dir_if_exists(&path))
+    open().inspect_err(|_| _ = disk::remove_dir_if_exists(&path))
 }
 
 /// Links all files below `from` into the new folder `to`. sled merges its metadata files once after a flush, on a thread

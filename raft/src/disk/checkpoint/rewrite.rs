@@ -31,7 +31,7 @@ impl Drop for UnfinishedDirectory {
     fn drop(&mut self) {
         // The next start deletes what is left.
         if let Some(path) = &self.0 {
-            _ = state_folder::remove_dir_if_exists(path);
+            _ = disk::remove_dir_if_exists(path);
         }
     }
 }

@@ -9,13 +9,22 @@ use std::{
     path::Path,
 };
 
-use crate::codec::{self, EnvelopeKind};
+use crate::{
+    codec::{self, EnvelopeKind},
+    disk::snapshot::Snapshots,
+};
 
 const SIZE_FILE: &str = "size";
 
 /// Reads the size from the folder `dir`. `None` if the file is missing or damaged.
 pub fn read(dir: &Path) -> Option<u64> {
     codec::decode(EnvelopeKind::Meta, &fs::read(dir.join(SIZE_FILE)).ok()?).ok().map(u64::from_be_bytes)
+}
+
+/// Like [`read`], but falls back to the size of the newest snapshot.
+pub fn read_or_estimate(dir: &Path, snapshots: &Snapshots) -> u64 {
+    let snapshot_bytes = || Some(snapshots.newest_header()?.0.metadata().ok()?.len());
+    read(dir).or_else(snapshot_bytes).unwrap_or(0)
 }
 
 /// Overwrites the file in place, which needs no free space. So the size is stored with a fixed length.
@@ -30,10 +39,7 @@ pub fn write(dir: &Path, bytes: u64) -> io::Result<()> {
 mod tests {
     use super::*;
     use crate::{
-        disk::{
-            checkpoint::{AppliedPoint, Checkpoints, bulk_load::SledBulkLoader, state_folder},
-            snapshot::Snapshots,
-        },
+        disk::checkpoint::{AppliedPoint, Checkpoints, bulk_load::SledBulkLoader, state_folder},
         raft::StoredMembership,
     };
 

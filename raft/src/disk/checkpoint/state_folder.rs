@@ -10,11 +10,14 @@ use std::{
 use super::{
     SledCallHeartbeat,
     bulk_load::load_snapshot_into_sled,
+    size_file,
     sled_directory::{SledDirectory, load_sled_dir_with_journal},
 };
 use crate::{
     disk::{
         self,
+        quarantine::{self, SLED_QUARANTINE_DIR},
+        remove_dir_if_exists,
         snapshot::{SnapshotReader, Snapshots},
     },
     error::{Error, Result},
@@ -22,7 +25,8 @@ use crate::{
 
 const CURRENT_SLED_POINTER_FILE: &str = "CURRENT";
 const UNUSABLE_SLED_MARKER_FILE: &str = "unusable";
-const SLED_QUARANTINE_DIR: &str = "aside";
+/// Disk space for a rebuild, as a multiple of the state's size. sled pads its leaves, and the journal takes space too.
+const REBUILD_SPACE_FACTOR: u64 = 2;
 
 /// Opens the current directory, or builds a new one if the newest usable snapshot is newer. If there is neither, an
 /// empty one is created.
@@ -34,6 +38,9 @@ pub fn open_or_rebuild_sled(dir: &Path, snapshots: &Snapshots) -> Result<SledDir
         quarantine_sled_dir(dir, named.as_deref())?;
     }
     remove_other_sled_dirs(dir, found.as_ref().map(|found| found.path.as_path()))?;
+    if disk::check_free_space(dir, REBUILD_SPACE_FACTOR * size_file::read_or_estimate(dir, snapshots)).is_err() {
+        quarantine::reclaim_checkpoint_space(dir);
+    }
     let known = found.as_ref().and_then(|found| found.point.as_ref()?.index());
     for file in snapshots.newest_first() {
         let point = match SnapshotReader::open(&file).map(|reading| reading.point().clone()) {
@@ -98,14 +105,6 @@ pub fn mark_sled_dir_unusable(path: &Path) {
     }
 }
 
-/// Deletes a directory if it exists.
-pub fn remove_dir_if_exists(path: &Path) -> Result<()> {
-    match fs::remove_dir_all(path) {
-        Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(disk::fatal_io_error("remove", path, &e)),
-        _ => Ok(()),
-    }
-}
-
 /// Opens a directory. `None` if it does not open, or was found damaged before. sled was seen to panic on damaged files.
 ///
 /// # Errors
@@ -147,11 +146,6 @@ fn quarantine_sled_dir(dir: &Path, path: Option<&Path>) -> Result<()> {
         fs::rename(path, &aside).map_err(|e| disk::fatal_io_error("move aside", path, &e))?;
     }
     disk::remove_file_if_exists(&dir.join(UNUSABLE_SLED_MARKER_FILE))
-}
-
-/// Deletes the directory that was quarantined last.
-pub fn remove_quarantined_sled_dir(dir: &Path) -> Result<()> {
-    remove_dir_if_exists(&dir.join(SLED_QUARANTINE_DIR))
 }
 
 /// Removes all directories but one: those of an interrupted installation, and those from before the last one.

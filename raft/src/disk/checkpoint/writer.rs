@@ -24,7 +24,9 @@ use super::{
 };
 use crate::{
     disk::{
+        self,
         kv::{Kv, Overlay},
+        quarantine,
         snapshot::{SnapshotReader, Snapshots},
     },
     error::{Error, Result},
@@ -149,7 +151,7 @@ impl CheckpointWriter {
                 send_checkpoint_job_result(respond, exported, |e| matches!(e, Error::Unavailable(_)))?
             }
             CheckpointJob::Rewrite(respond) => {
-                state_folder::remove_quarantined_sled_dir(self.current.parent())?;
+                quarantine::remove_quarantined_sled_dir(self.current.parent())?;
                 match CheckpointRewrite::begin(&self.current, &self.health.write_heartbeat) {
                     Ok(rewrite) => self.rewrite = Some((rewrite, respond)),
                     Err(e) => _ = respond.send(Err(e)),
@@ -311,7 +313,7 @@ impl CheckpointWriter {
         self.changed_bytes = 0;
         self.publish_journal();
         state_folder::set_current_sled_dir(self.current.parent(), &self.current)?;
-        state_folder::remove_dir_if_exists(&path)
+        disk::remove_dir_if_exists(&path)
     }
 
     /// Installs a snapshot. A start can continue from the folder after each step: with the old state before
@@ -325,7 +327,7 @@ impl CheckpointWriter {
         if point.applied.map(LogId::from) != expected.map(LogId::from) {
             let path = built.path.clone();
             drop(built);
-            state_folder::remove_dir_if_exists(&path)?;
+            disk::remove_dir_if_exists(&path)?;
             return Err(Error::refused("the snapshot is of another point than its offer said"));
         }
         let kept = self.snapshots.add_received(file, &point)?;

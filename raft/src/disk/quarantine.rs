@@ -1,0 +1,114 @@
+//! The last damaged checkpoint and the last damaged snapshot, which are kept for examination.
+//!
+//! Each is as large as the state, and the node never reads it. So both are deleted as soon as the disk is short of space.
+
+use std::path::Path;
+
+use super::{remove_dir_if_exists, remove_file_if_exists, truncate_files};
+use crate::error::Result;
+
+pub(super) const SLED_QUARANTINE_DIR: &str = "aside";
+pub(super) const SNAPSHOT_QUARANTINE_FILE: &str = "damaged";
+
+/// Deletes the quarantined checkpoint for lack of space.
+pub(super) fn reclaim_checkpoint_space(state_dir: &Path) {
+    reclaim_space(&state_dir.join(SLED_QUARANTINE_DIR), |_| remove_quarantined_sled_dir(state_dir));
+}
+
+/// Deletes the quarantined snapshot for lack of space. Only a running node may do that: after a failed start, the snapshot can be all
+/// that is left of the data.
+pub(super) fn reclaim_snapshot_space(snapshot_dir: &Path) {
+    reclaim_space(&snapshot_dir.join(SNAPSHOT_QUARANTINE_FILE), remove_file_if_exists);
+}
+
+/// Deletes the quarantined checkpoint, if there is one.
+pub(super) fn remove_quarantined_sled_dir(state_dir: &Path) -> Result<()> {
+    let path = state_dir.join(SLED_QUARANTINE_DIR);
+    // A sled that was found damaged at this start is never closed. If the truncation fails, the next restart frees the space.
+    _ = truncate_files(&path);
+    remove_dir_if_exists(&path)
+}
+
+fn reclaim_space(path: &Path, remove: impl FnOnce(&Path) -> Result<()>) {
+    if !path.exists() {
+        return;
+    }
+    match remove(path) {
+        Ok(()) => tracing::info!("deleted the damaged copy {}, because the disk is short of space", path.display()),
+        Err(e) => tracing::debug!("a damaged copy still takes disk space: {}", e.why()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, File};
+
+    use super::*;
+    use crate::{
+        disk::{
+            DiskCapacity,
+            checkpoint::Checkpoints,
+            snapshot::Snapshots,
+            space::{DiskSpaceLevel, DiskThresholds, SpaceMonitor},
+            state_size::StateSize,
+        },
+        test_file_systems::{self, Mount},
+    };
+
+    /// Runs `test` with a data folder on a disk of 100 MiB.
+    fn with_small_disk(test: impl FnOnce(&Path)) {
+        if let Some(why) = test_file_systems::skip_reason() {
+            return eprintln!("{why}");
+        }
+        let temp = tempfile::tempdir().unwrap();
+        test(&Mount::tmpfs(temp.path().join("disk"), "100m").unwrap().path);
+    }
+
+    fn write_mib(path: &Path, mib: usize) {
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, vec![1; mib << 20]).unwrap();
+    }
+
+    #[test]
+    fn damaged_copies_are_kept_until_the_disk_is_short_of_space() {
+        with_small_disk(|data| {
+            let copies = [data.join("state/aside/slabs/64"), data.join("snapshots/damaged")];
+            copies.iter().for_each(|copy| write_mib(copy, 15));
+            let _leaked_by_sled = File::open(&copies[0]).unwrap();
+            let space = SpaceMonitor::new(data, DiskThresholds::default(), StateSize::default());
+            space.poll_usage();
+            assert!(copies.iter().all(|copy| copy.exists()));
+            write_mib(&data.join("other"), 65);
+            space.poll_usage();
+            assert_eq!(space.level(), DiskSpaceLevel::Enough);
+        });
+    }
+
+    #[test]
+    fn a_removal_keeps_the_contents_of_linked_files() {
+        let temp = tempfile::tempdir().unwrap();
+        let [aside, hard, symbolic] = [SLED_QUARANTINE_DIR, "hard", "symbolic"].map(|name| temp.path().join(name));
+        write_mib(&aside.join("file"), 1);
+        fs::hard_link(aside.join("file"), &hard).unwrap();
+        write_mib(&symbolic, 1);
+        std::os::unix::fs::symlink(&symbolic, aside.join("link")).unwrap();
+        remove_quarantined_sled_dir(temp.path()).unwrap();
+        assert!(!aside.exists());
+        assert_eq!([hard, symbolic].map(|file| file.metadata().unwrap().len()), [1 << 20; 2]);
+    }
+
+    #[test]
+    fn a_start_keeps_a_damaged_checkpoint_only_if_the_rebuild_has_space() {
+        for (mib, is_kept) in [(10, true), (99, false)] {
+            with_small_disk(|data| {
+                let (state, snapshots) = (data.join("state"), Snapshots::open(&data.join("snapshots")).unwrap());
+                write_mib(&state.join("1/slabs/64"), mib);
+                fs::write(state.join("CURRENT"), "1").unwrap();
+                fs::write(state.join("unusable"), "1").unwrap();
+                Checkpoints::open(&state, &snapshots).unwrap();
+                assert_eq!(state.join(SLED_QUARANTINE_DIR).exists(), is_kept);
+                assert!(DiskCapacity::of(data).unwrap().free_bytes > 80 << 20);
+            });
+        }
+    }
+}
