@@ -211,7 +211,8 @@ impl Checkpoints {
         timeouts: SledTimeouts,
     ) -> Result<(Self, LoadedCheckpoint)> {
         let health = SledHealth::new();
-        let found = state_folder::open_or_rebuild_sled(dir, snapshots)?;
+        let watchdog = spawn_sled_watchdog(dir, &health, timeouts)?;
+        let found = state_folder::open_or_rebuild_sled(dir, snapshots, &health.read_heartbeat)?;
         health.state_size.record_scan(size_file::read_or_estimate(dir, snapshots));
         let stopping = Arc::new(AtomicBool::new(false));
         let reader = found.reader(&health);
@@ -224,7 +225,6 @@ impl Checkpoints {
             .name("checkpoint".to_owned())
             .spawn(move || writer.run(&receiver))
             .map_err(|e| Error::fatal(format!("cannot start the checkpoint thread: {e}")))?;
-        let watchdog = spawn_sled_watchdog(dir, &health, timeouts)?;
         let checkpoints =
             Self { jobs: Some(jobs), thread: Some(thread), watchdog: Some(watchdog), health, requested: 0, stopping };
         Ok((checkpoints, LoadedCheckpoint { kv, point }))

@@ -191,6 +191,29 @@ fn the_state_is_recovered_after_any_damage_to_any_checkpoint_file() {
     assert!(tries > 40 && starts > tries, "some of it must have been found by reading, not by opening");
 }
 
+/// A slot of sled with a valid checksum and an empty leaf, whose low key is that of no other leaf.
+fn slot_with_unrelated_leaf(slot_bytes: usize) -> Vec<u8> {
+    let leaf = [&1u64.to_le_bytes()[..], &[0xff], &[0; 33]].concat();
+    let mut slot = zstd::encode_all(leaf.as_slice(), 1).unwrap();
+    let (length, length_bytes) = (slot.len() as u8, if slot_bytes < 256 { 1 } else { 2 });
+    slot.resize(slot_bytes - 4, 0);
+    slot[slot_bytes - 4 - length_bytes] = length;
+    slot.extend((crc32fast::hash(&slot) ^ 0xaf).to_le_bytes());
+    slot
+}
+
+/// sled reads a slot again and again if it holds another leaf. That happens when damage has cut off the newest metadata.
+#[test]
+fn a_start_that_hangs_in_its_first_read_ends_and_the_next_one_recovers() {
+    let dir = folder_with_checkpoints();
+    for file in list_files_recursively(&dir.path().join("state/1/slabs")) {
+        let slot_bytes: usize = file.file_name().unwrap().to_str().unwrap().parse().unwrap();
+        let slots = fs::metadata(&file).unwrap().len() as usize / slot_bytes;
+        fs::write(file, Vec::from_iter((0..slots).flat_map(|_| slot_with_unrelated_leaf(slot_bytes)))).unwrap();
+    }
+    assert_eq!(start_until_recovered(dir.path()), (2, format!("{:?}", sample_batches().1.kv().sum())));
+}
+
 #[test]
 fn a_missing_checkpoint_is_rebuilt_and_a_damaged_snapshot_is_skipped() {
     let intact = folder_with_checkpoints();

@@ -13,6 +13,7 @@
 use std::{collections::BTreeSet, ffi::OsString, fs, io, path::Path};
 
 use super::{
+    SledCallHeartbeat,
     leak_guard::LeakGuard,
     sled_directory::{self, SledDb, SledDirectory},
     state_folder,
@@ -49,7 +50,7 @@ pub fn open_linked_copy(current: &SledDirectory) -> Result<SledDirectory> {
     let open = || {
         link_folder(&current.path, &path).map_err(|e| disk::fatal_io_error("link files into", &path, &e))?;
         disk::sync_parent_dir(&path)?;
-        let copy = sled_directory::load_sled_dir(&path)?;
+        let copy = sled_directory::load_sled_dir(&path, &SledCallHeartbeat::default())?;
         if copy.sled_point == current.sled_point {
             return Ok(SledDirectory { point: current.point.clone(), journal: current.journal.clone(), ..copy });
         }

@@ -3,6 +3,7 @@
 use std::{
     io, iter,
     ops::Bound,
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     path::{Path, PathBuf},
     thread,
     time::Duration,
@@ -189,14 +190,14 @@ fn open_sled_files(path: &Path) -> io::Result<SledDb> {
 }
 
 /// Opens sled and its journal. `Refused` when they are damaged.
-pub fn load_sled_dir_with_journal(path: &Path) -> Result<SledDirectory> {
+pub fn load_sled_dir_with_journal(path: &Path, heartbeat: &SledCallHeartbeat) -> Result<SledDirectory> {
     // The journal is read while sled opens, because clients wait for both in an upgrade in place.
     let (found, stored) = thread::scope(|scope| {
         let reading = thread::Builder::new().name("journal read".to_owned());
         let reading = reading.spawn_scoped(scope, || StoredJournal::read(path));
         let reading =
             reading.map_err(|e| Error::fatal(format!("cannot start the thread that reads the journal: {e}")))?;
-        Result::Ok((load_sled_dir(path)?, reading.join().ok().flatten()))
+        Result::Ok((load_sled_dir(path, heartbeat)?, reading.join().ok().flatten()))
     })?;
     match stored.and_then(|stored| stored.continuing(&found.sled_point)) {
         Some((journal, point)) => Ok(SledDirectory { journal, point: Some(point), ..found }),
@@ -208,11 +209,12 @@ pub fn load_sled_dir_with_journal(path: &Path) -> Result<SledDirectory> {
     }
 }
 
-/// Opens sled's own files and reads their point. `Refused` when they are damaged.
-pub fn load_sled_dir(path: &Path) -> Result<SledDirectory> {
+/// Opens sled's own files and reads their point, which `heartbeat` watches. `Refused` when they are damaged.
+pub fn load_sled_dir(path: &Path, heartbeat: &SledCallHeartbeat) -> Result<SledDirectory> {
     let io = |e| classify_sled_open_error(path, &e);
     let db = LeakGuard::new(open_sled_files(path).map_err(io)?);
-    match SledPoint::read(&db, io)? {
+    let read = heartbeat.watch_call(|| catch_unwind(AssertUnwindSafe(|| SledPoint::read(&db, io))));
+    match read.unwrap_or_else(|panic| resume_unwind(panic))? {
         Some(point) => Ok(SledDirectory::new(db.disarm(), path.to_path_buf(), point)),
         None => Err(Error::refused(format!("{} holds pairs of an unknown point", path.display()))),
     }
@@ -244,7 +246,7 @@ mod tests {
     fn damaged_directory_is_not_closed() {
         let dir = tempfile::tempdir().expect("a folder");
         open_sled_db(dir.path()).expect("an empty one").insert(APPLIED_POINT_KEY, b"no point").expect("it is written");
-        assert!(load_sled_dir(dir.path()).is_err());
+        assert!(load_sled_dir(dir.path(), &SledCallHeartbeat::default()).is_err());
         let lock = fs::File::open(dir.path()).expect("it is there");
         assert!(flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err(), "sled still has its lock");
     }

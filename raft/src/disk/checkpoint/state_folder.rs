@@ -30,10 +30,10 @@ const REBUILD_SPACE_FACTOR: u64 = 2;
 
 /// Opens the current directory, or builds a new one if the newest usable snapshot is newer. If there is neither, an
 /// empty one is created.
-pub fn open_or_rebuild_sled(dir: &Path, snapshots: &Snapshots) -> Result<SledDirectory> {
+pub fn open_or_rebuild_sled(dir: &Path, snapshots: &Snapshots, heartbeat: &SledCallHeartbeat) -> Result<SledDirectory> {
     fs::create_dir_all(dir).map_err(|e| disk::fatal_io_error("create", dir, &e))?;
     let named = current_sled_dir_path(dir)?;
-    let found = named.as_deref().map(|path| open_sled_dir_if_usable(dir, path)).transpose()?.flatten();
+    let found = named.as_deref().map(|path| open_sled_dir_if_usable(dir, path, heartbeat)).transpose()?.flatten();
     if found.is_none() {
         quarantine_sled_dir(dir, named.as_deref())?;
     }
@@ -109,7 +109,7 @@ pub fn mark_sled_dir_unusable(path: &Path) {
 ///
 /// # Errors
 /// `Fatal` when the directory may be intact and merely cannot be opened now.
-fn open_sled_dir_if_usable(dir: &Path, path: &Path) -> Result<Option<SledDirectory>> {
+fn open_sled_dir_if_usable(dir: &Path, path: &Path, heartbeat: &SledCallHeartbeat) -> Result<Option<SledDirectory>> {
     let name = path.file_name().map(OsStr::as_encoded_bytes);
     if fs::read(dir.join(UNUSABLE_SLED_MARKER_FILE)).is_ok_and(|marked| Some(marked.as_slice()) == name) {
         tracing::error!("the checkpoint in {} was found damaged and will be rebuilt", path.display());
@@ -119,7 +119,7 @@ fn open_sled_dir_if_usable(dir: &Path, path: &Path) -> Result<Option<SledDirecto
         tracing::error!("there is no checkpoint in {}; it will be rebuilt", path.display());
         return Ok(None);
     }
-    match catch_unwind(AssertUnwindSafe(|| load_sled_dir_with_journal(path))) {
+    match catch_unwind(AssertUnwindSafe(|| load_sled_dir_with_journal(path, heartbeat))) {
         Ok(Ok(found)) => return Ok(Some(found)),
         Ok(Err(e @ Error::Fatal(_))) => return Err(e),
         Ok(Err(e)) => tracing::error!("the checkpoint is not usable and will be rebuilt: {e}"),
@@ -185,7 +185,7 @@ mod tests {
         let temp = tempfile::tempdir().expect("a folder");
         let (dir, snapshots) = (temp.path().join("state"), temp.path().join("snapshots"));
         let snapshots = Snapshots::open(&snapshots).expect("a folder");
-        let path = open_or_rebuild_sled(&dir, &snapshots).expect("an empty one").path;
+        let path = open_or_rebuild_sled(&dir, &snapshots, &Default::default()).expect("an empty one").path;
         let lock = fs::File::open(&path).expect("it is there");
         let take = || flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(io::Error::from);
         disk::retry_while_locked(SLED_LOCK_TIMEOUT, take).expect("the lock was released");
@@ -193,7 +193,7 @@ mod tests {
             thread::sleep(Duration::from_millis(100));
             drop(lock);
         });
-        assert_eq!(open_or_rebuild_sled(&dir, &snapshots).expect("it opens").path, path);
+        assert_eq!(open_or_rebuild_sled(&dir, &snapshots, &Default::default()).expect("it opens").path, path);
         assert!(!dir.join(SLED_QUARANTINE_DIR).exists());
         lock_holder.join().expect("it only sleeps");
     }

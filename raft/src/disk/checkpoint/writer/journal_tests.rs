@@ -41,7 +41,8 @@ impl ModelledWriter {
 
     fn open(dir: TempDir, model: Pairs, rng: FaultRng) -> Box<Self> {
         let snapshots = Snapshots::open(&dir.path().join("snapshots")).unwrap();
-        let current = state_folder::open_or_rebuild_sled(&dir.path().join("state"), &snapshots).unwrap();
+        let current =
+            state_folder::open_or_rebuild_sled(&dir.path().join("state"), &snapshots, &Default::default()).unwrap();
         let health = SledHealth::new();
         let reader = current.reader(&health);
         let kv =
