@@ -46,12 +46,12 @@ mod tests {
     use super::*;
     use crate::{
         disk::{
-            DiskCapacity,
-            checkpoint::Checkpoints,
+            checkpoint::{AppliedPoint, Checkpoints},
             snapshot::Snapshots,
             space::{DiskSpaceLevel, DiskThresholds, SpaceMonitor},
             state_size::StateSize,
         },
+        raft::StoredMembership,
         test_file_systems::{self, Mount},
     };
 
@@ -97,18 +97,32 @@ mod tests {
         assert_eq!([hard, symbolic].map(|file| file.metadata().unwrap().len()), [1 << 20; 2]);
     }
 
+    /// Starts on a damaged checkpoint of this size, and returns true if that is kept.
+    fn start_keeps_checkpoint(data: &Path, mib: usize) -> bool {
+        let (state, snapshots) = (data.join("state"), Snapshots::open(&data.join("snapshots")).unwrap());
+        remove_dir_if_exists(&state).unwrap();
+        write_mib(&state.join("1/slabs/64"), mib);
+        fs::write(state.join("CURRENT"), "1").unwrap();
+        fs::write(state.join("unusable"), "1").unwrap();
+        Checkpoints::open(&state, &snapshots).unwrap();
+        state.join(SLED_QUARANTINE_DIR).exists()
+    }
+
     #[test]
-    fn a_start_keeps_a_damaged_checkpoint_only_if_the_rebuild_has_space() {
-        for (mib, is_kept) in [(10, true), (99, false)] {
-            with_small_disk(|data| {
-                let (state, snapshots) = (data.join("state"), Snapshots::open(&data.join("snapshots")).unwrap());
-                write_mib(&state.join("1/slabs/64"), mib);
-                fs::write(state.join("CURRENT"), "1").unwrap();
-                fs::write(state.join("unusable"), "1").unwrap();
-                Checkpoints::open(&state, &snapshots).unwrap();
-                assert_eq!(state.join(SLED_QUARANTINE_DIR).exists(), is_kept);
-                assert!(DiskCapacity::of(data).unwrap().free_bytes > 80 << 20);
-            });
-        }
+    fn a_start_deletes_a_damaged_checkpoint_only_if_that_helps_the_rebuild() {
+        with_small_disk(|data| {
+            assert!(start_keeps_checkpoint(data, 10), "the disk has space");
+            assert!(!start_keeps_checkpoint(data, 98), "the log has all data");
+
+            let point =
+                AppliedPoint { applied: None, membership: (&StoredMembership::default()).into(), hash: 0, pairs: 0 };
+            let snapshots = Snapshots::open(&data.join("snapshots")).unwrap();
+            let snapshot = snapshots.write_from_callback(&point, |_| Ok(())).unwrap();
+            assert!(!start_keeps_checkpoint(data, 98), "the snapshot is intact");
+            fs::write(&snapshot, "damaged").unwrap();
+            assert!(start_keeps_checkpoint(data, 98), "the snapshot is damaged");
+            snapshots.quarantine(&snapshot).unwrap();
+            assert!(start_keeps_checkpoint(data, 98), "the snapshot is quarantined");
+        });
     }
 }

@@ -138,6 +138,16 @@ impl Snapshots {
         disk::sync_parent_dir(damaged)
     }
 
+    /// True if there is a damaged file, quarantined or not, and no intact one. Reads whole files.
+    pub(super) fn has_only_damaged_files(&self) -> bool {
+        let is_intact =
+            |path: &PathBuf| SnapshotReader::open(path).and_then(|file| file.for_each(|_, _| Ok(()))).is_ok();
+        match self.newest_first().as_slice() {
+            [] => self.dir.join(SNAPSHOT_QUARANTINE_FILE).exists(),
+            files => !files.iter().any(is_intact),
+        }
+    }
+
     /// Complete files, newest first.
     pub fn newest_first(&self) -> Vec<PathBuf> {
         let mut paths = self.paths();

@@ -88,7 +88,7 @@ fn check_no_log_gap(purged: Option<u64>, applied: Option<u64>) -> Result<()> {
     match purged {
         Some(purged) if applied < Some(purged) => Err(Error::refused(format!(
             "neither the checkpoint nor a snapshot is usable, and the log begins after {purged}: \
-             remove this node's data folder and let it join again"
+             move this node's data folder away and let it join again. A cluster of one node needs a backup instead"
         ))),
         _ => Ok(()),
     }

@@ -38,9 +38,7 @@ pub fn open_or_rebuild_sled(dir: &Path, snapshots: &Snapshots, heartbeat: &SledC
         quarantine_sled_dir(dir, named.as_deref())?;
     }
     remove_other_sled_dirs(dir, found.as_ref().map(|found| found.path.as_path()))?;
-    if disk::check_free_space(dir, REBUILD_SPACE_FACTOR * size_file::read_or_estimate(dir, snapshots)).is_err() {
-        quarantine::reclaim_checkpoint_space(dir);
-    }
+    make_space_for_rebuild(dir, snapshots);
     let known = found.as_ref().and_then(|found| found.point.as_ref()?.index());
     for file in snapshots.newest_first() {
         let point = match SnapshotReader::open(&file).map(|reading| reading.point().clone()) {
@@ -75,6 +73,17 @@ pub fn open_or_rebuild_sled(dir: &Path, snapshots: &Snapshots, heartbeat: &SledC
             set_current_sled_dir(dir, &fresh)?;
             Ok(fresh)
         }
+    }
+}
+
+/// Deletes the quarantined directory if a rebuild may need its space. It stays if all snapshots are damaged too, because it can be the
+/// best copy of the data then.
+fn make_space_for_rebuild(dir: &Path, snapshots: &Snapshots) {
+    if dir.join(SLED_QUARANTINE_DIR).exists()
+        && disk::check_free_space(dir, REBUILD_SPACE_FACTOR * size_file::read_or_estimate(dir, snapshots)).is_err()
+        && !snapshots.has_only_damaged_files()
+    {
+        quarantine::reclaim_checkpoint_space(dir);
     }
 }
 
