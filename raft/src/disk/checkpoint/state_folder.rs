@@ -147,24 +147,32 @@ pub fn current_sled_dir_path(dir: &Path) -> Result<Option<PathBuf>> {
     Ok(name.and_then(number).map(|number| dir.join(number.to_string())))
 }
 
-/// Renames an unusable directory, so that it can be examined. It replaces the one that was quarantined before.
-fn quarantine_sled_dir(dir: &Path, path: Option<&Path>) -> Result<()> {
-    if let Some(path) = path.filter(|path| path.exists()) {
-        let aside = dir.join(SLED_QUARANTINE_DIR);
+/// Renames the unusable directory that `CURRENT` has `named`, so that it can be examined. It replaces the one that was quarantined
+/// before. If `CURRENT` itself is damaged, the oldest directory is kept, because newer ones may be incomplete.
+fn quarantine_sled_dir(dir: &Path, named: Option<&Path>) -> Result<()> {
+    let aside = dir.join(SLED_QUARANTINE_DIR);
+    let unusable = match named.filter(|path| path.exists()) {
+        Some(path) => Some(path.to_path_buf()),
+        // An interrupted rebuild leaves an incomplete directory, which must not replace the quarantined one.
+        None if aside.exists() => None,
+        None => list_sled_dirs(dir)?.min_by_key(|path| sled_dir_number(path)),
+    };
+    if let Some(path) = unusable {
         remove_dir_if_exists(&aside)?;
-        fs::rename(path, &aside).map_err(|e| disk::fatal_io_error("move aside", path, &e))?;
+        fs::rename(&path, &aside).map_err(|e| disk::fatal_io_error("move aside", &path, &e))?;
+        tracing::warn!("moved the checkpoint {} to {}", path.display(), aside.display());
     }
     disk::remove_file_if_exists(&dir.join(UNUSABLE_SLED_MARKER_FILE))
 }
 
 /// Removes all directories but one: those of an interrupted installation, and those from before the last one.
 pub fn remove_other_sled_dirs(dir: &Path, keep: Option<&Path>) -> Result<()> {
+    list_sled_dirs(dir)?.filter(|path| Some(path.as_path()) != keep).try_for_each(|path| remove_dir_if_exists(&path))
+}
+
+fn list_sled_dirs(dir: &Path) -> Result<impl Iterator<Item = PathBuf>> {
     let entries = fs::read_dir(dir).map_err(|e| disk::fatal_io_error("read", dir, &e))?;
-    let paths = entries.flatten().map(|entry| entry.path());
-    for path in paths.filter(|path| sled_dir_number(path).is_some() && Some(path.as_path()) != keep) {
-        remove_dir_if_exists(&path)?;
-    }
-    Ok(())
+    Ok(entries.flatten().map(|entry| entry.path()).filter(|path| sled_dir_number(path).is_some()))
 }
 
 /// Path for a new directory: the first unused number after that of `before`.
@@ -188,6 +196,29 @@ mod tests {
 
     use super::*;
     use crate::disk::checkpoint::sled_directory::SLED_LOCK_TIMEOUT;
+
+    /// Starts with this `CURRENT` and these directories, and returns the former name of the quarantined one.
+    fn quarantined_by_start(current: Option<&str>, names: &[&str]) -> String {
+        let temp = tempfile::tempdir().unwrap();
+        let (dir, snapshots) = (temp.path().join("state"), Snapshots::open(&temp.path().join("snapshots")).unwrap());
+        for name in names {
+            fs::create_dir_all(dir.join(name)).unwrap();
+            fs::write(dir.join(name).join("name"), name).unwrap();
+        }
+        if let Some(current) = current {
+            fs::write(dir.join(CURRENT_SLED_POINTER_FILE), current).unwrap();
+        }
+        open_or_rebuild_sled(&dir, &snapshots, &Default::default()).unwrap();
+        fs::read_to_string(dir.join(SLED_QUARANTINE_DIR).join("name")).unwrap()
+    }
+
+    #[test]
+    fn a_checkpoint_is_kept_if_its_pointer_is_damaged() {
+        for current in [None, Some(""), Some("?"), Some("8")] {
+            assert_eq!(quarantined_by_start(current, &["9", "10"]), "9");
+            assert_eq!(quarantined_by_start(current, &["aside", "9"]), "aside", "a rebuild was interrupted");
+        }
+    }
 
     #[test]
     fn briefly_locked_directory_is_not_rebuilt() {
