@@ -169,7 +169,9 @@ impl SledHealth {
 
     /// Reports damage. The directory is never used again.
     fn report_damage(&self, path: &Path, what: &str) {
-        state_folder::mark_sled_dir_unusable(path);
+        if let Err(e) = state_folder::mark_sled_dir_unusable(path) {
+            tracing::error!("the damage could not be recorded for the next start, which will check for it again: {e}");
+        }
         self.report_failure(&format!(
             "the checkpoint in {} is damaged: {what}; the next start of this node rebuilds it by itself",
             path.display()

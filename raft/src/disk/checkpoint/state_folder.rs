@@ -7,6 +7,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use parking_lot::Mutex;
+
 use super::{
     SledCallHeartbeat,
     bulk_load::load_snapshot_into_sled,
@@ -107,11 +109,12 @@ pub fn set_current_sled_dir(dir: &Path, directory: &SledDirectory) -> Result<()>
 }
 
 /// Records that a directory must not be used again. The next start quarantines it.
-pub fn mark_sled_dir_unusable(path: &Path) {
-    let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else { return };
-    if let Err(e) = disk::write_atomically(&dir.join(UNUSABLE_SLED_MARKER_FILE), name.as_encoded_bytes()) {
-        tracing::error!("the damage could not be recorded for the next start, which will check for it again: {e}");
-    }
+pub fn mark_sled_dir_unusable(path: &Path) -> Result<()> {
+    // Several threads can find the damage at once, and their writes use the same temporary file.
+    static MARKER_LOCK: Mutex<()> = Mutex::new(());
+    let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else { return Ok(()) };
+    let _guard = MARKER_LOCK.lock();
+    disk::write_atomically(&dir.join(UNUSABLE_SLED_MARKER_FILE), name.as_encoded_bytes())
 }
 
 /// Opens a directory. `None` if it does not open, or was found damaged before. sled was seen to panic on damaged files.
@@ -218,6 +221,17 @@ mod tests {
             assert_eq!(quarantined_by_start(current, &["9", "10"]), "9");
             assert_eq!(quarantined_by_start(current, &["aside", "9"]), "aside", "a rebuild was interrupted");
         }
+    }
+
+    #[test]
+    fn several_threads_can_mark_a_directory_at_once() {
+        let temp = tempfile::tempdir().unwrap();
+        thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(|| (0..8).for_each(|_| mark_sled_dir_unusable(&temp.path().join("7")).unwrap()));
+            }
+        });
+        assert_eq!(fs::read(temp.path().join(UNUSABLE_SLED_MARKER_FILE)).unwrap(), b"7");
     }
 
     #[test]

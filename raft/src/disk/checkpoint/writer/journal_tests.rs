@@ -299,7 +299,7 @@ fn a_merge_a_rewrite_and_a_rebuild_leave_no_damaged_leaf() {
     state.check();
 
     state.writer.write_snapshot().unwrap();
-    state_folder::mark_sled_dir_unusable(&state.writer.current.path);
+    state_folder::mark_sled_dir_unusable(&state.writer.current.path).unwrap();
     state = state.restart();
     state.writer.reopen().unwrap();
     state.check();
