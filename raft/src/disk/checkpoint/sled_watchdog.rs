@@ -7,7 +7,8 @@
 //!
 //! Invariants: a slow machine ends no process. Storage or processors that many nodes share may stall for a minute, and
 //! all of the nodes would end at once, each with an intact checkpoint. So a call is not charged with the time in which
-//! the disk has stalled, the writing thread waits for a processor, or the process is paused.
+//! the disk has stalled, the writing thread waits for a processor, or the process is paused. That can postpone the exit
+//! by minutes, so the watchdog warns of a slow call early, whatever its cause.
 
 use std::{
     fs::{self, File},
@@ -83,8 +84,16 @@ pub fn run_sled_watchdog(dir: &Path, health: &SledHealth, timeout: SledTimeouts,
         WatchedSledCall::new(&health.read_heartbeat, timeout.read),
         WatchedSledCall::new(&health.write_heartbeat, timeout.write),
     ];
+    let mut warning_timers = calls.each_ref().map(|call| WatchedSledCall::new(&call.heartbeat, call.timeout / 4));
     let mut waited = health.cpu_wait.total();
     while let Err(RecvTimeoutError::Timeout) = closed.recv_timeout(poll_interval) {
+        for slow_for in warning_timers.iter_mut().filter_map(|timer| timer.poll_timeout_once(poll_interval)) {
+            tracing::warn!(
+                "the checkpoint in {} has been unresponsive for {slow_for:?}. Keep this node running: it continues if the machine is \
+                 only slow, and exits by itself if the checkpoint is damaged",
+                dir.display()
+            );
+        }
         // Poll intervals are counted instead of reading a clock, which keeps running while the process is paused. The
         // writer thread's wait is subtracted for readers too, because they may need a lock that it holds.
         let before = mem::replace(&mut waited, health.cpu_wait.total());
@@ -146,6 +155,13 @@ impl WatchedSledCall {
         let is_waiting = mem::replace(&mut self.last_count, now) == now && !now.is_multiple_of(2);
         self.stuck_for = if is_waiting { self.stuck_for + elapsed } else { Duration::ZERO };
     }
+
+    /// Adds time to the current call, and returns its duration if it has just reached the timeout.
+    fn poll_timeout_once(&mut self, elapsed: Duration) -> Option<Duration> {
+        let was_in_time = self.stuck_for < self.timeout;
+        self.add_elapsed(elapsed);
+        (was_in_time && self.stuck_for >= self.timeout).then_some(self.stuck_for)
+    }
 }
 
 #[cfg(test)]
@@ -206,6 +222,17 @@ mod tests {
             );
             assert_eq!(find_stuck_sled_call(&mut calls, SLED_CALL_TIMEOUT, || true), Some(SLED_CALL_TIMEOUT));
         });
+    }
+
+    #[test]
+    fn each_slow_call_gets_one_warning() {
+        let heartbeat = SledCallHeartbeat::default();
+        let mut timer = WatchedSledCall::new(&heartbeat, SLED_CALL_TIMEOUT);
+        let mut four_polls = || [SLED_CALL_TIMEOUT / 2; 4].map(|elapsed| timer.poll_timeout_once(elapsed));
+        for _ in 0..2 {
+            assert_eq!(heartbeat.watch_call(&mut four_polls), [None, None, Some(SLED_CALL_TIMEOUT), None]);
+        }
+        assert_eq!(four_polls(), [None; 4], "there is no call");
     }
 
     #[test]
