@@ -88,7 +88,8 @@ fn check_no_log_gap(purged: Option<u64>, applied: Option<u64>) -> Result<()> {
     match purged {
         Some(purged) if applied < Some(purged) => Err(Error::refused(format!(
             "neither the checkpoint nor a snapshot is usable, and the log begins after {purged}: \
-             move this node's data folder away and let it join again. A cluster of one node needs a backup instead"
+             move this node's data folder away, to another disk if space is short, and let it join again. A cluster of one node \
+             needs a backup instead"
         ))),
         _ => Ok(()),
     }
