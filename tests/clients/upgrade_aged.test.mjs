@@ -20,6 +20,7 @@ const RESTART_ONLY = ["d40209d"];
 /// Releases without an import, which is much faster than clients.
 const NO_IMPORT = ["d40209d", "bab3af9", "8ed09d9"];
 const REBUILD = /rebuilt|installed a snapshot/;
+const INTERRUPTED_MERGE = /the stop interrupts a merge/;
 
 const prose = proseGenerator();
 
@@ -98,8 +99,9 @@ const upgradeAndRollBack = (release) => withCluster({ start: false }, async ({ c
     await change(node);
     assert.equal(statSync(`/proc/${node.pid}/exe`).ino, statSync(program).ino, `the node runs ${program}`);
     await chat.verify(node);
-    // A kill in the middle of a merge may cost a rebuild.
-    if (change !== killAndStart) assert.doesNotMatch(node.log().slice(logStart), REBUILD);
+    // A release has to rebuild after an interrupted merge. A stop logs the interruption, but a kill cannot.
+    const log = node.log().slice(logStart);
+    if (change !== killAndStart && !INTERRUPTED_MERGE.test(log)) assert.doesNotMatch(log, REBUILD);
   }
 
   await changeTo(BIN, restart);
