@@ -58,7 +58,7 @@ impl<I: Iterator<Item = io::Result<Record>>> Batcher<I> {
     /// Converts a record, and numbers it among its equals.
     fn number_message(
         &mut self,
-        Record { room, micros, line, user, text, fields }: Record,
+        Record { room, micros, line, user, text, fields, .. }: Record,
     ) -> io::Result<ImportMessage> {
         let at = micros / 1000;
         if self.last.replace((room, at)) != self.last {

@@ -26,6 +26,8 @@ pub struct Record {
     /// Time in microseconds, because exports order the messages of one millisecond by them.
     pub micros: u64,
     pub line: u64,
+    /// Id of the message in its source, as plain text: `7` and `"7"` are the same id.
+    pub id: Option<String>,
     pub user: User,
     /// JSON of the text, and of an object with the other fields.
     pub text: String,
@@ -62,6 +64,7 @@ impl Record {
             text: minify_json(required("text")?),
             micros: parse_micros(required(time_field)?)?,
             line,
+            id: object.get_non_null("id").and_then(parse_id),
             fields: other_fields(&object, &used),
         };
         check_imported_room(&record.room.1)?;
@@ -76,8 +79,13 @@ impl Record {
         let (ns, room) = &self.room;
         let texts =
             [ns.as_str(), room.as_str(), self.user.as_str(), &self.text, self.fields.as_deref().unwrap_or_default()];
-        size_of::<Self>() + texts.map(str::len).iter().sum::<usize>()
+        size_of::<Self>() + self.id.as_ref().map_or(0, String::len) + texts.map(str::len).iter().sum::<usize>()
     }
+}
+
+fn parse_id(json: &str) -> Option<String> {
+    let id = name_from_json(json).unwrap_or_else(|_| minify_json(json));
+    (!id.is_empty()).then_some(id)
 }
 
 fn parse_name<T>(
