@@ -102,7 +102,7 @@ test("file arguments", withCluster({ nodes: 1 }, async ({ cluster, step, cleanup
   await step("an import reads streams, and nothing of one that ends inside a line", async () => {
     const print = (...texts) => `printf '%s\\n' ${texts.map((text) => `'${JSON.stringify({ room: "old", user: "ada", text, time: Date.now() })}'`).join(" ")}`;
     await shell(`${print("a", "b")} | head -c -2 | moim import -`, 2, /line 2: .*cut short.*nothing was imported/s);
-    await shell(`${print("a")} | gzip | moim import -`, 2, /compressed.*gzip -dc/);
+    await shell(`${print("a")} | gzip | head -c -4 | moim import -`, 2, /gzip data is cut short/);
     assert.equal((await http(node.admin, "/v1/rooms/old")).status, 404);
     for (const line of [`${print("a")} | moim import /dev/stdin`, `moim import <(${print("b")})`, `mkfifo lines; ${print("c")} > lines & moim import lines`]) {
       assert.match(String(await shell(line)), /Imported 1 message/);

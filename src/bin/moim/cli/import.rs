@@ -1,21 +1,32 @@
-//! `moim import`: brings the history of another chat from a file of JSON Lines.
+//! `moim import`: brings the history of another chat from a file of JSON or CSV.
 //!
 //! ```text
-//! file ─▶ lines ─▶ record ─▶ external_sort ─▶ batches ─▶ POST /v1/import
+//! file ─▶ decode ─▶ objects ─▶ record_parser ─▶ external_sort ─┬▶ batches ─▶ POST /v1/import
+//!           (lines, json_stream or csv)                        └▶ dry_run
 //! ```
 //!
 //! The whole file is checked and sorted before the first request, because a room keeps its messages in the order in which
 //! it gets them. One request is in flight at a time, so clients are served in between. The cluster recognises the
 //! messages that it has, so the command keeps no state between runs.
 
+mod backslashes;
 mod batches;
+mod csv;
+mod decode;
+mod dry_run;
+mod extended_json;
 mod external_sort;
+mod field_map;
+mod json_stream;
 mod lines;
+mod objects;
 mod record;
+mod record_parser;
 mod time;
+mod warnings;
 
 use std::{
-    io::{self, BufRead},
+    io,
     path::PathBuf,
     time::{Duration, Instant},
 };
@@ -27,13 +38,14 @@ use moim::admin::import_types::ImportCounts;
 use self::{
     batches::{Batcher, RoomTotals},
     external_sort::ExternalSort,
-    lines::Lines,
-    record::Record,
+    objects::Objects,
+    record::{Location, Record},
+    record_parser::{ParseOptions, RecordParser},
 };
 use super::{
     CliError,
     admin_client::{AdminClient, AdminConnectionArgs},
-    file_argument::{input_name, open_input, refuse_compressed},
+    file_argument::{input_name, open_input},
     output::sanitize_for_terminal,
     pluralize, print_error, print_progress, print_wrapped,
 };
@@ -41,11 +53,11 @@ use super::{
 /// Number of bad lines after which the rest of a file is not read.
 const BAD_LINES_MAX: u64 = 20;
 /// Bytes of messages that are sorted in memory.
-const SORT_BUFFER_BYTES: usize = 32 << 20;
+const SORT_BUFFER_BYTES: usize = 16 << 20;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Args)]
-#[command(after_help = r#"Each line is one message. Other fields are kept:
+#[command(after_help = r#"Each object, or each row of CSV, is one message. Other fields are kept:
   {"room":"lobby","user":"ada","text":"hello","time":"2024-05-01T09:30:00Z"}
 
 The time may also be seconds or milliseconds since 1970. Nobody is notified,
@@ -54,25 +66,25 @@ nodes must be large enough for the messages.
 
 Examples:
   moim import history.jsonl
-  jq -c '.[] | .user //= .bot_id' general/*.json | moim import --room general -"#)]
+  moim import --dry-run --time-zone Europe/Berlin --map user=Author history.csv
+  moim import --room general --map user=author.name --map text=body log.json.gz"#)]
 pub struct ImportCommand {
     #[command(flatten)]
     source: ImportSource,
+    /// Check the file against the cluster's limits, and import nothing
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     admin: AdminConnectionArgs,
 }
 
 #[derive(Args)]
 struct ImportSource {
-    /// File of JSON Lines, or - for standard input
+    /// JSON Lines, a JSON array or CSV with a header, also in gzip; or - for standard input
     #[arg(default_value = "-")]
     file: PathBuf,
-    /// Namespace of lines without "ns"
-    #[arg(long, value_name = "NS", default_value = "/")]
-    ns: String,
-    /// Room of lines without "room"
-    #[arg(long, value_name = "ROOM")]
-    room: Option<String>,
+    #[command(flatten)]
+    options: ParseOptions,
 }
 
 impl ImportCommand {
@@ -81,7 +93,11 @@ impl ImportCommand {
         let mut admin = self.admin.open_client_for_change().await?;
         // A wrong address or token is reported before a large file is read.
         admin.cluster_status().await?;
-        let (records, totals) = self.source.read(input)?;
+        let objects = Objects::open(input, &self.source.options.map).map_err(|error| self.source.read_error(error))?;
+        let (records, totals) = self.source.read(objects)?;
+        if self.dry_run {
+            return dry_run::check(&mut admin, records.into_sorted().map_err(sort_error)?).await;
+        }
         let rooms = pluralize(totals.len() as u64, "room");
         let ImportCounts { imported, skipped, out_of_order } = send(&mut admin, records, totals).await?;
         let imported = pluralize(imported, "message");
@@ -100,31 +116,41 @@ impl ImportCommand {
 
 impl ImportSource {
     /// Reads all messages, and reports each bad line.
-    fn read(&self, mut input: impl BufRead) -> Result<(ExternalSort<Record>, RoomTotals), CliError> {
-        refuse_compressed(&mut input).map_err(|error| self.read_error(error))?;
+    fn read(&self, mut objects: Objects) -> Result<(ExternalSort<Record>, RoomTotals), CliError> {
+        if let Some(line @ 2..) = objects.csv_header_line() {
+            print_error(&format!("the header is in line {line}, so the lines above it are skipped"));
+        }
         let (mut records, mut totals) = (ExternalSort::new(SORT_BUFFER_BYTES), RoomTotals::new());
-        let mut lines = Lines::new(input).map_err(|error| self.read_error(error))?;
+        let mut parser = RecordParser::new(&self.options, objects.csv_header_line().is_some());
+        let mut location = Location::default();
         let (mut bad, mut progress) = (0, Progress { due: Instant::now() + PROGRESS_INTERVAL });
         while bad < BAD_LINES_MAX
-            && let Some((line, text)) = lines.next_line().map_err(|error| self.read_error(error))?
+            && let Some((line, text)) = objects.next_object().map_err(|error| self.read_error(error))?
         {
-            match text.and_then(|text| Record::parse(line, &text, &self.ns, self.room.as_deref())) {
+            location = location.next(line);
+            match text.and_then(|text| parser.parse(location, &text)) {
                 Ok(record) => {
                     *totals.entry(record.room.clone()).or_default() += 1;
                     records.push(record.bytes(), record).map_err(sort_error)?;
                 }
                 Err(why) => {
                     bad += 1;
-                    print_error(&format!("line {line}: {}", sanitize_for_terminal(why)));
+                    print_error(&format!("{location}: {}", sanitize_for_terminal(why)));
                 }
             }
-            progress.show(|| format!("read {line} lines"));
+            progress.show(|| format!("read up to {location}"));
         }
         if bad > 0 {
             let more = if bad == BAD_LINES_MAX { " and any more like them" } else { "" };
             let bad = pluralize(bad, "bad line");
             return Err(CliError::Usage(format!("nothing was imported; correct the {bad}{more}, then run this again")));
         }
+        if let Some(field) = parser.unmatched_field()
+            && location.line > 0
+        {
+            return Err(CliError::Usage(format!("nothing was imported; no line has the name in --map {field}=NAME")));
+        }
+        parser.into_warnings().lines().for_each(|warning| print_error(&warning));
         Ok((records, totals))
     }
 

@@ -1,12 +1,14 @@
-//! External merge sort, so that memory does not grow with a file. Sorted runs go to temporary files without a name, which
-//! disappear with the process.
+//! External merge sort, so that memory does not grow with a file. Sorted runs go to a temporary file without a name, which
+//! disappears with the process. They share one file, so that the limit of open files does not limit their number.
 
 use std::{
     cmp::Reverse,
     collections::BinaryHeap,
     fs::File,
-    io::{self, BufReader, BufWriter, Seek},
+    io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write},
     iter,
+    os::unix::fs::FileExt,
+    rc::Rc,
 };
 
 use serde::{Serialize, de::DeserializeOwned};
@@ -18,11 +20,12 @@ pub struct ExternalSort<T> {
     bytes: usize,
     bytes_max: usize,
     runs: Vec<Run<T>>,
+    file: Option<Rc<File>>,
 }
 
 impl<T: Ord + Serialize + DeserializeOwned + 'static> ExternalSort<T> {
     pub fn new(bytes_max: usize) -> Self {
-        Self { buffer: Vec::new(), bytes: 0, bytes_max, runs: Vec::new() }
+        Self { buffer: Vec::new(), bytes: 0, bytes_max, runs: Vec::new(), file: None }
     }
 
     /// Adds an item that takes this many bytes of memory.
@@ -34,13 +37,19 @@ impl<T: Ord + Serialize + DeserializeOwned + 'static> ExternalSort<T> {
 
     fn spill(&mut self) -> io::Result<()> {
         self.buffer.sort_unstable();
-        let mut writer = BufWriter::new(tempfile::tempfile()?);
-        self.buffer.drain(..).try_for_each(|item| serde_json::to_writer(&mut writer, &[item]))?;
-        let mut file: File = writer.into_inner()?;
-        file.rewind()?;
-        // Each item is in an array of its own, so that items of any type are delimited.
-        let items = serde_json::Deserializer::from_reader(BufReader::new(file)).into_iter::<[T; 1]>();
-        self.runs.push(Box::new(items.map(|read| Ok(read.map(|[item]| item)?))));
+        let file = match &self.file {
+            Some(file) => Rc::clone(file),
+            None => Rc::clone(self.file.insert(tempfile::tempfile()?.into())),
+        };
+        let mut writer = BufWriter::new(&*file);
+        let offset = writer.stream_position()?;
+        for item in self.buffer.drain(..) {
+            serde_json::to_writer(&mut writer, &item)?;
+            writer.write_all(b"\n")?;
+        }
+        let length = writer.into_inner()?.stream_position()? - offset;
+        let lines = BufReader::new(FileCursor { file, offset }.take(length)).lines();
+        self.runs.push(Box::new(lines.map(|line| Ok(serde_json::from_str(&line?)?))));
         self.bytes = 0;
         Ok(())
     }
@@ -60,6 +69,20 @@ impl<T: Ord + Serialize + DeserializeOwned + 'static> ExternalSort<T> {
             let Reverse((item, run)) = heads.pop()?;
             Some(head_of(run).map(|next| heads.extend(next)).map(|()| item))
         }))
+    }
+}
+
+/// Reads a shared file from an offset of its own.
+struct FileCursor {
+    file: Rc<File>,
+    offset: u64,
+}
+
+impl Read for FileCursor {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let read = self.file.read_at(buffer, self.offset)?;
+        self.offset += read as u64;
+        Ok(read)
     }
 }
 

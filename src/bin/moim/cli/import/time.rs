@@ -1,21 +1,107 @@
-//! Reads the times of exported messages.
+//! Reads the times of exported messages. A time zone and the order of day and month are never guessed.
 
-use chrono::{DateTime, FixedOffset};
+use chrono::{DateTime, FixedOffset, NaiveDateTime};
+use clap::Args;
+use jiff::{
+    Timestamp,
+    fmt::temporal::DateTimeParser,
+    tz::{Offset, TimeZone},
+};
 
-/// Converts the JSON of a time to microseconds since 1970. A date without a time zone is refused, because it is ambiguous.
-pub fn parse_micros(json: &str) -> Result<u64, String> {
-    let text = serde_json::from_str(json).unwrap_or_else(|_| json.to_owned());
-    epoch_micros(text.trim()).or_else(|| date_micros(text.trim())).ok_or_else(|| {
-        format!(
-            "{json:.60} is no time; write one with its time zone, such as \"2024-05-01T09:30:00Z\", or seconds or \
-             milliseconds since 1970"
-        )
-    })
+use super::extended_json::{unwrap_date, unwrap_scalar};
+
+/// Formats without a time zone that have only one meaning.
+const LOCAL_FORMATS: [&str; 6] = ["%F %T%.f", "%FT%T%.f", "%F %R", "%FT%R", "%Y/%m/%d %T%.f", "%Y/%m/%d %R"];
+
+#[derive(Args, Default)]
+pub struct TimeOptions {
+    /// Time zone of times that have none, such as UTC, Europe/Berlin or +09:00
+    #[arg(long, value_name = "ZONE", value_parser = parse_zone, allow_hyphen_values = true)]
+    time_zone: Option<TimeZone>,
+    /// Format of times that do not begin with the year, as for strftime, such as "%d/%m/%Y %H:%M"
+    #[arg(long, value_name = "FORMAT")]
+    time_format: Option<String>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct Time {
+    /// Microseconds since 1970.
+    pub micros: u64,
+    /// True if the clocks were set back and showed this time twice. `micros` is the earlier one.
+    pub is_ambiguous: bool,
+}
+
+impl TimeOptions {
+    pub fn parse(&self, json: &str) -> Result<Time, String> {
+        let date = unwrap_date(json);
+        let json = date.unwrap_or_else(|| unwrap_scalar(json));
+        let text = serde_json::from_str(json).unwrap_or_else(|_| json.to_owned());
+        let time = match date.and_then(|_| text.parse::<i64>().ok()) {
+            Some(millis) => from_micros(millis.saturating_mul(1000)),
+            None => self.parse_text(text.trim()),
+        };
+        time.map_err(|why| format!("{json:.60} {why}"))
+    }
+
+    fn parse_text(&self, text: &str) -> Result<Time, &'static str> {
+        if let Some(format) = &self.time_format {
+            if let Ok(date) = DateTime::parse_from_str(text, format) {
+                return from_micros(date.timestamp_micros());
+            }
+            if let Ok(local) = NaiveDateTime::parse_from_str(text, format) {
+                return self.resolve(local);
+            }
+        }
+        if let Some(micros) = epoch_micros(text).or_else(|| date_micros(text)) {
+            return from_micros(micros);
+        }
+        let leading_digits = text.bytes().take_while(u8::is_ascii_digit).count();
+        match LOCAL_FORMATS.iter().find_map(|format| NaiveDateTime::parse_from_str(text, format).ok()) {
+            Some(local) if leading_digits == 4 => self.resolve(local),
+            _ if self.time_format.is_some() => {
+                Err("does not match --time-format, which needs a date and a time of day")
+            }
+            _ if matches!(leading_digits, 1 | 2) && text[leading_digits..].starts_with(['/', '.', '-']) => {
+                Err("does not begin with the year; name the order of day and month, as in --time-format \
+                     \"%d/%m/%Y %H:%M\" or \"%m/%d/%Y %I:%M %p\"")
+            }
+            _ => Err("is no time; write one such as \"2024-05-01T09:30:00Z\", or seconds or milliseconds since 1970, \
+                      or describe it with --time-format"),
+        }
+    }
+
+    /// Applies `--time-zone`.
+    fn resolve(&self, local: NaiveDateTime) -> Result<Time, &'static str> {
+        let zone = self.time_zone.as_ref().ok_or("has no time zone; name one, as in --time-zone UTC")?;
+        let out_of_range = |_| "is too far from today";
+        let as_utc = Timestamp::from_microsecond(local.and_utc().timestamp_micros()).map_err(out_of_range)?;
+        let local = Offset::UTC.to_datetime(as_utc);
+        let candidates = zone.to_ambiguous_timestamp(local);
+        let is_ambiguous = candidates.is_ambiguous();
+        let earlier = candidates.earlier().map_err(out_of_range)?;
+        if is_ambiguous && zone.to_datetime(earlier) != local {
+            return Err("does not exist in this time zone, whose clocks were set forward then; check --time-zone");
+        }
+        Ok(Time { is_ambiguous, ..from_micros(earlier.as_microsecond())? })
+    }
+}
+
+fn parse_zone(text: &str) -> Result<TimeZone, &'static str> {
+    // POSIX rules are not accepted, because `UTC+9` is nine hours behind UTC there.
+    let zone = match text.starts_with(['+', '-']) {
+        true => DateTimeParser::new().parse_time_zone(text),
+        false => TimeZone::get(text),
+    };
+    zone.map_err(|_| "write UTC, an IANA name such as Europe/Berlin, or an offset such as +09:00")
+}
+
+fn from_micros(micros: i64) -> Result<Time, &'static str> {
+    Ok(Time { micros: micros.try_into().map_err(|_| "is before 1970")?, is_ambiguous: false })
 }
 
 /// The size of a number shows its unit, because each range covers the years 1973 to 5138. An `f64` is exact to the
 /// microsecond for the times of this century.
-fn epoch_micros(text: &str) -> Option<u64> {
+fn epoch_micros(text: &str) -> Option<i64> {
     let number: f64 = text.parse().ok()?;
     let micros = match number {
         1e8..1e11 => number * 1e6,
@@ -23,18 +109,52 @@ fn epoch_micros(text: &str) -> Option<u64> {
         1e14..1e17 => number,
         _ => return None,
     };
-    Some(micros.round() as u64)
+    Some(micros.round() as i64)
 }
 
-fn date_micros(text: &str) -> Option<u64> {
+fn date_micros(text: &str) -> Option<i64> {
     // PostgreSQL writes an offset without its minutes.
     let date = text.parse::<DateTime<FixedOffset>>().or_else(|_| DateTime::parse_from_str(text, "%F %T%.f%#z"));
-    date.ok()?.timestamp_micros().try_into().ok()
+    Some(date.ok()?.timestamp_micros())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parse_micros(json: &str) -> Result<u64, String> {
+        TimeOptions::default().parse(json).map(|time| time.micros)
+    }
+
+    fn parse_in(zone: &str, format: Option<&str>, text: &str) -> Result<Time, String> {
+        TimeOptions { time_zone: Some(parse_zone(zone)?), time_format: format.map(str::to_owned) }.parse(text)
+    }
+
+    #[test]
+    fn time_zone_applies_only_to_times_without_one() {
+        for (zone, format, text) in [
+            ("utc", None, "2024-05-01 09:30:00"),
+            ("Europe/Berlin", None, "2024-05-01T11:30:00.000"),
+            ("-05:00", None, "2024/5/1 4:30"),
+            ("+0530", None, "2024-05-01 15:00"),
+            ("Asia/Seoul", None, "2024-05-01T09:30:00Z"),
+            ("Asia/Seoul", None, "1714555800"),
+            ("Asia/Seoul", Some("%m/%d/%y %I:%M %p"), "5/1/24 6:30 PM"),
+            ("Asia/Seoul", Some("%d.%m.%Y %R %z"), "01.05.2024 10:30 +0100"),
+            ("UTC", Some("%Y%m%d%H%M"), "202405010930"),
+        ] {
+            assert_eq!(parse_in(zone, format, text).unwrap(), from_micros(1_714_555_800_000_000).unwrap(), "{text}");
+        }
+        assert!(parse_zone("UTC+9").is_err() && parse_zone("Berlin").is_err());
+        assert!(parse_in("UTC", None, "01/02/24 09:30").unwrap_err().contains("order of day and month"));
+    }
+
+    #[test]
+    fn skipped_hour_is_refused_and_repeated_hour_is_marked() {
+        assert!(parse_in("Europe/Berlin", None, "2024-03-31 02:30").unwrap_err().contains("does not exist"));
+        let micros = parse_micros("2024-10-27T02:30:00+02:00").unwrap();
+        assert_eq!(parse_in("Europe/Berlin", None, "2024-10-27 02:30"), Ok(Time { micros, is_ambiguous: true }));
+    }
 
     #[test]
     fn usual_forms_give_the_same_time() {
@@ -49,6 +169,10 @@ mod tests {
             r#""2017-12-01T08:52:30.123+0900""#,
             r#""2017-11-30 23:52:30.123+00""#,
             r#""2017-11-30 23:52:30.123 UTC""#,
+            r#"{"$date":"2017-11-30T23:52:30.123Z"}"#,
+            r#"{"$date":{"$numberLong":"1512085950123"}}"#,
+            r#"{"$date":1512085950123}"#,
+            r#"{"$numberLong":"1512085950123"}"#,
         ] {
             assert_eq!(parse_micros(json), Ok(1_512_085_950_123_000), "{json}");
         }

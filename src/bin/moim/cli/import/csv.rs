@@ -1,0 +1,216 @@
+//! Reads CSV with a header, and writes each row as a JSON object. A cell becomes a string, or `null` if it is empty.
+
+use std::{
+    cmp::Reverse,
+    collections::HashSet,
+    io::{self, BufRead},
+    iter, mem,
+};
+
+use csv_core::{ReadFieldResult, Reader, ReaderBuilder};
+use moim_raft::user_file::BYTE_ORDER_MARK;
+use serde_json::Value;
+
+use super::{
+    decode::{Input, text},
+    field_map::{Field, FieldMap},
+    objects::{OBJECT_BYTES_MAX, Object, too_large},
+};
+
+const DELIMITERS: [u8; 4] = *b",;\t|";
+/// Most cells of a row, which is the number of columns in Excel.
+const CELLS_MAX: usize = 16_384;
+/// The fields by which the header is recognised.
+const HEADER_FIELDS: [Field; 3] = [Field::User, Field::Text, Field::Time];
+
+pub struct Csv {
+    rows: Rows<Input>,
+    header: Header,
+    /// JSON of each column's name.
+    keys: Vec<String>,
+}
+
+impl Csv {
+    /// `start` is a copy of the first bytes of the input, which must contain the header.
+    pub fn new(start: &[u8], input: Input, map: &FieldMap) -> io::Result<Self> {
+        let header = Header::find(start, map).map_err(io::Error::other)?;
+        Ok(Self { rows: Rows::new(input, header.delimiter), keys: header.keys().map_err(io::Error::other)?, header })
+    }
+
+    pub fn header_line(&self) -> u64 {
+        self.header.line
+    }
+
+    pub fn next_object(&mut self) -> io::Result<Option<Object>> {
+        while let Some(Row { line, cells }) = self.rows.next_row()? {
+            // Files that were concatenated have a header each.
+            let is_filler = cells.as_ref().is_ok_and(|cells| {
+                cells.iter().all(|cell| cell.trim().is_empty()) || column_names(cells).eq(&self.header.names)
+            });
+            if line > self.header.line && !is_filler {
+                return Ok(Some((line, cells.and_then(|cells| self.to_json(cells)))));
+            }
+        }
+        Ok(None)
+    }
+
+    fn to_json(&self, cells: Vec<String>) -> Result<String, String> {
+        if cells.len() != self.keys.len() {
+            return Err(format!(
+                "the header has {} cells, and this row has {}; put quotes around each cell with {:?} or a line break",
+                self.keys.len(),
+                cells.len(),
+                char::from(self.header.delimiter)
+            ));
+        }
+        let values = cells.into_iter().map(|cell| if cell.is_empty() { Value::Null } else { cell.into() });
+        let members: Vec<_> = self.keys.iter().zip(values).map(|(key, value)| format!("{key}:{value}")).collect();
+        Ok(format!("{{{}}}", members.join(",")))
+    }
+}
+
+struct Header {
+    line: u64,
+    delimiter: u8,
+    names: Vec<String>,
+}
+
+impl Header {
+    /// Finds the first row that names the [`HEADER_FIELDS`], with any delimiter. Rows above it are titles.
+    fn find(start: &[u8], map: &FieldMap) -> Result<Self, String> {
+        let delimiters = match start.strip_prefix(BYTE_ORDER_MARK.as_bytes()).unwrap_or(start) {
+            [b's', b'e', b'p', b'=', delimiter, ..] => &[*delimiter][..],
+            _ => &DELIMITERS,
+        };
+        let candidates = || delimiters.iter().flat_map(|delimiter| Self::candidates(start, *delimiter));
+        if let Some(header) = candidates().filter(|it| it.missing(map).is_empty()).min_by_key(|it| it.line) {
+            return Ok(header);
+        }
+        let closest = candidates().min_by_key(|it| (it.missing(map).len(), it.line, Reverse(it.names.len())));
+        if let Err(error) = str::from_utf8(start)
+            && error.error_len().is_some()
+        {
+            text(start.to_vec())?;
+        }
+        let closest = closest.ok_or("it is not JSON, and not CSV with a header")?;
+        let flags: Vec<_> = closest.missing(map).iter().map(|field| format!("--map {field}=COLUMN")).collect();
+        Err(format!(
+            "as CSV, it needs a header with user, text and time, but line {} has {:.300}; add a header, or name the \
+             columns with {}",
+            closest.line,
+            format!("{:?}", closest.names),
+            flags.join(" ")
+        ))
+    }
+
+    /// The rows that have several cells.
+    fn candidates(start: &[u8], delimiter: u8) -> impl Iterator<Item = Self> {
+        let mut rows = Rows::new(start, delimiter);
+        iter::from_fn(move || rows.next_row().ok()?).filter_map(move |Row { line, cells }| {
+            let names: Vec<_> = column_names(&cells.ok()?).map(str::to_owned).collect();
+            (names.iter().filter(|name| !name.is_empty()).count() > 1).then_some(Self { line, delimiter, names })
+        })
+    }
+
+    fn missing(&self, map: &FieldMap) -> Vec<Field> {
+        HEADER_FIELDS.into_iter().filter(|field| !self.names.iter().any(|name| map.matches(*field, name))).collect()
+    }
+
+    fn keys(&self) -> Result<Vec<String>, String> {
+        let mut seen = HashSet::new();
+        let key = |(number, name): (usize, &String)| {
+            let name = if name.is_empty() { format!("column_{number}") } else { name.clone() };
+            match seen.insert(name.clone()) {
+                true => Ok(Value::String(name).to_string()),
+                false => Err(format!("the header in line {} has the column {name:?} twice, so rename one", self.line)),
+            }
+        };
+        (1..).zip(&self.names).map(key).collect()
+    }
+}
+
+fn column_names(cells: &[String]) -> impl Iterator<Item = &str> {
+    cells.iter().map(|cell| cell.trim_start_matches(BYTE_ORDER_MARK).trim().trim_matches('"'))
+}
+
+struct Row {
+    /// The line in which the row begins.
+    line: u64,
+    cells: Result<Vec<String>, String>,
+}
+
+struct Rows<R> {
+    input: R,
+    parser: Box<Reader>,
+    lines: LineCounter,
+}
+
+impl<R: BufRead> Rows<R> {
+    fn new(input: R, delimiter: u8) -> Self {
+        let parser = Box::new(ReaderBuilder::new().delimiter(delimiter).build());
+        Self { input, parser, lines: LineCounter { line: 1, previous: 0 } }
+    }
+
+    fn next_row(&mut self) -> io::Result<Option<Row>> {
+        while let Some(&line_end @ (b'\r' | b'\n')) = self.input.fill_buf()?.first() {
+            self.lines.count(&[line_end]);
+            self.input.consume(1);
+        }
+        let (line, mut cells, mut row_bytes) = (self.lines.line, Vec::new(), 0);
+        let (mut raw, mut cell, mut output) = (Vec::new(), Vec::new(), [0; 1024]);
+        loop {
+            let buffer = self.input.fill_buf()?;
+            let (result, read, written) = self.parser.read_field(buffer, &mut output);
+            raw.extend_from_slice(&buffer[..read]);
+            cell.extend_from_slice(&output[..written]);
+            self.lines.count(&buffer[..read]);
+            self.input.consume(read);
+            row_bytes += read;
+            if row_bytes >= OBJECT_BYTES_MAX {
+                return Err(too_large("the row in line", line, "look for a quote that is not closed"));
+            }
+            if cells.len() >= CELLS_MAX {
+                return Err(io::Error::other(format!("the row in line {line} has over {CELLS_MAX} cells")));
+            }
+            match result {
+                ReadFieldResult::InputEmpty | ReadFieldResult::OutputFull => {}
+                ReadFieldResult::End => return Ok(None),
+                ReadFieldResult::Field { record_end } => {
+                    // Except at the end of the input, the last byte is a delimiter or a line end.
+                    raw.truncate(raw.len() - usize::from(read > 0));
+                    cells.push(checked_cell(&raw, mem::take(&mut cell)));
+                    raw.clear();
+                    if record_end {
+                        return Ok(Some(Row { line, cells: cells.into_iter().collect() }));
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Refuses wrong quotes. The parser accepts them, but then drops quotes from a text, or takes later rows for a part of it.
+fn checked_cell(raw: &[u8], cell: Vec<u8>) -> Result<String, String> {
+    let quoted_length = || cell.len() + cell.iter().filter(|byte| **byte == b'"').count() + 2;
+    if raw.starts_with(b"\"") && !(raw.ends_with(b"\"") && raw.len() == quoted_length()) {
+        return Err("a cell that begins with a quote must end with one; write each quote inside it as \"\", without \
+                    a backslash"
+            .to_owned());
+    }
+    text(cell)
+}
+
+/// Counts lines that end with LF, CRLF or CR.
+struct LineCounter {
+    line: u64,
+    previous: u8,
+}
+
+impl LineCounter {
+    fn count(&mut self, bytes: &[u8]) {
+        for &byte in bytes {
+            self.line += u64::from(byte == b'\r' || byte == b'\n' && self.previous != b'\r');
+            self.previous = byte;
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Splits a sequence of JSON arrays and objects, with any line breaks, into objects.
+//!
+//! This reader only finds where each object ends, and serde_json parses the object later. serde_json's own streams cannot
+//! enter an array, limit the size of an element, or continue after a bad one.
+
+use std::io::{self, BufRead};
+
+use moim_raft::user_file::BYTE_ORDER_MARK;
+
+use super::{
+    backslashes,
+    decode::{Input, text},
+    objects::{OBJECT_BYTES_MAX, Object, too_large},
+};
+
+pub struct JsonStream {
+    input: Input,
+    line: u64,
+    is_in_array: bool,
+}
+
+impl JsonStream {
+    pub fn new(input: Input) -> Self {
+        Self { input, line: 1, is_in_array: false }
+    }
+
+    pub fn next_object(&mut self) -> io::Result<Option<Object>> {
+        while let Some(&byte) = self.input.fill_buf()?.first() {
+            match byte {
+                b'[' if !self.is_in_array => self.is_in_array = true,
+                b']' if self.is_in_array => self.is_in_array = false,
+                b'\n' => self.line += 1,
+                b',' | b' ' | b'\t' | b'\r' => {}
+                _ if BYTE_ORDER_MARK.as_bytes().contains(&byte) => {}
+                _ => return self.read_value().map(Some),
+            }
+            self.input.consume(1);
+        }
+        match self.is_in_array {
+            true => Err(io::Error::other(format!("the array is cut short in line {}, so export it again", self.line))),
+            false => Ok(None),
+        }
+    }
+
+    fn read_value(&mut self) -> io::Result<Object> {
+        let (line, mut bytes, mut scanner) = (self.line, Vec::new(), ValueScanner::default());
+        loop {
+            let buffer = self.input.fill_buf()?;
+            let end = buffer.iter().position(|byte| !scanner.accept(*byte));
+            let length = end.unwrap_or(buffer.len());
+            bytes.extend_from_slice(&buffer[..length]);
+            self.input.consume(length);
+            if bytes.len() >= OBJECT_BYTES_MAX {
+                return Err(too_large("the value in line", line, "write one object for each message"));
+            }
+            if end.is_some() || length == 0 {
+                break;
+            }
+        }
+        self.line += scanner.line_feeds;
+        // After a wrong quote, the start of the next object is unknown.
+        if scanner.is_in_string {
+            let cause = match backslashes::has_doubled_quote_escape(&String::from_utf8_lossy(&bytes)) {
+                true => backslashes::CAUSE,
+                false => "a quote is missing, or the file is cut short",
+            };
+            return Err(io::Error::other(format!("a string in line {} has no end: {cause}", self.line)));
+        }
+        Ok((line, text(bytes)))
+    }
+}
+
+/// Finds the end of one JSON value.
+#[derive(Default)]
+struct ValueScanner {
+    depth: usize,
+    line_feeds: u64,
+    has_begun: bool,
+    has_ended: bool,
+    is_in_string: bool,
+    is_escaped: bool,
+}
+
+impl ValueScanner {
+    /// Returns false for the first byte that is not part of the value.
+    fn accept(&mut self, byte: u8) -> bool {
+        match byte {
+            _ if self.has_ended => return false,
+            b'\n' if self.is_in_string => return false,
+            _ if self.is_escaped => self.is_escaped = false,
+            b'"' => self.is_in_string = !self.is_in_string,
+            _ if self.is_in_string => self.is_escaped = byte == b'\\',
+            b',' | b']' | b'\n' if self.depth == 0 && self.has_begun => return false,
+            b'\n' => self.line_feeds += 1,
+            b'{' | b'[' => self.depth += 1,
+            b'}' | b']' => {
+                self.depth = self.depth.saturating_sub(1);
+                self.has_ended = self.depth == 0;
+            }
+            _ => {}
+        }
+        self.has_begun = true;
+        true
+    }
+}

@@ -1,0 +1,75 @@
+// `moim import` with the files of other tools, and its dry run.
+import test from "node:test";
+import assert from "node:assert/strict";
+import { gzipSync } from "node:zlib";
+import { adminOf, moim } from "./harness/cli.mjs";
+import { withCluster } from "./harness/cluster.mjs";
+import { http } from "./harness/http.mjs";
+
+const settings = { "history.size": 50, "history.ttl": "18000d", "history.bytes": "128KiB" };
+const AT = Date.parse("2024-05-01T09:30:00Z");
+const message = (fields) => ({ user: "ada", text: "ok", time: AT, ...fields });
+const lines = (...messages) => messages.map((fields) => JSON.stringify(message(fields))).join("\n");
+
+test("formats of an import", withCluster({ nodes: 1, settings }, async ({ cluster, step }) => {
+  const [node] = cluster.nodes;
+  const run = (room, input, flags = [], code = 0) => moim(["import", "--room", room, ...flags, ...adminOf(node)], { input, code });
+  const stored = async (room) => (await http(node.admin, `/v1/rooms/${room}/messages`)).json.messages ?? [];
+  const texts = async (room) => (await stored(room)).map(({ text }) => text);
+
+  await step("a spreadsheet's CSV arrives with its texts, times and other columns", async () => {
+    const csv = '\ufeffOur chat;;;\r\nAuthor;Text;Time;ID\r\n007;"é; ""a""\nb";01.05.2024 11:30;7\r\n;;;\r\n;;27.10.2024 02:30;\r\n';
+    const input = gzipSync(Buffer.from(csv, "utf16le"));
+    const flags = [];
+    for (const [hint, flag] of [[/--map user=/, "--map=user=author"], [/line 3: .*--time-format/, "--time-format=%d.%m.%Y %R"], [/line 6: .*--time-zone/, "--time-zone=Europe/Berlin"]]) {
+      assert.match(await run("sheet", input, flags, 2), hint);
+      flags.push(flag);
+    }
+    assert.match(await run("sheet", input, [...flags, "--map=id=key"], 2), /no line has the name in --map id=/);
+    assert.match(await run("sheet", input, flags), /line 6: the user is empty.*line 6: this time occurred twice/s);
+    assert.deepEqual((await stored("sheet")).map(({ user, text, at, fields }) => [user, text, at, fields]), [
+      ["007", 'é; "a"\nb', AT, { original_ID: "7" }],
+      [null, "", Date.parse("2024-10-27T00:30:00Z"), undefined],
+    ]);
+  });
+
+  await step("an array in one line keeps the order of equal times, and names a bad object", async () => {
+    const array = ["c", "a", "b"].map((text) => message({ text, _id: { $oid: text }, time: { $date: { $numberLong: `${AT}` } } }));
+    assert.match(await run("array", JSON.stringify([...array, {}]), [], 2), /line 1, object 4: "user" is missing/);
+    await run("array", JSON.stringify(array) + JSON.stringify([message()], null, 2));
+    assert.deepEqual(await texts("array"), ["c", "a", "b", "ok"]);
+  });
+
+  await step("doubled backslashes are named, and never removed", async () => {
+    const doubled = (text) => lines({ text }).replaceAll("\\", "\\\\");
+    assert.match(await run("copy", doubled('say "hi"'), [], 2), /line 1: .*COPY/);
+    assert.match(await run("copy", doubled("a\nb")), /warning: line 1: .*COPY/);
+    assert.doesNotMatch(await run("copy", lines({ text: "C:\\new\n" })), /warning/);
+    assert.deepEqual(await texts("copy"), ["a\\nb", "C:\\new\n"]);
+  });
+
+  await step("an oversized object is refused inside gzip", async () => {
+    const gigabyte = Array(1024).fill(gzipSync("x".repeat(1 << 20)));
+    assert.match(await run("bomb", Buffer.concat([gzipSync('[\n{"text":"'), ...gigabyte]), [], 2), /line 2 has over 16 MiB/);
+  });
+
+  await step("a dry run changes nothing, and agrees with the import on both sides of each limit", async () => {
+    const sized = (bytes) => ({ text: "x".repeat(bytes - '"""n":1'.length), n: 1 });
+    const inMinutes = (minutes) => ({ time: Date.now() + minutes * 60_000 });
+    for (const [room, good, bad, code, cause] of [
+      ["ns", [{}], [{}, { ns: "/nowhere" }], 2, /line 2: there is no namespace/],
+      ["text", [{}, sized(65_536)], [{}, sized(65_537)], 1, /line 2: .*limits.text/],
+      ["size", Array(50).fill({}), Array(51).fill({}), 3, /history.size \(50\)/],
+      ["bytes", [sized(65_472), sized(65_472)], [sized(65_472), sized(65_473)], 3, /history.bytes/],
+      ["ttl", [inMinutes(-17_999 * 1440)], [{}, inMinutes(-18_001 * 1440)], 3, /line 2: .*history.ttl/],
+      ["future", [inMinutes(55)], [{}, inMinutes(65)], 3, /line 2: .*future/],
+    ]) {
+      assert.match(await run(room, lines(...good), ["--dry-run"]), new RegExp(`Would import ${good.length} messages? into 1 room`));
+      assert.match(await run(room, lines(...bad), ["--dry-run"], code), cause);
+      assert.equal((await http(node.admin, `/v1/rooms/${room}`)).status, 404);
+      await run(room, lines(...good));
+      assert.match(await run(`${room}-bad`, lines(...bad), [], code), cause);
+    }
+    assert.match(await run("size", lines({ text: "new" }), ["--dry-run"]), /1 message, 2024-05-01 09:30:00 UTC.*warning: .*50 entries already/s);
+  });
+}));
