@@ -11,6 +11,7 @@
 
 mod backslashes;
 mod batches;
+mod cells;
 mod csv;
 mod decode;
 mod dry_run;
@@ -117,11 +118,9 @@ impl ImportCommand {
 impl ImportSource {
     /// Reads all messages, and reports each bad line.
     fn read(&self, mut objects: Objects) -> Result<(ExternalSort<Record>, RoomTotals), CliError> {
-        if let Some(line @ 2..) = objects.csv_header_line() {
-            print_error(&format!("the header is in line {line}, so the lines above it are skipped"));
-        }
+        objects.notices().iter().for_each(|notice| print_error(notice));
         let (mut records, mut totals) = (ExternalSort::new(SORT_BUFFER_BYTES), RoomTotals::new());
-        let mut parser = RecordParser::new(&self.options, objects.csv_header_line().is_some());
+        let mut parser = RecordParser::new(&self.options, objects.is_csv());
         let mut location = Location::default();
         let (mut bad, mut progress) = (0, Progress { due: Instant::now() + PROGRESS_INTERVAL });
         while bad < BAD_LINES_MAX

@@ -37,8 +37,16 @@ impl Csv {
         Ok(Self { rows: Rows::new(input, header.delimiter), keys: header.keys().map_err(io::Error::other)?, header })
     }
 
-    pub fn header_line(&self) -> u64 {
-        self.header.line
+    /// What the operator should know about how the file is read.
+    pub fn notices(&self) -> Vec<String> {
+        let mut notices = Vec::new();
+        if let line @ 2.. = self.header.line {
+            notices.push(format!("the header is in line {line}, so the lines above it are skipped"));
+        }
+        if self.header.is_padded {
+            notices.push("warning: the header has a space after each delimiter; texts keep such spaces".to_owned());
+        }
+        notices
     }
 
     pub fn next_object(&mut self) -> io::Result<Option<Object>> {
@@ -73,6 +81,8 @@ struct Header {
     line: u64,
     delimiter: u8,
     names: Vec<String>,
+    /// True if a space follows each delimiter.
+    is_padded: bool,
 }
 
 impl Header {
@@ -87,6 +97,7 @@ impl Header {
             return Ok(header);
         }
         let closest = candidates().min_by_key(|it| (it.missing(map).len(), it.line, Reverse(it.names.len())));
+        // A header in a legacy encoding is no candidate. A character that the end of `start` cuts is no error.
         if let Err(error) = str::from_utf8(start)
             && error.error_len().is_some()
         {
@@ -107,8 +118,11 @@ impl Header {
     fn candidates(start: &[u8], delimiter: u8) -> impl Iterator<Item = Self> {
         let mut rows = Rows::new(start, delimiter);
         iter::from_fn(move || rows.next_row().ok()?).filter_map(move |Row { line, cells }| {
-            let names: Vec<_> = column_names(&cells.ok()?).map(str::to_owned).collect();
-            (names.iter().filter(|name| !name.is_empty()).count() > 1).then_some(Self { line, delimiter, names })
+            let cells = cells.ok()?;
+            let is_padded = cells.iter().skip(1).all(|cell| cell.starts_with(' '));
+            let names: Vec<_> = column_names(&cells).map(str::to_owned).collect();
+            let named = names.iter().filter(|name| !name.is_empty()).count();
+            (named > 1).then_some(Self { line, delimiter, names, is_padded })
         })
     }
 

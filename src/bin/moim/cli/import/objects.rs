@@ -40,6 +40,8 @@ impl Objects {
         let reader = match text.trim_start() {
             text if is_json_stream(text) => Reader::JsonStream(JsonStream::new(input)),
             text if is_json_lines(text) => Reader::Lines(Lines::new(input)),
+            // A comment above an array is reported as a bad line.
+            text if text.lines().nth(1) == Some("[") => Reader::JsonStream(JsonStream::new(input)),
             _ => Reader::Csv(Csv::new(&start, input, map)?),
         };
         Ok(Self { reader, peeked: None })
@@ -63,12 +65,13 @@ impl Objects {
         Ok(self.peeked.as_ref())
     }
 
-    /// `None` if the file is JSON.
-    pub fn csv_header_line(&self) -> Option<u64> {
-        match &self.reader {
-            Reader::Csv(csv) => Some(csv.header_line()),
-            Reader::Lines(_) | Reader::JsonStream(_) => None,
-        }
+    pub fn is_csv(&self) -> bool {
+        matches!(self.reader, Reader::Csv(_))
+    }
+
+    /// See [`Csv::notices`].
+    pub fn notices(&self) -> Vec<String> {
+        if let Reader::Csv(csv) = &self.reader { csv.notices() } else { Vec::new() }
     }
 }
 
@@ -144,6 +147,7 @@ mod tests {
         let tricky = r#"{"a":"}],\"\\","b":[{}]}"#;
         let text = format!("[{tricky},7][]\u{feff}[\n {{\n}},\n{{}}\n]\n");
         assert_reads(&text, &[&format!("1 {tricky}"), "1 7", "2 {\n}", "4 {}"]);
+        assert_reads("// chat\n[\n{}]", &["1 // chat", "3 {}"]);
         assert_reads("{\n}\n{\n}{}", &["1 {\n}", "3 {\n}", "4 {}"]);
     }
 

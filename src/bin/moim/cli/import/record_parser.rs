@@ -14,6 +14,7 @@ use moim_raft::{
 
 use super::{
     backslashes::{self, Backslashes},
+    cells,
     extended_json::unwrap_scalar,
     field_map::{Case, Field, FieldMap, Member},
     record::{Location, Record},
@@ -57,12 +58,13 @@ impl<'a> RecordParser<'a> {
         let object: RawJsonObject =
             serde_json::from_str(json).map_err(|error| describe_bad_json(line, json, &error))?;
         self.backslashes.observe(line, json, self.is_csv);
-        let options = self.options;
+        let (options, is_csv) = (self.options, self.is_csv);
         let (ns, room) = (self.find(Field::Ns, line, &object)?, self.find(Field::Room, line, &object)?);
         let (user, text) = (self.find(Field::User, line, &object)?, self.find(Field::Text, line, &object)?);
         let (time, id) = (self.find(Field::Time, line, &object)?, self.find(Field::Id, line, &object)?);
         let missing = |field| describe_missing(field, &options.map, &object);
         let name = |field, member, default: Option<&str>| match value(member) {
+            Some(json) if is_csv && let Some(id) = cells::object_id(json) => Ok(id.to_owned()),
             Some(json) => parse_name(field, json),
             None => default.map(str::to_owned).ok_or_else(|| missing(field)),
         };
@@ -81,12 +83,12 @@ impl<'a> RecordParser<'a> {
             micros: self.parse_time(line, value(time).ok_or_else(|| missing(Field::Time))?)?,
             line,
             index,
-            id: value(id).and_then(parse_id),
+            id: match value(id) {
+                Some(json) if is_csv && let Some(id) = cells::plain_id(json) => Some(id.to_owned()),
+                json => json.and_then(parse_id),
+            },
             fields: other_fields(&object, |name, json| used.contains(&Some(name)) || self.is_csv && json == "null"),
         };
-        if self.is_csv && record.user == User::SERVER {
-            self.warnings.add(line, "the user is empty, so the message counts as one of the server");
-        }
         check_record(&record).map(|()| record).map_err(str::to_owned)
     }
 
@@ -121,12 +123,17 @@ impl<'a> RecordParser<'a> {
                 return Ok(None);
             }
         }
+        if self.is_csv
+            && let Some(warning) = cells::doubt(field, member.json)
+        {
+            self.warnings.add(line, warning);
+        }
         match member.case {
-            Case::Ambiguous if field == Field::Id => Ok(None),
+            Case::Ambiguous if field == Field::Id && !self.options.map.is_mapped(field) => Ok(None),
             Case::Ambiguous => {
                 Err(format!("\"{field}\" is there in several cases; choose one with --map {field}=NAME"))
             }
-            _ if self.is_csv && field != Field::Text && is_rounded_cell(member.json) => Err(format!(
+            _ if self.is_csv && field != Field::Text && cells::is_rounded(member.json) => Err(format!(
                 "\"{field}\" is {:.60}, which a spreadsheet has rounded; import the original file, or open it with this \
                  column as text",
                 member.json
@@ -169,12 +176,6 @@ fn check_record(record: &Record) -> Result<(), &'static str> {
     } else {
         Ok(())
     }
-}
-
-/// True for a cell such as `"1.2E+18"`, as which a spreadsheet saves a long number.
-fn is_rounded_cell(json: &str) -> bool {
-    (json.contains("E+") || json.contains("e+"))
-        && json.trim_matches('"').trim().replace(',', ".").parse::<f64>().is_ok()
 }
 
 fn parse_id(json: &str) -> Option<String> {
@@ -253,6 +254,10 @@ fn describe_bad_json(line: u64, json: &str, error: &serde_json::Error) -> String
     };
     let cause = if json.starts_with('[') {
         "it is a JSON array; write one object for each message".to_owned()
+    } else if !json.starts_with('{') {
+        format!("it begins with `{json:.30}`; remove headings, comments and counts of rows")
+    } else if json.contains("}\r{") {
+        "the lines end with CR; save the file with LF or CRLF".to_owned()
     } else if backslashes::has_doubled_quote_escape(json) {
         backslashes::CAUSE.to_owned()
     } else if error.is_eof() {
@@ -311,6 +316,19 @@ mod tests {
     }
 
     #[test]
+    fn cells_of_database_tools_are_understood_or_named() {
+        let options = options("");
+        let mut parser = RecordParser::new(&options, true);
+        for id in ["7.0", "ObjectId(7)"] {
+            let json = format!(r#"{{"room":"ObjectId(a1)","user":"5.0","text":"NULL","at":"1512085950","id":"{id}"}}"#);
+            let Record { room, user, id, .. } = parser.parse(Location::default().next(2), &json).unwrap();
+            assert_eq!((room.1.as_str(), user.as_str(), id.as_deref()), ("a1", "5.0", Some("7")));
+        }
+        let warnings: String = parser.into_warnings().lines().collect();
+        assert!(warnings.contains("line 2 and 1 other: NULL") && warnings.contains("not the name 7"), "{warnings}");
+    }
+
+    #[test]
     fn no_key_is_stored_twice() {
         let json = r#"{"user":"u","text":"","at":1512085950,"id":1,"a":2,"a":3,"fields":{"original_id":4,"a":5}}"#;
         let fields = parse("--room r", json).unwrap().fields.unwrap();
@@ -349,6 +367,8 @@ mod tests {
     fn bad_line_names_its_cause() {
         for (json, cause) in [
             ("[{}]", "JSON array"),
+            ("(3 rows)", "counts of rows"),
+            ("{}\r{}", "end with CR"),
             (r#"{"text":"say \\"hi\\""}"#, "backslashes"),
             (r#"{"name":"a","messages":[{}]}"#, "jq -c .messages[]"),
             (r#"{"room":"a","User":"b","USER":"c"}"#, "--map user="),

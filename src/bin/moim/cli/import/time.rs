@@ -65,6 +65,9 @@ impl TimeOptions {
                 Err("does not begin with the year; name the order of day and month, as in --time-format \
                      \"%d/%m/%Y %H:%M\" or \"%m/%d/%Y %I:%M %p\"")
             }
+            _ if leading_digits == 5 => {
+                Err("is no time; if it is a spreadsheet's count of days, format the column as yyyy-mm-dd hh:mm:ss")
+            }
             _ => Err("is no time; write one such as \"2024-05-01T09:30:00Z\", or seconds or milliseconds since 1970, \
                       or describe it with --time-format"),
         }

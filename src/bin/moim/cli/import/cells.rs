@@ -1,0 +1,40 @@
+//! What spreadsheets and database tools do to the values in CSV. Each function takes the JSON of a cell.
+
+use super::field_map::Field;
+
+/// True for a cell such as `"1.2E+18"`, as which a spreadsheet saves a long number.
+pub fn is_rounded(json: &str) -> bool {
+    let has_exponent = json.contains("E+") || json.contains("e+");
+    has_exponent && content(json).replace(',', ".").parse::<f64>().is_ok()
+}
+
+/// The id in a cell, as JSON of the same source has it. mongoexport writes `ObjectId(…)`, and pandas writes `7.0`.
+pub fn plain_id(json: &str) -> Option<&str> {
+    object_id(json).or_else(|| whole_number_with_point(json))
+}
+
+pub fn object_id(json: &str) -> Option<&str> {
+    let id = content(json).strip_prefix("ObjectId(")?.strip_suffix(')')?;
+    id.bytes().all(|byte| byte.is_ascii_hexdigit()).then_some(id)
+}
+
+/// A warning for a cell that may not mean what it says.
+pub fn doubt(field: Field, json: &str) -> Option<&'static str> {
+    match (field, json) {
+        (Field::User, "null") => Some("the user is empty, so the message counts as one of the server"),
+        (_, r#""NULL""#) => Some("NULL counts as a word; if it means no value, export an empty cell"),
+        (Field::Text, r##""#NAME?""##) => Some("the text is #NAME?, so a spreadsheet has taken it for a formula"),
+        (Field::User | Field::Room, _) if whole_number_with_point(json).is_some() => {
+            Some("a name such as 7.0 is not the name 7; if it is an id, export the column as text")
+        }
+        _ => None,
+    }
+}
+
+fn whole_number_with_point(json: &str) -> Option<&str> {
+    content(json).strip_suffix(".0").filter(|digits| digits.parse::<u64>().is_ok())
+}
+
+fn content(json: &str) -> &str {
+    json.trim_matches('"').trim()
+}
