@@ -64,6 +64,24 @@ const summaryOf = ({ id, user, at, text }) => (jsonBytes(text) > SUMMARY_BYTES_M
 /** @type {(room: string) => RoomDetails} */
 const emptyRoom = (room) => ({ room, last: null, read: null, unread: 0 });
 
+/**
+ * Sorts rooms as the server does: by the time of the last message, which is old if it was imported. Rooms without messages are
+ * merged in by their join.
+ * @type {(rooms: RoomDetails[], joinTimes: Map<string, number>) => RoomDetails[]}
+ */
+function sortRooms(rooms, joinTimes) {
+  const empty = rooms.filter(({ last }) => !last).sort((a, b) => compareIds(b.joined ?? "", a.joined ?? ""));
+  const messages = rooms.flatMap((entry) => (entry.last ? { entry, id: entry.last.id, at: entry.last.at } : []));
+  const merged = [];
+  let next = 0;
+  for (const { entry, id, at } of messages.sort((a, b) => b.at - a.at || compareIds(b.id, a.id))) {
+    const isNewer = (/** @type {RoomDetails} */ { room, joined = "" }) => joined > id || (joinTimes.get(room) ?? 0) > at;
+    while (next < empty.length && isNewer(empty[next])) merged.push(empty[next++]);
+    merged.push(entry);
+  }
+  return [...merged, ...empty.slice(next)];
+}
+
 /** Returns `before` if `next` has the same members, so that React does not render again. @type {<T extends object>(before: T, next: T) => T} */
 function reuse(before, next) {
   const [old, now] = [Object.values(before), Object.values(next)];
@@ -211,6 +229,7 @@ export function createStore(socket, { pageSize = 50 } = {}) {
   /** @type {Map<string, Timer>} */ const summaryTimers = new Map();
   /** @type {Set<() => void>} */ const listeners = new Set();
   /** @type {(() => void)[]} */ const settledWaiters = [];
+  /** Time of the join of each room; 0 if the server does not have it. @type {Map<string, number>} */ const joinTimes = new Map();
   /** Cursor of the whole list, while it is being requested. @type {{ before?: Id } | null} */ let listCursor = {};
   /** @type {string | null} */ let user = null;
   /** @type {Ability[]} */ let can = [];
@@ -235,7 +254,7 @@ export function createStore(socket, { pageSize = 50 } = {}) {
   function setRoom(room, entry) {
     const [before, affected] = [rooms.get(room), historiesOf(room)];
     if (entry) rooms.set(room, reuseEqual(before, entry));
-    else rooms.delete(room);
+    else for (const map of [rooms, joinTimes]) map.delete(room);
     if (!before !== !entry || before?.with !== entry?.with) {
       for (const history of [...affected, ...historiesOf(room)]) {
         // A new conversation keeps its empty history, to which the first message is added.
@@ -303,6 +322,7 @@ export function createStore(socket, { pageSize = 50 } = {}) {
         refuseOutbox("the socket has connected as another user");
         for (const history of histories.values()) history.clear();
         rooms.clear();
+        joinTimes.clear();
         marks.clear();
         loaded = false;
       }
@@ -421,6 +441,7 @@ export function createStore(socket, { pageSize = 50 } = {}) {
           setRoom(room, found.get(room));
           staleRooms.delete(room);
         }
+        for (const [nth, { room }] of entries.entries()) joinTimes.set(room, ack.joinTimes?.[nth] ?? 0);
         if (user === null) [user, can] = [ack.user ?? null, ack.can ?? []];
         if (!names) listCursor = ack.next ? { before: ack.next } : null;
         [loaded, errors.list] = [loaded || !listCursor, null];
@@ -643,8 +664,7 @@ export function createStore(socket, { pageSize = 50 } = {}) {
     areSnapshotsStale = false;
     const queued = outbox.filter(({ isPreview }) => !isPreview).map((entry) => entry.request);
     for (const history of histories.values()) history.snapshot = historySnapshot(history, queued);
-    const list = [...rooms.values()].map(withQueuedMark);
-    list.sort((a, b) => compareIds(b.last?.id ?? b.joined ?? "", a.last?.id ?? a.joined ?? ""));
+    const list = sortRooms([...rooms.values()].map(withQueuedMark), joinTimes);
     const error = errors.socket ?? errors.list ?? outbox.find((entry) => entry.error)?.error ?? errors.query;
     snapshot = reuse(snapshot, { user, can, connected, loaded, rooms: reuse(snapshot.rooms, list), outbox: reuse(snapshot.outbox, queued), error });
   }

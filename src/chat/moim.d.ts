@@ -143,7 +143,7 @@ export interface Requests<Text = string, Fields = unknown> {
   history: [Name | HistoryRequest, HistoryPage<Text, Fields>];
   rooms: [
     { details: true; limit?: number; before?: Id; names?: Name[]; session?: boolean },
-    { rooms: RoomDetails<Text>[]; next?: Id; user?: string; can?: Ability[] },
+    { rooms: RoomDetails<Text>[]; next?: Id; user?: string; can?: Ability[]; joinTimes?: (Time | null)[] },
   ];
   users: [Name | { room: Name; limit?: number; after?: Name; names?: Name[]; nodes?: boolean }, { users: Member[]; next?: string }];
   block: [{ user: Name; remove?: boolean }, { user: string }];

@@ -124,8 +124,10 @@ function drawRooms() {
 }
 
 function drawRoomsNow() {
-  const place = (room) => (room.isDraft ? "~" : (room.entry?.last?.id ?? ""));
-  const sorted = [...rooms.values()].sort((a, b) => Number(place(b) > place(a)) - Number(place(b) < place(a)) || a.name.localeCompare(b.name));
+  const listed = store.getSnapshot().rooms.filter(({ last }) => last);
+  const ranks = new Map(listed.map(({ room }, nth) => [room, nth]));
+  const rank = (room) => (room.isDraft ? -1 : (ranks.get(room.entry?.room) ?? ranks.size));
+  const sorted = [...rooms.values()].sort((a, b) => rank(a) - rank(b) || a.name.localeCompare(b.name));
   sync($("rooms"), sorted.map((room) => (room.item ??= roomItem(room))));
   for (const { item, title, entry } of sorted) {
     const { unread, last } = entry ?? {};

@@ -2,6 +2,7 @@
 
 mod history;
 mod receipts;
+mod room_order;
 mod rooms;
 mod users;
 

@@ -145,6 +145,13 @@ impl<'a> EventPayload<'a> {
         id.map(Some).map_err(|()| self.bad_request(format_args!("{name} is no message's id, such as \"000000000mk\"")))
     }
 
+    /// Reads the member `name` as the cursor of a page.
+    pub(crate) fn cursor<T: std::str::FromStr>(&self, name: &str) -> Result<Option<T>, ChatRefusal> {
+        let Some(json) = self.non_null_field(name) else { return Ok(None) };
+        let cursor = self.parse_text(name, json)?.parse();
+        cursor.map(Some).map_err(|_| self.bad_request(format_args!("{name} is not the \"next\" of a page")))
+    }
+
     /// The member `token`, a string.
     pub fn token(&self) -> Result<String, ChatRefusal> {
         let json = self.non_null_field("token").ok_or_else(|| self.bad_request("token is missing"))?;

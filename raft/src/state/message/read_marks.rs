@@ -159,7 +159,13 @@ impl State {
 
     /// Position of the room's newest message.
     pub fn newest_message(&self, ns: &Namespace, room: &Room) -> Option<Position> {
-        self.entry_heads_newest_first(ns, room).find(EntryHead::is_message).map(|head| head.position)
+        self.newest_message_head(ns, room).map(|head| head.position)
+    }
+
+    /// Position, time and author of the room's newest message.
+    #[doc(hidden)]
+    pub fn newest_message_head(&self, ns: &Namespace, room: &Room) -> Option<EntryHead> {
+        self.entry_heads_newest_first(ns, room).find(EntryHead::is_message)
     }
 
     /// The room's history, newest first. Texts are not decoded.

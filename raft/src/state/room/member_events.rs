@@ -115,6 +115,12 @@ impl State {
         self.put_row(counts_key, &events);
     }
 
+    /// Time of the join or leave at a position, if the room has that event.
+    #[doc(hidden)]
+    pub fn member_event_time(&self, ns: &Namespace, room: &Room, position: Position) -> Option<Stamp> {
+        self.get_row(&keys::room_entry_key(Table::MemberEvents, ns, room, position)).map(|event: RoomEntry| event.at)
+    }
+
     /// The record of a room's member events, or `None` while they are still in its history.
     pub(in crate::state) fn member_event_counts(&self, ns: &Namespace, room: &Room) -> Option<MemberEventCounts> {
         self.get_row(&keys::member_event_counts_key(ns, room))

@@ -1,17 +1,21 @@
 //! Builds the acks of `rooms`: the names alone, or each room with its last message and its unread count.
 
-use std::{cmp::Reverse, time::Instant};
+use std::time::Instant;
 
 use moim_raft::{
     access::Action,
-    command::{Position, Room, User},
+    command::{Position, Room, Stamp, User},
     state::State,
 };
 use serde::Serialize;
 use serde_json::{json, value::RawValue};
 use tokio::task::yield_now;
 
-use super::{Query, QueryResult, users::UserView};
+use super::{
+    Query, QueryResult,
+    room_order::{Activity, RoomCursor, page_of_rooms},
+    users::UserView,
+};
 use crate::chat::{
     request::EventWorker,
     wire::{
@@ -20,7 +24,7 @@ use crate::chat::{
     },
 };
 
-/// Batch sizes: the number of rooms for which one read of the state gets the sort position, or the details. Apply is
+/// Batch sizes: the number of rooms for which one read of the state gets the sort key, or the details. Apply is
 /// blocked during a read, and each count of unread messages may read 100 rows.
 const ROOM_SORT_BATCH: usize = 250;
 const ROOM_DETAILS_BATCH: usize = 5;
@@ -57,12 +61,18 @@ struct SessionFacts {
     user: User,
     #[serde(skip_serializing_if = "Option::is_none")]
     can: Option<Vec<&'static str>>,
+    /// [`RoomJoin::at`] of each room of the page, with which a client can keep the list's order.
+    #[serde(rename = "joinTimes")]
+    join_times: Vec<Option<Stamp>>,
 }
 
 /// The join by which a session has a room.
 #[derive(Serialize)]
 struct RoomJoin {
     joined: Option<String>,
+    /// Time of the join, if the room has stored it.
+    #[serde(skip)]
+    at: Option<Stamp>,
     /// `session` if the user is no member, so that no message counts as unread.
     #[serde(skip_serializing_if = "Option::is_none")]
     only: Option<&'static str>,
@@ -103,7 +113,7 @@ impl Query<'_> {
     /// Lists the rooms, the one with the newest message first. A room without messages is sorted by the time of the
     /// join.
     async fn room_details(&mut self, is_named: impl Fn(&Room) -> bool) -> QueryResult {
-        let (before, limit) = (self.payload.message_id("before")?, self.payload.page_size_or(PAGE_SIZE_MAX)?);
+        let (before, limit) = (self.payload.cursor("before")?, self.payload.page_size_or(PAGE_SIZE_MAX)?);
         let worker @ EventWorker { chat, seat, .. } = self.worker;
         chat.marks.flush_user(&chat.store, &seat.ns, &seat.user).await;
         self.pause_seat().await;
@@ -111,20 +121,18 @@ impl Query<'_> {
         let listed = rooms.len();
         rooms.retain(is_named);
         worker.budget.charge_read((listed - rooms.len()) as u64 * LISTED_ROOM_BYTES, Instant::now());
-        let sort_key = |state: &State, room: &Room| Some((worker.room_sort_position(state, room)?, room.clone()));
-        let mut sorted = self.read_in_batches(&rooms, ROOM_SORT_BATCH, sort_key).await;
-        sorted.retain(|(position, _)| before.is_none_or(|before| *position < before));
-        sorted.sort_unstable_by_key(|(position, _)| Reverse(*position));
-        let next = (sorted.len() > limit).then(|| sorted[limit - 1].0.to_string());
-        sorted.truncate(limit);
+        let sort_key = |state: &State, room: &Room| Some((worker.room_activity(state, room)?, room.clone()));
+        let unsorted = self.read_in_batches(&rooms, ROOM_SORT_BATCH, sort_key).await;
+        let (page, next) = page_of_rooms(unsorted, before.unwrap_or(RoomCursor::START), limit);
         let with_session = self.payload.is_field_true("session");
-        let session = with_session.then(|| SessionFacts { user: seat.user.clone(), can: chat.ability_names() });
-        let rooms = self
-            .read_in_batches(&sorted, ROOM_DETAILS_BATCH, |state, (_, room)| {
-                worker.describe_room(state, room, with_session)
-            })
-            .await;
-        Ok(server_events::ok_ack(&RoomsPage { rooms, next, session }))
+        let describe = |state: &State, room: &Room| worker.describe_room(state, room, with_session);
+        let rooms = self.read_in_batches(&page, ROOM_DETAILS_BATCH, describe).await;
+        let session = with_session.then(|| SessionFacts {
+            user: seat.user.clone(),
+            can: chat.ability_names(),
+            join_times: rooms.iter().map(|room| room.join.as_ref()?.at).collect(),
+        });
+        Ok(server_events::ok_ack(&RoomsPage { rooms, next: next.map(|next| next.to_string()), session }))
     }
 
     async fn read_in_batches<T, U>(
@@ -145,10 +153,13 @@ impl Query<'_> {
 }
 
 impl EventWorker {
-    /// Position by which a room is sorted. `None` for a conversation that only this session has joined: it is not in the list.
-    fn room_sort_position(&self, state: &State, room: &Room) -> Option<Position> {
-        let joined = self.join_position(state, room)?;
-        Some(state.newest_message(&self.seat.ns, room).unwrap_or(joined))
+    /// The event by which a room is sorted. `None` for a conversation that only this session has joined: it is not in the list.
+    fn room_activity(&self, state: &State, room: &Room) -> Option<Activity> {
+        let (ns, joined) = (&self.seat.ns, self.join_position(state, room)?);
+        Some(match state.newest_message_head(ns, room) {
+            Some(last) => Activity::Message { at: last.at, position: last.position },
+            None => Activity::Join { position: joined, at: state.member_event_time(ns, room, joined) },
+        })
     }
 
     fn join_position(&self, state: &State, room: &Room) -> Option<Position> {
@@ -176,9 +187,13 @@ impl EventWorker {
             read: state.read_mark(ns, user, room).map(|id| id.to_string()),
             unread: state.unread_count(ns, user, room),
             data: server_events::room_data_json(state, ns, room),
-            join: with_join.then(|| RoomJoin {
-                joined: self.join_position(state, room).as_ref().map(Position::to_string),
-                only: (!state.is_member(ns, user, room)).then_some("session"),
+            join: with_join.then(|| {
+                let joined = self.join_position(state, room);
+                RoomJoin {
+                    joined: joined.as_ref().map(Position::to_string),
+                    at: joined.and_then(|joined| state.member_event_time(ns, room, joined)),
+                    only: (!state.is_member(ns, user, room)).then_some("session"),
+                }
             }),
         })
     }

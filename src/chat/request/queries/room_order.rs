@@ -1,0 +1,175 @@
+//! The order of a client's list of rooms, and its pages. `sortRooms` in `moim-store.mjs` has the same order.
+//!
+//! The list merges two sorted lists. Rooms with messages are sorted by the time of the last one, because an imported message
+//! has a new position and an old time. Rooms without messages are sorted by the position of the join, whose time is not
+//! always stored.
+
+use std::{fmt, str::FromStr};
+
+use moim_raft::command::{Position, Stamp};
+
+/// The event by which a room is sorted. The derived order is valid among events of the same kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Activity {
+    Message { at: Stamp, position: Position },
+    Join { position: Position, at: Option<Stamp> },
+}
+
+impl Activity {
+    fn position(self) -> Position {
+        let (Self::Message { position, .. } | Self::Join { position, .. }) = self;
+        position
+    }
+
+    fn time(self) -> Option<Stamp> {
+        match self {
+            Self::Message { at, .. } => Some(at),
+            Self::Join { at, .. } => at,
+        }
+    }
+}
+
+/// Exclusive upper bounds of the rooms that are not listed yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RoomCursor {
+    /// Bound for all rooms. Where it suffices, the cursor is written as a position, which nodes of every version read.
+    position: Position,
+    message: (Stamp, Position),
+    join: Position,
+}
+
+impl RoomCursor {
+    pub const START: Self = Self::before(Position(u64::MAX));
+
+    const fn before(position: Position) -> Self {
+        Self { position, message: (Stamp::MAX, position), join: position }
+    }
+
+    fn is_position(self) -> bool {
+        self == Self::before(self.position)
+    }
+
+    fn includes(self, activity: Activity) -> bool {
+        activity.position() < self.position
+            && match activity {
+                Activity::Message { at, position } => (at, position) < self.message,
+                Activity::Join { position, .. } => position < self.join,
+            }
+    }
+
+    /// The cursor after a page. `None` if no rooms remain.
+    fn advance<T>(self, page: &[(Activity, T)], remaining: &[(Activity, T)]) -> Option<Self> {
+        let highest_remaining = remaining.iter().map(|(activity, _)| activity.position()).max()?;
+        let lowest_listed = page.iter().map(|(activity, _)| activity.position()).min()?;
+        if self.is_position() && highest_remaining < lowest_listed {
+            return Some(Self::before(lowest_listed));
+        }
+        let mut next = Self { position: Position(highest_remaining.0 + 1), ..self };
+        for (activity, _) in page {
+            match *activity {
+                Activity::Message { at, position } => next.message = (at, position),
+                Activity::Join { position, .. } => next.join = position,
+            }
+        }
+        Some(next)
+    }
+}
+
+impl fmt::Display for RoomCursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { position, message: (at, message), join } = self;
+        match self.is_position() {
+            true => position.fmt(f),
+            false => write!(f, "{position}.{at:x}.{:x}.{:x}", message.0, join.0),
+        }
+    }
+}
+
+impl FromStr for RoomCursor {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        let number = |hex| u64::from_str_radix(hex, 16).map_err(|_| ());
+        match text.splitn(4, '.').collect::<Vec<_>>()[..] {
+            [position] => position.parse().map(Self::before),
+            [position, at, message, join] => Ok(Self {
+                position: position.parse()?,
+                message: (number(at)?, Position(number(message)?)),
+                join: Position(number(join)?),
+            }),
+            _ => Err(()),
+        }
+    }
+}
+
+/// Up to `limit` rooms from a cursor on, newest first, and the cursor of the next page.
+pub fn page_of_rooms<T>(
+    mut rooms: Vec<(Activity, T)>,
+    cursor: RoomCursor,
+    limit: usize,
+) -> (Vec<T>, Option<RoomCursor>) {
+    rooms.retain(|(activity, _)| cursor.includes(*activity));
+    let mut page = newest_first(rooms);
+    let remaining = page.split_off(limit.min(page.len()));
+    let next = cursor.advance(&page, &remaining);
+    (page.into_iter().map(|(_, room)| room).collect(), next)
+}
+
+fn newest_first<T>(mut rooms: Vec<(Activity, T)>) -> Vec<(Activity, T)> {
+    rooms.sort_unstable_by_key(|(activity, _)| *activity);
+    let mut joins =
+        rooms.split_off(rooms.partition_point(|(activity, _)| matches!(activity, Activity::Message { .. })));
+    let mut merged = Vec::with_capacity(rooms.len() + joins.len());
+    for (message, room) in rooms.into_iter().rev() {
+        while let Some(newer) =
+            joins.pop_if(|(join, _)| join.position() > message.position() || join.time() > message.time())
+        {
+            merged.push(newer);
+        }
+        merged.push((message, room));
+    }
+    merged.extend(joins.into_iter().rev());
+    merged
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn message(position: u64, at: Stamp) -> (Activity, u64) {
+        (Activity::Message { at, position: Position(position) }, position)
+    }
+
+    fn join(position: u64, at: Option<Stamp>) -> (Activity, u64) {
+        (Activity::Join { position: Position(position), at }, position)
+    }
+
+    #[test]
+    fn pages_of_any_size_list_each_room_once_by_time() {
+        let live = [message(1, 50), join(2, Some(60)), message(3, 70), join(9, None), message(10, 90)];
+        let imported = [message(4, 20), message(5, 65), message(6, 20), message(7, 10), message(8, 55)];
+        for limit in 1..=11 {
+            let (mut listed, mut cursor) = (Vec::new(), Some(RoomCursor::START));
+            while let Some(before) = cursor {
+                let (page, next) = page_of_rooms([live, imported].concat(), before, limit);
+                listed.extend(page);
+                cursor = next.map(|next| next.to_string().parse().unwrap());
+            }
+            assert_eq!(listed, [10, 9, 3, 5, 2, 8, 1, 6, 4, 7], "pages of {limit}");
+        }
+    }
+
+    #[test]
+    fn without_imports_the_cursor_is_a_position() {
+        let rooms = vec![message(1, 50), join(3, None), message(5, 50), join(7, Some(50))];
+        let (page, next) = page_of_rooms(rooms, RoomCursor::START, 3);
+        assert_eq!((page, next.unwrap().to_string()), (vec![7, 5, 3], Position(3).to_string()));
+    }
+
+    #[test]
+    fn listed_room_that_gets_a_message_is_not_listed_again() {
+        let (page, next) = page_of_rooms(vec![join(1, Some(50)), message(2, 10)], RoomCursor::START, 1);
+        assert_eq!(page, [1]);
+        assert_eq!(page_of_rooms(vec![message(3, 60), message(2, 10)], next.unwrap(), 9), (vec![2], None));
+    }
+}
