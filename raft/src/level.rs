@@ -199,6 +199,9 @@ features! {
     OPERATOR_EVENTS = 17;
     /// The state has the numbers of all rooms and users.
     TOTALS = 17;
+
+    /// An imported message is identified by the id that it has in its source.
+    IMPORT_IDS = 18;
 }
 
 /// A range of levels, both ends included.

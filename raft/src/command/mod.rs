@@ -9,6 +9,7 @@ mod disk_use;
 mod effect;
 mod identifiers;
 mod import;
+mod import_ids;
 mod limits;
 mod message_change;
 mod reply;
@@ -21,6 +22,8 @@ mod worker;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::cluster_event::NODE_EVENT_TYPES;
+#[doc(hidden)]
+pub use self::import_ids::{ImportId, ImportIdBackfill, RoomImportWithIds, SourceId, content_digest};
 pub use self::{
     cluster_event::{CHAT_EVENT_TYPES, ClusterEvent, ClusterEventKind, cluster_event_types},
     effect::{AttachedSession, Effect, UnseatReason},
@@ -269,6 +272,10 @@ pub enum Command {
     SkipWebhookEvent(EventId),
     /// Replaces the text and the fields of any message, for an operator.
     PostEdit { ns: Namespace, room: Room, edit: Box<MessageEdit> },
+    /// The same as [`Command::Import`], for messages that may have an id in their source.
+    ImportWithIds(Vec<RoomImportWithIds>),
+    /// Records the ids of messages that [`Command::Import`] has added. It is idempotent.
+    BackfillImportIds(Box<ImportIdBackfill>),
 }
 
 /// Priority of a command in its node's queue. Commands keep their order only within a lane.
@@ -379,6 +386,8 @@ impl Command {
             Self::Post { text, fields, .. } => normal(POSTED_MESSAGES, text.len() + fields.len()),
             Self::PostEdit { edit, .. } => normal(POSTED_EDITS, edit.text.len() + edit.fields.len()),
             Self::Import(rooms) => normal(IMPORTS, sum_item_bytes(rooms, RoomImport::bytes)),
+            Self::ImportWithIds(rooms) => normal(IMPORT_IDS, sum_item_bytes(rooms, |room| room.import.bytes())),
+            Self::BackfillImportIds(backfill) => normal(IMPORT_IDS, size_of_val(backfill.ids.as_slice())),
             Self::Disconnect { .. } | Self::Unban { .. } => priority(BANS, 0),
             Self::Ban { reason, .. } => priority(BANS, reason.len()),
             Self::Grant { .. } | Self::Revoke { .. } => priority(GRANTS, 0),

@@ -40,6 +40,11 @@ pub enum Reply {
     /// Number of reactions that were removed.
     ReactionsRemoved(u64),
     Imported(ImportOutcome),
+    /// `changed` has the index in the command of each message that was skipped because of its id, although its content is new.
+    ImportedWithIds {
+        outcome: ImportOutcome,
+        changed: Vec<usize>,
+    },
 }
 
 /// Reason why a command did nothing. It is the same on every node.

@@ -1,11 +1,14 @@
-//! Samples of the commands and values of level 10 that concern the history of rooms.
+//! Samples of the commands and values from level 10 on that concern the history of rooms.
 
 use super::{
     check_golden_body, check_golden_variants,
     storage_samples::{sample_namespace, sample_room, sample_user},
 };
 use crate::{
-    command::{Command, ExplicitLimits, ImportedMessage, Limit::*, Limits, Position, RoomImport},
+    command::{
+        Command, ExplicitLimits, ImportId, ImportIdBackfill, ImportedMessage, Limit::*, Limits, Position, RoomImport,
+        RoomImportWithIds, SourceId,
+    },
     state::ImportRecord,
 };
 
@@ -26,10 +29,22 @@ fn declared_limits_match_golden_files() {
     check_golden_body("state_declared_limits", vec![(3_u64, ExplicitLimits::from([(HistorySize, 5000)]))]);
 }
 
-pub fn sample_import_command() -> Command {
+fn sample_room_import() -> RoomImport {
     let (text, fields) = (r#""hello""#.to_owned(), r#""type":"note""#.to_owned());
     let messages = vec![ImportedMessage { at: SAMPLE_TIME, digest: 7, user: sample_user(), text, fields }];
-    Command::Import(vec![RoomImport { ns: sample_namespace(), room: sample_room(), total: 2, messages }])
+    RoomImport { ns: sample_namespace(), room: sample_room(), total: 2, messages }
+}
+
+pub fn sample_import_command() -> Command {
+    Command::Import(vec![sample_room_import()])
+}
+
+pub fn sample_import_id_commands() -> [Command; 2] {
+    let id = SourceId::new("4711");
+    let import = RoomImportWithIds { import: sample_room_import(), ids: vec![Some(ImportId::Given { id, repeat: 1 })] };
+    let ids = vec![(Position(811), ImportId::InFields(id)), (Position(812), ImportId::Candidate(id))];
+    let backfill = ImportIdBackfill { ns: sample_namespace(), room: sample_room(), ids, is_last: true };
+    [Command::ImportWithIds(vec![import]), Command::BackfillImportIds(Box::new(backfill))]
 }
 
 #[test]

@@ -149,6 +149,7 @@ fn sample_commands() -> Vec<Command> {
     .chain(super::backend_samples::sample_backend_commands())
     .chain([super::worker_samples::sample_worker_command(), super::backend_samples::sample_skip_command()])
     .chain([super::backend_samples::sample_edit_command()])
+    .chain(super::history_samples::sample_import_id_commands())
     .collect()
 }
 

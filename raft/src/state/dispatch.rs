@@ -49,6 +49,11 @@ impl State {
                 effects,
             ),
             Command::Import(rooms) => Ok(Reply::Imported(self.import_messages(rooms))),
+            Command::ImportWithIds(rooms) => Ok(self.import_messages_with_ids(rooms)),
+            Command::BackfillImportIds(backfill) => {
+                self.backfill_import_ids(backfill);
+                Ok(Reply::Done)
+            }
             Command::DeleteEntries { ns, room, entries } => self.delete_room_entries(ns, room, entries, effects),
             Command::DeleteRoom { ns, room } => self.delete_room(ns, room, effects),
             Command::DeleteUser { user } => self.delete_user(user, effects),

@@ -10,6 +10,7 @@ mod cost;
 mod direct_messages;
 mod idempotent_publish;
 mod import;
+mod import_ids;
 mod lowered_limits;
 mod message_changes;
 mod random_histories;

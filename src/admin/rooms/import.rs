@@ -6,15 +6,20 @@ use axum::extract::State;
 use http::StatusCode;
 use moim_raft::{
     command::{
-        Command, ImportOutcome, ImportRefusal, ImportedMessage, Limit, Limits, Namespace, Reply, RoomImport, User,
+        Command, ImportId, ImportOutcome, ImportRefusal, ImportedMessage, Limit, Limits, Namespace, Reply, RoomImport,
+        RoomImportWithIds, SourceId, User, content_digest,
     },
+    level,
     propose::TEXT_BYTES_MAX,
 };
-use sha2::{Digest, Sha256};
 use tokio::time::{sleep, timeout};
 
-use super::import_types::{
-    IMPORT_MESSAGES_MAX, ImportCounts, ImportMessage, ImportRequest, ImportRoom, check_imported_room,
+use super::{
+    import_backfill::{backfill_ids, has_given_ids, id_in_fields},
+    import_types::{
+        IMPORT_MESSAGES_MAX, ImportCounts, ImportMessage, ImportRequest, ImportRoom, check_imported_room,
+        parse_source_id,
+    },
 };
 use crate::{
     admin::common::{
@@ -41,29 +46,46 @@ impl BodyWithExample for ImportRequest {
 
 pub async fn import_messages(
     State(node): State<Arc<Node>>,
-    JsonBody(ImportRequest { mut rooms }): JsonBody<ImportRequest>,
+    JsonBody(ImportRequest { mut rooms, resume }): JsonBody<ImportRequest>,
 ) -> Result<MutationResponse<ImportCounts>, AdminFailure> {
     rooms.retain(|room| !room.messages.is_empty());
     let messages = || rooms.iter().flat_map(|room| (0..room.messages.len()).map(move |index| (room, index)));
     if messages().count() > IMPORT_MESSAGES_MAX {
         return Err(too_large());
     }
-    let command = Command::Import(rooms.iter().map(|room| checked_room(&node, room)).collect::<Result<_, _>>()?);
+    let checked: Vec<_> = rooms.iter().map(|room| checked_room(&node, room)).collect::<Result<_, _>>()?;
+    if let resume @ Some(_) = backfill_ids(&node, &checked, resume).await? {
+        return Ok(MutationResponse::new(ImportCounts { resume, ..ImportCounts::default() }));
+    }
+    // A cluster with older nodes refuses ids, so that they are never ignored.
+    let command = match node.store.cluster_supports(level::IMPORT_IDS) || checked.iter().any(has_given_ids) {
+        true => Command::ImportWithIds(checked),
+        false => Command::Import(checked.into_iter().map(|room| room.import).collect()),
+    };
     if command.size() > TEXT_BYTES_MAX {
         return Err(too_large());
     }
     _ = timeout(RAISED_LIMITS_TIMEOUT, wait_for_raised_limits(&node)).await;
-    _ = timeout(BACKPRESSURE_TIMEOUT, node.store.wait_for_bulk_write_capacity()).await;
-    let reply = propose_and_await_play(&node, command).await?.reply;
-    let Reply::Imported(ImportOutcome { imported, skipped, out_of_order, refusal }) = reply else {
-        return Err(AdminFailure::service_unavailable(format!("the log gave an unexpected reply: {reply:?}")));
+    let (outcome, changed) = match propose_bulk_write(&node, command).await? {
+        Reply::Imported(outcome) => (outcome, Vec::new()),
+        Reply::ImportedWithIds { outcome, changed } => (outcome, changed),
+        reply => return Err(AdminFailure::service_unavailable(format!("the log gave an unexpected reply: {reply:?}"))),
     };
+    let ImportOutcome { imported, skipped, out_of_order, refusal } = outcome;
     if let Some((refusal, (room, index))) = refusal.zip(messages().nth((imported + skipped) as usize)) {
         let why = node.store.read(|state| describe_refusal(refusal, room, state.limits()));
         return Err(with_location(change_refused_error(why), room, index));
     }
-    let counts = ImportCounts { imported, skipped, out_of_order };
+    let changed = messages().enumerate().filter(|(nth, _)| changed.binary_search(nth).is_ok());
+    let changed = changed.filter_map(|(_, (room, index))| given_id(&room.messages[index])).collect();
+    let counts = ImportCounts { imported, skipped, out_of_order, changed, resume: None };
     Ok(MutationResponse::new(counts).with_audit_detail(format!("messages: {imported}")))
+}
+
+/// Proposes a command of an import, with backpressure from the disk.
+pub(super) async fn propose_bulk_write(node: &Node, command: Command) -> Result<Reply, AdminFailure> {
+    _ = timeout(BACKPRESSURE_TIMEOUT, node.store.wait_for_bulk_write_capacity()).await;
+    Ok(propose_and_await_play(node, command).await?.reply)
 }
 
 /// Waits until the cluster's limits are at least this voter's, because operators raise them just before an import.
@@ -76,7 +98,7 @@ async fn wait_for_raised_limits(Node { config, explicit_defaults, store, .. }: &
     }
 }
 
-fn checked_room(node: &Node, import: &ImportRoom) -> Result<RoomImport, AdminFailure> {
+fn checked_room(node: &Node, import: &ImportRoom) -> Result<RoomImportWithIds, AdminFailure> {
     let names = || {
         let ns = import.ns.as_deref().unwrap_or("/");
         let ns = Namespace::new(ns).ok_or_else(|| AdminFailure::bad_request(invalid_name_message("ns", ns)))?;
@@ -88,23 +110,25 @@ fn checked_room(node: &Node, import: &ImportRoom) -> Result<RoomImport, AdminFai
     let (room, ns) = names().map_err(|failure| with_location(failure, import, 0))?;
     let check =
         |(index, message)| checked_message(node, &ns, message).map_err(|failure| with_location(failure, import, index));
-    let messages = import.messages.iter().enumerate().map(check).collect::<Result<_, _>>()?;
-    Ok(RoomImport { ns, room, total: import.total.unwrap_or_default(), messages })
+    let messages: Vec<_> = import.messages.iter().enumerate().map(check).collect::<Result<_, _>>()?;
+    let id_of = |(sent, checked): (&ImportMessage, &ImportedMessage)| match given_id(sent) {
+        Some(id) => Some(ImportId::Given { id: SourceId::new(&id), repeat: sent.repeat }),
+        None => id_in_fields(&checked.fields),
+    };
+    let ids = import.messages.iter().zip(&messages).map(id_of).collect();
+    Ok(RoomImportWithIds { import: RoomImport { ns, room, total: import.total.unwrap_or_default(), messages }, ids })
 }
 
 fn checked_message(node: &Node, ns: &Namespace, message: &ImportMessage) -> Result<ImportedMessage, AdminFailure> {
     let user = message.user.as_ref().map_or(Ok(User::SERVER), |name| parse_canonical_user_in(node, ns, name))?;
     let fields = message.fields.as_ref().map(|fields| fields.get());
     let content = checked_content(minify_json(message.text.get()), fields, node.config.limits.text)?;
-    let digest = message_digest(&user, &content.text, message.repeat);
+    let digest = content_digest(&user, &content.text, message.repeat);
     Ok(ImportedMessage { at: message.at, digest, user, text: content.text, fields: content.fields })
 }
 
-/// Identifies a message among those of its room and time. Fields do not count, because a later export may have others,
-/// such as a number of replies. Digests are stored, so this function must not change.
-fn message_digest(user: &User, text: &str, repeat: u64) -> u64 {
-    let hash = Sha256::digest(format!("{repeat}\0{user}\0{text}"));
-    hash[..8].iter().fold(0, |digest, byte| digest << 8 | u64::from(*byte))
+fn given_id(message: &ImportMessage) -> Option<String> {
+    parse_source_id(message.id.as_ref()?.get())
 }
 
 fn describe_refusal(refusal: ImportRefusal, ImportRoom { room, total, .. }: &ImportRoom, limits: &Limits) -> String {
@@ -138,14 +162,4 @@ fn with_location(failure: AdminFailure, room: &ImportRoom, index: usize) -> Admi
 fn too_large() -> AdminFailure {
     let why = format!("a request takes up to {IMPORT_MESSAGES_MAX} messages and 1 MiB; send them in several");
     AdminFailure::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", why)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn digest_is_the_same_in_every_version() {
-        assert_eq!(message_digest(&User::new("ada").unwrap(), "\"hello\"", 1), 0x822f0e8e0ff844c0);
-    }
 }

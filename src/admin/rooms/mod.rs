@@ -2,6 +2,7 @@
 
 pub mod direct_messages;
 pub mod import;
+mod import_backfill;
 #[doc(hidden)]
 pub mod import_types;
 pub mod message_edit;

@@ -88,6 +88,7 @@ impl AckEchoedFields {
                 | Reply::Seated { .. }
                 | Reply::ReactionsRemoved(_)
                 | Reply::Imported(_)
+                | Reply::ImportedWithIds { .. }
                 | Reply::Unfinished,
                 _,
             ) => {

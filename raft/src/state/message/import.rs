@@ -5,16 +5,19 @@
 //! - It is not *live*: it has no effect, is in no replay, and is never unread. A room records the ranges of such
 //!   positions, so that reads skip millions of them in one step.
 //! - An import deletes nothing, and adds nothing that the limits would delete. It stops at such a message.
-//! - An import is idempotent (`import_keys`).
+//! - An import is idempotent (`import_identity`).
 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    import_keys::{ImportKey, ImportKeys},
+    import_identity::{KnownMessages, Recognition},
     oldest_entry_cache::history_entry_bytes,
 };
 use crate::{
-    command::{ImportOutcome, ImportRefusal, Namespace, Position, Room, RoomEntry, RoomImport, Stamp},
+    command::{
+        ImportId, ImportOutcome, ImportRefusal, Namespace, Position, Reply, Room, RoomEntry, RoomImport,
+        RoomImportWithIds, Stamp,
+    },
     keys::{self, Table},
     state::{
         State,
@@ -38,11 +41,26 @@ pub struct ImportRecord {
 impl State {
     pub(in crate::state) fn import_messages(&mut self, rooms: &[RoomImport]) -> ImportOutcome {
         let mut outcome = ImportOutcome::default();
-        let refusal = rooms.iter().try_for_each(|import| self.import_into_room(import, &mut outcome)).err();
+        let refusal =
+            rooms.iter().try_for_each(|import| self.import_into_room(import, &[], &mut outcome, &mut Vec::new())).err();
         ImportOutcome { refusal, ..outcome }
     }
 
-    fn import_into_room(&mut self, import: &RoomImport, outcome: &mut ImportOutcome) -> Result<(), ImportRefusal> {
+    pub(in crate::state) fn import_messages_with_ids(&mut self, rooms: &[RoomImportWithIds]) -> Reply {
+        let (mut outcome, mut changed) = (ImportOutcome::default(), Vec::new());
+        let result = rooms
+            .iter()
+            .try_for_each(|room| self.import_into_room(&room.import, &room.ids, &mut outcome, &mut changed));
+        Reply::ImportedWithIds { outcome: ImportOutcome { refusal: result.err(), ..outcome }, changed }
+    }
+
+    fn import_into_room(
+        &mut self,
+        import: &RoomImport,
+        ids: &[Option<ImportId>],
+        outcome: &mut ImportOutcome,
+        changed: &mut Vec<usize>,
+    ) -> Result<(), ImportRefusal> {
         let RoomImport { ns, room, total, messages } = import;
         if Conversation::is_generated_name(room) || self.conversation(ns, room).is_some() {
             return Err(ImportRefusal::Conversation);
@@ -50,13 +68,19 @@ impl State {
         let (mut record, mut imports) = (self.room_record_or_new(ns, room), self.import_record(ns, room));
         let (start, newest) = (self.position, self.entry_heads_newest_first(ns, room).next());
         imports.latest = imports.latest.max(newest.as_ref().map_or(0, |newest| newest.at));
-        let mut known = ImportKeys::new(ns, room);
-        let result = messages.iter().try_for_each(|message| {
-            let key = ImportKey { at: message.at, digest: message.digest };
-            if known.contains(self, key) {
+        let mut known = KnownMessages::load(self, ns, room, ids.iter().flatten().copied());
+        // `Command::Import` has no items in `ids`, and leaves the ids of its messages to a backfill.
+        let has_all_ids = imports.messages == 0 && !ids.is_empty();
+        let result = messages.iter().enumerate().try_for_each(|(index, message)| {
+            let id = ids.get(index).copied().flatten();
+            let recognition = known.recognize(self, message, id);
+            let Recognition::New(key) = recognition else {
+                if matches!(recognition, Recognition::Changed) {
+                    changed.push((outcome.imported + outcome.skipped) as usize);
+                }
                 outcome.skipped += 1;
                 return Ok(());
-            }
+            };
             let (position, what) = (Position(self.position.0 + 1), message.content().into());
             let entry = RoomEntry { position, at: message.at, user: message.user.clone(), what };
             self.check_retention(&record, &entry, total.saturating_sub(imports.messages).max(1))?;
@@ -67,7 +91,7 @@ impl State {
             self.position = position;
             self.put_new_row(keys::room_entry_key(Table::History, ns, room, position), &entry);
             record.trim_counters_mut().count_appended_entry(&entry);
-            known.insert(self, key);
+            known.insert(self, key, id);
             outcome.imported += 1;
             outcome.out_of_order += u64::from(entry.at < imports.latest);
             (imports.messages, imports.latest) = (imports.messages + 1, imports.latest.max(entry.at));
@@ -78,10 +102,13 @@ impl State {
                 Some((_, upto)) if newest.is_none_or(|newest| newest.position <= *upto) => *upto = self.position,
                 _ => imports.ranges.push((start, self.position)),
             }
-            known.flush(self);
+            if has_all_ids {
+                known.mark_ids_complete(self);
+            }
             self.put_row(keys::per_room_key(Table::Imports, ns, room), &imports);
             self.put_room(ns, room, &record);
         }
+        known.flush(self);
         result
     }
 

@@ -31,6 +31,8 @@ const LAST_BOUND: ImportKey = ImportKey { at: Stamp::MAX, digest: u64::MAX };
 pub(super) struct ImportKeys<'a> {
     ns: &'a Namespace,
     room: &'a Room,
+    /// Lowest key that is known to belong to the cached page. `None` until a page is loaded.
+    lowest: Option<ImportKey>,
     bound: ImportKey,
     page: Vec<ImportKey>,
     is_dirty: bool,
@@ -38,11 +40,17 @@ pub(super) struct ImportKeys<'a> {
 
 impl<'a> ImportKeys<'a> {
     pub fn new(ns: &'a Namespace, room: &'a Room) -> Self {
-        Self { ns, room, bound: LAST_BOUND, page: Vec::new(), is_dirty: false }
+        Self { ns, room, lowest: None, bound: LAST_BOUND, page: Vec::new(), is_dirty: false }
     }
 
     pub fn contains(&mut self, state: &mut State, key: ImportKey) -> bool {
         self.seek(state, key).is_ok()
+    }
+
+    /// True if any key has this time.
+    pub fn contains_time(&mut self, state: &mut State, at: Stamp) -> bool {
+        let (Ok(index) | Err(index)) = self.seek(state, ImportKey { at, digest: 0 });
+        self.page.get(index).is_some_and(|key| key.at == at)
     }
 
     pub fn insert(&mut self, state: &mut State, key: ImportKey) {
@@ -52,6 +60,7 @@ impl<'a> ImportKeys<'a> {
         if self.page.len() == 2 * KEYS_PER_PAGE {
             let lower: Vec<ImportKey> = self.page.drain(..KEYS_PER_PAGE).collect();
             self.put_page(state, lower[KEYS_PER_PAGE - 1], &lower);
+            self.lowest = self.page.first().copied();
         }
     }
 
@@ -64,13 +73,10 @@ impl<'a> ImportKeys<'a> {
 
     /// Loads the page that a key belongs to, and searches it.
     fn seek(&mut self, state: &mut State, key: ImportKey) -> Result<usize, usize> {
-        if self.page.first().is_none_or(|first| key < *first) || key > self.bound {
+        if self.lowest.is_none_or(|lowest| key < lowest) || key > self.bound {
             self.flush(state);
-            let pages = keys::per_room_key(Table::ImportKeys, self.ns, self.room);
-            let from = keys::import_page_key(self.ns, self.room, key.at, key.digest);
-            let row = state.kv.scan_from(&pages, Bound::Included(&from)).next();
-            (self.bound, self.page) =
-                row.map_or((LAST_BOUND, Vec::new()), |(_, row)| decode_state_value_or_panic(&row));
+            (self.bound, self.page) = state.import_key_page(self.ns, self.room, key);
+            self.lowest = self.page.first().map_or(key, |first| key.min(*first)).into();
         }
         self.page.binary_search(&key)
     }
@@ -81,6 +87,18 @@ impl<'a> ImportKeys<'a> {
 }
 
 impl State {
+    pub(super) fn has_import_key(&self, ns: &Namespace, room: &Room, key: ImportKey) -> bool {
+        self.import_key_page(ns, room, key).1.contains(&key)
+    }
+
+    /// The upper bound and the keys of the page that a key belongs to.
+    fn import_key_page(&self, ns: &Namespace, room: &Room, key: ImportKey) -> (ImportKey, Vec<ImportKey>) {
+        let pages = keys::per_room_key(Table::ImportKeys, ns, room);
+        let from = keys::import_page_key(ns, room, key.at, key.digest);
+        let row = self.kv.scan_from(&pages, Bound::Included(&from)).next();
+        row.map_or((LAST_BOUND, Vec::new()), |(_, row)| decode_state_value_or_panic(&row))
+    }
+
     /// Deletes up to `limit` pages of a room. Returns their number.
     pub(super) fn delete_import_keys(&mut self, ns: &Namespace, room: &Room, limit: usize) -> usize {
         let pages = keys::per_room_key(Table::ImportKeys, ns, room);

@@ -1,8 +1,8 @@
 //! `moim import`: brings the history of another chat from a file of JSON or CSV.
 //!
 //! ```text
-//! file ─▶ decode ─▶ objects ─▶ record_parser ─▶ external_sort ─┬▶ batches ─▶ POST /v1/import
-//!           (lines, json_stream or csv)                        └▶ dry_run
+//! file ─▶ decode ─▶ objects ─▶ record_parser ─▶ shared_ids ─┬▶ batches ─▶ sender ─▶ POST /v1/import
+//!           (lines, json_stream or csv)                     └▶ dry_run
 //! ```
 //!
 //! The whole file is checked and sorted before the first request, because a room keeps its messages in the order in which
@@ -23,6 +23,8 @@ mod lines;
 mod objects;
 mod record;
 mod record_parser;
+mod sender;
+mod shared_ids;
 mod time;
 mod warnings;
 
@@ -33,15 +35,15 @@ use std::{
 };
 
 use clap::Args;
-use http::Method;
 use moim::admin::import_types::ImportCounts;
 
 use self::{
     batches::{Batcher, RoomTotals},
-    external_sort::ExternalSort,
     objects::Objects,
     record::{Location, Record},
     record_parser::{ParseOptions, RecordParser},
+    sender::BatchSender,
+    shared_ids::RecordSort,
 };
 use super::{
     CliError,
@@ -96,11 +98,15 @@ impl ImportCommand {
         admin.cluster_status().await?;
         let objects = Objects::open(input, &self.source.options.map).map_err(|error| self.source.read_error(error))?;
         let (records, totals) = self.source.read(objects)?;
+        let (records, warning) = records.into_sorted().map_err(sort_error)?;
+        if let Some(warning) = warning {
+            print_error(&format!("warning: {warning}"));
+        }
         if self.dry_run {
-            return dry_run::check(&mut admin, records.into_sorted().map_err(sort_error)?).await;
+            return dry_run::check(&mut admin, records).await;
         }
         let rooms = pluralize(totals.len() as u64, "room");
-        let ImportCounts { imported, skipped, out_of_order } = send(&mut admin, records, totals).await?;
+        let ImportCounts { imported, skipped, out_of_order, .. } = send(&mut admin, records, totals).await?;
         let imported = pluralize(imported, "message");
         print_wrapped(&format!(
             "Imported {imported} into {rooms}, and skipped {skipped} that the cluster had already.\n"
@@ -117,9 +123,9 @@ impl ImportCommand {
 
 impl ImportSource {
     /// Reads all messages, and reports each bad line.
-    fn read(&self, mut objects: Objects) -> Result<(ExternalSort<Record>, RoomTotals), CliError> {
+    fn read(&self, mut objects: Objects) -> Result<(RecordSort, RoomTotals), CliError> {
         objects.notices().iter().for_each(|notice| print_error(notice));
-        let (mut records, mut totals) = (ExternalSort::new(SORT_BUFFER_BYTES), RoomTotals::new());
+        let (mut records, mut totals) = (RecordSort::new(SORT_BUFFER_BYTES), RoomTotals::new());
         let mut parser = RecordParser::new(&self.options, objects.is_csv());
         let mut location = Location::default();
         let (mut bad, mut progress) = (0, Progress { due: Instant::now() + PROGRESS_INTERVAL });
@@ -160,26 +166,25 @@ impl ImportSource {
 
 async fn send(
     admin: &mut AdminClient,
-    records: ExternalSort<Record>,
+    records: impl Iterator<Item = io::Result<Record>>,
     totals: RoomTotals,
 ) -> Result<ImportCounts, CliError> {
     let total: u64 = totals.values().sum();
-    let mut batcher = Batcher::new(records.into_sorted().map_err(sort_error)?, totals);
+    let (mut batcher, mut sender) = (Batcher::new(records, totals), BatchSender::new(admin).await?);
     let (mut sum, mut progress) = (ImportCounts::default(), Progress { due: Instant::now() });
     while let Some(batch) = batcher.next_batch().map_err(sort_error)? {
-        let body = serde_json::to_string(&batch).map_err(CliError::failed)?;
-        let counts: ImportCounts =
-            admin.send_idempotent(Method::POST, "/v1/import", body.into()).await.map_err(|error| {
-                let code = error.print_and_get_exit_code();
-                print_error("the import is not complete; correct the cause and run this again, which makes no doubles");
-                CliError::Reported(code)
-            })?;
+        let counts = sender.send(batch).await.map_err(|error| {
+            let code = error.print_and_get_exit_code();
+            print_error("the import is not complete; correct the cause and run this again, which makes no doubles");
+            CliError::Reported(code)
+        })?;
         sum.imported += counts.imported;
         sum.skipped += counts.skipped;
         sum.out_of_order += counts.out_of_order;
         let done = sum.imported + sum.skipped;
         progress.show(|| format!("{done} of {total} messages ({}%)", done * 100 / total));
     }
+    sender.warn_of_changed_messages();
     Ok(sum)
 }
 

@@ -7,7 +7,7 @@ use moim_raft::{
     command::{Stamp, User},
     state::RoomName,
 };
-use serde_json::value::RawValue;
+use serde_json::value::{RawValue, to_raw_value};
 
 use super::record::Record;
 
@@ -52,19 +52,20 @@ impl<I: Iterator<Item = io::Result<Record>>> Batcher<I> {
                 }),
             }
         }
-        Ok((!rooms.is_empty()).then_some(ImportRequest { rooms }))
+        Ok((!rooms.is_empty()).then_some(ImportRequest { rooms, resume: None }))
     }
 
     /// Converts a record, and numbers it among its equals.
     fn number_message(
         &mut self,
-        Record { room, micros, line, user, text, fields, .. }: Record,
+        Record { room, micros, line, id, user, text, fields, .. }: Record,
     ) -> io::Result<ImportMessage> {
         let at = micros / 1000;
         if self.last.replace((room, at)) != self.last {
             self.repeats = HashMap::new();
         }
         Ok(ImportMessage {
+            id: id.as_ref().map(to_raw_value).transpose()?,
             user: user.name().map(str::to_owned),
             repeat: *self.repeats.entry((user, text.clone())).and_modify(|repeat| *repeat += 1).or_default(),
             text: RawValue::from_string(text)?,

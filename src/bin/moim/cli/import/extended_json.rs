@@ -1,12 +1,10 @@
 //! MongoDB's Extended JSON, in which an object such as `{"$oid":"…"}` gives a value its type.
 
-use moim::json::RawJsonObject;
-
-const SCALAR_TYPES: [&str; 6] = ["$oid", "$uuid", "$numberLong", "$numberInt", "$numberDouble", "$numberDecimal"];
+use moim::{admin::import_types::EXTENDED_JSON_SCALARS, json::RawJsonObject};
 
 /// JSON of the id or the number inside such an object. Other JSON is returned as it is.
 pub fn unwrap_scalar(json: &str) -> &str {
-    only_member(json, &SCALAR_TYPES).unwrap_or(json)
+    only_member(json, &EXTENDED_JSON_SCALARS).unwrap_or(json)
 }
 
 /// JSON of the value of a `$date`: RFC 3339, or milliseconds since 1970.

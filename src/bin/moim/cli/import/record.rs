@@ -42,7 +42,7 @@ impl Record {
 }
 
 /// Position of an object in its file.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Location {
     pub line: u64,
     /// Number of earlier objects in the same line. A whole array may be in one line.

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use clap::Args;
 use moim::{
-    admin::import_types::{check_imported_room, is_reserved_field},
+    admin::import_types::{check_imported_room, is_reserved_field, parse_source_id},
     json::{JSON_TOO_DEEP_MESSAGE, RawJsonObject, is_nested_too_deep, minify_json, name_from_json},
 };
 use moim_raft::{
@@ -85,7 +85,7 @@ impl<'a> RecordParser<'a> {
             index,
             id: match value(id) {
                 Some(json) if is_csv && let Some(id) = cells::plain_id(json) => Some(id.to_owned()),
-                json => json.and_then(parse_id),
+                json => json.and_then(parse_source_id),
             },
             fields: other_fields(&object, |name, json| used.contains(&Some(name)) || self.is_csv && json == "null"),
         };
@@ -176,16 +176,6 @@ fn check_record(record: &Record) -> Result<(), &'static str> {
     } else {
         Ok(())
     }
-}
-
-fn parse_id(json: &str) -> Option<String> {
-    let id = match parse_name(Field::Id, json) {
-        Ok(id) => id,
-        // A number such as `1.2e18` was rounded, so different messages may have it.
-        Err(_) if json.contains(['e', 'E']) && json.parse::<f64>().is_ok() => return None,
-        Err(_) => minify_json(json),
-    };
-    (!id.trim().is_empty()).then_some(id)
 }
 
 fn parse_name(field: Field, json: &str) -> Result<String, String> {

@@ -1,0 +1,87 @@
+//! The ids that imported messages have in their source, and the digest of their content. Both are stored, so the functions
+//! that compute them must not change.
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::{Namespace, Position, Room, RoomImport, User};
+
+/// Number of an id's hexadecimal digits that decide where it is stored.
+const PREFIX_DIGITS: usize = 15;
+
+/// The id of a message in its source, reduced to a fixed size.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SourceId {
+    /// The id's first hexadecimal digits as a number. Counters and time-based ids keep their order, so that a batch writes
+    /// few pages of keys. By the digest alone, it would write one page for each message.
+    pub(crate) prefix: u64,
+    pub(crate) digest: u64,
+}
+
+impl SourceId {
+    pub fn new(id: &str) -> Self {
+        let digits = id.chars().filter_map(|it| it.to_digit(16)).take(PREFIX_DIGITS);
+        Self { prefix: digits.fold(0, |prefix, digit| prefix << 4 | u64::from(digit)), digest: digest(id) }
+    }
+}
+
+/// What is known about the id of an imported message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ImportId {
+    /// The import names the id, which identifies the message. `repeat` is the argument of the message's [`content_digest`].
+    Given { id: SourceId, repeat: u64 },
+    /// The message's fields have the id. It is only recorded for later imports, because other messages may have it too.
+    InFields(SourceId),
+    /// A field has a value that a later import may name as the id. It counts only together with the message's time.
+    Candidate(SourceId),
+}
+
+/// A [`RoomImport`] with one item of `ids` for each message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RoomImportWithIds {
+    pub import: RoomImport,
+    pub ids: Vec<Option<ImportId>>,
+}
+
+/// The ids of some messages that a room has imported before ids were recorded.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImportIdBackfill {
+    pub ns: Namespace,
+    pub room: Room,
+    pub ids: Vec<(Position, ImportId)>,
+    /// True if the room has no further messages.
+    pub is_last: bool,
+}
+
+/// Identifies a message among those of its room and time. `repeat` is the number of equal messages before it. Fields do not
+/// count, because a later export may have others, such as a number of replies.
+pub fn content_digest(user: &User, text: &str, repeat: u64) -> u64 {
+    digest(&format!("{repeat}\0{user}\0{text}"))
+}
+
+fn digest(text: &str) -> u64 {
+    Sha256::digest(text)[..8].iter().fold(0, |digest, byte| digest << 8 | u64::from(*byte))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn digests_are_the_same_in_every_version() {
+        assert_eq!(content_digest(&User::new("ada").unwrap(), "\"hello\"", 1), 0x822f0e8e0ff844c0);
+        assert_eq!(SourceId::new("abc"), SourceId { prefix: 0xabc, digest: 0xba7816bf8f01cfea });
+    }
+
+    #[test]
+    fn counters_and_time_based_ids_keep_their_order() {
+        for ids in [
+            ["9", "10", "11"],
+            ["message-99", "message-100", "message-101"],
+            ["1512085950.000216", "1512085951.000001", "1612085950.000000"],
+            ["65a1b2c9ffffffffffffffff", "65a1b2ca0000000000000000", "65a1b2d00000000000000000"],
+        ] {
+            assert!(ids.map(|id| SourceId::new(id).prefix).is_sorted_by(|a, b| a < b), "{ids:?}");
+        }
+    }
+}

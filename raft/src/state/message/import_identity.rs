@@ -1,0 +1,207 @@
+//! Decides whether a room has imported a message before: by its id, or else by its content (time, user and text).
+//!
+//! All facts are keys in the room's [`ImportKeys`]. No key has a position, so they stay valid in another cluster. Level 18
+//! has added all but the first kind:
+//!
+//! | key | meaning |
+//! | --- | --- |
+//! | content | A message without an id had this content. The first unknown id with this content *claims* that message |
+//! | claimed content | A message with an id had this content, so a message with another id is another message |
+//! | changed content | A known id came again with this content, so a file without ids does not add it either |
+//! | id | A message had this id |
+//! | time and id | A message of this time had an [`ImportId::Candidate`] |
+//! | [`IDS_COMPLETE`] | The room needs no backfill |
+//!
+//! Below level 18, an id was stored only in the message's fields. Before the first import with ids into such a room, the
+//! proposer reads the ids from the history, and *backfills* them in steps.
+
+use std::collections::BTreeSet;
+
+use super::import_keys::{ImportKey, ImportKeys};
+use crate::{
+    command::{
+        ImportId, ImportIdBackfill, ImportedMessage, Namespace, Position, Room, RoomEntry, SourceId, Stamp, User,
+        content_digest,
+    },
+    keys::{self, Table},
+    level,
+    state::State,
+};
+
+/// Masks for the digest of a content key. They keep its high bits, so that all three keys are in one page.
+const CLAIMED: u64 = 0x9e37_79b9;
+const CHANGED: u64 = 0x85eb_ca6b;
+/// Bit that puts the keys of ids after the keys of all times.
+const ID_BIT: u64 = 1 << 62;
+const IDS_COMPLETE: ImportKey = ImportKey { at: ID_BIT - 1, digest: 0 };
+/// Largest number of equal messages that are tried in search of an unclaimed one. It bounds the work for a message.
+const REPEAT_PROBES_MAX: u64 = 16;
+
+pub(super) enum Recognition {
+    /// The room does not have the message. It gets this content key.
+    New(ImportKey),
+    Known,
+    /// The room has imported the message's id with another content.
+    Changed,
+}
+
+/// The messages that a room has imported, during one command.
+pub(super) struct KnownMessages<'a> {
+    keys: ImportKeys<'a>,
+    /// The command's ids that the room has. Ids are read at the start and written at the end, both in sorted order, so that
+    /// each of their pages is written once.
+    ids: BTreeSet<SourceId>,
+}
+
+impl<'a> KnownMessages<'a> {
+    pub fn load(state: &mut State, ns: &'a Namespace, room: &'a Room, ids: impl Iterator<Item = ImportId>) -> Self {
+        let mut keys = ImportKeys::new(ns, room);
+        let mut ids: BTreeSet<SourceId> = ids
+            .filter_map(|id| match id {
+                ImportId::Given { id, .. } | ImportId::InFields(id) => Some(id),
+                ImportId::Candidate(_) => None,
+            })
+            .collect();
+        ids.retain(|id| keys.contains(state, id_key(*id)));
+        Self { keys, ids }
+    }
+
+    /// Looks a message up. If the room has it, its id and its content are both known from now on.
+    pub fn recognize(&mut self, state: &mut State, message: &ImportedMessage, id: Option<ImportId>) -> Recognition {
+        let key = ImportKey { at: message.at, digest: message.digest };
+        let Some(ImportId::Given { id, repeat }) = id else {
+            let masks: &[u64] = if state.cluster_supports(level::IMPORT_IDS) { &[0, CLAIMED, CHANGED] } else { &[0] };
+            return if self.has_any(state, key, masks) { Recognition::Known } else { Recognition::New(key) };
+        };
+        let key_of = |nth| if nth == repeat { key } else { content_key(message.at, &message.user, &message.text, nth) };
+        if !self.ids.contains(&id) {
+            let unclaimed = self.first_unclaimed(state, repeat, key_of);
+            let has_claimed = unclaimed.is_some_and(|key| self.claim(state, key));
+            if !has_claimed && !self.keys.contains(state, candidate_key(message.at, id)) {
+                return Recognition::New(unclaimed.unwrap_or(key));
+            }
+            self.ids.insert(id);
+        }
+        // A message may have had another number among its equals in an earlier file.
+        if self.has_any(state, key, &[CLAIMED, 0]) || self.has_any(state, key_of(0), &[CLAIMED, 0]) {
+            return Recognition::Known;
+        }
+        self.keys.insert(state, masked(key, CHANGED));
+        Recognition::Changed
+    }
+
+    /// Records a message that was [`Recognition::New`].
+    pub fn insert(&mut self, state: &mut State, key: ImportKey, id: Option<ImportId>) {
+        let is_claimed = id.is_some_and(|id| self.insert_id(state, key.at, id));
+        self.keys.insert(state, if is_claimed { masked(key, CLAIMED) } else { key });
+    }
+
+    pub fn mark_ids_complete(&mut self, state: &mut State) {
+        self.keys.insert(state, IDS_COMPLETE);
+    }
+
+    pub fn flush(mut self, state: &mut State) {
+        for id in self.ids {
+            self.keys.insert(state, id_key(id));
+        }
+        self.keys.flush(state);
+    }
+
+    /// Records the id of a message of the history.
+    fn backfill(&mut self, state: &mut State, entry: &RoomEntry, id: ImportId) {
+        // A client's message may have the same field, but its time has no key.
+        if let Some(content) = entry.what.message()
+            && self.keys.contains_time(state, entry.at)
+            && self.insert_id(state, entry.at, id)
+            && let Some(key) =
+                self.first_unclaimed(state, 0, |nth| content_key(entry.at, &entry.user, content.text, nth))
+        {
+            self.claim(state, key);
+        }
+    }
+
+    /// Records an id. Returns true if it claims its message.
+    fn insert_id(&mut self, state: &mut State, at: Stamp, id: ImportId) -> bool {
+        match id {
+            ImportId::Given { id, .. } | ImportId::InFields(id) => self.ids.insert(id),
+            ImportId::Candidate(id) => {
+                self.keys.insert(state, candidate_key(at, id));
+                false
+            }
+        }
+    }
+
+    /// The first key among those of equal messages that no id has claimed, from the number `repeat` on.
+    fn first_unclaimed(
+        &mut self,
+        state: &mut State,
+        repeat: u64,
+        key_of: impl Fn(u64) -> ImportKey,
+    ) -> Option<ImportKey> {
+        let mut keys = (repeat..repeat.saturating_add(REPEAT_PROBES_MAX)).map(key_of);
+        keys.find(|key| !self.keys.contains(state, masked(*key, CLAIMED)))
+    }
+
+    /// Claims the message with this content key. Returns false if there is none.
+    fn claim(&mut self, state: &mut State, key: ImportKey) -> bool {
+        let exists = self.keys.contains(state, key);
+        if exists {
+            self.keys.insert(state, masked(key, CLAIMED));
+        }
+        exists
+    }
+
+    fn has_any(&mut self, state: &mut State, key: ImportKey, masks: &[u64]) -> bool {
+        masks.iter().any(|mask| self.keys.contains(state, masked(key, *mask)))
+    }
+}
+
+fn content_key(at: Stamp, user: &User, text: &str, repeat: u64) -> ImportKey {
+    ImportKey { at, digest: content_digest(user, text, repeat) }
+}
+
+fn masked(key: ImportKey, mask: u64) -> ImportKey {
+    ImportKey { digest: key.digest ^ mask, ..key }
+}
+
+fn id_key(id: SourceId) -> ImportKey {
+    ImportKey { at: ID_BIT | id.prefix, digest: id.digest }
+}
+
+fn candidate_key(at: Stamp, id: SourceId) -> ImportKey {
+    ImportKey { at, digest: id.digest }
+}
+
+impl State {
+    /// The room's entries after a position, for the backfill of their ids. `None` if the room needs no backfill.
+    #[doc(hidden)]
+    pub fn entries_for_id_backfill(
+        &self,
+        ns: &Namespace,
+        room: &Room,
+        after: Position,
+    ) -> Option<impl Iterator<Item = RoomEntry>> {
+        self.needs_id_backfill(ns, room).then(|| self.room_rows_after(Table::History, ns, room, after))
+    }
+
+    fn needs_id_backfill(&self, ns: &Namespace, room: &Room) -> bool {
+        self.kv.has(&keys::per_room_key(Table::Imports, ns, room)) && !self.has_import_key(ns, room, IDS_COMPLETE)
+    }
+
+    pub(in crate::state) fn backfill_import_ids(&mut self, backfill: &ImportIdBackfill) {
+        let ImportIdBackfill { ns, room, ids, is_last } = backfill;
+        if !self.needs_id_backfill(ns, room) {
+            return;
+        }
+        let mut known = KnownMessages::load(self, ns, room, ids.iter().map(|(_, id)| *id));
+        for (position, id) in ids {
+            if let Some(entry) = self.message(ns, room, *position) {
+                known.backfill(self, &entry, *id);
+            }
+        }
+        if *is_last {
+            known.mark_ids_complete(self);
+        }
+        known.flush(self);
+    }
+}

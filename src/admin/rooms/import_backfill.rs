@@ -1,0 +1,102 @@
+//! Finds the ids of imported messages in their fields, and backfills them in rooms that an older version has imported.
+
+use std::time::{Duration, Instant};
+
+use moim_raft::{
+    command::{Command, ImportId, ImportIdBackfill, Position, RoomImport, RoomImportWithIds, SourceId},
+    propose::TEXT_BYTES_MAX,
+    state::State,
+};
+
+use super::{
+    import::propose_bulk_write,
+    import_types::{BackfillCursor, IMPORT_MESSAGES_MAX, parse_source_id},
+};
+use crate::{admin::common::request_response::AdminFailure, json::RawJsonObject, node::Node};
+
+/// Names under which `moim import` stores a line's id. The first is for a line with both `id` and `original_id`.
+const ID_FIELDS: [&str; 3] = ["original_original_id", "original_id", "_id"];
+/// Usual names of ids in other systems, which a later export may turn into its `id`.
+const CANDIDATE_FIELDS: [&str; 5] = ["message_id", "messageid", "msg_id", "uuid", "ts"];
+/// Time after which a request with a cursor is interrupted. It is well below the timeout of `moim import`.
+const TIME_SLICE: Duration = Duration::from_secs(1);
+
+/// The id in a message's stored fields.
+pub fn id_in_fields(fields: &str) -> Option<ImportId> {
+    let json = format!("{{{fields}}}");
+    let object = RawJsonObject::read(&json)?;
+    let find = |wanted: &str| {
+        let named = |is_equal: fn(&str, &str) -> bool| object.members().find(|(name, _)| is_equal(name, wanted));
+        let (_, json) = named(str::eq).or_else(|| named(str::eq_ignore_ascii_case))?;
+        Some(SourceId::new(&parse_source_id(json)?))
+    };
+    let id = ID_FIELDS.into_iter().find_map(find).map(ImportId::InFields);
+    id.or_else(|| CANDIDATE_FIELDS.into_iter().find_map(find).map(ImportId::Candidate))
+}
+
+pub fn has_given_ids(room: &RoomImportWithIds) -> bool {
+    room.ids.iter().any(|id| matches!(id, Some(ImportId::Given { .. })))
+}
+
+/// Backfills each room that gets messages with ids. A caller that has a cursor gets the next one if work remains.
+pub async fn backfill_ids(
+    node: &Node,
+    rooms: &[RoomImportWithIds],
+    cursor: Option<BackfillCursor>,
+) -> Result<Option<BackfillCursor>, AdminFailure> {
+    let (start, deadline) = (cursor.unwrap_or_default(), Instant::now() + TIME_SLICE);
+    for (index, room) in rooms.iter().enumerate().filter(|(_, room)| has_given_ids(room)) {
+        let mut after = Position(if index == start.room { start.after } else { 0 });
+        while let Some(step) = node.store.read(|state| next_step(state, &room.import, &mut after)) {
+            propose_bulk_write(node, Command::BackfillImportIds(Box::new(step))).await?;
+            if cursor.is_some() && Instant::now() >= deadline {
+                return Ok(Some(BackfillCursor { room: index, after: after.0 }));
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// Reads as many messages as one import may have, and advances `after`. `None` if the backfill is complete.
+fn next_step(
+    state: &State,
+    RoomImport { ns, room, .. }: &RoomImport,
+    after: &mut Position,
+) -> Option<ImportIdBackfill> {
+    let mut entries = state.entries_for_id_backfill(ns, room, *after)?;
+    let (mut ids, mut bytes) = (Vec::new(), 0);
+    for entry in entries.by_ref().take(IMPORT_MESSAGES_MAX) {
+        *after = entry.position;
+        let Some(content) = entry.what.message() else { continue };
+        ids.extend(id_in_fields(content.fields).map(|id| (entry.position, id)));
+        bytes += content.bytes();
+        if bytes >= TEXT_BYTES_MAX {
+            break;
+        }
+    }
+    Some(ImportIdBackfill { ns: ns.clone(), room: room.clone(), ids, is_last: entries.next().is_none() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn id_is_found_under_each_name_that_a_release_has_stored() {
+        let seven = SourceId::new("7");
+        for fields in [
+            r#""ts":"1.5","original_id":7"#,
+            r#""original_ID":"7""#,
+            r#""_id":{"$oid":"7"}"#,
+            r#""original_ID":1,"original_id":7"#,
+            r#""original_id":1,"original_original_id":7"#,
+            r#""original_id":7,"original_id":1"#,
+        ] {
+            assert_eq!(id_in_fields(fields), Some(ImportId::InFields(seven)), "{fields}");
+        }
+        assert_eq!(id_in_fields(r#""messageId":7"#), Some(ImportId::Candidate(seven)));
+        for fields in ["", r#""original_id":null"#, r#""original_id":"""#, r#""reply":{"original_id":7}"#] {
+            assert_eq!(id_in_fields(fields), None, "{fields}");
+        }
+    }
+}

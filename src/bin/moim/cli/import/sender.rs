@@ -1,0 +1,74 @@
+//! Sends batches in the form that the cluster's version takes, and reports what became of their ids.
+
+use http::Method;
+use moim::admin::import_types::{BackfillCursor, ImportCounts, ImportRequest};
+use moim_raft::level;
+
+use crate::cli::{
+    CliError, admin_client::AdminClient, output::sanitize_for_terminal, pluralize, print_error, print_progress,
+};
+
+/// Number of changed messages whose ids are shown.
+const EXAMPLES_MAX: usize = 5;
+
+pub struct BatchSender<'a> {
+    admin: &'a mut AdminClient,
+    supports_ids: bool,
+    has_dropped_ids: bool,
+    changed: u64,
+    changed_examples: Vec<String>,
+}
+
+impl<'a> BatchSender<'a> {
+    pub async fn new(admin: &'a mut AdminClient) -> Result<Self, CliError> {
+        // The level rises a moment after the last node's upgrade. Until then, requests with ids are retried.
+        let status = admin.cluster_status().await?;
+        let known_to_all = status.nodes.iter().map(|node| node.max_level).min().flatten();
+        let supports_ids = status.level.max(known_to_all) >= Some(level::IMPORT_IDS);
+        Ok(Self { admin, supports_ids, has_dropped_ids: false, changed: 0, changed_examples: Vec::new() })
+    }
+
+    pub async fn send(&mut self, mut batch: ImportRequest) -> Result<ImportCounts, CliError> {
+        match self.supports_ids {
+            true => batch.resume = Some(BackfillCursor::default()),
+            false => self.drop_ids(&mut batch),
+        }
+        loop {
+            let body = serde_json::to_string(&batch).map_err(CliError::failed)?;
+            let counts: ImportCounts = self.admin.send_idempotent(Method::POST, "/v1/import", body.into()).await?;
+            if counts.resume.is_none() {
+                let examples = counts.changed.iter().take(EXAMPLES_MAX - self.changed_examples.len());
+                self.changed_examples.extend(examples.map(|id| sanitize_for_terminal(format!("{id:.64}"))));
+                self.changed += counts.changed.len() as u64;
+                return Ok(counts);
+            }
+            print_progress("reading the ids of messages that an older version has imported");
+            batch.resume = counts.resume;
+        }
+    }
+
+    pub fn warn_of_changed_messages(&self) {
+        if self.changed > 0 {
+            print_error(&format!(
+                "warning: skipped {} whose time, user or text has changed since an earlier import (id {}{}); an import \
+                 does not update messages",
+                pluralize(self.changed, "message"),
+                self.changed_examples.join(", "),
+                if self.changed > EXAMPLES_MAX as u64 { ", and more" } else { "" },
+            ));
+        }
+    }
+
+    /// Removes the ids, which older nodes refuse.
+    fn drop_ids(&mut self, batch: &mut ImportRequest) {
+        for message in batch.rooms.iter_mut().flat_map(|room| &mut room.messages) {
+            if message.id.take().is_some() && !self.has_dropped_ids {
+                self.has_dropped_ids = true;
+                print_error(
+                    "warning: ids are not compared until all nodes are upgraded, so a message that has changed since an earlier \
+                     import is imported again",
+                );
+            }
+        }
+    }
+}

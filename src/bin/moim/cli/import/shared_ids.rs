@@ -1,0 +1,160 @@
+//! Sorts the messages of a file, and finds the ids that different messages of a room share.
+//!
+//! Such an id identifies nothing: the cluster would take all of its messages for one. So they are sent without it. The ids are
+//! compared in an external sort of their own, so that memory does not grow with the file.
+
+use std::{
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash},
+    io,
+};
+
+use moim_raft::state::RoomName;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    external_sort::ExternalSort,
+    record::{Location, Record},
+};
+
+/// The sorts of ids have this fraction of the messages' memory.
+const ID_BUFFER_DIVISOR: usize = 4;
+
+/// A message with an id. The order of the fields puts the uses of one id next to each other.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct IdUse {
+    /// Hash of the room and the id, and hash of the user and the text.
+    id: u64,
+    content: u64,
+    micros: u64,
+    location: Location,
+    room: RoomName,
+}
+
+impl IdUse {
+    fn bytes(&self) -> usize {
+        size_of::<Self>() + self.room.0.as_str().len() + self.room.1.as_str().len()
+    }
+}
+
+pub struct RecordSort {
+    records: ExternalSort<Record>,
+    uses: ExternalSort<IdUse>,
+    /// Room, time and hash of each use of a shared id, in the order of the records.
+    shared: ExternalSort<(RoomName, u64, u64)>,
+}
+
+impl RecordSort {
+    pub fn new(bytes_max: usize) -> Self {
+        let id_bytes = bytes_max / ID_BUFFER_DIVISOR;
+        Self {
+            records: ExternalSort::new(bytes_max),
+            uses: ExternalSort::new(id_bytes),
+            shared: ExternalSort::new(id_bytes),
+        }
+    }
+
+    /// Adds a record that takes this many bytes of memory.
+    pub fn push(&mut self, bytes: usize, record: Record) -> io::Result<()> {
+        if let Some(id) = id_hash(&record) {
+            let content = hash((&record.user, &record.text));
+            let id_use =
+                IdUse { id, content, micros: record.micros, location: record.location(), room: record.room.clone() };
+            self.uses.push(id_use.bytes(), id_use)?;
+        }
+        self.records.push(bytes, record)
+    }
+
+    /// The sorted records without their shared ids, and a warning if there are such ids.
+    pub fn into_sorted(self) -> io::Result<(impl Iterator<Item = io::Result<Record>>, Option<String>)> {
+        let Self { records, uses, mut shared } = self;
+        let (mut previous, mut first_lines) = (None::<IdUse>, None);
+        for current in uses.into_sorted()? {
+            let current = current?;
+            if let Some(other) = &previous
+                && other.id == current.id
+                && (other.content, other.micros) != (current.content, current.micros)
+            {
+                for it in [other, &current] {
+                    shared.push(it.bytes(), (it.room.clone(), it.micros, it.id))?;
+                }
+                let lines = (other.location.min(current.location), other.location.max(current.location));
+                first_lines = Some(first_lines.map_or(lines, |first| lines.min(first)));
+            }
+            previous = Some(current);
+        }
+        let warning = first_lines.map(|(first, second)| {
+            format!(
+                "different messages of one room have the same id, such as {first} and {second}; such messages are \
+                 all imported, and are compared by time, user and text"
+            )
+        });
+        Ok((remove_ids(records.into_sorted()?, shared.into_sorted()?), warning))
+    }
+}
+
+/// Joins two streams that are sorted by room and time.
+fn remove_ids(
+    records: impl Iterator<Item = io::Result<Record>>,
+    shared: impl Iterator<Item = io::Result<(RoomName, u64, u64)>>,
+) -> impl Iterator<Item = io::Result<Record>> {
+    // `ids` has the sorted shared ids of the last time that had any.
+    let (mut shared, mut ids) = (shared.peekable(), Vec::new());
+    records.map(move |record| {
+        let mut record = record?;
+        let is_due = |next: &io::Result<(RoomName, u64, u64)>| {
+            next.as_ref().map_or(true, |(room, micros, _)| (room, *micros) == (&record.room, record.micros))
+        };
+        if shared.peek().is_some_and(is_due) {
+            ids.clear();
+        }
+        while let Some((_, _, id)) = shared.next_if(is_due).transpose()? {
+            ids.push(id);
+        }
+        if id_hash(&record).is_some_and(|id| ids.binary_search(&id).is_ok()) {
+            record.id = None;
+        }
+        Ok(record)
+    })
+}
+
+fn id_hash(record: &Record) -> Option<u64> {
+    Some(hash((&record.room, record.id.as_ref()?)))
+}
+
+fn hash(value: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
+}
+
+#[cfg(test)]
+mod tests {
+    use moim_raft::command::{Namespace, Room, User};
+
+    use super::*;
+
+    #[test]
+    fn only_different_messages_of_one_room_lose_their_id() {
+        let lines = [
+            ("a", "copied", 5, "x"),
+            ("a", "other time", 9, "x"),
+            ("b", "other time", 1, "x"),
+            ("a", "other text", 5, "x"),
+            ("a", "other time", 5, "x"),
+            ("a", "other text", 5, "y"),
+            ("a", "other text", 5, "x"),
+            ("a", "copied", 5, "x"),
+        ];
+        for bytes_max in [1, 1000, 100_000] {
+            let mut sort = RecordSort::new(bytes_max);
+            for (line, (room, id, micros, text)) in (1..).zip(lines) {
+                let (room, id) = ((Namespace::new("/").unwrap(), Room::new(room).unwrap()), Some(id.to_owned()));
+                let record =
+                    Record { room, micros, line, index: 0, id, user: User::SERVER, text: text.into(), fields: None };
+                sort.push(record.bytes(), record).unwrap();
+            }
+            let (records, warning) = sort.into_sorted().unwrap();
+            let with_id: Vec<_> = records.map(Result::unwrap).filter(|it| it.id.is_some()).map(|it| it.line).collect();
+            assert_eq!(with_id, [1, 8, 3]);
+            assert!(warning.unwrap().contains("line 2 and line 5"));
+        }
+    }
+}
