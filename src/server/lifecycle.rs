@@ -153,11 +153,14 @@ impl NodeLauncher {
 impl RunningNode {
     async fn run(self, mut shutdown: BoxFuture<'static, ()>, hurry: BoxFuture<'static, ()>) -> Result<Ended> {
         let Self { node, store_runtime, tasks, mut serving, upgrade_requests, listener, service, inheritance } = self;
+        // A task that reads a damaged checkpoint panics, and the store has the reason.
+        let panic_cause =
+            |panic| node.store.wait_for_fatal_error().now_or_never().unwrap_or_else(|| Error::fatal(panic));
         let outcome = tokio::select! {
             paused = upgrade::await_upgrade_and_pause(&node, upgrade_requests, listener) => Ok(Ended::Upgrade(paused.detach_clients(&service).await)),
             error = node.store.wait_for_fatal_error() => store_error_to_exit(error),
             why = node.upgrade.wait_for_rollback_reason() => Err(Error::fatal(why)),
-            error = &mut serving => Err(error.unwrap_or_else(Error::fatal)),
+            error = &mut serving => Err(error.unwrap_or_else(panic_cause)),
             () = &mut shutdown => tokio::select! {
                 _webhook_pause = drain_with_deadline(&node) => {
                     node.sessions.stopping.cancel();
@@ -168,7 +171,7 @@ impl RunningNode {
                     Ok(Ended::Exit(ExitReason::Shutdown))
                 }
                 error = node.store.wait_for_fatal_error() => store_error_to_exit(error),
-                error = &mut serving => Err(error.unwrap_or_else(Error::fatal)),
+                error = &mut serving => Err(error.unwrap_or_else(panic_cause)),
             },
         };
         drop(service);

@@ -1,7 +1,7 @@
 //! Checkpoints: the applied state in sled. A checkpoint is derived data and can always be rebuilt.
 //!
 //! ```text
-//! state/CURRENT      the number of the current directory
+//! state/CURRENT      the number of the current directory, or "rebuilding"
 //! state/7/           sled: all pairs of one point of the log, and that point
 //! state/7/journal    the changes of the checkpoints since that point
 //! state/size         the bytes of all pairs, as an estimate for the next start
@@ -50,6 +50,7 @@ mod thread_scheduling_delay;
 mod writer;
 
 use std::{
+    panic::{AssertUnwindSafe, resume_unwind},
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -59,6 +60,7 @@ use std::{
     thread::JoinHandle,
 };
 
+use futures_util::FutureExt;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{oneshot, watch as latest};
 
@@ -149,6 +151,14 @@ impl SledHealth {
     /// The first failure, if there was one.
     pub fn failed(&self) -> Option<String> {
         self.progress.borrow().failure.clone()
+    }
+
+    /// Runs `work`, which reads the checkpoint. A read of damaged files panics, and this returns the damage as an error instead.
+    pub(crate) async fn catch_damage<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|panic| match self.failed() {
+            Some(why) => Err(Error::fatal(why)),
+            None => resume_unwind(panic),
+        })
     }
 
     /// True if all pairs that were found at the start were read back and match the checksum.
@@ -366,5 +376,20 @@ fn spawn_sled_watchdog(
 impl Drop for Checkpoints {
     fn drop(&mut self) {
         self.close();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_read_that_panics_on_damage_returns_the_damage() {
+        let (dir, health) = (tempfile::tempdir().unwrap(), SledHealth::new());
+        let read = async {
+            health.report_damage(&dir.path().join("1"), "a wrong checksum");
+            resume_unwind(Box::new(()))
+        };
+        assert!(health.catch_damage::<()>(read).await.unwrap_err().why().contains("is damaged: a wrong checksum"));
     }
 }

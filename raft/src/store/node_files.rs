@@ -89,7 +89,8 @@ fn check_no_log_gap(purged: Option<u64>, applied: Option<u64>) -> Result<()> {
         Some(purged) if applied < Some(purged) => Err(Error::refused(format!(
             "neither the checkpoint nor a snapshot is usable, and the log begins after {purged}: \
              move this node's data folder away, to another disk if space is short, and let it join again. A cluster of one node \
-             needs a backup instead"
+             needs a backup instead, unless the checkpoint in state/aside of the data folder is intact: the manual's page \
+             \"Troubleshooting\" says how to try it"
         ))),
         _ => Ok(()),
     }

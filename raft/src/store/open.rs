@@ -67,11 +67,14 @@ impl Store {
             rollback::check_stored_verdict(&config.data, files.identity.node())?;
             let stored_claim = AddressClaimMonitor::read_stored_claim(&config.data)?;
             let (feed, plays) = mpsc::channel(FEED_ENTRIES);
+            let health = files.checkpoints.health();
             // Boxed by itself, because it holds all of Raft by value, and the future around it is built on the caller's stack.
-            let core =
-                Box::pin(StartedRaftParts::start(&config, caller_runtime, files, proposals, feed, tasks.stop_token()))
+            let start = Box::pin(async move {
+                let core = StartedRaftParts::start(&config, caller_runtime, files, proposals, feed, tasks.stop_token())
                     .await?;
-            Ok(core.spawn_node_tasks(config, explicit, stored_claim, listener, tasks, plays))
+                Ok(core.spawn_node_tasks(config, explicit, stored_claim, listener, tasks, plays))
+            });
+            health.catch_damage(start).await
         }
         .boxed()
     }

@@ -98,9 +98,10 @@ pub fn run_sled_watchdog(dir: &Path, health: &SledHealth, timeout: SledTimeouts,
         // writer thread's wait is subtracted for readers too, because they may need a lock that it holds.
         let before = mem::replace(&mut waited, health.cpu_wait.total());
         let elapsed = poll_interval.saturating_sub(waited.saturating_sub(before));
-        if let Some(stuck) = find_stuck_sled_call(&mut calls, elapsed, || is_disk_responsive(dir)) {
+        if find_stuck_sled_call(&mut calls, elapsed, || is_disk_responsive(dir)).is_some() {
+            let hang = warning_timers.iter().map(|timer| timer.stuck_for).max().unwrap_or_default();
             let path = state_folder::current_sled_dir_path(dir).ok().flatten().unwrap_or_else(|| PathBuf::from(dir));
-            health.report_damage(&path, &format!("sled has not responded for {stuck:?}"));
+            health.report_damage(&path, &format!("sled has not responded for {hang:.0?}"));
             std::thread::sleep(LOG_FLUSH_DELAY);
             std::process::exit(SLED_FAILURE_EXIT_CODE);
         }

@@ -26,6 +26,8 @@ use crate::{
 };
 
 const CURRENT_SLED_POINTER_FILE: &str = "CURRENT";
+/// Content of `CURRENT` between a quarantine and the end of the rebuild. All numbered directories are incomplete then.
+const REBUILDING_POINTER: &str = "rebuilding";
 const UNUSABLE_SLED_MARKER_FILE: &str = "unusable";
 /// Disk space for a rebuild, as a multiple of the state's size. sled pads its leaves, and the journal takes space too.
 const REBUILD_SPACE_FACTOR: u64 = 2;
@@ -41,6 +43,9 @@ pub fn open_or_rebuild_sled(dir: &Path, snapshots: &Snapshots, heartbeat: &SledC
     }
     remove_other_sled_dirs(dir, found.as_ref().map(|found| found.path.as_path()))?;
     make_space_for_rebuild(dir, snapshots);
+    if found.is_none() && dir.join(SLED_QUARANTINE_DIR).exists() {
+        disk::write_atomically(&dir.join(CURRENT_SLED_POINTER_FILE), REBUILDING_POINTER.as_bytes())?;
+    }
     let known = found.as_ref().and_then(|found| found.point.as_ref()?.index());
     for file in snapshots.newest_first() {
         let point = match SnapshotReader::open(&file).map(|reading| reading.point().clone()) {
@@ -153,14 +158,17 @@ pub fn current_sled_dir_path(dir: &Path) -> Result<Option<PathBuf>> {
 /// Renames the unusable directory that `CURRENT` has `named`, so that it can be examined. It replaces the one that was quarantined
 /// before. If `CURRENT` itself is damaged, the oldest directory is kept, because newer ones may be incomplete.
 fn quarantine_sled_dir(dir: &Path, named: Option<&Path>) -> Result<()> {
-    let aside = dir.join(SLED_QUARANTINE_DIR);
+    let (aside, pointer) = (dir.join(SLED_QUARANTINE_DIR), dir.join(CURRENT_SLED_POINTER_FILE));
     let unusable = match named.filter(|path| path.exists()) {
         Some(path) => Some(path.to_path_buf()),
         // An interrupted rebuild leaves an incomplete directory, which must not replace the quarantined one.
-        None if aside.exists() => None,
+        None if fs::read(&pointer).is_ok_and(|content| content == REBUILDING_POINTER.as_bytes()) => None,
         None => list_sled_dirs(dir)?.min_by_key(|path| sled_dir_number(path)),
     };
     if let Some(path) = unusable {
+        if named != Some(&path) {
+            tracing::warn!("{} is missing or damaged, so the checkpoint will be rebuilt", pointer.display());
+        }
         remove_dir_if_exists(&aside)?;
         fs::rename(&path, &aside).map_err(|e| disk::fatal_io_error("move aside", &path, &e))?;
         tracing::warn!("moved the checkpoint {} to {}", path.display(), aside.display());
@@ -219,8 +227,13 @@ mod tests {
     fn a_checkpoint_is_kept_if_its_pointer_is_damaged() {
         for current in [None, Some(""), Some("?"), Some("8")] {
             assert_eq!(quarantined_by_start(current, &["9", "10"]), "9");
-            assert_eq!(quarantined_by_start(current, &["aside", "9"]), "aside", "a rebuild was interrupted");
+            assert_eq!(quarantined_by_start(current, &["aside", "9"]), "9");
         }
+    }
+
+    #[test]
+    fn an_interrupted_rebuild_does_not_replace_the_quarantined_checkpoint() {
+        assert_eq!(quarantined_by_start(Some(REBUILDING_POINTER), &["aside", "9"]), "aside");
     }
 
     #[test]

@@ -126,7 +126,8 @@ pub(crate) fn check_folder_empty(path: &Path) -> Result<()> {
         false => found.clone(),
     };
     Err(Error::refused(format!(
-        "{} is not empty: it holds {what}. Name a folder that is empty or is not there yet, or move this one away",
+        "{} is not empty: it holds {what}. Name a folder that is empty or is not there yet, or move this one away, \
+         to another disk if space is short",
         path.display()
     )))
 }
