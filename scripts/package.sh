@@ -32,7 +32,7 @@ version=$("$moim" --version | cut -d " " -f 2 | cut -d + -f 1)
 architecture=$(dpkg --print-architecture)
 install "$moim" "$out/moim-$version-linux-$architecture"
 
-install -D -m 644 "$files/moim.service" "$tree/usr/lib/systemd/system/moim.service"
+install -D -m 644 -t "$tree/usr/lib/systemd/system" "$files"/{moim.service,moim-backup.service,moim-backup.timer}
 install -D -m 644 "$files/debian/sysusers.conf" "$tree/usr/lib/sysusers.d/moim.conf"
 "$moim" completions bash >"$tree/usr/share/bash-completion/completions/moim"
 "$moim" completions zsh >"$tree/usr/share/zsh/vendor-completions/_moim"

@@ -63,7 +63,7 @@ make_archive() {
   "$tree/moim" completions zsh >"$tree/completions/_moim"
   "$tree/moim" completions fish >"$tree/completions/moim.fish"
   scripts/licenses.sh "$tree/licenses"
-  [ "$system" != linux ] || install -m 644 scripts/deploy/moim.service "$tree/"
+  [ "$system" != linux ] || install -m 644 scripts/deploy/{moim.service,moim-backup.service,moim-backup.timer} "$tree/"
   # The archive names no user of this machine. GNU tar and the tar of macOS have different flags for that.
   local owner=(--owner=0 --group=0)
   [[ $(tar --version) = *GNU* ]] || owner=(--uid 0 --gid 0)

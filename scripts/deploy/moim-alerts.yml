@@ -174,3 +174,12 @@ groups:
         annotations:
           summary: The certificate of the {{ $labels.port }} port of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}
           description: Renew it. The node reads the files again by itself, and keeps a valid certificate until there is a better one.
+      # The metric is 0 before the first backup, which counts as overdue. "last_over_time" bridges restarts of all nodes, and
+      # "abs" keeps a time from a clock that was far ahead from silencing the alert.
+      - alert: MoimBackupOverdue
+        expr: min by (job) (abs(time() - last_over_time(moim_last_backup_timestamp_seconds[6h]))) > 26 * 3600
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: No backup of moim was stored in the last 26 hours
+          description: Read the log of moim-backup.service or of the CronJob moim-backup, or set up daily backups.

@@ -96,6 +96,8 @@ pub static ROUTES: &[Route] = &[
     read_route(Monitor, "/v1/state/hash", &["index", "consistency"], "Hash of the state, which is equal on all nodes.",
         || get_route_with_schemas(state_dump::get_state_hash)).needs(Requirement::Process),
     read_route(Operate, "/v1/backup", &["stale"], "A backup: rooms, members, messages, reactions, read marks, blocks and bans of the cluster, as a file.", || get_route_with_schemas(backup::download_backup)),
+    mutating_route(Operate, POST, "/v1/backup/done", &[], "Records that a backup was stored, for the alert about an overdue backup.",
+        || post_route_with_schemas(backup::record_backup)),
     mutating_route(Backend, POST, "/v1/emit", &[], "Sends an event that is not kept.",
         || post_route_with_schemas(emit::emit_event).with_body_limit(emit::EMIT_BODY_BYTES_MAX)).needs(Requirement::Service),
     mutating_route(Operate, POST, "/v1/snapshot", &[], "Writes a snapshot of the state on this node.",

@@ -9,6 +9,7 @@
 //! | `service_monitor` | collects the node's problems and refusals, and withdraws a node that admits nobody |
 //! | `compaction` | requests a compaction after a deletion |
 //! | `event_maintenance` | backfills the recent events from other nodes, and erases deleted texts from them |
+//! | `last_backup` | keeps the time of the cluster's last backup |
 //! | `name_resolution` | refreshes and saves the addresses of the names in use, and reports failing lookups |
 //! | `webhook` | posts the cluster's events to the application |
 //! | [`drain`] | takes the node out of service without losing an ack |
@@ -20,6 +21,7 @@ mod compaction;
 mod config_summary;
 pub mod drain;
 mod event_maintenance;
+mod last_backup;
 pub(crate) mod loaded_settings;
 mod name_resolution;
 pub(crate) mod ports;
@@ -36,7 +38,7 @@ use tokio::sync::Semaphore;
 
 pub use self::{config_summary::config_summary, loaded_settings::check_config_and_files};
 use self::{
-    drain::Drainer, service_monitor::ServiceMonitor, settings_check::AccessSettingsChecker,
+    drain::Drainer, last_backup::LastBackup, service_monitor::ServiceMonitor, settings_check::AccessSettingsChecker,
     upgrade::InPlaceUpgradeState, webhook::Webhook,
 };
 use crate::{
@@ -83,6 +85,7 @@ pub struct Node {
     /// Number of clients of each node in the last minutes.
     pub timeline: ClusterTimeline,
     pub(crate) disk_usage: DiskUsageReader,
+    pub(crate) last_backup: LastBackup,
     pub upgrade: InPlaceUpgradeState,
     /// Certificates of the ports that have one.
     pub certificates: Vec<PortCertificateExpiry>,

@@ -12,8 +12,8 @@ use tokio::{sync::Semaphore, time::Instant};
 use tokio_util::task::TaskTracker;
 
 use super::{
-    Node, drain::Drainer, loaded_settings::LoadedServices, settings_check::AccessSettingsChecker,
-    upgrade::InPlaceUpgradeState,
+    Node, drain::Drainer, last_backup::LastBackup, loaded_settings::LoadedServices,
+    settings_check::AccessSettingsChecker, upgrade::InPlaceUpgradeState,
 };
 use crate::{
     auth::Authenticator,
@@ -81,6 +81,7 @@ impl Node {
         };
         let started_at = health.started_at();
         Self {
+            last_backup: LastBackup::load(&config.data),
             config,
             operators,
             handlers,

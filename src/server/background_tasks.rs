@@ -92,6 +92,7 @@ impl Node {
             self.health.watch_leader_silence().boxed(),
             self.run_maintenance().boxed(),
             self.schedule_compactions().boxed(),
+            self.last_backup.save_changes(&self.config.data).boxed(),
             self.workers.run().boxed(),
             keys.map(drop).boxed(),
             timeline.boxed(),

@@ -68,6 +68,29 @@ const CASES = {
   MoimCertificateExpires: onSeries("moim_certificate_expiry_timestamp_seconds port=client", always(6 * 86400), always(8 * 86400)),
 };
 
+const HOUR = 3600;
+const lastBackup = (a, b = a) => ({ moim_last_backup_timestamp_seconds: a, "moim_last_backup_timestamp_seconds instance=b": b });
+/// Backups in the hours 0, 24 and 49. The second day has 25 hours, as at the end of daylight saving time.
+const DAILY = `1+0x47 ${24 * HOUR}+0x49 ${49 * HOUR}+0x22`;
+
+/// Cases that last 60 hours, with a scrape every 30 minutes. An alert that fires must do so throughout the last 5 hours.
+const SLOW_CASES = {
+  MoimBackupOverdue: {
+    fires: [
+      lastBackup(always(0)),
+      lastBackup(`1+0x47 ${24 * HOUR}+0x72`),
+      lastBackup("1+0x112 stale _ 1+0x5"), // All nodes restart.
+      lastBackup(always(1000 * HOUR)),
+    ],
+    quiet: [
+      lastBackup(DAILY),
+      lastBackup(DAILY, always(0)),
+      lastBackup(DAILY, "1+0x40 stale"),
+      lastBackup(`_x100 0 ${50 * HOUR}+0x19`), // A new cluster gets its first backup.
+    ],
+  },
+};
+
 function inputSeries([series, values]) {
   const [name, ...pairs] = series.split(" ");
   const labels = { job: "moim", instance: "a", ...Object.fromEntries(pairs.map((pair) => pair.split("="))) };
@@ -84,19 +107,34 @@ function ruleTest(alert, input, fires) {
   };
 }
 
+function slowRuleTest(alert, input, fires) {
+  const firing = `ALERTS{alertname="${alert}", alertstate="firing"}`;
+  const expr = fires ? `min_over_time((max(${firing}) or vector(0))[5h:30m])` : `max(max_over_time(${firing}[60h])) or vector(0)`;
+  return {
+    interval: "30m",
+    input_series: Object.entries(input).map(inputSeries),
+    promql_expr_test: [{ expr, eval_time: "60h", exp_samples: [{ labels: "{}", value: Number(fires) }] }],
+  };
+}
+
 test("each alert has its cases", () => {
-  assert.deepEqual(Object.keys(CASES), readFileSync(RULES, "utf8").match(/(?<=- alert: )\w+/g));
+  assert.deepEqual(Object.keys({ ...CASES, ...SLOW_CASES }), readFileSync(RULES, "utf8").match(/(?<=- alert: )\w+/g));
 });
 
-test("each alert fires for its fault, and not for a harmless case", { skip: skipWithout("promtool") }, (t) => {
+function runPromtool(t, cases, toTest) {
   const folder = mkdtempSync(join(tmpdir(), "moim-test-alerts-"));
   t.after(() => rmSync(folder, { recursive: true }));
-  const tests = Object.entries(CASES).flatMap(([alert, { fires, quiet }]) => [
-    ...fires.map((input) => ruleTest(alert, input, true)),
-    ...quiet.map((input) => ruleTest(alert, input, false)),
+  const tests = Object.entries(cases).flatMap(([alert, { fires, quiet }]) => [
+    ...fires.map((input) => toTest(alert, input, true)),
+    ...quiet.map((input) => toTest(alert, input, false)),
   ]);
   const file = join(folder, "tests.yml");
-  writeFileSync(file, JSON.stringify({ rule_files: [RULES], evaluation_interval: "15s", tests }));
+  writeFileSync(file, JSON.stringify({ rule_files: [RULES], evaluation_interval: tests[0].interval, tests }));
   const { status, stdout, stderr } = spawnSync(findProgram("promtool"), ["test", "rules", file], { encoding: "utf8", timeout: 300_000 });
   assert.equal(status, 0, stdout + stderr);
+}
+
+test("each alert fires for its fault, and not for a harmless case", { skip: skipWithout("promtool") }, (t) => {
+  runPromtool(t, CASES, ruleTest);
+  runPromtool(t, SLOW_CASES, slowRuleTest);
 });

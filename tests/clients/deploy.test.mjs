@@ -6,6 +6,7 @@ import { execFileSync, spawnSync } from "node:child_process";
 import { mkdirSync, readFileSync, symlinkSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
+import { moim } from "./harness/cli.mjs";
 import { Client, unique } from "./harness/client.mjs";
 import { BIN, withCluster } from "./harness/cluster.mjs";
 import { spawnGuarded } from "./harness/guard.mjs";
@@ -111,6 +112,17 @@ test("the files for containers, Kubernetes, Prometheus and Grafana fit moim", { 
       assert.ok(seconds(read("moim.service").match(/^TimeoutStopSec=(.*)$/m)[1]) > deadline);
       assert.ok(seconds(read("compose.yaml").match(/stop_grace_period: (.*)/)[1]) > deadline);
       assert.ok(seconds(read("Dockerfile").match(/--stop-timeout (\d+)/)[1]) > deadline);
+    });
+
+    await step("the CronJob takes a backup while the first pod is down, and is no node itself", async () => {
+      const { metadata, spec } = manifests.find(({ kind }) => kind === "CronJob").spec.jobTemplate.spec.template;
+      const [{ args, image }] = spec.containers;
+      assert.equal(image, set.spec.template.spec.containers[0].image);
+      assert.notDeepEqual(metadata.labels, set.spec.selector.matchLabels);
+      const local = (arg) => arg.replace(/^\/backups|\/etc\/moim/, cluster.folder)
+        .replace(/moim-(\d)\.moim-peers:3100/g, (_, nth) => `127.0.0.1:${cluster.nodes[nth].admin}`);
+      await node.term();
+      assert.match(await moim(args.map(local)), /moim-000001-\S+ has 1 room/);
     });
   }),
 );

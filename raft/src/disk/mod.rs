@@ -11,6 +11,7 @@
 //! DATA/compacted    the position of the last compaction                    compaction_mark
 //! DATA/events       recent events, from a clean stop to the next start     events::buffer
 //! DATA/addresses    the last good addresses of the names in use            address_file
+//! DATA/last-backup  the time of the cluster's last backup                  last_backup_file
 //! DATA/successor/   a new node that replaces all of this                   successor_node
 //! DATA/went-back-ID exists if the folder was found to be an old copy       cluster::rollback
 //! DATA.cluster      beside the folder: shows whether the folder was lost   folder_marker
@@ -28,6 +29,8 @@ mod file_parts;
 pub mod folder_marker;
 pub mod identity;
 pub mod kv;
+#[doc(hidden)]
+pub mod last_backup_file;
 pub mod log;
 mod quarantine;
 pub mod snapshot;

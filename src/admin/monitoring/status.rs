@@ -15,7 +15,7 @@ use serde::Serialize;
 use super::{
     chat_summary::ChatSummary,
     deploy_summary::DeploySummary,
-    status_types::{ClusterStatus, DivergedStatus, DrainHolder, NodeStart, NodeStatus, StallStatus},
+    status_types::{ClusterStatus, DivergedStatus, DrainHolder, LastBackupStatus, NodeStart, NodeStatus, StallStatus},
     worker_metrics::encode_worker_metrics,
     worker_warnings::add_worker_warnings,
 };
@@ -57,6 +57,8 @@ pub async fn cluster_status(
     let now = read.node.store.time();
     let starts = read.node.store.events().node_starts_since(now.saturating_sub(window));
     let chat = Some(read.node.store.read(|state| ChatSummary::of(state, now)));
+    let last_backup =
+        read.node.last_backup.get().map(|last| LastBackupStatus { at: last.at, ago: now.saturating_sub(last.at) });
     seen.map(|(nodes, drain, position, deploy)| {
         let mut cluster = build_cluster_status(&status, caller.role(), members, &reports, &nodes, drain, position.0);
         for node in &mut cluster.nodes {
@@ -65,7 +67,7 @@ pub async fn cluster_status(
             warn_of_crash_loops(node, &starts);
         }
         add_worker_warnings(&mut cluster.nodes);
-        ClusterStatus { deploy, chat, not_member, ..cluster }
+        ClusterStatus { deploy, chat, last_backup, not_member, ..cluster }
     })
 }
 
@@ -230,6 +232,7 @@ pub async fn serve_metrics(State(node): State<Arc<Node>>) -> Response {
         clients: node.sessions.transports.counts(),
         store_gauges: measures,
         starts: node.store.incarnation(),
+        last_backup_at: node.last_backup.get().map(|last| last.at),
         certificates: node.certificates.clone(),
         problems: node.service_problems(),
     });

@@ -42,6 +42,8 @@ pub struct ClusterStatus {
     /// The last planned restarts, as clients noticed them. `null` before the first one.
     pub deploy: Option<DeploySummary>,
     pub chat: Option<ChatSummary>,
+    /// The last backup that was stored. `null` before the first one.
+    pub last_backup: Option<LastBackupStatus>,
     /// Reason why the responding node is no member of a cluster, so that another node knows more. Left out for a member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub not_member: Option<String>,
@@ -131,6 +133,15 @@ pub struct NodeStatus {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Start")]
 pub struct NodeStart {
+    /// Time in milliseconds since the Unix epoch.
+    pub at: u64,
+    /// Milliseconds before the response, for a reader whose clock differs.
+    pub ago: u64,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "LastBackup")]
+pub struct LastBackupStatus {
     /// Time in milliseconds since the Unix epoch.
     pub at: u64,
     /// Milliseconds before the response, for a reader whose clock differs.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
-use moim_raft::{NodeId, StoreStatus, command::Incarnation, resolver};
+use moim_raft::{NodeId, StoreStatus, command::Incarnation, disk::last_backup_file::BackupRecord, resolver};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -62,6 +62,8 @@ pub struct NodeStatusReport {
     /// `None` from a node whose version does not report it.
     #[serde(default)]
     pub service: Option<ServiceStatus>,
+    #[serde(default)]
+    pub last_backup: Option<BackupRecord>,
 }
 
 /// Numbers that show whether a node is in trouble.
@@ -136,6 +138,7 @@ impl NodeStatusReport {
             compaction_failure: compaction_failure(node),
             workers: node.workers.status(),
             service: Some(service),
+            last_backup: node.last_backup.get(),
         }
     }
 }
@@ -185,7 +188,8 @@ pub(super) async fn report_self(node: &Node) -> PeerResponse {
     PeerResponse::About(JsonText::of(&NodeStatusReport::of(node).await))
 }
 
-/// Requests the reports of these nodes concurrently. Nodes that do not respond are left out.
+/// Requests the reports of these nodes concurrently. Nodes that do not respond are left out. This node learns of
+/// a later backup from the reports.
 pub async fn fetch_node_reports(
     node: &Node,
     ids: impl IntoIterator<Item = NodeId>,
@@ -201,5 +205,7 @@ pub async fn fetch_node_reports(
             _ => None,
         }
     });
-    join_all(requests).await.into_iter().flatten().collect()
+    let reports: BTreeMap<_, NodeStatusReport> = join_all(requests).await.into_iter().flatten().collect();
+    node.last_backup.merge(reports.values().filter_map(|report| report.last_backup));
+    reports
 }

@@ -1,5 +1,5 @@
 //! `GET /v1/backup`: everything that outlives sessions, as one file. The file is streamed, so the node's memory does
-//! not grow with it.
+//! not grow with it. The receiver confirms with `POST /v1/backup/done` that it has stored the file.
 
 use std::{io, sync::Arc};
 
@@ -11,11 +11,15 @@ use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use schemars::SchemaGenerator;
 
 use crate::{
-    admin::common::{
-        handler_schemas::{ContentSpec, HandlerResponse},
-        request_response::{AdminFailure, QueryParams},
-        requirement::Requirement,
-        streaming_body,
+    admin::{
+        common::{
+            handler_schemas::{ContentSpec, HandlerResponse},
+            mutation_helpers::{EmptyResponseData, MutationResponse},
+            request_response::{AdminFailure, QueryParams},
+            requirement::Requirement,
+            streaming_body,
+        },
+        peers::node_reports::fetch_node_reports,
     },
     node::Node,
 };
@@ -57,4 +61,12 @@ pub async fn download_backup(
     let body = streaming_body::body_from_writer("a backup", move |out| taken.write(out).map_err(io::Error::from));
     let headers = [(CONTENT_TYPE, BACKUP_MEDIA_TYPE.to_owned()), (CONTENT_DISPOSITION, name)];
     Ok(BackupResponse((headers, body).into_response()))
+}
+
+/// `POST /v1/backup/done`
+pub async fn record_backup(State(node): State<Arc<Node>>) -> Result<MutationResponse, AdminFailure> {
+    // The new record must follow those of the other nodes, which a node that has just started does not know yet.
+    fetch_node_reports(&node, node.store.status().peers.into_iter().map(|(id, _)| id)).await;
+    node.last_backup.record(node.store.time());
+    Ok(MutationResponse::new(EmptyResponseData {}))
 }

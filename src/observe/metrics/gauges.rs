@@ -35,6 +35,8 @@ pub struct GaugeValues {
     pub store_gauges: StoreGauges,
     /// Number of times that the node was started.
     pub starts: u64,
+    /// Time of the last backup, in milliseconds since the Unix epoch.
+    pub last_backup_at: Option<u64>,
     pub certificates: Vec<PortCertificateExpiry>,
     pub problems: Vec<ServiceProblem>,
 }
@@ -77,6 +79,7 @@ pub(super) struct Gauges {
     log_bytes: IntGauge,
     bus_dropped: IntCounter,
     starts: IntCounter,
+    last_backup: IntGauge,
     certificates: IntGaugeVec,
     problems: IntGaugeVec,
 }
@@ -144,6 +147,10 @@ impl Gauges {
                 "moim_bus_frames_dropped_total",
                 "Ephemeral frames to other nodes that found a full queue or no connection.",
             ),
+            last_backup: factory.gauge(
+                "moim_last_backup_timestamp_seconds",
+                "Time at which the last backup of the cluster was stored; 0 before the first one.",
+            ),
             starts: factory.counter("moim_starts_total", "Starts of this node since its data folder was made."),
         }
     }
@@ -158,6 +165,7 @@ impl Gauges {
             clients,
             store_gauges: measures,
             starts,
+            last_backup_at,
             certificates,
             problems,
         } = now;
@@ -201,6 +209,7 @@ impl Gauges {
         set(&self.disk_free_bytes, measures.disk_free_bytes);
         set(&self.disk_files, measures.disk_files);
         set(&self.disk_free_files, measures.disk_free_files);
+        set(&self.last_backup, last_backup_at.unwrap_or_default() / 1000);
         raise(&self.bus_dropped, *bus_dropped);
         raise(&self.starts, *starts);
     }

@@ -1,4 +1,4 @@
-// kubectl applies scripts/deploy/kubernetes.yaml to a real API server, which checks more than the schemas do. No pod starts,
+// kubectl applies manifests of scripts/deploy/ to a real API server, which checks more than the schemas do. No pod starts,
 // because there is no kubelet. scripts/nightly.sh fetches the programs.
 import test from "node:test";
 import assert from "node:assert/strict";
@@ -12,7 +12,7 @@ import { freePort } from "../harness/ports.mjs";
 import { newSecret, pairs } from "../harness/tokens.mjs";
 import { eventually } from "../harness/wait.mjs";
 
-const MANIFESTS = readFileSync(new URL("../../../scripts/deploy/kubernetes.yaml", import.meta.url), "utf8");
+const read = (name) => readFileSync(new URL(`../../../scripts/deploy/${name}`, import.meta.url), "utf8");
 
 /// Starts etcd and the API server on loopback. Returns a function that runs kubectl against them.
 async function startApiServer(t) {
@@ -47,7 +47,10 @@ test("Kubernetes accepts the manifests in a namespace for restricted pods", { sk
   assert.equal(kubectl("create namespace chat").status, 0);
   assert.equal(kubectl("label namespace chat pod-security.kubernetes.io/warn=restricted").status, 0);
   const apply = (text) => kubectl("apply --namespace=chat --validate=strict --warnings-as-errors --filename=-", text);
-  const { status, stderr } = apply(MANIFESTS);
-  assert.equal(status, 0, stderr);
-  assert.match(apply(MANIFESTS.replace("runAsNonRoot: true", "runAsNonRoot: false")).stderr, /would violate PodSecurity/);
+  for (const manifests of ["kubernetes.yaml", "backup-kubernetes.yaml"].map(read)) {
+    const { status, stderr } = apply(manifests);
+    assert.equal(status, 0, stderr);
+    assert.match(apply(manifests.replace("runAsNonRoot: true", "runAsNonRoot: false")).stderr, /would violate PodSecurity/);
+  }
+  assert.equal(kubectl("create job --namespace=chat --from=cronjob/moim-backup first-backup").status, 0);
 });

@@ -8,7 +8,7 @@ import { fileURLToPath } from "node:url";
 import { BIN } from "../harness/cluster.mjs";
 import { debianSystem } from "../harness/debian.mjs";
 import { spawnGuarded } from "../harness/guard.mjs";
-import { readPage } from "../harness/manual.mjs";
+import { codeOf, readPage } from "../harness/manual.mjs";
 import { eventually } from "../harness/wait.mjs";
 
 const ROOT = fileURLToPath(new URL("../../../", import.meta.url));
@@ -49,7 +49,7 @@ test("the package's unit in a real systemd", { skip }, async (t) => {
   const run = await boot(t, folder);
   const ok = (command) => {
     const { status, said } = run(command);
-    assert.equal(status, 0, `${command}: ${said}\n${run("journalctl --unit moim --no-pager | tail -20").said}`);
+    assert.equal(status, 0, `${command}: ${said}\n${run("journalctl --unit moim --unit moim-backup --no-pager | tail -20").said}`);
     return said;
   };
   const settings = (text) => ok(`printf 'name = "one"\\nauth = "open"\\n${text}' > /etc/moim/moim.toml`);
@@ -93,13 +93,14 @@ test("the package's unit in a real systemd", { skip }, async (t) => {
     assert.equal(ok(`readlink /proc/${before}/exe`), "/usr/bin/moim", "the former file is deleted");
   });
 
-  await t.test("the reload finds an admin port with TLS as the unit says", async () => {
+  await t.test("the reload and the backup find an admin port with TLS as their units say", async () => {
     ok("cp /package/*.pem /etc/moim/ && cp /package/cert.pem /etc/moim/admin-ca.pem && chgrp moim /etc/moim/*.pem && chmod 640 /etc/moim/*.pem");
     settings('admin-tls.cert = "/etc/moim/cert.pem"\\nadmin-tls.key = "/etc/moim/key.pem"\\n');
     ok("systemctl restart moim");
     await ready();
     ok("systemctl reload moim");
     await ready();
+    ok("systemctl start moim-backup && rm /var/lib/moim-backups/*.backup");
     ok("rm /etc/moim/*.pem");
   });
 
@@ -134,9 +135,30 @@ test("the package's unit in a real systemd", { skip }, async (t) => {
     ok(step("install.md", "systemctl reload"));
     await ready("10.0.0.1:3000");
     ok(step("backup.md", "moim backup"));
+    assert.match(ok(step("install.md", "moim-backup.timer")), /^moim-000001-/m);
+    ok("cp /var/lib/moim-backups/*.backup /root/chat.backup");
     ok("systemctl stop moim-b moim-c");
     ok(step("backup.md", "systemctl stop"));
     ok(step("backup.md", "moim restore"));
     await ready("10.0.0.1:3000");
+  });
+
+  await t.test("the timer takes a missed backup with the manual's overrides, and retries while the node is down", async () => {
+    const [service, timer] = codeOf("operate/backup.md", "ini");
+    const override = (unit, text) => ok(`install -D -m 644 /dev/stdin /etc/systemd/system/${unit}.d/override.conf <<'END'\n${text}\nEND`);
+    override("moim-backup.service", `${service}RestartSec=1\n[Unit]\nStartLimitIntervalSec=0`);
+    override("moim-backup.timer", `${timer}RandomizedDelaySec=0`);
+    ok("systemctl stop moim moim-backup.timer && install -d -o moim /mnt/backups && systemctl daemon-reload");
+    ok("touch --date '2 days ago' /var/lib/systemd/timers/stamp-moim-backup.timer && systemctl start moim-backup.timer");
+    await eventually("a retry", () => Number(ok("systemctl show moim-backup --property NRestarts --value")) > 0);
+    ok("systemctl start moim");
+    await eventually("a backup", () => /^last backup/m.test(run("moim status").said));
+    assert.equal(ok("stat --format '%U %a' /mnt/backups/moim-000001-*"), "moim 600");
+  });
+
+  await t.test("a purge stops the timer, and keeps the backups", () => {
+    assert.match(ok("dpkg --purge moim"), /backups are still in/);
+    assert.equal(run("systemctl is-active moim-backup.timer").said, "inactive");
+    ok("ls /var/lib/moim-backups/*.backup");
   });
 });

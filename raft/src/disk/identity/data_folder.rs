@@ -29,9 +29,10 @@ const PREDECESSOR_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// `lost+found`: some file systems create it in their root. Ignored.
 pub(super) const LOST_AND_FOUND: &str = "lost+found";
 /// Names that may exist in a folder without an identity file: those that a node creates, and that of a file system.
-const DATA_FOLDER_ALLOWED_NAMES: [&str; 11] = [
+const DATA_FOLDER_ALLOWED_NAMES: [&str; 12] = [
     DATA_FOLDER_LOCK_FILE,
     disk::address_file::ADDRESS_FILE,
+    disk::last_backup_file::LAST_BACKUP_FILE,
     "reserve",
     "compacted",
     "events",

@@ -1,19 +1,25 @@
 //! `moim backup`: downloads a backup through any node, verifies it, and only then writes it to its file or stream.
 
+mod rotation;
+
 use std::{
     io::{self, IsTerminal, Write},
+    num::NonZeroUsize,
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
 use clap::Args;
+use http::Method;
 use moim_raft::backup::{Backup, BackupCounts, BackupHeader};
+use serde::de::IgnoredAny;
 
+use self::rotation::BackupFolder;
 use super::{
     CliError,
     admin_client::{AdminClient, AdminConnectionArgs},
     file_argument::{Output, output_name},
-    pluralize,
+    pluralize, print_error,
 };
 use crate::http_request::DownloadTimeouts;
 
@@ -29,11 +35,15 @@ It holds rooms, members, messages, reactions, read marks, blocks and bans as of 
 
 Examples:
   moim backup chat.backup --admin 127.0.0.1:3101
+  moim backup --keep 7 /mnt/backups                   a new file in that folder
   moim backup - | gzip > chat.backup.gz
   moim restore chat.backup --data /var/lib/moim/node  a new cluster begins with it")]
 pub struct BackupCommand {
     /// File to write, or - for standard output; an earlier backup of that name is replaced once the new one is complete
     file: PathBuf,
+    /// Take FILE as a folder: add a backup to it, and then delete all but the last N backups of this cluster
+    #[arg(long, value_name = "N", conflicts_with = "stale", value_parser = parse_keep_count)]
+    keep: Option<NonZeroUsize>,
     /// Take what the node has, although it has no quorum: the newest messages may be missing
     #[arg(long)]
     stale: bool,
@@ -43,11 +53,18 @@ pub struct BackupCommand {
 
 impl BackupCommand {
     pub async fn run(self) -> Result<(), CliError> {
-        let (admin, name) = (self.admin.open_client().await?, output_name(&self.file).display());
-        let output = Output::open(&self.file, refuse_non_backup);
-        let output = output.map_err(|error| CliError::Usage(format!("cannot write {name}: {error}")))?;
+        let (mut admin, name) = (self.admin.open_client().await?, output_name(&self.file).display());
+        let folder = self.keep.map(|keep| BackupFolder::open(&self.file, keep)).transpose()?;
+        let mut path = folder.as_ref().map_or(Ok(self.file.clone()), BackupFolder::provisional_path)?;
+        let output = Output::open(&path, refuse_non_backup);
+        let mut output = output.map_err(|error| CliError::Usage(format!("cannot write {name}: {error}")))?;
         let from = download_backup(&admin, self.stale, &output).await?;
         let about = verify_download(&output)?;
+        if let Some(folder) = &folder {
+            path = folder.final_path(&about)?;
+            output.set_path(&path);
+        }
+        let name = output_name(&path).display();
         output.commit().map_err(|error| CliError::failed(format!("cannot write {name}: {error}")))?;
         let size = output.draft().metadata().map_or(0, |file| file.len());
         output.print_summary(&format!(
@@ -59,7 +76,26 @@ impl BackupCommand {
             omitted_sessions_text(&about.counts),
             stale_backup_warning(&about),
         ));
+        if let Some(folder) = &folder {
+            folder.delete_oldest(&about.cluster)?;
+        }
+        if output.is_file() && !about.is_stale() {
+            report_stored_backup(&mut admin).await;
+        }
         Ok(())
+    }
+}
+
+fn parse_keep_count(text: &str) -> Result<NonZeroUsize, &'static str> {
+    text.parse().map_err(|_| "name the number of backups to keep, at least 1")
+}
+
+/// Tells the cluster that it has a new backup. A failure is only a warning, because the backup itself is complete.
+async fn report_stored_backup(admin: &mut AdminClient) {
+    match admin.send_idempotent::<IgnoredAny>(Method::POST, "/v1/backup/done", Default::default()).await {
+        // `Usage` is the 404 of an earlier version, which keeps no record.
+        Ok(_) | Err(CliError::Usage(_)) => {}
+        Err(why) => print_error(&format!("the backup is complete, but the cluster has not recorded it: {why}")),
     }
 }
 

@@ -21,7 +21,9 @@ use moim_raft::user_file::link_chain;
 
 use super::{print_error, print_progress, print_stdout};
 
-const STANDARD_STREAM_ARGUMENT: &str = "-";
+pub const STANDARD_STREAM_ARGUMENT: &str = "-";
+/// Suffix of a file until its commit.
+pub const DRAFT_SUFFIX: &str = ".unfinished";
 /// Time after which a command says that it waits for the other end of a named pipe.
 const PIPE_NOTICE_DELAY: Duration = Duration::from_secs(1);
 /// Timeout for a named pipe to get a reader, so that a nightly job fails instead of hanging.
@@ -104,7 +106,7 @@ impl Output {
             Ok(_) | Err(_) => {}
         }
         let mut draft_path = path.clone().into_os_string();
-        draft_path.push(".unfinished");
+        draft_path.push(DRAFT_SUFFIX);
         let draft = File::options().create(true).truncate(true).read(true).write(true).mode(0o600).open(&draft_path)?;
         Ok(Self { draft, target: Target::File { path, draft_path: draft_path.into() } })
     }
@@ -117,6 +119,18 @@ impl Output {
             return Err(io::Error::other("it is a file that is not empty, so redirect with > instead of >>"));
         }
         Ok(Self { draft: temporary_file()?, target: Target::Stream(stream) })
+    }
+
+    /// True if the target is a named file. The reader of a stream may still lose what it has read.
+    pub fn is_file(&self) -> bool {
+        matches!(self.target, Target::File { .. })
+    }
+
+    /// Changes the path that a file gets at the commit, within its folder.
+    pub fn set_path(&mut self, new_path: &Path) {
+        if let Target::File { path, .. } = &mut self.target {
+            new_path.clone_into(path);
+        }
     }
 
     pub fn draft(&self) -> &File {

@@ -18,6 +18,7 @@ const repository = (path) => fileURLToPath(new URL(`../../../../${path}`, import
 /// Files that the reader brings from the repository. They are copies, because the user moim may be unable to enter the repository.
 const DOWNLOADS = "/run/downloads";
 const SOCKET = "/run/stand-ins.socket";
+const UNITS = ["moim.service", "moim-backup.service", "moim-backup.timer"];
 const NODE_PORTS = 3;
 /// Refusals of a reload on a busy machine. They change nothing, and the install guide tells its reader to repeat the command.
 const NOT_NOW = /refused: .*(ready|drained or restarted|too slow)/;
@@ -33,7 +34,7 @@ require("http").request({ socketPath: "${SOCKET}", method: "POST" }, (response) 
 
 /// Puts the files into root's home folder that the install guide tells its reader to copy there.
 export function download(machine) {
-  for (const name of ["moim", "moim.service", "haproxy.cfg"]) symlinkSync(join(DOWNLOADS, name), machine.path(name));
+  for (const name of ["moim", ...UNITS, "haproxy.cfg"]) symlinkSync(join(DOWNLOADS, name), machine.path(name));
 }
 
 /// Lays down what the package of `scripts/package.sh` has, and makes the user as its postinst does.
@@ -44,7 +45,7 @@ async function installMoim(machine, file) {
   const [, user, home] = readFileSync(repository("scripts/deploy/debian/sysusers.conf"), "utf8").match(/^u (\S+) .* (\S+)$/m);
   await machine.run(`
     ln -sf ${DOWNLOADS}/moim /usr/bin/moim
-    install -D -m 644 ${DOWNLOADS}/moim.service /usr/lib/systemd/system/moim.service
+    install -D -m 644 -t /usr/lib/systemd/system ${UNITS.map((name) => join(DOWNLOADS, name)).join(" ")}
     install -d /etc/moim
     useradd --system --user-group --home-dir ${home} ${user}`);
   writeFileSync(machine.path("/etc/moim/moim.toml"), settings);
@@ -65,11 +66,17 @@ async function stopService(machine, unit) {
   await service?.exit;
 }
 
-/// The installed moim.service: its commands run as its user, with its umask, and without root's environment. A node that exits is not
+function readUnit(machine, name) {
+  return readFileSync(["/etc", "/usr/lib"].map((folder) => machine.path(`${folder}/systemd/system/${name}`)).find(existsSync), "utf8");
+}
+
+/// An installed timer, which never elapses.
+const timerUnit = (machine, name) => ({ start: () => assert.match(readUnit(machine, name), /^WantedBy=timers.target$/m) });
+
+/// An installed service of moim: its commands run as its user, with its umask, and without root's environment. A node that exits is not
 /// restarted, so the test notices the exit.
-function moimUnit(machine) {
-  const file = ["/etc", "/usr/lib"].map((folder) => machine.path(`${folder}/systemd/system/moim.service`)).find(existsSync);
-  const value = (key) => readFileSync(file, "utf8").match(new RegExp(`^${key}=(.*)$`, "m"))[1];
+function moimUnit(machine, name) {
+  const value = (key) => readUnit(machine, `${name}.service`).match(new RegExp(`^${key}=(.*)$`, "m"))[1];
   const [user, state] = [value("User"), `/var/lib/${value("StateDirectory")}`];
   const asUser = (key) => ["setpriv", `--reuid=${user}`, `--regid=${user}`, "--init-groups",
     "sh", "-c", `cd /; umask ${value("UMask")}; exec ${value(key)}`];
@@ -80,7 +87,9 @@ function moimUnit(machine) {
         mkdir -p ${state}
         chmod ${value("StateDirectoryMode")} ${state}
         [ "$(stat -c %U ${state})" = ${user} ] || chown -R ${user}: ${state}`);
-      await startService(machine, "moim", asUser("ExecStart"), NODE_PORTS);
+      if (value("Type") !== "oneshot") return startService(machine, name, asUser("ExecStart"), NODE_PORTS);
+      const { code, stderr } = await attempt("nsenter", machine.enter(...asUser("ExecStart")));
+      assert.equal(code, 0, stderr);
     },
     async reload() {
       const { code, stdout, stderr } = await eventually(`${machine.hostname} can be reloaded`, async () => {
@@ -122,7 +131,7 @@ const PROGRAMS = {
   async systemctl(machine, args) {
     if (args.join(" ") === "daemon-reload") return;
     const [verb, name] = [args.slice(0, -1).join(" "), args.at(-1)];
-    const unit = { moim: moimUnit, haproxy: haproxyUnit }[name](machine);
+    const unit = { moim: moimUnit, "moim-backup": moimUnit, "moim-backup.timer": timerUnit, haproxy: haproxyUnit }[name](machine, name);
     const start = () => machine.services.get(name)?.running || unit.start();
     const stop = () => stopService(machine, name);
     const restart = () => stop().then(start);
@@ -135,7 +144,7 @@ export async function provideStandIns(machines) {
   mkdirSync(DOWNLOADS);
   copyFileSync(BIN, join(DOWNLOADS, "moim"));
   chmodSync(join(DOWNLOADS, "moim"), 0o755);
-  for (const name of ["moim.service", "haproxy.cfg"]) copyFileSync(repository(`scripts/deploy/${name}`), join(DOWNLOADS, name));
+  for (const name of [...UNITS, "haproxy.cfg"]) copyFileSync(repository(`scripts/deploy/${name}`), join(DOWNLOADS, name));
   mkdirSync(STAND_INS);
   for (const name of Object.keys(PROGRAMS)) writeFileSync(join(STAND_INS, name), FORWARDER, { mode: 0o755 });
   const server = createServer(async (request, response) => {

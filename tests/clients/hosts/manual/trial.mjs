@@ -73,6 +73,7 @@ async function install(site, { hasPackage }) {
   ada.close();
   await assertRoomIsPrivate(site);
   assert.match(await guide.next("moim backup"), /^first\.backup has 1 room, 1 membership, 1 message, 0 bans/m);
+  assert.match(await guide.next("moim-backup.timer"), /^moim-000001-.*\.backup$/m);
   guide.assertFinished();
 }
 
