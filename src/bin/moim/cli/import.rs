@@ -23,6 +23,7 @@ mod lines;
 mod objects;
 mod record;
 mod record_parser;
+mod room_totals;
 mod sender;
 mod shared_ids;
 mod time;
@@ -38,10 +39,11 @@ use clap::Args;
 use moim::admin::import_types::ImportCounts;
 
 use self::{
-    batches::{Batcher, RoomTotals},
+    batches::Batcher,
     objects::Objects,
     record::{Location, Record},
     record_parser::{ParseOptions, RecordParser},
+    room_totals::{RoomCounter, RoomTotals},
     sender::BatchSender,
     shared_ids::RecordSort,
 };
@@ -56,7 +58,7 @@ use super::{
 /// Number of bad lines after which the rest of a file is not read.
 const BAD_LINES_MAX: u64 = 20;
 /// Bytes of messages that are sorted in memory.
-const SORT_BUFFER_BYTES: usize = 16 << 20;
+const SORT_BUFFER_BYTES: usize = 8 << 20;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Args)]
@@ -105,7 +107,7 @@ impl ImportCommand {
         if self.dry_run {
             return dry_run::check(&mut admin, records).await;
         }
-        let rooms = pluralize(totals.len() as u64, "room");
+        let rooms = pluralize(totals.rooms, "room");
         let ImportCounts { imported, skipped, out_of_order, .. } = send(&mut admin, records, totals).await?;
         let imported = pluralize(imported, "message");
         print_wrapped(&format!(
@@ -125,7 +127,7 @@ impl ImportSource {
     /// Reads all messages, and reports each bad line.
     fn read(&self, mut objects: Objects) -> Result<(RecordSort, RoomTotals), CliError> {
         objects.notices().iter().for_each(|notice| print_error(notice));
-        let (mut records, mut totals) = (RecordSort::new(SORT_BUFFER_BYTES), RoomTotals::new());
+        let (mut records, mut counter) = (RecordSort::new(SORT_BUFFER_BYTES), RoomCounter::new());
         let mut parser = RecordParser::new(&self.options, objects.is_csv());
         let mut location = Location::default();
         let (mut bad, mut progress) = (0, Progress { due: Instant::now() + PROGRESS_INTERVAL });
@@ -135,7 +137,7 @@ impl ImportSource {
             location = location.next(line);
             match text.and_then(|text| parser.parse(location, &text)) {
                 Ok(record) => {
-                    *totals.entry(record.room.clone()).or_default() += 1;
+                    counter.add(&record.room).map_err(sort_error)?;
                     records.push(record.bytes(), record).map_err(sort_error)?;
                 }
                 Err(why) => {
@@ -156,7 +158,7 @@ impl ImportSource {
             return Err(CliError::Usage(format!("nothing was imported; no line has the name in --map {field}=NAME")));
         }
         parser.into_warnings().lines().for_each(|warning| print_error(&warning));
-        Ok((records, totals))
+        Ok((records, counter.finish().map_err(sort_error)?))
     }
 
     fn read_error(&self, error: io::Error) -> CliError {
@@ -169,7 +171,7 @@ async fn send(
     records: impl Iterator<Item = io::Result<Record>>,
     totals: RoomTotals,
 ) -> Result<ImportCounts, CliError> {
-    let total: u64 = totals.values().sum();
+    let total = totals.messages;
     let (mut batcher, mut sender) = (Batcher::new(records, totals), BatchSender::new(admin).await?);
     let (mut sum, mut progress) = (ImportCounts::default(), Progress { due: Instant::now() });
     while let Some(batch) = batcher.next_batch().map_err(sort_error)? {

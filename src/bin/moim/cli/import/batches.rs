@@ -4,18 +4,15 @@ use std::{collections::HashMap, io, iter::Peekable};
 
 use moim::admin::import_types::{IMPORT_MESSAGES_MAX, ImportMessage, ImportRequest, ImportRoom};
 use moim_raft::{
-    command::{Stamp, User},
+    command::{Stamp, content_digest},
     state::RoomName,
 };
 use serde_json::value::{RawValue, to_raw_value};
 
-use super::record::Record;
+use super::{record::Record, room_totals::RoomTotals};
 
 /// Largest size of a request with several messages. Messages of clients wait behind it on the links between nodes.
 const REQUEST_BYTES_MAX: usize = 256 << 10;
-
-/// Number of messages of each room.
-pub type RoomTotals = HashMap<RoomName, u64>;
 
 pub struct Batcher<I: Iterator> {
     records: Peekable<I>,
@@ -23,7 +20,8 @@ pub struct Batcher<I: Iterator> {
     /// Room and time of the last message.
     last: Option<(RoomName, Stamp)>,
     /// Number of repeats of each user and text in that room and at that time. Equal lines are separate messages.
-    repeats: HashMap<(User, String), u64>,
+    /// The key is a digest, so that the texts do not stay in memory.
+    repeats: HashMap<u64, u64>,
 }
 
 impl<I: Iterator<Item = io::Result<Record>>> Batcher<I> {
@@ -47,7 +45,7 @@ impl<I: Iterator<Item = io::Result<Record>>> Batcher<I> {
                 None => rooms.push(ImportRoom {
                     ns: Some(name.0.to_string()),
                     room: name.1.to_string(),
-                    total: self.totals.get(&name).copied(),
+                    total: self.totals.seek(&name)?,
                     messages: vec![message],
                 }),
             }
@@ -64,10 +62,11 @@ impl<I: Iterator<Item = io::Result<Record>>> Batcher<I> {
         if self.last.replace((room, at)) != self.last {
             self.repeats = HashMap::new();
         }
+        let digest = content_digest(&user, &text, 0);
         Ok(ImportMessage {
             id: id.as_ref().map(to_raw_value).transpose()?,
             user: user.name().map(str::to_owned),
-            repeat: *self.repeats.entry((user, text.clone())).and_modify(|repeat| *repeat += 1).or_default(),
+            repeat: *self.repeats.entry(digest).and_modify(|repeat| *repeat += 1).or_default(),
             text: RawValue::from_string(text)?,
             at,
             fields: fields.map(RawValue::from_string).transpose()?,

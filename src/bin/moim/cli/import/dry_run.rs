@@ -4,13 +4,11 @@
 //! *probe* checks them: an import of one message, followed by a room without a name. A node validates a whole request in
 //! order before it writes anything. So it refuses each probe, and its error shows whether the message has passed.
 
-use std::{
-    io,
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::io;
 
 use http::Method;
 use moim_raft::{
+    cluster::clock::wall_clock,
     command::{Namespace, Stamp},
     state::RoomName,
 };
@@ -124,7 +122,8 @@ impl DryRun<'_> {
             print_wrapped(&(sanitize_for_terminal(line) + "\n"));
         }
         let Some(retention) = self.chat.retention.filter(|_| !self.is_full()) else { return Ok(()) };
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as Stamp;
+        #[expect(clippy::disallowed_methods, reason = "a dry run only predicts, and the status has no time")]
+        let now = wall_clock();
         self.refusals.extend(room.refusals(retention, now).into_iter().map(CliError::Unsafe));
         if self.chat.rooms == Some(0) || room.messages > retention.messages {
             return Ok(());
