@@ -17,7 +17,7 @@ const settings = { can: "edit,delete", "history.size": 3000, "history.ttl": "365
 
 const lines = (room, messages) => messages.map((message) => JSON.stringify({ room, user: "ada", text: "ok", at: AT, ...message })).join("\n");
 const run = async (node, room, messages) => (await moim(["import", ...adminOf(node)], { input: lines(room, messages) })).replace(/\s+/g, " ");
-const post = (node, room, messages) => http(node.admin, "/v1/import", { method: "POST", body: { rooms: [{ room, messages }] } });
+const post = (node, room, messages, resume) => http(node.admin, "/v1/import", { method: "POST", body: { rooms: [{ room, messages }], resume } });
 const texts = async (node, room) => (await http(node.admin, `/v1/rooms/${room}/messages`)).json.messages.flatMap(({ text }) => text ?? []);
 const names = ({ rooms }) => rooms.map(({ room }) => room);
 
@@ -105,6 +105,9 @@ test("what a release has imported is not doubled", { skip: skipWithoutRelease(RE
   assert.match(await run(node, "long", [...renamed, { ...long.at(-1), id: "new" }]), /Imported 1 message .*skipped 2500 messages whose/);
   assert.match(await run(node, "slack", [{ id: "1512085950.000216", text: "edited" }]), /Imported 0 messages/);
   for (const text of ["ok", "edited"]) assert.match(await run(node, "deleted", [{ id: 1, text }]), /Imported 0 messages/);
+  // The cursor of another room must not make this room skip its ids.
+  const resume = { ns: "/", room: "long", after: Number.MAX_SAFE_INTEGER };
+  assert.equal((await post(node, "mixed", [{ id: 1, text: "edited", at: AT }], resume)).json.imported, 0);
   await run(node, "mixed", [{ id: 1 }, { id: 2 }, { id: 3, text: "c" }]);
   runReleased("mixed", [{ id: 3, text: "c" }, { id: 4, text: "d" }]);
   await run(node, "mixed", [{ id: 4 }]);

@@ -44,13 +44,15 @@ pub async fn backfill_ids(
     rooms: &[RoomImportWithIds],
     cursor: Option<BackfillCursor>,
 ) -> Result<Option<BackfillCursor>, AdminFailure> {
-    let (start, deadline) = (cursor.unwrap_or_default(), Instant::now() + TIME_SLICE);
-    for (index, room) in rooms.iter().enumerate().filter(|(_, room)| has_given_ids(room)) {
-        let mut after = Position(if index == start.room { start.after } else { 0 });
-        while let Some(step) = node.store.read(|state| next_step(state, &room.import, &mut after)) {
+    let deadline = Instant::now() + TIME_SLICE;
+    for RoomImportWithIds { import, .. } in rooms.iter().filter(|room| has_given_ids(room)) {
+        let (ns, room) = (Some(import.ns.to_string()), Some(import.room.to_string()));
+        let start = cursor.as_ref().filter(|cursor| cursor.ns == ns && cursor.room == room);
+        let mut after = Position(start.map_or(0, |start| start.after));
+        while let Some(step) = node.store.read(|state| next_step(state, import, &mut after)) {
             propose_bulk_write(node, Command::BackfillImportIds(Box::new(step))).await?;
             if cursor.is_some() && Instant::now() >= deadline {
-                return Ok(Some(BackfillCursor { room: index, after: after.0 }));
+                return Ok(Some(BackfillCursor { ns, room, after: after.0 }));
             }
         }
     }

@@ -22,17 +22,18 @@ pub const EXTENDED_JSON_SCALARS: [&str; 6] =
 pub struct ImportRequest {
     /// Rooms with together at most 1000 messages and 1 MiB.
     pub rooms: Vec<ImportRoom>,
-    /// A cursor of zeros allows a response with `resume`. To continue, send the same rooms with the `resume` of that response.
+    /// `{ "after": 0 }` allows a response with `resume`. To continue, send the same rooms with the `resume` of that response.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resume: Option<BackfillCursor>,
 }
 
 /// Progress of the search for ids in the messages that an older version has imported.
-#[derive(Clone, Copy, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BackfillCursor {
-    /// Index among the request's rooms with messages.
-    pub room: usize,
+    /// Namespace and room that `after` applies to. Any other room is read from its start.
+    pub ns: Option<String>,
+    pub room: Option<String>,
     /// Position of the last message that was read.
     pub after: u64,
 }
